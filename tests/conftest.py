@@ -212,9 +212,15 @@ class Cluster:
     """A cluster of real processes on loopback. Nodes are numbered from 1.
 
     `patient` lengthens the request timeout, to survive a stalled test machine. Set it unless timeouts are under test.
+    `adapt_command` takes a member and its usual start command, and returns the command to run.
     """
 
-    def __init__(self, plan: LocalCluster, patient: bool = False) -> None:
+    def __init__(
+        self,
+        plan: LocalCluster,
+        patient: bool = False,
+        adapt_command: Callable[[Member, list[str]], list[str]] = lambda member, command: command,
+    ) -> None:
         self.plan = plan
         self.members: list[Member] = plan.cluster.ring.members
         self.options: list[str] = []
@@ -224,7 +230,9 @@ class Cluster:
             config.write_text(f"request_timeout_ms = {PATIENT_TIMEOUT_MS}\n")
             self.options = ["--config", str(config)]
         self._nodes = {
-            member.number: NodeProcess([*plan.start_command(member), *self.options], plan.path / f"{member.name}.log")
+            member.number: NodeProcess(
+                adapt_command(member, [*plan.start_command(member), *self.options]), plan.path / f"{member.name}.log"
+            )
             for member in self.members
         }
 

@@ -332,59 +332,54 @@ STEPS_OF_A_JOIN = (*ABOUT_RINGS, Candidacy, StandingAsk, StandingReply)
 IN_FLIGHT_REQUESTS_MIN = 2
 
 
-class BusyCluster(MembershipCluster):
-    """Every step of a join is followed by requests through every node."""
+class JoinTraffic:
+    """Sends requests through every node after every step of a join, and collects the answers."""
 
-    def __init__(self) -> None:
+    def __init__(self, cluster: MembershipCluster) -> None:
+        self.cluster = cluster
         self.begun = 0
         self.answers: list[Any] = []
-        self.steps_taken = 0
         self.looked_at: dict[int, tuple[int, int]] = {}
         self.seen: dict[tuple[int, Stage | None], int] = {}
         """The number of requests sent, by (node, stage)."""
-        super().__init__(3)
-
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if isinstance(message, STEPS_OF_A_JOIN):
-            self.steps_taken += 1
-        super().transmit(sender, target, message)
 
     def ask(self, number: int) -> None:
-        if not self.introduced(number):
+        if not self.cluster.introduced(number):
             return
-        node, key = self.nodes[number], KEYS[self.begun % len(KEYS)]
+        node, key = self.cluster.nodes[number], KEYS[self.begun % len(KEYS)]
         self.begun += 1
         if self.begun % 2:
             node.get(GetRequest(b"b", key, 2), self.answers.append)
         else:
             node.put(PutRequest(b"b", key, b"v-" + key, w=2), self.answers.append)
-        place = number, self.stage(number)
+        place = number, self.cluster.stage(number)
         self.seen[place] = self.seen.get(place, 0) + 1
 
     def step_of_join(self) -> None:
         """Run one event. Send requests if it belonged to the join, or if too few are in flight."""
-        steps, versions = self.steps_taken, self.versions()
-        self.world.step()
-        if steps != self.steps_taken or versions != self.versions():
+        sent_before, versions = len(self.cluster.sent), self.versions()
+        self.cluster.world.step()
+        took_step = any(isinstance(message, STEPS_OF_A_JOIN) for _, _, message in self.cluster.sent[sent_before:])
+        if took_step or versions != self.versions():
             self.check_placements()
-            for number in self.running():
+            for number in self.cluster.running():
                 self.ask(number)
                 self.ask(number)
         elif self.begun - len(self.answers) < IN_FLIGHT_REQUESTS_MIN:
-            self.ask(self.running()[self.begun // 2 % len(self.running())])
+            self.ask(self.cluster.running()[self.begun // 2 % len(self.cluster.running())])
 
     def versions(self) -> dict[int, int]:
-        return {number: self.nodes[number].ring().version for number in self.running()}
+        return {number: self.cluster.nodes[number].ring().version for number in self.cluster.running()}
 
     def check_placements(self) -> None:
-        for number in self.running():
-            view = self.nodes[number].view
-            now = (id(self.nodes[number]), view.version)
+        for number in self.cluster.running():
+            view = self.cluster.nodes[number].view
+            now = (id(self.cluster.nodes[number]), view.version)
             if self.looked_at.get(number) == now:
                 continue
             self.looked_at[number] = now
             placements = view.bucket(b"b").placements
-            assert len(placements) == self.ring.partitions
+            assert len(placements) == self.cluster.ring.partitions
             for placement in placements:
                 for side in (placement.read_replicas, *placement.sides):
                     assert len(set(side)) == len(side) == 3, (number, view.version, side)
@@ -395,7 +390,8 @@ class BusyCluster(MembershipCluster):
 
 @pytest.mark.extended
 def test_every_request_succeeds_at_every_step_of_a_join() -> None:
-    cluster = BusyCluster()
+    cluster = MembershipCluster(3)
+    traffic = JoinTraffic(cluster)
     cluster.stock()
     cluster.wait_to_join(FOURTH)
     plan = cluster.plan(2, MembershipChange("join", f"n{FOURTH}"))["id"]
@@ -404,14 +400,14 @@ def test_every_request_succeeds_at_every_step_of_a_join() -> None:
     end_ms = cluster.world.now_ms + 60_000
     while FOURTH not in cluster.nodes or not cluster.steady():
         assert cluster.world.now_ms < end_ms, "the join comes to its end"
-        cluster.step_of_join()
+        traffic.step_of_join()
     for _ in range(1_000):
-        cluster.step_of_join()
+        traffic.step_of_join()
     cluster.world.run(2_000)
-    assert len(cluster.answers) == cluster.begun
-    failed = [answer for answer in cluster.answers if not isinstance(answer, GetResult | PutResult)]
+    assert len(traffic.answers) == traffic.begun
+    failed = [answer for answer in traffic.answers if not isinstance(answer, GetResult | PutResult)]
     assert failed == []
     for number in (1, 2, 3, FOURTH):
         for stage in (Stage.READ_OLD, Stage.READ_NEW, None):
-            assert cluster.seen.get((number, stage), 0) >= 2, (number, stage)
+            assert traffic.seen.get((number, stage), 0) >= 2, (number, stage)
     cluster.check_all()

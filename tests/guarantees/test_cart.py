@@ -10,29 +10,29 @@ import pytest
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from tests.unit.cluster_client import session_of
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
-from tests.unit.outcome_cluster import KEY, WRITABLE, OutcomeCluster, kind_of
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.outcome_cluster import KEY, WRITABLE, execute, kind_of, outcome_cluster
 from tests.unit.resp_session import command
 
 
-class PartitionedCluster(OutcomeCluster):
-    """Five nodes. After `split`, the two in `side` reach only each other."""
+def split(cluster: MembershipCluster, replicas: int) -> list[int]:
+    """Cut off two nodes, of which `replicas` are replicas of `KEY`, and return them."""
+    side = [*cluster.others[: 2 - replicas], *cluster.replicas[:replicas]]
+    cluster.world.run(100)
+    cluster.isolate(*side)
+    cluster.world.run(3_000)
+    return side
 
-    def split(self, replicas: int) -> None:
-        self.side = [*self.others[: 2 - replicas], *self.replicas[:replicas]]
-        self.world.run(100)
-        for one in self.side:
-            for other in set(self.nodes) - set(self.side):
-                self.cut(one, other)
-        self.world.run(3_000)
 
-    def join_sides(self) -> None:
-        self.heal()
-        self.world.run(3_000)
+def join_sides(cluster: MembershipCluster) -> None:
+    cluster.heal()
+    cluster.world.run(3_000)
 
-    def everywhere(self, line: str) -> Any:
-        first, *others = [self.do(node, line) for node in self.nodes]
-        assert others == [first] * len(others)
-        return first
+
+def read_everywhere(cluster: MembershipCluster, line: str) -> Any:
+    first, *others = [execute(cluster, node, line) for node in cluster.nodes]
+    assert others == [first] * len(others)
+    return first
 
 
 def is_refused(reply: object) -> bool:
@@ -53,45 +53,44 @@ def is_refused(reply: object) -> bool:
 def test_the_side_of_a_partition_without_replicas_can_remove_only_its_own_additions(
     conflicts, add, remove, count
 ) -> None:
-    cluster = PartitionedCluster(5, conflicts)
-    cluster.do(1, add.format("milk"))
-    cluster.split(0)
-    one, other = cluster.side
+    cluster = outcome_cluster(5, conflicts)
+    execute(cluster, 1, add.format("milk"))
+    one, other = split(cluster, 0)
     for item in ("eggs", "tea"):
-        cluster.do(one, add.format(item))
+        execute(cluster, one, add.format(item))
     for refused in (remove.format("milk"), remove.format("eggs milk"), "DEL b:k"):
-        assert is_refused(cluster.do(other, refused)), refused
-    assert cluster.do(other, remove.format("eggs eggs")) == 1
-    assert cluster.do(one, remove.format("tea")) == 1
-    assert is_refused(cluster.do(one, remove.format("milk"))), "the cart looks empty here"
-    cluster.join_sides()
-    assert cluster.everywhere(count) == 1
-    assert cluster.do(one, remove.format("milk")) == 1
+        assert is_refused(execute(cluster, other, refused)), refused
+    assert execute(cluster, other, remove.format("eggs eggs")) == 1
+    assert execute(cluster, one, remove.format("tea")) == 1
+    assert is_refused(execute(cluster, one, remove.format("milk"))), "the cart looks empty here"
+    join_sides(cluster)
+    assert read_everywhere(cluster, count) == 1
+    assert execute(cluster, one, remove.format("milk")) == 1
 
 
 def test_hdel_keeps_increments_of_the_field_that_only_the_other_side_of_a_partition_holds() -> None:
-    cluster = PartitionedCluster(5, "siblings")
-    cluster.do(1, "HINCRBY b:k eggs 2")
-    cluster.split(0)
-    cluster.do(cluster.side[0], "HINCRBY b:k eggs 6")
-    assert cluster.do(cluster.side[0], "HDEL b:k eggs") == 1
-    cluster.join_sides()
-    assert cluster.everywhere("HGET b:k eggs") == b"2"
+    cluster = outcome_cluster(5, "siblings")
+    execute(cluster, 1, "HINCRBY b:k eggs 2")
+    side = split(cluster, 0)
+    execute(cluster, side[0], "HINCRBY b:k eggs 6")
+    assert execute(cluster, side[0], "HDEL b:k eggs") == 1
+    join_sides(cluster)
+    assert read_everywhere(cluster, "HGET b:k eggs") == b"2"
 
 
 def test_a_node_cut_off_from_the_replicas_refuses_only_removals_of_fields_that_it_lacks() -> None:
-    cluster = PartitionedCluster(5, "siblings")
-    cluster.do(1, "HSET b:k milk 1")
-    cluster.split(0)
+    cluster = outcome_cluster(5, "siblings")
+    execute(cluster, 1, "HSET b:k milk 1")
+    side = split(cluster, 0)
     lines = ["HSET b:k tea 1", "HSET b:k eggs 6", "HDEL b:k milk", "HDEL b:k eggs"]
-    sessions = [session_of(cluster, cluster.side[0]) for _ in lines]
+    sessions = [session_of(cluster, side[0]) for _ in lines]
     for session, line in zip(sessions, lines, strict=True):
         session.connection.data_received(command(*line.split()))
     cluster.world.run(500)
     tea, eggs, without_milk, without_eggs = [session.replies()[0] for session in sessions]
     assert (tea, eggs, without_eggs) == (1, 1, 1) and is_refused(without_milk)
-    cluster.join_sides()
-    assert cluster.everywhere("HKEYS b:k") == [b"milk", b"tea"]
+    join_sides(cluster)
+    assert read_everywhere(cluster, "HKEYS b:k") == [b"milk", b"tea"]
 
 
 @pytest.mark.sample(3)
@@ -114,30 +113,30 @@ def test_a_node_cut_off_from_the_replicas_refuses_only_removals_of_fields_that_i
     ],
 )
 def test_the_expiry_of_a_value_does_not_revive_an_older_one(conflicts: str, old: str) -> None:
-    cluster = PartitionedCluster(5, conflicts)
+    cluster = outcome_cluster(5, conflicts)
     for line in old.split(";"):
-        cluster.do(1, line)
-    cluster.split(0)
-    assert cluster.do(cluster.side[0], "SET b:k new EX 5") == b"OK"
-    cluster.join_sides()
-    assert cluster.everywhere("GET b:k") == b"new"
+        execute(cluster, 1, line)
+    side = split(cluster, 0)
+    assert execute(cluster, side[0], "SET b:k new EX 5") == b"OK"
+    join_sides(cluster)
+    assert read_everywhere(cluster, "GET b:k") == b"new"
     cluster.world.run(3_000)
     # Where the older TTL is longer, the key may keep it.
-    assert cluster.everywhere("GET b:k") in ((None, b"new") if "600" in old else (None,))
+    assert read_everywhere(cluster, "GET b:k") in ((None, b"new") if "600" in old else (None,))
 
 
-def _put_concurrent_siblings(cluster: PartitionedCluster, context: Context | None) -> None:
+def _put_concurrent_siblings(cluster: MembershipCluster, context: Context | None) -> None:
     cluster.put(1, KEY, b"old", context=EMPTY_CONTEXT)
-    cluster.split(0)
-    assert kind_of(cluster.put(cluster.side[0], KEY, b"new", context=context, ttl_ms=5_000)) == "done"
-    cluster.join_sides()
+    side = split(cluster, 0)
+    assert kind_of(cluster.put(side[0], KEY, b"new", context=context, ttl_ms=5_000)) == "done"
+    join_sides(cluster)
     assert cluster.values(1, KEY) == [b"new", b"old"]
 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize(("context", "left"), [(None, []), (EMPTY_CONTEXT, [b"old"])], ids=["blind", "context"])
 def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: Context | None, left) -> None:
-    cluster = PartitionedCluster(5, "siblings", options=OPTIONS)
+    cluster = outcome_cluster(5, "siblings", options=OPTIONS)
     _put_concurrent_siblings(cluster, context)
     cluster.world.run(3_000)
     assert cluster.values(1, KEY) == left
@@ -148,9 +147,9 @@ def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: C
 
 
 def test_persist_keeps_all_siblings_of_a_put_that_only_fallbacks_stored() -> None:
-    cluster = PartitionedCluster(5, "siblings")
+    cluster = outcome_cluster(5, "siblings")
     _put_concurrent_siblings(cluster, None)
-    assert cluster.do(1, "PERSIST b:k") == 1
+    assert execute(cluster, 1, "PERSIST b:k") == 1
     cluster.world.run(3_000)
     assert cluster.values(1, KEY) == [b"new", b"old"]
 
@@ -159,14 +158,14 @@ def test_persist_keeps_all_siblings_of_a_put_that_only_fallbacks_stored() -> Non
 @pytest.mark.parametrize("is_new", [False, True])
 @pytest.mark.parametrize(("replicas", "write"), [(1, "SET b:k v"), *product((0, 1), ("HSET b:k eggs 6", "INCR b:k"))])
 def test_either_node_on_the_minority_side_of_a_partition_can_set_a_ttl(replicas: int, is_new: bool, write: str) -> None:
-    cluster = PartitionedCluster(5, "siblings")
+    cluster = outcome_cluster(5, "siblings")
     if not is_new:
-        cluster.do(1, write)
-    cluster.split(replicas)
+        execute(cluster, 1, write)
+    side = split(cluster, replicas)
     if is_new or not replicas:
-        assert is_refused(cluster.do(cluster.side[0], "EXPIRE b:k 50")), "this side cannot know whether the key exists"
-    cluster.do(cluster.side[1], write)
-    for node, seconds in zip(reversed(cluster.side), (500, 50), strict=True):
-        assert cluster.do(node, f"EXPIRE b:k {seconds}") == 1
-    cluster.join_sides()
-    assert all(40 < cluster.do(node, "TTL b:k") <= 50 for node in cluster.nodes)
+        assert is_refused(execute(cluster, side[0], "EXPIRE b:k 50")), "this side cannot know whether the key exists"
+    execute(cluster, side[1], write)
+    for node, seconds in zip(reversed(side), (500, 50), strict=True):
+        assert execute(cluster, node, f"EXPIRE b:k {seconds}") == 1
+    join_sides(cluster)
+    assert all(40 < execute(cluster, node, "TTL b:k") <= 50 for node in cluster.nodes)

@@ -2,7 +2,6 @@
 
 from __future__ import annotations
 
-from functools import partial
 from typing import Any
 
 import pytest
@@ -11,7 +10,6 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.store.bootstrap import HINT_POLL_INTERVAL_MS
-from quorate.net.messages import PeerMessage
 from quorate.node.admin.reports.readiness import MEMBER_WAIT_MS
 from tests.unit.cluster_client import call
 from tests.unit.indexed_bucket import KEYS, create, fill, put
@@ -20,47 +18,47 @@ from tests.unit.membership_cluster import MembershipCluster
 AWAY = 5
 
 
-class CatchUpCluster(MembershipCluster):
-    """Five nodes. The last one returns with hints for all others, which arrive only after `late_ms`."""
+def five_nodes(**properties: Any) -> MembershipCluster:
+    """Return a cluster with an index and a feed, whose `replicas` and `others` are those of `key_elsewhere`."""
+    cluster = MembershipCluster(5, defaults=BucketProperties(**properties))
+    cluster.world.run(3_000)
+    create(cluster)
+    call(cluster, "KV.FEED", "ON", "b")
+    call(cluster, "KV.BUCKET", "hinted", "strict=false")
+    cluster.world.run(500)
+    cluster.follow_key(key_elsewhere(cluster).encode())
+    return cluster
 
-    def __init__(self, **properties: Any) -> None:
-        self.late_ms = 0
-        super().__init__(5, defaults=BucketProperties(**properties))
-        self.world.run(3_000)
-        create(self)
-        call(self, "KV.FEED", "ON", "b")
-        call(self, "KV.BUCKET", "hinted", "strict=false")
-        self.world.run(500)
-        self.key = next(key for key in KEYS if AWAY not in self.preference_list(key.encode())[0])
-        self.replicas, self.others = self.preference_list(self.key.encode())
 
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if sender == AWAY and self.late_ms and isinstance(message, Write):
-            self.ports[sender].call_later(self.late_ms, partial(super().transmit, sender, target, message))
-        else:
-            super().transmit(sender, target, message)
+def key_elsewhere(cluster: MembershipCluster) -> str:
+    """Return the first key of which `AWAY` is not a replica."""
+    return next(key for key in KEYS if AWAY not in cluster.preference_list(key.encode())[0])
 
-    def leave(self) -> None:
-        self.isolate(AWAY)
-        self.world.run(1_000)
-        for key in KEYS[:8]:
-            assert isinstance(call(self, "KV.PUT", f"hinted:{key}", "v", "W", 1, node=AWAY), bytes)
 
-    def come_back_slowly(self, late_ms: int) -> None:
-        self.late_ms = late_ms
-        self.heal()
-        self.run_until(lambda: self.catching_up() == [1, 2, 3, 4], "all await hints", 1_000, step_ms=1)
+def come_back_slowly(cluster: MembershipCluster, late_ms: int) -> None:
+    """Reconnect `AWAY`, whose hints for all other nodes arrive only after `late_ms`."""
+    cluster.postpones = lambda sender, target, message: late_ms if sender == AWAY and isinstance(message, Write) else 0
+    cluster.heal()
+    cluster.run_until(lambda: nodes_catching_up(cluster) == [1, 2, 3, 4], "all await hints", 1_000, step_ms=1)
 
-    def catching_up(self) -> list[int]:
-        return [number for number in range(1, AWAY) if self.nodes[number].bootstrap.may_lack_keys(0, 3)]
+
+def collect_hints_while_away(cluster: MembershipCluster) -> None:
+    cluster.isolate(AWAY)
+    cluster.world.run(1_000)
+    for key in KEYS[:8]:
+        assert isinstance(call(cluster, "KV.PUT", f"hinted:{key}", "v", "W", 1, node=AWAY), bytes)
+
+
+def nodes_catching_up(cluster: MembershipCluster) -> list[int]:
+    return [number for number in range(1, AWAY) if cluster.nodes[number].bootstrap.may_lack_keys(0, 3)]
 
 
 def test_nodes_answer_again_as_soon_as_their_hints_are_delivered() -> None:
-    cluster = CatchUpCluster()
-    cluster.leave()
-    cluster.come_back_slowly(20)
+    cluster = five_nodes()
+    collect_hints_while_away(cluster)
+    come_back_slowly(cluster, 20)
     cluster.world.run(HINT_POLL_INTERVAL_MS / 5)
-    assert cluster.catching_up() == []
+    assert nodes_catching_up(cluster) == []
 
 
 @pytest.mark.sample(4)
@@ -90,35 +88,35 @@ def test_nodes_answer_again_as_soon_as_their_hints_are_delivered() -> None:
 def test_a_request_waits_for_replicas_that_are_catching_up(
     strict, at_replica, before: str, line: str, reply: Any
 ) -> None:
-    cluster = CatchUpCluster(strict=strict)
+    cluster = five_nodes(strict=strict)
     node = (cluster.replicas if at_replica else [one for one in cluster.others if one != AWAY])[0]
     if before:
-        call(cluster, *before.replace("@", f"b:{cluster.key}").split(), node=node)
-    cluster.leave()
-    cluster.come_back_slowly(400)
-    assert call(cluster, *line.replace("@", f"b:{cluster.key}").split(), node=node) == reply
+        call(cluster, *before.replace("@", f"b:{key_elsewhere(cluster)}").split(), node=node)
+    collect_hints_while_away(cluster)
+    come_back_slowly(cluster, 400)
+    assert call(cluster, *line.replace("@", f"b:{key_elsewhere(cluster)}").split(), node=node) == reply
 
 
 def test_a_strict_put_needs_no_third_replica_while_the_others_catch_up() -> None:
-    cluster = CatchUpCluster(strict=True)
+    cluster = five_nodes(strict=True)
     first, _, third = cluster.replicas
-    cluster.leave()
-    cluster.come_back_slowly(400)
+    collect_hints_while_away(cluster)
+    come_back_slowly(cluster, 400)
     cluster.kill(third)
-    assert call(cluster, "SET", f"b:{cluster.key}", "v", node=first) == b"OK"
+    assert call(cluster, "SET", f"b:{key_elsewhere(cluster)}", "v", node=first) == b"OK"
 
 
 def test_a_strict_increment_that_times_out_waiting_is_not_applied() -> None:
-    cluster = CatchUpCluster(strict=True)
-    cluster.leave()
-    cluster.come_back_slowly(2_000)
-    assert str(call(cluster, "INCR", f"b:{cluster.key}")).startswith("UNAVAILABLE")
+    cluster = five_nodes(strict=True)
+    collect_hints_while_away(cluster)
+    come_back_slowly(cluster, 2_000)
+    assert str(call(cluster, "INCR", f"b:{key_elsewhere(cluster)}")).startswith("UNAVAILABLE")
     cluster.world.run(2_000)
-    assert call(cluster, "INCR", f"b:{cluster.key}") == 1
+    assert call(cluster, "INCR", f"b:{key_elsewhere(cluster)}") == 1
 
 
 def test_a_reconnecting_node_is_not_ready_until_all_its_links_are_back() -> None:
-    cluster = CatchUpCluster()
+    cluster = five_nodes()
     cluster.world.run(MEMBER_WAIT_MS)
     cluster.isolate(AWAY)
     cluster.cut_links -= {(AWAY, 1), (1, AWAY)}
@@ -131,9 +129,9 @@ def test_a_reconnecting_node_is_not_ready_until_all_its_links_are_back() -> None
 
 
 def test_batched_reads_and_feeds_wait_for_replicas_that_catch_up() -> None:
-    cluster = CatchUpCluster()
-    cluster.leave()
-    cluster.come_back_slowly(400)
+    cluster = five_nodes()
+    collect_hints_while_away(cluster)
+    come_back_slowly(cluster, 400)
     results: list[Any] = []
     for key in KEYS:
         cluster.nodes[1].get(GetRequest(b"b", key.encode()), results.append)
@@ -145,11 +143,11 @@ def test_batched_reads_and_feeds_wait_for_replicas_that_catch_up() -> None:
 @pytest.mark.every_case
 @pytest.mark.parametrize("command", [("GET",), ("KV.DEL",)], ids=lambda words: words[0])
 def test_a_request_that_waited_for_catch_up_sees_the_write_that_was_in_flight(command: tuple[str]) -> None:
-    cluster = CatchUpCluster()
-    cluster.leave()
-    name = f"b:{cluster.key}"
+    cluster = five_nodes()
+    collect_hints_while_away(cluster)
+    name = f"b:{key_elsewhere(cluster)}"
     assert isinstance(call(cluster, "KV.PUT", name, "hinted", "W", 1, node=AWAY), bytes)
-    cluster.come_back_slowly(400)
+    come_back_slowly(cluster, 400)
     reply = call(cluster, *command, name, node=cluster.replicas[0])
     assert isinstance(reply, bytes)
     cluster.world.run(1_000)
@@ -159,11 +157,11 @@ def test_a_request_that_waited_for_catch_up_sees_the_write_that_was_in_flight(co
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("line", ["GET @", "HDEL @ f", "SCAN 0 MATCH b:*", "KV.QUERY b n", "KV.CHANGES b"])
 def test_a_wait_for_catch_up_times_out_without_blaming_a_running_node(line: str) -> None:
-    cluster = CatchUpCluster()
-    cluster.leave()
-    cluster.come_back_slowly(4_000)
+    cluster = five_nodes()
+    collect_hints_while_away(cluster)
+    come_back_slowly(cluster, 4_000)
     began_ms = cluster.ports[1].monotonic_ms()
-    error = str(call(cluster, *line.replace("@", f"b:{cluster.key}").split()))
+    error = str(call(cluster, *line.replace("@", f"b:{key_elsewhere(cluster)}").split()))
     assert 700 < cluster.ports[1].monotonic_ms() - began_ms <= 1_010
     assert error.startswith("UNAVAILABLE") and "catching up" in error and "no answer" not in error
 
@@ -171,19 +169,19 @@ def test_a_wait_for_catch_up_times_out_without_blaming_a_running_node(line: str)
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("line", ["GET @", "KV.QUERY b n"])
 def test_a_request_does_not_wait_for_replicas_that_are_down(line: str) -> None:
-    cluster = CatchUpCluster()
+    cluster = five_nodes()
     up, *down = cluster.replicas
     for number in down:
         cluster.kill(number)
     began_ms = cluster.ports[up].monotonic_ms()
-    error = str(call(cluster, *line.replace("@", f"b:{cluster.key}").split(), node=up))
+    error = str(call(cluster, *line.replace("@", f"b:{key_elsewhere(cluster)}").split(), node=up))
     assert cluster.ports[up].monotonic_ms() - began_ms < 50
     assert error.endswith(f"(no answer from n{min(down)}, n{max(down)})")
 
 
-def _with_two_nodes_down(conflicts: str) -> tuple[CatchUpCluster, int, list[str]]:
+def _with_two_nodes_down(conflicts: str) -> tuple[MembershipCluster, int, list[str]]:
     """A filled cluster, a node that is up, and the keys that the remaining replicas can serve."""
-    cluster = CatchUpCluster(conflicts=conflicts, strict=conflicts == "none")
+    cluster = five_nodes(conflicts=conflicts, strict=conflicts == "none")
     fill(cluster)
     cluster.world.run(200)
     up, *down = cluster.replicas

@@ -39,25 +39,28 @@ PATIENCE_MS = 20_000
 """The client timeout in tests that are not about time."""
 
 
-class TlsCluster(Cluster):
-    """Three nodes with one certificate."""
+@pytest.fixture(scope="module")
+def authority(tmp_path_factory: pytest.TempPathFactory) -> Authority:
+    return Authority(tmp_path_factory.mktemp("tls") / "ca.pem")
 
-    def __init__(self, path: Path) -> None:
-        super().__init__(plan_on_free_ports(path / "data", nodes=3, partitions=64, engine="memory"), patient=True)
-        self.authority = Authority(path / "ca.pem")
-        self.certificate = path / "node.pem"
-        self.authority.issue(self.certificate, HOST)
-        for member in self.members:
-            self.node(member.number)._command += ["--tls-certificate", str(self.certificate)]
 
-    @property
-    def seeds(self) -> str:
-        return f"quorates://{self.address(1)}"
+def certificate_path(authority: Authority) -> Path:
+    """Return the file of the certificate that the nodes of `cluster` share."""
+    return authority.path.with_name("node.pem")
+
+
+def seeds_of(cluster: Cluster) -> str:
+    return f"quorates://{cluster.address(1)}"
 
 
 @pytest.fixture(scope="module")
-def cluster(tmp_path_factory: pytest.TempPathFactory) -> Iterator[TlsCluster]:
-    made = TlsCluster(tmp_path_factory.mktemp("tls"))
+def cluster(authority: Authority) -> Iterator[Cluster]:
+    """Three nodes with one certificate."""
+    certificate = certificate_path(authority)
+    authority.issue(certificate, HOST)
+    plan = plan_on_free_ports(certificate.with_name("data"), nodes=3, partitions=64, engine="memory")
+    options = ["--tls-certificate", str(certificate)]
+    made = Cluster(plan, patient=True, adapt_command=lambda member, command: [*command, *options])
     try:
         made.start()
         yield made
@@ -83,9 +86,9 @@ def serial_at(address: str, context: ssl.SSLContext) -> int:
         return int(found["serialNumber"], 16)
 
 
-def test_the_python_clients_connect_with_tls(cluster: TlsCluster) -> None:
-    context = cluster.authority.context()
-    with quorate.connect(cluster.seeds, ssl=context, timeout_ms=PATIENCE_MS) as db:
+def test_the_python_clients_connect_with_tls(cluster: Cluster, authority: Authority) -> None:
+    context = authority.context()
+    with quorate.connect(seeds_of(cluster), ssl=context, timeout_ms=PATIENCE_MS) as db:
         carts = db.bucket("carts")
         value = os.urandom(2_000_000)
         for number in range(50):
@@ -101,9 +104,11 @@ def test_the_python_clients_connect_with_tls(cluster: TlsCluster) -> None:
         assert carts.get("k2").value == 2
 
 
-def test_the_asynchronous_client_connects_with_tls(cluster: TlsCluster, run: Callable[[Any], None]) -> None:
+def test_the_asynchronous_client_connects_with_tls(
+    cluster: Cluster, authority: Authority, run: Callable[[Any], None]
+) -> None:
     async def work() -> None:
-        context = cluster.authority.context()
+        context = authority.context()
         async with quorate.aio.connect(cluster.address(2), ssl=context, timeout_ms=PATIENCE_MS) as db:
             bucket = db.bucket("async")
             value = os.urandom(2_000_000)
@@ -121,15 +126,15 @@ async def use_asynchronously(seeds: str, context: ssl.SSLContext | None) -> None
         raise AssertionError("it should not connect")
 
 
-def test_clients_explain_tls_errors(cluster: TlsCluster, tmp_path: Path) -> None:
+def test_clients_explain_tls_errors(cluster: Cluster, authority: Authority, tmp_path: Path) -> None:
     other = Authority(tmp_path / "other.pem")
     node = cluster.address(1)
     began = time.monotonic()
     for seeds, context, reason in (
         (node, None, "accepts TLS connections only"),
         (node, other.context(), "the certificate of the node was refused: .*issuer"),
-        (cluster.seeds, None, "the certificate of the node was refused: .*issuer"),
-        (f"localhost:{node.rpartition(':')[2]}", cluster.authority.context(), "not valid for 'localhost'"),
+        (seeds_of(cluster), None, "the certificate of the node was refused: .*issuer"),
+        (f"localhost:{node.rpartition(':')[2]}", authority.context(), "not valid for 'localhost'"),
     ):
         with pytest.raises(CallerError, match=reason):
             quorate.connect(seeds, ssl=context, timeout_ms=30_000)
@@ -138,7 +143,7 @@ def test_clients_explain_tls_errors(cluster: TlsCluster, tmp_path: Path) -> None
     assert time.monotonic() - began < 20, "to ask again is of no use"
 
 
-def test_clients_without_tls_get_a_readable_error(cluster: TlsCluster) -> None:
+def test_clients_without_tls_get_a_readable_error(cluster: Cluster) -> None:
     host, _, port = cluster.address(1).rpartition(":")
     with socket.create_connection((host, int(port)), EVENT_TIMEOUT_S) as plain:
         plain.sendall(b"PING\r\n")
@@ -150,8 +155,8 @@ def test_clients_without_tls_get_a_readable_error(cluster: TlsCluster) -> None:
     assert "Use https://" in json.loads(answer.read())["detail"]
 
 
-def test_the_command_line_connects_with_tls(cluster: TlsCluster) -> None:
-    ca = ["--ca", str(cluster.authority.path)]
+def test_the_command_line_connects_with_tls(cluster: Cluster, authority: Authority) -> None:
+    ca = ["--ca", str(authority.path)]
     assert cluster.cli("put", "carts", "alice", "milk", *ca).returncode == 0
     assert cluster.cli("get", "carts", "alice", *ca, node=3).stdout == b"milk"
     for command in (["status"], ["repair"], ["bench", "--seconds", "0.2", "--warm-up", "0", "--keys", "100"]):
@@ -161,33 +166,33 @@ def test_the_command_line_connects_with_tls(cluster: TlsCluster) -> None:
     assert b"the certificate of the node was refused" in cluster.cli("status", "--tls").stderr
 
 
-def test_redis_py_connects_with_tls(cluster: TlsCluster) -> None:
+def test_redis_py_connects_with_tls(cluster: Cluster, authority: Authority) -> None:
     port = int(cluster.address(1).rpartition(":")[2])
-    with RedisCluster(host=HOST, port=port, ssl=True, ssl_ca_certs=str(cluster.authority.path)) as client:
+    with RedisCluster(host=HOST, port=port, ssl=True, ssl_ca_certs=str(authority.path)) as client:
         for number in range(50):
             assert client.set(f"redis:{number}", number)
             assert client.get(f"redis:{number}") == str(number).encode()
-    with redis.Redis(host=HOST, port=port, ssl=True, ssl_ca_certs=str(cluster.authority.path)) as client:
+    with redis.Redis(host=HOST, port=port, ssl=True, ssl_ca_certs=str(authority.path)) as client:
         assert client.get("redis:1") == b"1"
 
 
-def test_the_containers_health_check_works_with_tls(cluster: TlsCluster) -> None:
+def test_the_containers_health_check_works_with_tls(cluster: Cluster) -> None:
     check = health_check().replace("127.0.0.1:7501", cluster.members[0].http_address)
     assert subprocess.run(["sh", "-c", check], check=False).returncode == 0
     assert subprocess.run(["sh", "-c", check.replace("readyz", "no")], check=False).returncode == 1
 
 
 @pytest.mark.foreign
-def test_curl_connects_with_tls(cluster: TlsCluster) -> None:
+def test_curl_connects_with_tls(cluster: Cluster, authority: Authority) -> None:
     url = f"https://{cluster.members[0].http_address}/readyz"
-    answer = output_of("curl", "-sS", "--noproxy", "*", "--cacert", str(cluster.authority.path), url)
+    answer = output_of("curl", "-sS", "--noproxy", "*", "--cacert", str(authority.path), url)
     assert json.loads(answer) == {"status": "ok"}
 
 
 @pytest.mark.foreign
-def test_redis_cli_connects_with_tls(cluster: TlsCluster) -> None:
+def test_redis_cli_connects_with_tls(cluster: Cluster, authority: Authority) -> None:
     port = cluster.address(1).rpartition(":")[2]
-    command = ["redis-cli", "-c", "-p", port, "--tls", "--cacert", str(cluster.authority.path)]
+    command = ["redis-cli", "-c", "-p", port, "--tls", "--cacert", str(authority.path)]
     for number in range(10):
         assert output_of(*command, "SET", f"cli:{number}", f"v{number}") == "OK\n"
         assert output_of(*command, "GET", f"cli:{number}") == f"v{number}\n"
@@ -207,27 +212,29 @@ const ca = require('fs').readFileSync(process.argv[3]);
 
 
 @pytest.mark.foreign
-def test_ioredis_connects_with_tls(cluster: TlsCluster, tmp_path: Path) -> None:
+def test_ioredis_connects_with_tls(cluster: Cluster, authority: Authority, tmp_path: Path) -> None:
     skip_without_ioredis()
     script = tmp_path / "client.js"
     script.write_text(NODE_SCRIPT)
     port = cluster.address(1).rpartition(":")[2]
-    assert output_of("node", str(script), port, str(cluster.authority.path)) == "49\n"
+    assert output_of("node", str(script), port, str(authority.path)) == "49\n"
 
 
 @pytest.mark.slow
-def test_certificates_change_under_load_without_a_failed_request(cluster: TlsCluster, tmp_path: Path) -> None:
+def test_certificates_change_under_load_without_a_failed_request(
+    cluster: Cluster, authority: Authority, tmp_path: Path
+) -> None:
     """The new certificates may come from another CA, which clients trust before it is used."""
     successor = Authority(tmp_path / "successor.pem")
     both = tmp_path / "both.pem"
-    both.write_bytes(cluster.authority.path.read_bytes() + successor.path.read_bytes())
+    both.write_bytes(authority.path.read_bytes() + successor.path.read_bytes())
     context = ssl.create_default_context(cafile=both)
     port = int(cluster.address(1).rpartition(":")[2])
-    lasting = quorate.connect(cluster.seeds, ssl=context, timeout_ms=PATIENCE_MS)
+    lasting = quorate.connect(seeds_of(cluster), ssl=context, timeout_ms=PATIENCE_MS)
     foreign = RedisCluster(host=HOST, port=port, ssl=True, ssl_ca_certs=str(both))
 
     def use_new_connections(number: int) -> None:
-        with quorate.connect(cluster.seeds, ssl=context, timeout_ms=PATIENCE_MS) as db:
+        with quorate.connect(seeds_of(cluster), ssl=context, timeout_ms=PATIENCE_MS) as db:
             db.bucket("new").put(f"k{number}", number)
 
     def use_redis_py(number: int) -> None:
@@ -240,8 +247,8 @@ def test_certificates_change_under_load_without_a_failed_request(cluster: TlsClu
     use_lasting_ones = lasting.bucket("lasting").put
     works = (lambda number: use_lasting_ones(f"k{number}", number), use_new_connections, use_redis_py)
     with lasting, foreign, RepeatedCalls(*works) as users:
-        for authority, with_signal in ((cluster.authority, True), (successor, True), (cluster.authority, False)):
-            serial = authority.issue(cluster.certificate, HOST)
+        for issuer, with_signal in ((authority, True), (successor, True), (authority, False)):
+            serial = issuer.issue(certificate_path(authority), HOST)
             for member in cluster.members if with_signal else ():
                 os.kill(cluster.node(member.number).pid, signal.SIGHUP)
             for member in cluster.members:

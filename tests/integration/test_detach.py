@@ -27,8 +27,8 @@ def copies_of(cluster: Cluster) -> list[Path]:
     return found
 
 
-class DetachedCluster:
-    """The copies, started at addresses of their own."""
+class Clones:
+    """Copies of data directories, with a process and new addresses for each."""
 
     def __init__(self, copies: list[Path]) -> None:
         ports = iter(free_ports(3 * len(copies)))
@@ -53,16 +53,16 @@ class DetachedCluster:
 
 
 @pytest.fixture
-def staging(cluster: Cluster) -> Iterator[DetachedCluster]:
+def staging(cluster: Cluster) -> Iterator[Clones]:
     assert cluster.cli("put", "b", "k", "from production").returncode == 0
-    made = DetachedCluster(copies_of(cluster))
+    made = Clones(copies_of(cluster))
     yield made
     for node in made.nodes:
         node.close()
 
 
 def test_detached_clones_run_beside_their_originals_as_a_separate_cluster(
-    cluster: Cluster, staging: DetachedCluster, tmp_path: Path
+    cluster: Cluster, staging: Clones, tmp_path: Path
 ) -> None:
     ids = []
     for node in staging.nodes:
@@ -83,7 +83,7 @@ def test_detached_clones_run_beside_their_originals_as_a_separate_cluster(
     assert [member["report"]["state"] for member in members] == ["up"] * 3
 
 
-def test_clones_that_were_not_detached_are_refused(cluster: Cluster, staging: DetachedCluster) -> None:
+def test_clones_that_were_not_detached_are_refused(cluster: Cluster, staging: Clones) -> None:
     staging.start()
     for node in staging.nodes:
         assert node.wait_until_gone() == 1

@@ -26,20 +26,16 @@ pytestmark = pytest.mark.integration
 ONE_WAY_MS = 100
 
 
-class FarCluster(LocalCluster, frozen=True, kw_only=True):
-    """Each node listens on its own address, and clients reach it through a link with a delay."""
-
-    listening: dict[int, str]
-
-    def start_command(self, member: Member) -> list[str]:
-        addresses = ["--client-listen", self.listening[member.number], "--client-advertise", member.client_address]
-        return [*super().start_command(member), *addresses]
-
-
 @pytest.fixture
 def far_cluster(tmp_path: Path) -> Iterator[Cluster]:
+    """Each node listens on its own address, and clients reach it through a link with a delay."""
     plan = plan_on_free_ports(tmp_path / "far", nodes=3, engine="memory", partitions=64)
     ring = plan.cluster.ring
+    listening = {member.number: member.client_address for member in ring.members}
+
+    def listen_behind_link(member: Member, command: list[str]) -> list[str]:
+        return [*command, "--client-listen", listening[member.number], "--client-advertise", member.client_address]
+
     with DelayedLinks() as lines:
         members = [
             msgspec.structs.replace(member, client_address=lines.to(member.client_address, ONE_WAY_MS))
@@ -47,8 +43,7 @@ def far_cluster(tmp_path: Path) -> Iterator[Cluster]:
         ]
         known = msgspec.structs.replace(plan.cluster, ring=msgspec.structs.replace(ring, members=members))
         write_cluster_file(plan.cluster_path, known)
-        listening = {member.number: member.client_address for member in ring.members}
-        cluster = Cluster(FarCluster(plan.path, known, created=True, listening=listening), patient=True)
+        cluster = Cluster(LocalCluster(plan.path, known, created=True), patient=True, adapt_command=listen_behind_link)
         try:
             cluster.start()
             yield cluster

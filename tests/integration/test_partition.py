@@ -115,20 +115,9 @@ def sides() -> Iterator[tuple[Side, Side]]:
         right.remove()
 
 
-class SplitCluster(LocalCluster, frozen=True):
-    """Nodes 1 and 2 on the left, 3, 4 and 5 on the right."""
-
-    left: str = ""
-    right: str = ""
-
-    def start_command(self, member: Member) -> list[str]:
-        namespace = self.left if member.number <= 2 else self.right
-        return ["ip", "netns", "exec", namespace, *super().start_command(member)]
-
-
 @pytest.fixture(scope="module")
 def split(sides: tuple[Side, Side], tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
-    """A running cluster over both sides. Each test cuts the network, and heals it."""
+    """Nodes 1 and 2 run on the left, and 3, 4 and 5 on the right. Each test cuts the network, and heals it."""
     left, right = sides
     members = [
         Member(
@@ -145,9 +134,13 @@ def split(sides: tuple[Side, Side], tmp_path_factory: pytest.TempPathFactory) ->
         for number, side in ((1, left), (2, left), (3, right), (4, right), (5, right))
     ]
     founding = found_cluster(new_id(), members, NodeConfiguration(partitions=64, engine="rocksdb", password=PASSWORD))
-    plan = SplitCluster(tmp_path_factory.mktemp("split") / "data", founding, True, left.name, right.name)
+    plan = LocalCluster(tmp_path_factory.mktemp("split") / "data", founding, created=True)
     write_cluster_file(plan.cluster_path, founding)
-    cluster = Cluster(plan, patient=True)
+
+    def run_in_namespace(member: Member, command: list[str]) -> list[str]:
+        return ["ip", "netns", "exec", left.name if member.number <= 2 else right.name, *command]
+
+    cluster = Cluster(plan, patient=True, adapt_command=run_in_namespace)
     try:
         cluster.start()
         yield cluster

@@ -45,14 +45,16 @@ PRELUDE = 'exec 2>&1; redis-cli() { command redis-cli --no-raw "$@"; }\n'
 """Makes the output of a script look as it does in a terminal."""
 
 
-class RunningCluster(NamedTuple):
+class QuorateUp(NamedTuple):
+    """Where `quorate up` runs, and what it has printed."""
+
     base_port: int
     folder: Path
     announcement: str
 
 
 @pytest.fixture(scope="module")
-def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCluster]:
+def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[QuorateUp]:
     """A cluster started as `make run` does: by a program in .venv that is not on the PATH."""
     folder, base_port = tmp_path_factory.mktemp("readme"), free_base_port()
     program = folder / ".venv" / "bin" / "quorate"
@@ -72,14 +74,14 @@ def running(tmp_path_factory: pytest.TempPathFactory) -> Iterator[RunningCluster
             assert line, (folder / "up.log").read_text()
             announcement += line
         make_patient(base_port + number for number in (1, 2, 3))
-        yield RunningCluster(base_port, folder, announcement)
+        yield QuorateUp(base_port, folder, announcement)
     finally:
         process.send_signal(signal.SIGINT)
         process.communicate(timeout=EVENT_TIMEOUT_S)
 
 
 @contextmanager
-def third_node_down(running: RunningCluster) -> Iterator[None]:
+def third_node_down(running: QuorateUp) -> Iterator[None]:
     local = f"http://127.0.0.1:{running.base_port + 101}/v1/local"
 
     def state() -> str:
@@ -118,7 +120,7 @@ def mask_variable_parts(text: str) -> list[str]:
     return [" ".join(line.split()) for line in text.splitlines() if line.strip()]
 
 
-def shell(running: RunningCluster, script: str) -> str:
+def shell(running: QuorateUp, script: str) -> str:
     """Run a script that must succeed, and return its output."""
     if "redis-cli" in script:
         need("redis-cli")
@@ -139,7 +141,7 @@ def shell(running: RunningCluster, script: str) -> str:
     return done.stdout
 
 
-def check_transcript(running: RunningCluster, block: str) -> None:
+def check_transcript(running: QuorateUp, block: str) -> None:
     found = steps(on_ports_of(block, running.base_port))
     outputs = shell(running, "".join(f"{command}\nprintf '\\036'\n" for command, _ in found)).split("\036")
     for (command, shown), output in zip(found, outputs[:-1], strict=True):
@@ -151,7 +153,7 @@ def check_transcript(running: RunningCluster, block: str) -> None:
         assert actual == expected, command
 
 
-def check_program(running: RunningCluster, program: str, shown: str) -> None:
+def check_program(running: QuorateUp, program: str, shown: str) -> None:
     done = subprocess.run(
         [sys.executable, "-c", PATIENT_CLIENTS + on_ports_of(program, running.base_port)],
         capture_output=True, timeout=EVENT_TIMEOUT_S, check=False, text=True, env=ENVIRONMENT,
@@ -161,7 +163,7 @@ def check_program(running: RunningCluster, program: str, shown: str) -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
-def test_the_examples_print_what_the_pages_show(running: RunningCluster, page: Path) -> None:
+def test_the_examples_print_what_the_pages_show(running: QuorateUp, page: Path) -> None:
     found = blocks(page)
     for (language, text), following in zip(found, [*found[1:], None], strict=True):
         if language == "console":
@@ -174,12 +176,12 @@ def test_the_examples_print_what_the_pages_show(running: RunningCluster, page: P
             shell(running, f"set -e\n{text}")
 
 
-def test_the_commands_that_a_new_cluster_suggests_work(running: RunningCluster) -> None:
+def test_the_commands_that_a_new_cluster_suggests_work(running: QuorateUp) -> None:
     suggested = re.findall(r"^  (\S+ (?:put|get|-p) .*)$", running.announcement, re.MULTILINE)
     assert mask_variable_parts(shell(running, "\n".join(["set -e", *suggested]))) == ["CONTEXT", '{"milk": 1}OK']
 
 
-def test_the_rate_limiter_recipe_holds_within_any_minute_and_while_a_node_is_down(running: RunningCluster) -> None:
+def test_the_rate_limiter_recipe_holds_within_any_minute_and_while_a_node_is_down(running: QuorateUp) -> None:
     now_s = [FULL_MINUTE_S + 59.0]
     with RedisCluster(host="127.0.0.1", port=running.base_port + 1) as client:
         limiter = runpy.run_path(str(ROOT / "examples" / "rate_limiter.py"))["RateLimiter"](

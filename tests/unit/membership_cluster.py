@@ -8,6 +8,7 @@ from typing import Any
 
 import msgspec
 
+from quorate.api.resp.server import RespServer
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.base.members import Member
@@ -33,6 +34,10 @@ class MembershipCluster(SmallCluster):
 
     in_haste = True
     """If false, members do not report their progress in a plan, so that its stages last for a while."""
+    starts_newcomers = True
+    """If false, an accepted candidate runs only after the test has called `join`."""
+    starting = 0
+    """The number of the candidate that was accepted last."""
 
     def __init__(self, size: int = 3, **more: Any) -> None:
         super().__init__(size, **more)
@@ -79,7 +84,15 @@ class MembershipCluster(SmallCluster):
     def _enter(self, own: Member, ring: RingValue) -> None:
         self.own[own.number] = own
         self.founding_of[own.number] = ring
-        self.join(own.number, newborn=True)
+        self.starting = own.number
+        if self.starts_newcomers:
+            self.join(own.number, newborn=True)
+
+    # --- clients ---
+
+    def server(self, node: int) -> RespServer:
+        """Return a new Redis server for a node."""
+        return RespServer(self.nodes[node], self.ports[node], self.ports[node])
 
     # --- operators ---
 

@@ -17,38 +17,44 @@ WRITABLE = ["siblings", "lww"]
 KINDS = [*WRITABLE, "none"]
 
 
-class OutcomeCluster(MembershipCluster):
-    def __init__(self, size: int, conflicts: Any, **more: Any) -> None:
-        defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
-        super().__init__(size, defaults=defaults, anti_entropy="options" not in more, **more)
-        self.world.run(3_000)
-        self.replicas, self.others = self.preference_list(KEY)
+def outcome_cluster(size: int, conflicts: Any, **more: Any) -> MembershipCluster:
+    """Return a settled cluster whose `replicas` and `others` are those of `KEY`."""
+    defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none")
+    cluster = MembershipCluster(size, defaults=defaults, anti_entropy="options" not in more, **more)
+    cluster.world.run(3_000)
+    cluster.follow_key(KEY)
+    return cluster
 
-    def do(self, node: int, line: str) -> Any:
-        session = session_of(self, node)
-        session.connection.data_received(command(*line.split()))
-        self.world.run(1)
-        self.run_until(lambda: session.transport.written, f"{line[:100]} gets a reply", 10_000, step_ms=1)
-        return session.replies()[0]
 
-    def stop(self, *nodes: int) -> None:
-        self.world.run(100)
-        for node in nodes:
-            self.kill(node)
-        self.world.run(3_000)
+def execute(cluster: MembershipCluster, node: int, line: str) -> Any:
+    session = session_of(cluster, node)
+    session.connection.data_received(command(*line.split()))
+    cluster.world.run(1)
+    cluster.run_until(lambda: session.transport.written, f"{line[:100]} gets a reply", 10_000, step_ms=1)
+    return session.replies()[0]
 
-    def resume(self, *nodes: int) -> None:
-        self.come_back(*nodes)
-        self.world.run(10_000)
 
-    def context(self, node: int) -> Context:
-        result = self.get(node, KEY)
-        assert isinstance(result, GetResult)
-        return result.context
+def stop_nodes(cluster: MembershipCluster, *nodes: int) -> None:
+    cluster.world.run(100)
+    for node in nodes:
+        cluster.kill(node)
+    cluster.world.run(3_000)
 
-    def overwrite(self, times: int) -> None:
-        for index in range(times):
-            assert isinstance(self.put(self.replicas[0], KEY, b"later", operation=100 + index), PutResult)
+
+def resume_nodes(cluster: MembershipCluster, *nodes: int) -> None:
+    cluster.come_back(*nodes)
+    cluster.world.run(10_000)
+
+
+def read_context(cluster: MembershipCluster, node: int) -> Context:
+    result = cluster.get(node, KEY)
+    assert isinstance(result, GetResult)
+    return result.context
+
+
+def overwrite(cluster: MembershipCluster, times: int) -> None:
+    for index in range(times):
+        assert isinstance(cluster.put(cluster.replicas[0], KEY, b"later", operation=100 + index), PutResult)
 
 
 def kind_of(result: PutResult | Failure) -> str:

@@ -50,10 +50,18 @@ Envelope = tuple[int, int, PeerMessage]
 """(sender, target, message)"""
 Rule = Callable[[int, int, PeerMessage], Any]
 """A function of (sender, target, message) that selects messages, or gives their delay."""
+Interceptor = Callable[["SmallCluster", int, int, PeerMessage], None]
+"""A function of (cluster, sender, target, message) that may call `send_on_link`: now, later, twice or never."""
+BootHook = Callable[["SmallCluster", int], None]
+"""A function of (cluster, node number)."""
 
 
 def no_messages(sender: int, target: int, message: PeerMessage) -> bool:
     return False
+
+
+def pass_on(cluster: SmallCluster, sender: int, target: int, message: PeerMessage) -> None:
+    cluster.send_on_link(sender, target, message)
 
 
 def messages_to(targets: Container[int], kinds: Any = object) -> Rule:
@@ -116,11 +124,15 @@ class Wire:
 
 
 class SmallCluster:
-    """A cluster whose `nodes` are numbered from 1. To disturb messages, set `drops`, `holds`, `postpones` or
-    `link_ms`."""
+    """A cluster whose `nodes` are numbered from 1. To disturb messages, set `drops`, `holds`, `postpones`,
+    `interceptor` or `link_ms`."""
 
     reply_limit_ms = 2_000
     """How long `call` waits for a reply."""
+    replicas: list[int]
+    """The replicas of the key that was given to `follow_key`."""
+    others: list[int]
+    """The fallbacks of that key."""
 
     def __init__(
         self,
@@ -134,6 +146,9 @@ class SmallCluster:
         level: int = FEATURE_LEVEL_MAX,
         drops: Rule = no_messages,
         postpones: Rule = no_messages,
+        interceptor: Interceptor = pass_on,
+        before_boot: BootHook = lambda cluster, number: None,
+        after_boot: BootHook = lambda cluster, number: None,
     ) -> None:
         """Without `anti_entropy`, nodes compare replicas only when a test or a plan asks. `regions` are assigned to the
         members in turn. `places` gives members different locations (see `ONE_WAY_MS`)."""
@@ -153,6 +168,15 @@ class SmallCluster:
         self.ports: dict[int, Ports] = {}
         self.engines: dict[int, DictEngine] = {}
         self.nodes: dict[int, Node] = {}
+        self._set_up_links()
+        self._set_link_rules(drops, postpones, interceptor)
+        self._before_boot, self._after_boot = before_boot, after_boot
+        self.places = dict(places or {})
+        self.options = options or NodeOptions()
+        self.anti_entropy = anti_entropy
+        self._found(size)
+
+    def _set_up_links(self) -> None:
         self.cut_links: set[tuple[int, int]] = set()
         self.muted: set[int] = set()
         """Members that are connected and never answer (as if stopped by a signal)."""
@@ -165,13 +189,10 @@ class SmallCluster:
         """(member, peer, "sent" or "received") → messages since the member's process began."""
         self.waiting_bytes: dict[tuple[int, int], int] = {}
         """(member, peer) → the bytes that are queued for sending."""
-        self._set_link_rules(drops, postpones)
-        self.places = dict(places or {})
-        self.options = options or NodeOptions()
-        self.anti_entropy = anti_entropy
-        self._found(size)
+        self.outsiders: set[int] = set()
+        """Peers that are linked with every node, and run no node themselves. Messages to them end in `sent`."""
 
-    def _set_link_rules(self, drops: Rule, postpones: Rule) -> None:
+    def _set_link_rules(self, drops: Rule, postpones: Rule, interceptor: Interceptor) -> None:
         self.delay_ms: dict[int, float] = {}
         """The latency of all messages to and from a member, in place of one millisecond."""
         self.link_ms: dict[tuple[int, int], float] = {}
@@ -183,6 +204,8 @@ class SmallCluster:
         self.held_back: list[Envelope] = []
         self.postpones = postpones
         """Gives the milliseconds that a message waits before it enters its link."""
+        self.interceptor = interceptor
+        """Takes each message that the rules above let through."""
 
     def _found(self, size: int) -> None:
         """Boot all nodes, and connect them."""
@@ -198,6 +221,7 @@ class SmallCluster:
 
     def boot(self, number: int, newborn: bool = False) -> None:
         """Start a node, or restart it on its existing engine."""
+        self._before_boot(self, number)
         self.ports[number] = Ports(self.world, self.ports[number].skew_ms if number in self.ports else 0)
         engine = self.engines.setdefault(number, DictEngine(self.ports[number]))
         engine._ports = ports = self.ports[number]
@@ -220,6 +244,7 @@ class SmallCluster:
         )
         self.nodes[number] = node
         node.start(lambda: None)
+        self._after_boot(self, number)
 
     def _close_if_stopped(self, number: int) -> None:
         if number in self.nodes and self.nodes[number].ports.tasks.stopped:
@@ -341,6 +366,8 @@ class SmallCluster:
         return 2 * sum(self.nodes[number].connected(other) for other in linked) >= len(linked)
 
     def linked(self, one: int, other: int) -> bool:
+        if one in self.outsiders or other in self.outsiders:
+            return True
         if (one, other) in self.cut_links or (one, other) in self._severed or other not in self.nodes:
             return False
         if one in self.wires[other].departed:
@@ -353,9 +380,9 @@ class SmallCluster:
         if self.holds(sender, target, message):
             self.held_back.append((sender, target, message))
         elif wait_ms := self.postpones(sender, target, message):
-            self.world.at(wait_ms, lambda: self.send_on_link(sender, target, message))
+            self.world.at(wait_ms, lambda: self.interceptor(self, sender, target, message))
         else:
-            self.send_on_link(sender, target, message)
+            self.interceptor(self, sender, target, message)
 
     def release_held(self, chosen: Rule = lambda *envelope: True) -> None:
         """Stop holding messages back, and send the `chosen` ones. The others stay in `held_back`."""
@@ -367,6 +394,8 @@ class SmallCluster:
 
     def send_on_link(self, sender: int, target: int, message: PeerMessage) -> None:
         self.sent.append((sender, target, message))
+        if target in self.outsiders:
+            return
         self.frames[sender, target, "sent"] += 1
         raw = _wire.encode(message)
 
@@ -417,6 +446,14 @@ class SmallCluster:
         if self.bucket_view().serialised:
             replicas = in_leader_order(tuple(sorted(replicas)))
         return list(replicas), list(placement.fallbacks)
+
+    def follow_key(self, key: bytes) -> None:
+        """Set `replicas` and `others` from the preference list of a key of bucket b."""
+        self.replicas, self.others = self.preference_list(key)
+
+    def count_sent(self, kinds: Any) -> int:
+        """Return the number of messages of these types in `sent`."""
+        return sum(isinstance(message, kinds) for _, _, message in self.sent)
 
     def bucket_view(self) -> BucketView:
         return next(iter(self.nodes.values())).view.bucket(b"b")

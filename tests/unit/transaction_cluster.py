@@ -22,7 +22,7 @@ TRANSFER = [("DECRBY", "b:x", 3), ("INCRBY", "c:y", 3)]
 class Client:
     """A client connection whose `send` does not wait for the reply."""
 
-    def __init__(self, cluster: TransactionCluster, node: int) -> None:
+    def __init__(self, cluster: MembershipCluster, node: int) -> None:
         self._cluster = cluster
         self._connection = cluster.server(node).connect()
         self._transport = FakeTransport()
@@ -78,6 +78,8 @@ class Client:
 
 
 class TransactionCluster(MembershipCluster):
+    """A cluster whose buckets have conflicts=none, with one Redis server for each node."""
+
     def __init__(self, size: int = 3, **more: Any) -> None:
         super().__init__(size, defaults=BucketProperties(conflicts="none", strict=True), **more)
         self._servers: dict[int, Any] = {}

@@ -26,7 +26,7 @@ from tests.guarantees.support.traffic import SlowNetwork, Traffic
 from tests.planted_bugs import caught
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
 from tests.unit.membership_cluster import KEYS, MembershipCluster
-from tests.unit.small_cluster import DictEngine, Ports, messages_of, messages_to, no_messages
+from tests.unit.small_cluster import DictEngine, Ports, SmallCluster, messages_of, messages_to, no_messages
 
 # --- A write that was sent under an older ring is on a quorum of the new replicas. Compare scylladb#5252, #2308.
 
@@ -216,30 +216,31 @@ class FlushedEngine(DictEngine):
         super().sync(flushed)
 
 
-class PowerLossCluster(MembershipCluster):
-    """A cluster in which a killed node loses the unsynced part of its ledger."""
+def install_flushed_engine(cluster: SmallCluster, number: int) -> None:
+    if not isinstance(cluster.engines.get(number), FlushedEngine):
+        cluster.engines[number] = FlushedEngine(cluster.ports.get(number) or Ports(cluster.world))
 
-    def boot(self, number: int, newborn: bool = False) -> None:
-        engine = self.engines.get(number)
-        if not isinstance(engine, FlushedEngine):
-            self.engines[number] = engine = FlushedEngine(self.ports.get(number) or Ports(self.world))
-        super().boot(number, newborn)
-        if engine.flushed is None:
-            # A node's identity is stored before the node starts (`server.cluster.identity`).
-            engine.flushed = engine.data[LEDGER]
 
-    def kill(self, number: int) -> None:
-        super().kill(number)
-        engine = self.engines[number]
-        assert isinstance(engine, FlushedEngine) and engine.flushed is not None
-        engine.data[LEDGER] = engine.flushed
+def flush_first_ledger(cluster: SmallCluster, number: int) -> None:
+    """A node's identity is stored before the node starts (`server.cluster.identity`)."""
+    engine = cluster.engines[number]
+    if engine.flushed is None:
+        engine.flushed = engine.data[LEDGER]
+
+
+def cut_power(cluster: SmallCluster, number: int) -> None:
+    """Kill a node, which loses the unsynced part of its ledger."""
+    cluster.kill(number)
+    engine = cluster.engines[number]
+    assert isinstance(engine, FlushedEngine) and engine.flushed is not None
+    engine.data[LEDGER] = engine.flushed
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("stage", "after_ms"), MOMENTS)
 @pytest.mark.parametrize("victim", list(VICTIMS))
 def test_a_node_that_loses_power_during_a_plan_resumes_it(victim: str, stage: Stage | None, after_ms: int) -> None:
-    cluster = PowerLossCluster(4)
+    cluster = MembershipCluster(4, before_boot=install_flushed_engine, after_boot=flush_first_ledger)
     cluster.stock()
     traffic = Traffic(cluster, [b"hot%d" % index for index in range(10)], clients=10)
     cluster.wait_to_join(FIFTH)
@@ -253,7 +254,7 @@ def test_a_node_that_loses_power_during_a_plan_resumes_it(victim: str, stage: St
     cluster.world.run(after_ms)
     went_by = {number: cluster.nodes[number].ring().version for number in VICTIMS[victim]}
     for number in went_by:
-        cluster.kill(number)
+        cut_power(cluster, number)
     cluster.world.run(DOWN_MS)
     for number, version in went_by.items():
         cluster.join(number)

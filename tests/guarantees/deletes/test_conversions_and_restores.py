@@ -34,7 +34,7 @@ from tests.guarantees.support.clusters import isolate
 from tests.guarantees.support.commands import add_members_command, agreed_reply, convert, to_single_values
 from tests.planted_bugs import caught
 from tests.unit.compat.old_cluster import migrate, undecided_at
-from tests.unit.conversion_cluster import ConversionCluster, add, converted_cluster
+from tests.unit.conversion_cluster import add, convert_bucket, converted_cluster
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 from tests.unit.small_cluster import messages_to, no_messages
@@ -412,23 +412,23 @@ def test_a_key_made_permanent_ignores_a_later_bucket_ttl(conflicts: str) -> None
 ROUTES = [("lww",), ("siblings",), ("lww", "none"), ("siblings", "none", "lww")]
 
 
-def backed_up(cluster: ConversionCluster) -> bytes:
+def backed_up(cluster: MembershipCluster) -> bytes:
     [(_, body)] = merged_records([[(b"k", body)] for body in cluster.bodies(b"k") if body])
     return body
 
 
-def merge(cluster: ConversionCluster, body: bytes, source: Source, node: int = 1) -> Any:
+def merge(cluster: MembershipCluster, body: bytes, source: Source, node: int = 1) -> Any:
     return cluster.call(lambda reply: cluster.nodes[node].restore([(b"b", b"k", body)], reply, source))
 
 
-def agreed_values(cluster: ConversionCluster) -> list[bytes]:
+def agreed_values(cluster: MembershipCluster) -> list[bytes]:
     cluster.world.run(100)
     first, *others = [cluster.values(node, b"k") for node in cluster.running()]
     assert all(other == first for other in others)
     return first
 
 
-def with_lost_proposal(later: PutRequest) -> tuple[ConversionCluster, bytes]:
+def with_lost_proposal(later: PutRequest) -> tuple[MembershipCluster, bytes]:
     """Return a cluster and its backup. The backup has an increment that only one replica accepted, and the other
     replicas have since decided `later` instead."""
     cluster = converted_cluster(3, "none")
@@ -447,7 +447,7 @@ def with_lost_proposal(later: PutRequest) -> tuple[ConversionCluster, bytes]:
 def after_a_delete(route: tuple[str, ...], source: Source) -> list[bytes]:
     cluster, backup = with_lost_proposal(PutRequest(b"b", b"k", delete=True))
     for conflicts in route:
-        cluster.convert(conflicts)
+        convert_bucket(cluster, conflicts)
     assert isinstance(merge(cluster, backup, source), Admin)
     return agreed_values(cluster)
 
@@ -468,7 +468,7 @@ def test_the_tests_catch_a_merge_that_revives_an_unchosen_paxos_proposal(route: 
 
 def test_an_unchosen_proposal_does_not_change_a_converted_key() -> None:
     cluster, backup = with_lost_proposal(PutRequest(b"b", b"k", condition=IF_ABSENT, operation=5, repeated=True))
-    cluster.convert("lww")
+    convert_bucket(cluster, "lww")
     assert isinstance(merge(cluster, backup, Source.OWN_REGISTERS), Admin)
     assert agreed_values(cluster) == [b"1000"]
 
@@ -490,9 +490,9 @@ def test_a_deleted_value_stays_deleted_after_a_restore_shortens_its_version_vect
     backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
     merge(cluster, backup, Source.WRITABLE)
     assert agreed_values(cluster) == [b"7"]
-    cluster.convert("none")
+    convert_bucket(cluster, "none")
     cluster.delete(1, b"k", None)
-    cluster.convert("lww")
+    convert_bucket(cluster, "lww")
     assert merge(cluster, backup, Source.WRITABLE) == Admin({"restored": 0, "deleted_since": 1})
     assert agreed_values(cluster) == []
 
@@ -518,7 +518,7 @@ def test_a_restore_keeps_a_sibling_whose_ttl_was_removed_after_the_backup(confli
     cluster.world.run(10)
     backup = backed_up(cluster)
     cluster.call(partial(cluster.nodes[1].change_expiry, ExpiryRequest(b"b", b"k")))
-    cluster.convert(conflicts)
+    convert_bucket(cluster, conflicts)
     cluster.world.run(6_000)
     assert isinstance(merge(cluster, backup, Source.WRITABLE), Admin)
     assert agreed_values(cluster) == [b"later"]

@@ -20,7 +20,7 @@ from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import third_of
 from tests.guarantees.support.commands import add_members_command, agreed_reply, always_writable
 from tests.guarantees.support.links import SlowLinks
-from tests.guarantees.support.races import JitteredCluster
+from tests.guarantees.support.races import RandomRaces
 from tests.planted_bugs import caught
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.redis_cluster import on_numbered_key, tagged_cluster
@@ -35,17 +35,13 @@ def begin(cluster: SlowLinks, node: int, line: str, wait_ms: float = 5) -> Clust
     return client
 
 
-def count(cluster: SlowLinks | JitteredCluster, kind: type) -> int:
-    return sum(isinstance(message, kind) for _, _, message in cluster.sent)
-
-
 @pytest.mark.slow
 @always_writable
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_random_races_of_puts_and_increments_are_serializable(conflicts: str, seed: int) -> None:
-    cluster, verdicts = JitteredCluster(conflicts, seed), Counter[str]()
+    races, verdicts = RandomRaces(conflicts, seed), Counter[str]()
     for _ in range(250):
-        verdict, calls, final = cluster.random_race()
+        verdict, calls, final = races.random_race()
         assert verdict != "wrong", (calls, final)
         verdicts[verdict] += 1
     assert verdicts["unknown"] <= 4
@@ -97,7 +93,7 @@ def test_an_increment_that_begins_between_the_rounds_of_a_put_builds_on_that_put
     for number in reversed(range(puts)):
         cluster.nodes[third].put(PutRequest(b"b", b"{k}%d" % number, b"100"), lambda result: None)
     cluster.world.run(3)
-    assert puts == 1 or count(cluster, WriteBatch)
+    assert puts == 1 or cluster.count_sent(WriteBatch)
     del cluster.held[first, third]
     writer = begin(cluster, first, "INCR @")
     cluster.release(second, third)
@@ -123,7 +119,7 @@ def test_puts_and_increments_that_do_not_race_do_not_wait(conflicts: str) -> Non
     for number, node in enumerate(cluster.nodes, 1):
         for put in ("SET @ 1", f"KV.PUT @ 1 OP {number}", "DEL @"):
             cluster.call(node, on_numbered_key(0, f"{put}; INCR @; INCR @; wait 3"))
-    assert not count(cluster, ReadAfterPuts)
+    assert not cluster.count_sent(ReadAfterPuts)
 
 
 # --- A write that a put has reset replies as if it had come first.

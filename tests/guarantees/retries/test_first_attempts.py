@@ -28,11 +28,11 @@ from tests.conftest import Cluster as RealCluster
 from tests.guarantees.support.clusters import Client, configure, isolate, record_at
 from tests.guarantees.support.commands import always_writable, read_token, to_single_values, values_after_healing
 from tests.planted_bugs import caught
-from tests.unit.conversion_cluster import ConversionCluster, converted_cluster
+from tests.unit.conversion_cluster import begin_conversion, convert_bucket, converted_cluster, last_value
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.outcome_cluster import KEY as REPEATED_KEY
-from tests.unit.outcome_cluster import KINDS, OutcomeCluster, kind_of
+from tests.unit.outcome_cluster import KINDS, execute, kind_of, outcome_cluster, resume_nodes, stop_nodes
 from tests.unit.redis_cluster import RedisCluster, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
@@ -343,9 +343,9 @@ def test_deleted_keys_stay_deleted_when_a_paused_node_resumes(shared_cluster: Re
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "GETDEL b:k"])
 def test_a_retry_of_a_deleted_write_succeeds_and_the_value_stays_deleted(conflicts: str, removal: str) -> None:
-    cluster = OutcomeCluster(4, conflicts)
+    cluster = outcome_cluster(4, conflicts)
     cluster.put(1, REPEATED_KEY, b"first", operation=7)
-    cluster.do(1, removal)
+    execute(cluster, 1, removal)
     cluster.world.run(50)
     for node in cluster.nodes:
         assert kind_of(cluster.put(node, REPEATED_KEY, b"first", operation=7)) == "done"
@@ -355,12 +355,12 @@ def test_a_retry_of_a_deleted_write_succeeds_and_the_value_stays_deleted(conflic
 
 @pytest.mark.parametrize("conflicts", KINDS)
 def test_an_unmarked_retry_of_a_deleted_put_has_an_unknown_outcome_after_all_nodes_restart(conflicts: str) -> None:
-    cluster = OutcomeCluster(3, conflicts)
+    cluster = outcome_cluster(3, conflicts)
     cluster.put(1, REPEATED_KEY, b"first", operation=7)
-    cluster.do(1, "DEL b:k")
+    execute(cluster, 1, "DEL b:k")
     for node in (1, 2, 3):
-        cluster.stop(node)
-        cluster.resume(node)
+        stop_nodes(cluster, node)
+        resume_nodes(cluster, node)
     assert kind_of(cluster.put(1, REPEATED_KEY, b"first", operation=7)) == "unknown"
     assert kind_of(cluster.put(1, REPEATED_KEY, b"first", operation=7, repeated=True)) == "done"
     assert cluster.values(1, REPEATED_KEY) == []
@@ -372,7 +372,7 @@ def test_an_unmarked_retry_of_a_deleted_put_has_an_unknown_outcome_after_all_nod
 ORDERS = pytest.mark.parametrize("nodes", list(permutations((1, 2, 3))))
 
 
-def apart() -> ConversionCluster:
+def apart() -> MembershipCluster:
     cluster = converted_cluster()
     cluster.isolate(1)
     cluster.isolate(2)
@@ -380,12 +380,12 @@ def apart() -> ConversionCluster:
     return cluster
 
 
-def put_alone(cluster: ConversionCluster, node: int, value: bytes, **more: Any) -> None:
+def put_alone(cluster: MembershipCluster, node: int, value: bytes, **more: Any) -> None:
     assert isinstance(cluster.put(node, b"k", value, EMPTY_CONTEXT, w=1, **more), PutResult)
     cluster.world.run(10)
 
 
-def heal(cluster: ConversionCluster) -> None:
+def heal(cluster: MembershipCluster) -> None:
     cluster.heal(introduced=True)
     cluster.world.run(3_000)
 
@@ -398,8 +398,8 @@ def test_a_late_attempt_does_not_replace_the_value_that_reads_return(conflicts: 
     put_alone(cluster, nodes[1], b"latest")
     put_alone(cluster, nodes[2], b"retried", operation=7)
     heal(cluster)
-    assert cluster.shown(1, b"k") == b"latest"
-    cluster.convert(conflicts)
+    assert last_value(cluster, 1, b"k") == b"latest"
+    convert_bucket(cluster, conflicts)
     assert cluster.values(1, b"k") == [b"latest"]
 
 
@@ -412,12 +412,12 @@ def test_a_late_attempt_does_not_bring_back_a_removed_ttl(conflicts: str, nodes:
     cluster.call(lambda reply: cluster.nodes[nodes[1]].change_expiry(ExpiryRequest(b"b", b"k"), reply))
     put_alone(cluster, nodes[0], b"v", operation=7, ttl_ms=20_000)
     heal(cluster)
-    cluster.convert(conflicts)
+    convert_bucket(cluster, conflicts)
     cluster.world.run(20_000)
     assert cluster.values(1, b"k") == [b"v"]
 
 
-def stored(cluster: ConversionCluster, node: int) -> Record:
+def stored(cluster: MembershipCluster, node: int) -> Record:
     found = cluster.nodes[node].storage.records.read(stored_key(cluster, b"k"))
     return Record({}, []) if found is None else decode_record(found[2])
 
@@ -445,7 +445,7 @@ def delay_second_round(cluster: MembershipCluster, late: int) -> None:
 def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(
     conflicts: str, nodes: tuple[int, ...], between: bool
 ) -> None:
-    cluster, (first, late, other), replies = ConversionCluster(3), nodes, list[Any]()
+    cluster, (first, late, other), replies = MembershipCluster(3), nodes, list[Any]()
     cluster.world.run(3_000)
     cluster.isolate(late)
     assert isinstance(cluster.put(first, b"k", b"v", operation=7), PutResult)
@@ -457,7 +457,7 @@ def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(
     cluster.heal(introduced=True)
     delay_second_round(cluster, late)
     cluster.nodes[late].put(PutRequest(b"b", b"k", b"v", operation=7, timeout_ms=5_000), replies.append)
-    cluster.begin_change(other, conflicts)
+    begin_conversion(cluster, other, conflicts)
     cluster.world.run(100)
     before = stored(cluster, other)
     cluster.release_held()

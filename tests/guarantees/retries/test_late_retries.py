@@ -34,52 +34,54 @@ WRITES = 2 * ENDED_MAX
 SIDES = ["replica", "fallbacks"]
 
 
-class PartitionedCluster(RedisCluster):
-    """Five nodes in two groups. `near` has a replica and a fallback, or two fallbacks.
+def partitioned(conflicts: str = "siblings", side: str = "replica") -> tuple[RedisCluster, list[int], list[int]]:
+    """Return five nodes and their two sides, (cluster, near, far). `near` has a replica and a fallback, or two
+    fallbacks.
 
     The clocks of `far` are ahead, so that its retry would win by time.
     """
+    cluster = RedisCluster(size=5)
+    cluster.call(1, f"KV.BUCKET b conflicts={conflicts}")
+    cluster.world.run(1_000)
+    replicas, fallbacks = cluster.preference_list(KEY)
+    near = [replicas[2], fallbacks[0]] if side == "replica" else fallbacks
+    far = [one for one in replicas + fallbacks if one not in near]
+    for node in far:
+        cluster.ports[node].skew_ms = 20_000
+    cluster.part(*near)
+    return cluster, near, far
 
-    def __init__(self, conflicts: str = "siblings", side: str = "replica") -> None:
-        super().__init__(size=5)
-        self.call(1, f"KV.BUCKET b conflicts={conflicts}")
-        self.world.run(1_000)
-        replicas, fallbacks = self.preference_list(KEY)
-        self.near = [replicas[2], fallbacks[0]] if side == "replica" else fallbacks
-        self.far = [one for one in replicas + fallbacks if one not in self.near]
-        self.asked = 0
-        for node in self.far:
-            self.ports[node].skew_ms = 20_000
-        self.part(*self.near)
 
-    def transmit(self, sender, target, message) -> None:
-        if isinstance(message, DeduplicationAsk):
-            self.asked += 1
-        super().transmit(sender, target, message)
+def retry(cluster: RedisCluster, node: int, operation: int = PUT, **more: object) -> PutResult | Failure:
+    return cluster.put(node, KEY, b"old", operation=operation, repeated=True, age_ms=500, **more)
 
-    def retry(self, node: int, operation: int = PUT, **more: object) -> PutResult | Failure:
-        return self.put(node, KEY, b"old", operation=operation, repeated=True, age_ms=500, **more)
 
-    def put_on_both_sides(self, operation: int = PUT, **more: object) -> None:
-        assert isinstance(self.put(self.near[0], KEY, b"old", operation=operation, **more), PutResult)
-        assert isinstance(self.retry(self.far[0], operation, **more), PutResult)
+def put_on_both_sides(
+    cluster: RedisCluster, near: list[int], far: list[int], operation: int = PUT, **more: object
+) -> None:
+    assert isinstance(cluster.put(near[0], KEY, b"old", operation=operation, **more), PutResult)
+    assert isinstance(retry(cluster, far[0], operation, **more), PutResult)
 
-    def shown(self) -> set[tuple[bytes, ...]]:
-        return {tuple(self.values(node, KEY, r=3)) for node in self.running()}
 
-    def shown_after_heal(self) -> set[tuple[bytes, ...]]:
-        self.heal()
-        self.world.run(5_000)
-        return self.shown()
+def values_shown(cluster: RedisCluster) -> set[tuple[bytes, ...]]:
+    return {tuple(cluster.values(node, KEY, r=3)) for node in cluster.running()}
 
-    def heal_until_they_meet(self) -> None:
-        """Heal the partition, and run until a replica on the far side holds the writes of both sides."""
-        self.heal()
-        self.run_until(lambda: b"new" in self.bodies(KEY)[self.far[0] - 1], "the hint is delivered", step_ms=1)
 
-    def rows(self, prefix: bytes) -> int:
-        engines = [self.nodes[node].ports.engine for node in self.running()]
-        return sum(len(list(engine.scan(Space.META, prefix, prefix_end(prefix)))) for engine in engines)
+def values_after_heal(cluster: RedisCluster) -> set[tuple[bytes, ...]]:
+    cluster.heal()
+    cluster.world.run(5_000)
+    return values_shown(cluster)
+
+
+def heal_until_writes_meet(cluster: RedisCluster, far: list[int]) -> None:
+    """Heal the partition, and run until a replica on the far side holds the writes of both sides."""
+    cluster.heal()
+    cluster.run_until(lambda: b"new" in cluster.bodies(KEY)[far[0] - 1], "the hint is delivered", step_ms=1)
+
+
+def count_rows(cluster: RedisCluster, prefix: bytes) -> int:
+    engines = [cluster.nodes[node].ports.engine for node in cluster.running()]
+    return sum(len(list(engine.scan(Space.META, prefix, prefix_end(prefix)))) for engine in engines)
 
 
 @pytest.fixture
@@ -93,18 +95,18 @@ def update(cluster: MembershipCluster, node: int, times: int = WRITES, r: int = 
         assert isinstance(cluster.put(node, KEY, b"new", context, operation=1_000 + number), PutResult)
 
 
-def replaced(conflicts: str = "siblings", side: str = "replica") -> PartitionedCluster:
-    cluster = PartitionedCluster(conflicts, side)
-    cluster.put_on_both_sides()
-    update(cluster, cluster.near[0])
-    return cluster
+def replaced(conflicts: str = "siblings", side: str = "replica") -> tuple[RedisCluster, list[int], list[int]]:
+    cluster, near, far = partitioned(conflicts, side)
+    put_on_both_sides(cluster, near, far)
+    update(cluster, near[0])
+    return cluster, near, far
 
 
 @always_writable
 @pytest.mark.parametrize("side", SIDES)
 def test_a_late_retry_does_not_revive_a_replaced_value(conflicts: str, side: str) -> None:
-    cluster = replaced(conflicts, side)
-    assert cluster.shown_after_heal() == {(b"new",)}
+    cluster, _, _ = replaced(conflicts, side)
+    assert values_after_heal(cluster) == {(b"new",)}
     assert len(set(cluster.bodies(KEY)) - {None}) == 1
 
 
@@ -129,90 +131,89 @@ def test_the_planted_bug_of_not_storing_replaced_operation_ids_is_caught() -> No
 def test_a_late_retry_does_not_make_a_replaced_value_visible_to_any_command(
     conflicts: str, line: str, reply: bytes
 ) -> None:
-    cluster = replaced(conflicts, "fallbacks")
+    cluster, _, far = replaced(conflicts, "fallbacks")
     cluster.heal()
     cluster.world.run(5_000)
-    assert cluster.call(cluster.far[0], line) == reply
+    assert cluster.call(far[0], line) == reply
 
 
 @always_writable
 def test_a_late_retry_does_not_revive_a_deleted_key(conflicts: str) -> None:
-    cluster = replaced(conflicts)
-    assert cluster.call(cluster.near[0], "DEL b:{k}") == 1
-    assert cluster.shown_after_heal() == {()}
+    cluster, near, _ = replaced(conflicts)
+    assert cluster.call(near[0], "DEL b:{k}") == 1
+    assert values_after_heal(cluster) == {()}
 
 
 @pytest.mark.usefixtures("no_background")
 def test_a_late_retry_does_not_make_an_expired_key_appear_in_listings() -> None:
-    cluster = replaced("lww", "fallbacks")
-    near = cluster.near[0]
-    assert isinstance(cluster.put(near, KEY, b"new", cluster.get(near, KEY).context, ttl_ms=10), PutResult)
+    cluster, near, far = replaced("lww", "fallbacks")
+    assert isinstance(cluster.put(near[0], KEY, b"new", cluster.get(near[0], KEY).context, ttl_ms=10), PutResult)
     cluster.heal()
     cluster.world.run(5_000)
-    assert cluster.call(cluster.far[0], "KEYS b:*") == []
+    assert cluster.call(far[0], "KEYS b:*") == []
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("edit", ["APPEND b:{k} +", "GETSET b:{k} +", "GETDEL b:{k}"])
 @always_writable
 def test_edits_and_pops_replace_a_retried_write(conflicts: str, edit: str) -> None:
-    cluster = PartitionedCluster(conflicts)
-    cluster.near, cluster.far = cluster.far, cluster.near
-    cluster.ports[cluster.far[0]].skew_ms = 40_000
-    cluster.put_on_both_sides()
+    cluster, near, far = partitioned(conflicts)
+    near, far = far, near
+    cluster.ports[far[0]].skew_ms = 40_000
+    put_on_both_sides(cluster, near, far)
     for number in range(WRITES):
-        assert not isinstance(cluster.call(cluster.near[0], edit), Exception)
-        cluster.put(cluster.near[0], KEY, b"new", operation=1_000 + number)
-    cluster.call(cluster.near[0], "SET b:{k} new")
-    assert cluster.shown_after_heal() == {(b"new",)}
+        assert not isinstance(cluster.call(near[0], edit), Exception)
+        cluster.put(near[0], KEY, b"new", operation=1_000 + number)
+    cluster.call(near[0], "SET b:{k} new")
+    assert values_after_heal(cluster) == {(b"new",)}
 
 
 @pytest.mark.extended
 def test_one_write_can_replace_more_siblings_than_its_list_of_operation_ids_holds() -> None:
-    cluster = PartitionedCluster()
+    cluster, near, far = partitioned()
     for operation in range(1, WRITES):
-        cluster.put_on_both_sides(operation, context=EMPTY_CONTEXT)
-    update(cluster, cluster.near[0], 1)
-    assert cluster.shown_after_heal() == {(b"new",)}
+        put_on_both_sides(cluster, near, far, operation, context=EMPTY_CONTEXT)
+    update(cluster, near[0], 1)
+    assert values_after_heal(cluster) == {(b"new",)}
 
 
 @pytest.mark.parametrize(("conflicts", "values"), [("siblings", (b"new", b"old")), ("lww", (b"old",))])
 def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, values: tuple[bytes, ...]) -> None:
-    cluster = PartitionedCluster(conflicts)
-    cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
-    assert isinstance(cluster.retry(cluster.far[0]), PutResult)
-    update(cluster, cluster.near[0])
-    assert cluster.shown_after_heal() == {values}
+    cluster, near, far = partitioned(conflicts)
+    cluster.put(near[0], KEY, b"other", operation=PUT + 1)
+    assert isinstance(retry(cluster, far[0]), PutResult)
+    update(cluster, near[0])
+    assert values_after_heal(cluster) == {values}
     cluster.world.run(5_000)
-    asked = cluster.asked
-    assert cluster.shown() == {values}
-    assert cluster.asked == asked and not cluster.rows(IN_DOUBT)
+    asked = cluster.count_sent(DeduplicationAsk)
+    assert values_shown(cluster) == {values}
+    assert cluster.count_sent(DeduplicationAsk) == asked and not count_rows(cluster, IN_DOUBT)
 
 
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("lost", [0, 1])
 def test_a_late_retry_is_recognised_even_if_only_one_node_that_saw_the_put_is_running(side: str, lost: int) -> None:
-    cluster = replaced("siblings", side)
-    for node in cluster.near:
+    cluster, near, _ = replaced("siblings", side)
+    for node in near:
         cluster.kill(node)
-    cluster.come_back(cluster.near[1 - lost])
+    cluster.come_back(near[1 - lost])
     cluster.heal()
     cluster.world.run(5_000)
     assert {tuple(cluster.values(node, KEY)) for node in cluster.running()} == {(b"new",)}
 
 
 def test_a_late_retry_stays_hidden_if_all_nodes_restart_before_they_have_checked_it() -> None:
-    cluster = replaced("siblings", "fallbacks")
-    cluster.heal_until_they_meet()
+    cluster, near, far = replaced("siblings", "fallbacks")
+    heal_until_writes_meet(cluster, far)
     for node in cluster.nodes.copy():
         cluster.kill(node)
-    cluster.come_back(*cluster.far)
+    cluster.come_back(*far)
     cluster.world.run(3_000)
-    cluster.come_back(*cluster.near)
+    cluster.come_back(*near)
     cluster.world.run(5_000)
-    for node in cluster.near:
+    for node in near:
         cluster.kill(node)
-    assert cluster.shown() == {(b"new",)}
+    assert values_shown(cluster) == {(b"new",)}
 
 
 @pytest.mark.parametrize(
@@ -220,21 +221,21 @@ def test_a_late_retry_stays_hidden_if_all_nodes_restart_before_they_have_checked
 )
 @pytest.mark.usefixtures("no_background")
 def test_a_bucket_conversion_keeps_the_value_that_replaced_a_late_retry(before: str, after: str) -> None:
-    cluster = replaced(before, "fallbacks")
-    cluster.heal_until_they_meet()
-    assert not isinstance(cluster.call(cluster.far[0], f"KV.BUCKET b conflicts={after}"), Exception)
+    cluster, _, far = replaced(before, "fallbacks")
+    heal_until_writes_meet(cluster, far)
+    assert not isinstance(cluster.call(far[0], f"KV.BUCKET b conflicts={after}"), Exception)
     cluster.until_steady()
-    assert cluster.shown() == {(b"new",)}
+    assert values_shown(cluster) == {(b"new",)}
 
 
 @always_writable
 def test_a_fallback_does_not_apply_a_late_retry_over_later_writes(conflicts: str) -> None:
-    cluster = PartitionedCluster(conflicts, "fallbacks")
-    cluster.put(cluster.near[0], KEY, b"old", operation=PUT)
-    update(cluster, cluster.near[0])
-    assert cluster.retry(cluster.near[1]).kind == "unknown"
-    assert cluster.values(cluster.near[0], KEY) == [b"new"]
-    assert isinstance(cluster.retry(cluster.near[1], PUT + 1), PutResult)
+    cluster, near, _ = partitioned(conflicts, "fallbacks")
+    cluster.put(near[0], KEY, b"old", operation=PUT)
+    update(cluster, near[0])
+    assert retry(cluster, near[1]).kind == "unknown"
+    assert cluster.values(near[0], KEY) == [b"new"]
+    assert isinstance(retry(cluster, near[1], PUT + 1), PutResult)
 
 
 @pytest.mark.extended
@@ -299,82 +300,83 @@ def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(li
 
 
 def test_a_late_retry_stays_hidden_even_if_the_write_that_replaced_it_loses_by_timestamp() -> None:
-    cluster = PartitionedCluster("lww")
-    near, far, alone = cluster.near[0], cluster.far[0], cluster.far[2]
+    cluster, (near, _), (far, _, alone) = partitioned("lww")
     cluster.part(alone)
     cluster.put(near, KEY, b"old", operation=PUT)
     cluster.put(near, KEY, b"new", cluster.get(near, KEY).context)
     cluster.put(far, KEY, b"new")
-    assert isinstance(cluster.retry(alone, w=1), PutResult)
+    assert isinstance(retry(cluster, alone, w=1), PutResult)
     cluster.heal()
     isolate(cluster, alone)
     cluster.world.run(5_000)
-    assert cluster.shown_after_heal() == {(b"new",)}
+    assert values_after_heal(cluster) == {(b"new",)}
 
 
 def test_a_retry_is_checked_with_peers_once_and_not_again_for_each_increment() -> None:
-    cluster = PartitionedCluster("lww")
-    cluster.put(cluster.near[0], KEY, b"other", operation=PUT + 1)
-    cluster.put(cluster.far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
-    update(cluster, cluster.near[0])
-    assert cluster.shown_after_heal() == {(b"5",)}
-    asked = cluster.asked
-    assert cluster.call(cluster.far[0], "INCR b:{k}; INCR b:{k}; wait 1000; INCR b:{k}") == 8
-    assert cluster.asked == asked
+    cluster, near, far = partitioned("lww")
+    cluster.put(near[0], KEY, b"other", operation=PUT + 1)
+    cluster.put(far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
+    update(cluster, near[0])
+    assert values_after_heal(cluster) == {(b"5",)}
+    asked = cluster.count_sent(DeduplicationAsk)
+    assert cluster.call(far[0], "INCR b:{k}; INCR b:{k}; wait 1000; INCR b:{k}") == 8
+    assert cluster.count_sent(DeduplicationAsk) == asked
 
 
 @pytest.mark.usefixtures("no_background")
 def test_a_node_that_cannot_store_the_result_of_a_retry_check_asks_again() -> None:
-    cluster = replaced("lww", "fallbacks")
+    cluster, _, far = replaced("lww", "fallbacks")
     cluster.heal()
     cluster.world.run(5_000)
-    cluster.engines[cluster.far[0]].failure = StorageError("broken")
-    assert [cluster.values(cluster.far[0], KEY) for _ in range(3)] == [[b"new"]] * 3
+    cluster.engines[far[0]].failure = StorageError("broken")
+    assert [cluster.values(far[0], KEY) for _ in range(3)] == [[b"new"]] * 3
 
 
 @pytest.mark.slow
 def test_a_late_retry_stays_hidden_even_if_a_hint_holds_it_for_a_long_time() -> None:
-    cluster = PartitionedCluster("siblings", "fallbacks")
-    cluster.near, cluster.far = cluster.far, cluster.near
-    cluster.put_on_both_sides()
-    update(cluster, cluster.near[0])
+    cluster, near, far = partitioned("siblings", "fallbacks")
+    near, far = far, near
+    put_on_both_sides(cluster, near, far)
+    update(cluster, near[0])
     for free, wait_ms in (0.0, 3 * EXPIRED_KEPT_MS), (0.5, 60_000):
-        for node in cluster.near:
+        for node in near:
             cluster.engines[node].free = free
         cluster.world.run(15_000)
         cluster.heal()
         cluster.world.run(wait_ms)
-    assert cluster.shown() == {(b"new",)}
+    assert values_shown(cluster) == {(b"new",)}
 
 
 @pytest.mark.slow
 def test_replaced_operations_are_remembered_through_a_long_partition_and_dropped_after_it() -> None:
-    cluster = replaced("siblings", "fallbacks")
+    cluster, _, _ = replaced("siblings", "fallbacks")
     cluster.world.run(2 * EXPIRED_KEPT_MS)
     cluster.heal()
     cluster.world.run(2 * EXPIRED_KEPT_MS + 10_000)
-    assert cluster.rows(ENTRY_ROWS) == cluster.rows(IN_DOUBT) == 0
-    assert cluster.shown() == {(b"new",)}
+    assert count_rows(cluster, ENTRY_ROWS) == count_rows(cluster, IN_DOUBT) == 0
+    assert values_shown(cluster) == {(b"new",)}
 
 
 # --- Random partitions, retries and long chains of updates.
 
 
-class RandomHistory(PartitionedCluster):
+class RandomHistory:
+    """Runs random steps in a cluster, and records which values were acknowledged and replaced."""
+
     def __init__(self, seed: int, conflicts: str, blind: bool) -> None:
-        super().__init__(conflicts)
+        self.cluster, _, _ = partitioned(conflicts)
         self.rng, self.blind = random.Random(seed), blind
         self.keeps_all = conflicts == "siblings" and not blind
         self.acknowledged, self.replaced, self.maybe_replaced = set(), set(), set()
         self.operation, self.has_deleted = 0, False
         self.retries, self.log = [], []
         self.prefix = 0 if seed % 2 else 18  # Even seeds first fill the key's list of operation ids.
-        for ports in self.ports.values():
+        for ports in self.cluster.ports.values():
             ports.skew_ms = 20_000 + self.rng.choice([0, 0, 5_000, 20_000])
 
     def attempt(self, node: int, read: set[bytes], **request) -> None:
         value = b"" if request["delete"] else b"%d" % request["operation"]
-        result = self.put(node, KEY, value, **request)
+        result = self.cluster.put(node, KEY, value, **request)
         self.maybe_replaced |= read
         self.has_deleted |= request["delete"]
         if isinstance(result, PutResult):
@@ -383,7 +385,7 @@ class RandomHistory(PartitionedCluster):
         self.log.append((node, request["operation"], value, read, request.get("age_ms"), getattr(result, "kind", "ok")))
 
     def write(self, node: int, is_retried: bool) -> None:
-        rng, found = self.rng, self.get(node, KEY, r=1)
+        rng, found = self.rng, self.cluster.get(node, KEY, r=1)
         context, read = None if self.blind else EMPTY_CONTEXT, set()
         if isinstance(found, GetResult) and not (is_retried and rng.random() < 0.4):
             context, read = found.context, {one.value for one in found.siblings}
@@ -391,12 +393,12 @@ class RandomHistory(PartitionedCluster):
         request = {"context": context, "operation": self.operation, "w": rng.choice([1, 2]) if is_retried else 1}
         request["delete"] = bool(read) and rng.random() < 0.03
         if is_retried:
-            self.retries.append((self.world.now_ms, read, request))
+            self.retries.append((self.cluster.world.now_ms, read, request))
         self.attempt(node, read, **request)
 
     def retry_one(self, index: int) -> None:
         began_ms, read, request = self.retries[index]
-        age_ms = int(self.world.now_ms - began_ms) + 2
+        age_ms = int(self.cluster.world.now_ms - began_ms) + 2
         self.attempt(self.rng.randint(1, 5), read, **request, repeated=True, age_ms=age_ms)
 
     def step(self) -> None:
@@ -415,38 +417,38 @@ class RandomHistory(PartitionedCluster):
         elif draw < 0.96:
             self.repartition()
         else:
-            self.world.run(20)
-            self.kill(node)
-            self.come_back(node)
+            self.cluster.world.run(20)
+            self.cluster.kill(node)
+            self.cluster.come_back(node)
             self.log.append(("restart", node))
 
     def repartition(self) -> None:
-        self.heal()
-        self.world.run(self.rng.choice([0, 0, 600]))
+        self.cluster.heal()
+        self.cluster.world.run(self.rng.choice([0, 0, 600]))
         count = self.rng.choice([2, 3, 5])
-        sides = {node: self.rng.randrange(count) for node in self.nodes}
+        sides = {node: self.rng.randrange(count) for node in self.cluster.nodes}
         for one, side in sides.items():
             for other in range(1, one):
                 if side != sides[other]:
-                    self.cut(one, other)
-        self.world.run(20)
+                    self.cluster.cut(one, other)
+        self.cluster.world.run(20)
         self.log.append(("sides", sides))
 
     def faults(self, steps: int) -> dict[str, object]:
-        self.heal()
+        self.cluster.heal()
         for _ in range(self.prefix):
             self.write(1, False)
         self.repartition()
         for _ in range(steps):
             self.step()
-        shown = self.shown_after_heal()
+        shown = values_after_heal(self.cluster)
         values = {value for one in shown for value in one}
-        self.world.run(1_500)
+        self.cluster.world.run(1_500)
         faults = {
             "returned": values & self.replaced,
             "lost": self.keeps_all and self.acknowledged - self.maybe_replaced - values,
             "empty": self.acknowledged and not values and not self.has_deleted,
-            "diverged": len(shown) > 1 or len(set(self.bodies(KEY)) - {None}) > 1,
+            "diverged": len(shown) > 1 or len(set(self.cluster.bodies(KEY)) - {None}) > 1,
         }
         return {name: fault for name, fault in faults.items() if fault}
 

@@ -30,7 +30,19 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.values.elements.elements import HASH, SET
 from tests.guarantees.support.clusters import configure, session_at
 from tests.guarantees.support.commands import always_writable, every_kind
-from tests.guarantees.support.importing import Calls, ImportCluster, Killed, access_with, import_file, in_parts, sink_of
+from tests.guarantees.support.importing import (
+    Calls,
+    Killed,
+    access_with,
+    execute,
+    export_bucket,
+    import_cluster,
+    import_file,
+    in_parts,
+    load_export,
+    sink_of,
+    wall_ms,
+)
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import command
 from tests.unit.small_cluster import SmallCluster
@@ -42,11 +54,11 @@ WRITES = ["APPEND @ x", "INCR @", "HINCRBY @ f 1", "SADD @ m", "ZINCRBY @ 1 m", 
 DECIDED_WRITES = ["RPUSH @ e", "XADD @ * f v"]
 
 
-def fill(cluster: ImportCluster, conflicts: str, then: str) -> dict[str, str]:
+def fill(cluster: RedisCluster, conflicts: str, then: str) -> dict[str, str]:
     """Write one key of each type into `b`. Returns each key with the command that writes it."""
     writes = {f"k{place}": one for place, one in enumerate(WRITES + DECIDED_WRITES * (conflicts == "none"))}
     for key, write in writes.items():
-        cluster.do(f"{write}; {then}", f"b:{key}")
+        execute(cluster, f"{write}; {then}", f"b:{key}")
     return writes
 
 
@@ -56,47 +68,49 @@ def fill(cluster: ImportCluster, conflicts: str, then: str) -> dict[str, str]:
 def test_writes_to_an_imported_key_renew_the_ttl_of_the_new_bucket(
     tmp_path, monkeypatch, conflicts: str, held: str
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
+    cluster = import_cluster(monkeypatch, conflicts)
     writes = fill(cluster, conflicts, "PING")
     for key in writes:
-        cluster.do(held, f"c:{key}")
-    cluster.load(cluster.export())
+        execute(cluster, held, f"c:{key}")
+    load_export(cluster, tmp_path, export_bucket(cluster))
     cluster.world.run(5_000)
     for key, write in writes.items():
-        assert 290 < cluster.do(f"TTL c:{key}") < 296, write
-        assert cluster.do(f"{write}; TTL @", f"c:{key}") == 300, write
+        assert 290 < execute(cluster, f"TTL c:{key}") < 296, write
+        assert execute(cluster, f"{write}; TTL @", f"c:{key}") == 300, write
 
 
 @pytest.mark.extended
 @every_kind
 @pytest.mark.parametrize(("then", "target_ttl"), [("PERSIST @", 300), ("PEXPIRE @ 50500", 300), ("PING", 0)])
 def test_explicit_ttls_are_imported_exactly(tmp_path, monkeypatch, conflicts: str, then: str, target_ttl: int) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts, target_ttl)
+    cluster = import_cluster(monkeypatch, conflicts, target_ttl)
     writes = fill(cluster, conflicts, then)
-    body = cluster.export()
+    body = export_bucket(cluster)
     assert (b"bucket_ttl" in body) == (then == "PING")
-    cluster.load(body)
+    load_export(cluster, tmp_path, body)
     for key, write in writes.items():
-        assert cluster.do(f"{write}; PEXPIRETIME @", f"c:{key}") == cluster.do(f"PEXPIRETIME b:{key}"), write
+        assert execute(cluster, f"{write}; PEXPIRETIME @", f"c:{key}") == execute(cluster, f"PEXPIRETIME b:{key}"), (
+            write
+        )
 
 
 def test_each_imported_sibling_keeps_its_own_ttl(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    seen, expiry_ms = cluster.do("KV.GET b:k")[0].decode(), cluster.now_ms() + 50_500
+    cluster = import_cluster(monkeypatch, "siblings")
+    seen, expiry_ms = execute(cluster, "KV.GET b:k")[0].decode(), wall_ms(cluster) + 50_500
     for node, option in zip(cluster.preference_list(b"k")[0], ("", "TTL 0", f"PXAT {expiry_ms}"), strict=True):
         cluster.call(node, f"KV.PUT b:k {node} CTX {seen} {option}")
-    cluster.load(cluster.export())
-    renewed, permanent, own = [row[3:] for row in cluster.do("KV.GET c:k LIFETIMES")[1]]
-    assert renewed[0] > cluster.now_ms() + 290_000 and (renewed[1], permanent, own) == (1, [0, 0], [expiry_ms, 0])
+    load_export(cluster, tmp_path, export_bucket(cluster))
+    renewed, permanent, own = [row[3:] for row in execute(cluster, "KV.GET c:k LIFETIMES")[1]]
+    assert renewed[0] > wall_ms(cluster) + 290_000 and (renewed[1], permanent, own) == (1, [0, 0], [expiry_ms, 0])
 
 
 def test_an_import_does_not_renew_expired_values(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "lww")
-    cluster.do("KV.BUCKET b ttl=2; wait 1000; INCR b:k; HSET b:h f 1")
-    body = cluster.export()
+    cluster = import_cluster(monkeypatch, "lww")
+    execute(cluster, "KV.BUCKET b ttl=2; wait 1000; INCR b:k; HSET b:h f 1")
+    body = export_bucket(cluster)
     cluster.world.run(2_000)
-    cluster.load(body)
-    assert body.count(b"\n") == 2 and cluster.do("EXISTS c:k c:h") == 0
+    load_export(cluster, tmp_path, body)
+    assert body.count(b"\n") == 2 and execute(cluster, "EXISTS c:k c:h") == 0
 
 
 @pytest.mark.extended
@@ -105,20 +119,20 @@ def test_an_import_does_not_renew_expired_values(tmp_path, monkeypatch) -> None:
 def test_a_collection_that_expires_during_its_import_is_whole_or_absent(
     tmp_path, monkeypatch, last: int, target_ttl: int, members: int
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl)
-    body = in_parts(cluster.now_ms() + 3_000, 40)
+    cluster = import_cluster(monkeypatch, "siblings", target_ttl)
+    body = in_parts(wall_ms(cluster) + 3_000, 40)
     with pytest.raises(Killed):
-        cluster.load(body, last=last)
+        load_export(cluster, tmp_path, body, last=last)
     cluster.world.run(4_000)
-    cluster.load(body, rejected=8 if last == 36 and not members else 0)
-    assert cluster.do("SCARD c:k") == members
+    load_export(cluster, tmp_path, body, rejected=8 if last == 36 and not members else 0)
+    assert execute(cluster, "SCARD c:k") == members
 
 
 def test_no_part_of_an_expired_collection_is_imported(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    cluster.do("SADD c:k held")
-    cluster.load(in_parts(cluster.now_ms() - 1, 40))
-    assert cluster.do("SMEMBERS c:k") == [b"held"]
+    cluster = import_cluster(monkeypatch, "siblings")
+    execute(cluster, "SADD c:k held")
+    load_export(cluster, tmp_path, in_parts(wall_ms(cluster) - 1, 40))
+    assert execute(cluster, "SMEMBERS c:k") == [b"held"]
 
 
 def test_all_exported_parts_of_a_collection_get_the_ttl_of_its_first_part() -> None:
@@ -136,17 +150,17 @@ def test_all_exported_parts_of_a_collection_get_the_ttl_of_its_first_part() -> N
     "put", ["KV.PUT @ v", f'KV.PUT @ ["a"] TYPE {MEDIA_TYPES[SET]}', f'KV.PUTPART @ 0 {MEDIA_TYPES[SET]} ["a"]']
 )
 def test_pxat_gives_a_put_an_exact_expiry(tmp_path, monkeypatch, conflicts: str, put: str) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
-    now_ms = cluster.now_ms()
-    assert cluster.do(f"{put} PXAT {now_ms + 5_500}; PEXPIRETIME @", "b:k") == now_ms + 5_500
+    cluster = import_cluster(monkeypatch, conflicts)
+    now_ms = wall_ms(cluster)
+    assert execute(cluster, f"{put} PXAT {now_ms + 5_500}; PEXPIRETIME @", "b:k") == now_ms + 5_500
     for refused in ("PXAT 0", "PXAT soon", f"TTL 5 PXAT {now_ms}"):
         assert "PXAT" in str(cluster.call(cluster.first, f"{put} {refused}".replace("@", "b:k")))
     emptied = "DEL @; " if "PUTPART" in put else ""  # KV.PUTPART does not change an existing key's TTL.
     for past_ms in (now_ms - 1, 1):
-        assert cluster.do(f"{emptied}{put} PXAT {past_ms}; EXISTS @", "b:k") == 0
-    assert cluster.do("SADD b:k new; SMEMBERS b:k") == [b"new"]
-    cluster.do(f"{put} PXAT {1 << 61}", "b:far")
-    assert all(json.loads(line)["expires"] for line in cluster.export().splitlines())
+        assert execute(cluster, f"{emptied}{put} PXAT {past_ms}; EXISTS @", "b:k") == 0
+    assert execute(cluster, "SADD b:k new; SMEMBERS b:k") == [b"new"]
+    execute(cluster, f"{put} PXAT {1 << 61}", "b:far")
+    assert all(json.loads(line)["expires"] for line in export_bucket(cluster).splitlines())
 
 
 # --- The newest sibling stays the newest, even if clocks differ and the import is interrupted.

@@ -10,7 +10,15 @@ import pytest
 from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
 from quorate.values.elements.changes import NOT_CONTINUED
 from tests.guarantees.support.commands import EVERY_TYPE, always_writable, collection_json, every_kind
-from tests.guarantees.support.importing import Calls, ImportCluster, in_parts
+from tests.guarantees.support.importing import (
+    Calls,
+    execute,
+    import_cluster,
+    in_parts,
+    interrupt_import,
+    load_export,
+    run_import,
+)
 from tests.unit.redis_cluster import RedisCluster, race, tagged_cluster
 
 SET = "application/vnd.quorate.set+json"
@@ -152,16 +160,16 @@ def test_an_imported_part_in_multi_is_reported_as_unchecked_unless_the_leader_ru
 @every_kind
 @pytest.mark.parametrize(("then", "rejected"), [("PING", 0), ("DEL c:k; SADD c:k new", 2)])
 def test_an_import_reports_a_key_that_a_client_has_recreated(tmp_path, monkeypatch, conflicts, then, rejected) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
+    cluster = import_cluster(monkeypatch, conflicts)
 
     class Interfering(Calls):
         async def execute(self, asked: Any, *arguments: Any) -> Any:
             if b"[200," in asked.head:
-                cluster.do(then)
+                execute(cluster, then)
             return await super().execute(asked, *arguments)
 
-    cluster.load(in_parts(0, 4), Interfering, rejected=rejected)
-    assert cluster.do("SCARD c:k") == (1 if rejected else 400)
+    load_export(cluster, tmp_path, in_parts(0, 4), Interfering, rejected=rejected)
+    assert execute(cluster, "SCARD c:k") == (1 if rejected else 400)
 
 
 @pytest.mark.slow
@@ -169,8 +177,8 @@ def test_an_import_reports_a_key_that_a_client_has_recreated(tmp_path, monkeypat
 def test_a_resumed_import_does_not_extend_a_collection_that_a_client_has_recreated(
     tmp_path, monkeypatch, conflicts: str
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
+    cluster = import_cluster(monkeypatch, conflicts)
     body = in_parts(0, 34)
-    cluster.interrupt(body, 32, 0)
-    cluster.do(f"KV.PUT c:k {collection_json('set', 0, 4_000)} TYPE {SET}")
-    assert (cluster.run(body), cluster.do("SCARD c:k")) == (2, 4_000)
+    interrupt_import(cluster, tmp_path, body, 32, 0)
+    execute(cluster, f"KV.PUT c:k {collection_json('set', 0, 4_000)} TYPE {SET}")
+    assert (run_import(cluster, tmp_path, body), execute(cluster, "SCARD c:k")) == (2, 4_000)

@@ -12,7 +12,19 @@ from quorate.cli.import_export.journal import Journal
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.values.elements.elements import SET
 from tests.guarantees.support.commands import always_writable, to_single_values
-from tests.guarantees.support.importing import ImportCluster, Killed, in_parts
+from tests.guarantees.support.importing import (
+    Killed,
+    copied_expiries,
+    copied_siblings,
+    execute,
+    export_bucket,
+    import_cluster,
+    in_parts,
+    interrupt_import,
+    run_import,
+    wall_ms,
+    write_siblings,
+)
 
 MEMBERS = 6
 
@@ -37,16 +49,16 @@ def parts(first_ms: int, by_bucket: bool = True, later_ms: int | None = None) ->
 def test_an_interrupted_import_stores_all_siblings_even_if_some_expire_meanwhile(
     tmp_path, monkeypatch, puts, then, newest
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    cluster.do("KV.BUCKET b ttl=3; wait 1000; PING")
-    cluster.write_siblings("1", "2", "3")
-    cluster.do(then)
-    body = cluster.export()
-    cluster.interrupt(body, puts, 4_000)
-    assert not cluster.run(body)
-    assert cluster.siblings() == [b"1", b"2", newest]
-    assert cluster.expiries() == sorted(cluster.expiries())
-    assert cluster.do("wait 2000; INCR c:k; TTL c:k") == 300 and len(set(cluster.expiries())) == 1
+    cluster = import_cluster(monkeypatch, "siblings")
+    execute(cluster, "KV.BUCKET b ttl=3; wait 1000; PING")
+    write_siblings(cluster, "1", "2", "3")
+    execute(cluster, then)
+    body = export_bucket(cluster)
+    interrupt_import(cluster, tmp_path, body, puts, 4_000)
+    assert not run_import(cluster, tmp_path, body)
+    assert copied_siblings(cluster) == [b"1", b"2", newest]
+    assert copied_expiries(cluster) == sorted(copied_expiries(cluster))
+    assert execute(cluster, "wait 2000; INCR c:k; TTL c:k") == 300 and len(set(copied_expiries(cluster))) == 1
 
 
 @pytest.mark.parametrize("puts", [0, 1, 2])
@@ -54,23 +66,23 @@ def test_an_interrupted_import_stores_all_siblings_even_if_some_expire_meanwhile
 def test_a_resumed_import_skips_a_keys_last_siblings_if_its_first_ones_have_expired(
     tmp_path, monkeypatch, puts, left_ms
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl=2)
-    body = siblings(*[(left_ms and cluster.now_ms() + left_ms, True)] * 3)
-    cluster.interrupt(body, puts, 3_000, bucket_ttl=not left_ms)
-    assert not cluster.run(body, bucket_ttl=not left_ms)
-    assert len(cluster.siblings()) == (0 if puts or left_ms == 1_000 else 3)
+    cluster = import_cluster(monkeypatch, "siblings", target_ttl=2)
+    body = siblings(*[(left_ms and wall_ms(cluster) + left_ms, True)] * 3)
+    interrupt_import(cluster, tmp_path, body, puts, 3_000, bucket_ttl=not left_ms)
+    assert not run_import(cluster, tmp_path, body, bucket_ttl=not left_ms)
+    assert len(copied_siblings(cluster)) == (0 if puts or left_ms == 1_000 else 3)
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("puts", [1, 2])
 def test_imported_siblings_keep_a_ttl_that_a_command_gave_to_all_of_them(tmp_path, monkeypatch, puts: int) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    cluster.write_siblings("1", "2", "3")
-    expiry_ms = cluster.do("EXPIRE b:k 50; PEXPIRETIME b:k")
-    body = cluster.export()
-    cluster.interrupt(body, puts, 1_000)
-    assert not cluster.run(body)
-    assert cluster.expiries() == [expiry_ms] * 3
+    cluster = import_cluster(monkeypatch, "siblings")
+    write_siblings(cluster, "1", "2", "3")
+    expiry_ms = execute(cluster, "EXPIRE b:k 50; PEXPIRETIME b:k")
+    body = export_bucket(cluster)
+    interrupt_import(cluster, tmp_path, body, puts, 1_000)
+    assert not run_import(cluster, tmp_path, body)
+    assert copied_expiries(cluster) == [expiry_ms] * 3
 
 
 @pytest.mark.parametrize(
@@ -79,28 +91,28 @@ def test_imported_siblings_keep_a_ttl_that_a_command_gave_to_all_of_them(tmp_pat
 def test_the_expiry_of_an_imported_sibling_does_not_revive_an_older_one(
     tmp_path, monkeypatch, older: str, newer: str, target_ttl: int
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl)
-    cluster.write_siblings(f"1 {older}", f"2 {newer}")
-    assert not cluster.run(cluster.export())
-    older_ms, newer_ms = cluster.expiries()
-    assert cluster.now_ms() + 19_000 < older_ms <= min(newer_ms, cluster.now_ms() + 1000 * target_ttl)
+    cluster = import_cluster(monkeypatch, "siblings", target_ttl)
+    write_siblings(cluster, f"1 {older}", f"2 {newer}")
+    assert not run_import(cluster, tmp_path, export_bucket(cluster))
+    older_ms, newer_ms = copied_expiries(cluster)
+    assert wall_ms(cluster) + 19_000 < older_ms <= min(newer_ms, wall_ms(cluster) + 1000 * target_ttl)
 
 
 @pytest.mark.parametrize("target_ttl", [20, 300])
 def test_siblings_that_shared_an_expiry_still_share_it_after_the_import(tmp_path, monkeypatch, target_ttl: int) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings", target_ttl)
-    expiry_ms = cluster.now_ms() + 50_000
-    assert not cluster.run(siblings((expiry_ms, True), (expiry_ms, False)))
-    assert cluster.expiries() == [expiry_ms] * 2
+    cluster = import_cluster(monkeypatch, "siblings", target_ttl)
+    expiry_ms = wall_ms(cluster) + 50_000
+    assert not run_import(cluster, tmp_path, siblings((expiry_ms, True), (expiry_ms, False)))
+    assert copied_expiries(cluster) == [expiry_ms] * 2
 
 
 def test_resuming_with_a_larger_batch_does_not_revive_expired_rows_that_were_never_sent(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    value = Value(b"v", "", cluster.now_ms() + 1_000, 0, True)
+    cluster = import_cluster(monkeypatch, "siblings")
+    value = Value(b"v", "", wall_ms(cluster) + 1_000, 0, True)
     body = b"".join(write_line(key, [value]) for key in (b"a", b"b", b"k"))
-    cluster.interrupt(body, 1, 2_000)
-    assert not cluster.run(body, batch=4)
-    assert cluster.do("EXISTS c:k") == 0
+    interrupt_import(cluster, tmp_path, body, 1, 2_000)
+    assert not run_import(cluster, tmp_path, body, batch=4)
+    assert execute(cluster, "EXISTS c:k") == 0
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
@@ -108,19 +120,19 @@ def test_resuming_with_a_larger_batch_does_not_revive_expired_rows_that_were_nev
 def test_an_imported_collection_replaces_the_whole_key_or_changes_nothing(
     tmp_path, monkeypatch, conflicts, puts
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
-    cluster.do("SADD c:k held")
-    body = parts(cluster.now_ms() + 1_000)
-    cluster.interrupt(body, puts, 2_000)
-    rejected = cluster.run(body)
+    cluster = import_cluster(monkeypatch, conflicts)
+    execute(cluster, "SADD c:k held")
+    body = parts(wall_ms(cluster) + 1_000)
+    interrupt_import(cluster, tmp_path, body, puts, 2_000)
+    rejected = run_import(cluster, tmp_path, body)
     whole = [b"%d" % n for n in range(MEMBERS)]
-    assert (cluster.do("SMEMBERS c:k"), rejected) in ((whole, 0), ([b"held"], MEMBERS))
+    assert (execute(cluster, "SMEMBERS c:k"), rejected) in ((whole, 0), ([b"held"], MEMBERS))
 
 
 def test_a_resumed_import_adds_no_part_of_an_expired_collection(tmp_path: Path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    cluster.do("SADD c:k held")
-    body, save = parts(cluster.now_ms() - 1), Journal.save
+    cluster = import_cluster(monkeypatch, "siblings")
+    execute(cluster, "SADD c:k held")
+    body, save = parts(wall_ms(cluster) - 1), Journal.save
 
     def killed_after_a_batch(journal: Journal) -> None:
         save(journal)
@@ -129,9 +141,9 @@ def test_a_resumed_import_adds_no_part_of_an_expired_collection(tmp_path: Path, 
 
     with monkeypatch.context() as patch:
         patch.setattr(Journal, "save", killed_after_a_batch)
-        cluster.interrupt(body, -1, 0)
-    assert not cluster.run(body)
-    assert cluster.do("SMEMBERS c:k") == [b"held"]
+        interrupt_import(cluster, tmp_path, body, -1, 0)
+    assert not run_import(cluster, tmp_path, body)
+    assert execute(cluster, "SMEMBERS c:k") == [b"held"]
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
@@ -141,20 +153,20 @@ def test_a_resumed_import_adds_no_part_of_an_expired_collection(tmp_path: Path, 
 def test_later_import_parts_do_not_revive_a_deleted_collection(
     tmp_path, monkeypatch, conflicts, puts, ending, then, members
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts, target_ttl=2)
-    cluster.interrupt(parts(0), puts, 0, bucket_ttl=True)
-    cluster.do(f"{ending}; {then}")
-    assert cluster.run(parts(0), bucket_ttl=True) == MEMBERS - 2
-    assert cluster.do("SMEMBERS c:k") == members
+    cluster = import_cluster(monkeypatch, conflicts, target_ttl=2)
+    interrupt_import(cluster, tmp_path, parts(0), puts, 0, bucket_ttl=True)
+    execute(cluster, f"{ending}; {then}")
+    assert run_import(cluster, tmp_path, parts(0), bucket_ttl=True) == MEMBERS - 2
+    assert execute(cluster, "SMEMBERS c:k") == members
 
 
 def test_no_part_of_a_collection_is_imported_after_a_rejected_one(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
+    cluster = import_cluster(monkeypatch, "siblings")
     body = parts(0).replace(b'[\\"3\\"]', b"{")
-    cluster.interrupt(body, 2, 0)
-    cluster.do("SADD c:k a b c d e f")
-    assert cluster.run(body) == MEMBERS - 3
-    assert cluster.do("SCARD c:k") == 9
+    interrupt_import(cluster, tmp_path, body, 2, 0)
+    execute(cluster, "SADD c:k a b c d e f")
+    assert run_import(cluster, tmp_path, body) == MEMBERS - 3
+    assert execute(cluster, "SCARD c:k") == 9
 
 
 @pytest.mark.extended
@@ -165,62 +177,62 @@ def test_no_part_of_a_collection_is_imported_after_a_rejected_one(tmp_path, monk
 def test_a_resumed_import_keeps_a_ttl_that_a_client_has_changed(
     tmp_path, monkeypatch, conflicts, change, pause_ms, puts, batch
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
-    body = in_parts(cluster.now_ms() + 3_000, MEMBERS).replace(b',"bucket_ttl":true', b"")
-    cluster.interrupt(body, puts, 0, batch=batch)
-    expiry_ms = cluster.do(f"{change}; PEXPIRETIME c:k")
+    cluster = import_cluster(monkeypatch, conflicts)
+    body = in_parts(wall_ms(cluster) + 3_000, MEMBERS).replace(b',"bucket_ttl":true', b"")
+    interrupt_import(cluster, tmp_path, body, puts, 0, batch=batch)
+    expiry_ms = execute(cluster, f"{change}; PEXPIRETIME c:k")
     cluster.world.run(pause_ms)
-    assert not cluster.run(body, batch=batch)
-    assert (cluster.do("SCARD c:k"), cluster.do("PEXPIRETIME c:k")) == (100 * MEMBERS, expiry_ms)
+    assert not run_import(cluster, tmp_path, body, batch=batch)
+    assert (execute(cluster, "SCARD c:k"), execute(cluster, "PEXPIRETIME c:k")) == (100 * MEMBERS, expiry_ms)
 
 
 def test_an_import_resumed_with_a_smaller_batch_size_completes_its_collection(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
+    cluster = import_cluster(monkeypatch, "siblings")
     body = write_line(b"a", [Value(b"v", "", 0)]) + in_parts(0, MEMBERS)
-    cluster.interrupt(body, 4, 0, batch=4)
-    assert not cluster.run(body)
-    assert cluster.do("SCARD c:k") == 100 * MEMBERS
+    interrupt_import(cluster, tmp_path, body, 4, 0, batch=4)
+    assert not run_import(cluster, tmp_path, body)
+    assert execute(cluster, "SCARD c:k") == 100 * MEMBERS
 
 
 @always_writable
 def test_a_resumed_import_rejects_the_row_of_an_incremented_key_and_continues(
     tmp_path, monkeypatch, conflicts: str
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
+    cluster = import_cluster(monkeypatch, conflicts)
     body = b"".join(write_line(key, [Value(b"5", "", 0)]) for key in (b"k", b"last"))
-    cluster.interrupt(body, 1, 0)
-    cluster.do("INCR c:k")
-    assert cluster.run(body) == 1
-    assert cluster.do("MGET c:k c:last") == [b"6", b"5"]
+    interrupt_import(cluster, tmp_path, body, 1, 0)
+    execute(cluster, "INCR c:k")
+    assert run_import(cluster, tmp_path, body) == 1
+    assert execute(cluster, "MGET c:k c:last") == [b"6", b"5"]
 
 
 def test_a_collection_is_not_imported_at_all_if_its_first_part_is_rejected(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    assert cluster.run(parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
-    assert cluster.do("EXISTS c:k") == 0
+    cluster = import_cluster(monkeypatch, "siblings")
+    assert run_import(cluster, tmp_path, parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
+    assert execute(cluster, "EXISTS c:k") == 0
 
 
 def test_the_parts_of_a_rejected_row_are_not_added_to_an_earlier_row(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
+    cluster = import_cluster(monkeypatch, "siblings")
     earlier = write_line(b"k", [Value(b'["earlier"]', MEDIA_TYPES[SET], 0)])
-    assert cluster.run(earlier + parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
-    assert cluster.do("SMEMBERS c:k") == [b"earlier"]
+    assert run_import(cluster, tmp_path, earlier + parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
+    assert execute(cluster, "SMEMBERS c:k") == [b"earlier"]
 
 
 def test_an_import_file_may_begin_in_the_middle_of_a_collection(tmp_path, monkeypatch) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    cluster.do("SADD c:k 0")
-    assert not cluster.run(parts(cluster.now_ms() + 50_000).split(b"\n", 1)[1])
-    assert cluster.do("SCARD c:k") == MEMBERS
+    cluster = import_cluster(monkeypatch, "siblings")
+    execute(cluster, "SADD c:k 0")
+    assert not run_import(cluster, tmp_path, parts(wall_ms(cluster) + 50_000).split(b"\n", 1)[1])
+    assert execute(cluster, "SCARD c:k") == MEMBERS
 
 
 @pytest.mark.parametrize(("first_ms", "later_ms", "members"), [(-1, 50_000, 0), (50_000, -1, MEMBERS)])
 def test_parts_exported_by_an_earlier_release_get_the_ttl_of_the_first_part(
     tmp_path, monkeypatch, first_ms: int, later_ms: int, members: int
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, "siblings")
-    assert not cluster.run(parts(cluster.now_ms() + first_ms, False, cluster.now_ms() + later_ms))
-    assert cluster.do("SCARD c:k") == members
+    cluster = import_cluster(monkeypatch, "siblings")
+    assert not run_import(cluster, tmp_path, parts(wall_ms(cluster) + first_ms, False, wall_ms(cluster) + later_ms))
+    assert execute(cluster, "SCARD c:k") == members
 
 
 @to_single_values
@@ -228,8 +240,8 @@ def test_parts_exported_by_an_earlier_release_get_the_ttl_of_the_first_part(
 def test_an_import_into_a_bucket_without_siblings_stores_the_newest_sibling(
     tmp_path, monkeypatch, conflicts: str, puts: int
 ) -> None:
-    cluster = ImportCluster(tmp_path, monkeypatch, conflicts)
-    body = siblings(*[(cluster.now_ms() + 1_000, True)] * 3)
-    cluster.interrupt(body, puts, 2_000)
-    assert not cluster.run(body)
-    assert cluster.siblings() == [b"2"]
+    cluster = import_cluster(monkeypatch, conflicts)
+    body = siblings(*[(wall_ms(cluster) + 1_000, True)] * 3)
+    interrupt_import(cluster, tmp_path, body, puts, 2_000)
+    assert not run_import(cluster, tmp_path, body)
+    assert copied_siblings(cluster) == [b"2"]

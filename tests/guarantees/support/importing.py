@@ -79,61 +79,72 @@ def sink_of(calls: Calls, bucket: bytes = b"b") -> BucketSink:
     return BucketSink(access_with(calls), bucket)
 
 
-class ImportCluster(RedisCluster):
-    """Copies the bucket `b` to `c`. The importer has the nodes' clock."""
+def import_cluster(patch: pytest.MonkeyPatch, conflicts: str, target_ttl: int = 300) -> RedisCluster:
+    """Return a cluster for copying the bucket `b` to `c`. The importer gets the nodes' clock."""
+    cluster = RedisCluster(f"conflicts={conflicts}", "ttl=100")
+    execute(cluster, f"KV.BUCKET c conflicts={conflicts} ttl={target_ttl}; wait 1000; PING")
+    patch.setattr(importer, "time", SimpleNamespace(time=lambda: wall_ms(cluster) / 1000))
+    return cluster
 
-    def __init__(self, folder: Path, patch: pytest.MonkeyPatch, conflicts: str, target_ttl: int = 300) -> None:
-        super().__init__(f"conflicts={conflicts}", "ttl=100")
-        self.do(f"KV.BUCKET c conflicts={conflicts} ttl={target_ttl}; wait 1000; PING")
-        self._folder = folder
-        patch.setattr(importer, "time", SimpleNamespace(time=lambda: self.now_ms() / 1000))
 
-    def now_ms(self) -> int:
-        return self.ports[1].wall_ms()
+def wall_ms(cluster: RedisCluster) -> int:
+    return cluster.ports[1].wall_ms()
 
-    def do(self, lines: str, key: str = "") -> Any:
-        reply = self.call(self.first, lines.replace("@", key))
-        assert not isinstance(reply, Exception), lines
-        return reply
 
-    def export(self) -> bytes:
-        async def lines() -> bytes:
-            source = BucketSource(access_with(Calls(self, (1, 2))), b"b")
-            return b"".join([line async for line in Exporter(source, RetryWindow()).lines()])
+def execute(cluster: RedisCluster, lines: str, key: str = "") -> Any:
+    reply = cluster.call(cluster.first, lines.replace("@", key))
+    assert not isinstance(reply, Exception), lines
+    return reply
 
-        return asyncio.run(lines())
 
-    def load(self, body: bytes, calls: type[Calls] = Calls, last: int = 0, rejected: int = 0) -> None:
-        """Import into `c`. The import is killed after `last` replies."""
-        assert import_file(self._folder, body, sink_of(calls(self, last=last), b"c")).rejected == rejected
+def export_bucket(cluster: RedisCluster) -> bytes:
+    async def lines() -> bytes:
+        source = BucketSource(access_with(Calls(cluster, (1, 2))), b"b")
+        return b"".join([line async for line in Exporter(source, RetryWindow()).lines()])
 
-    def run(self, body: bytes, puts: int = -1, batch: int = 1, bucket_ttl: bool = False) -> int:
-        """Import into `c`, and return the number of rejected rows. The import is killed before put number `puts`."""
-        left = iter(range(puts, -1000, -1))
+    return asyncio.run(lines())
 
-        class Sink(BucketSink):
-            async def put(self, *arguments):
-                if next(left) == 0:
-                    raise Killed
-                return await super().put(*arguments)
 
-        return import_file(self._folder, body, Sink(access_with(Calls(self)), b"c"), batch, bucket_ttl).rejected
+def load_export(
+    cluster: RedisCluster, folder: Path, body: bytes, calls: type[Calls] = Calls, last: int = 0, rejected: int = 0
+) -> None:
+    """Import into `c`. The import is killed after `last` replies."""
+    assert import_file(folder, body, sink_of(calls(cluster, last=last), b"c")).rejected == rejected
 
-    def interrupt(self, body: bytes, puts: int, pause_ms: int, **options) -> None:
-        with pytest.raises(Killed):
-            self.run(body, puts, **options)
-        self.world.run(pause_ms)
 
-    def siblings(self) -> list[bytes]:
-        return [row[0] for row in self.do("KV.GET c:k")[1]]
+def run_import(
+    cluster: RedisCluster, folder: Path, body: bytes, puts: int = -1, batch: int = 1, bucket_ttl: bool = False
+) -> int:
+    """Import into `c`, and return the number of rejected rows. The import is killed before put number `puts`."""
+    left = iter(range(puts, -1000, -1))
 
-    def expiries(self) -> list[int]:
-        return [row[3] for row in self.do("KV.GET c:k")[1]]
+    class Sink(BucketSink):
+        async def put(self, *arguments):
+            if next(left) == 0:
+                raise Killed
+            return await super().put(*arguments)
 
-    def write_siblings(self, *puts: str) -> None:
-        seen = self.do("KV.GET b:k")[0].decode()
-        for node, put in zip(self.preference_list(b"k")[0], puts, strict=False):
-            assert isinstance(self.call(node, f"KV.PUT b:k {put} CTX {seen}"), bytes)
+    return import_file(folder, body, Sink(access_with(Calls(cluster)), b"c"), batch, bucket_ttl).rejected
+
+
+def interrupt_import(cluster: RedisCluster, folder: Path, body: bytes, puts: int, pause_ms: int, **options) -> None:
+    with pytest.raises(Killed):
+        run_import(cluster, folder, body, puts, **options)
+    cluster.world.run(pause_ms)
+
+
+def copied_siblings(cluster: RedisCluster) -> list[bytes]:
+    return [row[0] for row in execute(cluster, "KV.GET c:k")[1]]
+
+
+def copied_expiries(cluster: RedisCluster) -> list[int]:
+    return [row[3] for row in execute(cluster, "KV.GET c:k")[1]]
+
+
+def write_siblings(cluster: RedisCluster, *puts: str) -> None:
+    seen = execute(cluster, "KV.GET b:k")[0].decode()
+    for node, put in zip(cluster.preference_list(b"k")[0], puts, strict=False):
+        assert isinstance(cluster.call(node, f"KV.PUT b:k {put} CTX {seen}"), bytes)
 
 
 def in_parts(expiry_ms: int, count: int) -> bytes:

@@ -8,9 +8,11 @@ from functools import partial
 from random import Random
 from typing import Any
 
+from quorate.net.messages import PeerMessage
 from tests.unit.cluster_client import server_of
-from tests.unit.redis_cluster import RedisCluster, on_numbered_key
+from tests.unit.redis_cluster import on_numbered_key, tagged_cluster
 from tests.unit.resp_session import Session, command
+from tests.unit.small_cluster import SmallCluster
 
 WRITES = {
     "INCR @": "GET @",
@@ -58,24 +60,23 @@ def serial_results(state: State, calls: list[Call]) -> Iterator[State]:
             yield from serial_results(after, [other for other in calls if other is not call])
 
 
-class JitteredCluster(RedisCluster):
-    """A healthy cluster. Each link keeps its messages in order, and delays them by up to 12 ms."""
+class RandomRaces:
+    """Runs races in a healthy cluster. Each link keeps its messages in order, and delays them by up to 12 ms."""
 
     def __init__(self, conflicts: str, seed: int) -> None:
         self.random, self.races = Random(seed), 0
         self.free_ms: dict[tuple[int, int], float] = {}
-        super().__init__(f"conflicts={conflicts}")
-        self.follow_tag()
-        self.servers = {node: server_of(self, node) for node in self.nodes}
-        for ports in self.ports.values():
+        self.cluster = tagged_cluster(f"conflicts={conflicts}")
+        self.cluster.interceptor = self._send_with_jitter
+        self.servers = {node: server_of(self.cluster, node) for node in self.cluster.nodes}
+        for ports in self.cluster.ports.values():
             ports.skew_ms += self.random.randrange(3_000) * (seed % 2)
 
-    def one_way_ms(self, sender: int, target: int) -> float:
-        if not self.races:
-            return 1
-        drawn_ms = self.world.now_ms + 1 + 11 * self.random.random() ** 3
+    def _send_with_jitter(self, cluster: SmallCluster, sender: int, target: int, message: PeerMessage) -> None:
+        drawn_ms = cluster.world.now_ms + 1 + 11 * self.random.random() ** 3
         self.free_ms[sender, target] = max(drawn_ms, self.free_ms.get((sender, target), 0) + 0.001)
-        return self.free_ms[sender, target] - self.world.now_ms
+        cluster.link_ms[sender, target] = self.free_ms[sender, target] - cluster.world.now_ms
+        cluster.send_on_link(sender, target, message)
 
     def run_clients(self, *clients: list[str]) -> list[Call]:
         """Each client sends its commands one after the other, to random nodes."""
@@ -84,20 +85,20 @@ class JitteredCluster(RedisCluster):
 
         def send(lines: list[str]) -> None:
             if lines:
-                call = Call(lines[0], self.random.choice(list(self.nodes)), self.world.now_ms + 0.0001)
+                call = Call(lines[0], self.random.choice(list(self.cluster.nodes)), self.cluster.world.now_ms + 0.0001)
                 session = Session(server=self.servers[call.node])
                 words = on_numbered_key(self.races, call.line).replace("#", str(self.random.getrandbits(48))).split()
                 session.connection.data_received(command(*words))
                 waiting.append((call, session, lines[1:]))
 
         for lines in clients:
-            self.world.at(12 * self.random.random() ** 2, partial(send, lines))
+            self.cluster.world.at(12 * self.random.random() ** 2, partial(send, lines))
         while len(calls) < sum(map(len, clients)):
-            self.world.step()
+            self.cluster.world.step()
             for call, session, rest in waiting.copy():
                 if replies := session.replies():
                     waiting.remove((call, session, rest))
-                    call.ended_ms, call.reply = self.world.now_ms, _plain(call.line, replies[0])
+                    call.ended_ms, call.reply = self.cluster.world.now_ms, _plain(call.line, replies[0])
                     calls.append(call)
                     send(rest)
         return calls
@@ -105,9 +106,9 @@ class JitteredCluster(RedisCluster):
     def race(self, before: list[str], puts: list[str], write: str, count: int) -> tuple[str, list[Call], State]:
         """Race `puts` with `count` writes on a new key. The verdict is "serial", "unknown" or "wrong"."""
         self.races += 1
-        self.sent.clear()
+        self.cluster.sent.clear()
         calls = self.run_clients(before) + self.run_clients(*[[put] for put in puts], [write] * count)
-        self.world.run(40)
+        self.cluster.world.run(40)
         kind = "INCR @" if self.run_clients(["GET @"])[0].reply != "WRONGTYPE" else write
         number = self.run_clients([WRITES[kind]])[0].reply
         final = (kind, int(number)) if number else None

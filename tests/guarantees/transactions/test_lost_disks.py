@@ -22,16 +22,28 @@ from quorate.node.node import Node
 from quorate.replica.registers.emptied_note import EMPTIED_KEY
 from quorate.replica.registers.traced_buckets import TRACES_KEY
 from quorate.replica.tombstones.messages import HoldsTreesAsk
-from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, buckets_named_in
+from tests.guarantees.support.transfers import (
+    ACCEPT,
+    EU,
+    bank_cluster,
+    buckets_named_in,
+    execute,
+    force_removal,
+    read_balances,
+    tear_transfer,
+    transfer,
+)
 from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import set_bucket
+from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.register_cluster import lose
+from tests.unit.small_cluster import SmallCluster
 from tests.unit.transaction_cluster import Client
 
 SETTLED_MS = 12_000
 
 
-def start_empty(cluster: TransferCluster, numbers: Sequence[int], pause_ms: float = 0) -> None:
+def start_empty(cluster: MembershipCluster, numbers: Sequence[int], pause_ms: float = 0) -> None:
     cluster.anti_entropy = True
     for number in numbers:
         cluster.wipe(number)
@@ -40,27 +52,27 @@ def start_empty(cluster: TransferCluster, numbers: Sequence[int], pause_ms: floa
         cluster.world.run(pause_ms)
 
 
-def restart(cluster: TransferCluster, numbers: Sequence[int]) -> None:
+def restart(cluster: MembershipCluster, numbers: Sequence[int]) -> None:
     for number in numbers:
         cluster.kill(number)
     cluster.come_back(*numbers)
 
 
-def noted(cluster: TransferCluster) -> list[int]:
+def noted(cluster: MembershipCluster) -> list[int]:
     return [number for number, engine in cluster.engines.items() if (Space.META, EMPTIED_KEY) in engine.data]
 
 
-def warned(cluster: TransferCluster) -> list[int]:
+def warned(cluster: MembershipCluster) -> list[int]:
     return [number for number in cluster.running() if cluster.nodes[number].report()["partial_transactions"]]
 
 
-def read(cluster: TransferCluster, key: str, node: int = 2) -> Any:
+def read(cluster: MembershipCluster, key: str, node: int = 2) -> Any:
     """Return the key's value, or "refused"."""
-    reply = cluster.do(node, "GET", key)
+    reply = execute(cluster, node, "GET", key)
     return reply if reply is None else int(reply) if isinstance(reply, bytes) else "refused"
 
 
-def until_filled(cluster: TransferCluster, *unreadable: str) -> None:
+def until_filled(cluster: MembershipCluster, *unreadable: str) -> None:
     """Run until the emptied nodes are filled and can vote. The `unreadable` keys must be refused throughout."""
 
     def filled() -> bool:
@@ -72,16 +84,16 @@ def until_filled(cluster: TransferCluster, *unreadable: str) -> None:
 
 
 def emptied_region(
-    order: Sequence[int] = EU, pause_ms: float = 0, cluster: TransferCluster | None = None
-) -> TransferCluster:
-    cluster = cluster or TransferCluster()
-    cluster.tear()
+    order: Sequence[int] = EU, pause_ms: float = 0, cluster: MembershipCluster | None = None
+) -> MembershipCluster:
+    cluster = cluster or bank_cluster()
+    tear_transfer(cluster)
     start_empty(cluster, order, pause_ms)
     until_filled(cluster, "b:x", "b:y")
     return cluster
 
 
-def key_on(cluster: TransferCluster, bucket: str, replicas: set[int], without: Sequence[int] = ()) -> str:
+def key_on(cluster: MembershipCluster, bucket: str, replicas: set[int], without: Sequence[int] = ()) -> str:
     view = cluster.nodes[1].view
     for index in count():
         partition = view.ring.partition_of_slot(slot_of_name(canonical_name(bucket.encode(), b"k%d" % index)))
@@ -92,19 +104,19 @@ def key_on(cluster: TransferCluster, bucket: str, replicas: set[int], without: S
     raise AssertionError
 
 
-def five() -> TransferCluster:
-    cluster = TransferCluster(5, ("",), anti_entropy=True)
-    cluster.transfer()
+def five() -> MembershipCluster:
+    cluster = bank_cluster(5, ("",), anti_entropy=True)
+    transfer(cluster)
     return cluster
 
 
-def five_nodes_with_half_transfer(target: str = "b") -> tuple[TransferCluster, str]:
+def five_nodes_with_half_transfer(target: str = "b") -> tuple[MembershipCluster, str]:
     """Return five nodes of which only n1 and n3 hold a transfer's credit, and the key that was credited."""
-    cluster = TransferCluster(5, ("",))
+    cluster = bank_cluster(5, ("",))
     return cluster, tear(cluster, key_on(cluster, "b", set(), without=[1]), key_on(cluster, target, {1, 3}))
 
 
-def tear(cluster: TransferCluster, debited: str, credited: str, missed_too: bytes = b"") -> str:
+def tear(cluster: MembershipCluster, debited: str, credited: str, missed_too: bytes = b"") -> str:
     assert isinstance(Client(cluster, 1).multi([("DECRBY", debited, 30), ("INCRBY", credited, 30)]), list)
     cluster.world.run(2_000)
     name = credited.partition(":")[2].encode()
@@ -127,7 +139,7 @@ def test_a_region_that_lost_all_disks_refuses_only_the_bucket_with_transactions(
         cluster = emptied_region(order, pause_ms)
     cluster.world.run(SETTLED_MS)
     assert [read(cluster, key) for key in ("b:x", "b:y", "locks:a")] == ["refused", "refused", 100]
-    assert cluster.do(1, "SET", "carts:a", 1) == b"OK"
+    assert execute(cluster, 1, "SET", "carts:a", 1) == b"OK"
     assert noted(cluster) == warned(cluster) == list(EU)
     status = cluster.call(cluster.nodes[2].status).document
     (line,) = [line for line in problems_of(status) if "half-applied" in line]
@@ -170,32 +182,32 @@ def test_keys_blocked_by_lost_disks_stay_blocked_after_a_restart(restarted: Sequ
 
 @pytest.mark.slow
 def test_a_blocked_bucket_can_be_deleted_and_restored_immediately() -> None:
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     backup = [(b"b", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
     emptied_region(cluster=cluster)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b"], reply)), Admin)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].restore(backup, reply)), Admin)
-    cluster.transfer()
-    assert cluster.balances("b:x", "b:y", "locks:a") == [70, 130, 100]
+    transfer(cluster)
+    assert read_balances(cluster, "b:x", "b:y", "locks:a") == [70, 130, 100]
     assert noted(cluster) == warned(cluster) == []
 
 
-def step(cluster: TransferCluster, name: BucketEpochStep, bucket: bytes = b"b", staged: int = 0) -> Any:
+def step(cluster: MembershipCluster, name: BucketEpochStep, bucket: bytes = b"b", staged: int = 0) -> Any:
     return cluster.call(lambda reply: cluster.nodes[2].change_bucket_epoch(bucket, name, staged, reply))
 
 
-def replace_keys(cluster: TransferCluster, bucket: bytes = b"b") -> None:
+def replace_keys(cluster: MembershipCluster, bucket: bytes = b"b") -> None:
     assert isinstance(step(cluster, "swap", bucket, step(cluster, "stage", bucket).document["staged"]), Admin)
 
 
-def accept(cluster: TransferCluster, numbers: Sequence[int]) -> None:
+def accept(cluster: MembershipCluster, numbers: Sequence[int]) -> None:
     options, cluster.options = cluster.options, replace(cluster.options, accept_partial_transactions=True)
     restart(cluster, numbers)
     cluster.run_until(lambda: not noted(cluster), "they drop their notes")
     cluster.options = options
 
 
-def held() -> tuple[TransferCluster, str]:
+def held() -> tuple[MembershipCluster, str]:
     cluster, credited = five_nodes_with_half_transfer()
     start_empty(cluster, (1, 3))
     until_filled(cluster, credited)
@@ -251,12 +263,12 @@ def test_other_buckets_stay_available_when_lost_disks_block_one_bucket() -> None
     replace_keys(cluster, b"c")
     assert isinstance(step(cluster, "rollback", b"c"), Admin)
     shared = key_on(cluster, "locks", {1, 3})
-    assert cluster.do(2, "MSET", shared, 1, "locks:other", 1) == b"OK"
+    assert execute(cluster, 2, "MSET", shared, 1, "locks:other", 1) == b"OK"
     cluster.world.run(SETTLED_MS)
     assert read(cluster, shared) == 1
 
 
-def change(cluster: TransferCluster, bucket: bytes, node: int = 2, **changes: str) -> Any:
+def change(cluster: MembershipCluster, bucket: bytes, node: int = 2, **changes: str) -> Any:
     return cluster.call(lambda reply: cluster.nodes[node].set_bucket(bucket, changes, reply))
 
 
@@ -293,7 +305,7 @@ def test_a_plan_that_started_before_disks_were_lost_waits_for_the_operator(joins
     assert read(cluster, credited) == "refused"
     assert "n1, n3 started with empty disks" in cluster.call(cluster.nodes[2].transfers).document["waiting"][0]
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b", b"c", b"locks"], reply)), Admin)
-    assert cluster.balances(credited) == [None] and not noted(cluster)
+    assert read_balances(cluster, credited) == [None] and not noted(cluster)
 
 
 @pytest.mark.slow
@@ -307,18 +319,18 @@ def test_one_lost_disk_does_not_block_a_plan() -> None:
     start_empty(cluster, [3])
     cluster.wait_to_join(6)
     cluster.begin(2, MembershipChange("join", "n6"))
-    assert cluster.balances("b:x", "b:y") == [70, 130] and not warned(cluster)
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130] and not warned(cluster)
 
 
 @pytest.mark.slow
 def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions() -> None:
-    old, cluster = TransferCluster(5, ("",)), TransferCluster(5, ("",), anti_entropy=True)
-    assert old.do(1, "SET", "b:x", 70) == old.do(1, "SET", "b:y", 130) == b"OK"
+    old, cluster = bank_cluster(5, ("",)), bank_cluster(5, ("",), anti_entropy=True)
+    assert execute(old, 1, "SET", "b:x", 70) == execute(old, 1, "SET", "b:y", 130) == b"OK"
     old.world.run(100)
     backup = [(b"b", key, with_trace(max(filter(None, old.bodies(key))))) for key in (b"x", b"y")]
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b"], reply)), Admin)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].restore(backup, reply)), Admin)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
     start_empty(cluster, (1, 3))
     until_filled(cluster, key_on(cluster, "b", {1, 3}))
     assert warned(cluster) == [1, 3]
@@ -327,7 +339,7 @@ def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions
 @pytest.mark.slow
 @pytest.mark.parametrize("transaction", [True, False])
 def test_a_silent_member_of_another_region_is_assumed_to_have_taken_part_in_transactions(transaction: bool) -> None:
-    cluster = TransferCluster(7, ("eu",) * 6 + ("us",))
+    cluster = bank_cluster(7, ("eu",) * 6 + ("us",))
     for name, region in ((b"b", "eu"), (b"locks", "eu"), (b"c", "us")):
         set_bucket(cluster, name, regions=region)
         cluster.until_steady()
@@ -353,7 +365,7 @@ def test_the_operator_can_unblock_keys_by_accepting_partial_transactions() -> No
     accept(cluster, EU)
     restart(cluster, EU)
     until_filled(cluster)
-    assert cluster.balances("b:x", "b:y") == [70, 100] and not warned(cluster)
+    assert read_balances(cluster, "b:x", "b:y") == [70, 100] and not warned(cluster)
 
 
 @pytest.mark.extended
@@ -366,14 +378,14 @@ def test_membership_changes_after_lost_disks_need_the_operator_to_choose_a_remed
         refusal = cluster.commit(node, MembershipChange("leave", "n3"))
         assert isinstance(refusal, Failure) and "empty disks" in refusal.message
     lose(cluster, (3,))
-    assert isinstance(cluster.force((3,)), Failure)
-    assert isinstance(cluster.force((3,), ACCEPT), Admin)
+    assert isinstance(force_removal(cluster, (3,)), Failure)
+    assert isinstance(force_removal(cluster, (3,), ACCEPT), Admin)
     cluster.until_steady()
     cluster.run_until(lambda: not cluster.nodes[1].storage.emptied.version, "n1 drops its note")
     assert read(cluster, credited) is None
 
 
-def until_released(cluster: TransferCluster) -> None:
+def until_released(cluster: MembershipCluster) -> None:
     """Run until the emptied nodes are filled. Check that none warns, and that no record of the disk loss remains."""
 
     def filled() -> bool:
@@ -393,7 +405,7 @@ def test_disks_that_are_lost_one_after_the_other_need_no_operator() -> None:
         start_empty(cluster, [number])
         assert noted(cluster) == [number]
         until_released(cluster)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 @pytest.mark.slow
@@ -404,14 +416,14 @@ def test_a_power_failure_does_not_count_as_a_lost_disk() -> None:
     start_empty(cluster, [1])
     cluster.come_back(3)
     until_released(cluster)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("silent", [False, True])
 def test_recovery_from_lost_disks_does_not_wait_for_a_member_of_another_region(silent: bool) -> None:
-    cluster = TransferCluster(anti_entropy=True)
-    cluster.transfer()
+    cluster = bank_cluster(anti_entropy=True)
+    transfer(cluster)
     start_empty(cluster, [1])
     cluster.run_until(lambda: cluster.nodes[1].serves, "n1 serves")
     restart(cluster, [1])
@@ -422,7 +434,7 @@ def test_recovery_from_lost_disks_does_not_wait_for_a_member_of_another_region(s
 
 @pytest.mark.slow
 def test_two_lost_disks_need_no_operator_if_there_were_no_transactions() -> None:
-    cluster = TransferCluster(5, ("",), anti_entropy=True)
+    cluster = bank_cluster(5, ("",), anti_entropy=True)
     start_empty(cluster, (1, 3))
     assert noted(cluster) == [1, 3]
     until_released(cluster)
@@ -437,7 +449,7 @@ def test_losing_two_of_five_replicas_loses_no_data() -> None:
         cluster.until_steady()
     start_empty(cluster, (1, 3))
     until_released(cluster)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 @pytest.mark.extended
@@ -453,16 +465,15 @@ def test_founders_and_new_nodes_are_not_marked_as_having_lost_their_disks() -> N
 def test_a_bucket_is_blocked_if_its_replicas_lose_their_disks_and_former_replicas_hold_some_keys() -> None:
     """Former replicas drop their copies one by one after a move, and hand the rest to the emptied ones."""
 
-    class KeyByKey(TransferCluster):
-        def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-            if isinstance(message, HoldsTreesAsk):  # Confirmed trees would let both keys be dropped together.
-                message = replace(message, entries=[])
-            super().transmit(sender, target, message)
+    def confirm_no_trees(cluster: SmallCluster, sender: int, target: int, message: PeerMessage) -> None:
+        if isinstance(message, HoldsTreesAsk):  # Confirmed trees would let both keys be dropped together.
+            message = replace(message, entries=[])
+        cluster.send_on_link(sender, target, message)
 
-    cluster = KeyByKey()
+    cluster = bank_cluster(interceptor=confirm_no_trees)
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
-    cluster.transfer()
+    transfer(cluster)
     set_bucket(cluster, b"b", regions="eu")
 
     def kept() -> set[bytes]:
@@ -478,12 +489,12 @@ def test_a_bucket_is_blocked_if_its_replicas_lose_their_disks_and_former_replica
     assert "bucket 'b'" in cluster.nodes[1].report()["partial_transactions"] and warned(cluster) == list(EU)
     accept(cluster, EU)
     until_filled(cluster)
-    assert cluster.balances("b:x", "b:y") == [None, 130], "the credit has returned without the debit"
+    assert read_balances(cluster, "b:x", "b:y") == [None, 130], "the credit has returned without the debit"
 
 
 @pytest.mark.slow
 def test_a_bucket_without_transactions_needs_no_operator_if_all_its_replicas_are_emptied() -> None:
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     set_bucket(cluster, b"locks", regions="eu")
     cluster.until_steady()
     cluster.world.run(SETTLED_MS)

@@ -14,8 +14,19 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.store import NO_REMEDY, Admin, MembershipChange, Remedy
 from quorate.replica.registers import traced_buckets
 from quorate.values.registers.registers import pending_in
-from tests.guarantees.support.transfers import ACCEPT, EU, TransferCluster, buckets_named_in
+from tests.guarantees.support.transfers import (
+    ACCEPT,
+    EU,
+    bank_cluster,
+    buckets_named_in,
+    execute,
+    force_removal,
+    read_balances,
+    tear_transfer,
+    transfer,
+)
 from tests.unit.bootstrap_cluster import set_bucket
+from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.register_cluster import cut_off, lose
 from tests.unit.transaction_cluster import Client
 
@@ -24,126 +35,126 @@ from tests.unit.transaction_cluster import Client
 
 @pytest.mark.parametrize("arrives, left", [("b:x", [70, 100]), ("b:y", [100, 130])])
 def test_force_refuses_to_keep_half_a_transaction_until_the_operator_accepts_it(arrives: str, left: list[int]) -> None:
-    cluster = TransferCluster()
-    cluster.tear(arrives=arrives)
+    cluster = bank_cluster()
+    tear_transfer(cluster, arrives=arrives)
     assert not any(pending_in(body or b"") for key in (b"x", b"y") for body in cluster.bodies(key))
     version = cluster.ring_now().version
-    assert buckets_named_in(cluster.force()) == ["b"]
+    assert buckets_named_in(force_removal(cluster)) == ["b"]
     preview = cluster.call(lambda reply: cluster.nodes[2].preview_force(["n1", "n3", "n5"], reply))
     assert "--delete-bucket=b" in preview.document["blocked"][0]
     assert cluster.ring_now().version == version
-    assert isinstance(cluster.force(remedy=ACCEPT), Admin)
-    assert cluster.balances("b:x", "b:y") == left
+    assert isinstance(force_removal(cluster, remedy=ACCEPT), Admin)
+    assert read_balances(cluster, "b:x", "b:y") == left
 
 
 @pytest.mark.slow
 def test_a_region_can_return_after_force_was_refused() -> None:
-    cluster = TransferCluster()
-    cluster.tear()
-    assert buckets_named_in(cluster.force()) == ["b"]
+    cluster = bank_cluster()
+    tear_transfer(cluster)
+    assert buckets_named_in(force_removal(cluster)) == ["b"]
     cluster.come_back(*EU)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 @pytest.mark.slow
 def test_force_can_delete_the_affected_bucket_and_a_backup_restores_it() -> None:
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     backup = [(b"b", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
-    cluster.tear()
-    assert isinstance(cluster.force(remedy=Remedy(("b",))), Admin)
-    assert cluster.balances("b:x", "b:y", "locks:a") == [None, None, 100]
+    tear_transfer(cluster)
+    assert isinstance(force_removal(cluster, remedy=Remedy(("b",))), Admin)
+    assert read_balances(cluster, "b:x", "b:y", "locks:a") == [None, None, 100]
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].restore(backup, reply)), Admin)
     cluster.come_back(*EU)
     cluster.world.run(20_000)
-    assert [cluster.do(2, "GET", key) for key in ("b:x", "b:y")] == [b"100", b"100"]
+    assert [execute(cluster, 2, "GET", key) for key in ("b:x", "b:y")] == [b"100", b"100"]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("names", [("b", "carts"), ("b", ""), ("b", "a:b")])
 def test_force_deletes_only_buckets_that_can_have_transactions(names: tuple[str, ...]) -> None:
-    cluster = TransferCluster()
-    cluster.tear()
+    cluster = bank_cluster()
+    tear_transfer(cluster)
     version = cluster.ring_now().version
-    assert cluster.force(remedy=Remedy(names)).kind == "caller"
+    assert force_removal(cluster, remedy=Remedy(names)).kind == "caller"
     assert cluster.ring_now().version == version
 
 
 @pytest.mark.extended
 def test_a_transaction_that_writes_only_one_key_does_not_block_force() -> None:
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     assert isinstance(Client(cluster, 1).multi([("GET", "c:y"), ("INCRBY", "b:x", 1)]), list)
     cluster.world.run(2_000)
     lose(cluster, EU)
-    assert isinstance(cluster.force(), Admin)
-    assert cluster.balances("b:x") == [101]
+    assert isinstance(force_removal(cluster), Admin)
+    assert read_balances(cluster, "b:x") == [101]
 
 
 @pytest.mark.slow
 def test_force_names_an_intact_bucket_that_holds_the_other_half_of_a_transaction() -> None:
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     set_bucket(cluster, b"c", regions="us")
     set_bucket(cluster, b"b", regions="eu")
     cluster.until_steady()
-    cluster.transfer("c:y")
+    transfer(cluster, "c:y")
     lose(cluster, EU)
-    assert buckets_named_in(cluster.force()) == ["c"]
+    assert buckets_named_in(force_removal(cluster)) == ["c"]
 
 
 @pytest.mark.slow
 def test_force_is_refused_if_former_replicas_may_hold_half_of_a_transaction() -> None:
     """Former replicas drop their copies one by one after a move, so the credit could remain without the debit."""
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
-    cluster.transfer()
+    transfer(cluster)
     set_bucket(cluster, b"b", regions="eu")
     cluster.run_until(lambda: cluster.ring_now().transition is None, "it has moved", step_ms=1)
     lose(cluster, EU)
-    assert buckets_named_in(cluster.force()) == ["b"]
-    assert isinstance(cluster.force(remedy=Remedy(("b",))), Admin)
-    assert cluster.balances("b:x", "b:y") == [None, None]
+    assert buckets_named_in(force_removal(cluster)) == ["b"]
+    assert isinstance(force_removal(cluster, remedy=Remedy(("b",))), Admin)
+    assert read_balances(cluster, "b:x", "b:y") == [None, None]
 
 
 @pytest.mark.slow
 def test_transactions_within_an_intact_bucket_do_not_block_force() -> None:
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
-    cluster.transfer()
+    transfer(cluster)
     lose(cluster, EU)
-    assert isinstance(cluster.force(), Admin)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert isinstance(force_removal(cluster), Admin)
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 @pytest.mark.extended
 def test_force_requires_every_affected_bucket_to_be_deleted() -> None:
-    cluster = TransferCluster()
-    cluster.transfer("c:y")
+    cluster = bank_cluster()
+    transfer(cluster, "c:y")
     lose(cluster, EU)
-    assert buckets_named_in(cluster.force()) == ["b", "c"]
-    assert buckets_named_in(cluster.force(remedy=Remedy(("b",)))) == ["c"]
+    assert buckets_named_in(force_removal(cluster)) == ["b", "c"]
+    assert buckets_named_in(force_removal(cluster, remedy=Remedy(("b",)))) == ["c"]
     assert cluster.nodes[2].view.bucket_epochs.changed == 0
 
 
 @pytest.mark.extended
 def test_force_is_refused_if_most_replicas_are_lost_and_accepted_if_only_a_minority_is() -> None:
-    cluster = TransferCluster(3, ("",))
-    cluster.tear((1, 3))
-    assert buckets_named_in(cluster.force((1, 3))) == ["b"]
+    cluster = bank_cluster(3, ("",))
+    tear_transfer(cluster, (1, 3))
+    assert buckets_named_in(force_removal(cluster, (1, 3))) == ["b"]
     cluster.come_back(1)
-    assert isinstance(cluster.force((3,)), Admin)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert isinstance(force_removal(cluster, (3,)), Admin)
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 @pytest.mark.extended
 def test_a_member_with_a_new_disk_counts_as_lost_until_it_has_bootstrapped() -> None:
-    cluster = TransferCluster(3, ("",), anti_entropy=True)
-    cluster.transfer()
+    cluster = bank_cluster(3, ("",), anti_entropy=True)
+    transfer(cluster)
     cluster.kill(3)
     cluster.wipe(1)
     cluster.join(1)
     cluster.world.run(3_000)
-    refusal = cluster.force((3,))
+    refusal = force_removal(cluster, (3,))
     assert buckets_named_in(refusal) == ["b"] and "n1: not filled" in refusal.message
 
 
@@ -152,23 +163,23 @@ def test_a_member_with_a_new_disk_counts_as_lost_until_it_has_bootstrapped() -> 
 def test_removing_a_stopped_region_is_refused_if_it_could_leave_half_a_transaction(
     remedy: Remedy, left: list[int | None]
 ) -> None:
-    cluster, eu = TransferCluster(9, ("eu", "us", "ap")), (1, 4, 7)
-    cluster.tear(eu)
+    cluster, eu = bank_cluster(9, ("eu", "us", "ap")), (1, 4, 7)
+    tear_transfer(cluster, eu)
     leave = MembershipChange("leave", region="eu", stopped=True)
     assert "'b'" in cluster.plan(2, leave)["blocked"][0]
     assert buckets_named_in(cluster.commit(2, leave)) == ["b"]
     leave = MembershipChange("leave", region="eu", stopped=True, remedy=remedy)
     assert not cluster.plan(2, leave)["blocked"]
     cluster.begin(2, leave)
-    assert cluster.balances("b:x", "b:y") == left
+    assert read_balances(cluster, "b:x", "b:y") == left
 
 
 @pytest.mark.extended
 def test_replacing_the_only_replica_of_some_keys_is_refused() -> None:
-    cluster = TransferCluster(3, ("",))
+    cluster = bank_cluster(3, ("",))
     set_bucket(cluster, b"b", n="1")
     cluster.until_steady()
-    assert cluster.do(1, "MSET", *[word for index in range(20) for word in (f"b:{index}", 1)]) == b"OK"
+    assert execute(cluster, 1, "MSET", *[word for index in range(20) for word in (f"b:{index}", 1)]) == b"OK"
     lose(cluster, (3,))
     cluster.wait_to_join(4)
     assert buckets_named_in(cluster.commit(2, MembershipChange("replace", "n3", by="n4", stopped=True))) == ["b"]
@@ -176,43 +187,43 @@ def test_replacing_the_only_replica_of_some_keys_is_refused() -> None:
 
 @pytest.mark.parametrize("damaged", [False, True])
 def test_force_still_refuses_a_bucket_with_past_transactions_after_deletes_and_a_restart(damaged: bool) -> None:
-    cluster = TransferCluster(3, ("",))
-    cluster.transfer()
-    assert cluster.do(1, "DEL", "b:x") == cluster.do(1, "DEL", "b:y") == 1
+    cluster = bank_cluster(3, ("",))
+    transfer(cluster)
+    assert execute(cluster, 1, "DEL", "b:x") == execute(cluster, 1, "DEL", "b:y") == 1
     lose(cluster, (1, 2, 3))
     if damaged:
         cluster.engines[2].data[Space.META, traced_buckets.TRACES_KEY] = b"damaged"
     cluster.come_back(2)
-    assert buckets_named_in(cluster.force((1, 3))) == (["b", "c", "locks"] if damaged else ["b"])
+    assert buckets_named_in(force_removal(cluster, (1, 3))) == (["b", "c", "locks"] if damaged else ["b"])
 
 
 @pytest.mark.extended
 def test_a_deleted_bucket_starts_without_transaction_markers() -> None:
-    cluster = TransferCluster()
-    cluster.transfer()
+    cluster = bank_cluster()
+    transfer(cluster)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply)), Admin)
     lose(cluster, EU)
-    assert isinstance(cluster.force(), Admin)
+    assert isinstance(force_removal(cluster), Admin)
 
 
 @pytest.mark.extended
 def test_restored_records_keep_their_transaction_marker() -> None:
-    cluster = TransferCluster()
-    cluster.transfer()
+    cluster = bank_cluster()
+    transfer(cluster)
     set_bucket(cluster, b"copy", conflicts="none")
     cluster.until_steady()
     backup = [(b"copy", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].restore(backup, reply)), Admin)
     cluster.world.run(500)
     lose(cluster, EU)
-    assert buckets_named_in(cluster.force()) == ["b", "copy"]
+    assert buckets_named_in(force_removal(cluster)) == ["b", "copy"]
 
 
 @pytest.mark.extended
 def test_a_silent_member_is_assumed_to_have_a_transaction_marker() -> None:
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     lose(cluster, (*EU, 4))
-    refusal = cluster.force()
+    refusal = force_removal(cluster)
     assert buckets_named_in(refusal) == ["b", "c", "locks"] and "n4: not answering" in refusal.message
 
 
@@ -222,82 +233,82 @@ def test_force_refuses_all_buckets_if_too_many_have_had_transactions_to_track_th
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(traced_buckets, "TRACED_BUCKETS_MAX", 1)
-    cluster = TransferCluster()
+    cluster = bank_cluster()
     set_bucket(cluster, DEFAULTS, conflicts="none")
     cluster.until_steady()
-    cluster.transfer("other:y")
+    transfer(cluster, "other:y")
     lose(cluster, EU)
-    refusal = cluster.force()
+    refusal = force_removal(cluster)
     assert buckets_named_in(refusal) == ["b", "c", "locks"] and "buckets with the defaults" in refusal.message
     assert "--delete-bucket" not in refusal.message
 
 
 @pytest.mark.slow
 def test_kv_force_and_kv_plan_validate_and_apply_the_option_to_delete_affected_buckets() -> None:
-    cluster = TransferCluster()
-    cluster.tear()
+    cluster = bank_cluster()
+    tear_transfer(cluster)
     force = ("KV.FORCE", '["n1", "n3", "n5"]')
-    assert "half-applied" in str(cluster.do(2, *force, "RUNNING"))
-    assert "unknown field" in str(cluster.do(2, *force, "REMEDY", '{"accept": true}'))
+    assert "half-applied" in str(execute(cluster, 2, *force, "RUNNING"))
+    assert "unknown field" in str(execute(cluster, 2, *force, "REMEDY", '{"accept": true}'))
     assert "need --stopped" in str(
-        cluster.do(2, "KV.PLAN", '{"kind": "leave", "node": "n1", "remedy": {"delete_buckets": ["b"]}}')
+        execute(cluster, 2, "KV.PLAN", '{"kind": "leave", "node": "n1", "remedy": {"delete_buckets": ["b"]}}')
     )
     remedy = ("REMEDY", '{"delete_buckets": ["b"]}')
-    preview = json.loads(cluster.do(2, *force, "PREVIEW", *remedy))
+    preview = json.loads(execute(cluster, 2, *force, "PREVIEW", *remedy))
     assert "blocked" not in preview and "deleted in bucket 'b'" in str(preview["warnings"])
-    assert json.loads(cluster.do(2, *force, *remedy))["forced"]
-    assert cluster.balances("b:x") == [None]
+    assert json.loads(execute(cluster, 2, *force, *remedy))["forced"]
+    assert read_balances(cluster, "b:x") == [None]
 
 
 def test_members_with_new_disks_count_as_lost_until_they_vote_again() -> None:
     """The new disks are filled from the only remaining replica, which has half a transfer."""
-    cluster = TransferCluster(3, ("",))
-    cluster.tear((1, 3))
+    cluster = bank_cluster(3, ("",))
+    tear_transfer(cluster, (1, 3))
     cluster.anti_entropy = True
     for number in (1, 3):
         cluster.wipe(number)
     cluster.come_back(1, 3)
     cluster.run_until(lambda: not any(node.bootstrap.partitions for node in cluster.nodes.values()), "they are filled")
     lose(cluster, (3,))
-    refusal = cluster.force((3,))
+    refusal = force_removal(cluster, (3,))
     assert buckets_named_in(refusal) == ["b"] and "n1: not filled" in refusal.message
 
 
 @pytest.mark.parametrize("clean", [False, True])
 def test_a_restart_of_a_remaining_member_does_not_block_force(clean: bool) -> None:
-    cluster = TransferCluster(3, ("",), anti_entropy=True)
-    cluster.transfer()
+    cluster = bank_cluster(3, ("",), anti_entropy=True)
+    transfer(cluster)
     lose(cluster, (3,))
     if clean:
         cluster.nodes[1].stop()
     cluster.kill(1)
     cluster.come_back(1)
-    assert isinstance(cluster.force((3,)), Admin)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert isinstance(force_removal(cluster, (3,)), Admin)
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 # --- A member that returns after it was forced out does not hand over the buckets that have transactions.
 
 
-def after_force(lost: Sequence[int] = EU, **more: object) -> TransferCluster:
+def after_force(lost: Sequence[int] = EU, **more: object) -> MembershipCluster:
     """Return a cluster after the members in `lost` were forced out. Only they hold the last transfer, a write to
     `locks` and a write to an always-writable bucket."""
-    cluster = TransferCluster(anti_entropy=True, **more)
+    cluster = bank_cluster(anti_entropy=True, **more)
     cut_off(cluster, lost)
-    cluster.transfer()
-    assert cluster.do(1, "SET", "locks:a", 7) == cluster.do(1, "SET", "carts:a", 8) == b"OK"
+    transfer(cluster)
+    assert execute(cluster, 1, "SET", "locks:a", 7) == execute(cluster, 1, "SET", "carts:a", 8) == b"OK"
     lose(cluster, lost)
     cluster.heal()
-    assert isinstance(cluster.force(lost, remedy=NO_REMEDY), Admin)
+    assert isinstance(force_removal(cluster, lost, remedy=NO_REMEDY), Admin)
     return cluster
 
 
-def until_ended(cluster: TransferCluster, numbers: Sequence[int]) -> None:
+def until_ended(cluster: MembershipCluster, numbers: Sequence[int]) -> None:
     cluster.run_until(lambda: set(numbers) <= set(cluster.ended), "they end", 120_000)
     cluster.ended.clear()
 
 
-def buckets_on(cluster: TransferCluster, number: int) -> set[bytes]:
+def buckets_on(cluster: MembershipCluster, number: int) -> set[bytes]:
     return {split_storage_key(key)[1] for key in cluster.held(number)}
 
 
@@ -311,10 +322,10 @@ def test_a_returning_member_withholds_buckets_with_transactions_and_hands_over_t
     if more:
         cluster.call(lambda reply: cluster.nodes[2].set_bucket(DEFAULTS, {"n": "1"}, reply))
         cluster.until_steady()
-    assert cluster.do(2, "INCRBY", "b:x", 0) == 100
+    assert execute(cluster, 2, "INCRBY", "b:x", 0) == 100
     cluster.come_back(*lost)
     until_ended(cluster, lost)
-    assert cluster.balances("b:x", "b:y", "locks:a", "carts:a") == [100, 100, 7, 8]
+    assert read_balances(cluster, "b:x", "b:y", "locks:a", "carts:a") == [100, 100, 7, 8]
     for number in lost:
         assert buckets_on(cluster, number) == cluster.nodes[number].storage.withheld.buckets == {b"b"}
 
@@ -326,11 +337,11 @@ def test_a_removed_member_hands_over_its_transactions_once_the_operator_accepts_
     for _ in range(2):
         cluster.come_back(*EU)
         until_ended(cluster, EU)
-        assert cluster.balances("b:x", "b:y") == [100, 100]
+        assert read_balances(cluster, "b:x", "b:y") == [100, 100]
     cluster.options = replace(cluster.options, accept_partial_transactions=True)
     cluster.come_back(*EU)
     until_ended(cluster, EU)
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]
     assert not any(cluster.held(number) or cluster.nodes[number].storage.withheld.buckets for number in EU)
 
 
@@ -342,18 +353,18 @@ def test_a_returning_member_serves_no_data_during_the_plan_that_removes_it() -> 
     cluster.world.run(15_000)
     assert cluster.nodes[1].view.is_member and cluster.nodes[1].ring().stopped
     for node in (1, 2):
-        cluster.do(node, "GET", "b:y")
-        cluster.do(node, "INCRBY", "b:y", 0)
+        execute(cluster, node, "GET", "b:y")
+        execute(cluster, node, "INCRBY", "b:y", 0)
     cluster.muted.clear()
     until_ended(cluster, EU)
-    assert cluster.balances("b:x", "b:y", "locks:a", "carts:a") == [100, 100, 7, 8]
+    assert read_balances(cluster, "b:x", "b:y", "locks:a", "carts:a") == [100, 100, 7, 8]
 
 
 @pytest.mark.slow
 def test_a_returning_member_keeps_nothing_of_a_deleted_bucket() -> None:
-    cluster = TransferCluster()
-    cluster.tear()
-    assert isinstance(cluster.force(remedy=Remedy(("b",))), Admin)
+    cluster = bank_cluster()
+    tear_transfer(cluster)
+    assert isinstance(force_removal(cluster, remedy=Remedy(("b",))), Admin)
     cluster.until_steady()
     cluster.come_back(*EU)
     until_ended(cluster, EU)
@@ -363,9 +374,9 @@ def test_a_returning_member_keeps_nothing_of_a_deleted_bucket() -> None:
 @pytest.mark.slow
 @pytest.mark.parametrize("change", [MembershipChange("leave", "n1"), MembershipChange("leave", region="eu")])
 def test_a_member_that_leaves_cleanly_hands_over_its_buckets_with_transactions(change: MembershipChange) -> None:
-    cluster = TransferCluster(8)
-    cluster.transfer()
+    cluster = bank_cluster(8)
+    transfer(cluster)
     cluster.begin(2, change)
     until_ended(cluster, [1])
     assert not cluster.held(1) and not cluster.nodes[1].storage.withheld.buckets
-    assert cluster.balances("b:x", "b:y") == [70, 130]
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130]

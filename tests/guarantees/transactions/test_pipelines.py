@@ -13,11 +13,11 @@ from quorate.values.transactions.protocol import RUN_BATCH
 from tests.planted_bugs import caught
 from tests.unit.api.resp.outages import Outage
 from tests.unit.membership_cluster import JOIN
-from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
 
 def redis_cluster(size=3, **more):
-    cluster = GroupCluster(size, **more)
+    cluster = group_cluster(size, **more)
     assert cluster.client(1).call("CONFIG", "SET", "as_redis", "yes") == b"OK"
     cluster.world.run(3_000)
     assert cluster.client(1).call("MSET", "b:x", 0, "c:y", 0) == b"OK"
@@ -49,7 +49,7 @@ def test_a_pipeline_travels_to_the_leader_in_one_message():
     cluster = redis_cluster()
     job = [("HSET", "b:job", "state", "new"), ("EXPIRE", "b:job", 60), ("RPUSH", "c:jobs", "job"), ("GET", "b:x")]
     assert cluster.client(2).pipeline(*job, ("LPOP", "c:jobs")) == [1, 1, 1, b"0", b"job"]
-    assert cluster.count(ForwardPut) == 1
+    assert cluster.count_sent(ForwardPut) == 1
 
 
 def test_the_pushes_of_many_clients_share_one_message():
@@ -58,7 +58,7 @@ def test_the_pushes_of_many_clients_share_one_message():
     for client in clients:
         client.send(["RPUSH", "b:jobs", "job"])
     assert [client.reply() for client in clients] == list(range(1, 21))
-    assert cluster.count(ForwardPut) == 1
+    assert cluster.count_sent(ForwardPut) == 1
 
 
 def test_a_read_sees_what_an_earlier_script_wrote_to_an_undeclared_key():

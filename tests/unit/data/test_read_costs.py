@@ -119,14 +119,14 @@ def lines(text: str) -> list[str]:
     return [line.strip() for line in text.strip().replace("\n", ";").split(";")]
 
 
-class FilledCluster(TableCluster):
-    """One node whose bucket b has `keys` keys of each kind, and a large collection of each type."""
+class DataSet:
+    """The data whose reads are measured: `keys` keys of each kind and a large collection of each type, on one node."""
 
     def __init__(self, conflicts: Any, keys: int) -> None:
         defaults = BucketProperties(conflicts=conflicts, strict=conflicts == "none", n=1, r=1, w=1)
-        super().__init__(1, defaults=defaults, options=NodeOptions(page_fanout=8), partitions=4)
+        self.cluster = TableCluster(1, defaults=defaults, options=NodeOptions(page_fanout=8), partitions=4)
         self.keys = keys
-        self.redis = ClusterClient(self, server_of(self, 1))
+        self.redis = ClusterClient(self.cluster, server_of(self.cluster, 1))
         names = [f"m{number:05}" for number in range(keys * MEMBERS_PER_KEY)]
         self.do("KV.INDEX CREATE b n n NUMBER", "KV.FEED ON b", "SADD b:few m00005 m00006 other")
         for prefix in ("k", "{t}"):
@@ -149,7 +149,7 @@ class FilledCluster(TableCluster):
             self.do("COPY b:h b:timed", f"HEXPIRE b:timed 1000 FIELDS {len(names)} " + " ".join(names))
             self.do("XGROUP CREATE b:x g 0", f"XREADGROUP GROUP g first COUNT {len(names) // 2} STREAMS b:x >")
             self.do("XREADGROUP GROUP g last COUNT 3 STREAMS b:x >")
-        self.world.run(1_000)
+        self.cluster.world.run(1_000)
 
     def do(self, *commands: str) -> None:
         for line in commands:
@@ -158,25 +158,25 @@ class FilledCluster(TableCluster):
 
     def add_table(self) -> str:
         """Returns the ARN of the table's stream."""
-        table = self.create(
+        table = self.cluster.create(
             {"pk": "S", "sk": "N", "score": "N", "flag": "S"},
             LocalSecondaryIndexes=[index("local", "pk", "score")],
             GlobalSecondaryIndexes=[index("sparse", "flag")],
             StreamSpecification={"StreamEnabled": True, "StreamViewType": "KEYS_ONLY"},
         )
         for number in range(self.keys // 5):
-            self.create(TableName=f"other{number}")
+            self.cluster.create(TableName=f"other{number}")
         items = [item(pk="p", sk=at, score=-at, **({"flag": "set"} if at < 3 else {})) for at in range(self.keys)]
         for first in range(0, self.keys, 20):
             writes = [{"Put": {"TableName": TABLE, "Item": one}} for one in items[first : first + 20]]
-            self.ask("TransactWriteItems", TransactItems=writes)
-        self.world.run(1_000)
+            self.cluster.ask("TransactWriteItems", TransactItems=writes)
+        self.cluster.world.run(1_000)
         return table["LatestStreamArn"]
 
     @contextmanager
     def counting(self) -> Iterator[list[int]]:
         """Yields [function calls, bytes read from storage], which grow inside the block."""
-        cost, storage = [0, 0], self.nodes[1].storage
+        cost, storage = [0, 0], self.cluster.nodes[1].storage
         random.seed(1)
         storage.cache.clear()
         storage.pages._cache.clear()
@@ -193,7 +193,7 @@ class FilledCluster(TableCluster):
         finally:
             sys.setprofile(None)
 
-    def cost_of(self, read: Callable[[FilledCluster], object]) -> list[int]:
+    def cost_of(self, read: Callable[[DataSet], object]) -> list[int]:
         read(self)  # The first call may import modules.
         with self.counting() as cost:
             read(self)
@@ -216,8 +216,8 @@ def small_steps(monkeypatch: pytest.MonkeyPatch) -> None:
 
 
 @pytest.fixture(scope="module")
-def pair() -> list[FilledCluster]:
-    return [FilledCluster("none", keys) for keys in (SMALL, 10 * SMALL)]
+def pair() -> list[DataSet]:
+    return [DataSet("none", keys) for keys in (SMALL, 10 * SMALL)]
 
 
 def test_the_cost_tests_cover_every_read_command() -> None:
@@ -226,60 +226,60 @@ def test_the_cost_tests_cover_every_read_command() -> None:
     assert {one.name for one in ROUTES if one.method == "GET" and "/v1/buckets/" in one.path} == set(PATHS)
 
 
-def check_commands(pair: list[FilledCluster], commands: list[str]) -> None:
-    assert not grown({line: [one.cost_of(lambda node: node.do(line)) for one in pair] for line in commands})  # noqa: B023
+def check_commands(pair: list[DataSet], commands: list[str]) -> None:
+    assert not grown({line: [one.cost_of(lambda data: data.do(line)) for one in pair] for line in commands})  # noqa: B023
 
 
-def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[FilledCluster]) -> None:
+def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) -> None:
     check_commands(pair, lines(ANY_BUCKET) + lines(WITHOUT_CONFLICTS))
 
 
 @pytest.mark.extended
 def test_redis_reads_in_an_always_writable_bucket_do_not_slow_down_with_unrelated_data() -> None:
-    check_commands([FilledCluster("siblings", keys) for keys in (SMALL, 10 * SMALL)], lines(ANY_BUCKET))
+    check_commands([DataSet("siblings", keys) for keys in (SMALL, 10 * SMALL)], lines(ANY_BUCKET))
 
 
-def test_a_geo_search_that_stops_early_still_skips_members_outside_its_area(pair: list[FilledCluster]) -> None:
+def test_a_geo_search_that_stops_early_still_skips_members_outside_its_area(pair: list[DataSet]) -> None:
     for count in (1, 2, 7, 50):
         search = ["GEOSEARCH", "b:g", "FROMLONLAT", 20, 0, "BYRADIUS", 100, "km"]
         every, some = pair[1].redis.call(*search), pair[1].redis.call(*search, "COUNT", count, "ANY")
         assert len(set(some) & set(every)) == len(some) == min(count, len(every))
 
 
-def test_http_reads_do_not_slow_down_with_unrelated_data(pair: list[FilledCluster]) -> None:
+def test_http_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) -> None:
     costs: dict[str, list[list[int]]] = {name: [] for name in PATHS}
 
-    async def measure(node: FilledCluster) -> None:
-        http = HttpServer(node.nodes[1], node.ports[1], FakeScheduler())
+    async def measure(data: DataSet) -> None:
+        http = HttpServer(data.cluster.nodes[1], data.cluster.ports[1], FakeScheduler())
         listener = await asyncio.get_running_loop().create_server(http, "127.0.0.1", 0)
         url = f"http://127.0.0.1:{listener.sockets[0].getsockname()[1]}/v1/buckets/b/"
         async with listener, aiohttp.ClientSession() as client:
             for name, path in PATHS.items():
-                with node.counting() as cost:
+                with data.counting() as cost:
                     request = asyncio.ensure_future(client.get((url + path).rstrip("/")))
                     while not (await asyncio.wait([request], timeout=0))[0]:
-                        node.world.run(0)
+                        data.cluster.world.run(0)
                 assert request.result().status == 200, await request.result().text()
                 request.result().release()
                 costs[name].append(cost)
         http.abort()
 
-    for node in pair:
-        asyncio.run(measure(node))
+    for data in pair:
+        asyncio.run(measure(data))
     assert not grown(costs)
 
 
-def test_dynamodb_reads_do_not_slow_down_with_unrelated_data(pair: list[FilledCluster]) -> None:
+def test_dynamodb_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) -> None:
     costs: dict[str, list[list[int]]] = {}
-    for node in pair:
-        arn = node.add_table()
+    for data in pair:
+        arn = data.add_table()
         requests = [*REQUESTS, ("DescribeStream", {"StreamArn": arn})]
-        for shard in node.ask("DescribeStream", StreamArn=arn)["StreamDescription"]["Shards"]:
+        for shard in data.cluster.ask("DescribeStream", StreamArn=arn)["StreamDescription"]["Shards"]:
             for kind in ("TRIM_HORIZON", "LATEST"):
                 place = {"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": kind}
-                iterator = node.ask("GetShardIterator", **place)["ShardIterator"]
+                iterator = data.cluster.ask("GetShardIterator", **place)["ShardIterator"]
                 requests += [("GetShardIterator", place), ("GetRecords", {"ShardIterator": iterator, "Limit": 3})]
         for number, (operation, request) in enumerate(requests):
-            cost = node.cost_of(lambda node: node.ask(operation, **request))  # noqa: B023
+            cost = data.cost_of(lambda data: data.cluster.ask(operation, **request))  # noqa: B023
             costs.setdefault(f"{number}: {operation}", []).append(cost)
     assert not grown(costs)

@@ -23,7 +23,7 @@ TABLE = BucketTable(
 )
 
 
-class Cluster(ScriptedNode):
+class BucketTableNode(ScriptedNode):
     """A node that shows and changes the properties in `table`."""
 
     def __init__(self) -> None:
@@ -41,25 +41,25 @@ class Cluster(ScriptedNode):
 
 
 @pytest.fixture
-def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster]:
+def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[BucketTableNode]:
     monkeypatch.setattr(cluster_link, "POLL_INTERVAL_S", 0.0)
-    made = Cluster()
+    made = BucketTableNode()
     yield made
     made.close()
 
 
-def restore(cluster: Cluster, empty: bool, *names: bytes) -> None:
+def restore(cluster: BucketTableNode, empty: bool, *names: bytes) -> None:
     source, target = names or (b"", b"")
     with ClusterLink(cluster.address, None) as link:
         restore_properties(TABLE, source, target, empty, link)
 
 
-def settings(cluster: Cluster) -> Any:
+def settings(cluster: BucketTableNode) -> Any:
     return cluster.table.defaults, cluster.table.buckets
 
 
 def test_a_restore_into_an_empty_cluster_sets_all_bucket_properties(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: BucketTableNode, capfd: pytest.CaptureFixture[str]
 ) -> None:
     restore(cluster, True)
     assert settings(cluster) == (TABLE.defaults, TABLE.buckets)
@@ -68,7 +68,7 @@ def test_a_restore_into_an_empty_cluster_sets_all_bucket_properties(
 
 
 def test_a_restore_into_a_cluster_with_data_keeps_its_bucket_properties(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: BucketTableNode, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.table = BucketTable(buckets={b"my carts": BucketSettings(ttl=9)})
     restore(cluster, False)
@@ -83,7 +83,7 @@ def test_a_restore_into_a_cluster_with_data_keeps_its_bucket_properties(
 
 
 def test_a_merging_restore_drops_no_siblings_and_adds_no_ttls(
-    cluster: Cluster, capfd: pytest.CaptureFixture[str]
+    cluster: BucketTableNode, capfd: pytest.CaptureFixture[str]
 ) -> None:
     table = BucketTable(buckets={**TABLE.buckets, b"safe": BucketSettings(w=3), b"new": BucketSettings(ttl=5)})
     with ClusterLink(cluster.address, None) as link:
@@ -94,7 +94,7 @@ def test_a_merging_restore_drops_no_siblings_and_adds_no_ttls(
 
 @pytest.mark.parametrize("present", ["siblings", "none"])
 def test_a_replacing_restore_cannot_change_conflicts_while_old_keys_are_kept_for_rollback(
-    cluster: Cluster, present: str
+    cluster: BucketTableNode, present: str
 ) -> None:
     cluster.table = before = BucketTable(defaults=BucketSettings(conflicts=present))
     table = BucketTable(buckets={b"first": BucketSettings(durability="fsync"), b"pay": BucketSettings(conflicts="lww")})
@@ -106,7 +106,7 @@ def test_a_replacing_restore_cannot_change_conflicts_while_old_keys_are_kept_for
     assert cluster.table.buckets == table.buckets
 
 
-def test_a_replacing_restore_shortens_ttls_only_after_the_swap(cluster: Cluster) -> None:
+def test_a_replacing_restore_shortens_ttls_only_after_the_swap(cluster: BucketTableNode) -> None:
     cluster.table = BucketTable(defaults=BucketSettings(conflicts="lww", ttl=60))
     table = BucketTable(buckets={b"short": BucketSettings(ttl=5, conflicts="siblings"), b"long": BucketSettings(ttl=0)})
     with ClusterLink(cluster.address, None) as link:
@@ -116,7 +116,7 @@ def test_a_replacing_restore_shortens_ttls_only_after_the_swap(cluster: Cluster)
     assert cluster.table.buckets == table.buckets
 
 
-def test_a_bucket_restored_under_another_name_gets_its_properties(cluster: Cluster) -> None:
+def test_a_bucket_restored_under_another_name_gets_its_properties(cluster: BucketTableNode) -> None:
     restore(cluster, False, b"pay", b"before")
     assert settings(cluster) == (BucketSettings(), {b"before": TABLE.buckets[b"pay"]})
     restore(cluster, True, b"my carts", b"before")
@@ -133,7 +133,7 @@ DEFAULT_SETTINGS = [
 @pytest.mark.parametrize("before", [*DEFAULT_SETTINGS, BucketSettings(n=2, r=1)])
 @pytest.mark.parametrize("here", DEFAULT_SETTINGS)
 def test_a_restored_bucket_keeps_the_properties_that_it_had_inherited(
-    cluster: Cluster, before: BucketSettings, here: BucketSettings
+    cluster: BucketTableNode, before: BucketSettings, here: BucketSettings
 ) -> None:
     table = BucketTable(defaults=before)
     with ClusterLink(cluster.address, None) as link:

@@ -19,7 +19,19 @@ from quorate.values.elements.changes import ADD, IF_ABSENT, IF_PRESENT, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
-from tests.unit.outcome_cluster import KEY, KINDS, WRITABLE, OutcomeCluster, kind_of
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.outcome_cluster import (
+    KEY,
+    KINDS,
+    WRITABLE,
+    execute,
+    kind_of,
+    outcome_cluster,
+    overwrite,
+    read_context,
+    resume_nodes,
+    stop_nodes,
+)
 from tests.unit.resp_session import command
 from tests.unit.small_cluster import messages_to, no_messages
 
@@ -37,28 +49,28 @@ from tests.unit.small_cluster import messages_to, no_messages
     ],
 )
 def test_fallbacks_accept_writes_and_refuse_removals(conflicts: str, write: str, removals: list[str]) -> None:
-    cluster = OutcomeCluster(5, conflicts)
+    cluster = outcome_cluster(5, conflicts)
     fallback = cluster.others[0]
-    cluster.do(fallback, write)
-    cluster.stop(*cluster.replicas)
+    execute(cluster, fallback, write)
+    stop_nodes(cluster, *cluster.replicas)
     of_another_member = write.replace(" m", " n").replace(" f ", " g ")
-    assert not isinstance(cluster.do(fallback, of_another_member), Exception)
+    assert not isinstance(execute(cluster, fallback, of_another_member), Exception)
     for removal in removals:
-        assert str(cluster.do(fallback, removal)).startswith("UNAVAILABLE"), removal
-    cluster.resume(*cluster.replicas)
-    assert cluster.do(fallback, "EXISTS b:k") == 1
-    assert cluster.do(fallback, "TTL b:k") == -1
+        assert str(execute(cluster, fallback, removal)).startswith("UNAVAILABLE"), removal
+    resume_nodes(cluster, *cluster.replicas)
+    assert execute(cluster, fallback, "EXISTS b:k") == 1
+    assert execute(cluster, fallback, "TTL b:k") == -1
 
 
 @pytest.mark.parametrize("conflicts", WRITABLE)
 def test_fallbacks_accept_a_delete_whose_context_covers_the_value(conflicts: str) -> None:
-    cluster = OutcomeCluster(5, conflicts)
+    cluster = outcome_cluster(5, conflicts)
     fallback = cluster.others[0]
     cluster.put(fallback, KEY, b"v")
-    context = cluster.context(fallback)
-    cluster.stop(*cluster.replicas)
+    context = read_context(cluster, fallback)
+    stop_nodes(cluster, *cluster.replicas)
     assert kind_of(cluster.delete(fallback, KEY, context)) == "done"
-    cluster.resume(*cluster.replicas)
+    resume_nodes(cluster, *cluster.replicas)
     assert cluster.values(fallback, KEY) == []
 
 
@@ -66,22 +78,22 @@ def test_fallbacks_accept_a_delete_whose_context_covers_the_value(conflicts: str
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 def test_fallbacks_refuse_a_delete_whose_context_covers_only_their_own_write(conflicts: str) -> None:
-    cluster = OutcomeCluster(5, conflicts)
+    cluster = outcome_cluster(5, conflicts)
     fallback = cluster.others[0]
     cluster.put(fallback, KEY, b"v")
-    cluster.stop(*cluster.replicas)
+    stop_nodes(cluster, *cluster.replicas)
     assert kind_of(cluster.put(fallback, KEY, b"w")) == "done"
-    assert kind_of(cluster.delete(fallback, KEY, cluster.context(fallback))) == "unavailable"
+    assert kind_of(cluster.delete(fallback, KEY, read_context(cluster, fallback))) == "unavailable"
 
 
 @pytest.mark.extended
 def test_a_replica_that_has_lost_its_disk_does_not_count_for_a_delete() -> None:
-    cluster = OutcomeCluster(7, "siblings")
+    cluster = outcome_cluster(7, "siblings")
     emptied = cluster.replicas[0]
     cluster.put(emptied, KEY, b"v")
-    cluster.stop(*cluster.replicas)
+    stop_nodes(cluster, *cluster.replicas)
     cluster.wipe(emptied)
-    cluster.resume(emptied)
+    resume_nodes(cluster, emptied)
     for node in (emptied, cluster.others[0]):
         assert kind_of(cluster.delete(node, KEY, None)) == "unavailable"
 
@@ -92,14 +104,14 @@ def test_a_replica_that_has_lost_its_disk_does_not_count_for_a_delete() -> None:
 @pytest.mark.parametrize("delete", [False, True])
 @pytest.mark.parametrize("restart", [False, True])
 def test_a_retried_write_is_not_applied_again(conflicts: str, writes: int, delete: bool, restart: bool) -> None:
-    cluster = OutcomeCluster(3, conflicts)
+    cluster = outcome_cluster(3, conflicts)
     value = b"" if delete else b"first"
     cluster.put(1, KEY, b"before")
     cluster.put(1, KEY, value, operation=7, delete=delete)
-    cluster.overwrite(writes)
+    overwrite(cluster, writes)
     if restart:
-        cluster.stop(1, 2, 3)
-        cluster.resume(1, 2, 3)
+        stop_nodes(cluster, 1, 2, 3)
+        resume_nodes(cluster, 1, 2, 3)
     for node in (1, 2, 3):
         result = cluster.put(node, KEY, value, operation=7, delete=delete, repeated=True)
         assert kind_of(result) in ("done", "unknown")
@@ -108,11 +120,11 @@ def test_a_retried_write_is_not_applied_again(conflicts: str, writes: int, delet
 
 @pytest.mark.parametrize("condition", [IF_ABSENT, IF_PRESENT])
 def test_a_retried_conditional_write_has_an_unknown_outcome_if_its_operation_id_was_dropped(condition: int) -> None:
-    cluster = OutcomeCluster(3, "none")
+    cluster = outcome_cluster(3, "none")
     if condition == IF_PRESENT:
         cluster.put(1, KEY, b"before")
     cluster.put(1, KEY, b"first", operation=7, condition=condition)
-    cluster.overwrite(REGISTER_OPERATIONS_MAX)
+    overwrite(cluster, REGISTER_OPERATIONS_MAX)
     assert kind_of(cluster.put(1, KEY, b"first", operation=7, condition=condition, repeated=True)) == "unknown"
     assert cluster.values(1, KEY) == [b"later"]
 
@@ -121,9 +133,9 @@ def test_a_retried_conditional_write_has_an_unknown_outcome_if_its_operation_id_
 @pytest.mark.parametrize("conflicts", KINDS)
 @pytest.mark.parametrize("writes", [1, 100])
 def test_a_retry_is_recognised_even_if_it_is_not_marked_as_one(conflicts: str, writes: int) -> None:
-    cluster = OutcomeCluster(3, conflicts)
+    cluster = outcome_cluster(3, conflicts)
     cluster.put(1, KEY, b"first", operation=7)
-    cluster.overwrite(writes)
+    overwrite(cluster, writes)
     assert kind_of(cluster.put(2, KEY, b"first", operation=7)) in ("done", "unknown")
     assert cluster.values(1, KEY) == [b"later"]
 
@@ -131,13 +143,13 @@ def test_a_retry_is_recognised_even_if_it_is_not_marked_as_one(conflicts: str, w
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
 def test_a_replica_that_missed_the_first_attempt_does_not_apply_the_retry(conflicts: str) -> None:
-    cluster = OutcomeCluster(3, conflicts)
+    cluster = outcome_cluster(3, conflicts)
     first, second, third = cluster.replicas
-    cluster.stop(third)
+    stop_nodes(cluster, third)
     cluster.put(first, KEY, b"first", operation=7)
-    cluster.overwrite(100)
-    cluster.stop(first)
-    cluster.resume(third)
+    overwrite(cluster, 100)
+    stop_nodes(cluster, first)
+    resume_nodes(cluster, third)
     assert kind_of(cluster.put(third, KEY, b"first", operation=7, repeated=True)) in ("done", "unknown")
     assert cluster.values(second, KEY) == [b"later"]
 
@@ -145,10 +157,10 @@ def test_a_replica_that_missed_the_first_attempt_does_not_apply_the_retry(confli
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
 def test_a_retry_whose_first_attempt_never_arrived_succeeds_on_a_busy_key(conflicts: str) -> None:
-    cluster = OutcomeCluster(3, conflicts)
+    cluster = outcome_cluster(3, conflicts)
     first, second, _ = cluster.replicas
-    cluster.overwrite(150)
-    cluster.stop(first)
+    overwrite(cluster, 150)
+    stop_nodes(cluster, first)
     assert kind_of(cluster.put(second, KEY, b"new", operation=7, repeated=True)) == "done"
     assert cluster.values(second, KEY) == [b"new"]
 
@@ -161,8 +173,8 @@ def test_a_retry_whose_first_attempt_never_arrived_succeeds_on_a_busy_key(confli
 def test_the_age_of_a_retry_decides_its_outcome_if_old_operation_ids_were_dropped(
     conflicts: str, age_ms: int, outcome: str
 ) -> None:
-    cluster = OutcomeCluster(3, conflicts)
-    cluster.overwrite(100)
+    cluster = outcome_cluster(3, conflicts)
+    overwrite(cluster, 100)
     recent = cluster.nodes[cluster.replicas[0]].storage.recent
     for operation in range(2 * GENERATION_ENTRIES_MAX):
         recent.record_write(b"another key", operation, b"", False)
@@ -174,9 +186,9 @@ def test_the_age_of_a_retry_decides_its_outcome_if_old_operation_ids_were_droppe
 
 @pytest.mark.parametrize("conflicts", KINDS)
 def test_a_retry_does_not_revive_a_key_whose_tombstone_was_collected(conflicts: str) -> None:
-    cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
+    cluster = outcome_cluster(3, conflicts, options=OPTIONS)
     cluster.put(1, KEY, b"first", operation=7)
-    cluster.overwrite(1)
+    overwrite(cluster, 1)
     cluster.delete(1, KEY, None)
     cluster.world.run(300)
     cluster.wait(GRACE_HOURS + 1)
@@ -190,16 +202,16 @@ def test_a_retry_does_not_revive_a_key_whose_tombstone_was_collected(conflicts: 
 @pytest.mark.parametrize(("waited_ms", "outcome"), [(50, "done"), (30_000, "unknown"), (10**9, "unknown")])
 @pytest.mark.parametrize("delete", [False, True])
 def test_the_python_client_sends_the_age_of_a_retry(waited_ms: int, outcome: str, delete: bool) -> None:
-    cluster = OutcomeCluster(3, "siblings")
-    cluster.overwrite(2)
-    cluster.stop(1, 2, 3)
-    cluster.resume(1, 2, 3)
+    cluster = outcome_cluster(3, "siblings")
+    overwrite(cluster, 2)
+    stop_nodes(cluster, 1, 2, 3)
+    resume_nodes(cluster, 1, 2, 3)
     head = command("KV.DEL", "b:k", "OP", 7) if delete else command("KV.PUT", "b:k", "v", "OP", 7)
     write = Command("write", b"*%d%b" % (int(head[1:2]) + 2, head[2:]), bytes, Safety.REPLAYABLE, dated=True)
     write.payload(1_000, 5.0)
     write.may_be_done = True
     words = write.payload(1_000, 5.0 + waited_ms).split(b"\r\n")[2::2]
-    reply = cluster.do(1, b" ".join(words).decode())
+    reply = execute(cluster, 1, b" ".join(words).decode())
     assert str(reply).startswith("UNKNOWN") == (outcome == "unknown")
     assert (cluster.values(1, KEY) == [b"later"]) == (outcome == "unknown")
 
@@ -208,29 +220,29 @@ def test_the_python_client_sends_the_age_of_a_retry(waited_ms: int, outcome: str
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
 def test_a_region_whose_replicas_are_down_refuses_a_removal_or_forwards_it_to_another(removal: str) -> None:
-    cluster = OutcomeCluster(10, "siblings", regions=("eu", "us"))
+    cluster = outcome_cluster(10, "siblings", regions=("eu", "us"))
     placement = cluster.nodes[1].coordinator.place(cluster.nodes[1].view.bucket(b"b"), b"b", KEY)[1]
     fallback = placement.fallbacks[0]
-    cluster.do(fallback, "SET b:k v")
-    cluster.stop(*placement.read_replicas)
-    assert cluster.do(fallback, "SET b:k w") == b"OK"
-    refused = str(cluster.do(fallback, removal)).startswith("UNAVAILABLE")
-    cluster.resume(*placement.read_replicas)
-    assert [cluster.do(node, "EXISTS b:k") for node in (1, 2)] == [int(refused)] * 2
+    execute(cluster, fallback, "SET b:k v")
+    stop_nodes(cluster, *placement.read_replicas)
+    assert execute(cluster, fallback, "SET b:k w") == b"OK"
+    refused = str(execute(cluster, fallback, removal)).startswith("UNAVAILABLE")
+    resume_nodes(cluster, *placement.read_replicas)
+    assert [execute(cluster, node, "EXISTS b:k") for node in (1, 2)] == [int(refused)] * 2
 
 
 @pytest.mark.parametrize(
     ("write", "move"), [("SET b:{k}a v", "RENAME b:{k}a b:{k}b"), ("SADD b:{k}a m", "SMOVE b:{k}a b:{k}b m")]
 )
 def test_a_move_whose_removal_is_refused_is_not_reported_as_not_done(write: str, move: str) -> None:
-    cluster = OutcomeCluster(5, "siblings")
+    cluster = outcome_cluster(5, "siblings")
     replicas, (fallback, _) = cluster.preference_list(b"{k}a")
-    cluster.stop(*replicas)
-    cluster.do(fallback, write)
-    reply = str(cluster.do(fallback, move))
-    cluster.resume(*replicas)
-    assert cluster.do(fallback, "EXISTS b:{k}a") == 1
-    assert reply.startswith("UNKNOWN" if cluster.do(fallback, "EXISTS b:{k}b") else "UNAVAILABLE")
+    stop_nodes(cluster, *replicas)
+    execute(cluster, fallback, write)
+    reply = str(execute(cluster, fallback, move))
+    resume_nodes(cluster, *replicas)
+    assert execute(cluster, fallback, "EXISTS b:{k}a") == 1
+    assert reply.startswith("UNKNOWN" if execute(cluster, fallback, "EXISTS b:{k}b") else "UNAVAILABLE")
 
 
 @pytest.mark.sample(2)
@@ -246,47 +258,47 @@ def test_a_move_whose_removal_is_refused_is_not_reported_as_not_done(write: str,
     ],
 )
 def test_a_single_replica_that_missed_a_write_cannot_remove_it(conflicts: str, write: str, removal: str) -> None:
-    cluster = OutcomeCluster(6, conflicts)
+    cluster = outcome_cluster(6, conflicts)
     first, second, last = cluster.replicas
-    cluster.stop(last)
-    cluster.do(first, write)
-    cluster.stop(first, second, cluster.others[0])  # The fallback has the hint.
-    cluster.resume(last)
+    stop_nodes(cluster, last)
+    execute(cluster, first, write)
+    stop_nodes(cluster, first, second, cluster.others[0])  # The fallback has the hint.
+    resume_nodes(cluster, last)
     for node in (cluster.others[1], cluster.replicas[2]):
-        assert str(cluster.do(node, removal)).startswith("UNAVAILABLE")
+        assert str(execute(cluster, node, removal)).startswith("UNAVAILABLE")
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "PEXPIRE b:k 5"])
 def test_a_single_replica_that_holds_the_value_can_remove_it(removal: str) -> None:
-    cluster = OutcomeCluster(5, "siblings")
+    cluster = outcome_cluster(5, "siblings")
     fallback = cluster.others[0]
-    cluster.do(fallback, "SET b:k v")
-    cluster.stop(*cluster.replicas[:2])
-    assert not isinstance(cluster.do(fallback, removal), Exception)
-    cluster.resume(*cluster.replicas[:2])
+    execute(cluster, fallback, "SET b:k v")
+    stop_nodes(cluster, *cluster.replicas[:2])
+    assert not isinstance(execute(cluster, fallback, removal), Exception)
+    resume_nodes(cluster, *cluster.replicas[:2])
     assert cluster.values(fallback, KEY) == []
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("removal", ["DEL b:k", "KV.DEL b:k", "SREM b:k m"])
 def test_a_removal_is_unknown_if_replicas_stop_answering_during_it(removal: str) -> None:
-    cluster = OutcomeCluster(5, "siblings")
+    cluster = outcome_cluster(5, "siblings")
     first, second, third = cluster.replicas
-    cluster.do(first, "SADD b:k m" if "SREM" in removal else "SET b:k v")
+    execute(cluster, first, "SADD b:k m" if "SREM" in removal else "SET b:k v")
     cluster.world.run(100)
     cluster.drops = messages_to({second, third})
-    assert str(cluster.do(first, removal)).startswith(("UNKNOWN", "UNAVAILABLE"))
+    assert str(execute(cluster, first, removal)).startswith(("UNKNOWN", "UNAVAILABLE"))
 
 
 def test_a_delete_needs_only_the_minimum_number_of_replicas() -> None:
-    cluster = OutcomeCluster(5, "siblings")
+    cluster = outcome_cluster(5, "siblings")
     first, second, third = cluster.replicas
-    cluster.stop(third)
+    stop_nodes(cluster, third)
     assert kind_of(cluster.delete(cluster.others[0], KEY, None)) == "done"
     cluster.put(first, KEY, b"v")
-    context = cluster.context(first)
-    cluster.stop(second)
+    context = read_context(cluster, first)
+    stop_nodes(cluster, second)
     assert kind_of(cluster.delete(first, KEY, context)) == "done"
     assert kind_of(cluster.put(first, KEY, b"", delete=True, w=1)) == "done"
 
@@ -295,19 +307,19 @@ def test_a_delete_needs_only_the_minimum_number_of_replicas() -> None:
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("write", ["SET b:k new PX 5000", "SETEX b:k 5 new", "KV.PUT b:k new TTL 5"])
 def test_the_expiry_of_a_value_on_fallbacks_does_not_revive_an_older_one(conflicts: str, write: str) -> None:
-    cluster = OutcomeCluster(5, conflicts)
+    cluster = outcome_cluster(5, conflicts)
     fallback = cluster.others[0]
-    cluster.do(fallback, "SET b:k old")
-    cluster.stop(*cluster.replicas)
-    assert not isinstance(cluster.do(fallback, write), Exception)
-    cluster.resume(*cluster.replicas)
-    assert cluster.do(fallback, "GET b:k") is None
+    execute(cluster, fallback, "SET b:k old")
+    stop_nodes(cluster, *cluster.replicas)
+    assert not isinstance(execute(cluster, fallback, write), Exception)
+    resume_nodes(cluster, *cluster.replicas)
+    assert execute(cluster, fallback, "GET b:k") is None
 
 
 def test_one_replica_is_enough_for_a_put_with_a_ttl() -> None:
-    cluster = OutcomeCluster(5, "siblings")
-    cluster.stop(*cluster.replicas[:2])
-    assert cluster.do(cluster.others[0], "SET b:k v EX 5") == b"OK"
+    cluster = outcome_cluster(5, "siblings")
+    stop_nodes(cluster, *cluster.replicas[:2])
+    assert execute(cluster, cluster.others[0], "SET b:k v EX 5") == b"OK"
 
 
 @pytest.mark.extended
@@ -317,24 +329,24 @@ def test_one_replica_is_enough_for_a_put_with_a_ttl() -> None:
 def test_a_retry_that_is_cut_off_from_its_first_attempt_has_an_unknown_outcome(
     conflicts: str, at_replica: bool
 ) -> None:
-    cluster = OutcomeCluster(6, conflicts)
+    cluster = outcome_cluster(6, conflicts)
     first, second, last = cluster.replicas
-    cluster.stop(last)
+    stop_nodes(cluster, last)
     cluster.put(first, KEY, b"first", operation=7)
-    cluster.overwrite(2)
+    overwrite(cluster, 2)
     away = [first, second, cluster.others[0]]
-    cluster.stop(*away)
+    stop_nodes(cluster, *away)
     if at_replica:
-        cluster.resume(last)
+        resume_nodes(cluster, last)
     node = cluster.others[1]
     assert kind_of(cluster.put(node, KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "unknown"
-    cluster.resume(*away, *([] if at_replica else [last]))
+    resume_nodes(cluster, *away, *([] if at_replica else [last]))
     assert cluster.values(node, KEY) == [b"later"]
 
 
 def test_fallbacks_recognise_a_retry_of_a_write_that_they_hold() -> None:
-    cluster = OutcomeCluster(5, "siblings")
-    cluster.stop(*cluster.replicas)
+    cluster = outcome_cluster(5, "siblings")
+    stop_nodes(cluster, *cluster.replicas)
     for more in ({}, {"repeated": True, "age_ms": 100}):
         assert kind_of(cluster.put(cluster.others[0], KEY, b"v", operation=7, **more)) == "done"
 
@@ -343,29 +355,29 @@ def test_fallbacks_recognise_a_retry_of_a_write_that_they_hold() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("conflicts", WRITABLE)
 def test_a_retry_in_an_isolated_region_has_an_unknown_outcome(conflicts: str) -> None:
-    cluster = OutcomeCluster(6, conflicts, regions=("eu", "us"))
+    cluster = outcome_cluster(6, conflicts, regions=("eu", "us"))
     region_of = cluster.nodes[1].view.region_of
     here = [node for node in cluster.nodes if region_of[node] == region_of[1]]
     there = [node for node in cluster.nodes if node not in here]
-    cluster.stop(*there)
+    stop_nodes(cluster, *there)
     cluster.put(1, KEY, b"first", operation=7)
     cluster.put(1, KEY, b"later")
-    cluster.stop(*here)
-    cluster.resume(*there)
+    stop_nodes(cluster, *here)
+    resume_nodes(cluster, *there)
     assert kind_of(cluster.put(there[0], KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "unknown"
-    cluster.resume(*here)
+    resume_nodes(cluster, *here)
     assert cluster.values(there[0], KEY) == [b"later"]
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
 def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str) -> None:
-    cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
+    cluster = outcome_cluster(3, conflicts, options=OPTIONS)
     cluster.put(1, KEY, b"first", operation=7)
-    cluster.overwrite(REGISTER_OPERATIONS_MAX)
-    cluster.stop(1, 2, 3)
+    overwrite(cluster, REGISTER_OPERATIONS_MAX)
+    stop_nodes(cluster, 1, 2, 3)
     cluster.wait(1)
-    cluster.resume(1, 2, 3)
+    resume_nodes(cluster, 1, 2, 3)
     assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True)) == "unknown"
     assert cluster.values(1, KEY) == [b"later"]
 
@@ -373,20 +385,20 @@ def test_a_retry_that_states_no_age_is_treated_as_arbitrarily_old(conflicts: str
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", KINDS)
 def test_a_put_from_the_second_releases_importer_replaces_a_key_with_a_long_history(conflicts: str) -> None:
-    cluster = OutcomeCluster(3, conflicts, options=OPTIONS)
-    cluster.overwrite(REGISTER_OPERATIONS_MAX + 1)
-    cluster.stop(1, 2, 3)
+    cluster = outcome_cluster(3, conflicts, options=OPTIONS)
+    overwrite(cluster, REGISTER_OPERATIONS_MAX + 1)
+    stop_nodes(cluster, 1, 2, 3)
     cluster.wait(1)
-    cluster.resume(1, 2, 3)
-    assert not isinstance(cluster.do(1, "KV.PUT b:k row OP 7 TIMEOUT 4500@5:2"), Exception)
+    resume_nodes(cluster, 1, 2, 3)
+    assert not isinstance(execute(cluster, 1, "KV.PUT b:k row OP 7 TIMEOUT 4500@5:2"), Exception)
     assert cluster.values(1, KEY) == [b"row"]
 
 
 @pytest.mark.parametrize("mark", ["900@5:1004", "900@5:2"])
 def test_fallbacks_accept_a_clients_immediate_retry_while_all_replicas_are_down(mark: str) -> None:
-    cluster = OutcomeCluster(5, "siblings")
-    cluster.stop(*cluster.replicas)
-    assert not isinstance(cluster.do(cluster.others[0], f"KV.PUT b:k v OP 7 TIMEOUT {mark}"), Exception)
+    cluster = outcome_cluster(5, "siblings")
+    stop_nodes(cluster, *cluster.replicas)
+    assert not isinstance(execute(cluster, cluster.others[0], f"KV.PUT b:k v OP 7 TIMEOUT {mark}"), Exception)
 
 
 @pytest.mark.sample(1)
@@ -395,9 +407,9 @@ def test_fallbacks_accept_a_clients_immediate_retry_while_all_replicas_are_down(
 def test_a_write_with_an_operation_id_succeeds_in_a_partition_that_is_not_yet_detected(
     conflicts: str, reachable: int
 ) -> None:
-    cluster = OutcomeCluster(5, conflicts)
+    cluster = outcome_cluster(5, conflicts)
     cluster.drops = messages_to(set(cluster.replicas) - {cluster.replicas[reachable]})
-    assert not isinstance(cluster.do(cluster.others[0], "KV.PUT b:k v W 2 OP 7"), Exception)
+    assert not isinstance(execute(cluster, cluster.others[0], "KV.PUT b:k v W 2 OP 7"), Exception)
 
 
 @pytest.mark.extended
@@ -405,7 +417,7 @@ def test_a_write_with_an_operation_id_succeeds_in_a_partition_that_is_not_yet_de
 @pytest.mark.parametrize("conflicts", WRITABLE)
 @pytest.mark.parametrize("answers", [False, True])
 def test_a_retry_in_a_lagging_region_does_not_undo_a_later_write(conflicts: str, answers: bool) -> None:
-    cluster = OutcomeCluster(6, conflicts, regions=("eu", "us"), options=OPTIONS)
+    cluster = outcome_cluster(6, conflicts, regions=("eu", "us"), options=OPTIONS)
     region_of = cluster.nodes[1].view.region_of
     there = [node for node in cluster.nodes if region_of[node] != region_of[1]]
     cluster.drops = writes = messages_to(there, FarWrite | Write | HintedWrite)
@@ -420,10 +432,10 @@ def test_a_retry_in_a_lagging_region_does_not_undo_a_later_write(conflicts: str,
     assert cluster.values(1, KEY) == [b"later"]
 
 
-def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> OutcomeCluster:
+def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> MembershipCluster:
     """Return a cluster in which a node with a fast clock has returned with the first attempt of a put. While it was
     down, the put was retried and then replaced."""
-    cluster = OutcomeCluster(3, conflicts, **more)
+    cluster = outcome_cluster(3, conflicts, **more)
     fast, second, third = cluster.replicas
     cluster.ports[fast].skew_ms = 30_000
     cluster.drops = messages_to({second, third})
@@ -433,7 +445,7 @@ def with_late_attempt(conflicts: str, later: bytes | None, **more: Any) -> Outco
     cluster.drops = no_messages
     assert isinstance(cluster.put(second, KEY, b"old", operation=7, repeated=True, age_ms=5), PutResult)
     assert isinstance(cluster.put(third, KEY, later or b"", delete=later is None), PutResult)
-    cluster.resume(fast)
+    resume_nodes(cluster, fast)
     cluster.get(fast, KEY, r=3)
     cluster.world.run(100)
     return cluster
@@ -450,8 +462,8 @@ def test_a_first_attempt_from_a_fast_clock_does_not_undo_a_later_write(
     cluster.nodes[1].set_bucket(b"b", {"conflicts": becomes}, lambda result: None)
     cluster.run_until(lambda: cluster.bucket_view().properties.conflicts == becomes, "the bucket is converted")
     cluster.until_steady()
-    assert cluster.do(2, "GET b:k") == later
-    assert cluster.do(3, "APPEND b:k !") == len(later or b"") + 1
+    assert execute(cluster, 2, "GET b:k") == later
+    assert execute(cluster, 3, "APPEND b:k !") == len(later or b"") + 1
     assert cluster.values(1, KEY) == [(later or b"") + b"!"]
 
 
@@ -466,22 +478,22 @@ def test_tombstone_collection_also_removes_a_delayed_first_attempt_of_the_delete
 @pytest.mark.parametrize("write", ["INCR b:k", "SADD b:k a", "HSET b:k a 1"])
 def test_a_write_whose_coordinator_dies_before_replicating_is_unknown_and_applied_once(write: str) -> None:
     """The client's node must not repeat it: the first attempt takes effect when the coordinator returns."""
-    cluster = OutcomeCluster(3, "siblings")
+    cluster = outcome_cluster(3, "siblings")
     first, second, third = cluster.replicas
     cluster.drops = messages_to({second, third}, Write)
     cluster.world.at(20, lambda: cluster.kill(first))
-    assert str(cluster.do(second, write)).startswith("UNKNOWN")
+    assert str(execute(cluster, second, write)).startswith("UNKNOWN")
     cluster.drops = no_messages
-    assert cluster.do(second, "EXISTS b:k") == 0
-    cluster.resume(first)
+    assert execute(cluster, second, "EXISTS b:k") == 0
+    resume_nodes(cluster, first)
     cluster.get(first, KEY, r=3)
-    assert cluster.do(second, write) == (2 if write.startswith("INCR") else 0)
+    assert execute(cluster, second, write) == (2 if write.startswith("INCR") else 0)
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("after_ms", [10, 11, 12, 13])
 def test_a_coordinator_that_stops_cleanly_leaves_no_outcome_unknown(after_ms: int) -> None:
-    cluster = OutcomeCluster(4, "siblings")
+    cluster = outcome_cluster(4, "siblings")
     first, second, _ = cluster.replicas
     replies: list[PutResult | Failure] = []
     increment = PutRequest(b"b", KEY, changes=(Change(ADD, COUNTER, 1),))
@@ -492,11 +504,11 @@ def test_a_coordinator_that_stops_cleanly_leaves_no_outcome_unknown(after_ms: in
     cluster.nodes[first].announce_stop(lambda _: cluster.world.at(2, lambda: cluster.kill(first)))
     cluster.world.run(100)
     assert not cluster.ports[first].alive and list(map(kind_of, replies)) == ["done"] * 80
-    cluster.resume(first)
-    assert cluster.nodes[second].connected(first) and cluster.do(first, "GET b:k") == b"80"
+    resume_nodes(cluster, first)
+    assert cluster.nodes[second].connected(first) and execute(cluster, first, "GET b:k") == b"80"
 
 
 def test_a_retry_is_applied_if_no_region_has_seen_its_first_attempt() -> None:
-    cluster = OutcomeCluster(6, "siblings", regions=("eu", "us"))
+    cluster = outcome_cluster(6, "siblings", regions=("eu", "us"))
     assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True, age_ms=20_000)) == "done"
     assert cluster.values(1, KEY) == [b"first"]

@@ -9,15 +9,16 @@ from quorate.dynamo.requests import PutResult
 from quorate.values.elements.changes import ADD, Change
 from quorate.values.elements.elements import HASH
 from quorate.values.requests import PutRequest
-from tests.unit.outcome_cluster import KEY, OutcomeCluster
+from tests.unit.membership_cluster import MembershipCluster
+from tests.unit.outcome_cluster import KEY, execute, outcome_cluster
 
 NAME_BYTES = 32_000
 FIELDS = [HASH + b"%03d" % number + b"." * NAME_BYTES for number in range(ELEMENTS_BYTES_MAX // NAME_BYTES + 2)]
 HALVES = FIELDS[::2], FIELDS[1::2]
 
 
-def with_counters_of_the_second_replica() -> OutcomeCluster:
-    cluster = OutcomeCluster(3, "siblings")
+def with_counters_of_the_second_replica() -> MembershipCluster:
+    cluster = outcome_cluster(3, "siblings")
     second = cluster.replicas[1]
     for half in HALVES:
         request = PutRequest(b"b", KEY, changes=tuple([Change(ADD, field, 50) for field in half]))
@@ -32,4 +33,4 @@ def with_counters_of_the_second_replica() -> OutcomeCluster:
 def test_a_hash_with_many_counters_from_another_node_can_be_given_a_ttl_and_renamed() -> None:
     cluster = with_counters_of_the_second_replica()
     lines = ("EXPIRE b:k 100", "RENAME b:k b:new", "HLEN b:new", "EXISTS b:k")
-    assert [cluster.do(cluster.replicas[0], line) for line in lines] == [1, b"OK", len(FIELDS), 0]
+    assert [execute(cluster, cluster.replicas[0], line) for line in lines] == [1, b"OK", len(FIELDS), 0]

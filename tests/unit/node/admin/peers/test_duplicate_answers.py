@@ -10,15 +10,14 @@ from tests.unit.small_cluster import SmallCluster
 ONE_WAY_MS = 100
 
 
-class DuplicatingCluster(SmallCluster):
-    def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        super().transmit(sender, target, message)
-        if isinstance(message, ReadReply) and not message.body:
-            self.world.at(1, lambda: SmallCluster.transmit(self, sender, target, message))
+def duplicate_empty_replies(cluster: SmallCluster, sender: int, target: int, message: PeerMessage) -> None:
+    cluster.send_on_link(sender, target, message)
+    if isinstance(message, ReadReply) and not message.body:
+        cluster.world.at(1, lambda: cluster.send_on_link(sender, target, message))
 
 
 def test_a_duplicate_answer_does_not_make_a_distant_member_seem_near() -> None:
-    cluster = DuplicatingCluster(3)
+    cluster = SmallCluster(3, interceptor=duplicate_empty_replies)
     cluster.muted = {3}
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
     cluster.muted = set()

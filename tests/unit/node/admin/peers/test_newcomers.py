@@ -17,66 +17,59 @@ from tests.unit.small_cluster import member
 NOBODY = 99
 
 
-class ClusterWithIntruder(MembershipCluster):
-    """A cluster with an unknown peer that has the membership key. Messages to that peer are collected in `answers`."""
+def connect_intruder(cluster: MembershipCluster) -> None:
+    """Connect node 1 with an unknown peer that has the membership key."""
+    cluster.outsiders.add(NOBODY)
+    cluster.nodes[1].on_connected(NOBODY)
 
-    def connect_intruder(self, number: int = 1) -> None:
-        self.nodes[number].on_connected(NOBODY)
 
-    def says(self, message: object, number: int = 1) -> list[object]:
-        self.sent.clear()
-        self.nodes[number].on_message(NOBODY, message, 0.0)  # type: ignore[arg-type]
-        self.world.run(2_000)
-        return [sent for sender, to, sent in self.sent if (sender, to) == (number, NOBODY)]
+def send_as_intruder(cluster: MembershipCluster, message: object, number: int = 1) -> list[object]:
+    """Send a message to a node, and return all that the node sends back."""
+    cluster.sent.clear()
+    cluster.nodes[number].on_message(NOBODY, message, 0.0)  # type: ignore[arg-type]
+    cluster.world.run(2_000)
+    return [sent for sender, to, sent in cluster.sent if (sender, to) == (number, NOBODY)]
 
-    def linked(self, one: int, other: int) -> bool:
-        return NOBODY in (one, other) or super().linked(one, other)
 
-    def transmit(self, sender: int, target: int, message: object) -> None:
-        if target == NOBODY:
-            self.sent.append((sender, target, message))  # type: ignore[arg-type]
-        else:
-            super().transmit(sender, target, message)  # type: ignore[arg-type]
-
-    def forged(self) -> RingValue:
-        """Return a ring that contains the intruder, and that was never decided."""
-        base = self.nodes[1].rings.chain.confirmed
-        metadata = of_value(base)
-        members = [*metadata.ring.members, replace(member(NOBODY), number=NOBODY)]
-        ring = replace(metadata.ring, version=base.version + 1, members=members)
-        return encode_successor(base, replace(metadata, ring=ring), base.forced)
+def forge_ring(cluster: MembershipCluster) -> RingValue:
+    """Return a ring that contains the intruder, and that was never decided."""
+    base = cluster.nodes[1].rings.chain.confirmed
+    metadata = of_value(base)
+    members = [*metadata.ring.members, replace(member(NOBODY), number=NOBODY)]
+    ring = replace(metadata.ring, version=base.version + 1, members=members)
+    return encode_successor(base, replace(metadata, ring=ring), base.forced)
 
 
 def test_a_peer_outside_the_ring_reads_and_writes_nothing() -> None:
-    cluster = ClusterWithIntruder()
+    cluster = MembershipCluster()
     assert isinstance(cluster.put(1, b"alice", b"4111-1111"), PutResult)
-    cluster.connect_intruder()
+    connect_intruder(cluster)
     for version in (1, 2):
-        read = cluster.says(ForwardGet(1, 2_000, version, GetRequest(b"b", b"alice")))
-        put = cluster.says(ForwardPut(2, 2_000, version, PutRequest(b"b", b"alice", b"stolen")))
+        read = send_as_intruder(cluster, ForwardGet(1, 2_000, version, GetRequest(b"b", b"alice")))
+        put = send_as_intruder(cluster, ForwardPut(2, 2_000, version, PutRequest(b"b", b"alice", b"stolen")))
         assert [answer for answer in read + put if isinstance(answer, ForwardReply)] == []
     found = cluster.get(2, b"alice")
     assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [b"4111-1111"]
 
 
 def test_a_ring_from_an_unknown_peer_is_ignored_while_known_members_are_reachable() -> None:
-    cluster = ClusterWithIntruder()
-    cluster.connect_intruder()
-    forged = cluster.forged()
+    cluster = MembershipCluster()
+    connect_intruder(cluster)
+    forged = forge_ring(cluster)
     base = cluster.nodes[1].rings.chain.confirmed
-    cluster.says(Announcement(forged))
-    cluster.says(Prepare(forged.id, Ballot(1, NOBODY), catch_up=forged))
+    send_as_intruder(cluster, Announcement(forged))
+    send_as_intruder(cluster, Prepare(forged.id, Ballot(1, NOBODY), catch_up=forged))
     assert cluster.nodes[1].rings.chain.confirmed == base
     assert NOBODY not in cluster.nodes[1].view.names
 
 
 def test_a_ring_from_an_unknown_peer_is_trusted_by_a_node_that_reaches_no_member() -> None:
     """All members that the node knows may have left while it was away."""
-    cluster = ClusterWithIntruder()
-    cluster.connect_intruder()
+    cluster = MembershipCluster()
+    connect_intruder(cluster)
     cluster.kill(2)
     cluster.kill(3)
-    cluster.says(Announcement(cluster.forged()))
+    send_as_intruder(cluster, Announcement(forge_ring(cluster)))
     assert NOBODY in cluster.nodes[1].view.names
 
 

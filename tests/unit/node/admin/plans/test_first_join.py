@@ -7,32 +7,19 @@ from collections.abc import Callable
 import pytest
 
 from quorate.base.failure import Failure
-from quorate.base.members import Member
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import MembershipChange
-from quorate.metadata.paxos.protocol import RingValue
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 STARTS_AFTER_MS = 3_000
 """The time that the joining node takes to open its store."""
 
 
-class SlowStartCluster(MembershipCluster):
-    """A cluster whose joining nodes take a while to start serving."""
-
-    starting = 0
-    """The number of the newcomer that was accepted, and is opening its store."""
-
-    def _enter(self, own: Member, ring: RingValue) -> None:
-        self.own[own.number] = own
-        self.founding_of[own.number] = ring
-        self.starting = own.number
-
-
-def begin_first_join(number: int = 2) -> SlowStartCluster:
+def begin_first_join(number: int = 2) -> MembershipCluster:
     """One node with data, and a plan that has just begun to add a second."""
-    cluster = SlowStartCluster(1)
+    cluster = MembershipCluster(1)
+    cluster.starts_newcomers = False
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v-" + key), PutResult)
     cluster.wait_to_join(number)
@@ -40,7 +27,7 @@ def begin_first_join(number: int = 2) -> SlowStartCluster:
     return cluster
 
 
-def write_while(cluster: SlowStartCluster, goes_on: Callable[[], bool]) -> int:
+def write_while(cluster: MembershipCluster, goes_on: Callable[[], bool]) -> int:
     """Write and read one key after another while `goes_on()`, and return the number of keys."""
     count = 0
     while goes_on():

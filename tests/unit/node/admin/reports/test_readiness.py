@@ -13,7 +13,7 @@ from quorate.node.admin.reports.readiness import LONG_WAIT_MS, MEMBER_WAIT_MS
 from tests.planted_bugs import caught
 from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import KEYS, cluster_with_data, filled, restart_with_empty_disk, until_filled
-from tests.unit.node.consistent.groups.group_cluster import GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import group_cluster, read_both_keys
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -170,7 +170,7 @@ def test_a_restarted_node_compares_its_conflicts_none_keys_before_it_is_ready() 
 @pytest.mark.extended
 @pytest.mark.parametrize("rebooted", [(2, 3), (1, 2, 3)])
 def test_after_a_power_failure_a_node_is_ready_when_it_serves(rebooted):
-    cluster = GroupCluster()
+    cluster = group_cluster()
     for number in 1, 2, 3:
         cluster.kill(number)
         cluster.engines[number].lose_power()
@@ -179,7 +179,7 @@ def test_after_a_power_failure_a_node_is_ready_when_it_serves(rebooted):
     while cluster.nodes[2].lacking():
         cluster.world.run(10)
         assert cluster.world.now_ms < until_ms
-    assert cluster.nodes[2].groups.can_vote() and cluster.values_at(2) == [b"0", b"0"]
+    assert cluster.nodes[2].groups.can_vote() and read_both_keys(cluster, 2) == [b"0", b"0"]
 
 
 def test_a_restarted_node_is_not_ready_until_cached_dns_names_have_expired(monkeypatch):
@@ -212,7 +212,7 @@ def test_the_tests_catch_a_node_that_reports_ready_before_it_catches_up():
 
 @pytest.mark.extended
 def test_one_node_can_be_stopped_once_all_nodes_report_ready_after_a_full_restore():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     for number in 1, 2, 3:
         cluster.kill(number)
         cluster.engines[number].data = dict(cluster.engines[number].data)
@@ -226,4 +226,4 @@ def test_one_node_can_be_stopped_once_all_nodes_report_ready_after_a_full_restor
         assert cluster.world.now_ms < until_ms
     assert not any(node.bootstrap.partitions for node in cluster.nodes.values())
     cluster.kill(3)
-    assert cluster.values_at(2) == [b"0", b"0"]
+    assert read_both_keys(cluster, 2) == [b"0", b"0"]

@@ -7,7 +7,7 @@ from collections import Counter
 import pytest
 
 from quorate.base.ports import Space
-from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
 
 def stored_batches(cluster, node):
@@ -31,7 +31,7 @@ def write_steadily(cluster, keys):
 
 
 def test_a_steady_stream_of_writes_is_stored_in_small_batches():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     batches = [stored_batches(cluster, node) for node in GROUP]
     write_steadily(cluster, range(200))
     sizes = [[len(batch) for batch in own] for own in batches]
@@ -44,7 +44,7 @@ def test_a_steady_stream_of_writes_is_stored_in_small_batches():
 
 
 def test_a_busy_key_is_stored_once_for_each_checkpoint():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     batches = stored_batches(cluster, 2)
     write_steadily(cluster, ["x"] * 100)
     cluster.world.run(1_000)
@@ -53,7 +53,7 @@ def test_a_busy_key_is_stored_once_for_each_checkpoint():
 
 @pytest.mark.extended
 def test_a_key_flushed_before_a_checkpoint_still_ends_with_its_last_value():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     write_steadily(cluster, [number % 40 for number in range(160)])
     cluster.world.run(1_000)
     assert not any(node.storage.tails.busy for node in cluster.nodes.values())

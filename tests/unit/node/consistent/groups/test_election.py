@@ -7,7 +7,7 @@ import pytest
 from quorate.dynamo.quorum.messages import ForwardReply
 from quorate.replica.registers.messages import Hurry, LoadAsk
 from tests.planted_bugs import caught
-from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, leaders_of
 
 pytestmark = pytest.mark.extended
 
@@ -23,7 +23,7 @@ def write_for(cluster, duration_ms, nodes=GROUP):
 
 
 def test_a_busy_leader_is_not_replaced():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: isinstance(message, ForwardReply)
     cluster.nodes[1].groups.groups[GROUP].leader.answers_early = False
     assert write_for(cluster, 4_000) == 0
@@ -32,7 +32,7 @@ def test_a_busy_leader_is_not_replaced():
 
 
 def test_an_overloaded_leader_gets_a_longer_timeout_before_a_takeover():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.client(2).call("INCR", "b:x")
     for _ in range(50):
         cluster.nodes[2].peers.detector.on_answer(1, 240)
@@ -41,7 +41,7 @@ def test_an_overloaded_leader_gets_a_longer_timeout_before_a_takeover():
 
 
 def test_a_follower_sheds_load_if_the_leader_is_slow():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.client(2).call("INCR", "b:x")
     cluster.delay_ms[1] = 120
     write_for(cluster, 1_000, (2,) * 60)
@@ -49,7 +49,7 @@ def test_a_follower_sheds_load_if_the_leader_is_slow():
 
 
 def test_a_leader_that_keeps_stalling_is_replaced_only_once():
-    cluster, takeovers = GroupCluster(), 0
+    cluster, takeovers = group_cluster(), 0
     for _ in range(15):
         cluster.ports[1].pause(cluster.world.loop.now_us + 800_000)
         cluster.muted.add(1)
@@ -57,32 +57,32 @@ def test_a_leader_that_keeps_stalling_is_replaced_only_once():
         cluster.muted.clear()
         cluster.world.run(5)
         takeovers += write_for(cluster, 200)
-    assert takeovers <= 2 and cluster.leaders() != [1], "both healthy voters may have tried at the same moment"
+    assert takeovers <= 2 and leaders_of(cluster) != [1], "both healthy voters may have tried at the same moment"
 
 
 def test_a_takeover_request_from_an_earlier_term_does_not_depose_the_leader():
     """A stalled node may learn the new term from the third voter before it reads the new leader's old messages."""
-    cluster = GroupCluster()
+    cluster = group_cluster()
     old_term = cluster.nodes[2].groups.groups[GROUP].tail.promised
     cluster.nodes[2].groups.groups[GROUP].take_over()
     write_for(cluster, 200, (2,))
     cluster.nodes[2].peers.send(1, Hurry(old_term.ring_version, GROUP, old_term))
     cluster.world.run(100)
-    assert cluster.leaders() == [2]
+    assert leaders_of(cluster) == [2]
 
 
 def test_the_preferred_leader_takes_over_again_only_after_its_stalls_have_ended():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.nodes[2].groups.groups[GROUP].take_over()
     for _ in range(8):
         cluster.nodes[1].peers.on_stall(cluster.ports[1].monotonic_ms())
         assert write_for(cluster, 1_000, (1,)) == 0
     write_for(cluster, 6_000, (1,))
-    assert cluster.leaders() == [1]
+    assert leaders_of(cluster) == [1]
 
 
 def test_voters_that_all_fail_as_leaders_back_off():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: isinstance(message, LoadAsk)
     for node in cluster.nodes.values():
         node.storage.registers.abstains = lambda key: True
@@ -91,7 +91,7 @@ def test_voters_that_all_fail_as_leaders_back_off():
 
 
 def test_a_voter_in_election_backoff_still_replaces_a_silent_leader_within_a_second():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     for node in (2, 1) * 4:
         cluster.nodes[node].groups.groups[GROUP].take_over()
         cluster.world.run(50)
@@ -100,7 +100,7 @@ def test_a_voter_in_election_backoff_still_replaces_a_silent_leader_within_a_sec
 
 
 def test_a_stopping_node_hands_over_leadership_and_does_not_take_it_back():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.kill(3)
     client = cluster.client(1)
     client.send(["INCR", "b:x"])
@@ -108,15 +108,15 @@ def test_a_stopping_node_hands_over_leadership_and_does_not_take_it_back():
     assert client.reply() == 1
     cluster.come_back(3)
     write_for(cluster, 7_000, (1,))
-    assert cluster.nodes[1].groups.hand_over() and cluster.leaders() == [2]
+    assert cluster.nodes[1].groups.hand_over() and leaders_of(cluster) == [2]
 
 
 def test_nodes_that_stop_together_hand_over_leadership_once():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     write_for(cluster, 100, (1,))
     assert [node.groups.hand_over() for node in cluster.nodes.values()] == [False, True, True]
     cluster.world.run(200)
-    assert cluster.leaders() in ([2], [3]) and all(node.groups.hand_over() for node in cluster.nodes.values())
+    assert leaders_of(cluster) in ([2], [3]) and all(node.groups.hand_over() for node in cluster.nodes.values())
 
 
 @pytest.mark.sources

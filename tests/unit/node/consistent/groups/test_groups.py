@@ -23,18 +23,19 @@ from quorate.values.requests import PutRequest
 from tests.planted_bugs import caught
 from tests.unit.bucket_commands import records_of, restore
 from tests.unit.compat.old_cluster import migrate, stop_at, undecided_at
-from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, leaders_of, read_both_keys
+from tests.unit.small_cluster import Interceptor
 from tests.unit.transaction_cluster import TRANSFER
 
 
 def test_a_transaction_commits_in_one_round_trip():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     assert cluster.client(1).multi(TRANSFER) == [-3, 3]
-    assert (cluster.count(Accept), cluster.count(Accepted), len(cluster.sent)) == (1, 1, 2)
+    assert (cluster.count_sent(Accept), cluster.count_sent(Accepted), len(cluster.sent)) == (1, 1, 2)
 
 
 def test_transactions_commit_in_a_bucket_that_was_deleted_before():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     assert not isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply, 0)), Failure)
     client = cluster.client(2)
     assert client.multi([("GET", "b:read"), ("SET", "b:x", 1)]) == [None, b"OK"]
@@ -42,38 +43,38 @@ def test_transactions_commit_in_a_bucket_that_was_deleted_before():
 
 
 def test_transactions_that_wait_for_the_same_key_share_a_commit():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.run_here(2)
     clients = [cluster.client(2) for _ in range(9)]
     for number, client in enumerate(clients):
         client.send_multi([("SET", f"b:own{number}", 1), ("INCR", "b:x")])
     assert [client.reply()[1] for client in clients] == list(range(1, 10))
-    assert cluster.count(ForwardReply) == 2
+    assert cluster.count_sent(ForwardReply) == 2
 
 
 def test_an_idle_group_sends_nothing_and_keeps_no_entries():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.world.run(2_000)
-    assert not cluster.count(Accept)
+    assert not cluster.count_sent(Accept)
     assert not any(node.storage.tails.busy for node in cluster.nodes.values())
 
 
 def test_a_follower_relays_requests_to_the_leader_and_does_not_compete_with_it():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     assert [cluster.client(node).call("INCR", "b:x") for node in (2, 3, 1, 3)] == [1, 2, 3, 4]
-    assert cluster.leaders() == [1] and not cluster.count(Prepare) and not cluster.count(LoadAsk)
+    assert leaders_of(cluster) == [1] and not cluster.count_sent(Prepare) and not cluster.count_sent(LoadAsk)
 
 
 def test_a_cut_link_to_the_leader_causes_no_takeover():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.cut(1, 2)
     assert [cluster.client(node).call("INCR", "b:x") for node in (2, 1, 2, 1)] == [1, 2, 3, 4]
-    assert cluster.leaders() == [1] and not cluster.count(Prepare)
+    assert leaders_of(cluster) == [1] and not cluster.count_sent(Prepare)
 
 
 def with_an_entry_at_node_2(leader):
     """Return a cluster in which node 2 has accepted a write, but has not learned that the write is committed."""
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.nodes[leader].groups.groups[GROUP].take_over()
     cluster.world.run(200)
     cluster.drops = lambda sender, target, message: isinstance(message, Accept) and target != 2
@@ -92,7 +93,7 @@ def test_a_listing_does_not_wait_for_a_leader_behind_a_cut_link(former):
     began_ms = cluster.world.now_ms
     assert cluster.client(2).call("KEYS", "b:new*") == [b"b:new"]
     assert cluster.world.now_ms - began_ms < 100
-    assert cluster.leaders() == [3]
+    assert leaders_of(cluster) == [3]
 
 
 def test_a_read_fails_promptly_at_a_voter_that_reaches_no_other_voter():
@@ -106,7 +107,7 @@ def test_a_read_fails_promptly_at_a_voter_that_reaches_no_other_voter():
 @pytest.mark.parametrize("after_ms", range(9))
 @pytest.mark.parametrize("commands", [TRANSFER, [("INCRBY", "c:y", 3)]], ids=["two keys", "one key"])
 def test_the_death_of_the_leader_causes_no_error(after_ms, commands):
-    cluster = GroupCluster()
+    cluster = group_cluster()
     client, began_ms = cluster.client(2), cluster.world.now_ms
     client.send_multi(commands)
     cluster.world.run(after_ms)
@@ -117,24 +118,24 @@ def test_the_death_of_the_leader_causes_no_error(after_ms, commands):
 
 
 def test_a_paused_leader_is_replaced_within_the_time_limit():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.muted.add(1)
     assert cluster.client(2).multi(TRANSFER) == [-3, 3]
 
 
 def test_the_preferred_leader_takes_over_again_when_it_returns():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.kill(1)
     assert cluster.client(2).call("INCR", "b:x") == 1
     cluster.come_back(1)
     for expected in range(2, 30):
         assert cluster.client(1).call("INCR", "b:x") == expected
         cluster.world.run(500)
-    assert cluster.leaders() == [1]
+    assert leaders_of(cluster) == [1]
 
 
 def test_status_names_the_leaders():
-    report = GroupCluster().nodes[1].report()
+    report = group_cluster().nodes[1].report()
     assert report["groups"] == {"leading": ["n1 n2 n3"], "tail_bytes": 0}
     assert report["counters"]["group_takeovers"] == 1
 
@@ -146,7 +147,7 @@ def fill_disks(cluster, *numbers):
 
 
 def test_a_voter_that_has_lost_power_recovers_without_any_request():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.kill(2)
     cluster.engines[2].lose_power()
     cluster.come_back(2)
@@ -156,7 +157,7 @@ def test_a_voter_that_has_lost_power_recovers_without_any_request():
 
 
 def test_a_voter_that_has_lost_power_and_missed_a_takeover_recovers_without_any_request():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.kill(2)
     cluster.engines[2].lose_power()
     cluster.nodes[3].groups.groups[GROUP].take_over()
@@ -168,7 +169,7 @@ def test_a_voter_that_has_lost_power_and_missed_a_takeover_recovers_without_any_
 
 
 def test_a_group_with_full_disks_serves_the_last_writes_and_refuses_new_ones():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
     fill_disks(cluster, 2, 3)
     cluster.world.run(300)
@@ -179,15 +180,15 @@ def test_a_group_with_full_disks_serves_the_last_writes_and_refuses_new_ones():
 
 
 def test_a_node_can_join_voters_whose_disks_are_full():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     fill_disks(cluster, 1, 2)
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
     cluster.run_until(cluster.steady, 40_000)
-    assert cluster.values_at(4) == [b"0", b"0"]
+    assert read_both_keys(cluster, 4) == [b"0", b"0"]
 
 
 def test_a_slow_sync_delays_only_the_keys_of_its_transaction():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     for engine in cluster.engines.values():
         engine.held_syncs = []
     waiting = [cluster.client(1), cluster.client(2)]
@@ -199,7 +200,7 @@ def test_a_slow_sync_delays_only_the_keys_of_its_transaction():
 
 
 def test_requests_that_wait_for_a_takeover_count_towards_the_admission_limit():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: isinstance(message, Prepare)
     cluster.kill(1)
     cluster.kill(3)
@@ -213,8 +214,8 @@ def test_requests_that_wait_for_a_takeover_count_towards_the_admission_limit():
 
 @pytest.mark.parametrize("heals", [False, True])
 def test_a_leader_serves_restored_data_even_if_it_was_cut_off_during_the_restore(heals):
-    cluster = GroupCluster()
-    backed_up = GroupCluster()
+    cluster = group_cluster()
+    backed_up = group_cluster()
     backed_up.client(1).call("SET", "b:n", 100)
     backed_up.world.run(500)
     cluster.cut(1, 2)
@@ -230,7 +231,7 @@ def test_a_leader_serves_restored_data_even_if_it_was_cut_off_during_the_restore
 
 @pytest.mark.parametrize("missed", [0, 1], ids=["the leader", "its successor"])
 def test_a_restore_through_a_non_replica_is_visible_even_if_it_missed_one_voter(missed):
-    cluster, backed_up = GroupCluster(4), GroupCluster()
+    cluster, backed_up = group_cluster(4), group_cluster()
     backed_up.client(1).call("SET", "b:n", 100)
     backed_up.world.run(500)
     voters, (outsider,) = cluster.preference_list(b"n")
@@ -253,7 +254,7 @@ def test_a_voter_that_cannot_store_an_entry_does_not_count_as_having_applied_it(
     def fail(key, body, tail):
         raise StorageError("input/output error")
 
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.kill(3)
     monkeypatch.setattr(cluster.nodes[1].storage.registers, "apply", fail)
     assert cluster.client(1).call("SET", "b:new", 1) == b"OK"
@@ -265,7 +266,7 @@ def test_a_voter_that_cannot_store_an_entry_does_not_count_as_having_applied_it(
 
 
 def test_a_voter_that_lacks_its_log_tail_does_not_count_towards_a_read_quorum():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.cut(2, 3)
     cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
     assert cluster.client(1).call("SET", "b:x", 7) == b"OK"
@@ -279,7 +280,7 @@ def test_a_voter_that_lacks_its_log_tail_does_not_count_towards_a_read_quorum():
 
 
 def test_a_write_to_a_leader_that_is_cut_off_while_its_group_is_replaced_is_not_acknowledged():
-    cluster = GroupCluster(4, options=NodeOptions(request_timeout_ms=5_000))
+    cluster = group_cluster(4, options=NodeOptions(request_timeout_ms=5_000))
     voters, view = (2, 3, 4), cluster.nodes[1].view
     keys = [b"k%d" % number for number in range(200)]
     places = {key: cluster.nodes[1].coordinator.place(view.bucket(b"b"), b"b", key)[1] for key in keys}
@@ -300,7 +301,7 @@ def test_a_write_to_a_leader_that_is_cut_off_while_its_group_is_replaced_is_not_
 
 @pytest.mark.parametrize("is_sent", [False, True])
 def test_a_write_at_a_deposed_leader_gets_its_reply_and_is_applied_once(is_sent):
-    cluster = GroupCluster(options=NodeOptions(request_timeout_ms=5_000))
+    cluster = group_cluster(options=NodeOptions(request_timeout_ms=5_000))
     cluster.drops = lambda sender, target, message: target == 1 or (sender == 1 and not is_sent)
     client = cluster.client(1)
     client.send(["INCR", "b:x"])
@@ -310,11 +311,11 @@ def test_a_write_at_a_deposed_leader_gets_its_reply_and_is_applied_once(is_sent)
         assert cluster.client(2).call("SET", "c:y", 1) == b"OK"
     cluster.world.run(300)
     cluster.drops = lambda sender, target, message: False
-    assert client.reply() == 1 and cluster.values_at(2) == [b"1", b"1"]
+    assert client.reply() == 1 and read_both_keys(cluster, 2) == [b"1", b"1"]
 
 
 def test_a_write_that_races_with_a_bucket_delete_is_acknowledged_only_if_it_survives():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: target == 1
     cluster.nodes[2].delete_buckets([b"b"], lambda reply: None, 0)
     cluster.run_until(lambda: cluster.nodes[2].view.version > cluster.nodes[1].view.version)
@@ -326,7 +327,7 @@ def test_a_write_that_races_with_a_bucket_delete_is_acknowledged_only_if_it_surv
 
 
 def test_a_voter_can_rejoin_a_group_that_it_had_abandoned():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: isinstance(message, Accept)
     for number in range(3):
         cluster.client(1).send(["SET", f"b:undecided{number}", 1])
@@ -344,7 +345,7 @@ def test_a_voter_can_rejoin_a_group_that_it_had_abandoned():
 
 
 def a_deposed_leader_decides_nothing():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: 1 in (sender, target)
     assert cluster.client(2).call("INCR", "b:x") == 1
     cluster.drops = lambda sender, target, message: target == 1 and not isinstance(message, Accepted)
@@ -353,7 +354,7 @@ def a_deposed_leader_decides_nothing():
 
 
 def a_promise_survives_a_restart():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: 1 in (sender, target) or isinstance(message, Accept)
     cluster.nodes[2].groups.groups[GROUP].take_over()
     cluster.world.run(20)
@@ -362,12 +363,12 @@ def a_promise_survives_a_restart():
     cluster.come_back(3)
     cluster.sent.clear()
     cluster.client(1).send(["INCR", "b:x"])
-    cluster.run_until(lambda: cluster.count(Accepted))
+    cluster.run_until(lambda: cluster.count_sent(Accepted))
     assert next(message for _, _, message in cluster.sent if isinstance(message, Accepted)).is_refusal
 
 
 def a_takeover_finds_the_latest_tail():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
     assert cluster.client(1).call("INCR", "b:x") == 1
     cluster.kill(1)
@@ -375,7 +376,7 @@ def a_takeover_finds_the_latest_tail():
 
 
 def a_wiped_voter_hides_no_entry():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: (sender, target) == (1, 3) and isinstance(message, Accept)
     assert cluster.client(1).call("INCR", "b:x") == 1
     cluster.drops = lambda sender, target, message: 1 in (sender, target) and hasattr(message, "voters")
@@ -392,7 +393,7 @@ def a_wiped_voter_hides_no_entry():
 
 
 def an_isolated_leader_shows_nothing_stale():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     client = cluster.client(1)
     cluster.drops = lambda sender, target, message: 1 in (sender, target)
     assert cluster.client(2).call("INCR", "b:x") == 1
@@ -401,14 +402,14 @@ def an_isolated_leader_shows_nothing_stale():
 
 
 def a_transaction_is_synced_before_its_reply():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     assert cluster.client(1).multi(TRANSFER) == [-3, 3]
     tails = [node.storage.tails.of(GROUP) for node in cluster.nodes.values()]
     assert sum(tail.synced == tails[0].last for tail in tails) >= 2
 
 
 def an_undecided_write_stays_out_of_storage():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: isinstance(message, Accept)
     cluster.client(1).send(["SET", "b:new", 1])
     cluster.world.run(900)
@@ -416,7 +417,7 @@ def an_undecided_write_stays_out_of_storage():
 
 
 def an_entry_stays_until_a_majority_has_applied_it():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
     assert cluster.client(1).call("MSET", "b:new", 1, "c:y", 1) == b"OK"
     cluster.drops = lambda sender, target, message: isinstance(message, Accept)
@@ -425,7 +426,7 @@ def an_entry_stays_until_a_majority_has_applied_it():
 
 
 def a_leader_that_has_missed_writes_reads_a_majority():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.kill(2)
     assert cluster.client(1).call("INCR", "b:x") == 1
     cluster.world.run(500)
@@ -447,7 +448,7 @@ def _moving(cluster):
 
 
 def a_write_during_a_plan_reaches_the_new_replicas():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
     key = _moving(cluster)
     assert cluster.client(1).call("SET", b"b:" + key, 1) == b"OK"
@@ -456,7 +457,7 @@ def a_write_during_a_plan_reaches_the_new_replicas():
 
 
 def a_new_group_waits_for_the_former_one():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
     key = _moving(cluster)
     cluster.drops = lambda sender, target, message: getattr(message, "voters", ()) == GROUP
@@ -470,7 +471,7 @@ def a_new_group_waits_for_the_former_one():
 
 
 def a_write_in_flight_survives_a_change_of_leader():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     client = cluster.client(1)
     cluster.drops = lambda sender, target, message: isinstance(message, Accepted)
     client.send(["INCR", "b:x"])
@@ -482,18 +483,18 @@ def a_write_in_flight_survives_a_change_of_leader():
 
 
 def a_repeated_commit_runs_once():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     client = cluster.client(2)
     cluster.drops = lambda sender, target, message: sender == 1 and isinstance(message, ForwardReply)
     client.send_multi(TRANSFER)
     cluster.world.run(20)
     cluster.kill(1)
     assert client.reply() == [-3, 3]
-    assert cluster.values_at(3) == [b"-3", b"3"]
+    assert read_both_keys(cluster, 3) == [b"-3", b"3"]
 
 
 def a_proposal_from_before_the_upgrade_is_decided_before_it_shows():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
     first = cluster.preference_list(b"x")[0][0]
     with undecided_at(cluster, first):
@@ -507,7 +508,7 @@ def a_proposal_from_before_the_upgrade_is_decided_before_it_shows():
 
 
 def a_listing_has_every_acknowledged_write():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     assert cluster.client(1).call("MSET", "b:new", 1, "b:newer", 2) == b"OK"
     assert sorted(cluster.client(3).call("KEYS", "b:new*")) == [b"b:new", b"b:newer"]
 
@@ -574,7 +575,7 @@ def test_each_group_scenario_catches_its_planted_bug():
 
 @pytest.mark.parametrize("after_ms", range(12))
 def test_writes_in_flight_survive_the_upgrade(after_ms):
-    cluster = GroupCluster(level=10)
+    cluster = group_cluster(level=10)
     cluster.nodes[1].raise_feature_level(lambda reply: None)
     cluster.world.run(after_ms)
     clients = [cluster.client(node) for node in GROUP]
@@ -582,26 +583,25 @@ def test_writes_in_flight_survive_the_upgrade(after_ms):
         client.send(["INCR", "b:x"])
     assert sorted(client.reply() for client in clients) == [1, 2, 3]
     cluster.world.run(100)
-    assert cluster.nodes[2].level() == 11 and cluster.values_at(2) == [b"3", b"0"]
+    assert cluster.nodes[2].level() == 11 and read_both_keys(cluster, 2) == [b"3", b"0"]
 
 
-class SlowLinks(GroupCluster):
-    """Each node sends 10 MB a second, one message after the other."""
+def slow_links() -> Interceptor:
+    """Let each node send 10 MB a second, one message after the other."""
+    busy_until_ms = {}
 
-    def __init__(self):
-        self.busy_until_ms = {}
-        super().__init__()
+    def send_slowly(cluster, sender, target, message):
+        now_ms = cluster.world.now_ms
+        sent_ms = max(now_ms, busy_until_ms.get(sender, 0)) + len(msgspec.msgpack.encode(message)) // 10_000
+        busy_until_ms[sender] = sent_ms
+        cluster.world.at(sent_ms - now_ms, partial(cluster.send_on_link, sender, target, message))
 
-    def transmit(self, sender, target, message):
-        now_ms = self.world.now_ms
-        sent_ms = max(now_ms, self.busy_until_ms.get(sender, 0)) + len(msgspec.msgpack.encode(message)) // 10_000
-        self.busy_until_ms[sender] = sent_ms
-        self.world.at(sent_ms - now_ms, partial(super().transmit, sender, target, message))
+    return send_slowly
 
 
 @pytest.mark.parametrize("node", GROUP)
 def test_a_group_recovers_from_large_values_on_slow_links(node):
-    cluster = SlowLinks()
+    cluster = group_cluster(interceptor=slow_links())
     cluster.client(node).send(*[("SET", f"b:large{number}", bytes(7_000_000)) for number in range(2)])
     cluster.world.run(1_000)
     for other in GROUP:
@@ -612,7 +612,7 @@ def test_a_group_recovers_from_large_values_on_slow_links(node):
 
 
 def test_a_publish_is_not_sent_if_the_writes_of_its_transaction_fail():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     subscriber = cluster.client(1)
     subscriber.call("SUBSCRIBE", "news")
     assert cluster.client(1).multi([("SET", "b:x", 1), ("PUBLISH", "news", "done")]) == [b"OK", 1]
@@ -626,7 +626,7 @@ def test_a_publish_is_not_sent_if_the_writes_of_its_transaction_fail():
 
 
 def test_a_delayed_prepare_from_an_old_term_does_not_make_the_new_leader_miss_entries():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: target == 3
     assert cluster.client(1).call("SET", "b:x", 1) == b"OK"
     cluster.kill(1)
@@ -644,7 +644,7 @@ def test_a_delayed_prepare_from_an_old_term_does_not_make_the_new_leader_miss_en
 
 @pytest.mark.parametrize("slow", [1, 3], ids=["the leader", "a follower"])
 def test_one_slow_voter_does_not_stop_the_other_two(slow):
-    cluster, sent = GroupCluster(), []
+    cluster, sent = group_cluster(), []
     cluster.delay_ms[slow] = 400
     for _ in range(50):
         for node in GROUP:
@@ -656,7 +656,7 @@ def test_one_slow_voter_does_not_stop_the_other_two(slow):
 
 
 def test_records_rewritten_by_speculative_reads_do_not_pile_up_at_the_leader():
-    cluster, keys = GroupCluster(), [b"large%d" % number for number in range(3)]
+    cluster, keys = group_cluster(), [b"large%d" % number for number in range(3)]
     for key in keys:
         assert cluster.client(1).call("SET", b"b:" + key, bytes(6_000_000)) == b"OK"
     stop_at(cluster, 9)
@@ -680,4 +680,4 @@ def test_a_transaction_can_call_the_script_that_it_loads(last):
     script = "return redis.call('INCR', KEYS[1])"
     digest = hashlib.sha1(script.encode()).hexdigest()
     commands = [("SCRIPT", "LOAD", script), ("EVALSHA", digest, 1, "b:x"), last]
-    assert GroupCluster().client(2).multi(commands) == [digest.encode(), 1, 0]
+    assert group_cluster().client(2).multi(commands) == [digest.encode(), 1, 0]

@@ -10,7 +10,7 @@ from hiredis import ReplyError
 from quorate.base.options import NodeOptions
 from quorate.node.consistent.groups.programs import GroupKeys
 from quorate.values.collections.open_value import OpenValue
-from tests.unit.node.consistent.groups.group_cluster import GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import group_cluster
 
 pytestmark = pytest.mark.sources
 
@@ -43,7 +43,7 @@ def random_pipelines(random):
 
 
 def replies_to(seed):
-    cluster = GroupCluster(options=NodeOptions(page_fanout=4))
+    cluster = group_cluster(options=NodeOptions(page_fanout=4))
     for number in cluster.nodes:
         cluster.server(number).configured_as_redis = True
     client = cluster.client(2)
@@ -65,7 +65,7 @@ def test_random_pipelines_get_the_same_replies_as_single_commands(seed, monkeypa
 
 
 def test_no_batched_command_is_applied_twice_if_a_decoded_value_cannot_be_written(monkeypatch):
-    cluster = GroupCluster(options=NodeOptions(page_fanout=4))
+    cluster = group_cluster(options=NodeOptions(page_fanout=4))
     cluster.server(1), cluster.client(2).call("RPUSH", "b:L", *range(30))
     cluster.server(2).configured_as_redis = True
     close = GroupKeys._close

@@ -9,7 +9,7 @@ from quorate.base.failure import Failure
 from quorate.interface.store import MembershipChange, Remedy
 from quorate.replica.registers.messages import Accept, GroupMessage
 from tests.planted_bugs import caught
-from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, read_both_keys
 
 pytestmark = pytest.mark.extended
 RECOVERY_MS = 20_000
@@ -23,7 +23,7 @@ def cut_power(cluster, *numbers):
 
 def with_a_write_that_only_node_1_keeps(applies_ms=0):
     """Return a cluster in which nodes 1 and 2 acknowledged `b:x` = 1, and node 2 then lost it in a power failure."""
-    cluster = GroupCluster()
+    cluster = group_cluster()
     synced, cluster.engines[2].held_syncs = dict(cluster.engines[2].data), []
     cluster.drops = lambda sender, target, message: target == 3
     assert cluster.client(1).call("INCR", "b:x") == 1
@@ -37,18 +37,18 @@ def with_a_write_that_only_node_1_keeps(applies_ms=0):
 
 @pytest.mark.parametrize("rebooted", [(2, 3), (2,)])
 def test_two_of_three_nodes_serve_after_a_power_failure(rebooted):
-    cluster = GroupCluster()
+    cluster = group_cluster()
     assert cluster.client(1).call("MSET", "b:x", 7, "c:y", 3) == b"OK"
     cut_power(cluster, 1, *rebooted)
     cluster.come_back(*rebooted)
     assert not cluster.nodes[2].groups.can_vote()
     cluster.world.run(RECOVERY_MS)
-    assert cluster.values_at(2) == [b"7", b"3"] and cluster.client(3).call("INCR", "b:x") == 8
+    assert read_both_keys(cluster, 2) == [b"7", b"3"] and cluster.client(3).call("INCR", "b:x") == 8
     assert cluster.nodes[2].groups.can_vote()
 
 
 def test_two_nodes_serve_after_separate_power_failures_and_repeated_reboots():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cut_power(cluster, 3)
     cluster.world.run(20_000)
     assert cluster.client(1).call("MSET", "b:x", 7, "c:y", 3) == b"OK"
@@ -58,7 +58,7 @@ def test_two_nodes_serve_after_separate_power_failures_and_repeated_reboots():
     cut_power(cluster, 3)
     cluster.come_back(3)
     cluster.world.run(RECOVERY_MS + 10_000)
-    assert cluster.values_at(3) == [b"7", b"3"]
+    assert read_both_keys(cluster, 3) == [b"7", b"3"]
 
 
 def test_a_rebooted_voter_waits_for_the_answer_of_a_connected_voter():
@@ -84,7 +84,7 @@ def test_a_lost_write_does_not_return_with_the_third_node():
 
 
 def test_a_voter_that_has_lost_its_disk_keeps_waiting_after_a_reboot():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.drops = lambda sender, target, message: target == 3 and isinstance(message, Accept)
     assert cluster.client(1).call("MSET", "b:x", 7, "c:y", 3) == b"OK"
     cluster.drops = lambda sender, target, message: 1 in (sender, target) and isinstance(message, GroupMessage)
@@ -95,11 +95,11 @@ def test_a_voter_that_has_lost_its_disk_keeps_waiting_after_a_reboot():
     cut_power(cluster, 1, 2)
     cluster.come_back(2)
     cluster.world.run(RECOVERY_MS)
-    assert isinstance(cluster.values_at(3), ReplyError)
+    assert isinstance(read_both_keys(cluster, 3), ReplyError)
 
 
 def test_a_bucket_delete_right_after_a_reboot_does_not_advise_forcing_out_a_live_node():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cut_power(cluster, 2, 3)
     cluster.come_back(2, 3)
     replies = []
@@ -111,14 +111,14 @@ def test_a_bucket_delete_right_after_a_reboot_does_not_advise_forcing_out_a_live
 
 def test_a_join_finishes_with_one_member_lost_and_another_rebooted():
     """Past its second stage a join cannot be aborted, and each former group needs a majority to hand over."""
-    cluster = GroupCluster(size=5)
+    cluster = group_cluster(size=5)
     cluster.kill(2)
     cut_power(cluster, 3)
     cluster.come_back(3)
     cluster.world.run(3_000)
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(6).name))
     cluster.run_until(cluster.steady, 90_000)
-    assert cluster.values_at(6) == [b"0", b"0"]
+    assert read_both_keys(cluster, 6) == [b"0", b"0"]
 
 
 @pytest.mark.sources
@@ -136,7 +136,7 @@ def test_each_power_failure_scenario_catches_its_planted_bug():
 
 
 def test_failing_ring_renewals_do_not_delay_the_advice_to_use_force():
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cut_power(cluster, 1, 3)
     cluster.wipe(2)
     cluster.come_back(1, 2)
@@ -149,7 +149,7 @@ def test_failing_ring_renewals_do_not_delay_the_advice_to_use_force():
 
 
 def test_the_force_command_that_level_10_nodes_advise_after_power_failures_restores_voting():
-    cluster = GroupCluster(level=10)
+    cluster = group_cluster(level=10)
     cut_power(cluster, 3)
     cluster.world.run(20_000)
     cut_power(cluster, 1, 2)

@@ -15,7 +15,7 @@ from quorate.node.consistent.messages import AwaitWaiters, KeyChanged
 from quorate.replica.registers.messages import Accept, Accepted, Prepare
 from quorate.values.requests import ForwardPut
 from tests.planted_bugs import caught
-from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, read_both_keys
 from tests.unit.transaction_cluster import TRANSFER, rounds
 from tests.unit.user_examples import PASSWORD, SHOP
 
@@ -24,7 +24,7 @@ MOVE = "redis.call('DECR', KEYS[1]) return redis.call('INCR', ARGV[1])"
 
 def busy_cluster():
     """Return a cluster whose followers have just answered the leader, which makes them eligible for early replies."""
-    cluster = GroupCluster()
+    cluster = group_cluster()
     assert cluster.client(1).call("RPUSH", "b:jobs", "a", "b") == 2
     cluster.world.run(120)
     cluster.sent.clear()
@@ -47,7 +47,7 @@ def test_concurrent_transactions_on_the_same_keys_need_no_retries_at_the_leader(
     cluster = busy_cluster()
     script, multi = [("EVAL", MOVE, 1, "b:x", "c:y")], [["MULTI"], *TRANSFER, ["EXEC"]]
     rounds(cluster, 10, *[script] * 3, *[multi] * 3)
-    assert cluster.values_at(3) == [b"-120", b"120"]
+    assert read_both_keys(cluster, 3) == [b"-120", b"120"]
     assert cluster.counter("transaction_retries") == cluster.counter("transactions_declined") == 0
 
 
@@ -131,7 +131,7 @@ def test_the_leader_applies_the_database_and_rights_of_the_client():
     shop.call("AUTH", "shop", PASSWORD)
     assert shop.call("EVAL", MOVE, 1, "carts:a", "carts:b") == 1
     denied = shop.call("EVAL", MOVE, 1, "carts:a", "c:y")
-    assert isinstance(denied, ReplyError) and cluster.values_at(1) == [b"0", b"0"]
+    assert isinstance(denied, ReplyError) and read_both_keys(cluster, 1) == [b"0", b"0"]
     other.call("SELECT", 1)
     assert other.call("RPUSH", "b:jobs", "own") == 1
     assert cluster.counter("transactions_declined") == 0
@@ -145,7 +145,7 @@ def test_a_push_wakes_only_one_of_the_waiting_workers():
         cluster.world.run(10)
     assert cluster.client(1).call("RPUSH", "b:new", "job") == 1
     cluster.world.run(10)
-    assert [worker.has_reply() for worker in workers] == [True, False] and cluster.count(KeyChanged) == 1
+    assert [worker.has_reply() for worker in workers] == [True, False] and cluster.count_sent(KeyChanged) == 1
     cluster.client(1).call("RPUSH", "b:new", "next")
     assert workers[1].has_reply()
 
@@ -154,7 +154,7 @@ def test_a_push_sends_no_wakeup_request_after_the_last_blocked_pop_has_timed_out
     cluster = busy_cluster()
     assert cluster.client(3).call("BLPOP", "b:new", 0.01) is None
     cluster.world.run(10)
-    assert cluster.client(2).call("RPUSH", "b:new", "job") == 1 and not cluster.count(AwaitWaiters)
+    assert cluster.client(2).call("RPUSH", "b:new", "job") == 1 and not cluster.count_sent(AwaitWaiters)
 
 
 @pytest.mark.parametrize("fault", ["kill", "takeover", "ring"])

@@ -8,13 +8,13 @@ from quorate.base.limits import POP_WAIT_MS
 from quorate.node.consistent.messages import KeyChanged, WatchKey
 from quorate.replica.registers.messages import Accept
 from quorate.values.requests import ForwardPut
-from tests.unit.node.consistent.groups.group_cluster import GROUP, GroupCluster
+from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
 JOB = [b"b:jobs", b"job"]
 
 
 def cluster_with_workers(*nodes, command=("BLPOP", "b:jobs", 0), apart_ms=2):
-    cluster = GroupCluster()
+    cluster = group_cluster()
     cluster.client(1).call("INCR", "b:x")
     cluster.world.run(120)
     cluster.sent.clear()
@@ -46,7 +46,7 @@ def test_the_leader_serves_every_kind_of_blocked_pop_without_key_watch_messages(
     cluster, (worker,) = cluster_with_workers(2, command=pop.split())
     assert cluster.client(1).multi([push.split(), ("INCR", "c:y")]) == [1, 1]
     assert worker.reply() == reply
-    assert cluster.client(3).call("EXISTS", "b:jobs") == 0 and not cluster.count(WatchKey | KeyChanged)
+    assert cluster.client(3).call("EXISTS", "b:jobs") == 0 and not cluster.count_sent(WatchKey | KeyChanged)
 
 
 @pytest.mark.parametrize("apart_ms", [1, 3, 6])
@@ -101,7 +101,7 @@ def test_a_waiting_pop_takes_one_element_while_the_leader_changes(after_ms, faul
 
 @pytest.mark.parametrize("after_ms", [0, 2, 4, 6, 8])
 def test_a_pop_cancelled_by_client_unblock_takes_no_later_element(after_ms):
-    cluster = GroupCluster()
+    cluster = group_cluster()
     worker, admin = cluster.client(2), cluster.client(2)
     number = worker.call("CLIENT", "ID")
     worker.send(["BLPOP", "b:jobs", 0])

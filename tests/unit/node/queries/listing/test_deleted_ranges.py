@@ -35,63 +35,65 @@ def name(number: int) -> bytes:
     return b"{t}%03d" % number
 
 
-class ClusterWithDeletedRange(SmallCluster):
-    """Keys 0 and 41 are live, and the keys between them are deleted."""
+def cluster_with_deleted_range(conflicts: Any = "none") -> SmallCluster:
+    """Return a cluster in which keys 0 and 41 are live, and the keys between them are deleted."""
+    cluster = SmallCluster(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
+    for number in range(DELETED + 2):
+        cluster.put(1, name(number), b"v")
+    for number in range(1, DELETED + 1):
+        cluster.delete(1, name(number), None)
+    cluster.world.run(2 * SETTLED_MS)
+    return cluster
 
-    def __init__(self, conflicts: Any = "none", **more: Any) -> None:
-        super().__init__(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"), **more)
-        for number in range(DELETED + 2):
-            self.put(1, name(number), b"v")
-        for number in range(1, DELETED + 1):
-            self.delete(1, name(number), None)
-        self.world.run(2 * SETTLED_MS)
 
-    def listed(self, node: int = 1, bucket: bytes = b"b", **more: Any) -> list[int]:
-        request = KeysRequest(bucket, b"{t}" if bucket else b"", **more)
-        self.sent.clear()
-        page = self.call(partial(self.nodes[node].keys, request))
-        assert not page.cursor
-        return sorted(int(key[-3:]) for key in page.keys)
-
-    def scans(self) -> int:
-        return sum(isinstance(message, Scan) for _, _, message in self.sent)
+def list_numbers(cluster: SmallCluster, node: int = 1, bucket: bytes = b"b", **more: Any) -> list[int]:
+    request = KeysRequest(bucket, b"{t}" if bucket else b"", **more)
+    cluster.sent.clear()
+    page = cluster.call(partial(cluster.nodes[node].keys, request))
+    assert not page.cursor
+    return sorted(int(key[-3:]) for key in page.keys)
 
 
 @pytest.mark.parametrize("conflicts", ["none", "siblings"])
 def test_one_listing_request_skips_deleted_keys_and_finds_a_recreated_one(conflicts: str) -> None:
-    queue = ClusterWithDeletedRange(conflicts)
+    cluster = cluster_with_deleted_range(conflicts)
     for node, reverse in ((1, False), (2, True), (3, False)):
         for _ in range(4):  # The first listings read the records, and close the gaps between their requests.
-            assert queue.listed(node, reverse=reverse) == [0, DELETED + 1]
-        assert queue.scans() == 1
+            assert list_numbers(cluster, node, reverse=reverse) == [0, DELETED + 1]
+        assert cluster.count_sent(Scan) == 1
     live = [0, DELETED + 1]
     for number in (17, 18, 1, DELETED):
-        queue.put(2, name(number), b"again")
+        cluster.put(2, name(number), b"again")
         live = sorted([*live, number])
-        assert queue.listed(1) == queue.listed(2, reverse=True) == queue.listed(3, ALL_BUCKETS) == live
+        assert (
+            list_numbers(cluster, 1)
+            == list_numbers(cluster, 2, reverse=True)
+            == list_numbers(cluster, 3, ALL_BUCKETS)
+            == live
+        )
 
 
 def test_a_listing_honours_a_delete_that_only_one_replica_has() -> None:
-    queue = ClusterWithDeletedRange()
-    first, second, third = queue.preference_list(name(0))[0]
-    queue.drops = messages_to({third}, Accept)
-    queue.put(first, name(20), b"decided")
-    queue.drops = messages_to({second, third}, Accept)
-    queue.delete(first, name(20), None)
-    queue.drops = no_messages
-    queue.kill(second)
-    queue.world.run(2 * SETTLED_MS)
-    is_listed = 20 in queue.listed(first)
-    queue.come_back(second)
-    queue.kill(first)
-    queue.world.run(3_000)
-    assert is_listed == bool(queue.values(second, name(20)))
+    cluster = cluster_with_deleted_range()
+    first, second, third = cluster.preference_list(name(0))[0]
+    cluster.drops = messages_to({third}, Accept)
+    cluster.put(first, name(20), b"decided")
+    cluster.drops = messages_to({second, third}, Accept)
+    cluster.delete(first, name(20), None)
+    cluster.drops = no_messages
+    cluster.kill(second)
+    cluster.world.run(2 * SETTLED_MS)
+    is_listed = 20 in list_numbers(cluster, first)
+    cluster.come_back(second)
+    cluster.kill(first)
+    cluster.world.run(3_000)
+    assert is_listed == bool(cluster.values(second, name(20)))
 
 
 def test_tombstones_are_listed_on_request() -> None:
-    queue = ClusterWithDeletedRange()
-    queue.listed()
-    assert queue.listed(deleted=True) == list(range(DELETED + 2))
+    cluster = cluster_with_deleted_range()
+    list_numbers(cluster)
+    assert list_numbers(cluster, deleted=True) == list(range(DELETED + 2))
 
 
 @pytest.mark.parametrize("seed", range(3))

@@ -22,7 +22,20 @@ from quorate.interface.store import Admin, ExpiryRequest, MembershipChange, Rest
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import resolve_last_write_wins, sync
 from tests.unit.cluster_client import session_of
-from tests.unit.conversion_cluster import ConversionCluster, add, cluster_with_stalled_plan, converted_cluster
+from tests.unit.conversion_cluster import (
+    add,
+    begin_conversion,
+    cluster_with_stalled_plan,
+    conflicts_at,
+    convert_bucket,
+    converted_cluster,
+    last_value,
+    put_value_beside_tombstone,
+    request_conversion,
+    resume_conversions,
+    stall_conversions,
+)
+from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command
 
 MODES = ("siblings", "lww", "none")
@@ -34,23 +47,23 @@ SEEDS = int(os.environ.get("QUORATE_CONVERSION_SEEDS", "8"))
 @pytest.mark.parametrize("bucket", [b"b", DEFAULTS])
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
 def test_a_converted_key_keeps_its_latest_live_sibling_with_its_type_and_ttl(conflicts: str, bucket: bytes) -> None:
-    cluster = ConversionCluster(3)
-    cluster.value_beside_tombstone(b"k", content_type="text/plain", ttl_ms=600_000)
+    cluster = MembershipCluster(3)
+    put_value_beside_tombstone(cluster, b"k", content_type="text/plain", ttl_ms=600_000)
     before = cluster.get(1, b"k")
     seen = cluster.put(1, b"two", b"0").context  # type: ignore[union-attr]
     for value, ttl_ms in ((b"1", 0), (b"2", 0), (b"expired", 1)):
         cluster.put(1, b"two", value, seen, ttl_ms=ttl_ms)
     cluster.world.run(50)
     for mode in (conflicts, "siblings"):
-        cluster.convert(mode, bucket)
+        convert_bucket(cluster, mode, bucket)
         assert cluster.get(2, b"k").siblings == before.siblings  # type: ignore[union-attr]
         assert cluster.values(2, b"two") == [b"2"]
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
 def test_a_restored_record_from_before_a_conversion_keeps_its_live_sibling(conflicts: str) -> None:
-    source, cluster = ConversionCluster(3), converted_cluster(3, conflicts)
-    source.value_beside_tombstone(b"k")
+    source, cluster = MembershipCluster(3), converted_cluster(3, conflicts)
+    put_value_beside_tombstone(source, b"k")
     record: RestoredRecord = (b"b", b"k", source.bodies(b"k")[0] or b"")
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].restore([record], reply)), Admin)
     assert cluster.values(2, b"k") == [b"new"]
@@ -61,7 +74,7 @@ def test_a_backup_keeps_a_hinted_write_beside_a_record_that_is_not_converted_yet
     cluster = converted_cluster(5, "none")
     replicas, fallbacks = cluster.preference_list(b"k")
     cluster.put(replicas[0], b"k", changes=add(1))
-    cluster.convert("siblings")
+    convert_bucket(cluster, "siblings")
     cluster.isolate(*fallbacks)
     cluster.world.run(10)
     assert isinstance(cluster.put(fallbacks[0], b"k", changes=add(100)), PutResult)
@@ -71,7 +84,7 @@ def test_a_backup_keeps_a_hinted_write_beside_a_record_that_is_not_converted_yet
     [(_, body)] = merged_records([[(b"k", body)] for body in bodies], is_register=lambda key: False)
     target = converted_cluster()
     assert isinstance(target.call(lambda reply: target.nodes[1].restore([(b"b", b"k", body)], reply)), Admin)
-    assert target.shown(2, b"k") == b"101"
+    assert last_value(target, 2, b"k") == b"101"
 
 
 @pytest.mark.extended
@@ -84,8 +97,8 @@ def test_an_unchosen_proposal_does_not_return_after_a_conversion(conflicts: str,
     cluster.put(first, b"k", changes=add(1000))
     cluster.put(first, b"other", b"v")
     if during:
-        cluster.stalled = True
-        cluster.begin_change(second, conflicts)
+        stall_conversions(cluster)
+        begin_conversion(cluster, second, conflicts)
         cluster.world.run(100)
         cluster.put(first, b"k", changes=add(1000))
     cluster.muted = {second, third}
@@ -98,11 +111,11 @@ def test_an_unchosen_proposal_does_not_return_after_a_conversion(conflicts: str,
     if during:
         cluster.until_steady()
         assert isinstance(cluster.delete(second, b"k", None), PutResult), "the change was taken back"
-    assert cluster.change(second, conflicts).missing == [f"n{first}"]
-    cluster.stalled = False
+    assert request_conversion(cluster, second, conflicts).missing == [f"n{first}"]
+    resume_conversions(cluster)
     cluster.come_back(first)
     cluster.world.run(100)
-    cluster.convert(conflicts)
+    convert_bucket(cluster, conflicts)
     assert [cluster.get(node, b"k", r=3).found for node in cluster.nodes] == [False] * 3  # type: ignore[union-attr]
 
 
@@ -112,11 +125,11 @@ def test_writes_that_only_hints_hold_are_converted() -> None:
     cluster.isolate(*fallbacks)
     cluster.world.run(10)
     assert isinstance(cluster.put(fallbacks[0], b"k", changes=add(100)), PutResult)
-    assert cluster.change(replicas[0], "none").kind == "unavailable"
+    assert request_conversion(cluster, replicas[0], "none").kind == "unavailable"
     for node in cluster.nodes.values():
         node.handoff.wake = lambda home: None  # type: ignore[method-assign]
     cluster.heal(introduced=True)
-    cluster.convert("none")
+    convert_bucket(cluster, "none")
     assert cluster.put(replicas[0], b"k", changes=add(1)).outcomes == (101,)  # type: ignore[union-attr]
     assert not cluster.hints()
 
@@ -128,7 +141,7 @@ def test_a_write_that_lost_by_timestamp_does_not_return_as_a_sibling() -> None:
     cluster.world.run(10)
     cluster.delete(2, b"k", None)
     cluster.heal(introduced=True)
-    cluster.convert("siblings")
+    convert_bucket(cluster, "siblings")
     cluster.world.run(1_000)
     assert cluster.values(1, b"k", r=3) == []
 
@@ -136,13 +149,13 @@ def test_a_write_that_lost_by_timestamp_does_not_return_as_a_sibling() -> None:
 def test_a_delete_during_a_conversion_removes_only_what_it_has_seen() -> None:
     cluster = converted_cluster()
     cluster.put(1, b"other", b"v")
-    cluster.stalled = True
-    cluster.begin_change(1, "lww")
+    stall_conversions(cluster)
+    begin_conversion(cluster, 1, "lww")
     cluster.world.run(100)
-    cluster.value_beside_tombstone(b"k")
-    cluster.stalled = False
+    put_value_beside_tombstone(cluster, b"k")
+    resume_conversions(cluster)
     cluster.until_steady()
-    assert (cluster.mode(2), cluster.values(2, b"k")) == ("lww", [b"new"])
+    assert (conflicts_at(cluster, 2), cluster.values(2, b"k")) == ("lww", [b"new"])
 
 
 def test_an_aborted_conversion_keeps_the_conflicts_setting_and_all_siblings() -> None:
@@ -151,14 +164,14 @@ def test_an_aborted_conversion_keeps_the_conflicts_setting_and_all_siblings() ->
     for value in (b"1", b"2"):
         cluster.put(1, b"k", value, seen)
     cluster.delete(1, b"k", seen)
-    cluster.stalled = True
-    replies = cluster.begin_change(1, "none")
+    stall_conversions(cluster)
+    replies = begin_conversion(cluster, 1, "none")
     cluster.until_stage(Stage.READ_OLD)
-    assert isinstance(cluster.change(2, "none", b"empty"), Admin), "other buckets do not wait"
+    assert isinstance(request_conversion(cluster, 2, "none", b"empty"), Admin), "other buckets do not wait"
     assert isinstance(cluster.abort(2), Admin)
     cluster.world.run(1_000)
     assert [reply.kind for reply in replies] == ["unknown"]
-    assert (cluster.mode(3), cluster.values(3, b"k")) == ("siblings", [b"1", b"2"])
+    assert (conflicts_at(cluster, 3), cluster.values(3, b"k")) == ("siblings", [b"1", b"2"])
     assert cluster.nodes[3].view.bucket(b"empty").serialised
 
 
@@ -172,8 +185,8 @@ def test_a_conversion_includes_writes_that_another_region_has_not_received_yet(b
     cluster.world.run(10)
     done = [isinstance(cluster.put(node, b"k", changes=add(1)), PutResult) for node in (1, 2)]
     cluster.heal(introduced=True)
-    cluster.convert(after)
-    assert {cluster.shown(node, b"k") for node in cluster.nodes} == {b"%d" % (1 + sum(done))}
+    convert_bucket(cluster, after)
+    assert {last_value(cluster, node, b"k") for node in cluster.nodes} == {b"%d" % (1 + sum(done))}
 
 
 @pytest.mark.extended
@@ -194,12 +207,12 @@ def test_a_member_that_was_forced_out_does_not_revive_an_unchosen_proposal(confl
     assert isinstance(cluster.delete(second, b"k", None), PutResult)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[second].force([f"n{first}"], reply)), Admin)
     cluster.until_steady()
-    cluster.convert(conflicts)
+    convert_bucket(cluster, conflicts)
     if rewritten:
         cluster.put(second, b"k", changes=add(5))
     cluster.come_back(first)
     cluster.run_until(lambda: first in cluster.ended, "it hands over what it holds")
-    assert cluster.shown(second, b"k") == (b"5" if rewritten else None)
+    assert last_value(cluster, second, b"k") == (b"5" if rewritten else None)
 
 
 @pytest.mark.slow
@@ -208,18 +221,18 @@ def test_another_region_gets_the_writes_that_were_decided_during_a_conversion(co
     cluster = converted_cluster(6, "none", regions=("eu", "us"), anti_entropy=True)
     cluster.put(1, b"other", b"v")
     cluster.put(1, b"k", b"v")
-    cluster.stalled = True
-    cluster.begin_change(1, conflicts)
+    stall_conversions(cluster)
+    begin_conversion(cluster, 1, conflicts)
     cluster.world.run(100)
-    cluster.stalled = False
+    resume_conversions(cluster)
     possible = {b"v"}  # The last acknowledged write, and later ones whose outcome is unknown.
-    while cluster.mode(1) == "none":
+    while conflicts_at(cluster, 1) == "none":
         written = b"%d" % cluster.world.now_ms
         possible = {written} if isinstance(cluster.put(1, b"k", written), PutResult) else possible | {written}
     cluster.world.run(100)
 
     def shown():
-        return {cluster.shown(node, b"k") for node in cluster.nodes}
+        return {last_value(cluster, node, b"k") for node in cluster.nodes}
 
     assert shown() <= possible
     cluster.run_until(lambda: len(shown()) == 1, "the regions agree", step_ms=1_000)
@@ -229,7 +242,7 @@ def test_another_region_gets_the_writes_that_were_decided_during_a_conversion(co
 class Writer:
     """A client that writes one key again and again, and knows what the key may hold."""
 
-    def __init__(self, cluster: ConversionCluster, rng: random.Random, key: bytes, counts: bool) -> None:
+    def __init__(self, cluster: MembershipCluster, rng: random.Random, key: bytes, counts: bool) -> None:
         self.cluster, self.rng, self.key, self.counts = cluster, rng, key, counts
         self.writes = self.acknowledged = self.unknown = 0
         self.possible: set[bytes | None] = {None}
@@ -245,12 +258,12 @@ class Writer:
         value = None if self.rng.random() < 0.3 else b"%d" % self.writes
         changes = add(1) if self.counts else ()
         request = PutRequest(b"b", self.key, value or b"", delete=value is None and not changes, changes=changes)
-        mode, replies = self.cluster.mode(node), []
+        mode, replies = conflicts_at(self.cluster, node), []
 
         def done(result: PutResult | Failure) -> None:
             replies.append(result)
             if len(replies) == 1:
-                self._note(result, value, "siblings" in (mode, self.cluster.mode(node)))
+                self._note(result, value, "siblings" in (mode, conflicts_at(self.cluster, node)))
                 self.cluster.world.at(self.rng.choice([1, 3, 10, 40, 400]), self.write)
 
         self.cluster.nodes[node].put(request, done)
@@ -278,10 +291,10 @@ class Writer:
 def test_repeated_conversions_lose_no_data_under_writes_and_faults(seed: int) -> None:
     rng = random.Random(seed)
     size, regions = rng.choice([(3, ("",)), (5, ("",)), (6, ("eu", "us"))])
-    cluster = ConversionCluster(size, partitions=8, anti_entropy=rng.random() < 0.5, regions=regions)
+    cluster = MembershipCluster(size, partitions=8, anti_entropy=rng.random() < 0.5, regions=regions)
     cluster.world.run(3_000)
     bucket = rng.choice([b"b", DEFAULTS])
-    cluster.value_beside_tombstone(b"quiet")
+    put_value_beside_tombstone(cluster, b"quiet")
     writers: list[Writer] = []
     for turn in range(10):
         # Stop about half of the writers, so that later writes do not hide what a fault did to their keys.
@@ -295,7 +308,7 @@ def test_repeated_conversions_lose_no_data_under_writes_and_faults(seed: int) ->
         victims = victims[: len(cluster.nodes) // 2]
         early = rng.random() < 0.4
         if early:
-            cluster.begin_change(rng.choice(cluster.running()), rng.choice(MODES), bucket)
+            begin_conversion(cluster, rng.choice(cluster.running()), rng.choice(MODES), bucket)
             cluster.world.run(rng.randrange(40))
         if fault == "cut":
             cluster.isolate(*victims)
@@ -314,25 +327,25 @@ def test_repeated_conversions_lose_no_data_under_writes_and_faults(seed: int) ->
             cluster.come_back(victims[0])
         cluster.world.run(rng.choice([5, 50]))
         if not early:
-            cluster.change(rng.choice(cluster.running()), rng.choice(MODES), bucket)
+            request_conversion(cluster, rng.choice(cluster.running()), rng.choice(MODES), bucket)
     check_in_every_mode(cluster, rng, bucket, writers)
 
 
-def check_in_every_mode(cluster: ConversionCluster, rng: random.Random, bucket: bytes, writers: list[Writer]) -> None:
+def check_in_every_mode(cluster: MembershipCluster, rng: random.Random, bucket: bytes, writers: list[Writer]) -> None:
     for writer in writers:
         writer.stopped = True
     cluster.world.run(4_000)
     cluster.until_steady()
     for mode in rng.sample(MODES, 3) * 2:
-        changes = mode != cluster.mode(1)
-        assert isinstance(cluster.change(1, mode, bucket), Admin)
+        changes = mode != conflicts_at(cluster, 1)
+        assert isinstance(request_conversion(cluster, 1, mode, bucket), Admin)
         cluster.until_steady()
-        assert cluster.mode(1) == mode
+        assert conflicts_at(cluster, 1) == mode
         for writer in writers if changes else ():
-            shown = cluster.shown(rng.choice(cluster.running()), writer.key)
+            shown = last_value(cluster, rng.choice(cluster.running()), writer.key)
             writer.check(shown)
             writer.possible = {shown}
-        assert cluster.shown(1, b"quiet") == b"new"
+        assert last_value(cluster, 1, b"quiet") == b"new"
 
 
 def test_a_bucket_is_not_mistaken_for_empty_while_a_member_is_away() -> None:
@@ -342,7 +355,7 @@ def test_a_bucket_is_not_mistaken_for_empty_while_a_member_is_away() -> None:
     cluster.isolate(alone)
     cluster.world.run(10)
     assert isinstance(cluster.put(alone, b"k", changes=add(100), w=1), PutResult)
-    assert isinstance(cluster.change(other, "none"), Failure)
+    assert isinstance(request_conversion(cluster, other, "none"), Failure)
     cluster.heal(introduced=True)
     cluster.world.run(2_000)
     assert cluster.put(other, b"k", changes=add(1)).outcomes == (101,)  # type: ignore[union-attr]
@@ -353,7 +366,7 @@ def test_a_bucket_is_not_mistaken_for_empty_while_a_member_is_away() -> None:
 def test_the_first_write_to_an_empty_bucket_survives_a_concurrent_conversion(after_ms: int) -> None:
     cluster = converted_cluster(5)
     replicas, fallbacks = cluster.preference_list(b"k")
-    replies = cluster.begin_change(replicas[0], "none")
+    replies = begin_conversion(cluster, replicas[0], "none")
     cluster.world.run(after_ms)
     cluster.isolate(*fallbacks)
     written = cluster.put(fallbacks[0], b"k", changes=add(100))
@@ -362,7 +375,7 @@ def test_the_first_write_to_an_empty_bucket_survives_a_concurrent_conversion(aft
     cluster.heal(introduced=True)
     cluster.until_steady()
     cluster.world.run(3_000)
-    assert cluster.shown(replicas[0], b"k") == b"101" or isinstance(written, Failure)
+    assert last_value(cluster, replicas[0], b"k") == b"101" or isinstance(written, Failure)
 
 
 @pytest.mark.sample(2)
@@ -372,7 +385,7 @@ def test_a_first_write_is_kept_if_the_conversion_plan_cannot_begin(after_ms: int
     cluster = cluster_with_stalled_plan()
     replicas, fallbacks = cluster.preference_list(b"k")
     side = fallbacks if by_fallbacks else replicas[2:]
-    replies = cluster.begin_change(replicas[0], "none")
+    replies = begin_conversion(cluster, replicas[0], "none")
     cluster.world.run(after_ms)
     cluster.isolate(*side)
     written = cluster.put(side[0], b"k", changes=add(100), w=len(side))
@@ -381,7 +394,7 @@ def test_a_first_write_is_kept_if_the_conversion_plan_cannot_begin(after_ms: int
     cluster.heal(introduced=True)
     cluster.run_until(lambda: bool(replies), "the change is answered")
     cluster.world.run(1_000)
-    assert cluster.shown(replicas[0], b"k") == b"101" or isinstance(written, Failure)
+    assert last_value(cluster, replicas[0], b"k") == b"101" or isinstance(written, Failure)
     assert not cluster.nodes[replicas[0]].view.metadata.switching
 
 
@@ -394,8 +407,10 @@ def test_an_empty_bucket_can_be_converted_during_a_join(before: str, after: str)
     cluster.begin(1, MembershipChange("join", "n4"))
     cluster.until_stage(Stage.READ_OLD)
     cluster.world.run(20)
-    replies = cluster.begin_change(2, after)
-    cluster.run_until(lambda: {cluster.mode(node) for node in cluster.nodes} == {after}, "it changes", step_ms=1)
+    replies = begin_conversion(cluster, 2, after)
+    cluster.run_until(
+        lambda: {conflicts_at(cluster, node) for node in cluster.nodes} == {after}, "it changes", step_ms=1
+    )
     assert cluster.stage(1) is not None
     cluster.run_until(lambda: bool(replies), "the change is answered")
     assert isinstance(replies[0], Admin) and isinstance(cluster.put(3, b"k", b"v"), PutResult)
@@ -406,19 +421,19 @@ def test_an_empty_bucket_can_be_converted_during_a_join(before: str, after: str)
 @pytest.mark.extended
 def test_many_empty_buckets_can_be_converted_at_once() -> None:
     cluster = cluster_with_stalled_plan(3)
-    replies = [cluster.begin_change(1 + index % 3, "none", b"new%d" % index) for index in range(12)]
+    replies = [begin_conversion(cluster, 1 + index % 3, "none", b"new%d" % index) for index in range(12)]
     cluster.run_until(lambda: all(replies), "all are answered")
     assert [reply for [reply] in replies if not isinstance(reply, Admin)] == []
 
 
 def test_other_nodes_finish_a_conversion_whose_coordinator_dies() -> None:
     cluster = cluster_with_stalled_plan(3)
-    cluster.begin_change(3, "none")
+    begin_conversion(cluster, 3, "none")
     cluster.run_until(lambda: bool(cluster.nodes[1].view.metadata.switching), "the switch begins", step_ms=0.5)
     cluster.kill(3)
     cluster.run_until(lambda: not cluster.nodes[1].view.metadata.switching, "it ends", step_ms=500)
     cluster.isolate(1)
-    assert cluster.mode(1) == "siblings" and isinstance(cluster.put(1, b"k", b"v", w=1), PutResult)
+    assert conflicts_at(cluster, 1) == "siblings" and isinstance(cluster.put(1, b"k", b"v", w=1), PutResult)
 
 
 @pytest.mark.slow
@@ -430,16 +445,16 @@ def test_a_conversion_to_conflicts_none_keeps_the_writes_of_every_region(before:
     cluster.world.run(10)
     assert isinstance(cluster.put(3, b"early", b"v"), PutResult)
     cluster.heal(introduced=True)
-    cluster.begin_change(1, "none", **regions)
+    begin_conversion(cluster, 1, "none", **regions)
     written = [b"early"]
-    while cluster.mode(3) != "none":
+    while conflicts_at(cluster, 3) != "none":
         key = b"k%d" % cluster.world.now_ms
         if isinstance(cluster.put(3, key, b"v"), PutResult):
             written.append(key)
     for number in (3, 6, 9):
         cluster.kill(number)
     cluster.world.run(1_000)
-    assert {cluster.shown(1, key) for key in written} == {b"v"}
+    assert {last_value(cluster, 1, key) for key in written} == {b"v"}
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "none"])
@@ -459,11 +474,11 @@ def test_the_first_attempt_of_a_deleted_write_does_not_return_after_a_conversion
         node.handoff.wake = lambda home: None  # type: ignore[method-assign]
     cluster.heal(introduced=True)
     cluster.nodes[3].coordinator.bootstrap.held_back[-1] = True  # This node's conversion scan comes last.
-    cluster.begin_change(1, conflicts)
+    begin_conversion(cluster, 1, conflicts)
     cluster.world.run(300)
     cluster.nodes[3].coordinator.bootstrap.held_back.clear()
     cluster.until_steady()
-    assert (cluster.mode(1), cluster.values(1, b"k")) == (conflicts, [b"kept"])
+    assert (conflicts_at(cluster, 1), cluster.values(1, b"k")) == (conflicts, [b"kept"])
 
 
 def test_a_conversion_keeps_a_sibling_whose_ttl_was_removed_elsewhere() -> None:
@@ -477,18 +492,18 @@ def test_a_conversion_keeps_a_sibling_whose_ttl_was_removed_elsewhere() -> None:
     cluster.world.run(10)
     cluster.call(lambda reply: cluster.nodes[2].change_expiry(ExpiryRequest(b"b", b"k"), reply))
     cluster.world.run(1_000)
-    assert cluster.shown(2, b"k") == b"later"
+    assert last_value(cluster, 2, b"k") == b"later"
     for node in cluster.nodes.values():
         node.handoff.wake = lambda home: None  # type: ignore[method-assign]
     cluster.heal(introduced=True)
     for number in (2, 3):
         cluster.nodes[number].coordinator.bootstrap.held_back[-1] = True  # These nodes' conversion scans come last.
-    cluster.begin_change(1, "lww")
+    begin_conversion(cluster, 1, "lww")
     cluster.world.run(300)
     for number in (2, 3):
         cluster.nodes[number].coordinator.bootstrap.held_back.clear()
     cluster.until_steady()
-    assert (cluster.mode(1), cluster.values(1, b"k")) == ("lww", [b"later"])
+    assert (conflicts_at(cluster, 1), cluster.values(1, b"k")) == ("lww", [b"later"])
 
 
 @pytest.mark.sample(1)
@@ -496,18 +511,18 @@ def test_a_conversion_keeps_a_sibling_whose_ttl_was_removed_elsewhere() -> None:
 def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int) -> None:
     cluster = converted_cluster(5)
     cluster.put(1, b"k", b"v")
-    replies = cluster.begin_change(1, "none")
-    cluster.run_until(lambda: cluster.mode(1) == "none", "the mode switches", step_ms=0.05)
+    replies = begin_conversion(cluster, 1, "none")
+    cluster.run_until(lambda: conflicts_at(cluster, 1) == "none", "the mode switches", step_ms=0.05)
     cluster.isolate(5)
     cluster.world.run(away_ms)
-    assert cluster.mode(5) == "siblings"
+    assert conflicts_at(cluster, 5) == "siblings"
     if away_ms > 5_000:
         assert (replies[0].kind, replies[0].missing) == ("unknown", ["n5"])
         return
     assert not replies
     cluster.heal()
     cluster.run_until(lambda: bool(replies), "the change is answered", step_ms=1)
-    assert isinstance(replies[0], Admin) and cluster.mode(5) == "none"
+    assert isinstance(replies[0], Admin) and conflicts_at(cluster, 5) == "none"
 
 
 @pytest.mark.sample(1)
@@ -515,8 +530,8 @@ def test_conflicts_none_is_reported_only_when_every_member_uses_it(away_ms: int)
 def test_a_node_refuses_non_atomic_multi_key_writes_while_a_conversion_is_in_progress(lines: list[str]) -> None:
     cluster = converted_cluster()
     cluster.put(1, b"x", b"1")
-    cluster.stalled = True
-    cluster.change(1, "none")
+    stall_conversions(cluster)
+    request_conversion(cluster, 1, "none")
 
     def last_reply() -> Any:
         session = session_of(cluster, 2)
@@ -525,8 +540,8 @@ def test_a_node_refuses_non_atomic_multi_key_writes_while_a_conversion_is_in_pro
         return session.replies()[-1]
 
     assert str(last_reply()).startswith("UNAVAILABLE")
-    assert (cluster.shown(3, b"x"), cluster.shown(3, b"y")) == (b"1", None)
-    cluster.stalled = False
+    assert (last_value(cluster, 3, b"x"), last_value(cluster, 3, b"y")) == (b"1", None)
+    resume_conversions(cluster)
     cluster.run_until(lambda: cluster.nodes[2].view.ring.transition is None, "the plan ends")
     assert not isinstance(last_reply(), Exception)
 
@@ -535,8 +550,8 @@ def test_a_node_refuses_non_atomic_multi_key_writes_while_a_conversion_is_in_pro
 def test_a_delete_during_a_conversion_does_not_remove_a_concurrent_value(conflicts: str) -> None:
     cluster = converted_cluster()
     seen = cluster.put(1, b"k", b"old", w=3).context  # type: ignore[union-attr]
-    cluster.stalled = True
-    cluster.begin_change(1, conflicts)
+    stall_conversions(cluster)
+    begin_conversion(cluster, 1, conflicts)
     cluster.world.run(100)
     cluster.cut(1, 2)
     assert isinstance(cluster.put(2, b"k", b"new", seen), PutResult)
@@ -545,9 +560,9 @@ def test_a_delete_during_a_conversion_does_not_remove_a_concurrent_value(conflic
     copies = [decode_record(body) for body in cluster.bodies(b"k") if body]
     assert [one.value for one in resolve_last_write_wins(reduce(sync, copies)).siblings] == [b"new"]
     cluster.heal()
-    cluster.stalled = False
-    cluster.run_until(lambda: {cluster.mode(node) for node in cluster.nodes} == {conflicts}, "the change ends")
-    assert cluster.shown(3, b"k") == b"new"
+    resume_conversions(cluster)
+    cluster.run_until(lambda: {conflicts_at(cluster, node) for node in cluster.nodes} == {conflicts}, "the change ends")
+    assert last_value(cluster, 3, b"k") == b"new"
 
 
 @pytest.mark.sample(1)
@@ -573,7 +588,7 @@ def test_a_disk_from_before_the_conversion_does_not_revive_an_unchosen_proposal(
     assert isinstance(cluster.delete(second, b"k", None), PutResult)
     cluster.heal(introduced=True)
     for conflicts in kinds:
-        cluster.convert(conflicts)
+        convert_bucket(cluster, conflicts)
         if rewritten and conflicts != "none":
             cluster.put(second, b"k", changes=add(5), w=3)
     cluster.world.run(100)
@@ -598,8 +613,10 @@ def test_a_conversion_continues_when_a_disk_becomes_readable_again(monkeypatch: 
 
     with monkeypatch.context() as patch:
         patch.setattr(cluster.engines[2], "scan", failing_scan)
-        cluster.begin_change(1, "lww")
+        begin_conversion(cluster, 1, "lww")
         cluster.run_until(lambda: bool(scans) and cluster.nodes[2].view.converting is not None, "the disk fails")
         cluster.world.run(100)
-    cluster.run_until(lambda: {cluster.mode(number) for number in cluster.running()} == {"lww"}, "the change ends")
-    assert cluster.shown(2, b"k") == b"v"
+    cluster.run_until(
+        lambda: {conflicts_at(cluster, number) for number in cluster.running()} == {"lww"}, "the change ends"
+    )
+    assert last_value(cluster, 2, b"k") == b"v"
