@@ -66,6 +66,8 @@ _Needs = tuple[Sequence[object], Find]
 
 
 class ColdRequests(Component):
+    """Delays requests and messages while the rows that they need are read from disk in the background."""
+
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._place = node.place

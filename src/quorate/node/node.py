@@ -275,12 +275,14 @@ class Node:
         return HistoryBounds(options.grace_ms, options.clock_skew_max_ms, reaches_all)
 
     def pages(self, bucket: bytes, key: bytes) -> PageSet:
+        """The pages of a key's large collection."""
         partition = self.coordinator.place(self.view.bucket(bucket), bucket, key)[0]
         return self.storage.pages.of(
             storage_key(partition, self.view.bucket_epochs.read_as(bucket), key), may_wait=True
         )
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin | Failure], None]) -> None:
+        """Reply with the replicas of a key, and the record that each holds."""
         try:
             check_bucket_name(bucket)
             check_key(key)
@@ -328,6 +330,7 @@ class Node:
         return self.peers.usable(member) and (member != self.ports.number or self.serves)
 
     def level(self) -> int:
+        """The cluster's feature level."""
         return self.view.metadata.level
 
     def confirm_ring(self, reply: Callable[[Failure | None], None]) -> None:
@@ -341,18 +344,21 @@ class Node:
 
     @property
     def serves(self) -> bool:
+        """True if this node is serving requests."""
         return self.view.serves
 
     # --- For metrics ---
 
     @property
     def measures(self) -> Measures:
+        """This node's request counters and latency histograms."""
         return self.load.measures
 
     # --- For consistency checks ---
 
     @property
     def trees(self) -> Trees:
+        """This node's Merkle trees."""
         return self.storage.trees
 
     def queued_writes(self) -> list[tuple[bytes, bytes | None]]:

@@ -28,6 +28,8 @@ _decode: Final = msgspec.msgpack.Decoder(tuple[bytes, list[CompletionRecord]]).d
 
 
 class _Row(NamedTuple):
+    """One stored group of a key's completion records."""
+
     number: int
     key: bytes
     completions: Sequence[CompletionRecord]

@@ -27,6 +27,8 @@ Versions = tuple[Version, ...]
 
 
 class DecodedRecords:
+    """A size-limited cache of decoded records, by storage key."""
+
     def __init__(self) -> None:
         self._young_generation: dict[bytes, Versions] = {}
         self._old_generation: dict[bytes, Versions] = {}

@@ -229,6 +229,8 @@ def _as_later_round(made: Coordinated) -> Coordinated:
 
 
 class NodeVersions(NewVersions):
+    """Extends the paper's creation of versions with TTLs, retries, second rounds and collections."""
+
     view: NodeView
     """Set by `NodeStorage`, which creates this object."""
 
@@ -456,6 +458,7 @@ class NodeVersions(NewVersions):
         return PutResult(seen, len(without_losers(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 
     def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
+        """Write the put that `redo` describes again, on top of the record that was `found`."""
         own = redo.own
         put = PutRequest(b"", b"", own.value, own.content_type, operation=own.operation)
         made = _as_later_round(

@@ -40,12 +40,16 @@ with other schemes.
 
 
 class _Head(msgspec.Struct, frozen=True):
+    """The stored header of the checkpoints, which names the journal's first row."""
+
     first_row: int
     unused: list[int]
     """The partitions that need no checkpoint, because they had no record before `first_row`."""
 
 
 class _Checkpoint(msgspec.Struct, frozen=True, array_like=True):
+    """The saved hash trees of one partition, which include the journal's rows before `next_row`."""
+
     next_row: int
     shape_hash: int
     leaves: dict[Scheme, list[int]] | None

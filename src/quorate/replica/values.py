@@ -44,9 +44,11 @@ class NodeValues(Values):
         return self._decoded.decode(key, body)
 
     def merged(self, key: bytes, left: Record, right: Record) -> Record:
+        """Merge two records of `key`, including their pages."""
         return self._pages.synced(key, left, right)
 
     def resolved(self, record: Record) -> Record:
+        """Return `record` with last-write-wins applied to its siblings."""
         return resolve_last_write_wins(record, True)
 
     def merge_into(self, key: bytes, mine: Record, theirs: Record, last_write_wins: bool) -> Record:
@@ -73,6 +75,7 @@ class NodeValues(Values):
         return may_be_paged(body)
 
     def require(self, key: bytes, record: Record) -> None:
+        """Raise `PagesMissing` unless this node stores all pages of `record`."""
         if record.elements and is_paged(record):
             self._pages.require(key, record)
 
@@ -87,6 +90,7 @@ class NodeValues(Values):
         return has_list(siblings_in(body))
 
     def note_next(self, key: bytes, stored_body: bytes, theirs: Record) -> None:
+        """Remember the operation ids in `theirs`, which is the stored record plus one write."""
         self._recent.note_siblings(key, theirs)
         if has_list(theirs.siblings):
             try:
@@ -103,4 +107,5 @@ class NodeValues(Values):
         self._arrivals.record_arrival(key, known, theirs)
 
     def note_new(self, key: bytes, record: Record) -> None:
+        """Remember the operation ids in a record that repair has copied for a key that was absent here."""
         self._recent.note_merged(key, NOTHING_KNOWN, record)

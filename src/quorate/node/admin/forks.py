@@ -43,6 +43,8 @@ USERS_SHOWN_MAX: Final = 16
 
 
 class RingForks(Component):
+    """Queues the forked rings that this node learns of, and merges each into its own ring."""
+
     def __init__(self, node: NodeContext, decisions: RingDecisions, buckets: BucketChanges) -> None:
         super().__init__(node)
         self._decisions = decisions

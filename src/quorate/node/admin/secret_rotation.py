@@ -35,6 +35,8 @@ ASK_TIMEOUT_MS: Final = 500.0
 
 
 class SecretRotation(Component):
+    """Carries out an operator's commands to replace the cluster's secrets."""
+
     def __init__(self, node: NodeContext, decisions: RingDecisions, has_guests: Callable[[], bool]) -> None:
         """`has_guests()` returns whether a removed node may still have data to hand over."""
         super().__init__(node)

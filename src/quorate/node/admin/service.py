@@ -39,6 +39,8 @@ member that was removed while unreachable."""
 
 
 class RingService(Component):
+    """Owns the components that change the ring or react to its changes."""
+
     def __init__(
         self,
         node: NodeContext,

@@ -20,6 +20,8 @@ from quorate.node.common.ring.decisions import RingDecisions
 
 
 class UserChanges:
+    """Carries out an operator's commands to add, change and delete users."""
+
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
         self._view = node.view
         self._decisions = decisions

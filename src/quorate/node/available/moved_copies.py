@@ -77,6 +77,7 @@ class MovedCopy(Component):
         return {region: of_target[region] for region in needed if region not in self._holders}
 
     def refusal(self) -> Failure | None:
+        """Return a failure if a region that needs the copy has no reachable majority of replicas."""
         peers = self._peers
         for region, write_replicas in self.awaited().items():
             missing = [member for member in write_replicas if not peers.usable(member)]
@@ -90,6 +91,7 @@ class MovedCopy(Component):
         return None
 
     def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
+        """Read the move's target, and store it in each region that may lack it."""
         run(self._store(timeout_ms), reply)
 
     async def _store(self, timeout_ms: int) -> Failure | None:

@@ -47,6 +47,8 @@ _ConflictKey = tuple[tuple[int, int], Told | PagedConflict]
 
 
 class ExtendedReplica(Replica):
+    """Extends the paper's replica with partial writes, paged collections and reports of conflicts."""
+
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node.parts)
         self._node = node

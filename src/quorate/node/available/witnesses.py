@@ -32,6 +32,7 @@ class Witnesses:
             self.is_complete = self.is_complete or complete
 
     def suffice(self) -> bool:
+        """True if enough replicas have stored the write."""
         return self.is_complete and self._stored >= self.needed
 
     def may_suffice(self, node: NodeContext) -> bool:

@@ -51,11 +51,14 @@ _BACKING_UP: Final = Failure(
 
 
 class _Lock(NamedTuple):
+    """A transaction's lock on one key, and the requests that wait for it."""
+
     ticket: int
     waiting: list[WaitingRequest]
     since_ms: float
     """When the key was first locked. This and `waiting` stay the same when an older ticket takes over the lock."""
     is_firm: bool = False
+    """True for a script's lock, which waiting writes do not break."""
 
 
 class LockTable:

@@ -57,6 +57,8 @@ class AwaitWaiters(PeerMessage, frozen=True, tag=93):
 
 
 class PauseReply(PeerMessage, frozen=True, tag=96):
+    """The answer to a `PauseAsk`."""
+
     id: Count
 
 

@@ -56,6 +56,8 @@ _END: Final = b"\xff\xff\xff"
 
 
 class RegisterVotes:
+    """Tracks whether this node must abstain on `conflicts=none` keys, and runs the recovery that ends that."""
+
     def __init__(self, node: NodeContext, decisions: RingDecisions) -> None:
         storage = node.storage
         self._ports = node.ports

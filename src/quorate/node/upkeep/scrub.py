@@ -33,6 +33,8 @@ log = logging.getLogger(__name__)
 
 
 class Scrub(Component):
+    """Runs the periodic pass that reads and verifies all records of this node."""
+
     def __init__(self, node: NodeContext, sweep: Sweep, strays: Strays) -> None:
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)

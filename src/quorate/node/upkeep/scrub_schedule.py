@@ -13,6 +13,8 @@ from quorate.storage.documents import load_whole, sealed
 
 
 class Progress(msgspec.Struct):
+    """The stored schedule of the scrub, and the progress of its current pass."""
+
     due_ms: int = 0
     """The Unix time at which the next pass begins."""
     position: bytes = b""
@@ -44,6 +46,7 @@ class ScrubSchedule:
         return bool(self.progress.position) or not 0 < left_ms <= self._ports.options.scrub_interval_ms
 
     def advance(self, position: bytes) -> None:
+        """Save the key at which the current pass continues."""
         self.progress.position = position
         self._queue()
         self._commits.wait(False, no_waiter, None)

@@ -49,6 +49,7 @@ class ColdPages:
         return True
 
     def warm(self, pages: PageSet, ids: Sequence[bytes], resume: Callable[[bool], None]) -> None:
+        """Read the pages `ids` from disk in the background, and then call `resume`."""
         pages.warmed = pages.warmed or set()
         pages.warmed.update(ids)
         self._cold.when_warm(partial(self.requested_rows, pages.key, ids, False), resume)

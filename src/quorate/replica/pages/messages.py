@@ -36,6 +36,7 @@ class PagesPush(PeerMessage, frozen=True, tag=70):
     checks_key = True
 
     def weigh(self) -> int:
+        """The estimated size of this message in bytes."""
         return LIGHT_BYTES + len(self.entry) + 20 * len(self.sources) + 5 * len(self.pages) + sum(map(len, self.pages))
 
 
@@ -59,6 +60,8 @@ class PagesReply(PeerReply, frozen=True, tag=72):
 
 
 class PagesAsk(PeerMessage, frozen=True, tag=71):
+    """Asks a replica for some pages of a large collection."""
+
     id: Count
     key: StorageKey
     pages: PageIds

@@ -65,6 +65,7 @@ class PageLogs:
         return writes >= _BUSY_WRITES and self.number > 0 and self.size_bytes < _OWN_BYTES_MAX
 
     def begin_round(self) -> None:
+        """Restart the count of each key's writes. Very busy keys still count as busy."""
         self._writes = {key: _BUSY_WRITES for key, writes in self._writes.items() if writes >= 2 * _BUSY_WRITES}
 
     def has_room(self) -> bool:
@@ -83,10 +84,12 @@ class PageLogs:
         self.size_bytes += _weight(entry)
 
     def has(self, key: bytes, page: bytes) -> bool:
+        """True if `page` is in the key's log."""
         log = self.by_key.get(key)
         return log is not None and page in log.pages
 
     def use(self, key: bytes, root: bytes) -> None:
+        """Note that the logged tree `root` is in use, so that it is stored before its log entries are removed."""
         log = self.by_key.get(key)
         if log is not None:
             log.use(root)
@@ -107,6 +110,7 @@ class PageLogs:
         self.need(key, roots)
 
     def has_older(self, key: bytes, number: int) -> bool:
+        """True if the key's log has an entry numbered below `number`."""
         log = self.by_key.get(key)
         return log is not None and log.entries[0].number < number
 

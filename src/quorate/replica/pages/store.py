@@ -205,6 +205,7 @@ class PageStore:
         return rows
 
     def cached(self, page: bytes) -> bytes | None:
+        """The encoded page if it is in the cache, and otherwise None."""
         found = self._cache.get(page)
         return None if found is None else found[0]
 
@@ -214,6 +215,7 @@ class PageStore:
             self._cached_bytes -= len(found[0]) + _CACHED_PAGE_BYTES
 
     def remember(self, page: bytes, encoded: bytes, rows: Rows | None = None) -> None:
+        """Add a page to the cache, with its decoded `rows` if they are known."""
         self._remember(page, encoded, rows, 0 if rows is None else len(rows))
 
     def _remember(self, page: bytes, encoded: bytes, rows: Rows | None, new_rows: int) -> None:
@@ -454,6 +456,7 @@ class PageStore:
             del self._staged[next(iter(self._staged))]
 
     def staged(self, key: bytes) -> list[bytes]:
+        """The roots of the key's trees that are protected from garbage collection by `stage` or `hold`."""
         if key in self._staged and self._staged[key][1] < self._clock.monotonic_ms():
             del self._staged[key]
         held = [root for roots, _ in self._holders(key).values() for root in roots]

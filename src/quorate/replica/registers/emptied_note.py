@@ -20,6 +20,8 @@ NOT_KNOWN: Final = COUNT_MAX
 
 
 class EmptiedNote:
+    """Records that this node has lost its disk, and in which buckets it must therefore not vote."""
+
     def __init__(self, engine: Engine, view: NodeView) -> None:
         """Load the stored note that this node has lost its disk, if there is one. Raises `StorageError`."""
         self._engine = engine

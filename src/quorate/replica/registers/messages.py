@@ -46,6 +46,8 @@ def _check_entries(previous: Ballot, entries: list[Entry], checks: Checks) -> No
 
 
 class GroupMessage(PeerMessage, frozen=True):
+    """The base class of the messages within one replica group, which `voters` identifies."""
+
     ring_version: Count
     voters: Voters
 
@@ -73,6 +75,7 @@ class Promise(GroupMessage, frozen=True, tag=201):
     entries: list[Entry]
 
     def weigh(self) -> int:
+        """The estimated size of this message in bytes."""
         return LIGHT_BYTES + weigh_entries(self.entries)
 
     def check(self, checks: Checks) -> None:
@@ -89,7 +92,9 @@ class Accept(GroupMessage, frozen=True, tag=202):
     previous: Ballot
     entries: list[Entry]
     floor: Ballot
+    """The ballot of the last entry that the leader has dropped from its log."""
     stable: Count
+    """The number of the last entry that voters may apply to their storage."""
     syncs: bool = False
     """True if the voter must sync its disk before it answers."""
     applies: bool = False
@@ -102,6 +107,7 @@ class Accept(GroupMessage, frozen=True, tag=202):
     wants_answer: bool = True
 
     def weigh(self) -> int:
+        """The estimated size of this message in bytes."""
         size_bytes = LIGHT_BYTES + weigh_entries(self.entries)
         for reply in self.early_replies:
             size_bytes += reply.weigh()
@@ -146,6 +152,8 @@ class Drained(GroupMessage, frozen=True, tag=205):
 
 
 class LoadReply(PeerReply, frozen=True, tag=207):
+    """The answer to a `LoadAsk`."""
+
     body: Body = b""
 
     is_light = True

@@ -52,6 +52,8 @@ class Ahead:
 
 
 class Tail:
+    """One voter's log of a replica group: the entries not yet dropped, and the highest promised term."""
+
     def __init__(self, voters: tuple[int, ...]) -> None:
         self.voters = voters
         self.name = b",".join([b"%d" % voter for voter in voters])
@@ -74,6 +76,7 @@ class Tail:
         self.ahead = Ahead()
 
     def after(self, number: int) -> list[Entry]:
+        """Return the entries that follow entry `number`."""
         return self.entries[number - self.floor.step :]
 
     def entry(self, number: int) -> Entry:

@@ -119,6 +119,7 @@ class TailStore:
             )
 
     def of(self, voters: tuple[int, ...]) -> Tail:
+        """Return the log of the group with these `voters`, creating it if necessary."""
         tail = self.tails.get(voters)
         if tail is None:
             tail = self.tails[voters] = Tail(voters)
@@ -147,6 +148,7 @@ class TailStore:
     # --- changes ---
 
     def promise(self, tail: Tail, term: Ballot) -> None:
+        """Record this voter's promise to accept nothing from a term below `term`."""
         tail.promised = term
         self._save(tail)
 
@@ -308,6 +310,7 @@ class TailStore:
         self._wait([tail for tail in self.busy if key in tail.recent], then)
 
     def applied(self, bucket: bytes) -> Wait[bool]:
+        """The form of `when_applied` that a coroutine can await."""
         return Wait(partial(self.when_applied, bucket))
 
     def _wait(self, tails: list[Tail], then: Callable[[bool], None]) -> None:

@@ -22,6 +22,8 @@ TRACES_KEY: Final = b"traced buckets"
 
 
 class TracedBuckets:
+    """The stored list of the buckets in which this node has seen multi-key transactions."""
+
     def __init__(self, engine: Engine, commits: CommitQueue, view: NodeView) -> None:
         """Load the stored list of buckets that have had multi-key transactions. Raises `StorageError`."""
         self._commits = commits
@@ -35,6 +37,7 @@ class TracedBuckets:
         self.on_ring()
 
     def traces(self) -> Traces:
+        """Return the list without the buckets that have since been dropped."""
         is_dropped = self._view.bucket_epochs.is_dropped
         return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
 

@@ -43,6 +43,7 @@ class Withheld:
         self.given_up = given_up and not self._ports.options.accept_partial_transactions
 
     def holds(self, key: bytes) -> bool:
+        """True if this node must not hand over its record of `key`."""
         if not self.given_up:
             return False
         bucket = bucket_of_storage_key(key)

@@ -81,6 +81,7 @@ class DeduplicationStore:
             self._commits.put_meta(_row(key, operation), sealed(_WRITE.pack(actor, counter, time)))
 
     def of(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
+        """Return the stored entries for the write of `key` with the id `operation`."""
         return entries_in(self._commits.get_meta, key, operation)
 
     def hide_stale_retries(self, key: bytes, record: Record, last_write_wins: bool) -> Record:

@@ -19,6 +19,8 @@ from quorate.net.messages import PeerMessage, PeerReply
 
 
 class DeduplicationReply(PeerReply, frozen=True, tag=234):
+    """The deduplication entries that the sender has for the requested writes."""
+
     entries: Annotated[list[DeduplicationEntry], Meta(max_length=2 * DEDUPLICATION_ASKED_MAX)] = []
 
 

@@ -65,6 +65,7 @@ class DueKeys:
         self._commits.put_meta(row, b"")
 
     def commit(self) -> None:
+        """Have the queued changes written, without waiting for that."""
         self._commits.wait(False, no_waiter, None)
 
     def fire_timers(self, horizon_ms: int) -> bool:

@@ -50,6 +50,8 @@ def number_of(stamp: int) -> int:
 
 
 class CollectionStamps:
+    """Tracks, for each partition, the latest garbage collections that this store has agreed to or missed."""
+
     def __init__(self, stored: Mapping[int, Stamps], save: Callable[[int, Stamps], None] = lambda *_: None) -> None:
         self._save = save
         self.stamps = dict(stored)

@@ -83,6 +83,8 @@ class Survey(NamedTuple):
 
 
 class BucketChanges(Component):
+    """Carries out an operator's commands to show and change the properties of buckets."""
+
     def __init__(self, node: NodeContext, decisions: RingDecisions, scanner: Scanner, traces: TraceSurvey) -> None:
         super().__init__(node)
         self._traces = traces

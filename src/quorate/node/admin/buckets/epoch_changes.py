@@ -53,6 +53,8 @@ Change = Callable[[ClusterMetadata, int], BucketEpochs]
 
 
 class BucketEpochChanges(Component):
+    """Carries out the commands that delete, empty, load or roll back whole buckets."""
+
     def __init__(self, node: NodeContext, decisions: RingDecisions, traces: TraceSurvey) -> None:
         super().__init__(node)
         self._traces = traces

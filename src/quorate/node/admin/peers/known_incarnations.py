@@ -132,6 +132,8 @@ class _PeerHistory:
 
 
 class Incarnations(Component):
+    """Exchanges greetings with peers, and reacts if they show that this store is a restored or duplicated copy."""
+
     def __init__(self, node: NodeContext, on_failure: Callable[[StorageError], None]) -> None:
         super().__init__(node)
         self._on_failure = on_failure
@@ -179,6 +181,7 @@ class Incarnations(Component):
     # --- connections ---
 
     def greet(self, member: int) -> bytes:
+        """Return the encoded `Greeting` to send to `member` in the handshake."""
         self._check_clocks()
         contacts = self._contacts()
         latest = sorted(contacts, key=lambda number: (number != member, contacts[number].last_ms))

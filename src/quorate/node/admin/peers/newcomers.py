@@ -44,6 +44,8 @@ _HARMLESS: Final = (
 
 
 class Newcomers(Component):
+    """Filters the messages of connected peers that are not in this node's ring."""
+
     def __init__(self, node: NodeContext, introduce: Callable[[int], None]) -> None:
         """`introduce(member)` makes this node and a newly admitted peer describe their stores to each other
         (`node.common.introductions.introductions`)."""

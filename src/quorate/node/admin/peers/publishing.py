@@ -21,6 +21,8 @@ Deliver = Callable[[bytes, bytes, bool], None]
 
 
 class Publisher(Component):
+    """Sends published messages to peers, and delivers the messages that peers publish."""
+
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._deliver: Deliver = lambda channel, message, sharded: None

@@ -42,6 +42,8 @@ assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be join
 
 
 class Candidates(Component):
+    """The nodes that have recently asked to join the cluster."""
+
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._announcements: dict[str, tuple[Candidacy, float]] = {}

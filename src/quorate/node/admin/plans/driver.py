@@ -71,6 +71,8 @@ CONVERSION_WAIT_MS: Final = 5_000.0
 
 
 class PlanDriver(Component):
+    """Collects the members' progress on the current plan, and proposes its next stage when they are ready."""
+
     def __init__(
         self, node: NodeContext, decisions: RingDecisions, gossip: GossipRounds, plan_bootstrap: PlanBootstrap
     ) -> None:

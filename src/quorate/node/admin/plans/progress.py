@@ -25,6 +25,8 @@ STAGE_NAMES: Final = {Stage.CONNECT: "connect", Stage.READ_OLD: "read old", Stag
 
 
 class Progress:
+    """Builds the reports on the members, and on the progress of the current plan."""
+
     def __init__(
         self,
         node: NodeContext,

@@ -57,6 +57,8 @@ MOVE_RETRY_MS: Final = 5_000.0
 
 
 class Reconfiguration(Component):
+    """Carries out an operator's commands to preview, commit, abort or force a change of membership."""
+
     def __init__(
         self,
         node: NodeContext,

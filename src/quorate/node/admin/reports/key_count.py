@@ -49,6 +49,8 @@ RUNNING_MAX: Final = 16
 
 
 class _Tally:
+    """A member's running key counts for one reply."""
+
     def __init__(self) -> None:
         self.counts: Counter[bytes] = Counter()
         self.fingerprint = 0

@@ -37,6 +37,8 @@ GROWN_BYTES_MAX: Final = 2 * MIB
 
 
 class LargeKeys(Component):
+    """Keeps a list of this node's largest keys, which a background search refreshes."""
+
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._largest_keys: dict[bytes, KeySummary] = {}

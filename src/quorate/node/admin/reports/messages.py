@@ -34,6 +34,8 @@ class StatusReply(PeerMessage, frozen=True, tag=13):
 
 
 class StatusRequest(PeerMessage, frozen=True, tag=12):
+    """Asks a member for its report about itself."""
+
     id: Count
     remaining_ms: WaitMs
 
@@ -41,6 +43,8 @@ class StatusRequest(PeerMessage, frozen=True, tag=12):
 
 
 class CensusReply(PeerReply, frozen=True, tag=113):
+    """One member's share of a page of bucket sizes."""
+
     sizes: Annotated[list[tuple[Bucket, Count, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
     """The figures of each bucket, as (stored name, keys, bytes). See `base.keyspace.stored_bucket`."""
     upto: BucketOrAll
@@ -64,6 +68,8 @@ class CensusAsk(PeerMessage, frozen=True, tag=112):
 
 
 class ActivityReply(PeerReply, frozen=True, tag=141):
+    """The answer to an `ActivityAsk`."""
+
     report: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
     """The requested document, as JSON."""
 
@@ -79,6 +85,8 @@ class ActivityAsk(PeerMessage, frozen=True, tag=140):
 
 
 class CountReply(PeerReply, frozen=True, tag=115):
+    """One page of a member's exact key counts."""
+
     counts: Annotated[list[tuple[Bucket, Count]], Meta(max_length=BUCKETS_PER_PAGE_MAX)]
     """The number of live keys in each bucket, by its stored name (`base.keyspace.stored_bucket`)."""
     next_key: KeyBegin
@@ -107,6 +115,8 @@ class CountAsk(PeerMessage, frozen=True, tag=114):
 
 
 class RelayReply(PeerReply, frozen=True, tag=254):
+    """The result of the command in a `RelayAsk`."""
+
     reply: Annotated[bytes, Meta(max_length=REPORT_BYTES_MAX)]
     """The command's reply, encoded for the client."""
 

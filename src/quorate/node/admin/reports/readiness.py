@@ -29,6 +29,8 @@ _CHECK_MS: Final = 500.0
 
 
 class Readiness(Component):
+    """Tracks whether this node is ready for clients, and gives the reason if it is not."""
+
     def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None], groups: Groups) -> None:
         super().__init__(node)
         self._facts_of = facts_of

@@ -24,6 +24,7 @@ class CommandRelay(Component):
         serve(self._peers, RelayAsk, self._answer)
 
     def send(self, name: str, command: list[bytes], reply: Callable[[bytes | Failure], None]) -> None:
+        """Run `command` on the member called `name`, and reply with its encoded result."""
         number = next((member.number for member in self._view.ring.members if member.name == name), None)
         if number is None:
             reply(Failure("caller", "no member has this name. `quorate members` lists them"))

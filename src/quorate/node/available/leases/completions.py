@@ -26,6 +26,8 @@ class RecordsLost(Exception):
 
 
 class Completions:
+    """Writes and reads completion records on a majority of replicas, and serves such requests from peers."""
+
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         dispatch = node.peers.dispatch

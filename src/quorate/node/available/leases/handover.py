@@ -141,6 +141,8 @@ class Handover:
 
 
 class Prepares:
+    """Announces the data that one write will remove to the requests' origin nodes, and tracks their answers."""
+
     def __init__(self, leases: Leases, key: bytes) -> None:
         self._node = leases.node
         self._origin_nodes = leases.origin_nodes
@@ -170,6 +172,7 @@ class Prepares:
 
     @property
     def are_due(self) -> bool:
+        """True if some prepares must still be sent before the write may be stored."""
         return bool(self._due)
 
     def covers_dropped_request(self, requests: Sequence[WaitingRequest]) -> bool:

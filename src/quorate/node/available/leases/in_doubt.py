@@ -63,7 +63,7 @@ class Attempt:
 
 
 class _Undecidable(Exception):
-    pass
+    """No retry can determine the outcome of the pop or GETDEL."""
 
 
 class InDoubtTake:

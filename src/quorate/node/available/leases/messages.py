@@ -67,6 +67,8 @@ class LeaseReply(PeerReply, frozen=True, tag=222):
 
 
 class TakePrepareReply(PeerMessage, frozen=True, tag=229):
+    """An origin node's answer to a `TakePrepare`."""
+
     id: Count
     accepted: Annotated[list[OriginNode], Meta(max_length=CHANGES_WAITING_MAX)]
     """The requests that may go ahead. The others have already ended at their origin node, and must remove nothing."""

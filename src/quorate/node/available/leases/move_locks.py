@@ -169,6 +169,8 @@ class _Lock:
 
 
 class MoveLocks:
+    """The locks that moves such as RENAME hold on the keys that this node coordinates."""
+
     def __init__(self, first_region: FirstRegion) -> None:
         self._first_region = first_region
         self._node = first_region.grantor.node

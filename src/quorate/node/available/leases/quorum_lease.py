@@ -119,6 +119,7 @@ class Grantor:
             self.node.peers.send(member, self.answer(member, message))
 
     def answer(self, member: int, message: LeaseAsk) -> LeaseReply:
+        """Grant or refuse the lease that `member` requests."""
         node, key, number = self.node, message.key, message.id
         if node.read_only_mode.reason or not node.view.serves:
             return LeaseReply(number, _REFUSED)
@@ -169,6 +170,7 @@ class Grantor:
             self.node.peers.send(member, reply)
 
     def end(self, member: int, message: LeaseEnd) -> LeaseReply:
+        """End a lease of `member`. The reply is `OK` if the lease was held throughout."""
         node = self.node
         node.storage.hybrid_clock.observe(message.time, node.ports.clock.wall_ms())
         lasted = self._table.end(member, message.number, message.is_in_doubt, node.ports.clock.monotonic_ms())
@@ -345,6 +347,7 @@ class QuorumLease:
             self._check_majority()
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """The members that have yet to answer, each with the time at which it was asked."""
         return [(member, self._asked_ms) for member in self._awaited]
 
     def on_silent(self, member: int) -> None:
@@ -422,6 +425,7 @@ class QuorumLease:
         return any(are_majorities([side], self._granted_digests) for side in present)
 
     def invalidate(self) -> None:
+        """Require the lease to be acquired again before the next write."""
         self._is_invalid = True
 
     def early_time(self) -> int:

@@ -72,6 +72,8 @@ _STORED: Final = "the write is stored, but could not be compared with the other 
 
 
 class ElementOperation(PendingWrite):
+    """Runs one write of a counter or collection: any lease and read, the new record, and its replication."""
+
     def advance(self, after_step: Callable[[Any], None] | None = None, result: Any = None) -> None:
         """Make attempts until one has sent the write, begun a step or ended the operation.
 

@@ -20,6 +20,8 @@ from quorate.replica.retries.deduplication import attempts_in_doubt
 
 
 class PlainOperations(Operations):
+    """Creates the get and put operations of always-writable buckets."""
+
     def __init__(self, node: NodeContext) -> None:
         # Restart through the router, because the bucket may have been converted and need another path.
         super().__init__(node.parts, node.get, node.put)
@@ -42,6 +44,7 @@ class PlainOperations(Operations):
         return ReplacingPut(self._node, record, plan, put.w, put.timeout_ms, result, put.reply, outcomes)
 
     def must_resolve(self, bucket: BucketView, record: Record) -> bool:
+        """True if the record's siblings must be reduced to one, or may include a late retry."""
         return bucket.shows_one or bool(attempts_in_doubt(record))
 
     def batched_result(self, key: bytes, record: Record | None, is_one_value: bool, now_ms: int) -> GetResult:

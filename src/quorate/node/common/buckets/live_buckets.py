@@ -84,6 +84,8 @@ def _begins_a_write(put: PutRequest) -> bool:
 
 
 class LiveBuckets(Component):
+    """Adds the live epoch to a request's bucket name, and retries the request if that epoch ends."""
+
     def of_get(self, request: GetRequest) -> GetRequest:
         stored = self._view.bucket_epochs.read_as(request.bucket)
         return request if stored is request.bucket else replace(request, bucket=stored)

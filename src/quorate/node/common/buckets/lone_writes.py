@@ -32,6 +32,8 @@ Reply = Callable[[Any], None]
 
 
 class _Waiting(NamedTuple):
+    """A w=1 write that waits until another member of the region answers."""
+
     request: PutRequest
     reply: Reply
     is_forwarded: bool

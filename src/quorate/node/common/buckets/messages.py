@@ -16,6 +16,8 @@ from quorate.net.messages import PeerMessage
 
 
 class DroppedReply(PeerMessage, frozen=True, tag=111):
+    """The answer to a `DroppedAsk`."""
+
     id: Count
     finished: Count
     """A ring version. The sender has finished the transactions in all buckets that were deleted or replaced up to that
@@ -31,6 +33,8 @@ class DroppedAsk(PeerMessage, frozen=True, tag=110):
 
 
 class VacantReply(PeerMessage, frozen=True, tag=119):
+    """Lists the buckets of a `VacantAsk` that are empty in the sender's store."""
+
     id: Count
     buckets: Annotated[list[Bucket], Meta(max_length=FREED_TOGETHER_MAX)]
 
@@ -47,6 +51,8 @@ class VacantAsk(PeerMessage, frozen=True, tag=118):
 
 
 class ContactReply(PeerMessage, frozen=True, tag=121):
+    """The answer to a `ContactAsk`."""
+
     id: Count
     changed: Count
     """The ring version in which the sender last saw a bucket deleted or replaced."""

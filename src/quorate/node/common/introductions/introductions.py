@@ -28,6 +28,8 @@ RETRY_DELAY_MS: Final = 50.0
 
 
 class Introductions(Component):
+    """Exchanges a `StoreState` with each peer that connects."""
+
     def __init__(
         self, node: NodeContext, state: Callable[[], StoreState], on_introduced: Callable[[int], None]
     ) -> None:
@@ -63,6 +65,7 @@ class Introductions(Component):
         self._ports.transport.send(member, IntroductionReply(message.id, self._state()))
 
     async def _introduce(self, member: int, number: int) -> None:
+        """Send an `Introduction` to `member` until it answers, or a newer exchange replaces this one."""
         clock, timeout_ms = self._ports.clock, FIRST_TIMEOUT_MS
         while self._round_of.get(member) == number:
             asked_ms = clock.monotonic_ms()

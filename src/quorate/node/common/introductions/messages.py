@@ -50,6 +50,8 @@ class StoreState(msgspec.Struct, array_like=True, frozen=True, gc=False):
 
 
 class IntroductionReply(PeerMessage, frozen=True, tag=49):
+    """Answers an `Introduction` with the state of the sender's own store."""
+
     id: Count
     state: StoreState
 
@@ -78,6 +80,7 @@ class Published(PeerMessage, frozen=True, tag=52):
     """True for a sharded channel (SSUBSCRIBE)."""
 
     def weigh(self) -> int:
+        """The estimated size of this message in bytes."""
         return LIGHT_BYTES + len(self.message)
 
 

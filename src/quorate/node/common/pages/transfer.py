@@ -258,6 +258,7 @@ class PageTransfer(Component):
     # --- for readers ---
 
     def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
+        """Fetch the pages, or build the filtered copy, that a read is missing. Then call `reply`."""
         if not isinstance(missing, LongSelection):
             run(self._read(missing.pages, missing.ids), reply)
         elif self._read_only_mode.reason:  # Building a filtered tree (`replica.pages.selections`) writes pages.

@@ -40,6 +40,7 @@ class TreeBuilder:
         """
 
     def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
+        """Begin a new page tree for `key`."""
         node = self._node
         actor, counter = self._last.pop(key, (0, 0))
         if actor not in clock or end_of_block(clock[actor]) != end_of_block(counter):
@@ -51,10 +52,12 @@ class TreeBuilder:
         return _NewTree(node, key, (actor, counter, node.storage.new_versions.time_after(time)))
 
     def discard(self, key: bytes, refused: Adoption) -> None:
+        """Take back the counter of a refused tree, so that the key's next tree can reuse it."""
         if refused.top is not None and self._last.get(key) == (refused.top.actor, refused.counter):
             self._last[key] = (refused.top.actor, refused.counter - 1)
 
     def keep(self, pages: PageSet) -> None:
+        """Protect the trees that `pages` reads from garbage collection."""
         selected = [root for _, top in (pages.selections or {}).values() if top for root in roots_of((top,))]
         storage, roots = self._node.storage, [*pages.roots, *selected]
 

@@ -110,6 +110,7 @@ class _Copy:
         self._far.end(self, False)
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """The unanswered requests to report to the failure detector. A transfer reports none."""
         return ()
 
     def on_silent(self, member: int) -> None:
@@ -117,6 +118,8 @@ class _Copy:
 
 
 class CrossRegionReplication:
+    """Sends this node's writes to the other regions, and passes theirs on within this one."""
+
     def __init__(
         self,
         ports: Ports,
@@ -310,6 +313,7 @@ class _RelayedWrite:
         self._acknowledge_if_ready()
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """The unanswered requests to report to the failure detector. A relayed write reports none."""
         return ()
 
     def on_silent(self, member: int) -> None:

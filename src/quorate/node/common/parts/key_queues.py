@@ -52,6 +52,7 @@ class WaitingRequest:
         self._id = 0
 
     def wait(self, timeout_ms: int) -> None:
+        """Start the timer that fails this request after `timeout_ms`."""
         self._id = self._parts.peers.requests.open(self, timeout_ms)
 
     def hold(self) -> None:
@@ -79,6 +80,7 @@ class WaitingRequest:
         pass
 
     def owed(self) -> Iterable[tuple[int, float]]:
+        """The members whose answers this request awaits. A queued request awaits none."""
         return ()
 
     def on_silent(self, member: int) -> None:
@@ -86,6 +88,8 @@ class WaitingRequest:
 
 
 class KeyQueues:
+    """Runs one operation at a time for each key, and queues the requests that arrive during it."""
+
     def __init__(
         self,
         parts: Parts,

@@ -115,6 +115,8 @@ def merge_round_trips(parts: Iterable[RoundTrips]) -> RoundTrips:
 
 
 class LatencySummary(NamedTuple):
+    """The round trips that were measured in the current and the previous window."""
+
     writes: dict[int, RoundTrips]
     """The round trips of writes, for each peer that was passed to `OneWayLatencies.measured`."""
     reads: dict[int, RoundTrips]

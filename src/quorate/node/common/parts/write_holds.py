@@ -86,6 +86,7 @@ class WriteHolds:
         return True
 
     def refusal(self, bucket: bytes) -> Failure | None:
+        """Return a failure if a restore or a slow disk blocks writes to `bucket`."""
         self._expire()
         if bucket_name(bucket) in self.until_ms or b"" in self.until_ms:
             return _RESTORE_RUNNING

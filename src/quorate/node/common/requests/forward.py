@@ -28,13 +28,16 @@ class RepeatById(RepeatPolicy):
         self.may_take_over = self.is_repeatable and not (put.bucket.strict or request.strict)
 
     def message(self, number: int, remaining_ms: int, ring_version: int, request: Any) -> PeerMessage:
+        """Build the message that forwards the put."""
         return ForwardPut(number, remaining_ms, ring_version, request)
 
     def as_repeat(self, request: Any) -> Any:
+        """Return `request`, marked as a retry."""
         age_ms = request.age_ms if request.repeated and request.age_ms != FIRST_ATTEMPT else 0
         return replace(request, repeated=True, age_ms=age_ms)
 
     def to_restart(self, request: Any, left_ms: int, waited_ms: int) -> Any:
+        """Return `request` with its remaining time limit and its new age, so that it can be routed again."""
         age_ms = request.age_ms
         return replace(request, timeout_ms=left_ms, age_ms=age_ms + waited_ms if age_ms >= 0 else age_ms)
 
@@ -53,4 +56,5 @@ class Forwarder:
             self._send(self.member, ForwardReply(self.number, result))
 
     def send_early(self, write_id: int, result: PutResult) -> bool:
+        """Send the result to the forwarding node before the write `write_id` is acknowledged."""
         return self._send(self.member, EarlyResult(self.number, write_id, result))

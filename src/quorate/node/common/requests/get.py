@@ -78,6 +78,7 @@ class ExtendedGet(GetOperation):
         return not self.node.storage.pages.defers(member, message, 0.0, self.key, message.body)
 
     def _conclude(self, record: Record | None) -> int:
+        """Reply with the merged `record`, unless other members must first be asked about retries in it."""
         if record is not None and len(record.siblings) > 1:
             record = self._without_late_retries(record)
             if self._checks_retries(record):

@@ -68,6 +68,7 @@ class Path(Coordinator):
         return refusal
 
     def plan(self, bucket: BucketView, placement: Placement, w: int, strict: bool) -> PutPlan | Failure:
+        """Choose the nodes that store a put. Fails if the bucket requires a region that is unreachable."""
         plan = super().plan(bucket, placement, w, strict)
         if bucket.every_region and isinstance(plan, PutPlan):
             for replicas in placement.far:

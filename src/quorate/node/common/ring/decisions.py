@@ -86,6 +86,8 @@ class _Request:
 
 
 class RingDecisions(Component):
+    """Proposes this node's changes of the ring one at a time, and votes on the proposals of others."""
+
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._chain = node.rings.chain

@@ -73,11 +73,13 @@ class BackupPause:
         return end
 
     def drain(self, done: Callable[[None], None]) -> None:
+        """Pause new transactions for a backup, and wait for the running ones to end."""
         self._backups += 1
         self.renew()
         run(self._wait_until_drained(), done)
 
     def freeze(self, done: Callable[[bool], None] = lambda _: None) -> None:
+        """Stop transactions from changing keys, and call `done` when the accepted writes are applied."""
         self._backup_freezes, self.lapsed = True, False
         self._settle()
         self.renew()
@@ -95,6 +97,7 @@ class BackupPause:
         tails.when_applied(ALL_BUCKETS, on_applied)
 
     def renew(self) -> None:
+        """Extend the backup's pause, which expires `BACKUP_PAUSE_LEASE_MS` after the last call."""
         lease = self._lease = object()
 
         def on_lease_ended() -> None:
@@ -105,6 +108,7 @@ class BackupPause:
         self._ports.scheduler.call_later(BACKUP_PAUSE_LEASE_MS, on_lease_ended)
 
     def end(self) -> None:
+        """End one backup's pause. The pause stays in force while other backups need it."""
         self._backups -= 1
         if self._backups <= 0:
             self._release()
@@ -119,10 +123,12 @@ class BackupPause:
         return not self._running
 
     def freeze_for(self, snapshot: int) -> None:
+        """Stop transactions from changing keys until this snapshot's pause ends."""
         self._snapshots[snapshot] = True
         self._settle()
 
     def end_for(self, snapshot: int) -> None:
+        """End this snapshot's pause."""
         del self._snapshots[snapshot]
         self._settle()
 

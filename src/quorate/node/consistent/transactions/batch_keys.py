@@ -19,6 +19,8 @@ _KNOWN_MAX: Final = 16_384
 
 
 class BatchKeys:
+    """Finds and caches key names that hash to a given replica group."""
+
     def __init__(self, node: NodeContext, groups: Groups) -> None:
         self._node = node
         self._groups = groups

@@ -29,6 +29,8 @@ _TOGETHER_MAX: Final = 32
 
 
 class _Primary:
+    """The commit records in one primary key that this node has yet to remove."""
+
     __slots__ = ("finished", "latest_keys", "since_ms", "unsynced")
 
     def __init__(self, since_ms: float) -> None:

@@ -131,6 +131,7 @@ class Committer:
         return min(limits.COMMIT_MS_MAX + more_ms, self.completion_records_last_ms())
 
     def group_for(self, keys: Sequence[KeyName]) -> Group:
+        """The replica group that can commit all these keys in one round, or () if there is none."""
         # Run no programs during a backup's pause. They would have to wait, even for single-key commands that a backup
         # need not stop.
         if len(keys) > limits.ONE_ROUND_KEYS_MAX or self._backup_pause.holds:
@@ -172,6 +173,7 @@ class Committer:
     def reserve(
         self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
     ) -> None:
+        """Lock `key` at its leader for the transaction with this `ticket`."""
         most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
         timeout_ms = min(2 * most_ms, limits.REQUEST_TIMEOUT_MAX_MS)
         step = Step(RESERVE, self._node.ports.number, ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms))
@@ -179,6 +181,7 @@ class Committer:
         self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
+        """Release the locks that `ticket` holds on `keys`."""
         run(send_to_all(self._node, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)))
 
     def _live(self, key: KeyName) -> KeyName:
@@ -190,6 +193,7 @@ class Committer:
         return (view.bucket_epochs.live(key[0]), key[1]) if view.has_bucket_epochs else key
 
     def label(self, request: PutRequest) -> tuple[PutRequest, Callable[[], None]]:
+        """Number a put, so that its retries count as one write. Call the returned function after the last retry."""
         node = self._node
         born, version = node.storage.epochs.born, node.view.version
         # Add the bucket's epoch (`metadata.bucket_epochs`) to its name now. A retry that lacks the epoch is
@@ -200,6 +204,7 @@ class Committer:
         return request, lambda: close(None)
 
     def inquiry(self, labelled: PutRequest) -> PutRequest:
+        """Build a put that checks whether the put `labelled` was applied, and otherwise ensures that it never runs."""
         view, delivery = self._node.view, labelled.delivery
         assert delivery is not None, "it has a label"
         # If the bucket's `conflicts` has changed since the put, its stored reply may be gone. Keep the put's ring
@@ -215,6 +220,7 @@ class Committer:
         return max(self._node.ports.options.grace_ms, limits.COLLECT_QUIET_MS) // 2
 
     def builder(self) -> TreeBuilder | None:
+        """The builder of large collections' page trees, or None if paging is disabled."""
         return self._builder if self._builder.fanout else None
 
     def _distance_ms(self) -> int:

@@ -13,6 +13,8 @@ from quorate.values.transactions.traces import Traces
 
 
 class TracesReply(PeerMessage, frozen=True, tag=211):
+    """Lists the buckets in which the sender has stored writes of multi-key transactions."""
+
     id: Count
     traces: Traces
     unfilled: bool
@@ -28,6 +30,8 @@ class TracesAsk(PeerMessage, frozen=True, tag=210):
 
 
 class SnapshotReply(PeerReply, frozen=True, tag=241):
+    """The result of one stage of a snapshot on one member."""
+
     done: bool = False
     """True if the stage succeeded. After `DRAIN`, no commit is running. After `PIN`, the member has a point-in-time
     view of its store. After `RESUME`, it is known that no transaction ran during the pause."""
@@ -55,8 +59,11 @@ class SnapshotStep(PeerMessage, frozen=True, tag=240):
 
 
 class SnapshotRows(PeerReply, frozen=True, tag=243):
+    """The rows that a `SnapshotRead` has requested."""
+
     rows: Annotated[list[tuple[Body, Body]], Meta(max_length=SNAPSHOT_ROWS_MAX)] = []
     more: bool = False
+    """True if the reply was cut short, so that more rows may follow."""
 
 
 class SnapshotRead(PeerMessage, frozen=True, tag=242):

@@ -31,6 +31,8 @@ _REFUSED_MAX: Final = 1_024
 
 
 class OneRoundCommits:
+    """Commits a transaction with a single put to the leader of its keys' group."""
+
     def __init__(
         self,
         node: NodeContext,

@@ -50,6 +50,8 @@ _NOTHING_PENDING: Final = Pending()
 
 
 class Recovery:
+    """Applies or discards the intents of abandoned transactions, and removes their commit records."""
+
     def __init__(self, node: NodeContext, lock_table: LockTable, backup_pause: BackupPause) -> None:
         self._node = node
         self._lock_table = lock_table

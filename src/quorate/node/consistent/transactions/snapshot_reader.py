@@ -44,6 +44,8 @@ Copies = dict[bytes, list[bytes]]
 
 
 class _SnapshotLost(Exception):
+    """The snapshot can no longer be read. `failure` gives the reason."""
+
     def __init__(self, failure: Failure) -> None:
         self.failure = failure
 
@@ -92,6 +94,7 @@ class SnapshotReader:
         return None
 
     async def entries(self, start: Place) -> tuple[list[Entry], Place | None] | Failure:
+        """Read the keys from `start` on. Returns some entries, and the position at which to continue."""
         first, stored = start[0], self._stored
         end = min(first + self._window, self._partitions)
         spans = [
@@ -111,6 +114,7 @@ class SnapshotReader:
         return [entry for entry in found if entry.found.found], reached
 
     async def entry(self, key: bytes) -> Entry | Failure:
+        """Read one key from the snapshot."""
         try:
             if self._in_parts is None or self._in_parts[0] != key:
                 self._in_parts = (key, *await self._copies_of(self._stored, key))

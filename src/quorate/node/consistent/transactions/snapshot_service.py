@@ -58,6 +58,7 @@ class SnapshotService:
         self._rests_until_ms = float("-inf")
 
     async def open(self, bucket: bytes) -> int | Failure:
+        """Take a snapshot of `bucket` and return its id, or 0 if the bucket is always writable."""
         view, clock = self._view, self._ports.clock
         if not view.serves:
             return _NO_RING
@@ -82,6 +83,7 @@ class SnapshotService:
         return number
 
     def find(self, bucket: bytes, number: int) -> SnapshotReader | None:
+        """Return the reader of an open snapshot and extend its lease. None if there is no such snapshot."""
         reader = self._open.get(number)
         if reader is None or reader.bucket != bucket:
             return None

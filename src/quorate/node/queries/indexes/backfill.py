@@ -46,6 +46,7 @@ class Backfill(Component):
             self.wake()
 
     def wake(self) -> None:
+        """Start a round of indexing, because there may be new work."""
         self._needs_another_round = True
         self._task.wake()
 

@@ -23,6 +23,8 @@ DONE: Final = b"\xff\xff"
 
 
 class Build:
+    """This node's copy of one index, and how far its backfill has got."""
+
     def __init__(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
         self.bucket = bucket
         self.index = index

@@ -42,8 +42,12 @@ _decode_entry: Final = msgspec.msgpack.Decoder(FeedEntry).decode
 
 
 class _Row(NamedTuple):
+    """The state of one key when the feed last listed it."""
+
     number: int = 0
+    """The sequence number of the key's last change."""
     content: int = _REMOVED
+    """A hash of the key's record, or `_REMOVED` if it has none."""
     due_ms: int = 0
     expired: bool = False
 

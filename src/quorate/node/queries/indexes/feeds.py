@@ -106,6 +106,7 @@ class Feeds(Component):
         return FeedReply(question.id, Status.OK, partitions, list(listed.entries), listed.end, listed.more, is_building)
 
     def wait(self, bucket: bytes, since_ms: float, timeout_ms: float, reply: Callable[[bool], None]) -> None:
+        """Reply True when the bucket's feed has changed since `since_ms`, or False after `timeout_ms`."""
         if self._changed_ms.get(bucket, inf) >= since_ms:
             reply(True)
             return

@@ -50,6 +50,7 @@ class Lookup(Component):
         self._peers.dispatch.register({IndexAsk: self._on_ask, IndexReply: self._peers.dispatch.on_reply})
 
     async def page(self, request: EntriesRequest) -> EntriesPage | Failure:
+        """Collect one page of index entries from the replicas."""
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         clock = self._ports.clock

@@ -15,6 +15,8 @@ from quorate.values.indexes.declarations import INDEXES_MAX
 
 
 class IndexReply(PeerReply, frozen=True, tag=131):
+    """A replica's entries for an `IndexAsk`."""
+
     partitions: Partitions = []
     """The partitions that the sender has completely stored and indexed."""
     entries: Annotated[list[Entry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []
@@ -38,12 +40,16 @@ class IndexAsk(PeerRequest, frozen=True, tag=130, omit_defaults=True):
 
 
 class IndexProgressReply(PeerMessage, frozen=True, tag=133):
+    """The answer to an `IndexProgressAsk`."""
+
     id: Count
     done: Annotated[dict[Hash, Small], Meta(max_length=INDEXES_MAX)]
     """The number of partitions that the sender has indexed, by the id of the index."""
 
 
 class IndexProgressAsk(PeerMessage, frozen=True, tag=132):
+    """Asks a member how far it has built the indexes of `bucket`."""
+
     id: Count
     bucket: Bucket
 
@@ -51,6 +57,8 @@ class IndexProgressAsk(PeerMessage, frozen=True, tag=132):
 
 
 class FeedReply(PeerReply, frozen=True, tag=135):
+    """A member's entries for a `FeedAsk`."""
+
     partitions: Partitions = []
     """The partitions for which the sender's feed has every change."""
     entries: Annotated[list[FeedEntry], Meta(max_length=LIST_PAGE_KEYS_MAX)] = []

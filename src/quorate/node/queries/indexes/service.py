@@ -63,9 +63,11 @@ class IndexService(Component):
         self._feeds.on_ring()
 
     def declared(self, bucket: bytes) -> tuple[Index, ...]:
+        """The indexes that the ring declares for `bucket`."""
         return self._view.metadata.indexes.get(bucket, ())
 
     def entries(self, request: EntriesRequest, reply: Callable[[EntriesPage | Failure], None]) -> None:
+        """Reply with one page of an index's entries."""
         run(self._lookup.page(request), reply)
 
     def feed_lists(self, request: FeedRequest, reply: Callable[[dict[int, FeedList] | Failure], None]) -> None:
@@ -75,9 +77,11 @@ class IndexService(Component):
         self._feeds.wait(bucket, since_ms, timeout_ms, reply)
 
     def change(self, change: IndexChange, reply: Reply) -> None:
+        """Apply `change` to a bucket's declared indexes, and reply with their progress."""
         run(self._change(change), reply)
 
     def progress(self, bucket: bytes, reply: Reply) -> None:
+        """Reply with the indexes of `bucket`, and how far each has been built."""
         run(self._progress(bucket), reply)
 
     async def _change(self, change: IndexChange) -> IndexesDocument | Failure:

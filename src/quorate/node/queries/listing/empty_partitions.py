@@ -51,6 +51,8 @@ def _replica_sets_of(view: BucketView) -> dict[tuple[int, ...], int]:
 
 
 class EmptyPartitions(Component):
+    """Remembers the Merkle roots that partitions had when a listing found them empty."""
+
     def __init__(self, node: NodeContext, scanner: Scanner) -> None:
         super().__init__(node)
         self._scanner = scanner
@@ -62,6 +64,7 @@ class EmptyPartitions(Component):
         serve(self._peers, RootsAsk, self._answer)
 
     async def survey(self, request: KeysRequest, timeout_ms: float) -> Survey | None:
+        """Ask the bucket's replicas for their Merkle roots. None if no partition can be skipped now."""
         view, version = self._view, self._view.version
         if view.level < LEVEL_0_12 or view.ring.transition is not None:
             return None

@@ -141,6 +141,7 @@ class Listing:
         self._survey: Survey | None = None
 
     async def page(self, empty: EmptyPartitions) -> KeysPage | Failure:
+        """Collect the page of keys, or return why that has failed."""
         try:
             self._begin_walk()
         except CallerError as error:

@@ -88,6 +88,7 @@ class RootsReply(PeerReply, frozen=True, tag=247):
     roots: Sums
 
     def weigh(self) -> int:
+        """The estimated size of this message in bytes."""
         return LIGHT_BYTES + len(self.roots)
 
 

@@ -60,6 +60,8 @@ def _expiries_in(found: GetResult) -> set[int]:
 
 
 class Expiries:
+    """Stores a timer for each key or hash field with a TTL while any node listens, and announces each expiry."""
+
     def __init__(self, node: NodeContext, announce: Callable[[bytes, bytes, Iterable[Event]], None]) -> None:
         self._node, self._announce = node, announce
         self._ports, self._commits = node.ports, node.storage.commits

@@ -50,6 +50,8 @@ events that the settings leave out, and those not listed here are published as `
 
 
 class _Lease(msgspec.Struct):
+    """One member's registration as a listener, which expires unless it is renewed."""
+
     sequence: int
     interest: int = 0
     ends_ms: float = 0.0
@@ -64,6 +66,7 @@ class NotificationService:
         self._front_end: FrontEnd | None = None
         self.expiries = Expiries(node, self.announce)
         self.interest = 0
+        """A bit mask of the kinds of event that some node is listening for."""
         self._leases: dict[int, _Lease] = {}
         self._queued_changes: list[Changed] = []
         self._doubt_ends_ms = 0.0
@@ -87,6 +90,7 @@ class NotificationService:
         return self._view.metadata.redis
 
     def configure(self, changes: dict[str, object], reply: Callable[[Failure | None], None]) -> None:
+        """Change the cluster's Redis settings."""
         run(self._configure(changes), reply)
 
     async def _configure(self, changes: dict[str, object]) -> Failure | None:
@@ -108,6 +112,7 @@ class NotificationService:
     # --- Announcing ---
 
     def announce(self, bucket: bytes, key: bytes, events: Iterable[Event] = (), client: int = 0) -> None:
+        """Queue a key's change for the nodes that listen for it."""
         published = self._events_to_publish(bucket, events) if self.interest & SUBSCRIBES else {}
         changes = [Changed(bucket, key, client, event, channels) for event, channels in published.items()]
         if changes or self.interest & TRACKS:
@@ -131,6 +136,7 @@ class NotificationService:
             self.announce(bucket_name(bucket), name)
 
     def doubt(self) -> None:
+        """Make listeners assume that they may miss changes during the next `_DOUBT_MS`."""
         self._doubt_ends_ms = self._ports.clock.monotonic_ms() + _DOUBT_MS
 
     def send_announced(self) -> None:
@@ -184,6 +190,7 @@ class NotificationService:
     # --- Listening ---
 
     def listen(self, interest: int, reply: Callable[[], None]) -> None:
+        """Register for the kinds of event in `interest`, and reply once the members have been asked."""
         if interest & ~self._confirmed:
             self.renew(reply)
         else:
@@ -232,6 +239,7 @@ class NotificationService:
     # --- Asking other nodes about their subscribers ---
 
     def ask(self, question: list[bytes], reply: Callable[[list[bytes] | Failure], None], member: int = 0) -> None:
+        """Send `question` to the front end of `member`, or of all other members if that is 0."""
         asked = [one for one in self._view.other_numbers if member in (0, one)]
 
         def done(answers: Answers) -> None:

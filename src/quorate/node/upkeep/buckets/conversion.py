@@ -56,6 +56,8 @@ class _PlanEnded(Exception):
 
 
 class Conversion(Component):
+    """Sends this node's records of a converting bucket to their replicas, and rewrites them for the new mode."""
+
     def __init__(self, node: NodeContext, plan_bootstrap: PlanBootstrap) -> None:
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)

@@ -114,7 +114,7 @@ class LateWrites(Component):
 
 
 class _Interrupted(Exception):
-    pass
+    """The pass cannot finish now, and must be repeated later."""
 
 
 class _Rescue(Component):

@@ -47,6 +47,7 @@ class NodeHandoff(Handoff):
         return storage.withheld.holds(key)
 
     def _targets(self, delivery: Delivery, key: bytes) -> list[int]:
+        """The members that should receive the hint for `key`. Empty if it must not be sent now."""
         view, replica, placement = self._node.view, delivery.replica, self._view.placement_of(key)
         if key[0] << 8 | key[1] in self._node.bootstrap.held_back or self._node.storage.withheld.holds(key):
             return []

@@ -61,6 +61,7 @@ class Repair(Component):
             reply(self.document())
 
     def document(self) -> dict[str, Any]:
+        """The repair's state and progress, as shown to the operator."""
         end_ms = self._ports.clock.monotonic_ms() if self._state in RUNNING else self._ended_ms
         return {
             "state": self._state,

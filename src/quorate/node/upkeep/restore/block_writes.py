@@ -32,6 +32,8 @@ _decode: Final = msgspec.msgpack.Decoder(
 
 
 class _Refused(Exception):
+    """This node stops storing a block, and replies with `status`."""
+
     def __init__(self, status: Status) -> None:
         self.status = status
 

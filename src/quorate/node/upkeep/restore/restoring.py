@@ -83,6 +83,7 @@ class RestoreService(Component):
         self._batches = 0
 
     def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
+        """Check that this node can take part in a restore, and report whether `bucket` is empty here."""
         if known_epoch > first_epoch(self._ports.clock.wall_ms(), 0) + EPOCHS_AHEAD_MAX:
             problem = (
                 "this node's clock is more than a year behind that of the cluster that was backed up. Correct the clock"
@@ -94,6 +95,7 @@ class RestoreService(Component):
             self._storage.epochs.skip_epochs_past(known_epoch, lambda: run(self._report_emptiness(bucket), reply))
 
     def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
+        """Refuse clients' writes to `bucket` for `duration_ms`."""
         held = self._node.write_holds.hold(bucket, duration_ms)
         reply(Admin({"held_ms": duration_ms}) if held else _BUSY)
 

@@ -22,6 +22,8 @@ from quorate.replica.tombstones.stamps import NONE, Stamps
 
 
 class HeldKeys(Component):
+    """Answers `HoldsAsk` and `HoldsTreesAsk`."""
+
     def __init__(self, node: NodeContext, meet: Callable[[Mapping[int, Stamps]], None]) -> None:
         """`meet` is `MissedCollections.merge_stamps`. If the peer reports that it has missed a purge of tombstones,
         `meet` checks whether this node has missed it too.

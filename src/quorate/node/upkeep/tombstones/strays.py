@@ -47,6 +47,8 @@ Tree = tuple[int, int, int]
 
 
 class Strays(Component):
+    """Sends the records that this node no longer replicates to their replicas, and then removes them."""
+
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)

@@ -47,6 +47,8 @@ log = logging.getLogger(__name__)
 
 
 class Sweep(Component):
+    """Examines the keys that are due, and proposes their dead records to the collector."""
+
     def __init__(self, node: NodeContext, collector: TombstoneCollector, strays: Strays) -> None:
         super().__init__(node)
         self._strays = strays

@@ -92,6 +92,7 @@ class WaitingProofs:
         return self._proofs[0].due_ms
 
     def take(self) -> Proof:
+        """Remove and return the oldest proof."""
         proof = self._proofs.popleft()
         for partition in proof.partitions:
             del self._by_partition[partition][0]

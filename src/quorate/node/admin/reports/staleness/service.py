@@ -36,6 +36,8 @@ _Kind = tuple[int, bool]
 
 
 class _ComputedFigures(NamedTuple):
+    """The cached result of one simulation, with its time and the latencies that it used."""
+
     at_ms: float
     measured: LatencySummary
     trials: Trials
