@@ -33,6 +33,7 @@ class DecodedRecords:
         self._young_generation: dict[bytes, Versions] = {}
         self._old_generation: dict[bytes, Versions] = {}
         self._bytes = 0
+        """The encoded size of all cached records."""
 
     def decode(self, key: bytes, body: bytes) -> Record:
         """Decode `body`, or return its cached record. Raises `msgspec.DecodeError` if it is malformed."""

@@ -88,7 +88,7 @@ class LeaseTable:
         """All lease requests, by the requesting member and the request's number, oldest first."""
         self._by_key: dict[tuple[bytes, int], dict[tuple[int, int], Grant]] = {}
         """All requests, grouped by key and mode."""
-        self._refused: dict[tuple[bytes, int, int], Grant] = {}
+        self._last_refused: dict[tuple[bytes, int, int], Grant] = {}
         """The last refused request for each key, mode and member."""
         self.expired_until = 0
         """The latest `Grant.until` of all expired grants that were revoked. New holders must write after this time."""
@@ -102,8 +102,8 @@ class LeaseTable:
         `round_trip_ms`, which a distant node needs to ask again."""
         self._forget_oldest(now_ms)
         place = (asked.key, asked.mode, asked.member)
-        if place in self._refused:
-            self._remove(self._refused[place])
+        if place in self._last_refused:
+            self._remove_grant(self._last_refused[place])
         name = (asked.member, asked.number)
         if name in self._all or len(self._all) >= GRANTS_MAX:
             return name in self._all and self._all[name].is_granted
@@ -114,7 +114,7 @@ class LeaseTable:
                 if one.ends_ms <= now_ms and (asked.mode == MOVE or not one.is_target):
                     self._take_over(one, now_ms)
         else:
-            self._refused[place] = asked
+            self._last_refused[place] = asked
         asked.ends_ms = now_ms + (hold_ms if asked.is_granted else NEXT_MS + round_trip_ms)
         self._all[name] = asked
         self._by_key.setdefault((asked.key, asked.mode), {})[name] = asked
@@ -127,7 +127,7 @@ class LeaseTable:
             return False
         if is_in_doubt:
             self._note_in_doubt(grant, now_ms)
-        self._remove(grant)
+        self._remove_grant(grant)
         return grant.is_granted
 
     def needs_completions(self, granted: Grant, now_ms: float) -> bool:
@@ -177,15 +177,15 @@ class LeaseTable:
             self._note_in_doubt(grant, now_ms)
         if grant.is_granted:
             self.expired_until = max(self.expired_until, grant.until)
-        self._remove(grant)
+        self._remove_grant(grant)
 
-    def _remove(self, grant: Grant) -> None:
+    def _remove_grant(self, grant: Grant) -> None:
         name, others = (grant.member, grant.number), self._by_key[grant.key, grant.mode]
         del self._all[name], others[name]
         if not others:
             del self._by_key[grant.key, grant.mode]
         if not grant.is_granted:
-            del self._refused[grant.key, grant.mode, grant.member]
+            del self._last_refused[grant.key, grant.mode, grant.member]
 
 
 def _precedes(one: Grant, other: Grant) -> bool:

@@ -41,6 +41,7 @@ class LoneSpans:
 
     @property
     def exist(self) -> bool:
+        """True if any span is recorded, including those whose writes are being copied."""
         return bool(self._spans or self._spans_being_copied)
 
     def holds(self, key: bytes) -> bool:
@@ -83,6 +84,7 @@ class LoneSpans:
         self._save()
 
     def _save(self) -> None:
+        """Queue a write of all spans to disk."""
         spans = self._spans_being_copied + self._spans
         self._storage.commits.put_meta(SPANS_KEY, sealed(msgspec.msgpack.encode(spans)) if spans else None)
         self._storage.commits.wait(False, no_waiter, None)

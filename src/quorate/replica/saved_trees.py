@@ -71,7 +71,7 @@ class SavedTrees:
         """Restore the trees. If this raises `StorageError`, the caller must write no records."""
         journal, partitions = self._journal, range(self._trees.partitions)
         written_early = [partition for partition in partitions if journal.is_unsaved[partition]]
-        head = self._read(HEAD_KEY, _Head) if has_whole_batches(self._engine) else None
+        head = self._read_document(HEAD_KEY, _Head) if has_whole_batches(self._engine) else None
         try:
             missing = self._start_journal() if head is None else self._load(head)
         except DamagedRecord as error:
@@ -85,7 +85,7 @@ class SavedTrees:
         if self._commits.journal_row is None:
             return
         try:
-            for _ in self._save():
+            for _ in self._save_changed_trees():
                 self._commits.flush()
                 if self._commits.failed:
                     return
@@ -131,7 +131,7 @@ class SavedTrees:
             engine.write([(Space.META, row, None) for row in rows])
         self._journal.number = 0
         self._unused = partitions if engine.report.fresh else []
-        self._write(HEAD_KEY, _Head(0, self._unused))
+        self._write_document(HEAD_KEY, _Head(0, self._unused))
         if not engine.report.fresh:
             self._journal.is_unsaved = [True] * len(partitions)
             self._task.wake()
@@ -139,7 +139,7 @@ class SavedTrees:
 
     def _load_0_11(self) -> list[int] | None:
         """Load the trees from a clean stop of Quorate 0.11. Returns the missing partitions, or None for all."""
-        head = self._read(HEAD_KEY, tuple[int, Shape, int, list[int]]) if self._engine.report.clean else None
+        head = self._read_document(HEAD_KEY, tuple[int, Shape, int, list[int]]) if self._engine.report.clean else None
         if head is None or head[:2] != (3, self._shape()):
             return None
         _, _, count, missing = head
@@ -150,17 +150,17 @@ class SavedTrees:
                 count -= 1
         return None if count else missing
 
-    def _read(self, row: bytes, kind: type[Document]) -> Document | None:
+    def _read_document(self, row: bytes, kind: type[Document]) -> Document | None:
         return _decode(row, self._engine.get(Space.META, row) or b"", kind)
 
     # --- Saving ---
 
     async def _save_in_background(self) -> None:
-        for _ in self._save():
+        for _ in self._save_changed_trees():
             if not await self._commits.committed(False):
                 return
 
-    def _save(self) -> Iterator[None]:
+    def _save_changed_trees(self) -> Iterator[None]:
         """Save the changed partitions, and then trim the journal. Yields whenever a batch should be written."""
         journal, first_row = self._journal, self._end_row()
         journal.size_bytes = 0
@@ -169,7 +169,7 @@ class SavedTrees:
         for first in range(0, len(unsaved), _STEP_PARTITIONS):
             self._save_partitions(unsaved[first : first + _STEP_PARTITIONS])
             yield
-        self._write(HEAD_KEY, _Head(first_row, self._unused))
+        self._write_document(HEAD_KEY, _Head(first_row, self._unused))
         yield
         self._engine.delete_range(Space.META, row_key(0), row_key(first_row))
 
@@ -180,7 +180,7 @@ class SavedTrees:
             journal.store_keys(partition)
             leaves = None if partition in inexact else self._leaves(partition)
             saved = _Checkpoint(next_row, shape_hash, leaves, journal.keys[partition], journal.segments[partition])
-            self._write(checkpoint_key(partition), saved)
+            self._write_document(checkpoint_key(partition), saved)
             journal.is_unsaved[partition] = False
 
     def _leaves(self, partition: int) -> dict[Scheme, list[int]]:
@@ -194,7 +194,7 @@ class SavedTrees:
             self._commits.put_meta(row[1], row[2])
         return self._journal.number
 
-    def _write(self, row: bytes, document: _Head | _Checkpoint) -> None:
+    def _write_document(self, row: bytes, document: _Head | _Checkpoint) -> None:
         self._commits.put_meta(row, sealed(msgspec.msgpack.encode(document), row))
 
     def _shape(self) -> Shape:

@@ -45,11 +45,11 @@ def begin_move(node: NodeContext, source: _Name, target: _Name) -> MovedCopy | F
     view = node.view
     if not view.region_of or (view.bucket(source[0]).serialised and view.bucket(target[0]).serialised):
         return None
-    copy = MovedCopy(node, _stored(node, source), _stored(node, target))
+    copy = MovedCopy(node, _storage_key_of(node, source), _storage_key_of(node, target))
     return (copy.refusal() or copy) if copy.awaited() else None
 
 
-def _stored(node: NodeContext, name: _Name) -> bytes:
+def _storage_key_of(node: NodeContext, name: _Name) -> bytes:
     view, (bucket, key) = node.view, name
     live = view.bucket_epochs.read_as(bucket)
     return storage_key(node.place(view.bucket(live), live, key)[0], live, key)
@@ -92,14 +92,14 @@ class MovedCopy(Component):
 
     def store(self, timeout_ms: int, reply: Callable[[Failure | None], None]) -> None:
         """Read the move's target, and store it in each region that may lack it."""
-        run(self._store(timeout_ms), reply)
+        run(self._store_in_regions(timeout_ms), reply)
 
-    async def _store(self, timeout_ms: int) -> Failure | None:
+    async def _store_in_regions(self, timeout_ms: int) -> Failure | None:
         ports, peers = self._ports, self._peers
         usual_ms = ports.options.request_timeout_ms + 2 * peers.patience_ms(self._placement().all_replicas)
         self._ends_ms = ports.clock.monotonic_ms() + (timeout_ms or usual_ms)
         while not self._bodies:
-            self._bodies = await self._read()
+            self._bodies = await self._read_target()
             if not self._bodies and not await self._may_retry():
                 return Failure("unavailable", "a majority of the new key's replicas did not answer")
         if not timeout_ms:
@@ -112,7 +112,7 @@ class MovedCopy(Component):
                 regions = " and ".join(map(shown_region, awaited))
                 return Failure("unavailable", f"the new key is not yet stored in {regions}")
 
-    async def _read(self) -> list[bytes]:
+    async def _read_target(self) -> list[bytes]:
         """Read the target from a majority of its replicas, and return the distinct records; empty on failure.
 
         The copy was written to a majority, so at least one of these records includes it.
@@ -121,7 +121,7 @@ class MovedCopy(Component):
         view, own, left_ms = node.view, node.ports.number, self._left_ms()
         if not are_majorities([self._written_to], [one for one in view.names if one not in self._view.ring.stopped]):
             return []  # `quorate force` has removed too many of the replicas that got the copy.
-        here: Answers = {own: self._read_here()} if own in placement.write_replicas else {}
+        here: Answers = {own: self._read_local_target()} if own in placement.write_replicas else {}
         read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
 
         def is_enough(found: Answers) -> bool:
@@ -134,7 +134,7 @@ class MovedCopy(Component):
         bodies = [one.body for one in (here | found).values() if one.body]
         return list(dict.fromkeys(bodies)) if is_enough(found) else []
 
-    def _read_here(self) -> ReadReply:
+    def _read_local_target(self) -> ReadReply:
         storage, key = self._storage, self._target
         try:
             stored = storage.records.read_written(key)

@@ -17,30 +17,31 @@ class Witnesses:
     """Counts the replicas that have stored one write. The write needs `needed` of them, including one that is not still
     catching up on missed writes."""
 
-    __slots__ = ("_missing", "_stored", "is_complete", "needed")
+    __slots__ = ("_awaited_replicas", "_stored_count", "is_complete", "needed")
 
     def __init__(self, node: NodeContext, placement: Placement, key: bytes, needed: int) -> None:
         self.needed = needed
-        self._missing = list(placement.other_read_replicas)
-        self._stored = int(placement.coordinates)
+        self._awaited_replicas = list(placement.other_read_replicas)
+        self._stored_count = int(placement.coordinates)
         self.is_complete = placement.coordinates and not node.bootstrap.may_lack_writes(key)
+        """True once the write is on a replica that is not still bootstrapping."""
 
     def on_stored(self, member: int, complete: bool) -> None:
-        if member in self._missing:
-            self._missing.remove(member)
-            self._stored += 1
+        if member in self._awaited_replicas:
+            self._awaited_replicas.remove(member)
+            self._stored_count += 1
             self.is_complete = self.is_complete or complete
 
     def suffice(self) -> bool:
         """True if enough replicas have stored the write."""
-        return self.is_complete and self._stored >= self.needed
+        return self.is_complete and self._stored_count >= self.needed
 
     def may_suffice(self, node: NodeContext) -> bool:
         """True if enough replicas would have the write once every reachable one has stored it."""
         usable = 0
-        for member in self._missing:
+        for member in self._awaited_replicas:
             usable += int(node.peers.usable(member))
-        return (self.is_complete or usable > 0) and self._stored + usable >= self.needed
+        return (self.is_complete or usable > 0) and self._stored_count + usable >= self.needed
 
 
 def witnesses_of(

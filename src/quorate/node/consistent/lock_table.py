@@ -95,7 +95,7 @@ class LockTable:
 
     def block(self, key: bytes, one: WaitingRequest) -> None:
         """Make a request that found an intent wait until the intent is applied or discarded."""
-        self._hold(one, self.blocked.setdefault(key, []))
+        self._add_waiter(one, self.blocked.setdefault(key, []))
         self.on_blocked(key)
 
     def holds_off(self, key: bytes, ticket: int) -> bool:
@@ -128,7 +128,7 @@ class LockTable:
         lock = self._locks.get(key)
         is_own = lock is not None and step is not None and lock.ticket == step.ticket
         if step is not None and step.action == RUN and lock is not None and not one.waits:
-            self._hold(one, lock.waiting)
+            self._add_waiter(one, lock.waiting)
             self._node.ports.scheduler.call_later(_PROGRAM_WAITS_MS, partial(self._stop_waiting, key, one))
             return False
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
@@ -136,7 +136,7 @@ class LockTable:
                 last = lock or _Lock(0, [], self._node.ports.clock.monotonic_ms())
                 self._lock(key, _Lock(step.ticket, last.waiting, last.since_ms, step.lease_ms >= FIRM_LOCK_MS), step)
             elif lock is not None and not isinstance(one.request, GetRequest):
-                self._hold(one, lock.waiting)
+                self._add_waiter(one, lock.waiting)
                 if is_ordinary(step):
                     self._schedule_wait_timeout(key, one, lock)
                 return False
@@ -197,7 +197,7 @@ class LockTable:
         """Release the key's lock, and return the waiting requests: plain writes first, then by ascending ticket."""
         return sorted(self._locks.pop(key).waiting, key=_ticket_of)
 
-    def _hold(self, one: WaitingRequest, waiting: list[WaitingRequest]) -> None:
+    def _add_waiter(self, one: WaitingRequest, waiting: list[WaitingRequest]) -> None:
         if len(waiting) >= CHANGES_WAITING_MAX:
             waiting[:] = [other for other in waiting if not other.answered]
         if len(waiting) >= CHANGES_WAITING_MAX:

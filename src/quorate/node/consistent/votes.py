@@ -119,6 +119,7 @@ class RegisterVotes:
         return was_intact and self._ports.engine.report.witness == Witness.SILENT and self._view.level >= LEVEL_0_12
 
     def _may_stop_waiting(self, voters: tuple[int, ...]) -> bool:
+        """True if this node has only rebooted, and has waited long enough for these voters."""
         patience_ms = CONNECTED_VOTER_WAIT_MS if all(map(self._peers.connected, voters)) else REPLICA_WAIT_MS
         return self._is_intact and self._ports.clock.monotonic_ms() - self._waiting_since_ms >= patience_ms
 
@@ -181,13 +182,13 @@ class RegisterVotes:
         return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
 
     def _abstains_on_all(self) -> bool:
-        has_forgotten = self._forgotten is not None and not self._is_new()
+        has_forgotten = self._forgotten is not None and not self._has_just_founded()
         return has_forgotten or self._rings.chain.may_be_restored or self._view.level < FEATURE_LEVEL_MIN
 
     def _has_forgotten(self) -> bool:
         return self._forgotten is not None
 
-    def _is_new(self) -> bool:
+    def _has_just_founded(self) -> bool:
         """True if this node has just founded the cluster, and so had no votes to forget."""
         return self._may_be_new and self._rings.founded
 
@@ -218,8 +219,8 @@ class RegisterVotes:
         """Take the next step towards voting again, if it is possible now. Raises `StorageError`."""
         assert self._forgotten is not None, "this is asked while votes are forgotten"
         version = self._view.version
-        if self._is_new() or not self._view.has_registers:
-            self._is_founder, self._may_be_new = self._is_new(), False
+        if self._has_just_founded() or not self._view.has_registers:
+            self._is_founder, self._may_be_new = self._has_just_founded(), False
             self._save_forgotten(None)
         elif self._forgotten == _EVERY_VERSION:
             self._save_forgotten(version)

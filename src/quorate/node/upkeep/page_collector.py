@@ -63,7 +63,7 @@ class PageCollector(Component):
 
     def __init__(self, node: NodeContext, transfer: PageTransfer) -> None:
         super().__init__(node)
-        self._store = node.storage.pages
+        self._page_store = node.storage.pages
         self._transfer = transfer
         self._runs = False
         self._written: dict[bytes, int] = {}
@@ -78,18 +78,18 @@ class PageCollector(Component):
         """The store's count of writes (`CommitQueue.data_writes`) when the last scan of all paged keys began, or None
         if another scan is needed anyway.
         """
-        add, store = node.ports.tasks.add, self._store
+        add, store = node.ports.tasks.add, self._page_store
         self._garbage_task = add("page-garbage", self._follow_writes, progress=lambda: f"keys: {len(store.guards):,}")
         self._walk_task = add("page-check", self._walk, progress=lambda: f"keys checked: {self._walked:,}")
         self._log_task = add("page-logs", self._empty_logs, progress=lambda: f"keys: {len(store.logs.by_key):,}")
         self._log_work = 0
-        self._store.on_written = self._begin
+        self._page_store.on_written = self._begin
 
     def load(self) -> None:
         """Load the logs of page changes from disk, and start the collector if this node has pages. Raises
         `StorageError`."""
-        self._store.logs.load(self._ports.engine)
-        if self._store.logs.by_key or self._owner_from(PAGES) is not None:
+        self._page_store.logs.load(self._ports.engine)
+        if self._page_store.logs.by_key or self._owner_from(PAGES) is not None:
             self._begin()
 
     def _begin(self) -> None:
@@ -106,7 +106,7 @@ class PageCollector(Component):
         writes = self._storage.commits.data_writes
         if writes == self._writes_at_rest:
             return PAGES_KEPT_MS
-        due, before, self._written = [], self._written, dict(self._store.written)
+        due, before, self._written = [], self._written, dict(self._page_store.written)
         for place, (key, written_bytes) in enumerate(self._written.items(), 1):
             if written_bytes >= _WRITTEN_BYTES_MIN and await self._is_due(key, written_bytes, before.get(key, 0)):
                 due.append(key)
@@ -114,7 +114,7 @@ class PageCollector(Component):
                 await pause(self._ports, _PAUSE_MS)
         if not due and before == self._written:
             self._writes_at_rest = writes
-        await self._collect(due, admitted=False)
+        await self._collect_garbage(due, admitted=False)
         return 0 if self._is_on() else None
 
     async def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
@@ -146,7 +146,7 @@ class PageCollector(Component):
             if self._verifies or not paged_bytes(await self._record_of(key)):
                 due.append(key)
             await pause(self._ports, 5 * _PAUSE_MS + rest_ms)
-        await self._collect(due, admitted=True)
+        await self._collect_garbage(due, admitted=True)
         if due:
             self._writes_at_walk = None  # Scan again later: a hint or a reader may have kept some pages alive.
         if self._verifies and self._walk_from:
@@ -173,7 +173,7 @@ class PageCollector(Component):
         await self._storage.cold_reads.rows(Space.HINTS, [hint_key(one, key) for one in self._storage.hints.by_replica])
 
     def _warm_page(self, key: bytes, page: bytes) -> Wait[bool]:
-        return self._storage.cold_reads.warmed(lambda: self._store.cold_rows(key, page))
+        return self._storage.cold_reads.warmed(lambda: self._page_store.cold_rows(key, page))
 
     def _held_roots(self, key: bytes) -> list[bytes]:
         """The roots of all trees that this node needs for `key`. Raises `StorageError`, also if the record is damaged.
@@ -187,20 +187,20 @@ class PageCollector(Component):
         return [
             *roots,
             *self._storage.tails.roots(key),
-            *self._store.staged(key),
+            *self._page_store.staged(key),
             *self._transfer.fetching.get(key, ()),
         ]
 
-    async def _collect(self, keys: list[bytes], admitted: bool) -> None:
+    async def _collect_garbage(self, keys: list[bytes], admitted: bool) -> None:
         """Remove the unused pages of `keys`. With `admitted`, obey the rate limit for background work."""
-        guards, own = self._store.guards, {}
+        guards, own = self._page_store.guards, {}
         for place, key in enumerate(keys, 1):
             await self._warm_roots(key)
             try:
                 if key not in guards and self._is_on():
-                    self._store.begin_guard(key, self._held_roots(key))
-                    self._store.written.pop(key, None)
-                    own[key] = self._store.logs.number
+                    self._page_store.begin_guard(key, self._held_roots(key))
+                    self._page_store.written.pop(key, None)
+                    own[key] = self._page_store.logs.number
             except StorageError as error:
                 log.debug("skipping garbage collection of the pages of %r for now: %s", key, error)
             if not place % SCAN_CHUNK_RECORDS:
@@ -210,11 +210,11 @@ class PageCollector(Component):
         for key, number in own.items():
             # Wait for the key's older entries in the page log (`replica.pages.page_logs`) to be removed. They may be
             # patches to pages that this collection would delete.
-            while self._store.logs.has_older(key, number) and waits < _LOG_WAITS_MAX:
+            while self._page_store.logs.has_older(key, number) and waits < _LOG_WAITS_MAX:
                 waits += 1
                 await pause(self._ports, _LOG_WAIT_MS)
             try:
-                if not self._store.logs.has_older(key, number):
+                if not self._page_store.logs.has_older(key, number):
                     await self._collect_one(key, guards[key], admitted)
             except (StorageError, msgspec.DecodeError) as error:
                 log.debug("skipping garbage collection of the pages of %r for now: %s", key, error)
@@ -249,7 +249,7 @@ class PageCollector(Component):
             if page[0] == LEAF:
                 continue
             await self._warm_page(key, page)
-            encoded = self._store.encoded(key, page)
+            encoded = self._page_store.encoded(key, page)
             if encoded is None:
                 await self._restore(key, [page])
                 return False
@@ -269,11 +269,11 @@ class PageCollector(Component):
         for count, (stored_key, encoded) in enumerate(scan, 1):
             page = stored_key[-ID_BYTES:]
             if page in marked and id_of(encoded) != page:
-                self._store.discard_damaged(key, page)
+                self._page_store.discard_damaged(key, page)
             elif page in marked:
                 marked[page] = True
             elif page not in guard.added:
-                self._store.remove(key, page)
+                self._page_store.remove(key, page)
             size_bytes += len(encoded)
             if count >= 2 * SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES or time.ends_before_row():
                 return stored_key + b"\0"
@@ -296,7 +296,7 @@ class PageCollector(Component):
         before = self._storage.records.read(key, remember=False)
         waiting, count = [] if before is None else roots_in(before[2]), 0
         while waiting and self._is_on():
-            encoded = self._store.encoded(key, waiting.pop())
+            encoded = self._page_store.encoded(key, waiting.pop())
             if encoded is None:
                 return before == self._storage.records.read(key, remember=False)
             waiting += children_in(encoded)
@@ -310,7 +310,7 @@ class PageCollector(Component):
     async def _empty_logs(self) -> float | None:
         if not self._is_on():
             return None
-        logs = self._store.logs
+        logs = self._page_store.logs
         logs.begin_round()
         keys = list(logs.by_key)
         for key in keys:
@@ -330,16 +330,16 @@ class PageCollector(Component):
         return 0 if self._is_on() else None
 
     async def _empty_log(self, key: bytes) -> None:
-        logs = self._store.logs
+        logs = self._page_store.logs
         own = logs.by_key[key]
         while self._is_on() and logs.by_key.get(key) is own and logs.has_older(key, own.sealed):
             if own.needed:
                 await self._warm_page(key, next(reversed(own.needed)))
             if own.needed:
-                self._store.store_needed(key)
+                self._page_store.store_needed(key)
                 await self._pace(1)
             else:
-                self._store.remove_sealed(key, _LOG_WORK_MAX)
+                self._page_store.remove_sealed(key, _LOG_WORK_MAX)
                 await self._pace(_LOG_WORK_MAX // 2)
 
     async def _pace(self, work: int) -> None:

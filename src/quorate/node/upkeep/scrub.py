@@ -43,6 +43,7 @@ class Scrub(Component):
         self._failed_at: bytes | None = None
         self._scrubbed_lww_buckets = self._lww_buckets()
         self.passes = 0
+        """The number of passes completed since this node started."""
         self.on_pass: Callable[[int], None] = lambda size_bytes: None
         """Called after each pass with the size of all keys and records."""
         self._check_ms = min(SWEEP_INTERVAL_MIN_MS, self._ports.options.scrub_interval_ms / 8)

@@ -31,7 +31,7 @@ class ColdPages:
 
     def __init__(self, cold_reads: ColdReads, store: PageStore, records: RecordStore) -> None:
         self._cold = cold_reads
-        self._store = store
+        self._page_store = store
         self._records = records
         self.indexed_names: Callable[[bytes], list[bytes]] = lambda key: []
         """Returns the members of a collection that every write to its storage key must read in order to update
@@ -57,7 +57,7 @@ class ColdPages:
     def stored(self, key: bytes, roots: Iterable[bytes]) -> list[Row]:
         """Return the uncached rows that must be read to check whether the trees with these `roots` are stored."""
         return self._cold.cold(
-            [(Space.DATA, page_key(key, one)) for one in roots if not self._store.logs.has(key, one)]
+            [(Space.DATA, page_key(key, one)) for one in roots if not self._page_store.logs.has(key, one)]
         )
 
     def requested_rows(self, key: bytes, ids: Sequence[bytes], with_ends: bool) -> list[Row]:
@@ -65,7 +65,7 @@ class ColdPages:
         and the last page of each level below them."""
         cold: list[Row] = []
         for page in ids:
-            cold += (own := self._store.cold_rows(key, page))
+            cold += (own := self._page_store.cold_rows(key, page))
             if with_ends and not own and (rows := self._children(key, page)):
                 cold += self.requested_rows(key, [rows[0][1], rows[-1][1]], True)
         return cold
@@ -78,12 +78,12 @@ class ColdPages:
             roots = [] if stored is None else roots_in(stored[2])
             cold += self.stored(key, roots)
             for root in roots if names else ():
-                cold += self.cold_rows_in_tree(self._store.of(key), root, names[:_NAMES_MAX])
+                cold += self.cold_rows_in_tree(self._page_store.of(key), root, names[:_NAMES_MAX])
         return cold
 
     def cold_rows_in_tree(self, pages: PageSet, root: bytes, keys: Sequence[bytes]) -> list[Row]:
         """Return the first uncached rows on the paths from the page `root` down to `keys`."""
-        probing = self._store.of(pages.key, may_wait=True)
+        probing = self._page_store.of(pages.key, may_wait=True)
         probing.made = pages.made
         try:
             find_all(probing, root, keys)
@@ -93,5 +93,5 @@ class ColdPages:
 
     def _children(self, key: bytes, page: bytes) -> Rows | None:
         with suppress(StorageError):  # The operation itself reports the failure.
-            return None if page[0] == LEAF else self._store.of(key).find(page)
+            return None if page[0] == LEAF else self._page_store.of(key).find(page)
         return None

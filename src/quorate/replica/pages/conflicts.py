@@ -24,7 +24,7 @@ class ConflictReplies:
 
     def __init__(self, ports: Ports, store: PageStore) -> None:
         self._ports = ports
-        self._store = store
+        self._page_store = store
         self._free = list(_HOLDERS)
 
     def report_conflict(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
@@ -38,7 +38,7 @@ class ConflictReplies:
             reply(Status.OVERLOADED)
 
     async def _conflict_report(self, conflict: PagedConflict, holder: int) -> Told | Status:
-        store, key = self._store, conflict.key
+        store, key = self._page_store, conflict.key
         steps = telling(store.of(key), conflict)
         store.hold(key, holder, roots_of(conflict.merged.elements))
         found: Told | Status

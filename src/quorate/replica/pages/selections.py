@@ -46,7 +46,7 @@ class Selector:
     ) -> None:
         """`fetch` adds missing pages from other nodes to a `PageSet`."""
         self._ports = ports
-        self._store = store
+        self._page_store = store
         self._cold_reads = cold_reads
         self._fetch = fetch
         self._waiting: dict[bytes, deque[tuple[LongSelection, _Reply]]] = {}
@@ -69,7 +69,7 @@ class Selector:
         wanted, reply = self._waiting[key][0]
 
         def end(failure: Failure | None) -> None:
-            self._store.hold(key, SELECTION_HOLDER, [])
+            self._page_store.hold(key, SELECTION_HOLDER, [])
             self._waiting[key].popleft()
             if self._waiting[key]:
                 self._begin(key)
@@ -90,7 +90,7 @@ class Selector:
         run(guarded(), end)
 
     async def _select(self, wanted: LongSelection) -> Failure | None:
-        store, key, name = self._store, wanted.pages.key, (wanted.top.name, wanted.selection)
+        store, key, name = self._page_store, wanted.pages.key, (wanted.top.name, wanted.selection)
         earlier = store.selections(key).get(name)
         tops = [wanted.top, *[top for pair in store.selections(key).values() for top in pair if top is not None]]
         await self._cold_reads.rows(Space.DATA, [page_key(key, root) for root in roots_of(tuple(tops))])
@@ -111,24 +111,26 @@ class Selector:
         return None
 
     async def _build_selection(self, wanted: LongSelection, earlier: Selected | None) -> Selected | Failure:
-        top, pages = wanted.top, self._store.of(wanted.pages.key, may_wait=True)
+        top, pages = wanted.top, self._page_store.of(wanted.pages.key, may_wait=True)
         source, result = earlier or (None, None)
         pages.roots = [paged_in(one).root for one in (top, source) if one is not None]
         sources = self._stored_roots(pages.key, [top, source])
         edit = LongEdit(pages, result, paged_in(top).fanout)
         for missing in selecting(pages, top, wanted.selection, source, edit):
             if missing is None:
-                self._store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])
+                self._page_store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])
                 pages.fetched, pages.fetched_bytes = {}, 0
                 await pause(self._ports, 0)
             else:
                 pages.misses = 0  # Reset the count, or each fetch would prefetch more and more pages.
                 if failure := await self._fetch(pages, missing.ids):
                     return failure
-        self._store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])
+        self._page_store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])
         return top, edit.top
 
     def _stored_roots(self, key: bytes, tops: Iterable[Element | None]) -> list[bytes]:
         """The root pages of those trees in `tops` that this node stores. Only a replica of the key stores the
         unfiltered tree."""
-        return [root for top in tops if top is not None for root in roots_of((top,)) if self._store.keeps(key, root)]
+        return [
+            root for top in tops if top is not None for root in roots_of((top,)) if self._page_store.keeps(key, root)
+        ]

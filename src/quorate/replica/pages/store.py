@@ -91,7 +91,7 @@ class PageStore:
         self._cold_reads = cold_reads
         self._commits = commits
         self._clock = clock
-        self._count = count
+        self._count_event = count
         self._cache: OrderedDict[bytes, tuple[bytes, Rows | None]] = OrderedDict()
         """Maps a page id to the page's bytes and, if decoded, its rows. A cached page is not necessarily on disk."""
         self._cached_bytes = 0
@@ -134,7 +134,7 @@ class PageStore:
         """Return the pages of a key. With `may_wait`, uncached pages may raise `PagesMissing`, which the caller must
         first pass to `ColdPages.warms`.
         """
-        pages = PageSet(key, partial(self._rows, key), self._find_cached, self._on_read)
+        pages = PageSet(key, partial(self._decoded_rows, key), self._find_cached, self._on_read)
         if may_wait and self._cold_reads.is_on:
             pages.is_cold = partial(self._is_cold, key)
         return pages
@@ -173,7 +173,7 @@ class PageStore:
         return stored
 
     def discard_damaged(self, key: bytes, page: bytes) -> None:
-        self._count("records_damaged")
+        self._count_event("records_damaged")
         log.error(
             "a page of a stored collection is damaged, and will be repaired if another replica has it (key %r)", key
         )
@@ -191,7 +191,7 @@ class PageStore:
         self.on_written()
         self.fetch(key, ids, 0, _ignore)
 
-    def _rows(self, key: bytes, page: bytes) -> Rows | None:
+    def _decoded_rows(self, key: bytes, page: bytes) -> Rows | None:
         encoded, rows = self._cache.get(page) or (self.encoded(key, page), None)
         if rows is not None:
             self._cache.move_to_end(page)
@@ -199,7 +199,7 @@ class PageStore:
             try:
                 rows = rows_in(encoded)
             except msgspec.DecodeError:
-                self._count("records_unreadable")
+                self._count_event("records_unreadable")
                 return None
             self.remember(page, encoded, rows)
         return rows
@@ -210,6 +210,7 @@ class PageStore:
         return None if found is None else found[0]
 
     def _forget(self, page: bytes) -> None:
+        """Drop `page` from the cache."""
         found = self._cache.pop(page, None)
         if found is not None:
             self._cached_bytes -= len(found[0]) + _CACHED_PAGE_BYTES
@@ -362,7 +363,7 @@ class PageStore:
             del level[_WARMED_PAGES_MAX:]
             await self._cold_reads.rows(Space.DATA, [page_key(key, page) for page in level])
             for parent in level if highest != LEAF else []:
-                differing ^= {row[1] for row in self._rows(key, parent) or []}
+                differing ^= {row[1] for row in self._decoded_rows(key, parent) or []}
 
     async def _merged_in_steps(self, key: bytes, own: Record, record: Record, pause: Callable[[], Wait[None]]) -> Merge:
         pages = self.of(key)
@@ -587,7 +588,7 @@ class PageStore:
                 return
             self.logs.need(key, () if page[0] == LEAF else children_in(encoded))
         except msgspec.DecodeError:
-            self._count("records_unreadable")
+            self._count_event("records_unreadable")
             return
         except StorageError:
             own.needed[page] = None

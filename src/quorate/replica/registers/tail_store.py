@@ -34,6 +34,7 @@ from quorate.values.registers.register_types import Ballot
 log: Final = logging.getLogger(__name__)
 
 PREFIX: Final = b"tail "
+"""The key prefix of the rows that hold each group's state and log entries."""
 FORGOT_KEY: Final = b"forgotten tails"
 _AHEAD_INTERVAL_RECORDS: Final = 4
 _AHEAD_KEYS_MIN: Final = 24
@@ -94,6 +95,7 @@ class TailStore:
         self._load()
 
     def _load(self) -> None:
+        """Read all groups' logs from disk."""
         engine = self._ports.engine
         self.forgot = load_number(engine, FORGOT_KEY, self._view.version) or 0
         applied: dict[Tail, int] = {}
@@ -150,7 +152,7 @@ class TailStore:
     def promise(self, tail: Tail, term: Ballot) -> None:
         """Record this voter's promise to accept nothing from a term below `term`."""
         tail.promised = term
-        self._save(tail)
+        self._save_state(tail)
 
     def append(self, tail: Tail, entry: Entry) -> None:
         tail.append(entry)
@@ -209,7 +211,7 @@ class TailStore:
         tail.raise_floor(floor)
         if not tail.entries:
             self.busy.pop(tail, None)
-        self._save(tail)
+        self._save_state(tail)
 
     def apply(self, tail: Tail, last: int, left_out: frozenset[bytes] = frozenset()) -> None:
         """Store each key's latest record among the entries up to `last`, except in the buckets `left_out`.
@@ -221,7 +223,7 @@ class TailStore:
         stored, failure = tail.ahead.stored, ""
         for key, body in tail.records(tail.applied, last).items():
             if stored.get(key) is not body and not (left_out and bucket_of_storage_key(key) in left_out):
-                failure = self._store(tail, key, body) or failure
+                failure = self._store_record(tail, key, body) or failure
         tail.stable = max(tail.stable, last)
         if failure:
             if failure != self._failure:
@@ -229,7 +231,7 @@ class TailStore:
             self.on_gap()
         else:
             tail.set_applied(last)
-            self._save(tail)
+            self._save_state(tail)
         self._failure = failure
 
     def store_ahead(self, tail: Tail) -> None:
@@ -251,10 +253,10 @@ class TailStore:
         while count and ahead.waiting and ahead is tail.ahead:
             key, body = ahead.waiting.popitem()
             count -= 1
-            if not self._store(tail, key, body):
+            if not self._store_record(tail, key, body):
                 ahead.stored[key] = body
 
-    def _store(self, tail: Tail, key: bytes, body: bytes) -> str:
+    def _store_record(self, tail: Tail, key: bytes, body: bytes) -> str:
         """Store one decided record. Returns why the disk has failed, or "" if it has not."""
         view, failure = self._view, ""
         if view.has_bucket_epochs and view.discards(key):
@@ -278,7 +280,7 @@ class TailStore:
         """Sync the disk, note how much of `tail` it now has, and call `then`, unless the disk fails."""
         self._commits.wait(True, _on_synced, (tail, tail.last, tail.applied, then))
 
-    def _save(self, tail: Tail) -> None:
+    def _save_state(self, tail: Tail) -> None:
         self._commits.put_meta(PREFIX + tail.name, sealed(_encode((tail.promised, tail.floor, tail.applied))))
         self._commits.wait(False, no_waiter, None)
 
@@ -314,6 +316,7 @@ class TailStore:
         return Wait(partial(self.when_applied, bucket))
 
     def _wait(self, tails: list[Tail], then: Callable[[bool], None]) -> None:
+        """Call `then(True)` once the current entries of `tails` are applied, or `then(False)` on failure."""
         for tail in tails:
             self.apply(tail, tail.stable)
         ends = {tail: tail.last.step for tail in tails if tail.recent}

@@ -56,14 +56,14 @@ class TracedBuckets:
         known = self._buckets.get(bucket, 0)
         if trace & ~known and bucket_epoch_of(bucket) >= self._all_before:
             self._buckets[bucket] = known | trace
-            self._save()
+            self._save_traces()
 
     def note_all_before(self, id: int) -> None:
         """Assume from now on that every bucket whose epoch (`metadata.bucket_epochs`) is below `id` may have had
         multi-key transactions of any kind."""
         if id > self._all_before:
             self._all_before = id
-            self._save()
+            self._save_traces()
 
     def on_ring(self) -> None:
         """Note the buckets that may have had transactions under an older release, which left no traces. The ring lists
@@ -75,9 +75,9 @@ class TracedBuckets:
         self._buckets = {**self._buckets, **migration.untraced.buckets}
         self._all_before = max(self._all_before, migration.untraced.all_before)
         if self.traces() != before:
-            self._save()
+            self._save_traces()
 
-    def _save(self) -> None:
+    def _save_traces(self) -> None:
         self._buckets = self.traces().buckets
         if len(self._buckets) > TRACED_BUCKETS_MAX:
             self._buckets, self._all_before = {}, self._view.version + 1

@@ -89,7 +89,7 @@ class RecentOperations:
         self.note_dropped(key, listed, operations)
         for sibling in record.siblings:
             if sibling.operation:
-                self._remember(key, sibling.operation, -_digest(sibling.value, sibling.kind == TOMBSTONE))
+                self._remember(key, sibling.operation, -_digest_of_value(sibling.value, sibling.kind == TOMBSTONE))
 
     def note_dropped(self, key: bytes, listed: tuple[int, ...], operations: tuple[int, ...]) -> None:
         """Remember the ids that a register has dropped when its list changed from `listed` to `operations`."""
@@ -123,7 +123,7 @@ class RecentOperations:
     def has_proposed(self, key: bytes, request: PutRequest) -> bool:
         """True if this node has stored a write to this `conflicts=none` key with the id and the value of `request`."""
         found = self._value_digest(key, request.operation)
-        return found < 0 and -found == _digest(request.value, request.delete)
+        return found < 0 and -found == _digest_of_value(request.value, request.delete)
 
     def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
         """True if this node has stored a write with the id and value of `request`, and that write has been replaced
@@ -133,7 +133,7 @@ class RecentOperations:
         that case.
         """
         found = self._value_digest(key, request.operation)
-        if found <= 0 or found != _digest(request.value, request.delete):
+        if found <= 0 or found != _digest_of_value(request.value, request.delete):
             return False
         if record is not None and has_ended(record, request.operation):
             return not request.repeated
@@ -152,7 +152,11 @@ class RecentOperations:
         is_replaced = has_ended(record, operation) or (operation in listed and not shows(record, operation))
         if not is_replaced:
             return False
-        return abs(self._value_digest(key, operation)) in (0, _UNLISTED, _digest(request.value, request.delete))
+        return abs(self._value_digest(key, operation)) in (
+            0,
+            _UNLISTED,
+            _digest_of_value(request.value, request.delete),
+        )
 
     def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
         """True if an earlier attempt at the retry `request` may have been applied and replaced, although `record` no
@@ -204,7 +208,7 @@ def may_skip_ids(earlier: tuple[int, ...], later: tuple[int, ...]) -> bool:
     return len(later) == REGISTER_OPERATIONS_MAX and later[0] not in earlier
 
 
-def _digest(value: bytes, delete: bool) -> int:
+def _digest_of_value(value: bytes, delete: bool) -> int:
     return _DELETE if delete else xxh3_64_intdigest(value)
 
 

@@ -53,7 +53,7 @@ class CollectionStamps:
     """Tracks, for each partition, the latest garbage collections that this store has agreed to or missed."""
 
     def __init__(self, stored: Mapping[int, Stamps], save: Callable[[int, Stamps], None] = lambda *_: None) -> None:
-        self._save = save
+        self._save_stamps = save
         self.stamps = dict(stored)
         """Maps a partition to its (confirmed, collected) stamps. Partitions without stamps are absent."""
         self._latest_ms = {partition: max(map(time_of, pair)) for partition, pair in stored.items()}
@@ -151,4 +151,4 @@ class CollectionStamps:
 
     def _set(self, partition: int, stamps: Stamps) -> None:
         self.stamps[partition] = stamps
-        self._save(partition, stamps)
+        self._save_stamps(partition, stamps)

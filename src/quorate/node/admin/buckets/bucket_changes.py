@@ -123,13 +123,13 @@ class BucketChanges(Component):
         if bucket != DEFAULTS:
             check_bucket_name(bucket)
         # Refuse an invalid change first, even if no majority is reachable.
-        before, table = self._view.metadata.buckets, _table(self._view.metadata, bucket, changes)
+        before, table = self._view.metadata.buckets, _table_after(self._view.metadata, bucket, changes)
         if stuck := await no_majority(self._node) or await self._incomplete_data_failure(before, table):
             return stuck
         while True:
             version = self._view.version
             found = await self._survey(bucket, changes)
-            if found is not None and (refusal := self._refusal(bucket, changes, found)):
+            if found is not None and (refusal := self._absent_members_failure(bucket, changes, found)):
                 return refusal
             failure = await self._decide(bucket, changes, found, ends_ms)
             if failure is None:
@@ -216,7 +216,7 @@ class BucketChanges(Component):
     def _is_conversion(self, bucket: bytes, changes: Mapping[str, str]) -> bool:
         """True if `changes` are valid, and change `conflicts`."""
         try:
-            return _converts(self._view.metadata, _table(self._view.metadata, bucket, changes), bucket)
+            return _converts(self._view.metadata, _table_after(self._view.metadata, bucket, changes), bucket)
         except CallerError:
             return False
 
@@ -239,7 +239,7 @@ class BucketChanges(Component):
         is_new_table = _is_new_table(self._view.metadata, bucket)
         return [] if is_new_table and found.empty else found.absent
 
-    def _refusal(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
+    def _absent_members_failure(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
         """The failure to report if absent members prevent a change of `conflicts`."""
         if not self._is_conversion(bucket, changes) or not self._blocking_members(bucket, found):
             return None
@@ -343,7 +343,7 @@ def _metadata_after(
     bucket: bytes, changes: Mapping[str, str], found: Survey | None, present: ClusterMetadata
 ) -> ClusterMetadata:
     """The metadata after `changes`, which may begin a plan. Raises `CallerError`."""
-    table = _table(present, bucket, changes)
+    table = _table_after(present, bucket, changes)
     check_during_conversion(present, table)
     if not _converts(present, table, bucket):
         return with_buckets(present, table)
@@ -359,7 +359,7 @@ def _metadata_after(
 
 def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:
     """The metadata after `changes` to an empty bucket, which needs no plan. Raises `CallerError`."""
-    table = _table(present, bucket, changes)
+    table = _table_after(present, bucket, changes)
     check_during_conversion(present, table)
     return with_buckets(present, table)
 
@@ -379,7 +379,7 @@ def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bo
     return table.properties(bucket).conflicts != present.buckets.properties(bucket).conflicts
 
 
-def _table(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
+def _table_after(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, str]) -> BucketTable:
     """The bucket table after `changes`. Raises `CallerError` if they are invalid for this cluster."""
     table = with_changes(present, bucket, changes)
     before, after = present.buckets.properties(bucket), table.properties(bucket)

@@ -161,7 +161,7 @@ class Incarnations(Component):
         self._recent = stored.recent
         node.ports.tasks.add("incarnations", self._periodic_check, CHECK_INTERVAL_MS)
         node.ports.tasks.add("restored-disk-check", self._allow_votes, SETTLED_MS)
-        self._save()
+        self._save_incarnations()
 
     @property
     def incarnation(self) -> int:
@@ -258,7 +258,7 @@ class Incarnations(Component):
             known = self._peer_histories[member] = _PeerHistory(
                 [*before, incarnation][-INCARNATIONS_MET_MAX:], disk=disk
             )
-            self._save()
+            self._save_incarnations()
         if known.met_ms == NEVER:
             known.met_ms = known.left_ms = self._ports.clock.monotonic_ms()
             known.received = self._ports.transport.exchanged(member)[1]
@@ -298,8 +298,8 @@ class Incarnations(Component):
         )
         earlier = [incarnation for incarnation in met if incarnation < self.incarnation]
         self._incarnations = sorted({*self._incarnations, *earlier})[-INCARNATIONS_MAX:]
-        self._forget(met)
-        self._save()
+        self._distrust_store(met)
+        self._save_incarnations()
 
     def _start_new_incarnation(self, member: int, met: list[int]) -> None:
         """Start a new incarnation without a restart, because this machine was restored from a snapshot of its
@@ -312,10 +312,10 @@ class Incarnations(Component):
         )
         self._forget_times()
         self._began_ms = self._watching_ms
-        self._incarnations = sorted({*self._incarnations, *met, self._forget(met)})[-INCARNATIONS_MAX:]
-        self._save()
+        self._incarnations = sorted({*self._incarnations, *met, self._distrust_store(met)})[-INCARNATIONS_MAX:]
+        self._save_incarnations()
 
-    def _forget(self, met: list[int]) -> int:
+    def _distrust_store(self, met: list[int]) -> int:
         """Stop trusting this store's Paxos votes, actor ids and data, after a restore. Returns a new incarnation
         number."""
         self._attested.clear()
@@ -380,9 +380,9 @@ class Incarnations(Component):
         ]
         if always or recent != self._recent:
             self._recent = recent
-            self._save()
+            self._save_incarnations()
 
-    def _save(self) -> None:
+    def _save_incarnations(self) -> None:
         now_ms = self._ports.clock.monotonic_ms()
         met = {
             member: (known.incarnations, self._frames(member, known), known.lasted_until(now_ms), known.disk)

@@ -112,6 +112,7 @@ class Candidates(Component):
         return found
 
     def rows(self) -> list[dict[str, Any]]:
+        """Describe each current candidate for `quorate members`."""
         now_ms = self._ports.clock.monotonic_ms()
         fields = ("name", "id", "host", "zone", "weight", "peer_address", "client_address")
         return [

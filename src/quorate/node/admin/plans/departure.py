@@ -44,6 +44,7 @@ class Departure(Component):
         self._took_part = False
         """True if this node took part in the plan that removes it, so that its records have been copied."""
         self.ended = False
+        """True once this node has finished leaving the cluster."""
         self._began_ms = self._progressed_ms = 0.0
         self._handed_over = 0
         self._task = node.ports.tasks.add(

@@ -87,7 +87,7 @@ class PlanDriver(Component):
         """The members that vetoed the next stage when this node last asked."""
         self._may_since_ms: float | None = None
         """The monotonic time since which gossip has suggested that the next stage may begin, or None if it does not."""
-        self._plan = ""
+        self._plan_id = ""
         self._plan_since_ms = 0.0
         self._blocked: list[str] = []
         self._blocked_since_ms = 0.0
@@ -141,8 +141,8 @@ class PlanDriver(Component):
         """Return how long this node has known of the current plan."""
         transition, now_ms = self._view.ring.transition, self._ports.clock.monotonic_ms()
         plan = "" if transition is None else transition.plan
-        if plan != self._plan:
-            self._plan, self._plan_since_ms = plan, now_ms
+        if plan != self._plan_id:
+            self._plan_id, self._plan_since_ms = plan, now_ms
         return now_ms - self._plan_since_ms
 
     def waiting(self) -> Waiting | None:
@@ -240,11 +240,11 @@ class PlanDriver(Component):
         elif now_ms - self._blocked_since_ms >= NEWCOMER_WAIT_MS:
             self._blocked_since_ms = math.inf
             for obstacle in blocked:
-                log.warning("plan %s waits. %s", self._plan, obstacle)
+                log.warning("plan %s waits. %s", self._plan_id, obstacle)
 
     async def _abort_plan(self, stage: Stage, missing: list[int], why: str) -> None:
         """Abort the plan, because it cannot leave `stage` without the `missing` members."""
-        plan, names = self._plan, ", ".join(self._peers.names(missing))
+        plan, names = self._plan_id, ", ".join(self._peers.names(missing))
         if await self._decisions.decided(lambda present: abort_plan(_require_same_stage(present, plan, stage))) is None:
             log.warning("plan %s was aborted: %s %s", plan, names, why)
 

@@ -40,6 +40,7 @@ class Progress:
         self._plan_bootstrap, self._plan_driver = plan_bootstrap, plan_driver
 
     def transfers(self, reply: Reply) -> None:
+        """Reply with the progress of the current plan, for `quorate transfers`."""
         run(self.report_plan_progress(), reply)
 
     async def report_plan_progress(self) -> Admin:

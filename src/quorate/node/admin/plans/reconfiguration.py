@@ -96,9 +96,9 @@ class Reconfiguration(Component):
 
     def commit(self, change: MembershipChange, plan_id: str, reply: Reply) -> None:
         """Begin the plan for `change`, if it still has the id `plan_id`, and reply with its progress."""
-        run_command(self._commit(change, plan_id), reply)
+        run_command(self._commit_plan(change, plan_id), reply)
 
-    async def _commit(self, change: MembershipChange, plan_id: str) -> Admin | Failure:
+    async def _commit_plan(self, change: MembershipChange, plan_id: str) -> Admin | Failure:
         if change.stopped and not change.even_if_running:
             advice = "Stop it first, or leave out --stopped so that it hands over its data"
             await self._check_stopped(self._resolve_members(change), advice)

@@ -41,7 +41,7 @@ class ActivityReports(Component):
         self._log = log
         self._own_history = own_history
         self._large_keys = LargeKeys(node)
-        serve(self._peers, ActivityAsk, self._answer)
+        serve(self._peers, ActivityAsk, self._answer_activity_ask)
 
     def end_period(self) -> None:
         """End the current sampling period for hot and large keys. Call this every `STEP_MS`."""
@@ -49,9 +49,11 @@ class ActivityReports(Component):
         run(self._large_keys.check_grown())
 
     def top(self, reply: Callable[[TopDocument], None]) -> None:
+        """Reply with the hot keys, large keys and slow commands of all members."""
         run(self._gather(TopDocument, True, 0), lambda parts: reply(merged_top(*parts)))
 
     def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None:
+        """Reply with each member's history since the Unix time `since_ms`."""
         now_ms = self._ports.clock.wall_ms()
         run(self._gather(NodeHistory, False, since_ms), lambda parts: reply(HistoryDocument(now_ms, *parts)))
 
@@ -61,12 +63,12 @@ class ActivityReports(Component):
         asked = [one for one in view.other_numbers if peers.usable(one)]
 
         replies = await answers_with_own(
-            peers, asked, lambda id: ActivityAsk(id, top, since_ms), TIMEOUT_MS, self._answer
+            peers, asked, lambda id: ActivityAsk(id, top, since_ms), TIMEOUT_MS, self._answer_activity_ask
         )
         parts = {peers.names([one])[0]: msgspec.json.decode(replies[one].report, type=kind) for one in sorted(replies)}
         return parts, peers.names([one for one in view.other_numbers if one not in replies])
 
-    async def _answer(self, ask: ActivityAsk) -> ActivityReply:
+    async def _answer_activity_ask(self, ask: ActivityAsk) -> ActivityReply:
         part = await self._own_top() if ask.top else self._own_history(ask.since_ms)
         return ActivityReply(ask.id, Status.OK, msgspec.json.encode(part))
 

@@ -52,6 +52,7 @@ CHUNK_RECORDS: Final = 256
 SEEK_RECORDS: Final = 32
 """When deciding whether to yield to the event loop, one seek counts as much work as reading this many records."""
 PAGE_MS: Final = 500
+"""The time for which a member counts before it returns a page."""
 TIMEOUT_MS: Final = 15_000
 """The time limit is long, because a member needs two seeks in each of its partitions, and the disk may be slow."""
 RUNNING_MAX: Final = 16
@@ -61,16 +62,16 @@ class _Tally:
     """A member's running counts for one bucket."""
 
     def __init__(self) -> None:
-        self.partitions = self.skipped = self.records = self.size_bytes = 0
-        self.decoded = self.decoded_bytes = self.live = self.live_bytes = 0
+        self.partitions = self.skipped_partitions = self.records = self.size_bytes = 0
+        self.decoded_records = self.decoded_bytes = self.live = self.live_bytes = 0
         self.expiring = self.ttl_ms = 0
 
     def add(self, key: bytes, stored: bytes, now_ms: int) -> None:
         size_bytes = len(key) + len(stored)
         self.records += 1
         self.size_bytes += size_bytes
-        if self.decoded < DECODED_MAX or not self.live:
-            self.decoded += 1
+        if self.decoded_records < DECODED_MAX or not self.live:
+            self.decoded_records += 1
             self.decoded_bytes += size_bytes
             expiry_ms, in_pages = _measure_record(key, stored, now_ms)
             if expiry_ms is not None:
@@ -79,25 +80,25 @@ class _Tally:
                 self.live += 1
                 self.live_bytes += size_bytes + in_pages
 
-    def skips(self) -> bool:
+    def may_skip_partition(self) -> bool:
         """True if enough records have been counted to skip the bucket's next partition. Skipped partitions are counted,
-        so that `estimate` can extrapolate.
+        so that `estimate_size` can extrapolate.
         """
         suffices = self.records >= COUNTED_MAX or self.size_bytes >= COUNTED_BYTES_MAX
-        self.skipped += suffices
+        self.skipped_partitions += suffices
         return suffices
 
-    def estimate(self) -> tuple[int, int]:
+    def estimate_size(self) -> tuple[int, int]:
         """The estimated number of live keys and of their bytes."""
         if not self.live:
             return 0, 0
-        scale = 1 + self.skipped / self.partitions
-        keys = self.records * self.live / self.decoded
+        scale = 1 + self.skipped_partitions / self.partitions
+        keys = self.records * self.live / self.decoded_records
         return round(scale * keys), round(scale * self.size_bytes * self.live_bytes / self.decoded_bytes)
 
-    def ttls(self) -> tuple[int, int]:
+    def estimate_ttls(self) -> tuple[int, int]:
         """The estimated number of keys with a TTL, and their mean remaining milliseconds."""
-        return round(self.estimate()[0] * self.expiring / self.live), self.ttl_ms // max(1, self.expiring)
+        return round(self.estimate_size()[0] * self.expiring / self.live), self.ttl_ms // max(1, self.expiring)
 
 
 def _measure_record(key: bytes, stored: bytes, now_ms: int) -> tuple[int | None, int]:
@@ -122,7 +123,7 @@ def _add_sizes(one: BucketSize, other: BucketSize | None) -> BucketSize:
     return BucketSize(one.name, one.keys + other.keys, one.size_bytes + other.size_bytes, expiring, mean_ms)
 
 
-def _position(stored: bytes) -> bytes:
+def _bucket_sort_key(stored: bytes) -> bytes:
     """The bucket's sort position within a partition: the bytes that follow the partition number in all its storage
     keys."""
     return bytes([len(stored)]) + stored
@@ -135,7 +136,7 @@ class BucketCensus(Component):
         super().__init__(node)
         self._running = 0
         self._work_done = 0
-        serve(self._peers, CensusAsk, self._answer)
+        serve(self._peers, CensusAsk, self._answer_census_ask)
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         """Reply with one page of sizes, as described for `interface.store.ClusterAdmin.bucket_sizes`."""
@@ -155,28 +156,28 @@ class BucketCensus(Component):
         others = [member for member in view.other_numbers if self._peers.usable(member)]
 
         question = partial(CensusAsk, members=[own, *others], bucket=only, after=after, limit=limit)
-        found = await answers_with_own(self._peers, others, question, TIMEOUT_MS, self._answer)
+        found = await answers_with_own(self._peers, others, question, TIMEOUT_MS, self._answer_census_ask)
         replies = {member: one for member, one in found.items() if one.status == Status.OK}
         if missing := [member for member in (own, *others) if member not in replies]:
             return self._peers.failure("unavailable", "counting the keys timed out; try again", missing)
-        upto = min([_position(one.upto) for one in replies.values() if one.upto], default=b"")
+        upto = min([_bucket_sort_key(one.upto) for one in replies.values() if one.upto], default=b"")
         sums: dict[bytes, BucketSize] = {}
         for one in replies.values():
             for (stored, keys, size_bytes), ttls in zip(one.sizes, chain(one.ttls, repeat((0, 0))), strict=False):
-                if keys and (not upto or _position(stored) <= upto):
+                if keys and (not upto or _bucket_sort_key(stored) <= upto):
                     sums[stored] = _add_sizes(
                         BucketSize(bucket_name(stored), keys, size_bytes, *ttls), sums.get(stored)
                     )
             await pause(self._ports, 0)
-        live = [stored for stored in sorted(sums, key=_position) if view.bucket_epochs.is_live(stored)]
+        live = [stored for stored in sorted(sums, key=_bucket_sort_key) if view.bucket_epochs.is_live(stored)]
         if len(live) > limit:
-            live, upto = live[:limit], _position(live[limit - 1])
+            live, upto = live[:limit], _bucket_sort_key(live[limit - 1])
         placements = [placement for bucket in view.listed(only) for placement in bucket.placements]
         complete = all(any(member in replies for member in placement.all_replicas) for placement in placements)
         await pause(self._ports, 0)  # Let other requests run before the caller encodes the page.
         return SizesPage([sums[one] for one in live], upto[1:].hex(), complete)
 
-    async def _answer(self, ask: CensusAsk) -> CensusReply:
+    async def _answer_census_ask(self, ask: CensusAsk) -> CensusReply:
         if self._running >= RUNNING_MAX:
             return CensusReply(ask.id, Status.OVERLOADED, [], b"")
         self._running += 1
@@ -192,9 +193,9 @@ class BucketCensus(Component):
         """Count this node's share of one page. Raises `StorageError`."""
         clock, table = self._ports.clock, self._view.bucket_epochs
         ends_ms = clock.monotonic_ms() + PAGE_MS
-        start, end = prefix_end(_position(ask.after)) if ask.after else b"", b"\xff"
+        start, end = prefix_end(_bucket_sort_key(ask.after)) if ask.after else b"", b"\xff"
         if ask.bucket:
-            start = _position(table.live(ask.bucket))
+            start = _bucket_sort_key(table.live(ask.bucket))
             end = prefix_end(start)
         self._storage.commits.flush()
         heads: list[tuple[bytes, int]] = []
@@ -211,13 +212,13 @@ class BucketCensus(Component):
             placements = self._view.bucket(stored).placements if table.is_live(stored) else []
             while heads and heads[0][0] == position:
                 partition = heapq.heappop(heads)[1]
-                if placements and self._counts(placements[partition], ask) and not tally.skips():
+                if placements and self._counts(placements[partition], ask) and not tally.may_skip_partition():
                     await self._count_range(heads, partition, position, end, tally)
                 else:
                     await self._seek(heads, partition, prefix_end(position), end)
             if tally.live:
-                sizes.append((stored, *tally.estimate()))
-                ttls.append(tally.ttls())
+                sizes.append((stored, *tally.estimate_size()))
+                ttls.append(tally.estimate_ttls())
                 # Count a bucket that occupies few partitions several times against the page limit. Other members
                 # probably report different small buckets, and all their replies together must fit into one page.
                 listed += max(1, len(ask.members) // tally.partitions)

@@ -76,11 +76,12 @@ class Inspection(Component):
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
         server."""
         self.groups: Callable[[], dict[str, Any]] = dict
+        """Returns the part of the report that describes the replica groups that this node leads."""
         self._started_ms = node.ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
         self._risks_of = -1
         """The ring version for which `_risks` was computed."""
-        serve(node.peers, StatusRequest, self._answer)
+        serve(node.peers, StatusRequest, self._answer_status_request)
 
     def report(self) -> dict[str, Any]:
         """This node's report about itself."""
@@ -238,7 +239,7 @@ class Inspection(Component):
             "remedy": f"run {removal_of(self._view, lost, may_plan=majority)}",
         }
 
-    async def _answer(self, question: StatusRequest) -> StatusReply:
+    async def _answer_status_request(self, question: StatusRequest) -> StatusReply:
         return StatusReply(question.id, msgspec.json.encode(self.report()))
 
     def where(self, bucket: bytes, key: bytes, reply: Callable[[Admin], None]) -> None:

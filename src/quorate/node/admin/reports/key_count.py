@@ -44,6 +44,7 @@ from quorate.values.versions.algebra import resolve_last_write_wins
 
 CHUNK_RECORDS: Final = 256
 PAGE_MS: Final = 250
+"""The time for which a member counts before it returns a page."""
 TIMEOUT_MS: Final = 4_000
 RUNNING_MAX: Final = 16
 
@@ -68,9 +69,9 @@ class KeyCount(Component):
 
     def count(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
         """Reply with the number of keys, or None, as described for `interface.store.ClusterAdmin.count_keys`."""
-        run(self._total(request), reply)
+        run(self._count_total(request), reply)
 
-    async def _total(self, request: CountRequest) -> int | None:
+    async def _count_total(self, request: CountRequest) -> int | None:
         view = self._view
         if view.ring.transition is not None:
             return None
@@ -80,7 +81,9 @@ class KeyCount(Component):
         buckets = list({(bucket.scheme, bucket.r, bucket.serialised): bucket for bucket in buckets}.values())
         majority = max([bucket.r for bucket in buckets if bucket.serialised], default=1)
         asks = [msgspec.structs.replace(ask, rank=rank) for rank in range(majority)]
-        if not all(self._counter(bucket, place, asks[-1]) for bucket in buckets for place in bucket.placements):
+        if not all(
+            self._counting_replica(bucket, place, asks[-1]) for bucket in buckets for place in bucket.placements
+        ):
             return None
         first, *others = [await self._count_on_all(one, request) for one in asks]
         if first is None or any(other is None or other[1] != first[1] for other in others):
@@ -112,7 +115,7 @@ class KeyCount(Component):
             ask = msgspec.structs.replace(ask, start=page.next_key)
         return None
 
-    def _counter(self, bucket: BucketView, placement: Placement, ask: CountAsk) -> int:
+    def _counting_replica(self, bucket: BucketView, placement: Placement, ask: CountAsk) -> int:
         """The member number of the replica that counts this partition for `ask`; 0 if too few replicas are
         reachable."""
         region_of = self._view.region_of
@@ -161,7 +164,7 @@ class KeyCount(Component):
                 return wanted if prefix < wanted else storage_key(partition + 1, live, b"")
         bucket = view.bucket(stored)
         is_counted = view.bucket_epochs.is_live(stored) and (bucket.serialised or not ask.rank)
-        if not is_counted or self._counter(bucket, bucket.placements[partition], ask) != self._ports.number:
+        if not is_counted or self._counting_replica(bucket, bucket.placements[partition], ask) != self._ports.number:
             return prefix_end(prefix)
         return self._count_chunk(Cursor(self._ports.engine, Space.DATA, max(start, prefix), prefix_end(prefix)), tally)
 

@@ -21,7 +21,7 @@ class CommandRelay(Component):
     def __init__(self, node: NodeContext, execute: Callable[[list[bytes], Callable[[bytes], None]], None]) -> None:
         super().__init__(node)
         self._execute = execute
-        serve(self._peers, RelayAsk, self._answer)
+        serve(self._peers, RelayAsk, self._run_relayed_command)
 
     def send(self, name: str, command: list[bytes], reply: Callable[[bytes | Failure], None]) -> None:
         """Run `command` on the member called `name`, and reply with its encoded result."""
@@ -33,11 +33,11 @@ class CommandRelay(Component):
         elif self._view.level < LEVEL_0_12:
             reply(Failure("caller", f"relaying needs feature level {LEVEL_0_12}. Run `quorate level raise`"))
         else:
-            run(self._ask(number, name, command), reply)
+            run(self._run_on_member(number, name, command), reply)
 
-    async def _ask(self, number: int, name: str, command: list[bytes]) -> bytes | Failure:
+    async def _run_on_member(self, number: int, name: str, command: list[bytes]) -> bytes | Failure:
         found = await answer(self._peers, number, lambda id: RelayAsk(id, command), REQUEST_TIMEOUT_MAX_MS)
         return Failure("unknown", f"{name} did not answer. Check `quorate status`") if found is None else found.reply
 
-    async def _answer(self, ask: RelayAsk) -> RelayReply:
+    async def _run_relayed_command(self, ask: RelayAsk) -> RelayReply:
         return RelayReply(ask.id, Status.OK, await Wait[bytes](partial(self._execute, ask.command)))

@@ -73,7 +73,9 @@ class ExpiryOperation:
                 return await Wait[ExpiryResult | Failure](partial(forward_expiry, node, request, self._left_ms()))
             lease = QuorumLease(self._grantor, key, EXPIRE)
             await lease.wait_acquire(self._left_ms())
-            result = node.load.put_failed(lease.refusal) if lease.refusal else await self._attempt(key, lease)
+            result = (
+                node.load.put_failed(lease.refusal) if lease.refusal else await self._read_and_change_ttl(key, lease)
+            )
             lease.release()
             if result is not None:
                 return result
@@ -84,7 +86,7 @@ class ExpiryOperation:
         """Hand the request back to the router, because its bucket was deleted or has changed to `conflicts=none`."""
         return Wait(partial(self._node.change_expiry, replace(self._request, timeout_ms=self._left_ms())))
 
-    async def _attempt(self, key: bytes, lease: QuorumLease) -> ExpiryResult | Failure | None:
+    async def _read_and_change_ttl(self, key: bytes, lease: QuorumLease) -> ExpiryResult | Failure | None:
         """Read the key and change its TTL. Returns None if the ring has changed during the read."""
         node, bucket = self._node, self._node.view.bucket_of(key)
         if bucket.serialised or node.view.is_retired(key):
@@ -109,7 +111,7 @@ class ExpiryOperation:
         changed = change_expiry(record, self._request.expiry_ms, node.ports.clock.wall_ms(), bucket.ttl_ms > 0)
         if changed is record:
             return found
-        written: PutResult | Failure = await Wait(partial(self._write, bucket, get.placement, key, changed))
+        written: PutResult | Failure = await Wait(partial(self._write_record, bucket, get.placement, key, changed))
         if isinstance(written, Failure):
             return written
         return found if await lease.wait_end(self._left_ms()) else OVERTAKEN
@@ -145,7 +147,9 @@ class ExpiryOperation:
         is_gone = result.outcomes == (None,)
         return ExpiryResult([]) if is_gone else _as_found(found, result)
 
-    def _write(self, bucket: BucketView, placement: Placement, key: bytes, record: Record, reply: PutReply) -> None:
+    def _write_record(
+        self, bucket: BucketView, placement: Placement, key: bytes, record: Record, reply: PutReply
+    ) -> None:
         node, body = self._node, encode_record(record)
         may_store = not node.read_only_mode.reason and int.from_bytes(key[:2], "big") not in node.bootstrap.held_back
         kept = may_store and placement.stores

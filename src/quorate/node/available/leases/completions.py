@@ -41,7 +41,7 @@ class Completions:
             return are_majorities(sides, [member for member, one in answers.items() if one.status == _OK])
 
         write = partial(CompletionsWrite, key=key, completions=completions)
-        return are_stored(await self._ask(sides, write, timeout_ms, are_stored))
+        return are_stored(await self._ask_replica_sets(sides, write, timeout_ms, are_stored))
 
     async def read(
         self, key: bytes, names: list[bytes], since_ms: float, sides: Sides, others: tuple[int, ...]
@@ -66,7 +66,7 @@ class Completions:
         way_ms = _ASK_MS + node.peers.patience_ms([member for side in asked for member in side])
         age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)
         question = partial(CompletionsAsk, key=key, names=names, age_ms=age_ms)
-        answers = await self._ask(asked, question, _ASK_MS, is_complete)
+        answers = await self._ask_replica_sets(asked, question, _ASK_MS, is_complete)
         if is_complete(answers):
             return [completion for one in answers.values() for completion in one.completions]
         lost = [member for member, one in answers.items() if one.status == _NOT_READY]
@@ -74,18 +74,18 @@ class Completions:
             raise RecordsLost
         return None
 
-    def _ask(
+    def _ask_replica_sets(
         self, sides: Sides, question: Callable[[int], PeerMessage], timeout_ms: int, suffice: Callable[[Answers], bool]
     ) -> Wait[Answers]:
         """Ask all members of the replica sets `sides`, which may include this node, until the answers `suffice`."""
         ports, peers = self._node.ports, self._node.peers
         members = list(dict.fromkeys([one for side in sides for one in side]))
-        return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._answer)
+        return answers_until(ports, peers, members, question, timeout_ms, suffice, ask_self=self._serve_request)
 
     def _on_request(self, member: int, message: PeerMessage, age_ms: float) -> None:
-        self._answer(message, partial(self._node.peers.send, member))
+        self._serve_request(message, partial(self._node.peers.send, member))
 
-    def _answer(self, message: PeerMessage, reply: Callable[[CompletionsReply], object]) -> None:
+    def _serve_request(self, message: PeerMessage, reply: Callable[[CompletionsReply], object]) -> None:
         node, storage = self._node, self._node.storage
         assert isinstance(message, (CompletionsWrite, CompletionsAsk))
         number = message.id

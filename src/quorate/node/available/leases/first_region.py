@@ -74,7 +74,7 @@ class FirstRegionSession:
         self.is_in_doubt = False
         """True if a pop or GETDEL in this session may have removed data that its client has not received."""
 
-    def use(self, have_prepares: bool) -> None:
+    def use_for_writes(self, have_prepares: bool) -> None:
         """Run this node's writes of the key under this session's lease. Set `have_prepares` for pops and GETDELs, whose
         outcome is unknown if the lease is lost (`node.available.leases.origin_nodes`).
         """
@@ -88,16 +88,16 @@ class FirstRegionSession:
         while True:
             await lease.wait_acquire(self._left_ms())
             if not lease.is_held:
-                return lease.refusal or self.unreachable()
+                return lease.refusal or self.unreachable_failure()
             placement, version = self._placement(), node.view.version
             if not placement.first_sides or placement.first_sides[0] == placement.read_replicas:
                 return None
-            body = await self._read(placement.first_sides[0])
+            body = await self._read_majority(placement.first_sides[0])
             if body is not None and self._store_record(body):
                 return None
             if version == node.view.version or self._left_ms() <= 1:
                 lease.release()
-                return self.unreachable()
+                return self.unreachable_failure()
 
     async def end(self, timeout_ms: int) -> bool:
         """Copy the key to the first region, and end the lease. Returns False if a later holder of the lease may not see
@@ -134,7 +134,7 @@ class FirstRegionSession:
         sides, records = first_region_replicas(self._placement()), self.completions
         return not records or await self._region.completions.store(self._key, records, sides, self._left_ms())
 
-    async def _read(self, side: tuple[int, ...]) -> bytes | None:
+    async def _read_majority(self, side: tuple[int, ...]) -> bytes | None:
         """This node's record merged with those of a majority of the replicas `side`, or None if too few answer."""
         node, own = self._node, self._node.ports.number
         if not self._placement().stores:
@@ -166,7 +166,7 @@ class FirstRegionSession:
         sides = _distant_first_sides(placement)
         if not sides:
             return True
-        body = await self._read(placement.read_replicas)
+        body = await self._read_majority(placement.read_replicas)
         if not body or bucket.serialised:
             return None if version != view.version else body == b""
 
@@ -187,7 +187,7 @@ class FirstRegionSession:
                 return int(reply.status)
         return Status.FENCED
 
-    def unreachable(self, is_reset: bool = False) -> Failure:
+    def unreachable_failure(self, is_reset: bool = False) -> Failure:
         placement = self._placement()
         side = (placement.first_sides or (placement.read_replicas,))[0]
         region = self._node.view.region_of.get(side[0])
@@ -235,7 +235,7 @@ class FirstRegion:
                 if failure := await session.begin(self._left_ms(asking)):
                     for one in asking:
                         needs_advice = failure.kind == "unavailable" and may_read_and_reset(one.request.changes)
-                        refusal = session.unreachable(is_reset=True) if needs_advice else failure
+                        refusal = session.unreachable_failure(is_reset=True) if needs_advice else failure
                         one.answer(self._node.load.put_failed(refusal))
                 else:
                     await self._serve_in_session(key, session, clock.monotonic_ms() - began_ms >= RETRY_MS)
@@ -248,10 +248,10 @@ class FirstRegion:
         ports = self._node.ports
         closes_ms = ports.clock.monotonic_ms() + OPEN_MS
         written: list[WaitingRequest] = []
-        session.use(True)
+        session.use_for_writes(True)
         while True:
             requests, self._waiting[key] = [one for one in self._waiting[key] if not one.answered], []
-            await together([Wait[None](partial(self._write, key, one)) for one in requests])
+            await together([Wait[None](partial(self._run_in_region, key, one)) for one in requests])
             session.is_in_doubt |= any(_may_be_in_doubt(one.outcome) for one in requests)
             written += requests
             retry_ends_ms = min(closes_ms, ports.clock.monotonic_ms() + RETRY_MS)
@@ -267,7 +267,7 @@ class FirstRegion:
         for one in served:
             one.answer(one.outcome if lasted else OVERTAKEN)
 
-    def _write(self, key: bytes, one: WaitingRequest, done: Callable[[None], None]) -> None:
+    def _run_in_region(self, key: bytes, one: WaitingRequest, done: Callable[[None], None]) -> None:
         """Run the request in this region. If it fails or removes no data, answer it without waiting for the key to be
         copied to the first region.
         """

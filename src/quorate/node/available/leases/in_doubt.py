@@ -94,7 +94,7 @@ class InDoubtTake:
             attempt += 1
             token = ports.rng.below(2**53)
             try:
-                lock = await self._write((Change(LOCK_SOURCE, b"", token),))
+                lock = await self._write_changes((Change(LOCK_SOURCE, b"", token),))
                 result = await self._complete_removal(attempt) if isinstance(lock, PutResult) else None
             except (_Undecidable, RecordsLost):
                 await self._release(token)
@@ -108,7 +108,7 @@ class InDoubtTake:
         """Complete the removal, and return the data that no other client has received. Returns None if the caller must
         try again.
         """
-        if self._is_abandoned() or (self._removal and not await self._remove()):
+        if self._is_abandoned() or (self._removal and not await self._remove_prepared_data()):
             return None
         completions, placement = self._completions, self._node.view.placement_of(self._key)
         sides = take_replicas(placement)
@@ -142,15 +142,15 @@ class InDoubtTake:
             return ()
         return (*[one.number for one in before.members], *range(before.last_number + 1, now.last_number + 1))
 
-    async def _remove(self) -> bool:
+    async def _remove_prepared_data(self) -> bool:
         """Remove the prepared data. True once a majority has both the write that added the data and its removal, so
         that the data cannot reappear."""
-        result = await self._write(self._removal)
+        result = await self._write_changes(self._removal)
         if isinstance(result, Failure):
             return result.kind == "wrong type"  # The key now has another type, so the data is gone.
         return is_known(self._take, result.context.clock)
 
-    async def _write(self, changes: tuple[Change, ...]) -> PutResult | Failure:
+    async def _write_changes(self, changes: tuple[Change, ...]) -> PutResult | Failure:
         """Write `changes` to the key. Raises `_Undecidable` if no retry can succeed."""
         view = self._node.view
         if view.bucket_of(self._key).serialised or view.is_retired(self._key):

@@ -150,7 +150,7 @@ class _Lock:
             if refusal is not None or self._is_released:
                 session.release()
                 return refusal
-            session.use(False)
+            session.use_for_writes(False)
         await lease.wait_acquire(left_ms())
         if lease.is_held or lease.refusal is not None or not self.is_source:
             return lease.refusal

@@ -242,14 +242,14 @@ class QuorumLease:
             self._least_ms = 2 * self._hold_ms
         self._release_grants(self._asked_members)
         self._silent_rounds, self.refusal = 0, _TOO_SLOW
-        self._wait(timeout_ms * 2 / 3, done)
-        self._ask()
+        self._begin_wait(timeout_ms * 2 / 3, done)
+        self._request_lease()
 
     def wait_acquire(self, timeout_ms: int) -> Wait[None]:
         """The form of `acquire` that a coroutine can await."""
         return Wait(lambda resume: self.acquire(timeout_ms, partial(resume, None)))
 
-    def _ask(self) -> None:
+    def _request_lease(self) -> None:
         node = self._node
         now_ms, placement = node.ports.clock.monotonic_ms(), node.view.placement_of(self._key)
         self._sides = self._replicas(placement)
@@ -259,9 +259,9 @@ class QuorumLease:
         )
         if is_cut_off and now_ms >= self._grantor.restarted_ms + CONNECTING_MS:
             self.refusal = None
-            self._finish()
+            self._end_wait()
         elif now_ms >= self._ends_ms:
-            self._finish()
+            self._end_wait()
         elif are_majorities(self._sides, members):
             self._begin_round(members, now_ms)
         else:
@@ -277,7 +277,7 @@ class QuorumLease:
         self._contact_ms = peers.contact_changed_ms
         self._time = node.storage.new_versions.time_after(self._after)
         self._until = min(self._time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
-        self._number = self._open(members, min(self._hold_ms, self._ends_ms - now_ms))
+        self._number = self._open_request(members, min(self._hold_ms, self._ends_ms - now_ms))
         self._asked_members = members
         message = LeaseAsk(
             self._id, self._hold_ms, self._version, self._key, self._mode, self._since_ms, self._until, self.is_target
@@ -300,7 +300,7 @@ class QuorumLease:
             return usable
         return [member for member in members if peers.connected(member)]
 
-    def _open(self, members: list[int], remind_ms: float) -> int:
+    def _open_request(self, members: list[int], remind_ms: float) -> int:
         self._awaited, self._refusing_members, self._granted_digests = list(members), [], {}
         self._id = self._node.peers.requests.open(self, remind_ms)
         return self._id
@@ -331,7 +331,7 @@ class QuorumLease:
             return
         if are_majorities(self._sides, self._granted_digests):
             self.is_held, self.refusal = True, None
-            self._finish()
+            self._end_wait()
         elif not are_majorities(self._sides, [*self._granted_digests, *self._awaited]):
             self._fail_round()
         elif not self._is_ending and self._is_contended():
@@ -367,7 +367,7 @@ class QuorumLease:
 
     def _fail_round(self) -> None:
         if self._is_ending:
-            self._finish()
+            self._end_wait()
             return
         if self._is_contended() or (self._refusing_members and self._age_ms() < HOLD_MS and self._awaited):
             self._silent_rounds, self.refusal = 0, _BUSY
@@ -381,16 +381,16 @@ class QuorumLease:
 
         def ask() -> None:
             if self._done is done:
-                self._ask()
+                self._request_lease()
 
         self._node.ports.count("turns_asked_again")
         self._node.ports.scheduler.call_later(ASK_AGAIN_MS, ask)
 
-    def _wait(self, timeout_ms: float, done: Callable[[], None]) -> None:
+    def _begin_wait(self, timeout_ms: float, done: Callable[[], None]) -> None:
         self._ends_ms, self._done = self._node.ports.clock.monotonic_ms() + timeout_ms, done
         self._node.load.in_flight += 1
 
-    def _finish(self) -> None:
+    def _end_wait(self) -> None:
         done, self._done = self._done, None
         if done is not None:
             self._node.load.in_flight -= 1
@@ -464,8 +464,8 @@ class QuorumLease:
             self._release_grants([])
             done(lasted)
 
-        self._wait(timeout_ms, on_answered)
-        message = self._end_message(self._open(granted, timeout_ms))
+        self._begin_wait(timeout_ms, on_answered)
+        message = self._end_message(self._open_request(granted, timeout_ms))
         self._awaited = [member for member in granted if member == own or node.peers.send(member, message)]
         if own in granted:
             self._record_reply(own, self._grantor.end(own, message))
@@ -478,7 +478,7 @@ class QuorumLease:
     def release(self) -> None:
         """Give up the lease, or the wait for it, without checking that it was held throughout."""
         self._release_grants(self._asked_members)
-        self._finish()
+        self._end_wait()
 
     def _end_message(self, number: int) -> LeaseEnd:
         return LeaseEnd(number, self._number, self._node.storage.new_versions.time_after(0), self.is_in_doubt)

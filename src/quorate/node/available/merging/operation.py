@@ -82,29 +82,29 @@ class ElementOperation(PendingWrite):
         try:
             if after_step is not None and self._requests:
                 after_step(result)
-            while self._requests and self._attempt():
+            while self._requests and self._attempt_write():
                 pass
         except Exception:  # End the operation even after a bug, or later writes of this key would wait forever.
-            self._fail(Failure("unknown", _BROKEN))
+            self._fail_requests(Failure("unknown", _BROKEN))
             raise
 
-    def _attempt(self) -> bool:
+    def _attempt_write(self) -> bool:
         """Make one attempt. Returns True if it has dropped some requests, and the others should try again
         immediately."""
         node, key = self._node, self._key
         partition, name, _ = split_storage_key(key)
         bucket = node.view.bucket(name)
         if bucket.serialised:  # The bucket has changed to `conflicts=none` since the requests were queued.
-            self._fail(Failure("unavailable", WITHOUT_CONFLICTS))
+            self._fail_requests(Failure("unavailable", WITHOUT_CONFLICTS))
             return False
         if node.view.has_bucket_epochs and self._path.live_buckets.ends(key, self._requests):
-            self._fail(Failure("unavailable", RETIRED))
+            self._fail_requests(Failure("unavailable", RETIRED))
             return False
         placement = bucket.placements[partition]
         strict = bucket.is_strict(placement) or any(one.request.strict for one in self._requests)
         plan = node.coordinator.plan(bucket, placement, self._w(), strict)
         if not isinstance(plan, PutPlan):
-            self._fail(plan)
+            self._fail_requests(plan)
             return False
         is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._peer_records)
         self._unwitnessed_removals = self._removals_lacking_replicas(bucket, placement) if is_cut_off else None
@@ -145,7 +145,7 @@ class ElementOperation(PendingWrite):
                 self._run_second_round(found, rules) if self._peer_records else self._changed(found, rules, completes)
             )
         except Overloaded as error:
-            self._fail(Failure("overloaded", str(error), [], error.retry_after_ms))
+            self._fail_requests(Failure("overloaded", str(error), [], error.retry_after_ms))
             return False
         except (StorageError, CallerError) as error:
             return self._on_error(error)
@@ -156,7 +156,7 @@ class ElementOperation(PendingWrite):
             self._refuse((missing, lacks_replica(node, placement)))
             return True
         if self._handover is not None and self._handover.prepares.are_due:
-            self._prepare(bucket, placement, plan, found)
+            self._replicate_then_prepare(bucket, placement, plan, found)
         elif record is not None:
             self._send(bucket, placement, plan, found[2], record, marker)
         else:
@@ -169,17 +169,17 @@ class ElementOperation(PendingWrite):
         """
         record, marker, digest = found
         if failure := Failure("unknown", MISSED) if self._peer_records else self._read_failure:
-            self._fail(failure)
+            self._fail_requests(failure)
         elif not self._is_current:
             self._read(bucket, placement)
         elif record is None or self._replicated_digest == digest:
-            self._answer(PutResult(written_context(record, key_hash(self._key)), 0))
+            self._answer_requests(PutResult(written_context(record, key_hash(self._key)), 0))
         else:
             self._send(bucket, placement, plan, digest, record, marker)
 
     def _after_pages(self, failure: Failure | None) -> None:
         if failure is not None:
-            self._fail(failure)
+            self._fail_requests(failure)
 
     def _wait_for_puts(self, writers: list[int]) -> None:
         run(
@@ -196,9 +196,9 @@ class ElementOperation(PendingWrite):
                 elif view.placement_of(key).coordinates:
                     records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
         except (StorageError, PeerError) as error:
-            self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
+            self._fail_requests(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
-    def _prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
+    def _replicate_then_prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
         """Replicate the local record `found` to a majority, then send the data to be popped to the clients' nodes. If
         this node fails, those nodes finish the removal, which requires that other replicas hold the data."""
         record, marker, digest = found
@@ -286,7 +286,7 @@ class ElementOperation(PendingWrite):
             self._refuse((self._requests_to_fail(), Failure("caller", str(error))))
             return True
         self._node.storage.pages.restore(error)
-        self._fail(Failure("unavailable", f"this node's disk failed: {error}"))
+        self._fail_requests(Failure("unavailable", f"this node's disk failed: {error}"))
         return False
 
     def _refuse(self, refusal: Refusal | None) -> None:
@@ -295,7 +295,7 @@ class ElementOperation(PendingWrite):
             return
         refused, failure = refusal
         if len(refused) == len(self._requests):
-            self._fail(failure)
+            self._fail_requests(failure)
             return
         self._drop(refused)
         for one in refused:
@@ -357,11 +357,13 @@ class ElementOperation(PendingWrite):
     def _on_put(self, result: PutResult | Failure) -> None:
         is_before_prepares = self._handover is not None and self._handover.prepares.are_due
         if not isinstance(result, PutResult):
-            self._fail(Failure("unavailable", _NOT_REPLICATED, result.missing) if is_before_prepares else result)
+            self._fail_requests(
+                Failure("unavailable", _NOT_REPLICATED, result.missing) if is_before_prepares else result
+            )
         elif is_before_prepares:
             self._send_prepares()
         else:
-            self._answer(result)
+            self._answer_requests(result)
 
     def _on_conflicts(self, conflicts: list[Conflict]) -> None:
         """Begin the second round: W nodes hold the write, but some have reported writes that this node had missed."""
@@ -369,7 +371,7 @@ class ElementOperation(PendingWrite):
         try:
             self._peer_records = [record_of_peer(message.held) for message in conflicts]
         except PeerError as error:
-            self._fail(Failure("unknown", f"{_STORED}: {error}"))
+            self._fail_requests(Failure("unknown", f"{_STORED}: {error}"))
             return
         self._is_current = True
         if writers := [one for held in self._peer_records for one in self._missed_put_writers(held)]:
@@ -392,7 +394,7 @@ class ElementOperation(PendingWrite):
             # In a strict bucket, fail now if replicas are catching up. The client can retry a refusal, whereas going on
             # would end in an unknown outcome.
             if result.kind != "unavailable" or self._left_ms() <= 1 or (get.bucket.strict and result.retry_after_ms):
-                self._fail(result)
+                self._fail_requests(result)
             elif self._all_replicas():
                 self._reads_all = False
                 return
@@ -401,12 +403,12 @@ class ElementOperation(PendingWrite):
         elif is_same_ring:
             self._count_answers(get)
         elif self._left_ms() <= 1:
-            self._fail(Failure("unavailable", _RING_CHANGED))
+            self._fail_requests(Failure("unavailable", _RING_CHANGED))
         if self._requests and is_same_ring:
             try:
                 self._merge_read_records([get.merged] if get.merged else list(get.tally.bodies.values()), get)
             except (StorageError, PeerError) as error:
-                self._fail(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
+                self._fail_requests(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
 
     def _continue_unread(self, failure: Failure) -> None:
         """Continue the write after a failed read, so that the bucket stays writable. The nodes that store the write
@@ -444,7 +446,7 @@ class ElementOperation(PendingWrite):
     def _left_ms(self) -> int:
         return max(1, int(self._ends_ms - self._node.ports.clock.monotonic_ms()))
 
-    def _answer(self, result: PutResult) -> None:
+    def _answer_requests(self, result: PutResult) -> None:
         self._node.load.measures.puts["ok"] += len(self._requests) - 1
         if self._handover is None and self._lease is None:
             self._end(result)
@@ -463,7 +465,7 @@ class ElementOperation(PendingWrite):
                     one.outcome = OVERTAKEN
         self._end(result)
 
-    def _fail(self, failure: Failure) -> None:
+    def _fail_requests(self, failure: Failure) -> None:
         if self._peer_records and failure.kind != "unknown":
             failure = Failure("unknown", f"{_STORED}: {failure.message}", failure.missing)
         self._end(failure)

@@ -36,7 +36,7 @@ class PagedPuts:
 
     def __init__(self, storage: NodeStorage) -> None:
         self._new_versions = storage.new_versions
-        self._store = storage.pages
+        self._page_store = storage.pages
 
     def coordinate(
         self,
@@ -152,19 +152,19 @@ class PagedPuts:
     def _record_after_reset(self, pages: PageSet, record: Record, reset: Record) -> Record:
         """Return `record` without the members that a merge with `reset` would remove. The result keeps the counter
         resets (`reset_trees`) of both records."""
-        merged = self._store.synced(pages.key, record, reset)
+        merged = self._page_store.synced(pages.key, record, reset)
         members = puts.trees_of(_with_pages(pages, merged, layout.fanout_of(reset)))
         resets = reset_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
         return puts.with_members(record, (*resets, *members))
 
     def _pages(self, key: bytes) -> PageSet:
-        pages = self._store.of(key)
-        pages.selections = self._store.selections(key)
+        pages = self._page_store.of(key)
+        pages.selections = self._page_store.selections(key)
         return pages
 
     def _stored(self, pages: PageSet, made: Coordinated, kept: list[Element], resets: Elements) -> Coordinated:
         record = puts.whole(pages, decode_record(made[1]), kept, resets)
-        self._store.commit(pages, record)
+        self._page_store.commit(pages, record)
         return _with_record(made, record)
 
 

@@ -87,6 +87,7 @@ class LiveBuckets(Component):
     """Adds the live epoch to a request's bucket name, and retries the request if that epoch ends."""
 
     def of_get(self, request: GetRequest) -> GetRequest:
+        """Return the get, directed to the epoch of its bucket that reads now use."""
         stored = self._view.bucket_epochs.read_as(request.bucket)
         return request if stored is request.bucket else replace(request, bucket=stored)
 

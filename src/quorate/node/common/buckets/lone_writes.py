@@ -27,6 +27,7 @@ ASKED_MAX: Final = 3
 ASK_INTERVAL_MS: Final = 100
 WAIT_MS_MAX: Final = 200
 WAITING_MAX: Final = 1_024
+"""The most writes that may wait for another member's answer."""
 
 Reply = Callable[[Any], None]
 
@@ -55,6 +56,7 @@ class LoneWrites(Component):
         self.on_lone_write: Callable[[], None] = lambda: None
 
     def neighbours(self) -> tuple[int, ...]:
+        """The other members of this node's region."""
         return tuple(filter(self._view.is_near, self._view.other_numbers))
 
     def to_ask(self) -> list[int]:
@@ -66,6 +68,7 @@ class LoneWrites(Component):
         return self._clock.monotonic_ms() < self._contact_until_ms
 
     def renew(self) -> None:
+        """Ask the nearest members for a sign of contact, unless this node has just done so."""
         now_ms = self._clock.monotonic_ms()
         if now_ms < self._ask_ms:
             return

@@ -63,7 +63,7 @@ class PageTransfer(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._store = store = node.storage.pages
+        self._page_store = store = node.storage.pages
         self._waiting: dict[bytes, deque[_Fetch]] = {}
         """The queue of fetches for each storage key. The first one is running."""
         self.fetching: dict[bytes, dict[bytes, None]] = {}
@@ -73,7 +73,7 @@ class PageTransfer(Component):
         store.defer = self._defer
         store.fetch = self.fetch
         store.supply = self.supply
-        store.select = Selector(node.ports, store, node.storage.cold_reads, self._read).select
+        store.select = Selector(node.ports, store, node.storage.cold_reads, self._fetch_for_read).select
         node.peers.dispatch.register({PagesOffer: self._on_offer})
         node.peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: node.peers.dispatch.on_reply})
 
@@ -93,9 +93,9 @@ class PageTransfer(Component):
         wanted = list(message.pages)
         try:
             for root in message.roots:
-                self._store.keeps(key, root)
+                self._page_store.keeps(key, root)
             for page in wanted:  # The list grows during the loop.
-                encoded = self._store.encoded(key, page)
+                encoded = self._page_store.encoded(key, page)
                 if encoded is None:
                     continue
                 found.append(encoded)
@@ -114,7 +114,7 @@ class PageTransfer(Component):
     def _on_offer(self, member: int, message: PagesOffer, age_ms: float) -> None:
         def done(fetched: bool) -> None:
             if fetched:
-                self._store.hold(message.key, message.holder, message.roots)
+                self._page_store.hold(message.key, message.holder, message.roots)
             self._ports.transport.send(member, WriteReply(message.id, Status.OK if fetched else Status.OVERLOADED))
 
         self.fetch(message.key, message.roots, member, done)
@@ -169,7 +169,7 @@ class PageTransfer(Component):
         staged = self.fetching[key] = {}
 
         def end(fetched: bool) -> None:
-            self._store.stage(key, self.fetching.pop(key), self._store.staged(key) if fetched else ())
+            self._page_store.stage(key, self.fetching.pop(key), self._page_store.staged(key) if fetched else ())
             self._waiting[key].popleft()
             has_more = bool(self._waiting[key])
             if not has_more:
@@ -187,11 +187,11 @@ class PageTransfer(Component):
                 return False
             try:
                 if not self._read_only_mode.reason:
-                    self._store.retry_early_pushes(key)
+                    self._page_store.retry_early_pushes(key)
             except StorageError:
                 # Safe to ignore: the next message about the key fetches any pages that are missing.
                 self._ports.count("records_not_repaired")
-            return merged is None or await self._store.prepare_merge(key, merged, lambda: pause(self._ports, 0))
+            return merged is None or await self._page_store.prepare_merge(key, merged, lambda: pause(self._ports, 0))
 
         run(work(), end)
 
@@ -204,14 +204,14 @@ class PageTransfer(Component):
                     await pause(self._ports, 0)
                 batch = ids[begin : begin + PAGES_ASKED_MAX]
                 await self._storage.cold_reads.rows(Space.DATA, [page_key(key, page) for page in batch])
-                staged.update(dict.fromkeys([page for page in batch if self._store.keeps(key, page)]))
+                staged.update(dict.fromkeys([page for page in batch if self._page_store.keeps(key, page)]))
                 while missing := [page for page in batch if page not in staged]:
-                    found = {page: encoded for page in missing if (encoded := self._store.cached(page))}
+                    found = {page: encoded for page in missing if (encoded := self._page_store.cached(page))}
                     found = found or await self._download(key, missing, roots, sources, PAGES_TIMEOUT_MS)
                     children = [child for encoded in found.values() for child in children_in(encoded)]
                     if not found or not await complete(children) or self._read_only_mode.reason:
                         return False
-                    self._store.put_all(key, list(found), list(found.values()), children)
+                    self._page_store.put_all(key, list(found), list(found.values()), children)
                     staged.update(dict.fromkeys(found))
                     for child in children:
                         staged.pop(child, None)
@@ -260,11 +260,11 @@ class PageTransfer(Component):
     def read(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         """Fetch the pages, or build the filtered copy, that a read is missing. Then call `reply`."""
         if not isinstance(missing, LongSelection):
-            run(self._read(missing.pages, missing.ids), reply)
+            run(self._fetch_for_read(missing.pages, missing.ids), reply)
         elif self._read_only_mode.reason:  # Building a filtered tree (`replica.pages.selections`) writes pages.
             reply(Failure("unavailable", f"this node is read-only: {self._read_only_mode.reason}"))
         else:
-            self._store.select(missing, reply)
+            self._page_store.select(missing, reply)
 
     async def _are_on_disk(self, pages: PageSet, ids: Sequence[bytes]) -> bool:
         """Load the pages `ids` from disk. Returns True if this node stores their tree, so no peer need be asked."""
@@ -275,7 +275,7 @@ class PageTransfer(Component):
         except StorageError:
             return False
 
-    async def _read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
+    async def _fetch_for_read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
         pages.misses += 1
         if pages.is_cold is not None and await self._are_on_disk(pages, ids):
             return None
@@ -292,7 +292,7 @@ class PageTransfer(Component):
                 for page, encoded in found.items():
                     pages.fetched[page] = rows = rows_in(encoded)
                     pages.fetched_bytes += len(encoded)
-                    self._store.remember(page, encoded, rows)
+                    self._page_store.remember(page, encoded, rows)
             except msgspec.DecodeError:
                 return _PAGES_REMOVED
             wanted[:PAGES_ASKED_MAX] = [page for page in batch if page not in found]

@@ -80,9 +80,9 @@ class _NewTree:
         self._left_out: list[int] = []
 
     def save(self, roots: list[bytes], is_complete: bool, reply: Callable[[str], None]) -> None:
-        run(self._save(roots, is_complete), reply)
+        run(self._save_and_offer(roots, is_complete), reply)
 
-    async def _save(self, roots: list[bytes], is_complete: bool) -> str:
+    async def _save_and_offer(self, roots: list[bytes], is_complete: bool) -> str:
         node, key, holder = self._node, self.pages.key, self.event[0]
         if node.read_only_mode.reason:
             return f"this node is read-only: {node.read_only_mode.reason}"

@@ -48,7 +48,7 @@ class _Copy:
     """The transfer of one record to another region. It tries that region's replicas in turn."""
 
     __slots__ = (
-        "_far",
+        "_cross_region",
         "_other_replicas",
         "body",
         "done",
@@ -72,7 +72,7 @@ class _Copy:
         done: Done | None,
     ) -> None:
         """`write_replicas` are the key's replicas in the target region, and `replica` is the one to ask first."""
-        self._far = far
+        self._cross_region = far
         self.replica, self.write_replicas = replica, write_replicas
         self._other_replicas = [other for other in write_replicas if other != replica]
         self.key, self.body, self.flags = key, body, flags
@@ -80,8 +80,8 @@ class _Copy:
         self.sent_ms = far.ports.clock.monotonic_ms()
         self.id = far.peers.requests.open(self, FAR_TIMEOUT_MS)
 
-    def ask(self) -> None:
-        far = self._far
+    def send_to_replica(self) -> None:
+        far = self._cross_region
         left_ms = int(self.sent_ms + FAR_TIMEOUT_MS - far.ports.clock.monotonic_ms())
         message = FarWrite(self.id, max(1, left_ms), far.view.version, self.key, self.body, self.flags)
         if not far.ports.transport.send(self.replica, message):
@@ -90,15 +90,15 @@ class _Copy:
     def _ask_next(self) -> None:
         while self._other_replicas:
             other = self._other_replicas.pop(0)
-            if self._far.peers.usable(other):
+            if self._cross_region.peers.usable(other):
                 self.replica = other
-                self.ask()
+                self.send_to_replica()
                 return
-        self._far.end(self, False)
+        self._cross_region.end(self, False)
 
     def on_reply(self, member: int, message: WriteReply) -> None:
         if member == self.replica and message.status == Status.OK:
-            self._far.end(self, True)
+            self._cross_region.end(self, True)
         elif member == self.replica:
             self._ask_next()
 
@@ -107,7 +107,7 @@ class _Copy:
             self._ask_next()
 
     def on_time(self) -> None:
-        self._far.end(self, False)
+        self._cross_region.end(self, False)
 
     def owed(self) -> Iterable[tuple[int, float]]:
         """The unanswered requests to report to the failure detector. A transfer reports none."""
@@ -165,7 +165,7 @@ class CrossRegionReplication:
             self.in_flight_bytes += len(body)
             if push is not None:
                 self.ports.transport.send(target, push)
-            copy.ask()
+            copy.send_to_replica()
 
     async def store_on_majority(self, key: bytes, body: bytes, write_replicas: Sequence[int], timeout_ms: int) -> bool:
         """Send the record to one region, and return True once a majority there has it. A failure leaves no hint.
@@ -256,20 +256,31 @@ def _is_stored(found: Answers) -> bool:
 class _RelayedWrite:
     """A record received from another region, which this node is passing on to its own region's replicas."""
 
-    __slots__ = ("_awaited", "_committed", "_far", "_holders", "_origin", "_required_acks", "flags", "id", "message")
+    __slots__ = (
+        "_awaited",
+        "_cross_region",
+        "_is_committed",
+        "_origin_member",
+        "_replicas_with_record",
+        "_required_acks",
+        "flags",
+        "id",
+        "message",
+    )
 
     reply_kinds: ClassVar[tuple[type, ...]] = (WriteReply, Conflict)
 
     def __init__(
         self, far: CrossRegionReplication, origin: int, message: FarWrite, bucket: BucketView, placement: Placement
     ) -> None:
-        self._far = far
-        self._origin = origin
+        self._cross_region = far
+        self._origin_member = origin
         """The member that waits for the acknowledgement, or 0 once it has been sent."""
         self.message = message
         self.flags = bucket.flags
         self._awaited = list(placement.neighbours)
-        self._holders: list[int] = []
+        """The replicas in this region that have yet to answer."""
+        self._replicas_with_record: list[int] = []
         here = (far.ports.number, *placement.neighbours)
         sides = [[number for number in side if number in here] for side in placement.sides or (here,)]
         needed = bucket.needed(bucket.w, placement)
@@ -278,12 +289,12 @@ class _RelayedWrite:
         self._required_acks = [(side, min(w, len(side))) for side, w in zip(sides, needed, strict=True)]
         """Pairs of (replicas, acknowledgements needed from them). A moving partition has one pair for its old replicas
         and one for its new."""
-        self._committed: bool | None = None
+        self._is_committed: bool | None = None
         self.id = far.peers.requests.open(self, NEAR_TIMEOUT_MS)
 
     def start(self) -> None:
         """Send the record to the usable replicas, and keep hints for the others."""
-        far, message = self._far, self.message
+        far, message = self._cross_region, self.message
         write = Write(self.id, NEAR_TIMEOUT_MS, far.view.version, message.key, message.body, self.flags)
         for replica in self._awaited.copy():
             if not far.peers.usable(replica) or not far.ports.transport.send(replica, write):
@@ -292,9 +303,9 @@ class _RelayedWrite:
 
     def on_committed(self, durable: bool) -> None:
         """Handle the end of the local write. If `durable`, this node counts as a replica that has the record."""
-        self._committed = durable
+        self._is_committed = durable
         if durable:
-            self._holders.append(self._far.ports.number)
+            self._replicas_with_record.append(self._cross_region.ports.number)
         self._acknowledge_if_ready()
 
     def on_reply(self, member: int, message: WriteReply | Conflict) -> None:
@@ -322,21 +333,24 @@ class _RelayedWrite:
     def _on_replica_answer(self, replica: int, stored: bool) -> None:
         self._awaited.remove(replica)
         if stored:
-            self._holders.append(replica)
+            self._replicas_with_record.append(replica)
         else:
-            self._far.keep_hint(replica, self.message.key, self.message.body, self.flags)
+            self._cross_region.keep_hint(replica, self.message.key, self.message.body, self.flags)
 
     def _has_enough_replicas(self) -> bool:
-        return all(sum([number in side for number in self._holders]) >= needed for side, needed in self._required_acks)
+        return all(
+            sum([number in side for number in self._replicas_with_record]) >= needed
+            for side, needed in self._required_acks
+        )
 
     def _acknowledge_if_ready(self) -> None:
         """Acknowledge once enough replicas have the record (hints do not count), or refuse if that cannot happen."""
-        if self._committed is None:
+        if self._is_committed is None:
             return
-        enough = self._committed and not self._far.read_only_mode.reason and self._has_enough_replicas()
-        if self._origin and (enough or not self._awaited or not self._committed):
+        enough = self._is_committed and not self._cross_region.read_only_mode.reason and self._has_enough_replicas()
+        if self._origin_member and (enough or not self._awaited or not self._is_committed):
             status = Status.OK if enough else Status.FENCED
-            self._far.ports.transport.send(self._origin, WriteReply(self.message.id, status))
-            self._origin = 0
+            self._cross_region.ports.transport.send(self._origin_member, WriteReply(self.message.id, status))
+            self._origin_member = 0
         if not self._awaited:
-            self._far.peers.requests.close(self.id)
+            self._cross_region.peers.requests.close(self.id)

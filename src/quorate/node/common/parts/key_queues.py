@@ -39,6 +39,7 @@ class WaitingRequest:
         self.reply = reply
         self.outcome: Any = ()
         self.begun = False
+        """True once an operation has started on this request, so that a timeout leaves its outcome unknown."""
         self.waits = 0
         """How many times this request has waited for its keys, if it is a whole command or script that runs at the
         leader (`node.consistent.groups.programs`).

@@ -233,7 +233,7 @@ class LateAttempts:
         was_clear, self._had_no_backlog = self._had_no_backlog, False
         if not self._storage.deduplication.is_empty() and await self._no_member_has_backlog():
             if was_clear:
-                await self._collect()
+                await self._remove_old_entries()
             self._had_no_backlog = True
         return _COLLECT_INTERVAL_MS
 
@@ -253,7 +253,7 @@ class LateAttempts:
     def _on_backlog_ask(self, member: int, message: BacklogAsk, age_ms: float) -> None:
         self._peers.send(member, DeduplicationReply(message.id, Status.NOT_READY if self._has_backlog() else Status.OK))
 
-    async def _collect(self) -> None:
+    async def _remove_old_entries(self) -> None:
         start, before = ENTRY_ROWS, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS
         while start and self._may_write():
             start = self._storage.deduplication.remove_older(before, start, DEDUPLICATION_STEP_ROWS)

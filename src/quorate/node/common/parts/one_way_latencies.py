@@ -34,6 +34,7 @@ STEPS: Final = 8
 LOWEST_EXPONENT: Final = -6
 HIGHEST_EXPONENT: Final = 16
 BUCKETS: Final = (HIGHEST_EXPONENT - LOWEST_EXPONENT) * STEPS
+"""The number of buckets in a latency histogram."""
 LOWER_MS: Final[tuple[float, ...]] = (
     0.0,
     *(2.0 ** (LOWEST_EXPONENT + index // STEPS) * (STEPS + index % STEPS) / STEPS for index in range(1, BUCKETS + 1)),
@@ -82,9 +83,9 @@ class RoundTrips:
         self.least_ms = inf
         """The shortest round trip, minus the *age* of its reply (how much longer that reply took than the fastest one).
         """
-        self.ages = [0] * BUCKETS
+        self.age_histogram = [0] * BUCKETS
         """The histogram of the replies' ages."""
-        self.rests = [0] * BUCKETS
+        self.remainder_histogram = [0] * BUCKETS
         """The histogram of each round trip minus the age of its reply."""
 
     def add(self, round_trip_ms: float, age_ms: float) -> None:
@@ -92,19 +93,19 @@ class RoundTrips:
         rest_ms = max(rest_ms, 0.0)  # Rounding in the two clocks can make it negative.
         self.least_ms = min(self.least_ms, rest_ms)
         self.count += 1
-        self.ages[bucket_of(age_ms)] += 1
-        self.rests[bucket_of(rest_ms)] += 1
+        self.age_histogram[bucket_of(age_ms)] += 1
+        self.remainder_histogram[bucket_of(rest_ms)] += 1
 
     def merge(self, other: RoundTrips) -> None:
         self.count += other.count
         self.least_ms = min(self.least_ms, other.least_ms)
-        self.ages = list(map(add, self.ages, other.ages))
-        self.rests = list(map(add, self.rests, other.rests))
+        self.age_histogram = list(map(add, self.age_histogram, other.age_histogram))
+        self.remainder_histogram = list(map(add, self.remainder_histogram, other.remainder_histogram))
 
     def draws(self) -> tuple[Draw, Draw]:
         """Sampling functions for the two one-way latencies: to the peer, and back."""
         half_ms = self.least_ms / 2
-        return draw_from(self.rests, -half_ms), draw_from(self.ages, half_ms)
+        return draw_from(self.remainder_histogram, -half_ms), draw_from(self.age_histogram, half_ms)
 
 
 def merge_round_trips(parts: Iterable[RoundTrips]) -> RoundTrips:

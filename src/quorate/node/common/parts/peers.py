@@ -33,6 +33,7 @@ class NodePeers(Peers):
         """When (Unix ms) this node last lost contact with a member: a connection ended, or a write found that the
         failure detector had begun to suspect a replica."""
         self.losses = LostContacts(EXPIRED_KEPT_MS)
+        """The recent periods in which this node had no contact with each member."""
         # Record a loss of contact with every member, since any of them may have been cut off before this node started.
         for member in view.other_numbers:
             self.losses.on_lost(member, (0, ports.clock.wall_ms()), (), ports.clock.monotonic_ms())

@@ -21,6 +21,7 @@ from quorate.values.requests import PutRequest
 
 HOLDS_MAX: Final = 64
 WAITING_MAX: Final = 1_024
+"""The most writes that may wait for a slow disk."""
 WAITING_BYTES_MAX: Final = 64 * MIB
 WAIT_MS_MAX: Final = 20_000
 _RESTORE_RUNNING: Final = Failure(
@@ -51,7 +52,7 @@ class WriteHolds:
         many buckets are held.
         """
         self.until_ms.pop(bucket, None)
-        self._expire()
+        self._drop_expired_holds()
         if duration_ms:
             if len(self.until_ms) >= HOLDS_MAX:
                 return False
@@ -87,17 +88,17 @@ class WriteHolds:
 
     def refusal(self, bucket: bytes) -> Failure | None:
         """Return a failure if a restore or a slow disk blocks writes to `bucket`."""
-        self._expire()
+        self._drop_expired_holds()
         if bucket_name(bucket) in self.until_ms or b"" in self.until_ms:
             return _RESTORE_RUNNING
         return _BEHIND if _DISK in self.until_ms else None
 
     def holds_any(self, buckets: Sequence[bytes]) -> bool:
         """True if a restore is blocking writes to any of `buckets`. The empty name stands for all buckets."""
-        self._expire()
+        self._drop_expired_holds()
         held = self.until_ms.keys() - {_DISK}
         return any(name in held or b"" in held or (held and not name) for name in buckets)
 
-    def _expire(self) -> None:
+    def _drop_expired_holds(self) -> None:
         now_ms = self._clock.monotonic_ms()
         self.until_ms = {bucket: until_ms for bucket, until_ms in self.until_ms.items() if until_ms > now_ms}

@@ -79,6 +79,7 @@ class _Request:
     sent: bool = False
     """True once the change was sent to the voters. From then on, another proposer may complete it."""
     highest: Ballot = NO_BALLOT
+    """The highest ballot that earlier attempts at this change have seen."""
     proposed: RingValue | None = None
     """The latest ring proposed for this change. It may still be decided."""
     decided: bool = False
@@ -94,7 +95,7 @@ class RingDecisions(Component):
         self._waiting: deque[_Request] = deque()
         self._current: _Request | None = None
         self._proposer: Proposer | None = None
-        self._attempt = 0
+        self._attempt_number = 0
         self._undecided_ring: RingValue | None = None
         self._unfinished_since_ms = 0.0
         node.ports.tasks.add("unfinished-ring-votes", self._tick, CHECK_INTERVAL_MS)
@@ -152,7 +153,7 @@ class RingDecisions(Component):
             self._current = self._waiting.popleft()
             self._attempt_change(self._current)
 
-    def _finish(self, failure: Failure | None) -> None:
+    def _finish_change(self, failure: Failure | None) -> None:
         request, self._current, self._proposer = self._current, None, None
         assert request is not None
         self._ports.scheduler.call_soon(self._next)
@@ -168,7 +169,7 @@ class RingDecisions(Component):
             self._succeed_once_stored(request, base)
             return
         if fate is ProposalOutcome.UNKNOWN and request.sent:
-            self._finish(
+            self._finish_change(
                 Failure(
                     "unknown",
                     "the change was proposed, but too many later changes have been decided to tell whether it took "
@@ -204,8 +205,8 @@ class RingDecisions(Component):
     def _start_attempt(self, request: _Request) -> int:
         """Count a new attempt, start its timeout, and return its number."""
         request.attempts += 1
-        self._attempt += 1
-        attempt = self._attempt
+        self._attempt_number += 1
+        attempt = self._attempt_number
         way_ms = self._peers.patience_ms(self._view.other_numbers)
         self._ports.scheduler.call_later(ATTEMPT_TIMEOUT_MS + ROUND_TRIPS * way_ms, lambda: self._on_timeout(attempt))
         return attempt
@@ -214,13 +215,13 @@ class RingDecisions(Component):
         """Report that `request` succeeded, as soon as this node has stored a ring that includes the change."""
         assert request.proposed is not None
         if self._chain.confirmed.position >= request.proposed.position:
-            self._finish(None)
+            self._finish_change(None)
             return
         attempt = self._start_attempt(request)
 
         def kept(_: object) -> None:
-            if attempt == self._attempt and self._current is request:
-                self._finish(None)
+            if attempt == self._attempt_number and self._current is request:
+                self._finish_change(None)
 
         self._rings.make_durable(self._chain.learn(ring), kept, lambda: self._disk_failed(request))
 
@@ -229,13 +230,13 @@ class RingDecisions(Component):
         if request.sent and proposal_outcome(request.proposed, base, of_value(base)) is not ProposalOutcome.PASSED_OVER:
             text = f"the change was proposed, and may have been decided before this error: {failure.message}"
             failure = Failure("unknown", text)
-        self._finish(failure)
+        self._finish_change(failure)
 
     def _disk_failed(self, request: _Request) -> None:
         """Fail `request` because the Paxos state cannot be saved. This node stops voting until it restarts."""
         if self._current is request:
-            self._attempt += 1
-            self._finish(self._disk_failure(request.sent))
+            self._attempt_number += 1
+            self._finish_change(self._disk_failure(request.sent))
 
     def _disk_failure(self, sent: bool) -> Failure:
         cause = f"this node could not store the ring: {self._read_only_mode.reason}"
@@ -246,7 +247,7 @@ class RingDecisions(Component):
         return Failure("unavailable", f"{cause}; use --node with another node")
 
     def _on_attempt_begun(self, attempt: int, proposer: Proposer) -> None:
-        if attempt == self._attempt and self._current is not None:
+        if attempt == self._attempt_number and self._current is not None:
             self._proposer = proposer
             self._send(proposer.start())
 
@@ -268,13 +269,13 @@ class RingDecisions(Component):
             self._send(proposer.on_reply(member, reply))
 
     def _on_timeout(self, attempt: int) -> None:
-        if attempt != self._attempt or self._current is None:
+        if attempt != self._attempt_number or self._current is None:
             return
         proposer = self._proposer
         if proposer is None:
             # The attempt is still waiting for the disk. Cancel it: if it started after this timeout, nothing would ever
             # end it.
-            self._attempt += 1
+            self._attempt_number += 1
             self._retry(self._current)
         elif proposer.outcome is None:
             proposer.on_timeout()
@@ -284,11 +285,11 @@ class RingDecisions(Component):
         request = self._current
         assert request is not None
         self._proposer = None
-        self._attempt += 1  # Makes the callbacks that are still pending for this attempt do nothing.
+        self._attempt_number += 1  # Makes the callbacks that are still pending for this attempt do nothing.
         ring = outcome.ring
         if ring is None:
             if outcome.abstaining and request.attempts >= ABSTENTIONS_MAX and not request.sent:
-                self._finish(self._stuck_failure(outcome.abstaining))
+                self._finish_change(self._stuck_failure(outcome.abstaining))
             else:
                 request.highest = max(outcome.highest, request.highest)
                 self._retry(request)
@@ -301,7 +302,7 @@ class RingDecisions(Component):
             if self._current is not request:
                 return
             if ours:
-                self._finish(None)
+                self._finish_change(None)
             else:
                 self._retry(request, soon=True)
 
@@ -312,7 +313,7 @@ class RingDecisions(Component):
         self._proposer = None
         delay_ms = retry_delay_ms(max(1, request.attempts), self._ports.rng)
         if delay_ms is None:
-            self._finish(self._attempts_exhausted(request))
+            self._finish_change(self._attempts_exhausted(request))
             return
 
         def again() -> None:

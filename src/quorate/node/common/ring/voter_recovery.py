@@ -46,7 +46,7 @@ class VoterRecovery(Component):
         self._began_ms = 0.0
         self._is_asking = False
         self._has_warned = False
-        self._task = node.ports.tasks.add("ring-vote-recovery", self._ask)
+        self._task = node.ports.tasks.add("ring-vote-recovery", self._ask_while_recovering)
 
     def start(self) -> None:
         """Start asking the other voters, if this node has lost the record of its votes.
@@ -58,14 +58,14 @@ class VoterRecovery(Component):
             self._is_asking = True
             self._began_ms = self._ports.clock.monotonic_ms()
             self._task.wake(ASK_INTERVAL_MS)
-            self._ask()
+            self._ask_while_recovering()
 
     def on_connected(self, member: int) -> None:
         """Send the current question to `member`, which can now be reached."""
         if self._is_asking and self._round is not None and (question := dict(self._round.questions()).get(member)):
             self._ports.transport.send(member, question)
 
-    def _ask(self) -> float | None:
+    def _ask_while_recovering(self) -> float | None:
         chain = self._rings.chain
         self._is_asking = chain.is_recovering and not self._rings.failed
         if not self._is_asking:

@@ -47,6 +47,7 @@ class BackupPause:
 
     @property
     def holds(self) -> bool:
+        """True if a backup or a snapshot is pausing transactions."""
         return self._lease is not None or bool(self._snapshots)
 
     @property

@@ -118,9 +118,9 @@ class OwnCommitRecords:
     async def _forget_all(self, due: list[tuple[KeyName, _Primary]]) -> None:
         for at in range(0, len(due), _TOGETHER_MAX):
             chunk = due[at : at + _TOGETHER_MAX]
-            await concurrently(self._backup_pause.outside(partial(self._forget, *one)) for one in chunk)
+            await concurrently(self._backup_pause.outside(partial(self._remove_records_of, *one)) for one in chunk)
 
-    async def _forget(self, primary: KeyName, known: _Primary) -> None:
+    async def _remove_records_of(self, primary: KeyName, known: _Primary) -> None:
         finished, commit_record = known.finished, known.unsynced
         if commit_record is not None and await send_to_all(
             self._node, commit_record.keys, Step(APPLY, commit_record.transaction)

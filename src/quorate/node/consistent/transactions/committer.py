@@ -99,9 +99,11 @@ class Committer:
         self._commit_records = OwnCommitRecords(node, backup_pause)
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
-        run(self._commit(request, reply))
+        run(self._commit_transaction(request, reply))
 
-    async def _commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
+    async def _commit_transaction(
+        self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]
+    ) -> None:
         node = self._node
         if sum(await in_slices(node, request.writes, _name_sizes)) > limits.COMMIT_NAMES_BYTES_MAX:
             reply(Failure("caller", _TOO_MANY_NAMES))
@@ -199,7 +201,7 @@ class Committer:
         # Add the bucket's epoch (`metadata.bucket_epochs`) to its name now. A retry that lacks the epoch is
         # refused.
         if request.bucket == bucket_name(request.bucket):  # Otherwise it already names its epoch.
-            request = replace(request, bucket=self._live(_name(request))[0])
+            request = replace(request, bucket=self._live(_key_name_of(request))[0])
         request, close = self._deliveries.open(request, lambda result: None, born, version)
         return request, lambda: close(None)
 
@@ -211,7 +213,7 @@ class Committer:
         # version then, so that the Paxos proposer can detect this. Otherwise use the current version.
         version = view.version if view.conflicts_version <= delivery.ring_version else delivery.ring_version
         delivery = replace(delivery, attempt=delivery.attempt + _ATTEMPTS_PER_PUT, ring_version=version)
-        return replace(refused_put(*_name(labelled)), delivery=delivery)
+        return replace(refused_put(*_key_name_of(labelled)), delivery=delivery)
 
     def bucket_epoch(self, bucket: bytes) -> int:
         return self._node.view.bucket_epochs.entry(bucket).live
@@ -286,7 +288,9 @@ class _Commit:
         if keys > limits.ATOMIC_COMMAND_KEYS_MAX:
             patience_ms = limit_ms  # Allow the most time, or `recovery` could abort this large transaction.
         ports = node.ports
-        self.intent = Intent(ports.rng.below(1 << 63), ports.number, _name(primary), primary.context.clock, patience_ms)
+        self.intent = Intent(
+            ports.rng.below(1 << 63), ports.number, _key_name_of(primary), primary.context.clock, patience_ms
+        )
         self.written: tuple[KeyName, ...] = ()
         """The keys whose intents hold a write."""
         self.prepared: list[KeyName] = []
@@ -299,7 +303,7 @@ class _Commit:
         """Store the intents. Return None on success, or else the result of this attempt, which has written nothing."""
         node, request = self._node, self._request
         others = [write for write in request.writes if write is not self._primary]
-        self.written = tuple(await in_slices(node, others, partial(map, _name)))
+        self.written = tuple(await in_slices(node, others, partial(map, _key_name_of)))
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
         guard, seen = replace(step, action=GUARD), request.reads
 
@@ -310,7 +314,9 @@ class _Commit:
         ordered: Iterable[PutRequest] = puts
         # Sort by key, unless all puts are unconditional. Those keep the order that the caller chose.
         if any(put.condition for put in puts):
-            ordered = heapq.merge(*await in_slices(node, puts, lambda part: [sorted(part, key=_name)]), key=_name)
+            ordered = heapq.merge(
+                *await in_slices(node, puts, lambda part: [sorted(part, key=_key_name_of)]), key=_key_name_of
+            )
         left = (put if put.step is guard else replace(put, step=step) for put in ordered)
         while chunk := list(islice(left, self.chunk_keys)):
             if self._since_began() > self._limit_ms:
@@ -329,16 +335,16 @@ class _Commit:
             if isinstance(answer, PutResult):
                 self._outcomes.append(answer.outcomes)
                 if answer.done:
-                    self.prepared.append(_name(put))
+                    self.prepared.append(_key_name_of(put))
                     continue
             else:
-                self.prepared.append(_name(put))
+                self.prepared.append(_key_name_of(put))
                 if failure is None and answer.kind != "unknown":
                     failure = answer
             refused.append(put)
         if failure is not None:
             return _AGAIN if is_refusal(failure) else failure
-        return _refused(refused) if refused else None
+        return _refusal_result(refused) if refused else None
 
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
         """Commit by writing the primary key. If that write gets no answer, ask the primary whether it took effect."""
@@ -356,7 +362,7 @@ class _Commit:
             put = replace(put, timeout_ms=usual_ms + len(self.written) // _NAMES_PER_MS_MIN)
         answer: Answer = await send(self._node, put)
         if isinstance(answer, PutResult):
-            return CommitResult(True, self._outcomes) if answer.done else _refused([self._primary])
+            return CommitResult(True, self._outcomes) if answer.done else _refusal_result([self._primary])
         if answer.kind != "unknown":
             return _AGAIN if is_refusal(answer) else answer
         while since_sent() < limits.ISOLATED_MS_MAX + put.timeout_ms:
@@ -395,9 +401,9 @@ def _candidates_for_primary(writes: Sequence[PutRequest]) -> list[PutRequest]:
     return [primary_of(writes)] if any(write.condition for write in writes) else []
 
 
-def _refused(puts: list[PutRequest]) -> CommitResult:
+def _refusal_result(puts: list[PutRequest]) -> CommitResult:
     return CommitResult(False, refused=[(bucket_name(put.bucket), put.key) for put in puts])
 
 
-def _name(request: PutRequest) -> KeyName:
+def _key_name_of(request: PutRequest) -> KeyName:
     return request.bucket, request.key

@@ -104,7 +104,7 @@ class EmptiedCheck(Component):
             self._drop()
             return
         connected = [member for member in view.other_numbers if self._peers.connected(member)]
-        self._ask(connected)
+        self._ask_members(connected)
         if not self._is_evaluated and all(member in self._answers for member in connected):
             self._evaluate()
         is_bootstrapped = not self._bootstrap.partitions and not note.votes_forgotten()
@@ -118,7 +118,7 @@ class EmptiedCheck(Component):
         self._note.write(0)
         self._announce(LostDisks())
 
-    def _ask(self, connected: list[int]) -> None:
+    def _ask_members(self, connected: list[int]) -> None:
         """Ask the members that have not answered yet. While a bucket may be affected, ask all of them periodically."""
         now_ms = self._ports.clock.monotonic_ms()
         again = self._is_evaluated and not self._clear and now_ms - self._asked_ms >= ASK_INTERVAL_MS

@@ -45,7 +45,7 @@ class OneRoundCommits:
         self._groups = groups
         self._label = label
         self._inquiry = inquiry
-        self._refused: set[KeyName] = set()
+        self._refused_primaries: set[KeyName] = set()
         """The primaries of commits that a leader has refused to do in one round. Their next attempt uses intents."""
 
     def group_of(self, keys: list[KeyName]) -> Group:
@@ -64,8 +64,8 @@ class OneRoundCommits:
         if len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
             return None
         primary = primary_of(request.writes)
-        if self._refused and (primary.bucket, primary.key) in self._refused:
-            self._refused.remove((primary.bucket, primary.key))
+        if self._refused_primaries and (primary.bucket, primary.key) in self._refused_primaries:
+            self._refused_primaries.remove((primary.bucket, primary.key))
             return None
         others = [write for write in request.writes if write is not primary]
         others += [
@@ -113,9 +113,9 @@ class OneRoundCommits:
             return CommitResult(True, [() if outcome is None else (outcome,) for outcome in answer.outcomes])
         primary = (put.bucket, put.key)
         if answer.outcomes == NEEDS_INTENTS.outcomes:
-            if len(self._refused) >= _REFUSED_MAX:
-                self._refused.clear()
-            self._refused.add(primary)
+            if len(self._refused_primaries) >= _REFUSED_MAX:
+                self._refused_primaries.clear()
+            self._refused_primaries.add(primary)
             return CommitResult(False)
         written = [(write.bucket, write.key) for write in request.writes]
         keys = [primary, *[key for key in written if key != primary], *request.reads]

@@ -57,7 +57,7 @@ class Recovery:
         self._lock_table = lock_table
         self._ports = node.ports
         self._backup_pause = backup_pause
-        self._open = node.storage.registers.open
+        self._pending_by_key = node.storage.registers.open
         self._keys_being_unblocked: set[bytes] = set()
         self._seen_ms: dict[tuple[int, bool], float] = {}
         """When the background check first saw a transaction's intent, under (transaction, False), or its commit record,
@@ -66,12 +66,15 @@ class Recovery:
         """The outcomes of recent large transactions, whose commit records are too large to read for each intent."""
         lock_table.on_blocked = self._on_blocked
         node.ports.tasks.add(
-            "transaction-recovery", self._check_overdue, CHECK_INTERVAL_MS, lambda: f"open keys: {len(self._open):,}"
+            "transaction-recovery",
+            self._check_overdue,
+            CHECK_INTERVAL_MS,
+            lambda: f"open keys: {len(self._pending_by_key):,}",
         )
 
     async def finish(self, key: bytes, pending: Pending) -> bool:
         """Resolve the intent and remove the commit records in a copy of `key`. If this returns False, retry later."""
-        return await self._backup_pause.outside(lambda: self._finish(key, pending))
+        return await self._backup_pause.outside(lambda: self._finish_pending(key, pending))
 
     async def resolve_intents_of(self, key: bytes, commit_records: Sequence[CommitRecord]) -> bool:
         """Apply or discard the intents in the keys that these commit records list. If this returns False, retry later.
@@ -108,9 +111,11 @@ class Recovery:
             else:
                 met = [one for one in waiting if one.outcome.intent.transaction == transaction]
                 outcomes: list[Blocked] = [one.outcome for one in met]
-                waits_ms = [self._wait_ms(intent, one, since_ms) for one in met if one.outcome.before is None]
+                waits_ms = [
+                    self._wait_before_abort_ms(intent, one, since_ms) for one in met if one.outcome.before is None
+                ]
                 aborts = bool(waits_ms) and self._is_overdue(intent, since_ms, min(waits_ms))
-                verdict = await self._verdict(intent, ABORT if aborts else CHECK)
+                verdict = await self._ask_for_verdict(intent, ABORT if aborts else CHECK)
                 if verdict == OPEN:
                     for one, outcome in zip(met, outcomes, strict=True):
                         if outcome.before is not None:
@@ -121,7 +126,7 @@ class Recovery:
             await pause(self._ports, delay_ms)
         blocked.pop(key, None)
 
-    def _wait_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
+    def _wait_before_abort_ms(self, intent: Intent, write: WaitingRequest, since_ms: float) -> float:
         """How long the blocked `write` waits before it aborts the transaction of `intent`. It must do so before it
         times out."""
         step = write.request.step if isinstance(write.request, PutRequest) else None
@@ -138,7 +143,7 @@ class Recovery:
 
         The blocked requests wait on this node, and only a step in its own queue wakes them.
         """
-        request, timeout_ms = PutRequest(*_name(key), step=step), self._ports.options.request_timeout_ms
+        request, timeout_ms = PutRequest(*_key_name_of(key), step=step), self._ports.options.request_timeout_ms
         return Wait(lambda resume: self._node.queues.do(key, request, 0, timeout_ms, resume))
 
     def _is_overdue(self, intent: Intent, since_ms: float, patience_ms: float) -> bool:
@@ -146,7 +151,7 @@ class Recovery:
             return True
         return self._ports.clock.monotonic_ms() - since_ms >= patience_ms
 
-    async def _verdict(self, intent: Intent, action: int) -> int | None:
+    async def _ask_for_verdict(self, intent: Intent, action: int) -> int | None:
         if not self._node.view.bucket(intent.primary[0]).serialised:
             # The primary's bucket has left `conflicts=none`. Every committed transaction was finished before that, so
             # this intent can be discarded.
@@ -162,7 +167,9 @@ class Recovery:
 
     async def _outcome_of_intent(self, key: bytes, commit_record: CommitRecord) -> int | None:
         """Ask the primary `key`, because this node's copy of its commit record may be an undecided proposal."""
-        return await self._verdict(Intent(commit_record.transaction, self._ports.number, _name(key), NO_VERSION), CHECK)
+        return await self._ask_for_verdict(
+            Intent(commit_record.transaction, self._ports.number, _key_name_of(key), NO_VERSION), CHECK
+        )
 
     # --- the background check ---
 
@@ -186,29 +193,29 @@ class Recovery:
 
         def overdue_in(keys: Sequence[bytes]) -> Iterator[tuple[bytes, Pending, Pending]]:
             for key in keys:
-                pending = self._open.get(key, _NOTHING_PENDING)
+                pending = self._pending_by_key.get(key, _NOTHING_PENDING)
                 intent = pending.intent if pending.intent is not None and is_late(pending.intent) else None
                 records = tuple(filter(is_old, pending.commit_records))
                 if intent is not None or records:
                     yield key, pending, Pending(intent, records)
 
-        due = await in_slices(self._node, list(self._open), overdue_in)
+        due = await in_slices(self._node, list(self._pending_by_key), overdue_in)
         self._seen_ms = seen_ms
         for at in range(0, len(due), limits.FAN_OUT_REQUESTS_MAX):
-            chunk = [one for one in due[at : at + limits.FAN_OUT_REQUESTS_MAX] if one[0] in self._open]
+            chunk = [one for one in due[at : at + limits.FAN_OUT_REQUESTS_MAX] if one[0] in self._pending_by_key]
             finished = await concurrently(self.finish(key, overdue) for key, _, overdue in chunk)
             for (key, pending, overdue), done in zip(chunk, finished, strict=True):
-                # Remove the finished key from `_open`. A write of the key normally does that, but if this node's copy
-                # was merely outdated, no write may follow.
-                if done and overdue == pending and self._open.get(key) is pending:
-                    del self._open[key]
+                # Remove the finished key from `_pending_by_key`. A write of the key normally does that, but if this
+                # node's copy was merely outdated, no write may follow.
+                if done and overdue == pending and self._pending_by_key.get(key) is pending:
+                    del self._pending_by_key[key]
             await pause(self._ports, 0)
-        return CHECK_INTERVAL_MS + len(self._open) // _CHECKED_KEYS_PER_MS
+        return CHECK_INTERVAL_MS + len(self._pending_by_key) // _CHECKED_KEYS_PER_MS
 
-    async def _finish(self, key: bytes, pending: Pending) -> bool:
+    async def _finish_pending(self, key: bytes, pending: Pending) -> bool:
         done = True
         if pending.intent is not None:
-            verdict = await self._verdict(pending.intent, ABORT)
+            verdict = await self._ask_for_verdict(pending.intent, ABORT)
             done = verdict is not None and await self._send(key, _resolution(pending.intent, verdict))
             self._ports.count("intents_recovered", int(done))
         for commit_record in pending.commit_records:
@@ -225,12 +232,12 @@ class Recovery:
         return await self._send(key, Step(FORGET, finished=(commit_record.transaction,)))
 
     async def _send(self, key: bytes, step: Step) -> bool:
-        return await send_to_all(self._node, [_name(key)], step)
+        return await send_to_all(self._node, [_key_name_of(key)], step)
 
 
 def _resolution(found: Intent | CommitRecord, verdict: int) -> Step:
     return Step(APPLY if verdict == COMMITTED else DISCARD, found.transaction)
 
 
-def _name(key: bytes) -> KeyName:
+def _key_name_of(key: bytes) -> KeyName:
     return split_storage_key(key)[1:]

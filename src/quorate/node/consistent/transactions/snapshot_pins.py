@@ -49,7 +49,7 @@ class _SnapshotState:
     def __init__(self, number: int, bucket: bytes, heard: dict[int, int], used_ms: float) -> None:
         self.number = number
         self.bucket = bucket
-        self.heard = heard
+        self.frames_at_pause = heard
         """Member → how many network frames this node had received from it when the pause began."""
         self.used_ms = used_ms
         self.paused = True
@@ -68,8 +68,8 @@ class SnapshotPins:
         self._shares: dict[int, _SnapshotState] = {}
         self._rest_owed_ms = 0.0
         self._rest_updated_ms = self._ports.clock.monotonic_ms()
-        serve(node.peers, SnapshotStep, self._answer)
-        serve(node.peers, SnapshotRead, self._answer)
+        serve(node.peers, SnapshotStep, self._answer_request)
+        serve(node.peers, SnapshotRead, self._answer_request)
 
     def admits(self, stored: bytes) -> bool:
         """True if this member has room for another snapshot of the bucket `stored`, and does not owe too much rest."""
@@ -88,18 +88,18 @@ class SnapshotPins:
             gather.send({member: questions[member](gather.id) for member in others})
 
         async def ask_self() -> Answers:
-            return {own: await self._answer(questions[own](0))} if own in questions else {}
+            return {own: await self._answer_request(questions[own](0))} if own in questions else {}
 
         waits: list[Wait[Answers]] = [Wait(ask_others), Wait(partial(run, ask_self()))]
         theirs, mine = await together(waits)
         return theirs | mine
 
-    async def _answer(self, message: Question) -> PeerMessage:
+    async def _answer_request(self, message: Question) -> PeerMessage:
         share = self._shares.get(message.snapshot)
         if share is not None:
             share.used_ms = self._ports.clock.monotonic_ms()
         if isinstance(message, SnapshotRead):
-            return _read(None if share is None else share.pin, message, Slice(self._ports.engine))
+            return _read_pinned_rows(None if share is None else share.pin, message, Slice(self._ports.engine))
         if share is not None:
             if message.stage == PIN and not await self._node.storage.tails.applied(share.bucket):
                 return SnapshotReply(message.id, Status.NOT_READY)
@@ -134,13 +134,13 @@ class SnapshotPins:
             if is_used and not (is_full and share.had_room):
                 ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
             elif self._shares.get(number) is share:
-                self._close(number)
+                self._close_snapshot(number)
 
         ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
 
     def _step(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
         if message.stage == CLOSE:
-            self._close(message.snapshot)
+            self._close_snapshot(message.snapshot)
         elif message.stage == RESUME:
             has_held = self._was_pause_unbroken(share, message.members)
             self._resume(share)
@@ -182,7 +182,8 @@ class SnapshotPins:
         if not share.paused:
             return False
         return all(
-            member in paused or frames == share.heard.get(member) for member, frames in self._frames_received().items()
+            member in paused or frames == share.frames_at_pause.get(member)
+            for member, frames in self._frames_received().items()
         )
 
     def _resume(self, share: _SnapshotState) -> None:
@@ -191,7 +192,7 @@ class SnapshotPins:
             share.paused = False
             self._pause.end_for(share.number)
 
-    def _close(self, number: int) -> None:
+    def _close_snapshot(self, number: int) -> None:
         self._resume(self._shares[number])
         share = self._shares.pop(number)
         if share.pin is not None:
@@ -199,7 +200,7 @@ class SnapshotPins:
             share.pin = None
 
 
-def _read(pin: Pin | None, message: SnapshotRead, time: Slice) -> SnapshotRows:
+def _read_pinned_rows(pin: Pin | None, message: SnapshotRead, time: Slice) -> SnapshotRows:
     if pin is None:
         return SnapshotRows(message.id, Status.ABSENT)
     rows: list[tuple[bytes, bytes]] = []

@@ -69,7 +69,7 @@ class SnapshotReader:
         self._pins = pins
         self._number = number
         self._stored = view.bucket_epochs.live(bucket)
-        self._views = {**view.named(), DEFAULTS: view.bucket(DEFAULTS)}
+        self._bucket_views = {**view.named(), DEFAULTS: view.bucket(DEFAULTS)}
         self._partitions = view.ring.partitions
         self._now_ms = now_ms
         self._abstains = {member: (set(one.abstains), set(one.abstains_elsewhere)) for member, one in pinned.items()}
@@ -130,7 +130,7 @@ class SnapshotReader:
             one for one in self._view_of(stored).placements[partition].write_replicas if one in self._abstains
         ]
         for member in sorted(write_replicas, key=lambda one: one != self._node.ports.number):
-            replies = await self._read({member: [(key, key + b"\0") for key in keys]})
+            replies = await self._read_from_members({member: [(key, key + b"\0") for key in keys]})
             rows = [row for reply in replies.values() for row in reply.rows if id_of(row[1]) == keys.get(row[0])]
             pages.fetched.update({keys[key]: rows_in(encoded) for key, encoded in rows})
             if rows:
@@ -179,7 +179,7 @@ class SnapshotReader:
         for span, members in zip(spans, voters, strict=True):
             for member in members():
                 asked.setdefault(member, []).append(span)
-        replies = await self._read(asked)
+        replies = await self._read_from_members(asked)
         last = min([reply.rows[-1][0] for reply in replies.values() if reply.more and reply.rows], default=b"")
         copies: Copies = {}
         for member, reply in sorted(replies.items()):
@@ -210,7 +210,7 @@ class SnapshotReader:
                 Failure("unavailable", "too many transactions were unfinished at the time of the snapshot; try again")
             )
 
-    async def _read(self, asked: dict[int, Spans]) -> dict[int, SnapshotRows]:
+    async def _read_from_members(self, asked: dict[int, Spans]) -> dict[int, SnapshotRows]:
         reads = {member: partial(SnapshotRead, snapshot=self._number, spans=spans) for member, spans in asked.items()}
         answers = await self._pins.ask(reads, _READ_MS)
         for member in asked:
@@ -219,7 +219,7 @@ class SnapshotReader:
         return {member: reply for member, reply in answers.items() if member in self._abstains}
 
     def _view_of(self, stored: bytes) -> BucketView:
-        return self._views.get(bucket_name(stored)) or self._views[DEFAULTS]
+        return self._bucket_views.get(bucket_name(stored)) or self._bucket_views[DEFAULTS]
 
     def _voters(self, partition: int, stored: bytes) -> list[int]:
         """Return the replicas whose pinned copies of a partition count. Raises `_SnapshotLost` if they are not a

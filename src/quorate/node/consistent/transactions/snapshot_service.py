@@ -53,7 +53,7 @@ class SnapshotService:
         self._ports = node.ports
         self._view = node.view
         self._pins = SnapshotPins(node, pause)
-        self._open: dict[int, SnapshotReader] = {}
+        self._open_readers: dict[int, SnapshotReader] = {}
         self._used_ms: dict[int, float] = {}
         self._rests_until_ms = float("-inf")
 
@@ -65,7 +65,7 @@ class SnapshotService:
         if not view.bucket(bucket).serialised:
             return 0
         began_ms = clock.monotonic_ms()
-        if began_ms < self._rests_until_ms or len(self._open) >= SNAPSHOTS_MAX:
+        if began_ms < self._rests_until_ms or len(self._open_readers) >= SNAPSHOTS_MAX:
             return Failure("overloaded", _BUSY, [], ceil(min(max(self._rests_until_ms - began_ms, 1), 100)))
         if not self._pins.admits(view.bucket_epochs.live(bucket)):
             return Failure("overloaded", _BUSY, [], 100)
@@ -78,13 +78,13 @@ class SnapshotService:
         if isinstance(reader, Failure):
             self._send_stage(members, number, CLOSE)
             return reader
-        self._open[number], self._used_ms[number] = reader, now_ms
+        self._open_readers[number], self._used_ms[number] = reader, now_ms
         self._ports.scheduler.call_later(_RENEW_MS, partial(self._renew, number))
         return number
 
     def find(self, bucket: bytes, number: int) -> SnapshotReader | None:
         """Return the reader of an open snapshot and extend its lease. None if there is no such snapshot."""
-        reader = self._open.get(number)
+        reader = self._open_readers.get(number)
         if reader is None or reader.bucket != bucket:
             return None
         self._used_ms[number] = self._ports.clock.monotonic_ms()
@@ -93,7 +93,7 @@ class SnapshotService:
     def close(self, bucket: bytes, number: int) -> None:
         if self.find(bucket, number) is not None:
             del self._used_ms[number]
-            self._send_stage(self._open.pop(number).members, number, CLOSE)
+            self._send_stage(self._open_readers.pop(number).members, number, CLOSE)
 
     async def may_have_traces(self, bucket: bytes) -> bool:
         node, view = self._node, self._view
@@ -146,7 +146,7 @@ class SnapshotService:
         run(self._step(members, number, stage))
 
     def _renew(self, number: int) -> None:
-        reader = self._open.get(number)
+        reader = self._open_readers.get(number)
         if reader is None:
             return
         if self._ports.clock.monotonic_ms() - self._used_ms[number] >= SNAPSHOT_LEASE_MS:

@@ -27,6 +27,7 @@ _REPEAT_AFTER_MS: Final = 20
 
 
 def send(node: NodeContext, request: PutRequest) -> Wait[Answer]:
+    """Send one step of a transaction as a put, and wait for its result."""
     return Wait(partial(node.put, request))
 
 

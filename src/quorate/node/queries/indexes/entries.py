@@ -67,6 +67,7 @@ LOOKED_AT_BYTES_MAX: Final = MIB
 _ENTRY: Final = Struct(">HH")
 _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 KEPT_BYTES_MAX: Final = 4 * MIB
+"""The memory limit for recently removed index rows."""
 _ENTRY_BYTES: Final = 200
 """The estimated memory that a remembered index entry takes, in addition to the length of its key."""
 
@@ -93,12 +94,12 @@ class IndexEntries:
             lambda key: [(Space.META, one.row_of(key)) for one in self._builds_of(key)]
         )
         storage.cold_pages.indexed_names = lambda key: [HASH + one.index.field.encode() for one in self._builds_of(key)]
-        self._load()
+        self._load_builds()
 
     def _builds_of(self, key: bytes) -> Sequence[Build]:
         return self._of_bucket.get(bucket_name(key[3 : 3 + key[2]]), ())
 
-    def _load(self) -> None:
+    def _load_builds(self) -> None:
         declared = {state_key(index.id): (bucket, index) for bucket, index in self._each_declared()}
         # If the store was rebuilt after damage, any row may be missing. All indexes are then built again.
         is_whole = self._engine.report.witness != Witness.DISAGREES
@@ -204,6 +205,7 @@ class IndexEntries:
         remembers: bool = True,
         is_new: bool = False,
     ) -> list[WriteOperation]:
+        """Return the writes that update the entries of `key` in the indexes `builds`."""
         partition, bucket, name = split_storage_key(key)
         rows, indexes = [build.row_of(key) for build in builds], [build.index for build in builds]
         possible: list[set[bytes]] = [set() for _ in builds]
@@ -300,15 +302,15 @@ class Removals:
         self._clock = clock
         self._rows: deque[tuple[float, bytes, bytes]] = deque()
         """(monotonic time, key, value) of each row, oldest first."""
-        self._bytes = 0
+        self._size_bytes = 0
         self._complete_since_ms = clock.monotonic_ms()
 
     def add(self, row: bytes, value: bytes) -> None:
         self._rows.append((self._clock.monotonic_ms(), row, value))
-        self._bytes += _ENTRY_BYTES + len(row)
-        while self._bytes > KEPT_BYTES_MAX:
+        self._size_bytes += _ENTRY_BYTES + len(row)
+        while self._size_bytes > KEPT_BYTES_MAX:
             self._complete_since_ms, oldest, _ = self._rows.popleft()
-            self._bytes -= _ENTRY_BYTES + len(oldest)
+            self._size_bytes -= _ENTRY_BYTES + len(oldest)
 
     def reaches_back(self, age_ms: int) -> bool:
         """True if every removal of the last `age_ms` is remembered."""

@@ -55,7 +55,7 @@ class _Row(NamedTuple):
 _decode_row: Final = msgspec.msgpack.Decoder(_Row).decode
 
 
-def _bytes(number: int) -> bytes:
+def _encode_number(number: int) -> bytes:
     return number.to_bytes(8, "big")
 
 
@@ -97,7 +97,11 @@ class Feed(Build):
         entries = self.entries_prefix(bucket)
         batch: list[WriteOperation] = [(Space.META, self._timer(old.due_ms, key), None)] if old.due_ms else []
         if record is None and old.content == _REMOVED:
-            return [*batch, (Space.META, entries + _bytes(old.number), None), (Space.META, self.row_of(key), None)]
+            return [
+                *batch,
+                (Space.META, entries + _encode_number(old.number), None),
+                (Space.META, self.row_of(key), None),
+            ]
         if record is None:
             new = _Row(old.number, _REMOVED, now_ms + self._ports.options.grace_ms)
         else:
@@ -109,15 +113,15 @@ class Feed(Build):
                 self._ports.scheduler.call_soon(self.watchers.popitem()[1])
             new = _Row(self._last, content, due_ms, not values and (old.expired or (is_due and bool(old.content))))
             entry = _encode(FeedEntry(new.number, now_ms, name, new.expired))
-            batch += [(Space.META, entries + _bytes(old.number), None)] if old.number else []
-            batch += [(Space.META, entries + _bytes(new.number), entry), self._head()]
+            batch += [(Space.META, entries + _encode_number(old.number), None)] if old.number else []
+            batch += [(Space.META, entries + _encode_number(new.number), entry), self._head()]
         if new.due_ms:
             self.due_ms = min(self.due_ms, new.due_ms)
             batch.append((Space.META, self._timer(new.due_ms, key), b"\0"))
         return [*batch, (Space.META, self.row_of(key), sealed(_encode(new)))]
 
     def _timer(self, due_ms: int, key: bytes) -> bytes:
-        return self.prefix + b"x" + _bytes(due_ms) + key
+        return self.prefix + b"x" + _encode_number(due_ms) + key
 
     def due_timers(self, now_ms: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield (row, storage key) for each timer that is due. The caller must delete the rows that it consumes."""
@@ -137,7 +141,7 @@ class Feed(Build):
         entries: list[FeedEntry] = []
         size_bytes, time = 0, Slice(self._ports.engine)
         for _, raw in (
-            self._ports.engine.scan(Space.META, prefix + _bytes(start + 1), prefix_end(prefix)) if limit else ()
+            self._ports.engine.scan(Space.META, prefix + _encode_number(start + 1), prefix_end(prefix)) if limit else ()
         ):
             if len(entries) >= limit or size_bytes >= LISTED_BYTES_MAX or time.ends_before_row():
                 return FeedList(entries, Position(self._run, entries[-1].number), True)

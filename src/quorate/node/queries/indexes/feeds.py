@@ -53,11 +53,12 @@ class Feeds(Component):
         dispatch.register({FeedAsk: self._on_ask, FeedReply: dispatch.on_reply, FeedChanged: on_changed})
 
     async def lists(self, request: FeedRequest) -> dict[int, FeedList] | Failure:
+        """Collect each member's list of the keys that have changed since the request's cursor."""
         grace_ms = self._ports.options.grace_ms
         if self._ports.clock.wall_ms() - request.cursor.complete_ms > grace_ms:
             text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
             return Failure("caller", f"{text}. {START_AGAIN}")
-        answers = await Wait[Answers](lambda resume: self._ask(request, resume))
+        answers = await Wait[Answers](lambda resume: self._ask_members(request, resume))
         failure = coverage_failure(self._node, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
         lists = {
             member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries), failure is not None)
@@ -66,7 +67,7 @@ class Feeds(Component):
         }
         return lists if failure is None or (request.partial and lists) else failure
 
-    def _ask(self, request: FeedRequest, done: Callable[[Answers], None]) -> None:
+    def _ask_members(self, request: FeedRequest, done: Callable[[Answers], None]) -> None:
         peers, own, cursor = self._peers, self._ports.number, request.cursor
         others = [member for member in self._view.other_numbers if peers.usable(member)]
         timeout_ms = (request.timeout_ms or self._ports.options.request_timeout_ms) / 2
@@ -86,11 +87,11 @@ class Feeds(Component):
         self, member: int, question: FeedAsk, reply: Callable[[FeedReply], object]
     ) -> None:
         def answer(status: Status) -> None:
-            reply(self._answer(member, question) if status == Status.OK else FeedReply(question.id, status))
+            reply(self._build_reply(member, question) if status == Status.OK else FeedReply(question.id, status))
 
         self._scanner.when_ready(question.bucket, answer)
 
-    def _answer(self, member: int, question: FeedAsk) -> FeedReply:
+    def _build_reply(self, member: int, question: FeedAsk) -> FeedReply:
         node, feed = self._node, self._entries.builds.get(question.feed)
         node.storage.commits.flush()
         if not isinstance(feed, Feed) or not self._view.serves or node.read_only_mode.broken:

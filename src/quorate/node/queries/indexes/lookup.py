@@ -63,7 +63,7 @@ class Lookup(Component):
             version = self._view.version
             # Wait at most half of the remaining time, because the caller needs the rest to read the keys.
             timeout_ms = max(1, int(ends_ms - clock.monotonic_ms()) // 2)
-            answers = await Wait[Answers](partial(self._ask, request, timeout_ms, removed_ms))
+            answers = await Wait[Answers](partial(self._ask_replicas, request, timeout_ms, removed_ms))
             answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
             wanted, needs_all = self._partitions(request), request.slot is not None
             failure = coverage_failure(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
@@ -87,7 +87,9 @@ class Lookup(Component):
             return partitions_of_segment(request.segment, count)
         return range(request.slot * count // SLOTS, request.slot * count // SLOTS + 1)
 
-    def _ask(self, request: EntriesRequest, timeout_ms: int, removed_ms: int, done: Callable[[Answers], None]) -> None:
+    def _ask_replicas(
+        self, request: EntriesRequest, timeout_ms: int, removed_ms: int, done: Callable[[Answers], None]
+    ) -> None:
         assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
         view, peers, own = self._view, self._peers, self._ports.number
         bucket, wanted = view.bucket(request.bucket), self._partitions(request)
@@ -120,11 +122,11 @@ class Lookup(Component):
         def answer(status: Status) -> None:
             if self._ports.clock.monotonic_ms() > ends_ms:
                 status = Status.OVERLOADED
-            reply(self._answer(question) if status == Status.OK else IndexReply(question.id, status))
+            reply(self._build_reply(question) if status == Status.OK else IndexReply(question.id, status))
 
         self._scanner.when_ready(question.bucket, answer)
 
-    def _answer(self, question: IndexAsk) -> IndexReply:
+    def _build_reply(self, question: IndexAsk) -> IndexReply:
         build, count = self._entries.builds.get(question.index), self._view.ring.partitions
         if build is None or not self._view.serves or self._node.read_only_mode.broken:
             return IndexReply(question.id, Status.NOT_READY)

@@ -44,28 +44,28 @@ class DeadRuns:
     def __init__(self, commits: CommitQueue) -> None:
         self._commits = commits
         self.runs: list[Run] = []
-        self._bytes = 0
+        self._size_bytes = 0
 
     def add(self, run: Run) -> None:
-        if self._bytes >= KEPT_BYTES_MAX:
+        if self._size_bytes >= KEPT_BYTES_MAX:
             self.clear()
-        self._commits.on_writing = self._forget
+        self._commits.on_writing = self._forget_runs_with
         runs = self.runs
         at = bisect_right(runs, run.low, key=_low)
         if (not at or runs[at - 1].high <= run.low) and (at == len(runs) or run.high <= runs[at].low):
             runs.insert(at, run)
-            self._bytes += _RUN_BYTES + len(run.low) + len(run.high)
+            self._size_bytes += _RUN_BYTES + len(run.low) + len(run.high)
 
     def clear(self) -> None:
-        self.runs, self._bytes, self._commits.on_writing = [], 0, None
+        self.runs, self._size_bytes, self._commits.on_writing = [], 0, None
 
-    def _forget(self, written: Iterable[bytes]) -> None:
+    def _forget_runs_with(self, written: Iterable[bytes]) -> None:
         for key in written:
             at = bisect_right(self.runs, key, key=_low)
             while at and key <= self.runs[at - 1].high:
                 at -= 1
                 run = self.runs.pop(at)
-                self._bytes -= _RUN_BYTES + len(run.low) + len(run.high)
+                self._size_bytes -= _RUN_BYTES + len(run.low) + len(run.high)
 
 
 class SkippingScan:
@@ -86,7 +86,7 @@ class SkippingScan:
         """
         self._run_digest = 0
         """The XOR of the digests of the run's records after `_first`."""
-        self._first_digest = self._count = self._dead_ms = 0
+        self._first_digest = self._run_record_count = self._dead_ms = 0
 
     def records(
         self, scan: Callable[[bytes, bytes, bool], Iterator[tuple[bytes, bytes]]]
@@ -114,9 +114,9 @@ class SkippingScan:
         self.digest ^= digest
         run = self._run_from(key)
         if self._first:
-            self._count, self._dead_ms = self._count + 1, max(self._dead_ms, dead_ms)
+            self._run_record_count, self._dead_ms = self._run_record_count + 1, max(self._dead_ms, dead_ms)
             self._run_digest ^= digest
-            if run is not None or self._count == RUN_RECORDS:
+            if run is not None or self._run_record_count == RUN_RECORDS:
                 self._known.add(self._finished_run(key, digest))
                 self._first = b""
         while run is not None:
@@ -125,7 +125,13 @@ class SkippingScan:
             digest ^= run.digest_up ^ run.digest_down
             run = self._run_from(key)
         if not self._first:
-            self._first, self._first_digest, self._run_digest, self._count, self._dead_ms = key, digest, 0, 0, dead_ms
+            self._first, self._first_digest, self._run_digest, self._run_record_count, self._dead_ms = (
+                key,
+                digest,
+                0,
+                0,
+                dead_ms,
+            )
         self._last_skipped_key = key
         return key
 

@@ -61,7 +61,7 @@ class EmptyPartitions(Component):
         """For each recent listing, the Merkle roots that the partitions had when that listing found them empty."""
         self._surveyed_ms = 0
         self._sets_of = lru_cache(16)(_replica_sets_of)
-        serve(self._peers, RootsAsk, self._answer)
+        serve(self._peers, RootsAsk, self._answer_roots_ask)
 
     async def survey(self, request: KeysRequest, timeout_ms: float) -> Survey | None:
         """Ask the bucket's replicas for their Merkle roots. None if no partition can be skipped now."""
@@ -72,7 +72,7 @@ class EmptyPartitions(Component):
         if not all(map(self._peers.usable, others)):
             return None
         ask = partial(RootsAsk, ring_version=version, bucket=request.bucket)
-        found = await answers_with_own(self._peers, others, ask, timeout_ms, self._answer)
+        found = await answers_with_own(self._peers, others, ask, timeout_ms, self._answer_roots_ask)
         roots = [found[member].roots for member in sorted(found) if len(found[member].roots) == self._roots.size]
         if len(roots) <= len(others) or view.version != version:
             return None
@@ -91,7 +91,7 @@ class EmptyPartitions(Component):
         listed = self._view.listed(bucket, among)
         return {replicas: partition for view in listed for replicas, partition in self._sets_of(view).items()}
 
-    async def _answer(self, ask: RootsAsk) -> RootsReply:
+    async def _answer_roots_ask(self, ask: RootsAsk) -> RootsReply:
         if not await self._storage.tails.applied(ask.bucket) or not self._has_exact_roots(ask):
             return RootsReply(ask.id, Status.NOT_READY, b"")
         forests = [forest.roots for forest in self._storage.trees.forests.values()]

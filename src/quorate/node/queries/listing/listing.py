@@ -166,7 +166,7 @@ class Listing:
 
     async def _walk(self) -> Failure | None:
         """Add keys to the page until it is full, its time is up, or no partition is left."""
-        while not isinstance(answers := await self._ask(), Failure):
+        while not isinstance(answers := await self._ask_replicas(), Failure):
             if self._note_silent(answers):
                 continue  # Each retry has fewer members to ask, so the retries end.
             if merged := self._merge(answers):
@@ -229,7 +229,7 @@ class Listing:
             if self._partition not in segment:
                 raise CallerError(OTHER_SEGMENT)
 
-    async def _ask(self) -> Answers | Failure:
+    async def _ask_replicas(self) -> Answers | Failure:
         """Ask R replicas of each of the next partitions."""
         positions: dict[int, list[ScanPosition]] = {}
         self._asked_replicas = {}
@@ -449,7 +449,7 @@ class Listing:
                 candidates, reached = candidates[:index], self._after(partition, key)
                 break
         self._release_registers()
-        if failure := await self._read(doubtful, found):
+        if failure := await self._read_with_quorum(doubtful, found):
             return failure
         self._add_to_page(candidates, found, reached)
         return None
@@ -478,7 +478,7 @@ class Listing:
         result = result_of(record, stored_key, now_ms, bucket.serialised)
         return without_unread(node, stored_key, record, result, now_ms)
 
-    async def _read(self, keys: list[bytes], found: Found) -> Failure | None:
+    async def _read_with_quorum(self, keys: list[bytes], found: Found) -> Failure | None:
         """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""
         failures: list[Failure] = []
 

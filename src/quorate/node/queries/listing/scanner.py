@@ -60,7 +60,7 @@ def _empty_reply(number: int, status: int) -> ScanReply:
     return ScanReply(number, status, [])
 
 
-def _name(listed: bytes, stored_key: bytes) -> bytes:
+def _listed_name(listed: bytes, stored_key: bytes) -> bytes:
     """The key as it appears in a listing of the bucket `listed`."""
     return stored_key[2:] if listed == ALL_BUCKETS else split_storage_key(stored_key)[2]
 
@@ -155,7 +155,7 @@ class Scanner:
                 # Skip the dead record, except a `conflicts=none` key in a moving partition. Such a key needs a get,
                 # which asks a majority of both the old and the new replicas.
                 last = crossing.leave_out(stored_key, found.digest if is_register else 0, dead_ms)
-                dead = found if last == stored_key else ScannedKey(_name(bucket, last), UNKNOWN_DIGEST, False)
+                dead = found if last == stored_key else ScannedKey(_listed_name(bucket, last), UNKNOWN_DIGEST, False)
                 continue
             dead = None if found.live or is_register else found
             if dead is None:
@@ -181,7 +181,7 @@ class Scanner:
     ) -> tuple[ScannedKey, Record | None]:
         """Return the record's entry for the list, and the record. For a damaged or undecided record, return an entry
         with `UNKNOWN_DIGEST` and None, so that the coordinator reads the key."""
-        bucket, key = bucket_of_storage_key(stored_key), _name(listed, stored_key)
+        bucket, key = bucket_of_storage_key(stored_key), _listed_name(listed, stored_key)
         try:
             digest, _, body = unpack(stored_key, stored)
             if is_being_written(body):
@@ -214,9 +214,9 @@ class Scanner:
 
     def on_scan(self, member: int, message: Scan, age_ms: float) -> None:
         sent_ms = self._node.ports.clock.monotonic_ms() - age_ms
-        self.when_ready(message.bucket, partial(self._answer, member, message, sent_ms))
+        self.when_ready(message.bucket, partial(self._answer_scan, member, message, sent_ms))
 
-    def _answer(self, member: int, message: Scan, sent_ms: float, status: Status) -> None:
+    def _answer_scan(self, member: int, message: Scan, sent_ms: float, status: Status) -> None:
         age_ms = self._node.ports.clock.monotonic_ms() - sent_ms
         if not is_current(self._node.parts, member, message, age_ms, _empty_reply):
             return

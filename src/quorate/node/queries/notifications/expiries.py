@@ -84,6 +84,7 @@ class Expiries:
         node.storage.cold_reads.write_rows.append(lambda key: [(Space.DATA, key)] if self._run else [])
 
     def switch(self, on: bool) -> None:
+        """Start or stop keeping expiry timers."""
         if on == bool(self._run):
             return
         self._run = ROWS + self._ports.rng.token_bytes(8) if on else b""
@@ -145,7 +146,7 @@ class Expiries:
         elif rows := self._chunk(Space.META, self._removed, prefix_end(ROWS)):
             others = [row for row, _ in rows if not (self._run and row.startswith(self._run))]
             self._removed = others[-1] if others else prefix_end(self._run)
-            self._remove(others)
+            self._remove_rows(others)
         else:
             return None
         return _RETRY_MS if self._node.read_only_mode.reason else time.rest_ms()
@@ -160,7 +161,7 @@ class Expiries:
         if not chunk:
             self._fired_rows.clear()
 
-    def _remove(self, rows: Iterable[bytes]) -> None:
+    def _remove_rows(self, rows: Iterable[bytes]) -> None:
         for row in rows:
             self._commits.put_meta(row, None)
         self._commits.wait(False, no_waiter, None)
@@ -171,7 +172,7 @@ class Expiries:
         now_ms, at = self._ports.clock.wall_ms(), len(self._run)
         due = dict(self._chunk(Space.META, self._row(self._next_ms, b""), self._row(now_ms, b"")))
         self._next_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
-        self._remove(due)
+        self._remove_rows(due)
         if self._scan_position != _END and len(self._fired_rows) < _FIRED_MAX:
             self._fired_rows.update(due)
         await together([Wait(partial(self._fire, row[at + 8 :], what, now_ms)) for row, what in due.items()])

@@ -71,7 +71,7 @@ class NotificationService:
         self._queued_changes: list[Changed] = []
         self._doubt_ends_ms = 0.0
         self._task = node.ports.tasks.add("notification-leases", self._tick)
-        self._confirmed = 0
+        self._confirmed_interest = 0
         """A bit mask of the kinds of event that this node listens for, and that the members have confirmed."""
         self._sequences: dict[int, int] = {}
         """For each member, the `ListenReply.sequence` to expect if nothing was lost."""
@@ -79,7 +79,7 @@ class NotificationService:
         self._metadata = node.view.metadata
         dispatch = node.peers.dispatch
         dispatch.register({Listen: self._on_listen, ListenReply: self._on_listen_reply, KeysChanged: self._on_changed})
-        serve(node.peers, FrontEndAsk, self._answer)
+        serve(node.peers, FrontEndAsk, self._answer_front_end_ask)
 
     def attach(self, front_end: FrontEnd) -> None:
         self._front_end = front_end
@@ -191,7 +191,7 @@ class NotificationService:
 
     def listen(self, interest: int, reply: Callable[[], None]) -> None:
         """Register for the kinds of event in `interest`, and reply once the members have been asked."""
-        if interest & ~self._confirmed:
+        if interest & ~self._confirmed_interest:
             self.renew(reply)
         else:
             reply()
@@ -199,7 +199,7 @@ class NotificationService:
     def renew(self, reply: Callable[[], None] = lambda: None) -> None:
         """Renew this node's registration as a listener at every member, if it has clients that listen."""
         interest = 0 if self._front_end is None else self._front_end.interest()
-        self._confirmed &= interest
+        self._confirmed_interest &= interest
         if not interest:
             self._answered_members = set()
             reply()
@@ -213,7 +213,7 @@ class NotificationService:
             self._answered_members = set(answers)
             if writers - self._answered_members - {own}:
                 self._report_lost_events()
-            self._confirmed = interest & self._leases[own].interest if own in self._leases else 0
+            self._confirmed_interest = interest & self._leases[own].interest if own in self._leases else 0
             reply()
 
         ask(self._peers, others, partial(Listen, interest=interest), _ANSWER_MS, done)
@@ -251,5 +251,5 @@ class NotificationService:
         may_answer = self._peers.connected if member else self._peers.usable
         ask(self._peers, filter(may_answer, asked), partial(FrontEndAsk, words=question), _ANSWER_MS, done)
 
-    async def _answer(self, question: FrontEndAsk) -> FrontEndReply:
+    async def _answer_front_end_ask(self, question: FrontEndAsk) -> FrontEndReply:
         return FrontEndReply(question.id, [] if self._front_end is None else self._front_end.answer(question.words))

@@ -108,7 +108,7 @@ class Conversion(Component):
         while not await self._storage.tails.applied(bucket if bucket != DEFAULTS else ALL_BUCKETS):
             await self._wait_to_continue(rank, RETRY_MS)
         await self._spread_hints(rank, pace)
-        async for chunk in self._streamer.records(self._ranges(bucket), pace):
+        async for chunk in self._streamer.records(self._key_ranges_of(bucket), pace):
             await self._spread_all(await self._unconverted_copies(self._to_convert(chunk), rank), rank)
 
     async def _wait_to_continue(self, rank: RingRank, delay_ms: float) -> None:
@@ -139,7 +139,7 @@ class Conversion(Component):
                 for copy in copies:
                     self._streamer.remove(copy)
 
-    def _ranges(self, bucket: bytes) -> Iterator[Range]:
+    def _key_ranges_of(self, bucket: bytes) -> Iterator[Range]:
         for partition in range(self._view.ring.partitions):
             prefixes = [partition.to_bytes(2, "big")] if bucket == DEFAULTS else bucket_prefixes(partition, bucket)
             yield from map(range_of, prefixes)
@@ -191,7 +191,7 @@ class Conversion(Component):
         now_ms, pages = self._ports.clock.wall_ms(), self._storage.pages
         record = self._convert_record(key, body, now_ms)
         if record is None:
-            return await self._write(key, body, version)
+            return await self._write_to_replicas(key, body, version)
         trimmed = await without_revived(pages, key, record, now_ms)
         if trimmed is None or self._rank != rank:
             return False
@@ -199,7 +199,7 @@ class Conversion(Component):
         # `fetched` prepares the merge of a large collection in short steps, so the write below does not block the node.
         if trimmed is not record and not await pages.fetched(0, key, body):
             return False
-        return self._rank == rank and await self._write(key, body, version)
+        return self._rank == rank and await self._write_to_replicas(key, body, version)
 
     async def _spread_all(self, copies: list[Copy], rank: RingRank) -> None:
         while copies:
@@ -222,9 +222,12 @@ class Conversion(Component):
         if self._view.bucket_of(key).serialised:
             finished = await self._without_transactions(copy, version)
             return finished is not None and await self._write_settled(key, finished, version, rank)
-        if not await self._write(key, encode_record(decode_record(copy.body)), version) or self._rank != rank:
+        if (
+            not await self._write_to_replicas(key, encode_record(decode_record(copy.body)), version)
+            or self._rank != rank
+        ):
             return False
-        merged = await self._read(key, version)
+        merged = await self._read_one_replica(key, version)
         if merged is None or self._rank != rank:
             return False
         if self._is_settled(key, merged):
@@ -272,13 +275,13 @@ class Conversion(Component):
         try again. No new transaction can start during a conversion."""
         body: bytes | None = copy.body
         if pending_in(copy.body) is not None:
-            body = await self._read(copy.key, version)
+            body = await self._read_one_replica(copy.key, version)
         if body is not None and (pending := pending_in(body)) is not None:
             await self.finish_transactions(copy.key, pending)
-            body = await self._read(copy.key, version)
+            body = await self._read_one_replica(copy.key, version)
         return None if body is None or pending_in(body) is not None else body
 
-    async def _write(self, key: bytes, body: bytes, version: int) -> bool:
+    async def _write_to_replicas(self, key: bytes, body: bytes, version: int) -> bool:
         """Merge `body` into every replica of `key`. True if all have stored it."""
         bucket = self._view.bucket_of(key)
         all_replicas = bucket.placement_of(key).all_replicas
@@ -288,7 +291,7 @@ class Conversion(Component):
             return False
         return len(await self._streamer.send(others, key, body, bucket, version, timeout_ms)) == len(others)
 
-    async def _read(self, key: bytes, version: int) -> bytes | None:
+    async def _read_one_replica(self, key: bytes, version: int) -> bytes | None:
         """Read the key's record from one replica, locally if possible. None if it cannot be read now."""
         all_replicas = self._view.placement_of(key).all_replicas
         if self._ports.number in all_replicas:

@@ -54,14 +54,14 @@ class DroppedBuckets(Component):
         all members had finished their transactions. A new pass begins when either changes."""
         self._due_ms = 0.0
         self._task = node.ports.tasks.add("deleted-buckets", self._remove_if_due, 0, self._progress)
-        serve(self._peers, DroppedAsk, self._answer)
+        serve(self._peers, DroppedAsk, self._answer_dropped_ask)
 
     def on_ring(self) -> None:
         """Start removing records once any bucket has been deleted or replaced. Call this with each new ring."""
         self._late_writes.on_ring()
         self._task.wake()
 
-    async def _answer(self, question: DroppedAsk) -> DroppedReply:
+    async def _answer_dropped_ask(self, question: DroppedAsk) -> DroppedReply:
         return DroppedReply(question.id, self._finished)
 
     def _progress(self) -> str:
@@ -118,6 +118,7 @@ class DroppedBuckets(Component):
         return complete
 
     def _remove(self, key: bytes) -> None:
+        """Remove the record of `key`, even if it is damaged."""
         storage = self._storage
         storage.registers.open.pop(key, None)
         try:

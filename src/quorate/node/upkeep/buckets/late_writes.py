@@ -140,12 +140,12 @@ class _Rescue(Component):
                 for copy in chunk.copies:
                     is_key = is_storage_key(copy.key, self._node.view.ring.partitions)
                     if is_key and (span := await self._late_span(bucket_of_storage_key(copy.key))) is not None:
-                        self._copy(copy, span)
+                        self._copy_late_writes(copy, span)
         async for prefix in self._streamer.buckets():
             if (span := await self._late_span(prefix[3:])) is not None:
                 async for chunk in self._streamer.records([range_of(prefix)]):
                     for copy in chunk.copies:
-                        self._copy(copy, span)
+                        self._copy_late_writes(copy, span)
 
     async def _late_span(self, stored: bytes) -> LoneSpan | None:
         """The period in which this node may have made late writes to `stored`, a bucket name with its epoch. None if it
@@ -183,7 +183,7 @@ class _Rescue(Component):
         ]
         return max(ages_ms) + clock.monotonic_ms() - asked_ms if ages_ms else None
 
-    def _copy(self, copy: Copy, span: LoneSpan) -> None:
+    def _copy_late_writes(self, copy: Copy, span: LoneSpan) -> None:
         """Copy the late writes in one record to the bucket's current epoch: into the local store if this node is a
         replica, and as hints for the other replicas."""
         storage, (partition, stored, own_key) = self._storage, split_storage_key(copy.key)

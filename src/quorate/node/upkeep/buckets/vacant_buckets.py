@@ -93,7 +93,7 @@ class VacantBuckets(Component):
     async def _round(self) -> bool:
         """Try to remove some old bucket entries from the ring. Returns True if any was removed."""
         view = self._view
-        names = await self._vacant_everywhere(self._candidates(), 0)
+        names = await self._vacant_everywhere(self._choose_candidates(), 0)
         if not names or not await self._decide(lambda present: _closed(present, names)):
             return False
         table = view.bucket_epochs
@@ -112,7 +112,7 @@ class VacantBuckets(Component):
         self._ports.count("bucket_entries_freed", count)
         return count > 0
 
-    def _candidates(self) -> list[bytes]:
+    def _choose_candidates(self) -> list[bytes]:
         """Choose old entries for the next round, from a random starting point. A fixed choice could hit the same
         non-empty buckets every time, and never remove anything."""
         metadata = self._view.metadata
@@ -132,7 +132,7 @@ class VacantBuckets(Component):
         if not names or not all(map(self._peers.usable, others)):
             return []
         question = partial(VacantAsk, ring_version=version, buckets=names)
-        replies = await answers_with_own(self._peers, others, question, ASK_TIMEOUT_MS, self._answer)
+        replies = await answers_with_own(self._peers, others, question, ASK_TIMEOUT_MS, self._answer_vacant_ask)
         if len(replies) <= len(others):
             return []
         return [name for name in names if all(name in reply.buckets for reply in replies.values())]
@@ -142,11 +142,11 @@ class VacantBuckets(Component):
             return VacantReply(question.id, [])
         self._answering = True
         try:
-            return await self._answer(question)
+            return await self._answer_vacant_ask(question)
         finally:
             self._answering = False
 
-    async def _answer(self, question: VacantAsk) -> VacantReply:
+    async def _answer_vacant_ask(self, question: VacantAsk) -> VacantReply:
         return VacantReply(question.id, await self._vacant_here(question.buckets, question.ring_version))
 
     async def _vacant_here(self, names: list[bytes], version: int) -> list[bytes]:

@@ -37,7 +37,7 @@ class NodeAntiEntropy(AntiEntropy):
     ) -> None:
         super().__init__(node.parts, delivers_to)
         self._node_view = node.view
-        self._plan = plan
+        self._plan_bootstrap = plan
         self._loads = loads
         self._loads_epoch = -1
         self._history: dict[int, dict[int, _History]] = defaultdict(lambda: defaultdict(_History))
@@ -60,26 +60,27 @@ class NodeAntiEntropy(AntiEntropy):
             await pause(self._ports, TICK_MS)
 
     def release(self) -> None:
+        """Allow periodic exchanges again after `hold`."""
         self._is_paused = False
 
     # --- plans ---
 
     def _on_caught_up(self, peer: int, found: list[PartitionFigures]) -> None:
         super()._on_caught_up(peer, found)
-        for one in found if self._plan.waiting else ():
-            self._plan.on_compared(peer, one.partition, one.n, one.whole)
+        for one in found if self._plan_bootstrap.waiting else ():
+            self._plan_bootstrap.on_compared(peer, one.partition, one.n, one.whole)
         for one in found if self._node_view.has_registers else ():
             if one.whole:
                 self._loads.on_compared(self._loads_epoch, peer, one.partition, one.n)
 
     def _needs_transfer(self, n: int, partition: int) -> bool:
-        return super()._needs_transfer(n, partition) or (n, partition) in self._plan.waiting
+        return super()._needs_transfer(n, partition) or (n, partition) in self._plan_bootstrap.waiting
 
     def _is_incomplete(self, n: int, partition: int) -> bool:
-        return super()._is_incomplete(n, partition) or self._plan.is_new_in(partition, n)
+        return super()._is_incomplete(n, partition) or self._plan_bootstrap.is_new_in(partition, n)
 
     def _is_bootstrap_waiting(self) -> bool:
-        return super()._is_bootstrap_waiting() or self._plan.urgent
+        return super()._is_bootstrap_waiting() or self._plan_bootstrap.urgent
 
     def _next_exchange(self, peers: list[int]) -> Exchange:
         peer, wanted = next(self._sources(peers), (peers[0], None))
@@ -88,9 +89,9 @@ class NodeAntiEntropy(AntiEntropy):
     def _sources(self, peers: list[int]) -> Iterator[tuple[int, Collection[tuple[int, int]]]]:
         """Yield (peer, partitions) for each of `peers` from which this node must still copy partitions for the running
         plan."""
-        if self._plan.urgent and not self._bootstrap.partitions:
+        if self._plan_bootstrap.urgent and not self._bootstrap.partitions:
             for peer in peers:
-                if wanted := self._plan.wanted_of(peer):
+                if wanted := self._plan_bootstrap.wanted_of(peer):
                     yield peer, wanted
 
     def _ended(self, figures: ExchangeFigures) -> None:
@@ -107,6 +108,7 @@ class NodeAntiEntropy(AntiEntropy):
         return figures
 
     def note(self, peer: int, found: list[PartitionFigures]) -> None:
+        """Add the partitions just compared with `peer` to the history."""
         now_ms = self._ports.clock.wall_ms()
         for one in found:
             history = self._history[one.n][one.partition]

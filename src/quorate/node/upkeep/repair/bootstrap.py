@@ -54,6 +54,7 @@ class PlanBootstrap(Component):
         self._rank: RingRank = NOT_BOOTSTRAPPED
         """Identifies the current plan by its first ring: (count of `quorate force` changes, ring version)."""
         self.total = 0
+        """The number of partitions that this node must fetch or compare for the current plan."""
         self.waiting: dict[Part, dict[int, bool]] = {}
         """For each unfinished partition, maps each member compared so far to whether that member's copy was
         complete."""
@@ -171,7 +172,7 @@ class PlanBootstrap(Component):
         """Record that this node has converted its records to a bucket's new `conflicts` mode. `rank` identifies the
         plan."""
         self._converted_rank = rank
-        self._finish()
+        self._record_completion()
 
     def _finish_just_compared(self) -> None:
         """Check which of the partitions just compared are finished. They are batched, since thousands can end
@@ -222,10 +223,10 @@ class PlanBootstrap(Component):
                 in_reach = in_reach or self._peers.usable(awaited[0])
             else:
                 del self.waiting[part]
-        self._finish()
+        self._record_completion()
         return in_reach
 
-    def _finish(self) -> None:
+    def _record_completion(self) -> None:
         """If all partitions are finished, record that durably, and then report it."""
         if self.waiting or not self._has_work or self._is_saved or self._read_only_mode.reason:
             return

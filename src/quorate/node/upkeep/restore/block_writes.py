@@ -61,7 +61,7 @@ class BlockWrites(Component):
     def _written(self, member: int, block: Block, timeout_ms: int) -> Wait[BlockReply | None]:
         version = self._view.version
         if member == self._ports.number:
-            return Wait(partial(run, self._store(WriteBlock(0, timeout_ms, version, b""), block, 0.0)))
+            return Wait(partial(run, self._store_block(WriteBlock(0, timeout_ms, version, b""), block, 0.0)))
         body = _encode(block)
         self._transfers.count_bytes(len(body))
         return answer(self._peers, member, lambda number: WriteBlock(number, timeout_ms, version, body), timeout_ms)
@@ -81,9 +81,9 @@ class BlockWrites(Component):
         if not all(is_storage_key(key, partitions) for key, _ in block):
             raise PeerError("a peer sent a block with an invalid key")
         self._transfers.count_bytes(len(message.body))
-        run(self._store(message, block, age_ms), partial(self._ports.transport.send, member))
+        run(self._store_block(message, block, age_ms), partial(self._ports.transport.send, member))
 
-    async def _store(self, request: WriteBlock, block: Block, age_ms: float) -> BlockReply:
+    async def _store_block(self, request: WriteBlock, block: Block, age_ms: float) -> BlockReply:
         if self._waiting >= BLOCKS_WAITING_MAX:
             return BlockReply(request.id, Status.OVERLOADED)
         clock = self._ports.clock

@@ -89,7 +89,7 @@ class RestoreService(Component):
                 "this node's clock is more than a year behind that of the cluster that was backed up. Correct the clock"
             )
             reply(Failure("caller", problem))
-        elif refusal := self._refusal():
+        elif refusal := self._not_writable_failure():
             reply(refusal)
         else:
             self._storage.epochs.skip_epochs_past(known_epoch, lambda: run(self._report_emptiness(bucket), reply))
@@ -101,7 +101,7 @@ class RestoreService(Component):
 
     async def _report_emptiness(self, bucket: bytes) -> Admin | Failure:
         """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""
-        if refusal := self._refusal():
+        if refusal := self._not_writable_failure():
             return refusal
         if not await self._storage.tails.applied(bucket or ALL_BUCKETS):
             return Admin({"empty": False, **self._bucket_states()})
@@ -151,7 +151,7 @@ class RestoreService(Component):
             self._batches -= 1
             reply(result)
 
-        if refusal := self._refusal():
+        if refusal := self._not_writable_failure():
             reply(refusal)
         elif self._batches >= RESTORE_BATCHES_MAX:
             reply(_BUSY)
@@ -198,8 +198,8 @@ class RestoreService(Component):
         """Remove the expired collection elements that would reappear in a bucket that keeps only a key's latest sibling
         (`node.upkeep.buckets.conversion`). False if that fails."""
         for write in writes:
-            if write.reviving is not None:
-                record = await without_revived(self._storage.pages, write.key, write.reviving, now_ms)
+            if write.reviving_record is not None:
+                record = await without_revived(self._storage.pages, write.key, write.reviving_record, now_ms)
                 if record is None:
                     return False
                 write.set_record(record)
@@ -253,13 +253,13 @@ class RestoreService(Component):
     ) -> bool:
         """Keep the expired collection elements in `write` if a replica has extended their TTL. Returns False if that is
         unknown, because a replica did not answer."""
-        record = write.reviving
+        record = write.reviving_record
         if record is None or not holds_elements_expired_in(record, copies, now_ms):
             return True
         others = [member for member in write.placement.all_replicas if member != self._ports.number]
         replies = await self._asked_for_copies(write, version, others)
         if any(outlives(copy, record, now_ms) for copy in self._copies(write, replies) or copies):
-            write.reviving = None
+            write.reviving_record = None
             return True
         return all(member in replies and replies[member].status in _ANSWERS for member in others)
 
@@ -335,7 +335,7 @@ class RestoreService(Component):
             await self._load.transfers.step()
             chunk, unread = unread[:READS_AT_ONCE], unread[READS_AT_ONCE:]
             failure: Failure | None = None
-            for write, found in zip(chunk, await together(map(self._read, chunk)), strict=True):
+            for write, found in zip(chunk, await together(map(self._read_back, chunk)), strict=True):
                 if isinstance(found, Failure):
                     failure = found
                     unread.append(write)
@@ -347,7 +347,7 @@ class RestoreService(Component):
             await pause(self._ports, failures * _BUSY.retry_after_ms)
         return Admin({"restored": 0, **+outcomes})
 
-    def _read(self, write: _RestoredWrite) -> Wait[GetResult | Failure]:
+    def _read_back(self, write: _RestoredWrite) -> Wait[GetResult | Failure]:
         properties = write.bucket.properties
         r = write.bucket.n if self._may_miss_leader(write) else max(properties.r, properties.n - properties.w + 1)
         return Wait(lambda resume: self._node.get(GetRequest(*write.name, r=r), resume))
@@ -370,7 +370,7 @@ class RestoreService(Component):
         write.is_missed = not all(member in members for member in placement.write_replicas)
         return write.has_enough_replicas(members)
 
-    def _refusal(self) -> Failure | None:
+    def _not_writable_failure(self) -> Failure | None:
         reason = self._read_only_mode.reason or ("" if self._view.serves else "it is starting")
         return Failure("unavailable", f"this node is not accepting writes: {reason}") if reason else None
 
@@ -389,7 +389,18 @@ def _timeout_ms(size_bytes: int) -> int:
 class _RestoredWrite:
     """One record of a backup, adapted to its bucket in this cluster, with its replicas."""
 
-    __slots__ = ("body", "bucket", "is_missed", "is_new", "is_paged", "key", "name", "placement", "record", "reviving")
+    __slots__ = (
+        "body",
+        "bucket",
+        "is_missed",
+        "is_new",
+        "is_paged",
+        "key",
+        "name",
+        "placement",
+        "record",
+        "reviving_record",
+    )
 
     def __init__(self, view: NodeView, restored: RestoredRecord, now_ms: int) -> None:
         """Raises `msgspec.DecodeError` if the record cannot be decoded."""
@@ -400,14 +411,14 @@ class _RestoredWrite:
             # Strip the Paxos ballot, which means nothing outside the cluster that issued it.
             body = encode_record(record)
         self.bucket: BucketView = view.bucket(name)
-        self.reviving: Record | None = None
+        self.reviving_record: Record | None = None
         """The record with all its siblings, if dropping all but the latest would make expired collection elements
         reappear, and otherwise None. Those elements must be removed before the record is sent.
         """
         bucket = self.bucket
         if len(record.siblings) > 1 and (bucket.last_write_wins or bucket.serialised or bucket.converting):
             kept = converted_record(record, "siblings", now_ms)
-            self.reviving = kept if revives_elements(kept, now_ms) else None
+            self.reviving_record = kept if revives_elements(kept, now_ms) else None
             body = encode_record(self._resolve_siblings(kept))
         elif trace and self.bucket.serialised:
             body = encode_register(record, NO_BALLOT, trace=trace)

@@ -74,7 +74,7 @@ class _InFlight:
         self._ports = ports
         self.count = 0
 
-    async def room(self) -> None:
+    async def wait_for_room(self) -> None:
         while self.count >= COLLECT_BATCHES_IN_FLIGHT_MAX:
             await pause(self._ports, _FLIGHT_INTERVAL_MS)
 
@@ -157,7 +157,7 @@ class TombstoneCollector(Component):
         while not self._has_room():
             await pause(self._ports, _ROOM_INTERVAL_MS)
         await admission(self._ports, self._load.background, 1)
-        await self._first_questions.room()
+        await self._first_questions.wait_for_room()
         self._first_questions.start(self._prove(batch))
 
     def _has_room(self) -> bool:
@@ -233,15 +233,15 @@ class TombstoneCollector(Component):
     async def _collect_oldest(self) -> float | None:
         """Start the second round of the oldest batch, if it is due."""
         await admission(self._ports, self._load.background, 1)
-        await self._second_questions.room()
+        await self._second_questions.wait_for_room()
         if self._is_due():
-            self._second_questions.start(self._collect(self.waiting.take()))
+            self._second_questions.start(self._run_second_round(self.waiting.take()))
         return self.waiting.next_due_ms() - self._ports.clock.monotonic_ms() if self.waiting else None
 
     def _is_due(self) -> bool:
         return self.waiting.is_due(self._ports.clock.monotonic_ms() + _TIMER_TOLERANCE_MS)
 
-    async def _collect(self, proof: Proof) -> None:
+    async def _run_second_round(self, proof: Proof) -> None:
         version, horizon_ms, whole = proof.terms.ring_version, proof.terms.horizon_ms, proof.terms.whole
         try:
             entries = await self._confirmed_by_all(proof.entries(), proof.terms, again=True)
@@ -271,6 +271,7 @@ class TombstoneCollector(Component):
     # --- answering the leader, on every member ---
 
     def _answer(self, member: int, message: CollectAsk | Collect, age_ms: float) -> None:
+        """Answer a peer's request to confirm or remove tombstones, unless the request has expired."""
         if message.remaining_ms <= age_ms:
             self._ports.count("expired_requests_dropped")
         else:
@@ -281,7 +282,7 @@ class TombstoneCollector(Component):
         await self._warm(message.entries)
         if self._ports.clock.monotonic_ms() >= ends_ms:
             return CollectReply(message.id, Status.OVERLOADED, [])
-        if (status := self._refusal(message)) != Status.OK:
+        if (status := self._refusal_status(message)) != Status.OK:
             return CollectReply(message.id, status, [])
         try:
             if isinstance(message, Collect):
@@ -325,7 +326,7 @@ class TombstoneCollector(Component):
         while len(remembered) > COLLECT_PROOFS_REMEMBERED_MAX or next(iter(remembered.values())) < oldest_ms:
             remembered.popitem(last=False)
 
-    def _refusal(self, message: CollectAsk | Collect) -> Status:
+    def _refusal_status(self, message: CollectAsk | Collect) -> Status:
         """The reason why this node refuses the request, or OK."""
         if message.ring_version != self._view.version:
             return Status.STALE_RING

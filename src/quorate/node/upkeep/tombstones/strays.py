@@ -173,12 +173,12 @@ class Strays(Component):
             is_exact = self._view.version == version and trees.ready(partition, scheme)
             if not is_exact or trees.root(partition, scheme) != root:
                 return
-            self._remove(
+            self._remove_copies(
                 [one for one in copies if self._may_drop_record(one.key) and not trees.counts_as_absent(one.key)]
             )
             root = trees.root(partition, scheme)
 
-    def _remove(self, current: list[Copy]) -> None:
+    def _remove_copies(self, current: list[Copy]) -> None:
         for copy in current:
             self._storage.records.remove_read(copy.key, (copy.digest, 0, copy.body), no_waiter, None)
         self._ports.count("strays_handed_over", len(current))
@@ -239,7 +239,7 @@ class Strays(Component):
         async for chunk in self._streamer.read_keys(list(digests), writes=True):
             if self._view.version != version:
                 return
-            self._remove([copy for copy in chunk.copies if copy.digest == digests[copy.key]])
+            self._remove_copies([copy for copy in chunk.copies if copy.digest == digests[copy.key]])
 
     async def _send_stray(self, replicas: list[int], key: bytes, digest: int) -> bool:
         """Send a stray to the `replicas` that lack it. True if none of them needs it any more."""

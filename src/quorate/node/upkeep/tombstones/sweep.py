@@ -110,7 +110,7 @@ class Sweep(Component):
                 for key in [*chunk.absent, *[copy.key for copy in chunk.copies if copy.key not in due]]:
                     self._due.remove(key)
                 self._due.commit()
-                await self._collect([(copy, due[copy.key]) for copy in chunk.copies if copy.key in due])
+                await self._process_due_records([(copy, due[copy.key]) for copy in chunk.copies if copy.key in due])
             # Charge the rate limiter only one operation, or the sweep could fall behind the clients' deletes.
             await self._streamer.throttle(1)
 
@@ -140,7 +140,7 @@ class Sweep(Component):
                 log.error("a stored record has a valid checksum, but cannot be decoded (key %r)", copy.key)
         return due
 
-    async def _collect(self, due: list[tuple[Copy, Record]]) -> None:
+    async def _process_due_records(self, due: list[tuple[Copy, Record]]) -> None:
         horizon_ms = self._collector.horizon_ms()
         dead: list[tuple[Copy, Record]] = []
         hashes: list[bytes] = []

@@ -83,7 +83,7 @@ class WaitingProofs:
         self._proofs.append(proof)
         for partition in proof.partitions:
             self._by_partition.setdefault(partition, []).append(proof)
-        self._count(proof, 1)
+        self._adjust_totals(proof, 1)
 
     def is_due(self, now_ms: float) -> bool:
         return bool(self._proofs) and self._proofs[0].due_ms <= now_ms
@@ -96,7 +96,7 @@ class WaitingProofs:
         proof = self._proofs.popleft()
         for partition in proof.partitions:
             del self._by_partition[partition][0]
-        self._count(proof, -1)
+        self._adjust_totals(proof, -1)
         return proof
 
     def digests_between(self, lowest: bytes, highest: bytes, ring_version: int) -> set[int]:
@@ -109,7 +109,7 @@ class WaitingProofs:
         }
         return {digest for proof in found for _, digest in proof.entries()}
 
-    def _count(self, proof: Proof, sign: int) -> None:
+    def _adjust_totals(self, proof: Proof, sign: int) -> None:
         self.size_bytes += sign * proof.size_bytes
         self.records += sign * proof.count
         self.overdue += sign * proof.overdue

@@ -48,7 +48,7 @@ class Staleness(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._cache: dict[_Kind, _ComputedFigures] = {}
+        self._figures_by_kind: dict[_Kind, _ComputedFigures] = {}
         self._waiting: list[tuple[bytes, Reply]] = []
         self._running = False
 
@@ -72,21 +72,23 @@ class Staleness(Component):
     async def _compute_queued(self) -> None:
         while self._waiting:
             bucket, reply = self._waiting.pop(0)
-            reply(await self._answer(bucket))
+            reply(await self._estimate_staleness(bucket))
         self._running = False
 
-    async def _answer(self, bucket: bytes) -> Admin | Failure:
+    async def _estimate_staleness(self, bucket: bytes) -> Admin | Failure:
         view = self._view.bucket(bucket)
         kind = (view.properties.n, view.synced)
         now_ms = self._ports.clock.monotonic_ms()
-        self._cache = {known: found for known, found in self._cache.items() if now_ms - found.at_ms < STALENESS_KEPT_MS}
-        if kind not in self._cache:
+        self._figures_by_kind = {
+            known: found for known, found in self._figures_by_kind.items() if now_ms - found.at_ms < STALENESS_KEPT_MS
+        }
+        if kind not in self._figures_by_kind:
             reason = await self._compute(view, kind)
             if reason:
                 measured = self._peers.latencies.measured(now_ms, ())
                 return Admin({**self._head(bucket, view, measured), "ready": False, "reason": reason})
             now_ms = self._ports.clock.monotonic_ms()
-        found = self._cache[kind]
+        found = self._figures_by_kind[kind]
         trials = found.trials
         document = {
             **self._head(bucket, view, found.measured),
@@ -138,7 +140,7 @@ class Staleness(Component):
         while trials.done < STALENESS_TRIALS:
             trials.run(min(slice_trials, STALENESS_TRIALS - trials.done))
             await pause(self._ports, STALENESS_SLICE_PAUSE_MS)
-        self._cache[kind] = _ComputedFigures(self._ports.clock.monotonic_ms(), measured, trials)
+        self._figures_by_kind[kind] = _ComputedFigures(self._ports.clock.monotonic_ms(), measured, trials)
         return ""
 
     def _groups(self, view: BucketView) -> list[tuple[int, ...]]:

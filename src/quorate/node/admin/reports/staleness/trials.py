@@ -81,16 +81,18 @@ class Trials:
         """`commit` samples the duration of a local write. Each of `groups` has the links to the other replicas of one
         partition. All groups have the same size, and the trials use them in turn."""
         self.others = len(groups[0])
+        """The number of replicas besides the coordinator."""
         assert all(len(group) == self.others for group in groups)
         self.replicas = n = self.others + 1
         self.done = 0
+        """The number of trials that have run."""
         self.lag_counts = {(r, w): LagCounts() for r in range(1, n + 1) for w in range(1, n + 1) if r + w <= n}
         self.write_waits = [[0] * BUCKETS for _ in range(n)]
         """For each w, from 1: the histogram of how long puts wait for their acknowledgements."""
         self.read_waits = [[0] * BUCKETS for _ in range(n)]
         """For each r, from 1: the histogram of how long gets wait for other replicas."""
         self.reads_known = all(link.read_away is not None for group in groups for link in group)
-        self._commit = commit
+        self._draw_commit_ms = commit
         self._groups = groups
         self._random = random
 
@@ -101,7 +103,7 @@ class Trials:
 
     def _run_trial(self, group: Sequence[Link]) -> None:
         random = self._random
-        commit_ms = self._commit(random())
+        commit_ms = self._draw_commit_ms(random())
         visible_ms = [link.write_away(random()) for link in group]
         acknowledged_ms = [visible + link.write_back(random()) for visible, link in zip(visible_ms, group, strict=True)]
         for waits, answered_ms in zip(self.write_waits, sorted([commit_ms, *acknowledged_ms]), strict=True):
