@@ -170,6 +170,7 @@ class NodeProcess:
         self.running_process().send_signal(signal.SIGSTOP)
 
     def cont(self) -> None:
+        """Resume the process with SIGCONT."""
         self.running_process().send_signal(signal.SIGCONT)
 
     def close(self) -> None:
@@ -307,6 +308,8 @@ class Cluster:
 
 
 class MakeCluster(Protocol):
+    """The type of the fixture `make_cluster`."""
+
     def __call__(
         self, nodes: int = 3, engine: str = "rocksdb", password: str | None = None, patient: bool = False
     ) -> Cluster: ...

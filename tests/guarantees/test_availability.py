@@ -36,7 +36,7 @@ def percentile(latencies: list[float], share: float) -> float:
     return sorted(latencies)[int(len(latencies) * share)]
 
 
-def load(
+def run_load(
     cluster: SmallCluster, coordinators: list[int], rounds: int, replicas_only: bool = False
 ) -> tuple[list[float], int]:
     """Send a get or put each millisecond, rotating over keys and coordinators. Returns the latencies and the
@@ -69,10 +69,10 @@ def load(
 def test_p99_stays_within_three_times_normal_with_one_slow_node(delay_ms: int) -> None:
     cluster = SmallCluster(size=5)
     slow, *others = 5, 1, 2, 3, 4
-    healthy, _ = load(cluster, others, 2_000)
+    healthy, _ = run_load(cluster, others, 2_000)
     cluster.delay_ms = {slow: delay_ms}
-    load(cluster, others, 1_000)  # Run until the other nodes have detected the slow one.
-    latencies, failures = load(cluster, others, 4_000)
+    run_load(cluster, others, 1_000)  # Run until the other nodes have detected the slow one.
+    latencies, failures = run_load(cluster, others, 4_000)
     assert percentile(latencies, 0.99) <= 3 * percentile(healthy, 0.99)
     assert failures <= 0.001 * len(latencies)
     for number in others:
@@ -92,9 +92,9 @@ def test_p99_stays_within_three_times_normal_with_one_slow_node(delay_ms: int) -
 def test_no_request_waits_long_for_a_stopped_node_even_in_the_first_second() -> None:
     cluster = SmallCluster(size=5)
     stopped, *others = 5, 1, 2, 3, 4
-    load(cluster, others, 2_000)
+    run_load(cluster, others, 2_000)
     cluster.muted = {stopped}
-    latencies, failures = load(cluster, others, 1_000, replicas_only=True)
+    latencies, failures = run_load(cluster, others, 1_000, replicas_only=True)
     assert failures == 0
     assert max(latencies) <= SILENT_MS + (AGED_TICKS + 2) * TICK_MS, "four times less than until a request is retried"
     assert percentile(latencies, 0.97) <= 3
@@ -104,7 +104,7 @@ def test_no_request_waits_long_for_a_stopped_node_even_in_the_first_second() -> 
 def test_a_slow_node_that_recovers_is_used_again_and_catches_up() -> None:
     cluster = SmallCluster(size=5)
     cluster.delay_ms = {5: 400}
-    load(cluster, [1, 2, 3, 4], 2_000)
+    run_load(cluster, [1, 2, 3, 4], 2_000)
     cluster.delay_ms = {}
     cluster.world.run(20_000)
     for number in (1, 2, 3, 4):
@@ -143,7 +143,7 @@ def test_two_replicas_answer_a_read_of_a_busy_conflicts_none_key_while_the_third
 PUTS = 1_000
 
 
-def storm(cluster: SmallCluster, coordinator: int, per_ms: int = 1) -> list[object]:
+def send_many_puts(cluster: SmallCluster, coordinator: int, per_ms: int = 1) -> list[object]:
     replies: list[object] = []
     for index in range(PUTS):
         cluster.nodes[coordinator].put(PutRequest(b"b", b"k", b"%d" % index), replies.append)
@@ -169,16 +169,16 @@ def test_retries_to_slow_or_overloaded_replicas_add_at_most_10_percent_more_mess
         node = cluster.nodes[write_replicas[0]]
         node.load.retries.tokens = 1.0
         if shedding:
-            _shed(cluster)
+            _report_writes_as_overloaded(cluster)
         else:
             cluster.delay_ms = {write_replicas[1]: 60, write_replicas[2]: 60}
-        storm(cluster, write_replicas[0])
+        send_many_puts(cluster, write_replicas[0])
         assert node.ports.counters.get("writes_to_fallbacks", 0) <= 0.05 * PUTS + 1
         assert messages_sent(cluster, write_replicas[0]) <= 1.1 * 2 * PUTS + 2
         assert node.load.in_flight == node.load.in_flight_bytes == 0
 
 
-def _shed(cluster: SmallCluster) -> None:
+def _report_writes_as_overloaded(cluster: SmallCluster) -> None:
     transmit = cluster.transmit
 
     def shed(sender: int, target: int, message: PeerMessage) -> None:
@@ -197,7 +197,7 @@ def test_requests_that_a_coordinator_sheds_are_not_forwarded_to_all_other_nodes(
         cluster.nodes[home].load.in_flight_bytes = 1 << 40
     node = cluster.nodes[fallbacks[0]]
     node.load.retries.tokens = 1.0
-    replies = storm(cluster, fallbacks[0])
+    replies = send_many_puts(cluster, fallbacks[0])
     assert all(isinstance(reply, Failure) and reply.kind == "overloaded" for reply in replies)
     assert all(isinstance(reply, Failure) and reply.retry_after_ms > 0 for reply in replies)
     assert node.ports.counters["forwards"] <= 1.1 * PUTS
@@ -213,7 +213,7 @@ def test_full_hint_stores_cause_no_storm_of_put_retries() -> None:
     node = cluster.nodes[write_replicas[0]]
     node.load.retries.tokens = 1.0
     cluster.sent.clear()
-    replies = storm(cluster, write_replicas[0])
+    replies = send_many_puts(cluster, write_replicas[0])
     assert all(isinstance(reply, Failure) and reply.kind == "unknown" for reply in replies)
     hinted = sum(isinstance(message, HintedWrite) for _, _, message in cluster.sent)
     assert hinted <= 1.1 * 2 * PUTS, "one for each home, and hardly any second tries"
@@ -227,7 +227,7 @@ def test_an_overloaded_node_sheds_immediately_and_recovers_afterwards() -> None:
     cluster = SmallCluster(options=NodeOptions(in_flight_requests_max=64))
     cluster.delay_ms = {2: 40, 3: 40}
     begin_ms = cluster.world.now_ms
-    replies = storm(cluster, 1, per_ms=10)
+    replies = send_many_puts(cluster, 1, per_ms=10)
     shed = [reply for reply in replies if isinstance(reply, Failure)]
     served = [reply for reply in replies if isinstance(reply, PutResult)]
     assert len(shed) + len(served) == PUTS
@@ -236,7 +236,7 @@ def test_an_overloaded_node_sheds_immediately_and_recovers_afterwards() -> None:
     assert all(reply.kind == "overloaded" and reply.retry_after_ms > 0 for reply in shed)
     assert cluster.world.now_ms - begin_ms < 5_000
     cluster.delay_ms = {}
-    assert all(isinstance(reply, PutResult) for reply in storm(cluster, 1))
+    assert all(isinstance(reply, PutResult) for reply in send_many_puts(cluster, 1))
 
 
 # --- A joining node does not reduce the number of failures that the cluster tolerates. Compare scylladb#4488.
@@ -256,7 +256,7 @@ def key_of_each_partition(cluster: MembershipCluster) -> list[bytes]:
     return [found[partition] for partition in sorted(found)]
 
 
-def joining(stage: Stage, strict: bool = False) -> tuple[MembershipCluster, list[bytes]]:
+def run_join_until(stage: Stage, strict: bool = False) -> tuple[MembershipCluster, list[bytes]]:
     """Run a join up to `stage`. Each partition has one key with a value."""
     defaults = msgspec.structs.replace(default_properties(SIZE), strict=strict)
     cluster = MembershipCluster(SIZE, defaults=defaults)
@@ -291,7 +291,7 @@ def check_all_available(cluster: MembershipCluster, keys: list[bytes]) -> None:
 @pytest.mark.parametrize("strict", [False, True])
 @pytest.mark.parametrize("stage", STAGES)
 def test_all_keys_stay_available_if_a_joining_node_dies(stage: Stage, strict: bool) -> None:
-    cluster, keys = joining(stage, strict)
+    cluster, keys = run_join_until(stage, strict)
     cluster.kill(NEWCOMER)
     check_all_available(cluster, keys)
     assert cluster.stage(1) == stage or stage == Stage.READ_NEW, "the plan waits for it, the clients do not"
@@ -304,7 +304,7 @@ def test_all_keys_stay_available_if_a_joining_node_dies(stage: Stage, strict: bo
 @pytest.mark.parametrize("other", range(1, SIZE + 1))
 @pytest.mark.parametrize("stage", STAGES)
 def test_all_keys_stay_available_if_a_joining_node_and_a_member_die(stage: Stage, other: int) -> None:
-    cluster, keys = joining(stage)
+    cluster, keys = run_join_until(stage)
     cluster.kill(NEWCOMER)
     cluster.kill(other)
     check_all_available(cluster, keys)
@@ -318,7 +318,7 @@ def test_all_keys_stay_available_if_a_joining_node_and_a_member_die(stage: Stage
 def test_a_dead_joining_node_does_not_prevent_aborting_the_plan() -> None:
     """The newcomer has no vote until it serves reads, so three remaining nodes of six are a majority
     (`metadata.voters`)."""
-    cluster, _ = joining(Stage.READ_OLD)
+    cluster, _ = run_join_until(Stage.READ_OLD)
     for number in (NEWCOMER, 4, 5):
         cluster.kill(number)
     assert isinstance(cluster.abort(2), Admin)
@@ -344,6 +344,7 @@ class JoinTraffic:
         """The number of requests sent, by (node, stage)."""
 
     def ask(self, number: int) -> None:
+        """Send a get or a put, in turns, through this node."""
         if not self.cluster.introduced(number):
             return
         node, key = self.cluster.nodes[number], KEYS[self.begun % len(KEYS)]

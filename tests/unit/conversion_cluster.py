@@ -38,12 +38,14 @@ def begin_conversion(
 
 
 def request_conversion(cluster: MembershipCluster, node: int, conflicts: str, bucket: bytes = b"b", **more: str) -> Any:
+    """Ask a node to change `conflicts`, and return its reply."""
     replies = begin_conversion(cluster, node, conflicts, bucket, **more)
     cluster.run_until(lambda: bool(replies), "the change is answered", step_ms=1)
     return replies[0]
 
 
 def convert_bucket(cluster: MembershipCluster, conflicts: str, bucket: bytes = b"b") -> None:
+    """Change `conflicts`, and check that all running nodes have the new setting."""
     result = request_conversion(cluster, cluster.running()[0], conflicts, bucket)
     assert isinstance(result, Admin) and "becomes" not in result.document, result
     assert {conflicts_at(cluster, number) for number in cluster.running()} == {conflicts}
@@ -76,6 +78,7 @@ def converted_cluster(size: int = 3, conflicts: str = "siblings", **more: Any) -
 
 
 def add(amount: int) -> tuple[Change, ...]:
+    """Return the changes that add `amount` to a counter."""
     return (Change(ADD, COUNTER, amount),)
 
 

@@ -60,6 +60,7 @@ class MembershipCluster(SmallCluster):
         return found
 
     def _ask(self, candidate_id: str) -> None:
+        """Ask all running nodes to admit this candidate, and repeat that while it waits."""
         found = self.waiting.get(candidate_id)
         if found is None:
             return
@@ -107,6 +108,7 @@ class MembershipCluster(SmallCluster):
         return result
 
     def begin(self, node: int, change: MembershipChange) -> None:
+        """Commit a plan for this change, which must succeed."""
         result = self.commit(node, change)
         assert isinstance(result, Admin), result
 
@@ -126,6 +128,7 @@ class MembershipCluster(SmallCluster):
         self.run_until(self.steady, "the plan comes to its end, and everybody hears of it", limit_ms)
 
     def steady(self) -> bool:
+        """Return whether all running nodes use the same ring, with no plan in progress."""
         rings = [self.nodes[number].ring() for number in self.running()]
         return all(ring == rings[0] and ring.transition is None for ring in rings)
 
@@ -179,10 +182,12 @@ class MembershipCluster(SmallCluster):
             )
 
     def held(self, number: int) -> list[bytes]:
+        """Return the storage keys of the records in this node's engine."""
         self.nodes[number].storage.commits.flush()
         return sorted(key for space, key in self.engines[number].data if space == Space.DATA)
 
     def stock(self) -> None:
+        """Write a value to each of `KEYS`, on three replicas."""
         for key in KEYS:
             assert isinstance(self.put(1, key, b"v-" + key, w=3), PutResult)
         self.world.run(100)
@@ -214,6 +219,7 @@ def candidacy(index: int = 7, **changes: Any) -> Candidacy:
 
 
 def ask(cluster: MembershipCluster, message: Candidacy) -> CandidacyReply:
+    """Send a request to join to node 1, and return its reply."""
     replies: list[CandidacyReply] = []
     cluster.nodes[1].on_candidacy(message, replies.append)
     assert len(replies) == 1

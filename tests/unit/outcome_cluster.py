@@ -27,6 +27,7 @@ def outcome_cluster(size: int, conflicts: Any, **more: Any) -> MembershipCluster
 
 
 def execute(cluster: MembershipCluster, node: int, line: str) -> Any:
+    """Run a Redis command at a node, and return its reply."""
     session = session_of(cluster, node)
     session.connection.data_received(command(*line.split()))
     cluster.world.run(1)
@@ -53,6 +54,7 @@ def read_context(cluster: MembershipCluster, node: int) -> Context:
 
 
 def overwrite(cluster: MembershipCluster, times: int) -> None:
+    """Put `KEY` this many times, each with a new operation id."""
     for index in range(times):
         assert isinstance(cluster.put(cluster.replicas[0], KEY, b"later", operation=100 + index), PutResult)
 

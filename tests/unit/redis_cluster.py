@@ -49,6 +49,7 @@ class RedisCluster(MembershipCluster):
         return replies[0]
 
     def part(self, *side: int) -> None:
+        """Let messages in flight arrive, and cut these nodes off from all others."""
         self.world.run(50)
         self.isolate(*side)
         self.world.run(10)
@@ -73,6 +74,7 @@ def tagged_cluster(*properties: str) -> RedisCluster:
 
 
 def on_numbered_key(number: int, lines: str) -> str:
+    """Replace each `@` with the key `b:{k}<number>`."""
     return lines.replace("@", f"b:{{k}}{number}")
 
 
@@ -135,6 +137,7 @@ def hold_back(cluster: RedisCluster, sender: int, kinds: type | tuple[type, ...]
 
 
 def on_key(lines: str) -> str:
+    """Replace each `@` with the key `b:{k}`."""
     return lines.replace("@", "b:{k}")
 
 

@@ -61,6 +61,7 @@ def no_messages(sender: int, target: int, message: PeerMessage) -> bool:
 
 
 def pass_on(cluster: SmallCluster, sender: int, target: int, message: PeerMessage) -> None:
+    """The default interceptor: send the message unchanged."""
     cluster.send_on_link(sender, target, message)
 
 
@@ -99,6 +100,7 @@ class Wire:
         return cluster.world.now_ms if member in cluster.talking else cluster.heard_ms.get((self._number, member), 0.0)
 
     def exchanged(self, member: int) -> tuple[int, int]:
+        """Return the number of messages (sent to, received from) this member."""
         frames = self._cluster.frames
         return frames.get((self._number, member, "sent"), 0), frames.get((self._number, member, "received"), 0)
 

@@ -71,6 +71,8 @@ def definition(kinds: dict[str, str] | None = None, **more: Any) -> Document:
 
 
 class TableCluster(MembershipCluster):
+    """A cluster that takes requests of DynamoDB's API."""
+
     def __init__(self, size: int = 3, **more: Any) -> None:
         self._parts: dict[int, tuple[Database, Catalog]] = {}
         super().__init__(size, **more)

@@ -276,7 +276,7 @@ def test_a_node_that_loses_power_during_a_plan_resumes_it(victim: str, stage: St
 # --- A newcomer whose plan is aborted hands over its writes.
 
 
-def joining() -> MembershipCluster:
+def begin_second_node_join() -> MembershipCluster:
     cluster = MembershipCluster(1, defaults=BucketProperties(n=1, r=1, w=1))
     cluster.wait_to_join(2)
     cluster.begin(1, MembershipChange("join", "n2"))
@@ -284,7 +284,7 @@ def joining() -> MembershipCluster:
 
 
 def test_a_node_whose_join_was_aborted_hands_over_its_acknowledged_writes() -> None:
-    cluster = joining()
+    cluster = begin_second_node_join()
     cluster.run_until(lambda: 2 in cluster.nodes and cluster.stage(2) == Stage.READ_OLD, "it takes writes", step_ms=1)
     cluster.cut(1, 2)
     written = {key: cluster.put(2, key, b"new", bucket=b"notes") for key in KEYS}
@@ -303,7 +303,7 @@ def test_a_node_whose_join_was_aborted_hands_over_its_acknowledged_writes() -> N
 
 
 def test_a_joining_node_acknowledges_no_write_before_it_has_connected() -> None:
-    cluster = joining()
+    cluster = begin_second_node_join()
     cluster.run_until(lambda: 2 in cluster.nodes and cluster.stage(2) == Stage.CONNECT, "it starts")
     cluster.cut(1, 2)
     for key in KEYS:
@@ -337,7 +337,7 @@ def reconnect(cluster: MembershipCluster) -> None:
             cluster.connect(one, other)
 
 
-def force(cluster: MembershipCluster, **more: bool) -> Admin | Failure:
+def force_out_lost_members(cluster: MembershipCluster, **more: bool) -> Admin | Failure:
     result: Admin | Failure = cluster.call(
         lambda reply: cluster.nodes[1].force([f"n{number}" for number in LOST], reply, **more)
     )
@@ -345,18 +345,18 @@ def force(cluster: MembershipCluster, **more: bool) -> Admin | Failure:
 
 
 def force_and_wait(cluster: MembershipCluster) -> None:
-    assert isinstance(force(cluster), Admin)
+    assert isinstance(force_out_lost_members(cluster), Admin)
     rings = [cluster.nodes[number].ring for number in (1, 2)]
     cluster.run_until(lambda: all(len(ring().members) == 2 for ring in rings), "the two go on alone")
 
 
 def test_members_that_still_respond_cannot_be_declared_lost() -> None:
     cluster = MembershipCluster(5)
-    refused = force(cluster)
+    refused = force_out_lost_members(cluster)
     assert isinstance(refused, Failure) and refused.kind == "caller"
     assert "n3, n4, n5 are running" in refused.message and "--even-if-running" in refused.message
     assert cluster.ring_now().transition is None
-    assert isinstance(force(cluster, even_if_running=True), Admin)
+    assert isinstance(force_out_lost_members(cluster, even_if_running=True), Admin)
 
 
 @pytest.mark.parametrize(

@@ -42,7 +42,7 @@ from tests.unit.small_cluster import messages_to, no_messages
 # --- Increments and members that have expired with a concurrent string stay expired when that string is dropped.
 
 
-def merged(one_side: str, other_side: str) -> RedisCluster:
+def cluster_after_partition(one_side: str, other_side: str) -> RedisCluster:
     cluster = tagged_cluster()
     cluster.part(cluster.first, cluster.fallback)
     assert not isinstance(cluster.call(cluster.second, on_numbered_key(0, one_side)), Exception)
@@ -58,7 +58,7 @@ def merged(one_side: str, other_side: str) -> RedisCluster:
 def test_a_bucket_conversion_does_not_revive_expired_elements_beside_a_later_tombstone(
     conflicts: str, addition: str
 ) -> None:
-    cluster = merged("SET @ 100 EX 2; wait 50", f"INCR @; DEL @; {addition}")
+    cluster = cluster_after_partition("SET @ 100 EX 2; wait 50", f"INCR @; DEL @; {addition}")
     assert cluster.call(cluster.first, on_numbered_key(0, "EXISTS @")) == 0
     convert(cluster, conflicts)
     assert [cluster.call(node, on_numbered_key(0, "EXISTS @")) for node in cluster.nodes] == [0] * 4
@@ -67,7 +67,7 @@ def test_a_bucket_conversion_does_not_revive_expired_elements_beside_a_later_tom
 
 @to_single_values
 def test_a_value_written_after_an_expiry_survives_a_conversion(conflicts: str) -> None:
-    cluster = merged("SET @ 100 EX 2; wait 50", "INCR @; DEL @; SADD @ a; wait 2500; SADD @ b")
+    cluster = cluster_after_partition("SET @ 100 EX 2; wait 50", "INCR @; DEL @; SADD @ a; wait 2500; SADD @ b")
     before = cluster.call(cluster.first, on_numbered_key(0, "SMEMBERS @"))
     convert(cluster, conflicts)
     assert b"b" in before and cluster.call(cluster.first, on_numbered_key(0, "SMEMBERS @")) == before
@@ -119,7 +119,7 @@ COLLECTIONS = pytest.mark.parametrize(
 )
 
 
-def partly_expired(
+def with_partly_expired_members(
     command: str, expired: int, live: int, cluster: RedisCluster | None = None
 ) -> tuple[RedisCluster, Any]:
     cluster = with_later_string(
@@ -146,7 +146,7 @@ def test_a_bucket_conversion_does_not_revive_expired_increments_beside_a_later_s
 def test_a_converted_collection_keeps_exactly_its_live_members(
     conflicts: str, command: str, expired: int, live: int
 ) -> None:
-    cluster, before = partly_expired(command, expired, live)
+    cluster, before = with_partly_expired_members(command, expired, live)
     convert(cluster, conflicts)
     assert agreed_reply(cluster, READS[command]) == before
     assert cluster.call(cluster.first, on_numbered_key(0, add_members_command(command, "old", 1))) == 1
@@ -191,7 +191,7 @@ def test_a_sibling_written_after_the_conversion_scan_does_not_revive_expired_ele
 @pytest.mark.slow
 def test_a_stalled_bucket_conversion_finishes_after_its_pages_were_garbage_collected() -> None:
     cluster = tagged_cluster()
-    _, before = partly_expired("SADD", 3_000, 200, cluster)
+    _, before = with_partly_expired_members("SADD", 3_000, 200, cluster)
     stall_conversion_scan(cluster, cluster.second)
     cluster.call(cluster.first, "KV.BUCKET b conflicts=lww")
     cluster.world.run(PAGES_STAGED_MS + PAGES_KEPT_MS)
@@ -221,7 +221,7 @@ def test_a_restore_does_not_revive_expired_increments(conflicts: str, source: So
 def test_a_restored_collection_has_exactly_its_live_members(
     conflicts: str, command: str, expired: int, live: int
 ) -> None:
-    cluster, before = partly_expired(command, expired, live)
+    cluster, before = with_partly_expired_members(command, expired, live)
     target = tagged_cluster(f"conflicts={conflicts}")
     target.world.run(15_000)
     for node, source in ((target.fallback, None), (target.first, Source.WRITABLE)):
@@ -233,7 +233,7 @@ def test_a_restored_collection_has_exactly_its_live_members(
 @to_single_values
 @pytest.mark.parametrize("expired", [3, 200])
 def test_a_merging_restore_keeps_members_whose_ttl_changed_after_the_backup(conflicts: str, expired: int) -> None:
-    cluster, _ = partly_expired("SADD", expired, 2)
+    cluster, _ = with_partly_expired_members("SADD", expired, 2)
     backup = backup_of(cluster)
     record = decode_record(backup[-1][2])
     persisted = replace(record, siblings=[with_own_expiry(one, 0, 0) for one in record.siblings])
@@ -412,12 +412,12 @@ def test_a_key_made_permanent_ignores_a_later_bucket_ttl(conflicts: str) -> None
 ROUTES = [("lww",), ("siblings",), ("lww", "none"), ("siblings", "none", "lww")]
 
 
-def backed_up(cluster: MembershipCluster) -> bytes:
+def back_up_record(cluster: MembershipCluster) -> bytes:
     [(_, body)] = merged_records([[(b"k", body)] for body in cluster.bodies(b"k") if body])
     return body
 
 
-def merge(cluster: MembershipCluster, body: bytes, source: Source, node: int = 1) -> Any:
+def merge_backup(cluster: MembershipCluster, body: bytes, source: Source, node: int = 1) -> Any:
     return cluster.call(lambda reply: cluster.nodes[node].restore([(b"b", b"k", body)], reply, source))
 
 
@@ -436,7 +436,7 @@ def with_lost_proposal(later: PutRequest) -> tuple[MembershipCluster, bytes]:
     cluster.put(first, b"k", changes=add(1000))
     with undecided_at(cluster, first):
         cluster.put(first, b"k", changes=add(1))
-    backup = backed_up(cluster)
+    backup = back_up_record(cluster)
     migrate(cluster, second, third)
     assert isinstance(cluster.call(partial(cluster.nodes[second].put, later)), PutResult)
     cluster.come_back(first)
@@ -444,18 +444,18 @@ def with_lost_proposal(later: PutRequest) -> tuple[MembershipCluster, bytes]:
     return cluster, backup
 
 
-def after_a_delete(route: tuple[str, ...], source: Source) -> list[bytes]:
+def values_after_delete_and_merge(route: tuple[str, ...], source: Source) -> list[bytes]:
     cluster, backup = with_lost_proposal(PutRequest(b"b", b"k", delete=True))
     for conflicts in route:
         convert_bucket(cluster, conflicts)
-    assert isinstance(merge(cluster, backup, source), Admin)
+    assert isinstance(merge_backup(cluster, backup, source), Admin)
     return agreed_values(cluster)
 
 
 @pytest.mark.parametrize("route", ROUTES)
 @pytest.mark.parametrize("source", [Source.OWN_REGISTERS, Source.REGISTERS])
 def test_an_unchosen_paxos_proposal_does_not_outlive_a_delete(route: tuple[str, ...], source: Source) -> None:
-    assert after_a_delete(route, source) == []
+    assert values_after_delete_and_merge(route, source) == []
 
 
 @pytest.mark.extended
@@ -469,18 +469,18 @@ def test_the_tests_catch_a_merge_that_revives_an_unchosen_paxos_proposal(route: 
 def test_an_unchosen_proposal_does_not_change_a_converted_key() -> None:
     cluster, backup = with_lost_proposal(PutRequest(b"b", b"k", condition=IF_ABSENT, operation=5, repeated=True))
     convert_bucket(cluster, "lww")
-    assert isinstance(merge(cluster, backup, Source.OWN_REGISTERS), Admin)
+    assert isinstance(merge_backup(cluster, backup, Source.OWN_REGISTERS), Admin)
     assert agreed_values(cluster) == [b"1000"]
 
 
 @pytest.mark.parametrize("conflicts", ["lww", "siblings", "none"])
 def test_restoring_a_later_backup_of_another_cluster_replaces_an_earlier_restore(conflicts: str) -> None:
     old, backup = with_lost_proposal(PutRequest(b"b", b"k", changes=add(20)))
-    decided = backed_up(old)
+    decided = back_up_record(old)
     old.put(1, b"k", changes=add(300))
     new = converted_cluster(3, conflicts)
-    for body, value in ((decided, b"1020"), (backup, b"1020"), (backed_up(old), b"1320"), (decided, b"1320")):
-        assert isinstance(merge(new, body, Source.REGISTERS), Admin)
+    for body, value in ((decided, b"1020"), (backup, b"1020"), (back_up_record(old), b"1320"), (decided, b"1320")):
+        assert isinstance(merge_backup(new, body, Source.REGISTERS), Admin)
         assert agreed_values(new) == [value]
 
 
@@ -488,12 +488,12 @@ def test_a_deleted_value_stays_deleted_after_a_restore_shortens_its_version_vect
     cluster = converted_cluster(3, "lww")
     actors = [make_actor(1, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX + 2)]
     backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
-    merge(cluster, backup, Source.WRITABLE)
+    merge_backup(cluster, backup, Source.WRITABLE)
     assert agreed_values(cluster) == [b"7"]
     convert_bucket(cluster, "none")
     cluster.delete(1, b"k", None)
     convert_bucket(cluster, "lww")
-    assert merge(cluster, backup, Source.WRITABLE) == Admin({"restored": 0, "deleted_since": 1})
+    assert merge_backup(cluster, backup, Source.WRITABLE) == Admin({"restored": 0, "deleted_since": 1})
     assert agreed_values(cluster) == []
 
 
@@ -502,7 +502,7 @@ def test_a_restored_record_with_a_long_version_vector_merges_with_a_new_write() 
     actors = [make_actor(1 + epoch % 3, epoch) for epoch in range(1, CLOCK_ENTRIES_MAX)]
     backup = encode_record(Record(dict.fromkeys(actors, 1), [], (Element(COUNTER, actors[0], 1, 1 << 16, 7),)))
     cluster.put(1, b"k", changes=add(10))
-    merge(cluster, backup, Source.WRITABLE)
+    merge_backup(cluster, backup, Source.WRITABLE)
     assert agreed_values(cluster) == [b"17"]
 
 
@@ -516,11 +516,11 @@ def test_a_restore_keeps_a_sibling_whose_ttl_was_removed_after_the_backup(confli
     cluster.put(1, b"k", b"earlier", seen, operation=operation)
     cluster.put(1, b"k", b"later", seen, ttl_ms=5_000)
     cluster.world.run(10)
-    backup = backed_up(cluster)
+    backup = back_up_record(cluster)
     cluster.call(partial(cluster.nodes[1].change_expiry, ExpiryRequest(b"b", b"k")))
     convert_bucket(cluster, conflicts)
     cluster.world.run(6_000)
-    assert isinstance(merge(cluster, backup, Source.WRITABLE), Admin)
+    assert isinstance(merge_backup(cluster, backup, Source.WRITABLE), Admin)
     assert agreed_values(cluster) == [b"later"]
 
 
@@ -529,7 +529,7 @@ def test_a_merging_restore_waits_for_the_replicas_that_may_have_a_later_write() 
     assert isinstance(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})), Admin)
     cluster.until_steady()
     cluster.kill(3)
-    refused = merge(cluster, encode_record(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")])), Source.REGISTERS)
+    refused = merge_backup(cluster, encode_record(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")])), Source.REGISTERS)
     assert isinstance(refused, Failure) and refused.kind == "unavailable"
     assert not any(cluster.bodies(b"k"))
 

@@ -28,7 +28,7 @@ from tests.unit.redis_cluster import on_numbered_key, tagged_cluster
 # --- The replies and the final value fit one serial order.
 
 
-def begin(cluster: SlowLinks, node: int, line: str, wait_ms: float = 5) -> ClusterClient:
+def begin_command(cluster: SlowLinks, node: int, line: str, wait_ms: float = 5) -> ClusterClient:
     client = ClusterClient(cluster, server_of(cluster, node))
     client.send(*on_numbered_key(0, line).split())
     cluster.world.run(wait_ms)
@@ -65,7 +65,7 @@ def test_a_put_and_an_increment_that_each_see_the_other_are_serialized(
     first, third = cluster.first, third_of(cluster)
     cluster.call(first, on_numbered_key(0, f"{before}; wait 20"))
     cluster.held = {(third, first): []}
-    putter, writer = begin(cluster, third, put), begin(cluster, first, write)
+    putter, writer = begin_command(cluster, third, put), begin_command(cluster, first, write)
     cluster.release(third, first)
     assert int(writer.receive()) == reply and not isinstance(putter.receive(), Exception)
     assert agreed_reply(cluster, "GET @") == left
@@ -75,9 +75,9 @@ def test_a_put_and_an_increment_that_each_see_the_other_are_serialized(
 def test_an_increment_builds_on_a_put_that_completes_between_its_read_and_its_write(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     first, second, third = cluster.first, cluster.second, third_of(cluster)
-    writer = begin(cluster, first, "INCR @", 1.5)
+    writer = begin_command(cluster, first, "INCR @", 1.5)
     cluster.held = {(first, second): [], (first, third): [], (third, first): []}
-    assert not isinstance(begin(cluster, third, "SET @ 100").receive(), Exception)
+    assert not isinstance(begin_command(cluster, third, "SET @ 100").receive(), Exception)
     for link in list(cluster.held):
         cluster.release(*link)
     assert (writer.receive(), agreed_reply(cluster, "GET @")) == (101, b"101")
@@ -95,7 +95,7 @@ def test_an_increment_that_begins_between_the_rounds_of_a_put_builds_on_that_put
     cluster.world.run(3)
     assert puts == 1 or cluster.count_sent(WriteBatch)
     del cluster.held[first, third]
-    writer = begin(cluster, first, "INCR @")
+    writer = begin_command(cluster, first, "INCR @")
     cluster.release(second, third)
     assert (writer.receive(), agreed_reply(cluster, "GET @")) == (101, b"101")
 
@@ -107,10 +107,10 @@ def test_an_increment_builds_on_a_put_that_its_coordinator_has_missed(conflicts:
     first, third = cluster.first, third_of(cluster)
     cluster.call(first, on_numbered_key(0, "INCRBY @ 8; wait 3"))
     cluster.held = {(third, first): [], (cluster.fallback, first): []}
-    assert not isinstance(begin(cluster, third, "KV.PUT @ 100 OP 7").receive(), Exception)
+    assert not isinstance(begin_command(cluster, third, "KV.PUT @ 100 OP 7").receive(), Exception)
     if not is_silent:
         del cluster.held[third, first]
-    assert begin(cluster, first, "INCR @").receive() == 101
+    assert begin_command(cluster, first, "INCR @").receive() == 101
 
 
 @always_writable

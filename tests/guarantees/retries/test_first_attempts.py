@@ -177,7 +177,7 @@ def after_a_failure(conflicts: str = "siblings", clients: int = CLIENTS, **more:
     return cluster
 
 
-def listed(cluster: RedisCluster) -> int:
+def count_listed_operations(cluster: RedisCluster) -> int:
     record = record_at(cluster, cluster.second, b"{k}")
     return max(len(sibling.ended) for sibling in record.siblings)
 
@@ -249,10 +249,10 @@ def test_a_keys_list_of_retried_operation_ids_shrinks_once_all_attempts_have_arr
     cluster = after_a_failure()
     assert values_after_healing(cluster) == {(b"50",)}
     cluster.call(cluster.second, "wait 181000; SET b:{k} early")
-    assert listed(cluster) > CLIENTS
+    assert count_listed_operations(cluster) > CLIENTS
     cluster.pass_time_in_touch()
     cluster.call(cluster.second, line)
-    assert listed(cluster) < retention.SHORT_LIST_MAX
+    assert count_listed_operations(cluster) < retention.SHORT_LIST_MAX
 
 
 @pytest.mark.sources
@@ -372,7 +372,7 @@ def test_an_unmarked_retry_of_a_deleted_put_has_an_unknown_outcome_after_all_nod
 ORDERS = pytest.mark.parametrize("nodes", list(permutations((1, 2, 3))))
 
 
-def apart() -> MembershipCluster:
+def three_isolated_nodes() -> MembershipCluster:
     cluster = converted_cluster()
     cluster.isolate(1)
     cluster.isolate(2)
@@ -393,7 +393,7 @@ def heal(cluster: MembershipCluster) -> None:
 @to_single_values
 @ORDERS
 def test_a_late_attempt_does_not_replace_the_value_that_reads_return(conflicts: str, nodes: tuple[int, ...]) -> None:
-    cluster = apart()
+    cluster = three_isolated_nodes()
     put_alone(cluster, nodes[0], b"retried", operation=7)
     put_alone(cluster, nodes[1], b"latest")
     put_alone(cluster, nodes[2], b"retried", operation=7)
@@ -417,7 +417,7 @@ def test_a_late_attempt_does_not_bring_back_a_removed_ttl(conflicts: str, nodes:
     assert cluster.values(1, b"k") == [b"v"]
 
 
-def stored(cluster: MembershipCluster, node: int) -> Record:
+def stored_record(cluster: MembershipCluster, node: int) -> Record:
     found = cluster.nodes[node].storage.records.read(stored_key(cluster, b"k"))
     return Record({}, []) if found is None else decode_record(found[2])
 
@@ -429,7 +429,7 @@ def delay_second_round(cluster: MembershipCluster, late: int) -> None:
         """True if the message changes the record without a new event."""
         if not isinstance(message, Write):
             return False
-        old, new = stored(cluster, late), decode_record(message.body)
+        old, new = stored_record(cluster, late), decode_record(message.body)
         return new != old and new.clock == old.clock
 
     def is_delayed(sender: int, target: int, message: PeerMessage) -> bool:
@@ -459,10 +459,10 @@ def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(
     cluster.nodes[late].put(PutRequest(b"b", b"k", b"v", operation=7, timeout_ms=5_000), replies.append)
     begin_conversion(cluster, other, conflicts)
     cluster.world.run(100)
-    before = stored(cluster, other)
+    before = stored_record(cluster, other)
     cluster.release_held()
     cluster.until_steady()
     assert isinstance(replies[0], PutResult)
     assert cluster.values(1, b"k") == [b"v"]
     # A replica may receive the second round only after it has switched to the new `conflicts` setting.
-    assert sync(resolve_last_write_wins(before), stored(cluster, late)).siblings
+    assert sync(resolve_last_write_wins(before), stored_record(cluster, late)).siblings

@@ -89,23 +89,25 @@ def no_background(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(late_attempts, "_PASS_INTERVAL_MS", EXPIRED_KEPT_MS)
 
 
-def update(cluster: MembershipCluster, node: int, times: int = WRITES, r: int = 0) -> None:
+def replace_repeatedly(cluster: MembershipCluster, node: int, times: int = WRITES, r: int = 0) -> None:
     for number in range(times):
         context = cluster.get(node, KEY, r).context
         assert isinstance(cluster.put(node, KEY, b"new", context, operation=1_000 + number), PutResult)
 
 
-def replaced(conflicts: str = "siblings", side: str = "replica") -> tuple[RedisCluster, list[int], list[int]]:
+def partitioned_with_replaced_put(
+    conflicts: str = "siblings", side: str = "replica"
+) -> tuple[RedisCluster, list[int], list[int]]:
     cluster, near, far = partitioned(conflicts, side)
     put_on_both_sides(cluster, near, far)
-    update(cluster, near[0])
+    replace_repeatedly(cluster, near[0])
     return cluster, near, far
 
 
 @always_writable
 @pytest.mark.parametrize("side", SIDES)
 def test_a_late_retry_does_not_revive_a_replaced_value(conflicts: str, side: str) -> None:
-    cluster, _, _ = replaced(conflicts, side)
+    cluster, _, _ = partitioned_with_replaced_put(conflicts, side)
     assert values_after_heal(cluster) == {(b"new",)}
     assert len(set(cluster.bodies(KEY)) - {None}) == 1
 
@@ -131,7 +133,7 @@ def test_the_planted_bug_of_not_storing_replaced_operation_ids_is_caught() -> No
 def test_a_late_retry_does_not_make_a_replaced_value_visible_to_any_command(
     conflicts: str, line: str, reply: bytes
 ) -> None:
-    cluster, _, far = replaced(conflicts, "fallbacks")
+    cluster, _, far = partitioned_with_replaced_put(conflicts, "fallbacks")
     cluster.heal()
     cluster.world.run(5_000)
     assert cluster.call(far[0], line) == reply
@@ -139,14 +141,14 @@ def test_a_late_retry_does_not_make_a_replaced_value_visible_to_any_command(
 
 @always_writable
 def test_a_late_retry_does_not_revive_a_deleted_key(conflicts: str) -> None:
-    cluster, near, _ = replaced(conflicts)
+    cluster, near, _ = partitioned_with_replaced_put(conflicts)
     assert cluster.call(near[0], "DEL b:{k}") == 1
     assert values_after_heal(cluster) == {()}
 
 
 @pytest.mark.usefixtures("no_background")
 def test_a_late_retry_does_not_make_an_expired_key_appear_in_listings() -> None:
-    cluster, near, far = replaced("lww", "fallbacks")
+    cluster, near, far = partitioned_with_replaced_put("lww", "fallbacks")
     assert isinstance(cluster.put(near[0], KEY, b"new", cluster.get(near[0], KEY).context, ttl_ms=10), PutResult)
     cluster.heal()
     cluster.world.run(5_000)
@@ -173,7 +175,7 @@ def test_one_write_can_replace_more_siblings_than_its_list_of_operation_ids_hold
     cluster, near, far = partitioned()
     for operation in range(1, WRITES):
         put_on_both_sides(cluster, near, far, operation, context=EMPTY_CONTEXT)
-    update(cluster, near[0], 1)
+    replace_repeatedly(cluster, near[0], 1)
     assert values_after_heal(cluster) == {(b"new",)}
 
 
@@ -182,7 +184,7 @@ def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, valu
     cluster, near, far = partitioned(conflicts)
     cluster.put(near[0], KEY, b"other", operation=PUT + 1)
     assert isinstance(retry(cluster, far[0]), PutResult)
-    update(cluster, near[0])
+    replace_repeatedly(cluster, near[0])
     assert values_after_heal(cluster) == {values}
     cluster.world.run(5_000)
     asked = cluster.count_sent(DeduplicationAsk)
@@ -193,7 +195,7 @@ def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, valu
 @pytest.mark.parametrize("side", SIDES)
 @pytest.mark.parametrize("lost", [0, 1])
 def test_a_late_retry_is_recognised_even_if_only_one_node_that_saw_the_put_is_running(side: str, lost: int) -> None:
-    cluster, near, _ = replaced("siblings", side)
+    cluster, near, _ = partitioned_with_replaced_put("siblings", side)
     for node in near:
         cluster.kill(node)
     cluster.come_back(near[1 - lost])
@@ -203,7 +205,7 @@ def test_a_late_retry_is_recognised_even_if_only_one_node_that_saw_the_put_is_ru
 
 
 def test_a_late_retry_stays_hidden_if_all_nodes_restart_before_they_have_checked_it() -> None:
-    cluster, near, far = replaced("siblings", "fallbacks")
+    cluster, near, far = partitioned_with_replaced_put("siblings", "fallbacks")
     heal_until_writes_meet(cluster, far)
     for node in cluster.nodes.copy():
         cluster.kill(node)
@@ -221,7 +223,7 @@ def test_a_late_retry_stays_hidden_if_all_nodes_restart_before_they_have_checked
 )
 @pytest.mark.usefixtures("no_background")
 def test_a_bucket_conversion_keeps_the_value_that_replaced_a_late_retry(before: str, after: str) -> None:
-    cluster, _, far = replaced(before, "fallbacks")
+    cluster, _, far = partitioned_with_replaced_put(before, "fallbacks")
     heal_until_writes_meet(cluster, far)
     assert not isinstance(cluster.call(far[0], f"KV.BUCKET b conflicts={after}"), Exception)
     cluster.until_steady()
@@ -232,7 +234,7 @@ def test_a_bucket_conversion_keeps_the_value_that_replaced_a_late_retry(before: 
 def test_a_fallback_does_not_apply_a_late_retry_over_later_writes(conflicts: str) -> None:
     cluster, near, _ = partitioned(conflicts, "fallbacks")
     cluster.put(near[0], KEY, b"old", operation=PUT)
-    update(cluster, near[0])
+    replace_repeatedly(cluster, near[0])
     assert retry(cluster, near[1]).kind == "unknown"
     assert cluster.values(near[0], KEY) == [b"new"]
     assert isinstance(retry(cluster, near[1], PUT + 1), PutResult)
@@ -244,7 +246,7 @@ def test_a_late_retry_does_not_revive_a_replaced_value_in_another_region() -> No
     cluster.postpones = between_regions(400)
     assert isinstance(cluster.put(EU, KEY, b"old", operation=PUT), PutResult)
     assert isinstance(cluster.put(US, KEY, b"old", operation=PUT, repeated=True, age_ms=50), PutResult)
-    update(cluster, EU)
+    replace_repeatedly(cluster, EU)
     for _ in range(20):
         cluster.world.run(100)
         assert cluster.values(EU, KEY) == [b"new"]
@@ -264,7 +266,7 @@ def race_with_second_round(cluster: SlowLinks, line: str, writes: int) -> list[l
     cluster.part(setter)
     cluster.held.clear()
     assert cluster.values(editor, KEY) == [b"u", b"v"]
-    update(cluster, editor, writes)
+    replace_repeatedly(cluster, editor, writes)
     cluster.heal()
     cluster.world.run(5_000)
     return [cluster.values(node, KEY, r=3) for node in cluster.nodes]
@@ -290,7 +292,7 @@ def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(li
     cluster.held = {link: [] for node in (editor, other, fallback) for link in ((setter, node), (node, setter))}
     put = cluster.begin(setter, line)
     cluster.deliver(setter, editor)
-    update(cluster, editor, ENDED_MAX + 4, r=1)
+    replace_repeatedly(cluster, editor, ENDED_MAX + 4, r=1)
     cluster.deliver(setter, other)
     cluster.deliver(other, setter)
     for link in list(cluster.held):
@@ -316,7 +318,7 @@ def test_a_retry_is_checked_with_peers_once_and_not_again_for_each_increment() -
     cluster, near, far = partitioned("lww")
     cluster.put(near[0], KEY, b"other", operation=PUT + 1)
     cluster.put(far[0], KEY, b"5", operation=PUT, repeated=True, age_ms=5)
-    update(cluster, near[0])
+    replace_repeatedly(cluster, near[0])
     assert values_after_heal(cluster) == {(b"5",)}
     asked = cluster.count_sent(DeduplicationAsk)
     assert cluster.call(far[0], "INCR b:{k}; INCR b:{k}; wait 1000; INCR b:{k}") == 8
@@ -325,7 +327,7 @@ def test_a_retry_is_checked_with_peers_once_and_not_again_for_each_increment() -
 
 @pytest.mark.usefixtures("no_background")
 def test_a_node_that_cannot_store_the_result_of_a_retry_check_asks_again() -> None:
-    cluster, _, far = replaced("lww", "fallbacks")
+    cluster, _, far = partitioned_with_replaced_put("lww", "fallbacks")
     cluster.heal()
     cluster.world.run(5_000)
     cluster.engines[far[0]].failure = StorageError("broken")
@@ -337,7 +339,7 @@ def test_a_late_retry_stays_hidden_even_if_a_hint_holds_it_for_a_long_time() -> 
     cluster, near, far = partitioned("siblings", "fallbacks")
     near, far = far, near
     put_on_both_sides(cluster, near, far)
-    update(cluster, near[0])
+    replace_repeatedly(cluster, near[0])
     for free, wait_ms in (0.0, 3 * EXPIRED_KEPT_MS), (0.5, 60_000):
         for node in near:
             cluster.engines[node].free = free
@@ -349,7 +351,7 @@ def test_a_late_retry_stays_hidden_even_if_a_hint_holds_it_for_a_long_time() -> 
 
 @pytest.mark.slow
 def test_replaced_operations_are_remembered_through_a_long_partition_and_dropped_after_it() -> None:
-    cluster, _, _ = replaced("siblings", "fallbacks")
+    cluster, _, _ = partitioned_with_replaced_put("siblings", "fallbacks")
     cluster.world.run(2 * EXPIRED_KEPT_MS)
     cluster.heal()
     cluster.world.run(2 * EXPIRED_KEPT_MS + 10_000)

@@ -170,7 +170,7 @@ VALUES = [b"oldest", b"older", b"old", b"new"]
 ORDERS = list(permutations((1, 2, 3)))
 
 
-def exported(cluster: SmallCluster) -> dict[bytes, list[bytes]]:
+def export_values(cluster: SmallCluster) -> dict[bytes, list[bytes]]:
     async def export() -> list[bytes]:
         return [
             line
@@ -198,7 +198,7 @@ def test_an_export_has_the_oldest_sibling_first() -> None:
             assert isinstance(cluster.put(node, key, value, EMPTY_CONTEXT), PutResult)
             cluster.world.run(5)
         assert reply_to_get(cluster, key) == VALUES[2]
-    assert exported(cluster) == {b"%d%d%d" % order: VALUES[:3] for order in ORDERS}
+    assert export_values(cluster) == {b"%d%d%d" % order: VALUES[:3] for order in ORDERS}
 
 
 def import_siblings(folder: Path, calls: Calls) -> Progress:
@@ -230,7 +230,7 @@ def test_an_import_keeps_the_order_of_siblings_within_a_key(
         assert (progress.imported, progress.rejected) == (1, 0), (folder / "rejects").read_bytes()
         cluster.world.run(1_000)
         assert reply_to_get(cluster, b"k") == VALUES[-1]
-        assert exported(cluster) == {b"k": VALUES if conflicts == "siblings" else VALUES[-1:]}
+        assert export_values(cluster) == {b"k": VALUES if conflicts == "siblings" else VALUES[-1:]}
 
 
 def test_imported_siblings_keep_their_order_across_disconnected_nodes_with_skewed_clocks(tmp_path: Path) -> None:
@@ -238,7 +238,7 @@ def test_imported_siblings_keep_their_order_across_disconnected_nodes_with_skewe
     cluster.ports[2].skew_ms = -400
     cluster.cut(1, 2)
     import_siblings(tmp_path, Calls(cluster, (1, 2)))
-    assert exported(cluster) == {b"k": VALUES}
+    assert export_values(cluster) == {b"k": VALUES}
     assert reply_to_get(cluster, b"k") == VALUES[-1]
 
 

@@ -25,7 +25,9 @@ SET = "application/vnd.quorate.set+json"
 RECREATIONS = ["DEL @; SADD @ new", "PEXPIRE @ 5; wait 10; SADD @ new", f'KV.PUT @ ["new"] TYPE {SET}']
 
 
-def begin(cluster: RedisCluster, key: str, members: int = 200, options: str = "", kind: str = "set") -> tuple[str, str]:
+def put_first_part(
+    cluster: RedisCluster, key: str, members: int = 200, options: str = "", kind: str = "set"
+) -> tuple[str, str]:
     """Put the first part of a collection. Returns the KV.PUTPART command for the second part, without and with CTX."""
     media_type = SET.replace("set", kind)
     context = cluster.call(
@@ -44,7 +46,7 @@ def test_an_import_part_that_races_with_the_removal_of_its_key_does_not_recreate
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms in range(12):
         key = f"b:{{k}}{delay_ms}"
-        part = begin(cluster, key, (20, 300)[delay_ms % 2])[0]
+        part = put_first_part(cluster, key, (20, 300)[delay_ms % 2])[0]
         race(cluster, (4, cluster.fallback, part), (delay_ms, cluster.first, ending.replace("@", key)))
         assert cluster.call(cluster.second, f"SCARD {key}") == 0, delay_ms
 
@@ -55,7 +57,7 @@ def test_a_delete_at_another_coordinator_removes_all_acknowledged_import_parts(c
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms, members in product(range(14), (20, 300)):
         key = f"b:{{k}}{delay_ms}-{members}"
-        part = begin(cluster, key, members)[1]
+        part = put_first_part(cluster, key, members)[1]
         reply, _ = race(cluster, (2, cluster.first, part), (delay_ms, cluster.second, f"KV.DEL {key}"))
         assert cluster.call(cluster.second, f"SCARD {key}") == 0 or NOT_CONTINUED in str(reply), key
 
@@ -66,7 +68,7 @@ def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts:
     cluster, left = tagged_cluster(f"conflicts={conflicts}"), set[int]()
     for delay_ms in range(14):
         key = f"b:{{k}}{delay_ms}"
-        part = begin(cluster, key, 20)[1]
+        part = put_first_part(cluster, key, 20)[1]
         # The delete keeps members that it has not seen.
         delete = f"KV.DEL {key} CTX {cluster.call(1, f'KV.GET {key}')[0].decode()}"
         reply = str(race(cluster, (2, cluster.first, part), (delay_ms, cluster.second, delete))[0])
@@ -79,7 +81,7 @@ def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts:
 @pytest.mark.parametrize("other_side", ["DEL b:k", *RECREATIONS[::2]])
 def test_no_part_is_imported_after_a_delete_on_the_other_side_of_a_partition(conflicts: str, other_side: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    part = begin(cluster, "b:k")[1]
+    part = put_first_part(cluster, "b:k")[1]
     cluster.on_both_sides(other_side.replace("@", "b:k"), "SADD b:k concurrent")
     for retry in ("", " RETRY"):
         assert isinstance(cluster.call(cluster.first, part + retry), Exception)
@@ -92,7 +94,7 @@ def test_an_imported_part_does_not_undo_an_expire(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms in range(8):
         key = f"b:{{k}}{delay_ms}"
-        part = begin(cluster, key, options="TTL 5")[0]
+        part = put_first_part(cluster, key, options="TTL 5")[0]
         assert race(cluster, (2, cluster.fallback, part), (delay_ms, cluster.first, f"EXPIRE {key} 100")) == [b"OK", 1]
         assert cluster.call(cluster.second, f"TTL {key}") > 90, delay_ms
 
@@ -102,7 +104,7 @@ def test_an_imported_part_does_not_undo_an_expire(conflicts: str) -> None:
 def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str, members: int) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for recreation in RECREATIONS:
-        part = begin(cluster, "b:k", members)[1]
+        part = put_first_part(cluster, "b:k", members)[1]
         assert str(cluster.call(cluster.second, f"{recreation.replace('@', 'b:k')}; {part}")).endswith(NOT_CONTINUED)
         assert str(cluster.call(cluster.second, f"{part} RETRY")).startswith("UNKNOWN")
         assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]
@@ -124,7 +126,7 @@ def test_an_imported_part_extends_its_collection_whatever_the_key_held_before(
     cluster = tagged_cluster(f"conflicts={conflicts}", "ttl=100")
     for before in ("PING", "DEL b:k", "SET b:k text", "PEXPIRE b:k 5; wait 10; PING"):
         cluster.call(cluster.second, before)
-        part = begin(cluster, "b:k", 300, kind=kind)[1]
+        part = put_first_part(cluster, "b:k", 300, kind=kind)[1]
         assert cluster.call(cluster.fallback, f"EXPIRE b:k 50; {part} {retry}") == b"OK", before
         assert cluster.call(cluster.second, f"{part} RETRY") == b"OK" and cluster.call(1, "TTL b:k") == 50
 
@@ -132,14 +134,14 @@ def test_an_imported_part_extends_its_collection_whatever_the_key_held_before(
 @every_kind
 def test_clients_may_remove_members_of_a_collection_that_is_still_being_imported(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    part = begin(cluster, "b:k")[1]
+    part = put_first_part(cluster, "b:k")[1]
     assert cluster.call(cluster.second, f"SPOP b:k 199; {part}") == b"OK" and cluster.call(1, "SCARD b:k") == 201
 
 
 def test_an_imported_part_needs_the_context_of_its_own_key() -> None:
     cluster = tagged_cluster()
     absent = cluster.context()
-    part, other = begin(cluster, "b:k")[0], begin(cluster, "b:other")[1].split()[-1]
+    part, other = put_first_part(cluster, "b:k")[0], put_first_part(cluster, "b:other")[1].split()[-1]
     for context, error in ((other, FOREIGN_CONTEXT), (absent, "first part"), ("x", "malformed")):
         assert error in str(cluster.call(1, f"{part} CTX {context}"))
 
@@ -150,7 +152,7 @@ def test_an_imported_part_in_multi_is_reported_as_unchecked_unless_the_leader_ru
     conflicts: str, kind: str, members: int
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    part = begin(cluster, "b:k", members, kind=kind)[1]
+    part = put_first_part(cluster, "b:k", members, kind=kind)[1]
     is_small_enough_for_the_leader = members == 20
     reply = b"OK" if is_small_enough_for_the_leader else b"UNCHECKED"
     assert cluster.call(1, f"MULTI; EXISTS b:k; {part}; EXEC") == [1, reply]

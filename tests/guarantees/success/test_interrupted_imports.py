@@ -34,11 +34,11 @@ def two_rows_in_a_batch(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(importer, "BATCH_ROWS_PER_REQUEST", 2)
 
 
-def siblings(*lifetimes: tuple[int, bool]) -> bytes:
+def export_of_siblings(*lifetimes: tuple[int, bool]) -> bytes:
     return write_line(b"k", [Value(b"%d" % n, "", end, 0, by_bucket) for n, (end, by_bucket) in enumerate(lifetimes)])
 
 
-def parts(first_ms: int, by_bucket: bool = True, later_ms: int | None = None) -> bytes:
+def export_of_parts(first_ms: int, by_bucket: bool = True, later_ms: int | None = None) -> bytes:
     ends = [first_ms] + [first_ms if later_ms is None else later_ms] * (MEMBERS - 1)
     values = [Value(b'["%d"]' % n, MEDIA_TYPES[SET], end, n, by_bucket) for n, end in enumerate(ends)]
     return b"".join(write_line(b"k", [value]) for value in values)
@@ -67,7 +67,7 @@ def test_a_resumed_import_skips_a_keys_last_siblings_if_its_first_ones_have_expi
     tmp_path, monkeypatch, puts, left_ms
 ) -> None:
     cluster = import_cluster(monkeypatch, "siblings", target_ttl=2)
-    body = siblings(*[(left_ms and wall_ms(cluster) + left_ms, True)] * 3)
+    body = export_of_siblings(*[(left_ms and wall_ms(cluster) + left_ms, True)] * 3)
     interrupt_import(cluster, tmp_path, body, puts, 3_000, bucket_ttl=not left_ms)
     assert not run_import(cluster, tmp_path, body, bucket_ttl=not left_ms)
     assert len(copied_siblings(cluster)) == (0 if puts or left_ms == 1_000 else 3)
@@ -102,7 +102,7 @@ def test_the_expiry_of_an_imported_sibling_does_not_revive_an_older_one(
 def test_siblings_that_shared_an_expiry_still_share_it_after_the_import(tmp_path, monkeypatch, target_ttl: int) -> None:
     cluster = import_cluster(monkeypatch, "siblings", target_ttl)
     expiry_ms = wall_ms(cluster) + 50_000
-    assert not run_import(cluster, tmp_path, siblings((expiry_ms, True), (expiry_ms, False)))
+    assert not run_import(cluster, tmp_path, export_of_siblings((expiry_ms, True), (expiry_ms, False)))
     assert copied_expiries(cluster) == [expiry_ms] * 2
 
 
@@ -122,7 +122,7 @@ def test_an_imported_collection_replaces_the_whole_key_or_changes_nothing(
 ) -> None:
     cluster = import_cluster(monkeypatch, conflicts)
     execute(cluster, "SADD c:k held")
-    body = parts(wall_ms(cluster) + 1_000)
+    body = export_of_parts(wall_ms(cluster) + 1_000)
     interrupt_import(cluster, tmp_path, body, puts, 2_000)
     rejected = run_import(cluster, tmp_path, body)
     whole = [b"%d" % n for n in range(MEMBERS)]
@@ -132,7 +132,7 @@ def test_an_imported_collection_replaces_the_whole_key_or_changes_nothing(
 def test_a_resumed_import_adds_no_part_of_an_expired_collection(tmp_path: Path, monkeypatch) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
     execute(cluster, "SADD c:k held")
-    body, save = parts(wall_ms(cluster) - 1), Journal.save
+    body, save = export_of_parts(wall_ms(cluster) - 1), Journal.save
 
     def killed_after_a_batch(journal: Journal) -> None:
         save(journal)
@@ -154,15 +154,15 @@ def test_later_import_parts_do_not_revive_a_deleted_collection(
     tmp_path, monkeypatch, conflicts, puts, ending, then, members
 ) -> None:
     cluster = import_cluster(monkeypatch, conflicts, target_ttl=2)
-    interrupt_import(cluster, tmp_path, parts(0), puts, 0, bucket_ttl=True)
+    interrupt_import(cluster, tmp_path, export_of_parts(0), puts, 0, bucket_ttl=True)
     execute(cluster, f"{ending}; {then}")
-    assert run_import(cluster, tmp_path, parts(0), bucket_ttl=True) == MEMBERS - 2
+    assert run_import(cluster, tmp_path, export_of_parts(0), bucket_ttl=True) == MEMBERS - 2
     assert execute(cluster, "SMEMBERS c:k") == members
 
 
 def test_no_part_of_a_collection_is_imported_after_a_rejected_one(tmp_path, monkeypatch) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
-    body = parts(0).replace(b'[\\"3\\"]', b"{")
+    body = export_of_parts(0).replace(b'[\\"3\\"]', b"{")
     interrupt_import(cluster, tmp_path, body, 2, 0)
     execute(cluster, "SADD c:k a b c d e f")
     assert run_import(cluster, tmp_path, body) == MEMBERS - 3
@@ -208,21 +208,21 @@ def test_a_resumed_import_rejects_the_row_of_an_incremented_key_and_continues(
 
 def test_a_collection_is_not_imported_at_all_if_its_first_part_is_rejected(tmp_path, monkeypatch) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
-    assert run_import(cluster, tmp_path, parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
+    assert run_import(cluster, tmp_path, export_of_parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
     assert execute(cluster, "EXISTS c:k") == 0
 
 
 def test_the_parts_of_a_rejected_row_are_not_added_to_an_earlier_row(tmp_path, monkeypatch) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
     earlier = write_line(b"k", [Value(b'["earlier"]', MEDIA_TYPES[SET], 0)])
-    assert run_import(cluster, tmp_path, earlier + parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
+    assert run_import(cluster, tmp_path, earlier + export_of_parts(0).replace(b'[\\"0\\"]', b"{")) == MEMBERS
     assert execute(cluster, "SMEMBERS c:k") == [b"earlier"]
 
 
 def test_an_import_file_may_begin_in_the_middle_of_a_collection(tmp_path, monkeypatch) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
     execute(cluster, "SADD c:k 0")
-    assert not run_import(cluster, tmp_path, parts(wall_ms(cluster) + 50_000).split(b"\n", 1)[1])
+    assert not run_import(cluster, tmp_path, export_of_parts(wall_ms(cluster) + 50_000).split(b"\n", 1)[1])
     assert execute(cluster, "SCARD c:k") == MEMBERS
 
 
@@ -231,7 +231,9 @@ def test_parts_exported_by_an_earlier_release_get_the_ttl_of_the_first_part(
     tmp_path, monkeypatch, first_ms: int, later_ms: int, members: int
 ) -> None:
     cluster = import_cluster(monkeypatch, "siblings")
-    assert not run_import(cluster, tmp_path, parts(wall_ms(cluster) + first_ms, False, wall_ms(cluster) + later_ms))
+    assert not run_import(
+        cluster, tmp_path, export_of_parts(wall_ms(cluster) + first_ms, False, wall_ms(cluster) + later_ms)
+    )
     assert execute(cluster, "SCARD c:k") == members
 
 
@@ -241,7 +243,7 @@ def test_an_import_into_a_bucket_without_siblings_stores_the_newest_sibling(
     tmp_path, monkeypatch, conflicts: str, puts: int
 ) -> None:
     cluster = import_cluster(monkeypatch, conflicts)
-    body = siblings(*[(wall_ms(cluster) + 1_000, True)] * 3)
+    body = export_of_siblings(*[(wall_ms(cluster) + 1_000, True)] * 3)
     interrupt_import(cluster, tmp_path, body, puts, 2_000)
     assert not run_import(cluster, tmp_path, body)
     assert copied_siblings(cluster) == [b"2"]

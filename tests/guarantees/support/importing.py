@@ -92,6 +92,7 @@ def wall_ms(cluster: RedisCluster) -> int:
 
 
 def execute(cluster: RedisCluster, lines: str, key: str = "") -> Any:
+    """Run Redis commands, in which `@` stands for `key`, and return the last reply."""
     reply = cluster.call(cluster.first, lines.replace("@", key))
     assert not isinstance(reply, Exception), lines
     return reply

@@ -98,7 +98,7 @@ class RandomRaces:
             for call, session, rest in waiting.copy():
                 if replies := session.replies():
                     waiting.remove((call, session, rest))
-                    call.ended_ms, call.reply = self.cluster.world.now_ms, _plain(call.line, replies[0])
+                    call.ended_ms, call.reply = self.cluster.world.now_ms, _normalize_reply(call.line, replies[0])
                     calls.append(call)
                     send(rest)
         return calls
@@ -124,7 +124,7 @@ class RandomRaces:
         return self.race(before, lines, write, choice([1, 1, 3]))
 
 
-def _plain(line: str, reply: Any) -> int | str:
+def _normalize_reply(line: str, reply: Any) -> int | str:
     if isinstance(reply, Exception):
         return str(reply).split()[0]
     return "OK" if line.startswith(("SET", "KV.")) else int(reply or 0)

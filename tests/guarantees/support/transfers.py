@@ -32,10 +32,12 @@ def bank_cluster(size: int = 6, regions: Sequence[str] = ("eu", "us"), **more: A
 
 
 def execute(cluster: MembershipCluster, node: int, *words: Any) -> Any:
+    """Run a Redis command at a node, and return its reply."""
     return Client(cluster, node).call(*words)
 
 
 def transfer(cluster: MembershipCluster, target: str = "b:y") -> None:
+    """Move 30 from `b:x` to `target` in one transaction."""
     assert isinstance(Client(cluster, 1).multi([("DECRBY", "b:x", 30), ("INCRBY", target, 30)]), list)
     cluster.world.run(FORGET_AFTER_MS + 1_000)
 

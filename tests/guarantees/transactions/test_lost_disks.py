@@ -43,7 +43,7 @@ from tests.unit.transaction_cluster import Client
 SETTLED_MS = 12_000
 
 
-def start_empty(cluster: MembershipCluster, numbers: Sequence[int], pause_ms: float = 0) -> None:
+def restart_with_empty_disks(cluster: MembershipCluster, numbers: Sequence[int], pause_ms: float = 0) -> None:
     cluster.anti_entropy = True
     for number in numbers:
         cluster.wipe(number)
@@ -58,11 +58,11 @@ def restart(cluster: MembershipCluster, numbers: Sequence[int]) -> None:
     cluster.come_back(*numbers)
 
 
-def noted(cluster: MembershipCluster) -> list[int]:
+def nodes_marked_as_emptied(cluster: MembershipCluster) -> list[int]:
     return [number for number, engine in cluster.engines.items() if (Space.META, EMPTIED_KEY) in engine.data]
 
 
-def warned(cluster: MembershipCluster) -> list[int]:
+def nodes_that_warn(cluster: MembershipCluster) -> list[int]:
     return [number for number in cluster.running() if cluster.nodes[number].report()["partial_transactions"]]
 
 
@@ -83,12 +83,12 @@ def until_filled(cluster: MembershipCluster, *unreadable: str) -> None:
     cluster.run_until(filled, "they are filled", 60_000, 100)
 
 
-def emptied_region(
+def cluster_with_emptied_region(
     order: Sequence[int] = EU, pause_ms: float = 0, cluster: MembershipCluster | None = None
 ) -> MembershipCluster:
     cluster = cluster or bank_cluster()
     tear_transfer(cluster)
-    start_empty(cluster, order, pause_ms)
+    restart_with_empty_disks(cluster, order, pause_ms)
     until_filled(cluster, "b:x", "b:y")
     return cluster
 
@@ -104,7 +104,7 @@ def key_on(cluster: MembershipCluster, bucket: str, replicas: set[int], without:
     raise AssertionError
 
 
-def five() -> MembershipCluster:
+def five_nodes_after_transfer() -> MembershipCluster:
     cluster = bank_cluster(5, ("",), anti_entropy=True)
     transfer(cluster)
     return cluster
@@ -113,10 +113,12 @@ def five() -> MembershipCluster:
 def five_nodes_with_half_transfer(target: str = "b") -> tuple[MembershipCluster, str]:
     """Return five nodes of which only n1 and n3 hold a transfer's credit, and the key that was credited."""
     cluster = bank_cluster(5, ("",))
-    return cluster, tear(cluster, key_on(cluster, "b", set(), without=[1]), key_on(cluster, target, {1, 3}))
+    return cluster, leave_credit_on_two_nodes(
+        cluster, key_on(cluster, "b", set(), without=[1]), key_on(cluster, target, {1, 3})
+    )
 
 
-def tear(cluster: MembershipCluster, debited: str, credited: str, missed_too: bytes = b"") -> str:
+def leave_credit_on_two_nodes(cluster: MembershipCluster, debited: str, credited: str, missed_too: bytes = b"") -> str:
     assert isinstance(Client(cluster, 1).multi([("DECRBY", debited, 30), ("INCRBY", credited, 30)]), list)
     cluster.world.run(2_000)
     name = credited.partition(":")[2].encode()
@@ -136,11 +138,11 @@ def test_a_region_that_lost_all_disks_refuses_only_the_bucket_with_transactions(
     order: Sequence[int], pause_ms: float, caplog: pytest.LogCaptureFixture
 ) -> None:
     with caplog.at_level(logging.ERROR):
-        cluster = emptied_region(order, pause_ms)
+        cluster = cluster_with_emptied_region(order, pause_ms)
     cluster.world.run(SETTLED_MS)
     assert [read(cluster, key) for key in ("b:x", "b:y", "locks:a")] == ["refused", "refused", 100]
     assert execute(cluster, 1, "SET", "carts:a", 1) == b"OK"
-    assert noted(cluster) == warned(cluster) == list(EU)
+    assert nodes_marked_as_emptied(cluster) == nodes_that_warn(cluster) == list(EU)
     status = cluster.call(cluster.nodes[2].status).document
     (line,) = [line for line in problems_of(status) if "half-applied" in line]
     assert "bucket 'b'," in line and "n1, n3, n5" in line and line in caplog.text
@@ -153,63 +155,68 @@ def test_after_two_of_five_nodes_lose_their_disks_only_keys_stored_on_both_are_r
     order: Sequence[int], pause_ms: float, target: str
 ) -> None:
     cluster, credited = five_nodes_with_half_transfer(target)
-    start_empty(cluster, order, pause_ms)
+    restart_with_empty_disks(cluster, order, pause_ms)
     until_filled(cluster, credited)
     cluster.world.run(SETTLED_MS)
-    assert read(cluster, credited) == "refused" and warned(cluster) == [1, 3]
+    assert read(cluster, credited) == "refused" and nodes_that_warn(cluster) == [1, 3]
     assert read(cluster, key_on(cluster, "b", set(), without=[1])) == -30
 
 
 def test_lost_disks_are_detected_even_if_the_cluster_file_claims_a_new_cluster(monkeypatch: pytest.MonkeyPatch) -> None:
     cluster, credited = five_nodes_with_half_transfer()
     monkeypatch.setattr(small_cluster, "Node", lambda ports, **more: Node(ports, **{**more, "new_cluster": True}))
-    start_empty(cluster, (1, 3))
+    restart_with_empty_disks(cluster, (1, 3))
     until_filled(cluster, credited)
-    assert warned(cluster) == [1, 3]
+    assert nodes_that_warn(cluster) == [1, 3]
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("restarted, away", [((1,), ()), (EU, ()), (EU, (2, 4, 6)), ((1, 3), (5,))])
 def test_keys_blocked_by_lost_disks_stay_blocked_after_a_restart(restarted: Sequence[int], away: Sequence[int]) -> None:
-    cluster = emptied_region()
+    cluster = cluster_with_emptied_region()
     lose(cluster, away)
     restart(cluster, restarted)
     for _ in range(20):
         assert read(cluster, "b:y", node=1) == "refused"
         cluster.world.run(300)
-    assert noted(cluster) == list(EU)
+    assert nodes_marked_as_emptied(cluster) == list(EU)
 
 
 @pytest.mark.slow
 def test_a_blocked_bucket_can_be_deleted_and_restored_immediately() -> None:
     cluster = bank_cluster()
     backup = [(b"b", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
-    emptied_region(cluster=cluster)
+    cluster_with_emptied_region(cluster=cluster)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b"], reply)), Admin)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].restore(backup, reply)), Admin)
     transfer(cluster)
     assert read_balances(cluster, "b:x", "b:y", "locks:a") == [70, 130, 100]
-    assert noted(cluster) == warned(cluster) == []
+    assert nodes_marked_as_emptied(cluster) == nodes_that_warn(cluster) == []
 
 
-def step(cluster: MembershipCluster, name: BucketEpochStep, bucket: bytes = b"b", staged: int = 0) -> Any:
+def change_bucket_epoch(
+    cluster: MembershipCluster, name: BucketEpochStep, bucket: bytes = b"b", staged: int = 0
+) -> Any:
     return cluster.call(lambda reply: cluster.nodes[2].change_bucket_epoch(bucket, name, staged, reply))
 
 
 def replace_keys(cluster: MembershipCluster, bucket: bytes = b"b") -> None:
-    assert isinstance(step(cluster, "swap", bucket, step(cluster, "stage", bucket).document["staged"]), Admin)
+    assert isinstance(
+        change_bucket_epoch(cluster, "swap", bucket, change_bucket_epoch(cluster, "stage", bucket).document["staged"]),
+        Admin,
+    )
 
 
-def accept(cluster: MembershipCluster, numbers: Sequence[int]) -> None:
+def accept_partial_transactions(cluster: MembershipCluster, numbers: Sequence[int]) -> None:
     options, cluster.options = cluster.options, replace(cluster.options, accept_partial_transactions=True)
     restart(cluster, numbers)
-    cluster.run_until(lambda: not noted(cluster), "they drop their notes")
+    cluster.run_until(lambda: not nodes_marked_as_emptied(cluster), "they drop their notes")
     cluster.options = options
 
 
-def held() -> tuple[MembershipCluster, str]:
+def cluster_with_blocked_key() -> tuple[MembershipCluster, str]:
     cluster, credited = five_nodes_with_half_transfer()
-    start_empty(cluster, (1, 3))
+    restart_with_empty_disks(cluster, (1, 3))
     until_filled(cluster, credited)
     cluster.world.run(3_000)
     return cluster, credited
@@ -218,23 +225,23 @@ def held() -> tuple[MembershipCluster, str]:
 @pytest.mark.slow
 @pytest.mark.parametrize("bucket", [b"b", ALL_BUCKETS])
 def test_a_bucket_that_was_replaced_after_a_disk_loss_cannot_be_rolled_back(bucket: bytes) -> None:
-    cluster, credited = held()
+    cluster, credited = cluster_with_blocked_key()
     replace_keys(cluster, bucket)
     restart(cluster, (1, 3))
     cluster.world.run(SETTLED_MS)
     for name in (bucket, b"b"):
-        refusal = step(cluster, "rollback", name)
+        refusal = change_bucket_epoch(cluster, "rollback", name)
         assert "b" in buckets_named_in(refusal) and "quorate bucket prune" in refusal.message
-    assert read(cluster, credited) is None and warned(cluster) == [1, 3]
+    assert read(cluster, credited) is None and nodes_that_warn(cluster) == [1, 3]
     assert not cluster.nodes[1].storage.emptied.affects_live_keys, "backups are complete again"
-    assert isinstance(step(cluster, "prune", bucket), Admin)
+    assert isinstance(change_bucket_epoch(cluster, "prune", bucket), Admin)
     cluster.world.run(200)
-    assert noted(cluster) == warned(cluster) == []
+    assert nodes_marked_as_emptied(cluster) == nodes_that_warn(cluster) == []
 
 
 @pytest.mark.slow
 def test_rolling_back_to_data_from_before_a_disk_loss_blocks_its_keys_again() -> None:
-    cluster, credited = held()
+    cluster, credited = cluster_with_blocked_key()
     replace_keys(cluster)
     cluster.world.run(SETTLED_MS)
     for number in (1, 3):
@@ -249,44 +256,44 @@ def test_rolling_back_to_data_from_before_a_disk_loss_blocks_its_keys_again() ->
 
 @pytest.mark.slow
 def test_the_operator_can_accept_a_rollback_after_disks_were_lost() -> None:
-    cluster, _ = held()
+    cluster, _ = cluster_with_blocked_key()
     replace_keys(cluster)
-    accept(cluster, (1, 3))
+    accept_partial_transactions(cluster, (1, 3))
     cluster.world.run(3_000)
-    assert isinstance(step(cluster, "rollback"), Admin)
+    assert isinstance(change_bucket_epoch(cluster, "rollback"), Admin)
     assert read(cluster, key_on(cluster, "b", set(), without=[1])) == -30
 
 
 @pytest.mark.slow
 def test_other_buckets_stay_available_when_lost_disks_block_one_bucket() -> None:
-    cluster, _ = held()
+    cluster, _ = cluster_with_blocked_key()
     replace_keys(cluster, b"c")
-    assert isinstance(step(cluster, "rollback", b"c"), Admin)
+    assert isinstance(change_bucket_epoch(cluster, "rollback", b"c"), Admin)
     shared = key_on(cluster, "locks", {1, 3})
     assert execute(cluster, 2, "MSET", shared, 1, "locks:other", 1) == b"OK"
     cluster.world.run(SETTLED_MS)
     assert read(cluster, shared) == 1
 
 
-def change(cluster: MembershipCluster, bucket: bytes, node: int = 2, **changes: str) -> Any:
+def change_bucket(cluster: MembershipCluster, bucket: bytes, node: int = 2, **changes: str) -> Any:
     return cluster.call(lambda reply: cluster.nodes[node].set_bucket(bucket, changes, reply))
 
 
 @pytest.mark.slow
 def test_a_bucket_blocked_by_lost_disks_keeps_its_replicas_and_its_kind() -> None:
-    cluster, credited = held()
+    cluster, credited = cluster_with_blocked_key()
     for node in (1, 2):
         for changes in ({"n": "5"}, {"n": "1"}, {"conflicts": "lww"}):
-            assert "b" in buckets_named_in(change(cluster, b"b", node, **changes))
-    assert "b" in buckets_named_in(change(cluster, DEFAULTS, n="5"))
+            assert "b" in buckets_named_in(change_bucket(cluster, b"b", node, **changes))
+    assert "b" in buckets_named_in(change_bucket(cluster, DEFAULTS, n="5"))
     free = [(b"b", {"ttl": "60"}), (b"carts", {"n": "5"}), (b"new", {"conflicts": "none"}), (b"locks", {"n": "5"})]
     for bucket, changes in free:
-        assert isinstance(change(cluster, bucket, **changes), Admin)
+        assert isinstance(change_bucket(cluster, bucket, **changes), Admin)
         cluster.until_steady()
     assert read(cluster, credited) == "refused"
-    accept(cluster, (1, 3))
+    accept_partial_transactions(cluster, (1, 3))
     cluster.world.run(3_000)
-    assert isinstance(change(cluster, b"b", n="5"), Admin)
+    assert isinstance(change_bucket(cluster, b"b", n="5"), Admin)
 
 
 @pytest.mark.slow
@@ -298,28 +305,28 @@ def test_a_plan_that_started_before_disks_were_lost_waits_for_the_operator(joins
         cluster.wait_to_join(6)
         cluster.begin(2, MembershipChange("join", "n6"))
     else:
-        assert "becomes" in change(cluster, b"b", n="5").document
-    start_empty(cluster, (1, 3))
+        assert "becomes" in change_bucket(cluster, b"b", n="5").document
+    restart_with_empty_disks(cluster, (1, 3))
     until_filled(cluster, credited)
     cluster.world.run(SETTLED_MS)
     assert read(cluster, credited) == "refused"
     assert "n1, n3 started with empty disks" in cluster.call(cluster.nodes[2].transfers).document["waiting"][0]
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b", b"c", b"locks"], reply)), Admin)
-    assert read_balances(cluster, credited) == [None] and not noted(cluster)
+    assert read_balances(cluster, credited) == [None] and not nodes_marked_as_emptied(cluster)
 
 
 @pytest.mark.slow
 def test_one_lost_disk_does_not_block_a_plan() -> None:
-    cluster = five()
-    start_empty(cluster, [1])
+    cluster = five_nodes_after_transfer()
+    restart_with_empty_disks(cluster, [1])
     cluster.run_until(lambda: cluster.nodes[1].serves, "n1 serves")
-    assert isinstance(change(cluster, b"b", n="5"), Admin)
+    assert isinstance(change_bucket(cluster, b"b", n="5"), Admin)
     until_released(cluster)
     cluster.until_steady()
-    start_empty(cluster, [3])
+    restart_with_empty_disks(cluster, [3])
     cluster.wait_to_join(6)
     cluster.begin(2, MembershipChange("join", "n6"))
-    assert read_balances(cluster, "b:x", "b:y") == [70, 130] and not warned(cluster)
+    assert read_balances(cluster, "b:x", "b:y") == [70, 130] and not nodes_that_warn(cluster)
 
 
 @pytest.mark.slow
@@ -331,9 +338,9 @@ def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b"], reply)), Admin)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].restore(backup, reply)), Admin)
     assert read_balances(cluster, "b:x", "b:y") == [70, 130]
-    start_empty(cluster, (1, 3))
+    restart_with_empty_disks(cluster, (1, 3))
     until_filled(cluster, key_on(cluster, "b", {1, 3}))
-    assert warned(cluster) == [1, 3]
+    assert nodes_that_warn(cluster) == [1, 3]
 
 
 @pytest.mark.slow
@@ -345,33 +352,33 @@ def test_a_silent_member_of_another_region_is_assumed_to_have_taken_part_in_tran
         cluster.until_steady()
     credited = key_on(cluster, "b", {1, 3})
     if transaction:
-        tear(cluster, "c:y", credited, missed_too=TRACES_KEY)
+        leave_credit_on_two_nodes(cluster, "c:y", credited, missed_too=TRACES_KEY)
     traced = [number for number, engine in cluster.engines.items() if (Space.META, TRACES_KEY) in engine.data]
     assert traced == ([1, 3, 7] if transaction else [])
     lose(cluster, (7,))
-    start_empty(cluster, (1, 3))
+    restart_with_empty_disks(cluster, (1, 3))
     until_filled(cluster, credited)
     cluster.world.run(SETTLED_MS)
     assert read(cluster, credited) == "refused"
     assert "Start or remove n7" in cluster.nodes[1].report()["partial_transactions"]
     cluster.come_back(7)
     cluster.world.run(SETTLED_MS)
-    assert (read(cluster, credited), warned(cluster)) == (("refused", [1, 3]) if transaction else (None, []))
+    assert (read(cluster, credited), nodes_that_warn(cluster)) == (("refused", [1, 3]) if transaction else (None, []))
 
 
 @pytest.mark.slow
 def test_the_operator_can_unblock_keys_by_accepting_partial_transactions() -> None:
-    cluster = emptied_region()
-    accept(cluster, EU)
+    cluster = cluster_with_emptied_region()
+    accept_partial_transactions(cluster, EU)
     restart(cluster, EU)
     until_filled(cluster)
-    assert read_balances(cluster, "b:x", "b:y") == [70, 100] and not warned(cluster)
+    assert read_balances(cluster, "b:x", "b:y") == [70, 100] and not nodes_that_warn(cluster)
 
 
 @pytest.mark.extended
 def test_membership_changes_after_lost_disks_need_the_operator_to_choose_a_remedy() -> None:
     cluster, credited = five_nodes_with_half_transfer()
-    start_empty(cluster, (1, 3))
+    restart_with_empty_disks(cluster, (1, 3))
     until_filled(cluster)
     cluster.world.run(3_000)
     for node in (1, 2):
@@ -389,31 +396,31 @@ def until_released(cluster: MembershipCluster) -> None:
     """Run until the emptied nodes are filled. Check that none warns, and that no record of the disk loss remains."""
 
     def filled() -> bool:
-        assert not warned(cluster)
+        assert not nodes_that_warn(cluster)
         nodes = [cluster.nodes[number] for number in cluster.running()]
         return not any(node.bootstrap.partitions or node.storage.emptied.votes_forgotten() for node in nodes)
 
     cluster.run_until(filled, "they are filled")
     cluster.world.run(200)
-    assert not noted(cluster)
+    assert not nodes_marked_as_emptied(cluster)
 
 
 @pytest.mark.slow
 def test_disks_that_are_lost_one_after_the_other_need_no_operator() -> None:
-    cluster = five()
+    cluster = five_nodes_after_transfer()
     for number in (1, 3, 2):
-        start_empty(cluster, [number])
-        assert noted(cluster) == [number]
+        restart_with_empty_disks(cluster, [number])
+        assert nodes_marked_as_emptied(cluster) == [number]
         until_released(cluster)
     assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 @pytest.mark.slow
 def test_a_power_failure_does_not_count_as_a_lost_disk() -> None:
-    cluster = five()
+    cluster = five_nodes_after_transfer()
     cluster.kill(3)
     cluster.engines[3].lose_power()
-    start_empty(cluster, [1])
+    restart_with_empty_disks(cluster, [1])
     cluster.come_back(3)
     until_released(cluster)
     assert read_balances(cluster, "b:x", "b:y") == [70, 130]
@@ -424,37 +431,37 @@ def test_a_power_failure_does_not_count_as_a_lost_disk() -> None:
 def test_recovery_from_lost_disks_does_not_wait_for_a_member_of_another_region(silent: bool) -> None:
     cluster = bank_cluster(anti_entropy=True)
     transfer(cluster)
-    start_empty(cluster, [1])
+    restart_with_empty_disks(cluster, [1])
     cluster.run_until(lambda: cluster.nodes[1].serves, "n1 serves")
     restart(cluster, [1])
     cluster.muted.add(6) if silent else cluster.kill(6)
-    cluster.run_until(lambda: not noted(cluster), "n1 drops its note")
-    assert not warned(cluster)
+    cluster.run_until(lambda: not nodes_marked_as_emptied(cluster), "n1 drops its note")
+    assert not nodes_that_warn(cluster)
 
 
 @pytest.mark.slow
 def test_two_lost_disks_need_no_operator_if_there_were_no_transactions() -> None:
     cluster = bank_cluster(5, ("",), anti_entropy=True)
-    start_empty(cluster, (1, 3))
-    assert noted(cluster) == [1, 3]
+    restart_with_empty_disks(cluster, (1, 3))
+    assert nodes_marked_as_emptied(cluster) == [1, 3]
     until_released(cluster)
     assert read(cluster, key_on(cluster, "b", {1, 3})) is None
 
 
 @pytest.mark.slow
 def test_losing_two_of_five_replicas_loses_no_data() -> None:
-    cluster = five()
+    cluster = five_nodes_after_transfer()
     for name in (b"b", b"c", b"locks"):
         set_bucket(cluster, name, n="5")
         cluster.until_steady()
-    start_empty(cluster, (1, 3))
+    restart_with_empty_disks(cluster, (1, 3))
     until_released(cluster)
     assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
 
 @pytest.mark.extended
 def test_founders_and_new_nodes_are_not_marked_as_having_lost_their_disks() -> None:
-    cluster = five()
+    cluster = five_nodes_after_transfer()
     cluster.wait_to_join(6)
     cluster.begin(2, MembershipChange("join", "n6"))
     cluster.run_until(lambda: 6 in cluster.nodes, "n6 starts")
@@ -482,12 +489,12 @@ def test_a_bucket_is_blocked_if_its_replicas_lose_their_disks_and_former_replica
 
     cluster.run_until(lambda: len(kept()) < 2, "the former replicas drop a key", 60_000, 0.5)
     assert kept() == {b"y"}
-    start_empty(cluster, EU)
+    restart_with_empty_disks(cluster, EU)
     until_filled(cluster, "b:x", "b:y")
     cluster.world.run(SETTLED_MS)
     assert [read(cluster, key) for key in ("b:x", "b:y")] == ["refused", "refused"]
-    assert "bucket 'b'" in cluster.nodes[1].report()["partial_transactions"] and warned(cluster) == list(EU)
-    accept(cluster, EU)
+    assert "bucket 'b'" in cluster.nodes[1].report()["partial_transactions"] and nodes_that_warn(cluster) == list(EU)
+    accept_partial_transactions(cluster, EU)
     until_filled(cluster)
     assert read_balances(cluster, "b:x", "b:y") == [None, 130], "the credit has returned without the debit"
 
@@ -498,9 +505,9 @@ def test_a_bucket_without_transactions_needs_no_operator_if_all_its_replicas_are
     set_bucket(cluster, b"locks", regions="eu")
     cluster.until_steady()
     cluster.world.run(SETTLED_MS)
-    start_empty(cluster, EU)
+    restart_with_empty_disks(cluster, EU)
     until_filled(cluster)
-    cluster.run_until(lambda: not noted(cluster), "they drop their notes")
+    cluster.run_until(lambda: not nodes_marked_as_emptied(cluster), "they drop their notes")
     assert read(cluster, "locks:a") is None
 
 
@@ -509,8 +516,8 @@ def test_a_bucket_stays_blocked_if_the_other_members_lose_their_disks_one_by_one
     """Each new disk is filled from the others, so the debit outlives all disks that it was written to."""
     cluster, credited = five_nodes_with_half_transfer()
     for numbers in ([1, 3], [2], [4], [5]):
-        start_empty(cluster, numbers)
+        restart_with_empty_disks(cluster, numbers)
         until_filled(cluster)
     restart(cluster, [1, 3])
     cluster.world.run(SETTLED_MS)
-    assert read(cluster, credited) == "refused" and {1, 3} <= set(warned(cluster))
+    assert read(cluster, credited) == "refused" and {1, 3} <= set(nodes_that_warn(cluster))

@@ -16,7 +16,7 @@ from tests.unit.membership_cluster import JOIN
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster
 
 
-def redis_cluster(size=3, **more):
+def cluster_with_as_redis(size=3, **more):
     cluster = group_cluster(size, **more)
     assert cluster.client(1).call("CONFIG", "SET", "as_redis", "yes") == b"OK"
     cluster.world.run(3_000)
@@ -26,12 +26,12 @@ def redis_cluster(size=3, **more):
     return cluster
 
 
-def counting(count, keys=("b:x", "c:y", "b:z")):
+def make_increments(count, keys=("b:x", "c:y", "b:z")):
     """Return increments of `keys` in rotation. If they run in order, no key is ever ahead of an earlier one."""
     return [("INCR", key) for _ in range(count) for key in keys]
 
 
-def counts(count, keys=3):
+def expected_counts(count, keys=3):
     return [number for number in range(1, count + 1) for _ in range(keys)]
 
 
@@ -46,14 +46,14 @@ def watch_order(cluster, client, node, keys=("b:x", "c:y", "b:z")):
 
 
 def test_a_pipeline_travels_to_the_leader_in_one_message():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     job = [("HSET", "b:job", "state", "new"), ("EXPIRE", "b:job", 60), ("RPUSH", "c:jobs", "job"), ("GET", "b:x")]
     assert cluster.client(2).pipeline(*job, ("LPOP", "c:jobs")) == [1, 1, 1, b"0", b"job"]
     assert cluster.count_sent(ForwardPut) == 1
 
 
 def test_the_pushes_of_many_clients_share_one_message():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     clients = [cluster.client(2) for _ in range(20)]
     for client in clients:
         client.send(["RPUSH", "b:jobs", "job"])
@@ -63,7 +63,7 @@ def test_the_pushes_of_many_clients_share_one_message():
 
 def test_a_read_sees_what_an_earlier_script_wrote_to_an_undeclared_key():
     script = ("EVAL", "return redis.call('INCR', ARGV[1])", 1, "b:x", "c:made")
-    assert redis_cluster().client(2).pipeline(*[script, ("GET", "c:made")] * 2) == [1, b"1", 2, b"2"]
+    assert cluster_with_as_redis().client(2).pipeline(*[script, ("GET", "c:made")] * 2) == [1, b"1", 2, b"2"]
 
 
 @pytest.mark.parametrize(
@@ -84,17 +84,22 @@ def test_a_read_sees_what_an_earlier_script_wrote_to_an_undeclared_key():
     ids=lambda words: words[0],
 )
 def test_a_pipeline_keeps_its_order_when_only_some_commands_run_at_the_leader(between):
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     cluster.client(1).call("KV.BUCKET", "always", "conflicts=lww")
     client = cluster.client(2)
-    client.send(*[command for increment in counting(3) for command in (increment, between)])
+    client.send(*[command for increment in make_increments(3) for command in (increment, between)])
     watch_order(cluster, client, 3)
-    assert client.replies()[::2] == counts(3)
+    assert client.replies()[::2] == expected_counts(3)
 
 
 def a_declined_script_holds_back_later_commands():
     declined = ("EVAL", "redis.call('DBSIZE') return redis.call('INCR', KEYS[1])", 1, "b:x")
-    assert redis_cluster().client(2).pipeline(declined, ("INCR", "b:x"), declined, ("GET", "b:x")) == [1, 2, 3, b"3"]
+    assert cluster_with_as_redis().client(2).pipeline(declined, ("INCR", "b:x"), declined, ("GET", "b:x")) == [
+        1,
+        2,
+        3,
+        b"3",
+    ]
 
 
 def test_later_pipelined_commands_wait_for_a_script_that_the_leader_declines_to_run():
@@ -103,7 +108,7 @@ def test_later_pipelined_commands_wait_for_a_script_that_the_leader_declines_to_
 
 def test_a_function_is_loaded_before_the_next_command_calls_it():
     library = "#!lua name=lib\nredis.register_function('up', function(keys) return redis.call('INCR', keys[1]) end)"
-    cluster, call = redis_cluster(), ("FCALL", "up", 1, "b:x")
+    cluster, call = cluster_with_as_redis(), ("FCALL", "up", 1, "b:x")
     assert cluster.client(2).pipeline(("FUNCTION", "LOAD", library), call, ("GET", "b:x")) == [b"lib", 1, b"1"]
     cluster.world.run(2_000)
     declined = cluster.counter("transactions_declined")
@@ -114,7 +119,7 @@ def test_a_function_is_loaded_before_the_next_command_calls_it():
 
 @pytest.mark.parametrize("properties", [("conflicts=lww",), ("read_only=true",)])
 def test_pipelined_reads_without_a_leader_run_concurrently_and_see_earlier_writes(properties):
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     client = cluster.client(2)
     assert not isinstance(client.call("KV.BUCKET", "d", *properties), ReplyError)
     cluster.world.run(3_000)
@@ -126,7 +131,7 @@ def test_pipelined_reads_without_a_leader_run_concurrently_and_see_earlier_write
 def test_dropping_a_bucket_deletes_only_the_pipelined_writes_that_were_sent_before(caplog):
     caplog.set_level("INFO", "quorate.audit")
     commands = [("SET", "d:old", 1), ("KV.DROP", "d"), ("SET", "d:new", 1)]
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     cluster.client(2).pipeline(*commands)
     assert cluster.client(2).call("MGET", "d:old", "d:new") == [None, b"1"]
     assert "KV.DROP" in caplog.text
@@ -134,7 +139,7 @@ def test_dropping_a_bucket_deletes_only_the_pipelined_writes_that_were_sent_befo
 
 @pytest.mark.parametrize("end", ["resume_writing", "hang_up"])
 def test_a_pipeline_waits_while_its_client_does_not_read(end):
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     client, other = cluster.client(2), cluster.client(3)
     other.call("SET", "b:large", bytes(BATCH_REPLIES_BYTES_MAX // 2))
     client.send(*[("INCR", "b:x"), ("GET", "b:large")] * 10)
@@ -147,16 +152,16 @@ def test_a_pipeline_waits_while_its_client_does_not_read(end):
 
 
 def a_repeated_batch_takes_effect_once(fault="lost reply", after_ms=0):
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     client = cluster.client(2)
-    client.send(*counting(100))
+    client.send(*make_increments(100))
     if fault == "lost reply":
         cluster.drops = lambda sender, target, message: (sender, target) == (1, 2)
         cluster.world.run(60)
     cluster.world.run(after_ms)
     cluster.nodes[3].groups.groups[GROUP].take_over() if fault == "takeover" else cluster.kill(1)
     watch_order(cluster, client, 3)
-    assert client.replies() == counts(100)
+    assert client.replies() == expected_counts(100)
 
 
 @pytest.mark.extended
@@ -177,12 +182,12 @@ def test_each_pipeline_scenario_catches_its_planted_bug():
 
 @pytest.mark.extended
 def test_a_pipeline_keeps_its_order_while_a_join_splits_its_group():
-    cluster, keys = redis_cluster(), [f"b:{number}" for number in range(6)]
+    cluster, keys = cluster_with_as_redis(), [f"b:{number}" for number in range(6)]
     cluster.wait_to_join(4)
     cluster.begin(1, JOIN)
     client, done = cluster.client(2), 0
     while done < 3 or any(cluster.stage(number) is not None for number in cluster.running()):
-        client.send(*counting(1, keys))
+        client.send(*make_increments(1, keys))
         watch_order(cluster, client, 3, keys)
         done += 1
         assert client.replies() == [done] * len(keys)
@@ -190,9 +195,9 @@ def test_a_pipeline_keeps_its_order_while_a_join_splits_its_group():
 
 
 def test_no_pipelined_command_overtakes_one_whose_outcome_is_unknown():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     client, outage = cluster.client(1), Outage(cluster, done=False)
-    client.send(("INCR", "b:x"), ("PUBLISH", "news", 1), ("INCR", "c:y"), ("MULTI",), *counting(1), ("EXEC",))
+    client.send(("INCR", "b:x"), ("PUBLISH", "news", 1), ("INCR", "c:y"), ("MULTI",), *make_increments(1), ("EXEC",))
     replies = client.replies()
     assert [str(reply).split()[0] for reply in (*replies[:3], replies[-1])] == ["UNKNOWN", *["UNAVAILABLE"] * 3]
     outage.end()
@@ -200,14 +205,14 @@ def test_no_pipelined_command_overtakes_one_whose_outcome_is_unknown():
 
 
 def test_pipelined_replies_that_exceed_one_batch_arrive_complete():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     client, jobs = cluster.client(2), [b"%d" % number * (BATCH_REPLIES_BYTES_MAX // 5) for number in range(8)]
     client.pipeline(*[("RPUSH", "b:jobs", job) for job in jobs])
     assert client.pipeline(*[("LPOP", "b:jobs")] * 9) == [*jobs, None]
 
 
 def test_pipelined_pops_of_a_client_that_has_left_are_requeued_in_order():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     client = cluster.client(2)
     client.call("RPUSH", "b:jobs", "a", "b", "c", "d")
     client.send(("LPOP", "b:jobs"), ("LMOVE", "b:jobs", "b:work", "LEFT", "LEFT"), ("LMPOP", 1, "b:jobs", "LEFT"))
@@ -218,7 +223,7 @@ def test_pipelined_pops_of_a_client_that_has_left_are_requeued_in_order():
 
 
 def test_a_blocked_client_gets_an_element_before_its_producer_can_pop_it():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     worker = cluster.client(3)
     worker.send(["BLPOP", "b:jobs", 0])
     cluster.world.run(10)
@@ -228,7 +233,10 @@ def test_a_blocked_client_gets_an_element_before_its_producer_can_pop_it():
 
 @pytest.mark.parametrize("block", [(), ("BLOCK", 0)])
 def test_xreadgroup_runs_at_the_leader_and_requeues_entries_that_were_not_delivered(block):
-    cluster, read = redis_cluster(), ("XREADGROUP", "GROUP", "g", "ann", "COUNT", 1, *block, "STREAMS", "b:log", ">")
+    cluster, read = (
+        cluster_with_as_redis(),
+        ("XREADGROUP", "GROUP", "g", "ann", "COUNT", 1, *block, "STREAMS", "b:log", ">"),
+    )
     client = cluster.client(2)
     client.pipeline(("XADD", "b:log", "7-1", "n", 1), ("XGROUP", "CREATE", "b:log", "g", 0))
     cluster.sent.clear()
@@ -241,7 +249,7 @@ def test_xreadgroup_runs_at_the_leader_and_requeues_entries_that_were_not_delive
 
 
 def test_events_and_messages_return_from_the_leader_once_and_in_order():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     cluster.client(1).call("CONFIG", "SET", "notify-keyspace-events", "EA")
     listener, client = cluster.client(3), cluster.client(2)
     listener.call("PSUBSCRIBE", "*")
@@ -259,7 +267,7 @@ def test_events_and_messages_return_from_the_leader_once_and_in_order():
 
 
 def test_pipelined_writes_publish_their_events_once_after_an_outage():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     cluster.client(2).call("CONFIG", "SET", "notify-keyspace-events", "EA")
     listener, client = cluster.client(3), cluster.client(1)
     listener.call("PSUBSCRIBE", "*")
@@ -272,15 +280,15 @@ def test_pipelined_writes_publish_their_events_once_after_an_outage():
 
 
 def test_pipelined_commands_count_as_requests():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     measures = cluster.nodes[1].load.measures
     before = measures.puts["ok"], measures.gets["ok"]
-    cluster.client(2).pipeline(*counting(2), *[("GET", "b:x")] * 4)
+    cluster.client(2).pipeline(*make_increments(2), *[("GET", "b:x")] * 4)
     assert (measures.puts["ok"] - before[0], measures.gets["ok"] - before[1]) == (6, 4)
 
 
 def test_internal_batch_keys_appear_in_no_listing_or_feed():
-    cluster = redis_cluster()
+    cluster = cluster_with_as_redis()
     client = cluster.client(2)
     client.call("KV.FEED", "ON", "d")
     cluster.world.run(1_000)

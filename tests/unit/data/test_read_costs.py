@@ -115,7 +115,7 @@ REQUESTS: list[tuple[str, dict[str, Any]]] = [
 ]
 
 
-def lines(text: str) -> list[str]:
+def split_commands(text: str) -> list[str]:
     return [line.strip() for line in text.strip().replace("\n", ";").split(";")]
 
 
@@ -200,7 +200,7 @@ class DataSet:
         return cost
 
 
-def grown(costs: dict[str, list[list[int]]]) -> dict[str, list[list[int]]]:
+def costs_that_grew(costs: dict[str, list[list[int]]]) -> dict[str, list[list[int]]]:
     return {
         name: [small, large]
         for name, (small, large) in costs.items()
@@ -221,22 +221,22 @@ def pair() -> list[DataSet]:
 
 
 def test_the_cost_tests_cover_every_read_command() -> None:
-    checked = {line.split()[0].lower() for line in lines(ANY_BUCKET) + lines(WITHOUT_CONFLICTS)}
+    checked = {line.split()[0].lower() for line in split_commands(ANY_BUCKET) + split_commands(WITHOUT_CONFLICTS)}
     assert {one.name for one in ALL_COMMANDS.values() if "readonly" in one.flags} - checked == set(UNCHECKED)
     assert {one.name for one in ROUTES if one.method == "GET" and "/v1/buckets/" in one.path} == set(PATHS)
 
 
 def check_commands(pair: list[DataSet], commands: list[str]) -> None:
-    assert not grown({line: [one.cost_of(lambda data: data.do(line)) for one in pair] for line in commands})  # noqa: B023
+    assert not costs_that_grew({line: [one.cost_of(lambda data: data.do(line)) for one in pair] for line in commands})  # noqa: B023
 
 
 def test_redis_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) -> None:
-    check_commands(pair, lines(ANY_BUCKET) + lines(WITHOUT_CONFLICTS))
+    check_commands(pair, split_commands(ANY_BUCKET) + split_commands(WITHOUT_CONFLICTS))
 
 
 @pytest.mark.extended
 def test_redis_reads_in_an_always_writable_bucket_do_not_slow_down_with_unrelated_data() -> None:
-    check_commands([DataSet("siblings", keys) for keys in (SMALL, 10 * SMALL)], lines(ANY_BUCKET))
+    check_commands([DataSet("siblings", keys) for keys in (SMALL, 10 * SMALL)], split_commands(ANY_BUCKET))
 
 
 def test_a_geo_search_that_stops_early_still_skips_members_outside_its_area(pair: list[DataSet]) -> None:
@@ -266,7 +266,7 @@ def test_http_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) ->
 
     for data in pair:
         asyncio.run(measure(data))
-    assert not grown(costs)
+    assert not costs_that_grew(costs)
 
 
 def test_dynamodb_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]) -> None:
@@ -282,4 +282,4 @@ def test_dynamodb_reads_do_not_slow_down_with_unrelated_data(pair: list[DataSet]
         for number, (operation, request) in enumerate(requests):
             cost = data.cost_of(lambda data: data.cluster.ask(operation, **request))  # noqa: B023
             costs.setdefault(f"{number}: {operation}", []).append(cost)
-    assert not grown(costs)
+    assert not costs_that_grew(costs)

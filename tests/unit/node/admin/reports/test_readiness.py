@@ -17,7 +17,7 @@ from tests.unit.node.consistent.groups.group_cluster import group_cluster, read_
 from tests.unit.small_cluster import SmallCluster
 
 
-def ready(cluster: SmallCluster) -> list[int]:
+def ready_nodes(cluster: SmallCluster) -> list[int]:
     return [number for number, node in cluster.nodes.items() if cluster.ports[number].alive and not node.lacking()]
 
 
@@ -27,8 +27,8 @@ def settle(cluster: SmallCluster) -> None:
 
 
 def test_all_members_of_a_healthy_cluster_are_ready() -> None:
-    assert ready(SmallCluster()) == [1, 2, 3]
-    assert ready(SmallCluster(size=1)) == [1]
+    assert ready_nodes(SmallCluster()) == [1, 2, 3]
+    assert ready_nodes(SmallCluster(size=1)) == [1]
 
 
 @pytest.mark.parametrize("size", [3, 5])
@@ -36,9 +36,9 @@ def test_the_loss_of_a_node_leaves_the_others_ready(size: int) -> None:
     cluster = SmallCluster(size=size)
     cluster.kill(size)
     others = list(range(1, size))
-    assert ready(cluster) == others
+    assert ready_nodes(cluster) == others
     settle(cluster)
-    assert ready(cluster) == others
+    assert ready_nodes(cluster) == others
 
 
 def test_two_of_three_nodes_stay_ready_when_they_repeat_their_introductions() -> None:
@@ -48,7 +48,7 @@ def test_two_of_three_nodes_stay_ready_when_they_repeat_their_introductions() ->
     for number in (1, 2):
         cluster.nodes[number].introductions.reintroduce()  # As after delivering hints, or dropping a bucket.
     cluster.world.run(100)
-    assert ready(cluster) == [1, 2]
+    assert ready_nodes(cluster) == [1, 2]
 
 
 def test_the_other_nodes_can_be_restarted_while_one_node_is_down() -> None:
@@ -58,7 +58,7 @@ def test_the_other_nodes_can_be_restarted_while_one_node_is_down() -> None:
     cluster.come_back(2)
     assert "is waiting briefly for n3" in cluster.nodes[2].lacking()
     settle(cluster)
-    assert ready(cluster) == [1, 2]
+    assert ready_nodes(cluster) == [1, 2]
 
 
 def test_a_restarted_node_is_ready_once_it_has_caught_up() -> None:
@@ -70,24 +70,24 @@ def test_a_restarted_node_is_ready_once_it_has_caught_up() -> None:
     seen = []
     while cluster.nodes[3].lacking():
         seen.append(cluster.nodes[3].lacking())
-        assert ready(cluster) == [1, 2]
+        assert ready_nodes(cluster) == [1, 2]
         cluster.world.run(1)
         assert len(seen) < 10_000, "the hints are delivered in the end"
     assert "n1 is still delivering writes that this node has missed" in seen
     assert cluster.hints() == {}
-    assert ready(cluster) == [1, 2, 3]
+    assert ready_nodes(cluster) == [1, 2, 3]
 
 
 def test_a_node_that_is_cut_off_is_not_ready() -> None:
     cluster = SmallCluster()
     cluster.cut(1, 2)
-    assert ready(cluster) == [1, 2, 3], "each of them still reaches a second replica"
+    assert ready_nodes(cluster) == [1, 2, 3], "each of them still reaches a second replica"
     cluster.cut(1, 3)
-    assert ready(cluster) == [2, 3]
+    assert ready_nodes(cluster) == [2, 3]
     assert "Not connected: n2, n3" in cluster.nodes[1].lacking()
     cluster.heal()
     settle(cluster)
-    assert ready(cluster) == [1, 2, 3]
+    assert ready_nodes(cluster) == [1, 2, 3]
 
 
 def test_all_nodes_stay_ready_when_the_cluster_splits_into_two_halves() -> None:
@@ -95,7 +95,7 @@ def test_all_nodes_stay_ready_when_the_cluster_splits_into_two_halves() -> None:
     for one in (1, 2, 3):
         for other in (4, 5, 6):
             cluster.cut(one, other)
-    assert ready(cluster) == [1, 2, 3, 4, 5, 6]
+    assert ready_nodes(cluster) == [1, 2, 3, 4, 5, 6]
 
 
 def test_suspected_peers_do_not_make_a_node_unready() -> None:
@@ -103,7 +103,7 @@ def test_suspected_peers_do_not_make_a_node_unready() -> None:
     cluster = SmallCluster()
     for number, node in cluster.nodes.items():
         node.peers.detector.suspects.update(dict.fromkeys(set(cluster.nodes) - {number}, True))
-    assert ready(cluster) == [1, 2, 3]
+    assert ready_nodes(cluster) == [1, 2, 3]
 
 
 def test_a_node_with_an_empty_disk_is_ready_when_it_has_bootstrapped() -> None:
@@ -112,10 +112,10 @@ def test_a_node_with_an_empty_disk_is_ready_when_it_has_bootstrapped() -> None:
     assert not filled(cluster, 2)
     cluster.world.run(10)
     assert "partitions are being filled" in cluster.nodes[2].lacking()
-    assert ready(cluster) == [1, 3]
+    assert ready_nodes(cluster) == [1, 3]
     until_filled(cluster, 2)
     settle(cluster)
-    assert ready(cluster) == [1, 2, 3]
+    assert ready_nodes(cluster) == [1, 2, 3]
 
 
 def test_nodes_count_as_ready_if_all_of_them_are_bootstrapping() -> None:
@@ -127,18 +127,18 @@ def test_nodes_count_as_ready_if_all_of_them_are_bootstrapping() -> None:
         node.bootstrap.begin()
     settle(cluster)
     assert not any(filled(cluster, number) for number in cluster.nodes)
-    assert ready(cluster) == [1, 2, 3]
+    assert ready_nodes(cluster) == [1, 2, 3]
     cluster.nodes[1].bootstrap.finish_all()
     cluster.nodes[2].bootstrap.finish_all()
     settle(cluster)
-    assert ready(cluster) == [1, 2]
+    assert ready_nodes(cluster) == [1, 2]
 
 
 def test_a_failed_disk_makes_a_node_unready_and_a_full_one_does_not() -> None:
     cluster = SmallCluster()
     for number in cluster.nodes:
         cluster.nodes[number].read_only_mode.enter(Cause.DISK_FULL, "the disk is full")
-    assert ready(cluster) == [1, 2, 3]
+    assert ready_nodes(cluster) == [1, 2, 3]
     cluster.nodes[1].read_only_mode.enter(Cause.DISK_FAILED, "no such device")
     assert cluster.nodes[1].lacking() == "this node is in read-only mode: no such device"
 
@@ -164,7 +164,7 @@ def test_a_restarted_node_compares_its_conflicts_none_keys_before_it_is_ready() 
         assert len(seen) < 10_000
     assert "conflicts=none" in seen[-1]
     cluster.kill(1)
-    assert 3 in ready(cluster)
+    assert 3 in ready_nodes(cluster)
 
 
 @pytest.mark.extended
@@ -191,9 +191,9 @@ def test_a_restarted_node_is_not_ready_until_cached_dns_names_have_expired(monke
     cluster.kill(2)
     cluster.come_back(2)
     cluster.world.run(30_000)
-    assert ready(cluster) == [1] and cluster.nodes[2].readiness.check_until_ready()
+    assert ready_nodes(cluster) == [1] and cluster.nodes[2].readiness.check_until_ready()
     cluster.world.run(int(LONG_WAIT_MS) - 30_000)
-    assert ready(cluster) == [1, 2]
+    assert ready_nodes(cluster) == [1, 2]
 
 
 @pytest.mark.sources
@@ -221,7 +221,7 @@ def test_one_node_can_be_stopped_once_all_nodes_report_ready_after_a_full_restor
         run(node.anti_entropy.hold())
         node.ports.scheduler.call_later(12_000, node.anti_entropy.release)
     until_ms = cluster.world.now_ms + LONG_WAIT_MS / 2
-    while ready(cluster) != [1, 2, 3]:
+    while ready_nodes(cluster) != [1, 2, 3]:
         cluster.world.run(1)
         assert cluster.world.now_ms < until_ms
     assert not any(node.bootstrap.partitions for node in cluster.nodes.values())

@@ -435,7 +435,7 @@ def a_leader_that_has_missed_writes_reads_a_majority():
     assert cluster.client(3).call("INCR", "b:x") == 2
 
 
-def _moving(cluster):
+def _begin_join_that_moves_key(cluster):
     """Begin a join, and return a key that it moves."""
     joiner = cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", joiner.name))
@@ -450,7 +450,7 @@ def _moving(cluster):
 def a_write_during_a_plan_reaches_the_new_replicas():
     cluster = group_cluster()
     cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
-    key = _moving(cluster)
+    key = _begin_join_that_moves_key(cluster)
     assert cluster.client(1).call("SET", b"b:" + key, 1) == b"OK"
     cluster.isolate(4)
     assert cluster.bodies(key)[3] is not None
@@ -459,7 +459,7 @@ def a_write_during_a_plan_reaches_the_new_replicas():
 def a_new_group_waits_for_the_former_one():
     cluster = group_cluster()
     cluster.drops = lambda sender, target, message: type(message).__name__ == "TreeRoots"
-    key = _moving(cluster)
+    key = _begin_join_that_moves_key(cluster)
     cluster.drops = lambda sender, target, message: getattr(message, "voters", ()) == GROUP
     cluster.run_until(lambda: cluster.stage(1) == Stage.READ_NEW, 60_000)
     cluster.world.run(100)

@@ -42,7 +42,7 @@ def random_pipelines(random):
         yield [command("RPUSH b:L #") for _ in range(80)]
 
 
-def replies_to(seed):
+def run_random_pipelines(seed):
     cluster = group_cluster(options=NodeOptions(page_fanout=4))
     for number in cluster.nodes:
         cluster.server(number).configured_as_redis = True
@@ -57,11 +57,11 @@ def replies_to(seed):
 def test_random_pipelines_get_the_same_replies_as_single_commands(seed, monkeypatch):
     written, record = [], OpenValue.record
     monkeypatch.setattr(OpenValue, "record", lambda self, *event: written.append(self._edits) or record(self, *event))
-    collected = replies_to(seed)
+    collected = run_random_pipelines(seed)
     assert max(map(len, written)) > 10
     monkeypatch.setattr(GroupKeys, "_collect", lambda self, write, request: None)
     monkeypatch.setattr(OpenValue, "of", lambda *arguments: None)
-    assert collected == replies_to(seed)
+    assert collected == run_random_pipelines(seed)
 
 
 def test_no_batched_command_is_applied_twice_if_a_decoded_value_cannot_be_written(monkeypatch):

@@ -31,7 +31,7 @@ def small_limits(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(scanner, "LISTED_RECORDS_MAX", SCANNED_MAX)
 
 
-def name(number: int) -> bytes:
+def numbered_key(number: int) -> bytes:
     return b"{t}%03d" % number
 
 
@@ -39,9 +39,9 @@ def cluster_with_deleted_range(conflicts: Any = "none") -> SmallCluster:
     """Return a cluster in which keys 0 and 41 are live, and the keys between them are deleted."""
     cluster = SmallCluster(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
     for number in range(DELETED + 2):
-        cluster.put(1, name(number), b"v")
+        cluster.put(1, numbered_key(number), b"v")
     for number in range(1, DELETED + 1):
-        cluster.delete(1, name(number), None)
+        cluster.delete(1, numbered_key(number), None)
     cluster.world.run(2 * SETTLED_MS)
     return cluster
 
@@ -63,7 +63,7 @@ def test_one_listing_request_skips_deleted_keys_and_finds_a_recreated_one(confli
         assert cluster.count_sent(Scan) == 1
     live = [0, DELETED + 1]
     for number in (17, 18, 1, DELETED):
-        cluster.put(2, name(number), b"again")
+        cluster.put(2, numbered_key(number), b"again")
         live = sorted([*live, number])
         assert (
             list_numbers(cluster, 1)
@@ -75,11 +75,11 @@ def test_one_listing_request_skips_deleted_keys_and_finds_a_recreated_one(confli
 
 def test_a_listing_honours_a_delete_that_only_one_replica_has() -> None:
     cluster = cluster_with_deleted_range()
-    first, second, third = cluster.preference_list(name(0))[0]
+    first, second, third = cluster.preference_list(numbered_key(0))[0]
     cluster.drops = messages_to({third}, Accept)
-    cluster.put(first, name(20), b"decided")
+    cluster.put(first, numbered_key(20), b"decided")
     cluster.drops = messages_to({second, third}, Accept)
-    cluster.delete(first, name(20), None)
+    cluster.delete(first, numbered_key(20), None)
     cluster.drops = no_messages
     cluster.kill(second)
     cluster.world.run(2 * SETTLED_MS)
@@ -87,7 +87,7 @@ def test_a_listing_honours_a_delete_that_only_one_replica_has() -> None:
     cluster.come_back(second)
     cluster.kill(first)
     cluster.world.run(3_000)
-    assert is_listed == bool(cluster.values(second, name(20)))
+    assert is_listed == bool(cluster.values(second, numbered_key(20)))
 
 
 def test_tombstones_are_listed_on_request() -> None:
@@ -100,19 +100,19 @@ def test_tombstones_are_listed_on_request() -> None:
 def test_a_listing_skips_exactly_the_old_tombstones(seed: int) -> None:
     rng, commits = random.Random(seed), SmallCluster(1).nodes[1].storage.commits
     known = DeadRuns(commits)
-    records = {name(number): (rng.getrandbits(64), rng.randint(1, 5)) for number in range(100)}
+    records = {numbered_key(number): (rng.getrandbits(64), rng.randint(1, 5)) for number in range(100)}
 
     def scan(begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         return ((key, b"") for key in sorted(records, reverse=reverse) if begin <= key < end)
 
     for _ in range(300):
-        key = name(rng.randrange(100))
+        key = numbered_key(rng.randrange(100))
         records[key] = rng.getrandbits(64), rng.choices([1, 5, 6, 99], [20, 5, 1, 1])[0]
         if rng.random() < 0.2:
             del records[key]
         if commits.on_writing is not None:
             commits.on_writing([key])
-        begin, end = sorted([name(rng.randrange(101)), name(rng.randrange(101))])
+        begin, end = sorted([numbered_key(rng.randrange(101)), numbered_key(rng.randrange(101))])
         reverse, horizon_ms = rng.random() < 0.5, rng.choice([4, 5, 5, 6])
         crossing, listed = SkippingScan(known, begin, end, reverse, horizon_ms), []
         for key, _ in crossing.records(scan):
