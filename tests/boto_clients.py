@@ -13,7 +13,7 @@ SESSION = boto3.Session(region_name="eu-west-1")
 STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}}
 
 
-def options(cluster: Cluster, node: int = 1, key_id: str = "any", secret: str = "any") -> dict[str, Any]:
+def connection_options(cluster: Cluster, node: int = 1, key_id: str = "any", secret: str = "any") -> dict[str, Any]:
     return {
         "endpoint_url": f"http://{cluster.members[node - 1].http_address}",
         "aws_access_key_id": key_id,
@@ -22,8 +22,8 @@ def options(cluster: Cluster, node: int = 1, key_id: str = "any", secret: str = 
     }
 
 
-def records(cluster: Cluster, arn: str) -> list[Any]:
-    streams = SESSION.client("dynamodbstreams", **options(cluster, 2))
+def read_stream_records(cluster: Cluster, arn: str) -> list[Any]:
+    streams = SESSION.client("dynamodbstreams", **connection_options(cluster, 2))
     (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
     start = streams.get_shard_iterator(StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
     return streams.get_records(ShardIterator=start["ShardIterator"])["Records"]

@@ -17,10 +17,10 @@ WAITING_BYTES_MAX = 1 << 20
 
 
 class _End(asyncio.Protocol):
-    """One end of a connection; what it receives leaves at the `other` end."""
+    """One end of a delayed connection. The data that it receives leaves at `other_end`."""
 
     def __init__(self, delay_s: float) -> None:
-        self.other: _End | None = None
+        self.other_end: _End | None = None
         self._delay_s = delay_s
         self._late: deque[bytes] = deque()
         self._late_bytes = 0
@@ -52,11 +52,11 @@ class _End(asyncio.Protocol):
         self._late_bytes -= len(data)
         if self._transport is not None and not self._transport.is_closing() and self._late_bytes <= WAITING_BYTES_MAX:
             self._transport.resume_reading()
-        assert self.other is not None
-        if data and self.other._transport is not None:
-            self.other._transport.write(data)
+        assert self.other_end is not None
+        if data and self.other_end._transport is not None:
+            self.other_end._transport.write(data)
         elif not data:
-            self.other.close()
+            self.other_end.close()
 
 
 class DelayedLinks:
@@ -84,7 +84,7 @@ class DelayedLinks:
 
         def accepted() -> _End:
             near, far = _End(delay_s), _End(delay_s)
-            near.other, far.other = far, near
+            near.other_end, far.other_end = far, near
             self._ends += [near, far]
             self._tasks.add(task := self._loop.create_task(connect(near, far)))
             task.add_done_callback(self._tasks.discard)

@@ -18,11 +18,11 @@ def blocks(page: Path) -> list[tuple[str, str]]:
     return [(language, textwrap.dedent(text)) for language, text in found]
 
 
-def blocks_in(language: str, page: Path) -> list[str]:
+def code_blocks_in(language: str, page: Path) -> list[str]:
     return [text for found, text in blocks(page) if found == language]
 
 
 def issue_certificates(folder: Path) -> None:
     """Create ca.pem, node.pem and node.key in `folder`, as the page on TLS does."""
-    for script in blocks_in("sh", DOCS / "operate" / "tls.md"):
+    for script in code_blocks_in("sh", DOCS / "operate" / "tls.md"):
         subprocess.run(["bash", "-ec", script], cwd=folder, capture_output=True, check=True)

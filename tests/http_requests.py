@@ -18,7 +18,9 @@ class Reply(NamedTuple):
         return json.loads(self.body)
 
 
-def ask(cluster: Cluster, number: int, method: str, path: str, body: bytes | None = None, **headers: str) -> Reply:
+def send_http_request(
+    cluster: Cluster, number: int, method: str, path: str, body: bytes | None = None, **headers: str
+) -> Reply:
     connection = http.client.HTTPConnection(cluster.members[number - 1].http_address, timeout=EVENT_TIMEOUT_S)
     try:
         connection.request(method, path, body, {name.replace("_", "-"): value for name, value in headers.items()})

@@ -110,7 +110,9 @@ class RecordingHandler:
         self.ages_ms: list[float] = []
         self.candidacies: list[Candidacy] = []
         self.removals: list[str] = []
+        """The reasons given when this node was told that it was removed."""
         self.displaced: list[str] = []
+        """The reasons given when this node was told that a newer process has replaced it."""
         self.incarnation = 1
         self.greetings: list[tuple[int, int, bytes]] = []
         """The greetings received, each as (member, its incarnation, the greeting's bytes)."""

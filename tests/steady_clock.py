@@ -34,11 +34,11 @@ class SteadyClock:
         self._lock = threading.RLock()  # A finaliser may read the clock.
         self._read_s = time.monotonic()
         self._lost_s = 0.0
-        self._process = os.getpid()
+        self._pid = os.getpid()
 
     def monotonic(self) -> float:
         """A clock that skips stalls. It must be read every `TICK_S`, because a longer gap counts as a stall."""
-        if os.getpid() != self._process:  # A forked child has no thread that reads the clock regularly.
+        if os.getpid() != self._pid:  # A forked child has no thread that reads the clock regularly.
             return time.monotonic() - self._lost_s
         with self._lock:
             before_s, self._read_s = self._read_s, time.monotonic()

@@ -26,6 +26,7 @@ from tests.peer_cluster import RecordingHandler, SeededRng, credentials, make_id
 
 WAIT_SECONDS = 15.0
 TLS = make_tls()
+"""The TLS settings that all test peers use by default."""
 
 
 class Peer:
@@ -34,6 +35,7 @@ class Peer:
     def __init__(self, number: int, members: list[Member], **changes: Any) -> None:
         self.handler = RecordingHandler()
         self.changed = asyncio.Event()
+        """Set whenever the handler records an event."""
         self.handler.wake = self.changed.set
         self.member = members[number - 1]
         self.transport = TcpTransport(
@@ -68,6 +70,7 @@ class LogLines(logging.Handler):
         super().__init__()
         self.lines: list[str] = []
         self.changed = asyncio.Event()
+        """Set whenever a line is logged."""
 
     def emit(self, record: logging.LogRecord) -> None:
         self.lines.append(record.getMessage())
@@ -81,7 +84,7 @@ class LogLines(logging.Handler):
         return found[0]
 
 
-def members(count: int = 2) -> list[Member]:
+def members_on_free_ports(count: int = 2) -> list[Member]:
     ports = free_ports(count)
     return [make_member(number, f"127.0.0.1:{port}") for number, port in enumerate(ports, 1)]
 

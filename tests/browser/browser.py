@@ -147,7 +147,7 @@ class Page:
             event = json.loads(entry["message"])["message"]
             if event["method"] == "Network.requestWillBeSent":
                 if event["params"].get("documentURL", "").startswith("chrome:"):
-                    continue  # The browser's own page, before ours.
+                    continue  # The browser loads its own start page before ours.
                 url = event["params"]["request"]["url"]
                 assert url.startswith((self.origin + "/", "data:")), url
 
@@ -176,7 +176,7 @@ def create_orders(dynamodb: Any, name: str, count: int) -> Any:
 
 
 @contextmanager
-def browser(profile: Path) -> Iterator[webdriver.Chrome]:
+def open_browser(profile: Path) -> Iterator[webdriver.Chrome]:
     options = webdriver.ChromeOptions()
     options.binary_location = find("chromium") or ""
     for flag in (*_FLAGS, f"--user-data-dir={profile}"):

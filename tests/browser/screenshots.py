@@ -21,7 +21,7 @@ from botocore.config import Config
 
 from quorate.base.limits import PARTITIONS_DEFAULT
 from tests.boto_clients import SESSION
-from tests.browser.browser import Page, browser, create_orders
+from tests.browser.browser import Page, create_orders, open_browser
 from tests.conftest import free_base_port, run_cli
 from tests.integration.running_up import UpProcess
 
@@ -100,7 +100,7 @@ def take_all(page: Page, folder: Path | None) -> None:
 
 
 def main() -> int:
-    with tempfile.TemporaryDirectory() as scratch, browser(Path(scratch) / "profile") as driver:
+    with tempfile.TemporaryDirectory() as scratch, open_browser(Path(scratch) / "profile") as driver:
         up = UpProcess(Path(scratch) / "data", free_base_port(), "--partitions", str(PARTITIONS_DEFAULT))
         ended = threading.Event()
         try:

@@ -17,8 +17,8 @@ from selenium import webdriver
 from selenium.webdriver.common.action_chains import ActionChains
 from selenium.webdriver.common.keys import Keys
 
-from tests.boto_clients import SESSION, options
-from tests.browser.browser import DEADLINE_S, Page, browser, create_orders
+from tests.boto_clients import SESSION, connection_options
+from tests.browser.browser import DEADLINE_S, Page, create_orders, open_browser
 from tests.conftest import Cluster, MakeCluster, clusters, free_base_port
 from tests.integration.running_up import UpProcess
 from tests.settled import eventually
@@ -29,12 +29,12 @@ pytestmark = [pytest.mark.integration, pytest.mark.needs("chromium", "chromedriv
 MARKUP = "<img src=x onerror=\"document.title='run'\"><script>document.title='run'</script>"
 HOUR_S = 3_600
 BUSY = ("status of 503", "status of 504")
-"""On a busy machine a poll may fail. The page repeats it."""
+"""Errors of polls that fail on a busy machine. The page repeats such a poll."""
 
 
 @pytest.fixture(scope="module")
 def driver(tmp_path_factory: pytest.TempPathFactory) -> Iterator[webdriver.Chrome]:
-    with browser(tmp_path_factory.mktemp("chromium")) as found:
+    with open_browser(tmp_path_factory.mktemp("chromium")) as found:
         yield found
 
 
@@ -60,7 +60,9 @@ def page(driver: webdriver.Chrome, node: Cluster) -> Page:
     return found
 
 
-def ask(node: Cluster, method: str, key: str, value: bytes | None = None, **headers: str) -> tuple[bytes, str | None]:
+def request_cart_key(
+    node: Cluster, method: str, key: str, value: bytes | None = None, **headers: str
+) -> tuple[bytes, str | None]:
     """The body and the content type of the response for a key of the bucket `carts`."""
     connection = http.client.HTTPConnection(node.members[0].http_address, timeout=DEADLINE_S)
     path = f"/v1/buckets/carts/keys/{quote(key, safe='')}"
@@ -73,14 +75,14 @@ def ask(node: Cluster, method: str, key: str, value: bytes | None = None, **head
 
 
 def test_editing_a_string_keeps_its_ttl_and_content_type(page: Page, node: Cluster, client: Any) -> None:
-    ask(node, "PUT", "alice", b'{"milk": 1}', Content_Type="application/json")
+    request_cart_key(node, "PUT", "alice", b'{"milk": 1}', Content_Type="application/json")
     client.expire("carts:alice", HOUR_S)
     expiry = client.pexpiretime("carts:alice")
     page.open_key("carts", "alice")
     page.click("json-source")
     page.fill("value", '{"milk": 2}')
     page.edit("save")
-    assert ask(node, "GET", "alice") == (b'{"milk": 2}', "application/json")
+    assert request_cart_key(node, "GET", "alice") == (b'{"milk": 2}', "application/json")
     assert client.pexpiretime("carts:alice") == expiry
     page.edit("ttl-remove")
     assert client.ttl("carts:alice") == -1
@@ -138,14 +140,14 @@ def test_an_edit_never_overwrites_a_change_made_after_the_key_was_shown(page: Pa
 
 def test_the_console_merges_siblings_and_asks_to_confirm_a_delete(page: Page, node: Cluster, client: Any) -> None:
     for value in (b"milk", b"eggs"):
-        ask(node, "PUT", "dana", value, Content_Type="text/plain", Quorate_Context="")
+        request_cart_key(node, "PUT", "dana", value, Content_Type="text/plain", Quorate_Context="")
     page.open_key("carts", "dana")
     assert page.texts("#siblings pre") == ["milk", "eggs"]
     page.fill("value", "milk and eggs")
     page.edit("save")
     page.click("entry-delete")
     page.click("confirm-no")
-    assert ask(node, "GET", "dana") == (b"milk and eggs", "text/plain")
+    assert request_cart_key(node, "GET", "dana") == (b"milk and eggs", "text/plain")
     page.edit("entry-delete", "confirm-yes")
     assert not client.exists("carts:dana")
 
@@ -153,10 +155,10 @@ def test_the_console_merges_siblings_and_asks_to_confirm_a_delete(page: Page, no
 @pytest.mark.parametrize("value", [b"\xff\x00\xfe", b"one\r\ntwo\r\n", b"one\rtwo\n"])
 def test_keeping_a_sibling_stores_its_exact_bytes(page: Page, node: Cluster, value: bytes) -> None:
     for one in (value, b"text"):
-        ask(node, "PUT", value.hex(), one, Quorate_Context="")
+        request_cart_key(node, "PUT", value.hex(), one, Quorate_Context="")
     page.open_key("carts", value.hex())
     page.edit("choose-0", "save")
-    assert ask(node, "GET", value.hex())[0] == value
+    assert request_cart_key(node, "GET", value.hex())[0] == value
 
 
 def test_markup_is_shown_as_text_in_the_key_browser_and_the_key_reports(page: Page, client: Any) -> None:
@@ -185,7 +187,7 @@ def test_a_key_can_be_created_in_the_console(page: Page, client: Any) -> None:
     assert client.get("notes:..") == b"hello"
 
 
-def search(page: Page, text: str, *expected: str) -> None:
+def search_keys(page: Page, text: str, *expected: str) -> None:
     page.fill("search-prefix", text + Keys.ENTER)
     page.until_listed(lambda: page.texts("#keys a") == list(expected) and page.text("keys-note"), f"{text} is found")
 
@@ -194,13 +196,13 @@ def test_keys_are_found_by_pattern_and_by_their_redis_names(page: Page, client: 
     client.mset(dict.fromkeys(("pets:rex", "pets:tom", "pets:trex", "vets:rex", ":1:rex"), "1"))
     page.open("data/pets")
     page.until(lambda: "vets" in page.text("data-buckets"), "the buckets are listed")
-    search(page, "*re?", "rex", "trex")
-    search(page, ":1:rex")
+    search_keys(page, "*re?", "rex", "trex")
+    search_keys(page, ":1:rex")
     page.click("keys-everywhere")
     page.until_listed(lambda: page.texts("#keys a") == [":1:rex"], "it is found in the default bucket")
-    search(page, "?ets:rex", "pets:rex", "vets:rex")
+    search_keys(page, "?ets:rex", "pets:rex", "vets:rex")
     page.click("pick-pets")
-    search(page, "vets:rex", "vets:rex")
+    search_keys(page, "vets:rex", "vets:rex")
     page.all("#keys a")[0].click()
     page.until(lambda: page.text("entry-name") == "vets:rex", "the key is shown")
     page.edit("entry-delete", "confirm-yes")
@@ -235,12 +237,14 @@ def test_json_is_formatted_and_its_siblings_merge_into_valid_json(page: Page, no
     older = {"id": 12345678901234567890, "items": ["milk", "milk", "tea"], "to": {"city": "Oslo"}, "note": MARKUP}
     newer = {"id": older["id"], "items": ["milk", "eggs"], "to": {"city": "Rome", "zip": '0"1'}}
     for value in (older, newer):
-        ask(node, "PUT", "erin", json.dumps(value).encode(), Content_Type="application/json", Quorate_Context="")
+        request_cart_key(
+            node, "PUT", "erin", json.dumps(value).encode(), Content_Type="application/json", Quorate_Context=""
+        )
     page.open_key("carts", "erin")
     assert "to.city" in page.text("merge-note")
     page.edit("save")
     merged = older | newer | {"items": ["milk", "milk", "tea", "eggs"]}
-    assert json.loads(ask(node, "GET", "erin")[0]) == json.loads(page.text("json")) == merged
+    assert json.loads(request_cart_key(node, "GET", "erin")[0]) == json.loads(page.text("json")) == merged
     assert '\n  "id": 12345678901234567890,\n' in page.text("json")
     assert page.all("main img") == []
     page.check_conduct(BUSY)
@@ -347,7 +351,7 @@ def write_item(page: Page, *buttons: str) -> None:
 @pytest.mark.parametrize("count", [200, pytest.param(20_000, marks=pytest.mark.slow)])
 def test_a_table_item_is_found_by_its_key_and_edited_in_the_console(page: Page, node: Cluster, count: int) -> None:
     name, number = f"orders{count}", count * 3 // 4 + 1
-    table = create_orders(SESSION.resource("dynamodb", **options(node)), name, count)
+    table = create_orders(SESSION.resource("dynamodb", **connection_options(node)), name, count)
     key = {"customer": f"customer-{number // 4}", "number": number}
     before = table.get_item(Key=key)["Item"]
     page.open(f"data/dynamodb.{name}")
@@ -382,7 +386,7 @@ def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page:
         page.click("statement-go")
         page.until(lambda: expected in page.text("items-note"), expected)
 
-    table = create_orders(SESSION.resource("dynamodb", **options(node)), "few", 3)
+    table = create_orders(SESSION.resource("dynamodb", **connection_options(node)), "few", 3)
     page.resize(360, 800)
     page.open("data/dynamodb.few")
     page.until(lambda: page.text("items-note") == "3 items", "the items are listed")

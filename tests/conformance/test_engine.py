@@ -69,6 +69,7 @@ PERSISTENT_ENGINE_KINDS = ["unreliable", "rocksdb"]
 
 @pytest.fixture(params=[*KINDS, "sim"])
 def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactory | SimulatedEngines]:
+    """Opens engines of each kind in turn, including the simulator's."""
     if request.param == "sim":
         yield SimulatedEngines()
         return
@@ -79,12 +80,13 @@ def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactor
 
 @pytest.fixture(params=PERSISTENT_ENGINE_KINDS)
 def lasting_lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactory]:
+    """Opens engines of each kind whose data survives a close."""
     made = EngineFactory(request.param, tmp_path)
     yield made
     made.shut()
 
 
-def contents(engine: Engine, space: Space = Space.DATA) -> list[tuple[bytes, bytes]]:
+def scan_all_rows(engine: Engine, space: Space = Space.DATA) -> list[tuple[bytes, bytes]]:
     return list(engine.scan(space, b"", END))
 
 
@@ -92,7 +94,7 @@ def test_a_new_engine_is_empty_and_reports_a_clean_start(lab: EngineFactory) -> 
     engine = lab.open()
     assert (engine.report.fresh, engine.report.clean, engine.report.may_have_lost_writes) == (True, True, False)
     assert engine.get(Space.DATA, b"k") is None
-    assert [contents(engine, space) for space in Space] == [[], [], []]
+    assert [scan_all_rows(engine, space) for space in Space] == [[], [], []]
 
 
 def test_a_key_can_be_put_overwritten_and_deleted(lab: EngineFactory) -> None:
@@ -117,7 +119,7 @@ def test_values_can_contain_any_bytes(lab: EngineFactory) -> None:
     engine = lab.open()
     values = {b"empty": b"", b"zeros": bytes(100), b"\x00": b"\xff", b"large": b"x" * 3_000_000}
     engine.write([(Space.DATA, key, value) for key, value in values.items()])
-    assert dict(contents(engine)) == values
+    assert dict(scan_all_rows(engine)) == values
     assert {key: engine.get(Space.DATA, key) for key in values} == values
 
 
@@ -125,7 +127,7 @@ def test_operations_of_one_batch_apply_in_order(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"1"), (Space.DATA, b"k", None), (Space.DATA, b"k", b"3")])
     engine.write([(Space.DATA, b"gone", b"1"), (Space.DATA, b"gone", None)])
-    assert contents(engine) == [(b"k", b"3")]
+    assert scan_all_rows(engine) == [(b"k", b"3")]
 
 
 def test_key_spaces_are_separate_but_one_batch_can_write_to_several(lab: EngineFactory) -> None:
@@ -149,11 +151,11 @@ def test_a_scan_stops_at_its_end_key_even_if_the_caller_has_dropped_that_object(
     assert len(others) == 5_000
 
 
-def test_scan_is_ordered_and_keeps_its_bounds(lab: EngineFactory) -> None:
+def test_a_scan_returns_keys_in_order_and_only_within_its_bounds(lab: EngineFactory) -> None:
     engine = lab.open()
     keys = [b"b", b"a", b"aa", b"\x00", b"c", b"a\x00", b"\xfe\xff"]
     engine.write([(Space.DATA, key, key) for key in keys])
-    assert [key for key, _ in contents(engine)] == sorted(keys)
+    assert [key for key, _ in scan_all_rows(engine)] == sorted(keys)
     assert [key for key, _ in engine.scan(Space.DATA, b"a", b"b")] == [b"a", b"a\x00", b"aa"]
     assert [key for key, _ in engine.scan(Space.DATA, b"aa", b"c")] == [b"aa", b"b"]
     assert list(engine.scan(Space.DATA, b"b", b"b")) == []
@@ -172,7 +174,7 @@ def test_a_scan_ignores_writes_made_after_it_was_created(lab: EngineFactory) -> 
     engine.write([(Space.DATA, b"0000a", b"new")])
     assert first + list(begun) == before
     assert list(untouched) == before
-    assert len(contents(engine)) == 251
+    assert len(scan_all_rows(engine)) == 251
 
 
 def test_scans_of_a_pinned_snapshot_ignore_later_writes(lab: EngineFactory) -> None:
@@ -234,13 +236,13 @@ def test_all_data_is_found_after_closing_and_reopening(lasting_lab: EngineFactor
     engine = lasting_lab.open()
     engine.write([(space, b"k%d" % number, b"v") for space in Space for number in range(100)])
     engine.write([(Space.HINTS, b"k%d" % number, None) for number in range(100)])
-    before = [contents(engine, space) for space in Space]
+    before = [scan_all_rows(engine, space) for space in Space]
     assert lasting_lab.sync(engine) is None
     engine.close()
     again = lasting_lab.reopen(engine)
     report = again.report
     assert (report.fresh, report.clean, report.may_have_lost_writes) == (False, True, False)
-    assert [contents(again, space) for space in Space] == before
+    assert [scan_all_rows(again, space) for space in Space] == before
     again.write([(Space.DATA, b"k0", b"later")])
     again.close()
     assert lasting_lab.reopen(again).get(Space.DATA, b"k0") == b"later"
@@ -293,7 +295,7 @@ def compare_with_dictionaries(lab: EngineFactory, steps: list[tuple[str, object]
             assert list(engine.scan(space, start, end)) == expected
             assert list(engine.scan(space, start, end, reverse=True)) == expected[::-1]
     for space in Space:
-        assert contents(engine, space) == sorted(twins[space].items())
+        assert scan_all_rows(engine, space) == sorted(twins[space].items())
         assert all(engine.get(space, key) == value for key, value in twins[space].items())
 
 

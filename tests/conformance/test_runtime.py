@@ -29,7 +29,7 @@ class LoopRunner:
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self.loop = loop
         self.scheduler = LoopScheduler(loop)
-        self.later: list[Cancellable] = []
+        self.timers_to_cancel: list[Cancellable] = []
         self.notes: list[object] = []
         self.failures: list[dict[str, object]] = []
         loop.set_exception_handler(lambda _, context: self.failures.append(context))
@@ -61,12 +61,13 @@ def freeze(monkeypatch: pytest.MonkeyPatch) -> None:
 
 @pytest.fixture(params=list(LOOPS))
 def turns(request: pytest.FixtureRequest) -> Iterator[LoopRunner]:
+    """A scheduler on a new event loop, of each kind in turn."""
     loop = LOOPS[request.param]()
     yield LoopRunner(loop)
     loop.close()
 
 
-def test_the_clocks_agree_with_the_system() -> None:
+def test_the_runtime_clocks_agree_with_the_system_clocks() -> None:
     clock = SystemClock()
     before, wall, after = time.time(), clock.wall_ms(), time.time()
     assert isinstance(wall, int)
@@ -76,7 +77,7 @@ def test_the_clocks_agree_with_the_system() -> None:
     assert time.monotonic() * 1000 >= readings[-1] > 0
 
 
-def test_random_draws_stay_in_their_bounds_and_differ() -> None:
+def test_random_numbers_stay_in_their_range_and_vary() -> None:
     rng = SystemRng()
     assert all(0.0 <= rng.random() < 1.0 for _ in range(1000))
     assert {rng.below(4) for _ in range(1000)} == {0, 1, 2, 3}
@@ -94,7 +95,7 @@ def test_call_soon_runs_callbacks_later_and_in_order(turns: LoopRunner) -> None:
     assert turns.notes == [0, 1, 2, 3, 4]
 
 
-def test_timers_run_by_deadline(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timers_run_in_the_order_of_their_deadlines(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     freeze(monkeypatch)
     for delay_ms in (30, 10, 20, 0, 5):
         turns.scheduler.call_later(delay_ms, turns.note(delay_ms))
@@ -104,7 +105,9 @@ def test_timers_run_by_deadline(turns: LoopRunner, monkeypatch: pytest.MonkeyPat
     assert turns.notes == [0, 5, 10, 20, 30]
 
 
-def test_equal_deadlines_run_in_the_order_they_were_made(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_timers_with_equal_deadlines_run_in_the_order_of_their_creation(
+    turns: LoopRunner, monkeypatch: pytest.MonkeyPatch
+) -> None:
     """There are enough timers that a heap which compares only deadlines would reorder them."""
     freeze(monkeypatch)
     for number in range(200):
@@ -146,8 +149,8 @@ def test_a_cancelled_timer_does_not_run(turns: LoopRunner) -> None:
 
 def test_timers_that_are_due_together_can_cancel_each_other(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     freeze(monkeypatch)
-    turns.scheduler.call_later(1, lambda: [timer.cancel() for timer in turns.later])
-    turns.later = [turns.scheduler.call_later(1, turns.note("cancelled")) for _ in range(3)]
+    turns.scheduler.call_later(1, lambda: [timer.cancel() for timer in turns.timers_to_cancel])
+    turns.timers_to_cancel = [turns.scheduler.call_later(1, turns.note("cancelled")) for _ in range(3)]
     monkeypatch.undo()
     turns.scheduler.call_later(3, turns.note("end"))
     turns.run_until_noted("end")
@@ -226,7 +229,7 @@ def test_call_last_runs_after_the_other_work_of_the_same_loop_iteration(turns: L
     assert turns.notes == ["other work", "earlier flush", "flush", "next iteration", "flush of a flush"]
 
 
-def test_nothing_runs_after_close(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_no_callback_runs_after_the_scheduler_is_closed(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     """This covers callbacks scheduled before and after the close, and those that threads deliver."""
     freeze(monkeypatch)
     scheduler = turns.scheduler

@@ -139,7 +139,7 @@ def network(request: pytest.FixtureRequest) -> Iterator[Network]:
     made.close()
 
 
-def connect(network: Network, *numbers: int) -> dict[int, Transport]:
+def start_and_connect(network: Network, *numbers: int) -> dict[int, Transport]:
     """Start these members, and wait until every pair of them is connected."""
     transports = {number: network.start(number) for number in numbers}
     network.run_until(
@@ -157,7 +157,7 @@ def received(network: Network, number: int) -> list[tuple[int, PeerMessage]]:
 
 
 def test_members_connect_with_each_other_and_not_with_themselves(network: Network) -> None:
-    transports = connect(network, 1, 2, 3)
+    transports = start_and_connect(network, 1, 2, 3)
     for number in (1, 2, 3):
         others = [other for other in (1, 2, 3) if other != number]
         assert sorted(network.handlers[number].events) == [("connected", other) for other in others]
@@ -178,7 +178,7 @@ def test_nothing_is_sent_without_a_connection(network: Network) -> None:
 
 
 def test_messages_arrive_complete_in_order_and_with_their_sender(network: Network) -> None:
-    transports = connect(network, 1, 2, 3)
+    transports = start_and_connect(network, 1, 2, 3)
     sent: list[PeerMessage] = [
         Write(1, 900, 3, b"bucket:key", bytes(range(256)) * 40, 1),
         Read(2, 900, 3, b"key", False),
@@ -194,7 +194,7 @@ def test_messages_arrive_complete_in_order_and_with_their_sender(network: Networ
 
 
 def test_messages_flow_in_both_directions_and_a_handler_may_reply_immediately(network: Network) -> None:
-    transports = connect(network, 1, 2)
+    transports = start_and_connect(network, 1, 2)
     rounds = 50
 
     def answer(own: int, other: int) -> Callable[[int, PeerMessage], None]:
@@ -220,7 +220,7 @@ def test_a_handler_may_send_from_its_connection_callback(network: Network) -> No
 
 
 def test_a_received_message_reports_how_long_it_was_in_transit(network: Network) -> None:
-    transports = connect(network, 1, 2)
+    transports = start_and_connect(network, 1, 2)
     for number in range(10):
         transports[2].send(1, reply(number))
         network.run_until(lambda expected=number + 1: len(received(network, 1)) == expected)  # type: ignore[misc]
@@ -228,7 +228,7 @@ def test_a_received_message_reports_how_long_it_was_in_transit(network: Network)
 
 
 def test_a_value_of_several_megabytes_is_delivered(network: Network) -> None:
-    transports = connect(network, 1, 2)
+    transports = start_and_connect(network, 1, 2)
     large = Write(1, 1000, 1, b"key", b"v" * 9 * MIB, 0)
     assert transports[1].send(2, large) and transports[1].send(2, reply(1))
     network.run_until(lambda: len(received(network, 2)) == 2)
@@ -236,7 +236,7 @@ def test_a_value_of_several_megabytes_is_delivered(network: Network) -> None:
 
 
 def test_an_oversized_message_is_refused_and_the_connection_survives(network: Network) -> None:
-    transports = connect(network, 1, 2)
+    transports = start_and_connect(network, 1, 2)
     assert transports[1].send(2, Write(1, 1000, 1, b"key", bytes(FRAME_BYTES_MAX), 0)) is False
     assert transports[1].send(2, reply(1))
     network.run_until(lambda: received(network, 2) != [])
@@ -244,7 +244,7 @@ def test_an_oversized_message_is_refused_and_the_connection_survives(network: Ne
 
 
 def test_a_failing_handler_does_not_lose_other_messages(network: Network) -> None:
-    transports = connect(network, 1, 2)
+    transports = start_and_connect(network, 1, 2)
 
     def fail(member: int, message: PeerMessage) -> None:
         raise RuntimeError("a bug of the handler")
@@ -272,7 +272,7 @@ def test_the_time_of_a_peers_last_message_is_recorded(network: Network) -> None:
 
 
 def test_a_stopped_peer_is_disconnected_and_reconnects_when_it_restarts(network: Network) -> None:
-    transports = connect(network, 1, 2, 3)
+    transports = start_and_connect(network, 1, 2, 3)
     for stopped in (1, 2, 3):
         others = [number for number in (1, 2, 3) if number != stopped]
         network.stop(stopped)
@@ -291,7 +291,7 @@ def test_a_stopped_peer_is_disconnected_and_reconnects_when_it_restarts(network:
 
 
 def test_a_removed_member_is_disconnected_at_once_and_may_be_added_again(network: Network) -> None:
-    transports = connect(network, 1, 2)
+    transports = start_and_connect(network, 1, 2)
     everybody = list(network.members.values())
     transports[1].set_members([network.members[1], network.members[3]])
     assert not transports[1].connected(2)
@@ -304,8 +304,8 @@ def test_a_removed_member_is_disconnected_at_once_and_may_be_added_again(network
     network.run_until(lambda: received(network, 1) != [])
 
 
-def test_setting_the_same_members_changes_nothing(network: Network) -> None:
-    transports = connect(network, 1, 2)
+def test_setting_an_unchanged_member_list_leaves_connections_unchanged(network: Network) -> None:
+    transports = start_and_connect(network, 1, 2)
     for transport in transports.values():
         transport.set_members(list(network.members.values()))
     network.run_turns(50)
@@ -316,7 +316,7 @@ def test_setting_the_same_members_changes_nothing(network: Network) -> None:
 
 def test_nothing_is_delivered_after_the_sender_was_removed(network: Network) -> None:
     """A handler removes the sender while a frame of many messages is being delivered."""
-    transports = connect(network, 1, 2)
+    transports = start_and_connect(network, 1, 2)
 
     def remove(member: int, message: PeerMessage) -> None:
         transports[1].set_members([network.members[1]])

@@ -24,7 +24,7 @@ _unreachable: set[str] = set()
 """Installers that could not connect: they are not tried again, because each try takes a while."""
 
 
-def installed(packages: str, *, for_node: bool) -> Path:
+def install_packages(packages: str, *, for_node: bool) -> Path:
     """A virtual environment with these packages, or a folder with `node_modules`."""
     key = f"{packages} {for_node} {_NPM_BEFORE} {sys.version}"
     folder = _FOLDER / hashlib.sha256(key.encode()).hexdigest()[:16]

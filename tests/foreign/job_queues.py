@@ -17,7 +17,7 @@ import time
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
-from tests.foreign.installing import installed
+from tests.foreign.installing import install_packages
 
 PROGRAMS = Path(__file__).parent / "queues"
 TIMEOUT_S = 90
@@ -25,16 +25,17 @@ _ERROR = re.compile(r"^.*(?:\bERROR\b|\bCRITICAL\b|Error\b|Exception\b|Traceback
 
 
 def bullmq_command() -> list[str]:
-    folder = installed("bullmq@6.9.0 ioredis@5.11.1", for_node=True)
+    folder = install_packages("bullmq@6.9.0 ioredis@5.11.1", for_node=True)
     # Node.js looks for modules beside the program.
     return ["node", str(shutil.copy(PROGRAMS / "bullmq_jobs.mjs", folder))]
 
 
 class JobQueue:
-    """`command` starts the program. There is a worker for each of the `ports`, and the producer uses the first."""
+    """A producer and one worker for each of the `ports`, all started by `command`. The producer uses the first port."""
 
     def __init__(self, command: Sequence[str | Path], ports: Sequence[int], folder: Path) -> None:
         self.accepted: list[int] = []
+        """The numbers of the jobs that the queue has accepted."""
         self.failures: list[str] = []
         self._folder = folder
         self._jobs = folder / "jobs"

@@ -12,7 +12,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.foreign.installing import installed, java_command
+from tests.foreign.installing import install_packages, java_command
 from tests.local_clusters import ports_of, three_nodes
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
@@ -43,7 +43,7 @@ def ports() -> Iterator[list[str]]:
         yield list(map(str, ports_of(cluster)))
 
 
-def run(*command: str | Path, folder: Path = PROGRAMS) -> None:
+def run_command(*command: str | Path, folder: Path = PROGRAMS) -> None:
     done = subprocess.run(command, cwd=folder, capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
 
@@ -54,31 +54,31 @@ def run(*command: str | Path, folder: Path = PROGRAMS) -> None:
 )
 def test_node_js_libraries_work_with_as_redis(ports: list[str], program: str, packages: str) -> None:
     # Node.js looks for modules beside the program.
-    run("node", shutil.copy(PROGRAMS / program, installed(packages, for_node=True)), *ports)
+    run_command("node", shutil.copy(PROGRAMS / program, install_packages(packages, for_node=True)), *ports)
 
 
 def test_langchain_works_with_as_redis(ports: list[str]) -> None:
-    run(installed(LANGCHAIN, for_node=False) / "bin" / "python", "-I", "langchain_store.py", *ports)
+    run_command(install_packages(LANGCHAIN, for_node=False) / "bin" / "python", "-I", "langchain_store.py", *ports)
 
 
 def test_the_client_side_cache_of_redis_py_works(ports: list[str]) -> None:
-    run(installed("redis==8.2.1", for_node=False) / "bin" / "python", "-I", "redis_py_cache.py", *ports)
+    run_command(install_packages("redis==8.2.1", for_node=False) / "bin" / "python", "-I", "redis_py_cache.py", *ports)
 
 
 @pytest.mark.needs("mvn", "java")
 def test_redisson_listeners_receive_their_events(ports: list[str]) -> None:
-    run(*java_command(PROGRAMS.with_name("queues")), "MapCache.java", *ports)
+    run_command(*java_command(PROGRAMS.with_name("queues")), "MapCache.java", *ports)
 
 
 @pytest.mark.needs("go")
 def test_rueidis_works_with_as_redis(ports: list[str]) -> None:
-    run("go", "run", ".", *ports, folder=PROGRAMS / "rueidis")
+    run_command("go", "run", ".", *ports, folder=PROGRAMS / "rueidis")
 
 
 @pytest.mark.needs("mvn", "java")
 def test_spring_session_works_with_as_redis(ports: list[str], tmp_path: Path) -> None:
     folder, libraries = PROGRAMS / "spring", tmp_path / "classpath"
-    run("mvn", "-q", "-B", "dependency:build-classpath", f"-Dmdep.outputFile={libraries}", folder=folder)
+    run_command("mvn", "-q", "-B", "dependency:build-classpath", f"-Dmdep.outputFile={libraries}", folder=folder)
     # Spring reads the class files of a configuration, so the program cannot run from its source.
-    run("javac", "-cp", libraries.read_text(), "-d", tmp_path, "Sessions.java", folder=folder)
-    run("java", "-XX:TieredStopAtLevel=1", "-cp", f"{tmp_path}:{libraries.read_text()}", "Sessions", *ports)
+    run_command("javac", "-cp", libraries.read_text(), "-d", tmp_path, "Sessions.java", folder=folder)
+    run_command("java", "-XX:TieredStopAtLevel=1", "-cp", f"{tmp_path}:{libraries.read_text()}", "Sessions", *ports)

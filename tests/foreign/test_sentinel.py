@@ -17,11 +17,11 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports
-from tests.foreign.installing import installed, java_command
+from tests.foreign.installing import install_packages, java_command
 from tests.foreign.job_queues import PROGRAMS as QUEUES
 from tests.foreign.job_queues import JobQueue, bullmq_command
 from tests.foreign.software import CELERY, DJANGO_REDIS
-from tests.http_requests import ask
+from tests.http_requests import send_http_request
 from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
@@ -34,12 +34,12 @@ RECOVERY_S = 3
 Command = list[str | Path]
 
 
-def python(packages: str, program: Path) -> Command:
-    return [installed(packages, for_node=False) / "bin" / "python", "-I", program]
+def python_command(packages: str, program: Path) -> Command:
+    return [install_packages(packages, for_node=False) / "bin" / "python", "-I", program]
 
 
 def node_redis() -> Command:
-    return ["node", shutil.copy(CLIENTS / "node_redis.mjs", installed("redis@5.12.5", for_node=True))]
+    return ["node", shutil.copy(CLIENTS / "node_redis.mjs", install_packages("redis@5.12.5", for_node=True))]
 
 
 def case(name: str, command: Callable[[], Command], workers: int, *programs: str) -> object:
@@ -47,10 +47,10 @@ def case(name: str, command: Callable[[], Command], workers: int, *programs: str
 
 
 CASES = [
-    case("celery", lambda: python(CELERY, QUEUES / "celery_jobs.py"), 1),
+    case("celery", lambda: python_command(CELERY, QUEUES / "celery_jobs.py"), 1),
     case("bullmq", bullmq_command, 1, "npm"),
     case("sidekiq", lambda: ["ruby", QUEUES / "sidekiq_jobs.rb"], 1, "sidekiq"),
-    case("django", lambda: python(DJANGO_REDIS, CLIENTS / "django_session.py"), 0),
+    case("django", lambda: python_command(DJANGO_REDIS, CLIENTS / "django_session.py"), 0),
     case("spring", lambda: [*java_command(CLIENTS), CLIENTS / "SpringSession.java"], 0, "mvn", "java"),
     case("jedis", lambda: [*java_command(CLIENTS), CLIENTS / "JedisPool.java"], 0, "mvn", "java"),
     case("node-redis", node_redis, 0, "npm"),
@@ -72,7 +72,10 @@ def cluster(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Cluster
 
 def wait_until_ready(cluster: Cluster) -> None:
     """Wait until all nodes are ready, as an operator would before the next restart."""
-    eventually("all nodes are ready", lambda: all(ask(cluster, node, "GET", "/readyz").status == 200 for node in NODES))
+    eventually(
+        "all nodes are ready",
+        lambda: all(send_http_request(cluster, node, "GET", "/readyz").status == 200 for node in NODES),
+    )
 
 
 def work(application: JobQueue) -> None:
@@ -120,7 +123,7 @@ def test_a_sentinel_client_continues_after_its_node_is_killed(
 
 def test_django_serves_every_request_while_each_node_is_killed(cluster: Cluster, tmp_path: Path) -> None:
     """Django treats a session that it fails to read as missing, so one error could log a user out."""
-    with closing(JobQueue(python(DJANGO_REDIS, CLIENTS / "django_session.py"), [], tmp_path)) as application:
+    with closing(JobQueue(python_command(DJANGO_REDIS, CLIENTS / "django_session.py"), [], tmp_path)) as application:
         for node in NODES * 2:
             application.add(50, meanwhile=cluster.node(node).kill)
             cluster.restart(node)

@@ -16,7 +16,7 @@ from pathlib import Path
 import pytest
 
 from tests.conftest import MakeCluster, run_cli
-from tests.foreign.installing import installed
+from tests.foreign.installing import install_packages
 from tests.foreign.software import DJANGO_REDIS, SOFTWARE, WITHOUT_CONFLICTS, Software
 from tests.local_clusters import ports_of, three_nodes
 
@@ -31,15 +31,15 @@ CASES = [
 ]
 
 
-def run(software: Software, test: str, port: str) -> subprocess.CompletedProcess[str]:
+def run_library_test(software: Software, test: str, port: str) -> subprocess.CompletedProcess[str]:
     if software.path.suffix == ".py":
-        python = installed(software.packages, for_node=False) / "bin" / "python"
+        python = install_packages(software.packages, for_node=False) / "bin" / "python"
         command = [python, "-I", HERE / "driver.py", software.path, test, port]
     else:
         if shutil.which("npm") is None:
             pytest.skip("Node.js and npm are not installed")
         # Node.js looks for modules beside the program.
-        program = shutil.copy(software.path, installed(software.packages, for_node=True))
+        program = shutil.copy(software.path, install_packages(software.packages, for_node=True))
         command = ["node", HERE / "driver.mjs", program, test, port]
     return subprocess.run(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=TIMEOUT_S, check=False
@@ -66,7 +66,7 @@ def port(conflicts: str) -> Iterator[str]:
 def test_each_library_passes_its_checks_or_gets_the_documented_error(
     conflicts: str, port: str, software: Software, test: str
 ) -> None:
-    done = run(software, test, port)
+    done = run_library_test(software, test, port)
     refusal = software.refused.get(test)
     if refusal in WITHOUT_CONFLICTS and conflicts == "none":
         refusal = None
@@ -106,6 +106,6 @@ cache.clear()
 assert cache.get("page") is None
 assert SessionStore(session.session_key)["user"] == "ann"
 """
-    python = installed(DJANGO_REDIS, for_node=False) / "bin" / "python"
+    python = install_packages(DJANGO_REDIS, for_node=False) / "bin" / "python"
     done = subprocess.run([python, "-I", "-c", program], capture_output=True, text=True, timeout=TIMEOUT_S, check=False)
     assert done.returncode == 0, done.stderr

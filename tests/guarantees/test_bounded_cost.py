@@ -17,7 +17,7 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Reco
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.net.messages import PeerMessage
 from quorate.node.queries.listing import listing, scanner
-from tests.unit.exchange_cluster import damage, exchange, held, plant, record_of
+from tests.unit.exchange_cluster import damage_record, plant, record_of, run_exchange, stored_bodies
 from tests.unit.small_cluster import SmallCluster, Wire
 
 # --- A page of a listing does bounded work. It may be short or empty, and the listing always ends. Compare
@@ -92,13 +92,13 @@ def test_a_listing_page_that_cannot_continue_returns_its_keys_so_far() -> None:
     assert isinstance(failure, Failure) and "cannot be listed" in failure.message
 
 
-def test_a_damaged_record_hides_no_key_and_ends_no_listing() -> None:
+def test_a_listing_continues_past_a_damaged_record_and_omits_no_key() -> None:
     cluster = SmallCluster()
     for index in range(20):
         cluster.put(1, b"k%d" % index, b"v", w=3)
     cluster.world.run(100)
     for index in range(0, 20, 2):
-        damage(cluster, 1 + index % 3, b"k%d" % index)
+        damage_record(cluster, 1 + index % 3, b"k%d" % index)
     assert sorted(chain(*pages(cluster, 7))) == sorted(b"k%d" % index for index in range(20))
 
 
@@ -139,7 +139,7 @@ def test_an_oversized_record_merged_after_a_partition_can_be_replicated_and_reso
     cluster.heal()
     cluster.world.run(20_000)
     for one, other in ((1, 2), (2, 3), (1, 3)):
-        exchange(cluster, one, other)
+        run_exchange(cluster, one, other)
     bodies = cluster.bodies(b"k")
     assert len(set(bodies)) == 1 and bodies[0] is not None
     assert RECORD_BYTES_MAX < len(bodies[0]) < EXCHANGE_RECORD_BYTES_MAX
@@ -152,7 +152,7 @@ def test_an_oversized_record_merged_after_a_partition_can_be_replicated_and_reso
     assert cluster.values(1, b"k", r=3) == [b"merged"]
 
 
-def test_a_record_that_is_too_large_to_send_keeps_no_reader_waiting(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_read_does_not_hang_on_a_record_that_is_too_large_to_send(monkeypatch: pytest.MonkeyPatch) -> None:
     """The record is too large for one frame, so it is read through a node that holds it, and merged."""
     send = Wire.send
 
@@ -201,10 +201,10 @@ def test_a_repair_exchange_moves_oversized_records_in_both_directions() -> None:
         for name, size_bytes in sizes.items():
             for index in range(3):
                 plant(cluster, holder, b"%s %d" % (name, index), record_of(b"v" * size_bytes))
-        figures = exchange(cluster, 1, 2)
+        figures = run_exchange(cluster, 1, 2)
         assert figures.complete, figures.ended_because
         assert figures.received + figures.sent == 9
-        assert held(cluster, other) == held(cluster, holder)
+        assert stored_bodies(cluster, other) == stored_bodies(cluster, holder)
         assert cluster.values(other, b"large 2", r=2) == [b"v" * sizes[b"large"]]
 
 
@@ -215,6 +215,6 @@ def test_a_record_too_large_for_a_frame_does_not_block_other_records(monkeypatch
         cluster = SmallCluster(size=2, partitions=2)
         for index in range(50):
             plant(cluster, holder, b"k%d" % index, record_of(b"v" * (6_000 if index == 7 else 100)))
-        figures = exchange(cluster, 1, 2)
+        figures = run_exchange(cluster, 1, 2)
         assert figures.received + figures.sent == 49
         assert cluster.counter("records_too_large_to_send") == 1

@@ -34,7 +34,7 @@ from quorate.values.requests import ForwardPut, PutRequest
 from tests.conftest import Cluster as RealCluster
 from tests.conftest import MakeCluster, run_cli
 from tests.peer_cluster import CLUSTER_ID
-from tests.transport_peers import TLS, Peer, RawPeer, members, started
+from tests.transport_peers import TLS, Peer, RawPeer, members_on_free_ports, started
 from tests.unit.fake_store import FakeStore
 from tests.unit.resp_session import Session, command
 from tests.unit.small_machine import Ports, World
@@ -96,7 +96,7 @@ def test_no_command_works_without_credentials(shop_cluster: RealCluster) -> None
 
 GUESSES = 500
 SECONDS = 9
-"""A connection that has not logged in after ten seconds is closed."""
+"""How long the test guesses. A connection that has not logged in after ten seconds is closed."""
 
 
 def test_password_guesses_are_slowed_counted_and_logged(caplog: pytest.LogCaptureFixture) -> None:
@@ -115,7 +115,7 @@ def test_password_guesses_are_slowed_counted_and_logged(caplog: pytest.LogCaptur
     ]
 
 
-def test_a_new_connection_for_each_password_guess_is_not_faster() -> None:
+def test_reconnecting_for_each_password_guess_does_not_speed_up_guessing() -> None:
     world = World()
     ports = Ports(world)
     store = FakeStore(ports)
@@ -136,7 +136,9 @@ CHUNK_BYTES = 65_536
 
 
 @asynccontextmanager
-async def relay(place: Member, to: Member, encrypted: bool, seen: Callable[[bytes], None]) -> AsyncIterator[None]:
+async def relay_connections(
+    place: Member, to: Member, encrypted: bool, seen: Callable[[bytes], None]
+) -> AsyncIterator[None]:
     """Relay connections from `place` to `to`. With `encrypted`, use the relay's own TLS on both sides."""
     own = make_tls()
     tasks: list[asyncio.Task[None]] = []
@@ -170,11 +172,11 @@ async def relay(place: Member, to: Member, encrypted: bool, seen: Callable[[byte
 
 def test_a_relay_between_nodes_cannot_read_their_traffic() -> None:
     async def main() -> None:
-        first, second, place = members(3)
+        first, second, place = members_on_free_ports(3)
         reached = [msgspec.structs.replace(first, peer_address=place.peer_address), second]
         low, high = Peer(1, [first, second]), Peer(2, [first, second], knows=reached)
         passed: list[bytes] = []
-        async with relay(place, first, encrypted=False, seen=passed.append), started(low, high):
+        async with relay_connections(place, first, encrypted=False, seen=passed.append), started(low, high):
             await high.until_connected(1)
             await low.until_connected(2)
             message = ForwardPut(1, 2_000, 1, PutRequest(b"cards", b"alice", SECRET_VALUE))
@@ -186,13 +188,13 @@ def test_a_relay_between_nodes_cannot_read_their_traffic() -> None:
     uvloop.run(main())
 
 
-def test_a_relay_that_poses_as_each_side_to_the_other_is_refused() -> None:
+def test_nodes_refuse_a_man_in_the_middle_that_poses_as_each_of_them() -> None:
     async def main() -> None:
-        first, second, place = members(3)
+        first, second, place = members_on_free_ports(3)
         reached = [msgspec.structs.replace(first, peer_address=place.peer_address), second]
         low, high = Peer(1, [first, second]), Peer(2, [first, second], knows=reached)
         read: list[bytes] = []
-        async with relay(place, first, encrypted=True, seen=read.append), started(low, high) as log:
+        async with relay_connections(place, first, encrypted=True, seen=read.append), started(low, high) as log:
             assert "wrong secret" in await log.until("no handshake with n2")
             assert low.handler.events == high.handler.events == []
             assert CLUSTER_ID.encode() in b"".join(read), "it has read the hellos, and nothing after them"
@@ -204,7 +206,7 @@ def test_a_relay_that_poses_as_each_side_to_the_other_is_refused() -> None:
 # --- The cluster's secret only lets a node ask to join.
 
 
-def run(main: Coroutine[Any, Any, None]) -> None:
+def run_on_uvloop(main: Coroutine[Any, Any, None]) -> None:
     uvloop.run(main)
 
 
@@ -240,7 +242,7 @@ def test_the_cluster_secret_alone_does_not_make_a_node_a_member(shared_cluster: 
             assert refused.value.code == RefusalCode.WRONG_SECRET and not refused.value.proven
             raw.writer.close()
 
-    run(main())
+    run_on_uvloop(main())
 
 
 @pytest.mark.extended
@@ -254,7 +256,7 @@ def test_the_cluster_secret_only_lets_a_node_ask_to_join(shared_cluster: RealClu
         await raw.until_closed()
         raw.writer.close()
 
-    run(main())
+    run_on_uvloop(main())
 
 
 @pytest.mark.extended
@@ -271,7 +273,7 @@ def test_the_cluster_secret_does_not_reveal_the_membership_key(shared_cluster: R
             metadata = of_value(answer.reply.ring)
             assert len(metadata.ring.members) == 3 and metadata.secrets == []
 
-    run(main())
+    run_on_uvloop(main())
 
 
 @pytest.mark.extended
@@ -282,7 +284,7 @@ def test_a_node_without_the_secret_cannot_ask_to_join(shared_cluster: RealCluste
         with pytest.raises(PeerError, match="wrong secret"):
             await ask(address, candidacy(shared_cluster, "9" * 32), b"a guess of the secret", "", TLS)
 
-    run(main())
+    run_on_uvloop(main())
 
 
 # --- Other users of the machine cannot read the data directory.

@@ -13,7 +13,7 @@ import pytest
 from quorate.base.limits import COLD_REQUESTS_MAX, COLD_WAIT_MS_MAX
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetRequest
-from tests.oracle.known import CONDITIONAL, LINES, REDIS_8
+from tests.oracle.known import CONDITIONAL_LINES, LINES, REDIS_8
 from tests.unit.cluster_client import session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import RedisCluster, send
@@ -24,7 +24,7 @@ READ_MS = 5
 BUCKETS = ["conflicts=siblings", "conflicts=lww", "conflicts=none"]
 
 
-def members(pattern, count=40):
+def numbered_members(pattern, count=40):
     return " ".join(pattern.replace("#", str(number)) for number in range(count))
 
 
@@ -36,27 +36,36 @@ FAMILIES = {
     ),
     "counters": ("INCR A", "INCRBY A 2, GET A, INCRBYFLOAT B 0.5, DECR C, GETSET A 0"),
     "keys": ("SET A x", "EXISTS A C, EXPIRE A 900, PERSIST A, TYPE A, COPY A C, RENAME A B, DEL B C"),
-    "hyperloglogs": ("PFADD A " + members("m#"), "PFADD A x, PFCOUNT A B, PFMERGE C A B"),
+    "hyperloglogs": ("PFADD A " + numbered_members("m#"), "PFADD A x, PFCOUNT A B, PFMERGE C A B"),
     "hashes": (
-        "HSET A " + members("f# #"),
+        "HSET A " + numbered_members("f# #"),
         "HGET A f7, HSET A f1 1 f30 2, HINCRBY A f9 1, HDEL A f20, HMGET A f2 f33, HGETALL A, HLEN A, EXPIRE A 900, "
         "COPY A C, RENAME A B, SET B x, DEL C",
     ),
-    "sets": ("SADD A " + members("m#"), "SISMEMBER A m3, SADD A x, SREM A m9, SMOVE A B x, SINTERSTORE C A B, SCARD C"),
+    "sets": (
+        "SADD A " + numbered_members("m#"),
+        "SISMEMBER A m3, SADD A x, SREM A m9, SMOVE A B x, SINTERSTORE C A B, SCARD C",
+    ),
     "sorted sets": (
-        "ZADD A " + members("# m#"),
+        "ZADD A " + numbered_members("# m#"),
         "ZSCORE A m3, ZADD A 35 m2, ZINCRBY A 9 m8, ZRANK A m20, ZRANGE A 5 25, ZPOPMIN A, "
         "ZREMRANGEBYSCORE A 10 15, ZUNIONSTORE C 2 A B",
     ),
-    "geo": ("GEOADD A " + members("# # m#"), "GEODIST A m1 m30, GEOSEARCH A FROMMEMBER m9 BYRADIUS 400 km ASC"),
-    "large writes": ("ZADD A " + members("# m#", 300), f"ZADD A {members('-# m#', 300)}, ZREM B {members('m#', 280)}"),
-    "replaced collections": ("SADD A " + members("m#"), "KV.GET A, KV.PUT A y, KV.DEL B"),
+    "geo": (
+        "GEOADD A " + numbered_members("# # m#"),
+        "GEODIST A m1 m30, GEOSEARCH A FROMMEMBER m9 BYRADIUS 400 km ASC",
+    ),
+    "large writes": (
+        "ZADD A " + numbered_members("# m#", 300),
+        f"ZADD A {numbered_members('-# m#', 300)}, ZREM B {numbered_members('m#', 280)}",
+    ),
+    "replaced collections": ("SADD A " + numbered_members("m#"), "KV.GET A, KV.PUT A y, KV.DEL B"),
     "native": ("SET A x", "KV.DEL C, KV.PUT A y, KV.GET A, KV.DEL B"),
 }
 WITH_CONSENSUS = {
     "bitmaps": ("SETBIT A 9 1", "SETBIT A 3 1, BITCOUNT A, BITOP OR C A B"),
     "lists": (
-        "RPUSH A " + members("#"),
+        "RPUSH A " + numbered_members("#"),
         "LPUSH A 7, RPOP A, BLPOP A 1, LINDEX A 20, LSET A 11 3, LREM A 1 25, LMOVE A B LEFT RIGHT, LTRIM A 5 30, "
         "LRANGE A 0 -1, SORT B",
     ),
@@ -67,7 +76,7 @@ WITH_CONSENSUS = {
         "XTRIM A MAXLEN 9",
     ),
     "transactions": (
-        "HSET A " + members("f# #"),
+        "HSET A " + numbered_members("f# #"),
         "MULTI; HINCRBY A f3 1; HGET B f30; INCR C; EXEC, WATCH A B; MULTI; HDEL A f9; HSET B f8 x; EXEC, "
         "EVAL return(redis.call('HSET',KEYS[2],'f1',redis.call('HGET',KEYS[1],'f22'))) 2 A B, HGETALL B",
     ),
@@ -105,7 +114,7 @@ def empty_caches(cluster, blocked, read_ms=READ_MS):
         cluster.engines[number].reads.on_blocked = note
 
 
-def cold_reads(cluster):
+def count_cold_reads(cluster):
     return sum(node.ports.counters.get("cold_reads", 0) for node in cluster.nodes.values())
 
 
@@ -130,7 +139,7 @@ def test_commands_on_uncached_keys_block_no_node_and_reply_as_usual(family, buck
     cluster, blocked = paged_cluster(bucket), set()
     assert run_family(cluster, family, READ_MS, blocked) == run_family(paged_cluster(bucket), family, 0, set())
     assert not blocked, "\n".join(blocked)
-    assert cold_reads(cluster)
+    assert count_cold_reads(cluster)
 
 
 @pytest.mark.extended
@@ -163,10 +172,10 @@ def test_requests_do_not_block_on_the_disk_while_a_replica_is_away(family, bucke
 
 @pytest.mark.extended
 @pytest.mark.parametrize("bucket", BUCKETS)
-def test_no_command_of_the_redis_comparison_blocks_on_the_disk(bucket):
+def test_no_command_that_is_compared_with_redis_blocks_the_event_loop_on_the_disk(bucket):
     cluster, blocked, random = paged_cluster(bucket), set(), Random(1)
     assert not isinstance(cluster.call(1, f"KV.BUCKET default {bucket}"), Exception)
-    lines = [one for one in (*LINES, *CONDITIONAL, *REDIS_8) if " key" in one.text]
+    lines = [one for one in (*LINES, *CONDITIONAL_LINES, *REDIS_8) if " key" in one.text]
     for line in {one.text.split()[0]: one for one in reversed(lines)}.values():
         empty_caches(cluster, blocked)
         session_of(cluster, random.randint(1, 4)).connection.data_received(command(*line.draw(random)))
@@ -176,7 +185,7 @@ def test_no_command_of_the_redis_comparison_blocks_on_the_disk(bucket):
 
 @pytest.mark.extended
 @pytest.mark.parametrize("bucket", BUCKETS[:2])
-@pytest.mark.parametrize("write", ["KV.PUT b:k @ OP @", "SADD b:k " + members("#-@")], ids=["value", "set"])
+@pytest.mark.parametrize("write", ["KV.PUT b:k @ OP @", "SADD b:k " + numbered_members("#-@")], ids=["value", "set"])
 def test_concurrent_versions_merge_without_blocking_on_the_disk(write, bucket):
     cluster, blocked = paged_cluster(bucket), set()
     (first, second, _), (fallback,) = cluster.preference_list(b"k")
@@ -192,7 +201,7 @@ def test_concurrent_versions_merge_without_blocking_on_the_disk(write, bucket):
 
 
 @pytest.mark.extended
-def test_uncached_table_items_block_no_node():
+def test_requests_for_uncached_table_items_block_no_event_loop():
     cluster, blocked = TableCluster(4), set()
     stream = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
     cluster.create({"pk": "S", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")], StreamSpecification=stream)
@@ -251,7 +260,8 @@ def test_scans_that_arrive_together_wait_for_the_disk_in_turn(query):
 def test_page_garbage_collection_takes_a_small_share_of_a_slow_disk():
     cluster, read_ms = paged_cluster(BUCKETS[0]), 20
     cluster.call(
-        1, "; ".join(f"SADD b:{number} {members('m#', 10)}" for number in range(60)) + "; wait 30000; SET b:k 1"
+        1,
+        "; ".join(f"SADD b:{number} {numbered_members('m#', 10)}" for number in range(60)) + "; wait 30000; SET b:k 1",
     )
     empty_caches(cluster, set(), read_ms)
     waited_ms = []
@@ -286,7 +296,7 @@ def test_requests_are_refused_as_overloaded_if_too_many_wait_or_the_disk_hangs()
 
 @pytest.mark.parametrize("write", ["MSET {keys}", "EVAL return(redis.call('MSET',unpack(ARGV))) 1 b:k0 {keys}"])
 @pytest.mark.every_case
-def test_a_transaction_commits_promptly_although_its_keys_evict_each_other(write):
+def test_a_transaction_commits_promptly_although_its_keys_evict_each_other_from_the_cache(write):
     cluster = RedisCluster(anti_entropy=False)
     assert not isinstance(cluster.call(1, "KV.BUCKET b conflicts=none placement=together"), Exception)
     cluster.world.run(1_000)
@@ -294,6 +304,6 @@ def test_a_transaction_commits_promptly_although_its_keys_evict_each_other(write
         reads = cluster.engines[number].reads
         reads._rows_max = 2
         reads.set_latency(READ_MS)
-    assert cluster.call(1, write.format(keys=members("b:k# #", 8))) == b"OK"
+    assert cluster.call(1, write.format(keys=numbered_members("b:k# #", 8))) == b"OK"
     assert sum(engine.reads.waited_ms for engine in cluster.engines.values()) > 0, "the keys were evicted"
-    assert cold_reads(cluster) < 200
+    assert count_cold_reads(cluster) < 200

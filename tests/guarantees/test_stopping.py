@@ -13,7 +13,7 @@ pytestmark = pytest.mark.extended
 SCRIPT = "return redis.call('RPOPLPUSH', KEYS[1], KEYS[2])"
 
 
-def test_a_stopping_node_closes_the_connection_of_a_pop_after_the_earlier_replies():
+def test_a_stopping_node_sends_earlier_replies_before_it_disconnects_a_client_that_pops():
     clients = Clients(3)
     other = clients.client(1)
     other.call("LPUSH", "b:jobs", "job")
@@ -68,7 +68,7 @@ def test_a_transaction_that_was_queued_before_a_stop_runs_completely():
 @pytest.mark.sources
 def test_the_tests_catch_a_stopping_node_that_still_pops():
     with caught("a-stopping-node-pops"):
-        test_a_stopping_node_closes_the_connection_of_a_pop_after_the_earlier_replies()
+        test_a_stopping_node_sends_earlier_replies_before_it_disconnects_a_client_that_pops()
 
 
 def test_a_rolling_restart_can_continue_although_a_cached_dns_name_has_hidden_a_peer(monkeypatch):

@@ -14,7 +14,7 @@ def _lines(text: str) -> list[str]:
     return [line for line in text.splitlines() if line.strip() and not line.startswith("#")]
 
 
-def instructions() -> list[tuple[str, str]]:
+def parse_instructions() -> list[tuple[str, str]]:
     """Each instruction's keyword, and the rest of its lines."""
     text = (ROOT / "deploy" / "Containerfile").read_text().replace("\\\n", "")
     return [(line.split()[0], line.split(maxsplit=1)[1]) for line in _lines(text)]
@@ -22,7 +22,7 @@ def instructions() -> list[tuple[str, str]]:
 
 def health_check() -> str:
     """The image's shell command."""
-    return re.split(r"\sCMD\s", dict(instructions())["HEALTHCHECK"])[1]
+    return re.split(r"\sCMD\s", dict(parse_instructions())["HEALTHCHECK"])[1]
 
 
 def build_context() -> list[str]:

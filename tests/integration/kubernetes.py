@@ -44,6 +44,7 @@ class Kubernetes:
         self._tls: ssl.SSLContext = self.authority.context()
         (path / "tokens").write_text("token,admin,admin,system:masters\n")
         self.config = self._write_config()
+        """The path of the kubeconfig file."""
         store, peer = f"http://127.0.0.1:{clients}", f"http://127.0.0.1:{peers}"
         self._start(
             f"etcd --data-dir=etcd --listen-client-urls={store} --advertise-client-urls={store} "
@@ -118,6 +119,7 @@ class Kubelet:
         self.stops: list[tuple[str, list[str]]] = []
         """Each node's pod that was deleted, with the other pods that were not ready at that time."""
         self.ready: set[str] = set()
+        """The names of the pods that pass their readiness probe."""
         self._running: dict[str, Forked | subprocess.Popen[bytes]] = {}
         self._stopping: set[str] = set()
         closing = threading.Event()

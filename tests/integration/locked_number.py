@@ -94,16 +94,18 @@ def run_client(addresses: list[str], path: Path, events: Connection, fenced: boo
 
 
 class LockTrial:
-    """`numbers` counts how often each number was reported. More than once means that a count was lost."""
+    """Runs clients that count under a lock. `numbers` counts how often each number was reported: more than once means
+    that a count was lost."""
 
     def __init__(self, cluster: Cluster, path: Path, clients: int, fenced: bool = True) -> None:
         self.numbers: Counter[int] = Counter()
         self.happened: Counter[str] = Counter()
+        """Counts the faults and the refused tokens, by kind."""
         self._cluster = cluster
         self._file = FencedCounterFile(path, fenced)
         self._reading, self._writing = _FORKS.Pipe(duplex=False)
         self._arguments = (cluster.addresses, path, self._writing, fenced)
-        self._clients: dict[int, ForkServerProcess] = {}
+        self._client_by_pid: dict[int, ForkServerProcess] = {}
         self._stopped: dict[int, int] = {}
         """For each stopped client, the number of counts when it stopped."""
         self._node_troubles = self._trouble_nodes()
@@ -117,7 +119,7 @@ class LockTrial:
         while self.happened["clients stopped"] < troubles:
             assert self._reading.poll(EVENT_TIMEOUT_S), f"nobody counts any more: {self.happened}"
             self._read_events()
-        for client in self._clients.values():
+        for client in self._client_by_pid.values():
             client.kill()
             client.join()
         self._writing.close()
@@ -137,7 +139,7 @@ class LockTrial:
         client = _FORKS.Process(target=run_client, args=self._arguments, daemon=True)
         client.start()
         assert client.pid is not None
-        self._clients[client.pid] = client
+        self._client_by_pid[client.pid] = client
 
     def _read_events(self) -> bool:
         """Read the available events. Returns False if no more will come. A client writes each event in one piece."""
@@ -165,10 +167,10 @@ class LockTrial:
         counts = self.numbers.total()
         for pid in [pid for pid, before in self._stopped.items() if counts > before + 1]:
             del self._stopped[pid]
-            if self._clients[pid].is_alive():
+            if self._client_by_pid[pid].is_alive():
                 os.kill(pid, signal.SIGCONT)
             else:
-                del self._clients[pid]
+                del self._client_by_pid[pid]
                 self.happened["clients killed"] += 1
                 self._start_client()
         if counts % COUNTS_BETWEEN_NODE_FAULTS == 0:

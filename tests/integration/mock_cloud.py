@@ -22,7 +22,7 @@ from quorate.server.backups.object_store import ObjectStore
 from tests.certificates import Authority
 
 EXPIRY = "2999-01-01T00:00:00Z"
-received: list[str] = []
+received_requests: list[str] = []
 
 
 class Services(BaseHTTPRequestHandler):
@@ -46,7 +46,7 @@ class Services(BaseHTTPRequestHandler):
         self._reply("instance metadata", "")
 
     def _reply(self, request: str, body: str) -> None:
-        received.append(request)
+        received_requests.append(request)
         self.send_response(200)
         self.send_header("Content-Length", str(len(body)))
         self.end_headers()
@@ -73,9 +73,9 @@ def main(folder: Path, variables: list[str]) -> None:
     try:
         list(ObjectStore("s3://acme/quorate").sizes(""))
     except QuorateError as error:
-        received.append(type(error).__name__)
+        received_requests.append(type(error).__name__)
         print(error, file=sys.stderr)
-    print(json.dumps(received))
+    print(json.dumps(received_requests))
 
 
 if __name__ == "__main__":

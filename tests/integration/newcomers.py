@@ -17,6 +17,7 @@ class Newcomer:
         port = base_port(cluster.plan.cluster)
         self.name = f"n{number}"
         self.data = cluster.plan.path / self.name
+        """The node's data directory."""
         self.client = f"127.0.0.1:{port + number}"
         self.log_path = cluster.plan.path / f"{self.name}.log"
         self.flags = ["--name", self.name, "--cluster", str(cluster.plan.cluster_path)]
@@ -25,17 +26,17 @@ class Newcomer:
         self.process = NodeProcess([], self.log_path)
 
     def start(self, *flags: str) -> NodeProcess:
-        self.process = start(self.data, self.log_path, *flags)
+        self.process = start_node(self.data, self.log_path, *flags)
         return self.process
 
 
-def start(data: Path, log_path: Path, *flags: str) -> NodeProcess:
+def start_node(data: Path, log_path: Path, *flags: str) -> NodeProcess:
     process = NodeProcess([*QUORATE, "start", "--data", str(data), "--attached", *flags], log_path)
     process.start()
     return process
 
 
-def refused(data: Path, *flags: str) -> str:
+def run_refused_start(data: Path, *flags: str) -> str:
     """Return the output of a start that is refused, or that exits with code 1."""
     ended = run_cli("start", "--data", str(data), *flags)
     assert ended.returncode == 1, ended

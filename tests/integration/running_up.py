@@ -28,6 +28,7 @@ class UpProcess:
         with self.log_path.open("ab") as log:
             self.process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=log, env=ENVIRONMENT)
         self.pids: dict[str, int] = {}
+        """Maps each node's name to its process id."""
         self._events: queue.Queue[Event | None] = queue.Queue()
         self._reader = threading.Thread(target=self._read, daemon=True)
         self._reader.start()

@@ -21,7 +21,7 @@ _SERVICES = ("master", "volume", "filer", "s3")
 
 
 class S3Server:
-    """Call `start`, and `kill` at the end. It keeps its objects in `path` over restarts."""
+    """A local S3 server. Call `start`, and `kill` at the end. It keeps its objects in `path` over restarts."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

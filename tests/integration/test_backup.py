@@ -58,7 +58,7 @@ def visible_state(cluster: Cluster) -> dict[bytes, Any]:
         return {name: (link.command("KV.GET", name), link.command("PEXPIRETIME", name)) for name in NAMES}
 
 
-def backup(cluster: Cluster, folder: Path, *options: str) -> tuple[int, dict[str, Any]]:
+def run_backup(cluster: Cluster, folder: Path, *options: str) -> tuple[int, dict[str, Any]]:
     done = cluster.cli("backup", *options, str(folder), "--json")
     assert done.stdout, done.stderr.decode()
     return done.returncode, json.loads(done.stdout)
@@ -77,12 +77,12 @@ def test_a_backup_restores_all_data_into_a_cluster_of_another_size(
         fill(link)
         cluster.node(3).kill()
         link.command("KV.PUT", "late:k", "kept as a hint where n3 is a replica")
-    code, document = backup(cluster, tmp_path / "partial")
+    code, document = run_backup(cluster, tmp_path / "partial")
     assert (code, document["complete"], document["covered"]) == (5, False, True)
     assert "n3" in document["nodes"] and document["nodes"]["n3"]["state"] == "failed"
     cluster.restart(3)
     before = visible_state(cluster)
-    code, document = backup(cluster, tmp_path / "whole")
+    code, document = run_backup(cluster, tmp_path / "whole")
     assert (code, document["complete"]) == (0, True)
     cluster.kill_all()
     for member in cluster.members:
@@ -116,9 +116,9 @@ def test_several_backups_can_share_one_folder(make_cluster: MakeCluster, tmp_pat
     assert cluster.cli("bucket", "set", "lww", "conflicts=lww").returncode == 0
     with Link(cluster.address()) as link:
         fill(link)
-        first = backup(cluster, folder)[1]
+        first = run_backup(cluster, folder)[1]
         link.command("KV.PUT", "b:k1", "changed")
-        code, second = backup(cluster, folder, "--keep", "2")
+        code, second = run_backup(cluster, folder, "--keep", "2")
         assert code == 0 and 0 < second["copied_bytes"] < second["size_bytes"] / 2
         done = cluster.cli("restore", str(folder), "--bucket", "b")
         assert done.returncode == 1 and b"--as NAME" in done.stderr
@@ -129,7 +129,7 @@ def test_several_backups_can_share_one_folder(make_cluster: MakeCluster, tmp_pat
         link.command("KV.PUT", "before:k1", "changed, too")
         assert link.command("GET", "before:k1") == b"changed, too"
 
-    third = backup(cluster, folder, "--keep", "2")[1]
+    third = run_backup(cluster, folder, "--keep", "2")[1]
     assert third["removed"] == [first["id"]]
     listed = json.loads(run_cli("backup", "list", str(folder), "--json").stdout)
     assert [(one["id"], one["complete"]) for one in listed] == [(second["id"], True), (third["id"], True)]
@@ -166,10 +166,10 @@ def test_the_time_of_the_last_good_backup_survives_a_restart(make_cluster: MakeC
         return [float(line.split()[1]) for line in lines if line.startswith("quorate_last_backup_seconds")]
 
     (tmp_path / "file").touch()
-    assert backup(cluster, tmp_path / "file")[0] == 1 and not reported()
+    assert run_backup(cluster, tmp_path / "file")[0] == 1 and not reported()
     assert b"no good backup" in cluster.output("status")
     began_s = int(time.time())
-    assert backup(cluster, tmp_path / "backups")[0] == 0
+    assert run_backup(cluster, tmp_path / "backups")[0] == 0
     cluster.node(1).kill()
     cluster.restart(1)
     assert began_s <= reported()[0] <= time.time()
@@ -189,7 +189,7 @@ def test_a_restore_brings_back_settings_functions_and_field_ttls(make_cluster: M
         link.command("FUNCTION", "LOAD", "#!lua name=shop\nredis.register_function('seven', function() return 7 end)")
         link.command("CONFIG", "SET", "as_redis", "yes", "notify-keyspace-events", "KEA")
         link.command("HSETEX", "b:k", "PXAT", later_ms, "FIELDS", 500, *[number // 2 for number in range(1_000)])
-    assert backup(cluster, tmp_path / "backup")[0] == 0
+    assert run_backup(cluster, tmp_path / "backup")[0] == 0
     other = make_cluster(1, patient=True)
     assert other.cli("restore", str(tmp_path / "backup")).returncode == 0
     with Link(other.address()) as link:

@@ -66,8 +66,8 @@ def test_a_store_moved_into_another_nodes_directory_is_refused(make_cluster: Mak
     assert b"Traceback" not in done.stderr
 
 
-def test_an_unmounted_volume_is_refused(make_cluster: MakeCluster) -> None:
-    """An empty node would answer in the place of the one that holds the data."""
+def test_a_node_refuses_to_start_if_its_data_volume_is_not_mounted(make_cluster: MakeCluster) -> None:
+    """Otherwise the node would start empty, and answer in place of the node that holds the data."""
     cluster = make_cluster(nodes=1)
     data = cluster.plan.data_path(cluster.members[0])
     assert cluster.cli("put", "b", "k", "v").returncode == 0
@@ -83,7 +83,7 @@ def test_an_unmounted_volume_is_refused(make_cluster: MakeCluster) -> None:
 
 
 @pytest.mark.parametrize("what", ["client", "peer"])
-def test_a_port_in_use_is_refused(tmp_path: Path, what: str) -> None:
+def test_a_node_refuses_to_start_on_a_port_in_use(tmp_path: Path, what: str) -> None:
     port = free_base_port()
     taken = port if what == "client" else port + 1
     with socket.create_server(("127.0.0.1", taken)):
@@ -92,7 +92,7 @@ def test_a_port_in_use_is_refused(tmp_path: Path, what: str) -> None:
     assert not (tmp_path / "n1" / "identity.json").exists(), "nothing was made"
 
 
-def test_an_address_of_another_machine_is_refused(tmp_path: Path) -> None:
+def test_a_node_refuses_to_start_on_the_address_of_another_machine(tmp_path: Path) -> None:
     peers = f"127.0.0.1:{free_base_port()}"
     text = refused(
         *("--data", str(tmp_path), "--client-listen", "192.0.2.1:7401", "--peer-listen", peers),
@@ -101,7 +101,7 @@ def test_an_address_of_another_machine_is_refused(tmp_path: Path) -> None:
     assert "this machine does not have that address" in text
 
 
-def test_a_public_address_without_credentials_is_refused(tmp_path: Path) -> None:
+def test_a_node_refuses_to_listen_on_a_public_address_without_credentials(tmp_path: Path) -> None:
     exposed = ["--client-listen", "0.0.0.0:7401", "--client-advertise", "10.0.0.1:7401"]
     text = refused("--data", str(tmp_path), "--new-cluster", *exposed)
     assert "refusing to listen on client 0.0.0.0:7401 without a password" in text
@@ -112,14 +112,14 @@ def test_a_node_with_a_damaged_identity_file_refuses_to_start(tmp_path: Path) ->
     assert f"the node's identity in {tmp_path / 'identity.json'} is damaged" in refused("--data", str(tmp_path))
 
 
-def test_an_unwritable_directory_is_refused(tmp_path: Path) -> None:
+def test_a_node_refuses_to_start_in_an_unwritable_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
     assert "cannot use data directory" in refused("--data", str(tmp_path / "file" / "n1"))
     # No user can create directories here, not even root.
     assert "cannot use data directory /proc/n1" in refused("--data", "/proc/n1")
 
 
-def test_unknown_settings_are_refused(tmp_path: Path) -> None:
+def test_a_node_refuses_to_start_with_an_unknown_setting(tmp_path: Path) -> None:
     (tmp_path / "n.toml").write_text('nmae = "n1"')
     text = refused("--data", str(tmp_path), "--config", str(tmp_path / "n.toml"))
     assert "unknown configuration key 'nmae' (did you mean 'name'?)" in text

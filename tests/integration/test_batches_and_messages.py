@@ -43,7 +43,7 @@ def test_a_redis_py_pipeline_runs_as_a_transaction(shared_cluster: Cluster, prot
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_the_cluster_client_runs_a_transaction(shared_cluster: Cluster, protocol: int) -> None:
+def test_the_redis_py_cluster_client_can_run_a_transaction(shared_cluster: Cluster, protocol: int) -> None:
     with RedisCluster(host="127.0.0.1", port=shared_cluster.port(1), protocol=protocol) as client:
         key = f"batch{protocol}:{{tag}}"
         pipeline = client.pipeline(transaction=True)

@@ -26,14 +26,14 @@ class Node:
     def __init__(self, cluster: Cluster, authority: Authority) -> None:
         self._authority = authority
         self._port = int(cluster.address(1).rpartition(":")[2])
-        self.admin = redis.Redis(HOST, self._port, socket_timeout=EVENT_TIMEOUT_S)
+        self.admin_client = redis.Redis(HOST, self._port, socket_timeout=EVENT_TIMEOUT_S)
 
     def connect(self, tls: bool) -> socket.socket:
         client = socket.create_connection((HOST, self._port), EVENT_TIMEOUT_S)
         return self._authority.context().wrap_socket(client, server_hostname=HOST) if tls else client
 
     def wait_until_alone(self) -> None:
-        eventually("the node has noticed the close", lambda: len(self.admin.client_list()) == 1)  # type: ignore[arg-type]
+        eventually("the node has noticed the close", lambda: len(self.admin_client.client_list()) == 1)  # type: ignore[arg-type]
 
 
 @pytest.fixture(scope="module")
@@ -48,7 +48,7 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Node]:
         assert cluster.cli("bucket", "set", "jobs", "conflicts=none").returncode == 0
         made = Node(cluster, authority)
         yield made
-        made.admin.close()
+        made.admin_client.close()
         assert "Traceback" not in cluster.logs()
     finally:
         cluster.close()
@@ -74,9 +74,9 @@ def test_a_disconnected_client_pops_nothing(node: Node, tls: bool, ending: str, 
                 reset_on_close(worker)
             worker.close()
         node.wait_until_alone()
-        node.admin.lpush(key, "job")
-        assert node.admin.brpop(["jobs:empty"], 0.2) is None  # type: ignore[arg-type]  # Longer than a pop sleeps.
-        assert node.admin.lrange(key, 0, -1) == [b"job"]
+        node.admin_client.lpush(key, "job")
+        assert node.admin_client.brpop(["jobs:empty"], 0.2) is None  # type: ignore[arg-type]  # Longer than a pop sleeps.
+        assert node.admin_client.lrange(key, 0, -1) == [b"job"]
 
 
 def test_ordinary_commands_are_answered_after_the_client_half_closes(node: Node) -> None:

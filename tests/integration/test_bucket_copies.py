@@ -36,7 +36,7 @@ def declared(cluster: Cluster, bucket: str) -> dict[str, Any]:
     return document
 
 
-def test_a_cluster_that_grew_from_one_node_survives_the_loss_of_any(
+def test_a_cluster_that_grew_from_one_node_survives_the_loss_of_any_node(
     make_cluster: MakeCluster, newcomers: Callable[[Cluster, int], Newcomer]
 ) -> None:
     """The first node, which had all the data, is lost."""

@@ -18,14 +18,14 @@ from tests.conftest import Cluster, MakeCluster
 pytestmark = pytest.mark.integration
 
 
-def run(cluster: Cluster, *arguments: object) -> Any:
+def run_cli_json(cluster: Cluster, *arguments: object) -> Any:
     done = cluster.cli(*map(str, arguments), "--json")
     assert done.returncode == 0, done.stderr.decode()
     return json.loads(done.stdout)
 
 
 def counts(cluster: Cluster) -> dict[str, int]:
-    return {name: found["keys"] for name, found in run(cluster, "bucket", "list").items()}
+    return {name: found["keys"] for name, found in run_cli_json(cluster, "bucket", "list").items()}
 
 
 def rows(path: Path, *pairs: tuple[str, int]) -> Path:
@@ -45,7 +45,7 @@ def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: M
             link.command("HSET", "shop:large", *[word for n in range(first, first + 2_000) for word in (n, "v" * 50)])
         link.command("KV.BUCKET", "p", "read_only=true")
         first = rows(tmp_path / "1.jsonl", ("a", 0), ("b", 1)), rows(tmp_path / "2.jsonl", ("a", 1))
-        run(cluster, "bucket", "load", "p", *first, "--key", "id")
+        run_cli_json(cluster, "bucket", "load", "p", *first, "--key", "id")
         packed = gzip.compress(rows(tmp_path / "3.jsonl", ("c", 2)).read_bytes())
         assert cluster.cli("bucket", "load", "p", "-", "--key", "id", stdin=packed).returncode == 0
         assert prices() == [None, None, 2]
@@ -56,22 +56,22 @@ def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: M
         (tmp_path / "bad.jsonl").write_text('{"id": "a", "price": 9}\n{"no id": 1}\n')
         failed = cluster.cli("bucket", "load", "p", str(tmp_path / "bad.jsonl"), "--key", "id")
         assert failed.returncode and b"line 2" in failed.stderr
-        run(cluster, "bucket", "rollback", "p")
+        run_cli_json(cluster, "bucket", "rollback", "p")
         assert prices() == [1, 1, None]
 
-        run(cluster, "backup", tmp_path / "backups")
-        run(cluster, "bucket", "delete", "shop", "--yes")
+        run_cli_json(cluster, "backup", tmp_path / "backups")
+        run_cli_json(cluster, "bucket", "delete", "shop", "--yes")
         link.command("KV.SWAP", "ROLLBACK", "p")
         link.command("SET", "later:a", "1")
         assert counts(cluster) == {"later": 1, "p": 1}
-        assert run(cluster, "restore", tmp_path / "backups", "--merge")["left_out"] == 4
+        assert run_cli_json(cluster, "restore", tmp_path / "backups", "--merge")["left_out"] == 4
         assert (prices(), link.command("GET", "shop:a")) == ([None, None, 2], None)
-        assert run(cluster, "restore", tmp_path / "backups", "--replace")["keys"] == 4
+        assert run_cli_json(cluster, "restore", tmp_path / "backups", "--replace")["keys"] == 4
         assert (link.command("HLEN", "shop:large"), link.command("HGET", "shop:large", 77)) == (6_000, b"v" * 50)
         assert (prices(), link.command("GET", "shop:a"), link.command("GET", "later:a")) == ([1, 1, None], b"1", None)
         link.command("KV.SWAP", "ROLLBACK", "")
         assert (prices(), link.command("GET", "later:a")) == ([None, None, 2], b"1")
-        run(cluster, "restore", tmp_path / "backups", "--replace", "--bucket", "shop")
+        run_cli_json(cluster, "restore", tmp_path / "backups", "--replace", "--bucket", "shop")
         sizes = {one["bucket"]: one["bytes"] for one in link.document("KV.SIZES")["buckets"]}
         assert set(sizes) == {"p", "shop", "later"} and sizes["shop"] > 6_000 * 50
 
@@ -83,7 +83,7 @@ def test_a_client_write_cannot_replace_a_counter_during_a_merging_restore(
     with Link(cluster.address()) as link:
         link.command("KV.BUCKET", "ids", "conflicts=none")
         link.command("INCRBY", "ids:next", 5_000)
-        run(cluster, "backup", tmp_path / "backups")
+        run_cli_json(cluster, "backup", tmp_path / "backups")
         link.command("KV.BUCKET", "copy", "conflicts=none")
         load = restore._Restore._load
 

@@ -34,7 +34,7 @@ from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity
 from tests.free_ports import free_ports
 from tests.peer_cluster import CLUSTER_ID, SECRET, credentials, make_identity, make_member
-from tests.transport_peers import TLS, WAIT_SECONDS, LogLines, Peer, members, started
+from tests.transport_peers import TLS, WAIT_SECONDS, LogLines, Peer, members_on_free_ports, started
 
 pytestmark = pytest.mark.integration
 PAIR = ClusterSecret(SECRET.decode(), "5e" * 32)
@@ -52,14 +52,14 @@ def ring_of(*present: Member, version: int = 1, users: dict[str, User] | None = 
     )
 
 
-def configuration(member: Member, **changes: Any) -> NodeConfiguration:
+def make_configuration(member: Member, **changes: Any) -> NodeConfiguration:
     client, http, peer = (f"127.0.0.1:{port}" for port in free_ports(3))
     settings: dict[str, Any] = {"name": "n9", "join": [member.peer_address], "secret": SECRET.decode()}
     settings |= {"client_listen": client, "http_listen": http, "peer_listen": peer, "engine": "memory"}
     return NodeConfiguration(**{**settings, **changes})
 
 
-class Wait:
+class JoiningNode:
     """Runs one node that waits to join, in its own directory, and records its events."""
 
     def __init__(self, path: Path, settings: NodeConfiguration) -> None:
@@ -93,12 +93,12 @@ class Wait:
 
 def test_a_joining_node_asks_all_members_until_a_ring_includes_it(run: Callable[[Any], None], tmp_path: Path) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         first, second = Peer(1, both), Peer(2, both)
         for peer in (first, second):
             peer.handler.answer = CandidacyReply(ring_of(*both), "", 77)
         async with started(first, second):
-            wait = Wait(tmp_path / "n9", configuration(both[0]))
+            wait = JoiningNode(tmp_path / "n9", make_configuration(both[0]))
             await wait.until_waiting()
             assert wait.events == [
                 ("waiting", {"node_id": wait.application.candidacy.id, "cluster_id": CLUSTER_ID, "member": ""}),
@@ -127,12 +127,12 @@ def test_the_log_shows_the_command_that_accepts_the_node(
     caplog.set_level("INFO", "quorate.server")
 
     async def main() -> None:
-        all_three = members(3)
+        all_three = members_on_free_ports(3)
         peers = [Peer(number, all_three) for number in (1, 2, 3) if number not in down]
         for peer in peers:
             peer.handler.answer = CandidacyReply(ring_of(*all_three), "", 77)
         async with started(*peers):
-            wait = Wait(tmp_path / "n9", configuration(all_three[0]))
+            wait = JoiningNode(tmp_path / "n9", make_configuration(all_three[0]))
             await wait.until_waiting()
             wait.stopping.set()
             await wait.result()
@@ -146,7 +146,7 @@ def test_the_log_shows_the_command_that_accepts_the_node(
 def test_an_accepted_node_stores_its_new_identity_and_reads_it_back(tmp_path: Path) -> None:
     """A ring's bytes are stored unchanged, because rings are identified by their digests."""
     directory = DataDirectory.open(tmp_path / "n9")
-    settings = configuration(make_member(1))
+    settings = make_configuration(make_member(1))
     addresses = {"client_address": settings.client_listen, "http_address": settings.http_listen}
     member = msgspec.structs.replace(make_member(9, settings.peer_listen), **addresses)
     value = ring_of(make_member(1), member, version=5)
@@ -186,11 +186,11 @@ def test_a_joining_node_stops_waiting_when_it_is_refused(
     run: Callable[[Any], None], tmp_path: Path, refused: str
 ) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         peer = Peer(1, both)
         peer.handler.answer = CandidacyReply(ring_of(*both), refused, 77)
         async with started(peer):
-            wait = Wait(tmp_path / "n9", configuration(both[0]))
+            wait = JoiningNode(tmp_path / "n9", make_configuration(both[0]))
             if refused:
                 with pytest.raises(StartupError, match=f"n1 refuses this node: {refused}"):
                     await wait.result()
@@ -211,11 +211,11 @@ def test_a_node_without_a_password_refuses_to_join_a_cluster_that_has_users(
     """Without a password, the node would grant full access to every client that reaches it."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         peer = Peer(1, both)
         peer.handler.answer = CandidacyReply(ring_of(*both, users={"shop": User()}), "", 77)
         async with started(peer):
-            wait = Wait(tmp_path / "n9", configuration(both[0], password=password))
+            wait = JoiningNode(tmp_path / "n9", make_configuration(both[0], password=password))
             if password:
                 await wait.until_waiting()
                 wait.stopping.set()
@@ -237,12 +237,12 @@ def test_a_node_that_several_members_refuse_reports_a_wrong_secret(
     log.addHandler(lines)
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         others = [member.peer_address for member in both]
-        settings = configuration(both[0], secret="another secret, long enough", join=[])
+        settings = make_configuration(both[0], secret="another secret, long enough", join=[])
         addresses = others if way == "join" else [*others, settings.peer_listen]
         async with started(Peer(1, both), Peer(2, both)):
-            wait = Wait(tmp_path / "n9", msgspec.structs.replace(settings, **{way: addresses}))
+            wait = JoiningNode(tmp_path / "n9", msgspec.structs.replace(settings, **{way: addresses}))
             line = await lines.until(f"refused by {', '.join(sorted(others))}: the cluster secrets differ")
             assert "`quorate secret show --data DIR`" in line and wait.waiting.doing == line, "/readyz says the same"
             wait.stopping.set()
@@ -260,10 +260,10 @@ def test_a_joining_node_stops_waiting_if_its_secret_is_wrong(
     run: Callable[[Any], None], tmp_path: Path, secret: str
 ) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         peer = Peer(1, both)
         async with started(peer):
-            wait = Wait(tmp_path / "n9", configuration(both[0], secret=secret))
+            wait = JoiningNode(tmp_path / "n9", make_configuration(both[0], secret=secret))
             with pytest.raises(StartupError, match="refused this node: wrong secret"):
                 await wait.result()
             wait.directory.close()
@@ -282,7 +282,7 @@ def test_a_joining_node_stops_waiting_if_the_address_is_not_a_peer_port(
         server = await asyncio.start_server(speak, "127.0.0.1", 0)
         async with server:
             port = server.sockets[0].getsockname()[1]
-            wait = Wait(tmp_path / "n9", configuration(make_member(1, f"127.0.0.1:{port}")))
+            wait = JoiningNode(tmp_path / "n9", make_configuration(make_member(1, f"127.0.0.1:{port}")))
             with pytest.raises(StartupError, match="is not a member's peer port"):
                 await wait.result()
             wait.directory.close()
@@ -292,8 +292,8 @@ def test_a_joining_node_stops_waiting_if_the_address_is_not_a_peer_port(
 
 def test_a_joining_node_waits_for_a_member_that_has_not_started_yet(run: Callable[[Any], None], tmp_path: Path) -> None:
     async def main() -> None:
-        both = members()
-        wait = Wait(tmp_path / "n9", configuration(both[0]))
+        both = members_on_free_ports()
+        wait = JoiningNode(tmp_path / "n9", make_configuration(both[0]))
         await asyncio.sleep(0)
         peer = Peer(1, both)
         peer.handler.answer = CandidacyReply(ring_of(*both, wait.member, version=2), "", 77)
@@ -310,9 +310,9 @@ def test_a_joining_node_ignores_an_invalid_ring_or_one_of_another_cluster(
     run: Callable[[Any], None], tmp_path: Path, kind: str
 ) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         peer = Peer(1, both)
-        wait = Wait(tmp_path / "n9", configuration(both[0]))
+        wait = JoiningNode(tmp_path / "n9", make_configuration(both[0]))
         good = ring_of(*both, wait.member, version=2)
         changes: dict[str, Any] = {"body": b"none"} if kind == "body" else {"cluster_id": "d2" * 16}
         peer.handler.answer = CandidacyReply(msgspec.structs.replace(good, **changes), "", 77)
@@ -333,7 +333,7 @@ def test_a_directory_copied_before_the_other_members_joined_is_refused_with_advi
     """The node's directory is a copy from before the others joined, so neither side knows the other's address."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         cluster = found_cluster(
             CLUSTER_ID, both[:known], NodeConfiguration(partitions=4, engine="memory", secret=SECRET.decode())
         )
@@ -357,7 +357,7 @@ def test_an_unauthenticated_peer_cannot_keep_a_member_from_starting(
     """Anyone on the path to the `--join` address can answer there, and the cluster's id is not secret."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         cluster = found_cluster(
             CLUSTER_ID, both[:1], NodeConfiguration(partitions=4, engine="memory", secret=SECRET.decode())
         )
@@ -380,12 +380,12 @@ def test_a_member_with_an_empty_disk_recovers_its_identity_without_an_operator(
     run: Callable[[Any], None], tmp_path: Path
 ) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         peer = Peer(1, both)
         reply = CandidacyReply(ring_of(*both), "", 77)
         peer.handler.answer = msgspec.structs.replace(reply, waits_for="start n3")
         async with started(peer):
-            wait = Wait(tmp_path / "n2", configuration(both[0], name="n2"))
+            wait = JoiningNode(tmp_path / "n2", make_configuration(both[0], name="n2"))
             await peer.until(lambda: len(peer.handler.candidacies) >= 3)
             assert wait.events == [] and not wait.task.done()
             peer.handler.answer = msgspec.structs.replace(reply, returns_as=both[1].id)
@@ -401,9 +401,9 @@ def test_a_joining_node_ignores_an_older_ring_that_included_it(run: Callable[[An
     """The node's plan was aborted, and one member has not learned that."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         first, second = Peer(1, both), Peer(2, both)
-        wait = Wait(tmp_path / "n9", configuration(both[0]))
+        wait = JoiningNode(tmp_path / "n9", make_configuration(both[0]))
         first.handler.answer = CandidacyReply(ring_of(*both, version=3), "", 77)
         second.handler.answer = CandidacyReply(ring_of(*both, wait.member, version=2), "", 77)
         async with started(first, second):

@@ -82,7 +82,7 @@ db.close()
 
 @pytest.mark.parametrize("library", PATCHES)
 @pytest.mark.parametrize("preloaded", [False, True])
-def test_green_threads_share_a_client(shared_node, library, preloaded):
+def test_gevent_and_eventlet_threads_can_share_a_client(shared_node, library, preloaded):
     steps = [CONNECT, FORK, PATCHES[library]] if preloaded else [PATCHES[library], CONNECT]
     command = [sys.executable, "-c", "\n".join([*steps, GREEN_WORK]), str(shared_node.node(1).pid)]
     variables = {**os.environ, "QUORATE_NODE": f"localhost:{shared_node.port(1)}"}

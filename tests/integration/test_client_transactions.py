@@ -119,7 +119,9 @@ def test_a_condition_with_the_context_of_another_key_is_refused(db: quorate.Clie
         assert client.execute_command("KV.TRANSACT", "IF", "bank:mine", context, "DEL", "bank:mine") == b"OK"
 
 
-def test_concurrent_transfers_keep_the_sum(db: quorate.Client, shared_cluster: Cluster) -> None:
+def test_concurrent_transfers_between_accounts_keep_the_total_balance(
+    db: quorate.Client, shared_cluster: Cluster
+) -> None:
     names = [f"account{number}" for number in range(4)]
     db.transaction(lambda tx: [tx.bucket("bank").put(name, 100) for name in names])
 

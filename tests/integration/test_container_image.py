@@ -17,7 +17,7 @@ from pathlib import Path
 import pytest
 
 from quorate import __version__
-from tests.integration.containerfile import ROOT, build_context, instructions
+from tests.integration.containerfile import ROOT, build_context, parse_instructions
 from tests.small_package import clean_environment, place_build
 
 pytestmark = pytest.mark.integration
@@ -34,6 +34,8 @@ ABSOLUTE_PATH = re.compile(r"(?<=[\s=])(?=/)")
 
 
 class Builder:
+    """Runs the instructions of the Containerfile in local folders, without a container engine."""
+
     def __init__(self, path: Path) -> None:
         self._path = path
         self._context = path / "context"
@@ -60,7 +62,7 @@ class Builder:
     def build(self) -> None:
         steps = {"FROM": self._from, "WORKDIR": self._change_folder, "COPY": self._copy, "RUN": self._run}
         steps["ENV"] = self._set_variable
-        for keyword, text in instructions():
+        for keyword, text in parse_instructions():
             if keyword in steps:
                 steps[keyword](text)
             else:
@@ -116,7 +118,7 @@ def test_the_image_builds_from_its_context_and_runs_its_command(tmp_path: Path) 
     assert [file for file in sources if not (packages / file).exists()] == []
     assert list(packages.glob("quorate/compiled/*/*"))
 
-    settings = dict(instructions())
+    settings = dict(parse_instructions())
     entry_point = json.loads(settings["ENTRYPOINT"])
     environment = {**builder.environment, "QUORATE_PURE": "1"}
     subprocess.run([*entry_point, *json.loads(settings["CMD"])], env=environment, cwd=builder.root, check=True)

@@ -83,7 +83,9 @@ def race(clients: list[redis.Redis], key: str, conflicts: str) -> None:
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-def test_no_edit_undoes_a_ttl_change(shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str) -> None:
+def test_no_string_edit_undoes_a_concurrent_ttl_change(
+    shared_cluster: Cluster, clients: list[redis.Redis], conflicts: str
+) -> None:
     retry_until_success(shared_cluster, "bucket", "set", f"edits-{conflicts}", f"conflicts={conflicts}")
     with ThreadPoolExecutor(4) as pool:
         for turn in range(30):

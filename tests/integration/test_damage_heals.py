@@ -46,7 +46,7 @@ def filled(cluster: Cluster) -> Path:
     return cluster.plan.data_path(cluster.members[0]) / "store"
 
 
-def tables(store: Path) -> list[Path]:
+def table_files(store: Path) -> list[Path]:
     """Return the store's table files, smallest first. The largest one holds the records."""
     return sorted(store.glob("rocksdb/*.sst"), key=lambda table: table.stat().st_size)
 
@@ -70,7 +70,7 @@ def notice(cluster: Cluster) -> str:
 def test_a_node_with_damaged_records_and_lost_metadata_is_repaired_from_its_peers(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(3)
     store = filled(cluster)
-    *others, records = tables(store)
+    *others, records = table_files(store)
     damage_file(records, "flip")
     for table in others:
         table.unlink()
@@ -88,7 +88,7 @@ def test_a_damaged_single_node_serves_intact_keys_and_does_not_report_lost_ones_
 ) -> None:
     cluster = make_cluster(1)
     store = filled(cluster)
-    damage_file(tables(store)[-1], "flip")
+    damage_file(table_files(store)[-1], "flip")
     cluster.node(1).start()
     until(lambda: answers(cluster) and (store / "damaged").exists())
     until(lambda: "may be lost" in notice(cluster))

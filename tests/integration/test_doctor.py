@@ -15,7 +15,7 @@ from tests.conftest import Cluster, run_cli
 pytestmark = pytest.mark.integration
 
 
-def doctor(*options: str) -> tuple[int, dict[str, dict[str, Any]]]:
+def run_doctor(*options: str) -> tuple[int, dict[str, dict[str, Any]]]:
     done = run_cli("doctor", "--json", *options)
     assert done.returncode in (0, 1), done.stderr
     return done.returncode, {finding["check"]: finding for finding in json.loads(done.stdout)}
@@ -24,7 +24,7 @@ def doctor(*options: str) -> tuple[int, dict[str, dict[str, Any]]]:
 def test_the_doctor_checks_a_host_before_it_joins(shared_cluster: Cluster, tmp_path: Path) -> None:
     member, founding = shared_cluster.members[0], shared_cluster.plan.path / "cluster.json"
     port = int(member.client_address.rpartition(":")[2]) + 50
-    code, found = doctor(
+    code, found = run_doctor(
         *("--name", "n4", "--data", str(tmp_path / "n4"), "--cluster", str(founding), "--join", member.peer_address),
         *("--client-listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{port + 1}"),
     )
@@ -36,7 +36,7 @@ def test_the_doctor_checks_a_host_before_it_joins(shared_cluster: Cluster, tmp_p
 
 
 def test_the_doctor_checks_a_host_while_its_node_runs(shared_cluster: Cluster) -> None:
-    code, found = doctor("--data", str(shared_cluster.plan.path / "n1"))
+    code, found = run_doctor("--data", str(shared_cluster.plan.path / "n1"))
     assert code == 0, found
     assert found["node"]["text"] == f"n1 runs as process {shared_cluster.node(1).pid}"
     assert found["peers"]["text"] == "2 of 2 respond"

@@ -13,7 +13,7 @@ import pytest
 
 import quorate
 from tests.conftest import ENVIRONMENT
-from tests.documents import DOCS, ROOT, blocks_in
+from tests.documents import DOCS, ROOT, code_blocks_in
 
 pytestmark = pytest.mark.integration
 
@@ -21,7 +21,7 @@ EXAMPLES = ROOT / "examples"
 SHOP = EXAMPLES / "shop"
 
 
-def run(*command, folder=ROOT, exit_code=0, **variables):
+def run_command(*command, folder=ROOT, exit_code=0, **variables):
     done = subprocess.run(command, cwd=folder, env=ENVIRONMENT | variables, capture_output=True, text=True, check=False)
     assert done.returncode == exit_code, done.stdout + done.stderr
     return done.stdout
@@ -37,7 +37,7 @@ def test_examples_import_only_public_names():
 
 
 def test_the_cart_example_keeps_the_changes_of_both_sides_of_a_partition():
-    assert run(sys.executable, EXAMPLES / "cart_partition.py").splitlines() == [
+    assert run_command(sys.executable, EXAMPLES / "cart_partition.py").splitlines() == [
         "The cart has 6 eggs, 1 milk",
         "n3 is cut off from n1 and n2.",
         "At n1, add 2 eggs and remove the milk: 8 eggs",
@@ -47,13 +47,15 @@ def test_the_cart_example_keeps_the_changes_of_both_sides_of_a_partition():
 
 
 def test_removed_cart_items_stay_removed():
-    assert run(sys.executable, EXAMPLES / "cart_story.py").endswith("Nothing was lost, and nothing came back.\n")
+    assert run_command(sys.executable, EXAMPLES / "cart_story.py").endswith(
+        "Nothing was lost, and nothing came back.\n"
+    )
 
 
 def test_the_recipe_and_the_readme_quote_the_test_of_the_shop_example_exactly():
     test = (SHOP / "test_shop.py").read_text()
-    assert blocks_in("python", DOCS / "recipes" / "test-your-application.md") == [test]
-    assert test[test.index("@pytest") :] in blocks_in("python", ROOT / "README.md")
+    assert code_blocks_in("python", DOCS / "recipes" / "test-your-application.md") == [test]
+    assert test[test.index("@pytest") :] in code_blocks_in("python", ROOT / "README.md")
 
 
 @pytest.fixture(scope="module")
@@ -68,8 +70,8 @@ def installed(tmp_path_factory):
     for name in ("pyproject.toml", "README.md", "LICENSE"):
         shutil.copy(ROOT / name, source)
     build = "import build_backend; build_backend.build_wheel('dist')"
-    run(sys.executable, "-c", build, folder=source, PYTHONPATH="tools:src", QUORATE_COMPILE="0")
-    run(sys.executable, "-m", "venv", "--without-pip", environment)
+    run_command(sys.executable, "-c", build, folder=source, PYTHONPATH="tools:src", QUORATE_COMPILE="0")
+    run_command(sys.executable, "-m", "venv", "--without-pip", environment)
     (packages,) = environment.glob("lib/*/site-packages")
     with ZipFile(*(source / "dist").iterdir()) as wheel:
         wheel.extractall(packages)
@@ -80,15 +82,15 @@ def installed(tmp_path_factory):
 
 def test_the_testing_recipe_passes_outside_the_checkout(installed, tmp_path):
     shutil.copytree(SHOP, tmp_path, dirs_exist_ok=True)
-    assert str(ROOT) not in run(installed, "-c", "import quorate; print(quorate.__file__)", folder=tmp_path)
-    assert "1 passed" in run(installed, "-m", "pytest", "-q", "-p", "no:schemathesis", folder=tmp_path)
+    assert str(ROOT) not in run_command(installed, "-c", "import quorate; print(quorate.__file__)", folder=tmp_path)
+    assert "1 passed" in run_command(installed, "-m", "pytest", "-q", "-p", "no:schemathesis", folder=tmp_path)
 
 
 @pytest.mark.slow
 def test_mypy_accepts_the_recipe_and_rejects_a_put_of_the_wrong_type(installed, tmp_path):
     shutil.copytree(SHOP, tmp_path, dirs_exist_ok=True)
     mypy = (installed, "-m", "mypy", "--strict", ".")
-    run(*mypy, folder=tmp_path)
+    run_command(*mypy, folder=tmp_path)
     application = tmp_path / "shop.py"
     application.write_text(application.read_text().replace("    return app", '    carts.put("a", 5)\n    return app'))
-    assert "[arg-type]" in run(*mypy, folder=tmp_path, exit_code=1)
+    assert "[arg-type]" in run_command(*mypy, folder=tmp_path, exit_code=1)

@@ -15,7 +15,7 @@ pytestmark = [pytest.mark.integration]
 LARGE_VALUE = "x" * 500_000
 
 
-def run(cluster: Cluster, *arguments: object) -> str:
+def run_cli_for_stderr(cluster: Cluster, *arguments: object) -> str:
     done = cluster.cli(*map(str, arguments))
     assert done.returncode == 0, done.stderr.decode()
     return done.stderr.decode()
@@ -35,18 +35,18 @@ def test_export_and_import_preserve_each_ttl(make_cluster: MakeCluster, tmp_path
     cluster, path = make_cluster(1, patient=True), tmp_path / "export.jsonl"
     with Redis.from_url(f"redis://{cluster.address()}") as db:
         for bucket, ttl in {"b": 1_000, "imported": 5_000, "loaded": 5_000, "without": 0}.items():
-            run(cluster, "bucket", "set", bucket, f"conflicts={conflicts}", f"ttl={ttl}")
+            run_cli_for_stderr(cluster, "bucket", "set", bucket, f"conflicts={conflicts}", f"ttl={ttl}")
         renewed, own, permanent = fill(db, "b:"), fill(db, "b:own-"), fill(db, "b:permanent-")
         assert all(db.pexpire(key, 900_500) for key in own) and all(map(db.persist, permanent))
-        run(cluster, "export", "b", path)
+        run_cli_for_stderr(cluster, "export", "b", path)
         lines = [json.loads(line) for line in path.read_bytes().splitlines()]
         assert [line.get("export_format") for line in lines] == [3] + [None] * (len(lines) - 1)
         assert {f"b:{line['key']}" for line in lines if line.get("bucket_ttl")} == set(renewed)
         assert any("members_before" in line for line in lines)
 
-        assert "no ttl" not in run(cluster, "import", "imported", path)
-        assert "no ttl" in run(cluster, "import", "without", path)
-        run(cluster, "bucket", "load", "loaded", path)
+        assert "no ttl" not in run_cli_for_stderr(cluster, "import", "imported", path)
+        assert "no ttl" in run_cli_for_stderr(cluster, "import", "without", path)
+        run_cli_for_stderr(cluster, "bucket", "load", "loaded", path)
         for bucket in ("imported", "loaded", "without"):
             assert db.hlen(f"{bucket}:parts") == 20
             for key in renewed + own + permanent:
@@ -64,15 +64,15 @@ def test_imported_hash_fields_keep_their_ttls_even_if_the_first_fields_have_expi
 ) -> None:
     cluster, path, later_ms = make_cluster(1, patient=True), tmp_path / "export.jsonl", 4 * 10**12
     for bucket in ("b", "imported", "loaded"):
-        run(cluster, "bucket", "set", bucket, "conflicts=none")
+        run_cli_for_stderr(cluster, "bucket", "set", bucket, "conflicts=none")
     with Redis.from_url(f"redis://{cluster.address()}") as db:
         fields = list("abcdefghijklmnop")
         db.hset("b:k", mapping=dict.fromkeys(fields, LARGE_VALUE))
         db.hpexpireat("b:k", later_ms + 1, *fields[:9])
         db.hpexpireat("b:k", later_ms, *fields[9:15])
-        run(cluster, "export", "b", path)
+        run_cli_for_stderr(cluster, "export", "b", path)
         path.write_bytes(path.read_bytes().replace(b"%d" % (later_ms + 1), b"1"))
-        run(cluster, "import", "imported", path)
-        run(cluster, "bucket", "load", "loaded", path)
+        run_cli_for_stderr(cluster, "import", "imported", path)
+        run_cli_for_stderr(cluster, "bucket", "load", "loaded", path)
         for key in ("imported:k", "loaded:k"):
             assert db.hpexpiretime(key, *fields) == [-2] * 9 + [later_ms] * 6 + [-1]

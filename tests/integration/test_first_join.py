@@ -23,7 +23,7 @@ class Writer:
         host, port = address.rsplit(":", 1)
         self._client = redis.Redis(host=host, port=int(port), socket_timeout=30)
         self.errors: list[str] = []
-        self.written: dict[str, int] = {}
+        self.last_value_by_key: dict[str, int] = {}
         self._count = 0
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -35,7 +35,7 @@ class Writer:
             key = f"key{self._count % KEYS}"
             try:
                 self._client.set(key, self._count)
-                self.written[key] = self._count
+                self.last_value_by_key[key] = self._count
             except redis.RedisError as error:
                 self.errors.append(f"write {self._count}: {error}")
 
@@ -47,6 +47,7 @@ class Writer:
 
 @pytest.fixture
 def grown(make_cluster: MakeCluster) -> Iterator[tuple[Cluster, list[Newcomer]]]:
+    """A cluster of one node, and two nodes that can join it."""
     cluster = make_cluster(1, "rocksdb", patient=True)
     newcomers = [Newcomer(cluster, number) for number in (2, 3)]
     try:
@@ -56,7 +57,7 @@ def grown(make_cluster: MakeCluster) -> Iterator[tuple[Cluster, list[Newcomer]]]
             node.process.close()
 
 
-def test_writes_go_on_while_a_cluster_of_one_grows(grown: tuple[Cluster, list[Newcomer]]) -> None:
+def test_writes_keep_succeeding_while_a_single_node_cluster_grows(grown: tuple[Cluster, list[Newcomer]]) -> None:
     cluster, newcomers = grown
     writer = Writer(cluster.address())
     try:
@@ -71,4 +72,4 @@ def test_writes_go_on_while_a_cluster_of_one_grows(grown: tuple[Cluster, list[Ne
     for node in newcomers:
         host, port = node.client.rsplit(":", 1)
         with redis.Redis(host=host, port=int(port), socket_timeout=30) as client:
-            assert {key: int(client.get(key)) for key in writer.written} == writer.written  # type: ignore[arg-type]
+            assert {key: int(client.get(key)) for key in writer.last_value_by_key} == writer.last_value_by_key  # type: ignore[arg-type]

@@ -17,7 +17,7 @@ import pytest
 
 from tests.conftest import QUORATE, NodeProcess, run_cli
 from tests.free_ports import free_ports
-from tests.integration.newcomers import refused
+from tests.integration.newcomers import run_refused_start
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
@@ -27,10 +27,12 @@ SECRET = "a secret that all nodes share"
 
 
 class Hosts:
+    """Five hosts, each with its own ports, data directory and node process."""
+
     def __init__(self, path: Path) -> None:
         self._path = path
-        self.config = path / "quorate.toml"
-        self.config.write_text(f'secret = "{SECRET}"\n')
+        self.config_path = path / "quorate.toml"
+        self.config_path.write_text(f'secret = "{SECRET}"\n')
         self._processes: dict[int, NodeProcess] = {}
         self._ports: dict[int, list[int]] = {}
         self.move()
@@ -54,7 +56,7 @@ class Hosts:
 
     def options(self, host: int) -> list[str]:
         flags = {
-            "--config": str(self.config),
+            "--config": str(self.config_path),
             "--data": str(self._path / f"h{host}"),
             "--peers": ",".join(self.peer(other) for other in HOSTS),
             "--name": f"h{host}",
@@ -131,7 +133,9 @@ def test_a_running_members_identity_cannot_be_taken_by_another_host(hosts: Hosts
     hosts.wait_connected(*HOSTS)
     listen = [f"127.0.0.9:{port}" for port in free_ports(3)]
     flags = ["--peer-listen", listen[0], "--client-listen", listen[1], "--http-listen", listen[2]]
-    said = refused(tmp_path / "h9", "--name", "h5", "--join", hosts.peer(2), "--config", str(hosts.config), *flags)
+    said = run_refused_start(
+        tmp_path / "h9", "--name", "h5", "--join", hosts.peer(2), "--config", str(hosts.config_path), *flags
+    )
     assert f"a member named 'h5' is running at {hosts.peer(5)}" in said
 
 
@@ -145,7 +149,7 @@ def addresses(hosts: Hosts) -> list[str]:
     return [member["peer_address"] for member in hosts.members(1)["members"]]
 
 
-def test_the_doctor_checks_a_host_while_others_wait_for_it(hosts: Hosts) -> None:
+def test_the_doctor_command_checks_a_host_while_the_other_founders_wait_for_it(hosts: Hosts) -> None:
     def findings() -> dict[str, dict[str, str]]:
         done = run_cli("doctor", "--json", *hosts.options(1))
         assert done.returncode == 0, done.stdout + done.stderr

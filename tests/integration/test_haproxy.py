@@ -17,7 +17,7 @@ from redis.backoff import ConstantBackoff
 from redis.retry import Retry
 
 from tests.conftest import Cluster, MakeCluster
-from tests.foreign.installing import installed
+from tests.foreign.installing import install_packages
 from tests.foreign.job_queues import PROGRAMS
 from tests.foreign.software import DJANGO
 from tests.free_ports import free_ports
@@ -144,7 +144,7 @@ def test_celery_survives_the_loss_of_each_node(cluster: Cluster, port: int, tmp_
 def test_django_serves_every_request_while_each_node_is_killed(cluster: Cluster, port: int, tmp_path: Path) -> None:
     cluster.output("bucket", "set", "cache", "conflicts=lww")
     cluster.output("bucket", "set", "sessions", "conflicts=none")
-    python, log = installed(DJANGO, for_node=False) / "bin" / "python", tmp_path / "pages"
+    python, log = install_packages(DJANGO, for_node=False) / "bin" / "python", tmp_path / "pages"
 
     def pages() -> list[str]:
         return log.read_text().split("\n")[:-1]

@@ -14,21 +14,21 @@ from tests.conftest import EVENT_TIMEOUT_S
 from tests.integration.pods import PODS, Pods
 from tests.integration.s3_server import S3Server
 from tests.settled import eventually
-from tests.unit.repository.manifests import ALL_FEATURES, CHART, SECRETS, Container, Manifests, configured, helm
+from tests.unit.repository.manifests import ALL_FEATURES, CHART, SECRETS, Container, Manifests, configured, run_helm
 from tools import kubernetes
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("helm")]
 
 
 def rendered(secrets: Any = SECRETS, **values: Any) -> Manifests:
-    done = helm("template", "quorate", **values)
+    done = run_helm("template", "quorate", **values)
     assert done.returncode == 0, done.stderr
     return Manifests(done.stdout, secrets)
 
 
 @pytest.mark.parametrize("values", [{}, ALL_FEATURES], ids=["defaults", "all features"])
 def test_helm_lint_finds_no_problem(values: dict[str, Any]) -> None:
-    done = helm("lint", "--strict", **values)
+    done = run_helm("lint", "--strict", **values)
     assert done.returncode == 0, done.stdout
 
 
@@ -38,7 +38,7 @@ def test_the_plain_manifests_match_the_charts_output() -> None:
 
 @pytest.mark.parametrize("values", [{"replicas": 2}, {"backup": {"url": "/backups"}}, {"users": [{"name": "ann"}]}])
 def test_chart_values_that_cannot_work_are_refused(values: dict[str, Any]) -> None:
-    assert next(iter(values)).rstrip("s") in helm("template", "quorate", **values).stderr
+    assert next(iter(values)).rstrip("s") in run_helm("template", "quorate", **values).stderr
 
 
 @pytest.mark.parametrize(
@@ -57,7 +57,7 @@ def test_chart_values_that_cannot_work_are_refused(values: dict[str, Any]) -> No
     ],
 )
 def test_the_chart_schema_names_a_mistyped_value(values: dict[str, Any], named: str) -> None:
-    done = helm("template", "quorate", **values)
+    done = run_helm("template", "quorate", **values)
     assert done.returncode and named in done.stderr
 
 
@@ -78,7 +78,7 @@ def test_the_chart_renders_without_the_values_that_older_charts_lacked() -> None
 
 
 def test_the_as_redis_chart_value_sets_the_command_line_flag() -> None:
-    assert ["--as-redis" in helm("template", "quorate", asRedis=on).stdout for on in (True, False)] == [True, False]
+    assert ["--as-redis" in run_helm("template", "quorate", asRedis=on).stdout for on in (True, False)] == [True, False]
 
 
 def test_scaling_restarts_no_pod_and_clients_reach_only_ready_nodes() -> None:

@@ -29,7 +29,7 @@ SET_UP = 'mount --bind "$1" /etc/hosts && hostname "$2" && shift 2 && exec "$@"'
 
 
 class Hosts:
-    """The hosts h1 to h4."""
+    """Runs the manual's commands on the hosts h1 to h4."""
 
     def __init__(self, net: Namespaces, path: Path) -> None:
         self._net = net
@@ -90,13 +90,13 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
         net.close()
 
 
-def commands(page: str) -> list[str]:
+def commands_on_page(page: str) -> list[str]:
     return re.findall(r"^quorate \w.*$", (OPERATE / page).read_text(encoding="utf-8"), re.MULTILINE)
 
 
 def test_the_manuals_commands_start_a_cluster_add_a_host_and_replace_a_disk(hosts: Hosts) -> None:
-    start, status = commands("hosts.md")[:2]
-    join, accept = commands("scale.md")[:2]
+    start, status = commands_on_page("hosts.md")[:2]
+    join, accept = commands_on_page("scale.md")[:2]
     for node in [hosts.start(host, start) for host in (1, 2, 3)]:
         node.wait_for("ready")
     eventually("all are up", lambda: hosts.states() == dict.fromkeys(["h1", "h2", "h3"], "up"))

@@ -36,7 +36,7 @@ OPERATIONS = [
     for method in methods
     if method != "head" or "{key}" in path
 ]
-"""All routes share the code for HEAD, so only a few are tried."""
+"""The operations to test. All routes share the code for HEAD, so only a few HEAD requests are tried."""
 
 
 @pytest.fixture(scope="module")

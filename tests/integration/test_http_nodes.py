@@ -11,7 +11,7 @@ import pytest
 
 from tests.conftest import EVENT_TIMEOUT_S, MakeCluster, run_cli
 from tests.crowds import FILES_MAX, VALUE, many_files_here, open_many_connections
-from tests.http_requests import ask
+from tests.http_requests import send_http_request
 from tests.settled import eventually
 
 __all__ = ["many_files_here"]
@@ -22,18 +22,18 @@ pytestmark = pytest.mark.integration
 def test_a_request_without_a_quorum_gets_503_and_is_reported_as_not_done(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     path = "/v1/buckets/carts/keys/alice"
-    assert ask(cluster, 1, "PUT", path, b"milk").status == 204
+    assert send_http_request(cluster, 1, "PUT", path, b"milk").status == 204
     for number in (2, 3):
         cluster.node(number).kill()
     for method in ("GET", "PUT"):
-        reply = ask(cluster, 1, method, path, b"eggs" if method == "PUT" else None)
+        reply = send_http_request(cluster, 1, method, path, b"eggs" if method == "PUT" else None)
         assert reply.status == 503, reply.body
         assert int(reply.headers["retry-after"]) >= 1
         assert reply.json()["outcome"] == "not done"
         assert reply.headers["content-type"] == "application/problem+json"
-    assert ask(cluster, 1, "GET", path + "?r=1").body == b"milk"
-    assert ask(cluster, 1, "PUT", path + "?w=1", b"eggs").status == 204
-    unready = ask(cluster, 1, "GET", "/readyz")
+    assert send_http_request(cluster, 1, "GET", path + "?r=1").body == b"milk"
+    assert send_http_request(cluster, 1, "PUT", path + "?w=1", b"eggs").status == 204
+    unready = send_http_request(cluster, 1, "GET", "/readyz")
     assert unready.status == 503
     assert unready.json()["detail"] == "too few replicas can be reached. Not connected: n2, n3"
 
@@ -44,28 +44,31 @@ def test_the_readiness_endpoint_can_pace_a_rolling_restart(make_cluster: MakeClu
         assert cluster.node(number).terminate() == 0
         through = number % 3 + 1
         for key in range(200):
-            assert ask(cluster, through, "PUT", f"/v1/buckets/b/keys/{key}", b"%d" % number).status == 204
+            assert send_http_request(cluster, through, "PUT", f"/v1/buckets/b/keys/{key}", b"%d" % number).status == 204
         cluster.node(number).start()
         cluster.node(number).wait_for("ready")
-        eventually("the node is ready", lambda number=number: ask(cluster, number, "GET", "/readyz").status == 200)  # type: ignore[misc]
-        hints = ask(cluster, number, "GET", "/v1/cluster/hints").json()
+        eventually(
+            "the node is ready",
+            lambda number=number: send_http_request(cluster, number, "GET", "/readyz").status == 200,
+        )  # type: ignore[misc]
+        hints = send_http_request(cluster, number, "GET", "/v1/cluster/hints").json()
         assert hints["hints"] == 0, "it has all that it missed"
-        tasks = ask(cluster, number, "GET", "/v1/cluster/tasks").json()["nodes"][f"n{number}"]
+        tasks = send_http_request(cluster, number, "GET", "/v1/cluster/tasks").json()["nodes"][f"n{number}"]
         assert {"hinted-handoff", "dynamodb-tables", "store-files"} <= {
             one["name"] for one in tasks if not one["errors"]
         }
         others = [other for other in (1, 2, 3) if other != number]
-        assert [ask(cluster, other, "GET", "/readyz").status for other in others] == [200, 200]
+        assert [send_http_request(cluster, other, "GET", "/readyz").status for other in others] == [200, 200]
 
 
 def test_a_write_with_an_unknown_outcome_gets_504(make_cluster: MakeCluster) -> None:
     cluster = make_cluster()
     path = "/v1/buckets/carts/keys/alice"
-    assert ask(cluster, 1, "PUT", path, b"milk").status == 204
+    assert send_http_request(cluster, 1, "PUT", path, b"milk").status == 204
     for number in (2, 3):
         cluster.node(number).stop()
     try:
-        reply = ask(cluster, 1, "PUT", path + "?timeout_ms=300&strict=true", b"eggs")
+        reply = send_http_request(cluster, 1, "PUT", path + "?timeout_ms=300&strict=true", b"eggs")
         assert reply.status == 504, reply.body
         assert reply.json()["outcome"] == "unknown"
     finally:
@@ -75,9 +78,9 @@ def test_a_write_with_an_unknown_outcome_gets_504(make_cluster: MakeCluster) -> 
 
 def test_the_same_password_works_on_the_redis_and_http_ports(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(password="sesame")
-    assert ask(cluster, 1, "GET", "/v1/cluster/ring").status == 401
-    assert ask(cluster, 1, "GET", "/v1/cluster/ring", Authorization="Bearer sesame").status == 200
-    assert ask(cluster, 1, "GET", "/readyz").status == 200
+    assert send_http_request(cluster, 1, "GET", "/v1/cluster/ring").status == 401
+    assert send_http_request(cluster, 1, "GET", "/v1/cluster/ring", Authorization="Bearer sesame").status == 200
+    assert send_http_request(cluster, 1, "GET", "/readyz").status == 200
 
 
 def test_http_is_not_exposed_to_other_machines_without_a_password(tmp_path: Path) -> None:
@@ -115,7 +118,7 @@ def test_ten_times_more_http_connections_than_the_open_file_limit_do_not_harm_th
     victim.kill()
     cluster.restart(1)
     for group in range(10):
-        assert ask(cluster, 1, "GET", f"/v1/buckets/files/keys/{group}-9").body == VALUE
+        assert send_http_request(cluster, 1, "GET", f"/v1/buckets/files/keys/{group}-9").body == VALUE
 
 
 def test_a_stopping_node_answers_the_requests_in_progress(make_cluster: MakeCluster) -> None:
@@ -140,4 +143,4 @@ def test_a_stopping_node_answers_the_requests_in_progress(make_cluster: MakeClus
     assert answer.startswith(b"HTTP/1.1 204 ")
     assert b"Connection: close" in answer
     assert process.wait(timeout=EVENT_TIMEOUT_S) == 0
-    assert ask(cluster, 2, "GET", "/v1/buckets/carts/keys/alice").body == b"milk"
+    assert send_http_request(cluster, 2, "GET", "/v1/buckets/carts/keys/alice").body == b"milk"

@@ -8,7 +8,7 @@ from __future__ import annotations
 import pytest
 
 from tests.conftest import Cluster
-from tests.http_requests import ask
+from tests.http_requests import send_http_request
 
 pytestmark = pytest.mark.integration
 
@@ -16,5 +16,7 @@ pytestmark = pytest.mark.integration
 @pytest.mark.parametrize("protocol", ["h2c", "websocket"])
 def test_a_put_with_an_upgrade_header_stores_its_value(shared_cluster: Cluster, protocol: str) -> None:
     path = f"/v1/buckets/upgrades/keys/{protocol}"
-    assert ask(shared_cluster, 1, "PUT", path, b"milk", Connection="Upgrade", Upgrade=protocol).status == 204
-    assert ask(shared_cluster, 2, "GET", path).body == b"milk"
+    assert (
+        send_http_request(shared_cluster, 1, "PUT", path, b"milk", Connection="Upgrade", Upgrade=protocol).status == 204
+    )
+    assert send_http_request(shared_cluster, 2, "GET", path).body == b"milk"

@@ -137,7 +137,9 @@ def test_killing_all_nodes_during_an_import_loses_no_acknowledged_row(
     assert_all_exported(cluster, tmp_path / "out.jsonl", 3, rows)
 
 
-def test_an_importer_that_is_killed_resumes(cluster: Cluster, tmp_path: Path, start_import: StartImport) -> None:
+def test_an_import_can_resume_after_its_process_is_killed(
+    cluster: Cluster, tmp_path: Path, start_import: StartImport
+) -> None:
     """Changes that clients have made since the interruption stay."""
     rows = package_rows(ROWS)
     write_rows(tmp_path / "p.jsonl", rows)

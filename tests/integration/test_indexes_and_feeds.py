@@ -25,7 +25,7 @@ from tests.settled import eventually
 pytestmark = pytest.mark.integration
 
 
-def run(cluster: Cluster, *arguments: object) -> list[str]:
+def run_cli_for_lines(cluster: Cluster, *arguments: object) -> list[str]:
     return retry_until_success(cluster, *map(str, arguments)).stdout.decode().splitlines()
 
 
@@ -36,7 +36,7 @@ def http(cluster: Cluster, path: str, method: str = "GET", body: object = None, 
     return retry_until_answered(lambda: build_opener(ProxyHandler({})).open(request, timeout=60))
 
 
-def events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
+def stream_feed_events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
     """The changes from now on, and {} for each cursor."""
     with http(cluster, "changes?cursor=now", Accept="text/event-stream") as stream:
         for line in stream:
@@ -72,13 +72,13 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
         assert users.index("age").create(type="number")["state"] == "ready"
         users.feed()
         assert http(cluster, "indexes/city", "PUT", {"field": "address.city"}).status == 200
-        run(cluster, "index", "create", "users", "city", "address.city")
+        run_cli_for_lines(cluster, "index", "create", "users", "city", "address.city")
         eventually("every node has the indexes and the feed", lambda: are_indexes_ready(cluster))
         changes = users.changes()
         assert {change.key for change in changes} == {"ada", "alan"}
-        run(cluster, "backup", tmp_path / "backups")
+        run_cli_for_lines(cluster, "backup", tmp_path / "backups")
         watch = "watch", "users", "--once", "--cursor-file", tmp_path / "cursor"
-        run(cluster, *watch)
+        run_cli_for_lines(cluster, *watch)
 
         cluster.node(3).kill()
         users.put("grace", {"age": 9, "address": {"city": "London"}})
@@ -87,10 +87,13 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
             "ada",
             "grace",
         ]
-        assert run(cluster, "index", "query", "users", "age", "--reverse", "--limit", 2) == ["alan", "ada"]
-        assert "set grace" in run(cluster, *watch)
+        assert run_cli_for_lines(cluster, "index", "query", "users", "age", "--reverse", "--limit", 2) == [
+            "alan",
+            "ada",
+        ]
+        assert "set grace" in run_cli_for_lines(cluster, *watch)
         assert {change.key: change.got.value for change in users.changes(changes.cursor)}["grace"]["age"] == 9
-        with closing(events(cluster)) as stream:
+        with closing(stream_feed_events(cluster)) as stream:
             next(stream)
             users.delete("ada")
             assert next(change["event"] for change in stream if change.get("key") == "ada") == "del"
@@ -99,9 +102,11 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
         check_partial_results(cluster, users)
 
     other = make_cluster(1)
-    run(other, "restore", tmp_path / "backups")
-    run(other, "index", "create", "users", "age", "--type", "number")  # The command waits for the backfill.
-    assert run(other, "index", "query", "users", "age") == ["ada", "alan"]
+    run_cli_for_lines(other, "restore", tmp_path / "backups")
+    run_cli_for_lines(
+        other, "index", "create", "users", "age", "--type", "number"
+    )  # The command waits for the backfill.
+    assert run_cli_for_lines(other, "index", "query", "users", "age") == ["ada", "alan"]
     with Link(other.address()) as link:
         restored = link.document("KV.INDEX", "LIST", "users")
     assert [index["name"] for index in restored["indexes"]] == ["age", "city"]
@@ -109,7 +114,9 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
 
 
 @pytest.mark.extended
-def test_an_idle_feed_reader_long_polls_at_the_node(make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_an_idle_change_feed_reader_waits_at_the_node_instead_of_polling_repeatedly(
+    make_cluster: MakeCluster, monkeypatch: pytest.MonkeyPatch
+) -> None:
     cluster, reads = make_cluster(3, patient=True), Mock(wraps=asynchronous_indexes.changes_command)
     monkeypatch.setattr(asynchronous_indexes, "changes_command", reads)
 

@@ -17,13 +17,13 @@ import pytest
 from quorate.cli.nodes.local_cluster import base_port
 from quorate.server.cluster.identity import http_default
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, run_cli
-from tests.integration.newcomers import Newcomer, refused, ring, start
+from tests.integration.newcomers import Newcomer, ring, run_refused_start, start_node
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
 
-def ask(address: str, path: str) -> tuple[int, dict[str, Any]]:
+def send_probe(address: str, path: str) -> tuple[int, dict[str, Any]]:
     """Return the status and document of a GET from a probe that knows the node by another name."""
     connection = http.client.HTTPConnection(address, timeout=EVENT_TIMEOUT_S)
     connection.request("GET", path, headers={"Host": "n4.example.org"})
@@ -53,7 +53,7 @@ def test_a_node_that_waits_to_join_is_alive_but_not_ready(newcomer: tuple[Cluste
     process.wait_for("waiting")
     address = http_default(node.client)
     for path, status in (("/healthz", 200), ("/readyz", 503), ("/v1/buckets/b/keys/k", 503), ("/", 503)):
-        answered = ask(address, path)
+        answered = send_probe(address, path)
         assert answered[0] == status
         assert status == 200 or "not yet a member" in answered[1]["detail"]
     status_code = r"(?<![\w.,:/-])503\b"  # The pattern must not match the milliseconds of a time, or a part of an id.
@@ -62,7 +62,7 @@ def test_a_node_that_waits_to_join_is_alive_but_not_ready(newcomer: tuple[Cluste
     assert f"run `quorate join n4 --node {cluster.members[0].client_address}`" in advice
     assert cluster.cli("join", node.name, "--yes").returncode == 0
     process.wait_for("ready")
-    eventually("it is ready", lambda: ask(address, "/readyz")[0] == 200)
+    eventually("it is ready", lambda: send_probe(address, "/readyz")[0] == 200)
 
 
 def test_a_node_can_join_serve_and_leave_but_cannot_rejoin(newcomer: tuple[Cluster, Newcomer]) -> None:
@@ -73,7 +73,7 @@ def test_a_node_can_join_serve_and_leave_but_cannot_rejoin(newcomer: tuple[Clust
     assert waiting["cluster_id"] == cluster.plan.cluster.cluster_id
     assert node.process.terminate() == 0, "whoever waits can be stopped"
     assert not (node.data / "identity.json").exists()
-    assert "is still waiting to join" in refused(node.data)
+    assert "is still waiting to join" in run_refused_start(node.data)
     again = node.start(*node.flags).wait_for("waiting")
     assert again["node_id"] == waiting["node_id"]
 
@@ -96,7 +96,7 @@ def test_a_node_can_join_serve_and_leave_but_cannot_rejoin(newcomer: tuple[Clust
     node.process.wait_until_gone()  # The process locks its directory until it exits.
     assert json.loads((node.data / "retired.json").read_text())["name"] == "n4"
     for flags in ((), tuple(node.flags)):
-        assert "has left cluster" in refused(node.data, *flags)
+        assert "has left cluster" in run_refused_start(node.data, *flags)
     assert "n4" not in ring(cluster)
 
 
@@ -110,21 +110,21 @@ def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_clu
     left = cluster.cli("leave", "n1", "--stopped", "--yes", "--json", node=2)
     assert left.returncode == 0, left.stderr
     data = cluster.plan.data_path(cluster.members[0])
-    returned = start(data, cluster.plan.path / "n1-again.log")
+    returned = start_node(data, cluster.plan.path / "n1-again.log")
     returned.wait_for("retired")
     returned.wait_for("stopped")
     returned.wait_until_gone()
-    assert "has left cluster" in refused(data)
+    assert "has left cluster" in run_refused_start(data)
 
 
-def test_a_member_that_restarts_at_a_new_address_is_found(make_cluster: MakeCluster) -> None:
+def test_peers_find_a_member_that_restarts_at_a_new_address(make_cluster: MakeCluster) -> None:
     """The node has the lowest number, so the others would dial it, but they do not have its new address."""
     cluster = make_cluster(3, patient=True)
     assert cluster.node(1).terminate() == 0
     port = base_port(cluster.plan.cluster)
     client, peer = f"127.0.0.1:{port + 11}", f"127.0.0.1:{port + 211}"
     data, log_path = cluster.plan.data_path(cluster.members[0]), cluster.plan.path / "n1-moved.log"
-    moved = start(data, log_path, "--client-listen", client, "--peer-listen", peer)
+    moved = start_node(data, log_path, "--client-listen", client, "--peer-listen", peer)
     try:
         moved.wait_for("ready")
         moved.wait_connected({"n2", "n3"})
@@ -134,7 +134,7 @@ def test_a_member_that_restarts_at_a_new_address_is_found(make_cluster: MakeClus
         cluster.node(3).start()
         cluster.node(3).wait_connected({"n1", "n2"})
         assert moved.terminate() == 0
-        moved = start(data, log_path)
+        moved = start_node(data, log_path)
         assert moved.wait_for("ready")["peer"] == peer, "it remembers"
         moved.wait_connected({"n2", "n3"})
     finally:

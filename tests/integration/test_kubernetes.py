@@ -18,7 +18,7 @@ import pytest
 
 from tests.integration.kubernetes import IN_NAMESPACE, PROGRAMS, Kubelet, Kubernetes
 from tests.settled import eventually
-from tests.unit.repository.manifests import ALL_FEATURES, CHART, NAMESPACE, SECRETS, helm
+from tests.unit.repository.manifests import ALL_FEATURES, CHART, NAMESPACE, SECRETS, run_helm
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs(*PROGRAMS), pytest.mark.timeout(900)]
 VALUES = {"singleMachine": True, "storage": {"className": "disks"}}
@@ -49,7 +49,7 @@ class Release:
 
     def attempt(self, **changes: Any) -> subprocess.CompletedProcess[str]:
         options = ("--install", "--wait", "--timeout=5m", f"--kubeconfig={self.kubernetes.config}")
-        return helm("upgrade", "quorate", *options, **(self._values | changes))
+        return run_helm("upgrade", "quorate", *options, **(self._values | changes))
 
     def apply(self, **changes: Any) -> None:
         done = self.attempt(**changes)
@@ -74,7 +74,7 @@ def release(kubernetes: Kubernetes, stack: ExitStack) -> Release:
 def test_kubernetes_accepts_the_manifests_and_the_chart_with_all_features(kubernetes: Kubernetes) -> None:
     """The PodMonitor is left out, because only the Prometheus Operator defines that kind."""
     everything = kubernetes.path / "all.yaml"
-    everything.write_text(helm("template", "quorate", **{**ALL_FEATURES, "podMonitor": {}}).stdout)
+    everything.write_text(run_helm("template", "quorate", **{**ALL_FEATURES, "podMonitor": {}}).stdout)
     for file, objects in ((CHART.parent / "kubernetes.yaml", 5), (everything, 13)):
         applied = kubernetes.kubectl("apply", "--dry-run=server", "--validate=strict", f"--filename={file}")
         assert (applied.returncode, applied.stderr, len(applied.stdout.splitlines())) == (0, "", objects)
@@ -127,7 +127,7 @@ def test_a_setting_that_crashes_the_node_stops_one_pod_and_can_be_rolled_back(re
     release.apply()
     options = ("--timeout=30s", f"--kubeconfig={release.kubernetes.config}")
     broken = SETTINGS | {"tls_client_ca": "/missing"}
-    assert helm("upgrade", "quorate", *options, **VALUES, settings=broken).returncode != 0
+    assert run_helm("upgrade", "quorate", *options, **VALUES, settings=broken).returncode != 0
     release.apply()
     assert release.kubelet.stops == [("quorate-2", [])] * 2 and len(release.kubelet.ready) == 3
 

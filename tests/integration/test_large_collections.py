@@ -23,7 +23,7 @@ def connected(cluster: Cluster) -> Redis:
     return Redis.from_url(f"redis://{cluster.address()}", socket_timeout=EVENT_TIMEOUT_S)
 
 
-def contents(redis: Redis, bucket: str) -> list[Any]:
+def read_collections(redis: Redis, bucket: str) -> list[Any]:
     return [
         retry_until_answered(lambda: redis.lrange(f"{bucket}:list", 0, -1)),
         retry_until_answered(lambda: redis.hgetall(f"{bucket}:hash")),
@@ -34,7 +34,7 @@ def contents(redis: Redis, bucket: str) -> list[Any]:
     ]
 
 
-def run(cluster: Cluster, *words: str) -> bytes:
+def run_cli_command(cluster: Cluster, *words: str) -> bytes:
     done = cluster.cli(*words)
     assert done.returncode == 0, done.stderr.decode()
     return done.stdout
@@ -45,7 +45,7 @@ def test_large_collections_are_restored_from_a_backup_and_from_an_export(
 ) -> None:
     cluster = make_cluster(1, patient=True)
     for bucket in ("b", "imported"):
-        run(cluster, "bucket", "set", bucket, "conflicts=none")
+        run_cli_command(cluster, "bucket", "set", bucket, "conflicts=none")
     with connected(cluster) as redis:
         for number in range(COUNT):
             value = b"%d " % number + bytes([97 + number % 26]) * VALUE_BYTES
@@ -56,15 +56,15 @@ def test_large_collections_are_restored_from_a_backup_and_from_an_export(
         redis.expire("b:hash", 10_000)
         redis.xgroup_create("b:stream", "workers", "0")
         redis.xreadgroup("workers", "one", {"b:stream": ">"}, count=3)
-        before = contents(redis, "b")
-        run(cluster, "backup", str(tmp_path / "backup"))
-        run(cluster, "export", "b", str(tmp_path / "b.jsonl"))
-        run(cluster, "bucket", "load", "imported", str(tmp_path / "b.jsonl"))
-        assert contents(redis, "imported") == before
+        before = read_collections(redis, "b")
+        run_cli_command(cluster, "backup", str(tmp_path / "backup"))
+        run_cli_command(cluster, "export", "b", str(tmp_path / "b.jsonl"))
+        run_cli_command(cluster, "bucket", "load", "imported", str(tmp_path / "b.jsonl"))
+        assert read_collections(redis, "imported") == before
     assert max(map(len, (tmp_path / "b.jsonl").read_bytes().splitlines())) < ELEMENTS_BYTES_MAX // 4
     cluster.kill_all()
     other = make_cluster(3)
-    assert json.loads(run(other, "restore", str(tmp_path / "backup"), "--json"))["keys"] == 4
+    assert json.loads(run_cli_command(other, "restore", str(tmp_path / "backup"), "--json"))["keys"] == 4
     with Redis.from_url(f"redis://{other.address(2)}", socket_timeout=EVENT_TIMEOUT_S) as redis:
         assert retry_until_answered(lambda: redis.llen("b:list")) == COUNT
-        assert contents(redis, "b") == before
+        assert read_collections(redis, "b") == before

@@ -15,15 +15,15 @@ from tests.settled import eventually
 pytestmark = pytest.mark.integration
 
 NAMES = ["siblings:k", "lww:k"]
-BACKUP = "20260101T000000Z"
+BACKUP_ID = "20260101T000000Z"
 
 
 def back_up(link: Link, folder: Path) -> None:
-    link.document("KV.BACKUP", "START", str(folder), BACKUP)
+    link.document("KV.BACKUP", "START", str(folder), BACKUP_ID)
     eventually("the part is written", lambda: link.document("KV.BACKUP", "STATUS")["state"] == "done")
 
 
-def values(cluster: Cluster, *options: object) -> list[list[bytes]]:
+def read_sibling_values(cluster: Cluster, *options: object) -> list[list[bytes]]:
     with Link(cluster.address()) as link:
         return [[row[0] for row in link.command("KV.GET", name, *options)[1]] for name in NAMES]
 
@@ -48,9 +48,9 @@ def test_a_late_retry_revives_no_value_in_the_cluster_or_in_its_backup(
             link.command("KV.PUT", name, "old", "OP", 25, "TIMEOUT", f"30000@{int(time.monotonic() * 1000)}:1100")
         back_up(link, folder)
     cluster.restart(1)
-    assert values(cluster, "R", 2) == [[b"new"], [b"new"]]
+    assert read_sibling_values(cluster, "R", 2) == [[b"new"], [b"new"]]
 
     other = make_cluster(1, patient=True)
     done = other.cli("restore", str(folder))
     assert done.returncode == 0, done.stderr.decode()
-    assert values(other) == [[b"new"], [b"new"]]
+    assert read_sibling_values(other) == [[b"new"], [b"new"]]

@@ -39,7 +39,7 @@ def listens(address):
         return probe.connect_ex((host, int(port))) == 0
 
 
-def dynamodb(cluster):
+def dynamodb_client(cluster):
     login = {"aws_access_key_id": "any", "aws_secret_access_key": "any"}
     return SESSION.client("dynamodb", endpoint_url=cluster.dynamodb_endpoint, config=Config(proxies={}), **login)
 
@@ -50,24 +50,26 @@ def siblings(client):
 
 @pytest.fixture(scope="module")
 def _three():
+    """The local cluster of three nodes that the tests share."""
     with quorate.local(nodes=3) as cluster:
         yield cluster
 
 
 @pytest.fixture
 def three(_three):
+    """A local cluster of three nodes, reset for each test."""
     _three.close_clients()
     _three.reset()
     return _three
 
 
-def test_a_reset_removes_every_kind_of_state_and_open_clients_continue():
+def test_resetting_a_local_cluster_removes_all_state_and_keeps_open_clients_working():
     with (
         quorate.local(as_redis=True) as cluster,
         redis.Redis.from_url(cluster.redis_url) as first,
         redis.Redis.from_url(cluster.redis_url, db=3) as third,
     ):
-        db, tables = cluster.client, dynamodb(cluster)
+        db, tables = cluster.client, dynamodb_client(cluster)
         users = db.bucket("users")
         new = (db.buckets(), users.properties(), first.config_get("notify-keyspace-events"))
         for _ in range(2):
@@ -140,7 +142,7 @@ def test_data_survives_killing_all_nodes(three):
     assert siblings(three.client) == ["kept"]
 
 
-def test_a_reset_ends_all_faults_including_those_from_the_dashboard(three):
+def test_resetting_a_local_cluster_ends_all_faults_including_those_from_the_dashboard(three):
     three.client.bucket("notes").put("k", "old")
     three.partition("n1")
     three.kill("n2")

@@ -51,7 +51,7 @@ def test_each_key_of_a_batch_call_has_its_own_outcome(with_each_client):
     with_each_client(scenario)
 
 
-def test_an_invalid_argument_writes_nothing(with_each_client):
+def test_a_batch_call_with_an_invalid_argument_writes_nothing(with_each_client):
     async def scenario(db, name):
         bucket = db.bucket(name)
         await bucket.put("a", 1)

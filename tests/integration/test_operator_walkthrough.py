@@ -29,7 +29,7 @@ ASKS: Final = ("join", "leave", "replace")
 
 
 class Hosts:
-    """h1 to h5, which some pages call n1 to n5."""
+    """Runs the manual's commands on the hosts h1 to h5, which some pages call n1 to n5."""
 
     def __init__(self, path: Path) -> None:
         self._path = path

@@ -18,18 +18,18 @@ from typing import Final
 import pytest
 
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, Cluster, free_base_port
-from tests.documents import DOCS, blocks_in, issue_certificates
+from tests.documents import DOCS, code_blocks_in, issue_certificates
 
 pytestmark = [pytest.mark.integration]
 
-PAGES: Final = [page for page in sorted((DOCS / "operate").iterdir()) if blocks_in("sh", page)]
+PAGES: Final = [page for page in sorted((DOCS / "operate").iterdir()) if code_blocks_in("sh", page)]
 RESTART: Final = "sudo systemctl restart quorate"
 PORTS: Final = {"4": "client_address", "5": "http_address", "6": "peer_address"}
 
 
-def scripts(page: Path) -> list[str]:
+def shell_scripts_on_page(page: Path) -> list[str]:
     """What a reader would type, block by block; `RESTART` is a separate script."""
-    parts = [part.strip() for block in blocks_in("sh", page) for part in re.split(f"({RESTART})", block)]
+    parts = [part.strip() for block in code_blocks_in("sh", page) for part in re.split(f"({RESTART})", block)]
     return [part for part in parts if part]
 
 
@@ -53,7 +53,7 @@ def environment_with_quorate(folder: Path) -> dict[str, str]:
 
 
 def test_the_operator_pages_contain_commands() -> None:
-    assert sum(len(scripts(page)) for page in PAGES) >= 10
+    assert sum(len(shell_scripts_on_page(page)) for page in PAGES) >= 10
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
@@ -61,7 +61,7 @@ def test_the_commands_on_the_operator_pages_run(page: Path, shared_cluster: Clus
     (tmp_path / "quorate.toml").write_text('log_format = "json"\n')
     (tmp_path / "secrets").write_text(f"QUORATE_SECRET={shared_cluster.plan.cluster.secret}\n")
     environment = {**environment_with_quorate(tmp_path), "QUORATE_NODE": ",".join(shared_cluster.addresses)}
-    for script in scripts(page):
+    for script in shell_scripts_on_page(page):
         if script == RESTART:
             assert shared_cluster.node(1).terminate() == 0
             shared_cluster.restart(1)
@@ -78,7 +78,7 @@ def test_tls_can_be_tried_on_one_computer(tmp_path: Path) -> None:
     client, http, peer = (f"127.0.0.1:{base_port + offset}" for offset in (1, 101, 201))
     environment = {**environment_with_quorate(tmp_path), "QUORATE_NODE": client}
     issue_certificates(tmp_path)
-    (trial,) = blocks_in("console", DOCS / "operate" / "tls.md")
+    (trial,) = code_blocks_in("console", DOCS / "operate" / "tls.md")
     start, *commands = re.findall(r"^\$ (.*)$", trial, re.MULTILINE)
     addresses = f" --client-listen {client} --http-listen {http} --peer-listen {peer}"
     node = subprocess.Popen(["bash", "-c", f"exec {start}{addresses}"], env=environment, cwd=tmp_path,

@@ -20,7 +20,7 @@ SCRIPT = "return redis.call('INCR', KEYS[1])"
 
 
 def work(client: redis.Redis, worker: int, under_way: Event) -> None:
-    """Each reply is checked: a write that was lost or applied twice changes it."""
+    """Send writes and check each reply: a write that was lost or applied twice changes the reply."""
     for done in range(ROUNDS):
         if done == 2:
             under_way.set()

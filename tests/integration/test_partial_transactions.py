@@ -21,7 +21,7 @@ def client(cluster: Cluster) -> redis.Redis:
     return redis.Redis.from_url(f"redis://{cluster.address()}")
 
 
-def run(cluster: Cluster, *arguments: object) -> bytes:
+def run_cli_command(cluster: Cluster, *arguments: object) -> bytes:
     done = cluster.cli(*map(str, arguments))
     assert done.returncode == 0, done.stderr.decode()
     return done.stdout
@@ -36,7 +36,7 @@ def refusal(cluster: Cluster, *arguments: object) -> str:
 def stock(cluster: Cluster) -> None:
     """Fill the buckets: one transaction in `bank`, one across `left` and `right`, and none in `locks`."""
     for name in ("bank", "left", "right", "locks"):
-        run(cluster, "bucket", "set", name, "conflicts=none")
+        run_cli_command(cluster, "bucket", "set", name, "conflicts=none")
     with client(cluster) as db:
         db.mset({"bank:x": 70, "bank:y": 130})
         db.mset({"left:x": 1, "right:x": 1})
@@ -46,28 +46,28 @@ def stock(cluster: Cluster) -> None:
 def test_a_restore_loads_whole_transactions_or_nothing(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, folder = make_cluster(3, patient=True), tmp_path / "backups"
     stock(cluster)
-    run(cluster, "backup", folder)
+    run_cli_command(cluster, "backup", folder)
     cluster.close()
     other = make_cluster(1, patient=True)
     assert "'right'" in refusal(other, "restore", folder, "--bucket", "left")
     assert "--no-hold-writes" in refusal(other, "restore", folder, "--merge", "--no-hold-writes")
     with client(other) as db:
         assert json.loads(db.execute_command("KV.BUCKETS")) == {}
-        run(other, "restore", folder, "--bucket", "bank")
+        run_cli_command(other, "restore", folder, "--bucket", "bank")
         db.set("bank:x", 100)
         assert "'bank'" in refusal(other, "restore", folder, "--merge")
         assert db.get("locks:a") is None
         for _ in range(2):
-            run(other, "restore", folder, "--merge", "--bucket", "locks")
-        run(other, "restore", folder, "--merge", "--bucket", "bank", "--as", "copy")
-        run(other, "restore", folder, "--merge", ACCEPT)
+            run_cli_command(other, "restore", folder, "--merge", "--bucket", "locks")
+        run_cli_command(other, "restore", folder, "--merge", "--bucket", "bank", "--as", "copy")
+        run_cli_command(other, "restore", folder, "--merge", ACCEPT)
         assert db.mget("bank:x", "bank:y", "copy:x", "left:x", "right:x") == [b"100", b"130", b"70", b"1", b"1"]
 
         for node in ("n1", "n2"):
             shutil.rmtree(next(folder.glob(f"*/{node}")))
         assert "may lack" in refusal(other, "restore", folder, "--replace", "--incomplete")
         assert db.get("bank:x") == b"100"
-        run(other, "restore", folder, "--replace", "--incomplete", ACCEPT)
+        run_cli_command(other, "restore", folder, "--replace", "--incomplete", ACCEPT)
 
 
 def test_a_removed_node_withholds_its_transactions_until_the_operator_accepts_them(make_cluster: MakeCluster) -> None:
@@ -77,7 +77,7 @@ def test_a_removed_node_withholds_its_transactions_until_the_operator_accepts_th
         db.mset({f"bank:{number}": number for number in range(20)})
 
     def all_applied() -> bool:  # A node that is forced out drops the transactions that are only in its logs.
-        members = json.loads(run(cluster, "status", "--json"))["members"]
+        members = json.loads(run_cli_command(cluster, "status", "--json"))["members"]
         return not any(member["report"]["groups"]["tail_bytes"] for member in members)
 
     eventually("all nodes have applied the transactions", all_applied)

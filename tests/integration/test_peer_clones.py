@@ -10,7 +10,7 @@ import pytest
 
 from quorate.base.members import Member
 from tests.free_ports import free_ports
-from tests.transport_peers import Peer, members, started
+from tests.transport_peers import Peer, members_on_free_ports, started
 
 pytestmark = pytest.mark.integration
 
@@ -27,7 +27,7 @@ def duplicate_of_n2(known: list[Member], incarnation: int) -> Peer:
 def test_a_clone_of_a_running_node_is_refused_with_advice(run: Callable[[Any], None]) -> None:
 
     async def main() -> None:
-        known = members()
+        known = members_on_free_ports()
         host, original, copy = (
             Peer(1, known),
             duplicate_of_n2(known, incarnation=5),
@@ -48,7 +48,7 @@ def test_a_clone_of_a_running_node_is_refused_with_advice(run: Callable[[Any], N
 
 def test_a_restarted_node_replaces_its_stale_connection(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        known = members()
+        known = members_on_free_ports()
         host, before, after = (
             Peer(1, known),
             duplicate_of_n2(known, incarnation=5),
@@ -71,7 +71,7 @@ def test_an_older_process_of_a_node_is_notified_that_a_newer_one_exists(run: Cal
     """The earlier process's machine was cut off, and the node was started elsewhere in the meantime."""
 
     async def main() -> None:
-        known = members()
+        known = members_on_free_ports()
         host, earlier, later = (
             Peer(1, known),
             duplicate_of_n2(known, incarnation=5),
@@ -88,7 +88,7 @@ def test_an_older_process_of_a_node_is_notified_that_a_newer_one_exists(run: Cal
 
 def test_an_original_node_keeps_running_if_only_one_peer_has_accepted_its_clone(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        known = members(3)
+        known = members_on_free_ports(3)
         host, original, other, copy = (
             Peer(1, known),
             Peer(2, known),
@@ -108,7 +108,7 @@ def test_an_original_node_keeps_running_if_only_one_peer_has_accepted_its_clone(
 
 def test_a_peer_whose_store_does_not_match_is_refused_with_the_reason(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         low.handler.refuse = "it belongs to a copy"
         async with started(low, high) as log:

@@ -16,7 +16,7 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.net.handshake import Handshake, Role
 from tests.peer_cluster import credentials, make_identity, make_member, member_id
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, started
 
 pytestmark = pytest.mark.integration
 
@@ -25,7 +25,7 @@ def test_a_newer_connection_from_a_peer_replaces_the_older_one(run: Callable[[An
     """A peer whose machine lost power dials again before its old connection has timed out."""
 
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         async with started(peer):
             old = await RawPeer.dial(peer.member.peer_address, 2)
             await old.shake_hands()
@@ -47,7 +47,7 @@ def test_a_member_removed_while_its_connection_is_replaced_is_refused(run: Calla
     admitted."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         peer = Peer(1, both)
         peer.handler.on_disconnect = lambda member: peer.transport.set_members([both[0]], [Departed(2, member_id(2))])
         async with started(peer):
@@ -66,7 +66,7 @@ def test_a_member_removed_while_its_connection_is_replaced_is_refused(run: Calla
 
 def test_an_unauthenticated_connection_does_not_replace_an_existing_one(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         async with started(peer) as log:
             real = await RawPeer.dial(peer.member.peer_address, 2)
             await real.shake_hands()
@@ -89,7 +89,7 @@ def test_a_member_removed_during_its_handshake_is_refused(run: Callable[[Any], N
     """The member is in the ring when its hello is checked, and removed before its proof arrives."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         peer = Peer(1, both)
         async with started(peer) as log:
             raw = await RawPeer.dial(peer.member.peer_address, 2)
@@ -109,7 +109,7 @@ def test_a_late_connection_attempt_does_not_replace_a_working_connection(run: Ca
     """Otherwise each replacement would look like a loss to the dialer, which would keep dialling forever."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await high.until_connected(1)
@@ -130,7 +130,7 @@ def test_two_nodes_that_dial_each_other_keep_the_same_one_of_both_connections(
     """If each side kept the connection that it saw last, they could each close a different one, and lose both."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await high.until_connected(1)
@@ -156,7 +156,7 @@ def test_a_delayed_connection_attempt_closes_no_connection_that_is_in_use(
     """While a link is cut, both sides dial. When it heals, their attempts succeed one after the other."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         healed, genuine = asyncio.Event(), tcp.connect
 
@@ -194,7 +194,7 @@ def test_a_member_can_reconnect_from_another_address(run: Callable[[Any], None])
     """Identity is not tied to an address."""
 
     async def main() -> None:
-        both, elsewhere = members(), members(1)[0]
+        both, elsewhere = members_on_free_ports(), members_on_free_ports(1)[0]
         low, high = Peer(1, both), Peer(2, both)
         async with started(high):
             await low.transport.start()

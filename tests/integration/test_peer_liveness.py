@@ -16,14 +16,14 @@ import pytest
 from quorate.base.limits import MIB, PEER_OUTPUT_BYTES_MAX, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.net.codec import PING
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, started
 
 pytestmark = pytest.mark.integration
 
 
 def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         async with started(peer):
             raw = await RawPeer.dial(peer.member.peer_address, 2)
             await raw.shake_hands()
@@ -58,7 +58,7 @@ def test_a_paused_peer_is_detected_and_reconnects_when_it_resumes(run: Callable[
     """The peer's kernel keeps accepting and acknowledging data, which does not show that the process runs."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low = Peer(1, both)
         async with started(low) as log:
             child = await asyncio.create_subprocess_exec(
@@ -99,12 +99,12 @@ asyncio.run(main())
 """
 
 
-def test_our_own_stall_is_not_mistaken_for_a_silent_peer(run: Callable[[Any], None]) -> None:
+def test_a_node_does_not_mistake_its_own_stall_for_a_silent_peer(run: Callable[[Any], None]) -> None:
     """The loop of both sides stalls beyond the time limit. Data that arrived meanwhile is read before the timeout
     check."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await low.until_connected(2)
@@ -119,9 +119,9 @@ def test_our_own_stall_is_not_mistaken_for_a_silent_peer(run: Callable[[Any], No
     run(main())
 
 
-def test_queued_messages_are_sent_before_closing(run: Callable[[Any], None]) -> None:
+def test_queued_messages_are_sent_before_a_peer_connection_closes(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await high.until_connected(1)

@@ -32,7 +32,7 @@ from quorate.net.codec import encode_messages
 from quorate.net.framing import frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, Identity, Refusal, RefusalCode, Role
 from tests.peer_cluster import CLUSTER_ID, SECRET, ManualTime, credentials, make_identity, make_member, member_id
-from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members, peer_states, started
+from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, started
 
 pytestmark = pytest.mark.integration
 
@@ -54,7 +54,7 @@ async def raw_candidate(peer: Peer) -> RawPeer:
 
 def test_a_joining_node_gets_an_answer_but_does_not_become_a_peer(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         peer.handler.answer = REPLY
         async with started(peer) as log:
             for _ in range(2):
@@ -76,7 +76,7 @@ def test_a_man_in_the_middle_cannot_pose_as_a_joining_node(run: Callable[[Any], 
     async def main() -> None:
         private = "5a" * 32
         candidacy = replace(CANDIDACY, id=id_of_key(public_key(private)), key=private)
-        relay, member = Peer(1, members(), tls=make_tls()), Peer(1, members())
+        relay, member = Peer(1, members_on_free_ports(), tls=make_tls()), Peer(1, members_on_free_ports())
         relay.handler.answer = member.handler.answer = REPLY
         seen = []
         proven = connection_module.proven_key
@@ -99,7 +99,7 @@ def test_a_joining_node_may_send_only_one_request_per_connection(run: Callable[[
     """Otherwise a few connections could keep a member so busy that its clients wait."""
 
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         peer.handler.answer = REPLY
         async with started(peer) as log:
             raw = await raw_candidate(peer)
@@ -114,7 +114,7 @@ def test_a_joining_node_may_send_only_one_request_per_connection(run: Callable[[
 
 def test_a_joining_node_that_sends_other_messages_is_disconnected(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         async with started(peer) as log:
             raw = await raw_candidate(peer)
             raw.write(encode_messages([WriteReply(1, 0)]))
@@ -130,7 +130,7 @@ def test_a_joining_node_that_sends_other_messages_is_disconnected(run: Callable[
 
 def test_a_joining_node_without_the_secret_or_from_another_cluster_is_refused(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         async with started(peer):
             for secret, cluster_id, code in (
                 (b"another secret", "", RefusalCode.WRONG_SECRET),
@@ -150,7 +150,7 @@ def test_joining_nodes_are_limited_in_number_and_silent_ones_are_dropped(
 ) -> None:
     async def main() -> None:
         by_hand = ManualTime()
-        peer = Peer(1, members(), scheduler=by_hand)
+        peer = Peer(1, members_on_free_ports(), scheduler=by_hand)
         async with started(peer):
             first = await raw_candidate(peer)
             second = await raw_candidate(peer)
@@ -178,7 +178,7 @@ def test_a_new_member_stays_connected_when_its_peer_receives_the_ring_that_inclu
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
-        three = members(3)
+        three = members_on_free_ports(3)
         low, new = Peer(1, three, knows=three[:2]), Peer(3, three)
         async with started(low, new):
             await new.until_connected(1)
@@ -197,7 +197,7 @@ def test_a_new_member_stays_connected_when_its_peer_receives_the_ring_that_inclu
 
 def test_a_new_member_whose_number_is_not_in_the_ring_is_disconnected(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        three = members(3)
+        three = members_on_free_ports(3)
         low, new = Peer(1, three, knows=three[:2]), Peer(3, three)
         async with started(low, new) as log:
             await low.until_connected(3)
@@ -215,7 +215,7 @@ def test_a_departing_member_keeps_its_connection_until_it_has_finished(run: Call
     """A member that has left may have hints to hand over."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await low.until_connected(2)
@@ -238,7 +238,7 @@ def test_a_removed_node_is_notified_once_although_it_keeps_retrying(run: Callabl
     """The node comes back with the ring of its former incarnation."""
 
     async def main() -> None:
-        three = members(3)
+        three = members_on_free_ports(3)
         others = [Peer(number, three, knows=[three[0], three[1]]) for number in (1, 2)]
         for peer in others:
             peer.transport.set_members([three[0], three[1]], [Departed(3, member_id(3))])
@@ -259,7 +259,7 @@ def test_a_removed_node_is_notified_even_if_no_member_dials_it(run: Callable[[An
     """The node has the lowest number, so all others should have dialled it. The test advances its clock manually."""
 
     async def main() -> None:
-        both, by_hand = members(), ManualTime()
+        both, by_hand = members_on_free_ports(), ManualTime()
         back, other = Peer(1, both, scheduler=by_hand), Peer(2, both, knows=[both[1]])
         other.transport.set_members([both[1]], [Departed(1, member_id(1))])
         async with started(back, other):
@@ -272,7 +272,7 @@ def test_a_removed_node_is_notified_even_if_no_member_dials_it(run: Callable[[An
 
 def test_a_removal_notice_on_an_incoming_connection_is_ignored(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         peer = Peer(1, both)
         stranger = Handshake(
             Role.DIALER, make_identity(2), credentials(), {1: both[0]}, os.urandom(32), 1, [Departed(1, member_id(1))]
@@ -297,7 +297,7 @@ def test_a_node_ignores_an_unproven_removal_notice_from_an_address_that_it_dials
     """A refusal without proof of the secret is only logged."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
 
         async def refuse(_: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
             body = msgspec.msgpack.encode(Refusal(RefusalCode.REMOVED, "go away", bytes(32)))
@@ -325,7 +325,7 @@ def test_a_node_whose_address_differs_from_the_ring_dials_all_members(run: Calla
     """The test controls the node's clock, so the delayed dial of a higher-numbered member never happens."""
 
     async def main() -> None:
-        both, elsewhere = members(), members(1)[0]
+        both, elsewhere = members_on_free_ports(), members_on_free_ports(1)[0]
         here = moved(both[0], elsewhere)
         high = Peer(2, both)
         low = Peer(1, [here, both[1]], knows=both, advertised=here.peer_address, scheduler=ManualTime())
@@ -340,7 +340,7 @@ def test_nodes_that_all_changed_address_reconnect_through_a_given_address(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
-        before, here = members(3), members(3)
+        before, here = members_on_free_ports(3), members_on_free_ports(3)
         peers = [
             Peer(number, here, knows=before, advertised=here[number - 1].peer_address, meeting=[here[0].peer_address])
             for number in (1, 2, 3)
@@ -352,9 +352,9 @@ def test_nodes_that_all_changed_address_reconnect_through_a_given_address(
     run(main())
 
 
-def test_nodes_find_each_other_from_an_unlabelled_list_of_new_addresses(run: Callable[[Any], None]) -> None:
+def test_nodes_find_each_other_from_a_list_of_new_addresses_without_node_names(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        before, here = members(6), members(6)[::-1]
+        before, here = members_on_free_ports(6), members_on_free_ports(6)[::-1]
         here = [moved(one, elsewhere) for one, elsewhere in zip(before, here, strict=True)]
         places = sorted(member.peer_address for member in here)
         peers = [Peer(one.number, here, knows=before, advertised=one.peer_address, meeting=places) for one in here]
@@ -372,7 +372,7 @@ def test_a_node_dials_all_members_only_while_the_ring_has_its_address_wrong(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
-        both, elsewhere, by_hand = members(), members(1)[0], ManualTime()
+        both, elsewhere, by_hand = members_on_free_ports(), members_on_free_ports(1)[0], ManualTime()
         peer = Peer(1, both, advertised=both[0].peer_address, scheduler=by_hand)
         dialled = asyncio.Event()
 
@@ -394,11 +394,11 @@ def test_a_node_dials_all_members_only_while_the_ring_has_its_address_wrong(
     run(main())
 
 
-def test_the_accepting_side_detects_a_lost_connection(
+def test_the_node_that_accepted_a_connection_detects_its_loss(
     run: Callable[[Any], None],
 ) -> None:
     async def main() -> None:
-        both, by_hand = members(), ManualTime()
+        both, by_hand = members_on_free_ports(), ManualTime()
         low, high = Peer(1, both, scheduler=by_hand), Peer(2, both)
         async with started(low, high):
             await low.until_connected(2)
@@ -424,7 +424,7 @@ def test_a_member_can_reclaim_its_identity_only_from_its_own_address(
     """Otherwise anyone with the cluster secret could take the place of a member that is down."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         ring = staged(create_ring(CLUSTER_ID, [both[0], msgspec.structs.replace(both[1], peer_address=at)], 8, 1))
         pair = ClusterSecret("a secret of the cluster", "5e" * 32)
         whole = to_value(ClusterMetadata(ring, BucketTable(), secrets=[pair]).at_level(FEATURE_LEVEL_MAX), 0)
@@ -446,7 +446,7 @@ def test_a_non_member_must_authenticate_with_the_new_key_after_a_secret_rotation
     """Otherwise the key on a removed node's disk would reveal the next key, because peers are sent the newest ring."""
 
     async def main() -> None:
-        known = members(3)
+        known = members_on_free_ports(3)
         host, member, newcomer = Peer(1, known, knows=known[:2]), Peer(2, known), Peer(3, known)
         async with started(host, member, newcomer):
             await host.until_connected(2)

@@ -14,7 +14,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.limits import HANDSHAKE_TIMEOUT_MS, PEER_CONNECTIONS_MAX, RECONNECT_DELAY_MAX_MS
 from quorate.net.handshake import Identity
 from tests.peer_cluster import ManualTime, credentials, make_identity
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, started
 
 pytestmark = pytest.mark.integration
 
@@ -47,7 +47,7 @@ def test_a_refused_peer_receives_the_reason_and_both_sides_log_it_once(
     """The test advances the clock manually, so that many attempts pass quickly."""
 
     async def main() -> None:
-        both, time_of_dialer = members(), ManualTime()
+        both, time_of_dialer = members_on_free_ports(), ManualTime()
         low, high = Peer(1, both), Peer(2, both, scheduler=time_of_dialer, **changes)
         async with started(low, high) as log:
             refused_by = await log.until("refused by n1")
@@ -80,7 +80,7 @@ def test_a_refused_peer_receives_the_reason_and_both_sides_log_it_once(
 
 def test_a_peer_address_that_leads_to_the_node_itself_is_refused(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         misled = [msgspec.structs.replace(both[0], peer_address=both[1].peer_address), both[1]]
         async with started(Peer(2, misled)) as log:
             assert "connected to itself" in await log.until("refused by n1")
@@ -90,7 +90,7 @@ def test_a_peer_address_that_leads_to_the_node_itself_is_refused(run: Callable[[
 
 def test_a_redis_client_on_the_peer_port_is_cut_off(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         async with started(peer) as log:
             reader, writer = await asyncio.open_connection(*peer.member.peer_address.split(":"))
             writer.write(b"*1\r\n$4\r\nPING\r\n")
@@ -105,7 +105,7 @@ def test_a_redis_client_on_the_peer_port_is_cut_off(run: Callable[[Any], None]) 
 def test_a_silent_unauthenticated_connection_is_closed_in_time(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         by_hand = ManualTime()
-        peer = Peer(1, members(), scheduler=by_hand)
+        peer = Peer(1, members_on_free_ports(), scheduler=by_hand)
         async with started(peer):
             raw = await RawPeer.dial(peer.member.peer_address, 2)
             raw.write(raw.handshake.start() or b"")
@@ -122,7 +122,7 @@ def test_unauthenticated_connections_are_bounded(run: Callable[[Any], None], mon
     """The number of silent connections is bounded. The oldest are closed to admit newer ones."""
 
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         async with started(peer) as log:
             raws = [await RawPeer.dial(peer.member.peer_address, 2) for _ in range(5)]
             await log.until("waiting for their handshake")

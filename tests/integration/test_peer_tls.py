@@ -19,7 +19,7 @@ from quorate.adapters.transport.tls import CertificateFiles, make_tls
 from quorate.base.errors import StartupError
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from tests.peer_cluster import credentials
-from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members, started
+from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, started
 
 pytestmark = pytest.mark.integration
 
@@ -61,7 +61,7 @@ class Authority:
 
 def test_a_connection_is_encrypted_with_tls_1_3(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         async with started(peer):
             raw = await RawPeer.dial(peer.member.peer_address, 2)
             connection: ssl.SSLObject = raw.writer.get_extra_info("ssl_object")
@@ -73,7 +73,7 @@ def test_a_connection_is_encrypted_with_tls_1_3(run: Callable[[Any], None]) -> N
 
 def test_an_older_tls_version_is_refused(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        peer = Peer(1, members())
+        peer = Peer(1, members_on_free_ports())
         old = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         old.check_hostname, old.verify_mode, old.maximum_version = False, ssl.CERT_NONE, ssl.TLSVersion.TLSv1_2
         async with started(peer) as log:
@@ -93,7 +93,7 @@ def test_silent_connections_are_dropped_to_admit_newer_ones(
     monkeypatch.setattr("quorate.adapters.transport.listener.TLS_HANDSHAKES_MAX", 3)
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low):
             host, _, port = low.member.peer_address.rpartition(":")
@@ -112,7 +112,7 @@ def test_large_and_small_messages_arrive_in_order(run: Callable[[Any], None]) ->
     """Large frames are written in pieces."""
 
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         sizes = (1, 5_000_000, 9, 200_000)
         sent = [Write(number, 2_000, 1, b"key", bytes([number]) * size, 0) for number, size in enumerate(sizes)]
@@ -129,7 +129,7 @@ def test_large_and_small_messages_arrive_in_order(run: Callable[[Any], None]) ->
 
 def test_nodes_with_certificates_of_one_authority_connect(run: Callable[[Any], None], tmp_path: Path) -> None:
     async def main() -> None:
-        authority, both = Authority(tmp_path, "company"), members()
+        authority, both = Authority(tmp_path, "company"), members_on_free_ports()
         low, high = (Peer(number, both, tls=make_tls(authority.issue(f"n{number}"))) for number in (1, 2))
         async with started(low, high):
             await high.until_connected(1)
@@ -149,7 +149,7 @@ def test_a_certificate_of_another_authority_is_refused_before_a_byte_is_read(
     run: Callable[[Any], None], tmp_path: Path
 ) -> None:
     async def main() -> None:
-        company, other, both = Authority(tmp_path, "company"), Authority(tmp_path, "other"), members()
+        company, other, both = Authority(tmp_path, "company"), Authority(tmp_path, "other"), members_on_free_ports()
         low = Peer(1, both, tls=make_tls(company.issue("n1")))
         for tls in (make_tls(other.issue("n2")), TLS):
             high = Peer(2, both, tls=tls, credentials=credentials())

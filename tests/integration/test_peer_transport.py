@@ -20,14 +20,14 @@ from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.net.messages import PeerMessage
 from tests.faulty_transport import FaultyTransport
 from tests.peer_cluster import ManualTime, make_member
-from tests.transport_peers import Peer, members, peer_states, started
+from tests.transport_peers import Peer, members_on_free_ports, peer_states, started
 
 pytestmark = pytest.mark.integration
 
 
 def test_the_transport_refuses_to_start_on_a_port_in_use(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        both = members(1) * 2
+        both = members_on_free_ports(1) * 2
         first, second = Peer(1, both), Peer(1, both)
         async with started(first):
             with pytest.raises(StartupError, match=f"peer port {both[0].peer_address} is in use.*another port"):
@@ -56,7 +56,7 @@ def test_the_handshake_reply_to_another_region_is_not_compressed(run: Callable[[
     """The dialer decompresses only frames of peers that it has admitted."""
 
     async def main() -> None:
-        both = [msgspec.structs.replace(member, region=f"r{member.number}") for member in members()]
+        both = [msgspec.structs.replace(member, region=f"r{member.number}") for member in members_on_free_ports()]
         low, high = Peer(1, both), Peer(2, both)
         long = bytes(2_000)
         low.handler.greet = high.handler.greet = lambda _: long  # type: ignore[method-assign]
@@ -70,9 +70,9 @@ def test_the_handshake_reply_to_another_region_is_not_compressed(run: Callable[[
 
 
 @pytest.mark.parametrize("run", [asyncio.run, uvloop.run])
-def test_the_messages_of_one_loop_turn_share_one_frame(run: Callable[[Any], None]) -> None:
+def test_messages_sent_in_one_event_loop_iteration_share_one_frame(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await high.until_connected(1)
@@ -93,7 +93,7 @@ def test_the_messages_of_one_loop_turn_share_one_frame(run: Callable[[Any], None
 
 def test_messages_that_exceed_one_frame_are_split(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await high.until_connected(1)
@@ -121,7 +121,7 @@ def test_nagles_algorithm_is_off_at_both_ends(run: Callable[[Any], None], monkey
 
     async def main() -> None:
         monkeypatch.setattr(TcpTransport, "connection_opened", keep)
-        both = members()
+        both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         async with started(low, high):
             await high.until_connected(1)
@@ -146,7 +146,7 @@ class Script:
 
 def test_injected_faults_drop_and_delay_messages(run: Callable[[Any], None]) -> None:
     async def main() -> None:
-        both, by_hand = members(), ManualTime()
+        both, by_hand = members_on_free_ports(), ManualTime()
         low, high = Peer(1, both), Peer(2, both)
         faulty = FaultyTransport(high.transport, by_hand, Script())
         async with started(low, high):

@@ -78,7 +78,7 @@ def begin(cluster: Cluster, node: int) -> subprocess.Popen[bytes]:
     return subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=ENVIRONMENT)
 
 
-def transfers(cluster: Cluster, node: int) -> dict[str, Any]:
+def fetch_transfer_report(cluster: Cluster, node: int) -> dict[str, Any]:
     done = run_cli("transfers", "--json", "--node", cluster.members[node - 1].client_address)
     assert done.returncode == 0, done.stderr
     document: dict[str, Any] = json.loads(done.stdout)
@@ -89,12 +89,12 @@ def begin_stalled_join(cluster: Cluster, newcomer: Newcomer, seen_by: int) -> su
     """Have n1 begin the join while the newcomer is stopped. Otherwise the plan could end before it is seen."""
     newcomer.process.stop()  # The members know the candidate, but it no longer receives any message.
     command = begin(cluster, 1)
-    eventually("the plan has begun", lambda: transfers(cluster, seen_by)["plan"] is not None)
+    eventually("the plan has begun", lambda: fetch_transfer_report(cluster, seen_by)["plan"] is not None)
     return command
 
 
 def finished(cluster: Cluster, node: int) -> None:
-    eventually("the plan ends", lambda: transfers(cluster, node)["plan"] is None)
+    eventually("the plan ends", lambda: fetch_transfer_report(cluster, node)["plan"] is None)
 
 
 def member_names(cluster: Cluster, node: int) -> list[str]:
@@ -111,7 +111,7 @@ def test_a_killed_newcomer_resumes_its_join(joining: tuple[Cluster, Newcomer, Wr
     node.process.kill()
     for number in range(20):
         writer.put(f"key{number}")
-    waits = transfers(cluster, 2)
+    waits = fetch_transfer_report(cluster, 2)
     if waits["plan"] is not None and waits["stage"] == "read old":
         assert any("n4" in text for text in waits["waiting"]), waits
     node.start()
@@ -127,7 +127,7 @@ def test_the_join_of_a_dead_newcomer_is_aborted_and_can_be_repeated(joining: tup
     node.process.kill()
     for number in range(20):
         writer.put(f"key{number}")
-    document = transfers(cluster, 2)
+    document = fetch_transfer_report(cluster, 2)
     assert document["stage"] == "connect"
     assert any("n4" in text for text in document["waiting"]), document
     aborted = cluster.cli("abort", "--json", node=2)
@@ -163,7 +163,7 @@ def test_a_plan_survives_the_death_of_a_node_between_its_stages(joining: tuple[C
     begin_stalled_join(cluster, node, 3)
     node.process.cont()
     deadline = time.monotonic() + PLAN_TIMEOUT_S
-    while time.monotonic() < deadline and transfers(cluster, 3).get("stage") in ("connect", "read old"):
+    while time.monotonic() < deadline and fetch_transfer_report(cluster, 3).get("stage") in ("connect", "read old"):
         pass
     cluster.node(1).kill()
     for number in range(20):

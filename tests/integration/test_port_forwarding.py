@@ -13,7 +13,7 @@ import quorate
 import quorate.aio
 from tests.conftest import PATIENT_TIMEOUT_MS, NodeProcess, run_cli
 from tests.free_ports import free_ports
-from tests.integration.newcomers import start
+from tests.integration.newcomers import start_node
 
 pytestmark = pytest.mark.integration
 
@@ -23,7 +23,7 @@ def forwarded(tmp_path: Path) -> Iterator[str]:
     """The address by which the node can be reached."""
     client, peer, http, nowhere = (f"127.0.0.1:{port}" for port in free_ports(4))
     flags = ["--name", "n1", "--client-listen", client, "--peer-listen", peer, "--http-listen", http]
-    node: NodeProcess = start(tmp_path / "n1", tmp_path / "n1.log", *flags, "--client-advertise", nowhere)
+    node: NodeProcess = start_node(tmp_path / "n1", tmp_path / "n1.log", *flags, "--client-advertise", nowhere)
     try:
         node.wait_for("ready")
         yield client

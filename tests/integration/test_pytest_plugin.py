@@ -57,7 +57,7 @@ def run_pytest(folder, tests, *options):
     return done.stdout + done.stderr
 
 
-def test_each_test_starts_empty_under_xdist(tmp_path):
+def test_each_test_starts_with_an_empty_store_under_pytest_xdist(tmp_path):
     assert "8 passed in" in run_pytest(tmp_path, APPLICATION, "-p", "xdist", "-n", "2")
 
 

@@ -29,7 +29,7 @@ def node(tmp_path: Path) -> Iterator[ConfiguredNode]:
     made.process.close()
 
 
-def test_limits_host_names_and_log_settings_change_immediately(node: ConfiguredNode) -> None:
+def test_a_reload_applies_limits_host_names_and_log_settings_immediately(node: ConfiguredNode) -> None:
     assert node.put(2_000) == 204
     assert node.put(1, "kv.example.org") == 421
     node.reload(
@@ -92,7 +92,7 @@ def test_config_set_changes_the_same_settings_as_a_reload(node: ConfiguredNode) 
 
 
 @pytest.mark.parametrize("bad", ["value_bytes_max = 2\n", "valu_bytes_max = 2048\n", "value_bytes_max = \n"])
-def test_reloading_a_bad_file_changes_nothing(node: ConfiguredNode, bad: str) -> None:
+def test_reloading_an_invalid_config_file_changes_no_setting(node: ConfiguredNode, bad: str) -> None:
     node.reload('log_format = "json"\n' + bad, "the configuration was not changed: ")
     assert node.put(2_000) == 204
     assert not node.process.log().splitlines()[-1].startswith("{")

@@ -22,11 +22,12 @@ KEYS = 150
 
 @pytest.fixture(scope="module")
 def five(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Cluster]:
+    """A running cluster of five nodes."""
     for make in clusters(tmp_path_factory.mktemp("five")):
         yield make(nodes=5, engine="memory", patient=True)
 
 
-def forwards(cluster: Cluster) -> int:
+def count_forwarded_requests(cluster: Cluster) -> int:
     """Requests that a node handed to another because it has no replica of the key."""
     status = json.loads(cluster.cli("status", "--json").stdout)
     return sum(member["report"]["counters"].get("forwards", 0) for member in status["members"])
@@ -37,17 +38,17 @@ def port(cluster: Cluster, node: int) -> int:
 
 
 def test_a_client_without_a_slot_map_has_its_requests_forwarded(five: Cluster) -> None:
-    """This shows that the counter which the other tests read really counts."""
-    before = forwards(five)
+    """The other tests rely on the counter of forwarded requests, so this one shows that it works."""
+    before = count_forwarded_requests(five)
     with Redis(port=port(five, 1)) as client:
         for number in range(KEYS):
             assert client.set(f"plain:{number}", number)
-    assert KEYS * 0.2 < forwards(five) - before < KEYS * 0.6, "two of five nodes hold no replica"
+    assert KEYS * 0.2 < count_forwarded_requests(five) - before < KEYS * 0.6, "two of five nodes hold no replica"
 
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_requests_from_redis_py_are_never_forwarded(five: Cluster, protocol: int) -> None:
-    before = forwards(five)
+    before = count_forwarded_requests(five)
     with RedisCluster(host="127.0.0.1", port=port(five, 2), protocol=protocol) as client:
         for number in range(KEYS):
             key = f"straight{protocol}:{number}"
@@ -55,7 +56,7 @@ def test_requests_from_redis_py_are_never_forwarded(five: Cluster, protocol: int
             assert client.get(key) == str(number).encode()
             assert client.expire(key, 100)
             assert client.delete(key) == 1
-    assert forwards(five) - before < 0.01 * 4 * KEYS
+    assert count_forwarded_requests(five) - before < 0.01 * 4 * KEYS
 
 
 def test_redis_py_routes_any_key_name_and_scan_returns_it(five: Cluster) -> None:
@@ -70,12 +71,12 @@ def test_redis_py_routes_any_key_name_and_scan_returns_it(five: Cluster) -> None
         b"\xff%d",
     )
     names = {pattern % number for pattern in patterns for number in range(KEYS // 10)} | {b"", b":"}
-    before = forwards(five)
+    before = count_forwarded_requests(five)
     with RedisCluster(host="127.0.0.1", port=port(five, 2)) as client:
         for name in names:
             assert client.set(name, name)
             assert client.get(name) == name
-        assert forwards(five) - before < 0.01 * 2 * len(names)
+        assert count_forwarded_requests(five) - before < 0.01 * 2 * len(names)
         node = client.get_random_node()
         found = {*client.scan_iter(target_nodes=node)}
         for bucket in {name.partition(b":")[0] for name in names - found}:
@@ -85,10 +86,10 @@ def test_redis_py_routes_any_key_name_and_scan_returns_it(five: Cluster) -> None
 
 @pytest.mark.needs("redis-benchmark")
 def test_requests_from_redis_benchmark_are_never_forwarded(five: Cluster) -> None:
-    before, requests = forwards(five), 2000
+    before, requests = count_forwarded_requests(five), 2000
     subprocess.run(
         ["redis-benchmark", "--cluster", "-p", str(port(five, 3)), "-t", "set,get", "-n", str(requests), "-c", "10",
          "-r", "1000", "-q"],
         capture_output=True, timeout=EVENT_TIMEOUT_S, check=True,
     )  # fmt: skip
-    assert forwards(five) - before < 0.01 * 2 * requests
+    assert count_forwarded_requests(five) - before < 0.01 * 2 * requests

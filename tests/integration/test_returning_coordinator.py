@@ -33,29 +33,29 @@ class Clients:
     def __init__(self, cluster: Cluster) -> None:
         self.cluster = cluster
         self.stopped = threading.Event()
-        self.numbers = count()
-        self.appended: list[bytes] = []
-        self.refused: list[bytes] = []
-        self.taken: list[bytes | None] = []
+        self.token_numbers = count()
+        self.appended_tokens: list[bytes] = []
+        self.refused_tokens: list[bytes] = []
+        self.swapped_out_tokens: list[bytes | None] = []
 
     def run(self, node: int) -> None:
         with connect(self.cluster, node) as client:
             while not self.stopped.is_set():
-                number = next(self.numbers)
+                number = next(self.token_numbers)
                 token, appended = b"%d" % number, False
                 try:
                     client.append(f"last:log{number % KEYS}", token + b",")
                     appended = True
-                    self.appended.append(token)
-                    self.taken.append(client.getset(f"last:slot{number % KEYS}", token))
+                    self.appended_tokens.append(token)
+                    self.swapped_out_tokens.append(client.getset(f"last:slot{number % KEYS}", token))
                 except redis.RedisError as error:
                     if not appended and str(error).startswith(("UNAVAILABLE", "OVERLOADED")):
-                        self.refused.append(token)
+                        self.refused_tokens.append(token)
                     self.stopped.wait(0.002)
 
     def wait_for_progress(self) -> None:
-        goal, ends_s = len(self.appended) + ACKNOWLEDGED, time.monotonic() + 120
-        while len(self.appended) < goal:
+        goal, ends_s = len(self.appended_tokens) + ACKNOWLEDGED, time.monotonic() + 120
+        while len(self.appended_tokens) < goal:
             assert time.monotonic() < ends_s, "two of three nodes keep accepting appends"
             time.sleep(0.01)
 
@@ -83,6 +83,8 @@ def test_each_token_is_popped_exactly_once_when_a_coordinator_returns(cluster: C
         future.result()
     with connect(cluster, 3) as client:
         stored = Counter(b"".join([client.get(f"last:log{key}") for key in range(KEYS)]).split(b",")[:-1])
-    lost = [token for token in clients.appended if token not in stored]
-    twice = [token for token, times in [*stored.items(), *Counter(clients.taken).items()] if token and times > 1]
-    assert (lost, twice, [token for token in clients.refused if token in stored]) == ([], [], [])
+    lost = [token for token in clients.appended_tokens if token not in stored]
+    twice = [
+        token for token, times in [*stored.items(), *Counter(clients.swapped_out_tokens).items()] if token and times > 1
+    ]
+    assert (lost, twice, [token for token in clients.refused_tokens if token in stored]) == ([], [], [])

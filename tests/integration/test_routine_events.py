@@ -65,7 +65,7 @@ class Trial:
             flags = ["--name", member.name, "--data", str(folder / member.name), "--cluster", str(file), "--attached"]
             command = [*network.launcher(number), *QUORATE, "start", *flags]
             self.processes[number] = NodeProcess(command, folder / f"{member.name}.log")
-        self.links: dict[int, Redis] = {}
+        self.client_by_node: dict[int, Redis] = {}
         self.is_running = True
         self.victim = 0
         """The node that clients do not use now."""
@@ -73,7 +73,7 @@ class Trial:
         """The event in progress. Empty while errors are allowed: a write forwarded over a breaking link may time
         out."""
         self.ended = asyncio.Queue[None]()
-        self.counts = Counter[str]()
+        self.outcome_counts = Counter[str]()
         self.errors: list[str] = []
 
     def _member(self, number: int) -> Member:
@@ -90,10 +90,10 @@ class Trial:
                 return response.ok
 
         await until(is_ready)
-        if number in self.links:
-            await self.links[number].aclose()
+        if number in self.client_by_node:
+            await self.client_by_node[number].aclose()
         host, port = self.members[number].client_address.split(":")
-        self.links[number] = Redis(host=host, port=int(port), password=PASSWORD, retry=Retry(NoBackoff(), 0))
+        self.client_by_node[number] = Redis(host=host, port=int(port), password=PASSWORD, retry=Retry(NoBackoff(), 0))
         self.victim = 0
 
     async def prepare(self) -> None:
@@ -101,13 +101,13 @@ class Trial:
             await self.use(number)
         for name, setting in BUCKETS.items():
             for line in (f"KV.BUCKET {name} {setting}", f"KV.INDEX CREATE {name} n n NUMBER", f"KV.FEED ON {name}"):
-                await until(lambda line=line: self.links[1].execute_command(*line.split()))
+                await until(lambda line=line: self.client_by_node[1].execute_command(*line.split()))
         for name in BUCKETS:
             await until(lambda name=name: self._is_prepared(name))
 
     async def _is_prepared(self, name: str) -> bool:
-        found = json.loads(await self.links[1].execute_command("KV.INDEX", "LIST", name))
-        converts = "becomes" in json.loads(await self.links[1].execute_command("KV.BUCKET", name))
+        found = json.loads(await self.client_by_node[1].execute_command("KV.INDEX", "LIST", name))
+        converts = "becomes" in json.loads(await self.client_by_node[1].execute_command("KV.BUCKET", name))
         return found["feed"] == found["indexes"][0]["state"] == "ready" and not found["missing"] and not converts
 
     async def client(self, rng: random.Random) -> None:
@@ -115,14 +115,14 @@ class Trial:
             number, event = rng.choice([one for one in NUMBERS if one != self.victim]), self.event
             line = rng.choice(LINES).format(b=rng.choice([*BUCKETS]), k=rng.randrange(50))
             try:
-                await self.links[number].execute_command(*line.split())
+                await self.client_by_node[number].execute_command(*line.split())
             except RedisError as error:
                 if event and self.event:
                     self.errors.append(f"{event}: n{number} {line}: {error}")
                     print(self.errors[-1], flush=True)
                 else:
-                    self.counts["failed as a link broke"] += 1
-            self.counts["judged" if event and self.event else "not judged"] += 1
+                    self.outcome_counts["failed as a link broke"] += 1
+            self.outcome_counts["judged" if event and self.event else "not judged"] += 1
             self.ended.put_nowait(None)
             await asyncio.sleep(PAUSE_S * 2 * rng.random())
 
@@ -146,7 +146,7 @@ class Trial:
         await asyncio.to_thread(self.processes[number].wait_for, "peers", lambda seen: not seen["connected"])
         # The node returns with hints for every other, which makes them all catch up.
         for key in range(20):
-            await self.links[number].execute_command("KV.PUT", f"siblings:apart{key}", "v", "W", 1)
+            await self.client_by_node[number].execute_command("KV.PUT", f"siblings:apart{key}", "v", "W", 1)
         self.event = f"{name} is cut off"
         await self.requests()
         self.event = f"links of {name} heal"
@@ -198,10 +198,10 @@ def test_routine_operations_cause_no_error_for_clients_of_healthy_nodes(
                 await event(trial, NUMBERS[count % len(NUMBERS)])
             await trial.requests()
             trial.is_running = False
-        for link in trial.links.values():
+        for link in trial.client_by_node.values():
             await link.aclose()
 
     asyncio.run(main())
-    print(dict(trial.counts))
+    print(dict(trial.outcome_counts))
     assert trial.errors == []
-    assert trial.counts["judged"] > EVENTS * CLIENTS
+    assert trial.outcome_counts["judged"] > EVENTS * CLIENTS

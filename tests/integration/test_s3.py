@@ -16,7 +16,7 @@ import pytest
 
 from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
-from tests.boto_clients import SESSION, options
+from tests.boto_clients import SESSION, connection_options
 from tests.conftest import ENVIRONMENT, Cluster, MakeCluster, run_cli
 from tests.integration.s3_server import BUCKET, KEY_ID, SECRET_KEY, S3Server
 from tests.settled import eventually
@@ -40,7 +40,7 @@ def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
             server.kill()
 
 
-def load(cluster: Cluster, seed: int, count: int) -> dict[str, bytes]:
+def store_large_values(cluster: Cluster, seed: int, count: int) -> dict[str, bytes]:
     """Store `count` incompressible values of 1 MiB."""
     values = {f"big:{seed}-{number}": random.Random(f"{seed}-{number}").randbytes(MIB) for number in range(count)}
     with Link(cluster.address()) as link:
@@ -54,8 +54,8 @@ def holds(cluster: Cluster, values: dict[str, bytes]) -> bool:
         return all(link.command("GET", name) == value for name, value in values.items())
 
 
-def dynamodb(cluster: Cluster) -> Any:
-    return SESSION.client("dynamodb", **options(cluster))
+def dynamodb_client(cluster: Cluster) -> Any:
+    return SESSION.client("dynamodb", **connection_options(cluster))
 
 
 def listed(url: str) -> dict[str, bool]:
@@ -69,7 +69,7 @@ def add_user_index_and_table(cluster: Cluster) -> Callable[[Cluster], None]:
     cluster.output("put", "people", "ann", '{"city": "Rome"}', "--type", "application/json")
     cluster.output("index", "create", "people", "city")
     item = {"id": {"S": "a"}, "total": {"N": "3"}}
-    tables = dynamodb(cluster)
+    tables = dynamodb_client(cluster)
     tables.create_table(
         TableName="orders", KeySchema=[{"AttributeName": "id", "KeyType": "HASH"}], BillingMode="PAY_PER_REQUEST",
         AttributeDefinitions=[{"AttributeName": "id", "AttributeType": "S"}],
@@ -83,7 +83,7 @@ def add_user_index_and_table(cluster: Cluster) -> Callable[[Cluster], None]:
         eventually(
             "the index is built", lambda: fresh.cli("index", "query", "people", "city", "Rome").stdout == b"ann\n"
         )
-        found = dynamodb(fresh).get_item(TableName="orders", Key={"id": item["id"]})
+        found = dynamodb_client(fresh).get_item(TableName="orders", Key={"id": item["id"]})
         assert found["Item"] == item
 
     return check
@@ -91,10 +91,10 @@ def add_user_index_and_table(cluster: Cluster) -> Callable[[Cluster], None]:
 
 def test_a_cluster_that_has_lost_every_disk_is_restored(s3: S3Server, make_cluster: MakeCluster) -> None:
     url, cluster = f"s3://{BUCKET}/whole cluster", make_cluster(patient=True)
-    values = load(cluster, 1, 20)
+    values = store_large_values(cluster, 1, 20)
     check = add_user_index_and_table(cluster)
     first = cluster.document("backup", url)
-    values |= load(cluster, 2, 1)
+    values |= store_large_values(cluster, 2, 1)
     second = cluster.document("backup", url, "--keep", "1")
     assert second["removed"] == [first["id"]] and second["copied_bytes"] < second["size_bytes"] / 10
     assert listed(url) == {second["id"]: True}
@@ -123,15 +123,15 @@ def interrupted_backup(cluster: Cluster, url: str, fault: Callable[[], None]) ->
 @pytest.mark.slow
 def test_backups_continue_after_the_server_and_a_node_were_killed(s3: S3Server, make_cluster: MakeCluster) -> None:
     url, cluster = f"s3://{BUCKET}/killed", make_cluster(patient=True)
-    values, check = load(cluster, 1, 1), add_user_index_and_table(cluster)
+    values, check = store_large_values(cluster, 1, 1), add_user_index_and_table(cluster)
     first = cluster.document("backup", url)["id"]
-    values |= load(cluster, 2, 40)
+    values |= store_large_values(cluster, 2, 40)
     code, lost = interrupted_backup(cluster, url, s3.kill)
     s3.start()
     assert code != 0 and not listed(url).get(lost["id"])
     assert run_cli("backup", "verify", url, first).returncode == 0
 
-    values |= load(cluster, 3, 40)
+    values |= store_large_values(cluster, 3, 40)
     code, partial = interrupted_backup(cluster, url, cluster.node(3).kill)
     assert (code, listed(url)[partial["id"]]) == (5, False)
     cluster.restart(3)
@@ -149,7 +149,7 @@ def test_exports_and_imports_work_through_s3(
 ) -> None:
     monkeypatch.chdir(tmp_path)
     url, cluster = f"s3://{BUCKET}/exports/big.jsonl", make_cluster(1, patient=True)
-    values = load(cluster, 1, 10)
+    values = store_large_values(cluster, 1, 10)
     cluster.output("export", "big", url)
     cluster.output("export", "misspelled", url, code=4)
     cluster.output("import", "copy", url)

@@ -22,7 +22,7 @@ def stored_secrets(cluster: Cluster, number: int) -> ClusterFile:
     return found
 
 
-def test_all_secrets_change_while_clients_write(make_cluster: MakeCluster) -> None:
+def test_a_secret_rotation_replaces_all_secrets_while_clients_write(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(patient=True)
     before = stored_secrets(cluster, 1)
     foreign = RedisCluster(host="127.0.0.1", port=int(cluster.address(1).rpartition(":")[2]))
@@ -76,7 +76,7 @@ def test_a_secret_rotation_waits_for_a_member_that_is_down_unless_told_to_cut_it
     cluster.restart(3)
 
 
-def test_a_member_that_comes_back_during_the_rotation_takes_part(cluster: Cluster) -> None:
+def test_a_member_that_returns_during_a_secret_rotation_gets_the_new_secret(cluster: Cluster) -> None:
     cluster.node(3).terminate()
     assert cluster.cli("secret", "rotate", "--timeout", "1").returncode == 5
     cluster.restart(3)

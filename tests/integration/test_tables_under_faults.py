@@ -101,7 +101,10 @@ class HttpLink:
             async with self._http.get(url, params=query, headers={"Authorization": f"Bearer {PASSWORD}"}) as response:
                 response.raise_for_status()
                 page = await response.json()
-            values = [(_bytes(one["key"]), [_bytes(of["value"]) for of in one["siblings"]]) for one in page["changes"]]
+            values = [
+                (_decode_key_name(one["key"]), [_decode_key_name(of["value"]) for of in one["siblings"]])
+                for one in page["changes"]
+            ]
             return FeedPage(values, page["cursor"], page["more"])
         return None
 
@@ -112,7 +115,7 @@ class HttpLink:
         return f"http://{rng.choice(self._members).http_address}/"
 
 
-def _bytes(name: Any) -> bytes:
+def _decode_key_name(name: Any) -> bytes:
     return name.encode() if isinstance(name, str) else b64decode(name["base64"])
 
 

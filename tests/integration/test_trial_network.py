@@ -70,7 +70,7 @@ async def echoing(net: Namespaces, *numbers: int) -> AsyncIterator[None]:
             await server.wait()
 
 
-async def ask(net: Namespaces, source: int, target: int, patience_s: float = 5.0) -> Answered:
+async def measure_echoes(net: Namespaces, source: int, target: int, patience_s: float = 5.0) -> Answered:
     program = [*net.launcher(source), sys.executable, "-c", ASK, net.address(target)[0], str(patience_s)]
     asker = await asyncio.create_subprocess_exec(*program, stdout=asyncio.subprocess.PIPE)
     out, _ = await asker.communicate()
@@ -94,15 +94,15 @@ def with_network(check: Callable[[Namespaces], Coroutine[Any, Any, None]]) -> No
 
 def test_a_network_cut_blocks_one_direction_and_can_be_healed() -> None:
     async def check(net: Namespaces) -> None:
-        assert (await ask(net, 1, 2))[0] == TRIES
+        assert (await measure_echoes(net, 1, 2))[0] == TRIES
         await net.cut(1, 2)
-        assert (await ask(net, 1, 2, 0.05))[0] == 0, "requests are cut off"
+        assert (await measure_echoes(net, 1, 2, 0.05))[0] == 0, "requests are cut off"
         assert await net.heal() >= TRIES
         await net.cut(2, 1)
-        assert (await ask(net, 1, 2, 0.05))[0] == 0, "answers are cut off"
-        assert (await ask(net, 1, 3))[0] == TRIES, "others are not"
+        assert (await measure_echoes(net, 1, 2, 0.05))[0] == 0, "answers are cut off"
+        assert (await measure_echoes(net, 1, 3))[0] == TRIES, "others are not"
         await net.heal()
-        assert (await ask(net, 1, 2))[0] == TRIES
+        assert (await measure_echoes(net, 1, 2))[0] == TRIES
         assert await net.heal() == 0
 
     with_network(check)
@@ -111,24 +111,24 @@ def test_a_network_cut_blocks_one_direction_and_can_be_healed() -> None:
 def test_packet_loss_drops_some_packets_but_not_all() -> None:
     async def check(net: Namespaces) -> None:
         await net.lose(2, 50)
-        answered, _ = await ask(net, 1, 2, 0.3)
+        answered, _ = await measure_echoes(net, 1, 2, 0.3)
         assert 0 < answered < TRIES, "a fair coin fails this once in half a million times"
         assert await net.heal() >= TRIES - answered
 
     with_network(check)
 
 
-def test_delay_is_added_to_what_a_node_sends() -> None:
+def test_the_test_network_delays_the_packets_that_a_node_sends() -> None:
     async def check(net: Namespaces) -> None:
         if not net.delays:
             pytest.skip(net.no_delay_because)
         await net.delay(1, DELAY_MS)
         for source, target in ((1, 2), (2, 1)):
-            answered, fastest_ms = await ask(net, source, target)
+            answered, fastest_ms = await measure_echoes(net, source, target)
             assert answered == TRIES
             assert fastest_ms >= DELAY_MS, "a frame never comes early"
         await net.heal()
-        assert (await ask(net, 1, 2))[0] == TRIES
+        assert (await measure_echoes(net, 1, 2))[0] == TRIES
 
     with_network(check)
 
@@ -138,16 +138,16 @@ def test_regions_have_latency_between_them_and_one_can_be_cut_off() -> None:
         one, other = net.hosts("eu")
         far = net.clients("us")
         async with echoing(net, other, far):
-            answered, fastest_ms = await ask(net, one, far)
+            answered, fastest_ms = await measure_echoes(net, one, far)
             assert (answered, fastest_ms >= 2 * DELAY_MS) == (TRIES, True)
             before = net.traffic("us")
-            assert (await ask(net, one, other))[1] < 2 * DELAY_MS, "within a region there is no delay"
+            assert (await measure_echoes(net, one, other))[1] < 2 * DELAY_MS, "within a region there is no delay"
             net.cut_off("us")
-            assert (await ask(net, one, far, 0.05))[0] == 0
-            assert (await ask(net, one, other))[0] == TRIES
+            assert (await measure_echoes(net, one, far, 0.05))[0] == 0
+            assert (await measure_echoes(net, one, other))[0] == TRIES
             assert net.traffic("us").since(before).received < TRIES * MIN_FRAME_BYTES
             net.reconnect("us")
-            assert (await ask(net, one, far))[0] == TRIES
+            assert (await measure_echoes(net, one, far))[0] == TRIES
             assert net.traffic("us").since(before).received >= TRIES * MIN_FRAME_BYTES
 
     net = RegionalNetwork(parse_delays(f"eu-us={DELAY_MS}"), 2)
@@ -159,7 +159,7 @@ def test_regions_have_latency_between_them_and_one_can_be_cut_off() -> None:
         asyncio.run(check(net))
 
 
-def test_the_network_is_cleaned_up_afterwards() -> None:
+def test_the_test_network_is_removed_after_a_fault_trial() -> None:
     def ours() -> set[str]:
         """List this process's namespaces and links. Match whole names, because its id may occur inside other
         numbers."""

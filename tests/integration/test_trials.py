@@ -33,7 +33,7 @@ ENOUGH = {"put ok": 60, "register written": 150}
 """The number of operations after which a planted fault has certainly had an effect."""
 
 
-def run(trial: str, cycles: int = 1, **options: Any) -> Report:
+def run_short_trial(trial: str, cycles: int = 1, **options: Any) -> Report:
     return asyncio.run(run_trial(Options(trial, seed=11, cycles=cycles, clients=CLIENTS, **options)))
 
 
@@ -58,7 +58,7 @@ def scenes(monkeypatch: pytest.MonkeyPatch) -> list[FaultTarget]:
 def test_a_trial_on_a_correct_store_finds_no_violation(trial: str) -> None:
     if trial in ("network", "lost-host"):
         need("ip", "nft", "tc")
-    report = run(trial, CYCLES.get(trial, 1))
+    report = run_short_trial(trial, CYCLES.get(trial, 1))
     if not report.cycles and report.skipped:
         pytest.skip(report.skipped[0])
     assert report.violations == [], report.folder
@@ -75,7 +75,7 @@ def test_a_trial_on_a_correct_store_finds_no_violation(trial: str) -> None:
 @pytest.mark.slow
 def test_transactions_stay_whole_under_faults_and_in_backups() -> None:
     need("ip", "nft")
-    report = run("transactions", 4)
+    report = run_short_trial("transactions", 4)
     if report.skipped:
         pytest.skip(report.skipped[0])
     assert report.violations == [], report.folder
@@ -97,7 +97,7 @@ def test_a_trial_detects_an_acknowledged_record_that_is_missing_from_all_stores(
             for engine in engines.values():
                 engine.write([(Space.DATA, key, None)])
 
-    report = run("pause", tamper=take_one_away)
+    report = run_short_trial("pause", tamper=take_one_away)
     assert {violation.check for violation in report.violations} == {Check.LOST_WRITE, "store"}, report.violations
     assert all(repr(taken[0]) in violation.message for violation in report.violations)
     assert Path(report.folder, "record").is_dir(), "what was found can be looked at"
@@ -108,7 +108,7 @@ def test_a_trial_detects_an_acknowledged_record_that_is_missing_from_all_stores(
 @pytest.mark.usefixtures("scenes")
 def test_a_trial_detects_a_store_that_loses_writes() -> None:
     program = Path(__file__).with_name("forgetful_node.py")
-    report = run("pause", node_command=(sys.executable, str(program)))
+    report = run_short_trial("pause", node_command=(sys.executable, str(program)))
     assert {violation.check for violation in report.violations} >= {"store", Check.CONVERGENCE}, report.violations
     assert all("n2" in found.message for found in report.violations if found.check == "store")
     shutil.rmtree(report.folder)
@@ -118,7 +118,7 @@ def test_a_trial_detects_a_store_that_loses_writes() -> None:
 @pytest.mark.usefixtures("scenes")
 def test_a_trial_detects_a_conflicts_none_key_that_is_not_linearizable() -> None:
     program = Path(__file__).with_name("unconditional_node.py")
-    report = run("pause", node_command=(sys.executable, str(program)))
+    report = run_short_trial("pause", node_command=(sys.executable, str(program)))
     assert {violation.check for violation in report.violations} == {"register"}, report.violations
     shutil.rmtree(report.folder)
 

@@ -167,7 +167,7 @@ def test_a_value_that_would_not_read_back_is_not_written(with_each_client, kind,
     with_each_client(scenario)
 
 
-def test_types_apply_in_transactions_queries_feeds_and_maps(shared_node):
+def test_a_buckets_value_type_applies_in_transactions_queries_feeds_and_maps(shared_node):
     with quorate.connect(shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
         carts = db.bucket("everywhere", type=Cart, merge=union)
         carts.configure(conflicts="none")

@@ -55,7 +55,7 @@ def extended(command: list[bytes], reply: Any) -> Any:
     return reply + ADDED
 
 
-def messages(link: socket.socket) -> Iterator[Any]:
+def read_resp_messages(link: socket.socket) -> Iterator[Any]:
     reader = hiredis.Reader()
     while data := link.recv(65536):
         reader.feed(data)
@@ -75,8 +75,8 @@ class LaterNode(socketserver.ThreadingTCPServer):
 
     def finish_request(self, request: Any, client_address: Any) -> None:
         with suppress(OSError), socket.create_connection(("127.0.0.1", self._port)) as node:
-            replies = messages(node)
-            for command in messages(request):
+            replies = read_resp_messages(node)
+            for command in read_resp_messages(request):
                 node.sendall(hiredis.pack_command(tuple(command)))
                 reply = extended(command, next(replies))
                 for address, proxy in self._proxies.items() if isinstance(reply, bytes) else ():

@@ -42,7 +42,7 @@ def test_options_that_differ_from_the_existing_cluster_are_refused(
         assert b"leave " + options[0].encode() + b" out to resume it" in done.stderr
 
 
-def test_up_reports_a_dead_node_and_leaves_its_restart_to_the_user(up: Callable[..., UpProcess]) -> None:
+def test_quorate_up_reports_a_dead_node_and_does_not_restart_it(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port())
     nodes = running.wait_for("ready")["nodes"]
     os.kill(running.pids["n2"], signal.SIGKILL)
@@ -67,7 +67,7 @@ def test_up_reports_a_dead_node_and_leaves_its_restart_to_the_user(up: Callable[
         node.stdout.close()
 
 
-def test_up_exits_with_1_when_every_node_is_dead(up: Callable[..., UpProcess]) -> None:
+def test_quorate_up_exits_with_code_1_when_every_node_is_dead(up: Callable[..., UpProcess]) -> None:
     running = up(free_base_port(), "--nodes", "2")
     running.wait_for("ready")
     for pid in running.pids.values():
@@ -96,7 +96,7 @@ def test_a_second_ctrl_c_kills_the_nodes(up: Callable[..., UpProcess]) -> None:
     assert "n1: killed by SIGKILL" in running.log()
 
 
-def test_up_reports_a_port_in_use_before_it_creates_any_file(tmp_path: Path) -> None:
+def test_quorate_up_reports_a_port_in_use_before_it_creates_any_file(tmp_path: Path) -> None:
     port = free_base_port()
     with socket.create_server(("127.0.0.1", port + 2)):
         done = run_cli("up", "--data", str(tmp_path / "data"), "--port", str(port))
@@ -105,7 +105,7 @@ def test_up_reports_a_port_in_use_before_it_creates_any_file(tmp_path: Path) -> 
     assert not (tmp_path / "data").exists()
 
 
-def test_up_suggests_commands_to_try(tmp_path: Path) -> None:
+def test_quorate_up_suggests_commands_to_try(tmp_path: Path) -> None:
     """Without --json, the output lists all addresses and commands to copy."""
     port = free_base_port()
     command = [*QUORATE, "up", "--data", str(tmp_path / "data"), "--port", str(port), "--nodes", "1"]

@@ -25,6 +25,7 @@ OPERATOR = ("--password", "operators")
 
 @pytest.fixture
 def guarded(make_cluster: MakeCluster) -> Cluster:
+    """A cluster of three nodes that requires the operators' password."""
     return make_cluster(nodes=3, engine="memory", password="operators", patient=True)
 
 
@@ -40,7 +41,7 @@ class Load:
 
     def __init__(self, name: str, put: Callable[[str, str], object], get: Callable[[str], object]) -> None:
         self.failures: list[Exception] = []
-        self.done = 0
+        self.success_count = 0
         self._name, self._put, self._get = name, put, get
         self._stop = threading.Event()
         self._thread = threading.Thread(target=self._run)
@@ -49,8 +50,8 @@ class Load:
 
     def wait_for(self, more: int) -> None:
         """Wait until this many more requests have succeeded."""
-        goal, end = self.done + more, time.monotonic() + EVENT_TIMEOUT_S
-        while self.done < goal and not self.failures:
+        goal, end = self.success_count + more, time.monotonic() + EVENT_TIMEOUT_S
+        while self.success_count < goal and not self.failures:
             assert time.monotonic() < end, f"{self._name} does nothing any more"
             self._stop.wait(0.01)
 
@@ -60,14 +61,14 @@ class Load:
 
     def _run(self) -> None:
         while not self._stop.is_set():
-            key = f"{self._name}{self.done % 500}"
+            key = f"{self._name}{self.success_count % 500}"
             try:
-                self._put(key, str(self.done))
+                self._put(key, str(self.success_count))
                 assert self._get(key) is not None
             except Exception as error:
                 self.failures.append(error)
                 return
-            self.done += 1
+            self.success_count += 1
 
 
 def loads(cluster: Cluster, name: str, password: str) -> list[Load]:
@@ -139,7 +140,7 @@ def status_of(url: str, authorization: str) -> int:
         return error.code
 
 
-def test_http_accepts_the_same_users(guarded: Cluster) -> None:
+def test_the_http_port_accepts_the_same_users_as_the_redis_port(guarded: Cluster) -> None:
     password = user_command(guarded, "set", "prometheus")
     basic = "Basic " + b64encode(f"prometheus:{password}".encode()).decode()
     for member in guarded.members:

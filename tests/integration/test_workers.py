@@ -27,7 +27,7 @@ class Host:
     def __init__(self, data: Path, *flags: str) -> None:
         self.process = NodeProcess([*QUORATE, "start", "--data", str(data), *flags], data.with_suffix(".log"))
         self.process.start()
-        self.pids: dict[str, int] = {}
+        self.pid_by_worker: dict[str, int] = {}
 
     def wait_for(self, name: str) -> dict[str, Any]:
         return self.process.wait_for(name)
@@ -38,7 +38,7 @@ class Host:
             event = self.process._events.get(timeout=EVENT_TIMEOUT_S)
             assert event is not None, self.log()
             if event["event"] == "node":
-                self.pids[event["name"]] = event["pid"]
+                self.pid_by_worker[event["name"]] = event["pid"]
             if event["event"] == "ready":
                 nodes: dict[str, str] = event["nodes"]
                 return nodes
@@ -95,7 +95,7 @@ def test_the_workers_of_a_host_start_stop_and_resume_together(host: Callable[...
     assert put(addresses["n7.1"], "k", "kept") == 0
     assert get(addresses["n7.3"], "k") == b"kept"
 
-    os.kill(first.pids["n7.2"], signal.SIGKILL)
+    os.kill(first.pid_by_worker["n7.2"], signal.SIGKILL)
     ended = first.process.wait_for("exited")
     assert (ended["name"], ended["exit_code"]) == ("n7.2", -signal.SIGKILL)
     assert put(addresses["n7.1"], "later", "too") == 0, "the others go on"
@@ -106,7 +106,7 @@ def test_the_workers_of_a_host_start_stop_and_resume_together(host: Callable[...
     assert "Bring it back with: quorate start --name n7.2 --data " in first.log()
 
     assert first.interrupt() == 0
-    for pid in first.pids.values():
+    for pid in first.pid_by_worker.values():
         wait_until_gone(pid)
     log = first.log()
     assert "n7.1 │ " in log and "n7.3 │ " in log
@@ -125,7 +125,7 @@ def test_workers_do_not_outlive_the_process_that_started_them(host: Callable[...
     running = host("--workers", "2", "--new-cluster", "--partitions", "16", *listen(free_base_port()))
     running.wait_ready()
     running.process.kill()
-    for pid in running.pids.values():
+    for pid in running.pid_by_worker.values():
         wait_until_gone(pid)
 
 

@@ -72,7 +72,7 @@ def similar_ttl_ms(redis: Any, quorate: Any) -> bool:
     return _within(redis, quorate, 1000 * TTL_TOLERANCE)
 
 
-def each(comparison: Comparison) -> Comparison:
+def elementwise(comparison: Comparison) -> Comparison:
     """Compare two arrays element by element."""
 
     def compare(redis: Any, quorate: Any) -> bool:

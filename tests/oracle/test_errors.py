@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from tests.oracle.episodes import Connect, as_cli_arguments
-from tests.oracle.known import CONDITIONAL, LINES
+from tests.oracle.known import CONDITIONAL_LINES, LINES
 from tests.oracle.replies import Error
 
 pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redis-server")]
@@ -26,7 +26,7 @@ def test_errors_begin_with_the_same_words_as_in_redis(connect: Connect, caplog: 
     caplog.set_level("WARNING", "quorate.audit")
     redis, quorate = connect(2)
     compared, different = set(), {}
-    for line in [*LINES, *CONDITIONAL]:
+    for line in [*LINES, *CONDITIONAL_LINES]:
         random = Random(line.text)
         commands = [line.draw(random) for _ in range(DRAWS_EACH)]
         redis.send(commands)

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.api.resp.commands import ALL_COMMANDS
 from tests.oracle.episodes import as_cli_arguments
-from tests.oracle.known import CONDITIONAL, LINES, REDIS_8
+from tests.oracle.known import CONDITIONAL_LINES, LINES, REDIS_8
 from tests.oracle.replies import Typed
 from tests.oracle.sides import QuorateSide, RedisProcess, Side
 
@@ -64,7 +64,7 @@ def sides(redis: RedisProcess, caplog: pytest.LogCaptureFixture) -> Iterator[Sid
 @pytest.mark.parametrize("how", ["always writable", "alone", "in MULTI"])
 def test_random_commands_publish_the_same_events_as_redis(sides: Sides, how: str) -> None:
     random, (ours, theirs) = Random(how), sides(serialised=how != "always writable")
-    lines = LINES if how == "always writable" else [*LINES, *CONDITIONAL, *REDIS_8]
+    lines = LINES if how == "always writable" else [*LINES, *CONDITIONAL_LINES, *REDIS_8]
     names = set()
     for _ in range(COMMANDS):
         command = random.choice(lines).draw(random)
@@ -110,7 +110,7 @@ def story(size: int) -> list[list[bytes]]:
     return [line.encode().split() for line in text.split(";")]
 
 
-def test_the_event_scenario_covers_every_write_command() -> None:
+def test_the_keyspace_event_scenario_covers_every_write_command() -> None:
     writes = {one.name for one in ALL_COMMANDS.values() if "write" in one.flags and not one.name.startswith("kv.")}
     assert writes - {command[0].decode().lower() for command in story(1)} == {"eval", "evalsha", "fcall", "restore"}
 

@@ -13,7 +13,7 @@ from redis.lock import Lock
 from quorate.api.resp.commands import ALL_COMMANDS
 from tests.oracle.comparisons import LIFETIME_MIN, Comparison, equal, similar_ttl_ms
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
-from tests.oracle.known import COMPARED, CONDITIONAL, LINES
+from tests.oracle.known import COMPARED, CONDITIONAL_LINES, LINES
 from tests.oracle.words import Line
 
 pytestmark = [
@@ -146,17 +146,17 @@ def test_the_lua_libraries_behave_as_in_redis(connect: Connect, protocol: int) -
 
 SHOP = """#!lua name=shop
 redis.register_function('restock', function(keys, args) return redis.call('INCRBY', keys[1], args[1]) end)"""
-PEEK = """#!lua name=peek
+PEEK_LIBRARY = """#!lua name=peek
 redis.register_function{function_name = 'peek', description = 'Reads', flags = {'no-writes'},
   callback = function(keys, args) return {redis.call(args[1], keys[1])} end}"""
 FUNCTIONS = [
     ("FUNCTION", "FLUSH"),
-    *[("FUNCTION", "LOAD", code) for code in (SHOP, SHOP, PEEK, SHOP.replace("=shop", "=copy"), "return 1")],
+    *[("FUNCTION", "LOAD", code) for code in (SHOP, SHOP, PEEK_LIBRARY, SHOP.replace("=shop", "=copy"), "return 1")],
     *[("FUNCTION", "LOAD", "REPLACE", code) for code in (SHOP, SHOP + " error('no')", "#!lua name=shop\nreturn 1")],
     *[("FUNCTION", "LOAD", "REPLACE", SHOP.replace(*edit)) for edit in [("lua", "go"), ("shop", "a-b"), ("ock", "-")]],
     ("FUNCTION", "LOAD", "REPLACE", SHOP + " redis.call('PING')"),
     ("FUNCTION", "LOAD", "REPLACE", SHOP + SHOP.partition("\n")[2]),
-    ("FUNCTION", "LOAD", "REPLACE", PEEK.replace("no-writes", "other")),
+    ("FUNCTION", "LOAD", "REPLACE", PEEK_LIBRARY.replace("no-writes", "other")),
     *[(call, "restock", "1", "tea", amount) for call in ("FCALL", "FCALL_RO") for amount in ("12", "x")],
     *[(call, "PEEK", "1", "tea", command) for call in ("FCALL", "FCALL_RO") for command in ("GET", "INCR")],
     ("FCALL", "restock", "2", "tea"),
@@ -184,7 +184,7 @@ def as_script(command: list[bytes]) -> list[bytes]:
 
 
 def test_each_command_replies_the_same_in_a_script(connect: Connect) -> None:
-    fit = [line for line in [*LINES, *CONDITIONAL] if _fits(line)]
+    fit = [line for line in [*LINES, *CONDITIONAL_LINES] if _fits(line)]
     for seed in range(EPISODES):
         random = Random(seed)
         steps = [Step(as_script(random.choice(fit).draw(random))) for _ in range(COMMANDS_EACH)]

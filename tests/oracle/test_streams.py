@@ -11,12 +11,12 @@ import pytest
 from tests.oracle.comparisons import equal
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
 from tests.oracle.families.streams import equal_except_volatile_fields, without
-from tests.oracle.known import COMPARED, CONDITIONAL
+from tests.oracle.known import COMPARED, CONDITIONAL_LINES
 
 pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redis-server")]
 
-_LINES = [line for line in CONDITIONAL if " stream" in line.text and "NONSENSE" not in line.text]
-"""Redis refuses an unknown subcommand when it is queued, and Quorate when it runs."""
+_LINES = [line for line in CONDITIONAL_LINES if " stream" in line.text and "NONSENSE" not in line.text]
+"""Stream commands, except unknown subcommands: Redis refuses one when it is queued, and Quorate when it runs."""
 BATCHES = 100
 
 

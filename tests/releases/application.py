@@ -17,7 +17,7 @@ DAY_S = 86_400
 
 
 def store(db, _given):
-    """Returns the contexts that the application keeps."""
+    """Store the sample values. Returns the contexts that the application keeps."""
     carts = db.bucket("carts")
     for number in range(50):
         carts.put(f"cart {number}", {"items": number})
@@ -36,6 +36,7 @@ def store(db, _given):
 
 
 def read(db, _given):
+    """Return the content type and digest of every sibling, by bucket and key."""
     found = {}
     for name in BUCKETS:
         bucket = db.bucket(name)

@@ -18,7 +18,7 @@ from tests.settled import eventually
 PASSWORD = "the-password-of-the-cluster"
 COMMAND_TIMEOUT_S = 120
 ENVIRONMENT = {name: value for name, value in conftest.ENVIRONMENT.items() if name != "PYTHONDONTWRITEBYTECODE"}
-"""Without bytecode, each of the many processes would compile its release again."""
+"""The environment of the nodes. It allows bytecode files, or each process would compile its release again."""
 
 
 def patient_variables(release: Release) -> dict[str, str]:
@@ -30,7 +30,7 @@ def patient_variables(release: Release) -> dict[str, str]:
 
 
 class Deployment:
-    """Nodes are numbered from 1. Their requests outlast a stall of the machine."""
+    """A cluster whose nodes, numbered from 1, can each run any release. Requests outlast a stall of the machine."""
 
     def __init__(self, path: Path) -> None:
         self.path = path

@@ -46,14 +46,15 @@ RELEASES = [
     Release("273ee895"),
     Release("25663e11"),
 ]
-"""Oldest first. To add a release, add its line, and its origin in `origins.py`."""
+"""All releases, oldest first. To add a release, add its line, and its origin in `origins.py`."""
 FIRST, SECOND, THIRD = RELEASES[:3]
 PREVIOUS = RELEASES[-1]
 CURRENT = Release("")
-"""This checkout."""
+"""The version in this checkout, as a `Release`."""
 
 
 def git(*arguments: str) -> bytes:
+    """Run git in this repository, and return its output."""
     done = subprocess.run(["git", "-C", ROOT, *arguments], capture_output=True, check=False)
     assert done.returncode == 0, f"these tests need the whole history (git fetch --unshallow): {done.stderr.decode()}"
     return done.stdout
@@ -76,7 +77,7 @@ def install(release: Release) -> Release:
             subprocess.run(["tar", "-x", "-C", folder], input=git("archive", release.commit), check=True)
             venv.create(folder / ".venv", symlinks=True)
             project = tomllib.loads((folder / "pyproject.toml").read_text())["project"]
-            if missing := _missing(folder, project):
+            if missing := _missing_dependencies(folder, project):
                 pip = [sys.executable, "-m", "pip", "--python", release.bin / "python", "--disable-pip-version-check"]
                 subprocess.run([*pip, "--quiet", "install", "--no-compile", *missing], check=True)
             _link_sources(release, project, shared)
@@ -93,7 +94,7 @@ def _normal(name: str) -> str:
     return re.sub(r"[-_.]+", "-", name).lower()
 
 
-def _missing(folder: Path, project) -> list[str]:
+def _missing_dependencies(folder: Path, project) -> list[str]:
     """The release's pinned dependencies that this checkout lacks, or has in another version."""
     locked, present = folder / "requirements" / "runtime.txt", _versions()
     lines = re.findall(r"^\w[^\\#\n]*", locked.read_text(), re.M) if locked.exists() else project["dependencies"]

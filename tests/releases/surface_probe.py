@@ -71,6 +71,7 @@ def json_shape(value: Any) -> Facts:
 
 
 def declared() -> Facts:
+    """Yield the facts that the package declares: its Python API, commands, settings and exit codes."""
     from quorate.cli import exit_codes
     from quorate.cli.main import cli
     from quorate.server.configuration import NodeConfiguration
@@ -79,10 +80,11 @@ def declared() -> Facts:
         for name in module.__all__:
             yield from below(f"python / {module.__name__}.{name}", python_object(getattr(module, name)))
     yield from client_classes()
-    ring = sys.modules.get("quorate.dynamo.ring.ring") or sys.modules["quorate.core.ring.ring"]  # Moved after 0.10.
+    # The ring module moved after 0.10.
+    ring = sys.modules.get("quorate.dynamo.ring.ring") or sys.modules["quorate.core.ring.ring"]
     for kind in (ring.Ring, ring.Member):  # What `Client.ring` returns.
         yield from ((f"python / {kind.__name__} / {field}", PRESENT) for field in kind.__struct_fields__)
-    yield from below("command / quorate", command(cli))
+    yield from below("command / quorate", cli_command_facts(cli))
     for field in msgspec.structs.fields(NodeConfiguration):
         yield f"setting / {field.name}", PRESENT
     yield "setting / required", [field.name for field in msgspec.structs.fields(NodeConfiguration) if field.required]
@@ -132,7 +134,7 @@ def signature(function: Callable[..., Any]) -> Facts:
             yield f"{one.name} / default", re.sub(r" at 0x\w+", "", repr(one.default))
 
 
-def command(found: click.Command) -> Facts:
+def cli_command_facts(found: click.Command) -> Facts:
     yield "", PRESENT
     options = [one for one in found.params if isinstance(one, click.Option)]
     arguments = [one for one in found.params if isinstance(one, click.Argument)]
@@ -151,7 +153,7 @@ def command(found: click.Command) -> Facts:
     if isinstance(found, click.Group):
         context = click.Context(found)
         for name in found.list_commands(context):
-            yield from below(name, command(found.get_command(context, name)))
+            yield from below(name, cli_command_facts(found.get_command(context, name)))
 
 
 # --- Facts that nodes serve.
@@ -180,27 +182,28 @@ HTTP_CALLS = (
 
 
 def served(client_port: str, http_port: str) -> Facts:
+    """Yield the facts that a running node serves on its Redis and HTTP ports."""
     for line in RESP_VALUES + RESP_SHAPES:
-        reply = resp(int(client_port), line)
+        reply = send_resp_command(int(client_port), line)
         if not isinstance(reply, hiredis.ReplyError):  # An unknown command may become a known one.
             yield from below(f"resp / {line}", resp_shape(reply) if line in RESP_SHAPES else iter([("", repr(reply))]))
-    for name, *_ in resp(int(client_port), "COMMAND"):
+    for name, *_ in send_resp_command(int(client_port), "COMMAND"):
         yield f"resp command / {name.decode().upper()}", PRESENT
-    for name in re.findall(r"^(\w+):", resp(int(client_port), "INFO").decode(), re.MULTILINE):
+    for name in re.findall(r"^(\w+):", send_resp_command(int(client_port), "INFO").decode(), re.MULTILINE):
         yield f"resp INFO / {name}", PRESENT
     for call in HTTP_CALLS:
-        status, headers, body = http(int(http_port), call)
+        status, headers, body = send_http_request(int(http_port), call)
         yield f"http / {call}", status
         for header in headers:
             if header.startswith(("quorate", "etag", "last-modified")):
                 yield f"http / {call} / header {header}", PRESENT
         if "json" in headers.get("content-type", ""):
             yield from below(f"http / {call} / body", json_shape(json.loads(body)))
-    yield from below("openapi", openapi(json.loads(http(int(http_port), "GET /openapi.json")[2])))
-    yield from below("metric", metrics(http(int(http_port), "GET /metrics")[2]))
+    yield from below("openapi", openapi_facts(json.loads(send_http_request(int(http_port), "GET /openapi.json")[2])))
+    yield from below("metric", metrics(send_http_request(int(http_port), "GET /metrics")[2]))
 
 
-def resp(port: int, line: str) -> Any:
+def send_resp_command(port: int, line: str) -> Any:
     """The reply that a plain Redis Cluster client gets on a new connection."""
     reader = hiredis.Reader()
     with socket.create_connection(("127.0.0.1", port), timeout=30) as link:
@@ -210,7 +213,7 @@ def resp(port: int, line: str) -> Any:
             assert data, f"the node closed the connection after {line}"
             reader.feed(data)
     if isinstance(reply, hiredis.ReplyError) and str(reply).startswith("MOVED"):
-        return resp(int(str(reply).rpartition(":")[2]), line)
+        return send_resp_command(int(str(reply).rpartition(":")[2]), line)
     return reply
 
 
@@ -230,7 +233,7 @@ def resp_shape(reply: Any) -> Facts:
         yield "", types(reply)
 
 
-def http(port: int, call: str) -> tuple[int, dict[str, str], str]:
+def send_http_request(port: int, call: str) -> tuple[int, dict[str, str], str]:
     method, path = call.split()
     connection = HTTPConnection("127.0.0.1", port, timeout=30)
     try:
@@ -241,7 +244,7 @@ def http(port: int, call: str) -> tuple[int, dict[str, str], str]:
         connection.close()
 
 
-def openapi(document: dict[str, Any]) -> Facts:
+def openapi_facts(document: dict[str, Any]) -> Facts:
     def resolved(part: dict[str, Any]) -> dict[str, Any]:
         if "$ref" not in part:
             return part
@@ -327,6 +330,7 @@ CALLS = (
 
 
 def programs(client_port: str, bucket: str) -> Facts:
+    """Yield the facts that programs receive from the command line and the Python clients."""
     node = f"127.0.0.1:{client_port}"
     os.environ["QUORATE_NODE"] = node
     with tempfile.TemporaryDirectory() as folder:

@@ -26,7 +26,7 @@ def check_keys(nodes, node):
         assert [db.get(key).decode() for key in KEYS] == KEYS
 
 
-def test_overwrites_and_locks_survive_the_migration_from_level_9_ballots(nodes):
+def test_overwrites_and_locks_survive_the_migration_from_feature_level_9(nodes):
     nodes.found(PREVIOUS, 3, founder=THIRD)
     write_keys(nodes)
     nodes.stop(3, kill=True)  # Its keys get other proposers, and so higher ballots.
@@ -107,7 +107,7 @@ def test_a_local_cluster_is_migrated_by_quorate_up(nodes, options):
         check_keys(nodes, 2)
 
 
-def test_a_host_with_workers_is_migrated(nodes):
+def test_a_host_with_several_workers_is_migrated_to_this_version(nodes):
     def start(release):
         nodes.launch(release, 1, "--workers", "2")
         nodes.wait_ready(1, 2)

@@ -112,7 +112,7 @@ def running(release: Release, folder: Path, password: str | None = None) -> Iter
             up.communicate(timeout=EVENT_TIMEOUT_S)
 
 
-def probe(release: Release, *arguments: object, **environment: str) -> Facts:
+def run_probe(release: Release, *arguments: object, **environment: str) -> Facts:
     # Compiled functions have no signatures. -P keeps the tests' own modules out of the path.
     command = [release.bin / "python", "-P", surface_probe.__file__, *map(str, arguments)]
     environment = {**ENVIRONMENT, "QUORATE_PURE": "1", **environment}
@@ -132,9 +132,9 @@ def surface(release: Release, nodes: Nodes) -> Facts:
     """All facts of a release that runs against its own nodes."""
     return {
         **packaging(release),
-        **probe(release, "declared"),
-        **probe(release, "programs", nodes.port + 1, "probe"),
-        **probe(release, "served", nodes.port + 1, nodes.port + 101),
+        **run_probe(release, "declared"),
+        **run_probe(release, "programs", nodes.port + 1, "probe"),
+        **run_probe(release, "served", nodes.port + 1, nodes.port + 101),
         **dict(surface_probe.below("event / ready", json_shape(nodes.ready))),
     }
 
@@ -199,7 +199,7 @@ def test_old_programs_work_against_new_nodes(
     old = {name: value for name, value in surface_of(release).items() if name.startswith(("run", "call", "await"))}
     port = request.getfixturevalue("nodes_with_password" if password else "nodes").port
     environment = {"QUORATE_PASSWORD": password} if password else {}
-    new = probe(release, "programs", port + 1, f"probe-{release}", **environment)
+    new = run_probe(release, "programs", port + 1, f"probe-{release}", **environment)
     problems = unexplained(
         release, {f"old program / {name}": change for name, change in broken_facts(old, new).items()}
     )

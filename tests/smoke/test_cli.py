@@ -34,7 +34,7 @@ def test_two_writers_with_one_context_leave_siblings_and_the_returned_context_re
     assert shared_cluster.output("get", "carts", "bob", node=2) == b"merged"
 
 
-def test_reading_an_absent_key_exits_with_4(shared_cluster: Cluster) -> None:
+def test_reading_an_absent_key_exits_with_code_4(shared_cluster: Cluster) -> None:
     done = shared_cluster.cli("get", "tour", "nobody")
     assert (done.returncode, done.stdout) == (4, b"")
     assert b"tour/nobody holds no value" in done.stderr

@@ -11,7 +11,7 @@ import redis
 from quorate.base.errors import Unavailable
 from quorate.base.keyspace import canonical_name
 from tests.conftest import EVENT_TIMEOUT_S, Cluster
-from tests.http_requests import Reply, ask
+from tests.http_requests import Reply, send_http_request
 from tests.patience import retry_until_answered
 
 pytestmark = pytest.mark.integration
@@ -24,21 +24,23 @@ MIB = 1024 * 1024
 def test_the_redis_and_http_ports_reach_the_same_key(shared_cluster: Cluster, key: bytes) -> None:
     path = f"/v1/buckets/carts/keys/{quote_from_bytes(key, safe='')}"
     resp = redis.Redis(port=shared_cluster.port(2), socket_timeout=EVENT_TIMEOUT_S)
-    put = ask(shared_cluster, 1, "PUT", path, b"milk", Content_Type="text/plain")
+    put = send_http_request(shared_cluster, 1, "PUT", path, b"milk", Content_Type="text/plain")
     assert put.status == 204
     context, siblings = resp.execute_command("KV.GET", canonical_name(b"carts", key))
     assert context.decode() == put.headers["quorate-context"]
     assert [sibling[:2] for sibling in siblings] == [[b"milk", b"text/plain"]]
     resp.execute_command("KV.PUT", canonical_name(b"carts", key), b"eggs", "CTX", context)
-    assert ask(shared_cluster, 3, "GET", path).body == b"eggs"
+    assert send_http_request(shared_cluster, 3, "GET", path).body == b"eggs"
     resp.close()
 
 
 def test_a_retried_write_counts_once(shared_cluster: Cluster) -> None:
     path = "/v1/buckets/carts/keys/retried"
     for number in (1, 2, 3):
-        assert ask(shared_cluster, number, "PUT", path, b"once", Quorate_Operation="order-17").status == 204
-    assert ask(shared_cluster, 1, "GET", path + "?r=3").body == b"once"
+        assert (
+            send_http_request(shared_cluster, number, "PUT", path, b"once", Quorate_Operation="order-17").status == 204
+        )
+    assert send_http_request(shared_cluster, 1, "GET", path + "?r=3").body == b"once"
 
 
 def test_a_value_of_the_maximum_size_can_be_sent_through_every_node(shared_cluster: Cluster) -> None:
@@ -47,7 +49,7 @@ def test_a_value_of_the_maximum_size_can_be_sent_through_every_node(shared_clust
 
     def decided(number: int, method: str, body: bytes | None = None) -> Reply:
         """Raise `Unavailable` on 503 or 504, for a retry: on a busy machine, such a large value can stall a node."""
-        reply = ask(shared_cluster, number, method, path, body)
+        reply = send_http_request(shared_cluster, number, method, path, body)
         if reply.status in (503, 504):
             raise Unavailable(reply.json()["detail"])
         return reply
@@ -55,4 +57,4 @@ def test_a_value_of_the_maximum_size_can_be_sent_through_every_node(shared_clust
     assert retry_until_answered(partial(decided, 1, "PUT", value)).status == 204
     for number in (1, 2, 3):
         assert retry_until_answered(partial(decided, number, "GET")).body == value
-    assert ask(shared_cluster, 1, "PUT", path, value + b"x").status == 413
+    assert send_http_request(shared_cluster, 1, "PUT", path, value + b"x").status == 413

@@ -84,7 +84,9 @@ def test_redis_py_can_use_contexts(shared_cluster: Cluster, protocol: int) -> No
 
 
 @pytest.mark.parametrize("protocol", PROTOCOLS)
-def test_each_key_goes_straight_to_its_coordinator(shared_cluster: Cluster, protocol: int) -> None:
+def test_a_redis_cluster_client_sends_each_key_directly_to_its_coordinator(
+    shared_cluster: Cluster, protocol: int
+) -> None:
     with RedisCluster(host="127.0.0.1", port=shared_cluster.port(3), protocol=protocol) as client:
         seen = set()
         for i in range(60):

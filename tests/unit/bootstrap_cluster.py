@@ -19,6 +19,7 @@ def cluster_with_data(size: int = 3, **more: object) -> SmallCluster:
 
 
 def filled(cluster: SmallCluster, number: int) -> bool:
+    """Return whether the node has finished its bootstrap."""
     return not cluster.nodes[number].bootstrap.partitions
 
 

@@ -18,13 +18,13 @@ from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 
 
-def done(result: Any) -> dict[str, Any]:
+def admin_document(result: Any) -> dict[str, Any]:
     assert isinstance(result, Admin), result
     return result.document
 
 
-def delete(cluster: MembershipCluster, *buckets: bytes, node: int = 1) -> None:
-    done(cluster.call(partial(cluster.nodes[node].delete_buckets, buckets)))
+def delete_buckets(cluster: MembershipCluster, *buckets: bytes, node: int = 1) -> None:
+    admin_document(cluster.call(partial(cluster.nodes[node].delete_buckets, buckets)))
 
 
 def step(cluster: MembershipCluster, name: Any, staged: int = 0, bucket: bytes = b"b") -> Any:
@@ -45,7 +45,7 @@ def sizes(cluster: MembershipCluster, limit: int = 1_000, bucket: bytes = b"") -
             return sorted(found)
 
 
-def stored(cluster: MembershipCluster) -> int:
+def count_stored_records(cluster: MembershipCluster) -> int:
     engines = [cluster.nodes[number].ports.engine for number in cluster.running()]
     return sum(len(list(engine.scan(Space.DATA, b"", b"\xff"))) for engine in engines)
 
@@ -61,5 +61,6 @@ def records_of(cluster: SmallCluster) -> list[RestoredRecord]:
 
 
 def restore(target: SmallCluster, records: Sequence[RestoredRecord], node: int = 1) -> Admin | Failure:
+    """Restore these backup records through `node`, and return its answer."""
     answer: Admin | Failure = target.call(lambda reply: target.nodes[node].restore(records, reply))
     return answer

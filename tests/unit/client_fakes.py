@@ -42,7 +42,7 @@ def get_reply(context: str, *rows: tuple[bytes, str, int]) -> bytes:
     return array(bulk(context), array(*encoded))
 
 
-def options(arguments: list[bytes], first: int) -> dict[bytes, bytes]:
+def parse_options(arguments: list[bytes], first: int) -> dict[bytes, bytes]:
     """The options of a command: name → value (STRICT has none)."""
     found, index = {}, first
     while index < len(arguments):
@@ -102,6 +102,7 @@ class FakeNode:
         self.server = await loop.create_server(lambda: _Session(self), "127.0.0.1", self.port, reuse_port=True)
 
     async def shut(self) -> None:
+        """Stop listening, and close all connections."""
         for listener in self.server.sockets:
             asyncio.get_running_loop().remove_reader(listener)
         for _ in range(2):  # An accepted connection enters `sessions` two turns later, and must not outlive the node.
@@ -145,6 +146,7 @@ class FakeCluster:
         self.partitions = partitions
         self.version = 1
         self.context = 0
+        """The number of contexts issued so far, which makes each one unique."""
 
     def __enter__(self) -> "FakeCluster":
         self.loop = asyncio.new_event_loop()
@@ -237,7 +239,7 @@ class FakeCluster:
         return get_reply(f"c{self.context}", *rows)
 
     def _put(self, arguments: list[bytes]) -> bytes:
-        kind = options(arguments, 3).get(b"TYPE", b"").decode()
+        kind = parse_options(arguments, 3).get(b"TYPE", b"").decode()
         self.values[arguments[1]] = (arguments[2], kind, 1_700_000_000_123)
         return bulk(self._next_context())
 
@@ -246,7 +248,7 @@ class FakeCluster:
         return bulk(self._next_context())
 
     def _keys(self, arguments: list[bytes]) -> bytes:
-        given = options(arguments, 2)
+        given = parse_options(arguments, 2)
         start = arguments[1] + b":" + given.get(b"PREFIX", b"")
         names = sorted(name[len(arguments[1]) + 1 :] for name in self.values if name.startswith(start))
         begin, limit = int(given.get(b"CURSOR", b"0")), int(given[b"LIMIT"])

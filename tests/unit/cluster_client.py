@@ -49,4 +49,5 @@ class ClusterClient:
 
 
 def call(cluster: MembershipCluster, *arguments: Any, node: int = 1) -> Any:
+    """Send one Redis command to `node` on a new connection, and return its reply."""
     return ClusterClient(cluster, server_of(cluster, node)).call(*arguments)

@@ -27,7 +27,7 @@ def collect(cluster: SmallCluster, *numbers: int) -> None:
     cluster.world.run(QUIET_MS + 1_000)
 
 
-def deleted(cluster: SmallCluster, key: bytes = b"k") -> list[int]:
+def put_and_delete(cluster: SmallCluster, key: bytes = b"k") -> list[int]:
     """Put and delete a key. Returns its replicas, with the collecting one first."""
     assert isinstance(cluster.put(1, key, b"v"), PutResult)
     read = cluster.get(1, key, r=3)

@@ -27,11 +27,11 @@ def field(name: bytes, value: bytes) -> Change:
     return Change(ASSIGN, HASH + name, value)
 
 
-def add(name: bytes) -> Change:
+def add_member(name: bytes) -> Change:
     return Change(ASSIGN, SET + name)
 
 
-def remove(name: bytes) -> Change:
+def remove_member(name: bytes) -> Change:
     return Change(REMOVE, SET + name)
 
 
@@ -63,7 +63,7 @@ def write_while_cut_off(cluster: SmallCluster, node: int, *changes: Change) -> N
     cluster.heal(introduced=True)
 
 
-def stored(cluster: SmallCluster, node: int = 1) -> Record:
+def stored_record(cluster: SmallCluster, node: int = 1) -> Record:
     body = cluster.bodies(b"k")[node - 1]
     assert body is not None
     return decode_record(body)

@@ -41,7 +41,7 @@ def plant(cluster: SmallCluster, number: int, key: bytes, record: Record, bucket
     )
 
 
-def damage(cluster: SmallCluster, number: int, key: bytes) -> None:
+def damage_record(cluster: SmallCluster, number: int, key: bytes) -> None:
     """Flip the last bit that node `number` stores under `key`, without its knowledge."""
     cluster.nodes[number].storage.commits.flush()
     data = cluster.engines[number].data
@@ -50,7 +50,7 @@ def damage(cluster: SmallCluster, number: int, key: bytes) -> None:
     cluster.nodes[number].storage.cache.clear()
 
 
-def exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> ExchangeFigures:
+def run_exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> ExchangeFigures:
     """Run one exchange to its end, and return its figures."""
     return start_exchange(cluster, node, peer, bucket).finish()
 
@@ -61,6 +61,7 @@ class RunningExchange:
     def __init__(self, cluster: SmallCluster, node: int, peer: int, bucket: bytes) -> None:
         self.cluster = cluster
         self.ended: list[ExchangeFigures] = []
+        """Receives the exchange's figures when it ends."""
         anti_entropy: AntiEntropy = cluster.nodes[node].anti_entropy
         run(
             anti_entropy.exchange_with(anti_entropy.exchange(peer, anti_entropy.note, bucket)),
@@ -79,7 +80,7 @@ def start_exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = 
     return RunningExchange(cluster, node, peer, bucket)
 
 
-def held(cluster: SmallCluster, number: int) -> dict[bytes, bytes]:
+def stored_bodies(cluster: SmallCluster, number: int) -> dict[bytes, bytes]:
     """Return the body of each record on the disk of node `number`, by storage key. Raises `DamagedRecord`."""
     cluster.nodes[number].storage.commits.flush()
     data = cluster.engines[number].data
@@ -87,7 +88,7 @@ def held(cluster: SmallCluster, number: int) -> dict[bytes, bytes]:
 
 
 def clocks(cluster: SmallCluster, number: int) -> dict[bytes, dict[int, int]]:
-    return {key: decode_record(body).clock for key, body in held(cluster, number).items()}
+    return {key: decode_record(body).clock for key, body in stored_bodies(cluster, number).items()}
 
 
 def put_raw(cluster: SmallCluster, number: int, key: bytes, body: bytes) -> None:
@@ -98,7 +99,7 @@ def put_raw(cluster: SmallCluster, number: int, key: bytes, body: bytes) -> None
     cluster.nodes[number].storage.trees.update(place, digest)
 
 
-def sent(cluster: SmallCluster, *kinds: type) -> list[Any]:
+def sent_messages(cluster: SmallCluster, *kinds: type) -> list[Any]:
     return [message for _, _, message in cluster.sent if isinstance(message, kinds)]
 
 

@@ -57,7 +57,9 @@ class FakeClock:
 
     def __init__(self) -> None:
         self.wall = 1_700_000_000_000
+        """The wall clock's time in milliseconds."""
         self.monotonic = 1_000.0
+        """The monotonic clock's time in milliseconds."""
 
     def wall_ms(self) -> int:
         return self.wall
@@ -79,7 +81,9 @@ class FakeScheduler:
 
     def __init__(self) -> None:
         self.soon: list[Callable[[], None]] = []
+        """Callbacks that are due in the next loop iteration."""
         self.later: list[FakeTimer] = []
+        """Timers that wait for `fire_timers`."""
 
     def call_soon(self, callback: Callable[[], None]) -> None:
         self.soon.append(callback)
@@ -156,11 +160,15 @@ class FakeData:
         self.becoming: BucketTable | None = None
         """The bucket settings that will apply once the current plan has ended."""
         self.down: set[int] = set()
+        """The numbers of the members that are down."""
         self.plan: str | None = None
+        """The id of the membership plan in progress, if any."""
         self.candidates: list[str] = []
         self.users: dict[str, User] = {}
         self.lost: list[str] = []
+        """The names of the members that were forced out."""
         self.time = 0
+        """The timestamp of the latest write."""
 
 
 NOTHING_SEEN = Context({}, 0, 1)
@@ -169,7 +177,7 @@ NOT_FAKED = Failure("caller", "the fake store cannot do this")
 
 
 class FakeIndexes:
-    """No bucket has an index."""
+    """The indexes of the fake store, in which no bucket has an index."""
 
     def declared(self, bucket: bytes) -> tuple[()]:
         return ()
@@ -194,7 +202,7 @@ class FakeIndexes:
 
 
 class FakeSnapshots:
-    """No bucket has snapshots."""
+    """The snapshots of the fake store, in which no bucket has any."""
 
     async def open(self, bucket: bytes) -> int:
         return 0
@@ -276,6 +284,8 @@ class FakeTransactions:
 
 
 class FakeStore:
+    """An in-memory store for the tests of front ends. Its replies can be held back or made to fail."""
+
     indexes = FakeIndexes()
     snapshots = FakeSnapshots()
 
@@ -284,12 +294,18 @@ class FakeStore:
         self.data = data or FakeData([7401, 7402, 7403])
         self.number = number
         self.mode = "at once"
+        """With "held", replies wait in `held` until `release` is called. Otherwise they are sent immediately."""
         self.held: list[Callable[[], None]] = []
+        """Callbacks that send the replies which are held back."""
         self.fail_next: list[Failure] = []
+        """The failures with which the next requests are answered, in order."""
         self.requests: list[Any] = []
         self.counted: list[str] = []
+        """The names of the events that were counted, in order."""
         self.repaired: list[bytes] = []
+        """The buckets for which a repair was requested."""
         self.published: list[tuple[bytes, bytes, bool]] = []
+        """The published messages, each as (channel, message, whether it is sharded)."""
 
     def release(self, index: int = 0) -> None:
         """Answer one of the held requests."""

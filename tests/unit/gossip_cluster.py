@@ -22,11 +22,13 @@ def uuid(number: int) -> str:
 
 
 def facts(number: int = 1, confirmed: RingRank = RING, leaving: bool = False, software: str = "0.1.0") -> MemberFacts:
+    """Return the facts that a member announces about itself in gossip."""
     host = f"10.0.{number >> 8 & 255}.{number & 255}"
     return MemberFacts(confirmed, (0, 0), leaving, f"{host}:7600", f"{host}:7400", f"{host}:7500", software)
 
 
 def members(*numbers: int) -> dict[int, str]:
+    """Return the ids of these members, by number."""
     return {number: uuid(number) for number in numbers}
 
 
@@ -43,9 +45,12 @@ class GossipCluster:
         self.rng = SeededRng(seed)
         self.loss = loss
         self.rings: dict[RingRank, dict[int, str]] = {RING: members(*range(1, size + 1))}
+        """Maps each ring's rank to its members' ids by number."""
         self.nodes = {number: node(number, self.rings[RING]) for number in self.rings[RING]}
         self.bytes = 0
+        """The total size of all messages sent."""
         self.messages = 0
+        """The number of messages sent."""
         self.largest_bytes = 0
 
     def round(self) -> None:

@@ -14,13 +14,13 @@ from tests.unit.membership_cluster import MembershipCluster
 KEYS = [f"k{number:02}" for number in range(24)]
 
 
-def indexes(cluster: MembershipCluster, node: int = 1) -> list[dict[str, Any]]:
+def list_indexes(cluster: MembershipCluster, node: int = 1) -> list[dict[str, Any]]:
     return list(json.loads(call(cluster, "KV.INDEX", "LIST", "b", node=node))["indexes"])
 
 
 def until_ready(cluster: MembershipCluster) -> None:
     for _ in range(200):
-        if all(index["state"] == "ready" for index in indexes(cluster, cluster.running()[0])):
+        if all(index["state"] == "ready" for index in list_indexes(cluster, cluster.running()[0])):
             return
         cluster.world.run(100)
     raise AssertionError("the backfill does not end")

@@ -15,7 +15,7 @@ SERIALISED = BucketProperties(conflicts="none", strict=True)
 
 
 class Clients:
-    """`servers[number]` is the Redis server of that node."""
+    """A small cluster with a Redis server on each node. `servers[number]` is the server of that node."""
 
     def __init__(self, size: int = 1, defaults: BucketProperties = SERIALISED, **options: Any) -> None:
         self.cluster = SmallCluster(size, defaults=defaults, **options)
@@ -26,6 +26,8 @@ class Clients:
 
 
 class Client:
+    """A Redis client with one connection to a node of `Clients`."""
+
     def __init__(self, clients: Clients, node: int) -> None:
         self._cluster = clients.cluster
         self.transport = FakeTransport()

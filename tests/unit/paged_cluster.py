@@ -29,7 +29,7 @@ def client(cluster: SmallCluster, node: int) -> ClusterClient:
     return ClusterClient(cluster, server_of(cluster, node))
 
 
-def fields(numbers: range, value: str = "v") -> list[str]:
+def field_arguments(numbers: range, value: str = "v") -> list[str]:
     return [word for number in numbers for word in (f"f{number:05}", value)]
 
 
@@ -63,7 +63,7 @@ def busy_hash(conflicts: Conflicts, size: int = 3, **more) -> tuple[SmallCluster
     first."""
     cluster = cluster_of(conflicts, size, fanout=4, **more)
     replicas = cluster.preference_list(b"k")[0]
-    client(cluster, replicas[0]).call("HSET", "b:k", *fields(range(200)))
+    client(cluster, replicas[0]).call("HSET", "b:k", *field_arguments(range(200)))
     change_fields(cluster, replicas[0], range(40), "logged")
     cluster.world.run(50)
     return cluster, replicas

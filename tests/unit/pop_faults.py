@@ -21,6 +21,7 @@ TAKES = [
     ("SET @ job", "GETDEL @", [b"job"]),
     ("INCRBY @ 5", "GETDEL @", [b"5"]),
 ]
+"""Each case: a command that stores a value, the command that pops it, and the popped values."""
 
 
 def start_pop_in_doubt(cluster: RedisCluster, take: str) -> Session:

@@ -30,7 +30,7 @@ def put(cluster: SmallCluster, node: int, value: bytes = b"", **more: Any) -> An
     return cluster.call(lambda reply: cluster.nodes[node].put(PutRequest(b"b", b"k", value, **more), reply))
 
 
-def value(cluster: SmallCluster, node: int) -> Any:
+def read_values(cluster: SmallCluster, node: int) -> Any:
     result = cluster.get(node, b"k")
     return [sibling.value for sibling in result.siblings] if isinstance(result, GetResult) else result
 

@@ -25,6 +25,7 @@ class FakeTransport(asyncio.Transport):
         self.closed = False
         self.aborted = False
         self.high: int | None = None
+        """The high-water mark that the connection has set for its write buffer."""
         self.taken = True
         """True if the client reads the replies that were written."""
 

@@ -135,7 +135,9 @@ class DictEngine:
         self._witness = Witness.AGREES
         self.report = FRESH
         self.failure: StorageError | None = None
+        """The error that the engine raises while its disk is failing."""
         self.free = 0.5
+        """The fraction of the disk that is reported as free."""
         self.reads = SlowReads(ports, ports, 0.0, 100_000)
         self.held_syncs: list[Callable[[StorageError | None], None]] | None = None
 

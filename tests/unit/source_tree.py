@@ -54,15 +54,15 @@ def calls(tree: ast.AST) -> Iterator[tuple[int, str, str]]:
     """(line, callee, arguments) of every call, as text."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Call):
-            yield node.lineno, _text(node.func), ", ".join(map(_text, node.args))
+            yield node.lineno, _unparse_fast(node.func), ", ".join(map(_unparse_fast, node.args))
 
 
-def _text(node: ast.expr) -> str:
+def _unparse_fast(node: ast.expr) -> str:
     """Like `ast.unparse`, but ten times as fast for the usual arguments of a call."""
     if isinstance(node, ast.Name):
         return node.id
     if isinstance(node, ast.Attribute):
-        return f"{_text(node.value)}.{node.attr}"
+        return f"{_unparse_fast(node.value)}.{node.attr}"
     return repr(node.value) if isinstance(node, ast.Constant) else ast.unparse(node)
 
 

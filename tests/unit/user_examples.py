@@ -19,7 +19,7 @@ def hashed(password: str = PASSWORD, salt: int = 1) -> PasswordHash:
 
 
 def as_argument(found: PasswordHash) -> str:
-    """Return the change in the form that `quorate user` sends."""
+    """Return the password hash in the form that `quorate user` sends."""
     return f"{found.kind}:{found.salt.hex()}:{found.digest.hex()}"
 
 

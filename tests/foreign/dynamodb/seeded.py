@@ -45,7 +45,7 @@ def send(port: int, operation: str, request: Any) -> tuple[int, Any]:
     return response.status, json.loads(body) if body.startswith(b"{") else {}
 
 
-def requests(seed: int, count: int) -> Iterator[Request]:
+def generate_requests(seed: int, count: int) -> Iterator[Request]:
     chance = random.Random(seed)
     for _ in range(count):
         yield chance.choice([_update, _update, _legacy_update, _query, _arbitrary])(chance)

@@ -15,8 +15,8 @@ from typing import Any
 import pytest
 
 from tests.conftest import free_base_port
-from tests.foreign.dynamodb.seeded import DEFINITION, ITEMS, SUBJECT, requests, send
-from tests.foreign.installing import installed
+from tests.foreign.dynamodb.seeded import DEFINITION, ITEMS, SUBJECT, generate_requests, send
+from tests.foreign.installing import install_packages
 from tests.local_clusters import three_nodes
 from tests.unit.table_cluster import TABLE
 
@@ -47,8 +47,8 @@ def endpoint() -> Iterator[str]:
 
 def program(name: str) -> list[Any]:
     if name.endswith(".mjs"):
-        return ["node", shutil.copy(HERE / name, installed(NODE_PACKAGES, for_node=True))]
-    python = installed(PYTHON_PACKAGES, for_node=False) / "bin" / "python"
+        return ["node", shutil.copy(HERE / name, install_packages(NODE_PACKAGES, for_node=True))]
+    python = install_packages(PYTHON_PACKAGES, for_node=False) / "bin" / "python"
     return [python, "-I", *([HERE / name] if name.endswith(".py") else ["-m", name])]
 
 
@@ -111,7 +111,7 @@ def differences(ours: int, others: list[int], seed: int, count: int) -> list[Any
     found = []
     for port in (ours, *others):
         fill(port)
-    for operation, request in requests(seed, count):
+    for operation, request in generate_requests(seed, count):
         reply, message = outcome(ours, operation, request)
         first = outcome(others[0], operation, request)[0]
         if reply == first or first is None or STRICTER.search(message) or is_documented(request, reply):

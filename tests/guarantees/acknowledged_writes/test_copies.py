@@ -133,7 +133,7 @@ def set_bucket(cluster: MembershipCluster, bucket: bytes, **changes: str) -> Adm
     return result
 
 
-def warnings(cluster: MembershipCluster) -> list[str]:
+def status_warnings(cluster: MembershipCluster) -> list[str]:
     answer = cluster.call(cluster.nodes[1].status)
     assert isinstance(answer, Admin)
     return [warning["text"] for warning in answer.document["warnings"]]
@@ -146,12 +146,12 @@ def grown_to_three_nodes() -> MembershipCluster:
     for key in GROWN_KEYS[::2]:
         for bucket in (b"b", LASTING):
             assert isinstance(cluster.put(1, key, b"v", bucket=bucket), PutResult)
-    assert warnings(cluster) == ["a single copy"]
+    assert status_warnings(cluster) == ["a single copy"]
     add_members(cluster, 2)
     assert (quorum(cluster), quorum(cluster, LASTING)) == ((2, 2, 2), (2, 2, 2))
     add_members(cluster, 3)
     assert (quorum(cluster), quorum(cluster, LASTING)) == ((3, 2, 2), (3, 2, 2))
-    assert warnings(cluster) == []
+    assert status_warnings(cluster) == []
     for key in GROWN_KEYS[1::2]:
         for bucket in (b"b", LASTING):
             assert isinstance(cluster.put(2, key, b"v", bucket=bucket), PutResult)
@@ -198,7 +198,7 @@ def test_the_number_of_copies_stays_when_a_host_leaves() -> None:
     cluster.until_steady()
     cluster.begin(1, MembershipChange("leave", "n3"))
     cluster.run_until(lambda: cluster.ended == [3], "it leaves")
-    assert quorum(cluster) == (2, 2, 2) and warnings(cluster) == []
+    assert quorum(cluster) == (2, 2, 2) and status_warnings(cluster) == []
     for key in GROWN_KEYS:
         assert cluster.values(2, key) == [b"v"]
 
@@ -315,7 +315,7 @@ def restore_founders(founders: tuple[int, ...], machine_restarts: bool) -> Membe
     return cluster
 
 
-def test_members_that_join_later_inherit_the_founders_tombstone_collection_times() -> None:
+def test_new_members_learn_when_the_founders_last_collected_tombstones() -> None:
     cluster = MembershipCluster(1, anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     for key in OLD:
         assert isinstance(cluster.put(1, key, b"x"), PutResult)

@@ -59,7 +59,7 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
 
 @always_writable
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
-def test_emptying_a_recreated_key_keeps_an_old_string_whose_ttl_was_removed_elsewhere(
+def test_a_string_made_permanent_elsewhere_survives_when_its_recreated_key_is_emptied(
     conflicts: str, change: str
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
@@ -162,7 +162,7 @@ def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: 
 
 
 @pytest.mark.slow
-def test_a_node_that_keeps_failing_does_not_make_expiring_keys_grow() -> None:
+def test_records_of_expiring_keys_do_not_grow_while_a_node_fails_repeatedly() -> None:
     cluster = tagged_cluster()
     for number in range(2 * ALL_BOUNDARIES_MAX):
         cluster.call(cluster.first, on_numbered_key(0, generations(number, number + 1, 25)))
@@ -175,7 +175,7 @@ def test_a_node_that_keeps_failing_does_not_make_expiring_keys_grow() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("members", ["a", MEMBERS.replace(" ", "x ")], ids=["small", "large"])
-def test_renaming_a_recreated_key_leaves_old_members_whose_ttl_was_removed_elsewhere(members: str) -> None:
+def test_members_made_permanent_elsewhere_stay_when_their_recreated_key_is_renamed(members: str) -> None:
     cluster = tagged_cluster()
     write_on_both_sides(
         cluster, [(f"SADD @ z {MEMBERS}; EXPIRE @ 2", "PERSIST @", f"SADD @ z {members}; RENAME @ @x")], 2_500
@@ -214,13 +214,13 @@ def test_an_edit_keeps_an_expired_string_only_if_its_ttl_was_extended(change: st
         assert [strings_at(cluster, node, number) for node in (EU, US)] == [expected] * 2, edits
 
 
-def records(cluster: MembershipCluster) -> list[Record]:
+def stored_records(cluster: MembershipCluster) -> list[Record]:
     found = [node.storage.records.previous(stored_key(cluster, b"{k}0"))[0] for node in cluster.nodes.values()]
     return [record for record in found if record is not None]
 
 
 @pytest.mark.slow
-def test_a_key_that_keeps_expiring_stays_small() -> None:
+def test_the_record_of_a_key_that_expires_repeatedly_stays_small() -> None:
     cluster = two_regions()
     cluster.call(
         US,
@@ -228,23 +228,23 @@ def test_a_key_that_keeps_expiring_stays_small() -> None:
             0, f"APPEND @ a; {AGAIN}; wait 3000; " * 12 + "APPEND @ b; PEXPIRE @ 900; PERSIST @; wait 1000"
         ),
     )
-    sizes = {(len(record.siblings), len(record.clock)) for record in records(cluster)}
+    sizes = {(len(record.siblings), len(record.clock)) for record in stored_records(cluster)}
     assert sizes == {(4, 4)}
     assert [strings_at(cluster, node, 0) for node in (EU, US)] == [[b"b"]] * 2
     cluster.call(US, on_numbered_key(0, f"wait {SUPERSEDED_KEPT_MS}; APPEND @ c; wait 1000"))
-    assert {len(record.siblings) for record in records(cluster)} == {1}
+    assert {len(record.siblings) for record in stored_records(cluster)} == {1}
 
 
 def test_a_healthy_single_region_cluster_retains_no_expired_values() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_numbered_key(0, f"APPEND @ a; {AGAIN}; APPEND @ b; wait 100"))
-    assert {len(record.siblings) for record in records(cluster)} == {1}
+    assert {len(record.siblings) for record in stored_records(cluster)} == {1}
 
 
 def test_a_slower_clock_does_not_revive_a_retained_expired_string() -> None:
     cluster = two_regions()
     cluster.call(US, on_numbered_key(0, "SET @ a PX 1000; wait 1010; APPEND @ b"))
-    (record, *_) = [one for one in records(cluster) if len(one.siblings) == 2]
+    (record, *_) = [one for one in stored_records(cluster) if len(one.siblings) == 2]
     expiry_ms = max(one.expiry_ms for one in record.siblings)
     assert [one.value for one in live_siblings(record, expiry_ms - 100)] == [b"b"]
 

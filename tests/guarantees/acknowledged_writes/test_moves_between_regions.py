@@ -21,7 +21,7 @@ NONE = "conflicts=none"
 
 
 class LossyRegions(Regions):
-    """The next `losses` writes of `c:to` to the nodes in `deaf` are lost."""
+    """A multi-region cluster that drops the next `losses` writes of `c:to` to the nodes in `deaf`."""
 
     losses = 0
     deaf = EU + US + AP

@@ -92,7 +92,7 @@ def old_copy_arrives_first(choose_actor: ActorChoice) -> bool:
         (old_copy_arrives_first, [actor_without_epochs, epoch_per_key]),
     ],
 )
-def test_a_write_after_data_loss_survives_with_a_new_epoch_and_is_lost_under_weaker_rules(
+def test_a_write_after_data_loss_survives_only_if_the_node_starts_a_new_epoch(
     survives, weaker_rules: list[ActorChoice]
 ) -> None:
     assert survives(production_actor_rule)
@@ -142,7 +142,7 @@ def test_a_replicated_record_carries_no_epoch_marker() -> None:
     assert member_of(second.disk.marker) == second.member
 
 
-def test_a_store_with_its_own_epoch_marker_does_not_start_a_new_epoch() -> None:
+def test_a_node_starts_no_new_epoch_for_a_record_that_has_its_own_epoch_marker() -> None:
     replicas = PureReplicas(2)
     first, second = replicas.stores
     replicas.put(first)
@@ -204,7 +204,7 @@ def values_of(replies: list[object]) -> list[bytes]:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("others_gone", [False, True])
-def test_a_value_that_a_get_returned_survives_a_kill_in_the_same_loop_turn(others_gone: bool) -> None:
+def test_a_value_that_a_get_returned_survives_if_its_node_is_killed_immediately(others_gone: bool) -> None:
     cluster = SmallCluster(3)
     (first,) = put_at_n1(cluster, b"first", None, 1)  # The next put with w=1 then needs no answer from a peer to begin.
     assert isinstance(first, PutResult)
@@ -260,7 +260,7 @@ def test_a_node_restored_from_an_old_disk_loses_neither_earlier_writes_nor_its_n
         assert cluster.values(number, KEY, r=3) == [b"1", b"2", b"3", b"4"]
 
 
-def test_a_restored_node_serves_no_client_before_it_has_met_its_peers() -> None:
+def test_a_restored_node_serves_no_client_until_it_has_connected_to_its_peers() -> None:
     """The node's data may be outdated, which it can learn only from a peer."""
     cluster = SmallCluster(anti_entropy=True)
     add_sibling(cluster, 2, b"1")
@@ -468,7 +468,7 @@ def test_a_machine_that_is_restored_with_its_memory_loses_no_write(since: list[b
         assert [cluster.values(number, KEY, r=3) for number in (1, 2, 3)] == [[b"1", *since, b"4"]] * 3
 
 
-def test_a_lost_connection_does_not_start_a_new_incarnation() -> None:
+def test_a_node_keeps_its_incarnation_number_when_it_loses_a_connection() -> None:
     cluster = SmallCluster()
     add_sibling(cluster, 2, b"1")
     for _ in range(3):

@@ -16,7 +16,7 @@ from tests.guarantees.support.clusters import record_at
 from tests.guarantees.support.commands import MEMBERS, always_writable, call_with_contexts
 from tests.guarantees.support.links import EU, US, between_regions, two_regions
 from tests.planted_bugs import caught
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect, deleted, gone
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect, gone, put_and_delete
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
@@ -170,7 +170,7 @@ def test_writing_with_the_context_of_a_reply_does_not_revive_expired_elements(ch
 
 @pytest.mark.extended
 @pytest.mark.parametrize("more", ["", "; KV.PUT @ tea CTX ?", "; KV.PUT @ tea CTX !; KV.PUT @ tea CTX ?"])
-def test_a_string_with_an_extended_ttl_survives_set_writes_by_the_node_that_wrote_it(more: str) -> None:
+def test_a_string_with_an_extended_ttl_survives_when_its_writer_later_stores_a_set_in_the_key(more: str) -> None:
     cluster = two_regions()
     for number, node in enumerate((1, 3, 5)):
         cluster.call(node, on_numbered_key(number, "KV.PUT @ milk OP 7; PEXPIRE @ 2000; wait 1950"))
@@ -197,7 +197,7 @@ def test_a_key_that_keeps_expiring_stays_writable_and_small(creation: str) -> No
 
 def test_a_context_is_accepted_after_its_version_was_garbage_collected() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    node = deleted(cluster)[0]
+    node = put_and_delete(cluster)[0]
     context = cluster.get(node, b"k").context
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
@@ -343,7 +343,7 @@ def test_ttl_changes_that_race_with_counter_resets_lose_no_unseen_increment(seed
         ("SET @ 50 EX 1000", "APPEND @ 0", "DEL @; HSET @ a b"),
     ],
 )
-def test_a_counter_that_loses_to_a_later_write_does_not_pass_its_ttl_to_that_write(
+def test_a_write_that_replaces_a_counter_does_not_inherit_the_counters_ttl(
     creation: str, drain: str, later: str
 ) -> None:
     cluster = tagged_cluster("conflicts=lww ttl=10")

@@ -44,7 +44,7 @@ from tests.guarantees.support.damage import (
 
 KEYS = 4
 ROUNDS = 2
-"""Each key is overwritten once."""
+"""The number of writes of each key: each is overwritten once."""
 WRITTEN = {f"{durability}-{key}": [f"value {key}.{turn}".encode() for turn in range(ROUNDS)]
            for durability in ("os", "fsync") for key in range(KEYS)}  # fmt: skip
 TRIED_MAX = 100
@@ -117,7 +117,9 @@ def test_a_node_with_a_damaged_identity_file_keeps_its_identity_or_reports_the_d
 @pytest.mark.extended
 @pytest.mark.integration
 @pytest.mark.parametrize("name", ["identity.json", "cluster.json"])
-def test_a_missing_file_is_not_mistaken_for_a_new_node(node: dict[str, bytes], folder: Path, name: str) -> None:
+def test_a_data_directory_with_a_missing_file_is_not_mistaken_for_a_new_node(
+    node: dict[str, bytes], folder: Path, name: str
+) -> None:
     path = write_store_files(folder / "n1", {key: content for key, content in node.items() if key != name})
     with pytest.raises(StartupError, match=name) as caught:
         load_identity(path)
@@ -168,7 +170,7 @@ def test_a_node_that_has_left_cannot_rejoin_even_if_its_marker_is_damaged(node: 
         assert "has left" in str(caught.value), what
 
 
-def contents(store: Path) -> tuple[dict[bytes, bytes], bool]:
+def read_store(store: Path) -> tuple[dict[bytes, bytes], bool]:
     """Return the store's contents, and whether writes may be missing. Every record found must have been written."""
     engine = RocksDbEngine(store, lambda callback: None)
     try:
@@ -186,14 +188,16 @@ def contents(store: Path) -> tuple[dict[bytes, bytes], bool]:
 
 @pytest.mark.slow
 @pytest.mark.integration
-def test_all_damage_to_the_log_is_reported(node: dict[str, bytes], folder: Path) -> None:
+def test_any_damage_to_the_write_ahead_log_is_reported(node: dict[str, bytes], folder: Path) -> None:
     log = next(name for name in node if name.endswith(".log"))
     store = {name.removeprefix("store/"): content for name, content in node.items() if name.startswith("store/")}
-    whole, suspected = contents(write_store_files(folder / "store", store))
+    whole, suspected = read_store(write_store_files(folder / "store", store))
     assert not suspected and sum(key[0] == Space.DATA for key in whole) == len(WRITTEN)
     missing = tried = 0
     for what, content in damaged_variants(node[log], TRIED_MAX):
-        found, suspected = contents(write_store_files(folder / "store", {**store, log.removeprefix("store/"): content}))
+        found, suspected = read_store(
+            write_store_files(folder / "store", {**store, log.removeprefix("store/"): content})
+        )
         assert found == whole or suspected, f"{what}: writes are missing, and nobody is told"
         missing += found != whole
         tried += 1
@@ -300,6 +304,7 @@ STORE_TRIED_MAX = 40
 
 @pytest.fixture(scope="module")
 def store(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
+    """The files of a store whose process was killed."""
     path = tmp_path_factory.mktemp("store")
     run_and_be_killed(STORE, path)
     return files_of(path)
@@ -332,7 +337,7 @@ def test_an_undamaged_store_is_complete_and_reports_no_damage(store: dict[str, b
         "rocksdict",
     ],
 )
-def test_all_damage_to_a_file_is_reported(store: dict[str, bytes], folder: Path, part: str) -> None:
+def test_any_damage_to_a_rocksdb_file_is_reported(store: dict[str, bytes], folder: Path, part: str) -> None:
     names = [name for name in store if part in name]
     assert names
     outcomes: dict[str, int] = {}
@@ -347,7 +352,9 @@ def test_all_damage_to_a_file_is_reported(store: dict[str, bytes], folder: Path,
 
 @pytest.mark.extended
 @pytest.mark.parametrize("part", [".log", "MANIFEST", "CURRENT", ".sst", "engine.state", "engine.high-water-mark"])
-def test_a_missing_file_is_detected(store: dict[str, bytes], folder: Path, part: str) -> None:
+def test_a_store_with_a_missing_rocksdb_file_is_detected_as_damaged(
+    store: dict[str, bytes], folder: Path, part: str
+) -> None:
     name = newest_file_with(store, part)
     outcome = check(write_store_files(folder / "n1", {key: value for key, value in store.items() if key != name}), name)
     assert outcome == {".log": "missing", "engine.state": "whole", "engine.high-water-mark": "whole"}.get(
@@ -376,7 +383,7 @@ def test_a_log_without_a_manifest_is_not_mistaken_for_a_new_store(store: dict[st
     assert (folder / "n1" / log).read_bytes() == store[log], "nothing was erased"
 
 
-def records(content: bytes) -> list[int]:
+def log_record_offsets(content: bytes) -> list[int]:
     """Offsets of the records of one of RocksDB's logs: checksum (4 bytes), length (2), type (1), body."""
     found, at = [], 0
     while at + 7 <= len(content):
@@ -396,7 +403,7 @@ def test_no_damaged_record_header_hangs_the_start_or_hides_later_records(
     name = newest_file_with(store, part)
     others = {key: content for key, content in store.items() if "OPTIONS" not in key}
     paths = []
-    for offset in records(store[name]):
+    for offset in log_record_offsets(store[name]):
         kind, length = offset + 6, offset + 4
         spoiled = [(kind, value) for value in REUSED_TYPES]
         spoiled += [(at, store[name][at] ^ 1 << bit) for at in (length, length + 1, kind) for bit in range(8)]
@@ -414,7 +421,7 @@ def test_an_unfinished_last_write_is_not_reported_as_damage(store: dict[str, byt
     """A process that dies during a write has not acknowledged it, so the high-water mark is that of the previous
     write."""
     log = newest_file_with(store, ".log")
-    *_, last = records(store[log])
+    *_, last = log_record_offsets(store[log])
     for end in offsets(len(store[log]) - last, STORE_TRIED_MAX):
         cut = {**store, log: store[log][: last + end], "engine.high-water-mark": b""}
         engine = RocksDbEngine(write_store_files(folder / "n1", cut), lambda callback: None)
@@ -430,7 +437,7 @@ def test_an_unfinished_last_write_is_not_reported_as_damage(store: dict[str, byt
 
 
 @pytest.mark.extended
-def test_the_high_water_mark_is_updated_only_after_the_write(folder: Path) -> None:
+def test_the_stores_high_water_mark_advances_only_after_the_data_is_written(folder: Path) -> None:
     """In the other order, a process killed between the two steps would have claimed a write that is missing."""
     engine = RocksDbEngine(folder / "n1", lambda callback: None)
     commit = engine._commit

@@ -15,8 +15,8 @@ from quorate.dynamo.versions.epochs import EPOCH_KEY
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.net.waits import run
 from tests.guarantees.support.clusters import configure
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone
-from tests.unit.exchange_cluster import exchange
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, put_and_delete
+from tests.unit.exchange_cluster import run_exchange
 from tests.unit.small_cluster import SmallCluster
 
 # --- Each stored object is corrupted and truncated at every offset. Compare bitcask#212, riak_kv#1120.
@@ -71,7 +71,7 @@ def test_one_repair_exchange_restores_a_damaged_record(offset: int, cut: bool) -
     cluster.nodes[2].storage.cache.clear()
     cluster.get(2, b"k", r=2)  # The damage was detected.
     cluster.world.run(5_000)
-    figures = exchange(cluster, 2, 1)
+    figures = run_exchange(cluster, 2, 1)
     assert figures.received == 1
     assert cluster.values(2, b"k", r=3) == [VALUE]
     assert len(set(cluster.bodies(b"k"))) == 1
@@ -173,7 +173,7 @@ def trees_are_exact(cluster: SmallCluster) -> bool:
 def test_one_damaged_object_among_many_is_skipped_and_repaired(bad: bytes) -> None:
     cluster = SmallCluster(options=OPTIONS)
     for key in KEYS:
-        deleted(cluster, key)
+        put_and_delete(cluster, key)
     cluster.put(1, b"victim", b"v")
     cluster.world.run(100)
     data = cluster.engines[1].data
@@ -185,7 +185,7 @@ def test_one_damaged_object_among_many_is_skipped_and_repaired(bad: bytes) -> No
     assert all(gone(cluster, key) for key in KEYS)
     assert cluster.nodes[1].scrub.passes == 1
     cluster.world.run(5_000)
-    exchange(cluster, 1, 2)
+    run_exchange(cluster, 1, 2)
     assert cluster.values(1, b"victim", r=3) == [b"v"]
     assert trees_are_exact(cluster)
 
@@ -198,7 +198,7 @@ def test_one_damaged_object_among_many_is_skipped_and_repaired(bad: bytes) -> No
 def test_a_node_killed_during_tombstone_collection_recovers_and_finishes_it(victim: int, after_ms: float) -> None:
     cluster = SmallCluster(options=OPTIONS)
     for key in KEYS:
-        deleted(cluster, key)
+        put_and_delete(cluster, key)
     cluster.put(1, b"kept", b"v")
     cluster.world.run(61_000)
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -213,7 +213,7 @@ def test_a_node_killed_during_tombstone_collection_recovers_and_finishes_it(vict
     for one in write_replicas:
         for other in write_replicas:
             if one != other:
-                exchange(cluster, one, other)
+                run_exchange(cluster, one, other)
     assert trees_are_exact(cluster)
     collect(cluster)
     assert all(gone(cluster, key) for key in KEYS)

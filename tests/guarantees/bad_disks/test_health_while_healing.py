@@ -9,7 +9,7 @@ from types import SimpleNamespace
 from quorate.server.process import NodeProcess
 
 
-def test_a_node_is_alive_and_unready_during_a_rebuild():
+def test_a_node_reports_alive_but_not_ready_while_it_rebuilds_its_store():
     with socket.create_server(("127.0.0.1", 0)) as free:
         address, statuses = f"127.0.0.1:{free.getsockname()[1]}", []
 

@@ -208,7 +208,7 @@ def test_a_declared_length_allocates_nothing_before_its_data_arrives(name: str) 
 
 
 @pytest.mark.parametrize(("name", "opening"), [(name, opening) for name in PARSERS for opening in OPENINGS])
-def test_nesting_of_any_depth_is_refused_cleanly(name: str, opening: str) -> None:
+def test_parsers_refuse_deeply_nested_input_without_crashing(name: str, opening: str) -> None:
     parser = PARSERS[name]
     body = parser.plain(parser.valid)
     deep = OPENINGS[opening] * NESTED
@@ -226,7 +226,7 @@ def _with_unknown_field(body: bytes) -> bytes:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("digits", [20, 4_000, 100_000])
-def test_numbers_of_any_length_are_refused_cleanly(digits: int) -> None:
+def test_parsers_refuse_very_long_numbers_without_crashing(digits: int) -> None:
     number = "9" * digits
     session = Session()
     for arguments in (
@@ -402,7 +402,7 @@ NO_RECORD = b"\x92\x80\x90\xff"
 BAD_KEYS = [b"", b"\x00", b"\x00\x01", b"\x00\x01\x01", b"\xff\xff\x01bk", b"\x00\x01\x00k"]
 
 
-def test_a_hint_that_no_replica_could_accept_is_refused() -> None:
+def test_a_node_refuses_a_hint_with_a_malformed_key_or_record() -> None:
     cluster = SmallCluster(size=4)
     node = cluster.nodes[1]
     for key, body in product(BAD_KEYS, [GOOD, NO_RECORD, b""]):
@@ -464,7 +464,7 @@ def test_a_node_that_is_sent_the_highest_possible_epoch_can_still_write_and_rest
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("epoch", [EPOCH_MASK + 1, 2**63])
-def test_an_invalid_epoch_closes_the_connection(epoch: int) -> None:
+def test_a_node_disconnects_a_peer_that_sends_an_invalid_epoch(epoch: int) -> None:
     cluster = SmallCluster()
     greeting = encode_greeting(Greeting(1_000, {}, [epoch]))
     with pytest.raises(PeerError):

@@ -15,7 +15,7 @@ from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unava
 from quorate.client.connections import dns
 from tests.conftest import Cluster as RealCluster
 from tests.free_ports import held_port
-from tests.unit.client_fakes import CLOSE, CLUSTER_ID, HANG, FakeCluster, options
+from tests.unit.client_fakes import CLOSE, CLUSTER_ID, HANG, FakeCluster, parse_options
 from tests.unit.client_flavours import connected, repeat_if_stalled
 
 pytestmark = [pytest.mark.parametrize("flavour", ["sync", "async"]), pytest.mark.usefixtures("steady_clock")]
@@ -133,7 +133,7 @@ def test_a_call_survives_more_failures_than_there_are_nodes(flavour: str, troubl
             for node in cluster.nodes:
                 node.script = script
             await db.bucket("b").put("k", 1)
-            assert len({options(arguments, 3)[b"OP"] for arguments in cluster.sent(b"KV.PUT")}) == 1
+            assert len({parse_options(arguments, 3)[b"OP"] for arguments in cluster.sent(b"KV.PUT")}) == 1
             left = 15
             assert (await db.bucket("b").get("k")).value == 1
 
@@ -198,7 +198,7 @@ def verbs(cluster: FakeCluster) -> set[bytes]:
     return {arguments[0] for node in cluster.nodes for arguments in node.commands}
 
 
-async def refused(bucket: Any, words: str, kind: type[QuorateError] = Unavailable) -> None:
+async def assert_calls_refused(bucket: Any, words: str, kind: type[QuorateError] = Unavailable) -> None:
     """Check that reads and writes fail as "not done", with `words` in the error message."""
     # The read comes first: the client may not yet have seen that the old connections are gone.
     with pytest.raises(kind, match=words):
@@ -231,7 +231,7 @@ def test_no_request_reaches_another_cluster_at_the_same_addresses(
             for index in range(3):
                 ours.kill(index)
             with FakeCluster(3, password=their_password, cluster_id=ANOTHER_ID, ports=ours.ports) as theirs:
-                await refused(bucket, words, CallerError if their_password == "theirs" else Unavailable)
+                await assert_calls_refused(bucket, words, CallerError if their_password == "theirs" else Unavailable)
                 assert verbs(theirs) <= {b"AUTH", b"KV.CLUSTER"}, "nothing was sent but the question who they are"
                 assert theirs.sent(b"KV.CLUSTER") and theirs.values == {}
             for index in range(3):
@@ -269,7 +269,7 @@ def test_a_client_refuses_a_plain_redis_server_at_its_clusters_addresses(flavour
             ours.nodes[0].script = lambda arguments: b"-ERR unknown command '%b'\r\n" % arguments[0]
             ours.nodes[0].commands.clear()
             ours.revive(0)
-            await refused(
+            await assert_calls_refused(
                 db.bucket("b"), "could not confirm that the node belongs to cluster .*: unknown command 'KV.CLUSTER'"
             )
             assert verbs(ours) == {b"KV.CLUSTER"}

@@ -45,7 +45,7 @@ def run_program(name: str, address: str) -> str:
     return done.stdout
 
 
-def fork(work: Callable[..., None], *arguments: Any) -> int:
+def run_in_child(work: Callable[..., None], *arguments: Any) -> int:
     """Run `work` in a child process that exits without cleanup. Returns its process id."""
     child = os.fork()
     if child:
@@ -95,7 +95,7 @@ def one_after_the_other(address: str) -> None:
     names = ["anna", "bert", "cleo"]
     for name in names:
         for work in (add, update, delete):
-            wait_for([fork(work, name)])
+            wait_for([run_in_child(work, name)])
     assert bucket.get("cart").value == bucket.get("updated").value == names
     assert not bucket.get("deleted")
 
@@ -115,14 +115,14 @@ def while_calls_are_in_flight(address: str) -> None:
 
     def work(own: str) -> None:
         add_and_check(bucket, own)
-        wait_for([fork(add_and_check, bucket, own + "'s child")])
+        wait_for([run_in_child(add_and_check, bucket, own + "'s child")])
         add_and_check(bucket, own)
 
     threads = [threading.Thread(target=go_on, args=(f"thread {number}",)) for number in range(4)]
     for thread in threads:
         thread.start()
     add_and_check(bucket, "main thread")  # This leaves idle connections for the child to inherit.
-    wait_for([fork(work, f"child {number}") for number in range(5)])
+    wait_for([run_in_child(work, f"child {number}") for number in range(5)])
     done.set()
     for thread in threads:
         thread.join()
@@ -146,13 +146,13 @@ def asynchronous(address: str) -> None:
         bucket = client.bucket(run.__module__)
         busy = [asyncio.create_task(_asynchronous(bucket, f"task {number}")) for number in range(4)]
         await _asynchronous(bucket, "first")
-        children = [fork(run, _asynchronous(bucket, f"child {number}")) for number in range(3)]
+        children = [run_in_child(run, _asynchronous(bucket, f"child {number}")) for number in range(3)]
         await asyncio.gather(*busy, _asynchronous(bucket, "second"))
         await asyncio.to_thread(wait_for, children)
 
     for run in (asyncio.run, uvloop.run):
         client = run(connect())
-        wait_for([fork(run, _asynchronous(client.bucket("before"), run.__module__))])
+        wait_for([run_in_child(run, _asynchronous(client.bucket("before"), run.__module__))])
         run(fork_in_the_midst(client, run))
         run(_asynchronous(client.bucket("after"), run.__module__))
         run(client.close())
@@ -208,7 +208,7 @@ def test_forked_processes_generate_different_operation_ids() -> None:
     assert len(set(ids)) == 20_000
     assert {len(str(one)) for one in ids} == {19} and max(ids) < 1 << 63
     state = commands._random.getstate()
-    wait_for([fork(_differs, state)])
+    wait_for([run_in_child(_differs, state)])
 
 
 def _differs(state: object) -> None:

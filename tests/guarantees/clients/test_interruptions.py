@@ -160,7 +160,7 @@ async def _until_nothing_is_in_flight(db: Any) -> None:
 @pytest.mark.filterwarnings("ignore:coroutine .* was never awaited")
 @pytest.mark.parametrize("error", [Interrupted, KeyboardInterrupt])
 @pytest.mark.parametrize("new_loop", [asyncio.new_event_loop, uvloop.new_event_loop])
-def test_a_loop_over_results_may_be_interrupted_anywhere(
+def test_a_client_stays_usable_wherever_a_loop_over_its_results_is_interrupted(
     new_loop: Callable[[], Any], error: type[BaseException]
 ) -> None:
     """`KeyboardInterrupt` ends the loop, which then runs again, as in a notebook; other errors do not."""
@@ -232,7 +232,7 @@ def test_an_asyncio_task_that_uses_the_client_can_be_cancelled_at_any_time() -> 
 
 
 @pytest.mark.extended
-def test_a_listing_may_be_abandoned_half_way() -> None:
+def test_a_client_stays_usable_after_a_key_listing_is_abandoned_half_way() -> None:
     async def main(cluster: FakeCluster) -> None:
         async with quorate.aio.connect(cluster.seeds) as db:
             for _ in range(50):

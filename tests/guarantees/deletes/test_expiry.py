@@ -16,7 +16,7 @@ from quorate.node.upkeep.tombstones.rules import collectable
 from quorate.values.expiry.strings import change_expiry
 from tests.guarantees.support.commands import every_kind
 from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, sweep
-from tests.unit.exchange_cluster import exchange, held
+from tests.unit.exchange_cluster import run_exchange, stored_bodies
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
 
@@ -27,12 +27,12 @@ from tests.unit.small_cluster import SmallCluster
 def dots(cluster: SmallCluster) -> Iterator[Dot]:
     """Return the dots of all writes that any node has coordinated and still remembers."""
     for number in cluster.nodes:
-        for body in held(cluster, number).values():
+        for body in stored_bodies(cluster, number).values():
             record = decode_record(body)
             yield from record.clock.items()
 
 
-def epochs(cluster: SmallCluster) -> list[bytes]:
+def stored_epoch_states(cluster: SmallCluster) -> list[bytes]:
     return [engine.data[Space.META, b"epochs"] for engine in cluster.engines.values()]
 
 
@@ -49,7 +49,7 @@ def test_a_replica_that_missed_tombstone_collection_returns_no_expired_value() -
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.world.run(1_100)
     cluster.wait(hours=GRACE_HOURS + 1)
-    before, ceilings = set(dots(cluster)), epochs(cluster)
+    before, ceilings = set(dots(cluster)), stored_epoch_states(cluster)
     sweep(cluster)
     for other in write_replicas[:2]:
         cluster.cut(other, write_replicas[2])
@@ -57,16 +57,16 @@ def test_a_replica_that_missed_tombstone_collection_returns_no_expired_value() -
     cluster.heal()
     cluster.world.run(5_000)
     assert cluster.bodies(b"k")[write_replicas[2] - 1] is not None
-    exchange(cluster, write_replicas[0], write_replicas[2])
+    run_exchange(cluster, write_replicas[0], write_replicas[2])
     assert cluster.bodies(b"k")[write_replicas[0] - 1] is not None, "repair copies what there is"
     for number in write_replicas:
         assert cluster.values(number, b"k", r=3) == []
         assert listed(cluster, number) == []
-    exchange(cluster, write_replicas[1], write_replicas[2])
+    run_exchange(cluster, write_replicas[1], write_replicas[2])
     collect(cluster)
     assert gone(cluster)
     assert set(dots(cluster)) <= before
-    assert epochs(cluster) == ceilings, "no version was minted"
+    assert stored_epoch_states(cluster) == ceilings, "no version was minted"
 
 
 def test_an_overwritten_value_does_not_return_when_its_successor_expires() -> None:
@@ -85,8 +85,8 @@ def test_an_overwritten_value_does_not_return_when_its_successor_expires() -> No
     cluster.world.run(15_000)
     assert cluster.bodies(b"k")[write_replicas[2] - 1] != cluster.bodies(b"k")[write_replicas[0] - 1]
     assert cluster.values(write_replicas[0], b"k", r=3) == []
-    exchange(cluster, write_replicas[2], write_replicas[0])
-    exchange(cluster, write_replicas[2], write_replicas[1])
+    run_exchange(cluster, write_replicas[2], write_replicas[0])
+    run_exchange(cluster, write_replicas[2], write_replicas[1])
     collect(cluster)
     assert gone(cluster)
     for number in write_replicas:

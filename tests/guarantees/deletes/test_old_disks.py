@@ -289,7 +289,7 @@ def attempt_handshake(cluster: MembershipCluster, host: int) -> HandshakeRefused
     return told.value
 
 
-def values(cluster: MembershipCluster) -> list[list[bytes]]:
+def read_all_values(cluster: MembershipCluster) -> list[list[bytes]]:
     return [cluster.values(number, key, r=2) for number in cluster.running() for key in KEYS]
 
 
@@ -299,7 +299,7 @@ def test_a_node_that_has_left_cannot_rejoin_and_does_not_change_the_ring(store: 
     cluster, stores = removed("left")
     members = cluster.running()
     rings = {number: cluster.nodes[number].ring() for number in members}
-    before = values(cluster)
+    before = read_all_values(cluster)
     for number in members:
         # Simulate half an hour, which is how long a departed member may reconnect to hand over its data.
         cluster.kill(number)
@@ -322,7 +322,7 @@ def test_a_node_that_has_left_cannot_rejoin_and_does_not_change_the_ring(store: 
             assert isinstance(answer, Failure) and answer.kind == "unavailable", answer
     assert {number: cluster.nodes[number].ring() for number in members} == rings
     cluster.kill(REMOVED)
-    assert values(cluster) == before
+    assert read_all_values(cluster) == before
     assert before[: len(KEYS)] == [[]] * len(DELETED) + [[b"since-" + key] for key in REWRITTEN], (
         "nothing of old is back"
     )
@@ -337,13 +337,13 @@ def test_a_removed_node_that_returns_hands_over_its_data_and_exits(way: str, sto
     down may hold more, whenever it returns. Its outdated values are recognised as outdated."""
     cluster, stores = removed(way)
     members = cluster.running()
-    ring, before = cluster.ring_now(), values(cluster)
+    ring, before = cluster.ring_now(), read_all_values(cluster)
     cluster.ended.clear()
     cluster.engines[REMOVED].data = dict(stores[store])
     cluster.join(REMOVED)
     cluster.run_until(lambda: cluster.ended == [REMOVED], "it has nothing to do here")
     assert all(cluster.nodes[number].ring() == ring for number in (*members, REMOVED))
-    assert values(cluster) == before
+    assert read_all_values(cluster) == before
     cluster.check_places()
 
 

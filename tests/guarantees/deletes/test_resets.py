@@ -67,7 +67,7 @@ def test_a_hyperloglog_deleted_during_a_long_partition_counts_only_the_other_sid
 
 
 @pytest.mark.extended
-def test_a_hyperloglog_count_stays_exact_when_network_partitions_exceed_its_sketch_limit() -> None:
+def test_a_hyperloglog_count_stays_exact_after_more_network_partitions_than_it_can_keep_sketches_for() -> None:
     cluster = tagged_cluster()
     for number in range(SKETCHES_MAX + 1):
         cluster.on_both_sides("PING", add(number, number + 1))
@@ -121,7 +121,7 @@ def test_a_hyperloglog_context_is_refused_if_a_later_sketch_includes_the_one_tha
 
 
 @pytest.mark.slow
-def test_a_hyperloglog_context_removes_the_elements_that_were_read_despite_expired_sketches() -> None:
+def test_a_write_with_a_context_removes_the_hyperloglog_elements_it_read_although_sketches_expired() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + add(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
@@ -171,7 +171,7 @@ def test_a_hyperloglog_context_is_refused_once_the_log_of_later_additions_is_dro
 NEAR, FAR = (1, 3, 5), (2, 4, 6)
 
 
-def trees(cluster: MembershipCluster, node: int) -> int:
+def count_page_trees(cluster: MembershipCluster, node: int) -> int:
     return len(trees_in(decode_record(cluster.bodies(b"k")[node - 1]).elements))
 
 
@@ -207,8 +207,8 @@ def test_replaced_page_trees_are_kept_until_the_other_region_has_caught_up(
     agree(cluster)
     assert do(cluster, first, "ZSCORE m0") == b"3"
 
-    before = trees(cluster, third)
+    before = count_page_trees(cluster, third)
     cluster.wait(hours=2)
     cluster.pass_time_in_touch()
     count(cluster, third, range(1, 2), 1)
-    assert trees(cluster, third) < before
+    assert count_page_trees(cluster, third) < before

@@ -36,8 +36,8 @@ from tests.property.pure_replicas import (
     actor_without_epochs,
     production_actor_rule,
 )
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, lose_hints, sweep
-from tests.unit.exchange_cluster import exchange, plant, record_of, start_exchange
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, put_and_delete, sweep
+from tests.unit.exchange_cluster import plant, record_of, run_exchange, start_exchange
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 
@@ -74,7 +74,7 @@ def test_no_tombstone_is_collected_until_repair_has_brought_it_to_a_lagging_repl
     collect(cluster)
     assert cluster.bodies(b"k") == before
     assert not any(isinstance(message, Collect) for _, _, message in cluster.sent)
-    exchange(cluster, write_replicas[2], write_replicas[0])
+    run_exchange(cluster, write_replicas[2], write_replicas[0])
     assert cluster.values(write_replicas[2], b"k", r=1) == []
     collect(cluster)
     assert gone(cluster)
@@ -89,7 +89,7 @@ def test_a_delayed_read_repair_does_not_revive_a_value_after_its_tombstone_is_co
     late = Write(0, REQUEST_TIMEOUT_MAX_MS, cluster.ring.version, place[1], stored[2], 0)
     sent_ms = cluster.world.now_ms
     cluster.world.run(6_000)  # No exchange repairs keys whose hints are still being delivered.
-    exchange(cluster, write_replicas[2], write_replicas[0])
+    run_exchange(cluster, write_replicas[2], write_replicas[0])
     sweep(cluster)
     cluster.world.run(QUIET_MS + 1_000)
     assert gone(cluster)
@@ -150,7 +150,7 @@ def test_a_delete_with_w_1_is_collected_once_all_replicas_have_it() -> None:
     cluster.heal()
     cluster.world.run(3_000)
     for other in write_replicas[1:]:
-        exchange(cluster, write_replicas[0], other)
+        run_exchange(cluster, write_replicas[0], other)
     collect(cluster)
     assert gone(cluster)
     assert cluster.values(write_replicas[1], b"k", r=3) == []
@@ -161,7 +161,7 @@ def test_a_delete_with_w_1_is_collected_once_all_replicas_have_it() -> None:
 
 @pytest.mark.parametrize("days", [0.6, 1.2, 30])
 def test_an_item_deleted_while_a_replica_was_away_does_not_come_back_with_it(days: float) -> None:
-    """This is the shopping cart example."""
+    """The scenario is the shopping cart of the Dynamo paper: a removed item must not reappear."""
     cluster = SmallCluster(options=OPTIONS)
     write_replicas = cluster.preference_list(b"cart")[0]
     cluster.put(write_replicas[0], b"cart", b"milk")
@@ -175,7 +175,7 @@ def test_an_item_deleted_while_a_replica_was_away_does_not_come_back_with_it(day
     cluster.join(write_replicas[2])
     cluster.world.run(20_000)
     for other in write_replicas[:2]:
-        exchange(cluster, write_replicas[2], other)
+        run_exchange(cluster, write_replicas[2], other)
     for number in write_replicas:
         assert cluster.values(number, b"cart", r=3) == []
     cluster.wait(hours=GRACE_HOURS + 1)
@@ -193,7 +193,7 @@ def test_a_replica_from_an_old_snapshot_discards_its_data_and_revives_nothing() 
     cluster.put(write_replicas[0], b"other", b"kept")
     cluster.world.run(70_000)
     snapshot = dict(cluster.engines[write_replicas[2]].data)
-    deleted(cluster)
+    put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     assert gone(cluster)
@@ -391,7 +391,7 @@ def test_a_tombstone_that_arrives_after_it_was_collected_does_not_delete_the_new
     """A copy of the tombstone stays in flight, longer than any real message can, while all replicas collect theirs."""
     cluster = SmallCluster(size=4, options=OPTIONS)
     write_replicas, (fallback, *_) = cluster.preference_list(b"k")
-    deleted(cluster)
+    put_and_delete(cluster)
     place, tombstone = next(
         (place, unpack(place[1], stored)[2])
         for place, stored in cluster.engines[write_replicas[0]].data.items()
@@ -421,14 +421,14 @@ STEPS_MAX = 2_000
 
 
 class TransferScenario:
-    """A cluster in which data is about to move to `target`, and a delete that interrupts that transfer."""
+    """A cluster in which data is about to move to `target_node`, and a delete that interrupts that transfer."""
 
     def __init__(self, size: int) -> None:
         self.cluster = SmallCluster(size=size, partitions=4, anti_entropy=True)
         self.write_replicas, self.fallbacks = self.cluster.preference_list(KEY)
-        self.target = self.write_replicas[1]
-        self.ended: Callable[[], bool] = lambda: True
-        self.answers: list[PutResult | Failure] = []
+        self.target_node = self.write_replicas[1]
+        self.has_ended: Callable[[], bool] = lambda: True
+        self.delete_results: list[PutResult | Failure] = []
 
     def stock(self) -> None:
         """Write the value and neighbouring keys, so that the transfer has data before and after it."""
@@ -441,12 +441,12 @@ class TransferScenario:
 
     def delete(self, node: int) -> None:
         request = PutRequest(b"b", KEY, w=2, context=self.context, delete=True)
-        self.cluster.nodes[node].put(request, self.answers.append)
+        self.cluster.nodes[node].put(request, self.delete_results.append)
 
     def run_on(self, steps: int) -> int:
         """Run until the data has moved, or for this many steps. Returns the number of steps."""
         for count in range(steps):
-            if self.ended():
+            if self.has_ended():
                 return count
             self.cluster.world.step()
         assert steps < STEPS_MAX, "it comes to an end"
@@ -455,9 +455,9 @@ class TransferScenario:
     def acknowledged(self) -> bool:
         """Return whether the delete was acknowledged. A node that has just started may refuse it, without any
         effect."""
-        while not self.answers:
+        while not self.delete_results:
             self.cluster.world.step()
-        answer = self.answers[0]
+        answer = self.delete_results[0]
         assert isinstance(answer, PutResult) or answer.kind in ("unavailable", "overloaded"), answer
         return isinstance(answer, PutResult)
 
@@ -474,33 +474,33 @@ class TransferScenario:
         for number, other in combinations(self.write_replicas, 2):
             while cluster.nodes[number].anti_entropy.is_exchanging:
                 cluster.world.run(100)
-            exchange(cluster, number, other)
+            run_exchange(cluster, number, other)
         cluster.world.run(1_000)  # By then, nodes that awaited hints have asked for any remaining ones.
         bodies = cluster.bodies(KEY)
         assert len({bodies[number - 1] for number in self.write_replicas}) == 1
-        assert cluster.values(self.target, KEY, r=3) == left
-        assert cluster.values(self.target, b"a", r=3) == cluster.values(self.target, b"z", r=3) == [b"v"]
+        assert cluster.values(self.target_node, KEY, r=3) == left
+        assert cluster.values(self.target_node, b"a", r=3) == cluster.values(self.target_node, b"z", r=3) == [b"v"]
         return acknowledged
 
 
 def replica_being_filled() -> TransferScenario:
     moving = TransferScenario(3)
     moving.stock()
-    cluster, target = moving.cluster, moving.target
+    cluster, target = moving.cluster, moving.target_node
     cluster.wipe(target)
     cluster.join(target)
-    moving.ended = lambda: not cluster.nodes[target].bootstrap.urgent  # All available data has arrived.
+    moving.has_ended = lambda: not cluster.nodes[target].bootstrap.urgent  # All available data has arrived.
     return moving
 
 
 def hints_being_delivered() -> TransferScenario:
     moving = TransferScenario(4)
-    cluster, target = moving.cluster, moving.target
+    cluster, target = moving.cluster, moving.target_node
     cluster.kill(target)
     moving.stock()
     assert cluster.hints()
     cluster.join(target)
-    moving.ended = lambda: not cluster.hints()
+    moving.has_ended = lambda: not cluster.hints()
     return moving
 
 
@@ -514,13 +514,13 @@ def _exchanging(initiator: int, peer: int) -> TransferScenario:
     for number in cluster.nodes:
         cluster.nodes[number].ports.tasks["anti-entropy"].stop()
         for key in (b"a", KEY, b"z"):
-            assert cluster.bodies(key)[moving.target - 1] is None
+            assert cluster.bodies(key)[moving.target_node - 1] is None
     for number in cluster.nodes:
         # Drop all hints, so that only the exchange can fill the empty replica.
         lose_hints(cluster, number)
     cluster.heal()
     under_way = start_exchange(cluster, write_replicas[initiator], write_replicas[peer])
-    moving.ended = lambda: bool(under_way.ended)
+    moving.has_ended = lambda: bool(under_way.ended)
     return moving
 
 
@@ -554,7 +554,9 @@ def test_a_delete_is_not_lost_at_any_step_of_a_transfer(begin: Callable[[], Tran
 @pytest.mark.slow
 @pytest.mark.sources
 @pytest.mark.parametrize("begin", [replica_being_filled, exchange_begun_by_receiver, exchange_begun_by_holder])
-def test_a_delete_survives_a_transfer_whose_receiver_never_got_it(begin: Callable[[], TransferScenario]) -> None:
+def test_a_delete_survives_a_data_transfer_to_a_replica_that_missed_the_delete(
+    begin: Callable[[], TransferScenario],
+) -> None:
     """The two other replicas acknowledge the delete. Data that was already on its way to the receiver still arrives."""
     steps = begin().run_on(STEPS_MAX)
     for step in range(steps + 1):

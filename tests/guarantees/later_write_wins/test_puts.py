@@ -135,7 +135,7 @@ def test_a_skewed_or_jumping_clock_never_undoes_a_causally_later_write(skews_ms:
 
 
 @pytest.mark.extended
-def test_a_single_writer_without_contexts_is_never_refused() -> None:
+def test_repeated_puts_without_a_context_from_one_client_are_never_refused() -> None:
     cluster = SmallCluster()
     for index in range(300):
         result = cluster.put(1 + index % 3, b"thermostat", b"%d" % index)
@@ -168,7 +168,7 @@ def test_a_put_replaces_values_that_its_coordinator_has_not_seen(conflicts: str,
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_the_tests_catch_a_puts_second_round_without_a_new_version() -> None:
+def test_the_tests_catch_a_put_whose_second_round_creates_no_new_version() -> None:
     with caught("the-second-round-never-makes-a-new-event"):
         test_a_put_replaces_values_that_its_coordinator_has_not_seen("lww", 60_000)
 
@@ -294,7 +294,7 @@ def written(record: Record | None, context: Context, actor: int, time: int, kind
     return update(record, context, actor, time, value, "", kind, 0, 0)
 
 
-def records() -> list[Record]:
+def sample_records() -> list[Record]:
     """Return five records: a value, a delete and a put that replace it concurrently, a later put that has seen only
     that put, and a put without a context."""
     base = written(None, EMPTY_CONTEXT, A, 10)
@@ -315,15 +315,15 @@ def merge_latest(left: Record, right: Record) -> Record:
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("merge", [merge_siblings, merge_latest])
-def test_every_merge_order_gives_the_same_bytes(merge: Merge) -> None:
-    results = {encode_record(reduce(merge, order)) for order in permutations(records())}
+def test_merging_records_in_any_order_gives_the_same_bytes(merge: Merge) -> None:
+    results = {encode_record(reduce(merge, order)) for order in permutations(sample_records())}
     assert len(results) == 1
 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("merge", [merge_siblings, merge_latest])
-def test_merges_are_associative_and_idempotent(merge: Merge) -> None:
-    for a, b, c in product(records(), repeat=3):
+def test_record_merges_are_associative_and_idempotent(merge: Merge) -> None:
+    for a, b, c in product(sample_records(), repeat=3):
         assert merge(a, merge(b, c)) == merge(merge(a, b), c)
         assert merge(merge(a, b), b) == merge(a, b)
         assert merge(a, b) == merge(b, a)

@@ -83,7 +83,7 @@ def test_a_client_that_read_two_simultaneous_puts_can_delete_both() -> None:
 
 
 def test_two_simultaneous_puts_through_one_node_leave_one_value() -> None:
-    """Both puts learn of `old` in their first round."""
+    """In their first round, both puts find the earlier value `old`, which their coordinator had missed."""
     cluster = with_a_missed_put(ahead_ms=50)
     answers: list[Any] = []
     for value in (b"first", b"second"):
@@ -170,7 +170,7 @@ def race_with_append(cluster: SlowLinks) -> int:
     return setter
 
 
-def stored(cluster: SlowLinks, node: int) -> list[Sibling]:
+def stored_siblings(cluster: SlowLinks, node: int) -> list[Sibling]:
     return record_at(cluster, node, b"{k}").siblings
 
 
@@ -247,9 +247,7 @@ def test_a_replaced_put_with_an_operation_id_never_returns_in_any_message_order(
 @always_writable
 @pytest.mark.parametrize("mark", ["", " MARKED"])
 @pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
-def test_a_retry_of_an_overwritten_put_never_restores_its_value_in_any_message_order(
-    conflicts: str, mark: str, write: str
-) -> None:
+def test_retrying_a_put_that_was_overwritten_never_brings_its_value_back(conflicts: str, mark: str, write: str) -> None:
     cluster = SlowLinks(conflicts)
     races = [Race(cluster, seed) for seed in range(SEEDS)]
     read = [race for race in races if race.run(PUTS[1], write, PUTS[1] + mark)]
@@ -371,7 +369,7 @@ def test_a_retried_put_survives_a_race_between_an_increment_and_its_second_round
     assert increment.replies() == [101] and not isinstance(retry.replies()[0], Exception)
 
 
-def test_a_put_replaced_by_its_retry_does_not_remove_a_later_write() -> None:
+def test_the_first_attempt_of_a_retried_put_does_not_remove_a_later_write() -> None:
     cluster, (editor, other, setter) = cluster_with_held_links("siblings")
     cluster.begin(setter, "KV.PUT b:{k} v OP 7")
     context = cluster.call(setter, "KV.GET b:{k} R 1")[0].decode()
@@ -400,12 +398,12 @@ def test_a_full_list_of_replaced_operation_ids_drops_the_oldest() -> None:
     cluster = SlowLinks("siblings")
     context, names = cluster.call(cluster.first, "KV.PUT b:{k} v OP first").decode(), []
     for number in range(2 * ENDED_MAX):
-        names.append(name_of_operation(stored(cluster, cluster.first)[0].operation))
+        names.append(name_of_operation(stored_siblings(cluster, cluster.first)[0].operation))
         context = cluster.call(cluster.first, f"KV.PUT b:{{k}} v CTX {context} OP {number + 1}").decode()
-    assert list(stored(cluster, cluster.first)[0].ended) == names[-ENDED_MAX:]
+    assert list(stored_siblings(cluster, cluster.first)[0].ended) == names[-ENDED_MAX:]
 
 
-def test_the_bounded_list_of_operation_ids_keeps_room_for_both_retries_and_read_values() -> None:
+def test_the_list_of_replaced_operation_ids_has_room_for_both_retried_writes_and_values_that_were_read() -> None:
     retries, read = tuple(range(1, ENDED_MAX + 1)), tuple(map(name_of_operation, range(100, 140)))
     assert latest_of(retries + read) == retries + read[-READ_OPERATIONS_MIN:]
     assert latest_of(read) == read[-ENDED_MAX:]

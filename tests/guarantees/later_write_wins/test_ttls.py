@@ -88,7 +88,7 @@ def test_the_later_ttl_change_applies_on_all_replicas() -> None:
 
 
 def test_a_ttl_change_expires_both_stored_attempts_of_a_retried_write() -> None:
-    """One write has two dots, and neither may outlive the other."""
+    """The retried write is stored as two versions, and both must expire at the same time."""
     cluster = SmallCluster()
     for node in (1, 2):
         cluster.cut(1, 2)
@@ -201,7 +201,7 @@ def test_the_later_ttl_change_wins_whichever_command_replaced_the_value(conflict
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_the_tests_catch_a_discarded_ttl_that_wins_a_merge() -> None:
+def test_the_tests_catch_a_merge_that_restores_a_discarded_ttl() -> None:
     with caught("a-dropped-lifetime-beats-a-later-one"):
         test_the_later_ttl_change_wins_whichever_command_replaced_the_value("siblings", "DEL b:k")
 

@@ -33,7 +33,8 @@ BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER = "before", "connect", "read old", "r
 COURSE = [BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER]
 STAGES = {BEFORE: None, READ_OLD: Stage.READ_OLD, READ_NEW: Stage.READ_NEW, AFTER: None}
 PAIRS = list(combinations([BEFORE, READ_OLD, READ_NEW, AFTER], 2))
-"""The placement does not change while the joining node connects."""
+"""Pairs of plan phases. `CONNECT` is left out, because the placement does not change while the joining node
+connects."""
 TIMEOUT_MS = 50_000
 KEYS = ALL_KEYS[:16]
 R = W = 2
@@ -52,7 +53,7 @@ def is_plan_blocked(cluster: MembershipCluster, deaf: tuple[int, ...]) -> bool:
     return any(GONE in places and sum(number in places for number in deaf) >= R for places in replicas)
 
 
-def advance(cluster: MembershipCluster, deaf: tuple[int, ...], begin: str, end: str, limit_ms: float) -> bool:
+def advance_plan(cluster: MembershipCluster, deaf: tuple[int, ...], begin: str, end: str, limit_ms: float) -> bool:
     """Advance all nodes that receive messages to the next stage. Returns False if they do not get there in time."""
     if begin == BEFORE:
         cluster.begin(operator_node(deaf), MembershipChange("replace", f"n{GONE}", by=f"n{NEWCOMER}"))
@@ -73,7 +74,7 @@ def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[Membersh
     cluster.stock()
     cluster.wait_to_join(NEWCOMER)
     if older != BEFORE:
-        assert advance(cluster, (), BEFORE, older, 60_000)
+        assert advance_plan(cluster, (), BEFORE, older, 60_000)
     for number in deaf if older == BEFORE else ():
         # Cut these nodes off: a joining node syncs with all reachable members, and would wait for those with the old
         # ring.
@@ -81,7 +82,7 @@ def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[Membersh
             cluster.cut(number, other)
         cluster.cut_links |= {(number, NEWCOMER), (NEWCOMER, number)}
     cluster.drops = ring_messages_of(deaf)
-    reached = advance(cluster, deaf, older, newer, 20_000)
+    reached = advance_plan(cluster, deaf, older, newer, 20_000)
     cluster.heal()
     cluster.world.run(10)
     for number in deaf:

@@ -145,7 +145,7 @@ def _restarted_together(name: bytes = b"k%d") -> tuple[SmallCluster, list[bytes]
 
 
 @pytest.mark.extended
-def test_a_value_written_during_the_outage_is_found_and_can_be_deleted() -> None:
+def test_a_value_written_while_its_replicas_were_down_is_found_and_can_be_deleted() -> None:
     cluster, keys = _restarted_together()
     for key in keys[:30]:
         read = cluster.get(2, key)
@@ -255,7 +255,7 @@ def cluster_with_stalled_bootstrap(strict: str) -> SmallCluster:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("strict", ["true", "false"])
-def test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down(strict: str) -> None:
+def test_a_key_is_not_reported_as_absent_while_the_only_replica_that_has_it_is_down(strict: str) -> None:
     cluster = cluster_with_stalled_bootstrap(strict)
     for number in (1, 2):
         read = cluster.get(number, b"k", r=2)
@@ -273,14 +273,14 @@ def test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down(strict: 
 @pytest.mark.sources
 def test_the_tests_catch_a_bootstrap_from_too_few_replicas() -> None:
     with caught("a-new-disk-is-filled-from-whoever-is-there"):
-        test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down("true")
+        test_a_key_is_not_reported_as_absent_while_the_only_replica_that_has_it_is_down("true")
 
 
 @pytest.mark.extended
 @pytest.mark.sources
 def test_the_tests_catch_an_empty_store_that_answers_reads_before_it_is_filled() -> None:
     with caught("an-empty-store-answers-as-if-it-were-filled"):
-        test_a_key_is_not_absent_while_the_only_replica_that_has_it_is_down("true")
+        test_a_key_is_not_reported_as_absent_while_the_only_replica_that_has_it_is_down("true")
 
 
 @pytest.mark.extended
@@ -360,7 +360,7 @@ def test_a_restarted_node_waits_for_its_peers_if_a_bucket_needs_a_majority() -> 
     assert awaited_peers(TransactionCluster().nodes[2]) == [1, 3]
 
 
-def test_the_wait_for_peers_ends_with_the_last_connection_or_its_timeout() -> None:
+def test_a_restarted_node_stops_waiting_once_all_peers_connect_or_the_timeout_passes() -> None:
     cluster = SmallCluster(5)
     cluster.kill(5)
 

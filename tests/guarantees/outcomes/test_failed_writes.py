@@ -66,7 +66,7 @@ def test_a_failed_put_has_an_unknown_outcome_exactly_if_it_was_stored(states: st
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("is_fallback", [False, True])
-def test_a_disk_that_fails_under_the_coordinator_makes_the_outcome_unknown(is_fallback: bool) -> None:
+def test_a_put_has_an_unknown_outcome_if_the_coordinators_disk_fails(is_fallback: bool) -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for home in write_replicas if is_fallback else ():

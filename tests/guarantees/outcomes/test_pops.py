@@ -74,7 +74,7 @@ def test_the_error_of_a_failed_multi_member_pop_carries_all_popped_members() -> 
     assert len(delivered) == len(named) == 1_400 and sorted(delivered + named + left) == sorted(members)
 
 
-def test_getdel_returns_the_value_that_it_removed_even_if_the_key_changed_after_its_prepare() -> None:
+def test_getdel_returns_the_value_that_it_removed_even_if_the_key_changes_while_it_runs() -> None:
     cluster = tagged_cluster()
     change_after_each_prepare(cluster, 1, lambda message: isinstance(message, ForwardReply))
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"1"
@@ -82,7 +82,7 @@ def test_getdel_returns_the_value_that_it_removed_even_if_the_key_changed_after_
 
 
 @pytest.mark.slow
-def test_a_pop_cut_off_from_the_ordering_region_returns_its_element_in_the_error() -> None:
+def test_a_pop_returns_its_element_in_the_error_if_the_region_that_orders_pops_is_unreachable() -> None:
     cluster = Regions()
     cluster.call(2, on_key("SET @ job; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])

@@ -123,7 +123,7 @@ def test_a_retried_part_of_a_large_put_is_applied_once(kind: str, part: str, siz
     assert FORGOTTEN in str(cluster.call(1, f"DEL b:k; {retry}")) and not cluster.call(1, "EXISTS b:k")
 
 
-def part(kind: str, begin: int, end: int) -> str:
+def putpart_command(kind: str, begin: int, end: int) -> str:
     """Return a KV.PUTPART command that has a TTL option, no context and no retry mark."""
     return f"KV.PUTPART b:k {begin} application/vnd.quorate.{kind}+json {collection_json(kind, begin, end)} TTL 0"
 
@@ -134,7 +134,7 @@ def test_retrying_the_first_part_of_a_large_put_keeps_the_later_parts(conflicts:
     cluster = RedisCluster(f"conflicts={conflicts}")
     attempt(cluster, kind, document=collection_json(kind, 0, members))
     expiry_ms = cluster.call(1, "EXPIRE b:k 100; PEXPIRETIME b:k")
-    assert cluster.call(1, part(kind, members, members + 50)) == b"OK"
+    assert cluster.call(1, putpart_command(kind, members, members + 50)) == b"OK"
     before = values_and_expiries(cluster)
     assert isinstance(attempt(cluster, kind, 3_000, document=collection_json(kind, 0, members)), bytes)
     assert values_and_expiries(cluster) == before and before[0][1] == expiry_ms
@@ -166,14 +166,14 @@ def test_a_part_of_a_large_put_is_not_appended_to_a_different_collection(conflic
     if left:
         attempt(cluster, kind)
     before = values_and_expiries(cluster)
-    assert isinstance(cluster.call(1, part(kind, 100, 150) + " RETRY" * left), Exception)
+    assert isinstance(cluster.call(1, putpart_command(kind, 100, 150) + " RETRY" * left), Exception)
     assert values_and_expiries(cluster) == before
 
 
 def test_a_part_of_a_large_put_extends_a_list_that_workers_are_popping() -> None:
     cluster = RedisCluster("conflicts=none")
     attempt(cluster, "list", document=collection_json("list", 0, 100))
-    assert cluster.call(1, f"LPOP b:k 60; {part('list', 100, 150)}; LLEN b:k") == 90
+    assert cluster.call(1, f"LPOP b:k 60; {putpart_command('list', 100, 150)}; LLEN b:k") == 90
 
 
 # --- Retried puts and deletes without a context, on keys that also get increments.

@@ -114,7 +114,7 @@ def after_a_lost_race() -> RedisCluster:
     return cluster
 
 
-def test_a_prompt_retry_of_a_put_that_lost_by_timestamp_replaces_the_older_value() -> None:
+def test_a_quickly_retried_put_replaces_an_older_value_that_has_a_later_timestamp() -> None:
     cluster = after_a_lost_race()
     retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=1_500)
     assert isinstance(retried, PutResult)

@@ -88,7 +88,7 @@ def test_a_plan_that_cannot_finish_is_reported_before_it_starts(change: Membersh
 
 
 @pytest.mark.extended
-def test_a_blocked_plan_gives_advice_before_it_starts() -> None:
+def test_the_preview_of_a_blocked_membership_plan_gives_advice() -> None:
     cluster = with_single_copies()
     cluster.wait_to_join(6)
     text = "n2: not answering, and this change needs data from it. Start it first. If it is lost for good, "
@@ -118,7 +118,7 @@ def test_a_blocked_join_names_the_new_node_that_never_connects() -> None:
 
 
 @pytest.mark.extended
-def test_a_plan_reports_a_lost_majority() -> None:
+def test_a_membership_plan_reports_that_a_majority_of_members_is_lost() -> None:
     cluster = with_single_copies()
     cluster.begin(1, MembershipChange("leave", "n5"))
     for number in (3, 4):
@@ -185,7 +185,7 @@ def test_without_a_majority_commands_give_advice_immediately() -> None:
         assert cluster.world.now_ms - began_ms <= CONNECTING_MS + 100
 
 
-def test_force_and_status_advise_resetting_n_until_writes_succeed_again() -> None:
+def test_force_and_status_advise_resetting_the_replica_count_while_writes_fail() -> None:
     cluster = two_nodes_with_one_lost()
     forced = cluster.call(lambda reply: cluster.nodes[1].force(["n2"], reply))
     assert isinstance(forced, Admin)

@@ -24,13 +24,13 @@ from quorate.base.ports import OpenReport, Space
 EVERY_OFFSET = bool(os.environ.get("QUORATE_EVERY_OFFSET"))
 
 
-MEMORY = Path("/dev/shm")
+RAM_DISK = Path("/dev/shm")
 
 
 def ram_folder() -> Iterator[Path]:
     """Return an empty folder, in memory if possible. These tests open and sync files thousands of times, and do not
     depend on real durability."""
-    with tempfile.TemporaryDirectory(dir=MEMORY if os.access(MEMORY, os.W_OK) else None) as folder:
+    with tempfile.TemporaryDirectory(dir=RAM_DISK if os.access(RAM_DISK, os.W_OK) else None) as folder:
         yield Path(folder)
 
 
@@ -154,7 +154,7 @@ def _is_whole(engine: RocksDbEngine, space: Space) -> bool:
 
 
 def check(path: Path, what: str) -> str:
-    """Fails if the store lacks writes without reporting it. Returns the outcome."""
+    """Fail if the store at `path` lacks writes without reporting it. Returns the outcome of opening it."""
     outcome, report, _ = open_and_read(path)
     assert report is None or not report.fresh or report.may_have_lost_writes, f"{what}: not taken for a new store"
     if outcome == "missing":

@@ -40,7 +40,7 @@ def ring_messages_of(members: Container[int]) -> Rule:
 
 
 class SlowLinks(RedisCluster):
-    """Messages on the links in `held` wait there."""
+    """A cluster that holds back the messages on the links in `held` until the test releases them."""
 
     def __init__(self, conflicts: str) -> None:
         self.held: dict[tuple[int, int], list[PeerMessage]] = {}

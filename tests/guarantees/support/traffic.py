@@ -35,13 +35,13 @@ class SlowNetwork(MembershipCluster):
     def __init__(self, size: int, seed: int = 1) -> None:
         self._delays = random.Random(f"delays {seed}")
         self._arrivals: dict[tuple[int, int], float] = {}
-        self.slow = False
+        self.delays_enabled = False
         super().__init__(size, defaults=msgspec.structs.replace(default_properties(size), strict=True))
-        self.slow = True
+        self.delays_enabled = True
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         now_ms = self.world.now_ms
-        delay_ms = DELAY_MAX_MS ** self._delays.random() if self.slow else 1.0
+        delay_ms = DELAY_MAX_MS ** self._delays.random() if self.delays_enabled else 1.0
         arrival_ms = max(now_ms + delay_ms, self._arrivals.get((sender, target), 0.0))
         self._arrivals[sender, target] = arrival_ms
         self.delay_ms = {sender: arrival_ms - now_ms}
@@ -58,6 +58,7 @@ class Traffic:
         """Value → key."""
         self.failures: list[Failure] = []
         self.answered = 0
+        """The number of requests that were answered."""
         self._replaced_by: dict[bytes, list[bytes]] = {}
         """Maps a value to the values of the writes that had seen it, except refused writes."""
         self._newest: dict[bytes, dict[bytes, bool]] = {}
@@ -66,6 +67,7 @@ class Traffic:
         self._written = 0
         self._stopped = False
         self.pending = 0
+        """The number of requests that have no reply yet."""
         for _ in range(clients):
             cluster.world.at(self._random.random() * THINK_MS, self._turn)
 
@@ -80,7 +82,9 @@ class Traffic:
         key = self._random.choice(self.keys)
         request = GetRequest(BUCKET, key, 2, TIMEOUT_MS)
         before = list(self._newest.get(key, {}))
-        self._ask(lambda node, reply: node.get(request, reply), lambda result: self._on_read(key, before, result))
+        self._send_request(
+            lambda node, reply: node.get(request, reply), lambda result: self._on_read(key, before, result)
+        )
 
     def _on_read(self, key: bytes, before: list[bytes], result: GetResult | Failure) -> None:
         """Check a read, then write. `before` has the values that were acknowledged, and not replaced, when it began."""
@@ -97,7 +101,7 @@ class Traffic:
         for replaced in seen:
             self._replaced_by.setdefault(replaced, []).append(value)
         request = PutRequest(BUCKET, key, value, context=result.context, w=2, timeout_ms=TIMEOUT_MS)
-        self._ask(
+        self._send_request(
             lambda node, reply: node.put(request, reply), lambda answer: self._on_written(key, value, seen, answer)
         )
 
@@ -118,7 +122,7 @@ class Traffic:
     def _think(self) -> None:
         self.cluster.world.at(THINK_MS * (0.5 + self._random.random()), self._turn)
 
-    def _ask(self, start: Callable[[Any, Callable[[Any], None]], None], done: Callable[[Any], None]) -> None:
+    def _send_request(self, start: Callable[[Any, Callable[[Any], None]], None], done: Callable[[Any], None]) -> None:
         """Send a request through any running, connected node. If that node dies, the outcome is unknown."""
         cluster = self.cluster
         running = [number for number in cluster.running() if cluster.introduced(number)]

@@ -60,7 +60,9 @@ def pages(cluster: TransactionCluster, node: int, number: int, bucket: str = "b"
             return
 
 
-def values(cluster: TransactionCluster, node: int, number: int = 0, bucket: str = "b") -> dict[bytes, bytes]:
+def read_snapshot_values(
+    cluster: TransactionCluster, node: int, number: int = 0, bucket: str = "b"
+) -> dict[bytes, bytes]:
     number = number or open_snapshot(cluster, node, bucket)
     rows = [row for page in pages(cluster, node, number, bucket) for row in page]
     assert cluster.client(node).call("KV.SNAPSHOT", bucket, "CLOSE", number) == b"OK"
@@ -82,7 +84,7 @@ class Bank:
         self._cluster = cluster
         self._random = Random(seed)
         self._moves = 0
-        self.commits = 0
+        self.commit_count = 0
         self.errors: list[bytes] = []
         words = [word for name in [*ACCOUNTS, "b:moving0"] for word in (name, 100)]
         assert cluster.client(nodes[0]).call("MSET", *words) == b"OK"
@@ -104,7 +106,7 @@ class Bank:
             return
         reply = client.reply()
         if reply == b"OK" or isinstance(reply, list):
-            self.commits += 1
+            self.commit_count += 1
         else:
             self.errors.append(reply)
         self._send(client, moves)
@@ -118,9 +120,9 @@ def test_an_export_under_transfer_load_has_the_exact_total_and_no_client_fails(s
     bank, seen = Bank(cluster, [1, 2, 3], size + slow), []
     for turn in range(6):
         cluster.world.run(30)
-        seen.append(values(cluster, 1 + turn % size))
+        seen.append(read_snapshot_values(cluster, 1 + turn % size))
         assert sum(map(int, seen[-1].values())) == 2_500 and len(seen[-1]) == 25
-    assert seen[0] != seen[-1] and bank.commits > 20 and not bank.errors
+    assert seen[0] != seen[-1] and bank.commit_count > 20 and not bank.errors
 
 
 @pytest.mark.slow
@@ -135,7 +137,7 @@ def test_an_export_has_the_exact_total_if_one_member_takes_its_snapshot_late() -
             transmit(one, other, message)
 
     cluster.transmit = late
-    assert {sum(map(int, values(cluster, 1).values())) for _ in range(3)} == {2_500} and not bank.errors
+    assert {sum(map(int, read_snapshot_values(cluster, 1).values())) for _ in range(3)} == {2_500} and not bank.errors
 
 
 def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
@@ -150,18 +152,22 @@ def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
         cluster.client(3).multi([("DECRBY", ACCOUNTS[len(taken)], 7), ("INCRBY", ACCOUNTS[0], 7)])
         cluster.world.run(700)
     cluster.world.run(5_000)
-    assert len(taken) > 1 and {sum(map(int, values(cluster, 2, one).values())) for one in taken} == {2_400}
+    assert len(taken) > 1 and {sum(map(int, read_snapshot_values(cluster, 2, one).values())) for one in taken} == {
+        2_400
+    }
 
 
 @pytest.mark.parametrize("action, moved", [(COMMIT, 0), (APPLY, 3)])
-def test_an_export_resolves_a_dead_coordinators_intents_from_the_primary_key(action: int, moved: int) -> None:
+def test_an_export_resolves_a_dead_coordinators_pending_writes_from_the_transactions_primary_key(
+    action: int, moved: int
+) -> None:
     """The transaction's primary key is in another bucket than the intent."""
     cluster = pair()
     cluster.interrupt(1, action)
     number = open_snapshot(cluster, 2, "c")
     assert any(pending.intent for pending in cluster.pending())
     cluster.world.run(25_000)
-    assert values(cluster, 2, number, "c") == {b"y": b"%d" % (100 + moved)}
+    assert read_snapshot_values(cluster, 2, number, "c") == {b"y": b"%d" % (100 + moved)}
 
 
 @pytest.mark.extended
@@ -169,7 +175,7 @@ def test_an_export_applies_a_committed_intent_to_a_paged_collection() -> None:
     cluster = pair()
     cluster.client(1).call("SADD", "b:paged", *range(3_000))
     cluster.interrupt(1, APPLY, [("SET", "b:a", 1), ("SREM", "b:paged", 7)])
-    found = values(cluster, 2)
+    found = read_snapshot_values(cluster, 2)
     assert any(pending.intent for pending in cluster.pending())
     assert found[b"a"] == b"1" and found[b"paged"] == cluster.client(2).call("KV.GET", "b:paged")[1][0][0]
     assert len(json.loads(found[b"paged"])) == 2_999
@@ -183,7 +189,7 @@ def test_an_export_includes_all_writes_of_a_transaction_that_is_half_applied_at_
     client = cluster.client(2)
     client.send(["KV.SNAPSHOT", "b", "OPEN"])
     cluster.run_until(lambda: all(node.storage.registers.frozen for node in cluster.nodes.values()))
-    assert values(cluster, 2, client.reply()) == {b"x": b"97", b"y": b"103"}
+    assert read_snapshot_values(cluster, 2, client.reply()) == {b"x": b"97", b"y": b"103"}
     assert not any(node.backup_pause.holds for node in cluster.nodes.values())
 
 
@@ -201,7 +207,7 @@ def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replic
     number = open_snapshot(cluster, node)
     before = {key: found[0][0] for page in pages(cluster, node, number) for key, found in page}
     cluster.kill(alone)
-    assert values(cluster, node, number) == before == {b"x": b"97", b"y": b"103"}
+    assert read_snapshot_values(cluster, node, number) == before == {b"x": b"97", b"y": b"103"}
 
 
 def test_an_export_snapshot_is_refused_if_a_member_can_still_commit_transactions() -> None:
@@ -214,7 +220,7 @@ def test_an_export_snapshot_is_refused_if_a_member_can_still_commit_transactions
     cluster.client(3).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
     assert "could not be paused" in str(client.reply())
     cluster.world.run(1_000)
-    assert values(cluster, 2) == {b"x": b"97", b"y": b"103"}
+    assert read_snapshot_values(cluster, 2) == {b"x": b"97", b"y": b"103"}
 
 
 def test_an_export_snapshot_needs_a_majority_and_works_only_for_its_own_bucket() -> None:
@@ -222,7 +228,7 @@ def test_an_export_snapshot_needs_a_majority_and_works_only_for_its_own_bucket()
     number = open_snapshot(cluster, 1)
     assert "no such snapshot" in str(cluster.client(1).call("KV.SNAPSHOT", "c", "READ", number))
     cluster.kill(2)
-    assert values(cluster, 1) == {b"x": b"100", b"y": b"100"}
+    assert read_snapshot_values(cluster, 1) == {b"x": b"100", b"y": b"100"}
     cluster.kill(3)
     cluster.world.run(100)
     for words in (["READ", number], ["OPEN"]):
@@ -257,7 +263,7 @@ def test_export_snapshots_are_limited_in_number_and_expire_when_unread() -> None
         next(pages(cluster, 1, read))
         cluster.world.run(SNAPSHOT_LEASE_MS / 2)
     assert "no such snapshot" in str(cluster.client(2).call("KV.SNAPSHOT", "c", "READ", others[0]))
-    assert values(cluster, 3) == values(cluster, 1, read)
+    assert read_snapshot_values(cluster, 3) == read_snapshot_values(cluster, 1, read)
 
 
 @pytest.mark.slow
@@ -287,7 +293,7 @@ def test_exported_values_equal_those_of_a_get_at_the_snapshot() -> None:
     assert len(json.loads(part[0])) == part[3] == 3_000
 
 
-def test_export_snapshots_do_not_renew_the_transaction_pause_of_a_dead_backup() -> None:
+def test_an_export_does_not_keep_transactions_paused_for_a_backup_that_has_died() -> None:
     cluster = pair()
     for node in cluster.nodes.values():
         cluster.call(node.backup_pause.drain)
@@ -298,7 +304,7 @@ def test_export_snapshots_do_not_renew_the_transaction_pause_of_a_dead_backup() 
     assert all(node.backup_pause.lapsed and not node.backup_pause.holds for node in cluster.nodes.values())
 
 
-def test_the_end_of_a_backup_does_not_end_the_transaction_pause_of_an_export() -> None:
+def test_transactions_stay_paused_for_an_export_when_a_concurrent_backup_ends() -> None:
     cluster = pair()
     client, pause = cluster.client(1), cluster.nodes[2].backup_pause
     client.send(["KV.SNAPSHOT", "b", "OPEN"])
@@ -335,7 +341,7 @@ def test_exports_of_one_bucket_leave_snapshot_slots_for_other_buckets() -> None:
         open_snapshot(cluster, 1 + place % 2)
     cluster.world.run(1_000)
     assert "too many" in str(cluster.client(3).call("KV.SNAPSHOT", "b", "OPEN"))
-    assert values(cluster, 3, bucket="c") == {b"y": b"100"}
+    assert read_snapshot_values(cluster, 3, bucket="c") == {b"y": b"100"}
 
 
 def test_a_node_with_a_full_disk_releases_old_snapshots_and_still_serves_new_exports() -> None:
@@ -347,7 +353,7 @@ def test_a_node_with_a_full_disk_releases_old_snapshots_and_still_serves_new_exp
     later = open_snapshot(cluster, 2)
     cluster.world.run(BACKUP_PAUSE_LEASE_MS)
     assert "too few replicas" in str(cluster.client(1).call("KV.SNAPSHOT", "b", "READ", number))
-    assert values(cluster, 2, later) == {b"x": b"100", b"y": b"100"}
+    assert read_snapshot_values(cluster, 2, later) == {b"x": b"100", b"y": b"100"}
 
 
 def test_a_key_whose_ttl_is_extended_after_the_snapshot_is_exported() -> None:
@@ -365,7 +371,7 @@ def test_a_key_whose_ttl_is_extended_after_the_snapshot_is_exported() -> None:
     client.send(["KV.SNAPSHOT", "b", "OPEN"])
     cluster.world.run(100)
     assert cluster.client(2).call("PERSIST", "b:x") == 1
-    assert values(cluster, 1, client.reply()).keys() == {b"x", b"y"}
+    assert read_snapshot_values(cluster, 1, client.reply()).keys() == {b"x", b"y"}
 
 
 def test_all_exported_parts_of_a_collection_come_from_one_version_even_if_a_replica_dies() -> None:

@@ -33,15 +33,15 @@ class TransferScenario:
         self.cluster, self.table = simulation.cluster, simulation.load.table
         self.cluster.options = replace(self.cluster.options, sync_transactions=sync_transactions)
         simulation.boot()
-        self.primary, self.other = next(
+        self.primary_key, self.other_key = next(
             (one, other)
             for one in [f"ledger:a{number}" for number in range(50)]
             for other in [f"ledger:b{number}" for number in range(50)]
             if not self.replicas(one) & self.replicas(other)
         )
-        (self.coordinator,) = {*self.cluster.machines} - self.replicas(self.primary) - self.replicas(self.other)
-        self.transfer: list[Words] = [("DECR", self.primary), ("INCR", self.other)]
-        for key in (self.primary, self.other):
+        (self.coordinator,) = {*self.cluster.machines} - self.replicas(self.primary_key) - self.replicas(self.other_key)
+        self.transfer_commands: list[Words] = [("DECR", self.primary_key), ("INCR", self.other_key)]
+        for key in (self.primary_key, self.other_key):
             self.ask(lambda key=key: self.table.command("SET", key, "0"))
         simulation.wait(lambda: not leftovers(self.cluster), "the first marks stay")
         for machine in self.cluster.machines.values():
@@ -74,7 +74,7 @@ class TransferScenario:
         self.simulation.loop.run_until(self.simulation.loop.now_us + 1000 * duration_ms)
 
     def values(self) -> list[int]:
-        return [int(value) for value in self.ask(lambda: self.table.command("MGET", self.primary, self.other))]
+        return [int(value) for value in self.ask(lambda: self.table.command("MGET", self.primary_key, self.other_key))]
 
     def transfer_until(self, action: int) -> Callable[[], None]:
         """Run the transfer up to this step. Returns a function that sends the step. Later transactions are not held."""
@@ -89,7 +89,7 @@ class TransferScenario:
 
         parts = {name: getattr(coordinator, name) for name in ("view", "ports", "peers", "storage")}
         node.transactions()._node = SimpleNamespace(put=put, **parts)
-        self.answers = self.send(self.table.multi(self.transfer))
+        self.answers = self.send(self.table.multi(self.transfer_commands))
         self.simulation.wait(lambda: bool(kept), "the step is never sent")
         return kept[0]
 
@@ -145,15 +145,15 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
 def test_the_last_transaction_of_a_series_survives_a_power_failure_completely(then: str) -> None:
     story = TransferScenario()
     for _ in range(3):
-        story.ask(lambda: story.table.multi(story.transfer))
+        story.ask(lambda: story.table.multi(story.transfer_commands))
     story.pass_ms(100)
-    losing = story.replicas(story.other)
+    losing = story.replicas(story.other_key)
     if then == "the mark is due":
         story.stall_syncs(losing)
         story.pass_ms(FORGET_AFTER_MS + 2_000)
     elif then != "nothing":
         third = next(key for number in range(500) if not story.replicas(key := f"ledger:c{number}") & losing)
-        story.ask(lambda: story.table.multi([("SET", story.primary, "-3"), ("INCR", third)]))
+        story.ask(lambda: story.table.multi([("SET", story.primary_key, "-3"), ("INCR", third)]))
     story.black_out(losing, {*story.cluster.machines} - losing)
     assert story.values() == [-3, 3]
 
@@ -162,11 +162,11 @@ def test_the_last_transaction_of_a_series_survives_a_power_failure_completely(th
 def test_a_late_commit_fails_although_the_abort_was_not_synced_before_a_power_failure() -> None:
     story = TransferScenario()
     send_commit = story.transfer_until(COMMIT)
-    reader = min(story.replicas(story.other))
-    story.ask(lambda: story.table.command("SET", story.primary, "0"), reader)
-    story.ask(lambda: story.table.command("INCRBY", story.other, "0"), reader)  # This write discards the intent.
-    story.black_out(story.replicas(story.primary))
-    story.ask(lambda: story.table.command("GET", story.primary), reader)
+    reader = min(story.replicas(story.other_key))
+    story.ask(lambda: story.table.command("SET", story.primary_key, "0"), reader)
+    story.ask(lambda: story.table.command("INCRBY", story.other_key, "0"), reader)  # This write discards the intent.
+    story.black_out(story.replicas(story.primary_key))
+    story.ask(lambda: story.table.command("GET", story.primary_key), reader)
     send_commit()
     story.pass_ms(1_000)
     assert story.values() in ([0, 0], [-1, 1])
@@ -175,11 +175,11 @@ def test_a_late_commit_fails_although_the_abort_was_not_synced_before_a_power_fa
 @pytest.mark.slow
 def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failure() -> None:
     story = TransferScenario()
-    story.transfer = [("GET", story.other), ("INCR", story.primary)]
+    story.transfer_commands = [("GET", story.other_key), ("INCR", story.primary_key)]
     send_commit = story.transfer_until(COMMIT)
-    story.black_out(story.replicas(story.other))
-    opposite: list[Words] = [("GET", story.primary), ("INCR", story.other)]
-    assert story.ask(lambda: story.table.multi(opposite), min(story.replicas(story.other))) == ["0", 1]
+    story.black_out(story.replicas(story.other_key))
+    opposite: list[Words] = [("GET", story.primary_key), ("INCR", story.other_key)]
+    assert story.ask(lambda: story.table.multi(opposite), min(story.replicas(story.other_key))) == ["0", 1]
     send_commit()
     assert story.reply(story.answers).value == ["1", 1]  # In no serial order would both read 0.
 
@@ -187,22 +187,22 @@ def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failur
 @pytest.mark.extended
 def test_a_replica_that_missed_a_commit_syncs_it_to_disk_when_it_catches_up() -> None:
     story = TransferScenario()
-    first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary)).write_replicas
+    first, *_, last = story.cluster.rings.newest.placement(story.locate(story.primary_key)).write_replicas
     story.cluster.kill(last)
     story.transfer_until(APPLY)
     story.cluster.start(last)
     story.simulation.wait(lambda: story.cluster.machines[first].node.peers.connected(last), "")
-    story.ask(lambda: story.table.command("INCRBY", story.primary, "0"), first)
+    story.ask(lambda: story.table.command("INCRBY", story.primary_key, "0"), first)
     story.pass_ms(int(2 * CHECKPOINT_MS) + 50)  # One checkpoint syncs the entry, and the next one applies it.
-    assert (pending_in(story.synced(last, story.primary)) or Pending()).commit_records
+    assert (pending_in(story.synced(last, story.primary_key)) or Pending()).commit_records
 
 
 def test_single_key_writes_wait_for_no_disk_sync() -> None:
     story = TransferScenario()
-    story.ask(lambda: story.table.multi(story.transfer))
+    story.ask(lambda: story.table.multi(story.transfer_commands))
     story.pass_ms(100)  # The commit record is still there.
     story.stall_syncs()
-    for key in (story.primary, story.other):
+    for key in (story.primary_key, story.other_key):
         assert story.succeeds(story.table.command("INCR", key))
         assert story.succeeds(story.table.multi([("GET", key), ("INCR", key)]))
     assert story.values() == [1, 3]
@@ -213,4 +213,4 @@ def test_single_key_writes_wait_for_no_disk_sync() -> None:
 def test_the_sync_transactions_setting_can_turn_transaction_syncs_off(sync_transactions: bool) -> None:
     story = TransferScenario(sync_transactions)
     story.stall_syncs()
-    assert story.succeeds(story.table.multi(story.transfer)) != sync_transactions
+    assert story.succeeds(story.table.multi(story.transfer_commands)) != sync_transactions

@@ -130,7 +130,7 @@ def test_moving_a_counter_does_not_remove_a_rewritten_string_that_it_has_not_rea
     assert [seen.includes(versions, Sibling(actor, 2, 20, b"5")) for actor in (1, 2)] == [True, False]
 
 
-def test_the_largest_context_with_siblings_fits_into_a_token() -> None:
+def test_the_largest_context_that_lists_siblings_fits_into_a_context_token() -> None:
     clock = {COUNT_MAX - number: COUNT_MAX for number in range(CONTEXT_ENTRIES_MAX)}
     ended = tuple(COUNT_MAX - number for number in range(ENDED_MAX))
     context = Context(clock, COUNT_MAX, COUNT_MAX, ended, shown=tuple(clock)[1:])
@@ -142,7 +142,7 @@ def test_the_context_of_a_conflicts_none_key_has_no_list_of_siblings() -> None:
     assert result_of(record, storage_key(0, b"b", b"k"), 0, True).context.shown is None
 
 
-def test_the_context_of_an_element_write_does_not_cover_an_unseen_second_round() -> None:
+def test_the_context_of_a_collection_write_does_not_cover_the_unseen_second_round_of_another_write() -> None:
     record = Record({1: 1, 2: 1}, [Sibling(1, 1, 10, b"5")])
     second_round = Record({1: 1, 2: 2}, [Sibling(2, 2, 20, b"slow")])
     assert without_unseen_rounds(second_round, written_context(record, 0)).clock == {1: 1}
@@ -276,7 +276,7 @@ def _written_during(change: MembershipChange, seed: int) -> SlowNetwork:
 
 
 @pytest.mark.extended
-def test_forty_writers_that_carry_contexts_leave_no_more_siblings_than_writers() -> None:
+def test_forty_writers_that_use_contexts_leave_at_most_forty_siblings() -> None:
     cluster = SmallCluster()
     contexts = [EMPTY_CONTEXT] * 40
     for round_number in range(5):
@@ -304,7 +304,7 @@ def test_writers_with_empty_contexts_hit_the_sibling_limit_with_a_helpful_error(
 
 
 @pytest.mark.extended
-def test_the_sibling_limit_never_stops_repair() -> None:
+def test_repair_merges_records_even_above_the_sibling_limit() -> None:
     cluster = SmallCluster()
     configure(cluster, w="1", r="1")
     cluster.world.run(20)

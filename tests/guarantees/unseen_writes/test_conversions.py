@@ -38,13 +38,13 @@ REWRITES = {
 }
 
 
-def call(cluster: RedisCluster, lines: str, node: int = 0, key: int = 0):
+def run_commands(cluster: RedisCluster, lines: str, node: int = 0, key: int = 0):
     return cluster.call(node or cluster.first, on_numbered_key(key, lines))
 
 
 def context_after(cluster: RedisCluster, lines: str, key: int = 0) -> str:
-    assert not isinstance(call(cluster, lines, key=key), Exception)
-    return call(cluster, "KV.GET @", key=key)[0].decode()
+    assert not isinstance(run_commands(cluster, lines, key=key), Exception)
+    return run_commands(cluster, "KV.GET @", key=key)[0].decode()
 
 
 def context_before_register(cluster: RedisCluster, conflicts: str, before: str, after: str) -> str:
@@ -52,7 +52,7 @@ def context_before_register(cluster: RedisCluster, conflicts: str, before: str, 
     back."""
     context = context_after(cluster, before)
     convert(cluster, "none")
-    call(cluster, after)
+    run_commands(cluster, after)
     convert(cluster, conflicts)
     return context
 
@@ -60,7 +60,7 @@ def context_before_register(cluster: RedisCluster, conflicts: str, before: str, 
 def at_lone_fallback(cluster: RedisCluster, write: str):
     cluster.part(cluster.fallback)
     cluster.world.run(3_000)
-    reply = call(cluster, write, cluster.fallback)
+    reply = run_commands(cluster, write, cluster.fallback)
     cluster.heal()
     cluster.world.run(5_000)
     return reply
@@ -73,14 +73,14 @@ def contexts_of_all_kinds(cluster: RedisCluster) -> list[str]:
 
 def rewrite_all_kinds(cluster: RedisCluster, only_last_command: bool = False) -> None:
     for key, (_, after, _) in enumerate(REWRITES.values()):
-        call(cluster, after.split("; ")[-1] if only_last_command else after, key=key)
+        run_commands(cluster, after.split("; ")[-1] if only_last_command else after, key=key)
 
 
 def assert_all_refused(cluster: RedisCluster, write: str, contexts: list[str], but: str = "") -> None:
     for key, (kind, (_, _, read)) in enumerate(REWRITES.items()):
         before = agreed_reply(cluster, read, key)
         for node in cluster.nodes if kind != but else ():
-            assert str(call(cluster, write.format(contexts[key]), node, key)).startswith("ERR"), kind
+            assert str(run_commands(cluster, write.format(contexts[key]), node, key)).startswith("ERR"), kind
         assert agreed_reply(cluster, read, key) == before, kind
 
 
@@ -95,7 +95,7 @@ def test_a_context_from_a_conflicts_none_bucket_is_refused_once_the_key_has_chan
         assert_all_refused(cluster, write, contexts)
     for key, kind in enumerate(REWRITES):
         fresh = context_after(cluster, "EXISTS @", key)
-        assert call(cluster, f"KV.DEL @ CTX {fresh}; EXISTS @", key=key) == 0, kind
+        assert run_commands(cluster, f"KV.DEL @ CTX {fresh}; EXISTS @", key=key) == 0, kind
 
 
 @pytest.mark.extended
@@ -112,7 +112,7 @@ def test_a_context_from_a_conflicts_none_bucket_still_applies_to_an_unchanged_ke
     contexts = contexts_of_all_kinds(cluster)
     convert(cluster, conflicts)
     for key, kind in enumerate(REWRITES):
-        call(cluster, f"KV.DEL @ CTX {contexts[key]}", cluster.fallback, key)
+        run_commands(cluster, f"KV.DEL @ CTX {contexts[key]}", cluster.fallback, key)
         assert agreed_reply(cluster, "EXISTS @", key) == 0, kind
 
 
@@ -120,7 +120,7 @@ def test_a_context_from_a_conflicts_none_bucket_still_applies_to_an_unchanged_ke
 def test_a_fallback_refuses_a_context_from_a_conflicts_none_bucket(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none w=2")
     context = context_after(cluster, "INCRBY @ 5")
-    call(cluster, "DEL @; INCRBY @ 3")
+    run_commands(cluster, "DEL @; INCRBY @ 3")
     convert(cluster, conflicts)
     assert str(at_lone_fallback(cluster, f"KV.PUT @ 0 CTX {context} W 1")).startswith("ERR")
     assert agreed_reply(cluster, "GET @") == b"3"
@@ -167,7 +167,7 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_conversion(co
     cluster.come_back(cluster.second)
     cluster.run_until(lambda: cluster.nodes[cluster.second].view.serves, "it serves", step_ms=1)
     assert cluster.bodies(b"{k}0")[cluster.second - 1] is None
-    assert isinstance(call(cluster, f"KV.PUT @ 5 CTX {context}", cluster.second), Exception)
+    assert isinstance(run_commands(cluster, f"KV.PUT @ 5 CTX {context}", cluster.second), Exception)
     cluster.world.run(20_000)
     assert agreed_reply(cluster, "GET @") == b"8"
 
@@ -175,7 +175,7 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_conversion(co
 def test_converting_another_bucket_to_conflicts_none_does_not_make_a_fallback_refuse_contexts() -> None:
     cluster = tagged_cluster()
     context = context_after(cluster, "INCRBY @ 5")
-    call(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
+    run_commands(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
     assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
     assert agreed_reply(cluster, "GET @") == b"3"
 
@@ -184,11 +184,11 @@ def test_converting_another_bucket_to_conflicts_none_does_not_make_a_fallback_re
 @always_writable
 def test_a_fallback_accepts_a_context_that_was_read_long_after_a_bucket_conversion(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
-    call(cluster, "INCRBY @ 5")
+    run_commands(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)
     cluster.world.run(CLOCK_SKEW_MAX_MS + 1_000)
     context = context_after(cluster, "DEL @; INCRBY @ 20")
-    call(cluster, "INCRBY @ 3")
+    run_commands(cluster, "INCRBY @ 3")
     assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
     assert agreed_reply(cluster, "GET @") == b"3"
 
@@ -200,13 +200,13 @@ def test_a_counter_reset_is_exact_after_the_bucket_was_converted_to_conflicts_no
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_after(cluster, add.format(1))
-    call(cluster, f"{add.format(20)}; KV.DEL @ CTX {context}; {add.format(300)}")
+    run_commands(cluster, f"{add.format(20)}; KV.DEL @ CTX {context}; {add.format(300)}")
     convert(cluster, "none")
-    call(cluster, f"{add.format(4_000)}; {add.format(50_000)}")
+    run_commands(cluster, f"{add.format(4_000)}; {add.format(50_000)}")
     convert(cluster, conflicts)
     assert agreed_reply(cluster, read) == b"54320"
     context = context_after(cluster, "EXISTS @")
-    call(cluster, f"{add.format(600_000)}; KV.DEL @ CTX {context}")
+    run_commands(cluster, f"{add.format(600_000)}; KV.DEL @ CTX {context}")
     assert agreed_reply(cluster, read) == b"600000"
 
 
@@ -218,16 +218,16 @@ def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     first = context_after(cluster, "HINCRBY @ n 1000")
-    call(cluster, f"HINCRBY @ n 20; KV.DEL @ CTX {first}")
+    run_commands(cluster, f"HINCRBY @ n 20; KV.DEL @ CTX {first}")
     second = context_after(cluster, "EXISTS @")
-    call(cluster, add_members_command("HSET", "f", members + 1))
+    run_commands(cluster, add_members_command("HSET", "f", members + 1))
     convert(cluster, "none")
-    call(cluster, "HSET @ other 1")
+    run_commands(cluster, "HSET @ other 1")
     convert(cluster, conflicts)
     if repeats_reset:
-        call(cluster, f"KV.DEL @ CTX {first}")
+        run_commands(cluster, f"KV.DEL @ CTX {first}")
     else:
-        assert not isinstance(call(cluster, f"HINCRBY @ n 3; KV.DEL @ CTX {second}"), Exception)
+        assert not isinstance(run_commands(cluster, f"HINCRBY @ n 3; KV.DEL @ CTX {second}"), Exception)
     assert agreed_reply(cluster, "HGET @ n") == (b"20" if repeats_reset else b"3")
 
 
@@ -237,7 +237,7 @@ def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     context = context_after(cluster, "INCRBY @ 5")
     convert(cluster, conflicts)
-    call(cluster, f"INCRBY @ 3; KV.DEL @ CTX {context}")
+    run_commands(cluster, f"INCRBY @ 3; KV.DEL @ CTX {context}")
     assert agreed_reply(cluster, "GET @") == b"3"
 
 
@@ -245,7 +245,7 @@ def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
 def test_an_old_context_does_not_delete_a_hyperloglog_that_was_renamed_onto_its_key(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     context = context_after(cluster, "PFADD @ a b")
-    assert not isinstance(call(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
+    assert not isinstance(run_commands(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
     assert agreed_reply(cluster, "PFCOUNT @") == 1
 
 

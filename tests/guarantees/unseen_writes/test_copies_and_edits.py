@@ -28,7 +28,7 @@ def with_slow_link(*properties: str) -> RedisCluster:
     return cluster
 
 
-def fields(count: int) -> str:
+def hset_command(count: int) -> str:
     return "HSET @a n 10" + "".join(f" f{number} x" for number in range(count - 1))
 
 
@@ -57,7 +57,7 @@ def outcomes(cluster: RedisCluster, creation: str, other: str, read: str) -> set
         ("SET @a ann; SET @b bob", "GET @", b"ann", b"bob"),
         ("SET @a ann; SADD @b bob", "TYPE @", b"string", b"set"),
         ("PFADD @a ann; PFADD @b bob eve", "PFCOUNT @", 1, 2),
-        (fields(300) + "; HSET @b card bob", "HLEN @", 300, 1),
+        (hset_command(300) + "; HSET @b card bob", "HLEN @", 300, 1),
     ],
     ids=["hashes", "strings", "two types", "sketches", "long"],
 )
@@ -73,14 +73,17 @@ def test_only_one_of_two_concurrent_copy_commands_to_the_same_key_succeeds(
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 300])
 def test_a_copy_command_keeps_a_concurrent_increment(count: int) -> None:
-    assert outcomes(tagged_cluster(), fields(count), "HINCRBY @ n 5", "HGET @ n") == {(1, 15, b"15"), (0, 5, b"5")}
+    assert outcomes(tagged_cluster(), hset_command(count), "HINCRBY @ n 5", "HGET @ n") == {
+        (1, 15, b"15"),
+        (0, 5, b"5"),
+    }
 
 
 @pytest.mark.extended
 @always_writable
 @pytest.mark.parametrize(
     "creation",
-    ["SET @a x", "SET @a x EX 9; SET @ old; DEL @", fields(1), fields(300)],
+    ["SET @a x", "SET @a x EX 9; SET @ old; DEL @", hset_command(1), hset_command(300)],
     ids=["string", "after a delete", "hash", "long"],
 )
 def test_a_concurrent_put_at_another_replica_wins_over_a_copy_command(conflicts: str, creation: str) -> None:
@@ -92,7 +95,7 @@ def test_a_concurrent_put_at_another_replica_wins_over_a_copy_command(conflicts:
 @always_writable
 def test_a_concurrent_put_at_another_replica_wins_over_a_large_copy_command(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
-    cluster.call(cluster.first, on_numbered_key(0, fields(1_100)))
+    cluster.call(cluster.first, on_numbered_key(0, hset_command(1_100)))
     for number in range(56, 72):
         copy = (0, cluster.first, on_numbered_key(0, "COPY @a ") + on_numbered_key(number, "@"))
         replies.add(race(cluster, copy, (number, cluster.second, on_numbered_key(number, "SET @ mine")))[0])
@@ -102,7 +105,7 @@ def test_a_concurrent_put_at_another_replica_wins_over_a_large_copy_command(conf
 
 @pytest.mark.extended
 @always_writable
-@pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(300)], ids=["string", "hash", "long"])
+@pytest.mark.parametrize("creation", ["SET @a x", hset_command(1), hset_command(300)], ids=["string", "hash", "long"])
 def test_a_put_at_a_replica_with_a_slow_clock_wins_over_a_copy_command(conflicts: str, creation: str) -> None:
     cluster = with_slow_link(f"conflicts={conflicts}")
     cluster.ports[cluster.second].skew_ms = -3_000
@@ -114,7 +117,7 @@ def test_a_put_at_a_replica_with_a_slow_clock_wins_over_a_copy_command(conflicts
 @always_writable
 def test_a_concurrent_put_wins_over_a_large_copy_command_at_a_node_with_a_fast_clock(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
-    cluster.call(cluster.first, on_numbered_key(0, fields(1_100)))
+    cluster.call(cluster.first, on_numbered_key(0, hset_command(1_100)))
     cluster.ports[cluster.first].skew_ms = 3_000
     for number in range(56, 80):
         copy = (0, cluster.first, on_numbered_key(0, "COPY @a ") + on_numbered_key(number, "@"))
@@ -128,7 +131,8 @@ def test_a_concurrent_put_wins_over_a_large_copy_command_at_a_node_with_a_fast_c
 def test_concurrent_large_copies_at_two_coordinators_run_one_after_the_other(count: int, delays_ms: range) -> None:
     cluster, found = tagged_cluster(), set()
     cluster.call(
-        cluster.first, on_numbered_key(0, fields(1_100) + "; " + fields(count).replace("@a", "@b").replace(" f", " g"))
+        cluster.first,
+        on_numbered_key(0, hset_command(1_100) + "; " + hset_command(count).replace("@a", "@b").replace(" f", " g")),
     )
     cluster.world.run(500)
     cluster.cut(cluster.first, cluster.second)
@@ -143,7 +147,9 @@ def test_concurrent_large_copies_at_two_coordinators_run_one_after_the_other(cou
 
 
 @always_writable
-@pytest.mark.parametrize("creation", ["SET @a x", fields(1), fields(1_100)], ids=["string", "hash", "large"])
+@pytest.mark.parametrize(
+    "creation", ["SET @a x", hset_command(1), hset_command(1_100)], ids=["string", "hash", "large"]
+)
 def test_a_copied_key_survives_an_earlier_delete_at_a_node_with_a_fast_clock(conflicts: str, creation: str) -> None:
     cluster = with_slow_link(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, creation))

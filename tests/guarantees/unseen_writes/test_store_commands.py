@@ -165,7 +165,9 @@ class StalledStoreCommand:
         ("ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ 0 0", (1, 2, "m=11 n=2")),
     ],
 )
-def test_a_store_command_that_has_lost_its_lock_restarts(conflicts: str, slow: str, other: str, right: object) -> None:
+def test_a_store_command_runs_again_from_the_start_if_it_loses_its_key_lock(
+    conflicts: str, slow: str, other: str, right: object
+) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, SCORES))
     store = StalledStoreCommand(cluster, slow)
@@ -301,7 +303,9 @@ STORES = [
 @pytest.mark.slow
 @pytest.mark.parametrize("ttl_s", [0, 300])
 @pytest.mark.parametrize("lifetime", ["", "; EXPIRE @ 100", "; PERSIST @"])
-def test_storing_into_a_source_gives_the_same_result_as_storing_into_another_key(ttl_s: int, lifetime: str) -> None:
+def test_a_store_command_gives_the_same_result_whether_or_not_its_target_is_also_a_source(
+    ttl_s: int, lifetime: str
+) -> None:
     cluster = tagged_cluster(f"ttl={ttl_s}")
     for number, (creation, _) in enumerate(STORES):
         cluster.call(cluster.first, on_numbered_key(number, creation + lifetime))

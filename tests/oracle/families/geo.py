@@ -9,7 +9,8 @@ from tests.oracle.words import one_of
 
 
 def _near(*centers: float, most: float) -> Any:
-    """Positions differ in their last digits, so that no two members are equally far from a third point."""
+    """Return a placeholder for a coordinate near one of `centers`. Positions differ in their last digits, so that no
+    two members are equally far from a third point."""
     return lambda random: b"%.6f" % max(-most, min(most, random.choice(centers) + random.gauss(0, 1) ** 3))
 
 

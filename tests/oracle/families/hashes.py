@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from tests.oracle.comparisons import (
-    each,
+    elementwise,
     in_any_order,
     pairs_in_any_order,
     same_count_and_types,
@@ -96,10 +96,10 @@ HSETEX key FNX FXX FIELDS 1 field value
 HSETEX key FIELDS 2 field value field
 """
 COMPARED = {
-    "HTTL": each(similar_ttl),
-    "HEXPIRETIME": each(similar_ttl),
-    "HPTTL": each(similar_ttl_ms),
-    "HPEXPIRETIME": each(similar_ttl_ms),
+    "HTTL": elementwise(similar_ttl),
+    "HEXPIRETIME": elementwise(similar_ttl),
+    "HPTTL": elementwise(similar_ttl_ms),
+    "HPEXPIRETIME": elementwise(similar_ttl_ms),
     "HGETALL": pairs_in_any_order,
     "HKEYS": in_any_order,
     "HVALS": in_any_order,

@@ -20,7 +20,7 @@ class Table(StoredFeature):
 
     def store(self, nodes, release):
         nodes.run(release, "user", "set", "tables", "--write", "dynamodb.*", QUORATE_NEW_PASSWORD="a-long-password")
-        with tables(nodes) as dynamodb:
+        with dynamodb_client(nodes) as dynamodb:
             dynamodb.create_table(
                 TableName="orders",
                 BillingMode="PAY_PER_REQUEST",
@@ -33,11 +33,11 @@ class Table(StoredFeature):
             dynamodb.put_item(TableName="orders", Item=ITEM)
 
     def check(self, nodes, node):
-        with tables(nodes, node) as dynamodb:
+        with dynamodb_client(nodes, node) as dynamodb:
             assert dynamodb.get_item(TableName="orders", Key=KEY, ConsistentRead=True)["Item"] == ITEM
 
     def check_changes(self, nodes):
-        with tables(nodes) as dynamodb:
+        with dynamodb_client(nodes) as dynamodb:
             assert dynamodb.delete_item(TableName="orders", Key=KEY, ReturnValues="ALL_OLD")["Attributes"] == ITEM
 
 
@@ -57,7 +57,7 @@ class RetriedUpdates(StoredFeature):
         assert count_visit(nodes, 1, "third", attempt=1) == "3"
 
 
-def tables(nodes: Deployment, node: int = 1):
+def dynamodb_client(nodes: Deployment, node: int = 1):
     """A client of DynamoDB's API. It asks for the access key each time, because a restore changes it."""
     key = nodes.ask("KV.USER", "ACCESSKEY", "tables", node=node)
     client = boto3.client(
@@ -77,7 +77,7 @@ def count_visit(nodes: Deployment, node: int, request_id: str, attempt: int) -> 
     def number(request, **_) -> None:
         request.headers.update({"amz-sdk-invocation-id": request_id, "amz-sdk-request": f"attempt={attempt}"})
 
-    with tables(nodes, node) as dynamodb:
+    with dynamodb_client(nodes, node) as dynamodb:
         dynamodb.meta.events.register("before-send", number)
         reply = dynamodb.update_item(
             TableName="orders",

@@ -18,7 +18,7 @@ DEPLOY = Path(__file__).parents[3] / "deploy"
 PROCESS_SERIES = ("process_", "python_gc_")
 
 
-def facts(**report: Any) -> Facts:
+def make_facts(**report: Any) -> Facts:
     measures = Measures(0.0)
     measures.gets["ok"] = 3
     measures.get_latency.record(1.1, 3)
@@ -65,18 +65,18 @@ def samples(given: Facts) -> dict[tuple[str, tuple[tuple[str, str], ...]], float
     return {(s.name, tuple(sorted(s.labels.items()))): s.value for family in families for s in family.samples}
 
 
-def test_lagging_regions_are_exported() -> None:
+def test_the_lag_of_each_region_is_exported_as_a_metric() -> None:
     us = {"delay_ms": 81.0, "hints": 0, "hints_s": 0.0}
     ap = {"delay_ms": 150.0, "hints": 7, "hints_s": 90.5}
-    found = samples(facts(regions={"us": us, "ap": ap, "sa": {"delay_ms": None, "hints": 0, "hints_s": 0.0}}))
+    found = samples(make_facts(regions={"us": us, "ap": ap, "sa": {"delay_ms": None, "hints": 0, "hints_s": 0.0}}))
     lags = {labels: value for (name, labels), value in found.items() if name == "quorate_region_lag_seconds"}
     assert lags == {(("region", "us"),): 0.081, (("region", "ap"),): 90.5}
     assert found["quorate_region_hints", (("region", "ap"),)] == 7
-    assert b"region" not in Metrics(facts).scrape()[1], "where there is one, no series names it"
+    assert b"region" not in Metrics(make_facts).scrape()[1], "where there is one, no series names it"
 
 
 def test_scraped_values_match_the_nodes_state() -> None:
-    found = samples(facts())
+    found = samples(make_facts())
     assert found["quorate_requests_total", (("kind", "get"), ("result", "ok"))] == 3
     assert found["quorate_requests_total", (("kind", "put"), ("result", "unknown"))] == 0
     assert found["quorate_forwards_total", ()] == 9
@@ -92,12 +92,12 @@ def test_scraped_values_match_the_nodes_state() -> None:
 
 
 def test_a_fenced_node_is_reported_as_down_in_the_metrics() -> None:
-    assert samples(facts())["quorate_up", ()] == 1
-    assert samples(facts(state="fenced"))["quorate_up", ()] == 0
+    assert samples(make_facts())["quorate_up", ()] == 1
+    assert samples(make_facts(state="fenced"))["quorate_up", ()] == 0
 
 
 def test_histograms_are_cumulative_and_end_with_the_total() -> None:
-    found = samples(facts())
+    found = samples(make_facts())
     buckets = [
         (float(dict(labels)["le"]), value)
         for (name, labels), value in found.items()

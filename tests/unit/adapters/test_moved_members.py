@@ -15,13 +15,13 @@ def test_dial_attempts_alternate_between_the_ring_address_and_the_next_seed_addr
     assert SeedAddresses([]).next(1, 1, ()) == ""
 
 
-def test_addresses_of_connected_members_are_skipped() -> None:
+def test_a_node_does_not_dial_seed_addresses_of_members_that_are_already_connected() -> None:
     meeting = SeedAddresses(PLACES)
     assert {meeting.next(1, failures, ("a:1", "c:1")) for failures in (1, 3, 5)} == {"b:1"}
     assert meeting.next(1, 1, PLACES) == ""
 
 
-def test_the_last_seen_address_of_a_member_is_tried_once() -> None:
+def test_a_node_dials_the_last_seen_address_of_a_member_once() -> None:
     meeting = SeedAddresses(PLACES)
     meeting.saw(2, "c:1")
     assert [meeting.next(number, 0, ()) for number in (1, 2, 2)] == ["", "c:1", ""]

@@ -44,7 +44,7 @@ def rows_in(copy: Path) -> dict[Space, int]:
 
 
 @pytest.mark.slow
-def test_copies_under_load_include_all_earlier_writes(engine: RocksDbEngine, tmp_path: Path) -> None:
+def test_database_copies_made_under_load_include_all_earlier_writes(engine: RocksDbEngine, tmp_path: Path) -> None:
     written = 0
     stop, wrote = threading.Event(), threading.Event()
 
@@ -96,7 +96,7 @@ def test_a_log_file_that_is_deleted_during_a_copy_is_still_copied(
 
 
 @pytest.mark.slow
-def test_a_copy_that_lacks_a_table_file_is_repeated(
+def test_a_database_copy_that_lacks_a_table_file_is_made_again(
     engine: RocksDbEngine, tmp_path: Path, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     engine.write([(Space.DATA, bytes(8), b"v")])

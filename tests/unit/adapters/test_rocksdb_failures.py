@@ -132,11 +132,11 @@ class FailingOnce:
 
     def __init__(self, database: Rdict) -> None:
         self._database = database
-        self.tries = 0
+        self.flush_count = 0
 
     def flush_wal(self, sync: bool) -> None:
-        self.tries += 1
-        if self.tries == 1:
+        self.flush_count += 1
+        if self.flush_count == 1:
             raise OSError("IO error: Input/output error: While fsync: 000004.log")
         self._database.flush_wal(sync)
 
@@ -165,7 +165,7 @@ def test_a_sync_failure_is_permanent_and_is_remembered_after_a_restart(
     marker = read_marker(tmp_path / "n1")
     assert marker is not None
     assert marker.state == "failed"
-    assert disk.tries == 1
+    assert disk.flush_count == 1
     del disk
     monkeypatch.undo()
     again = open_engine(tmp_path / "n1", loop)
@@ -193,7 +193,7 @@ def test_a_directory_in_use_is_refused_with_its_path(tmp_path: Path, loop: async
     engine.close()
 
 
-def test_a_path_that_is_a_file_is_refused(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
+def test_the_engine_refuses_to_open_a_path_that_is_a_file(tmp_path: Path, loop: asyncio.AbstractEventLoop) -> None:
     (tmp_path / "n1").write_text("not a directory")
     with pytest.raises(StartupError, match=r"ENOTDIR|EEXIST"):
         open_engine(tmp_path / "n1", loop)

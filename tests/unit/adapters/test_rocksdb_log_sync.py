@@ -19,13 +19,13 @@ class BlockingDisk:
     """A disk whose `flush` signals that it has begun, and then blocks until the test releases it."""
 
     def __init__(self) -> None:
-        self.begun = threading.Semaphore(0)
-        self.allowed = threading.Semaphore(0)
+        self.flush_begun = threading.Semaphore(0)
+        self.flush_allowed = threading.Semaphore(0)
         self.failure: StorageError | None = None
 
     def flush(self) -> None:
-        self.begun.release()
-        self.allowed.acquire()
+        self.flush_begun.release()
+        self.flush_allowed.acquire()
         if self.failure is not None:
             raise self.failure
 
@@ -35,12 +35,12 @@ class LogSyncFixture:
         self.loop = asyncio.new_event_loop()
         self.disk = BlockingDisk()
         self.failures: list[StorageError] = []
-        self.answers: list[tuple[str, StorageError | None]] = []
+        self.sync_results: list[tuple[str, StorageError | None]] = []
         self.syncer = LogSyncer(self.disk.flush, self.failures.append, self.loop.call_soon_threadsafe)
 
     def request(self, name: str, then: Callable[[], None] = lambda: None) -> None:
         def done(failure: StorageError | None) -> None:
-            self.answers.append((name, failure))
+            self.sync_results.append((name, failure))
             then()
 
         self.syncer.request(done)
@@ -48,8 +48,8 @@ class LogSyncFixture:
     def run_until_answered(self, count: int) -> None:
         """Turn the loop, one callback at a time, until `count` requests were answered."""
         timer = self.loop.call_later(20, self.loop.stop)
-        while len(self.answers) < count:
-            assert timer.when() > self.loop.time(), f"only {self.answers} after 20 s"
+        while len(self.sync_results) < count:
+            assert timer.when() > self.loop.time(), f"only {self.sync_results} after 20 s"
             self.loop.run_until_complete(self._turned())
         timer.cancel()
 
@@ -59,60 +59,61 @@ class LogSyncFixture:
 
 @pytest.fixture
 def bench() -> Iterator[LogSyncFixture]:
+    """A log syncer over a disk that blocks until the test releases it."""
     made = LogSyncFixture()
     yield made
     for _ in range(10):
-        made.disk.allowed.release()
+        made.disk.flush_allowed.release()
     made.syncer.stop()
     made.loop.close()
 
 
 def test_sync_requests_made_during_a_sync_share_the_next_one(bench: LogSyncFixture) -> None:
     bench.request("first")
-    assert bench.disk.begun.acquire(timeout=20)
+    assert bench.disk.flush_begun.acquire(timeout=20)
     for name in "abcdef":
         bench.request(name)
-    bench.disk.allowed.release()
-    assert bench.disk.begun.acquire(timeout=20), "what came during a sync is not covered by it"
+    bench.disk.flush_allowed.release()
+    assert bench.disk.flush_begun.acquire(timeout=20), "what came during a sync is not covered by it"
     bench.run_until_answered(1)
-    assert bench.answers == [("first", None)], "nobody is answered before a sync that began after the request"
-    bench.disk.allowed.release()
+    assert bench.sync_results == [("first", None)], "nobody is answered before a sync that began after the request"
+    bench.disk.flush_allowed.release()
     bench.run_until_answered(7)
-    assert bench.answers == [("first", None), *((name, None) for name in "abcdef")]
+    assert bench.sync_results == [("first", None), *((name, None) for name in "abcdef")]
     assert bench.syncer.syncs == 2
 
 
-def test_the_first_sync_failure_is_permanent(bench: LogSyncFixture) -> None:
+def test_after_one_failed_log_sync_all_later_syncs_fail(bench: LogSyncFixture) -> None:
     bench.disk.failure = BROKEN
-    bench.disk.allowed.release()
+    bench.disk.flush_allowed.release()
     bench.request("a")
     bench.run_until_answered(1)
     bench.disk.failure = None
     bench.request("b")
     bench.run_until_answered(2)
-    assert bench.answers == [("a", BROKEN), ("b", BROKEN)]
+    assert bench.sync_results == [("a", BROKEN), ("b", BROKEN)]
     assert bench.failures == [BROKEN], "reported once"
-    assert bench.disk.begun._value == 1, "no second try"
+    assert bench.disk.flush_begun._value == 1, "no second try"
 
 
 def test_a_write_failure_fails_the_sync_that_is_in_progress(bench: LogSyncFixture) -> None:
     bench.request("a")
-    assert bench.disk.begun.acquire(timeout=20)
+    assert bench.disk.flush_begun.acquire(timeout=20)
     bench.syncer.fail(BROKEN)
-    bench.disk.allowed.release()
+    bench.disk.flush_allowed.release()
     bench.run_until_answered(1)
-    assert bench.answers == [("a", BROKEN)]
+    assert bench.sync_results == [("a", BROKEN)]
     assert bench.syncer.stop()
     assert bench.failures == [BROKEN]
 
 
 def test_stopping_the_sync_thread_answers_the_waiting_requests(bench: LogSyncFixture) -> None:
     for name in "abc":
-        bench.disk.allowed.release()
+        bench.disk.flush_allowed.release()
         bench.request(name)
     assert bench.syncer.stop()
     bench.run_until_answered(3)
-    assert bench.answers == [("a", None), ("b", None), ("c", None)]
+    assert bench.sync_results == [("a", None), ("b", None), ("c", None)]
 
 
 def test_the_number_of_waiting_sync_requests_is_bounded(bench: LogSyncFixture, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -122,16 +123,16 @@ def test_the_number_of_waiting_sync_requests_is_bounded(bench: LogSyncFixture, m
     with pytest.raises(StorageError, match="3 syncs are waiting for the disk"):
         bench.request("d")
     for _ in range(3):
-        bench.disk.allowed.release()
+        bench.disk.flush_allowed.release()
     bench.run_until_answered(3)
     bench.request("e")
-    bench.disk.allowed.release()
+    bench.disk.flush_allowed.release()
     bench.run_until_answered(4)
 
 
 def test_closing_the_event_loop_ends_the_sync_thread(bench: LogSyncFixture) -> None:
     bench.request("a")
     bench.loop.close()
-    bench.disk.allowed.release()
+    bench.disk.flush_allowed.release()
     assert bench.syncer.stop()
-    assert bench.answers == []
+    assert bench.sync_results == []

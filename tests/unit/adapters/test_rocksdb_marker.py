@@ -15,7 +15,7 @@ OPEN = Marker("open", incarnation=2, before=1, sequence=7, suspect=False)
 CLOSED = Marker("closed", incarnation=3, before=2, sequence=12, suspect=True, witness=Witness.SILENT)
 
 
-def test_a_written_marker_is_read_back(tmp_path: Path) -> None:
+def test_a_shutdown_marker_is_read_back_as_it_was_written(tmp_path: Path) -> None:
     assert read_marker(tmp_path) is None
     for marker in (OPEN, CLOSED):
         write_marker(tmp_path, marker)

@@ -52,7 +52,7 @@ def test_only_slow_reads_of_uncached_rows_mark_the_disk_as_slow(engine, monkeypa
 
 
 @pytest.mark.sources
-def test_fast_read_samples_mark_the_disk_as_fast(engine, monkeypatch):
+def test_a_disk_counts_as_fast_again_after_its_sampled_reads_are_fast(engine, monkeypatch):
     monkeypatch.setattr(rocksdb_reads, "WAIT_MIN_S", 60)
     speeds = []
     engine.reads.watch(speeds.append)

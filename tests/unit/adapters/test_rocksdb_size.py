@@ -8,7 +8,7 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.ports import Space
 
 
-def test_the_size_includes_records_that_are_not_flushed_yet(tmp_path):
+def test_the_reported_store_size_includes_records_that_are_not_flushed_yet(tmp_path):
     with closing(RocksDbEngine(tmp_path, lambda callback: None)) as engine:
         assert engine.data_bytes() == 0
         engine.write([(Space.DATA, b"%04d" % number, b"v" * 200) for number in range(3_000)])

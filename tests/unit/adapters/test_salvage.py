@@ -40,6 +40,7 @@ def open_engine(path: Path) -> closing[RocksDbEngine]:
 
 @pytest.fixture(scope="module")
 def original() -> Iterator[Path]:
+    """An undamaged store with one table file for each entry of `LAYERS`."""
     for folder in ram_folder():
         with open_engine(folder) as engine:
             for layer in LAYERS:
@@ -51,6 +52,7 @@ def original() -> Iterator[Path]:
 
 @pytest.fixture
 def store(original: Path) -> Iterator[Path]:
+    """A copy of `original` that the test may damage."""
     for folder in ram_folder():
         yield Path(shutil.copytree(original, folder / "store"))
 
@@ -59,7 +61,7 @@ def table(store: Path, layer: int) -> Path:
     return sorted(store.glob("rocksdb/*.sst"))[layer]
 
 
-def contents(store: Path) -> dict[bytes, bytes]:
+def read_salvaged_rows(store: Path) -> dict[bytes, bytes]:
     with open_engine(store) as engine:
         assert engine.report.witness == Witness.DISAGREES and engine.report.may_have_lost_writes
         assert (engine.get(Space.META, b"document"), engine.get(Space.HINTS, b"\0\2hint")) == (b"m", b"h")
@@ -74,7 +76,7 @@ def contents(store: Path) -> dict[bytes, bytes]:
 def test_a_damaged_table_file_loses_only_the_keys_that_it_may_have_held(store: Path, layer: int, how: str) -> None:
     damage_file(table(store, layer), how)
     _, gaps = salvage(store)
-    found = contents(store)
+    found = read_salvaged_rows(store)
     assert found.items() <= LATEST.items(), "no replaced or deleted value returns"
     lost = LATEST.keys() - found.keys()
     assert lost and all(any(gap.start <= key < gap.end for gap in gaps) for key in lost)
@@ -91,7 +93,7 @@ def test_a_damaged_manifest_loses_no_data(store: Path, name: str, how: str) -> N
     with pytest.raises(DamagedStore), open_engine(store):
         pass
     salvage(store)
-    assert contents(store) == LATEST
+    assert read_salvaged_rows(store) == LATEST
 
 
 @pytest.mark.extended
@@ -105,7 +107,7 @@ def test_writes_after_a_damaged_log_record_are_kept(store: Path) -> None:
     with pytest.raises(DamagedStore), open_engine(killed):
         pass
     salvage(killed)
-    found = contents(killed)
+    found = read_salvaged_rows(killed)
     assert found.items() <= (LATEST | written).items() and len(found) > len(LATEST) + 150
     assert written.keys() - found.keys() and (killed / LOST_WRITES_NAME).exists()
 
@@ -128,7 +130,7 @@ def test_a_start_finishes_an_interrupted_swap_of_a_salvaged_store(
         salvage(store)
     if moved:
         (store / "rocksdb").rename(store / "replaced")
-    assert contents(store) == LATEST
+    assert read_salvaged_rows(store) == LATEST
 
 
 @pytest.mark.parametrize("by", ["get", "scan"])

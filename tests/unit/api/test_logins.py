@@ -35,22 +35,22 @@ class LockTable:
     def __init__(self, password: str | None = "sesame", held: bool = False) -> None:
         self.world = World()
         ports = Ports(self.world)
-        self.counted: list[str] = []
-        self.held: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
-        self.hashes = 0
+        self.counted_events: list[str] = []
+        self.held_hash_jobs: list[tuple[Callable[[], Any], Callable[[Any], None]]] = []
+        self.hash_count = 0
         self._hold = held
-        self.logins = Logins(ports, ports, password, Audit(ports, self.counted.append), self._run)
+        self.logins = Logins(ports, ports, password, Audit(ports, self.counted_events.append), self._run)
         self.logins.renew({"shop": SHOP})
 
     def _run(self, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
-        self.hashes += 1
+        self.hash_count += 1
         if self._hold:
-            self.held.append((work, done))
+            self.held_hash_jobs.append((work, done))
         else:
             done(work())
 
     def release(self) -> None:
-        work, done = self.held.pop(0)
+        work, done = self.held_hash_jobs.pop(0)
         done(work())
 
     def check(self, name: str, password: str, address: str = HERE) -> list[Outcome]:
@@ -60,7 +60,7 @@ class LockTable:
         return found
 
 
-def name_of(outcomes: list[Outcome]) -> str:
+def admitted_user(outcomes: list[Outcome]) -> str:
     """Return the user that the only answer has admitted."""
     [outcome] = outcomes
     assert isinstance(outcome, Login), outcome
@@ -69,8 +69,8 @@ def name_of(outcomes: list[Outcome]) -> str:
 
 def test_each_user_logs_in_with_its_own_password() -> None:
     lock_table = LockTable()
-    assert name_of(lock_table.check("default", "sesame")) == "default"
-    assert name_of(lock_table.check("shop", PASSWORD)) == "shop"
+    assert admitted_user(lock_table.check("default", "sesame")) == "default"
+    assert admitted_user(lock_table.check("shop", PASSWORD)) == "shop"
     for name, password in (("shop", "sesame"), ("default", PASSWORD), ("nobody", PASSWORD), ("shop", "")):
         assert lock_table.check(name, password) == [WRONG]
 
@@ -85,11 +85,11 @@ def test_without_a_password_the_default_user_needs_none() -> None:
 def test_correct_credentials_are_hashed_only_once() -> None:
     lock_table = LockTable(held=True)
     waiting = [lock_table.check("shop", PASSWORD, f"10.0.0.{number}:1") for number in range(20)]
-    assert waiting == [[]] * 20 and lock_table.hashes == 1
+    assert waiting == [[]] * 20 and lock_table.hash_count == 1
     lock_table.release()
-    assert {name_of(found) for found in waiting} == {"shop"}
-    assert name_of(lock_table.check("shop", PASSWORD, "10.0.1.1:1")) == "shop"
-    assert lock_table.hashes == 1
+    assert {admitted_user(found) for found in waiting} == {"shop"}
+    assert admitted_user(lock_table.check("shop", PASSWORD, "10.0.1.1:1")) == "shop"
+    assert lock_table.hash_count == 1
 
 
 def test_all_clients_of_a_host_can_log_in_at_once() -> None:
@@ -97,15 +97,15 @@ def test_all_clients_of_a_host_can_log_in_at_once() -> None:
     lock_table = LockTable(held=True)
     waiting = [lock_table.check("shop", PASSWORD, f"10.0.0.1:{port}") for port in range(1_000)]
     lock_table.release()
-    assert {name_of(found) for found in waiting} == {"shop"}
+    assert {admitted_user(found) for found in waiting} == {"shop"}
 
 
 def test_a_generated_password_needs_no_slow_hash() -> None:
     """Applications can then log in while attackers keep the hashing thread busy, even hundreds after a restart."""
     lock_table = LockTable(held=True)
     lock_table.logins.renew({"shop": User(passwords=[hashed(), hash_generated_password(b"random", bytes(SALT_BYTES))])})
-    assert name_of(lock_table.check("shop", "random")) == "shop"
-    assert lock_table.check("shop", "guess", ELSEWHERE) == [] and lock_table.hashes == 1
+    assert admitted_user(lock_table.check("shop", "random")) == "shop"
+    assert lock_table.check("shop", "guess", ELSEWHERE) == [] and lock_table.hash_count == 1
 
 
 def test_a_client_that_guesses_passwords_cannot_lock_out_applications() -> None:
@@ -113,13 +113,15 @@ def test_a_client_that_guesses_passwords_cannot_lock_out_applications() -> None:
     lock_table.logins.renew({"shop": User(passwords=[hash_generated_password(b"random", bytes(SALT_BYTES))])})
     for number in range(1_000):
         lock_table.check("shop", f"guess {number}")
-    assert name_of(lock_table.check("shop", "random")) == "shop", "also for the first time, and at the same address"
+    assert admitted_user(lock_table.check("shop", "random")) == "shop", (
+        "also for the first time, and at the same address"
+    )
 
 
 def test_a_login_of_an_unknown_user_takes_as_long_as_that_of_a_known_one() -> None:
     lock_table = LockTable()
     lock_table.check("nobody", PASSWORD)
-    assert lock_table.hashes == 1
+    assert lock_table.hash_count == 1
 
 
 def test_the_queue_of_passwords_to_hash_is_bounded() -> None:
@@ -149,13 +151,13 @@ def test_guessing_from_many_addresses_locks_no_client_out() -> None:
     lock_table.release()
     assert clean == [], "one was being hashed already"
     lock_table.release()
-    assert name_of(clean) == "shop"
+    assert admitted_user(clean) == "shop"
     assert HASHES_WAITING_MAX // 2 < len(lock_table.logins._queue) < HASHES_WAITING_MAX, "the guesses still wait"
     lock_table.logins.renew({"shop": SHOP, "anna": user()})
     again = lock_table.check("anna", PASSWORD, ELSEWHERE)
     lock_table.release()
     lock_table.release()
-    assert name_of(again) == "anna", "who mistyped a password is not taken for a guesser"
+    assert admitted_user(again) == "anna", "who mistyped a password is not taken for a guesser"
 
 
 def test_a_login_that_waits_too_long_for_hashing_is_refused() -> None:
@@ -166,9 +168,9 @@ def test_a_login_that_waits_too_long_for_hashing_is_refused() -> None:
     lock_table.release()
     [refused] = late
     assert isinstance(refused, Refusal) and refused.retry_after_ms > 0
-    assert lock_table.held == []
+    assert lock_table.held_hash_jobs == []
     lock_table.check("shop", PASSWORD)
-    assert len(lock_table.held) == 1, "the next one has its turn"
+    assert len(lock_table.held_hash_jobs) == 1, "the next one has its turn"
 
 
 def guesses_in(lock_table: LockTable, seconds: int, address: str = HERE) -> int:
@@ -188,14 +190,14 @@ def test_guessing_is_slowed_down_without_affecting_other_clients() -> None:
     assert lock_table.check("default", "sesame") == [DEFAULT]
     assert guesses_in(lock_table, 60) <= FREE_FAILURES + 60_000 / FAILURE_MS + 2
     assert lock_table.check("default", "sesame") == [DEFAULT], "this was right at this address before"
-    assert name_of(lock_table.check("shop", PASSWORD, ELSEWHERE)) == "shop"
+    assert admitted_user(lock_table.check("shop", PASSWORD, ELSEWHERE)) == "shop"
     new = lock_table.check("shop", PASSWORD)
     assert new == [], "a new client at the address of the guesser waits for its turn"
     lock_table.world.run(WAIT_MAX_MS)
-    assert name_of(new) == "shop"
+    assert admitted_user(new) == "shop"
 
 
-def test_concurrent_password_guesses_are_not_faster() -> None:
+def test_guessing_passwords_concurrently_is_no_faster_than_guessing_one_at_a_time() -> None:
     lock_table = LockTable()
     found: list[list[Outcome]] = []
     for second in range(60):
@@ -204,7 +206,7 @@ def test_concurrent_password_guesses_are_not_faster() -> None:
     assert FREE_FAILURES < found.count([WRONG]) <= FREE_FAILURES + 60_000 / FAILURE_MS + 1
 
 
-def test_the_penalty_for_guessing_expires() -> None:
+def test_the_login_delay_after_wrong_passwords_ends_after_a_while() -> None:
     lock_table = LockTable()
     for number in range(FREE_FAILURES):
         assert lock_table.check("default", f"guess {number}") == [WRONG]
@@ -217,7 +219,7 @@ def test_correct_passwords_never_slow_down_an_address() -> None:
     lock_table = LockTable()
     lock_table.logins.renew({f"user{number}": user() for number in range(5 * FREE_FAILURES)})
     for number in range(5 * FREE_FAILURES):
-        assert name_of(lock_table.check(f"user{number}", PASSWORD)) == f"user{number}"
+        assert admitted_user(lock_table.check(f"user{number}", PASSWORD)) == f"user{number}"
 
 
 def test_login_failures_are_counted_per_network_prefix_in_bounded_memory() -> None:
@@ -239,7 +241,7 @@ def test_user_changes_apply_to_clients_that_are_already_logged_in() -> None:
     lock_table.logins.renew({"shop": User(SHOP.read, ["orders"], False, [hashed(), second])})
     renewed = lock_table.logins.renewed(old)
     assert renewed is not None and renewed.account.writes(b"orders") and not renewed.account.writes(b"carts")
-    assert name_of(lock_table.check("shop", "another password")) == "shop"
+    assert admitted_user(lock_table.check("shop", "another password")) == "shop"
     lock_table.logins.renew({"shop": User(passwords=[second])})
     assert lock_table.logins.renewed(old) is None, "its password was dropped"
     assert lock_table.check("shop", PASSWORD) == [WRONG]
@@ -270,7 +272,7 @@ def test_a_flood_of_wrong_passwords_logs_only_a_few_lines(caplog: pytest.LogCapt
     assert 'login user=default address=10.0.0.1 result="too many wrong passwords from this address"' in found
     assert any(" more=" in line for line in found)
     assert len(found) <= 6
-    assert lock_table.counted.count("logins_refused") == 1_000
+    assert lock_table.counted_events.count("logins_refused") == 1_000
 
 
 @pytest.mark.extended

@@ -97,7 +97,7 @@ def test_the_background_rate_stays_at_its_start_value_while_only_the_baseline_is
     assert load.admission.rate_per_s == RATE_FIRST_PER_S / 2, "its first second already is judged by the minute before"
 
 
-def test_a_noisy_machine_does_not_starve_background_work() -> None:
+def test_latency_noise_does_not_starve_background_work() -> None:
     """Something else disturbs two windows in five. A cluster's 10,000 hints are still delivered in 10 s."""
     load = Load()
     for number in range(200):
@@ -127,7 +127,7 @@ def test_the_throttles_history_and_samples_are_bounded() -> None:
     assert len(load.admission._samples) <= 512
 
 
-def test_a_token_grant_is_capped_by_the_requested_amount_and_by_one_burst() -> None:
+def test_background_work_gets_no_more_tokens_than_it_requests_or_than_one_burst() -> None:
     admission = BackgroundAdmission(0.0)
     assert admission.take(0, 3_600_000.0) == 0
     assert admission.take(3, 3_600_000.0) == 3

@@ -41,7 +41,7 @@ def slot_bit_by_bit(data: bytes) -> int:
     ],
 )
 def test_key_slots_match_those_of_redis_cluster(name: bytes, slot: int) -> None:
-    """The cases of the Redis Cluster specification, hash tags included."""
+    """The test uses the examples of the Redis Cluster specification, including those with hash tags."""
     assert slot_of_name(name) == slot
 
 

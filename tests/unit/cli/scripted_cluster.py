@@ -48,16 +48,23 @@ class ScriptedCluster:
 
     def __init__(self, nodes: int = 1) -> None:
         self.version = 1
+        """The ring version that the nodes report."""
         self.transfers: list[dict[str, Any]] = [steady(1)]
         self.after_commit: list[dict[str, Any]] = []
+        """The reports that replace `transfers` once a plan is committed."""
         self.names = ["n1", "n2", "n3"]
+        """The names of the members before the plan."""
         self.names_after = ["n1", "n2", "n3", "n4"]
+        """The names of the members after the plan."""
         self.commits: list[bytes] = []
+        """The ids of the plans that were committed."""
         self.blocked: list[str] = []
+        """The reasons why the plan cannot finish, as its preview lists them."""
         self.consequences: list[str] = []
         self.dies_at: tuple[int, bytes] | None = None
         """(node, command): the node stops responding from that command on."""
         self.dead: set[int] = set()
+        """The indexes of the nodes that have stopped responding."""
         self.nodes = [ScriptedNode(lambda command, n=n: self.answer(n, command)) for n in range(nodes)]
 
     def answer(self, index: int, command: list[bytes]) -> bytes:
@@ -92,6 +99,7 @@ class ScriptedCluster:
         return bulk(preview) if b"PREVIEW" in command else self.tell(command)
 
     def tell(self, command: list[bytes]) -> bytes:
+        """Answer KV.TRANSFERS or KV.ABORT with the next report in `transfers`."""
         return bulk(self.transfers.pop(0) if len(self.transfers) > 1 else self.transfers[0])
 
     def members(self, command: list[bytes]) -> bytes:
@@ -131,5 +139,5 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedCluster]:
         node.close()
 
 
-def call(cluster: ScriptedCluster, *arguments: str) -> int:
+def run_command(cluster: ScriptedCluster, *arguments: str) -> int:
     return run([*arguments, "--node", cluster.nodes[0].address])

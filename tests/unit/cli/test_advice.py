@@ -16,7 +16,7 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin, MembershipChange
 from quorate.metadata.plans.removal_advice import removal
 from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
-from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, deleted
+from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, put_and_delete
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member
 
@@ -27,7 +27,7 @@ def without(size: int, *dead: int) -> MembershipCluster:
     cluster = MembershipCluster(size, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     cluster.stock()
     for index in range(10):
-        deleted(cluster, b"deleted%d" % index)
+        put_and_delete(cluster, b"deleted%d" % index)
     for number in dead:
         cluster.kill(number)
     cluster.world.run(1_000)
@@ -70,13 +70,13 @@ def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
     return refused.message
 
 
-def blocked(cluster: MembershipCluster) -> str:
+def wait_for_blocked_message(cluster: MembershipCluster) -> str:
     cluster.world.run(70_000)
     (text,) = cluster.call(cluster.nodes[1].transfers).document["blocked"]
     return str(text)
 
 
-def awaited(cluster: MembershipCluster) -> dict[str, Any]:
+def awaited_nodes_report(cluster: MembershipCluster) -> dict[str, Any]:
     found = cluster.call(cluster.nodes[1].status).document["awaited"]
     assert isinstance(found, dict)
     return found
@@ -99,7 +99,7 @@ def test_the_commands_suggested_after_a_refused_leave_succeed(kind: str, stopped
 def test_the_suggested_commands_succeed_if_lowering_n_waits_for_a_dead_node(kind: str) -> None:
     cluster = without(3, 3)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].set_bucket(DEFAULTS, {"n": "2"}, reply)), Admin)
-    follow(cluster, blocked(cluster), kind)
+    follow(cluster, wait_for_blocked_message(cluster), kind)
 
 
 @pytest.mark.slow
@@ -110,7 +110,7 @@ def test_the_suggested_commands_succeed_if_only_one_of_two_dead_nodes_is_removed
         cluster.begin(1, MembershipChange("leave", "n4", stopped=True))
     else:
         assert isinstance(cluster.call(lambda reply: cluster.nodes[1].force(["n4"], reply)), Admin)
-    follow(cluster, blocked(cluster))
+    follow(cluster, wait_for_blocked_message(cluster))
 
 
 @pytest.mark.extended
@@ -129,7 +129,7 @@ def test_the_suggested_commands_succeed_if_a_plan_can_no_longer_be_aborted() -> 
     cluster.until_stage(Stage.READ_NEW)
     for number in (3, 5):
         cluster.kill(number)
-    advice = blocked(cluster)
+    advice = wait_for_blocked_message(cluster)
     assert "majority" not in advice and "`quorate abort`" not in advice
     follow(cluster, advice)
 
@@ -146,7 +146,7 @@ def test_the_commands_that_status_suggests_succeed_if_tombstones_wait_for_dead_n
     cluster = without(size, *dead)
     cluster.wait(hours=GRACE_HOURS)
     collect(cluster, *cluster.running())
-    found = awaited(cluster)
+    found = awaited_nodes_report(cluster)
     assert found["members"] == [f"n{number}" for number in dead]
     follow(cluster, found["remedy"], kind)
 
@@ -161,7 +161,7 @@ def test_the_commands_that_status_suggests_succeed_if_a_new_disk_waits_for_a_dea
     cluster.wipe(2)
     cluster.join(2)
     cluster.world.run(60_000)
-    found = awaited(cluster)
+    found = awaited_nodes_report(cluster)
     assert found["members"] == ["n3"]
     follow(cluster, found["remedy"], kind)
 
@@ -177,7 +177,7 @@ def test_the_commands_that_status_suggests_succeed_if_nodes_stay_down(size: int,
     document = cluster.call(cluster.nodes[1].status).document
     assert document["awaited"] is None, "they may just be restarting"
     cluster.world.run(POSSIBLY_LOST_MS)
-    found = awaited(cluster)
+    found = awaited_nodes_report(cluster)
     assert found["members"] == [f"n{number}" for number in dead]
     follow(cluster, found["remedy"], kind)
 
@@ -228,12 +228,14 @@ def test_the_suggested_commands_succeed_if_a_region_or_one_of_its_nodes_is_absen
     cluster.stock()
     cluster.kill(5)
     cluster.world.run(POSSIBLY_LOST_MS + 1_000)
-    assert awaited(cluster)["remedy"].startswith("run `quorate replace n5"), "without it, us has too few nodes"
+    assert awaited_nodes_report(cluster)["remedy"].startswith("run `quorate replace n5"), (
+        "without it, us has too few nodes"
+    )
     refused = refusal(cluster, MembershipChange("leave", "n5", stopped=True))
     assert "only 2 would remain in us" in refused
     cluster.kill(2)
     cluster.kill(8)
     cluster.world.run(POSSIBLY_LOST_MS + 1_000)
-    assert awaited(cluster)["remedy"] == "run `quorate leave --region us --stopped`"
-    follow(cluster, awaited(cluster)["remedy"])
+    assert awaited_nodes_report(cluster)["remedy"] == "run `quorate leave --region us --stopped`"
+    follow(cluster, awaited_nodes_report(cluster)["remedy"])
     assert [member.region for member in cluster.ring_now().members] == ["eu", "ap"] * 3

@@ -91,7 +91,9 @@ def test_get_prints_only_the_value(node: Callable[..., ScriptedNode], capfd: pyt
     assert capfd.readouterr().out == "hello"
 
 
-def test_siblings_are_printed_whole(node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_get_command_prints_every_sibling_in_full(
+    node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
+) -> None:
     run(["get", "b", "k", "--node", node(TWO).address])
     found = json.loads(capfd.readouterr().out)
     assert found["context"] == "ctx"

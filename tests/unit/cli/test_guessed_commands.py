@@ -50,7 +50,7 @@ def test_an_argument_that_is_not_a_subcommand_is_taken_as_a_backup_folder(
     ("text", "seconds"),
     [("0", 0), ("90", 90), ("0s", 0), ("100s", 100), ("1.5m", 90), ("1h30m", 5400), ("2w", 1209600)],
 )
-def test_a_duration_is_seconds_or_has_units(text: str, seconds: int) -> None:
+def test_a_duration_can_be_given_in_seconds_or_with_a_unit(text: str, seconds: int) -> None:
     assert Duration().convert(text, None, None) == seconds
 
 

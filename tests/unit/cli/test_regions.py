@@ -13,7 +13,7 @@ from quorate.cli.inspection.staleness import print_staleness
 from quorate.cli.inspection.status import print_replicas
 from quorate.cli.output.regions import column, print_regions, regions_behind
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings
-from tests.unit.cli.scripted_cluster import ScriptedCluster, call, cluster
+from tests.unit.cli.scripted_cluster import ScriptedCluster, cluster, run_command
 
 __all__ = ["cluster"]
 
@@ -29,7 +29,7 @@ __all__ = ["cluster"]
 def test_invalid_ways_to_name_nodes_and_regions_are_refused(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], arguments: list[str], message: str
 ) -> None:
-    assert call(cluster, *arguments, "--plan-only") == 2
+    assert run_command(cluster, *arguments, "--plan-only") == 2
     assert message in capfd.readouterr().err
     assert not cluster.sent(b"KV.PLAN")
 
@@ -38,19 +38,19 @@ def test_a_region_that_joins_is_named_with_its_nodes(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.consequences = ["us gets a copy of all data"]
-    assert call(cluster, "join", "--region", "us", "--plan-only") == 0
+    assert run_command(cluster, "join", "--region", "us", "--plan-only") == 0
     out = capfd.readouterr().out
     assert "region us joins: n4" in out
     assert "us gets a copy of all data" in out
 
 
-def behind(delay_ms: float | None = None, hints: int = 0, hints_s: float = 0.0) -> dict[str, Any]:
+def region_lag(delay_ms: float | None = None, hints: int = 0, hints_s: float = 0.0) -> dict[str, Any]:
     return {"delay_ms": delay_ms, "hints": hints, "hints_s": hints_s}
 
 
 REGIONS = [
-    {"region": "eu", "nodes": 3, "up": 3, "behind": {"us": behind(81.4)}},
-    {"region": "us", "nodes": 3, "up": 2, "behind": {"eu": behind(80.0, 3400, 720.0)}},
+    {"region": "eu", "nodes": 3, "up": 3, "behind": {"us": region_lag(81.4)}},
+    {"region": "us", "nodes": 3, "up": 2, "behind": {"eu": region_lag(80.0, 3400, 720.0)}},
 ]
 
 
@@ -112,7 +112,7 @@ def test_staleness_is_estimated_within_a_region(capfd: pytest.CaptureFixture[str
         "reason": "not enough",
         "measured": {"writes": 1, "reads": 2, "window_s": 9.0},
         "region": "eu",
-        "regions": {"us": behind(81.4), "ap": behind()},
+        "regions": {"us": region_lag(81.4), "ap": region_lag()},
     }
     print_staleness(document)
     text = "This holds within eu. Time until a write reaches other regions: us 81 ms. Not measured yet: ap."

@@ -5,4 +5,4 @@ import pytest
 
 @pytest.fixture(autouse=True)
 def _steady(steady_clock: None) -> None:
-    pass
+    """Gives every client test the clock that pauses while the machine stalls."""

@@ -12,6 +12,7 @@ from quorate.dynamo.ring.ring import Ring
 
 
 def ring_of(numbers: list[int], version: int = 1, partitions: int = 16, cluster_id: str = "c" * 32) -> Ring:
+    """Return a ring of the members with these numbers, which own the partitions in turn."""
     members = [Member(n, f"{n:032x}", f"n{n}", f"h{n}", "z", 1, "", f"127.0.0.1:{7400 + n}", "") for n in numbers]
     owners = [numbers[(partition * 7) % len(numbers)] for partition in range(partitions)]
     return Ring(cluster_id, version, members, owners)

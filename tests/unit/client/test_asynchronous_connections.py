@@ -207,7 +207,7 @@ def test_requests_still_buffered_when_the_connection_closes_count_as_not_sent() 
 
 
 @pytest.mark.parametrize("garbage", [b"?\r\n", b":1\r\n:2\r\n:3\r\n", b"$-7\r\n", b"*1\r\n?\r\n"])
-def test_garbage_closes_the_connection_and_fails_the_waiting_requests(garbage: bytes) -> None:
+def test_a_malformed_reply_closes_the_connection_and_fails_the_waiting_requests(garbage: bytes) -> None:
     async def main() -> None:
         traffic = Traffic()
         connection, transport = connection_of(traffic)

@@ -6,7 +6,7 @@ from collections import Counter
 import pytest
 
 from quorate import CallerError, OutcomeUnknown, Unavailable
-from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, options
+from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, parse_options
 from tests.unit.client_flavours import PATIENT_MS, connected
 
 VALUES = {f"k{number}": number for number in range(30)}
@@ -14,6 +14,8 @@ VALUES = {f"k{number}": number for number in range(30)}
 
 @pytest.fixture(params=["sync", "async"])
 def play(request):
+    """Returns a function that runs a scenario against a fake cluster, with each client in turn."""
+
     def run(scenario, nodes):
         async def main(cluster):
             async with connected(request.param, cluster.seeds, timeout_ms=PATIENT_MS) as db:
@@ -49,7 +51,7 @@ def test_writes_to_a_failed_node_are_retried_elsewhere_with_the_same_ids(play, f
         outcomes = await bucket.put_many(VALUES, timeout_ms=800)
         assert {type(outcome) for outcome in outcomes.values()} == {str}
         assert cluster.nodes[1].sent(b"KV.PUT")
-        assert len({(put[1], options(put, 3)[b"OP"]) for put in cluster.sent(b"KV.PUT")}) == len(VALUES)
+        assert len({(put[1], parse_options(put, 3)[b"OP"]) for put in cluster.sent(b"KV.PUT")}) == len(VALUES)
         assert {key: got.value for key, got in (await bucket.get_many(VALUES)).items()} == VALUES
 
     play(scenario, 4)
@@ -66,7 +68,7 @@ def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
         errors.clear()
         retried = outcomes["k1"].retry(PATIENT_MS)
         assert isinstance(retried if flavour == "sync" else await retried, str)
-        assert len({options(put, 3)[b"OP"] for put in cluster.sent(b"KV.PUT") if put[1] == b"b:k1"}) == 1
+        assert len({parse_options(put, 3)[b"OP"] for put in cluster.sent(b"KV.PUT") if put[1] == b"b:k1"}) == 1
 
     play(scenario, 1)
 

@@ -12,7 +12,7 @@ import pytest
 from quorate.base.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, SiblingsError, Unavailable
 from quorate.base.keyspace import slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
-from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, FakeNode, array, bulk, get_reply, options
+from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, FakeNode, array, bulk, get_reply, parse_options
 from tests.unit.client_flavours import PATIENT_MS, connected, repeat_if_stalled
 
 Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
@@ -20,6 +20,7 @@ Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
 
 @pytest.fixture(params=["sync", "async"])
 def flavour(request: pytest.FixtureRequest) -> str:
+    """The kind of client: synchronous or asynchronous."""
     return request.param
 
 
@@ -90,16 +91,16 @@ def test_call_arguments_reach_the_node(play) -> None:
         carts = db.bucket("carts")
         await carts.put("k", b"v", context="tok", w=2, ttl=60, content_type="image/png", timeout_ms=20_000, strict=True)
         ((_, name, value, *rest),) = cluster.sent(b"KV.PUT")
-        given = options([b"", *rest], 1)
+        given = parse_options([b"", *rest], 1)
         assert (name, value) == (b"carts:k", b"v")
         limit_ms, _, sent_ms = given.pop(b"TIMEOUT").partition(b"@")
         assert 0 < int(limit_ms) <= 20_000 and 0 <= monotonic() - int(sent_ms) / 1000 < 20
         assert len(given.pop(b"OP")) == 19
         assert given == {b"CTX": b"tok", b"W": b"2", b"TTL": b"60", b"TYPE": b"image/png", b"STRICT": b""}
         await carts.get(b"k", r=1)
-        assert options(cluster.sent(b"KV.GET")[0], 2)[b"R"] == b"1"
+        assert parse_options(cluster.sent(b"KV.GET")[0], 2)[b"R"] == b"1"
         await carts.delete("k", context=b"tok", w=1)
-        given = options(cluster.sent(b"KV.DEL")[0], 2)
+        given = parse_options(cluster.sent(b"KV.DEL")[0], 2)
         assert (given[b"CTX"], given[b"W"]) == (b"tok", b"1")
         await db.bucket("default").put("bare", b"")
         assert {arguments[1] for arguments in cluster.sent(b"KV.PUT")} == {b"carts:k", b"bare"}
@@ -111,7 +112,7 @@ def test_each_call_has_its_own_operation_id(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for index in range(20):
             await db.bucket("b").put(f"k{index}", b"")
-        assert len({options(arguments, 3)[b"OP"] for arguments in cluster.sent(b"KV.PUT")}) == 20
+        assert len({parse_options(arguments, 3)[b"OP"] for arguments in cluster.sent(b"KV.PUT")}) == 20
 
     play(scenario)
 
@@ -158,7 +159,7 @@ def test_calls_avoid_one_failing_node(play, trouble: object) -> None:
                     assert (await db.bucket("b").get(f"k{index}")).value == index
         ids: dict[bytes, set[bytes]] = {}
         for arguments in cluster.sent(b"KV.PUT"):
-            ids.setdefault(arguments[1], set()).add(options(arguments, 3)[b"OP"])
+            ids.setdefault(arguments[1], set()).add(parse_options(arguments, 3)[b"OP"])
         assert all(len(found) == 1 for found in ids.values()), "a retry is the same operation"
         assert len(troubled) == 1
 
@@ -224,7 +225,7 @@ def test_the_missing_replicas_that_a_node_reports_reach_the_caller(play) -> None
     play(scenario)
 
 
-def test_a_call_waits_until_overload_ends(play) -> None:
+def test_a_client_call_waits_until_an_overloaded_node_recovers(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
             node.script = scripted_replies(b"KV.PUT", b"-OVERLOADED retry-after-ms=1 shed\r\n", b"$2\r\nok\r\n")
@@ -427,7 +428,7 @@ def test_update_merges_siblings_and_writes_with_their_context(play) -> None:
         assert written == {"a": 1, "b": 2, "c": 3}
         ((_, _, value, *rest),) = cluster.sent(b"KV.PUT")
         assert value == b'{"a":1,"b":2,"c":3}'
-        given = options([b"", *rest], 1)
+        given = parse_options([b"", *rest], 1)
         assert (given[b"CTX"], given[b"TTL"]) == (b"both", b"60")
 
     play(scenario)

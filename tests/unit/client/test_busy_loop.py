@@ -11,7 +11,7 @@ from quorate.client.connections import streams
 from quorate.client.connections.streams import Traffic
 from quorate.client.wire.commands import ping_command, put_command
 from tests.unit.client.examples import admission, connection_of
-from tests.unit.client_fakes import FakeCluster, options
+from tests.unit.client_fakes import FakeCluster, parse_options
 
 TIMEOUT_MS = 4_000
 """Time enough for thousands of calls on a machine that has other work."""
@@ -80,4 +80,4 @@ def test_an_update_that_waited_in_the_queue_still_has_time_for_its_write() -> No
     with FakeCluster(1) as cluster:
         asyncio.run(main(cluster))
         (last,) = (put for put in cluster.sent(b"KV.PUT") if put[1] == b"b:k%d" % CALLS_IN_FLIGHT_MAX)
-        assert int(options(last, 3)[b"TIMEOUT"].split(b"@")[0]) > ATTEMPT_TIMEOUT_MIN_MS
+        assert int(parse_options(last, 3)[b"TIMEOUT"].split(b"@")[0]) > ATTEMPT_TIMEOUT_MIN_MS

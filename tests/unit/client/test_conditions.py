@@ -7,7 +7,7 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import ConditionNotMet, OutcomeUnknown
-from tests.unit.client_fakes import CLOSE, FakeCluster, get_reply, options
+from tests.unit.client_fakes import CLOSE, FakeCluster, get_reply, parse_options
 from tests.unit.client_flavours import connected
 
 NOW_MS = 1_700_000_000_000
@@ -15,6 +15,8 @@ NOW_MS = 1_700_000_000_000
 
 @pytest.fixture(params=["sync", "async"])
 def play(request: pytest.FixtureRequest) -> Callable[[Callable[[Any, FakeCluster], Awaitable[None]]], None]:
+    """Returns a function that runs a scenario against a fake node, with each client in turn."""
+
     def run(scenario: Callable[[Any, FakeCluster], Awaitable[None]]) -> None:
         async def main(cluster: FakeCluster) -> None:
             async with connected(request.param, cluster.seeds, timeout_ms=1_000) as db:
@@ -32,9 +34,9 @@ def test_the_client_sends_write_conditions_to_the_node(play) -> None:
         await names.put("k", {}, ttl=1, if_absent=True)
         await names.put("k", b"", if_present=True)
         await names.put("k", b"", if_context="tok")
-        assert [options(sent, 3)[b"IF"] for sent in cluster.sent(b"KV.PUT")] == [b"ABSENT", b"PRESENT", b"tok"]
+        assert [parse_options(sent, 3)[b"IF"] for sent in cluster.sent(b"KV.PUT")] == [b"ABSENT", b"PRESENT", b"tok"]
         await names.delete("k", if_context="tok")
-        assert options(cluster.sent(b"KV.DEL")[0], 2)[b"IF"] == b"tok"
+        assert parse_options(cluster.sent(b"KV.DEL")[0], 2)[b"IF"] == b"tok"
 
     play(scenario)
 

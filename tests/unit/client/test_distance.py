@@ -13,7 +13,7 @@ from quorate.client.policy.routing import FAR_MS, Node, Router
 from quorate.client.wire.commands import put_command
 from tests.delayed_links import DelayedLinks
 from tests.unit.client.examples import ring_of, router_of
-from tests.unit.client_fakes import HANG, FakeCluster, FakeNode, Script, options
+from tests.unit.client_fakes import HANG, FakeCluster, FakeNode, Script, parse_options
 from tests.unit.client_flavours import connected
 
 ONE_WAY_MS = 100
@@ -97,7 +97,7 @@ def test_the_timeout_sent_to_a_distant_node_is_reduced_by_the_round_trip_time(fl
         async with connected(flavour, addresses[0]) as db:
             await db.bucket("b").put("k", 1, timeout_ms=1_000)
             (arguments,) = cluster.sent(b"KV.PUT")
-            limit_ms = int(options(arguments, 3)[b"TIMEOUT"].partition(b"@")[0])
+            limit_ms = int(parse_options(arguments, 3)[b"TIMEOUT"].partition(b"@")[0])
             assert limit_ms <= 1_000 - ROUND_TRIP_MS
 
     with DelayedLinks() as lines, FakeCluster(1) as cluster:

@@ -21,6 +21,7 @@ REFUSED = AttemptFailure(FailureKind.NOT_SENT, "refused")
 
 @pytest.fixture(params=["sync", "async"])
 def flavour(request: pytest.FixtureRequest) -> str:
+    """The kind of client: synchronous or asynchronous."""
     return str(request.param)
 
 

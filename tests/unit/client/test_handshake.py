@@ -40,7 +40,9 @@ def test_the_handshake_commands_depend_on_what_the_client_already_knows() -> Non
     ("password", "cluster_id", "replies"),
     [(None, None, [OURS]), ("x", None, [b"OK", OURS]), (None, CLUSTER_ID, [OURS]), ("x", CLUSTER_ID, [b"OK", OURS])],
 )
-def test_valid_answers_complete_the_handshake(password: str | None, cluster_id: str | None, replies: list[Any]) -> None:
+def test_valid_replies_complete_the_client_handshake(
+    password: str | None, cluster_id: str | None, replies: list[Any]
+) -> None:
     handshake = Handshake(password, cluster_id)
     assert handshake.check_replies(replies) is None
     surplus = handshake.check_replies([*replies, LOST])
@@ -69,7 +71,7 @@ def test_valid_answers_complete_the_handshake(password: str | None, cluster_id: 
         ("x", CLUSTER_ID, [hiredis.ReplyError("ERR no password"), OURS], NOT_SENT, "no password"),
     ],
 )
-def test_invalid_answers_close_the_connection(
+def test_invalid_handshake_replies_close_the_connection(
     password: str | None, cluster_id: str | None, replies: list[Any], kind: FailureKind, words: str
 ) -> None:
     objection = Handshake(password, cluster_id).check_replies(replies)

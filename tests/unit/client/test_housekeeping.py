@@ -160,7 +160,7 @@ def test_the_client_keeps_the_known_bucket_placement_if_a_later_query_fails() ->
     assert len(router.replicas(b"carts", 0)) == 1
 
 
-def test_a_seed_of_another_cluster_is_not_followed() -> None:
+def test_the_client_ignores_a_seed_address_of_another_cluster() -> None:
     router: Router[Node] = Router(Node)
     router.install(ring_of([1]))
     stranger = ring_of([8], version=99, cluster_id="d" * 32)

@@ -15,17 +15,17 @@ from quorate.values.versions.context_tokens import encode_context
 
 
 class OneKey:
-    """A bucket with one key. The next `lose` writes are applied but not answered."""
+    """A bucket with one key. The next `replies_to_lose` writes are applied but not answered."""
 
     def __init__(self) -> None:
-        self.time = 0
+        self.write_count = 0
         self.value: str | None = None
-        self.lose = 0
-        self.conditions: list[dict[str, Any]] = []
+        self.replies_to_lose = 0
+        self.received_conditions: list[dict[str, Any]] = []
 
     @property
     def context(self) -> str:
-        return encode_context(Context({1: self.time}, self.time, 1))
+        return encode_context(Context({1: self.write_count}, self.write_count, 1))
 
     async def put(self, name: str, value: str, ttl: int, **condition: Any) -> str:
         return self._write(value, condition)
@@ -34,15 +34,15 @@ class OneKey:
         return self._write(None, condition)
 
     def _write(self, value: str | None, condition: dict[str, Any]) -> str:
-        self.conditions.append(condition)
+        self.received_conditions.append(condition)
         met = self.value is None if "if_absent" in condition else condition["if_context"] == self.context
         if not met:
             rows = [] if self.value is None else [[self.value.encode(), b"text/plain", 0, 0]]
             raise ConditionNotMet("", Got(self.context, rows))
-        self.time += 1
+        self.write_count += 1
         self.value = value
-        if self.lose:
-            self.lose -= 1
+        if self.replies_to_lose:
+            self.replies_to_lose -= 1
             raise OutcomeUnknown("no answer")
         return self.context
 
@@ -54,18 +54,22 @@ def lock_in(bucket: OneKey, timeout: float) -> Lock:
     return Lock(asynchronous_locks.Lock(bucket, no_pause, "job", 10, timeout))
 
 
-def test_a_lock_client_recognises_its_own_retried_writes() -> None:
+def test_a_lock_recognises_its_own_write_when_it_retries_after_a_lost_reply() -> None:
     bucket = OneKey()
     lock = lock_in(bucket, timeout=5)
-    bucket.lose = 1
+    bucket.replies_to_lose = 1
     with lock:
-        assert [list(condition) for condition in bucket.conditions] == [["if_absent"], ["if_absent"], ["if_context"]]
-        assert lock.token == bucket.time == 2
-        bucket.lose = 1
+        assert [list(condition) for condition in bucket.received_conditions] == [
+            ["if_absent"],
+            ["if_absent"],
+            ["if_context"],
+        ]
+        assert lock.token == bucket.write_count == 2
+        bucket.replies_to_lose = 1
         with pytest.raises(OutcomeUnknown):
             lock.extend()
     assert bucket.value is None
-    bucket.lose = 1
+    bucket.replies_to_lose = 1
     with pytest.raises(OutcomeUnknown):
         lock_in(bucket, timeout=0).acquire()
     with pytest.raises(LockNotHeld):
@@ -92,4 +96,4 @@ def test_a_lock_whose_acquisition_took_longer_than_its_ttl_is_acquired_again(mon
     )
     bucket = OneKey()
     assert lock_in(bucket, timeout=30).acquire() == 2
-    assert list(bucket.conditions[1]) == ["if_context"]
+    assert list(bucket.received_conditions[1]) == ["if_context"]

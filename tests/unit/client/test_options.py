@@ -20,7 +20,7 @@ def _no_variables(monkeypatch):
         monkeypatch.delenv(name)
 
 
-def options(seeds=SEEDS_DEFAULT, user=None, password=None, ssl=None):
+def parse_options(seeds=SEEDS_DEFAULT, user=None, password=None, ssl=None):
     addresses, login, tls = connection_options(seeds, user, password, ssl)
     return addresses, login and login_arguments(login), tls is not None
 
@@ -37,20 +37,20 @@ def options(seeds=SEEDS_DEFAULT, user=None, password=None, ssl=None):
     ],
 )
 def test_a_url_names_hosts_and_credentials(url, addresses, login):
-    assert options(url) == (addresses, login, False)
+    assert parse_options(url) == (addresses, login, False)
 
 
 def test_environment_variables_apply_only_if_no_address_is_given(monkeypatch):
-    assert options() == (["127.0.0.1:7401"], None, False)
+    assert parse_options() == (["127.0.0.1:7401"], None, False)
     for name, value in {"NODE": "h1:1,h2:2", "USER": "ann", "PASSWORD": "pw", "TLS": "0", "CA": ""}.items():
         monkeypatch.setenv(f"QUORATE_{name}", value)
-    assert options() == options(None) == (["h1:1", "h2:2"], ["ann", "pw"], False)
-    assert options(user="bob", password="own")[1] == ["bob", "own"]
-    assert options("127.0.0.1:7401") == (["127.0.0.1:7401"], None, False)
+    assert parse_options() == parse_options(None) == (["h1:1", "h2:2"], ["ann", "pw"], False)
+    assert parse_options(user="bob", password="own")[1] == ["bob", "own"]
+    assert parse_options("127.0.0.1:7401") == (["127.0.0.1:7401"], None, False)
     monkeypatch.setenv("QUORATE_CA", "missing.pem")
-    assert not options(ssl=False)[2]
+    assert not parse_options(ssl=False)[2]
     with pytest.raises(quorate.CallerError, match="QUORATE_CA"):
-        options()
+        parse_options()
 
 
 @pytest.mark.parametrize(
@@ -72,7 +72,7 @@ def test_environment_variables_apply_only_if_no_address_is_given(monkeypatch):
 )
 def test_the_error_for_a_bad_url_shows_no_password(url):
     with pytest.raises(quorate.CallerError) as raised:
-        options(url)
+        parse_options(url)
     assert "sesame" not in "".join(traceback.format_exception(raised.value))
 
 

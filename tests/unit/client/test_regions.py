@@ -49,7 +49,7 @@ def region_of(router: Router[Node], node: Node | None) -> str:
     return next(name for name, nodes in router.regions.nodes.items() if node in nodes)
 
 
-def put() -> Any:
+def sample_put() -> Any:
     return put_command(b"b", "k", b"", 10**18, None, None, None, None, None, False)
 
 
@@ -75,25 +75,25 @@ def test_a_client_uses_the_named_region_or_else_the_nearest(
 def test_other_regions_are_tried_nearest_first_when_the_clients_own_does_not_answer() -> None:
     router = measured_router()
     asked = []
-    while (node := router.choose(b"b", put(), asked)) is not None:
+    while (node := router.choose(b"b", sample_put(), asked)) is not None:
         asked.append(node)
     assert [region_of(router, node) for node in asked] == ["eu"] * 3 + ["us"] * 3 + ["ap"] * 3
     assert asked[3] is router.regions.nodes["us"][0], "first the node that is connected"
     for node in asked[:3]:
         node.suspect(0.0)
-    assert region_of(router, router.choose(b"b", put())) == "us"
+    assert region_of(router, router.choose(b"b", sample_put())) == "us"
     asked[1].on_probe_reply()
-    assert router.choose(b"b", put()) is asked[1], "and back once the own region answers"
+    assert router.choose(b"b", sample_put()) is asked[1], "and back once the own region answers"
 
 
-def test_a_silent_region_leaves_time_for_the_next_one() -> None:
+def test_a_call_still_has_time_to_try_the_next_region_after_one_does_not_answer() -> None:
     for far_ms in (80.0, 300.0):
         router = measured_router(distances_ms={"eu": 1.0, "us": far_ms})
         remaining_ms, tried = 1_000.0, []
         for attempts in range(4):
-            node = router.choose(b"b", put(), tried)
+            node = router.choose(b"b", sample_put(), tried)
             assert node is not None
-            attempt_ms = router.attempt_ms(node, put(), 1_000.0, remaining_ms, attempts)
+            attempt_ms = router.attempt_ms(node, sample_put(), 1_000.0, remaining_ms, attempts)
             remaining_ms -= attempt_ms
             tried.append(node)
         assert region_of(router, node) == "us" and attempt_ms >= far_ms + 50
@@ -106,7 +106,7 @@ def test_a_client_stays_in_its_region_unless_another_is_much_nearer() -> None:
         assert router.regions.own == "eu", "also if all regions are on one machine"
         router.settle()
     assert router.regions.own == "us"
-    assert region_of(router, router.choose(b"b", put())) == "us"
+    assert region_of(router, router.choose(b"b", sample_put())) == "us"
     assert eu.abroad == 1
 
 
@@ -115,7 +115,7 @@ def test_the_chosen_region_carries_over_to_another_event_loop_or_process() -> No
     assert router.regions.own == "us"
     assert {region_of(router, node) for node in router.replicas(b"b", 0)} == {"us"}
     router.set_buckets({b"together": Placement(3, conflicts="none", regions="eu,us,ap")})
-    assert region_of(router, router.choose(b"together", put())) == "us"
+    assert region_of(router, router.choose(b"together", sample_put())) == "us"
 
 
 def test_requests_for_a_bucket_stored_in_another_region_go_to_that_region() -> None:
@@ -129,10 +129,10 @@ def test_requests_for_a_bucket_stored_in_another_region_go_to_that_region() -> N
     router.set_buckets(placement)
     found = {name: {region_of(router, node) for node in router.replicas(name, 0)} for name in placement}
     assert found == {b"american": {"us"}, b"decided": {"ap"}, b"together": {*NAMES}, b"each": {"eu"}}
-    chosen = router.choose(b"together", put())
+    chosen = router.choose(b"together", sample_put())
     assert chosen is not None and region_of(router, chosen) == "eu"
     read = get_command(b"each", "k", None)
-    waits = {name: (router.far_ms(name, put()), router.far_ms(name, read)) for name in (b"b", *placement)}
+    waits = {name: (router.far_ms(name, sample_put()), router.far_ms(name, read)) for name in (b"b", *placement)}
     change = bucket_command(b"b", {"n": 1})
     assert router.attempt_ms(chosen, change, 5_000.0, 5_000.0, 0, router.far_ms(b"", change)) == 5_000.0
     assert waits == {

@@ -39,11 +39,11 @@ def router_of(nodes: int) -> Router[Node]:
     return router
 
 
-def put() -> Command:
+def sample_put() -> Command:
     return put_command(b"carts", "alice", b"1", 10**18, None, None, None, None, None, False)
 
 
-def read() -> Command:
+def sample_get() -> Command:
     return get_command(b"carts", "alice", None)
 
 
@@ -77,14 +77,14 @@ def final_error(operation: Operation[Node], kinds: list[FailureKind], now: float
 
 
 def test_a_lost_read_is_retried_on_another_node() -> None:
-    _, operation = start(read())
+    _, operation = start(sample_get())
     first, attempt_ms = next_attempt(operation)
     operation.failed(first, failure(FailureKind.LOST), attempt_ms, 1.0)
     assert next_attempt(operation, 1.0)[0] is not first, "at once"
 
 
 def test_a_lost_write_is_retried_unchanged_and_then_reported_as_unknown() -> None:
-    command = put()
+    command = sample_put()
     _, operation = start(command)
     first, attempt_ms = next_attempt(operation)
     operation.failed(first, failure(FailureKind.LOST), attempt_ms, 1.0)
@@ -95,20 +95,20 @@ def test_a_lost_write_is_retried_unchanged_and_then_reported_as_unknown() -> Non
 
 
 def test_a_write_that_was_never_sent_is_reported_as_unavailable() -> None:
-    _, operation = start(put())
+    _, operation = start(sample_put())
     error = final_error(operation, [FailureKind.NOT_SENT])
     assert type(error) is Unavailable
     assert [str(error).count(f"127.0.0.1:740{n}") for n in (1, 2, 3)] == [1, 1, 1], "each reason is told once"
 
 
-def test_a_change_without_operation_id_is_not_retried_once_sent() -> None:
+def test_a_write_without_an_operation_id_is_not_retried_once_it_was_sent() -> None:
     _, operation = start(bucket_command(b"carts", {"n": 1}))
     node, attempt_ms = next_attempt(operation)
     with pytest.raises(OutcomeUnknown):
         operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)
 
 
-def test_an_unknown_outcome_names_the_next_step() -> None:
+def test_the_error_for_an_unknown_outcome_tells_the_caller_what_to_do_next() -> None:
     sent: list[Command] = []
 
     async def execute(command: Command, *_: object) -> int:
@@ -125,7 +125,7 @@ def test_an_unknown_outcome_names_the_next_step() -> None:
             operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)
 
 
-def test_a_change_without_operation_id_is_retried_if_not_sent() -> None:
+def test_a_write_without_an_operation_id_is_retried_if_it_was_never_sent() -> None:
     _, operation = start(bucket_command(b"carts", {"n": 1}))
     node, attempt_ms = next_attempt(operation)
     operation.failed(node, failure(FailureKind.NOT_SENT), attempt_ms, 1.0)
@@ -133,19 +133,19 @@ def test_a_change_without_operation_id_is_retried_if_not_sent() -> None:
 
 
 def test_a_refusal_ends_a_call_immediately_with_the_nodes_message() -> None:
-    _, operation = start(put())
+    _, operation = start(sample_put())
     node, attempt_ms = next_attempt(operation)
     with pytest.raises(CallerError, match="w=9 is above n=3"):
         operation.failed(node, hiredis.ReplyError("ERR w=9 is above n=3"), attempt_ms, 1.0)
 
 
 def test_a_refusal_after_a_lost_attempt_is_reported_as_an_unknown_outcome() -> None:
-    _, operation = start(put())
+    _, operation = start(sample_put())
     assert isinstance(final_error(operation, [FailureKind.TIMED_OUT, FailureKind.REFUSED]), OutcomeUnknown)
 
 
 def test_an_overloaded_node_is_avoided_for_the_time_that_it_requests() -> None:
-    _, operation = start(put())
+    _, operation = start(sample_put())
     node, attempt_ms = next_attempt(operation)
     reply = hiredis.ReplyError("OVERLOADED retry-after-ms=70 too many requests")
     operation.failed(node, reply, attempt_ms, 1.0)
@@ -154,13 +154,13 @@ def test_an_overloaded_node_is_avoided_for_the_time_that_it_requests() -> None:
 
 
 def test_overload_that_lasts_until_the_deadline_is_reported_as_overload() -> None:
-    _, operation = start(put())
+    _, operation = start(sample_put())
     error = final_error(operation, [FailureKind.OVERLOADED])
     assert isinstance(error, Overloaded)
 
 
 def test_overload_is_reported_immediately_if_the_retry_time_is_past_the_deadline() -> None:
-    _, operation = start(put())
+    _, operation = start(sample_put())
     node, attempt_ms = next_attempt(operation)
     operation.failed(node, hiredis.ReplyError("OVERLOADED retry-after-ms=5000"), attempt_ms, 1.0)
     with pytest.raises(Overloaded) as caught:
@@ -170,7 +170,7 @@ def test_overload_is_reported_immediately_if_the_retry_time_is_past_the_deadline
 
 @pytest.mark.parametrize("reply", [7, None, [], "status", hiredis.ReplyError("STRANGE what")])
 def test_a_malformed_reply_to_a_write_is_never_reported_as_not_done(reply: object) -> None:
-    command = put()
+    command = sample_put()
     _, operation = start(command, nodes=1)
     node, attempt_ms = next_attempt(operation)
     operation.failed(node, reply, attempt_ms, 1.0)
@@ -179,7 +179,7 @@ def test_a_malformed_reply_to_a_write_is_never_reported_as_not_done(reply: objec
 
 
 def test_a_call_retries_in_rounds_with_growing_pauses_until_its_deadline() -> None:
-    _, operation = start(read(), nodes=2)
+    _, operation = start(sample_get(), nodes=2)
     pauses, asked_at = [], []
     now = 0.9
     with pytest.raises(Unavailable, match="within 1000 ms"):
@@ -204,7 +204,7 @@ def test_retry_pauses_are_bounded_and_jittered() -> None:
 
 
 def test_a_call_pauses_after_a_bounded_number_of_attempts_in_a_large_cluster() -> None:
-    _, operation = start(read(), nodes=100)
+    _, operation = start(sample_get(), nodes=100)
     for _ in range(ATTEMPTS_PER_ROUND_MAX):
         node, limit_ms = next_attempt(operation)
         operation.failed(node, failure(FailureKind.NOT_SENT), limit_ms, 0.0)
@@ -212,7 +212,7 @@ def test_a_call_pauses_after_a_bounded_number_of_attempts_in_a_large_cluster() -
 
 
 def test_a_write_that_got_unavailable_is_not_retried_on_suspected_nodes() -> None:
-    router, operation = start(put())
+    router, operation = start(sample_put())
     healthy, *others = router.nodes.values()
     for other in others:
         other.suspect(0.0)
@@ -224,13 +224,13 @@ def test_a_write_that_got_unavailable_is_not_retried_on_suspected_nodes() -> Non
 
 
 def test_no_attempt_begins_after_the_deadline() -> None:
-    _, operation = start(put())
+    _, operation = start(sample_put())
     with pytest.raises(Unavailable):
         operation.next(TIMEOUT_MS + 1.0)
 
 
 def test_one_silent_node_leaves_enough_time_to_try_another() -> None:
-    router, operation = start(put())
+    router, operation = start(sample_put())
     for node in router.nodes.values():
         for _ in range(100):
             node.observe(5_000.0)
@@ -239,7 +239,7 @@ def test_one_silent_node_leaves_enough_time_to_try_another() -> None:
 
 
 def test_an_attempt_gets_the_whole_timeout_if_there_is_only_one_node() -> None:
-    _, operation = start(put(), nodes=1)
+    _, operation = start(sample_put(), nodes=1)
     assert next_attempt(operation)[1] == TIMEOUT_MS
 
 
@@ -261,8 +261,8 @@ def test_a_retry_waits_for_a_budget_token_and_a_successful_call_returns_its_toke
     budget = RetryBudget()
     while budget.spend(0.0):
         pass
-    _, waits = start(read(), budget=budget)
-    _, first = start(read(), budget=budget)
+    _, waits = start(sample_get(), budget=budget)
+    _, first = start(sample_get(), budget=budget)
     for operation in (waits, first):
         node, attempt_ms = next_attempt(operation)
         operation.failed(node, failure(FailureKind.NOT_SENT), attempt_ms, 0.0)
@@ -286,7 +286,7 @@ def test_the_reported_outcome_matches_what_the_nodes_did(
     kinds: list[FailureKind], kind_of_call: str, nodes: int
 ) -> None:
     """Tries all sequences of failures. The outcome is "not done" exactly if no attempt may have been done."""
-    command = {"read": read(), "put": put(), "once": bucket_command(b"carts", {"n": 1})}[kind_of_call]
+    command = {"read": sample_get(), "put": sample_put(), "once": bucket_command(b"carts", {"n": 1})}[kind_of_call]
     _, operation = start(command, nodes=nodes)
     made: list[FailureKind] = []
     now = 0.0
@@ -307,7 +307,7 @@ def test_the_reported_outcome_matches_what_the_nodes_did(
 
 
 def test_a_call_that_times_out_reports_the_earlier_failure_instead_of_its_last_attempt() -> None:
-    _, operation = start(put(), nodes=1)
+    _, operation = start(sample_put(), nodes=1)
     node, limit_ms = next_attempt(operation)
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "it belongs to another cluster"), limit_ms, 1.0)
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "no connection within 3 ms"), 3.0, TIMEOUT_MS)

@@ -28,7 +28,9 @@ def addresses(nodes: tuple[Node, ...]) -> list[str]:
 @given(
     members=st.integers(1, 7), log_partitions=st.integers(0, 14), slot=st.integers(0, SLOTS - 1), n=st.integers(1, 5)
 )
-def test_replicas_are_those_of_the_preference_list(members: int, log_partitions: int, slot: int, n: int) -> None:
+def test_the_client_routes_to_the_replicas_in_the_keys_preference_list(
+    members: int, log_partitions: int, slot: int, n: int
+) -> None:
     ring = ring_of(list(range(1, members + 1)), partitions=1 << log_partitions)
     router = router_of(ring)
     router.set_buckets({b"carts": Placement(n)})
@@ -127,7 +129,7 @@ def test_a_suspected_node_is_avoided_until_it_answers_a_probe() -> None:
     assert not replicas[0].suspected
 
 
-def test_probe_intervals_grow_up_to_a_bound() -> None:
+def test_the_interval_between_probes_of_a_suspected_node_grows_up_to_a_limit() -> None:
     node = Node("127.0.0.1:1")
     delays = []
     for _ in range(40):

@@ -108,7 +108,7 @@ def rows(*values: bytes) -> list[Any]:
     return [[value, b"application/json", 1_700_000_000_123, 0] for value in values]
 
 
-def test_a_result_can_hold_no_value_one_or_several() -> None:
+def test_a_get_result_can_hold_zero_one_or_several_values() -> None:
     nothing, one, two = (got_of_reply([b"ctx", rows(*values)], None) for values in ([], [b"0"], [b"[1]", b"[2]"]))
     assert not nothing and nothing.value is None and nothing.siblings == [] and nothing.context == "ctx"
     assert one and one.value == 0, "a falsy value is a value"
@@ -126,7 +126,7 @@ def test_a_result_can_be_passed_to_another_process() -> None:
     assert pickle.loads(pickle.dumps(two.siblings[1])).value == [2]
 
 
-def test_siblings_are_merged() -> None:
+def test_a_get_result_can_merge_its_siblings() -> None:
     two: Got = got_of_reply([b"ctx", rows(b"[1]", b"[2]")], None)
     assert merged_value(two, lambda a, b: a + b) == [1, 2]
     with pytest.raises(SiblingsError):

@@ -23,7 +23,7 @@ TOO_MANY = b"-OVERLOADED retry-after-ms=5000 too many wrong passwords from this 
 
 
 def refuse(node: FakeNode, reply: bytes = b"-WRONGPASS wrong password\r\n", delay_s: float = 0.0) -> None:
-    """From now on `node` accepts no password."""
+    """Make `node` refuse every password from now on."""
 
     def answer(session: Any, arguments: list[bytes]) -> object:
         node.commands.append(arguments)
@@ -36,7 +36,7 @@ def refuse(node: FakeNode, reply: bytes = b"-WRONGPASS wrong password\r\n", dela
     node.answer = answer  # type: ignore[method-assign]
 
 
-def logins(cluster: FakeCluster) -> list[int]:
+def count_logins_per_node(cluster: FakeCluster) -> list[int]:
     return [len(node.sent(b"AUTH")) for node in cluster.nodes]
 
 
@@ -58,7 +58,7 @@ def test_a_wrong_password_is_tried_once_per_node_and_gives_a_short_error(flavour
             async with connected(flavour, cluster.seeds, password="wrong"):
                 pass
         assert str(caught.value) == "wrong password, or no such user"
-        assert logins(cluster) == [1, 1, 1]
+        assert count_logins_per_node(cluster) == [1, 1, 1]
 
     with FakeCluster(3, password="secret") as cluster:
         asyncio.run(main(cluster))
@@ -71,7 +71,7 @@ def test_a_node_that_lacks_the_new_password_does_not_stop_the_client(flavour: st
         async with connected(flavour, cluster.seeds, password="secret") as db:
             for index in range(40):
                 await db.bucket("b").put(f"k{index}", b"")
-        assert logins(cluster)[0] <= 2, "one of the seed, and one of the member"
+        assert count_logins_per_node(cluster)[0] <= 2, "one of the seed, and one of the member"
 
     with FakeCluster(3, password="secret") as cluster:
         asyncio.run(main(cluster))
@@ -100,7 +100,7 @@ def test_a_password_that_is_refused_later_is_reported_at_once(flavour: str) -> N
                 with pytest.raises(CallerError, match=r"^wrong password, or no such user$"):
                     await db.bucket("b").get("k")
             assert monotonic() - began < 3
-            assert max(logins(cluster)) <= 2
+            assert max(count_logins_per_node(cluster)) <= 2
 
     with FakeCluster(3, password="secret") as cluster:
         asyncio.run(main(cluster))
@@ -115,7 +115,7 @@ def test_the_rate_limit_on_password_guesses_is_reported_to_the_caller(flavour: s
             async with connected(flavour, cluster.seeds, password="wrong"):
                 pass
         assert caught.value.retry_after_ms == 5_000
-        assert logins(cluster) == [1, 1, 1]
+        assert count_logins_per_node(cluster) == [1, 1, 1]
 
     with FakeCluster(3, password="secret") as cluster:
         asyncio.run(main(cluster))
@@ -139,7 +139,7 @@ def test_a_cli_command_tries_a_wrong_password_once_per_node(
         with pytest.raises(error) as caught:
             Link(cluster.seeds, "wrong", patience_ms=1_000)
         assert str(caught.value) == words
-        assert logins(cluster) == [1, 1, 1]
+        assert count_logins_per_node(cluster) == [1, 1, 1]
 
 
 def test_a_cli_command_uses_the_node_that_accepts_its_password() -> None:
@@ -147,7 +147,7 @@ def test_a_cli_command_uses_the_node_that_accepts_its_password() -> None:
         refuse(cluster.nodes[0])
         with Link(cluster.seeds, "secret") as link:
             assert link.command("PING") == b"PONG"
-        assert logins(cluster) == [1, 1, 0]
+        assert count_logins_per_node(cluster) == [1, 1, 0]
 
 
 def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password() -> None:
@@ -163,7 +163,7 @@ def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password(
             cluster.revive(0)
             for _ in range(5):
                 link.ask_any_member("KV.MEMBERS")
-            assert logins(cluster)[0] == 1
+            assert count_logins_per_node(cluster)[0] == 1
             for index in (1, 2):
                 cluster.kill(index)
                 refuse(cluster.nodes[index])

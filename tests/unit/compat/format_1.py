@@ -70,11 +70,11 @@ def ring(members=3, version=1, buckets=None, copies=3):
     return [CLUSTER_ID, 0, version, list(range(1, members + 1)), body]
 
 
-def ledger(value, accepted=None):
+def ledger_row(value, accepted=None):
     return Space.META, b"ring", sealed(encode([value, 0, [1, 1], accepted and [[1, 1], accepted], 0]))
 
 
-def stored(key, body):
+def record_row(key, body):
     return Space.DATA, key, pack(digest_of(key, body), A, body)
 
 

@@ -34,7 +34,7 @@ def ledger_of(cluster, number):
     return msgspec.msgpack.decode(opened(cluster.engines[number].data[LEDGER]), type=LedgerState)
 
 
-def store(cluster, number, state):
+def store_ledger(cluster, number, state):
     cluster.engines[number].data[LEDGER] = sealed(msgspec.msgpack.encode(state))
 
 
@@ -51,7 +51,7 @@ def stop_at(cluster, level):
     for number in cluster.nodes:
         state = ledger_of(cluster, number)
         accepted = state.accepted and replace(state.accepted, value=ring_at_level(state.accepted.value, level))
-        store(cluster, number, replace(state, ring=ring_at_level(state.ring, level), accepted=accepted))
+        store_ledger(cluster, number, replace(state, ring=ring_at_level(state.ring, level), accepted=accepted))
         data = cluster.engines[number].data
         for space, key in list(data):
             if space == Space.META and key.startswith(TAILS_PREFIX):

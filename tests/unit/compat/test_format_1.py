@@ -53,11 +53,11 @@ def converted(body):
     return decode_record(converted_record(body))
 
 
-def values(found):
+def sibling_values(found):
     return sorted(one.value for one in found.siblings)
 
 
-def put(found, seen):
+def put_with_context(found, seen):
     return update(found, seen, NEW_ACTOR, seen.time + 1, b"new", "", VALUE, 0, 0)
 
 
@@ -72,30 +72,32 @@ def test_replicas_converted_from_different_states_merge_as_they_would_have_befor
     records = [converted(record(clock, *siblings)) for clock, siblings in states]
     merged = reduce(lambda left, right: decode_record(encode_record(sync(left, right))), records)
     check(merged)
-    assert values(merged) == sorted(survivors)
+    assert sibling_values(merged) == sorted(survivors)
     assert encode_record(merged) == encode_record(reduce(sync, reversed(records)))
 
 
 @pytest.mark.parametrize(("seen", "left"), [(1, 3), (2, 2), (3, 1), (4, 0)])
 def test_an_old_context_replaces_only_what_it_covered(seen, left):
-    after = put(converted(THREE), decode_context(context({A: seen})))
-    assert values(decode_record(encode_record(after))) == sorted([b"new", *[b"right", b"middle", b"left"][:left]])
+    after = put_with_context(converted(THREE), decode_context(context({A: seen})))
+    assert sibling_values(decode_record(encode_record(after))) == sorted(
+        [b"new", *[b"right", b"middle", b"left"][:left]]
+    )
 
 
 def test_a_context_made_from_a_converted_record_round_trips_and_replaces_its_values():
     found = converted(THREE)
-    assert values(put(found, decode_context(encode_context(context_of(found))))) == [b"new"]
+    assert sibling_values(put_with_context(found, decode_context(encode_context(context_of(found))))) == [b"new"]
     assert decode_context(encode_context(context_of(found))) == context_of(found)
 
 
 def test_a_converted_context_does_not_cover_old_siblings_that_its_writer_has_not_seen():
     seen = decode_context(context({A: 1}))
-    first = put(converted(THREE), seen)
-    second = put(first, context_after(first, seen.clock, first.siblings[-1], 0))
-    assert values(second) == [b"left", b"middle", b"new", b"right"]
+    first = put_with_context(converted(THREE), seen)
+    second = put_with_context(first, context_after(first, seen.clock, first.siblings[-1], 0))
+    assert sibling_values(second) == [b"left", b"middle", b"new", b"right"]
 
 
-def test_converted_siblings_of_one_actor_get_different_actors():
+def test_format_1_siblings_of_one_writer_get_different_actor_ids_when_converted():
     found = converted(THREE)
     for body in (encode_record(found), encode_register(found, NO_BALLOT)):
         raw = msgspec.msgpack.decode(body, type=Record)

@@ -18,7 +18,7 @@ from tests.unit.compat.old_cluster import (
     ring_at_level,
     stop_all,
     stop_at,
-    store,
+    store_ledger,
     undecided_at,
 )
 from tests.unit.transaction_cluster import TransactionCluster
@@ -54,7 +54,7 @@ def test_overwrites_are_lost_if_the_migration_does_not_raise_the_ring_version():
     cluster = stopped()
     for number in cluster.nodes:
         state = ledger_of(cluster, number)
-        store(cluster, number, replace(state, ring=ring_at_level(state.ring, FEATURE_LEVEL_MIN)))
+        store_ledger(cluster, number, replace(state, ring=ring_at_level(state.ring, FEATURE_LEVEL_MIN)))
     migrate(cluster)
     assert values_after_overwrites(cluster) == {b"old"}
 
@@ -73,7 +73,7 @@ def test_a_migrated_bucket_serves_nothing_until_a_majority_of_members_runs():
 
 
 @pytest.mark.parametrize("after_ms", range(94, 108))
-def test_a_migration_that_is_killed_resumes(after_ms):
+def test_a_migration_resumes_after_its_node_is_killed(after_ms):
     """The members propose the new ring 100 ms after their start."""
     cluster = stopped()
     boot(cluster, 1, 2, 3)

@@ -22,7 +22,7 @@ from quorate.metadata.placement.stages import begin, next_stage
 from quorate.storage.documents import sealed
 from quorate.values.transactions.traces import ANY, Traces
 from tests.unit.compat import format_1
-from tests.unit.compat.old_cluster import boot, ledger_of, migrate, ring_at_level, stop_at, store
+from tests.unit.compat.old_cluster import boot, ledger_of, migrate, ring_at_level, stop_at, store_ledger
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member
 
@@ -59,7 +59,7 @@ def test_the_migrated_ring_is_byte_for_byte_stable_across_releases(level, digest
     assert migrated.id.digest == digest and migrated_ring(migrated) == migrated
 
 
-def test_a_level_1_ring_is_encoded_without_a_level_field():
+def test_a_ring_at_feature_level_1_is_encoded_without_a_level_field():
     """The cluster file must give the bytes that the founders have stored."""
     first = first_ring(of_value(MembershipCluster(1).founding), 1)
     assert list(msgspec.msgpack.decode(first.body)) == ["ring", "buckets", "former", "past", "secrets", "users"]
@@ -83,7 +83,7 @@ def test_a_member_that_missed_the_feature_level_raise_rejoins_without_a_ring_for
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     configure(cluster, b"b", ttl="5")
     cluster.kill(3)
-    store(cluster, 3, replace(ledger_of(cluster, 3), ring=ring_at_level(ledger_of(cluster, 3).ring, 2)))
+    store_ledger(cluster, 3, replace(ledger_of(cluster, 3), ring=ring_at_level(ledger_of(cluster, 3).ring, 2)))
     configure(cluster, b"b", ttl="default")
     boot(cluster, 3)
     cluster.world.run(5_000)
@@ -99,7 +99,7 @@ def test_a_ring_that_a_majority_had_accepted_before_the_migration_is_decided():
     for number in (2, 3):
         cluster.kill(number)
         vote = Accepted(Ballot(1, 2), proposed)
-        store(cluster, number, replace(ledger_of(cluster, number), promised=vote.ballot, accepted=vote))
+        store_ledger(cluster, number, replace(ledger_of(cluster, number), promised=vote.ballot, accepted=vote))
     stop_at(cluster, 1)
     start(cluster)
     configure(cluster, b"other", ttl="7")
@@ -153,7 +153,7 @@ def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level
     cluster = MembershipCluster()
     configure(cluster, bucket, conflicts="none")
     stop_at(cluster, level)
-    store(cluster, 3, replace(ledger_of(cluster, 3), ring=cluster.founding))
+    store_ledger(cluster, 3, replace(ledger_of(cluster, 3), ring=cluster.founding))
     traces = traces or Traces({}, ledger_of(cluster, 1).ring.version + 1)
     start(cluster)
     assert [node.storage.registers.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
@@ -161,7 +161,9 @@ def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level
     for number in cluster.nodes:  # Quorate 0.10 proposes rings without the `migration` field.
         cluster.kill(number)
         state = ledger_of(cluster, number)
-        store(cluster, number, replace(state, ring=to_value(replace(of_value(state.ring), migration=msgspec.UNSET), 0)))
+        store_ledger(
+            cluster, number, replace(state, ring=to_value(replace(of_value(state.ring), migration=msgspec.UNSET), 0))
+        )
     start(cluster)
     assert [node.storage.registers.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
 

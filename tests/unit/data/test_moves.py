@@ -107,7 +107,7 @@ def test_a_move_that_stalls_until_its_lock_expires_has_an_unknown_outcome_and_lo
     assert cluster.call(3, "SMEMBERS b:k") == [b"m"]
 
 
-def test_siblings_move_together_or_not_at_all() -> None:
+def test_a_rename_moves_all_siblings_of_a_key_or_none() -> None:
     cluster = RedisCluster()
     cluster.on_both_sides("SET b:k one", "SET b:k two")
     cluster.call(1, "KV.BUCKET last conflicts=lww; wait 1000; PING")
@@ -117,7 +117,7 @@ def test_siblings_move_together_or_not_at_all() -> None:
 
 
 @pytest.mark.parametrize("name", ["RENAME", "COPY"])
-def test_a_list_cannot_enter_an_always_writable_bucket(name: str) -> None:
+def test_a_list_cannot_be_moved_into_an_always_writable_bucket(name: str) -> None:
     cluster = RedisCluster("conflicts=none")
     assert str(cluster.call(1, f"RPUSH b:k e; {name} b:k other:k")).startswith("ERR")
     assert [cluster.call(1, "LLEN b:k"), cluster.call(1, "EXISTS other:k")] == [1, 0]

@@ -37,7 +37,7 @@ COMMANDS = [
 ]
 
 
-def contents(client: Client) -> list[Any]:
+def read_all_siblings(client: Client) -> list[Any]:
     return [client.call("KV.GET", name)[1] for name in NAMES]
 
 
@@ -54,7 +54,7 @@ def test_a_failed_command_reports_not_done_only_if_it_has_changed_nothing(
         clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None
         client, node, requests = clients.client(), clients.cluster.nodes[1], count()
         client.together(*SETUP)
-        before = contents(client)
+        before = read_all_siblings(client)
         client.together(*commands[:-1])
 
         def failing(ask: Callable[..., None], healthy: int = healthy, requests: Any = requests) -> Callable[..., None]:
@@ -73,8 +73,8 @@ def test_a_failed_command_reports_not_done_only_if_it_has_changed_nothing(
             reply = str(client.call(*commands[-1]))
         if not reply.startswith(("UNAVAILABLE", "UNKNOWN")):
             break
-        assert reply.startswith("UNKNOWN") == (contents(client) != before), (healthy, reply)
-    assert healthy > 0 and contents(client) != before
+        assert reply.startswith("UNKNOWN") == (read_all_siblings(client) != before), (healthy, reply)
+    assert healthy > 0 and read_all_siblings(client) != before
 
 
 def test_a_script_that_exceeds_its_limits_changes_no_data(monkeypatch) -> None:

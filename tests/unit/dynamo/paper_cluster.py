@@ -32,7 +32,7 @@ class Wire:
         self.cluster, self.number = cluster, number
 
     def connected(self, member):
-        return not self.cluster.down & {member, self.number}
+        return not self.cluster.down_nodes & {member, self.number}
 
     def send(self, member, message):
         if self.connected(member):
@@ -50,7 +50,7 @@ class Wire:
 
 class PaperCluster:
     def __init__(self):
-        self.world, self.down, self.nodes = World(), set(), {}
+        self.world, self.down_nodes, self.nodes = World(), set(), {}
         self.sent_kinds = set()
         members = [Member(n, f"{n:032x}", f"n{n}", f"h{n}", "z", 1, f"h{n}:1", f"h{n}:2", f"h{n}:3") for n in NUMBERS]
         ring = staged(Ring("ab" * 16, 1, members, claim(None, members, 16, 3)))
@@ -65,8 +65,8 @@ class PaperCluster:
         self.world.run(100)
 
     def set_down(self, number, is_down):
-        self.down = self.down | {number} if is_down else self.down - {number}
-        for other in set(NUMBERS) - self.down - {number}:
+        self.down_nodes = self.down_nodes | {number} if is_down else self.down_nodes - {number}
+        for other in set(NUMBERS) - self.down_nodes - {number}:
             for one, peer in ((number, other), (other, number)):
                 (self.nodes[one].on_disconnected if is_down else self.nodes[one].on_connected)(peer)
 

@@ -50,7 +50,7 @@ def changed(value: RingValue, **changes: object) -> RingValue:
     return msgspec.structs.replace(value, **changes)
 
 
-def test_a_value_that_does_not_match_its_envelope_is_refused() -> None:
+def test_ring_metadata_that_does_not_match_its_envelope_is_refused() -> None:
     value = to_value(steady(), 0)
     for wrong in (
         changed(value, version=9),

@@ -103,7 +103,7 @@ def test_an_unknown_user_cannot_be_changed_or_deleted() -> None:
     assert without_user({"shop": SHOP}, "shop") == {}
 
 
-def test_passwords_are_found_by_their_hashes() -> None:
+def test_a_users_passwords_can_be_looked_up_by_their_hashes() -> None:
     random = hash_generated_password(b"random", bytes(SALT_BYTES))
     hashes = [OLD, random, NEW]
     assert find_scrypt_match(PASSWORD.encode(), hashes) == OLD

@@ -48,7 +48,7 @@ def test_a_host_can_replace_a_node() -> None:
     assert names(cluster) == ["n1", "n9.1", "n3", "n9.2"]
 
 
-def test_a_single_worker_can_be_named() -> None:
+def test_a_membership_change_can_name_a_single_worker() -> None:
     cluster = with_waiting_host("n9", 4, 5)
     assert [one["name"] for one in cluster.plan(1, MembershipChange("join", "n9.2"))["joining"]] == ["n9.2"]
 

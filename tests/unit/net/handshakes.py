@@ -45,7 +45,7 @@ def acceptor(
     )
 
 
-def exchange(first: Handshake, second: Handshake) -> list[bytes]:
+def run_handshake(first: Handshake, second: Handshake) -> list[bytes]:
     """Run both sides to the end; returns what went over the wire."""
     wire, sides, turn = [], (second, first), 0
     body = first.start()

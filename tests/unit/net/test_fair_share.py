@@ -15,7 +15,7 @@ class Loop:
     """A fake event loop that runs one iteration at a time. Handling a message takes a millisecond."""
 
     def __init__(self):
-        self.now_ms, self.due, self.handled = 0.0, [], []
+        self.now_ms, self.due_callbacks, self.handled = 0.0, [], []
         self.tasks = Tasks(self, self)
         self.share = FairShare(SimpleNamespace(tasks=self.tasks, clock=self, scheduler=self, count=lambda event: None))
 
@@ -23,7 +23,7 @@ class Loop:
         return self.now_ms
 
     def call_soon(self, callback):
-        self.due.append(callback)
+        self.due_callbacks.append(callback)
 
     def receive(self, *messages):
         for message in messages:
@@ -37,7 +37,7 @@ class Loop:
 
     def turn(self, other_work_ms=0):
         self.now_ms += other_work_ms
-        due, self.due, self.handled = self.due, [], []
+        due, self.due_callbacks, self.handled = self.due_callbacks, [], []
         for callback in due:
             callback()
         return self.handled
@@ -49,7 +49,7 @@ def test_queued_requests_get_a_fair_share_of_time_and_their_wait_counts_as_age()
     assert loop.turn() == [(1, 0)]
     assert loop.turn(other_work_ms=3) == [(2, 4), (3, 5), (4, 6)]
     assert loop.turn() == [(5, 7)]
-    assert not loop.due
+    assert not loop.due_callbacks
 
 
 def test_an_error_in_one_request_does_not_stop_the_others():
@@ -60,7 +60,7 @@ def test_an_error_in_one_request_does_not_stop_the_others():
     assert loop.turn() == [(1, 1)]
 
 
-def test_the_queue_is_bounded_and_stops_with_the_node(monkeypatch):
+def test_the_background_request_queue_is_bounded_and_stops_with_the_node(monkeypatch):
     monkeypatch.setattr(fair_share, "WAITING_MAX", 2)
     loop = Loop()
     loop.receive(1, 2, 3)

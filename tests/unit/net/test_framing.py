@@ -188,7 +188,7 @@ def test_the_computed_frame_age_matches_a_reference_model(steps: list[tuple[floa
 count = st.integers(0, 2**63 - 1)
 small = st.integers(0, 60_000)
 key = st.binary(min_size=3, max_size=KEY_BYTES_MAX)
-messages = st.one_of(
+peer_messages = st.one_of(
     st.builds(Write, count, small, count, key, st.binary(max_size=5000), small),
     st.builds(WriteReply, count, small),
     st.builds(Read, count, small, count, key, st.booleans()),
@@ -213,7 +213,7 @@ messages = st.one_of(
 
 
 @examples(25)
-@given(st.lists(messages, max_size=5))
+@given(st.lists(peer_messages, max_size=5))
 def test_messages_round_trip_through_the_wire_format(batch: list[PeerMessage]) -> None:
     body = encode_messages(batch)
     assert CODEC.decode(body) == batch
@@ -221,7 +221,7 @@ def test_messages_round_trip_through_the_wire_format(batch: list[PeerMessage]) -
 
 
 @examples(25)
-@given(messages)
+@given(peer_messages)
 def test_a_message_is_never_larger_than_its_estimate(message: PeerMessage) -> None:
     size = len(encode_messages([message]))
     assert size <= CODEC.weigh(message) <= size + LIGHT_BYTES
@@ -264,7 +264,7 @@ def test_malformed_frames_raise_a_peer_error_and_allocate_nothing(body: bytes) -
     ("text", "parts"),
     [("127.0.0.1:7601", ("127.0.0.1", 7601)), ("[::1]:1", ("::1", 1)), ("node.example:65535", ("node.example", 65535))],
 )
-def test_an_address_is_host_and_port(text: str, parts: tuple[str, int]) -> None:
+def test_an_address_is_parsed_into_host_and_port(text: str, parts: tuple[str, int]) -> None:
     assert split_address(text) == parts
     assert join_address(*parts) == text
 

@@ -26,12 +26,12 @@ from quorate.net.handshake import (
 )
 from tests.peer_cluster import CLUSTER_ID, SECRET, credentials, make_identity, make_member, member_id
 from tests.sampling import examples
-from tests.unit.net.handshakes import DEPARTED, MEMBERS, acceptor, dialer, encode, exchange, nonce, refusal
+from tests.unit.net.handshakes import DEPARTED, MEMBERS, acceptor, dialer, encode, nonce, refusal, run_handshake
 
 
-def test_two_members_identify_each_other() -> None:
+def test_two_members_identify_each_other_in_the_handshake() -> None:
     ours, theirs = dialer(), acceptor()
-    wire = exchange(ours, theirs)
+    wire = run_handshake(ours, theirs)
     assert [msgspec.msgpack.decode(body, type=Hello | Proof | Welcome | Refusal).__class__ for body in wire] == [
         Hello,
         Hello,
@@ -150,7 +150,7 @@ def test_a_removed_member_that_answers_at_the_address_of_another_is_refused_by_t
 
 def test_a_peer_with_a_higher_member_number_than_any_known_one_is_accepted() -> None:
     theirs = acceptor(departed=[Departed(4, member_id(4))])
-    exchange(dialer(identity=make_identity(5)), theirs)
+    run_handshake(dialer(identity=make_identity(5)), theirs)
     assert theirs.peer is not None and (theirs.peer.number, theirs.peer.id) == (5, member_id(5))
 
 
@@ -191,7 +191,7 @@ def test_a_peer_with_this_nodes_number_and_another_id_is_refused() -> None:
         assert who == "acceptor" and error.code == RefusalCode.WRONG_IDENTITY
 
 
-def test_a_connection_to_ourselves_is_refused() -> None:
+def test_a_node_refuses_a_connection_to_itself() -> None:
     who, error, told = refusal(dialer(1, identity=make_identity(1)), acceptor())
     assert who == "acceptor" and error.code == told.code == RefusalCode.SELF
 
@@ -248,11 +248,11 @@ def test_both_sides_agree_on_the_highest_common_version(
 ) -> None:
     first = dialer(identity=with_versions(make_identity(2), *ours))
     second = acceptor(identity=with_versions(make_identity(1), *theirs))
-    exchange(first, second)
+    run_handshake(first, second)
     assert first.version == second.version == agreed
 
 
-def test_versions_too_far_apart_are_refused() -> None:
+def test_a_handshake_is_refused_if_the_protocol_versions_are_too_far_apart() -> None:
     first = dialer(identity=with_versions(make_identity(2), 11, 12))
     who, error, told = refusal(first, acceptor(identity=with_versions(make_identity(1), 9, 10)))
     assert who == "acceptor" and error.code == told.code == RefusalCode.WIRE_VERSION
@@ -280,7 +280,7 @@ def test_a_peer_below_the_minimum_feature_level_is_refused_unless_it_missed_one_
     first = dialer(None if number == CANDIDATE else 1, old)
     second = acceptor(msgspec.structs.replace(make_identity(1), admits_lower_levels=admits_lower_levels))
     if admitted:
-        exchange(first, second)
+        run_handshake(first, second)
         assert first.done and second.done
     else:
         who, _, told = refusal(first, second)
@@ -317,7 +317,7 @@ def test_tampering_with_a_handshake_makes_both_sides_fail(step: int, data: st.Da
 
 
 def test_a_recorded_handshake_cannot_be_replayed() -> None:
-    wire = exchange(dialer(), acceptor())
+    wire = run_handshake(dialer(), acceptor())
     later = acceptor(seed=10)
     later.receive(wire[0])
     with pytest.raises(HandshakeRefused, match="wrong secret"):
@@ -352,7 +352,7 @@ def test_the_handshake_proof_covers_both_identities_and_nonces() -> None:
     """With the same secret, a different nonce or identity on either side gives a different proof."""
 
     def proof(first: Handshake, second: Handshake) -> bytes:
-        return exchange(first, second)[2]
+        return run_handshake(first, second)[2]
 
     base = proof(dialer(), acceptor())
     assert proof(dialer(), acceptor()) == base
@@ -379,7 +379,7 @@ def test_the_first_handshake_message_must_be_a_hello(body: bytes) -> None:
         assert error.value.code == RefusalCode.PROTOCOL and error.value.number is None
 
 
-def test_a_second_hello_is_refused() -> None:
+def test_a_second_hello_message_in_a_handshake_is_refused() -> None:
     theirs, hello = acceptor(), dialer().start() or b""
     theirs.receive(hello)
     with pytest.raises(HandshakeRefused, match="received Hello while waiting for a Proof"):
@@ -426,7 +426,7 @@ def test_members_connect_at_any_stage_of_a_secret_rotation() -> None:
     for one, other in ((old, both), (both, old), (both, both), (both, new), (new, both)):
         ours = Handshake(Role.DIALER, make_identity(2), credentials(*one), MEMBERS, nonce(7), 1)
         theirs = Handshake(Role.ACCEPTOR, make_identity(1), credentials(*other), MEMBERS, nonce(9))
-        exchange(ours, theirs)
+        run_handshake(ours, theirs)
         assert ours.done and theirs.done, (one, other)
 
 

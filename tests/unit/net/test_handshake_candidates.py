@@ -8,7 +8,7 @@ import pytest
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, Hello, Identity, RefusalCode, Welcome
 from tests.peer_cluster import CLUSTER_ID, SECRET, make_identity, make_member, member_id
-from tests.unit.net.handshakes import DEPARTED, MEMBERS, acceptor, dialer, encode, exchange, nonce, refusal
+from tests.unit.net.handshakes import DEPARTED, MEMBERS, acceptor, dialer, encode, nonce, refusal, run_handshake
 
 
 def candidate(cluster_id: str = "", secret: bytes = SECRET) -> Handshake:
@@ -19,7 +19,7 @@ def candidate(cluster_id: str = "", secret: bytes = SECRET) -> Handshake:
 @pytest.mark.parametrize("cluster_id", ["", CLUSTER_ID])
 def test_a_candidate_and_a_member_identify_each_other(cluster_id: str) -> None:
     ours, theirs = candidate(cluster_id), acceptor(departed=DEPARTED)
-    exchange(ours, theirs)
+    run_handshake(ours, theirs)
     assert ours.peer is not None and theirs.peer is not None
     assert (ours.peer.number, ours.peer.id, ours.peer.name) == (1, member_id(1), "n1")
     assert ours.peer_cluster_id == CLUSTER_ID
@@ -30,11 +30,11 @@ def test_a_candidate_that_has_just_become_a_member_is_admitted() -> None:
     """The candidate does not know yet that it has joined, and learns it over this connection."""
     joined = {**MEMBERS, 9: msgspec.structs.replace(make_member(9), id="ca" * 16)}
     theirs = acceptor(members=joined)
-    exchange(candidate(), theirs)
+    run_handshake(candidate(), theirs)
     assert theirs.peer is not None and theirs.peer.number == CANDIDATE
 
 
-def test_a_candidate_has_to_prove_the_secret() -> None:
+def test_a_candidate_must_prove_that_it_knows_the_cluster_secret() -> None:
     who, error, told = refusal(candidate(secret=b"wrong"), acceptor())
     assert who == "acceptor" and error.code == told.code == RefusalCode.WRONG_SECRET
 
@@ -74,7 +74,7 @@ def founder(secret: bytes = SECRET) -> Handshake:
 @pytest.mark.parametrize("cluster_id", ["", CLUSTER_ID])
 def test_two_candidates_identify_each_other(cluster_id: str) -> None:
     ours, theirs = candidate(cluster_id), founder()
-    exchange(ours, theirs)
+    run_handshake(ours, theirs)
     assert ours.peer is not None and theirs.peer is not None
     assert (ours.peer.number, ours.peer.id, ours.peer_cluster_id) == (CANDIDATE, "cb" * 16, "")
     assert (theirs.peer.number, theirs.peer.id) == (CANDIDATE, "ca" * 16)

@@ -47,7 +47,7 @@ def test_a_put_with_the_empty_context_adds_a_sibling() -> None:
     assert cluster.values(2, b"k") == [b"a", b"b"]
 
 
-def test_a_put_without_a_context_replaces_everything() -> None:
+def test_a_put_without_a_context_replaces_all_siblings() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"a")
     cluster.put(1, b"k", b"b", EMPTY_CONTEXT)
@@ -68,7 +68,7 @@ def test_a_delete_leaves_a_context_and_a_concurrent_put_survives_it() -> None:
     assert cluster.values(1, b"k") == [b"b"]
 
 
-def test_replicas_agree_byte_for_byte() -> None:
+def test_all_replicas_store_byte_identical_records() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"a")
     cluster.put(2, b"k", b"b")
@@ -132,7 +132,7 @@ def test_a_silent_replica_is_replaced_by_another_in_a_get() -> None:
         assert cluster.world.now_ms - before < 100
 
 
-def test_read_repair_spreads_a_delete_as_well() -> None:
+def test_read_repair_also_spreads_tombstones() -> None:
     cluster = SmallCluster()
     assert isinstance(cluster.put(1, b"k", b"v", w=3), PutResult)
     cluster.world.run(50)
@@ -150,7 +150,7 @@ def test_read_repair_spreads_a_delete_as_well() -> None:
 @pytest.mark.sources
 def test_the_tests_catch_a_read_repair_that_drops_tombstones() -> None:
     with caught("read-repair-drops-tombstones"):
-        test_read_repair_spreads_a_delete_as_well()
+        test_read_repair_also_spreads_tombstones()
 
 
 def test_read_repair_brings_a_replica_up_to_date() -> None:
@@ -189,7 +189,7 @@ def test_a_node_that_holds_no_replica_forwards_a_request_once() -> None:
         assert cluster.values(number, key) == [b"v"]
 
 
-def test_a_retried_put_with_an_operation_id_is_one_write() -> None:
+def test_a_retried_put_with_an_operation_id_is_applied_once() -> None:
     cluster = SmallCluster()
     cluster.cut(1, 2)
     cluster.put(1, b"k", b"v", operation=7)
@@ -420,7 +420,7 @@ def test_expired_requests_are_dropped_and_reported_as_not_done() -> None:
     assert not cluster.sent
 
 
-def test_excess_requests_are_shed_immediately() -> None:
+def test_requests_above_the_in_flight_limit_are_refused_immediately() -> None:
     cluster = SmallCluster()
     cluster.nodes[1].load.in_flight_bytes = 1 << 40
     result = cluster.put(1, b"k", b"v")

@@ -17,32 +17,34 @@ MODULES = _compiled.MODULES
 
 
 @cache
-def tree(file: str) -> ast.Module:
+def parse_source(file: str) -> ast.Module:
     return ast.parse((SOURCES / file).read_text())
 
 
 @cache
-def declarations(file: str) -> list[ast.AST]:
+def classes_and_imports(file: str) -> list[ast.AST]:
     """A module's classes and imports, at any depth."""
-    return [node for node in ast.walk(tree(file)) if isinstance(node, ast.ClassDef | ast.Import | ast.ImportFrom)]
+    return [
+        node for node in ast.walk(parse_source(file)) if isinstance(node, ast.ClassDef | ast.Import | ast.ImportFrom)
+    ]
 
 
 @pytest.mark.extended
 def test_compiled_modules_define_no_msgspec_structs() -> None:
     """mypyc drops the keyword arguments of a class definition, which would silently change a struct's encoding."""
-    classes = [node for file in MODULES for node in declarations(file) if isinstance(node, ast.ClassDef)]
+    classes = [node for file in MODULES for node in classes_and_imports(file) if isinstance(node, ast.ClassDef)]
     assert [one.name for one in classes if one.keywords or "Struct" in ast.unparse(ast.List(one.bases))] == []
 
 
 def test_pip_builds_with_every_package_that_compiled_modules_import() -> None:
     imported = set()
-    for node in (node for file in MODULES for node in declarations(file)):
+    for node in (node for file in MODULES for node in classes_and_imports(file)):
         if isinstance(node, ast.Import):
             imported.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
             imported.add(str(node.module))
     packages = {name.partition(".")[0] for name in imported} - sys.stdlib_module_names - {"quorate", "mypy_extensions"}
-    assigned = (node for node in tree("../tools/build_backend.py").body if isinstance(node, ast.Assign))
+    assigned = (node for node in parse_source("../tools/build_backend.py").body if isinstance(node, ast.Assign))
     (listed,) = (node.value for node in assigned if ast.unparse(node.targets[0]) == "TYPED_IMPORTS")
     assert packages == set(ast.literal_eval(listed)), "correct TYPED_IMPORTS in tools/build_backend.py"
 
@@ -58,7 +60,7 @@ def test_a_build_is_outdated_by_changes_to_any_constant_that_it_inlines() -> Non
     copied = set()
     for name in MODULES:
         text = (SOURCES / name).read_text()
-        for node in declarations(name):
+        for node in classes_and_imports(name):
             if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("quorate"):
                 origin = str(node.module).replace(".", "/")
                 for alias in node.names:
@@ -77,7 +79,7 @@ def _constants(file: str) -> set[str]:
         return set()
     return {
         node.target.id
-        for node in tree(file).body
+        for node in parse_source(file).body
         if isinstance(node, ast.AnnAssign)
         and isinstance(node.target, ast.Name)
         and "Final" in ast.dump(node.annotation)
@@ -130,6 +132,8 @@ def test_a_process_that_started_without_a_compiled_build_does_not_load_one_later
 @pytest.mark.extended
 def test_no_compiled_coroutine_waits_while_it_handles_an_exception() -> None:
     """mypyc corrupts the thread's exception state if such a coroutine is closed."""
-    handlers = [(file, node) for file in MODULES for node in ast.walk(tree(file)) if type(node) is ast.ExceptHandler]
+    handlers = [
+        (file, node) for file in MODULES for node in ast.walk(parse_source(file)) if type(node) is ast.ExceptHandler
+    ]
     waits = (ast.Await, ast.Yield, ast.YieldFrom)
     assert [(file, one.lineno) for file, node in handlers for one in ast.walk(node) if isinstance(one, waits)] == []

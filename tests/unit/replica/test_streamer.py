@@ -3,7 +3,7 @@
 from quorate.base.options import NodeOptions
 from quorate.net.waits import run
 from quorate.replica.streamer import CHUNK_RECORDS, RangeStreamer, partition_range, range_of
-from tests.unit.exchange_cluster import damage, names, plant, record_of, stored_key
+from tests.unit.exchange_cluster import damage_record, names, plant, record_of, stored_key
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -41,7 +41,7 @@ def test_streamed_chunks_are_bounded_and_contain_each_record_once_and_in_order()
     assert max(chunk.count for chunk in chunks) <= CHUNK_RECORDS
 
 
-def test_small_ranges_share_a_chunk():
+def test_the_streamer_combines_small_key_ranges_into_one_chunk():
     cluster, streamer, _ = node_with([b"a", b"b", b"c"])
     wanted = sorted(stored_key(cluster, key) for key in (b"a", b"c"))
     chunks, ended = consume(cluster, streamer.records(map(range_of, wanted)))
@@ -50,7 +50,7 @@ def test_small_ranges_share_a_chunk():
 
 def test_a_damaged_record_is_reported_and_does_not_count_as_a_copy():
     cluster, streamer, everything = node_with([b"good", b"bad"])
-    damage(cluster, 1, b"bad")
+    damage_record(cluster, 1, b"bad")
     chunks, _ = consume(cluster, streamer.records([everything]))
     assert keys_in(chunks) == [stored_key(cluster, b"good")]
     assert [key for chunk in chunks for key in chunk.damaged] == [stored_key(cluster, b"bad")]

@@ -35,7 +35,7 @@ ALL_FEATURES: Final = {
 }
 
 
-def helm(*arguments: str, **values: Any) -> subprocess.CompletedProcess[str]:
+def run_helm(*arguments: str, **values: Any) -> subprocess.CompletedProcess[str]:
     command = ["helm", *arguments, str(CHART), f"--namespace={NAMESPACE}", "--values=-"]
     return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, check=False)
 
@@ -66,6 +66,7 @@ class Container(NamedTuple):
 class Manifests:
     def __init__(self, text: str, secrets: Mapping[str, Mapping[str, str]] = SECRETS) -> None:
         self.objects = {(one["kind"], one["metadata"]["name"]): one for one in yaml.safe_load_all(text) if one}
+        """Maps (kind, name) to each Kubernetes object."""
         self._secrets = secrets
 
     @property

@@ -16,7 +16,7 @@ PROGRAMS = [
 
 @pytest.mark.extended
 @pytest.mark.parametrize("program", PROGRAMS)
-def test_benchmark_prints_its_help(program, monkeypatch, capsys):
+def test_each_benchmark_program_starts_and_prints_its_help(program, monkeypatch, capsys):
     monkeypatch.setattr(sys, "argv", [program, "--help"])
     with pytest.raises(SystemExit) as stopped:
         importlib.import_module(program).main()

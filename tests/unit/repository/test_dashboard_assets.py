@@ -63,7 +63,7 @@ def test_the_chart_library_comes_with_its_licence() -> None:
     assert "MIT License" in files("quorate.dashboard").joinpath("static/uplot.LICENSE.txt").read_text(encoding="utf-8")
 
 
-def test_every_field_has_a_label() -> None:
+def test_every_dashboard_form_field_has_a_label() -> None:
     page = text_of("index.html")
     for field in re.findall(r"<(?:input|textarea|select)\b[^>]*>", page):
         assert re.search(r"<label[^>]*>[^<]*" + re.escape(field), page), field

@@ -78,7 +78,7 @@ def test_service_files_allow_as_many_open_files_as_a_node_needs() -> None:
 def test_systemd_accepts_the_units(tmp_path: Path) -> None:
     for unit in (*DEPLOY.glob("*.service"), *DEPLOY.glob("*.timer")):
         (tmp_path / unit.name).write_text(unit.read_text().replace("/opt/quorate/bin/quorate", sys.executable))
-    verified = run("systemd-analyze", "verify", *map(str, tmp_path.iterdir()))
+    verified = run_command("systemd-analyze", "verify", *map(str, tmp_path.iterdir()))
     assert (verified.returncode, verified.stderr) == (0, "")
 
 
@@ -91,7 +91,7 @@ def test_the_backup_timer_works_through_any_address_of_its_host(node: str, hosts
     variables = dict(one.split("=") for one in settings["Environment"].split())
     script = shlex.split(settings["ExecStart"])[2].replace("$$", "$").replace("%H", "h1").replace("%%", "%")
     script = "hostname() { echo 192.0.2.1 2001:db8::1; }; " + script.replace("/opt/quorate/bin/quorate", "echo")
-    name, *arguments = run("sh", "-c", script, QUORATE_NODE=node, **variables).stdout.split()
+    name, *arguments = run_command("sh", "-c", script, QUORATE_NODE=node, **variables).stdout.split()
     options = create_command.make_context(name, arguments).params
     assert (name, options["folder"], options["keep"]) == ("backup", Path(unit_setting("ReadWritePaths")[1:]), 7)
     assert list(map(parse_address, options["node"].split(","))) == [(host, 7401) for host in hosts]
@@ -101,19 +101,21 @@ def test_the_backup_timer_works_through_any_address_of_its_host(node: str, hosts
 def test_the_compose_file_retries_a_failed_backup_sooner(code: int, pause_s: int) -> None:
     (script,) = yaml.safe_load(COMPOSE.read_text())["services"]["backup"]["command"]
     stand_ins = f'quorate() {{ echo "$@"; return {code}; }}; sleep() {{ echo "$@"; exit; }}\n'
-    done = run("sh", "-c", stand_ins + script.replace("$$", "$"), BACKUP_TO="s3://bucket/x", BACKUP_KEEP="7")
+    done = run_command("sh", "-c", stand_ins + script.replace("$$", "$"), BACKUP_TO="s3://bucket/x", BACKUP_KEEP="7")
     assert done.stdout.splitlines() == ["backup s3://bucket/x --keep 7", str(pause_s)]
 
 
-def run(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:
+def run_command(*command: str, **environment: str) -> subprocess.CompletedProcess[str]:
     environment["PATH"] = os.environ["PATH"]
     return subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
 
 
 def test_docker_compose_accepts_the_compose_file() -> None:
-    engines = [engine for engine in ENGINES if shutil.which(engine[0]) and not run(*engine, "version").returncode]
+    engines = [
+        engine for engine in ENGINES if shutil.which(engine[0]) and not run_command(*engine, "version").returncode
+    ]
     if not engines:
         pytest.skip("docker compose is not installed")
     command = [*engines[0], "-f", str(COMPOSE), "config", "--quiet"]
-    assert run(*command, QUORATE_SECRET="s", QUORATE_PASSWORD="p").returncode == 0
-    assert "set it in deploy/.env" in run(*command).stderr, "without a password, nothing may start"
+    assert run_command(*command, QUORATE_SECRET="s", QUORATE_PASSWORD="p").returncode == 0
+    assert "set it in deploy/.env" in run_command(*command).stderr, "without a password, nothing may start"

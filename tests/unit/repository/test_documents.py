@@ -55,7 +55,7 @@ def test_pages_that_the_code_names_exist() -> None:
 
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
-def test_links_have_existing_targets(page: Path) -> None:
+def test_every_link_in_the_documents_has_an_existing_target(page: Path) -> None:
     lost = []
     for link in links(page):
         name, _, anchor = link.partition("#")

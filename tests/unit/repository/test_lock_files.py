@@ -50,7 +50,7 @@ def test_each_lock_file_satisfies_pyproject(name: str) -> None:
 
 
 @pytest.mark.parametrize("name", ["runtime", "compiler", "dev"])
-def test_a_lock_file_has_what_its_packages_need(name: str) -> None:
+def test_each_lock_file_includes_the_dependencies_of_its_packages(name: str) -> None:
     versions = locked(name)
     for package in versions:
         try:

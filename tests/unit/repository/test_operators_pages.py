@@ -23,7 +23,7 @@ RUNBOOK: Final = OPERATE / "runbook.md"
 
 
 @pytest.mark.parametrize("name", FILES)
-def test_generated_files_are_current(name: str) -> None:
+def test_generated_documentation_files_are_up_to_date(name: str) -> None:
     assert (ROOT / name).read_text(encoding="utf-8") == FILES[name](), f"{name} is out of date: run `make docs`"
 
 

@@ -32,7 +32,7 @@ NAMES = re.compile(
 )
 LOOKUPS = ("getattr", "hasattr")
 TEXTS = re.compile(r"/(proc|sys|run|dev/shm|dev/fd)(/|$)|127\.0\.0\.([2-9]|1\d)")
-"""macOS has only one loopback address."""
+"""Matches Linux-only paths, and loopback addresses other than 127.0.0.1, which macOS lacks."""
 
 
 def violations(file: SourceFile) -> list[str]:

@@ -19,17 +19,20 @@ CASES = [
 ]
 
 
-def sample(seed):
+def sampled_case_indices(seed):
     left_out = list(unsampled_cases(CASES, str(seed)))
     return {place for place, case in enumerate(CASES) if case not in left_out}
 
 
 def test_the_same_seed_selects_the_same_sample_of_test_cases():
-    assert all(sample(seed) == sample(seed) and len(sample(seed)) == 2 for seed in range(10))
+    assert all(
+        sampled_case_indices(seed) == sampled_case_indices(seed) and len(sampled_case_indices(seed)) == 2
+        for seed in range(10)
+    )
 
 
 def test_every_test_case_appears_in_some_sample():
-    assert set().union(*map(sample, range(100))) == set(range(len(CASES)))
+    assert set().union(*map(sampled_case_indices, range(100))) == set(range(len(CASES)))
 
 
 def test_the_sample_seed_is_derived_from_the_source_files_and_passed_to_test_workers(monkeypatch):

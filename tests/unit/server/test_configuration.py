@@ -25,7 +25,7 @@ def write(path: Path, text: str) -> Path:
     return path
 
 
-def test_flags_override_the_file(tmp_path: Path) -> None:
+def test_command_line_flags_override_the_config_file(tmp_path: Path) -> None:
     path = write(tmp_path / "n.toml", 'name = "n4"\nweight = 2\nengine = "memory"\n')
     configuration = load_configuration(path, {"weight": 3, "zone": None})
     assert (configuration.name, configuration.weight, configuration.engine) == ("n4", 3, "memory")
@@ -62,7 +62,7 @@ def test_configuration_mistakes_are_named_in_the_error(tmp_path: Path, text: str
         load_configuration(write(tmp_path / "n.toml", text), {})
 
 
-def test_choice_values_are_case_insensitive(tmp_path: Path) -> None:
+def test_settings_with_a_fixed_set_of_values_are_case_insensitive(tmp_path: Path) -> None:
     found = load_configuration(write(tmp_path / "n.toml", "log_level = 'INFO'\nengine = 'RocksDB'"), {})
     assert (found.log_level, found.engine) == ("info", "rocksdb")
 

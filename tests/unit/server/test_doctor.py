@@ -69,7 +69,7 @@ def test_the_doctor_reports_a_loopback_address_that_other_machines_cannot_reach(
     assert check_names(everywhere, LISTEN, [OTHER], found).state == "ok", "others resolve n4 to its address"
 
 
-def test_a_name_server_that_does_not_answer_costs_a_bounded_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_doctor_waits_only_a_limited_time_for_a_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
     answer = threading.Event()
 
     def look_up(*_: object, **__: object) -> None:

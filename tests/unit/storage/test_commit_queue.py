@@ -19,22 +19,22 @@ class QueueFixture:
         self.world = World()
         self.engine = DictEngine(Ports(self.world))
         self.failures: list[StorageError] = []
-        self.batches = 0
+        self.batch_count = 0
         write = self.engine.write
 
         def counted(batch: object) -> None:
-            self.batches += 1
+            self.batch_count += 1
             write(batch)  # type: ignore[arg-type]
 
         self.engine.write = counted  # type: ignore[method-assign,assignment]
         self.queue = CommitQueue(self.engine, Ports(self.world), self.failures.append)
-        self.told: list[tuple[str, bool]] = []
+        self.write_results: list[tuple[str, bool]] = []
 
     def put(self, name: str, synced: bool = False) -> None:
-        self.queue.put(name.encode(), b"v" + name.encode(), synced, self.note, name)
+        self.queue.put(name.encode(), b"v" + name.encode(), synced, self.record_result, name)
 
-    def note(self, name: str, durable: bool) -> None:
-        self.told.append((name, durable))
+    def record_result(self, name: str, durable: bool) -> None:
+        self.write_results.append((name, durable))
 
 
 def test_writes_of_one_loop_turn_form_one_batch_and_are_readable_immediately() -> None:
@@ -42,10 +42,10 @@ def test_writes_of_one_loop_turn_form_one_batch_and_are_readable_immediately() -
     bench.put("a")
     bench.put("b")
     assert bench.queue.get(b"a") == b"va"
-    assert bench.told == []
+    assert bench.write_results == []
     bench.world.run(0)
-    assert bench.batches == 1
-    assert bench.told == [("a", True), ("b", True)]
+    assert bench.batch_count == 1
+    assert bench.write_results == [("a", True), ("b", True)]
     assert bench.engine.get(Space.DATA, b"b") == b"vb"
 
 
@@ -61,12 +61,12 @@ def test_a_sync_is_requested_from_the_engine_even_while_another_is_in_progress()
     assert len(held) == 3
     assert bench.queue.unsynced_waiters() == 4
     held.pop(0)(None)
-    assert bench.told == [("a", True)]
+    assert bench.write_results == [("a", True)]
     assert bench.queue.unsynced_waiters() == 3
     bench.world.run(1)
     for done in held:
         done(None)
-    assert bench.told == [(name, True) for name in "abcd"]
+    assert bench.write_results == [(name, True) for name in "abcd"]
     assert bench.queue.unsynced_waiters() == 0
 
 
@@ -85,7 +85,7 @@ def test_a_hanging_disk_gets_a_bounded_number_of_sync_requests(error: StorageErr
     assert len(held) == (64 if error is None else 63)
     for done in held:
         done(error)
-    assert sorted(bench.told) == [(f"{number:02}", error is None) for number in range(100)]
+    assert sorted(bench.write_results) == [(f"{number:02}", error is None) for number in range(100)]
     assert bench.queue.unsynced_waiters() == 0
 
 
@@ -95,12 +95,12 @@ def test_neither_a_failed_batch_nor_any_later_one_is_acknowledged() -> None:
     bench.put("a")
     bench.put("b", synced=True)
     bench.world.run(1)
-    assert bench.told == [("a", False), ("b", False)]
+    assert bench.write_results == [("a", False), ("b", False)]
     assert len(bench.failures) == 1
     bench.engine.failure = None
     bench.put("c")
     bench.world.run(1)
-    assert bench.told[-1] == ("c", False)
+    assert bench.write_results[-1] == ("c", False)
     assert bench.engine.get(Space.DATA, b"c") is None
 
 
@@ -114,7 +114,7 @@ def test_a_failed_fsync_acknowledges_no_write() -> None:
     bench.world.run(1)
     held.pop(0)(StorageError("Input/output error"))
     held.pop(0)(None)
-    assert bench.told == [("a", False), ("b", False)]
+    assert bench.write_results == [("a", False), ("b", False)]
     assert bench.failures
 
 
@@ -122,8 +122,8 @@ def test_after_a_failure_no_write_is_reported_as_durable_even_an_earlier_one() -
     """A write that changes nothing queues no data, but waits for the other writes of its turn. The disk then fails on
     one of those."""
     bench = QueueFixture()
-    bench.queue.wait(False, bench.note, "there already")
-    bench.queue.wait(True, bench.note, "there already, synced")
+    bench.queue.wait(False, bench.record_result, "there already")
+    bench.queue.wait(True, bench.record_result, "there already, synced")
     bench.queue.failed = True
     bench.world.run(1)
-    assert bench.told == [("there already", False), ("there already, synced", False)]
+    assert bench.write_results == [("there already", False), ("there already, synced", False)]

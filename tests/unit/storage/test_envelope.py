@@ -97,7 +97,7 @@ def test_a_record_stored_under_the_wrong_key_is_detected(key: bytes, other: byte
             unpack(other, pack(digest_of(key, body), marker, body))
 
 
-def test_the_error_names_the_key_the_cause_and_what_happens_next() -> None:
+def test_the_error_for_a_damaged_record_names_the_key_the_cause_and_the_next_step() -> None:
     with pytest.raises(DamagedRecord, match=r"alice.*too short.*repair"):
         unpack(KEY, b"")
     with pytest.raises(DamagedRecord, match="format is 9"):

@@ -15,7 +15,7 @@ from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster
 
 BYTES_MAX = 20_000
-steps = st.lists(
+cache_operations = st.lists(
     st.tuples(
         st.sampled_from(["put", "get", "forget", "clear"]),
         st.integers(0, 30).map(lambda number: b"key%d" % number),
@@ -26,7 +26,7 @@ steps = st.lists(
 
 
 @examples(30)
-@given(steps)
+@given(cache_operations)
 def test_the_cache_acts_like_a_lossy_dictionary_and_stays_within_its_limit(
     steps: list[tuple[str, bytes, int]],
 ) -> None:
@@ -73,7 +73,7 @@ def test_cache_entries_are_not_tracked_by_the_garbage_collector() -> None:
     assert [gc.is_tracked(entry) for entry in cache._young.values()] == [False]
 
 
-def test_recently_used_entries_outlive_unused_ones() -> None:
+def test_recently_used_cache_entries_outlive_unused_ones() -> None:
     cache = RecordCache(20_000)
     cache.put(b"hot", (1, 0, bytes(100)))
     for number in range(500):

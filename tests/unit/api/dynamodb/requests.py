@@ -11,18 +11,18 @@ from tests.unit.table_cluster import TABLE, TableCluster, item, values
 BUCKET = "dynamodb.things"
 
 
-def call(cluster: TableCluster, *words: str) -> Any:
+def call_redis(cluster: TableCluster, *words: str) -> Any:
     session = Session(server=RespServer(cluster.nodes[2], cluster.ports[2], cluster.ports[2]))
     session.connection.data_received(command(*words))
     cluster.until(lambda: session.transport.written)
     return session.replies()[0]
 
 
-def stream(view: str = "NEW_AND_OLD_IMAGES") -> dict[str, Any]:
+def stream_options(view: str = "NEW_AND_OLD_IMAGES") -> dict[str, Any]:
     return {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": view}}
 
 
-def add(key: str, amount: int, **more: Any) -> dict[str, Any]:
+def increment_entry(key: str, amount: int, **more: Any) -> dict[str, Any]:
     return {
         "Update": {"TableName": TABLE, "Key": item(pk=key), "UpdateExpression": "ADD n :n", **values(n=amount), **more}
     }

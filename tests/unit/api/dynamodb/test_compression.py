@@ -23,7 +23,7 @@ PACKED = gzip.compress(b"ab", mtime=0)
     ],
     ids=["gzip", "two parts", "deflate"],
 )
-def test_a_body_is_decompressed(encoding: str, body: bytes) -> None:
+def test_a_compressed_request_body_is_decompressed(encoding: str, body: bytes) -> None:
     assert decompressed(encoding, body) == b"ab"
 
 
@@ -39,7 +39,7 @@ def test_a_body_is_decompressed(encoding: str, body: bytes) -> None:
     ],
     ids=["unknown", "wrong", "empty", "short", "long", "many parts"],
 )
-def test_a_bad_body_is_refused(encoding: str, body: bytes) -> None:
+def test_an_invalid_compressed_request_body_is_refused(encoding: str, body: bytes) -> None:
     with pytest.raises(TableError):
         decompressed(encoding, body)
 

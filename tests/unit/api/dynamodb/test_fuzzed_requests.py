@@ -44,7 +44,7 @@ WORDS = [word for text in STATEMENTS for word in re.findall(r"\w+|'\w+'|<<|>>|\S
 @pytest.mark.parametrize("rounds", [400, pytest.param(20_000, marks=pytest.mark.slow)])
 @pytest.mark.extended
 def test_fuzzed_statements_get_a_reply_or_a_400(rounds: int) -> None:
-    """Valid statements, with a few words replaced, removed or repeated."""
+    """The fuzzer takes valid statements, and replaces, removes or repeats a few of their words."""
     cluster, chance, statuses = TableCluster(1), random.Random(rounds), set()
     cluster.create({"pk": "S", "g": "S"}, GlobalSecondaryIndexes=[index("by_g", "g")])
     for number in range(rounds):

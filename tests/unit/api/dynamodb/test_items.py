@@ -18,7 +18,7 @@ def table(shared: TableCluster) -> TableCluster:
     return shared
 
 
-def stored(cluster: TableCluster, **more: Any) -> Any:
+def get_stored_item(cluster: TableCluster, **more: Any) -> Any:
     return cluster.ask("GetItem", Key=KEY, **more).get("Item")
 
 
@@ -36,9 +36,9 @@ def stored(cluster: TableCluster, **more: Any) -> Any:
         ],
     ],
 )
-def test_values_come_back_in_canonical_form(shared: TableCluster, given: Any, expected: Any) -> None:
+def test_attribute_values_are_returned_in_canonical_form(shared: TableCluster, given: Any, expected: Any) -> None:
     shared.ask("PutItem", Item={**KEY, "v": given})
-    assert stored(shared) == {**KEY, "v": expected}
+    assert get_stored_item(shared) == {**KEY, "v": expected}
 
 
 @pytest.mark.parametrize(
@@ -68,8 +68,8 @@ def test_a_write_happens_only_if_its_condition_holds(
     else:
         with pytest.raises(Refused, match="ConditionalCheckFailed") as refused:
             table.ask("DeleteItem", **request, ReturnValuesOnConditionCheckFailure="ALL_OLD")
-        assert refused.value.document["Item"] == stored(table)
-    assert (stored(table) is None) == holds
+        assert refused.value.document["Item"] == get_stored_item(table)
+    assert (get_stored_item(table) is None) == holds
 
 
 @pytest.mark.parametrize(
@@ -89,11 +89,11 @@ def test_an_update_expression_reads_the_item_as_it_was_before_the_update(
     table: TableCluster, update: str, operands: Any, changed: Any
 ) -> None:
     reply = table.ask("UpdateItem", Key=KEY, UpdateExpression=update, ReturnValues="ALL_NEW", **values(**operands))
-    assert reply["Attributes"] == stored(table) == item(pk="k", **BEFORE | changed)
+    assert reply["Attributes"] == get_stored_item(table) == item(pk="k", **BEFORE | changed)
 
 
 def test_update_results_and_projections_contain_only_the_requested_paths(table: TableCluster) -> None:
-    assert stored(table, ProjectionExpression="l[2], l[0], m.a.x, s") == item(l=[1, 3], s="apple")
+    assert get_stored_item(table, ProjectionExpression="l[2], l[0], m.a.x, s") == item(l=[1, 3], s="apple")
     update = {"UpdateExpression": "SET m.a.b = :a DELETE ss :b", **values(a=2, b={"x", "y"})}
     old = table.ask("UpdateItem", Key=KEY, ReturnValues="UPDATED_OLD", **update)
     assert old["Attributes"] == item(m={"a": {"b": 1}}, ss={"x", "y"})
@@ -102,13 +102,13 @@ def test_update_results_and_projections_contain_only_the_requested_paths(table: 
     )
 
 
-def test_the_legacy_parameters_work(table: TableCluster) -> None:
+def test_the_legacy_dynamodb_request_parameters_are_supported(table: TableCluster) -> None:
     updates = {"l": {"Action": "ADD", "Value": value([4])}, "a.b": {"Value": value(1)}, "s": {"Action": "DELETE"}}
     expected = {"n": {"ComparisonOperator": "GT", "Value": value(9)}, "absent": {"Exists": False}}
     with pytest.raises(Refused, match="ConditionalCheckFailed"):
         table.ask("UpdateItem", Key=KEY, AttributeUpdates=updates, Expected=expected)
     table.ask("UpdateItem", Key=KEY, AttributeUpdates=updates, Expected=expected, ConditionalOperator="OR")
-    assert stored(table, AttributesToGet=["l", "a.b", "s"]) == {"l": value([1, 2, 3, 4]), "a.b": value(1)}
+    assert get_stored_item(table, AttributesToGet=["l", "a.b", "s"]) == {"l": value([1, 2, 3, 4]), "a.b": value(1)}
 
 
 @pytest.mark.parametrize(
@@ -124,7 +124,7 @@ def test_the_legacy_parameters_work(table: TableCluster) -> None:
 def test_an_update_that_only_removes_creates_no_item(table: TableCluster, update: Any, creates: bool) -> None:
     table.ask("DeleteItem", Key=KEY)
     table.ask("UpdateItem", Key=KEY, **update)
-    assert (stored(table) is not None) == creates
+    assert (get_stored_item(table) is not None) == creates
 
 
 def test_the_legacy_not_contains_operator_requires_the_attribute_to_exist(table: TableCluster) -> None:
@@ -223,7 +223,7 @@ BAD_UPDATES = [
 def test_a_bad_request_changes_nothing(table: TableCluster, operation: str, request_: Any) -> None:
     with pytest.raises(Refused, match=r"^ValidationException"):
         table.ask(operation, **request_)
-    assert stored(table) == item(pk="k", **BEFORE)
+    assert get_stored_item(table) == item(pk="k", **BEFORE)
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b'{"TableName": 1}', b"\xff", b'{"Key":' + b"[" * 100_000])

@@ -11,7 +11,7 @@ import pytest
 from quorate.api.dynamodb.service import Reply
 from quorate.data.tables import limits, streams
 from quorate.data.tables.completions import Attempt
-from tests.unit.api.dynamodb.requests import BUCKET, call, stream
+from tests.unit.api.dynamodb.requests import BUCKET, call_redis, stream_options
 from tests.unit.table_cluster import TABLE, Document, TableCluster, index, item, values
 
 KEYS = [str(number) for number in range(12)]
@@ -35,20 +35,21 @@ class StalledStore:
 
     def __init__(self, node: Any) -> None:
         self._node = node
-        self.kept: list[Callable[[], None]] = []
+        self.held_puts: list[Callable[[], None]] = []
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
     def put(self, request: Any, reply: Any) -> None:
-        if self.kept:
+        if self.held_puts:
             self._node.put(request, reply)
         else:
-            self.kept.append(partial(self._node.put, request, reply))
+            self.held_puts.append(partial(self._node.put, request, reply))
 
 
 @pytest.fixture
 def filled(cluster: TableCluster) -> TableCluster:
+    """A cluster whose table has an item for each of `KEYS`."""
     cluster.create()
     for key in KEYS:
         cluster.ask("PutItem", Item=item(pk=key, n=0))
@@ -66,10 +67,10 @@ def stall(cluster: TableCluster, write: str) -> Callable[[], Reply]:
     database.store = stalled = StalledStore(database.store)  # type: ignore[assignment]
     replies = cluster.send(WRITES[write]("0")[0], {"TableName": TABLE, **WRITES[write]("0")[1]})
     database.store = cluster.nodes[1]
-    cluster.until(lambda: stalled.kept)
+    cluster.until(lambda: stalled.held_puts)
 
     def resume() -> Reply:
-        stalled.kept[0]()
+        stalled.held_puts[0]()
         cluster.until(lambda: replies)
         return replies[0]
 
@@ -93,7 +94,7 @@ def table_at(cluster: TableCluster, node: int) -> dict[str, Document]:
 
 def start_copy(cluster: TableCluster) -> Callable[[], dict[str, Document]]:
     """Enable a stream and scan the table. Returns a function that applies the stream to that scan."""
-    arn = cluster.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
+    arn = cluster.ask("UpdateTable", 2, **stream_options())["TableDescription"]["LatestStreamArn"]
     copy = table_at(cluster, 2)
 
     def replayed() -> dict[str, Document]:
@@ -151,7 +152,7 @@ def test_a_retry_does_not_duplicate_a_stream_record(filled: TableCluster, view: 
 
     if is_late:
         attempt(1, is_retry=False)
-    arn = filled.ask("UpdateTable", 2, **stream(view))["TableDescription"]["LatestStreamArn"]
+    arn = filled.ask("UpdateTable", 2, **stream_options(view))["TableDescription"]["LatestStreamArn"]
     attempt(1, is_retry=is_late)
     attempt(2, is_retry=True)
     assert recorded() == 1
@@ -180,12 +181,12 @@ def recorded_keys(cluster: TableCluster, arn: str) -> list[str]:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("remembered_bytes", [0, limits.STREAM_HASHES_BYTES_MAX])
-def test_a_retry_finds_the_stream_record_of_its_first_attempt_many_pages_back(
+def test_a_retry_finds_the_stream_record_of_its_first_attempt_even_after_many_later_pages(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     monkeypatch.setattr(limits, "STREAM_HASHES_BYTES_MAX", remembered_bytes)
     done(filled, "put", "3", 1, is_retry=False)
-    arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
+    arn = filled.ask("UpdateTable", 2, **stream_options())["TableDescription"]["LatestStreamArn"]
     filled.ask("PutItem", Item=item(pk="0", n=7))
     fill_pages(filled, 20)
     writes = {"0": "put", "1": "delete", "2": "addition"}
@@ -201,7 +202,7 @@ def test_a_retry_finds_the_stream_record_of_its_first_attempt_many_pages_back(
 def test_retries_at_one_node_read_each_stream_page_once(filled: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     for key in KEYS:
         done(filled, "put", key, 1, is_retry=False)
-    filled.ask("UpdateTable", 2, **stream())
+    filled.ask("UpdateTable", 2, **stream_options())
     fill_pages(filled, 40)
     read, genuine = [], streams.page_records
 
@@ -216,7 +217,7 @@ def test_retries_at_one_node_read_each_stream_page_once(filled: TableCluster, mo
 
 
 def test_a_retried_delete_of_an_item_that_never_existed_adds_no_stream_record(filled: TableCluster) -> None:
-    arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
+    arn = filled.ask("UpdateTable", 2, **stream_options())["TableDescription"]["LatestStreamArn"]
     for node in (1, 2):
         assert done(filled, "delete", "absent", node, is_retry=node > 1).status == 200
     assert filled.records(arn) == []
@@ -227,7 +228,7 @@ def test_the_first_attempt_of_a_write_appears_in_the_stream_although_its_retry_f
 ) -> None:
     done(filled, "conditional put", "0", 1, is_retry=False)
     filled.ask("PutItem", Item=item(pk="1", n=2))
-    arn = filled.ask("UpdateTable", 2, **stream())["TableDescription"]["LatestStreamArn"]
+    arn = filled.ask("UpdateTable", 2, **stream_options())["TableDescription"]["LatestStreamArn"]
     for key, node in [("0", 2), ("0", 3), ("1", 3)]:
         assert done(filled, "conditional put", key, node, is_retry=True).error == "ConditionalCheckFailedException"
     assert recorded_keys(filled, arn) == ["0"]
@@ -236,7 +237,7 @@ def test_the_first_attempt_of_a_write_appears_in_the_stream_although_its_retry_f
 def test_a_retry_is_refused_if_an_old_format_stream_record_may_be_its_first_attempt(
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    arn = filled.ask("UpdateTable", 2, **stream("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]
+    arn = filled.ask("UpdateTable", 2, **stream_options("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]
     with monkeypatch.context() as old_release:
         old_release.setattr(streams, "_digest", lambda _: 0)
         done(filled, "put", "0", 1, is_retry=False)
@@ -248,7 +249,7 @@ def test_a_retry_is_refused_if_an_old_format_stream_record_may_be_its_first_atte
 @pytest.mark.parametrize("view", ["NEW_IMAGE", "KEYS_ONLY"])
 def test_an_earlier_stream_record_of_the_same_item_does_not_hide_a_late_write(filled: TableCluster, view: str) -> None:
     resume = stall(filled, "put")
-    arn = filled.ask("UpdateTable", 2, **stream(view))["TableDescription"]["LatestStreamArn"]
+    arn = filled.ask("UpdateTable", 2, **stream_options(view))["TableDescription"]["LatestStreamArn"]
     filled.ask("PutItem", 2, Item=item(pk="0", n=2))
     assert resume().status == 200
     assert (table_at(filled, 2)["0"], len(filled.records(arn))) == (item(pk="0", n=1), 2)
@@ -260,14 +261,14 @@ def test_a_stalled_write_appears_in_a_newly_added_index_and_feed(filled: TableCl
     filled.ask(
         "UpdateTable", 2, AttributeDefinitions=kinds, GlobalSecondaryIndexUpdates=[{"Create": index("by_n", "n")}]
     )
-    call(filled, "KV.FEED", "ON", BUCKET)
+    call_redis(filled, "KV.FEED", "ON", BUCKET)
     filled.world.run(3_000)
-    cursor = call(filled, "KV.CHANGES", BUCKET, "CURSOR", "now")[0].decode()
+    cursor = call_redis(filled, "KV.CHANGES", BUCKET, "CURSOR", "now")[0].decode()
     assert resume().status == 200
     assert filled.items("Query", IndexName="by_n", KeyConditionExpression="n = :n", **values(n=1)) == [
         item(pk="0", n=1)
     ]
-    assert len(call(filled, "KV.CHANGES", BUCKET, "CURSOR", cursor)[1]) == 1
+    assert len(call_redis(filled, "KV.CHANGES", BUCKET, "CURSOR", cursor)[1]) == 1
 
 
 @pytest.mark.sample(1)
@@ -277,7 +278,7 @@ def test_a_write_that_nodes_retry_internally_does_not_fail_its_own_condition(
     filled: TableCluster, has_stream: bool, lost_node: int
 ) -> None:
     if has_stream:
-        filled.ask("UpdateTable", **stream())
+        filled.ask("UpdateTable", **stream_options())
     for step_ms in (0.3, 0.7):
         filled.ask("DescribeTable")
         keys, replies = [f"{step_ms} {key}" for key in KEYS], []

@@ -198,6 +198,7 @@ def test_parallel_scan_segments_return_each_item_once(cluster: TableCluster, sou
 
 @pytest.fixture(scope="module")
 def large() -> TableCluster:
+    """A cluster whose table has five items of 300 KB."""
     cluster = TableCluster(1)
     cluster.create({"pk": "S", "sk": "N", "g": "S", "r": "N"}, **INDEXES)
     for number in range(5):
@@ -233,7 +234,7 @@ def test_only_a_local_index_fetches_attributes_that_it_does_not_project(large: T
         ("g = :p", {"IndexName": "global", "Select": "ALL_ATTRIBUTES"}),
     ],
 )
-def test_a_bad_query_is_refused(large: TableCluster, condition: str, more: Any) -> None:
+def test_an_invalid_query_request_is_refused(large: TableCluster, condition: str, more: Any) -> None:
     with pytest.raises(Refused, match=r"^ValidationException"):
         large.ask("Query", KeyConditionExpression=condition, **values(p="p"), **more)
 

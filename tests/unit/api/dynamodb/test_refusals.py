@@ -16,6 +16,7 @@ FILTER = {"FilterExpression": "extra = :v", **values(v="a")}
 
 @pytest.fixture(scope="module")
 def indexed() -> TableCluster:
+    """A cluster whose table has a global and a local index."""
     cluster = TableCluster(1)
     cluster.create(
         {"pk": "S", "sk": "S", "g": "S"},

@@ -14,7 +14,7 @@ from quorate.base import steps
 from quorate.data.session import Operation, Session
 from quorate.data.tables import completions
 from tests.planted_bugs import caught
-from tests.unit.api.dynamodb.requests import add
+from tests.unit.api.dynamodb.requests import increment_entry
 from tests.unit.table_cluster import TABLE, Document, TableCluster, item, values
 
 
@@ -22,20 +22,24 @@ class Client:
     """A client that increments items by 1, unless it is given another update."""
 
     def __init__(self, cluster: TableCluster, update: Document | None = None) -> None:
-        self.cluster, self.retries = cluster, defaultdict[int, Retries](Retries)
-        self.update = update or {"UpdateExpression": "ADD n :n", "ReturnValues": "UPDATED_NEW", **values(n=1)}
+        self.cluster, self.retries_by_node = cluster, defaultdict[int, Retries](Retries)
+        self.update_parameters = update or {
+            "UpdateExpression": "ADD n :n",
+            "ReturnValues": "UPDATED_NEW",
+            **values(n=1),
+        }
         cluster.create()
 
     def send(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> list[service.Reply]:
         target, (database, catalog) = "DynamoDB_20120810.UpdateItem", self.cluster.parts(node)
         headers = {"X-Amz-Target": target, "amz-sdk-invocation-id": invocation, "amz-sdk-request": f"attempt={attempt}"}
-        body = json.dumps({"TableName": TABLE, "Key": item(pk=key), **self.update}).encode()
+        body = json.dumps({"TableName": TABLE, "Key": item(pk=key), **self.update_parameters}).encode()
 
         def run(attempt: completions.Attempt | None) -> Operation[service.Reply]:
             return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
 
         replies: list[service.Reply] = []
-        steps.run(self.retries[node].run_once(user, headers, body, run), replies.append)
+        steps.run(self.retries_by_node[node].run_once(user, headers, body, run), replies.append)
         return replies
 
     def reply(self, invocation: str, attempt: int, key: str = "a", user: str = "", node: int = 1) -> service.Reply:
@@ -91,12 +95,12 @@ def test_retries_at_other_nodes_are_applied_once_and_get_the_first_reply(attempt
         ("SET n = if_not_exists(n, :v), m = :v ADD s :s REMOVE l", {"v": 7, "s": {1}}),
     ],
 )
-def test_a_retry_at_another_node_changes_nothing(expression: str, given: Document) -> None:
+def test_retrying_a_completed_write_at_another_node_changes_nothing(expression: str, given: Document) -> None:
     client = Client(cluster := TableCluster(1), {"UpdateExpression": expression, **values(**given)})
     cluster.ask("PutItem", Item=item(pk="a", n=1, m=2, l=[1, 2]))
     assert client.ask("x", 1) == 200
     once = cluster.items()
-    client.retries.clear()
+    client.retries_by_node.clear()
     assert (client.ask("x", 2), cluster.items()) == (200, once)
 
 
@@ -113,7 +117,7 @@ def test_a_retry_is_refused_if_the_completion_record_of_its_first_attempt_may_be
     assert client.count() == 7
 
 
-def test_a_retry_is_applied_without_a_completion_record_if_this_node_refused_earlier_attempts(
+def test_a_retry_is_applied_if_the_same_node_refused_the_earlier_attempts(
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(completions, "COMPLETIONS_BYTES_MAX", 0)
@@ -160,9 +164,12 @@ def test_a_retried_write_is_applied_once_although_a_clock_is_wrong(wrong_node: i
     assert client.count() == 2
 
 
-def transact(cluster: TableCluster, node: int, attempt: completions.Attempt, amount: int = 1) -> int:
+def send_transaction(cluster: TableCluster, node: int, attempt: completions.Attempt, amount: int = 1) -> int:
     replies = cluster.send(
-        "TransactWriteItems", {"TransactItems": [add("a", amount)], "ClientRequestToken": "t"}, node, attempt=attempt
+        "TransactWriteItems",
+        {"TransactItems": [increment_entry("a", amount)], "ClientRequestToken": "t"},
+        node,
+        attempt=attempt,
     )
     cluster.until(lambda: replies)
     return replies[0].status
@@ -178,23 +185,27 @@ def test_a_retried_transaction_is_applied_once_although_a_clock_is_wrong(
     client = Client(cluster := TableCluster())
     cluster.ports[wrong_node].skew_ms = hours * 3_600_000
     for node, is_retry in enumerate(are_retries, start=1):
-        assert transact(cluster, node, completions.Attempt("x", is_retry)) == 200
+        assert send_transaction(cluster, node, completions.Attempt("x", is_retry)) == 200
     assert client.count() == 1
 
 
 def test_a_token_cannot_be_reused_for_another_request_for_ten_minutes() -> None:
     client = Client(cluster := TableCluster(1))
-    statuses = [transact(cluster, 1, completions.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]]
+    statuses = [
+        send_transaction(cluster, 1, completions.Attempt(name, False), n) for name, n in [("x", 1), ("y", 1), ("z", 2)]
+    ]
     assert (statuses, client.count()) == ([200, 200, 400], 1)
     cluster.wait(hours=0.2)
-    assert (transact(cluster, 1, completions.Attempt("later", is_retry=True)), client.count()) == (200, 2)
+    assert (send_transaction(cluster, 1, completions.Attempt("later", is_retry=True)), client.count()) == (200, 2)
 
 
 def test_a_retried_transaction_without_a_token_counts_once() -> None:
     client = Client(cluster := TableCluster())
     for node in (1, 2, 3):  # Nodes 1 and 2 get first attempts, which both apply. Node 3 gets a retry.
         attempt = completions.Attempt("x", is_retry=node == 3)
-        replies = cluster.send("TransactWriteItems", {"TransactItems": [add("a", 1)]}, node, attempt=attempt)
+        replies = cluster.send(
+            "TransactWriteItems", {"TransactItems": [increment_entry("a", 1)]}, node, attempt=attempt
+        )
         cluster.until(lambda: replies)  # noqa: B023
         assert replies[0].status == 200
     assert client.count() == 2

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.data.tables.completions import Attempt
 from quorate.metadata.users import Account, User
-from tests.unit.api.dynamodb.requests import BUCKET, stream
+from tests.unit.api.dynamodb.requests import BUCKET, stream_options
 from tests.unit.table_cluster import TABLE, Document, Refused, TableCluster, index, item, value, values
 
 KINDS = {"pk": "S", "sk": "N", "g": "S", "r": "N"}
@@ -25,7 +25,7 @@ def entry(statement: str, *parameters: Any) -> Document:
     return {"Statement": statement, "Parameters": list(map(value, parameters)) or None}
 
 
-def run(cluster: TableCluster, statement: str, *parameters: Any, **more: Any) -> list[Document]:
+def run_statement(cluster: TableCluster, statement: str, *parameters: Any, **more: Any) -> list[Document]:
     """Run the statement, and return the items of all pages."""
     request, found = entry(statement, *parameters) | more, []
     while True:
@@ -52,7 +52,7 @@ def filled() -> TableCluster:
 def table() -> TableCluster:
     cluster = TableCluster(1)
     cluster.create({"pk": "S", "sk": "N"})
-    run(cluster, "INSERT INTO things VALUE {'pk': 'a', 'sk': 0, 'n': 1, 'l': [1, 2], 's': <<'x', 'y'>>}")
+    run_statement(cluster, "INSERT INTO things VALUE {'pk': 'a', 'sk': 0, 'n': 1, 'l': [1, 2], 's': <<'x', 'y'>>}")
     return cluster
 
 
@@ -78,7 +78,7 @@ def table() -> TableCluster:
 )
 def test_a_select_finds_the_same_items_with_any_page_size(filled: TableCluster, rest: str, expected: str) -> None:
     for limit in (None, 1, 2):
-        found = run(filled, f"select pk, sk from {rest}", Limit=limit)
+        found = run_statement(filled, f"select pk, sk from {rest}", Limit=limit)
         assert [one["pk"]["S"] + one["sk"]["N"] for one in found] == expected.split()
 
 
@@ -89,13 +89,15 @@ def test_a_select_reads_only_the_keys_that_it_names(filled: TableCluster) -> Non
 
 
 def test_nested_paths_are_returned_under_their_last_path_element(filled: TableCluster) -> None:
-    assert run(filled, f"SELECT m.l[0], m.l[1].x, absent FROM things {ONE}") == [{"l[0]": value(1), "x": value("deep")}]
+    assert run_statement(filled, f"SELECT m.l[0], m.l[1].x, absent FROM things {ONE}") == [
+        {"l[0]": value(1), "x": value("deep")}
+    ]
 
 
 def test_a_select_on_an_index_returns_the_projected_attributes(filled: TableCluster) -> None:
     where = "FROM things.local WHERE pk = 'a' AND r = 0"
-    assert run(filled, f"SELECT * {where}") == [item(pk="a", sk=0, r=0)]
-    assert run(filled, f"SELECT g {where}") == [item(g="x")]
+    assert run_statement(filled, f"SELECT * {where}") == [item(pk="a", sk=0, r=0)]
+    assert run_statement(filled, f"SELECT g {where}") == [item(g="x")]
 
 
 def test_a_pagination_token_works_only_with_its_own_statement(filled: TableCluster) -> None:
@@ -103,7 +105,7 @@ def test_a_pagination_token_works_only_with_its_own_statement(filled: TableClust
     token = filled.ask("ExecuteStatement", **entry(statement, "a"), Limit=1)["NextToken"]
     for key, sent in [("b", token), ("a", token[:-4]), ("a", "é"), ("a", base64.b64encode(b"short").decode())]:
         with pytest.raises(Refused, match="NextToken"):
-            run(filled, statement, key, NextToken=sent)
+            run_statement(filled, statement, key, NextToken=sent)
 
 
 @pytest.mark.parametrize(
@@ -143,28 +145,30 @@ def test_a_pagination_token_works_only_with_its_own_statement(filled: TableClust
     ],
     ids=lambda statement: statement[:70],
 )
-def test_a_bad_statement_is_refused(filled: TableCluster, statement: str) -> None:
+def test_an_invalid_partiql_statement_is_refused(filled: TableCluster, statement: str) -> None:
     with pytest.raises(Refused, match=r"^ValidationException"):
-        run(filled, statement)
+        run_statement(filled, statement)
 
 
 def test_every_attribute_type_can_be_written_as_a_literal_or_a_parameter(table: TableCluster) -> None:
     literals = "'t': true, 'z': NULL, 'n': -1.50E1, 'ns': <<2, .5>>, 'm': {'e': [], ?: {}}, 'b': ?"
     parameters = [{"S": "name"}, {"B": "YQ=="}]
-    run(table, f"INSERT INTO things VALUE {{'pk': '?', 'sk': 1, {literals}}}", Parameters=parameters)
+    run_statement(table, f"INSERT INTO things VALUE {{'pk': '?', 'sk': 1, {literals}}}", Parameters=parameters)
     stored = item(pk="?", sk=1, t=True, z=None, n=-15, ns={2, 0.5}, m={"e": [], "name": {}}) | {"b": parameters[1]}
     assert table.ask("GetItem", Key=item(pk="?", sk=1))["Item"] == stored
 
 
 def test_an_update_statement_returns_the_requested_values(table: TableCluster) -> None:
     def update(changes: str, returning: str) -> list[Document]:
-        return run(table, f"UPDATE things {changes} {ONE} {returning and f'RETURNING {returning} *'}")
+        return run_statement(table, f"UPDATE things {changes} {ONE} {returning and f'RETURNING {returning} *'}")
 
     assert update("SET n = n + 1, s = set_add(s, <<'z'>>)", "MODIFIED OLD") == [item(n=1, s={"x", "y"})]
     assert update("SET l = LIST_APPEND(l, [3]) REMOVE n", "MODIFIED NEW") == [item(l=[1, 2, 3])]
     assert update("SET s = set_delete(s, <<'x', 'z'>>) REMOVE l[0]", "") == []
     final = [item(pk="a", sk=0, l=[2, 3], s={"y"}, n=0)]
-    assert update("SET n = 0", "ALL NEW") == run(table, f"DELETE FROM things {ONE} RETURNING ALL OLD *") == final
+    assert (
+        update("SET n = 0", "ALL NEW") == run_statement(table, f"DELETE FROM things {ONE} RETURNING ALL OLD *") == final
+    )
 
 
 def test_insert_update_and_delete_statements_check_whether_the_item_exists(table: TableCluster) -> None:
@@ -176,9 +180,9 @@ def test_insert_update_and_delete_statements_check_whether_the_item_exists(table
         (f"DELETE FROM things {ONE} AND pk = 'b'", "ConditionalCheckFailed"),
     ]:
         with pytest.raises(Refused, match=error) as refused:
-            run(table, statement, ReturnValuesOnConditionCheckFailure="ALL_OLD")
+            run_statement(table, statement, ReturnValuesOnConditionCheckFailure="ALL_OLD")
         assert refused.value.document.get("Item") == (None if absent in statement else before[0])
-    assert run(table, f"DELETE FROM things {absent} AND n = 5 RETURNING ALL OLD *") == []
+    assert run_statement(table, f"DELETE FROM things {absent} AND n = 5 RETURNING ALL OLD *") == []
     assert table.items() == before
 
 
@@ -242,7 +246,7 @@ def test_a_statement_is_checked_against_user_rights_and_is_applied_once_if_retri
         replies = table.send(operation, request, attempt=Attempt("id", is_retry))
         table.until(replies.__len__)
         assert replies[0].status == 200
-    assert run(table, "SELECT n FROM things") == [item(n=2)]
+    assert run_statement(table, "SELECT n FROM things") == [item(n=2)]
     with pytest.raises(Refused, match="AccessDenied"):
         table.ask("ExecuteStatement", account=Account("other", User()), **entry("SELECT * FROM things"))
 
@@ -321,7 +325,9 @@ def outcome(cluster: TableCluster, operation: str, **request: Any) -> Any:
 @pytest.mark.extended
 def test_partiql_and_item_operations_produce_equal_tables_and_streams(seed: int, rounds: int) -> None:
     chance, by_statement, by_item = random.Random(seed), TableCluster(1), TableCluster(1)
-    arns = [cluster.create(KINDS, **INDEXES, **stream())["LatestStreamArn"] for cluster in (by_statement, by_item)]
+    arns = [
+        cluster.create(KINDS, **INDEXES, **stream_options())["LatestStreamArn"] for cluster in (by_statement, by_item)
+    ]
     for _ in range(rounds):
         keys = chance.sample([(pk, sk) for pk in "ab" for sk in (0, 1)], chance.choice([1, 1, 1, 2]))
         writes = [random_write(chance, *key) for key in keys]
@@ -341,8 +347,10 @@ def test_partiql_and_item_operations_produce_equal_tables_and_streams(seed: int,
         (condition, expression), name = chance.choice(CONDITIONS[4:]), chance.choice([None, "global"])
         query = {"KeyConditionExpression": f"{'g' if name else 'pk'} = :v", "FilterExpression": expression}
         select = f"SELECT * FROM things{'.global WHERE g' if name else ' WHERE pk'} = 'a' AND {condition}"
-        assert run(by_statement, select, Limit=1) == by_item.items("Query", IndexName=name, **with_values(query, "a"))
-    assert run(by_statement, "SELECT * FROM things") == by_item.items()
+        assert run_statement(by_statement, select, Limit=1) == by_item.items(
+            "Query", IndexName=name, **with_values(query, "a")
+        )
+    assert run_statement(by_statement, "SELECT * FROM things") == by_item.items()
     changes = [
         [
             (one["eventName"], one["dynamodb"].get("OldImage"), one["dynamodb"].get("NewImage"))
@@ -368,4 +376,4 @@ def test_partiql_and_item_operations_produce_equal_tables_and_streams(seed: int,
 def test_a_select_reads_only_the_keys_that_it_lists(filled: TableCluster, rest: str, expected: str) -> None:
     statement, items = f"SELECT pk, sk FROM things {rest}", [item(pk=pk, sk=int(sk)) for pk, sk in expected.split()]
     assert filled.ask("ExecuteStatement", Statement=statement, Limit=len(items))["Items"] == items
-    assert run(filled, statement, Limit=1) == items
+    assert run_statement(filled, statement, Limit=1) == items

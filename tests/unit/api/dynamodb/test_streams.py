@@ -12,7 +12,7 @@ from quorate.base.ports import Space
 from quorate.data.tables import catalog, deleted_streams
 from quorate.interface.store import MembershipChange
 from quorate.metadata.users import Account, User
-from tests.unit.api.dynamodb.requests import BUCKET, add, stream
+from tests.unit.api.dynamodb.requests import BUCKET, increment_entry, stream_options
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
 
 
@@ -31,7 +31,7 @@ def replayed(records: list[Any]) -> dict[str, Any]:
 )
 def test_a_stream_records_only_real_changes_in_the_chosen_view_type(view: str, images: list[str]) -> None:
     cluster = TableCluster(1)
-    arn = cluster.create(**stream(view))["LatestStreamArn"]
+    arn = cluster.create(**stream_options(view))["LatestStreamArn"]
     for number in (1, 1, 2):
         cluster.ask("PutItem", Item=item(pk="a", n=number))
     for _ in range(2):
@@ -47,7 +47,7 @@ def test_a_stream_records_only_real_changes_in_the_chosen_view_type(view: str, i
 
 def test_a_page_of_records_stays_below_a_megabyte() -> None:
     cluster = TableCluster(1)
-    arn = cluster.create(**stream())["LatestStreamArn"]
+    arn = cluster.create(**stream_options())["LatestStreamArn"]
     for number in range(3):
         cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 390 * 1024))
     assert len(cluster.ask("GetRecords", ShardIterator=first_iterator(cluster, arn))["Records"]) == 2
@@ -55,13 +55,13 @@ def test_a_page_of_records_stays_below_a_megabyte() -> None:
 
 
 def test_a_stream_stays_readable_for_a_day_after_its_table_is_deleted(cluster: TableCluster) -> None:
-    arn = cluster.create(**stream())["LatestStreamArn"]
+    arn = cluster.create(**stream_options())["LatestStreamArn"]
     for number in range(7):
         cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 7000))
     records, iterator = cluster.records(arn), first_iterator(cluster, arn)
     cluster.ask("DeleteTable", 2)
     assert [one["StreamArn"] for one in cluster.ask("ListStreams")["Streams"]] == [arn]
-    successor = cluster.create(**stream())["LatestStreamArn"]
+    successor = cluster.create(**stream_options())["LatestStreamArn"]
     cluster.ask("PutItem", Item=item(pk="new"))
     assert (cluster.records(arn, node=3), list(replayed(cluster.records(successor)))) == (records, ["new"])
     page = cluster.ask("GetRecords", ShardIterator=iterator)
@@ -86,13 +86,13 @@ def test_a_stream_stays_readable_for_a_day_after_its_table_is_deleted(cluster: T
 @pytest.mark.parametrize("shards", [1, 3])
 def test_the_stream_of_a_deleted_table_has_exactly_the_acknowledged_writes(cluster: TableCluster, shards: int) -> None:
     units = {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1000 * shards}
-    arn = cluster.create(BillingMode="PROVISIONED", ProvisionedThroughput=units, **stream())["LatestStreamArn"]
+    arn = cluster.create(BillingMode="PROVISIONED", ProvisionedThroughput=units, **stream_options())["LatestStreamArn"]
     replies, pages = {}, []
     iterator = first_iterator(cluster, arn) if shards == 1 else None
     for number in range(40):
         if number == 8:
             deleted = cluster.send("DeleteTable", {"TableName": TABLE})
-        request = {"TransactItems": [add(f"{number}{half}", 1) for half in "ab"]}
+        request = {"TransactItems": [increment_entry(f"{number}{half}", 1) for half in "ab"]}
         replies[number] = cluster.send("TransactWriteItems", request, 1 + number % 3)
         pages += [cluster.send("GetRecords", {"ShardIterator": iterator}, 2)] if iterator else []
         cluster.world.run(2)
@@ -109,7 +109,7 @@ def test_the_stream_of_a_deleted_table_has_exactly_the_acknowledged_writes(clust
 @pytest.mark.slow
 def test_the_stream_of_a_table_in_one_region_is_not_copied_to_another() -> None:
     cluster = TableCluster(6, regions=("eu", "us"))
-    arn = cluster.create(**stream())["LatestStreamArn"]
+    arn = cluster.create(**stream_options())["LatestStreamArn"]
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(BUCKET.encode(), {"regions": "eu"}, reply))
     cluster.until_steady()
     cluster.ask("PutItem", Item=item(pk="a"))
@@ -123,7 +123,7 @@ def test_background_maintenance_archives_the_long_stream_of_a_deleted_table(monk
     monkeypatch.setattr(catalog, "_COPY_MS", 0)
     monkeypatch.setattr(deleted_streams, "_PAGES_PER_STEP", 2)
     cluster = TableCluster(1)
-    arn = cluster.create(**stream())["LatestStreamArn"]
+    arn = cluster.create(**stream_options())["LatestStreamArn"]
     for number in range(7):
         cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 17_000))
     records = cluster.records(arn)
@@ -136,7 +136,7 @@ def test_background_maintenance_archives_the_long_stream_of_a_deleted_table(monk
 
 def test_reading_the_stream_of_a_deleted_table_needs_the_right_to_read_that_table() -> None:
     cluster = TableCluster(1)
-    arn = cluster.create(**stream())["LatestStreamArn"]
+    arn = cluster.create(**stream_options())["LatestStreamArn"]
     cluster.ask("PutItem", Item=item(pk="a", v="secret"))
     cluster.ask("DeleteTable")
     other = Account("other", User(write=["dynamodb", "dynamodb.other*"]))
@@ -160,7 +160,7 @@ def first_iterator(cluster: TableCluster, arn: str) -> str:
 
 @pytest.mark.extended
 def test_stream_records_are_stored_in_pages_and_expire_after_a_day(cluster: TableCluster) -> None:
-    arn = cluster.create(**stream())["LatestStreamArn"]
+    arn = cluster.create(**stream_options())["LatestStreamArn"]
     for day in ("old", "new"):
         cluster.wait(hours=20)
         puts = [{"PutRequest": {"Item": item(pk=f"{day}{number}", v="x" * 7000)}} for number in range(25)]
@@ -176,7 +176,7 @@ def test_stream_records_are_stored_in_pages_and_expire_after_a_day(cluster: Tabl
 def test_a_stream_has_all_writes_between_being_enabled_and_disabled(cluster: TableCluster) -> None:
     cluster.create()
     cluster.ask("PutItem", 2, Item=item(pk="before"))
-    arn = cluster.ask("UpdateTable", **stream())["TableDescription"]["LatestStreamArn"]
+    arn = cluster.ask("UpdateTable", **stream_options())["TableDescription"]["LatestStreamArn"]
     cluster.ask("PutItem", 2, Item=item(pk="during"))
     assert cluster.ask("DescribeTable")["Table"]["TableStatus"] == "ACTIVE"
     cluster.ask("UpdateTable", StreamSpecification={"StreamEnabled": False})
@@ -198,7 +198,7 @@ def test_concurrent_transfers_keep_their_sum_and_the_stream_rebuilds_the_table(
     chance, replies = random.Random(seed), []
     throughput = {"ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1 + 1000 * (seed % 2)}}
     indexes = [index("by_n", "n") | throughput]
-    more = {"BillingMode": "PROVISIONED", "GlobalSecondaryIndexes": indexes, **throughput, **stream()}
+    more = {"BillingMode": "PROVISIONED", "GlobalSecondaryIndexes": indexes, **throughput, **stream_options()}
     arn = cluster.create({"pk": "S", "n": "N"}, **more)["LatestStreamArn"]
     newcomer = cluster.wait_to_join(4)
     faults = {
@@ -210,7 +210,13 @@ def test_concurrent_transfers_keep_their_sum_and_the_stream_rebuilds_the_table(
     }
     for number in range(56):
         source, target = chance.sample("abcde", 2)
-        request = {"TransactItems": [add(source, -number - 1), add(target, number + 1), add(f"done{number}", 0)]}
+        request = {
+            "TransactItems": [
+                increment_entry(source, -number - 1),
+                increment_entry(target, number + 1),
+                increment_entry(f"done{number}", 0),
+            ]
+        }
         replies.append(cluster.send("TransactWriteItems", request, chance.choice(cluster.running())))
         cluster.world.run(chance.randrange(1, 25))
         faults.get(number, lambda: None)()

@@ -179,7 +179,7 @@ def test_table_tags_and_deletion_protection_are_stored(cluster: TableCluster) ->
         {"ResourcePolicy": "{}"},
     ],
 )
-def test_a_bad_definition_is_refused(shared: TableCluster, change: Any) -> None:
+def test_an_invalid_table_definition_is_refused(shared: TableCluster, change: Any) -> None:
     with pytest.raises(Refused, match=r"^ValidationException"):
         shared.create(TableName="other", **change)
 

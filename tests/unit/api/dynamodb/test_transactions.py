@@ -6,26 +6,30 @@ import pytest
 
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
-from tests.unit.api.dynamodb.requests import add
+from tests.unit.api.dynamodb.requests import increment_entry
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, item
 
 
 def test_a_cancelled_transaction_names_each_reason_and_changes_nothing(cluster: TableCluster) -> None:
     cluster.create()
     cluster.ask("PutItem", Item=item(pk="text", n="a"))
-    entries = [add("a", 1), add("b", 1, ConditionExpression="attribute_exists(n)"), add("text", 1)]
+    entries = [
+        increment_entry("a", 1),
+        increment_entry("b", 1, ConditionExpression="attribute_exists(n)"),
+        increment_entry("text", 1),
+    ]
     with pytest.raises(Refused, match="TransactionCanceled") as refused:
         cluster.ask("TransactWriteItems", TransactItems=entries)
     codes = [reason["Code"] for reason in refused.value.document["CancellationReasons"]]
     assert codes == ["None", "ConditionalCheckFailed", "ValidationError"]
     with pytest.raises(Refused, match="multiple operations"):
-        cluster.ask("TransactWriteItems", TransactItems=[add("a", 1), add("a", 1)])
+        cluster.ask("TransactWriteItems", TransactItems=[increment_entry("a", 1), increment_entry("a", 1)])
     assert cluster.items() == [item(pk="text", n="a")]
 
 
 def test_a_client_token_applies_a_transaction_once_at_any_node_for_ten_minutes(cluster: TableCluster) -> None:
     cluster.create()
-    request = {"TransactItems": [add("a", 1), add("b", 2)], "ClientRequestToken": "t"}
+    request = {"TransactItems": [increment_entry("a", 1), increment_entry("b", 2)], "ClientRequestToken": "t"}
     replies = [cluster.send("TransactWriteItems", request, node) for node in (1, 2, 3)]
     cluster.until(lambda: all(replies))
     assert [reply.status for (reply,) in replies] == [200] * 3
@@ -35,7 +39,7 @@ def test_a_client_token_applies_a_transaction_once_at_any_node_for_ten_minutes(c
         {},
         {"Item": item(n=1)},
     ]
-    other = {**request, "TransactItems": [add("a", 5)]}
+    other = {**request, "TransactItems": [increment_entry("a", 5)]}
     with pytest.raises(Refused, match="IdempotentParameterMismatch"):
         cluster.ask("TransactWriteItems", **other)
     cluster.wait(hours=0.2)
@@ -48,10 +52,10 @@ def test_stored_items_count_towards_the_size_limit_of_a_transaction() -> None:
     cluster.create()
     for number in range(11):
         cluster.ask("PutItem", Item=item(pk=str(number), body="x" * 390 * 1024))
-    entries = [add(str(number), 1) for number in range(11)]
+    entries = [increment_entry(str(number), 1) for number in range(11)]
     with pytest.raises(Refused, match="4 MB"):
         cluster.ask("TransactWriteItems", TransactItems=entries)
-    cluster.ask("TransactWriteItems", TransactItems=[*entries[1:], add("small", 1)])
+    cluster.ask("TransactWriteItems", TransactItems=[*entries[1:], increment_entry("small", 1)])
     assert sorted(one["n"]["N"] for one in cluster.items(ProjectionExpression="n") if one) == ["1"] * 11
     deletes = [{"Delete": {"TableName": TABLE, "Key": entry["Update"]["Key"]}} for entry in entries]
     cluster.ask("TransactWriteItems", TransactItems=deletes)
@@ -86,6 +90,10 @@ def test_a_batch_returns_items_without_a_majority_as_unprocessed() -> None:
 
 def test_a_repeated_transaction_is_billed_as_a_read_of_its_items(shared: TableCluster) -> None:
     shared.ask("PutItem", Item=item(pk="large", text="x" * 9_000))
-    request = {"TransactItems": [add("large", 1)], "ClientRequestToken": "billed", "ReturnConsumedCapacity": "TOTAL"}
+    request = {
+        "TransactItems": [increment_entry("large", 1)],
+        "ClientRequestToken": "billed",
+        "ReturnConsumedCapacity": "TOTAL",
+    }
     assert shared.ask("TransactWriteItems", **request)["ConsumedCapacity"][0]["WriteCapacityUnits"] == 18
     assert shared.ask("TransactWriteItems", **request)["ConsumedCapacity"][0]["ReadCapacityUnits"] == 6

@@ -14,7 +14,7 @@ from quorate.interface.store import Admin, MembershipChange, Remedy
 from tests.unit.http_session import Session, run
 
 
-def test_buckets_are_shown_and_changed() -> None:
+def test_bucket_properties_can_be_read_and_changed_over_http() -> None:
     async def story(http: Session) -> None:
         none = (await http.get("/v1/buckets")).json()
         assert none["buckets"] == []
@@ -40,7 +40,7 @@ def test_buckets_are_shown_and_changed() -> None:
     run(story)
 
 
-def test_the_defaults_are_shown_and_changed_and_a_pending_change_is_reported() -> None:
+def test_bucket_defaults_can_be_read_and_changed_and_a_pending_change_is_reported() -> None:
     async def story(http: Session) -> None:
         before = (await http.get("/v1/defaults")).json()
         assert before["properties"]["n"] == 3
@@ -110,7 +110,7 @@ def test_a_key_named_like_an_api_route_is_treated_as_a_key() -> None:
     run(story)
 
 
-def test_the_state_of_the_cluster_is_shown() -> None:
+def test_the_http_api_returns_the_state_of_the_cluster() -> None:
     async def story(http: Session) -> None:
         ring = (await http.get("/v1/cluster/ring")).json()
         assert (ring["version"], ring["partitions"], len(ring["owners"])) == (1, 64, 64)
@@ -172,7 +172,7 @@ def test_a_change_of_membership_is_planned_and_then_committed(
 
 
 @pytest.mark.parametrize("kind", ["join", "leave"])
-def test_a_region_is_planned_as_a_whole(kind: Any) -> None:
+def test_one_membership_plan_covers_a_whole_region(kind: Any) -> None:
     async def story(http: Session) -> None:
         await http.post(f"/v1/cluster/{kind}", {"region": "us"})
         assert http.store.requests == [MembershipChange(kind, region="us")]
@@ -213,7 +213,7 @@ def test_a_plan_abort_is_previewed_and_then_committed() -> None:
     run(story)
 
 
-def test_a_force_is_previewed_and_then_committed() -> None:
+def test_a_forced_ring_change_can_be_previewed_and_then_committed() -> None:
     async def story(http: Session) -> None:
         planned = (await http.post("/v1/cluster/force", {"lost": ["n2", "n3"]})).json()
         assert "n1: the remaining members" in planned["warnings"][1]
@@ -233,7 +233,7 @@ def test_a_force_is_previewed_and_then_committed() -> None:
     run(story)
 
 
-def test_a_force_commit_must_name_the_same_buckets_to_delete_as_its_preview() -> None:
+def test_committing_a_forced_ring_requires_the_same_buckets_to_delete_as_its_preview() -> None:
     async def story(http: Session) -> None:
         request = {"lost": ["n2"], "delete_buckets": ["b"]}
         other = (await http.post("/v1/cluster/force", {"lost": ["n2"]})).json()

@@ -28,7 +28,7 @@ def run_with_redis(story: Callable[[Session], Awaitable[None]], **options: Any) 
     run(with_redis, password="sesame")
 
 
-async def ask(http: Session, *lines: str, **headers: str) -> Reply:
+async def post_commands(http: Session, *lines: str, **headers: str) -> Reply:
     body = msgspec.json.encode({"commands": [line.split() for line in lines]})
     usual = {"Authorization": "Bearer sesame", "Content-Type": "application/json"}
     return await http.ask("POST", "/v1/commands", body, usual | headers)
@@ -36,11 +36,11 @@ async def ask(http: Session, *lines: str, **headers: str) -> Reply:
 
 def test_commands_run_in_order_on_one_connection() -> None:
     async def story(http: Session) -> None:
-        reply = await ask(http, "SELECT 2", "MULTI", "SET a 1", "EXEC", "GET a", "NOPE", "SET b 2")
+        reply = await post_commands(http, "SELECT 2", "MULTI", "SET a 1", "EXEC", "GET a", "NOPE", "SET b 2")
         first, _, last = reply.json()["resp"].partition("-ERR unknown command")
         assert first == "+OK\r\n+OK\r\n+QUEUED\r\n*1\r\n+OK\r\n$1\r\n1\r\n" and last.endswith("\r\n+OK\r\n")
-        assert (await ask(http, "GET a")).json() == {"resp": "$-1\r\n", "truncated": False}
-        assert (await ask(http, *["INCR n"] * 1_000)).json()["resp"].endswith(":1000\r\n")
+        assert (await post_commands(http, "GET a")).json() == {"resp": "$-1\r\n", "truncated": False}
+        assert (await post_commands(http, *["INCR n"] * 1_000)).json()["resp"].endswith(":1000\r\n")
 
     run_with_redis(story)
 
@@ -50,13 +50,13 @@ def test_commands_over_http_have_the_same_rights_as_on_a_redis_connection(caplog
     denied = ("GET payroll:boss", "SET catalog:x 1", "CONFIG GET *", "KV.DROP carts", "COPY payroll:boss carts:b")
 
     async def story(http: Session) -> None:
-        await ask(http, "SET payroll:boss 9999")
+        await post_commands(http, "SET payroll:boss 9999")
         lines = ("ACL WHOAMI", "SET carts:a 1", *denied, "KEYS *")
-        replies = (await ask(http, *lines, Authorization=basic("shop"))).json()["resp"].split("\r\n")
+        replies = (await post_commands(http, *lines, Authorization=basic("shop"))).json()["resp"].split("\r\n")
         assert replies[:3] == ["$4", "shop", "+OK"]
         assert [reply.split()[0] for reply in replies[3:8]] == ["-NOPERM"] * len(denied)
         assert replies[8:] == ["*1", "$7", "carts:a", ""]
-        assert (await ask(http, "PING", Authorization=basic("shop", "wrong"))).status == 401
+        assert (await post_commands(http, "PING", Authorization=basic("shop", "wrong"))).status == 401
 
     run_with_redis(story)
     assert sum("denied user=shop address=127.0.0.1" in record.getMessage() for record in caplog.records) == len(denied)
@@ -64,9 +64,9 @@ def test_commands_over_http_have_the_same_rights_as_on_a_redis_connection(caplog
 
 def test_a_web_page_of_another_origin_cannot_run_commands() -> None:
     async def story(http: Session) -> None:
-        assert (await ask(http, "SET a 1", Origin="http://elsewhere.example")).status == 403
-        assert (await ask(http, "SET a 1", **{"Content-Type": "text/plain"})).status == 415
-        assert (await ask(http, "GET a", Origin=f"http://127.0.0.1:{http.port}")).json()["resp"] == "$-1\r\n"
+        assert (await post_commands(http, "SET a 1", Origin="http://elsewhere.example")).status == 403
+        assert (await post_commands(http, "SET a 1", **{"Content-Type": "text/plain"})).status == 415
+        assert (await post_commands(http, "GET a", Origin=f"http://127.0.0.1:{http.port}")).json()["resp"] == "$-1\r\n"
 
     run_with_redis(story)
 
@@ -80,25 +80,25 @@ def test_a_command_that_needs_a_persistent_connection_is_refused_before_any_comm
 
     async def story(http: Session) -> None:
         for line in refused:
-            reply = await ask(http, "SET a 1", line)
+            reply = await post_commands(http, "SET a 1", line)
             assert reply.status == 400 and reply.json()["detail"].startswith(line.split()[0].upper())
-        assert (await ask(http, "GET a")).json()["resp"] == "$-1\r\n"
-        assert (await ask(http, "XREAD STREAMS block 0")).status == 200
+        assert (await post_commands(http, "GET a")).json()["resp"] == "$-1\r\n"
+        assert (await post_commands(http, "XREAD STREAMS block 0")).status == 200
 
     run_with_redis(story)
 
 
 def test_long_replies_are_cut_off_and_later_commands_still_run() -> None:
     async def story(http: Session) -> None:
-        reply = (await ask(http, f"SETRANGE a {REPLY_BYTES_MAX} x", "GET a", "SET b 1")).json()
+        reply = (await post_commands(http, f"SETRANGE a {REPLY_BYTES_MAX} x", "GET a", "SET b 1")).json()
         assert reply["truncated"] and len(reply["resp"]) <= REPLY_BYTES_MAX
-        assert (await ask(http, "GET b")).json()["resp"] == "$1\r\n1\r\n"
+        assert (await post_commands(http, "GET b")).json()["resp"] == "$1\r\n1\r\n"
 
     run_with_redis(story)
 
 
 def test_the_redis_client_limit_applies_to_commands_over_http() -> None:
     async def story(http: Session) -> None:
-        assert (await ask(http, "PING")).status == 503
+        assert (await post_commands(http, "PING")).status == 503
 
     run_with_redis(story, connections_max=0)

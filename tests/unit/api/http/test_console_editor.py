@@ -13,21 +13,21 @@ from tests.unit.user_examples import SHOP, basic
 ENTRY = "/v1/buckets/carts/entry?key=.."
 
 
-async def edit(http: Session, **fields: Any) -> int:
+async def post_edit(http: Session, **fields: Any) -> int:
     return (await http.post(ENTRY, {"edit": fields})).status
 
 
 def test_a_console_save_keeps_the_ttl_and_never_revives_or_overwrites_an_unseen_value() -> None:
     async def story(http: Session) -> None:
-        assert await edit(http, action="save", value="milk") == 204
-        assert await edit(http, action="save", value="again") == 412
-        assert await edit(http, action="expire", ttl=60) == 204
+        assert await post_edit(http, action="save", value="milk") == 204
+        assert await post_edit(http, action="save", value="again") == 412
+        assert await post_edit(http, action="expire", ttl=60) == 204
         seen = (await http.get(ENTRY)).json()["context"]
-        assert await edit(http, action="save", value="eggs", content_type="text/plain", context=seen) == 204
+        assert await post_edit(http, action="save", value="eggs", content_type="text/plain", context=seen) == 204
         [listed] = (await http.get("/v1/buckets/carts/entries")).json()["entries"]
         assert (listed["key"], listed["preview"], listed["ttl_ms"], listed["siblings"]) == ("..", "eggs", 60_000, 1)
-        assert await edit(http, action="delete") == 204
-        assert await edit(http, action="save", value="tea", context=seen) == 412
+        assert await post_edit(http, action="delete") == 204
+        assert await post_edit(http, action="save", value="tea", context=seen) == 412
 
     run(story)
 
@@ -35,9 +35,9 @@ def test_a_console_save_keeps_the_ttl_and_never_revives_or_overwrites_an_unseen_
 def test_collection_members_are_listed_page_by_page() -> None:
     async def story(http: Session) -> None:
         for name in ("", "b", "c"):
-            assert await edit(http, action="set", type="hash", name=name, value="1.5") == 204
-        assert await edit(http, action="set", type="sorted-set", name="d", value="many") == 400
-        assert await edit(http, action="set", type="sorted-set", name="d", value="1") == 409
+            assert await post_edit(http, action="set", type="hash", name=name, value="1.5") == 204
+        assert await post_edit(http, action="set", type="sorted-set", name="d", value="many") == 400
+        assert await post_edit(http, action="set", type="sorted-set", name="d", value="1") == 409
         first = (await http.get(f"{ENTRY}&limit=1")).json()
         assert (first["count"], first["members"], first["after"]) == (3, [{"name": "", "value": "1.5"}], "")
         rest = (await http.get(f"{ENTRY}&after=")).json()
@@ -71,7 +71,7 @@ def test_members_are_ordered_and_searched_across_pages(kind: str, monkeypatch: p
         for at, word in enumerate(words):
             values = ["item", word] if kind == "stream" else [word]
             change = {"values": values} if kind in ("list", "stream") else {"name": word, "value": str(5 * at - 7)}
-            assert await edit(http, action="append" if "values" in change else "set", type=kind, **change) == 204
+            assert await post_edit(http, action="append" if "values" in change else "set", type=kind, **change) == 204
         ordered = words if has_order else sorted(words)
         matching = [word for word in ordered if "milk" in word.lower()]
         assert await listed("") == ordered
@@ -108,7 +108,7 @@ def test_keys_are_found_by_pattern_and_by_redis_name_within_the_users_rights() -
 
 def test_a_value_without_a_content_type_is_shown_without_one() -> None:
     async def story(http: Session) -> None:
-        await edit(http, action="save", value="milk")
+        await post_edit(http, action="save", value="milk")
         assert (await http.get(ENTRY)).json()["siblings"][0]["content_type"] == ""
 
     run(story)
@@ -118,10 +118,10 @@ def test_a_value_without_a_content_type_is_shown_without_one() -> None:
 def test_a_save_never_replaces_a_newer_value(conflicts: str) -> None:
     async def story(http: Session) -> None:
         http.store.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
-        await edit(http, action="save", value="milk")
+        await post_edit(http, action="save", value="milk")
         seen = (await http.get(ENTRY)).json()["context"]
-        assert await edit(http, action="save", value="eggs", context=seen) == 204
-        assert await edit(http, action="save", value="tea", context=seen) == 412
+        assert await post_edit(http, action="save", value="eggs", context=seen) == 204
+        assert await post_edit(http, action="save", value="tea", context=seen) == 412
 
     run(story)
 
@@ -132,8 +132,8 @@ def test_a_member_is_changed_only_if_it_is_unchanged_since_it_was_read(conflicts
     async def story(http: Session) -> None:
         http.store.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
         member = {"action": "set", "type": kind, "name": "milk"}
-        assert [await edit(http, **member, value="1", exists=False) for _ in range(2)] == [204, 412]
-        assert [await edit(http, **member, value=value, seen="1") for value in "23"] == [204, 412]
+        assert [await post_edit(http, **member, value="1", exists=False) for _ in range(2)] == [204, 412]
+        assert [await post_edit(http, **member, value=value, seen="1") for value in "23"] == [204, 412]
         assert (await http.get(ENTRY)).json()["members"] == [{"name": "milk", "value": "2"}]
 
     run(story)
@@ -145,9 +145,9 @@ def test_an_edit_does_not_bring_back_an_expired_collection() -> None:
         field = {"action": "set", "type": "hash", "name": "milk", "value": "1"}
         assert (await http.put("/v1/buckets/carts/keys/%2E%2E/cells/milk?ttl=1", b"1")).status == 204
         http.clock.wall += 2_000
-        assert await edit(http, **field, seen="1") == 412
-        assert await edit(http, **field, exists=True) == 412
-        assert await edit(http, action="append", type="list", values=["a"], exists=True) == 412
+        assert await post_edit(http, **field, seen="1") == 412
+        assert await post_edit(http, **field, exists=True) == 412
+        assert await post_edit(http, action="append", type="list", values=["a"], exists=True) == 412
         assert (await http.get(ENTRY)).json()["type"] == "none"
 
     run(story)

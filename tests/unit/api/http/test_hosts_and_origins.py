@@ -48,7 +48,7 @@ def test_a_node_answers_to_its_own_host_names(host: str) -> None:
         (None, 400),
     ],
 )
-def test_other_host_names_are_refused(host: str | None, status: int) -> None:
+def test_requests_for_unknown_host_names_are_refused(host: str | None, status: int) -> None:
     guard = Guard(ADDRESSES, [], protected=False)
     assert [refusal(guard, host), refusal(guard, host)] == [status, status]
 

@@ -45,7 +45,7 @@ def test_oversized_headers_are_refused_before_they_are_complete(step: int, field
         HEAD + b"Quorate-Context: " + b"x" * (limits.HTTP_FIELD_BYTES_MAX + 1) + b"\r\n\r\n",
     ],
 )
-def test_the_length_of_a_line_is_limited(head: bytes) -> None:
+def test_the_length_of_a_line_in_an_http_request_head_is_limited(head: bytes) -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(head)
         answer = await closed(reader)
@@ -189,7 +189,7 @@ def test_connections_above_the_limit_get_an_error() -> None:
     run(story, connections_max=1)
 
 
-def test_all_bodies_share_one_memory_limit() -> None:
+def test_all_request_bodies_share_one_memory_limit() -> None:
     async def story(http: Session) -> None:
         slow, writer = await http.raw(PUT % (KEY.encode(), 60_000) + b"x" * 59_999)
         await http.until(lambda: http.server.held_bytes == 59_999)
@@ -222,7 +222,7 @@ def test_pipelined_requests_are_answered_in_order() -> None:
     run(story)
 
 
-def test_stopping_finishes_running_requests_and_accepts_no_more() -> None:
+def test_a_stopping_server_finishes_running_requests_and_accepts_no_more() -> None:
     async def story(http: Session) -> None:
         idle, _ = await http.raw(HEAD + b"\r\n")
         await idle.readuntil(b"}")

@@ -20,7 +20,7 @@ from tests.unit.http_session import Session, run
 HTTP = Path(problems.__file__).parent
 
 
-def openapi() -> dict[str, Any]:
+def fetch_openapi_document() -> dict[str, Any]:
     found: list[Any] = []
 
     async def story(http: Session) -> None:
@@ -39,7 +39,7 @@ def references(node: Any) -> list[str]:
 
 
 def test_every_route_is_documented_and_every_reference_resolves() -> None:
-    document = openapi()
+    document = fetch_openapi_document()
     assert document["openapi"].startswith("3.1")
     documented = {(method.upper(), path) for path, item in document["paths"].items() for method in item}
     declared = {(route.method, route.path) for route in ROUTES}
@@ -52,7 +52,7 @@ def test_every_route_is_documented_and_every_reference_resolves() -> None:
 
 
 def test_every_response_has_a_description() -> None:
-    for path, item in openapi()["paths"].items():
+    for path, item in fetch_openapi_document()["paths"].items():
         for method, operation in item.items():
             for status, answer in operation["responses"].items():
                 assert answer["description"], (path, method, status)
@@ -114,5 +114,5 @@ def test_response_schemas_have_no_duplicate_field() -> None:
     modules = (documents, buckets, health, operator_actions, core_documents)
     defined = [name for one in modules for name, kind in vars(one).items() if inspect.getmodule(kind) is one]
     kinds = [name for name in defined if name.endswith(("Document", "Request"))]
-    schemas = openapi()["components"]["schemas"]
+    schemas = fetch_openapi_document()["components"]["schemas"]
     assert set(kinds) - set(schemas) == {"Request"}

@@ -59,7 +59,7 @@ def test_all_writes_are_done_only_if_all_conditions_hold() -> None:
         ("writes", {"key": "k", "value": "", "if": "absent"}),
     ],
 )
-def test_bad_input_writes_nothing(field: str, entry: dict[str, Any]) -> None:
+def test_an_invalid_transaction_request_writes_nothing(field: str, entry: dict[str, Any]) -> None:
     async def story(http: Session) -> None:
         without_conflicts(http)
         document: dict[str, list[Any]] = {"conditions": [], "writes": [WRITE]}

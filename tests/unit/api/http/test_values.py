@@ -204,7 +204,7 @@ def test_keys_can_contain_any_bytes(segment: str, key: bytes) -> None:
 
 @examples(30)
 @given(st.binary(min_size=1, max_size=50))
-def test_unescape_undoes_every_escaping(raw: bytes) -> None:
+def test_unescaping_an_escaped_key_returns_the_original_key(raw: bytes) -> None:
     assert unescape("".join(f"%{byte:02X}" for byte in raw)) == raw
     assert unescape("".join(f"%{byte:02x}" if byte in b"%/?#" or byte > 126 else chr(byte) for byte in raw)) == raw
 
@@ -343,7 +343,7 @@ def test_the_etag_changes_when_a_sibling_expires() -> None:
 
 
 @pytest.mark.parametrize("size", [4, 3 * limits.HTTP_PIECE_BYTES + 5])
-def test_head_is_get_without_the_body(size: int) -> None:
+def test_a_head_request_gets_the_response_of_a_get_without_its_body(size: int) -> None:
     async def story(http: Session) -> None:
         await http.put(body=b"x" * size)
         got, head = await http.get(), await http.ask("HEAD", KEY)

@@ -21,6 +21,7 @@ class Outage:
         self._done = done
         self._ended = False
         self.commit: PutRequest | None = None
+        """The first commit request that got no answer."""
         cluster.nodes[1].put = self._send
         cluster.send_steps_by(1, self._send)
 

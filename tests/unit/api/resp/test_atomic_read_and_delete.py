@@ -7,7 +7,7 @@ import pytest
 from quorate.api.resp.server import RespServer
 from quorate.values.elements.elements import LATEST, SET
 from tests.unit.cluster_client import ClusterClient, server_of
-from tests.unit.element_changes import add, assert_equal_copies, increment, stored, write_while_cut_off
+from tests.unit.element_changes import add_member, assert_equal_copies, increment, stored_record, write_while_cut_off
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -155,7 +155,7 @@ def test_a_delete_with_a_context_keeps_the_elements_that_it_has_not_seen(conflic
     client.call("SADD", "b:k", "seen")
     for number in range(3):
         context = client.call("KV.GET", "b:k")[0].decode()
-        write_while_cut_off(cluster, 1 + number, add(b"missed by one"))
+        write_while_cut_off(cluster, 1 + number, add_member(b"missed by one"))
         client.call("SADD", "b:k", f"new{number}")
         assert other.call("KV.DEL", "b:k", "CTX", context)
         assert set(client.call("SMEMBERS", "b:k")) == {b"missed by one", f"new{number}".encode()}
@@ -179,7 +179,7 @@ def test_a_put_keeps_elements_outside_its_context_even_if_another_node_has_a_lat
     client.call("KV.PUT", "b:k", "last", "CTX", context)
     assert cluster.counter("puts_in_two_rounds") == (ahead != 1)
     assert client.call("GET", "b:k") == b"last"
-    assert [element.name for element in stored(cluster).elements] == [LATEST, SET + b"new"]
+    assert [element.name for element in stored_record(cluster).elements] == [LATEST, SET + b"new"]
     assert_equal_copies(cluster)
 
 

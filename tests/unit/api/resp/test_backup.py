@@ -17,7 +17,7 @@ from tests.unit.resp_session import Session
 
 class FakeBackups:
     def __init__(self) -> None:
-        self.asked: list[tuple[Any, ...]] = []
+        self.received_calls: list[tuple[Any, ...]] = []
 
     def start(
         self, folder: str, backup_id: str, full: bool, regional: bool, reply: Callable[[Admin | Failure], None]
@@ -34,7 +34,7 @@ class FakeBackups:
         self._answer((folder, keep, good_id), reply)
 
     def _answer(self, asked: tuple[Any, ...], reply: Callable[[Admin | Failure], None]) -> None:
-        self.asked.append(asked)
+        self.received_calls.append(asked)
         reply(Admin({"state": "done"}))
 
 
@@ -52,7 +52,7 @@ def test_each_backup_command_reaches_the_store() -> None:
         assert json.loads(session.call("KV.BACKUP", *arguments)) == {"state": "done"}
     options = [(False, False), (True, False), (True, True)]
     pruned = [("/b", 7, None), ("/b", 7, "20261223T161500Z")]
-    assert backups.asked == [*(("/b", "20261223T161500Z", *chosen) for chosen in options), (), *pruned]
+    assert backups.received_calls == [*(("/b", "20261223T161500Z", *chosen) for chosen in options), (), *pruned]
     assert json.loads(session.call("KV.RESTORE", "BEGIN", "17", "carts")) == {"empty": True}
     session.call("KV.RESTORE", "BEGIN", "18")
     session.call("KV.RESTORE", "RECORDS", "carts:a:b", "body", "default:a:b", "", ":1:x", "")
@@ -85,7 +85,7 @@ def test_invalid_input_is_named_in_the_error_and_not_passed_to_the_store(argumen
     session = Session()
     backups = session.server.backups = FakeBackups()
     assert message in session.error(*arguments)
-    assert backups.asked == session.store.requests == []
+    assert backups.received_calls == session.store.requests == []
 
 
 def test_an_in_memory_store_refuses_to_be_backed_up() -> None:

@@ -76,6 +76,7 @@ def test_a_read_only_bucket_refuses_a_multi_that_writes_it(client, line, is_refu
 
 @pytest.fixture
 def mixed(client):
+    """A client with keys in an always-writable bucket (`aw`) and in a `conflicts=none` bucket (`cn`)."""
     client.call("KV.BUCKET", "cn", "conflicts=none")
     client.together(("SADD", "aw:ids", 1), ("RPUSH", "cn:ids", 1), ("MSET", "cn:o:1", "c", "aw:o:1", "a", "o_1", "d"))
     return client

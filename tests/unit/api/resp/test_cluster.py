@@ -160,7 +160,7 @@ def test_the_command_table_reports_the_positions_of_keys() -> None:
     assert b"http" not in table
 
 
-def test_the_command_command_supports_its_subcommands() -> None:
+def test_the_subcommands_of_the_redis_command_named_command_work() -> None:
     session = Session()
     table = table_of(session)
     assert session.call("COMMAND", "COUNT") == len(table)

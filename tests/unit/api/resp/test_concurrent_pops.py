@@ -19,9 +19,9 @@ class JobQueue:
         self.cluster = SmallCluster()
         self.server: RespServer = server_of(self.cluster, 1)
         self.workers = [ClusterClient(self.cluster, self.server) for _ in range(WORKERS)]
-        self.names = [f"job{number:03}".encode() for number in range(jobs)]
+        self.job_names = [f"job{number:03}".encode() for number in range(jobs)]
         scored = add[0] == "ZADD"
-        parts = [part for number, name in enumerate(self.names) for part in ([number] * scored + [name.decode()])]
+        parts = [part for number, name in enumerate(self.job_names) for part in ([number] * scored + [name.decode()])]
         assert self.workers[0].call(*add, *parts) == jobs
 
     def take(self, *arguments: str) -> list[object]:
@@ -37,7 +37,7 @@ def test_one_write_serves_the_pops_of_all_waiting_workers(command: str, first: i
     queue = JobQueue(100)
     before = queue.cluster.nodes[1].load.requests_made
     got = queue.take(command, "jobs")
-    assert sorted(name for name, _ in got) == queue.names[first : first + WORKERS]  # type: ignore[misc]
+    assert sorted(name for name, _ in got) == queue.job_names[first : first + WORKERS]  # type: ignore[misc]
     requests = queue.cluster.nodes[1].load.requests_made - before
     assert requests < 2 * WORKERS, "a read for each, and a few writes"
     assert queue.server.database.taken == {}
@@ -46,7 +46,7 @@ def test_one_write_serves_the_pops_of_all_waiting_workers(command: str, first: i
 def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
     queue = JobQueue(3)
     got = queue.take("ZPOPMIN", "jobs")
-    assert sorted([reply for reply in got if reply]) == [[name, b"%d" % n] for n, name in enumerate(queue.names)]  # type: ignore[type-var]
+    assert sorted([reply for reply in got if reply]) == [[name, b"%d" % n] for n, name in enumerate(queue.job_names)]  # type: ignore[type-var]
     assert got.count([]) == WORKERS - 3
     assert queue.server.database.taken == {}
 
@@ -54,7 +54,7 @@ def test_when_there_are_fewer_jobs_than_workers_the_others_get_none() -> None:
 def test_concurrent_set_pops_share_one_write_like_list_pops() -> None:
     queue = JobQueue(WORKERS + 1, ("SADD", "jobs"))
     got = queue.take("SPOP", "jobs")
-    assert len(set(got)) == WORKERS and set(got) < set(queue.names)
+    assert len(set(got)) == WORKERS and set(got) < set(queue.job_names)
     assert queue.server.database.taken == {}
 
 
@@ -64,7 +64,7 @@ def test_a_job_stays_available_to_other_workers_after_a_pop_fails() -> None:
     worker.send("ZPOPMIN", "jobs")
     while not queue.server.database.taken:
         queue.cluster.world.run(1)
-    assert queue.server.database.taken == {split_name(b"jobs"): {b"z" + queue.names[0]}}
+    assert queue.server.database.taken == {split_name(b"jobs"): {b"z" + queue.job_names[0]}}
     queue.cluster.muted = {2, 3}
     assert str(worker.receive()).startswith("UNAVAILABLE")
     assert queue.server.database.taken == {}

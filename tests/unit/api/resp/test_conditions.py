@@ -154,10 +154,10 @@ def reply_when_interrupted(session: Session, change: PutRequest, *arguments: str
     store = session.store
     store.mode = "held"
     session.raw(*arguments)
-    store.release()  # The read.
+    store.release()  # Answer the command's read.
     store.mode = "at once"
     store.put(change, lambda _: None)
-    store.release()  # The write.
+    store.release()  # Answer the command's write.
     session.scheduler.run()
     [reply] = session.replies()
     return reply
@@ -233,7 +233,9 @@ def test_buckets_with_conflicts_refuse_conditions(arguments: list[str]) -> None:
     assert session.store.requests == []
 
 
-def test_a_command_gives_up_if_others_change_the_key_each_time(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_conditional_command_gives_up_if_other_clients_change_the_key_at_every_attempt(
+    monkeypatch: pytest.MonkeyPatch,
+) -> None:
     session = without_conflicts()
     store, put = session.store, session.store.put
 

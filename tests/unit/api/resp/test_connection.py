@@ -30,7 +30,7 @@ def test_replies_keep_the_order_of_their_commands_however_they_complete() -> Non
     assert session.replies() == [b"value of b", b"value of c"]
 
 
-def test_all_replies_of_one_loop_turn_are_sent_in_one_write() -> None:
+def test_all_replies_of_one_event_loop_iteration_are_sent_in_one_socket_write() -> None:
     session = Session()
     session.receive(b"".join(command("SET", f"k{i}", i) for i in range(50)) + b"PING\r\n")
     assert len(session.transport.written) == 1
@@ -52,7 +52,7 @@ def test_a_pipeline_beyond_the_in_flight_limit_waits_and_loses_no_command() -> N
     assert session.connection.held_bytes == 0
 
 
-def test_incoming_values_are_bounded_in_bytes() -> None:
+def test_the_total_size_of_a_connections_incoming_values_is_limited() -> None:
     session = Session(memory=ClientMemory(FakeClock(), connection_bytes_max=40_000))
     session.store.mode = "held"
     session.receive(command("SET", "k", "v" * 12_000) * 10)
@@ -311,7 +311,7 @@ def test_error_replies_say_whether_the_request_was_applied() -> None:
     ]
 
 
-def test_an_error_reply_is_bounded() -> None:
+def test_the_length_of_an_error_reply_is_limited() -> None:
     session = Session()
     session.store.fail_next = [Failure("unavailable", "x" * 100_000)]
     assert len(session.raw("GET", "k")) <= limits.ERROR_REPLY_BYTES_MAX + 3

@@ -38,7 +38,7 @@ def test_listings_and_flushes_affect_only_the_selected_database() -> None:
     assert two.call("DBSIZE") == 0
 
 
-def test_a_database_needs_the_rights_to_its_bucket() -> None:
+def test_using_a_redis_database_needs_the_rights_to_its_bucket() -> None:
     clients = Clients()
     clients.servers[1].logins.renew({"shop": user(write=("carts", "redis-db-1"), read=("redis-db-2",))})
     client = clients.client()
@@ -108,7 +108,7 @@ def test_a_copy_to_an_always_writable_database_runs_after_the_transaction() -> N
     assert client.call("GET", "redis-db-1:b:y") == b"2"
 
 
-def test_a_pipeline_waits_for_a_copy_to_another_database() -> None:
+def test_later_pipelined_commands_wait_for_a_copy_to_another_database() -> None:
     client = TransactionCluster().client(1)
     client.send(("SET", "b:x", 1), ("COPY", "b:x", "y", "DB", 1), ("GET", "redis-db-1:y"))
     assert client.reply() == b"1"

@@ -65,7 +65,7 @@ def test_kv_get_sends_four_fields_per_sibling_to_newer_clients(lines: tuple[str,
         (("HELLO 3", "KV.GET k"), 4),
     ],
 )
-def test_a_node_set_up_for_the_first_release_sends_four_sibling_fields_only_to_newer_clients(lines, elements) -> None:
+def test_a_node_configured_for_old_clients_sends_four_sibling_fields_only_to_newer_ones(lines, elements) -> None:
     assert len(row_after(*lines, presumed=first_release.PRESUMED_FIRST)) == elements
 
 

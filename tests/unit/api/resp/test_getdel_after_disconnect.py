@@ -43,7 +43,7 @@ def test_a_getdel_that_reaches_its_coordinator_late_removes_nothing(creation, ta
     assert flatten(cluster.call(cluster.second, on_key(take))) == wanted
 
 
-def test_a_getdel_that_loses_a_race_does_not_take_the_next_value() -> None:
+def test_a_getdel_that_loses_a_race_does_not_remove_the_next_value() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "GETDEL @")

@@ -25,7 +25,7 @@ def random_command(rng: Random, number: int) -> tuple[str, ...]:
             ("SET", key, value),
             ("SET", key, value),
             ("SET", key, value, "EX", "100"),
-            ("SET", key, value, "NX"),  # Refused.
+            ("SET", key, value, "NX"),  # The node refuses this command.
             ("SET", key, value, "get"),
             ("SETEX", key, "200", value),
             ("GETSET", key, value),
@@ -145,7 +145,7 @@ def test_many_pipelined_sets_of_one_key_are_coalesced_into_two_puts() -> None:
     assert [request.value for request in session.store.requests] == [b"0", b"999"]
 
 
-def test_a_set_coalesced_with_a_later_set_gets_the_same_error_if_their_write_fails() -> None:
+def test_two_set_commands_merged_into_one_write_both_get_its_error() -> None:
     session = Session()
     session.store.mode = "held"
     session.receive(b"".join([command("SET", "k", n) for n in range(3)]))

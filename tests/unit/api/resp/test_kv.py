@@ -76,7 +76,7 @@ def test_a_context_acts_as_a_condition_in_a_conflicts_none_bucket() -> None:
     assert isinstance(session.call("KV.PUT", "b:k", "4", "CTX", ""), bytes), "the empty one covers nothing"
 
 
-def test_a_typed_value_is_put_under_a_condition() -> None:
+def test_a_put_of_a_typed_value_can_have_a_condition() -> None:
     session = Session()
     kind = ("TYPE", "application/vnd.quorate.set+json")
     first = session.call("KV.PUT", "b:k", '["a"]', *kind, "IF", "ABSENT")
@@ -216,7 +216,7 @@ def test_bucket_properties_are_shown_and_set() -> None:
     assert becomes == {"n": 2, "r": 2, "w": 2, "conflicts": "siblings"}
 
 
-def test_the_defaults_are_shown_and_set() -> None:
+def test_bucket_defaults_can_be_read_and_set() -> None:
     session = Session()
     assert json.loads(session.call("KV.DEFAULTS"))["n"] == 3
     assert json.loads(session.call("KV.DEFAULTS", "n=2"))["n"] == 2

@@ -38,7 +38,7 @@ def filled(clients: Clients) -> Client:
     return client
 
 
-def ask(client: Client, *command: str) -> object:
+def call_and_wait(client: Client, *command: str) -> object:
     client.send(command)
     (reply,) = client.replies(3_000)
     return reply
@@ -51,13 +51,13 @@ def test_a_flush_drops_only_large_always_writable_buckets_of_its_user_and_databa
     clients.servers[2].logins.renew({"shop": user(write=("carts", "sm*"), read=("stock",))})
     shop = clients.client(2)
     shop.call("AUTH", "shop", PASSWORD)
-    assert ask(admin, "DBSIZE") == 2 * LARGE + 1
-    assert ask(shop, "FLUSHDB") == b"OK"
-    assert ask(admin, "DBSIZE") == ask(shop, "DBSIZE") == LARGE
+    assert call_and_wait(admin, "DBSIZE") == 2 * LARGE + 1
+    assert call_and_wait(shop, "FLUSHDB") == b"OK"
+    assert call_and_wait(admin, "DBSIZE") == call_and_wait(shop, "DBSIZE") == LARGE
     assert [store.bucket_epoch(name) > 0 for name in (b"carts", b"small", b"stock")] == [True, False, False]
-    assert ask(admin, "FLUSHDB") == b"OK" and ask(admin, "DBSIZE") == 0
+    assert call_and_wait(admin, "FLUSHDB") == b"OK" and call_and_wait(admin, "DBSIZE") == 0
     assert admin.together(("GET", "carts:1"), ("SELECT", 1)) == [None, b"OK"]
-    assert ask(admin, "DBSIZE") == LARGE
+    assert call_and_wait(admin, "DBSIZE") == LARGE
 
 
 @pytest.mark.parametrize("defaults", [(), (ALWAYS_WRITABLE,)], ids=["conflicts=none", "always writable"])
@@ -65,7 +65,7 @@ def test_flushall_drops_all_buckets_in_one_step(defaults) -> None:
     clients = Clients(3, *defaults)
     client, store = filled(clients), clients.servers[1].store
     version = store.ring().version
-    assert ask(client, "FLUSHALL") == b"OK"
+    assert call_and_wait(client, "FLUSHALL") == b"OK"
     assert store.ring().version == version + 1
     assert clients.client(3).call("EXISTS", "carts:1", "small:a", "redis-db-1:1") == 0
 
@@ -80,8 +80,8 @@ def test_dbsize_is_exact_even_if_some_replicas_have_missed_writes() -> None:
     client, cluster = filled(clients), clients.cluster
     client.together(("DEL", "carts:1", "carts:2"), ("PEXPIRE", "stock:1", 1), ("HSET", "small:b", "f", 1))
     assert (counted(clients), counted(clients, b"carts")) == (3 * LARGE - 1, LARGE - 2)
-    assert ask(client, "KV.DROP", "stock") and ask(client, "SET", "stock:1", 1) == b"OK"
-    assert (ask(client, "DBSIZE"), counted(clients)) == (LARGE + 1, 2 * LARGE + 1)
+    assert call_and_wait(client, "KV.DROP", "stock") and call_and_wait(client, "SET", "stock:1", 1) == b"OK"
+    assert (call_and_wait(client, "DBSIZE"), counted(clients)) == (LARGE + 1, 2 * LARGE + 1)
     cluster.kill(4)
     cluster.world.run(3_000)
     assert counted(clients) == 2 * LARGE + 1
@@ -96,7 +96,7 @@ def test_dbsize_counts_conflicts_none_keys_that_a_replica_has_missed() -> None:
     client = filled(clients)
     assert counted(clients) == 3 * LARGE + 1
     clients.cluster.come_back(3)
-    assert ask(client, "DBSIZE") == 2 * LARGE + 1
+    assert call_and_wait(client, "DBSIZE") == 2 * LARGE + 1
 
 
 def test_a_write_after_a_flush_survives_on_the_other_side_of_a_partition() -> None:
@@ -105,11 +105,11 @@ def test_a_write_after_a_flush_survives_on_the_other_side_of_a_partition() -> No
     for near in (1, 2, 3, 4):
         cluster.cut(near, 5)
     cluster.world.run(3_000)
-    assert ask(client, "FLUSHALL") == b"OK"
-    assert not isinstance(ask(clients.client(5), "KV.PUT", "carts:later", "v", "W", 1), str)
+    assert call_and_wait(client, "FLUSHALL") == b"OK"
+    assert not isinstance(call_and_wait(clients.client(5), "KV.PUT", "carts:later", "v", "W", 1), str)
     cluster.heal()
     cluster.world.run(5_000)
-    assert ask(client, "KEYS", "*") == [b"carts:later"]
+    assert call_and_wait(client, "KEYS", "*") == [b"carts:later"]
 
 
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
@@ -123,25 +123,25 @@ def test_a_flush_spares_read_only_buckets_running_loads_and_rollback_data(comman
     step("swap", step("stage")["staged"])
     client.together(*[("SET", f"carts:{number}", 2) for number in range(LARGE)])
     staged = step("stage")["staged"]
-    ask(client, "KV.BUCKET", "stock", "read_only=true")
-    assert ask(client, command) == b"OK" and ask(client, "DBSIZE") == LARGE
-    assert step("rollback")["staged"] == staged and ask(client, "GET", "carts:1") == b"1"
+    call_and_wait(client, "KV.BUCKET", "stock", "read_only=true")
+    assert call_and_wait(client, command) == b"OK" and call_and_wait(client, "DBSIZE") == LARGE
+    assert step("rollback")["staged"] == staged and call_and_wait(client, "GET", "carts:1") == b"1"
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("command", ["MSET carts:1 2 stock:1 2", "DEL carts:1 stock:1", "RENAME stock:1 carts:new"])
 def test_a_command_changes_nothing_if_one_of_its_target_buckets_is_read_only(command: str) -> None:
     client = filled(Clients(3, ALWAYS_WRITABLE))
-    ask(client, "KV.BUCKET", "stock", "read_only=true")
-    assert str(ask(client, *command.split())).startswith("ERR")
-    assert ask(client, "MGET", "carts:1", "stock:1", "carts:new") == [b"1", b"1", None]
+    call_and_wait(client, "KV.BUCKET", "stock", "read_only=true")
+    assert str(call_and_wait(client, *command.split())).startswith("ERR")
+    assert call_and_wait(client, "MGET", "carts:1", "stock:1", "carts:new") == [b"1", b"1", None]
 
 
 def test_a_flush_is_refused_while_a_restore_holds_writes() -> None:
     clients = Clients(1)
     client = filled(clients)
-    ask(client, "KV.RESTORE", "HOLD", "30000")
-    assert ask(client, "FLUSHALL") != b"OK" and ask(client, "DBSIZE") == 2 * LARGE + 1
+    call_and_wait(client, "KV.RESTORE", "HOLD", "30000")
+    assert call_and_wait(client, "FLUSHALL") != b"OK" and call_and_wait(client, "DBSIZE") == 2 * LARGE + 1
 
 
 def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -150,7 +150,7 @@ def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> 
     client.together(*[("SET", f"small:{number}", 1) for number in range(9)])  # Few enough to be deleted one by one.
     put, refusals = node.put, [Failure("overloaded", "too many requests in flight", [], 100)] * 25
     monkeypatch.setattr(node, "put", lambda request, reply: reply(refusals.pop()) if refusals else put(request, reply))
-    assert ask(client, "FLUSHALL") == b"OK" and not refusals and ask(client, "DBSIZE") == 0
+    assert call_and_wait(client, "FLUSHALL") == b"OK" and not refusals and call_and_wait(client, "DBSIZE") == 0
 
 
 @pytest.mark.extended
@@ -160,13 +160,13 @@ def test_a_flush_lists_only_a_few_pages_of_a_large_bucket(defaults, rights, monk
     monkeypatch.setattr(listing, "LIST_PAGE_KEYS_MAX", 2)
     monkeypatch.setattr(flush, "LISTED_PAGES_MAX", 5)
     clients = Clients(3, *defaults)
-    ask(clients.client(), "KV.BUCKET", "carts", "conflicts=lww")
+    call_and_wait(clients.client(), "KV.BUCKET", "carts", "conflicts=lww")
     clients.cluster.world.run(20_000)
     admin, node, pages = filled(clients), clients.cluster.nodes[2], []
     clients.servers[2].logins.renew({"shop": user(write=rights)})
     shop, keys = clients.client(2), node.keys
     shop.call("AUTH", "shop", PASSWORD)
     monkeypatch.setattr(node, "keys", lambda request, reply: (pages.append(request), keys(request, reply)))
-    assert ask(shop, "FLUSHDB") == b"OK" and 0 < len(pages) < LARGE // 2
-    assert ask(admin, "DBSIZE") == (0 if "*" in rights else LARGE)
-    assert ask(admin, "SELECT", "1") and ask(admin, "DBSIZE") == LARGE
+    assert call_and_wait(shop, "FLUSHDB") == b"OK" and 0 < len(pages) < LARGE // 2
+    assert call_and_wait(admin, "DBSIZE") == (0 if "*" in rights else LARGE)
+    assert call_and_wait(admin, "SELECT", "1") and call_and_wait(admin, "DBSIZE") == LARGE

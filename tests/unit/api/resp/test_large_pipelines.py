@@ -13,7 +13,7 @@ from tests.unit.resp_session import Session, command
 MEMBERS = 3_000
 
 
-def members(number):
+def members_of_batch(number):
     return range(number * MEMBERS, (number + 1) * MEMBERS)
 
 
@@ -22,9 +22,9 @@ def members(number):
 @pytest.mark.parametrize(
     "words",
     [
-        lambda number: ("SADD", "k", *members(number)),
-        lambda number: ("SADD", f"k{number}", *members(number)),
-        lambda number: ("HSET", "k", *members(number)),
+        lambda number: ("SADD", "k", *members_of_batch(number)),
+        lambda number: ("SADD", f"k{number}", *members_of_batch(number)),
+        lambda number: ("HSET", "k", *members_of_batch(number)),
         lambda number: ("HSET", "k", number, b"x" * 1_000_000),
     ],
     ids=["one set", "many sets", "many fields", "large fields"],

@@ -25,7 +25,7 @@ from tests.unit.user_examples import PASSWORD, user
 
 KEYS = [f"k{number}" for number in range(1_000)]
 WIDE = [b"%03d" % number * 3_000 for number in range(300)]
-"""Too much data to be read in one step."""
+"""Members whose total size is too large to be read in one step."""
 IDS = [f"{number}-1" for number in range(1, 301)]
 
 
@@ -249,7 +249,7 @@ def test_the_size_of_a_large_random_sample_is_computed_in_steps(monkeypatch: pyt
 
 
 @pytest.mark.parametrize("word", ["and", "or", "elseif", "break"])
-def test_the_branch_limit_of_a_script_counts_only_whole_lua_keywords(word: str) -> None:
+def test_only_whole_lua_keywords_count_towards_the_limit_on_a_scripts_branches(word: str) -> None:
     client = Clients().client()
     assert client.call("EVAL", "return 1 --" + f" x{word} {word}x _{word} ({word})" * 8_000, 0) == 1
     assert "at most 8000" in client.call("EVAL", "return 1 or 2 --" + f" {word}" * 8_000, 0)

@@ -27,7 +27,7 @@ def test_many_long_members_do_not_create_a_huge_page(bucket, monkeypatch):
 
 
 @pytest.mark.parametrize("write", [("SADD", "k"), ("ZADD", "k", 1), ("ZINCRBY", "k", 1), ("HSET", "k")], ids=str)
-def test_members_have_a_maximum_size(write):
+def test_the_size_of_a_collection_member_is_limited(write):
     client = Clients().client()
     value = ("v",) if write[0] == "HSET" else ()
     assert "at most" in client.call(*write, b"m" * (ELEMENT_NAME_BYTES_MAX + 1), *value)

@@ -51,7 +51,7 @@ def delay(client: Client, jobs: int) -> None:
 
 @pytest.mark.slow
 @pytest.mark.parametrize("nodes", [3, 5])
-def test_a_script_promotes_many_due_jobs_exactly_once(nodes: int) -> None:
+def test_a_script_moves_many_due_jobs_to_the_waiting_queue_exactly_once(nodes: int) -> None:
     clients = Clients(nodes)
     workers, subscriber = [clients.client(1), clients.client(2)], clients.client(3)
     subscriber.call("SUBSCRIBE", "news")

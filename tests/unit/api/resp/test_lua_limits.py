@@ -81,7 +81,7 @@ def test_a_lua_vararg_function_may_have_many_named_parameters(body, wanted):
     assert Clients().client().call("EVAL", body, 0) == wanted
 
 
-def test_missing_arguments_do_not_overflow_the_stack():
+def test_a_lua_call_with_missing_arguments_does_not_overflow_the_stack():
     client, names = Clients().client(), ", ".join(f"a{number}" for number in range(150))
     body = f"local n = 0\nlocal function f({names},\n...) n = n + 1\nif n < 150 then f() end error('stop') end f()"
     assert "user_script:4: stop" in client.call("EVAL", body, 0)

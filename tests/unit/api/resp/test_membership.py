@@ -36,7 +36,7 @@ def ports(session: Session) -> set[int]:
     return {node[1] for _, _, node in session.call("CLUSTER", "SLOTS")}
 
 
-def test_a_plan_is_shown_started_and_aborted() -> None:
+def test_a_membership_plan_can_be_previewed_started_and_aborted() -> None:
     session = Session()
     session.store.data.candidates.append("n4")
     planned = json.loads(session.call("KV.PLAN", json.dumps(JOIN)))
@@ -68,7 +68,7 @@ def test_members_are_listed_and_lost_ones_can_be_forced_out() -> None:
 @pytest.mark.parametrize(
     "command", [["KV.PLAN", json.dumps(JOIN)], ["KV.ABORT"], ["KV.FORCE", '["n1"]'], ["KV.MEMBERS"]]
 )
-def test_failures_of_the_store_are_reported(command: list[str]) -> None:
+def test_membership_commands_report_failures_of_the_store(command: list[str]) -> None:
     session = Session()
     session.store.fail_next.append(Failure("unavailable", "no majority answers", ["n2", "n3"]))
     assert session.error(*command) == "UNAVAILABLE no majority answers (no answer from n2, n3)"

@@ -16,7 +16,7 @@ HEALING_MS = 5_000
 
 
 class Clients:
-    """One client at a node on each side of a partition, which begins when `part` is called."""
+    """One client at a node on each side of a partition, which begins when `start_partition` is called."""
 
     def __init__(self) -> None:
         self.cluster = SmallCluster(size=5)
@@ -26,7 +26,7 @@ class Clients:
         """Send a command to this node, and return its reply."""
         return self._clients[node].call(*arguments)
 
-    def part(self) -> None:
+    def start_partition(self) -> None:
         for one in (1, 2):
             for other in (3, 4, 5):
                 self.cluster.cut(one, other)
@@ -49,7 +49,7 @@ def clients() -> Clients:
 
 def test_score_increments_on_both_sides_of_a_partition_add_up(clients: Clients) -> None:
     clients.call(LEFT, "ZADD", "board", 100, "ada", 7, "grace")
-    clients.part()
+    clients.start_partition()
     assert clients.call(LEFT, "ZINCRBY", "board", 5, "ada") == b"105"
     assert clients.call(RIGHT, "ZINCRBY", "board", 30, "ada") == b"130"
     assert clients.call(RIGHT, "ZADD", "board", "INCR", -0.5, "ada") == b"129.5"
@@ -63,7 +63,7 @@ def test_score_increments_on_both_sides_of_a_partition_add_up(clients: Clients) 
 
 def test_a_member_that_one_side_adds_again_survives_its_removal(clients: Clients) -> None:
     clients.call(LEFT, "ZADD", "board", 1, "removed", 2, "both", 3, "kept")
-    clients.part()
+    clients.start_partition()
     assert clients.call(LEFT, "ZREM", "board", "removed", "both") == 2
     assert clients.call(RIGHT, "ZADD", "board", 5, "both") == 0
     clients.merge()
@@ -73,7 +73,7 @@ def test_a_member_that_one_side_adds_again_survives_its_removal(clients: Clients
 def test_a_score_increment_on_one_side_survives_a_removal_on_the_other(clients: Clients) -> None:
     """The removal cancels only what its side has seen, which is the score from before the partition."""
     clients.call(LEFT, "ZADD", "board", 100, "ada")
-    clients.part()
+    clients.start_partition()
     clients.call(LEFT, "ZREM", "board", "ada")
     assert clients.call(RIGHT, "ZINCRBY", "board", 5, "ada") == b"105"
     clients.merge()
@@ -81,7 +81,7 @@ def test_a_score_increment_on_one_side_survives_a_removal_on_the_other(clients: 
 
 
 def test_the_later_of_two_scores_wins_and_keeps_the_increments_of_both_sides(clients: Clients) -> None:
-    clients.part()
+    clients.start_partition()
     clients.call(RIGHT, "ZADD", "board", 900, "ada")
     clients.call(RIGHT, "ZINCRBY", "board", 1, "ada")
     clients.call(LEFT, "ZADD", "board", 10, "ada")
@@ -91,7 +91,7 @@ def test_the_later_of_two_scores_wins_and_keeps_the_increments_of_both_sides(cli
 
 def test_merging_opposite_infinities_gives_a_valid_score(clients: Clients) -> None:
     clients.call(LEFT, "ZADD", "board", 0, "ada", 1, "grace")
-    clients.part()
+    clients.start_partition()
     clients.call(LEFT, "ZINCRBY", "board", inf, "ada")
     clients.call(RIGHT, "ZINCRBY", "board", -inf, "ada")
     clients.merge()
@@ -100,7 +100,7 @@ def test_merging_opposite_infinities_gives_a_valid_score(clients: Clients) -> No
 
 def test_members_that_both_sides_remove_are_gone(clients: Clients) -> None:
     clients.call(LEFT, "ZADD", "jobs", 1, "first", 2, "second", 3, "third")
-    clients.part()
+    clients.start_partition()
     assert clients.call(LEFT, "ZREMRANGEBYRANK", "jobs", 0, 0) == 1
     assert clients.call(RIGHT, "ZREMRANGEBYRANK", "jobs", 0, 1) == 2
     clients.merge()
@@ -109,7 +109,7 @@ def test_members_that_both_sides_remove_are_gone(clients: Clients) -> None:
 
 def test_elements_that_both_sides_add_are_counted_once(clients: Clients) -> None:
     clients.call(LEFT, "PFADD", "visitors", *range(10))
-    clients.part()
+    clients.start_partition()
     assert clients.call(LEFT, "PFADD", "visitors", *range(100)) == 1
     assert clients.call(RIGHT, "PFADD", "visitors", *range(50, 200)) == 1
     clients.merge()

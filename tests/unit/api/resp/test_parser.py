@@ -106,7 +106,7 @@ def test_the_parser_allocates_no_memory_for_a_length_that_is_only_declared(data:
 
 
 def test_a_large_argument_in_small_pieces_is_parsed_only_when_complete() -> None:
-    """Linear cost: between the first piece and the last the parser only appends."""
+    """Between the first piece and the last, the parser only appends, so its cost is linear."""
     value = b"v" * (1 * limits.MIB)
     data = command("SET", "k", value)
     parser = RequestParser()

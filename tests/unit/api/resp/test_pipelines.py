@@ -14,7 +14,7 @@ from quorate.base.failure import Failure
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 
-OVERLOADED = Failure("overloaded", "too many requests are in flight", [], 100)
+OVERLOADED_FAILURE = Failure("overloaded", "too many requests are in flight", [], 100)
 
 
 def test_a_pipeline_has_a_bounded_number_of_requests_in_flight() -> None:
@@ -57,7 +57,7 @@ def test_a_pipeline_waits_for_an_overloaded_node(step: int) -> None:
     session.receive(b"".join(command(*line) for line in lines))
     for _ in range(step):
         session.store.release()
-    session.store.fail_next = [OVERLOADED] * 3
+    session.store.fail_next = [OVERLOADED_FAILURE] * 3
     while len(session.connection.pending):
         while session.store.held:
             session.store.release()
@@ -70,7 +70,7 @@ def test_a_pipeline_waits_for_an_overloaded_node(step: int) -> None:
 @pytest.mark.slow
 def test_an_overloaded_node_gets_fewer_requests_at_a_time_until_it_has_recovered() -> None:
     session = Session()
-    session.store.fail_next = [OVERLOADED] * 100
+    session.store.fail_next = [OVERLOADED_FAILURE] * 100
     count = 100 * limits.PIPELINE_REQUESTS_MAX
     session.receive(b"".join(command("GET", f"k{i}") for i in range(count)))
     assert session.connection.in_flight_max == limits.PIPELINE_REQUESTS_MIN
@@ -87,7 +87,7 @@ def test_an_overloaded_node_gets_fewer_requests_at_a_time_until_it_has_recovered
 
 def test_waiting_for_an_overloaded_node_has_a_time_limit() -> None:
     session = Session()
-    session.store.fail_next = [OVERLOADED] * 1_000
+    session.store.fail_next = [OVERLOADED_FAILURE] * 1_000
     session.receive(command("GET", "a") + command("GET", "b"))
     waited_ms = 0
     while session.connection.pending:
@@ -99,23 +99,23 @@ def test_waiting_for_an_overloaded_node_has_a_time_limit() -> None:
 
 def test_commands_that_are_not_pipelined_or_have_a_time_limit_are_refused_immediately_on_overload() -> None:
     session = Session()
-    session.store.fail_next = [OVERLOADED]
+    session.store.fail_next = [OVERLOADED_FAILURE]
     assert session.error("SET", "a", 1).startswith("OVERLOADED")
     session.replies()
-    session.store.fail_next = [OVERLOADED]
+    session.store.fail_next = [OVERLOADED_FAILURE]
     session.receive(command("KV.PUT", "a", 1, "TIMEOUT", 100) + command("PING"))
     refused, pong = session.replies()
     assert str(refused).startswith("OVERLOADED") and pong == b"PONG"
     session.call("KV.CLUSTER", "UNORDERED")
     session.replies()
-    session.store.fail_next = [OVERLOADED]
+    session.store.fail_next = [OVERLOADED_FAILURE]
     session.receive(command("SET", "a", 1) + command("PING"))
     assert str(session.replies()[0]).startswith("OVERLOADED")
 
 
 def test_waiting_commands_are_dropped_when_their_client_disconnects() -> None:
     session = Session()
-    session.store.fail_next = [OVERLOADED]
+    session.store.fail_next = [OVERLOADED_FAILURE]
     session.receive(command("SET", "a", 1) + command("PING"))
     session.connection.connection_lost(None)
     session.pass_time(100)

@@ -18,6 +18,7 @@ MOVE = ("BLMOVE", KEY, "b:work", "LEFT", "LEFT", 0)
 
 @pytest.fixture(autouse=True, params=["at the leader", "at the client's node"])
 def place(request, monkeypatch):
+    """Selects whether pops run at the leader of their keys' replica group."""
     if request.param != "at the leader":
         monkeypatch.setattr(Committer, "group_for", lambda self, keys: ())
 
@@ -233,7 +234,7 @@ def test_a_transaction_retried_after_an_outage_still_detects_a_change_of_its_wat
     assert worker.reply() is None and other.call("LLEN", KEY) == 1
 
 
-def test_a_transaction_in_doubt_is_not_repeated_after_its_client_has_left() -> None:
+def test_a_transaction_with_an_unknown_outcome_is_not_repeated_after_its_client_disconnects() -> None:
     cluster, worker, outage = begin(("EVAL", POP_AND_COUNT, 2, KEY, "b:count"), done=False)
     cluster.world.run(8_000)
     worker.close_its_side()

@@ -188,7 +188,7 @@ def test_a_subscriber_that_does_not_read_is_disconnected() -> None:
 
 
 @pytest.mark.sources
-def test_subscriptions_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_pubsub_subscriptions_are_limited(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "SUBSCRIPTIONS_MAX", 3)
     monkeypatch.setattr(limits, "SUBSCRIPTIONS_BYTES_MAX", 5 * (limits.KEY_IN_USE_BYTES + 1))
     session = Session()
@@ -204,7 +204,7 @@ def test_subscriptions_are_bounded(monkeypatch: pytest.MonkeyPatch) -> None:
     assert "the name of a channel has at most 4096 bytes" in another_client(session).error("PUBLISH", "x" * 4097, "")
 
 
-def test_a_silent_subscriber_stays_connected() -> None:
+def test_an_idle_subscriber_stays_connected() -> None:
     session = Session()
     other = another_client(session)
     send_subscription(session, "SUBSCRIBE", "news")

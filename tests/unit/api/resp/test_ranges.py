@@ -25,7 +25,7 @@ def names(*numbers: int) -> list[bytes]:
     return [EVENTS[number - 1].encode() for number in numbers]
 
 
-def test_ranges_honour_from_to_and_rev() -> None:
+def test_a_range_read_applies_its_from_to_and_rev_options() -> None:
     session = stocked()
     assert session.call("KV.RANGE", "events:{alice}") == [b"", names(1, 2, 3, 4, 5, 6, 7)]
     assert session.call("KV.RANGE", "events:{alice}", "FROM", "03", "TO", "05") == [b"", names(3, 4)]

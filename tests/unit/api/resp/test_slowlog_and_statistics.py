@@ -18,7 +18,7 @@ from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 
 
-def fields(session: Session, *sections: str) -> dict[str, str]:
+def info_fields(session: Session, *sections: str) -> dict[str, str]:
     lines = session.call("INFO", *sections).decode().splitlines()
     return dict(line.split(":", 1) for line in lines if ":" in line)
 
@@ -37,7 +37,7 @@ def test_a_command_that_waits_for_replicas_appears_in_the_slow_log() -> None:
         [25_000, [b"HGET", b"carts:slow", b"field"], b"127.0.0.1:50000"],
         [25_000, [b"GET", b"carts:slow"], b"127.0.0.1:50000"],
     ]
-    assert fields(session, "commandstats")["cmdstat_get"].startswith("calls=1,usec=25000,")
+    assert info_fields(session, "commandstats")["cmdstat_get"].startswith("calls=1,usec=25000,")
     assert (session.call("SLOWLOG", "RESET"), session.call("SLOWLOG", "LEN")) == (b"OK", 0)
 
 
@@ -68,11 +68,11 @@ def test_commands_are_counted_by_their_outcome() -> None:
     session.call("SET", "carts:a", "milk")
     session.error("SET", "payroll:a", "1")
     session.error("INCR", "carts:a")
-    found = fields(session, "all")
+    found = info_fields(session, "all")
     assert found["cmdstat_set"].startswith("calls=1,")
     assert found["cmdstat_set"].endswith("rejected_calls=1,failed_calls=0")
     assert found["cmdstat_incr"].endswith("rejected_calls=0,failed_calls=1")
-    assert "cmdstat_set" not in fields(session)
+    assert "cmdstat_set" not in info_fields(session)
 
 
 def test_the_reported_size_of_a_key_follows_its_contents() -> None:
@@ -91,8 +91,8 @@ def test_info_keyspace_lists_only_buckets_that_the_user_may_read() -> None:
     admin.call("AUTH", "sesame")
     page = SizesPage([BucketSize(b"carts", 1, 9), BucketSize(b"payroll", 1, 9)], "")
     session.store.bucket_sizes = lambda request, reply: reply(page)  # type: ignore[method-assign]
-    assert fields(admin, "keyspace")["db0"].startswith("keys=2,")
-    assert fields(session, "keyspace")["db0"].startswith("keys=1,")
+    assert info_fields(admin, "keyspace")["db0"].startswith("keys=2,")
+    assert info_fields(session, "keyspace")["db0"].startswith("keys=1,")
 
 
 def test_info_counts_the_keys_with_a_ttl() -> None:
@@ -145,7 +145,7 @@ def test_setting_an_eviction_policy_is_refused_with_an_alternative():
 
 
 @pytest.mark.parametrize("words", [("SET", "k", "v"), ("LPUSH", "k", "v"), ("INCR", "k")])
-def test_each_write_at_a_leader_is_timed_once(words) -> None:
+def test_the_latency_of_each_write_at_a_leader_is_recorded_once(words) -> None:
     clients = Clients(3)
     for node in (1, 2, 3):
         clients.client(node).call(*words)

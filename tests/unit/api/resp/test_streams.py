@@ -13,7 +13,7 @@ from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 
 KEY = "carts:events"
-TYPE = "application/vnd.quorate.stream+json"
+STREAM_CONTENT_TYPE = "application/vnd.quorate.stream+json"
 SOON_MS = 40
 READ_NEW = ("XREADGROUP", "GROUP", "g", "ann", "BLOCK", 0, "COUNT", 1, "STREAMS", KEY, ">")
 
@@ -134,7 +134,7 @@ def test_a_copied_stream_keeps_its_groups_and_pending_entries(how: str) -> None:
 )
 def test_an_invalid_stream_document_is_refused(document: Any) -> None:
     client = Clients().client()
-    assert client.call("KV.PUT", KEY, json.dumps(document), "TYPE", TYPE).startswith("ERR")
+    assert client.call("KV.PUT", KEY, json.dumps(document), "TYPE", STREAM_CONTENT_TYPE).startswith("ERR")
     assert client.call("EXISTS", KEY) == 0
 
 
@@ -142,7 +142,7 @@ def test_no_command_can_store_a_stream_in_a_bucket_that_does_not_support_it() ->
     client = Clients(3, BucketProperties()).client()
     assert "conflicts=none" in client.call("XADD", KEY, "*", "n", 1)
     assert "conflicts=none" in client.call("XREAD", "BLOCK", 0, "STREAMS", KEY, "$")
-    assert "conflicts=none" in client.call("KV.TRANSACT", "PUT", KEY, '{"entries": []}', TYPE, -1)
+    assert "conflicts=none" in client.call("KV.TRANSACT", "PUT", KEY, '{"entries": []}', STREAM_CONTENT_TYPE, -1)
 
 
 def test_a_stream_survives_a_bucket_conversion_and_its_reversal() -> None:

@@ -146,7 +146,7 @@ def test_set_with_the_get_option_returns_the_old_value() -> None:
     assert session.call("PTTL", "k") == -1
 
 
-def test_keepttl_keeps_the_ttl() -> None:
+def test_set_with_keepttl_keeps_the_existing_ttl() -> None:
     session = Session()
     session.call("SET", "k", "v", "PX", 5000)
     session.clock.wall += 1000

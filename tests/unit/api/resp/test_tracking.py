@@ -168,7 +168,7 @@ def test_tracking_reveals_nothing_about_other_buckets_or_other_users_clients() -
     assert plain.call(f"{ON} REDIRECT {admin.connection.number}").word == "ERR"
 
 
-def test_contradictory_options_are_refused() -> None:
+def test_contradictory_client_tracking_options_are_refused() -> None:
     client = RedisServers(size=1).client(1)
     for options in ("PREFIX a", "BCAST OPTIN", "OPTIN OPTOUT", "BCAST PREFIX a PREFIX ab", "REDIRECT x", "SOON"):
         assert client.call(f"{ON} {options}").word == "ERR"

@@ -76,7 +76,7 @@ def test_a_nested_multi_is_an_error_that_keeps_the_transaction_open() -> None:
     assert replies[2:] == ["ERR MULTI calls can not be nested", "ERR WATCH inside MULTI is not allowed", [b"OK"]]
 
 
-def test_unwatch_is_accepted_everywhere() -> None:
+def test_unwatch_is_accepted_inside_and_outside_a_transaction() -> None:
     session = Session()
     assert session.call("UNWATCH") == b"OK"
     assert sent_together(session, ("MULTI",), ("UNWATCH",), ("EXEC",)) == [b"OK", b"QUEUED", [b"OK"]]

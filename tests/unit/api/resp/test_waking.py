@@ -149,7 +149,7 @@ def test_a_blocked_pop_is_still_served_after_the_replica_that_it_watches_dies() 
     assert worker.replies(SOON_MS) == [JOB]
 
 
-def test_a_lost_wakeup_only_delays_the_client(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_lost_wakeup_message_only_delays_a_blocked_client(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     transmit = clients.cluster.transmit
     monkeypatch.setattr(clients.cluster, "transmit", lambda *sent: isinstance(sent[2], KeyChanged) or transmit(*sent))

@@ -12,6 +12,8 @@ from tests.unit.resp_session import FakeTransport, command
 
 
 class RedisServers(MembershipCluster):
+    """A simulated cluster with one Redis server on each node."""
+
     def __init__(self, conflicts: Any = "none", size: int = 3, **more: Any) -> None:
         super().__init__(size, defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"), **more)
         self.servers = {node: server_of(self, node) for node in self.nodes}
@@ -28,6 +30,8 @@ class RedisServers(MembershipCluster):
 
 
 class Client:
+    """A Redis client of one node, which also receives pushed messages."""
+
     def __init__(self, cluster: RedisServers, node: int) -> None:
         self._cluster, self._transport, self._parser = cluster, FakeTransport(), Replies()
         self.connection = cluster.servers[node].connect()

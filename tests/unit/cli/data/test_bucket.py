@@ -20,11 +20,11 @@ CHANGE = {"bucket": "carts", "before": {"n": 1, "r": 1, "w": 1}, "after": {"n": 
 
 
 class ScriptedBuckets(ScriptedCluster):
-    """Answers queries and changes of one bucket. It sends the answers in `told` in order, and repeats the last."""
+    """Answers queries and changes of one bucket with `property_replies` in order, and repeats the last."""
 
     def __init__(self) -> None:
         super().__init__()
-        self.told: list[dict[str, Any] | str] = [THREE.with_pending_change(THREE)]
+        self.property_replies: list[dict[str, Any] | str] = [THREE.with_pending_change(THREE)]
         self.reports: list[dict[str, int]] = []
         """The member's reports in KV.STATUS, in order. The last one is repeated."""
 
@@ -33,7 +33,7 @@ class ScriptedBuckets(ScriptedCluster):
             report = self.reports.pop(0) if len(self.reports) > 1 else self.reports[0]
             return bulk({"ring_version": 4, "members": [{"name": "n3", "report": report}]})
         if command[0] in (b"KV.BUCKET", b"KV.DEFAULTS"):
-            found = self.told.pop(0) if len(self.told) > 1 else self.told[0]
+            found = self.property_replies.pop(0) if len(self.property_replies) > 1 else self.property_replies[0]
             return b"-ERR %b\r\n" % found.encode() if isinstance(found, str) else bulk(found)
         if command[0] == b"KV.KEYS":
             return b"*2\r\n$0\r\n\r\n" + (b"*0\r\n" if command[1] == b"empty" else b"*1\r\n$1\r\nk\r\n")
@@ -49,12 +49,12 @@ def cluster(monkeypatch: pytest.MonkeyPatch) -> Iterator[ScriptedBuckets]:
         node.close()
 
 
-def call(cluster: ScriptedBuckets, *arguments: str) -> int:
+def run_bucket_command(cluster: ScriptedBuckets, *arguments: str) -> int:
     return run(["bucket", *arguments, "--node", cluster.nodes[0].address])
 
 
 def test_an_applied_bucket_change_is_shown(cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]) -> None:
-    assert call(cluster, "set", "carts", "ttl=9", "durability=os") == 0
+    assert run_bucket_command(cluster, "set", "carts", "ttl=9", "durability=os") == 0
     assert cluster.nodes[0].commands == [[b"KV.BUCKET", b"carts", b"ttl=9", b"durability=os"]]
     assert capfd.readouterr().out.splitlines()[:3] == ["n=3", "r=2", "w=2"]
 
@@ -66,7 +66,7 @@ def test_an_applied_bucket_change_is_shown(cluster: ScriptedBuckets, capfd: pyte
 def test_a_bucket_change_explains_its_effect_on_siblings(
     value: str, text: str, cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    assert call(cluster, "set", "carts", f"conflicts={value}") == 0
+    assert run_bucket_command(cluster, "set", "carts", f"conflicts={value}") == 0
     assert text in capfd.readouterr().err
 
 
@@ -86,7 +86,7 @@ def test_siblings_are_dropped_only_after_confirmation(
     left = answers.copy()
     monkeypatch.setattr("sys.stdin.isatty", lambda: True)
     monkeypatch.setattr("click.termui.visible_prompt_func", lambda prompt: left.pop())
-    assert (call(cluster, "set", *arguments) == 0) == changes
+    assert (run_bucket_command(cluster, "set", *arguments) == 0) == changes
     assert any(command[-1].startswith(b"conflicts=") for command in cluster.nodes[0].commands) == changes
     assert not left
 
@@ -94,9 +94,9 @@ def test_siblings_are_dropped_only_after_confirmation(
 def test_the_command_waits_for_a_change_that_moves_data(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.told = [ONE.with_pending_change(THREE), THREE.with_pending_change(THREE)]
+    cluster.property_replies = [ONE.with_pending_change(THREE), THREE.with_pending_change(THREE)]
     cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), in_progress(3, "p", "read new", left=0), steady(4)]
-    assert call(cluster, "set", "carts", "n=3") == 0
+    assert run_bucket_command(cluster, "set", "carts", "n=3") == 0
     assert capfd.readouterr().out.startswith("n=3\n")
     assert len(cluster.sent(b"KV.BUCKET")) == 2
 
@@ -107,18 +107,18 @@ def test_a_change_to_conflicts_none_succeeds_only_when_every_member_uses_it(
 ) -> None:
     monkeypatch.setattr("quorate.cli.data.bucket.CONFIRMATION_S", patience_s)
     none = BucketProperties(conflicts="none", strict=True)
-    cluster.told = [THREE.with_pending_change(none), none.with_pending_change(none)]
+    cluster.property_replies = [THREE.with_pending_change(none), none.with_pending_change(none)]
     cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), steady(4)]
     cluster.reports = [{"ring_version": 2}, {}, last]
-    assert call(cluster, "set", "carts", "conflicts=none") == code
+    assert run_bucket_command(cluster, "set", "carts", "conflicts=none") == code
     assert code or len(cluster.sent(b"KV.STATUS")) == 3
 
 
 def test_the_no_wait_option_prints_the_pending_properties(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.told = [ONE.with_pending_change(THREE)]
-    assert call(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
+    cluster.property_replies = [ONE.with_pending_change(THREE)]
+    assert run_bucket_command(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS", b"n=3"]]
     said = capfd.readouterr()
     assert said.out.startswith("n=1\n") and "becomes n=3 r=2 w=2 once the data has moved" in said.err
@@ -127,21 +127,21 @@ def test_the_no_wait_option_prints_the_pending_properties(
 def test_an_aborted_change_is_reported_as_a_failure(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.told = [ONE.with_pending_change(THREE), ONE.with_pending_change(ONE)]
+    cluster.property_replies = [ONE.with_pending_change(THREE), ONE.with_pending_change(ONE)]
     cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), steady(3)]
-    assert call(cluster, "set", "carts", "n=3") == 1
+    assert run_bucket_command(cluster, "set", "carts", "n=3") == 1
     assert "was aborted" in capfd.readouterr().err
 
 
 def test_the_command_waits_for_another_change_in_progress_but_fails_on_invalid_input(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.told = [f"{PLAN_RUNNING_TEXT} p is under way", THREE.with_pending_change(THREE)]
+    cluster.property_replies = [f"{PLAN_RUNNING_TEXT} p is under way", THREE.with_pending_change(THREE)]
     cluster.transfers = [in_progress(2, "p", joining=[], buckets=[CHANGE]), steady(3)]
-    assert call(cluster, "set", "carts", "n=3") == 0
+    assert run_bucket_command(cluster, "set", "carts", "n=3") == 0
     assert "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2" in capfd.readouterr().err
-    cluster.told, cluster.transfers = ["n must be a whole number"], [in_progress(2, "p")]
-    assert call(cluster, "set", "carts", "n=many") == 1
+    cluster.property_replies, cluster.transfers = ["n must be a whole number"], [in_progress(2, "p")]
+    assert run_bucket_command(cluster, "set", "carts", "n=many") == 1
     assert "n must be a whole number" in capfd.readouterr().err
 
 
@@ -149,11 +149,11 @@ def test_the_command_waits_for_another_change_in_progress_but_fails_on_invalid_i
     "arguments", [["set", "carts"], ["set", "carts", "n"], ["show"], ["show", "carts", "--defaults"], ["set", "n=3"]]
 )
 def test_wrong_usage_is_refused_before_any_request(cluster: ScriptedBuckets, arguments: list[str]) -> None:
-    assert call(cluster, *arguments) == 2
+    assert run_bucket_command(cluster, *arguments) == 2
     assert cluster.nodes[0].commands == []
 
 
-def test_the_defaults_are_shown(cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]) -> None:
-    assert call(cluster, "show", "--defaults", "--json") == 0
+def test_the_bucket_command_shows_the_defaults(cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]) -> None:
+    assert run_bucket_command(cluster, "show", "--defaults", "--json") == 0
     assert json.loads(capfd.readouterr().out)["n"] == 3
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS"]]

@@ -16,7 +16,7 @@ from quorate.cli.data.bucket_load import LoadBlocks
 from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.rows import Row
 from quorate.client.wire.protocol import Command
-from tests.unit.bucket_commands import done, step
+from tests.unit.bucket_commands import admin_document, step
 from tests.unit.cluster_client import call, session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command
@@ -27,9 +27,9 @@ class Load:
 
     def __init__(self, cluster: MembershipCluster) -> None:
         self.cluster = cluster
-        self.staged = done(step(cluster, "stage"))["staged"]
+        self.staged_epoch = admin_document(step(cluster, "stage"))["staged"]
         access: Any = SimpleNamespace(calls=self)
-        self.blocks = LoadBlocks(access, b"b", self.staged, RetryWindow())
+        self.blocks = LoadBlocks(access, b"b", self.staged_epoch, RetryWindow())
 
     async def execute(self, sent: Command, bucket: bytes, timeout_ms: None) -> bytes:
         return self.send(sent.head)
@@ -57,7 +57,7 @@ def row(line: int, key: bytes, data: bytes = b"v", content_type: str = "", expir
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
 def test_a_bulk_load_gives_each_key_its_last_row_and_leaves_it_writable(conflicts: str) -> None:
     cluster = MembershipCluster(4)
-    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts, "ttl": "500"})))
+    admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts, "ttl": "500"})))
     cluster.until_steady()
     load = Load(cluster)
     first = [row(line, b"k%d" % line) for line in range(300)]
@@ -65,7 +65,7 @@ def test_a_bulk_load_gives_each_key_its_last_row_and_leaves_it_writable(conflict
     last.append(row(303, b"own", expires_ms=cluster.ports[1].wall_ms() + 100_000_000_000))
     assert load.store(*first) == load.store(*last) == []
     assert asyncio.run(load.blocks.unconfirmed_rows(first + last)) == [first[0], last[0]]
-    done(step(cluster, "swap", load.staged))
+    admin_document(step(cluster, "swap", load.staged_epoch))
     assert (cluster.values(2, b"k0"), call(cluster, "DBSIZE")) == ([b"7"], 302)
     by_bucket, never, own = (call(cluster, "TTL", name) for name in ("b:k1", "b:kept", "b:own"))
     assert 400 < by_bucket <= 500 < own and never == -1
@@ -97,6 +97,6 @@ def test_a_bulk_load_falls_back_to_puts_if_a_block_cannot_reach_every_replica(ob
 def test_a_bulk_load_refuses_an_invalid_block(rows: Any) -> None:
     load = Load(MembershipCluster(1))
     packed = rows if isinstance(rows, bytes) else msgspec.msgpack.encode(rows)
-    for words in (("ROWS", "b", load.staged, 1, 1), ("CHECK", "b", load.staged)):
+    for words in (("ROWS", "b", load.staged_epoch, 1, 1), ("CHECK", "b", load.staged_epoch)):
         with pytest.raises(CallerError):
             load.send(command("KV.RESTORE", *words, packed))

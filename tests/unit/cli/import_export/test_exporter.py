@@ -35,7 +35,7 @@ class FakeSource:
 
     def __init__(self, bad: bool) -> None:
         self.bad = bad
-        self.running = self.most = 0
+        self.running = self.most_in_flight = 0
 
     async def page(self, cursor: str):
         first = int(cursor or 0)
@@ -44,7 +44,7 @@ class FakeSource:
 
     async def get(self, key: str) -> list[Value]:
         self.running += 1
-        self.most = max(self.most, self.running)
+        self.most_in_flight = max(self.most_in_flight, self.running)
         try:
             for _ in range(1 + int(key) % 4):
                 await asyncio.sleep(0)
@@ -65,7 +65,7 @@ def test_an_export_has_every_key_and_reads_only_a_few_at_a_time() -> None:
     source = FakeSource(bad=False)
     keys = [b"%d" % number for number in range(100) if number % 10 != 7]
     assert asyncio.run(export(source)) == [write_line(key, [Value(key, "", 0)]) for key in keys]
-    assert source.most == 5
+    assert source.most_in_flight == 5
 
 
 def test_an_export_that_fails_leaves_nothing_running() -> None:

@@ -34,24 +34,24 @@ class FakeSink:
     def __init__(self, faults: dict[int, Exception] | None = None) -> None:
         self.rows: dict[bytes, dict[int, Value]] = {}
         """Maps each key to its values, by operation id."""
-        self.operations: dict[tuple[bytes, bytes], set[int]] = {}
+        self.operation_ids_by_row: dict[tuple[bytes, bytes], set[int]] = {}
         self.faults = faults or {}
         self.calls = 0
         self.replaced = 0
         """Puts that replaced other values."""
-        self.most = 0
+        self.most_in_flight = 0
         self._running = 0
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         self.calls += 1
         fault = self.faults.get(self.calls)
         self._running += 1
-        self.most = max(self.most, self._running)
+        self.most_in_flight = max(self.most_in_flight, self._running)
         # Puts finish in a different order than they began.
         for _ in range(1 + sum(key) % 4):
             await asyncio.sleep(0)
         self._running -= 1
-        self.operations.setdefault((key, value.data), set()).add(operation)
+        self.operation_ids_by_row.setdefault((key, value.data), set()).add(operation)
         if isinstance(fault, CallerError):
             raise fault
         beside = context is not None
@@ -108,7 +108,7 @@ def test_an_import_can_be_interrupted_anywhere_and_resumed(
     for cut, saved in [*cuts, (0, True)]:
         before = (folder / "journal").read_bytes() if (folder / "journal").exists() else None
         sink = FakeSink({cut: Killed()} if cut else None)
-        sink.rows, sink.operations = stored.rows, stored.operations
+        sink.rows, sink.operation_ids_by_row = stored.rows, stored.operation_ids_by_row
         try:
             journal = run_import(folder, body, sink)
             break
@@ -122,7 +122,7 @@ def test_an_import_can_be_interrupted_anywhere_and_resumed(
     assert set(stored.rows) == {f"k{n}".encode() for n in wanted}
     assert rejected_lines(folder) == [n + 1 for n in range(count) if n in bad]
     assert (journal.progress.imported, journal.progress.rejected) == (len(wanted), count - len(wanted))
-    assert all(len(found) == 1 for found in stored.operations.values()), "a row sent again is the same write"
+    assert all(len(found) == 1 for found in stored.operation_ids_by_row.values()), "a row sent again is the same write"
 
 
 @pytest.mark.extended
@@ -187,7 +187,7 @@ def test_an_import_waits_for_an_unreachable_cluster(tmp_path: Path) -> None:
     journal = run_import(tmp_path, sample(20, set()), sink)
     assert len(sink.rows) == 20
     assert journal.progress.imported == 20
-    assert all(len(found) == 1 for found in sink.operations.values())
+    assert all(len(found) == 1 for found in sink.operation_ids_by_row.values())
 
 
 def test_the_import_gives_up_after_its_timeout_and_keeps_the_journal(tmp_path: Path) -> None:
@@ -210,7 +210,7 @@ def test_requests_in_flight_and_the_bytes_of_a_batch_are_bounded(
     rows = open_rows(Path("f.jsonl"), io.BytesIO(sample(200, set())), "id")
     on_progress = lambda progress: seen.append(progress.offset)  # noqa: E731
     asyncio.run(Importer(rows, sink, journal, RetryWindow(), 3, on_progress).run())
-    assert (len(sink.rows), sink.most) == (200, 3)
+    assert (len(sink.rows), sink.most_in_flight) == (200, 3)
     assert max(after - before for before, after in zip([0, *seen], seen, strict=False)) < 100 + len('{"id": "k100"}\n')
 
 

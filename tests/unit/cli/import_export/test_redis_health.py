@@ -22,15 +22,15 @@ class ScriptedRedis(Server):
     """Reports `states` in turn, the last one for ever, and answers commands from `replies`."""
 
     def __init__(self, *states, replies=()):
-        self.name, self.states, self.replies, self.pipelines = "Redis", list(states), dict(replies), []
+        self.name, self.states, self.replies, self.sent_pipelines = "Redis", list(states), dict(replies), []
 
     def info(self):
         state = self.states.pop(0) if len(self.states) > 1 else self.states[0]
         return {name: str(value) for name, value in state.items()}
 
     def pipeline_commands(self, commands, window_bytes=0):
-        self.pipelines.append(list(commands))
-        return iter([self.replies.get(command[0]) for command in self.pipelines[-1]])
+        self.sent_pipelines.append(list(commands))
+        return iter([self.replies.get(command[0]) for command in self.sent_pipelines[-1]])
 
 
 def checked(**changes):
@@ -66,11 +66,11 @@ def test_an_import_from_a_redis_replica_requires_recent_data_from_its_primary(mo
         wait_for_primary(ScriptedRedis(REPLICA), 0)
 
 
-def test_replies_in_flight_are_bounded():
+def test_the_import_limits_the_redis_replies_in_flight():
     server = ScriptedRedis()
     sizes = [40, 40, 40, 500, 0, 0]
     assert len(list(server.pipeline_within([((b"GET", b"k"), size) for size in sizes], 100))) == len(sizes)
-    assert [len(pipeline) for pipeline in server.pipelines] == [2, 1, 1, 2]
+    assert [len(pipeline) for pipeline in server.sent_pipelines] == [2, 1, 1, 2]
 
 
 @pytest.mark.parametrize("sizes", [[MIB // 2] * 50, [10] * 20_000 + [MIB // 2] * 50, [MIB // 2] * 50 + [10] * 20_000])

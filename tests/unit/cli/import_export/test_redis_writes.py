@@ -8,11 +8,11 @@ from quorate.cli.import_export.redis.servers import Server
 
 class Recorder(Server):
     def __init__(self):
-        self.pipelines = []
+        self.sent_pipelines = []
 
     def pipeline_commands(self, commands, window_bytes=0):
-        self.pipelines.append(list(commands))
-        return iter([1] * len(self.pipelines[-1]))
+        self.sent_pipelines.append(list(commands))
+        return iter([1] * len(self.sent_pipelines[-1]))
 
 
 def test_the_writes_of_a_large_key_are_sent_a_few_at_a_time():
@@ -23,5 +23,5 @@ def test_the_writes_of_a_large_key_are_sent_a_few_at_a_time():
     for number in range(100):
         writes.add(b"%d" % number, [(b"SADD", b"%d" % number, *[b"member"] * 20)])
     writes.flush()
-    assert [len(pipeline) for pipeline in target.pipelines] == [1, 1, 1, 1, 1, 100]
+    assert [len(pipeline) for pipeline in target.sent_pipelines] == [1, 1, 1, 1, 1, 100]
     assert len(writes.stored) == 101

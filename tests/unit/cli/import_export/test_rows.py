@@ -147,14 +147,16 @@ def test_each_damaged_line_of_an_export_rejects_one_row() -> None:
 
 
 texts = st.text(max_size=9).map(str.encode)
-documents = st.recursive(st.none() | st.integers() | st.text(max_size=3), lambda inner: st.lists(inner, max_size=3))
-values = st.builds(
+json_documents = st.recursive(
+    st.none() | st.integers() | st.text(max_size=3), lambda inner: st.lists(inner, max_size=3)
+)
+export_values = st.builds(
     Value,
     st.one_of(
         st.binary(max_size=9),
         texts,
-        documents.map(lambda found: json.dumps(found).encode()),
-        documents.map(lambda found: json.dumps(found, indent=1).encode()),
+        json_documents.map(lambda found: json.dumps(found).encode()),
+        json_documents.map(lambda found: json.dumps(found, indent=1).encode()),
     ),
     st.sampled_from(["", "text/plain", "application/json"]),
     st.just(0) | st.integers(1, 1 << 46),
@@ -164,7 +166,9 @@ values = st.builds(
 @pytest.mark.slow
 @given(
     st.lists(
-        st.tuples(st.binary(min_size=1, max_size=5) | texts.filter(bool), st.lists(values, min_size=1, max_size=3)),
+        st.tuples(
+            st.binary(min_size=1, max_size=5) | texts.filter(bool), st.lists(export_values, min_size=1, max_size=3)
+        ),
         max_size=3,
     )
 )
@@ -199,11 +203,11 @@ def test_a_csv_import_can_resume_at_any_row(text: str, mark: str) -> None:
     check_resuming("f.csv", (mark + "id,x\n" + text).encode())
 
 
-fields = st.text('ab," \n', max_size=6)
+csv_fields = st.text('ab," \n', max_size=6)
 
 
 @pytest.mark.extended
-@given(st.lists(st.tuples(st.text("kl", min_size=1, max_size=3), fields), max_size=8))
+@given(st.lists(st.tuples(st.text("kl", min_size=1, max_size=3), csv_fields), max_size=8))
 @examples(40)
 def test_valid_csv_is_parsed_as_the_standard_csv_reader_parses_it(table: list[tuple[str, str]]) -> None:
     """The reference is the standard CSV reader on the whole text."""

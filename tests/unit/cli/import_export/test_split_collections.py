@@ -23,7 +23,7 @@ from tests.unit.resp_session import Session
 from tests.unit.transaction_cluster import TransactionCluster
 
 LIMIT = 16 * 1024
-SET = "application/vnd.quorate.set+json"
+SET_CONTENT_TYPE = "application/vnd.quorate.set+json"
 WRITES = {
     "hash": lambda number, member: ("HSET", "b:k", number, member),
     "list": lambda number, member: ("RPUSH", "b:k", member),
@@ -100,7 +100,7 @@ def test_the_pending_entries_of_a_large_stream_are_split_into_parts(tmp_path):
 
 @pytest.mark.parametrize(
     ("value", "content_type"),
-    [(b"\\u0000" * LIMIT, "text/plain"), (b" " * (2 * LIMIT + ELEMENT_NAME_BYTES_MAX), SET)],
+    [(b"\\u0000" * LIMIT, "text/plain"), (b" " * (2 * LIMIT + ELEMENT_NAME_BYTES_MAX), SET_CONTENT_TYPE)],
     ids=["text", "set"],
 )
 def test_an_oversized_value_that_is_not_a_collection_aborts_its_transaction(value, content_type):

@@ -27,6 +27,8 @@ KEY = {"id": {"S": "a"}, "n": {"N": "1"}}
 
 @pytest.fixture
 def target():
+    """Returns a function that creates the target of an import into a table."""
+
     def make(table=TABLE, conflicts="none"):
         siblings = [[msgspec.json.encode(table)]] if table else []
         link = SimpleNamespace(document=lambda *_: {"conflicts": conflicts}, command=lambda *_: [b"", siblings])
@@ -57,7 +59,7 @@ def export_of(table):
         ("exported.csv", json.dumps({"Item": KEY}), {}),
     ],
 )
-def test_a_row_becomes_an_item(target, name, body, attributes):
+def test_an_imported_row_becomes_a_table_item(target, name, body, attributes):
     (row,) = added(target(), name, body.encode())
     assert row.key == TABLE.key_of(KEY)[1]
     assert json.loads(row.values[0].data) == {**KEY, **attributes}

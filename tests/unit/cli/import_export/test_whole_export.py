@@ -28,7 +28,7 @@ class SimulatedAccess:
 
     def __init__(self, monkeypatch: pytest.MonkeyPatch) -> None:
         self.cluster = TransactionCluster()
-        self.meanwhile: Callable[[tuple[Any, ...]], object] = lambda words: None
+        self.before_each_command: Callable[[tuple[Any, ...]], object] = lambda words: None
         scene = self
 
         class Link:
@@ -52,7 +52,7 @@ class SimulatedAccess:
         self.cluster.client(3).multi([("DECRBY", "b:x", 1), ("INCRBY", "b:y", 1)])
 
     def call(self, node: int, *words: Any) -> Any:
-        self.meanwhile(words)
+        self.before_each_command(words)
         if not self.cluster.ports[node].alive:
             raise Unavailable("no node answers")
         reply = self.cluster.client(node).call(*words)
@@ -83,7 +83,7 @@ def test_an_export_takes_a_new_snapshot_at_another_node_if_its_snapshot_is_lost(
             scene.cluster.kill(1)
         scene.transfer()
 
-    scene.meanwhile = meanwhile
+    scene.before_each_command = meanwhile
     found = scene.export()
     assert sum(found.values()) == 200 and found[b"x"] < 95
 
@@ -104,7 +104,7 @@ def test_an_export_keeps_its_snapshot_when_a_node_is_briefly_overloaded(monkeypa
         if len(actions) == 3:
             raise Overloaded("too many requests", 1)
 
-    scene.meanwhile = meanwhile
+    scene.before_each_command = meanwhile
     assert scene.export(patience_s=3_600) == {b"x": 100, b"y": 100} and actions.count("OPEN") == 1
 
 
@@ -121,6 +121,6 @@ def test_a_node_of_an_earlier_release_is_refused(monkeypatch: pytest.MonkeyPatch
         raise reply_error(reply)
 
     scene = SimulatedAccess(monkeypatch)
-    scene.meanwhile = refuse
+    scene.before_each_command = refuse
     with pytest.raises(OldNode):
         scene.export()

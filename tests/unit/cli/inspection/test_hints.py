@@ -53,6 +53,7 @@ STATUS = {
 
 @pytest.fixture
 def asked(request: pytest.FixtureRequest) -> ScriptedNode:
+    """The scripted node that the commands query."""
     freshness = {"n": 3, "r": 1, "w": 1, "ready": False, "reason": "not enough measurements yet (2 of 1000)"}
     documents = {b"KV.STATUS": STATUS, b"KV.TRANSFERS": {"ring_version": 1, "plan": None}, b"KV.STALENESS": freshness}
 

@@ -80,7 +80,7 @@ def test_a_probability_is_rounded_down_and_never_exceeds_what_was_measured(
     assert share_text(share, resolution) == text
 
 
-def test_one_line_summarises_the_current_quorums() -> None:
+def test_status_summarises_the_staleness_of_the_current_quorums_in_one_line() -> None:
     expected = "n=3 r=1 w=1: 40% of reads fresh immediately after the ack, 99.2% within 1 ms, >99.97% within 10 ms"
     assert staleness_text(document()) == expected
     sure = "n=3 r=2 w=2: every read sees every acknowledged write, unless a fallback replaces a replica"

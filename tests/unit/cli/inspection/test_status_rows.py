@@ -36,13 +36,13 @@ def cells(*arguments: Any) -> dict[str, str]:
     return dict(zip(COLUMNS, texts(*arguments), strict=True))
 
 
-def requests(ok: int, failed: int, p99: float | None) -> dict[str, Any]:
+def request_statistics(ok: int, failed: int, p99: float | None) -> dict[str, Any]:
     results, latency = {"ok": ok, "siblings": 1, "unavailable": failed}, {"p50": p99, "p99": p99, "p999": p99}
     return {"requests": {"get": results, "put": results}, "latency_ms": {"get": latency, "put": latency}}
 
 
 def test_a_node_without_workers_is_shown_unchanged() -> None:
-    assert texts("n1", [member("n1", 7401, **requests(5, 1, 0.5))], {"n1": opinion()}, 32) == [
+    assert texts("n1", [member("n1", 7401, **request_statistics(5, 1, 0.5))], {"n1": opinion()}, 32) == [
         "n1", "up", "up, 0.5 ms", "50%", "3", "2", "0.5", "0.5", "25.0%", "6", "6", "1 of 10",
         "all within 5 s", "1.7 min", "50/s", "127.0.0.1:7401",
     ]  # fmt: skip
@@ -55,10 +55,10 @@ def test_a_node_without_workers_is_shown_unchanged() -> None:
 def test_a_hosts_row_sums_its_workers_shares_and_shows_their_worst_values() -> None:
     behind = {"all_compared_within_s": 90, "compared": 8, "partitions": 8}
     workers = [
-        member("n1.1", 7401, 10, **requests(5, 1, 0.5)),
+        member("n1.1", 7401, 10, **request_statistics(5, 1, 0.5)),
         member(
             *("n1.2", 7402, 6), uptime_s=30, anti_entropy=behind, disk_free_fraction=0.2, in_flight_requests=4,
-            **requests(2, 0, 2.0),
+            **request_statistics(2, 0, 2.0),
         ),
     ]  # fmt: skip
     opinions = {"n1.1": opinion(), "n1.2": opinion(latency_ms=2.0)}
@@ -68,9 +68,9 @@ def test_a_hosts_row_sums_its_workers_shares_and_shows_their_worst_values() -> N
     ]  # fmt: skip
     workers[1]["report"]["anti_entropy"] = {"all_compared_within_s": None, "compared": 1, "partitions": 8}
     assert cells("n1", workers, opinions, 32)["compared"] == "5 of 16"
-    workers[0]["report"] |= requests(5, 1, None)
+    workers[0]["report"] |= request_statistics(5, 1, None)
     assert cells("n1", workers, opinions, 32)["get p99"] == "2"
-    workers[1]["report"] |= requests(5, 1, None)
+    workers[1]["report"] |= request_statistics(5, 1, None)
     assert cells("n1", workers, opinions, 32)["get p99"] == "–"
 
 

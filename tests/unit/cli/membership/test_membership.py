@@ -16,7 +16,7 @@ from quorate.cli.connections.link import Link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
 from tests.free_ports import held_port
-from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, ScriptedCluster, bulk, call, in_progress, steady
+from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, ScriptedCluster, bulk, in_progress, run_command, steady
 
 
 @pytest.fixture
@@ -33,7 +33,7 @@ def terminal(monkeypatch: pytest.MonkeyPatch) -> list[str]:
 def test_plan_only_shows_the_plan_and_changes_nothing(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    assert call(cluster, "join", "n4", "--plan-only") == 0
+    assert run_command(cluster, "join", "n4", "--plan-only") == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
     assert ["n1", "1", "64", "48", "42.9%", "192", "144"] in rows
@@ -46,16 +46,16 @@ def test_plan_only_shows_the_plan_and_changes_nothing(
     assert "warning: mind this" in out
     assert cluster.sent(b"KV.PLAN") == [[b"KV.PLAN", json.dumps(JOIN).encode()]]
     assert not cluster.commits
-    assert call(cluster, "join", "n4", "--plan-only", "--json") == 0
+    assert run_command(cluster, "join", "n4", "--plan-only", "--json") == 0
     assert json.loads(capfd.readouterr().out)["id"] == "p1"
 
 
 def test_a_plan_that_cannot_finish_is_not_started(cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.blocked = ["n1: not answering, and this change needs data from it. Start it first"]
-    assert call(cluster, "replace", "n1", "--by", "n9", "--yes") == 1
+    assert run_command(cluster, "replace", "n1", "--by", "n9", "--yes") == 1
     assert f"nothing was changed. {cluster.blocked[0]}" in capfd.readouterr().err
     assert cluster.commits == []
-    assert call(cluster, "replace", "n1", "--by", "n9", "--plan-only") == 0
+    assert run_command(cluster, "replace", "n1", "--by", "n9", "--plan-only") == 0
     assert f"warning: {cluster.blocked[0]}" in capfd.readouterr().out
 
 
@@ -74,7 +74,7 @@ def test_a_plan_that_cannot_finish_is_not_started(cluster: ScriptedCluster, capf
 def test_each_membership_command_requests_the_matching_change(
     cluster: ScriptedCluster, arguments: list[str], change: dict[str, Any]
 ) -> None:
-    assert call(cluster, *arguments, "--plan-only") == 0
+    assert run_command(cluster, *arguments, "--plan-only") == 0
     ((_, body),) = cluster.sent(b"KV.PLAN")
     assert json.loads(body) == change
 
@@ -88,7 +88,7 @@ def test_a_membership_command_starts_a_plan_and_follows_it_to_its_end(
         in_progress(3, "p1", "read new"),
         steady(4),
     ]
-    assert call(cluster, "join", "n4", "--yes") == 0
+    assert run_command(cluster, "join", "n4", "--yes") == 0
     assert cluster.commits == [b"p1"]
     assert "done: n4 joins (ring version 4)" in capfd.readouterr().out
 
@@ -97,7 +97,7 @@ def test_with_json_only_the_final_document_is_printed(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.after_commit = [in_progress(2, "p1"), steady(4)]
-    assert call(cluster, "join", "n4", "--yes", "--json") == 0
+    assert run_command(cluster, "join", "n4", "--yes", "--json") == 0
     assert json.loads(capfd.readouterr().out) == steady(4)
 
 
@@ -106,21 +106,21 @@ def test_a_missing_terminal_for_the_prompt_is_a_usage_error_and_nothing_is_sent(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], arguments: list[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr("sys.stdin", io.StringIO())
-    assert call(cluster, *arguments) == 2
+    assert run_command(cluster, *arguments) == 2
     assert "--yes" in capfd.readouterr().err
     assert not any(node.commands for node in cluster.nodes)
 
 
-def test_nothing_starts_without_confirmation(
+def test_no_membership_plan_starts_without_the_users_confirmation(
     cluster: ScriptedCluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     terminal.append("n")
-    assert call(cluster, "join", "n4") == 1
+    assert run_command(cluster, "join", "n4") == 1
     assert "nothing was changed" in capfd.readouterr().err
     assert not cluster.commits
     cluster.after_commit = [steady(2)]
     terminal.append("y")
-    assert call(cluster, "join", "n4") == 0
+    assert run_command(cluster, "join", "n4") == 0
     assert cluster.commits == [b"p1"]
 
 
@@ -129,7 +129,7 @@ def test_an_aborted_plan_is_distinguished_from_a_completed_one(
 ) -> None:
     cluster.after_commit = [in_progress(2, "p1"), steady(3)]
     cluster.names_after = ["n1", "n2", "n3"]
-    assert call(cluster, "join", "n4", "--yes") == 1
+    assert run_command(cluster, "join", "n4", "--yes") == 1
     assert "plan p1 was aborted" in capfd.readouterr().err
 
 
@@ -139,7 +139,7 @@ def test_the_command_waits_for_a_change_in_progress(
     cluster.transfers = [in_progress(2, "other"), in_progress(3, "other", "read new"), steady(4)]
     cluster.version = 4
     cluster.after_commit = [in_progress(5, "p4"), steady(7)]
-    assert call(cluster, "join", "n4", "--yes") == 0
+    assert run_command(cluster, "join", "n4", "--yes") == 0
     out, err = capfd.readouterr()
     assert "plan other is in progress: n4 joins (ring version 2); waiting for it to finish" in err
     assert "ring version 7" in out
@@ -159,7 +159,7 @@ def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
         return reply
 
     cluster.plan = overtaken  # type: ignore[method-assign]
-    assert call(cluster, "join", "n4", "--yes") == 0
+    assert run_command(cluster, "join", "n4", "--yes") == 0
     assert cluster.commits == [b"p1", b"p2"]
     assert "planning again" in capfd.readouterr().err
 
@@ -176,7 +176,7 @@ def test_a_join_waits_for_a_competing_change_that_its_node_sees_late_and_replans
         return begin(command)
 
     cluster.commit = refuse_once  # type: ignore[method-assign]
-    assert call(cluster, "join", "n4", "--yes") == 0
+    assert run_command(cluster, "join", "n4", "--yes") == 0
     assert cluster.commits == [b"p1", b"p3"]
 
 
@@ -185,7 +185,7 @@ def test_a_permanently_refused_commit_ends_the_command(
 ) -> None:
     monkeypatch.setattr(changes, "CHANGE_SEEN_WITHIN_S", 0.0)
     cluster.commit = lambda command: b"-ERR no candidate 'n4' any more\r\n"  # type: ignore[method-assign]
-    assert call(cluster, "join", "n4", "--yes") == 1
+    assert run_command(cluster, "join", "n4", "--yes") == 1
     assert "no candidate" in capfd.readouterr().err
 
 
@@ -195,7 +195,7 @@ def test_the_command_follows_a_plan_that_has_already_begun(
     begin = cluster.commit
     cluster.after_commit = [in_progress(2, "p1"), in_progress(2, "p1"), steady(4)]
     cluster.commit = lambda command: begin(command) and b"-ERR plan p1 has begun already\r\n"  # type: ignore[method-assign]
-    assert call(cluster, "join", "n4", "--yes") == 0
+    assert run_command(cluster, "join", "n4", "--yes") == 0
     assert "ring version 4" in capfd.readouterr().out
     assert cluster.commits == [b"p1"]
 
@@ -204,7 +204,7 @@ def test_a_refused_membership_change_is_not_retried(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.plan = lambda command: b"-ERR 'n4' was removed from this cluster\r\n"  # type: ignore[method-assign]
-    assert call(cluster, "join", "n4", "--yes") == 1
+    assert run_command(cluster, "join", "n4", "--yes") == 1
     assert "'n4' was removed" in capfd.readouterr().err
     assert len(cluster.sent(b"KV.PLAN")) == 1
 
@@ -218,7 +218,7 @@ def test_an_outdated_progress_report_from_another_member_is_ignored(cluster: Scr
         steady(2),
         steady(4),
     ]
-    assert call(cluster, "join", "n4", "--yes") == 0
+    assert run_command(cluster, "join", "n4", "--yes") == 0
     assert len(cluster.transfers) == 1, "steady before the plan had begun does not end it"
 
 
@@ -228,10 +228,10 @@ def test_the_command_looks_up_the_result_of_a_commit_with_an_unknown_outcome(
     begin = cluster.commit
     cluster.after_commit = [in_progress(2, "p1"), steady(4)]
     cluster.commit = lambda command: begin(command) and b"-UNKNOWN no majority in time\r\n"  # type: ignore[method-assign]
-    assert call(cluster, "join", "n4", "--yes") == 0
+    assert run_command(cluster, "join", "n4", "--yes") == 0
     cluster.commit = lambda command: b"-UNKNOWN no majority in time\r\n"  # type: ignore[method-assign]
     cluster.transfers = [steady(1)]
-    assert call(cluster, "join", "n4", "--yes") == 6
+    assert run_command(cluster, "join", "n4", "--yes") == 6
     assert "no majority in time" in capfd.readouterr().err
 
 
@@ -244,7 +244,7 @@ def test_the_plan_continues_after_the_command_is_interrupted(
         raise KeyboardInterrupt
 
     monkeypatch.setattr("time.sleep", interrupt)
-    assert call(cluster, "join", "n4", "--yes") == 130
+    assert run_command(cluster, "join", "n4", "--yes") == 130
     assert "plan p1 continues in the background" in capfd.readouterr().err
     assert not cluster.sent(b"KV.ABORT")
 
@@ -253,7 +253,7 @@ def test_the_transfers_command_shows_bootstrapping_nodes_and_what_the_plan_waits
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.transfers = [in_progress(3, "p1")]
-    assert call(cluster, "transfers") == 0
+    assert run_command(cluster, "transfers") == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
     assert "plan p1 is in progress: n4 joins (ring version 3)" in out
@@ -282,24 +282,26 @@ def test_the_transfers_command_shows_bootstrapping_nodes_and_what_the_plan_waits
     silent["members"][0]["confirmed"] = None
     silent["members"][0]["waits_for"] = [{"partitions": "", "members": ["n1"], "reason": "it does not answer"}]
     cluster.transfers = [silent]
-    assert call(cluster, "transfers") == 0
+    assert run_command(cluster, "transfers") == 0
     out = capfd.readouterr().out
     assert "n1: it does not answer" in out
     assert "None" not in out
     cluster.transfers = [steady(9)]
-    assert call(cluster, "transfers", "--watch") == 0
+    assert run_command(cluster, "transfers", "--watch") == 0
     assert "no change in progress (ring version 9)" in capfd.readouterr().out
 
 
 def test_the_watch_option_exits_when_the_plan_ends(cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]) -> None:
     cluster.transfers = [in_progress(2, "p1"), in_progress(2, "p1"), in_progress(3, "p2")]
-    assert call(cluster, "transfers", "--watch", "--json") == 0
+    assert run_command(cluster, "transfers", "--watch", "--json") == 0
     assert json.loads(capfd.readouterr().out)["plan"] == "p2", "another plan is the end of this one"
 
 
-def test_abort_undoes_the_plan(cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_abort_command_undoes_a_membership_plan(
+    cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
+) -> None:
     cluster.transfers = [in_progress(2, "p1"), steady(3)]
-    assert call(cluster, "abort") == 0
+    assert run_command(cluster, "abort") == 0
     assert "plan p1 was aborted" in capfd.readouterr().out
     assert len(cluster.sent(b"KV.ABORT")) == 1
 
@@ -307,13 +309,13 @@ def test_abort_undoes_the_plan(cluster: ScriptedCluster, capfd: pytest.CaptureFi
 def test_the_members_command_lists_members_and_joining_nodes(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    assert call(cluster, "members") == 0
+    assert run_command(cluster, "members") == 0
     out = capfd.readouterr().out
     assert [line.split()[0] for line in out.splitlines() if "stays" in line] == ["n1", "n2", "n3"]
     assert "waiting for `quorate join NODE`:" in out
     assert any(line.split()[:4] == ["n9", "h9", "z9", "2"] for line in out.splitlines())
     assert "1 members have left;" in out
-    assert call(cluster, "members", "--json") == 0
+    assert run_command(cluster, "members", "--json") == 0
     assert len(json.loads(capfd.readouterr().out)["members"]) == 3
 
 
@@ -325,7 +327,7 @@ def test_force_requires_typing_a_specific_confirmation_word(
 ) -> None:
     terminal.append(typed)
     cluster.transfers = [{**steady(1 << 20), "forced": True}]
-    assert call(cluster, "force", "--lost", "n2", "--lost", "n3") == code
+    assert run_command(cluster, "force", "--lost", "n2", "--lost", "n3") == code
     out, err = capfd.readouterr()
     assert "THIS CAN LOSE ACKNOWLEDGED WRITES" in err
     assert "The cluster continues without n2, n3, on n1." in err
@@ -334,11 +336,11 @@ def test_force_requires_typing_a_specific_confirmation_word(
     assert ("forced" in out) == (code == 0)
 
 
-def test_a_force_that_would_be_refused_does_not_prompt(
+def test_the_force_command_does_not_prompt_if_it_would_be_refused(
     cluster: ScriptedCluster, terminal: list[str], capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.blocked = ["transactions could remain half-applied"]
-    assert call(cluster, "force", "--lost", "n2") == 1
+    assert run_command(cluster, "force", "--lost", "n2") == 1
     err = capfd.readouterr().err
     assert "half-applied" in err and "THIS CAN LOSE" not in err
     assert cluster.sent(b"KV.FORCE") == [[b"KV.FORCE", b'["n2"]', b"PREVIEW"]]
@@ -347,9 +349,9 @@ def test_a_force_that_would_be_refused_does_not_prompt(
 def test_the_remedy_option_of_force_is_sent_to_the_node(cluster: ScriptedCluster) -> None:
     options = ("--delete-bucket=b", "--delete-bucket", "c", "--accept-partial-transactions")
     remedy = {"delete_buckets": ["b", "c"], "accept_partial_transactions": True}
-    assert call(cluster, "force", "--yes", "--lost", "n2", *options) == 0
+    assert run_command(cluster, "force", "--yes", "--lost", "n2", *options) == 0
     assert json.loads(cluster.sent(b"KV.FORCE")[0][-1]) == remedy
-    assert call(cluster, "leave", "n2", "--stopped", "--plan-only", *options) == 0
+    assert run_command(cluster, "leave", "n2", "--stopped", "--plan-only", *options) == 0
     assert json.loads(cluster.sent(b"KV.PLAN")[0][-1])["remedy"] == remedy
 
 
@@ -358,7 +360,7 @@ def test_force_needs_valid_member_names_and_one_survivor(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], lost: list[str]
 ) -> None:
     arguments = [part for name in lost for part in ("--lost", name)]
-    assert call(cluster, "force", "--yes", *arguments) == 1
+    assert run_command(cluster, "force", "--yes", *arguments) == 1
     assert not cluster.sent(b"KV.FORCE")
 
 
@@ -380,7 +382,7 @@ def test_the_ring_command_shows_the_old_and_new_owners_during_a_plan(
     transition = {"plan": "p1", "stage": 1, "before": before, "after": after}
     ring = {"cluster_id": "c", "version": 2, "members": both, "owners": before["owners"], "transition": transition}
     cluster.ring = lambda command: bulk(ring)  # type: ignore[method-assign]
-    assert call(cluster, "ring") == 0
+    assert run_command(cluster, "ring") == 0
     out = capfd.readouterr().out
     rows = {line.split()[0]: line.split() for line in out.splitlines() if line.strip().startswith("n")}
     assert rows["n1"][1:-4] == ["2", "50.0%", "100.0%", "1", "→", "2"]

@@ -6,7 +6,7 @@ import pytest
 
 from quorate.cli.connections import cluster_link
 from quorate.cli.membership import changes
-from tests.unit.cli.scripted_cluster import ScriptedCluster, call, in_progress, steady
+from tests.unit.cli.scripted_cluster import ScriptedCluster, in_progress, run_command, steady
 
 
 def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
@@ -27,7 +27,7 @@ def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
     cluster.commit = commit  # type: ignore[method-assign]
     cluster.names = cluster.names_after = ["n1", "n2", "n3"]
     cluster.names_after = ["n2", "n3"]
-    assert call(cluster, "leave", "n1", "--yes") == 0
+    assert run_command(cluster, "leave", "n1", "--yes") == 0
     assert cluster.dead == {0}
     assert any(command[0] == b"KV.TRANSFERS" for node in cluster.nodes[1:] for command in node.commands)
     assert "done: n1 leaves" in capfd.readouterr().out
@@ -38,7 +38,7 @@ def test_the_command_continues_if_the_contacted_node_dies_before_the_plan_starts
 ) -> None:
     cluster.after_commit = [in_progress(2, "p1"), steady(4)]
     cluster.dies_at = (0, b"KV.PLAN")
-    assert call(cluster, "join", "n4", "--yes") == 0
+    assert run_command(cluster, "join", "n4", "--yes") == 0
     assert cluster.dead == {0}
     assert "done: n4 joins" in capfd.readouterr().out
 
@@ -57,7 +57,7 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
 
     monkeypatch.setattr(changes, "check_can_confirm", lambda yes, as_json: None)
     monkeypatch.setattr("click.termui.visible_prompt_func", answer)
-    assert call(cluster, "join", "n4") == 0
+    assert run_command(cluster, "join", "n4") == 0
     assert cluster.commits == [b"p1"]
 
 
@@ -77,7 +77,7 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_commit(
         return b""
 
     cluster.commit = last_words  # type: ignore[method-assign]
-    assert call(cluster, "join", "n4", "--yes") == (0 if begun else 6)
+    assert run_command(cluster, "join", "n4", "--yes") == (0 if begun else 6)
     said = capfd.readouterr()
     assert "done: n4 joins" in said.out if begun else "the command may have taken effect" in said.err
 
@@ -97,4 +97,4 @@ def test_the_command_reports_when_no_node_is_left_to_follow_the_plan(
         return members(command)
 
     cluster.members = last_words  # type: ignore[method-assign]
-    assert call(cluster, "transfers", "--watch") == 5
+    assert run_command(cluster, "transfers", "--watch") == 5

@@ -8,7 +8,7 @@ from quorate.cli.membership.transfers import PlanProgress, is_granted, waits_of
 from tests.unit.cli.scripted_cluster import JOIN, in_progress
 
 
-def test_progress_is_shown_in_figures_and_words() -> None:
+def test_the_progress_of_a_membership_change_is_shown_as_numbers_and_text() -> None:
     progress = PlanProgress()
     assert progress.update(in_progress(2, "p", left=50), 0.0) == (
         0.75,

@@ -27,6 +27,7 @@ JOIN = "127.0.0.1:7601"
 
 @pytest.fixture
 def made() -> Iterator[list[WorkerHost]]:
+    """Collects the hosts that a test creates, and closes their directories afterwards."""
     hosts: list[WorkerHost] = []
     yield hosts
     for host in hosts:
@@ -50,7 +51,7 @@ def host_in(path: Path, made: list[WorkerHost], **flags: Any) -> WorkerHost:
     return made[-1]
 
 
-def options(host: WorkerHost, index: int) -> dict[str, str]:
+def worker_options(host: WorkerHost, index: int) -> dict[str, str]:
     found = host.options(index)
     return dict(zip(found[::2], found[1::2], strict=True))
 
@@ -61,7 +62,7 @@ def port(address: str) -> int:
 
 def become_member(host: WorkerHost, index: int) -> None:
     """Make the worker a member, as it does itself when it starts."""
-    given = options(host, index)
+    given = worker_options(host, index)
     directory = DataDirectory.open(Path(given["--data"]))
     configuration = NodeConfiguration(name=given["--name"], cluster=given["--cluster"])
     establish(identify(configuration, directory), directory)
@@ -82,9 +83,9 @@ def test_a_new_host_creates_a_cluster_from_its_workers(tmp_path: Path, made: lis
     for kind in ("client", "http", "peer"):
         first = port(flags[f"{kind}_listen"])
         assert [port(getattr(one, f"{kind}_address")) for one in cluster.ring.members] == [first, first + 1, first + 2]
-        assert port(options(host, 3)[f"--{kind}-listen"]) == first + 2
+        assert port(worker_options(host, 3)[f"--{kind}-listen"]) == first + 2
     assert "--new-cluster" not in host.options(3), "it is made already"
-    third = options(host, 3)
+    third = worker_options(host, 3)
     assert (third["--name"], third["--data"]) == ("n4.3", str(tmp_path / "n4.3"))
     assert (third["--cluster"], third["--workers"]) == (str(tmp_path / "cluster.json"), "1")
     assert [spec.name for spec in host.specs()] == ["n4.1", "n4.2", "n4.3"]
@@ -98,7 +99,7 @@ def test_a_host_restarts_with_its_existing_workers(tmp_path: Path, made: list[Wo
     again = host_in(tmp_path, made)
     assert (again.name, again.workers) == ("n4", 2)
     assert read_cluster_file(tmp_path / "cluster.json") == cluster, "and not made anew"
-    assert "--client-listen" not in options(again, 2), "it is where its cluster says"
+    assert "--client-listen" not in worker_options(again, 2), "it is where its cluster says"
     for workers in (3, 4):
         with pytest.raises(StartupError, match=r"holds the 2 workers of n4.*leave --workers out.*quorate replace n4"):
             host_in(tmp_path, made, workers=workers)
@@ -125,13 +126,13 @@ def test_each_joining_worker_is_a_new_node_with_its_own_ports(tmp_path: Path, ma
     flags = {"name": "n4", "workers": 2, "join": JOIN, "secret": "s" * 16, "zone": "z", **listens()}
     host = host_in(tmp_path, made, **flags)
     assert not (tmp_path / "cluster.json").exists()
-    first, second = options(host, 1), options(host, 2)
+    first, second = worker_options(host, 1), worker_options(host, 2)
     assert first["--join"] == second["--join"] == JOIN
     assert first["--zone"] == "z" and "--secret" not in first, "others see command lines"
     assert first["--client-listen"] == flags["client_listen"]
     assert port(second["--client-listen"]) == port(flags["client_listen"]) + 1
     del flags["client_listen"], flags["http_listen"], flags["peer_listen"]
-    again = options(host_in(tmp_path, made, **flags), 2)
+    again = worker_options(host_in(tmp_path, made, **flags), 2)
     assert (again["--client-listen"], again["--http-listen"], again["--peer-listen"]) == (
         "127.0.0.1:7402", "127.0.0.1:7502", "127.0.0.1:7602"
     )  # fmt: skip
@@ -145,7 +146,7 @@ def test_workers_create_a_cluster_together_with_the_workers_of_other_hosts(
     flags = {"workers": 2, "secret": "s" * 16, "peers": f"{here['peer_listen']},192.0.2.77:7601", **here}
     host = host_in(tmp_path, made, **flags)
     assert host.name == socket.gethostname()
-    first, second = options(host, 1), options(host, 2)
+    first, second = worker_options(host, 1), worker_options(host, 2)
     own = port(here["peer_listen"])
     assert first["--peers"] == second["--peers"]
     assert first["--peers"] == f"127.0.0.1:{own},127.0.0.1:{own + 1},192.0.2.77:7601,192.0.2.77:7602"
@@ -161,7 +162,7 @@ def test_a_worker_whose_directory_is_lost_returns_as_the_same_member(tmp_path: P
         become_member(host, index)
     (tmp_path / "cluster.json").unlink()
     shutil.rmtree(tmp_path / "n4.2")
-    again = options(host_in(tmp_path, made, **flags, join=JOIN), 2)
+    again = worker_options(host_in(tmp_path, made, **flags, join=JOIN), 2)
     assert (again["--cluster"], again["--join"]) == (str(tmp_path / "n4.1" / "cluster.json"), "")
 
 
@@ -172,7 +173,7 @@ def test_a_lost_worker_starts_from_the_newest_cluster_file(tmp_path: Path, made:
     sibling = tmp_path / "n4.1" / "cluster.json"
     cluster = read_cluster_file(sibling)
     write_cluster_file(sibling, replace(cluster, ring=replace(cluster.ring, version=3)))
-    assert options(host_in(tmp_path, made, **flags), 2)["--cluster"] == str(sibling)
+    assert worker_options(host_in(tmp_path, made, **flags), 2)["--cluster"] == str(sibling)
 
 
 def test_a_worker_that_is_not_a_member_yet_refuses_to_start_without_the_join_option(

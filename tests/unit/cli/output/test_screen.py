@@ -22,7 +22,7 @@ DOWN = NAMES[17], NAMES[23]
 ID = f"{7:032x}"
 
 
-def report(name: str) -> dict[str, Any]:
+def node_report(name: str) -> dict[str, Any]:
     if name in DOWN:
         return {"name": name, "state": "unreachable", "reason": "no connection"}
     figures = {"p50": 0.25, "p99": 12.5, "p999": 104.0}
@@ -61,7 +61,7 @@ REMEDY = f"If it will not come back, run `quorate leave {DOWN[0]} --stopped --no
 DOCUMENTS: dict[bytes, dict[str, Any]] = {
     b"KV.STATUS": {
         "cluster_id": ID, "ring_version": 42, "partitions": 1_024, "seen_by": NAMES[0], "awaited": None,
-        "members": [{**member, "report": report(str(member["name"]))} for member in MEMBERS],
+        "members": [{**member, "report": node_report(str(member["name"]))} for member in MEMBERS],
         "warnings": [{"bucket": "carts", "text": "two of its hosts are down", "remedy": REMEDY, "refused": False}],
     },
     b"KV.TRANSFERS": {

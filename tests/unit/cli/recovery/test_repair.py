@@ -64,7 +64,9 @@ def test_the_repair_command_polls_each_node_until_its_pass_ends(
     assert found["nodes"]["n1"]["peers"]["n2"]["compared"] == 8
 
 
-def test_the_result_is_shown_as_a_table(node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]) -> None:
+def test_the_repair_result_is_shown_as_a_table(
+    node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
+) -> None:
     scripted = node(document_of("done"))
     assert run(["repair", "--node", scripted.address]) == 0
     assert scripted.commands[1] == [b"KV.REPAIR", b"START"]
@@ -102,7 +104,7 @@ def test_an_unreachable_node_is_named_and_the_others_are_still_repaired(
         ),
     ],
 )
-def test_an_incomplete_pass_reports_why(
+def test_an_incomplete_repair_pass_reports_the_reason(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str], end: dict[str, Any], code: int, said: str
 ) -> None:
     assert run(["repair", "--node", node(end).address]) == code
@@ -111,7 +113,7 @@ def test_an_incomplete_pass_reports_why(
     assert "not everything was compared" in out
 
 
-def test_progress_counts_the_scan_and_the_comparisons() -> None:
+def test_repair_progress_includes_both_the_scan_and_the_comparisons() -> None:
     waiting = {"n2": {"state": "waiting"}, "n3": {"state": "waiting"}}
     half = {"n2": {"state": "done"}, "n3": {"state": "comparing", "shared": 8, "compared": 4}}
     assert progress_of(document_of("verifying", verified=0, peers=waiting)) == 0.0

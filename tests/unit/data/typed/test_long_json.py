@@ -15,7 +15,7 @@ from quorate.data.typed import long_json
 from tests.sampling import examples
 
 texts = st.text('a"\\,]}é\udcff', max_size=3)
-documents = st.recursive(
+json_documents = st.recursive(
     texts | st.integers() | st.none(), lambda inner: st.lists(inner) | st.dictionaries(texts, inner), max_leaves=8
 )
 
@@ -29,7 +29,12 @@ def outcome(decode: Any, data: bytes) -> Any:
 
 @pytest.mark.extended
 @examples(30)
-@given(documents, st.sampled_from([None, 1]), st.integers(0, 30), st.sampled_from([b"", b",", b"]", b'"', b":", b" 1"]))
+@given(
+    json_documents,
+    st.sampled_from([None, 1]),
+    st.integers(0, 30),
+    st.sampled_from([b"", b",", b"]", b'"', b":", b" 1"]),
+)
 def test_valid_and_invalid_text_is_parsed_like_the_json_module_does(
     document: Any, indent: int | None, at: int, damage: bytes
 ):

@@ -77,7 +77,7 @@ def test_a_peer_that_answers_everything_long_after_its_timeout_is_suspected() ->
     assert 2 in detector.suspects
 
 
-def test_old_failure_observations_lose_their_weight() -> None:
+def test_old_timeouts_count_less_towards_suspecting_a_peer() -> None:
     detector = detector_with(2)
     detector.tick(1_000.0)
     detector.on_timeout(2, 100.0, 1_000.0)
@@ -145,7 +145,8 @@ def test_a_peer_counts_as_slow_only_relative_to_the_other_peers() -> None:
 
 
 def test_a_slow_peer_is_avoided_by_reads_and_used_again_when_it_recovers() -> None:
-    """On whole nodes: a latency of 100 ms instead of 1 ms causes no timeout, but reads should still avoid that peer."""
+    """The test runs full nodes. A latency of 100 ms instead of 1 ms causes no timeout, but reads should avoid that
+    peer."""
     cluster = SmallCluster()
     cluster.delay_ms = {3: 50}
     for index in range(20):
@@ -186,7 +187,7 @@ def test_a_single_unanswered_read_makes_no_peer_suspected() -> None:
     write_replicas, _ = cluster.preference_list(b"k")
     coordinator = write_replicas[0]
     cluster.muted = cluster.talking = set(write_replicas[1:])
-    cluster.call(lambda reply: cluster.nodes[coordinator].get(_get(b"k"), reply))
+    cluster.call(lambda reply: cluster.nodes[coordinator].get(_make_get_request(b"k"), reply))
     cluster.world.run(1_500)
     detector = cluster.nodes[coordinator].peers.detector
     now_ms = cluster.world.now_ms
@@ -194,7 +195,7 @@ def test_a_single_unanswered_read_makes_no_peer_suspected() -> None:
     assert all(detector.view(member, now_ms).failures <= 1.0 for member in write_replicas[1:])
 
 
-def _get(key: bytes) -> object:
+def _make_get_request(key: bytes) -> object:
     from quorate.dynamo.requests import GetRequest
 
     return GetRequest(b"b", key)

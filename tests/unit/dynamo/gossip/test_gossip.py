@@ -44,7 +44,7 @@ def said(number: int, generation: int, sequence: int = 0, software: str = "0.1.0
 # --- one conversation ---
 
 
-def test_both_sides_of_an_exchange_learn_new_states() -> None:
+def test_both_sides_of_a_gossip_exchange_learn_new_member_states() -> None:
     cluster = GossipCluster(2)
     syn = GossipSyn(RING, cluster.nodes[1].table.sums)
     assert cluster.converse(1, 2, syn) == 4
@@ -277,7 +277,7 @@ def test_a_removed_member_is_dropped_with_the_ring_and_does_not_come_back() -> N
     assert late.converse(1, 2, GossipSyn((0, 2), late.nodes[1].table.sums)) == 1, "nothing of it is left in the sums"
 
 
-def test_states_of_non_members_are_ignored() -> None:
+def test_gossip_states_of_non_members_are_ignored() -> None:
     gossip = node(1, PAIR)
     impostor = MemberState(2, uuid(77), 99, 0, facts(2))
     heard = gossip.receive(GossipStates(RING, [encode_state(said(3, 5)), encode_state(impostor)], []))

@@ -30,7 +30,7 @@ def asked(cluster: SmallCluster) -> list[int]:
     return [target for _, target, message in cluster.sent if isinstance(message, Read | HintedRead)]
 
 
-def test_a_hedge_is_sent_after_the_95th_percentile_and_the_first_answers_count() -> None:
+def test_a_hedged_read_is_sent_after_the_95th_percentile_latency_and_the_first_answers_are_used() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     cluster.nodes[1].load.read_latency.estimate_ms = 30.0
@@ -100,7 +100,7 @@ def test_with_no_replica_left_to_ask_a_read_sends_no_more_and_keeps_its_deadline
     assert isinstance(replies[0], Failure)
 
 
-def test_each_spare_replica_is_asked_after_its_own_delay() -> None:
+def test_a_hedged_read_waits_again_before_it_asks_each_further_replica() -> None:
     cluster = SmallCluster(size=6)
     cluster.talking = set(cluster.nodes)
     write_replicas, _ = cluster.preference_list(b"k")

@@ -14,10 +14,10 @@ KEY = b"k"
 
 
 def planned(cluster: SmallCluster, coordinator: int, strict: bool = False) -> PutPlan:
-    return plan_put(cluster.nodes[coordinator].peers, placement(cluster, coordinator), strict)
+    return plan_put(cluster.nodes[coordinator].peers, placement_at(cluster, coordinator), strict)
 
 
-def placement(cluster: SmallCluster, coordinator: int) -> Placement:
+def placement_at(cluster: SmallCluster, coordinator: int) -> Placement:
     node = cluster.nodes[coordinator]
     return cluster.nodes[coordinator].coordinator.place(node.view.bucket(b"b"), b"b", KEY)[1]
 
@@ -122,18 +122,20 @@ def test_the_next_fallback_is_a_usable_node_that_is_not_already_chosen() -> None
     cluster = SmallCluster(size=6)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     node = cluster.nodes[write_replicas[0]]
-    assert next_fallback(node.peers, placement(cluster, write_replicas[0]), write_replicas[1], [], []) == fallbacks[0]
     assert (
-        next_fallback(node.peers, placement(cluster, write_replicas[0]), write_replicas[1], [], [fallbacks[0]])
+        next_fallback(node.peers, placement_at(cluster, write_replicas[0]), write_replicas[1], [], []) == fallbacks[0]
+    )
+    assert (
+        next_fallback(node.peers, placement_at(cluster, write_replicas[0]), write_replicas[1], [], [fallbacks[0]])
         == fallbacks[1]
     )
     cluster.kill(fallbacks[1])
     assert (
-        next_fallback(node.peers, placement(cluster, write_replicas[0]), write_replicas[1], [], [fallbacks[0]])
+        next_fallback(node.peers, placement_at(cluster, write_replicas[0]), write_replicas[1], [], [fallbacks[0]])
         == fallbacks[2]
     )
-    assert next_fallback(node.peers, placement(cluster, write_replicas[0]), write_replicas[1], [], fallbacks) == 0
+    assert next_fallback(node.peers, placement_at(cluster, write_replicas[0]), write_replicas[1], [], fallbacks) == 0
     own = cluster.nodes[fallbacks[0]]
-    assert next_fallback(own.peers, placement(cluster, fallbacks[0]), write_replicas[1], [], []) == fallbacks[2], (
+    assert next_fallback(own.peers, placement_at(cluster, fallbacks[0]), write_replicas[1], [], []) == fallbacks[2], (
         "no node is a fallback twice"
     )

@@ -89,7 +89,7 @@ def test_the_tests_catch_a_replica_that_does_not_report_a_put_that_the_coordinat
 
 
 @pytest.mark.sources
-def test_the_tests_catch_a_second_write_round_that_returns_the_reply_of_the_first() -> None:
+def test_the_tests_catch_a_write_that_returns_its_first_rounds_reply_after_a_second_round() -> None:
     with caught("a-second-round-keeps-the-first-reply"):
         test_an_increment_adds_to_a_put_that_its_coordinator_missed()
 

@@ -220,7 +220,7 @@ def test_a_fallback_replaces_a_slow_replica_after_the_retry_delay_if_the_retry_b
     assert cluster.hints() == {}
 
 
-def test_a_slow_replica_and_its_fallback_count_as_one() -> None:
+def test_a_slow_replica_and_its_fallback_count_once_towards_the_write_quorum() -> None:
     """The fallback may already have delivered its hint to the replica, leaving one copy instead of two."""
     cluster = SmallCluster(size=4)
     write_replicas, fallbacks = cluster.preference_list(KEY)
@@ -241,7 +241,7 @@ def test_a_slow_replica_and_its_fallback_count_as_one() -> None:
 @pytest.mark.sources
 def test_the_tests_catch_a_fallback_that_is_counted_in_addition_to_its_replica() -> None:
     with caught("a-fallback-counts-beside-its-home"):
-        test_a_slow_replica_and_its_fallback_count_as_one()
+        test_a_slow_replica_and_its_fallback_count_once_towards_the_write_quorum()
 
 
 def test_after_a_put_every_replica_that_did_not_acknowledge_has_a_hint_somewhere() -> None:

@@ -14,12 +14,12 @@ from quorate.dynamo.repair.anti_entropy import MANY_RECORDS_MOVED
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.net.waits import Wait, admission, pause, run, together
 from quorate.node.upkeep.repair.anti_entropy import ranges_text
-from tests.unit.exchange_cluster import ROOTS, damage, held, names, plant, record_of, sent
+from tests.unit.exchange_cluster import ROOTS, damage_record, names, plant, record_of, sent_messages, stored_bodies
 from tests.unit.small_cluster import SmallCluster
 
 
 def alike(cluster: SmallCluster) -> bool:
-    return all(held(cluster, number) == held(cluster, 1) for number in cluster.nodes)
+    return all(stored_bodies(cluster, number) == stored_bodies(cluster, 1) for number in cluster.nodes)
 
 
 @pytest.mark.extended
@@ -33,7 +33,9 @@ def test_replicas_converge_automatically_and_then_exchange_only_root_hashes() ->
     cluster.sent.clear()
     cluster.world.run(100_000)
     assert {type(message) for _, _, message in cluster.sent} == {*ROOTS, GossipSyn}
-    assert 3 * 6 <= len(sent(cluster, TreeRoots)) <= 3 * 21, "one in an interval of 10 s, jittered, on each node"
+    assert 3 * 6 <= len(sent_messages(cluster, TreeRoots)) <= 3 * 21, (
+        "one in an interval of 10 s, jittered, on each node"
+    )
 
 
 @pytest.mark.extended
@@ -63,7 +65,7 @@ def test_anti_entropy_skips_an_unusable_peer() -> None:
     assert cluster.counter("exchanges") == before
 
 
-def test_a_large_difference_triggers_another_exchange_immediately() -> None:
+def test_a_large_difference_between_replicas_triggers_another_repair_exchange_immediately() -> None:
     cluster = SmallCluster(options=NodeOptions(anti_entropy_interval_ms=1_000_000), anti_entropy=True)
     cluster.world.run(10_000)
     for index, key in enumerate(names(6 * MANY_RECORDS_MOVED)):
@@ -81,7 +83,7 @@ def test_a_stopped_or_fenced_node_starts_no_exchange() -> None:
     cluster.nodes[3].stop()
     cluster.sent.clear()
     cluster.world.run(60_000)
-    assert not sent(cluster, TreeRoots)
+    assert not sent_messages(cluster, TreeRoots)
 
 
 @pytest.mark.extended
@@ -130,7 +132,7 @@ def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> N
         plant(cluster, 1, key, record_of(b"v"))
     for key in names(7, b"y"):
         plant(cluster, 3, key, record_of(b"v"))
-    damage(cluster, 1, b"k00011")
+    damage_record(cluster, 1, b"k00011")
     cluster.world.run(10)
     begun = cluster.call(lambda reply: cluster.nodes[1].repair(b"", reply)).document
     assert (begun["state"], begun["complete"]) == ("verifying", False)
@@ -152,7 +154,7 @@ def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> N
     assert alike(cluster), "what node 3 alone had came to node 1 after that had compared with node 2"
 
 
-def test_repair_without_a_peer_says_that_it_is_not_complete() -> None:
+def test_a_repair_without_a_reachable_peer_is_reported_as_incomplete() -> None:
     cluster = SmallCluster()
     cluster.kill(2)
     cluster.nodes[1].repair(b"", lambda result: None)

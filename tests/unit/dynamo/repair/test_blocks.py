@@ -25,7 +25,7 @@ from quorate.node.messages import CODEC
 from quorate.node.upkeep.restore.messages import BlockReply, WriteBlock
 from tests.unit.bootstrap_cluster import restart_with_empty_disk, until_filled
 from tests.unit.bucket_commands import restore
-from tests.unit.exchange_cluster import damage, held, plant, record_of, sent, stored_key
+from tests.unit.exchange_cluster import damage_record, plant, record_of, sent_messages, stored_bodies, stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster, messages_of
 from tests.unit.tree_model import digests_in, mismatched_trees
@@ -55,9 +55,9 @@ def send_block(cluster: SmallCluster, block: list[tuple[bytes, bytes]], remainin
     node.on_message(2, WriteBlock(7, remaining_ms, node.view.version, msgspec.msgpack.encode(block)), 0.0)
 
 
-def reply_to(cluster: SmallCluster) -> Any:
+def wait_for_block_reply(cluster: SmallCluster) -> Any:
     cluster.world.run(20)
-    (reply,) = sent(cluster, BlockReply)
+    (reply,) = sent_messages(cluster, BlockReply)
     return reply
 
 
@@ -65,10 +65,10 @@ def reply_to(cluster: SmallCluster) -> Any:
 def test_a_new_member_is_filled_with_blocks_of_records() -> None:
     cluster = joining()
     cluster.until_steady()
-    assert held(cluster, 3) == held(cluster, 1) and len(held(cluster, 3)) == len(KEYS)
+    assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1) and len(stored_bodies(cluster, 3)) == len(KEYS)
     assert trees_are_exact(cluster, 3)
-    assert max(len(reply.records) for reply in sent(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
-    assert sent(cluster, FillKeys)
+    assert max(len(reply.records) for reply in sent_messages(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
+    assert sent_messages(cluster, FillKeys)
 
 
 @pytest.mark.extended
@@ -77,7 +77,7 @@ def test_a_new_member_fetches_records_from_replicas_that_send_no_blocks() -> Non
     cluster = joining(drops=messages_of(FillKeys), anti_entropy=True)
     cluster.world.run(30_000)
     assert any(target == 3 and isinstance(message, TreeRoots) for _, target, message in cluster.sent)
-    assert not held(cluster, 3)
+    assert not stored_bodies(cluster, 3)
 
 
 def test_a_new_region_is_filled_with_blocks_of_records() -> None:
@@ -87,8 +87,8 @@ def test_a_new_region_is_filled_with_blocks_of_records() -> None:
     cluster.wait_to_join(2, region="us")
     cluster.begin(1, MembershipChange("join", "n2"))
     cluster.until_steady()
-    assert held(cluster, 2) == held(cluster, 1)
-    assert max(len(reply.records) for reply in sent(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
+    assert stored_bodies(cluster, 2) == stored_bodies(cluster, 1)
+    assert max(len(reply.records) for reply in sent_messages(cluster, LeafKeysReply)) == BLOCK_RECORDS_MAX
 
 
 @pytest.mark.extended
@@ -99,15 +99,15 @@ def test_an_empty_disk_is_refilled_in_blocks_without_the_usual_repair_delay() ->
             plant(cluster, number, key, record_of(b"v"))
     restart_with_empty_disk(cluster, 3)
     assert until_filled(cluster, 3) < SETTLE_MS
-    assert held(cluster, 3) == held(cluster, 1)
-    assert sent(cluster, FillKeys)
+    assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1)
+    assert sent_messages(cluster, FillKeys)
 
 
 @pytest.mark.extended
 def test_a_block_transfer_keeps_newer_writes_and_skips_damaged_records() -> None:
     cluster = joining()
-    damage(cluster, 1, KEYS[0])
-    damage(cluster, 2, KEYS[1])
+    damage_record(cluster, 1, KEYS[0])
+    damage_record(cluster, 2, KEYS[1])
     genuine = cluster.transmit
     overtaken: list[bytes] = []
 
@@ -119,7 +119,9 @@ def test_a_block_transfer_keeps_newer_writes_and_skips_damaged_records() -> None
 
     cluster.transmit = transmit  # type: ignore[method-assign]
     cluster.until_steady()
-    values = {key: [one.value for one in decode_record(body).siblings] for key, body in held(cluster, 3).items()}
+    values = {
+        key: [one.value for one in decode_record(body).siblings] for key, body in stored_bodies(cluster, 3).items()
+    }
     assert overtaken and len(values) == len(KEYS)
     assert all(found == ([b"v", b"concurrent"] if key in overtaken else [b"v"]) for key, found in values.items())
     assert trees_are_exact(cluster, 3)
@@ -131,27 +133,27 @@ def test_a_restore_reads_back_only_the_keys_that_already_existed(conflicts: Any)
     cluster = SmallCluster(4, defaults=BucketProperties(conflicts=conflicts, strict=True))
     records = [(b"b", key, BODY) for key in KEYS[:100]]
     assert restore(cluster, records[:99]) == Admin({"restored": 99})
-    assert sent(cluster, WriteBlock) and not sent(cluster, Write, Read)
-    assert sum(len(held(cluster, number)) for number in cluster.nodes) == 3 * 99
+    assert sent_messages(cluster, WriteBlock) and not sent_messages(cluster, Write, Read)
+    assert sum(len(stored_bodies(cluster, number)) for number in cluster.nodes) == 3 * 99
     cluster.delete(1, KEYS[0], None)
     assert restore(cluster, records, 2) == Admin({"restored": 99, "deleted_since": 1})
     assert all(trees_are_exact(cluster, number) for number in cluster.nodes)
 
 
-def test_a_key_that_is_twice_in_a_block_is_merged() -> None:
+def test_two_records_of_one_key_in_the_same_block_are_merged() -> None:
     cluster = SmallCluster()
     key = stored_key(cluster, b"k")
     send_block(cluster, [(key, BODY), (key, encode_record(record_of(b"other", member=2)))])
-    assert reply_to(cluster).status == Status.OK
-    assert len(decode_record(held(cluster, 1)[key]).siblings) == 2
+    assert wait_for_block_reply(cluster).status == Status.OK
+    assert len(decode_record(stored_bodies(cluster, 1)[key]).siblings) == 2
     assert trees_are_exact(cluster, 1)
 
 
 def test_an_unreadable_record_fails_its_block_but_not_the_other_records() -> None:
     cluster = SmallCluster()
     send_block(cluster, [(stored_key(cluster, b"bad"), b"no record"), (stored_key(cluster, b"good"), BODY)])
-    assert reply_to(cluster).status != Status.OK
-    assert list(held(cluster, 1)) == [stored_key(cluster, b"good")]
+    assert wait_for_block_reply(cluster).status != Status.OK
+    assert list(stored_bodies(cluster, 1)) == [stored_key(cluster, b"good")]
 
 
 def test_a_block_of_records_is_stored_even_if_a_local_table_file_is_damaged() -> None:
@@ -162,8 +164,8 @@ def test_a_block_of_records_is_stored_even_if_a_local_table_file_is_damaged() ->
 
     cluster.engines[1].get_many = get_many  # type: ignore[method-assign]
     send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
-    assert reply_to(cluster) == BlockReply(7, Status.OK, [0])
-    assert list(held(cluster, 1).values()) == [BODY]
+    assert wait_for_block_reply(cluster) == BlockReply(7, Status.OK, [0])
+    assert list(stored_bodies(cluster, 1).values()) == [BODY]
 
 
 @pytest.mark.parametrize("failure", [None, StorageError("Input/output error")])
@@ -172,10 +174,10 @@ def test_a_block_of_records_is_acknowledged_only_after_its_fsync(failure: Storag
     syncs = cluster.engines[1].held_syncs = []
     send_block(cluster, [(stored_key(cluster, key), BODY) for key in KEYS[:50]])
     cluster.world.run(20)
-    assert not sent(cluster, BlockReply)
+    assert not sent_messages(cluster, BlockReply)
     (done,) = syncs
     done(failure)
-    assert (reply_to(cluster).status == Status.OK) == (failure is None)
+    assert (wait_for_block_reply(cluster).status == Status.OK) == (failure is None)
 
 
 def _next_ring(cluster: SmallCluster) -> None:
@@ -201,8 +203,8 @@ def test_a_queued_block_of_records_is_refused_if_the_node_can_no_longer_accept_i
     cluster = SmallCluster()
     send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
     event(cluster)
-    assert reply_to(cluster).status != Status.OK
-    assert not held(cluster, 1)
+    assert wait_for_block_reply(cluster).status != Status.OK
+    assert not stored_bodies(cluster, 1)
 
 
 def test_a_block_is_no_larger_on_the_wire_than_its_estimate() -> None:
@@ -212,12 +214,12 @@ def test_a_block_is_no_larger_on_the_wire_than_its_estimate() -> None:
         assert len(encode_messages([message])) <= CODEC.weigh(message)
 
 
-def test_the_number_of_waiting_blocks_is_bounded() -> None:
+def test_the_number_of_queued_record_blocks_is_limited() -> None:
     cluster = SmallCluster()
     for _ in range(BLOCKS_WAITING_MAX + 1):
         send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
     cluster.world.run(20)
-    statuses = [reply.status for reply in sent(cluster, BlockReply)]
+    statuses = [reply.status for reply in sent_messages(cluster, BlockReply)]
     assert statuses == [Status.OVERLOADED] + [Status.OK] * BLOCKS_WAITING_MAX
 
 

@@ -6,7 +6,7 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import encode_record
 from quorate.storage.envelope import digest_of
-from tests.unit.exchange_cluster import damage, exchange, plant, record_of, start_exchange, stored_key
+from tests.unit.exchange_cluster import damage_record, plant, record_of, run_exchange, start_exchange, stored_key
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"k"
@@ -18,7 +18,7 @@ def damaged_at_3(holders: tuple[int, ...]) -> SmallCluster:
     for number in (*holders, 3):
         plant(cluster, number, KEY, record_of(b"v"))
     cluster.world.run(100)
-    damage(cluster, 3, KEY)
+    damage_record(cluster, 3, KEY)
     notice(cluster)
     cluster.world.run(2_000)  # The tree is rebuilt.
     return cluster
@@ -39,11 +39,11 @@ def bytes_at_3(cluster: SmallCluster) -> bytes | None:
 
 def test_a_damaged_record_is_removed_only_after_all_other_replicas_are_found_to_lack_it() -> None:
     cluster = damaged_at_3(holders=())
-    exchange(cluster, 3, 1)
+    run_exchange(cluster, 3, 1)
     assert bytes_at_3(cluster) is not None, "node 2 may have it"
-    exchange(cluster, 3, 1)
+    run_exchange(cluster, 3, 1)
     assert bytes_at_3(cluster) is not None, "node 1 twice is not node 2"
-    exchange(cluster, 3, 2)
+    run_exchange(cluster, 3, 2)
     assert bytes_at_3(cluster) is None
     assert cluster.nodes[3].storage.trees.damaged_keys() == []
     assert cluster.get(3, KEY, r=3).siblings == []
@@ -51,8 +51,8 @@ def test_a_damaged_record_is_removed_only_after_all_other_replicas_are_found_to_
 
 def test_a_damaged_record_is_restored_from_any_replica_that_has_it() -> None:
     cluster = damaged_at_3(holders=(2,))
-    exchange(cluster, 3, 1)
-    exchange(cluster, 3, 2)
+    run_exchange(cluster, 3, 1)
+    run_exchange(cluster, 3, 2)
     stored = cluster.nodes[3].storage.records.read(stored_key(cluster, KEY))
     assert stored is not None and stored[2] == encode_record(record_of(b"v"))
 
@@ -62,7 +62,7 @@ def test_an_exchange_that_began_before_damage_was_found_does_not_clear_it() -> N
     for number in (1, 2, 3):
         plant(cluster, number, KEY, record_of(b"v"))
     cluster.world.run(100)
-    damage(cluster, 3, KEY)
+    damage_record(cluster, 3, KEY)
     under_way = [start_exchange(cluster, 3, 1)]
     cluster.world.run(1)
     notice(cluster)
@@ -74,7 +74,7 @@ def test_an_exchange_that_began_before_damage_was_found_does_not_clear_it() -> N
         digest = digest_of(place, encode_record(record_of(b"v")))
         if number == 2:
             assert records.remove(place, digest, lambda argument, durable: None, None)
-    exchange(cluster, 3, 2)
+    run_exchange(cluster, 3, 2)
     assert bytes_at_3(cluster) is not None, "node 1 has it, and was asked before the damage was known"
-    exchange(cluster, 3, 1)
+    run_exchange(cluster, 3, 1)
     assert cluster.values(3, KEY, r=2) == [b"v"]

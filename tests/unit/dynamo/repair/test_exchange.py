@@ -22,16 +22,16 @@ from tests.unit.exchange_cluster import (
     MOVED,
     ROOTS,
     clocks,
-    damage,
+    damage_record,
     diverged_replicas,
-    exchange,
-    held,
     names,
     plant,
     put_raw,
     record_of,
-    sent,
+    run_exchange,
+    sent_messages,
     start_exchange,
+    stored_bodies,
     stored_key,
     weight,
 )
@@ -42,19 +42,19 @@ from tests.unit.small_cluster import SmallCluster
 @pytest.mark.parametrize("seed", range(6))
 def test_replicas_that_differ_in_every_way_end_identical_without_new_versions(seed: int) -> None:
     cluster = diverged_replicas(seed)
-    before = [held(cluster, number) for number in (1, 2)]
+    before = [stored_bodies(cluster, number) for number in (1, 2)]
     expected = {
         key: sync(*(decode_record(side.get(key, before[1 - place].get(key, b""))) for place, side in enumerate(before)))
         for key in before[0] | before[1]
     }
     assert before[0] != before[1]
-    figures = exchange(cluster, 1, 2)
+    figures = run_exchange(cluster, 1, 2)
     assert figures.complete, figures.ended_because
     assert figures.received > 0
     assert figures.sent > 0
-    assert held(cluster, 1) == held(cluster, 2)
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
     assert clocks(cluster, 1) == {key: record.clock for key, record in sorted(expected.items())}
-    again = exchange(cluster, 2, 1)
+    again = run_exchange(cluster, 2, 1)
     assert (again.complete, again.differed, again.received, again.sent) == (True, 0, 0, 0)
 
 
@@ -64,7 +64,7 @@ def test_equal_replicas_exchange_only_root_hashes() -> None:
         cluster.put(1, key, b"v")
     cluster.world.run(50)
     cluster.sent.clear()
-    figures = exchange(cluster, 1, 3)
+    figures = run_exchange(cluster, 1, 3)
     assert (figures.complete, figures.compared, figures.differed) == (True, 16, 0)
     assert [type(message) for _, _, message in cluster.sent] == list(ROOTS)
 
@@ -82,7 +82,7 @@ def test_repair_traffic_is_proportional_to_the_difference_between_replicas() -> 
             plant(cluster, 2, key, record_of(b"v" * 50))
         cluster.world.run(10)
         cluster.sent.clear()
-        figures = exchange(cluster, 1, 2)
+        figures = run_exchange(cluster, 1, 2)
         assert figures.received == lost
         moved[lost] = weight([message for _, _, message in cluster.sent])
         assert 0.5 < figures.payload_bytes / moved[lost] < 1.5, "the counter tells about what moves"
@@ -91,7 +91,7 @@ def test_repair_traffic_is_proportional_to_the_difference_between_replicas() -> 
     assert moved[50] < 10 * moved[5]
 
 
-def test_an_exchange_ignores_writes_in_flight() -> None:
+def test_a_repair_exchange_ignores_writes_in_flight() -> None:
     cluster = SmallCluster(size=2)
     plant(cluster, 2, b"late", record_of(b"v"))
     under_way = start_exchange(cluster, 1, 2)
@@ -99,11 +99,11 @@ def test_an_exchange_ignores_writes_in_flight() -> None:
     plant(cluster, 1, b"late", record_of(b"v"))
     figures = under_way.finish()
     assert (figures.complete, figures.differed) == (True, 0)
-    assert not sent(cluster, TreeSums, *MOVED)
+    assert not sent_messages(cluster, TreeSums, *MOVED)
 
 
 @pytest.mark.extended
-def test_writes_during_an_exchange_lose_nothing() -> None:
+def test_no_write_is_lost_during_a_repair_exchange() -> None:
     cluster = diverged_replicas(seed=9, count=400)
     under_way = start_exchange(cluster, 1, 2)
     step = 0
@@ -112,8 +112,8 @@ def test_writes_during_an_exchange_lose_nothing() -> None:
         step += 1
         assert step < 5_000
         plant(cluster, 1 + step % 2, b"k%05d" % (step % 500), record_of(b"during", member=3, counter=1 + step))
-    exchange(cluster, 1, 2)
-    assert held(cluster, 1) == held(cluster, 2)
+    run_exchange(cluster, 1, 2)
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
 
 
 @pytest.mark.extended
@@ -126,13 +126,13 @@ def test_a_wiped_replica_gets_all_records_in_an_exchange() -> None:
     cluster.join(3)
     cluster.world.run(20)
     cluster.sent.clear()
-    figures = exchange(cluster, 3, 1)
+    figures = run_exchange(cluster, 3, 1)
     assert figures.complete, figures.ended_because
     assert figures.received == 600
-    assert held(cluster, 3) == held(cluster, 1)
+    assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1)
     assert clocks(cluster, 3) == before
-    assert not sent(cluster, TreeSums), "an empty tree differs everywhere"
-    assert all(len(reply.records) <= EXCHANGE_RECORDS_MAX for reply in sent(cluster, LeafKeysReply))
+    assert not sent_messages(cluster, TreeSums), "an empty tree differs everywhere"
+    assert all(len(reply.records) <= EXCHANGE_RECORDS_MAX for reply in sent_messages(cluster, LeafKeysReply))
 
 
 def test_an_exchange_sends_all_records_to_a_wiped_peer() -> None:
@@ -149,25 +149,25 @@ def test_an_exchange_sends_all_records_to_a_wiped_peer() -> None:
         genuine(sender, target, message)
 
     cluster.transmit = transmit  # type: ignore[method-assign]
-    figures = exchange(cluster, 1, 2)
+    figures = run_exchange(cluster, 1, 2)
     assert figures.complete
     assert figures.sent == 1_500
-    assert held(cluster, 1) == held(cluster, 2)
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
     assert most == EXCHANGE_WRITES_IN_FLIGHT_MAX
-    assert all(len(question.entries) <= EXCHANGE_KEYS_MAX for question in sent(cluster, LeafKeys, ChosenKeys))
+    assert all(len(question.entries) <= EXCHANGE_KEYS_MAX for question in sent_messages(cluster, LeafKeys, ChosenKeys))
 
 
 def test_truncated_repair_answers_are_continued() -> None:
-    """Both sides hold long, different listings of one partition, with records that fill an answer soon."""
+    """Both replicas hold many different records of one partition, so each answer soon reaches its size limit."""
     cluster = SmallCluster(size=2, partitions=2)
     for index, key in enumerate(names(900)):
         plant(cluster, 1 + index % 2, key, record_of(b"v" * 8_000))
-    figures = exchange(cluster, 1, 2)
+    figures = run_exchange(cluster, 1, 2)
     assert (figures.complete, figures.received, figures.sent) == (True, 450, 450)
-    assert held(cluster, 1) == held(cluster, 2)
-    cut = [reply for reply in sent(cluster, LeafKeysReply) if reply.covered]
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
+    cut = [reply for reply in sent_messages(cluster, LeafKeysReply) if reply.covered]
     assert len(cut) >= 2
-    sizes = [sum(len(body) for _, body in reply.records) for reply in sent(cluster, LeafKeysReply)]
+    sizes = [sum(len(body) for _, body in reply.records) for reply in sent_messages(cluster, LeafKeysReply)]
     assert max(sizes) < EXCHANGE_BYTES_MAX + 9_000
 
 
@@ -175,14 +175,14 @@ def test_a_damaged_record_is_reported_and_repaired_within_one_exchange() -> None
     cluster = SmallCluster(size=3)
     for key in names(30):
         cluster.put(1, key, b"v", w=3)
-    before = held(cluster, 1)
-    damage(cluster, 2, b"k00007")
-    assert exchange(cluster, 2, 1).received == 0, "nobody has read it yet"
+    before = stored_bodies(cluster, 1)
+    damage_record(cluster, 2, b"k00007")
+    assert run_exchange(cluster, 2, 1).received == 0, "nobody has read it yet"
     cluster.nodes[2].storage.trees.rebuild_all()
     cluster.world.run(3_000)
-    figures = exchange(cluster, 2, 1)
+    figures = run_exchange(cluster, 2, 1)
     assert (figures.complete, figures.received, figures.sent) == (True, 1, 0)
-    assert held(cluster, 2) == before
+    assert stored_bodies(cluster, 2) == before
     assert cluster.counter("records_damaged") >= 1
 
 
@@ -191,13 +191,13 @@ def test_an_exchange_also_repairs_a_damaged_record_on_the_responding_peer() -> N
     for key in names(30):
         for number in (1, 2):
             plant(cluster, number, key, record_of(b"v"))
-    before = held(cluster, 1)
-    damage(cluster, 2, b"k00007")
+    before = stored_bodies(cluster, 1)
+    damage_record(cluster, 2, b"k00007")
     cluster.nodes[2].storage.trees.rebuild_all()
     cluster.world.run(3_000)
-    figures = exchange(cluster, 1, 2)
+    figures = run_exchange(cluster, 1, 2)
     assert (figures.complete, figures.received, figures.sent) == (True, 0, 1)
-    assert held(cluster, 2) == before
+    assert stored_bodies(cluster, 2) == before
 
 
 @pytest.mark.extended
@@ -208,11 +208,11 @@ def test_an_unreadable_record_does_not_block_others() -> None:
         put_raw(cluster, 2, b"k00003", b"\xc1 this is no record")
         for key in names(800, b"x"):
             plant(cluster, 2, key, record_of(b"v"))
-        figures = exchange(cluster, node, peer)
+        figures = run_exchange(cluster, node, peer)
         assert (figures.received + figures.sent, figures.failed, figures.complete) == (800, 1, False)
         assert figures.ended_because == ""
         assert cluster.counter("records_not_repaired") == 1
-        assert len(held(cluster, 1)) == len(held(cluster, 2)) - 1
+        assert len(stored_bodies(cluster, 1)) == len(stored_bodies(cluster, 2)) - 1
 
 
 @pytest.mark.parametrize("after_messages", range(1, 12))
@@ -227,34 +227,34 @@ def test_a_peer_that_vanishes_ends_the_exchange_and_the_next_one_continues(after
     assert cluster.counter("exchanges_given_up") == 1
     cluster.heal()
     cluster.world.run(100)
-    assert exchange(cluster, 1, 2).complete
-    assert held(cluster, 1) == held(cluster, 2)
+    assert run_exchange(cluster, 1, 2).complete
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
     assert not any(node.peers.requests.pending for node in cluster.nodes.values())
 
 
 def test_an_exchange_with_a_silent_peer_ends_after_one_timeout() -> None:
     cluster = diverged_replicas(seed=4, count=20)
     cluster.muted = {2}
-    figures = exchange(cluster, 1, 2)
+    figures = run_exchange(cluster, 1, 2)
     assert figures.ended_because == "the peer did not answer in time"
     assert figures.compared == 0
 
 
-def test_a_different_ring_version_ends_the_exchange() -> None:
+def test_a_repair_exchange_ends_if_the_peers_have_different_ring_versions() -> None:
     cluster = diverged_replicas(seed=4, count=20)
     view = cluster.nodes[2].view
     view.version += 1
-    before = held(cluster, 1)
-    figures = exchange(cluster, 1, 2)
+    before = stored_bodies(cluster, 1)
+    figures = run_exchange(cluster, 1, 2)
     assert "STALE_RING" in figures.ended_because
-    assert held(cluster, 1) == before
+    assert stored_bodies(cluster, 1) == before
 
 
-def test_a_fenced_node_takes_no_part_in_exchanges() -> None:
+def test_a_fenced_node_takes_no_part_in_repair_exchanges() -> None:
     cluster = diverged_replicas(seed=4, count=20)
     cluster.nodes[2].on_disk_failed(StorageError("Input/output error"))
-    assert "FENCED" in exchange(cluster, 1, 2).ended_because
-    assert "fenced" in exchange(cluster, 2, 1).ended_because or exchange(cluster, 2, 1).compared == 0
+    assert "FENCED" in run_exchange(cluster, 1, 2).ended_because
+    assert "fenced" in run_exchange(cluster, 2, 1).ended_because or run_exchange(cluster, 2, 1).compared == 0
 
 
 def test_a_tree_that_is_being_rebuilt_is_not_compared_on_either_side() -> None:
@@ -263,7 +263,7 @@ def test_a_tree_that_is_being_rebuilt_is_not_compared_on_either_side() -> None:
         trees = cluster.nodes[1].storage.trees
         cluster.nodes[1].ports.tasks["merkle-trees"].stop()  # No scan runs, so the tree stays unchanged.
         trees.rebuild(2)
-        figures = exchange(cluster, node, peer)
+        figures = run_exchange(cluster, node, peer)
         assert (figures.unhashed, figures.compared, figures.complete) == (1, 3, False)
 
 
@@ -283,13 +283,13 @@ def test_buckets_with_another_replica_count_are_compared_on_their_own_replicas()
     for node in cluster.nodes:
         for peer in cluster.nodes:
             if node < peer:
-                figures = exchange(cluster, node, peer)
+                figures = run_exchange(cluster, node, peer)
                 assert figures.complete, figures.ended_because
     for index, key in enumerate(names(200)):
         bucket = (b"b", b"two")[index % 2]
         place = stored_key(cluster, key, bucket)
         replicas = shared.view.bucket(bucket).placements[place[0] << 8 | place[1]].read_replicas
-        assert [number for number in cluster.nodes if place in held(cluster, number)] == sorted(replicas)
+        assert [number for number in cluster.nodes if place in stored_bodies(cluster, number)] == sorted(replicas)
 
 
 def test_a_bucket_where_the_last_write_wins_ends_with_one_value_everywhere() -> None:
@@ -299,9 +299,9 @@ def test_a_bucket_where_the_last_write_wins_ends_with_one_value_everywhere() -> 
     for key in names(40):
         plant(cluster, 1, key, record_of(b"early", member=1, counter=1))
         plant(cluster, 2, key, record_of(b"late", member=2, counter=2))
-    assert exchange(cluster, 1, 2).complete
-    assert held(cluster, 1) == held(cluster, 2)
-    for body in held(cluster, 1).values():
+    assert run_exchange(cluster, 1, 2).complete
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
+    for body in stored_bodies(cluster, 1).values():
         record = decode_record(body)
         assert [sibling.value for sibling in record.siblings] == [b"late"]
         assert len(record.clock) == 2
@@ -313,11 +313,11 @@ def test_a_repair_of_one_bucket_repairs_only_that_bucket() -> None:
         for index, key in enumerate(names(60)):
             plant(cluster, 1 + index % 2, key, record_of(b"v"), bucket)
     cluster.world.run(10)
-    figures = exchange(cluster, 1, 2, b"carts")
+    figures = run_exchange(cluster, 1, 2, b"carts")
     assert (figures.complete, figures.received, figures.sent) == (True, 30, 30)
 
     def of(number: int, bucket: bytes) -> list[bytes]:
-        return [key for key in held(cluster, number) if key[3:].startswith(bucket) and key[2] == len(bucket)]
+        return [key for key in stored_bodies(cluster, number) if key[3:].startswith(bucket) and key[2] == len(bucket)]
 
     for number in (1, 2):
         assert [len(of(number, bucket)) for bucket in (b"carts", b"cart", b"cartt", b"cas\xff", b"z")] == [
@@ -334,8 +334,8 @@ def test_an_exchange_keeps_siblings_from_two_epochs_of_the_same_member() -> None
     second = record_of(b"second life", member=1)
     actor = next(iter(second.clock)) + 1
     plant(cluster, 2, b"k", Record({actor: 1}, [Sibling(actor, 1, 5 << 16, b"second life")]))
-    assert exchange(cluster, 1, 2).complete
-    (body,) = held(cluster, 1).values()
+    assert run_exchange(cluster, 1, 2).complete
+    (body,) = stored_bodies(cluster, 1).values()
     assert sorted(sibling.value for sibling in decode_record(body).siblings) == [b"first life", b"second life"]
-    assert held(cluster, 1) == held(cluster, 2)
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
     assert all(space != Space.HINTS for space, _ in cluster.engines[1].data)

@@ -33,15 +33,15 @@ from quorate.dynamo.versions.record import encode_record
 from quorate.net.messages import PeerMessage, Status
 from quorate.storage.envelope import unpack
 from tests.unit.exchange_cluster import (
-    damage,
+    damage_record,
     diverged_replicas,
-    exchange,
-    held,
     names,
     plant,
     record_of,
-    sent,
+    run_exchange,
+    sent_messages,
     start_exchange,
+    stored_bodies,
     stored_key,
 )
 from tests.unit.small_cluster import SmallCluster
@@ -54,7 +54,7 @@ def keys_reply(cluster: SmallCluster, number: int, question: LeafKeys) -> LeafKe
     cluster.sent.clear()
     cluster.nodes[number].on_message(3 - number, question, 0.0)
     cluster.world.run(200)
-    (reply,) = sent(cluster, LeafKeysReply)
+    (reply,) = sent_messages(cluster, LeafKeysReply)
     assert isinstance(reply, LeafKeysReply)
     return reply
 
@@ -130,14 +130,14 @@ def test_a_repair_answer_has_only_keys_with_the_requested_replica_count() -> Non
 def test_damage_that_a_scan_finds_is_reported_and_requested_from_the_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"v"))
-    damage(cluster, 1, b"k")
+    damage_record(cluster, 1, b"k")
     place = stored_key(cluster, b"k")
     reply = keys_reply(cluster, 1, LeafKeys(1, 1_000, 1, 2, place[1], ALL_LEAVES, b"", b"", [(place, 5)]))
     assert (reply.records, reply.wanted) == ([], [place])
     assert cluster.counter("records_damaged") > 0
 
 
-def test_a_partition_is_compared_over_several_loop_turns() -> None:
+def test_comparing_a_partition_is_spread_over_several_event_loop_iterations() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(2_000):
         plant(cluster, 1, key, record_of(b"v"))
@@ -183,7 +183,7 @@ def test_records_are_in_the_senders_log_before_they_are_sent() -> None:
 
     node.on_message = on_message  # type: ignore[method-assign]
     cluster.transmit = leaves  # type: ignore[method-assign]
-    assert exchange(cluster, 1, 2).complete
+    assert run_exchange(cluster, 1, 2).complete
     assert left == [encode_record(newer)]
 
 
@@ -196,13 +196,13 @@ def test_requests_above_the_limit_are_refused_immediately_and_the_others_answere
     background.take = lambda wanted, now_ms: 0  # type: ignore[method-assign]
     for number in range(EXCHANGE_ANSWERS_MAX + 3):
         cluster.nodes[1].on_message(2, LeafKeys(number, 1_000, 1, 2, 0, [1], b"", b"", []), 0.0)
-    assert [reply.status for reply in sent(cluster, LeafKeysReply)] == [Status.OVERLOADED] * 3
+    assert [reply.status for reply in sent_messages(cluster, LeafKeysReply)] == [Status.OVERLOADED] * 3
     background.take = admit  # type: ignore[method-assign]
     cluster.world.run(100)
-    assert [reply.status for reply in sent(cluster, LeafKeysReply)[3:]] == [Status.OK] * EXCHANGE_ANSWERS_MAX
+    assert [reply.status for reply in sent_messages(cluster, LeafKeysReply)[3:]] == [Status.OK] * EXCHANGE_ANSWERS_MAX
     cluster.nodes[1].on_message(2, LeafKeys(99, 1_000, 1, 2, 0, [1], b"", b"", []), 0.0)
     cluster.world.run(100)
-    assert sent(cluster, LeafKeysReply)[-1].status == Status.OK
+    assert sent_messages(cluster, LeafKeysReply)[-1].status == Status.OK
 
 
 @pytest.mark.extended
@@ -228,7 +228,10 @@ def test_an_exchange_is_paced_by_the_budget_for_background_work(holder: int) -> 
     while not under_way.ended:
         cluster.world.run(100)
         admitted = (cluster.world.now_ms - begin_ms) * 0.1 * EXCHANGE_RECORDS_PER_OPERATION
-        assert len(sent(cluster, Write)) <= admitted + EXCHANGE_WRITES_IN_FLIGHT_MAX % EXCHANGE_RECORDS_PER_OPERATION
+        assert (
+            len(sent_messages(cluster, Write))
+            <= admitted + EXCHANGE_WRITES_IN_FLIGHT_MAX % EXCHANGE_RECORDS_PER_OPERATION
+        )
         assert cluster.world.now_ms - begin_ms < 3_000, "and what is admitted is used"
     assert cluster.world.now_ms - begin_ms >= 300 / EXCHANGE_RECORDS_PER_OPERATION / 0.1 * 0.8
     assert under_way.ended[0].sent + under_way.ended[0].received == 300
@@ -253,7 +256,7 @@ def test_repair_bytes_in_flight_are_bounded_like_writes() -> None:
         transmit(sender, target, message)
 
     cluster.transmit = counted  # type: ignore[method-assign]
-    assert exchange(cluster, 1, 2).sent == 12
+    assert run_exchange(cluster, 1, 2).sent == 12
     assert EXCHANGE_BYTES_MAX <= most < 2 * EXCHANGE_BYTES_MAX
 
 
@@ -271,7 +274,7 @@ def with_answers(
         if index % 2:
             plant(cluster, 2, key, record_of(b"v"))
     cluster.world.run(10)
-    places = sorted(held(cluster, 1))
+    places = sorted(stored_bodies(cluster, 1))
     genuine = cluster.transmit
 
     def transmit(sender: int, target: int, message: PeerMessage) -> None:
@@ -286,32 +289,32 @@ def with_answers(
 def test_a_reply_that_does_not_match_the_request_ends_the_exchange(covered: bytes) -> None:
     keys = 10 * EXCHANGE_KEYS_MAX if covered == b"\xff" else 40
     cluster, _ = with_answers(lambda cluster, reply: msgspec.structs.replace(reply, covered=covered), keys)
-    assert exchange(cluster, 1, 2).ended_because == "the peer's reply covers keys outside the requested range"
-    assert len(sent(cluster, LeafKeys, ChosenKeys)) == 1
+    assert run_exchange(cluster, 1, 2).ended_because == "the peer's reply covers keys outside the requested range"
+    assert len(sent_messages(cluster, LeafKeys, ChosenKeys)) == 1
 
 
 def test_an_answer_with_an_unknown_status_ends_the_exchange() -> None:
     cluster, _ = with_answers(lambda cluster, reply: msgspec.structs.replace(reply, status=99))
-    assert exchange(cluster, 1, 2).ended_because == "the peer replied with the unknown status 99"
+    assert run_exchange(cluster, 1, 2).ended_because == "the peer replied with the unknown status 99"
 
 
-def test_a_record_of_another_partition_is_refused() -> None:
+def test_a_repair_exchange_refuses_a_record_of_another_partition() -> None:
     """One of the two keys belongs to another partition than the one that was compared."""
     both = [storage_key(partition, b"b", key) for partition in (0, 1) for key in (b"x", b"y", b"z")]
     placed = [next(key for key in both if key[1] == partition and is_storage_key(key, 2)) for partition in (0, 1)]
     records = [(key, encode_record(record_of(b"v"))) for key in placed]
     cluster, _ = with_answers(lambda cluster, reply: msgspec.structs.replace(reply, records=records))
-    figures = exchange(cluster, 1, 2)
+    figures = run_exchange(cluster, 1, 2)
     assert (figures.complete, figures.failed, figures.sent) == (False, 2, 20)
 
 
 def test_an_exchange_does_not_send_a_key_that_the_peer_requests_but_was_never_offered() -> None:
     cluster, places = with_answers(
-        lambda cluster, reply: msgspec.structs.replace(reply, wanted=sorted(held(cluster, 1)))
+        lambda cluster, reply: msgspec.structs.replace(reply, wanted=sorted(stored_bodies(cluster, 1)))
     )
-    exchange(cluster, 1, 2)
-    listed = [key for question in sent(cluster, LeafKeys, ChosenKeys) for key, _ in question.entries]
-    assert [message.key for message in sent(cluster, Write)] == listed
+    run_exchange(cluster, 1, 2)
+    listed = [key for question in sent_messages(cluster, LeafKeys, ChosenKeys) for key, _ in question.entries]
+    assert [message.key for message in sent_messages(cluster, Write)] == listed
     assert 0 < len(listed) < len(places)
 
 
@@ -319,12 +322,12 @@ def test_a_record_received_in_an_exchange_is_not_sent_back_to_the_peer() -> None
     cluster = SmallCluster(size=2, partitions=2)
     plant(cluster, 1, b"k", record_of(b"old"))
     plant(cluster, 2, b"k", record_of(b"new", counter=2))
-    figures = exchange(cluster, 1, 2)
+    figures = run_exchange(cluster, 1, 2)
     assert (figures.complete, figures.received, figures.sent) == (True, 1, 0)
-    assert not sent(cluster, Write)
+    assert not sent_messages(cluster, Write)
 
 
-def test_a_refused_repair_write_postpones_its_partition() -> None:
+def test_repair_of_a_partition_is_postponed_if_one_of_its_writes_is_refused() -> None:
     cluster = SmallCluster(size=2, partitions=2)
     for key in names(20):
         plant(cluster, 1, key, record_of(b"v"))
@@ -336,7 +339,7 @@ def test_a_refused_repair_write_postpones_its_partition() -> None:
         genuine(sender, target, message)
 
     cluster.transmit = refuse  # type: ignore[method-assign]
-    figures = exchange(cluster, 1, 2)
+    figures = run_exchange(cluster, 1, 2)
     assert (figures.complete, figures.failed, figures.sent) == (False, 2, 0)
 
 
@@ -347,7 +350,7 @@ def interrupted(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster
     """Interrupt an exchange half way, and return its reported reason for ending. It must send nothing afterwards."""
     cluster = diverged_replicas(seed=4, count=200)
     under_way = start_exchange(cluster, 1, 2)
-    while not sent(cluster, LeafKeysReply):
+    while not sent_messages(cluster, LeafKeysReply):
         cluster.world.run(1)
     interrupt(cluster)
     before = len([sender for sender, _, _ in cluster.sent if sender == 1])

@@ -36,7 +36,7 @@ def test_a_bucket_follows_the_defaults_for_every_unset_property() -> None:
     assert (quorum(durable, b"a"), quorum(durable, b"c")) == ((4, 3, 3), (4, 3, 1))
 
 
-def test_the_value_default_resets_a_bucket_property() -> None:
+def test_setting_a_bucket_property_to_the_word_default_resets_it() -> None:
     table = BucketTable(3).changed(b"a", {"n": "1", "ttl": "9"}).changed(DEFAULTS, {"n": "2", "r": "1"})
     assert quorum(table, b"a") == (1, 1, 1) and quorum(table, b"other") == (2, 1, 2)
     table = table.changed(b"a", {"n": "default"})

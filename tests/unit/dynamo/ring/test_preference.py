@@ -29,12 +29,12 @@ def member(number: int, host: str = "", zone: str = "z", weight: int = 1) -> Mem
     )
 
 
-def lists(owners: list[int], members: list[Member]) -> PreferenceLists:
+def preference_lists(owners: list[int], members: list[Member]) -> PreferenceLists:
     return PreferenceLists(Ring("c" * 32, 1, members, owners))
 
 
 def test_the_preference_list_goes_clockwise_and_wraps_around() -> None:
-    walked = lists([1, 2, 3, 4], [member(number) for number in (1, 2, 3, 4)])
+    walked = preference_lists([1, 2, 3, 4], [member(number) for number in (1, 2, 3, 4)])
     assert walked.of(0, 3).replicas == (1, 2, 3)
     assert walked.of(0, 3).fallbacks == (4,)
     assert walked.of(3, 3).replicas == (4, 1, 2)
@@ -42,46 +42,46 @@ def test_the_preference_list_goes_clockwise_and_wraps_around() -> None:
 
 
 def test_replica_placement_skips_a_host_that_already_has_a_replica() -> None:
-    walked = lists([1, 2, 3, 1], [member(1, "a"), member(2, "a"), member(3, "b")])
+    walked = preference_lists([1, 2, 3, 1], [member(1, "a"), member(2, "a"), member(3, "b")])
     assert walked.of(0, 2).replicas == (1, 3)
     assert walked.of(0, 2).fallbacks == (2,)
     assert walked.of(1, 2).replicas == (2, 3)
 
 
 def test_replicas_share_hosts_only_when_there_are_too_few_hosts() -> None:
-    walked = lists([1, 2, 3, 4], [member(1, "a"), member(2, "a"), member(3, "b"), member(4, "b")])
+    walked = preference_lists([1, 2, 3, 4], [member(1, "a"), member(2, "a"), member(3, "b"), member(4, "b")])
     assert walked.of(0, 3).replicas == (1, 3, 2)
     assert walked.of(0, 3).fallbacks == (4,)
 
 
 def test_replicas_span_as_many_zones_as_they_can() -> None:
     members = [member(1, zone="x"), member(2, zone="x"), member(3, zone="y"), member(4, zone="y")]
-    walked = lists([1, 2, 3, 4], members)
+    walked = preference_lists([1, 2, 3, 4], members)
     assert walked.of(0, 2).replicas == (1, 3)
     assert walked.of(0, 3).replicas == (1, 3, 2)
     assert walked.of(0, 2).fallbacks == (2, 4)
 
 
 def test_a_cluster_smaller_than_n_has_all_its_members_as_replicas() -> None:
-    walked = lists([1, 2, 1, 2], [member(1), member(2)])
+    walked = preference_lists([1, 2, 1, 2], [member(1), member(2)])
     assert walked.of(1, 3).replicas == (2, 1)
     assert walked.of(1, 3).fallbacks == ()
 
 
 def test_a_member_without_a_token_can_still_be_a_fallback() -> None:
-    walked = lists([1, 1], [member(1), member(2), member(3)])
+    walked = preference_lists([1, 1], [member(1), member(2), member(3)])
     assert walked.of(0, 2).replicas == (1, 2)
     assert walked.of(0, 2).fallbacks == (3,)
 
 
 def test_a_preference_list_is_computed_once() -> None:
-    walked = lists([1, 2], [member(1), member(2)])
+    walked = preference_lists([1, 2], [member(1), member(2)])
     assert walked.of(1, 2) is walked.of(1, 2)
     assert walked.of(1, 1) is not walked.of(1, 2)
 
 
 def test_invalid_arguments_raise_an_assertion() -> None:
-    walked = lists([1, 2], [member(1), member(2)])
+    walked = preference_lists([1, 2], [member(1), member(2)])
     for partition, n in ((2, 1), (-1, 1), (0, 0), (0, 17)):
         with pytest.raises((AssertionError, IndexError)):
             walked.of(partition, n)

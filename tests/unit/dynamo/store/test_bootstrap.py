@@ -26,7 +26,7 @@ from tests.unit.bootstrap_cluster import (
     trees_equal,
     until_filled,
 )
-from tests.unit.exchange_cluster import held, put_raw, stored_key
+from tests.unit.exchange_cluster import put_raw, stored_bodies, stored_key
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -221,7 +221,7 @@ def test_a_bootstrapping_node_forwards_puts_to_a_complete_replica() -> None:
         assert isinstance(cluster.put(3, key, b"new"), PutResult)
         assert not filled(cluster, 3)
         assert cluster.values(1, key, r=2) == [b"new"], "no sibling"
-    actors = [actor for record in held(cluster, 1).values() for actor in decode_record(record).clock]
+    actors = [actor for record in stored_bodies(cluster, 1).values() for actor in decode_record(record).clock]
     assert all(actor >> 48 != 3 for actor in actors), "it has coordinated none of them"
 
 
@@ -291,7 +291,7 @@ def test_a_bootstrapping_node_receives_hints() -> None:
     assert cluster.values(write_replicas[1], b"k", r=3) == [b"v"]
 
 
-def test_a_wiped_node_reuses_no_dot_of_its_former_incarnation() -> None:
+def test_a_wiped_node_reuses_no_version_number_from_before_the_wipe() -> None:
     cluster = cluster_with_data()
     wiped = cluster.preference_list(KEYS[0])[0][0]
     for key in KEYS:
@@ -299,7 +299,7 @@ def test_a_wiped_node_reuses_no_dot_of_its_former_incarnation() -> None:
         assert isinstance(read, GetResult)
         cluster.put(wiped, key, b"second", context=read.context)
     cluster.world.run(2_000)  # A store's epochs start at the second of its creation.
-    before = {actor for body in held(cluster, 1).values() for actor in decode_record(body).clock}
+    before = {actor for body in stored_bodies(cluster, 1).values() for actor in decode_record(body).clock}
     assert any(actor >> 48 == wiped for actor in before)
     restart_with_empty_disk(cluster, wiped)
     for other in cluster.nodes:
@@ -318,7 +318,7 @@ def test_a_wiped_node_reuses_no_dot_of_its_former_incarnation() -> None:
         assert isinstance(cluster.put(wiped, key, b"third", context=read.context), PutResult)
     minted = {
         sibling.actor
-        for body in held(cluster, wiped).values()
+        for body in stored_bodies(cluster, wiped).values()
         for sibling in decode_record(body).siblings
         if sibling.actor >> 48 == wiped
     }
@@ -400,7 +400,7 @@ def test_a_local_read_failure_blocks_the_bootstrap_of_its_partition(monkeypatch:
         cluster.world.run(10_000)
         assert list(cluster.nodes[3].bootstrap.partitions) == [failing[0] << 8 | failing[1]]
     until_filled(cluster, 3)
-    assert held(cluster, 3) == held(cluster, 1)
+    assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1)
 
 
 def test_repairing_one_bucket_on_demand_does_not_complete_a_bootstrap() -> None:

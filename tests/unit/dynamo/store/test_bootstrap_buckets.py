@@ -17,7 +17,7 @@ from tests.unit.bootstrap_cluster import (
     trees_equal,
     until_filled,
 )
-from tests.unit.exchange_cluster import exchange, plant, record_of
+from tests.unit.exchange_cluster import plant, record_of, run_exchange
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -107,5 +107,5 @@ def test_a_bootstrap_finds_differences_by_comparing_trees() -> None:
     until_filled(cluster, 3)
     while cluster.nodes[1].anti_entropy.is_exchanging:
         cluster.world.run(10)
-    exchange(cluster, 1, 2)
+    run_exchange(cluster, 1, 2)
     assert cluster.values(3, b"k", r=3) == [b"v"]

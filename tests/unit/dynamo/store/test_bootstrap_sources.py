@@ -50,7 +50,7 @@ def test_a_node_that_waits_for_a_peer_pauses_between_exchanges() -> None:
     assert cluster.counter("exchanges") - before < 30, "one in each interval, of two nodes"
 
 
-def test_a_bootstrap_needs_fewer_peers_with_a_larger_w() -> None:
+def test_a_bootstrap_needs_fewer_peers_if_the_write_quorum_is_larger() -> None:
     """A write that all three replicas have acknowledged is on each of them."""
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=1, w=3), anti_entropy=True)
     for key in KEYS:
@@ -206,7 +206,7 @@ def test_a_store_that_may_have_lost_writes_stays_suspect_after_another_restart()
     until_filled(cluster, 1)
 
 
-def test_a_store_is_never_suspect_if_every_write_is_synced() -> None:
+def test_a_store_that_syncs_every_write_is_never_suspected_of_having_lost_writes() -> None:
     cluster = after_a_power_cut("fsync")
     cluster.join(1)
     assert filled(cluster, 1)

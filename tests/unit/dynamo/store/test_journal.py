@@ -15,7 +15,16 @@ from quorate.dynamo.repair.messages import ChosenKeys, LeafKeys, RecentKeys
 from quorate.dynamo.store.journal import PREFIX, ROWS
 from quorate.dynamo.versions.record import encode_record
 from quorate.storage.documents import sealed
-from tests.unit.exchange_cluster import exchange, held, names, plant, put_raw, record_of, sent, stored_key
+from tests.unit.exchange_cluster import (
+    names,
+    plant,
+    put_raw,
+    record_of,
+    run_exchange,
+    sent_messages,
+    stored_bodies,
+    stored_key,
+)
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.tree_model import digests_in, mismatched_trees
 
@@ -94,7 +103,7 @@ def test_hash_trees_match_the_records_after_a_crash_at_any_step_of_a_checkpoint(
             assert is_exact(cluster)
 
 
-def test_the_journal_stays_bounded():
+def test_the_size_of_the_hash_tree_journal_stays_bounded():
     cluster = filled(4_000, size=1)
     assert len(rows(cluster, ROWS)) < 10
     assert len(rows(cluster, PREFIX)) < 10 + PARTITIONS * (JOURNAL_SEGMENTS_MAX + 1)
@@ -166,8 +175,8 @@ def test_repair_reads_only_a_few_records_per_missed_write_at_any_store_size(keys
     cluster.join(1)
     cluster.world.run(100)
     reads = [count_reads(engine) for engine in cluster.engines.values()]
-    figures = exchange(cluster, 1, 2)
-    assert figures.complete and held(cluster, 1) == held(cluster, 2)
+    figures = run_exchange(cluster, 1, 2)
+    assert figures.complete and stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
     assert all(one[Space.DATA] < 40 * 4 for one in reads)
 
 
@@ -178,9 +187,9 @@ def test_repair_of_recent_writes_never_waits_for_a_slow_disk():
     write(cluster, [1, 2], names(300, b"later"))
     for engine in cluster.engines.values():
         engine.reads.set_latency(5)
-    assert exchange(cluster, 1, 2).complete
+    assert run_exchange(cluster, 1, 2).complete
     assert [engine.reads.waited_ms for engine in cluster.engines.values()] == [0, 0]
-    assert held(cluster, 1) == held(cluster, 2)
+    assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
 
 
 def test_a_difference_that_is_older_than_the_journal_is_found_by_a_scan():
@@ -188,12 +197,12 @@ def test_a_difference_that_is_older_than_the_journal_is_found_by_a_scan():
     write(cluster, [2], [b"old"])
     write(cluster, [1, 2], names(3_000, b"later"))
     write(cluster, [2], names(5, b"new"))
-    assert exchange(cluster, 1, 2).complete and held(cluster, 1) == held(cluster, 2)
-    assert sent(cluster, LeafKeys)
+    assert run_exchange(cluster, 1, 2).complete and stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
+    assert sent_messages(cluster, LeafKeys)
 
 
 def test_repair_sends_no_new_message_types_before_the_feature_level_is_raised():
     cluster = filled(50, level=10)
     write(cluster, [2], [b"missed"])
-    assert exchange(cluster, 1, 2).received == 1
-    assert not sent(cluster, RecentKeys, ChosenKeys)
+    assert run_exchange(cluster, 1, 2).received == 1
+    assert not sent_messages(cluster, RecentKeys, ChosenKeys)

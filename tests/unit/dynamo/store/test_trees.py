@@ -94,7 +94,7 @@ class TreeFixture:
         data = self.cluster.engines[1].data
         return sorted(key for space, key in data if space == Space.META and key.startswith(b"tree:"))
 
-    def exact(self) -> bool:
+    def are_trees_exact(self) -> bool:
         """Return whether all trees are ready, and match the intact records on the disk."""
         self.settle()
         return mismatched_trees(self.node, digests_in(self.cluster.engines[1])) == []
@@ -102,6 +102,7 @@ class TreeFixture:
 
 @pytest.fixture
 def bench(monkeypatch: pytest.MonkeyPatch) -> Iterator[TreeFixture]:
+    """A node with records in partition 1, whose tree scan reads one record in each step."""
     monkeypatch.setattr(trees_module, "SCAN_RECORDS_PER_OPERATION", 1)
     monkeypatch.setattr(trees_module, "TOKENS_PER_STEP_MAX", 1)
     made = TreeFixture()
@@ -114,7 +115,7 @@ def test_the_number_of_tree_leaves_has_a_lower_and_an_upper_bound() -> None:
     assert all((1 << power) * leaves_per_partition(1 << power) <= LEAVES_TOTAL for power in range(15))
 
 
-def test_a_forest_keeps_its_hash_trees_separate_and_returns_copies() -> None:
+def test_a_set_of_hash_trees_keeps_them_separate_and_returns_copies() -> None:
     forest = Forest(3, 16)
     forest.update(b"\x00\x01key", 6)
     before = forest.tree(1)
@@ -133,7 +134,7 @@ def test_a_write_updates_the_hash_tree_in_the_same_loop_turn(bench: TreeFixture)
     before = bench.trees.root(1, 1)
     bench.write(KEYS[0], b"second")
     assert bench.trees.root(1, 1) != before
-    assert bench.exact()
+    assert bench.are_trees_exact()
 
 
 def test_the_hash_trees_of_a_new_store_are_ready_immediately() -> None:
@@ -153,7 +154,7 @@ def test_trees_are_ready_immediately_after_a_restart(bench: TreeFixture, clean: 
         bench.write(KEYS[1], value + b", queued when the node stops")
         bench.restart(clean)
         assert bench.trees.ready(1, 1)
-        assert bench.exact()
+        assert bench.are_trees_exact()
 
 
 def test_the_hash_tree_is_exact_after_a_crash_that_follows_overwriting_a_damaged_record(bench: TreeFixture) -> None:
@@ -163,12 +164,12 @@ def test_the_hash_tree_is_exact_after_a_crash_that_follows_overwriting_a_damaged
     bench.node.storage.commits.flush()
     bench.restart(clean=False)
     assert bench.trees.ready(0, 1)
-    assert bench.exact()
+    assert bench.are_trees_exact()
 
 
 @pytest.mark.parametrize("index", [0, 1])
 @pytest.mark.parametrize("spoil", ["missing", "flipped", "cut", "moved"])
-def test_a_damaged_saved_tree_costs_only_one_scan(bench: TreeFixture, index: int, spoil: str) -> None:
+def test_a_damaged_saved_hash_tree_is_rebuilt_with_a_single_scan(bench: TreeFixture, index: int, spoil: str) -> None:
     bench.node.stop()
     data, key = bench.cluster.engines[1].data, bench.documents()[index]
     value = data.pop((Space.META, key))
@@ -180,7 +181,7 @@ def test_a_damaged_saved_tree_costs_only_one_scan(bench: TreeFixture, index: int
         data[Space.META, key[:-1] + bytes([key[-1] ^ 2])] = value
     bench.cluster.boot(1)
     assert not bench.trees.ready(1, 1)
-    assert bench.exact()
+    assert bench.are_trees_exact()
 
 
 @pytest.mark.sources
@@ -189,7 +190,7 @@ def test_an_unfinished_hash_tree_is_not_saved(bench: TreeFixture) -> None:
     bench.restart()
     assert not bench.trees.ready(1, 1)
     assert bench.trees.ready(0, 1)
-    assert bench.exact()
+    assert bench.are_trees_exact()
 
 
 def test_damage_that_was_known_at_shutdown_is_checked_again_after_a_restart(bench: TreeFixture) -> None:
@@ -201,7 +202,7 @@ def test_damage_that_was_known_at_shutdown_is_checked_again_after_a_restart(benc
     bench.cluster.boot(1)
     assert bench.read(KEYS[2])
     bench.write(KEYS[2], b"second")
-    assert bench.exact()
+    assert bench.are_trees_exact()
 
 
 def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: TreeFixture) -> None:
@@ -224,17 +225,17 @@ def test_a_write_during_a_tree_scan_is_hashed_into_the_tree_once(bench: TreeFixt
         bench.write(KEYS[written], b"second")
         if turns:
             bench.node.storage.commits.flush()
-        assert bench.exact()
+        assert bench.are_trees_exact()
 
 
 def test_a_scan_step_sees_writes_queued_in_its_own_loop_turn(bench: TreeFixture) -> None:
     for key in (KEYS[0], KEYS[5], b"\x00\x01\x01b00", b"\x00\x01\x01cx"):
         bench.trees.rebuild(1)
         bench.write(key, b"queued, and not flushed when the first step runs")
-        assert bench.exact()
+        assert bench.are_trees_exact()
 
 
-def test_a_removal_updates_the_tree(bench: TreeFixture) -> None:
+def test_removing_a_record_updates_the_hash_tree(bench: TreeFixture) -> None:
     records, commits = bench.node.storage.records, bench.node.storage.commits
     digest = records.previous(KEYS[1])[2]
     done: list[tuple[Any, bool]] = []
@@ -243,7 +244,7 @@ def test_a_removal_updates_the_tree(bench: TreeFixture) -> None:
     assert commits.get(KEYS[1]) is None and not bench.read(KEYS[1])
     assert not records.remove(KEYS[1], digest, ignore, None), "it is gone already"
     assert done == []
-    assert bench.exact()
+    assert bench.are_trees_exact()
     assert done == [("removed", True)]
     assert (Space.DATA, KEYS[1]) not in bench.cluster.engines[1].data
 
@@ -254,7 +255,7 @@ def test_a_removal_during_a_tree_scan_leaves_the_tree_exact(bench: TreeFixture) 
     for place in (0, 2, 4):
         bench.walk_past(3) if place < 4 else bench.trees.rebuild(1)
         assert records.remove(KEYS[place], records.previous(KEYS[place])[2], ignore, None)
-        assert bench.exact()
+        assert bench.are_trees_exact()
         bench.fill()
 
 
@@ -267,15 +268,17 @@ def test_a_tree_scan_waits_while_the_disk_is_failing(bench: TreeFixture) -> None
     bench.node.read_only_mode.remove_cause(Cause.DISK_FAILED)
     assert bench.trees.ready(0, 1) and not bench.trees.ready(1, 1)
     bench.run(2_000)
-    assert bench.exact()
+    assert bench.are_trees_exact()
 
 
 @pytest.mark.sources
-def test_a_scan_step_is_bounded_in_bytes(bench: TreeFixture, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_each_step_of_a_hash_tree_scan_reads_a_limited_number_of_bytes(
+    bench: TreeFixture, monkeypatch: pytest.MonkeyPatch
+) -> None:
     monkeypatch.setattr(trees_module, "SCAN_RECORDS_PER_OPERATION", 1_000)
     monkeypatch.setattr(trees_module, "STEP_BYTES_MAX", 60)
     bench.walk_past(2)
-    assert bench.exact()
+    assert bench.are_trees_exact()
 
 
 # Damage.
@@ -289,7 +292,7 @@ def test_a_damaged_record_counts_as_absent_at_any_stage_of_a_tree_scan(bench: Tr
     bench.damage(KEYS[2])
     assert not bench.read(KEYS[2])
     assert not bench.trees.ready(1, 1)
-    assert bench.exact()
+    assert bench.are_trees_exact()
     assert bench.trees.report()["damaged_records"] == 1
     assert not bench.read(KEYS[2])
     assert bench.trees.ready(1, 1), "found once, it is known"
@@ -304,13 +307,13 @@ def test_a_record_that_repair_writes_over_a_damaged_one_is_included_in_the_tree(
         assert not bench.read(KEYS[2])
         bench.settle()
     bench.node.storage.records.merge(KEYS[2], body(b"from a peer"), False, False, ignore, None)
-    assert bench.exact()
+    assert bench.are_trees_exact()
     assert bench.read(KEYS[2])
     assert bench.trees.report()["damaged_records"] == 0
     bench.damage(KEYS[2])
     assert not bench.read(KEYS[2])
     assert not bench.trees.ready(1, 1), "damaged anew"
-    assert bench.exact()
+    assert bench.are_trees_exact()
 
 
 def test_a_damaged_record_that_becomes_readable_is_included_in_the_tree_again(bench: TreeFixture) -> None:
@@ -319,7 +322,7 @@ def test_a_damaged_record_that_becomes_readable_is_included_in_the_tree_again(be
     bench.settle()
     mend()
     assert bench.read(KEYS[2])
-    assert bench.exact()
+    assert bench.are_trees_exact()
     assert bench.trees.report()["damaged_records"] == 0
 
 
@@ -336,7 +339,7 @@ def test_a_tree_scan_evicts_a_damaged_record_from_the_cache(
     cached.settle()
     assert not cached.read(KEYS[2])
     cached.write(KEYS[2], b"second")
-    assert cached.exact()
+    assert cached.are_trees_exact()
 
 
 @pytest.mark.sources
@@ -347,11 +350,11 @@ def test_hash_trees_stay_exact_if_more_keys_are_damaged_than_can_be_tracked(
     for key in KEYS[:5]:
         bench.damage(key)
         assert not bench.read(key)
-    assert bench.exact()
+    assert bench.are_trees_exact()
     assert bench.trees.report()["damaged_records"] == 2
     for key in KEYS[:5]:
         bench.write(key, b"from a peer")
-    assert bench.exact()
+    assert bench.are_trees_exact()
     assert bench.trees.report()["damaged_records"] <= 2
 
 
@@ -396,4 +399,4 @@ def test_hash_trees_stay_ready_after_changing_w_or_the_n_of_an_empty_bucket(benc
 @pytest.mark.sources
 def test_the_tests_catch_a_hash_tree_that_misses_a_removal(bench: TreeFixture) -> None:
     with caught("trees-do-not-hear-of-removals"):
-        test_a_removal_updates_the_tree(bench)
+        test_removing_a_record_updates_the_hash_tree(bench)

@@ -88,7 +88,7 @@ def test_the_epochs_of_two_stores_created_in_one_second_differ_only_in_the_rando
     assert max(births) < first_epoch(NOW_MS + 1_000, 0)
 
 
-def test_the_epoch_range_lasts_for_decades() -> None:
+def test_epoch_numbers_do_not_run_out_for_decades() -> None:
     in_2080_ms = 3_471_292_800_000
     assert first_epoch(in_2080_ms, 0) <= EPOCH_MASK - (1 << 32)
 

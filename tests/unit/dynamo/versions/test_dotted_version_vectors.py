@@ -28,18 +28,20 @@ class Replica:
         counter.reserve(1_000)
         epochs, clock = SimpleNamespace(floor=0, mint=counter.mint), SimpleNamespace(wall_ms=lambda: now_ms)
         self.versions = NewVersions(member, epochs, HybridLogicalClock(60_000), clock)
-        self.record, self.marker = None, 0
+        self.record, self.epoch_marker = None, 0
 
     def put(self, value, context=None, bucket_ttl_ms=0, last_write_wins=False, **more):
         request = PlainPutRequest(b"b", b"k", value, context=context, **more)
-        found = (self.record, self.marker, 0)
-        result, body, self.marker, _, _ = self.versions.coordinate(KEY, found, request, bucket_ttl_ms, last_write_wins)
+        found = (self.record, self.epoch_marker, 0)
+        result, body, self.epoch_marker, _, _ = self.versions.coordinate(
+            KEY, found, request, bucket_ttl_ms, last_write_wins
+        )
         self.record = decode_record(body)
         check(self.record)
         return result.context
 
 
-def values(record, now_ms=1_000):
+def live_values(record, now_ms=1_000):
     return [sibling.value for sibling in live_siblings(record, now_ms)]
 
 
@@ -50,11 +52,11 @@ def test_versions_evolve_as_in_figure_3_of_the_dynamo_paper():
     z.put(b"D4", context_of(x.record))
     copies = [x.record, y.record, z.record]
     (merged,) = {encode_record(sync(sync(one, two), three)) for one, two, three in permutations(copies)}
-    assert values(decode_record(merged)) == [b"D3", b"D4"]
+    assert live_values(decode_record(merged)) == [b"D3", b"D4"]
 
     x.put(b"D5", context_of(decode_record(merged)))
     assert all(sync(copy, x.record) is x.record for copy in copies)
-    assert values(x.record) == [b"D5"]
+    assert live_values(x.record) == [b"D5"]
 
 
 def test_two_writers_on_one_node_replace_only_their_own_values():
@@ -62,36 +64,36 @@ def test_two_writers_on_one_node_replace_only_their_own_values():
     first, second = node.put(b"a1", EMPTY_CONTEXT), node.put(b"b1", EMPTY_CONTEXT)
     for _ in range(3):
         first, second = node.put(b"a2", first), node.put(b"b2", second)
-    assert values(node.record) == [b"a2", b"b2"]
+    assert live_values(node.record) == [b"a2", b"b2"]
     assert len(node.record.clock) == 2
     node.put(b"blind")
-    assert values(node.record) == [b"blind"]
+    assert live_values(node.record) == [b"blind"]
 
 
-def test_a_node_that_has_lost_its_record_issues_no_dot_twice():
+def test_a_node_that_has_lost_its_record_reuses_no_version_number():
     node = Replica(1)
     node.put(b"before")
-    elsewhere, node.record, node.marker = node.record, None, 0
+    elsewhere, node.record, node.epoch_marker = node.record, None, 0
     node.put(b"after")
-    assert values(sync(elsewhere, node.record)) == [b"before", b"after"]
+    assert live_values(sync(elsewhere, node.record)) == [b"before", b"after"]
 
 
-def test_a_delete_leaves_a_concurrent_value():
+def test_a_delete_does_not_remove_a_concurrently_written_value():
     one, other = Replica(1), Replica(2)
     seen = one.put(b"old")
     other.put(b"new", seen)
     one.put(b"", seen, delete=True)
-    assert values(one.record) == []
-    assert values(sync(one.record, other.record)) == [b"new"]
+    assert live_values(one.record) == []
+    assert live_values(sync(one.record, other.record)) == [b"new"]
 
 
 def test_last_write_wins_never_prefers_a_write_over_its_causal_successor():
     fast, slow = Replica(1, now_ms=9_000), Replica(2)
     seen = fast.put(b"fast", last_write_wins=True)
     slow.put(b"concurrent", last_write_wins=True)
-    assert values(Values().merge_into(KEY, slow.record, fast.record, True)) == [b"fast"]
+    assert live_values(Values().merge_into(KEY, slow.record, fast.record, True)) == [b"fast"]
     slow.put(b"successor", seen, last_write_wins=True)
-    assert values(Values().merge_into(KEY, fast.record, slow.record, True)) == [b"successor"]
+    assert live_values(Values().merge_into(KEY, fast.record, slow.record, True)) == [b"successor"]
 
 
 @pytest.mark.parametrize(("ttl_ms", "expiry_ms"), [(-1, 1_500), (0, 0), (20, 1_020)])
@@ -99,7 +101,7 @@ def test_the_ttl_of_a_put_overrides_the_bucket_ttl(ttl_ms, expiry_ms):
     node = Replica(1)
     node.put(b"v", bucket_ttl_ms=500, ttl_ms=ttl_ms)
     assert node.record.siblings[0].expiry_ms == expiry_ms
-    assert values(node.record, 1_500) == ([] if expiry_ms else [b"v"])
+    assert live_values(node.record, 1_500) == ([] if expiry_ms else [b"v"])
 
 
 def test_a_context_of_another_key_and_too_many_siblings_are_refused():

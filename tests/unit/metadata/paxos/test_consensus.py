@@ -25,14 +25,14 @@ from quorate.metadata.paxos.protocol import NO_BALLOT, Ballot, Reason, RingValue
 from quorate.metadata.paxos.recovery import RecoveryRound
 from tests.planted_bugs import caught
 from tests.property.ring_network import SeededRng
-from tests.unit.metadata.paxos.votes import chain, decide, refusal, ring, save, vote
+from tests.unit.metadata.paxos.votes import make_voter, refusal, ring, run_proposal, save, vote
 
 # --- No reply is sent before its state is durable.
 
 
 def test_a_voter_does_not_reply_before_its_state_is_handed_to_the_disk() -> None:
     one = ring(1)
-    voter = chain(2, one)
+    voter = make_voter(2, one)
     held = voter.on_prepare(1, rc.Prepare(one.id, Ballot(1, 1)))
     with pytest.raises(AssertionError, match="not even taken"):
         held.saved()
@@ -43,7 +43,7 @@ def test_a_voter_does_not_reply_before_its_state_is_handed_to_the_disk() -> None
 
 def test_a_repeated_request_waits_for_the_same_disk_write() -> None:
     one, question = ring(1), rc.Prepare(ring(1).id, Ballot(1, 1))
-    voter = chain(2, one)
+    voter = make_voter(2, one)
     first = voter.on_prepare(1, question)
     again = voter.on_prepare(1, question)
     assert first.state_to_sync() == again.state_to_sync() is not None, "the first write is not done yet"
@@ -53,7 +53,7 @@ def test_a_repeated_request_waits_for_the_same_disk_write() -> None:
 
 def test_a_delayed_disk_write_stores_the_newest_voter_state() -> None:
     one, two = ring(1), ring(2)
-    voter = chain(2, one)
+    voter = make_voter(2, one)
     early = voter.on_prepare(1, rc.Prepare(one.id, Ballot(1, 1)))
     late = voter.on_accept(1, rc.Accept(one.id, Ballot(1, 1), two))
     newest = late.state_to_sync()
@@ -64,7 +64,7 @@ def test_a_delayed_disk_write_stores_the_newest_voter_state() -> None:
 
 def test_a_ring_counts_as_confirmed_once_it_is_durable() -> None:
     one, two = ring(1), ring(2)
-    node = chain(2, one)
+    node = make_voter(2, one)
     held = node.learn(two)
     assert node.ring == two
     assert node.confirmed == one
@@ -76,7 +76,7 @@ def test_a_ring_counts_as_confirmed_once_it_is_durable() -> None:
 
 def test_learning_a_ring_twice_waits_until_it_is_durable_and_writes_it_once() -> None:
     one, two = ring(1), ring(2)
-    node = chain(2, one)
+    node = make_voter(2, one)
     first, again = node.learn(two), node.learn(two)
     assert again.state_to_sync() is not None, "a crash would still take the ring away"
     assert save(again) is Verdict.KNOWN and node.confirmed == two
@@ -86,7 +86,7 @@ def test_learning_a_ring_twice_waits_until_it_is_durable_and_writes_it_once() ->
 
 def test_the_durable_voter_state_round_trips_through_its_encoding() -> None:
     one, two = ring(1), ring(2, (1, 2), b"\x00more")
-    voter = chain(2, one)
+    voter = make_voter(2, one)
     vote(voter, one, Ballot(3, 1), two)
     state = voter.on_accept(1, rc.Accept(one.id, Ballot(4, 1), two)).state_to_sync()
     assert state is not None
@@ -97,9 +97,9 @@ def test_the_durable_voter_state_round_trips_through_its_encoding() -> None:
 # --- Voting --------------------------------------------------------------------------------------------------------
 
 
-def test_a_promise_is_binding_and_reports_the_earlier_vote() -> None:
+def test_a_paxos_promise_is_binding_and_reports_the_voters_earlier_vote() -> None:
     one, two, other = ring(1), ring(2, body=b"a"), ring(2, body=b"b")
-    voter = chain(2, one)
+    voter = make_voter(2, one)
     vote(voter, one, Ballot(1, 1), two)
     promise = save(voter.on_prepare(3, rc.Prepare(one.id, Ballot(2, 3))))
     assert promise == rc.Promise(one.id, Ballot(2, 3), rc.Accepted(Ballot(1, 1), two))
@@ -111,17 +111,17 @@ def test_a_promise_is_binding_and_reports_the_earlier_vote() -> None:
 
 def test_a_voter_votes_only_on_the_successor_of_its_newest_ring() -> None:
     one, two, three = ring(1), ring(2), ring(3)
-    voter = chain(2, two)
+    voter = make_voter(2, two)
     told = refusal(voter.on_prepare(1, rc.Prepare(one.id, Ballot(9, 1))), Reason.OUTDATED)
     assert told.ring == two
     refusal(voter.on_prepare(1, rc.Prepare(three.id, Ballot(9, 1))), Reason.BEHIND)
     refusal(voter.on_prepare(1, rc.Prepare(ring(2, body=b"another").id, Ballot(9, 1))), Reason.FORKED)
-    refusal(chain(4, two).on_prepare(1, rc.Prepare(two.id, Ballot(9, 1))), Reason.ABSTAINS)
+    refusal(make_voter(4, two).on_prepare(1, rc.Prepare(two.id, Ballot(9, 1))), Reason.ABSTAINS)
 
 
 def test_a_lagging_voter_stores_the_newer_ring_and_its_promise_in_one_disk_write() -> None:
     one, five = ring(1), ring(5, (2, 3, 4))
-    voter = chain(2, one)
+    voter = make_voter(2, one)
     vote(voter, one, Ballot(1, 1), ring(2))
     held = voter.on_prepare(4, rc.Prepare(five.id, Ballot(1, 4), five))
     assert held.state_to_sync() == LedgerState(five, Memory.WHOLE, Ballot(1, 4))
@@ -146,16 +146,16 @@ def test_a_lagging_voter_stores_the_newer_ring_and_its_promise_in_one_disk_write
     ],
 )
 def test_invalid_proposals_change_nothing(sender: int, message: Any) -> None:
-    voter = chain(2, ring(1))
+    voter = make_voter(2, ring(1))
     with pytest.raises(PeerError):
         voter.on_prepare(sender, message) if isinstance(message, rc.Prepare) else voter.on_accept(sender, message)
     assert voter.ring == ring(1)
     assert voter.undecided_ring is None
 
 
-def test_one_attempt_cannot_propose_two_rings() -> None:
+def test_one_paxos_attempt_cannot_propose_two_different_rings() -> None:
     one = ring(1)
-    voter = chain(2, one)
+    voter = make_voter(2, one)
     vote(voter, one, Ballot(1, 1), ring(2, body=b"a"))
     with pytest.raises(PeerError, match="two different rings with the same ballot"):
         voter.on_accept(1, rc.Accept(one.id, Ballot(1, 1), ring(2, body=b"b")))
@@ -165,7 +165,7 @@ def test_one_attempt_cannot_propose_two_rings() -> None:
 
 
 def attempt(voters: tuple[int, ...] = (1, 2, 3)) -> Proposer:
-    proposer: Proposer = save(chain(1, ring(1, voters)).begin(ring(2, voters, b"mine")))
+    proposer: Proposer = save(make_voter(1, ring(1, voters)).begin(ring(2, voters, b"mine")))
     return proposer
 
 
@@ -173,9 +173,9 @@ def end_of(proposer: Proposer) -> End | None:
     return None if proposer.outcome is None else proposer.outcome.end
 
 
-def test_a_lone_voter_decides_by_itself() -> None:
-    lone = chain(1, ring(1, (1,)))
-    assert decide({1: lone}, 1, ring(2, (1, 2))) == ring(2, (1, 2))
+def test_a_single_voter_decides_a_proposal_alone() -> None:
+    lone = make_voter(1, ring(1, (1,)))
+    assert run_proposal({1: lone}, 1, ring(2, (1, 2))) == ring(2, (1, 2))
 
 
 def test_a_proposer_adopts_the_highest_vote_among_the_promises() -> None:
@@ -212,7 +212,7 @@ def test_a_proposer_ignores_duplicate_votes_and_those_of_non_voters_or_other_bal
     assert end_of(proposer) is End.DECIDED
 
 
-def test_a_proposal_is_outbid_when_too_few_voters_are_left() -> None:
+def test_a_proposal_ends_as_outbid_once_too_few_voters_can_still_accept_it() -> None:
     proposer = attempt((1, 2, 3, 4))
     base, ballot = proposer.base.id, proposer.ballot
     for _ in range(2):
@@ -221,7 +221,7 @@ def test_a_proposal_is_outbid_when_too_few_voters_are_left() -> None:
     proposer.on_reply(3, rc.Refusal(base, ballot, Reason.ABSTAINS))
     assert proposer.outcome is not None
     assert (proposer.outcome.end, proposer.outcome.highest) == (End.OUTBID, Ballot(7, 4))
-    again: Proposer = save(chain(1, proposer.base).begin(proposer.value, proposer.outcome.highest))
+    again: Proposer = save(make_voter(1, proposer.base).begin(proposer.value, proposer.outcome.highest))
     assert again.ballot == Ballot(8, 1)
 
 
@@ -274,7 +274,7 @@ def test_a_proposal_attempt_that_has_timed_out_ignores_later_replies() -> None:
 
 
 def test_a_restarted_proposer_does_not_reuse_a_ballot() -> None:
-    node = chain(1, ring(1))
+    node = make_voter(1, ring(1))
     held = node.begin(ring(2, body=b"before"))
     state = held.state_to_sync()
     assert state is not None
@@ -285,20 +285,24 @@ def test_a_restarted_proposer_does_not_reuse_a_ballot() -> None:
 
 def test_a_member_that_may_not_propose_a_ring_gets_an_error_with_advice() -> None:
     with pytest.raises(CallerError, match="Plan the change again"):
-        chain(1, ring(2)).begin(ring(2))
-    for node in (chain(1, ring(1), Memory.LOST), chain(4, ring(1)), chain(1, ring(1), Memory.ABSTAINING)):
+        make_voter(1, ring(2)).begin(ring(2))
+    for node in (
+        make_voter(1, ring(1), Memory.LOST),
+        make_voter(4, ring(1)),
+        make_voter(1, ring(1), Memory.ABSTAINING),
+    ):
         with pytest.raises(Unavailable, match="another node"):
             node.begin(ring(2))
 
 
 def test_two_concurrent_joins_both_succeed() -> None:
     one = ring(1)
-    chains = {number: chain(number, one) for number in (1, 2, 3, 4, 5)}
-    four = decide(chains, 1, ring(2, (1, 2, 3, 4)))
-    assert decide(chains, 2, ring(2, (1, 2, 3, 5))) == four, "the second attempt finishes the first one's"
+    chains = {number: make_voter(number, one) for number in (1, 2, 3, 4, 5)}
+    four = run_proposal(chains, 1, ring(2, (1, 2, 3, 4)))
+    assert run_proposal(chains, 2, ring(2, (1, 2, 3, 5))) == four, "the second attempt finishes the first one's"
     save(chains[2].learn(four))
     # The joining node is already a voter, and receives the base ring together with the question.
-    assert decide(chains, 2, ring(3, (1, 2, 3, 4, 5))).voters == (1, 2, 3, 4, 5)
+    assert run_proposal(chains, 2, ring(3, (1, 2, 3, 4, 5))).voters == (1, 2, 3, 4, 5)
 
 
 def test_proposal_retries_back_off_randomly_and_are_bounded() -> None:
@@ -316,14 +320,14 @@ def test_proposal_retries_back_off_randomly_and_are_bounded() -> None:
 
 
 def test_a_ring_of_another_cluster_is_refused_with_that_clusters_id() -> None:
-    node = chain(1, ring(1))
+    node = make_voter(1, ring(1))
     with pytest.raises(PeerError, match="ddddd"):
         node.learn(msgspec.structs.replace(ring(9), cluster_id="d" * 32))
     assert node.ring == ring(1)
 
 
 def test_rings_are_ordered_by_force_count_and_then_by_version() -> None:
-    node = chain(1, ring(3))
+    node = make_voter(1, ring(3))
     assert save(node.learn(ring(2))) is Verdict.OLDER
     assert save(node.learn(ring(3))) is Verdict.KNOWN
     assert save(node.learn(ring(8))) is Verdict.ADOPTED
@@ -334,20 +338,20 @@ def test_rings_are_ordered_by_force_count_and_then_by_version() -> None:
 
 def test_a_ring_fork_is_kept_and_reported_until_another_force() -> None:
     ours, theirs = ring(5, (1,), b"ours", forced=1), ring(5, (2,), b"theirs", forced=1)
-    node = chain(1, ours)
+    node = make_voter(1, ours)
     assert save(node.learn(theirs)) is Verdict.FORKED
     assert node.ring == ours
     assert save(node.learn(ring(6, forced=2))) is Verdict.ADOPTED
 
 
 def test_a_forced_ring_outranks_others_and_is_served_once_it_is_durable() -> None:
-    node = chain(1, ring(4))
+    node = make_voter(1, ring(4))
     forced = ring(5, (1,), forced=1)
     held = node.force(forced)
     assert node.ring_if_newer_than(ring(4).id) is None
     assert save(held) == rc.Announcement(forced)
     assert node.ring_if_newer_than(ring(99).id) == forced
-    assert decide({1: node}, 1, ring(6, (1, 7), forced=1)).position == (1, 6)
+    assert run_proposal({1: node}, 1, ring(6, (1, 7), forced=1)).position == (1, 6)
     assert save(node.learn(ring(99))) is Verdict.OLDER
     for wrong in (ring(6, forced=1), ring(5, forced=2), ring(6, (), forced=2)):
         with pytest.raises(CallerError, match="cannot be forced"):
@@ -356,7 +360,7 @@ def test_a_forced_ring_outranks_others_and_is_served_once_it_is_durable() -> Non
 
 def test_a_voter_reveals_a_forced_ring_to_a_proposer_only_once_it_is_durable() -> None:
     four, forced = ring(4), ring(5, forced=1)
-    node = chain(1, four)
+    node = make_voter(1, four)
     node.force(forced)
     held = node.on_prepare(2, rc.Prepare(four.id, Ballot(1, 2)))
     assert held.state_to_sync() == LedgerState(forced, Memory.WHOLE)
@@ -376,4 +380,4 @@ def test_the_tests_catch_a_proposer_that_ignores_votes() -> None:
 @pytest.mark.sources
 def test_the_tests_catch_a_voter_that_does_not_store_its_vote() -> None:
     with caught("a-voter-does-not-note-its-vote"):
-        test_a_promise_is_binding_and_reports_the_earlier_vote()
+        test_a_paxos_promise_is_binding_and_reports_the_voters_earlier_vote()

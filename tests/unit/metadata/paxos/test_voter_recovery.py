@@ -11,7 +11,7 @@ from quorate.metadata.paxos.proposer import End, Proposer
 from quorate.metadata.paxos.protocol import Ballot, Reason, RingValue
 from quorate.metadata.paxos.recovery import RecoveryRound
 from quorate.metadata.placement.stages import FORCED_VERSIONS
-from tests.unit.metadata.paxos.votes import chain, decide, refusal, ring, save, vote
+from tests.unit.metadata.paxos.votes import make_voter, refusal, ring, run_proposal, save, vote
 
 
 def recover_voter(wiped: RingChain, others: list[RingChain], nonce: int = 1) -> RecoveryRound:
@@ -25,11 +25,11 @@ def recover_voter(wiped: RingChain, others: list[RingChain], nonce: int = 1) -> 
 
 def test_a_wiped_voter_abstains_for_the_current_ring_version_and_votes_for_the_next() -> None:
     one, two = ring(1), ring(2)
-    wiped = chain(1, one, Memory.LOST)
+    wiped = make_voter(1, one, Memory.LOST)
     refusal(wiped.on_prepare(2, rc.Prepare(one.id, Ballot(1, 2))), Reason.ABSTAINS)
-    busy = chain(3, one)
+    busy = make_voter(3, one)
     save(busy.begin(two)).start()
-    counting = chain(2, one)
+    counting = make_voter(2, one)
     proposer: Proposer = save(counting.begin(two))
     proposer.on_reply(3, save(busy.on_prepare(2, rc.Prepare(one.id, proposer.ballot))))
     proposer.on_reply(3, rc.Promise(one.id, proposer.ballot, None))
@@ -43,7 +43,7 @@ def test_a_wiped_voter_abstains_for_the_current_ring_version_and_votes_for_the_n
 
 
 def test_a_wiped_voter_never_votes_again_without_recovery() -> None:
-    wiped = chain(1, ring(1), Memory.LOST)
+    wiped = make_voter(1, ring(1), Memory.LOST)
     save(wiped.learn(ring(2)))
     save(wiped.learn(ring(3)))
     refusal(wiped.on_prepare(2, rc.Prepare(ring(3).id, Ballot(1, 2))), Reason.ABSTAINS)
@@ -53,11 +53,11 @@ def test_a_wiped_voter_does_not_trust_a_lagging_peer() -> None:
     """The voter voted on top of ring 2, lost its disk, and first hears of ring 1. Abstaining only there would be
     unsafe."""
     one, two = ring(1), ring(2)
-    chains = {number: chain(number, one) for number in (1, 2, 3)}
-    assert decide(chains, 1, two) == two
+    chains = {number: make_voter(number, one) for number in (1, 2, 3)}
+    assert run_proposal(chains, 1, two) == two
     save(chains[1].learn(two))
     vote(chains[1], two, Ballot(1, 1), ring(3, body=b"forgotten"))
-    wiped = chain(1, one, Memory.LOST)
+    wiped = make_voter(1, one, Memory.LOST)
     lagging = recover_voter(wiped, [chains[2], chains[3]])
     assert not lagging.done, "somebody voted upon ring 1: ring 2 may be decided"
     save(chains[2].learn(two))
@@ -73,16 +73,16 @@ def test_a_wiped_voter_does_not_trust_a_lagging_peer() -> None:
 @pytest.mark.parametrize(("voters", "needed"), [(2, 1), (3, 2), (4, 2), (5, 3)])
 def test_voter_recovery_needs_enough_intact_voters_to_intersect_every_majority(voters: int, needed: int) -> None:
     one = ring(1, tuple(range(1, voters + 1)))
-    wiped = chain(1, one, Memory.LOST)
+    wiped = make_voter(1, one, Memory.LOST)
     for count in range(1, voters):
-        done = recover_voter(wiped, [chain(number, one) for number in range(2, 2 + count)]).done
+        done = recover_voter(wiped, [make_voter(number, one) for number in range(2, 2 + count)]).done
         assert done == (count >= needed)
 
 
 def founded(voters: tuple[int, ...] = (1, 2, 3)) -> dict[int, RingChain]:
     """Return the voters of a new cluster, each of which has found out that no other voter remembers anything."""
     one = ring(1, voters)
-    chains = {number: chain(number, one, Memory.LOST) for number in voters}
+    chains = {number: make_voter(number, one, Memory.LOST) for number in voters}
     for number in voters:
         recovery = recover_voter(chains[number], list(chains.values()))
         assert recovery.memory is Memory.FOUNDING
@@ -95,42 +95,47 @@ def founded(voters: tuple[int, ...] = (1, 2, 3)) -> dict[int, RingChain]:
 def test_a_new_cluster_without_any_stored_votes_starts_to_vote(voters: tuple[int, ...]) -> None:
     chains = founded(voters)
     two, three = ring(2, voters), ring(3, voters)
-    assert decide(chains, 1, two) == two
+    assert run_proposal(chains, 1, two) == two
     for node in chains.values():
         save(node.learn(two))
         assert node.memory is Memory.RECOVERED
-    assert decide(chains, voters[-1], three) == three
+    assert run_proposal(chains, voters[-1], three) == three
 
 
 def test_a_cluster_counts_as_new_only_once_all_others_report_no_stored_votes() -> None:
     one = ring(1)
-    wiped = chain(1, one, Memory.LOST)
-    lost = chain(2, one, Memory.LOST)
+    wiped = make_voter(1, one, Memory.LOST)
+    lost = make_voter(2, one, Memory.LOST)
     assert recover_voter(wiped, [lost]).memory is None
-    for other in (chain(3, one), chain(3, one, Memory.ABSTAINING), chain(3, one, Memory.RECOVERED), chain(3, ring(2))):
+    for other in (
+        make_voter(3, one),
+        make_voter(3, one, Memory.ABSTAINING),
+        make_voter(3, one, Memory.RECOVERED),
+        make_voter(3, ring(2)),
+    ):
         assert recover_voter(wiped, [lost, other]).memory is None, "two of three were wiped: a lost majority"
-    found = recover_voter(wiped, [lost, chain(3, one, Memory.FOUNDING)])
+    found = recover_voter(wiped, [lost, make_voter(3, one, Memory.FOUNDING)])
     assert (found.memory, found.answer_count) == (Memory.FOUNDING, 2)
 
 
 def test_a_wiped_voter_votes_at_once_if_the_others_are_intact_and_no_vote_is_in_progress() -> None:
     """Otherwise it would have no vote until the next ring, and one more lost disk would cost the majority."""
     one, two = ring(1), ring(2)
-    chains = {number: chain(number, one) for number in (2, 3)}
+    chains = {number: make_voter(number, one) for number in (2, 3)}
     save(chains[3].on_prepare(2, rc.Prepare(one.id, Ballot(4, 2))))
-    wiped = chain(1, one, Memory.LOST)
+    wiped = make_voter(1, one, Memory.LOST)
     assert recover_voter(wiped, [chains[2]]).memory is None
     recovery = recover_voter(wiped, list(chains.values()))
     assert (recovery.memory, recovery.promised) == (Memory.RECOVERED, Ballot(4, 2))
     save(wiped.recover(recovery))
     refusal(wiped.on_prepare(3, rc.Prepare(one.id, Ballot(3, 3))), Reason.OUTBID)
-    assert decide({1: wiped, 2: chains[2], 3: chain(3, one, Memory.LOST)}, 1, two) == two
+    assert run_proposal({1: wiped, 2: chains[2], 3: make_voter(3, one, Memory.LOST)}, 1, two) == two
 
 
 def test_an_abstaining_voter_keeps_asking_until_no_vote_is_in_progress() -> None:
     one = ring(1, (1, 2, 3, 4, 5))
-    wiped = chain(1, one, Memory.LOST)
-    others = [chain(number, one) for number in (2, 3, 4, 5)]
+    wiped = make_voter(1, one, Memory.LOST)
+    others = [make_voter(number, one) for number in (2, 3, 4, 5)]
     for count, memory in ((2, None), (3, Memory.ABSTAINING), (4, Memory.RECOVERED)):
         assert wiped.is_recovering
         recovery = recover_voter(wiped, others[:count])
@@ -139,15 +144,15 @@ def test_an_abstaining_voter_keeps_asking_until_no_vote_is_in_progress() -> None
             save(wiped.recover(recovery))
             assert wiped.memory is memory
     assert not wiped.is_recovering
-    forgetful = [chain(2, one, Memory.ABSTAINING), *others[1:]]
-    assert recover_voter(chain(1, one, Memory.LOST), forgetful).memory is Memory.RECOVERED
+    forgetful = [make_voter(2, one, Memory.ABSTAINING), *others[1:]]
+    assert recover_voter(make_voter(1, one, Memory.LOST), forgetful).memory is Memory.RECOVERED
 
 
-def test_a_non_voting_member_recovers_as_well() -> None:
+def test_a_wiped_member_runs_voter_recovery_even_if_it_is_not_a_voter() -> None:
     """A joining node that lost its disk during its plan does not vote, but still asks all voters."""
     one = ring(1)
-    wiped = chain(9, one, Memory.LOST)
-    chains = [chain(number, one) for number in (1, 2, 3)]
+    wiped = make_voter(9, one, Memory.LOST)
+    chains = [make_voter(number, one) for number in (1, 2, 3)]
     assert recover_voter(wiped, chains[:2]).memory is Memory.ABSTAINING
     assert recover_voter(wiped, chains).memory is Memory.RECOVERED
 
@@ -155,20 +160,20 @@ def test_a_non_voting_member_recovers_as_well() -> None:
 def test_members_that_were_all_restored_in_the_middle_of_a_vote_can_vote_again() -> None:
     """They must behave like a new cluster, or each would wait forever for the old votes to be settled."""
     one = ring(1)
-    chains = {number: chain(number, one) for number in (1, 2, 3)}
+    chains = {number: make_voter(number, one) for number in (1, 2, 3)}
     for number in (1, 2):
         vote(chains[number], one, Ballot(1, 1), ring(2, body=b"forgotten"))
     for each in chains.values():
         save(each.forget())
     for number in (2, 3, 1):
         save(chains[number].recover(recover_voter(chains[number], list(chains.values()))))
-    assert decide(chains, 3, ring(2)) == ring(2)
+    assert run_proposal(chains, 3, ring(2)) == ring(2)
 
 
 def test_a_wiped_voter_does_not_treat_the_cluster_as_new_if_a_peer_has_accepted_a_vote() -> None:
     chains = founded()
     vote(chains[2], ring(1), Ballot(1, 2), ring(2, body=b"accepted"))
-    wiped = chain(1, ring(1), Memory.LOST)
+    wiped = make_voter(1, ring(1), Memory.LOST)
     recovery = recover_voter(wiped, [chains[2], chains[3]])
     assert recovery.memory is None
 
@@ -184,19 +189,19 @@ def test_a_wiped_voters_late_vote_cannot_help_decide_a_second_ring() -> None:
     accepts = dict(proposer.on_reply(1, save(chains[1].on_prepare(2, prepare))))
     assert isinstance(accepts[1], rc.Accept)
     late = save(chains[1].on_accept(2, accepts[1]))
-    wiped = chain(1, one, Memory.LOST)
+    wiped = make_voter(1, one, Memory.LOST)
     assert recover_voter(wiped, [chains[2], chains[3]]).memory is None, "2 counts votes"
     proposer.on_timeout()
     recovery = recover_voter(wiped, [chains[2], chains[3]])
     assert recovery.memory is Memory.FOUNDING
     save(wiped.recover(recovery))
-    assert decide({1: wiped, 3: chains[3]} | {2: chain(2, one, Memory.LOST)}, 3, theirs) == theirs
+    assert run_proposal({1: wiped, 3: chains[3]} | {2: make_voter(2, one, Memory.LOST)}, 3, theirs) == theirs
     assert proposer.on_reply(1, late) == []
     assert proposer.outcome is not None and proposer.outcome.end is End.LATE
 
 
-def test_a_second_proposal_attempt_ends_the_first() -> None:
-    node = chain(1, ring(1))
+def test_starting_a_second_proposal_attempt_ends_the_first_one() -> None:
+    node = make_voter(1, ring(1))
     first: Proposer = save(node.begin(ring(2)))
     second: Proposer = save(node.begin(ring(2)))
     assert first.outcome is not None and first.outcome.end is End.LATE
@@ -207,7 +212,7 @@ def test_a_ballot_of_an_earlier_incarnation_is_not_used_again() -> None:
     """Messages under that ballot may still be in flight."""
     chains = founded()
     save(chains[3].on_prepare(1, rc.Prepare(ring(1).id, Ballot(7, 1))))
-    wiped = chain(1, ring(1), Memory.LOST)
+    wiped = make_voter(1, ring(1), Memory.LOST)
     recovery = recover_voter(wiped, [chains[2], chains[3]])
     impossible = rc.RecoveryAnswer(ring(1).id, 1, True, None, True, True, Ballot(rc.ROUND_MAX, 2))
     recovery.on_answer(2, impossible)
@@ -223,18 +228,18 @@ def test_a_wiped_sole_voter_may_vote_unless_a_later_ring_shows_that_it_had_peers
         node = founded((1,))[1]
         save(node.learn(ring(version, (1, 2, 3))))
         assert node.memory is memory, "it may have voted on ring 3, or 40"
-    forced = chain(1, alone, Memory.FOUNDING)
+    forced = make_voter(1, alone, Memory.FOUNDING)
     save(forced.learn(ring(2, (1,), forced=1)))
     assert forced.memory is Memory.LOST
-    wiped = chain(1, alone, Memory.LOST)
+    wiped = make_voter(1, alone, Memory.LOST)
     save(wiped.force(ring(2, (1,), forced=1)))
-    assert decide({1: wiped}, 1, ring(3, (1,), forced=1)).version == 3
+    assert run_proposal({1: wiped}, 1, ring(3, (1,), forced=1)).version == 3
 
 
 def test_recovery_ignores_answers_from_wiped_voters_non_members_and_earlier_requests() -> None:
     one = ring(1, (1, 2, 3))
-    wiped = chain(1, one, Memory.LOST)
-    forgetful = [chain(2, one, Memory.LOST), chain(3, one, Memory.ABSTAINING)]
+    wiped = make_voter(1, one, Memory.LOST)
+    forgetful = [make_voter(2, one, Memory.LOST), make_voter(3, one, Memory.ABSTAINING)]
     assert not recover_voter(wiped, forgetful).done
     recovery = RecoveryRound(1, one, nonce=2)
     for sender, nonce in ((2, 1), (3, 1), (1, 2), (4, 2), (2, 2), (2, 2)):
@@ -246,16 +251,16 @@ def test_recovery_ignores_answers_from_wiped_voters_non_members_and_earlier_requ
 
 def test_a_recovery_reply_for_an_outdated_ring_changes_nothing() -> None:
     one = ring(1)
-    wiped = chain(1, one, Memory.LOST)
-    recovery = recover_voter(wiped, [chain(2, one), chain(3, one)])
+    wiped = make_voter(1, one, Memory.LOST)
+    recovery = recover_voter(wiped, [make_voter(2, one), make_voter(3, one)])
     save(wiped.learn(ring(2)))
     save(wiped.recover(recovery))
     assert wiped.memory is Memory.LOST
 
 
-def test_a_forced_ring_needs_a_new_recovery() -> None:
+def test_a_voter_must_recover_again_after_a_ring_is_forced() -> None:
     """A forced ring may predate the loss of the disk, so the voter may have voted on top of it."""
-    wiped = chain(1, ring(1), Memory.RECOVERED)
+    wiped = make_voter(1, ring(1), Memory.RECOVERED)
     memories = []
     for following in (ring(2), ring(3, forced=1)):
         save(wiped.learn(following))
@@ -271,8 +276,8 @@ def test_a_forced_ring_invalidates_a_voter_recovery_that_some_voters_did_not_ans
     """Member 1 forces out member 6. Member 2 votes on top of that ring, is wiped, and meets three that never saw it."""
     one = ring(1, (1, 2, 3, 4, 5, 6))
     forced = forced_upon(one, (1, 2, 3, 4, 5))
-    wiped = chain(2, one, Memory.LOST)
-    recovery = recover_voter(wiped, [chain(number, one) for number in (3, 4, 5)])
+    wiped = make_voter(2, one, Memory.LOST)
+    recovery = recover_voter(wiped, [make_voter(number, one) for number in (3, 4, 5)])
     assert recovery.memory is Memory.ABSTAINING
     save(wiped.recover(recovery))
     save(wiped.learn(forced))
@@ -288,8 +293,8 @@ def test_a_recovery_that_all_voters_answered_stays_valid_through_later_rings(
     one, two = (ring(version, (1, 2, 3, 4, 5, 6)) for version in (1, 2))
     left = (1, 2, 3, 4, 5)
     for base, expected in ((one, memory), (two, Memory.RECOVERED)):
-        wiped = chain(2, one, Memory.LOST)
-        save(wiped.recover(recover_voter(wiped, [chain(number, one) for number in answering])))
+        wiped = make_voter(2, one, Memory.LOST)
+        save(wiped.recover(recover_voter(wiped, [make_voter(number, one) for number in answering])))
         save(wiped.learn(two))
         save(wiped.learn(forced_upon(base, left)))
         assert wiped.memory is expected
@@ -300,8 +305,8 @@ def test_a_recovery_that_all_voters_answered_stays_valid_through_later_rings(
 def test_a_ring_forced_from_an_older_version_invalidates_a_voters_recovery() -> None:
     three = ring(3)
     for base, memory in ((ring(2), Memory.LOST), (three, Memory.RECOVERED), (ring(9), Memory.RECOVERED)):
-        wiped = chain(1, three, Memory.LOST)
-        save(wiped.recover(recover_voter(wiped, [chain(2, three), chain(3, three)])))
+        wiped = make_voter(1, three, Memory.LOST)
+        save(wiped.recover(recover_voter(wiped, [make_voter(2, three), make_voter(3, three)])))
         save(wiped.learn(forced_upon(base, (1, 2))))
         assert wiped.memory is memory
 
@@ -316,7 +321,7 @@ def test_a_founder_keeps_its_vote_only_if_a_ring_is_forced_from_version_1_or_2()
 def test_a_wiped_voter_that_reached_all_peers_regains_its_vote_with_the_next_forced_ring() -> None:
     one, left = ring(1, (1, 2, 3, 4, 5)), (1, 2, 3)
     stuck = forced_upon(one, left)
-    nodes = {1: chain(1, stuck), 2: chain(2, stuck, Memory.LOST), 3: chain(3, stuck, Memory.LOST)}
+    nodes = {1: make_voter(1, stuck), 2: make_voter(2, stuck, Memory.LOST), 3: make_voter(3, stuck, Memory.LOST)}
     again = forced_upon(stuck, left)
     recovery = recover_voter(nodes[2], [nodes[1], nodes[3]])
     assert recovery.memory is None and recovery.has_result

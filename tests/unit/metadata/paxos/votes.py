@@ -17,7 +17,7 @@ def ring(version: int, voters: tuple[int, ...] = (1, 2, 3), body: bytes = b"", f
     return RingValue(CLUSTER, forced, version, voters, body)
 
 
-def chain(number: int, at: RingValue, memory: Memory = Memory.WHOLE) -> RingChain:
+def make_voter(number: int, at: RingValue, memory: Memory = Memory.WHOLE) -> RingChain:
     return RingChain(number, LedgerState(at, memory))
 
 
@@ -37,7 +37,7 @@ def vote(voter: RingChain, base: RingValue, ballot: Ballot, value: RingValue) ->
     assert isinstance(save(voter.on_accept(ballot.member, rc.Accept(base.id, ballot, value))), rc.Assent)
 
 
-def decide(chains: dict[int, RingChain], number: int, value: RingValue) -> RingValue:
+def run_proposal(chains: dict[int, RingChain], number: int, value: RingValue) -> RingValue:
     """Run one attempt over a perfect network, without announcing the result."""
     proposer: Proposer = save(chains[number].begin(value))
     questions = proposer.start()

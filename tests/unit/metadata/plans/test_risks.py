@@ -16,7 +16,7 @@ from tests.property.transition_model import member
 from tests.unit.bootstrap_cluster import cluster_with_data, restart_with_empty_disk
 
 
-def cluster(hosts: str, table: BucketTable) -> ClusterMetadata:
+def metadata_with_hosts(hosts: str, table: BucketTable) -> ClusterMetadata:
     """Return metadata with one member for each letter in `hosts`. The letter names the member's host."""
     members = [msgspec.structs.replace(member(number), host=host) for number, host in enumerate(hosts, start=1)]
     return ClusterMetadata(staged(create_ring("c" * 32, members, 16)), table)
@@ -29,27 +29,27 @@ def found(metadata: ClusterMetadata) -> list[tuple[str | None, str, str]]:
 
 def test_the_defaults_of_a_cluster_of_several_hosts_are_safe() -> None:
     for hosts, copies in (("ab", 2), ("abc", 3), ("abcde", 3), ("aabbcc", 3)):
-        assert found(cluster(hosts, BucketTable(copies))) == []
+        assert found(metadata_with_hosts(hosts, BucketTable(copies))) == []
 
 
 def test_each_durability_risk_is_named_with_its_remedy() -> None:
-    ((bucket, text, remedy),) = found(cluster("a", BucketTable(1)))
+    ((bucket, text, remedy),) = found(metadata_with_hosts("a", BucketTable(1)))
     assert (bucket, text) == (None, "a single copy") and "quorate start --join" in remedy
-    assert found(cluster("aaa", BucketTable()))[0][1] == "all copies are on one host"
-    assert found(cluster("aab", BucketTable()))[0][1] == "2 of 3 copies share a host, and w=2"
+    assert found(metadata_with_hosts("aaa", BucketTable()))[0][1] == "all copies are on one host"
+    assert found(metadata_with_hosts("aab", BucketTable()))[0][1] == "2 of 3 copies share a host, and w=2"
     table = BucketTable(
         buckets={b"one": BucketSettings(n=1), b"a b": BucketSettings(w=1), b"like all": BucketSettings(ttl=1)}
     )
-    assert [(bucket, remedy) for bucket, _, remedy in found(cluster("abcd", table))] == [
+    assert [(bucket, remedy) for bucket, _, remedy in found(metadata_with_hosts("abcd", table))] == [
         ("one", "Run `quorate bucket set one n=default`."),
         ("a b", "Run `quorate bucket set 'a b' w=2`."),
     ]
-    assert found(cluster("abc", BucketTable(1)))[0][2] == "Run `quorate bucket set --defaults n=default`."
+    assert found(metadata_with_hosts("abc", BucketTable(1)))[0][2] == "Run `quorate bucket set --defaults n=default`."
 
 
-def test_following_the_advice_removes_the_risk() -> None:
+def test_following_the_suggested_remedy_removes_a_durability_risk() -> None:
     for table in (BucketTable(1), BucketTable(defaults=BucketSettings(w=1))):
-        present = cluster("abc", table)
+        present = metadata_with_hosts("abc", table)
         name, _, value = found(present)[0][2].strip("`.").split()[-1].partition("=")
         changed = with_buckets(present, with_changes(present, DEFAULTS, {name: value}))
         while changed.ring.transition is not None:
@@ -58,7 +58,7 @@ def test_following_the_advice_removes_the_risk() -> None:
 
 
 def test_copies_that_are_still_being_made_do_not_count_towards_durability() -> None:
-    present = cluster("abc", BucketTable(1))
+    present = metadata_with_hosts("abc", BucketTable(1))
     begun = with_buckets(present, BucketTable(3))
     assert found(begun)[0][1] == "copies are still being made"
     assert found(advance_stage(begun)) == []
@@ -66,7 +66,7 @@ def test_copies_that_are_still_being_made_do_not_count_towards_durability() -> N
 
 def test_the_risk_report_for_many_buckets_takes_few_lines() -> None:
     table = BucketTable(buckets={b"b%d" % number: BucketSettings(w=1) for number in range(100)})
-    rows = found(cluster("abc", table))
+    rows = found(metadata_with_hosts("abc", table))
     assert len(rows) == RISKS_MAX + 1 and rows[-1][1] == f"{100 - RISKS_MAX} more buckets are at risk"
 
 
@@ -89,7 +89,7 @@ def test_an_explicitly_set_n_can_be_reset() -> None:
     """Nodes on one machine count as one host here, but separately for the default n."""
     table = BucketTable(2, defaults=BucketSettings(n=1))
     for hosts in ("aa", "ab"):
-        assert found(cluster(hosts, table)) == [
+        assert found(metadata_with_hosts(hosts, table)) == [
             (None, "n=1 keeps a single copy", "Run `quorate bucket set --defaults n=default`.")
         ]
 
@@ -106,7 +106,7 @@ def test_buckets_that_need_more_nodes_than_remain_are_reported() -> None:
         ("ab", {"most": "most n=default r=default w=default"}),
         ("abc", {}),
     ):
-        metadata = cluster(hosts, table)
+        metadata = metadata_with_hosts(hosts, table)
         refused = permanently_refused(metadata)
         assert {risk.bucket: risk.remedy.split("`")[1].partition("set ")[2] for risk in refused} == expected
         for risk in refused:

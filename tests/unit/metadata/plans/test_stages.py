@@ -29,7 +29,7 @@ def joined(ring: StagedRing, number: int) -> StagedRing:
 # Stages.
 
 
-def test_a_join_takes_three_ring_versions() -> None:
+def test_a_join_advances_the_ring_by_three_versions() -> None:
     ring = ring_of(3)
     plan = plan_join(ring, [member(4)], [DEFAULT])
     first = start(ring, plan)
@@ -61,7 +61,7 @@ def test_a_leaving_member_takes_part_until_the_plan_ends() -> None:
     assert 2 not in last.owners
 
 
-def test_a_number_is_not_reused_after_its_member_has_left() -> None:
+def test_a_member_number_is_not_reused_after_its_member_has_left() -> None:
     ring = ring_of(4)
     gone = through(start(ring, plan_leave(ring, [4], [DEFAULT])))
     heavier = through(start(gone, plan_weight(gone, [1], 2, [DEFAULT])))
@@ -141,7 +141,7 @@ def test_equal_changes_give_the_same_plan_id_and_different_ones_do_not() -> None
 
 
 def test_a_plan_is_valid_for_one_version_of_the_ring() -> None:
-    """Two joins at once: the second is planned again when the first has finished."""
+    """If two joins are planned at the same time, the second is planned again when the first has finished."""
     ring = ring_of(3)
     one, other = plan_join(ring, [member(4)], [DEFAULT]), plan_join(ring, [member(5)], [DEFAULT])
     under_way = start(ring, one)
@@ -239,7 +239,7 @@ def test_a_member_with_twice_the_weight_stores_twice_as_much(count: int) -> None
 # What the next stage waits for.
 
 
-def test_a_plan_reports_what_it_waits_for() -> None:
+def test_a_membership_plan_reports_what_it_is_waiting_for() -> None:
     first, second = ring_chain((1, 2, 3), (4, 1, 2))[1:3]
     names = {number: f"n{number}" for number in range(1, 5)}
     placements = JointPlacements(first)
@@ -311,7 +311,7 @@ def test_a_new_replica_is_complete_when_it_has_every_surviving_write(n: int) -> 
 
 
 def play(model: Model, state: State, *steps: tuple[str, int, int]) -> State:
-    """Every step must be possible, and no read may miss the writes after any of them."""
+    """Run steps in the model. Every step must be possible, and no read may miss the writes after any of them."""
     for action in steps:
         reached = model.step(state, action)
         assert reached is not None, f"{action} cannot happen"
@@ -325,8 +325,8 @@ TO_READ_NEW = [DECIDE, *[("adopt", node, 1) for node in (1, 2, 3, 4)], ("compare
 
 
 def test_a_late_write_reaches_a_quorum_of_the_new_replicas_or_is_not_acknowledged() -> None:
-    """scylladb#5252: a write sent under the old ring arrives during the switch, and counts on a replica that is not
-    read."""
+    """A write that was sent under the old ring arrives during the switch, and counts on a replica that reads no longer
+    use. Compare scylladb#5252."""
     model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT)
     state = play(model, model.start((0, 0)), ("deliver", 0, 3), ("deliver", 0, 2), *TO_READ_NEW)
     _, accepted, held = state.writes[0]
@@ -411,7 +411,7 @@ def test_no_two_replicas_share_a_host_at_any_plan_stage() -> None:
 
 
 def test_a_join_keeps_n_read_replicas_and_adds_the_new_node_only_once_it_has_the_data() -> None:
-    """riak_core#228: the preference list was empty just after a join."""
+    """The preference list must not be empty just after a join, as it was in riak_core#228."""
     ring = ring_of(3)
     reading_old = start(ring, plan_join(ring, [member(4)], [DEFAULT]))
     for stage in (ring, reading_old, next_stage(reading_old), through(reading_old)):

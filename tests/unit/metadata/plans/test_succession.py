@@ -27,7 +27,7 @@ from tests.property.transition_model import member
 ONE = BucketSettings(n=1)
 
 
-def cluster(size: int, table: BucketTable | None = None) -> ClusterMetadata:
+def make_metadata(size: int, table: BucketTable | None = None) -> ClusterMetadata:
     ring = staged(create_ring("c" * 32, [member(number) for number in range(1, size + 1)], 16))
     return ClusterMetadata(ring, table or BucketTable(min(3, size)))
 
@@ -46,7 +46,7 @@ def through(present: ClusterMetadata) -> ClusterMetadata:
 
 
 def test_a_cluster_that_grows_from_one_node_raises_its_replica_count(monkeypatch: pytest.MonkeyPatch) -> None:
-    present = cluster(1, BucketTable(1, buckets={b"lasting": BucketSettings(ttl=9), b"one": ONE}))
+    present = make_metadata(1, BucketTable(1, buckets={b"lasting": BucketSettings(ttl=9), b"one": ONE}))
     seen = []
     for number in range(2, 6):
         following = joined(present, member(number))
@@ -66,7 +66,7 @@ def test_the_workers_of_one_machine_count_as_one_host() -> None:
 
 
 def test_the_replica_count_never_drops_automatically() -> None:
-    present = cluster(4)
+    present = make_metadata(4)
     left = started(present, *plan_with_copies(present, lambda used: plan_leave(present.ring, [4], used)))
     assert through(left).buckets == present.buckets
     three = through(left)
@@ -77,7 +77,7 @@ def test_the_replica_count_never_drops_automatically() -> None:
 
 
 def test_changing_n_r_or_w_needs_a_plan_while_other_properties_apply_immediately() -> None:
-    present = cluster(3)
+    present = make_metadata(3)
     lasting = with_buckets(present, present.buckets.changed(b"a", {"ttl": "9", "conflicts": "lww"}))
     assert lasting.ring.transition is None and lasting.ring.version == 2
     for changes in ({"n": "1"}, {"r": "1"}, {"w": "3"}):
@@ -92,7 +92,7 @@ def test_changing_n_r_or_w_needs_a_plan_while_other_properties_apply_immediately
 
 
 def test_a_property_set_during_a_plan_survives_its_abort() -> None:
-    begun = with_buckets(cluster(3), BucketTable(buckets={b"a": ONE}))
+    begun = with_buckets(make_metadata(3), BucketTable(buckets={b"a": ONE}))
     lasting = with_buckets(begun, begun.buckets.changed(b"a", {"ttl": "9"}))
     check_succession(begun, lasting)
     assert lasting.buckets.buckets == {b"a": BucketSettings(n=1, ttl=9)}
@@ -104,7 +104,7 @@ def test_a_property_set_during_a_plan_survives_its_abort() -> None:
 
 
 def test_quorums_change_only_through_a_plan() -> None:
-    steady, table = cluster(3), BucketTable(buckets={b"a": ONE})
+    steady, table = make_metadata(3), BucketTable(buckets={b"a": ONE})
     begun = with_buckets(steady, table)
     reading_new = advance_stage(begun)
     for before, after in (

@@ -43,7 +43,7 @@ def ring_after(base: RingValue, bucket: bytes) -> RingValue:
     return encode_successor(base, replace(metadata, ring=ring, buckets=table((bucket, {"ttl": "5"}))), base.forced)
 
 
-def test_a_ring_lists_its_ancestors() -> None:
+def test_a_ring_lists_the_earlier_rings_that_it_descends_from() -> None:
     first = founding(SmallCluster().ring, None)
     second = ring_after(first, b"a")
     third, other = ring_after(second, b"b"), ring_after(first, b"c")
@@ -59,7 +59,7 @@ def test_a_ring_lists_its_ancestors() -> None:
     assert not left_out(replace(third, forced=1), other), "who forces a ring gives up what others have decided"
 
 
-def test_the_list_of_ancestors_is_bounded() -> None:
+def test_the_length_of_a_rings_ancestor_list_is_limited() -> None:
     ring = founding(SmallCluster().ring, None)
     rings = [ring := ring_after(ring, b"a") for _ in range(PAST_MAX + 2)]
     assert of_value(ring).past == [older.id.digest for older in rings[-PAST_MAX - 1 : -1]]

@@ -19,7 +19,7 @@ from quorate.values.registers.registers import decode_register, merge_encoded
 from quorate.values.requests import PutRequest
 from tests.unit.conversion_cluster import cluster_with_stalled_plan
 from tests.unit.exchange_cluster import stored_key
-from tests.unit.register_cluster import proposals_to, put, register_cluster, value
+from tests.unit.register_cluster import proposals_to, put, read_values, register_cluster
 from tests.unit.small_cluster import SmallCluster, messages_of
 
 
@@ -48,7 +48,7 @@ def test_writes_made_while_a_bucket_was_temporarily_always_writable_are_not_lost
     cluster.heal(introduced=True)
     configure(cluster, second, conflicts="none")
     cluster.kill(first)
-    assert value(cluster, third) == ([] if delete else [b"2"])
+    assert read_values(cluster, third) == ([] if delete else [b"2"])
 
 
 def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_none() -> None:
@@ -94,11 +94,11 @@ def test_a_write_delayed_past_a_conversion_to_conflicts_none_is_not_acknowledged
     cluster.muted = set()
     cluster.release_held()
     cluster.world.run(3_000)
-    assert value(cluster, second) == [b"new"]
+    assert read_values(cluster, second) == [b"new"]
     assert [answer.kind for answer in answers] == ["unknown" if "value" in change else "unavailable"]
 
 
-def test_a_second_round_that_arrives_after_a_conversion_writes_nothing() -> None:
+def test_the_second_round_of_a_put_writes_nothing_if_it_arrives_after_a_bucket_conversion() -> None:
     cluster = SmallCluster(3)
     first = cluster.preference_list(b"k")[0][0]
     configure(cluster, first, conflicts="none")
@@ -111,7 +111,7 @@ def test_a_second_round_that_arrives_after_a_conversion_writes_nothing() -> None
             coordinator, stored_key(cluster, b"k"), (body, seen, None), 2, 1_000, False, reply
         )
     )
-    assert value(cluster, first) == [b"1"]
+    assert read_values(cluster, first) == [b"1"]
     assert result.kind == "unknown"
 
 

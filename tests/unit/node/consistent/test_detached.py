@@ -15,7 +15,7 @@ from quorate.node.admin.peers.known_incarnations import INCARNATIONS_KEY
 from quorate.storage.documents import opened, sealed
 from quorate.values.requests import PutRequest
 from tests.unit.exchange_cluster import stored_key
-from tests.unit.register_cluster import put, value
+from tests.unit.register_cluster import put, read_values
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -43,7 +43,7 @@ def test_disks_copied_at_different_times_are_repaired_against_each_other_before_
     put(cluster, first, b"1")
     cluster.world.run(50)
     copies = {node: detached(cluster, node) for node in (first, third)}
-    for node in (second, third, second):  # Each needs a greater ballot.
+    for node in (second, third, second):  # Each put needs a greater ballot.
         assert put_at(cluster, node, b"2").done
     cluster.world.run(50)
     copies[second] = detached(cluster, second)
@@ -61,4 +61,4 @@ def test_disks_copied_at_different_times_are_repaired_against_each_other_before_
         cluster.world.run(1)
     assert put(cluster, first, b"3").done
     cluster.world.run(10_000)
-    assert value(cluster, third) == [b"3"]
+    assert read_values(cluster, third) == [b"3"]

@@ -29,7 +29,7 @@ class ForwardingScenario:
     def __init__(self, size: int = 3, **more: Any) -> None:
         self.cluster = SmallCluster(size, defaults=BucketProperties(conflicts="none", strict=True), **more)
         replicas, others = self.cluster.preference_list(b"k")
-        self.proposer, self.second, self.origin = replicas[0], replicas[1], (others or replicas)[-1]
+        self.proposer, self.second_replica, self.origin = replicas[0], replicas[1], (others or replicas)[-1]
         self.replies: list[Any] = []
 
     def send(self, request: PutRequest, node: int = 0) -> None:
@@ -66,7 +66,7 @@ def test_each_forwarded_increment_counts_once_and_gets_its_own_reply(size: int, 
     scene = ForwardingScenario(size)
     for _ in range(150):
         scene.send(INCREMENT)
-        scene.send(INCREMENT, scene.second)
+        scene.send(INCREMENT, scene.second_replica)
     scene.fail(how, after_ms)
     assert [reply for reply in scene.replies if isinstance(reply, Failure)] == []
     assert sorted(reply.outcomes[0] for reply in scene.replies) == list(range(1, 301))
@@ -169,12 +169,12 @@ def test_a_conditional_write_whose_retry_failed_is_not_applied_by_its_late_first
     scene.send(PutRequest(b"b", b"k", b"mine", condition=IF_ABSENT))
     scene.fail("pause", 0)
     assert not scene.replies[0].done
-    assert isinstance(scene.cluster.put(scene.second, b"k", delete=True, operation=7), PutResult)
+    assert isinstance(scene.cluster.put(scene.second_replica, b"k", delete=True, operation=7), PutResult)
     scene.replay_first_attempt()
     assert scene.value() == []
 
 
-def test_a_key_keeps_one_receipt_for_each_forwarding_node_even_after_that_node_restarts() -> None:
+def test_a_key_keeps_one_completion_record_per_forwarding_node_even_after_that_node_restarts() -> None:
     scene = ForwardingScenario()
     for _ in range(2):
         for _ in range(20):
@@ -210,7 +210,7 @@ def test_a_retry_has_an_unknown_outcome_if_the_reply_was_too_large_to_store() ->
 def test_a_forwarded_write_without_a_majority_has_an_unknown_outcome() -> None:
     scene = ForwardingScenario()
     scene.send(INCREMENT)
-    scene.cluster.kill(scene.second)
+    scene.cluster.kill(scene.second_replica)
     scene.fail("kill", 1)
     assert [reply.kind for reply in scene.replies] == ["unknown"]
 
@@ -219,7 +219,7 @@ def test_a_forwarded_write_without_a_majority_has_an_unknown_outcome() -> None:
 def test_competing_proposers_both_finish_while_the_third_replica_is_paused(apart_ms: int) -> None:
     scene = ForwardingScenario()
     scene.cluster.muted.add(scene.proposer)
-    for node in (scene.second, scene.origin):
+    for node in (scene.second_replica, scene.origin):
         scene.cluster.nodes[node].coordinator.put(INCREMENT, scene.replies.append, remaining_ms=1_000)
         scene.cluster.world.run(apart_ms)
     scene.cluster.world.run(500)

@@ -14,7 +14,7 @@ from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.registers.registers import CLOCK_ENTRIES_MAX, decode_register, encode_register
 from quorate.values.requests import PutRequest
-from tests.unit.register_cluster import proposals_to, put, register_cluster, value
+from tests.unit.register_cluster import proposals_to, put, read_values, register_cluster
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.small_machine import Ports, World
 
@@ -30,7 +30,7 @@ def test_a_write_that_a_power_loss_may_undo_is_never_shown() -> None:
     cluster.nodes[first].put(PutRequest(b"b", b"k", b"2"), lambda result: None)
     cluster.world.run(20)
     cluster.cut(second, third)
-    seen = value(cluster, second)
+    seen = read_values(cluster, second)
     cluster.kill(second)
     cluster.engines[second].held_syncs = None
     cluster.set_back(second, disk, machine_restarts=True)
@@ -38,7 +38,7 @@ def test_a_write_that_a_power_loss_may_undo_is_never_shown() -> None:
     cluster.come_back(second)
     cluster.world.run(30_000)
     cluster.kill(first)
-    assert isinstance(seen, Failure) or value(cluster, third) == seen, "what was read does not disappear"
+    assert isinstance(seen, Failure) or read_values(cluster, third) == seen, "what was read does not disappear"
 
 
 def test_a_shortened_version_vector_still_covers_the_proposers_own_write() -> None:
@@ -54,7 +54,7 @@ def test_a_shortened_version_vector_still_covers_the_proposers_own_write() -> No
     assert result.context.clock == stored.clock, "the writer can go on with it"
 
 
-def test_a_damaged_marker_of_forgotten_votes_makes_the_voter_recover_again() -> None:
+def test_a_voter_recovers_again_if_its_record_of_having_lost_votes_is_damaged() -> None:
     cluster = SmallCluster(3, defaults=BucketProperties(conflicts="none", strict=True), anti_entropy=True)
     cluster.world.run(3_000)
     version = cluster.nodes[3].view.version

@@ -64,7 +64,7 @@ def force(cluster: MembershipCluster, node: int, numbers: Sequence[int]) -> dict
     return result.document
 
 
-def losses(document: dict[str, Any]) -> dict[str | None, str]:
+def losses_by_bucket(document: dict[str, Any]) -> dict[str | None, str]:
     return {loss["bucket"]: loss["loses"] for loss in document["losses"]}
 
 
@@ -173,7 +173,7 @@ def test_losing_the_deciding_region_keeps_the_latest_copy_from_any_other_region(
         document = cluster.plan(2, LOST_EU)
         cluster.begin(2, LOST_EU)
         cluster.until_steady()
-    assert losses(document)["b"] == "last_writes" and "'b'" in str(document["warnings"])
+    assert losses_by_bucket(document)["b"] == "last_writes" and "'b'" in str(document["warnings"])
     check(cluster, b"only ap has a copy")
     write(cluster, 3, b"second")
     check(cluster, b"second")
@@ -189,7 +189,7 @@ def test_a_region_that_is_too_small_does_not_become_the_deciding_region() -> Non
 @pytest.mark.extended
 def test_another_region_takes_over_from_one_that_has_too_few_nodes_left() -> None:
     cluster = cluster_with_values()
-    assert losses(force(cluster, 2, EU[:2]))["b"] == "last_writes"
+    assert losses_by_bucket(force(cluster, 2, EU[:2]))["b"] == "last_writes"
     check(cluster, b"first")
 
 
@@ -212,7 +212,7 @@ def test_force_reports_which_data_each_bucket_loses() -> None:
     assert sum("regions=eu," in warning for warning in preview["warnings"]) == 2
     document = force(cluster, 2, EU)
     assert preview.items() <= document.items()
-    assert losses(document) == {None: "last_writes", "b": "last_writes", "confined": "all", "carts": "all"}
+    assert losses_by_bucket(document) == {None: "last_writes", "b": "last_writes", "confined": "all", "carts": "all"}
 
 
 @pytest.mark.extended

@@ -18,8 +18,8 @@ from quorate.values.elements.changes import ADD, ASSIGN, IF_ABSENT, IF_PRESENT, 
 from quorate.values.elements.elements import COUNTER, HASH
 from quorate.values.registers import registers
 from quorate.values.requests import PutRequest
-from tests.unit.exchange_cluster import damage
-from tests.unit.register_cluster import put, value
+from tests.unit.exchange_cluster import damage_record
+from tests.unit.register_cluster import put, read_values
 from tests.unit.small_cluster import SmallCluster
 
 SERIALISED = BucketProperties(conflicts="none", strict=True)
@@ -34,7 +34,7 @@ def test_each_put_replaces_the_previous_one_whichever_node_coordinates() -> None
     for number, node in enumerate([1, 2, 3, 1, 2, 3]):
         assert isinstance(put(cluster, node, b"%d" % number), PutResult)
         for reader in (1, 2, 3):
-            assert value(cluster, reader) == [b"%d" % number]
+            assert read_values(cluster, reader) == [b"%d" % number]
 
 
 def test_a_conflicts_none_put_and_get_each_take_one_round_trip() -> None:
@@ -47,7 +47,7 @@ def test_a_conflicts_none_put_and_get_each_take_one_round_trip() -> None:
     assert [type(message).__name__ for _, _, message in cluster.sent] == ["Accept", "Accepted"]
     cluster.apply_tails()
     cluster.sent.clear()
-    assert value(cluster, first) == [b"2"]
+    assert read_values(cluster, first) == [b"2"]
     assert [type(message).__name__ for _, _, message in cluster.sent] == ["Read", "ReadReply"]
 
 
@@ -71,7 +71,7 @@ def test_conditional_writes_apply_only_if_the_condition_holds() -> None:
     seen = put(cluster, 1, b"3").context
     assert put(cluster, 2, b"4", context=seen, condition=IF_UNCHANGED).done
     assert not put(cluster, 2, b"5", context=seen, condition=IF_UNCHANGED).done
-    assert value(cluster, 3) == [b"4"]
+    assert read_values(cluster, 3) == [b"4"]
 
 
 def test_a_retried_write_is_applied_once_whatever_was_written_since() -> None:
@@ -82,12 +82,12 @@ def test_a_retried_write_is_applied_once_whatever_was_written_since() -> None:
     assert put(cluster, 3, b"7", operation=8).done
     for again in ({**first}, {"operation": 7}, {"operation": 7, "condition": IF_ABSENT}):
         result = put(cluster, 1, b"6", **again, repeated=True)
-        assert result.done and value(cluster, 2) == [b"7"] and not result.context.time
+        assert result.done and read_values(cluster, 2) == [b"7"] and not result.context.time
         assert not put(cluster, 1, b"8", context=result.context, condition=IF_UNCHANGED).done, "it has not seen the 7"
     put(cluster, 2, changes=(Change(ADD, COUNTER, 1),))
     put(cluster, 3, delete=True, operation=9)
     assert put(cluster, 1, b"7", operation=8, repeated=True).done
-    assert value(cluster, 1) == []
+    assert read_values(cluster, 1) == []
 
 
 def test_a_conditional_write_that_failed_once_is_not_applied_by_a_later_attempt() -> None:
@@ -97,7 +97,7 @@ def test_a_conditional_write_that_failed_once_is_not_applied_by_a_later_attempt(
     put(cluster, 2, b"2")
     for repeated in (False, True):
         assert not put(cluster, 3, b"1", **late, repeated=repeated).done
-        assert value(cluster, 1) == [b"2"]
+        assert read_values(cluster, 1) == [b"2"]
     assert not put(cluster, 3, b"4", condition=IF_ABSENT, operation=8, repeated=True).done
     put(cluster, 2, delete=True)
     assert not put(cluster, 1, b"4", condition=IF_ABSENT, operation=8).done
@@ -109,7 +109,7 @@ def test_a_retried_delete_of_an_absent_key_does_not_delete_a_later_value() -> No
     assert put(cluster, 1, delete=True, operation=7, repeated=True).done
     put(cluster, 2, b"2")
     put(cluster, 3, delete=True, operation=7)
-    assert value(cluster, 1) == [b"2"]
+    assert read_values(cluster, 1) == [b"2"]
 
 
 def test_a_retried_write_keeps_elements_that_were_added_since() -> None:
@@ -118,7 +118,7 @@ def test_a_retried_write_keeps_elements_that_were_added_since() -> None:
     put(cluster, 2, changes=(Change(ADD, COUNTER, 1),))
     seen = put(cluster, 3, b"5", operation=7, repeated=True).context
     assert not put(cluster, 1, b"8", context=seen, condition=IF_UNCHANGED).done
-    assert value(cluster, 1) == [b"6"]
+    assert read_values(cluster, 1) == [b"6"]
 
 
 def test_a_retry_has_an_unknown_outcome_once_later_writes_have_evicted_its_operation_id() -> None:
@@ -138,7 +138,7 @@ def test_element_writes_report_exact_counts() -> None:
     cluster = new_cluster()
     increment = Change(ADD, COUNTER, 1)
     assert [put(cluster, node, changes=(increment,)).outcomes for node in (1, 2, 3)] == [(1,), (2,), (3,)]
-    assert value(cluster, 2) == [b"3"]
+    assert read_values(cluster, 2) == [b"3"]
     wrong = put(cluster, 2, changes=(Change(ASSIGN, HASH + b"f", b"v"),))
     assert isinstance(wrong, Failure) and wrong.kind == "wrong type"
 
@@ -147,11 +147,11 @@ def test_siblings_from_before_a_conversion_are_read_as_the_latest_value() -> Non
     cluster = SmallCluster(3)
     for text in (b"1", b"2"):
         put(cluster, 1, text, context=Context({}, 0))
-    assert value(cluster, 1) == [b"1", b"2"]
+    assert read_values(cluster, 1) == [b"1", b"2"]
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "none"}, reply))
     cluster.world.run(50)
     for node in (1, 2, 3):
-        assert value(cluster, node) == [b"2"]
+        assert read_values(cluster, node) == [b"2"]
         listed = cluster.call(partial(cluster.nodes[node].keys, KeysRequest(b"b", values=True)))
         assert [sibling.value for sibling in listed.results[0].siblings] == [b"2"]
     seen = cluster.get(2, b"k")
@@ -169,7 +169,7 @@ def test_a_write_succeeds_if_a_replica_is_lost_just_before_the_proposal_is_sent(
         cluster.cut(first, other)
 
     assert cluster.call(put_and_lose).done
-    assert value(cluster, first) == [b"2"]
+    assert read_values(cluster, first) == [b"2"]
 
 
 def test_without_a_majority_both_writes_and_reads_fail() -> None:
@@ -178,11 +178,11 @@ def test_without_a_majority_both_writes_and_reads_fail() -> None:
     for other in (2, 3):
         cluster.cut(1, other)
     assert put(cluster, 1, b"2").kind == "unavailable"
-    assert value(cluster, 1).kind == "unavailable"
-    assert put(cluster, 2, b"3").done and value(cluster, 3) == [b"3"]
+    assert read_values(cluster, 1).kind == "unavailable"
+    assert put(cluster, 2, b"3").done and read_values(cluster, 3) == [b"3"]
     cluster.heal(introduced=True)
     cluster.world.run(1_000)
-    assert value(cluster, 1) == [b"3"]
+    assert read_values(cluster, 1) == [b"3"]
 
 
 @pytest.mark.parametrize("nodes", [3, 5])
@@ -191,11 +191,11 @@ def test_another_replica_takes_over_when_the_leader_fails(nodes: int) -> None:
     first, second, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
     cluster.kill(first)
-    assert value(cluster, second) == [b"1"]
+    assert read_values(cluster, second) == [b"1"]
     assert put(cluster, third, b"2").done
     cluster.come_back(first)
     cluster.world.run(1_000)
-    assert value(cluster, first) == [b"2"]
+    assert read_values(cluster, first) == [b"2"]
     assert put(cluster, first, b"3", condition=IF_PRESENT).before is None
 
 
@@ -225,7 +225,7 @@ def test_a_replica_that_has_forgotten_its_votes_votes_again_after_recovery(loss:
     version = cluster.nodes[second].view.version
     if loss == "damage":
         cluster.apply_tails()
-        damage(cluster, first, b"k")
+        damage_record(cluster, first, b"k")
     cluster.kill(first)
     if loss == "disk":
         cluster.wipe(first)
@@ -237,15 +237,15 @@ def test_a_replica_that_has_forgotten_its_votes_votes_again_after_recovery(loss:
     cluster.heal()
     cluster.come_back(first)
     cluster.world.run(20_000)
-    assert value(cluster, third).kind == "unavailable", "the old value has a majority that does not remember"
+    assert read_values(cluster, third).kind == "unavailable", "the old value has a majority that does not remember"
     assert put(cluster, third, b"lost").kind in ("unavailable", "unknown"), "it may wait at another replica"
     cluster.world.run(200)
     cluster.come_back(second)
     cluster.world.run(20_000)
-    assert value(cluster, first) == [b"new"]
+    assert read_values(cluster, first) == [b"new"]
     assert cluster.nodes[first].view.version > version
     cluster.kill(second)
-    assert value(cluster, first) == [b"new"] and put(cluster, first, b"newer").done
+    assert read_values(cluster, first) == [b"new"] and put(cluster, first, b"newer").done
 
 
 def test_a_leaders_term_ends_when_the_ring_version_changes() -> None:

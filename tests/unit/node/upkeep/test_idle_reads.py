@@ -15,7 +15,7 @@ from quorate.dynamo.versions.record import TOMBSTONE, Element, Record, Sibling, 
 from quorate.replica.tombstones.permanent import is_permanent
 from quorate.values.pages.page_set import PAGES
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, sweep
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, put_and_delete, sweep
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.small_cluster import SmallCluster
 
@@ -103,7 +103,7 @@ def test_an_expiry_timer_survives_a_restart_and_is_removed_with_its_key():
 
 def test_a_tombstone_that_a_bootstrap_has_copied_is_collected():
     cluster = SmallCluster(options=replace(OPTIONS, anti_entropy_interval_ms=1_000), anti_entropy=True)
-    first = deleted(cluster)[0]
+    first = put_and_delete(cluster)[0]
     cluster.wipe(first)
     cluster.come_back(first)
     cluster.run_until(lambda: None not in cluster.bodies(b"k"), "the tombstone is copied", 60_000)
@@ -114,7 +114,7 @@ def test_a_tombstone_that_a_bootstrap_has_copied_is_collected():
 
 def test_tombstones_and_ttls_from_an_older_release_are_collected():
     cluster = SmallCluster(options=OPTIONS)
-    deleted(cluster)
+    put_and_delete(cluster)
     cluster.put(1, b"later", b"v", ttl_ms=10 * HOUR_MS)
     cluster.world.run(100)
     for number in cluster.nodes:
@@ -131,7 +131,7 @@ def test_tombstones_and_ttls_from_an_older_release_are_collected():
 
 
 @pytest.mark.extended
-def test_the_scrub_is_weekly_and_resumes_after_a_restart():
+def test_the_scrub_runs_weekly_and_resumes_after_a_restart():
     cluster = filled(1_000)
     cluster.wait(hours=5 * 24)
     cluster.world.run(61_000)

@@ -46,7 +46,7 @@ def assert_whole(cluster: SmallCluster, node: int) -> None:
 
 @pytest.mark.slow
 @both_kinds
-def test_a_change_of_a_busy_sorted_set_sends_and_stores_one_small_entry(conflicts: Conflicts):
+def test_a_change_of_a_busy_sorted_set_sends_and_stores_one_small_page_log_entry(conflicts: Conflicts):
     cluster, rng = cluster_of(conflicts, fanout=32), random.Random(1)
     redis = client(cluster, 1)
     redis.call("ZADD", "b:k", *[word for number in range(3_000) for word in (number, f"m{number}")])
@@ -226,7 +226,7 @@ def test_nodes_with_full_page_logs_store_pages_directly():
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("damage", [b"\xc1", b"?"])
-def test_the_pages_of_a_damaged_entry_come_back_from_another_replica(damage: bytes):
+def test_the_pages_of_a_damaged_log_entry_are_restored_from_another_replica(damage: bytes):
     cluster, (first, *_) = busy_hash("siblings")
     cluster.kill(first)
     disk = cluster.engines[first].data

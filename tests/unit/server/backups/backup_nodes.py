@@ -36,6 +36,7 @@ class Node:
         self.metadata = metadata(nodes)
         self.cluster_id = "c" * 32
         self.copy = path / f"{self.name}-copy"
+        """The folder into which a backup copies the store."""
         self.folder = path / "backups"
         self.s3: ObjectStore | None = None
         self.engine = RocksDbEngine(path / self.name, lambda callback: callback())

@@ -142,7 +142,7 @@ def test_verifying_a_backup_finds_all_damage(node: Node, damage: str) -> None:
     assert backup.uncovered() == (1, 1)
 
 
-def test_a_damaged_list_of_files_is_refused(node: Node) -> None:
+def test_a_backup_with_a_damaged_file_list_is_refused(node: Node) -> None:
     node.back_up(IDS[0])
     path = node.folder / IDS[0] / "n1" / "part.json"
     path.write_bytes(path.read_bytes().replace(b'"n1"', b'"n2"'))

@@ -34,7 +34,7 @@ def body(actor: int, value: bytes = b"v") -> bytes:
     return encode_record(Record({actor: 1}, [Sibling(actor, 1, actor << 16, value)]))
 
 
-def store(node: Node, key: bytes, record: bytes) -> None:
+def store_record(node: Node, key: bytes, record: bytes) -> None:
     node.engine.write([(Space.DATA, key, pack(digest_of(key, record), 0, record))])
 
 
@@ -67,8 +67,8 @@ def read(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, bytes], in
 @pytest.mark.parametrize("bucket", [b"", b"b"])
 def test_a_restore_reads_a_hint_that_is_the_only_copy_of_a_write(nodes: list[Node], bucket: bytes) -> None:
     one, other = nodes
-    store(one, A, body(1))
-    store(other, C, body(1))
+    store_record(one, A, body(1))
+    store_record(other, C, body(1))
     hint(one, 3, B, body(1))
     hint(one, 9, A, body(2))
     hint(other, 3, A, body(3))
@@ -111,7 +111,7 @@ def test_a_backup_that_verifies_can_be_read_completely(
     for number in range(3):
         node = Node(tmp_path, number + 1, nodes=3)
         for key, record in records.items():
-            store(node, key, record)
+            store_record(node, key, record)
         node.engine.purge(Space.DATA)
         if before_the_backup and number < len(places):
             tables = node.engine.tables()
@@ -137,8 +137,8 @@ def test_verify_fails_for_a_record_that_no_restore_can_load(nodes, monkeypatch, 
     """One of three parts is missing, which alone gives exit code 5."""
     monkeypatch.setattr(reader_module, "RESTORE_RECORD_BYTES_MAX", limit)
     for node in nodes:
-        store(node, A, body(1, bytes(200)))
-        store(node, B, body(1))
+        store_record(node, A, body(1, bytes(200)))
+        store_record(node, B, body(1))
         node.back_up(IDS[0])
     result = CliRunner().invoke(verify_command, [str(nodes[0].folder), "--json"], standalone_mode=False)
     assert (result.return_value, json.loads(result.stdout)["too_large"]) == (code, names)
@@ -147,7 +147,7 @@ def test_verify_fails_for_a_record_that_no_restore_can_load(nodes, monkeypatch, 
 @pytest.mark.extended
 def test_a_restore_skips_a_damaged_copy_of_a_record(nodes: list[Node]) -> None:
     for node in nodes:
-        store(node, A, body(1))
+        store_record(node, A, body(1))
     damaged = pack(digest_of(A, body(1)), 0, body(1))[:-1] + b"x"
     nodes[0].engine.write([(Space.DATA, A, damaged), (Space.HINTS, hint_key(3, B), b"no hint")])
     assert read(nodes) == ({A: body(1)}, 2)
@@ -170,8 +170,8 @@ def test_a_backup_from_feature_level_2_is_treated_as_possibly_holding_transactio
     """Raising the feature level is recorded on the nodes, and leaves no trace in the records."""
     for node in nodes:
         node.metadata = metadata(3, BucketTable(3).changed(b"b", {"conflicts": "none"})).at_level(level)
-        store(node, A, body(1))
-        store(node, C, body(1))
+        store_record(node, A, body(1))
+        store_record(node, C, body(1))
         node.back_up(IDS[0])
     backup = chosen_backup(nodes[0].folder, None)
     for name, part in backup.parts.items():

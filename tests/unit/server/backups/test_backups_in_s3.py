@@ -51,7 +51,7 @@ def faults(store, backup_id, tmp_path):
     return sorted({*backup.missing, *backup.problems})
 
 
-def tables(store, node):
+def backups_by_table_file(store, node):
     """For each stored table of `node`, the backup that uploaded it."""
     return sorted(name.partition("/")[0] for name, _ in store.sizes(f"files/{node}") if name.endswith(".sst"))
 
@@ -62,13 +62,15 @@ def test_a_file_is_uploaded_once_and_outlives_the_backup_that_uploaded_it(store,
         node.write(b"second")
         node.back_up(SECOND)
     assert [S3Archive(store).prune(node.name, 1, ["n1", "n2"]) for node in nodes] == [[FIRST], []]
-    assert tables(store, "n1") == tables(store, "n2") == [FIRST, SECOND]
+    assert backups_by_table_file(store, "n1") == backups_by_table_file(store, "n2") == [FIRST, SECOND]
     assert not faults(store, SECOND, tmp_path)
     assert store.size("files/n1/notes.txt") == 4
 
     nodes[0].back_up(THIRD, full=True)
     S3Archive(store).prune("n1", 1, ["n1"])
-    assert (tables(store, "n1"), tables(store, "n2")) == ([THIRD, THIRD], []), "n2 has left the cluster"
+    assert (backups_by_table_file(store, "n1"), backups_by_table_file(store, "n2")) == ([THIRD, THIRD], []), (
+        "n2 has left the cluster"
+    )
 
 
 def test_pruning_spares_the_files_that_another_member_is_uploading(store, nodes, tmp_path, monkeypatch):
@@ -100,10 +102,10 @@ def test_an_interrupted_backup_part_does_not_count_and_its_files_are_removed(sto
         nodes[1].back_up(SECOND)
     assert faults(store, SECOND, tmp_path) == ["n2"]
     nodes[1].back_up(THIRD)
-    assert tables(store, "n2") == [FIRST, THIRD]
+    assert backups_by_table_file(store, "n2") == [FIRST, THIRD]
 
 
-def test_a_lost_file_is_reported_and_uploaded_again(store, nodes, tmp_path):
+def test_a_backup_file_that_is_missing_from_s3_is_reported_and_uploaded_again(store, nodes, tmp_path):
     store.delete(f"files/n1/{name}" for name, _ in store.sizes("files/n1") if name.endswith(".sst"))
     assert faults(store, FIRST, tmp_path) == ["n1"]
     for node in nodes:
@@ -116,7 +118,7 @@ def test_no_file_is_pruned_while_a_file_list_is_unreadable(store, nodes):
     store.upload(f"parts/{FIRST}/n1.json", [b"{"], 1)
     with pytest.raises(StartupError, match="damaged"):
         S3Archive(store).prune("n1", 5, ["n1", "n2"])
-    assert tables(store, "n1") == [FIRST, SECOND]
+    assert backups_by_table_file(store, "n1") == [FIRST, SECOND]
 
 
 def test_an_s3_prefix_can_be_used_by_only_one_cluster(nodes):
@@ -144,7 +146,7 @@ def test_no_s3_client_is_created_without_credentials(monkeypatch):
 
 
 @pytest.mark.parametrize("text", ["403 Forbidden: <Error><Code>Other</Code>sesame</Error>", "bad header sesame"])
-def test_errors_do_not_quote_credentials(monkeypatch, text):
+def test_s3_error_messages_do_not_contain_credentials(monkeypatch, text):
     monkeypatch.setenv("AWS_SESSION_TOKEN", "sesame")
     assert "sesame" not in str(_translate_error("s3://bucket", OSError(text)))
 
@@ -213,7 +215,7 @@ def test_leftovers_that_cannot_be_deleted_do_not_block_a_backup(store, nodes, tm
             node.back_up(THIRD)
     assert not faults(store, THIRD, tmp_path)
     S3Archive(store).prune("n1", 7, ["n1", "n2"])
-    assert SECOND not in tables(store, "n1")
+    assert SECOND not in backups_by_table_file(store, "n1")
 
 
 def test_an_unreachable_node_or_service_is_not_reported_as_a_good_backup(monkeypatch):

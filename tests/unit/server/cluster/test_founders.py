@@ -28,27 +28,27 @@ def candidacy(host: int, **changes: Any) -> Candidacy:
     return msgspec.structs.replace(own, **changes)
 
 
-def answer(founders: Founders, host: int, asked_s: float, now_s: float, **changes: Any) -> str:
+def deliver_answer(founders: Founders, host: int, asked_s: float, now_s: float, **changes: Any) -> str:
     return founders.on_answer(f"h{host}:7601", candidacy(host, **changes), asked_s, now_s)
 
 
 def test_the_first_node_creates_the_cluster_when_all_others_have_answered_twice() -> None:
     first = Founders(candidacy(1))
     assert first.missing == PEERS[1:]
-    answer(first, 2, 0, 1)
-    answer(first, 3, 0, 2)
+    deliver_answer(first, 2, 0, 1)
+    deliver_answer(first, 3, 0, 2)
     assert (first.missing, first.founding_members()) == ([], []), "h2 may have become a member since"
-    answer(first, 2, 2, 3)
+    deliver_answer(first, 2, 2, 3)
     assert first.founding_members() == []
-    answer(first, 3, 2, 4)
+    deliver_answer(first, 3, 2, 4)
     assert [one.name for one in first.founding_members()] == ["h1", "h2", "h3"]
 
 
 def test_only_the_first_listed_node_creates_the_cluster() -> None:
     second = Founders(candidacy(2))
     for asked_s in (0, 2):
-        answer(second, 1, asked_s, asked_s + 1)
-        answer(second, 3, asked_s, asked_s + 1)
+        deliver_answer(second, 1, asked_s, asked_s + 1)
+        deliver_answer(second, 3, asked_s, asked_s + 1)
     assert (second.missing, second.founding_members()) == ([], [])
 
 
@@ -56,17 +56,17 @@ def test_only_the_first_listed_node_creates_the_cluster() -> None:
 def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[str, Any]) -> None:
     first = Founders(candidacy(1))
     for host in (2, 3):
-        answer(first, host, 0, 1)
-    answer(first, 2, 2, 3)
-    answer(first, 3, 2, 3, **changes)
+        deliver_answer(first, host, 0, 1)
+    deliver_answer(first, 2, 2, 3)
+    deliver_answer(first, 3, 2, 3, **changes)
     assert first.founding_members() == [], "its disk may have been lost since its first answer"
     first.on_silence("h2:7601")
     assert first.missing == ["h2:7601"] and first.founding_members() == []
     for host in (2, 3):
-        answer(first, host, 4, 5, **(changes if host == 3 else {}))
+        deliver_answer(first, host, 4, 5, **(changes if host == 3 else {}))
     assert first.founding_members() == []
     for host in (2, 3):
-        answer(first, host, 6, 7, **(changes if host == 3 else {}))
+        deliver_answer(first, host, 6, 7, **(changes if host == 3 else {}))
     assert len(first.founding_members()) == 3
 
 
@@ -84,8 +84,8 @@ def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[
 def test_founders_with_mismatched_settings_name_them_and_create_no_cluster(changes: dict[str, Any], words: str) -> None:
     first = Founders(candidacy(1))
     for asked_s in (0, 2):
-        assert answer(first, 2, asked_s, asked_s + 1) == ""
-        assert words in answer(first, 3, asked_s, asked_s + 1, **changes)
+        assert deliver_answer(first, 2, asked_s, asked_s + 1) == ""
+        assert words in deliver_answer(first, 3, asked_s, asked_s + 1, **changes)
     assert first.missing == ["h3:7601"] and first.founding_members() == []
 
 
@@ -113,7 +113,7 @@ class Host:
     def stop(self) -> None:
         self.runs, self.founders, self.asked, self.answers = False, None, {}, {}
 
-    def belong(self, cluster: int) -> None:
+    def join_cluster(self, cluster: int) -> None:
         self.cluster, self.founders, self.asked, self.answers = cluster, None, {}, {}
 
 
@@ -122,7 +122,7 @@ class Machines:
 
     def __init__(self) -> None:
         self.hosts = {number: Host(number) for number in (1, 2, 3)}
-        self.founded = 0
+        self.founded_count = 0
         self.now_s = 0.0
 
     def step(self, kind: str, number: int, to: int) -> None:
@@ -151,12 +151,12 @@ class Machines:
         if isinstance(said, Candidacy):
             assert founders.on_answer(said.peer_address, said, asked_s, self.now_s) == ""
             if founders.founding_members():
-                self.founded += 1
-                host.belong(self.founded)
+                self.founded_count += 1
+                host.join_cluster(self.founded_count)
             return
         founders.on_silence(f"h{to}:7601")
         if said is not None and founders.accepts_reply(asked_s):
-            host.belong(said)  # The ring lists the host by its id, or by its name if its disk was lost.
+            host.join_cluster(said)  # The ring lists the host by its id, or by its name if its disk was lost.
 
     def on_disks(self) -> set[int]:
         return {host.cluster for host in self.hosts.values() if host.cluster}
@@ -195,7 +195,7 @@ def test_a_founder_with_a_lost_disk_returns_to_its_cluster(machines: Machines) -
     machines.run("lose disk 1 1, start 1 1")
     for other in (2, 2, 3):
         machines.talk(1, other)
-    assert machines.hosts[1].cluster == 1 and machines.founded == 1
+    assert machines.hosts[1].cluster == 1 and machines.founded_count == 1
 
 
 def test_a_founder_creates_a_new_cluster_if_no_node_knows_its_old_one(machines: Machines) -> None:
@@ -212,7 +212,7 @@ def test_a_cluster_is_founded_only_while_all_founders_are_waiting_at_the_same_ti
     machines.talk(2, 3)
     machines.run("lose disk 3 3, start 3 3")
     machines.talk(1, 3)
-    assert machines.on_disks() == {1} and machines.founded == 1, "the second host is a member by now"
+    assert machines.on_disks() == {1} and machines.founded_count == 1, "the second host is a member by now"
 
 
 def test_a_late_answer_from_a_vanished_cluster_does_not_make_the_node_a_member(machines: Machines) -> None:
@@ -236,5 +236,5 @@ def test_founding_never_creates_two_clusters() -> None:
         for _ in range(1_500):
             machines.step(choices.choice(STEPS), choices.randint(1, 3), choices.randint(1, 3))
             assert len(machines.on_disks()) <= 1, f"two clusters of one list, with seed {seed}"
-        founded += machines.founded
+        founded += machines.founded_count
     assert founded > 50, "else this has proved nothing"

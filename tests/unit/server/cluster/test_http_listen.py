@@ -16,7 +16,7 @@ SECRET = "a secret of more than sixteen bytes"
 
 
 def standing(path: Path, **flags: Any) -> StartupIdentity:
-    """Return the settings of a start with `flags`. The directory belongs to the node afterwards."""
+    """Return the identity of a node that starts with `flags`. The directory belongs to the node afterwards."""
     directory = DataDirectory.open(path)
     flags = {"data": str(path), "new_cluster": directory.identity() is None, **flags}
     try:

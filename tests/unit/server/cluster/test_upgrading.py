@@ -60,7 +60,7 @@ from quorate.storage.documents import opened, sealed
 from quorate.storage.envelope import unpack
 from tests.live_copies import copy_at_rest
 from tests.unit.compat import format_1
-from tests.unit.compat.format_1 import A, files_of, hint, key_of, ledger, record, ring, sibling, stored
+from tests.unit.compat.format_1 import A, files_of, hint, key_of, ledger_row, record, record_row, ring, sibling
 
 PEER = format_1.member(2)["peer_address"]
 MEMBERS = [msgspec.convert(format_1.member(number), Member) for number in (1, 2, 3)]
@@ -70,12 +70,12 @@ ONE = record({A: 1}, sibling(A, 1, b"one"))
 TWO = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
 RENAMED = [b":1:cache", b"default:x", b"x" * 65 + b":y"]
 CONTENT = [
-    ledger(ring(4, version=7, buckets={b"b": {"ttl": 5}}), accepted=ring(4, version=8)),
+    ledger_row(ring(4, version=7, buckets={b"b": {"ttl": 5}}), accepted=ring(4, version=8)),
     (Space.META, b"incarnation", sealed(bytes(8))),
     (Space.META, b"tree:head", b"outdated"),
-    *[stored(key_of(b"b", b"%d" % number), TWO) for number in range(3)],
+    *[record_row(key_of(b"b", b"%d" % number), TWO) for number in range(3)],
     hint(2, key_of(b"b", b"hinted"), TWO),
-    stored(key_of(b"default", RENAMED[0]), ONE),
+    record_row(key_of(b"default", RENAMED[0]), ONE),
     hint(2, key_of(b"default", RENAMED[0]), TWO),
 ]
 
@@ -97,7 +97,7 @@ def running(monkeypatch):
     return levels
 
 
-def contents(path):
+def read_store(path):
     snapshot = Snapshot(path / "store" / "rocksdb")
     try:
         return {space: dict(snapshot.scan(space, b"", b"\xff" * 4)) for space in Space}
@@ -106,10 +106,10 @@ def contents(path):
 
 
 def ledger_in(path):
-    return msgspec.msgpack.decode(opened(contents(path)[Space.META][b"ring"]), type=LedgerState)
+    return msgspec.msgpack.decode(opened(read_store(path)[Space.META][b"ring"]), type=LedgerState)
 
 
-def values(body):
+def sibling_values(body):
     return [one.value for one in decode_record(body).siblings]
 
 
@@ -117,15 +117,15 @@ def values(body):
 def test_an_upgrade_converts_the_ring_votes_records_and_hints(tmp_path):
     path = format_1.directory(tmp_path / "n1", CONTENT)
     upgrade(path)
-    found, state = contents(path), ledger_in(path)
+    found, state = read_store(path), ledger_in(path)
     assert read_cluster_file(path / "cluster.json").founding() == state.ring
     assert of_value(state.ring).buckets.properties(b"b").ttl == 5
     assert of_value(state.accepted.value).secrets == of_value(state.ring).secrets
     assert sorted(found[Space.META]) == sorted([GENERATION_KEY, b"ring"])
     key = key_of(b"b", b"0")
     _, marker, body = unpack(key, found[Space.DATA][key])
-    assert (marker, values(body)) == (0, [b"one", b"two"])
-    assert all(values(unpack_hint(*pair).body) == [b"one", b"two"] for pair in found[Space.HINTS].items())
+    assert (marker, sibling_values(body)) == (0, [b"one", b"two"])
+    assert all(sibling_values(unpack_hint(*pair).body) == [b"one", b"two"] for pair in found[Space.HINTS].items())
     engine = RocksDbEngine(path / "store", lambda callback: callback())
     engine.close()
     assert (engine.report.may_have_lost_writes, engine.report.witness) == (False, Witness.AGREES)
@@ -136,9 +136,9 @@ def test_an_upgrade_converts_the_ring_votes_records_and_hints(tmp_path):
 
 @pytest.mark.parametrize("key", RENAMED)
 def test_a_key_whose_name_changes_in_an_upgrade_goes_to_all_replicas_of_its_new_partition(tmp_path, key):
-    path = format_1.directory(tmp_path / "n1", [ledger(ring(5)), stored(key_of(b"default", key), ONE)])
+    path = format_1.directory(tmp_path / "n1", [ledger_row(ring(5)), record_row(key_of(b"default", key), ONE)])
     upgrade(path)
-    found, present = contents(path), of_value(ledger_in(path).ring).ring
+    found, present = read_store(path), of_value(ledger_in(path).ring).ring
     partition = present.partition_of_slot(slot_of_name(canonical_name(b"default", key)))
     copies = [(1, at) for at in found[Space.DATA]] + [split_hint_key(at) for at in found[Space.HINTS]]
     assert sorted(number for number, _ in copies) == sorted(JointPlacements(present).of(partition, 3).write_replicas)
@@ -166,7 +166,7 @@ def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkey
     assert len(copies) >= 10
     for path in copies:
         upgrade(path)
-        assert contents(path) == contents(whole)
+        assert read_store(path) == read_store(whole)
         assert (path / "cluster.json").read_bytes() == (whole / "cluster.json").read_bytes()
         assert read_marker(path / "store").suspect, "the unclean stop is remembered"
         assert not upgrading.needs_upgrade(DataDirectory.open_read_only(path)[0])
@@ -174,9 +174,9 @@ def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkey
 
 @pytest.mark.extended
 def test_nodes_with_different_rings_and_files_derive_the_same_secrets(tmp_path):
-    """A secret in the configuration overruled the one in the cluster file."""
-    first = format_1.directory(tmp_path / "n1", [ledger(ring(version=1))])
-    second = format_1.directory(tmp_path / "n2", [ledger(ring(version=5))], number=2)
+    """In the old cluster, a secret in the configuration overruled the one in the cluster file."""
+    first = format_1.directory(tmp_path / "n1", [ledger_row(ring(version=1))])
+    second = format_1.directory(tmp_path / "n2", [ledger_row(ring(version=5))], number=2)
     given = tmp_path / "cluster.json"
     write_document(given, {**read_as(second / "cluster.json", dict, "", ""), "secret": "AB" * 16})
     upgrade(first, secret="ab" * 16)
@@ -198,7 +198,7 @@ def test_an_upgrade_with_a_wrong_or_missing_secret_is_corrected_by_the_next_star
     upgrade(
         mistaken, **{"secret": "ef" * 16} if source == "configuration" else {"cluster": str(right / "cluster.json")}
     )
-    assert contents(mistaken) == contents(right)
+    assert read_store(mistaken) == read_store(right)
     assert (mistaken / "cluster.json").read_bytes() == (right / "cluster.json").read_bytes()
     assert read_marker(mistaken / "store").suspect, "the unclean stop is remembered"
 
@@ -230,9 +230,9 @@ def test_a_secret_rotation_updates_the_cluster_file_of_an_upgraded_cluster(tmp_p
 def test_a_node_that_was_down_during_tombstone_collection_detects_that_after_an_upgrade(tmp_path, down_days, misses):
     def stamps(name, **times_ms):
         signs = [(Space.META, key.encode(), sealed(ms.to_bytes(8, "big"))) for key, ms in times_ms.items()]
-        path = format_1.directory(tmp_path / name, [ledger(ring()), *signs])
+        path = format_1.directory(tmp_path / name, [ledger_row(ring()), *signs])
         upgrade(path)
-        return {0: tuple(msgspec.msgpack.decode(opened(contents(path)[Space.META][STAMPS_PREFIX + b"\0\0"])))}
+        return {0: tuple(msgspec.msgpack.decode(opened(read_store(path)[Space.META][STAMPS_PREFIX + b"\0\0"])))}
 
     collector, other = stamps("a", alive=NOW_MS, collected=NOW_MS), stamps("b", alive=NOW_MS - int(down_days * DAY_MS))
     own = CollectionStamps(other)
@@ -390,7 +390,7 @@ def test_every_command_refuses_newer_data_and_leaves_it_untouched(tmp_path, what
     assert files_of(tmp_path) == before
 
 
-def test_a_backup_in_a_newer_format_is_refused_instead_of_skipped(tmp_path):
+def test_a_backup_in_a_newer_format_is_refused_rather_than_skipped(tmp_path):
     def part(backup_id, level):
         path = tmp_path / backup_id / "n1"
         shutil.copytree(store, path / "store")

@@ -409,7 +409,9 @@ def test_a_first_start_that_a_disk_error_interrupted_can_be_repeated(
     directory.close()
 
 
-def test_a_short_file_write_is_continued(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_partial_file_write_is_continued_until_it_is_complete(
+    tmp_path: Path, monkeypatch: pytest.MonkeyPatch
+) -> None:
     write = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, body: write(descriptor, bytes(body)[:3]))
     json_files.write_document(tmp_path / "d", {"text": "long enough for several writes"})

@@ -44,7 +44,7 @@ class Echo(asyncio.Protocol):
 
 
 class ListenerWithoutDescriptors(socket.socket):
-    """The first client finds no free file descriptor."""
+    """A listening socket whose first `accept` fails for lack of a file descriptor."""
 
     refused = False
 
@@ -63,11 +63,11 @@ class EchoPort:
         authority.issue(path / "n.pem", HOST)
         self.context = authority.context()
         self._server_context = read_certificate(NodeConfiguration(tls_certificate=str(path / "n.pem"))).context
-        self.plain = False
+        self.allows_plain_text = False
         self.paused = asyncio.Event()
         self.echo: Echo
         """The protocol object of the last client."""
-        self.counts: Counter[str] = Counter()
+        self.event_counts: Counter[str] = Counter()
         self.listener: socket.socket
         self.port: TlsPort
 
@@ -81,9 +81,9 @@ class EchoPort:
                 self.listener,
                 self._make_echo,
                 lambda: self._server_context,
-                lambda: self.plain,
+                lambda: self.allows_plain_text,
                 b"no",
-                lambda event: self.counts.update([event]),
+                lambda event: self.event_counts.update([event]),
                 arriving_max=2,
             )
             try:
@@ -112,6 +112,7 @@ class EchoPort:
 
 @pytest.fixture
 def ground(tmp_path: Path) -> EchoPort:
+    """An echo server behind a port that supports TLS."""
     return EchoPort(tmp_path)
 
 
@@ -121,10 +122,10 @@ def test_tls_and_plain_clients_are_both_served_if_tls_is_optional(ground: EchoPo
         reader, writer = await ground.connect()
         writer.write(b"hello")
         assert await reader.read() == b"no"
-        ground.plain = True
+        ground.allows_plain_text = True
         assert await ground.echoes(tls=False)
         assert await ground.echoes(tls=True)
-        assert ground.counts == {"clients_without_tls_refused": 1}
+        assert ground.event_counts == {"clients_without_tls_refused": 1}
 
     ground.run(work())
 
@@ -166,7 +167,7 @@ def test_a_handshake_has_a_time_limit(ground: EchoPort, beginning: bytes, monkey
         reader, writer = await ground.connect()
         writer.write(beginning)
         assert await reader.read() == b""
-        assert ground.counts == {"client_handshakes_failed": 1}
+        assert ground.event_counts == {"client_handshakes_failed": 1}
 
     ground.run(work())
 

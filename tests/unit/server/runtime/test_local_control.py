@@ -25,13 +25,16 @@ class Node:
     def __init__(self) -> None:
         self.time = ManualTime()
         self.events: list[dict[str, Any]] = []
-        self.cuts: list[bool] = []
+        self.isolation_changes: list[bool] = []
         self.replies: list[LocalNodes | LocalRefusal] = []
         self.supervision = Supervision(
-            "n1", lambda event, **fields: self.events.append({"event": event, **fields}), self.time, self.cuts.append
+            "n1",
+            lambda event, **fields: self.events.append({"event": event, **fields}),
+            self.time,
+            self.isolation_changes.append,
         )
 
-    def hear(self, document: Any) -> None:
+    def receive_line(self, document: Any) -> None:
         self.supervision.on_line(msgspec.json.encode(document))
 
 
@@ -43,9 +46,9 @@ def test_a_control_request_is_forwarded_to_the_supervisor_and_answered() -> None
         {"event": "control", "id": 1},
         {"event": "control", "id": 2, "node": "n2", "action": "kill"},
     ]
-    node.hear({"id": 2, "refusal": {"kind": "refused", "message": "no"}})
-    node.hear({"id": 1, "answer": ALL})
-    node.hear({"id": 1, "answer": ALL})
+    node.receive_line({"id": 2, "refusal": {"kind": "refused", "message": "no"}})
+    node.receive_line({"id": 1, "answer": ALL})
+    node.receive_line({"id": 1, "answer": ALL})
     assert node.replies == [LocalRefusal("refused", "no"), ALL], "each is answered once"
     node.time.advance(2 * TIMEOUT_MS)
     assert len(node.replies) == 2
@@ -75,14 +78,14 @@ def test_a_node_refuses_a_supervisor_action_that_would_keep_it_from_replying(act
 def test_lines_that_are_not_from_a_supervisor_are_ignored(line: bytes) -> None:
     node = Node()
     node.supervision.on_line(line)
-    assert (node.cuts, node.replies) == ([], [])
+    assert (node.isolation_changes, node.replies) == ([], [])
 
 
 def test_the_supervisor_can_isolate_a_node_and_reconnect_it() -> None:
     node = Node()
-    node.hear({"do": "cut"})
-    node.hear({"do": "heal"})
-    assert node.cuts == [True, False]
+    node.receive_line({"do": "cut"})
+    node.receive_line({"do": "heal"})
+    assert node.isolation_changes == [True, False]
 
 
 class Pipe:
@@ -121,7 +124,7 @@ class Child:
             self.ended.set()
 
 
-def ask(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], Any]:
+def request_action(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], Any]:
     """Let n1 request `action` while n2 is in `state`. Returns the supervised processes and the supervisor's reply."""
     children = {"n1": Child(), "n2": Child(state)}
 
@@ -148,7 +151,7 @@ def ask(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], An
     ],
 )
 def test_a_valid_control_action_is_performed(state: str, action: str, after: str) -> None:
-    children, line = ask(state, action)
+    children, line = request_action(state, action)
     assert state_of(children["n2"]) == after
     assert line["answer"]["nodes"] == [{"name": "n1", "state": "running"}, {"name": "n2", "state": after}]
 
@@ -156,7 +159,7 @@ def test_a_valid_control_action_is_performed(state: str, action: str, after: str
 @pytest.mark.parametrize("state", list(MAY_FOLLOW))
 def test_an_invalid_control_action_is_refused(state: str) -> None:
     for action in {"pause", "resume", "kill", "start", "cut", "heal"} - set(MAY_FOLLOW[state]):
-        children, line = ask(state, action)
+        children, line = request_action(state, action)
         assert line["refusal"]["kind"] == "refused"
         assert state_of(children["n2"]) == state
         assert children["n2"].process.signals == []
@@ -164,7 +167,7 @@ def test_an_invalid_control_action_is_refused(state: str) -> None:
 
 @pytest.mark.parametrize(("name", "action"), [("n9", "kill"), ("n2", "explode")])
 def test_an_unknown_node_or_action_is_reported(name: str, action: str) -> None:
-    assert ask("running", action, name)[1]["refusal"]["kind"] == "unknown"
+    assert request_action("running", action, name)[1]["refusal"]["kind"] == "unknown"
 
 
 class FakeControl:

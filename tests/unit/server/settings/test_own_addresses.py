@@ -31,7 +31,7 @@ def names(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(socket, "gethostname", lambda: "db1")
 
 
-def configuration(*peers: str, **more: Any) -> NodeConfiguration:
+def configuration_with_peers(*peers: str, **more: Any) -> NodeConfiguration:
     return NodeConfiguration(peers=list(peers), **more)
 
 
@@ -50,7 +50,7 @@ def configuration(*peers: str, **more: Any) -> NodeConfiguration:
 def test_a_node_finds_its_own_entry_in_the_list_of_nodes(
     peers: tuple[str, ...], more: dict[str, Any], entry: str
 ) -> None:
-    assert own_entry(configuration(*peers, **more)) == entry
+    assert own_entry(configuration_with_peers(*peers, **more)) == entry
 
 
 @pytest.mark.parametrize(
@@ -65,7 +65,7 @@ def test_a_node_finds_its_own_entry_in_the_list_of_nodes(
 def test_a_node_that_is_missing_from_the_peer_list_or_listed_twice_gets_an_error(
     peers: tuple[str, ...], more: dict[str, Any], words: str
 ) -> None:
-    settings = configuration(*peers, **more)
+    settings = configuration_with_peers(*peers, **more)
     with pytest.raises(StartupError, match=words):
         with_derived_addresses(settings, is_new=True)
     assert with_derived_addresses(settings, is_new=False) == settings, "a member keeps its addresses"
@@ -93,7 +93,7 @@ def test_a_nodes_addresses_are_derived_from_its_list_entry(
     entry: str, more: dict[str, Any], addresses: list[str]
 ) -> None:
     """A host name may resolve to any address, locally or on other machines, so the node listens on all addresses."""
-    settled = with_derived_addresses(configuration(entry, "db2:7601", **more), is_new=True)
+    settled = with_derived_addresses(configuration_with_peers(entry, "db2:7601", **more), is_new=True)
     names = [f"{what}_{kind}" for what in ("peer", "client", "http") for kind in ("listen", "advertise")]
     found = [getattr(settled, name) for name in names]
     found[1] = found[1] or found[0]

@@ -23,7 +23,7 @@ from quorate.values.elements.elements import HASH
 from quorate.values.registers.registers import decode_register
 from quorate.values.requests import PutRequest
 from tests.unit.long_commands import Longest, coordinated, while_running
-from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields, held_fields
+from tests.unit.paged_cluster import both_kinds, client, cluster_of, field_arguments, held_fields
 
 
 def as_dict(flat: list[bytes]) -> dict[bytes, bytes]:
@@ -93,9 +93,9 @@ def test_a_large_rename_shows_the_old_value_or_the_new_one_and_loses_no_write(
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"t", {"conflicts": target_kind}, reply))
     cluster.until_steady()
     redis, other = client(cluster, cluster.preference_list(b"k")[1][0]), client(cluster, 2)
-    redis.call("HSET", "b:k", *fields(range(40)))
+    redis.call("HSET", "b:k", *field_arguments(range(40)))
     redis.call("EXPIRE", "b:k", 1_000)
-    redis.call("HSET", "t:k", *fields(range(100, 110)))
+    redis.call("HSET", "t:k", *field_arguments(range(100, 110)))
     increments = 0
     for _ in while_running(cluster, redis, "RENAME", "b:k", "t:k"):
         if increments < 12:
@@ -114,7 +114,7 @@ def test_a_large_rename_shows_the_old_value_or_the_new_one_and_loses_no_write(
 def test_repeated_copy_commands_keep_the_version_vector_short_and_replicas_converge(conflicts: Conflicts):
     cluster = cluster_of(conflicts, anti_entropy=True)
     redis = client(cluster, 1)
-    redis.call("HSET", "b:new", *fields(range(20)))
+    redis.call("HSET", "b:new", *field_arguments(range(20)))
     sizes = []
     for number in range(4):
         if number == 2:
@@ -175,12 +175,12 @@ def test_very_different_replicas_of_a_collection_are_merged_in_steps_while_both_
     clients = [client(cluster, node) for node in (1, 3)]
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"w": "1", "r": "1"}, reply))
     cluster.until_steady()
-    clients[0].call("HSET", "b:k", *fields(range(10)))
+    clients[0].call("HSET", "b:k", *field_arguments(range(10)))
     cluster.world.run(50)
     for node in (1, 2):
         cluster.cut(node, 3)
     for side, redis in enumerate(clients):
-        assert redis.call("HSET", "b:k", *fields(range(10 + side, 1_010, 2))) == 500
+        assert redis.call("HSET", "b:k", *field_arguments(range(10 + side, 1_010, 2))) == 500
     assert clients[1].call("HDEL", "b:k", "f00000") == 1
     counts = pages_per_turn(cluster)
     cluster.heal()
@@ -214,9 +214,9 @@ def test_a_delete_with_an_old_context_reads_few_pages_per_loop_turn_also_when_re
 ):
     cluster = cluster_of(conflicts, fanout=4)
     redis = client(cluster, 1)
-    redis.call("HSET", "b:k", *fields(range(0, 2_400, 2)))
+    redis.call("HSET", "b:k", *field_arguments(range(0, 2_400, 2)))
     context = cluster.get(1, b"k").context
-    redis.call("HSET", "b:k", *fields(range(1, 2_400, 2)))
+    redis.call("HSET", "b:k", *field_arguments(range(1, 2_400, 2)))
     counts = pages_per_turn(cluster)
     for _ in range(2):
         done = coordinated(cluster, 2, PutRequest(b"b", b"k", context=context, delete=True, operation=7))
@@ -224,7 +224,7 @@ def test_a_delete_with_an_old_context_reads_few_pages_per_loop_turn_also_when_re
     assert isinstance(cluster.delete(3, b"k", done.context), PutResult)
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
     assert max(counts) < 200  # The members that stay have 400 pages.
-    assert redis.call("HKEYS", "b:k") == [name.encode() for name in fields(range(1, 2_400, 2))[::2]]
+    assert redis.call("HKEYS", "b:k") == [name.encode() for name in field_arguments(range(1, 2_400, 2))[::2]]
 
 
 def test_the_context_returned_by_a_retried_delete_does_not_cover_members_added_since():
@@ -248,7 +248,7 @@ def test_a_put_over_a_missed_collection_reads_its_counters_a_few_pages_per_loop_
     cluster = cluster_of("siblings", fanout=4)
     cluster.kill(3)
     redis = client(cluster, 1)
-    redis.call("HSET", "b:k", *fields(range(1_200)))
+    redis.call("HSET", "b:k", *field_arguments(range(1_200)))
     assert redis.call("HINCRBY", "b:k", "last", 5) == 5
     counts = pages_per_turn(cluster)
     cluster.come_back(3)
@@ -269,7 +269,7 @@ def test_the_second_round_of_a_write_reads_a_large_collection_a_few_pages_per_lo
     assert isinstance(coordinated(cluster, 1, PutRequest(b"b", b"k", delete=True, operation=7)), PutResult)
     cluster.world.run(50)
     key, sent = cluster.nodes[1].pages(b"b", b"k").key, cluster.bodies(b"k")[0]
-    redis.call("HSET", "b:k", *fields(range(1_200)))
+    redis.call("HSET", "b:k", *field_arguments(range(1_200)))
     told = cluster.get(1, b"k").context
     redis.call("HSET", "b:k", "later", "v")
     cluster.world.run(50)

@@ -18,10 +18,10 @@ from quorate.interface.store import MembershipChange
 from quorate.replica.pages.messages import PagesAsk
 from quorate.values.pages.layout import is_paged
 from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGES
-from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields, held_fields, pages_of
+from tests.unit.paged_cluster import both_kinds, client, cluster_of, field_arguments, held_fields, pages_of
 
 
-def commands(rng: random.Random, with_lists: bool) -> list[list[Any]]:
+def random_commands(rng: random.Random, with_lists: bool) -> list[list[Any]]:
     member, other, low, high = f"m{rng.randrange(40)}", f"m{rng.randrange(40)}", rng.randint(-9, 9), rng.randint(-9, 20)
     several = [f"m{rng.randrange(40)}" for _ in range(6)]
     shared = [
@@ -70,7 +70,7 @@ def test_paged_collections_give_the_same_replies_as_unpaged_ones_through_every_n
     clusters, rng = [cluster_of(conflicts, 5, fanout) for fanout in (2, 0)], random.Random(1)
     clients = [[client(cluster, node) for node in cluster.nodes] for cluster in clusters]
     for _ in range(300):
-        words, node = rng.choice(commands(rng, conflicts == "none")), rng.randrange(5)
+        words, node = rng.choice(random_commands(rng, conflicts == "none")), rng.randrange(5)
         paged, plain = [repr(of_cluster[node].call(*words)) for of_cluster in clients]
         assert paged == plain, words
     assert all(pages_of(clusters[0], node) and not pages_of(clusters[1], node) for node in range(1, 6))
@@ -81,7 +81,7 @@ def test_paged_collections_give_the_same_replies_as_unpaged_ones_through_every_n
 def test_a_change_of_a_large_collection_sends_and_stores_only_a_few_pages(conflicts: Conflicts):
     cluster = cluster_of(conflicts, fanout=32)
     redis = client(cluster, 1)
-    assert redis.call("HSET", "b:k", *fields(range(10_000))) == 10_000
+    assert redis.call("HSET", "b:k", *field_arguments(range(10_000))) == 10_000
     cluster.world.run(50)
     cluster.sent.clear()
     before = len(pages_of(cluster, 2))
@@ -97,7 +97,7 @@ def test_a_change_of_a_large_collection_sends_and_stores_only_a_few_pages(confli
 def test_changing_one_member_reads_no_page_from_disk_and_evicts_no_other_page(conflicts: Conflicts):
     cluster, read = cluster_of(conflicts, fanout=32), list[bytes]()
     redis = client(cluster, cluster.preference_list(b"k")[0][0])
-    redis.call("HSET", "b:k", *fields(range(1_000)))
+    redis.call("HSET", "b:k", *field_arguments(range(1_000)))
     redis.call("HSET", "b:k", "f00500", "v" * 200_000)
 
     for engine in cluster.engines.values():
@@ -110,7 +110,7 @@ def test_changing_one_member_reads_no_page_from_disk_and_evicts_no_other_page(co
 
 def test_a_record_is_refused_when_its_root_page_has_been_removed():
     cluster = cluster_of("siblings")
-    client(cluster, 1).call("HSET", "b:k", *fields(range(50)))
+    client(cluster, 1).call("HSET", "b:k", *field_arguments(range(50)))
     cluster.world.run(50)
     body = cluster.bodies(b"k")[0]
     for node in cluster.nodes.values():
@@ -149,9 +149,9 @@ def test_the_next_write_splits_a_large_unpaged_record_into_pages():
 def test_a_returning_replica_fetches_the_pages_that_it_lacks(conflicts: Conflicts, loses_disk: bool):
     cluster = cluster_of(conflicts, anti_entropy=True)
     redis = client(cluster, 1)
-    redis.call("HSET", "b:k", *fields(range(300)))
+    redis.call("HSET", "b:k", *field_arguments(range(300)))
     (cluster.wipe if loses_disk else cluster.kill)(3)
-    assert redis.call("HSET", "b:k", *fields(range(290, 310), "w")) == 10
+    assert redis.call("HSET", "b:k", *field_arguments(range(290, 310), "w")) == 10
     cluster.come_back(3)
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
     assert held_fields(cluster, 3) == 310
@@ -164,27 +164,27 @@ def test_a_page_transfer_finishes_although_it_is_slow_and_the_collection_keeps_c
     first, _, slow = cluster.preference_list(b"k")[0]
     redis = client(cluster, first)
     cluster.kill(slow)
-    redis.call("HSET", "b:k", *fields(range(1_500)))
+    redis.call("HSET", "b:k", *field_arguments(range(1_500)))
     cluster.come_back(slow)
     cluster.delay_ms[slow] = 300
     began_ms = cluster.world.now_ms
     while cluster.bodies(b"k")[slow - 1] is None:
         assert cluster.world.now_ms - began_ms < PAGES_STAGED_MS
         at = rng.randrange(1_400)
-        assert redis.call("HSET", "b:k", *fields(range(at, at + 100), f"{at}")) == 0
+        assert redis.call("HSET", "b:k", *field_arguments(range(at, at + 100), f"{at}")) == 0
         cluster.world.run(1_000)
     assert cluster.world.now_ms - began_ms > 2 * PAGES_KEPT_MS and held_fields(cluster, slow) == 1_500
 
 
 def test_both_sides_of_a_partition_keep_their_changes():
     cluster = cluster_of("siblings", 5)
-    client(cluster, 1).call("HSET", "b:k", *fields(range(50)))
+    client(cluster, 1).call("HSET", "b:k", *field_arguments(range(50)))
     (first, second, third), (fallback, other_fallback) = cluster.preference_list(b"k")
     cluster.world.run(50)
     for one in (first, fallback):
         for other in (second, third, other_fallback):
             cluster.cut(one, other)
-    assert client(cluster, first).call("HSET", "b:k", *fields(range(50, 60))) == 10
+    assert client(cluster, first).call("HSET", "b:k", *field_arguments(range(50, 60))) == 10
     assert client(cluster, second).call("HDEL", "b:k", "f00000", "f00001") == 2
     cluster.heal()
     cluster.run_until(
@@ -199,7 +199,7 @@ def test_a_very_large_collection_is_copied_to_a_fallback_only_if_the_write_quoru
     (first, second, third), fallbacks = cluster.preference_list(b"k")
     redis = client(cluster, first)
     for begin in (0, 45):
-        assert redis.call("HSET", "b:k", *fields(range(begin, begin + 45), "v" * 100_000)) == 45
+        assert redis.call("HSET", "b:k", *field_arguments(range(begin, begin + 45), "v" * 100_000)) == 45
     cluster.world.run(50)
     cluster.kill(third)
     assert redis.call("HSET", "b:k", "one is down", 1) == 1
@@ -216,7 +216,7 @@ def test_a_very_large_collection_is_copied_to_a_fallback_only_if_the_write_quoru
 @both_kinds
 def test_pages_are_transferred_and_removed_together_with_their_record(conflicts: Conflicts):
     cluster = cluster_of(conflicts, 4)
-    client(cluster, 1).call("HSET", "b:k", *fields(range(100)))
+    client(cluster, 1).call("HSET", "b:k", *field_arguments(range(100)))
     (leaver, *stayers), (heir,) = cluster.preference_list(b"k")
     cluster.begin(heir, MembershipChange("leave", f"n{leaver}"))
     cluster.until_steady()
@@ -233,11 +233,11 @@ def test_pages_are_transferred_and_removed_together_with_their_record(conflicts:
 @pytest.mark.extended
 @pytest.mark.sources
 @both_kinds
-def test_replaced_pages_are_removed(conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch):
+def test_the_replaced_pages_of_a_collection_are_removed(conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("quorate.replica.pages.page_logs._BUSY_WRITES", 1_000)  # `test_page_logs` has logged writes.
     cluster = cluster_of(conflicts)
     redis = client(cluster, 1)
-    redis.call("HSET", "b:k", *fields(range(30), "v" * 200))
+    redis.call("HSET", "b:k", *field_arguments(range(30), "v" * 200))
     needed = len(pages_of(cluster, 1))
     for number in range(60):
         redis.call("HSET", "b:k", "f00007", f"{number:200}")
@@ -251,7 +251,7 @@ def test_replaced_pages_are_removed(conflicts: Conflicts, monkeypatch: pytest.Mo
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_a_damaged_page_comes_back_from_another_replica(conflicts: Conflicts, is_lost: bool):
     cluster = cluster_of(conflicts)
-    client(cluster, 1).call("HSET", "b:k", *fields(range(30)))
+    client(cluster, 1).call("HSET", "b:k", *field_arguments(range(30)))
     victim = cluster.preference_list(b"k")[0][0]
     cluster.world.run(50)
     cluster.apply_tails()
@@ -273,7 +273,7 @@ def test_a_damaged_page_comes_back_from_another_replica(conflicts: Conflicts, is
 def test_a_paged_collection_survives_conversion_in_both_directions():
     cluster = cluster_of("siblings")
     redis = client(cluster, 1)
-    redis.call("HSET", "b:k", *fields(range(30)))
+    redis.call("HSET", "b:k", *field_arguments(range(30)))
     for conflicts in ("none", "siblings"):
         cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, lambda result: None)
         cluster.run_until(lambda: cluster.nodes[1].view.bucket(b"b").properties.conflicts == conflicts, conflicts)  # noqa: B023
@@ -286,9 +286,9 @@ def test_a_paged_collection_survives_conversion_in_both_directions():
 def test_another_region_receives_the_pages_of_a_collection(conflicts: Conflicts):
     cluster = cluster_of(conflicts, 6, regions=("eu", "us"))
     near, far = client(cluster, 1), client(cluster, 2)
-    near.call("HSET", "b:k", *fields(range(30)))
+    near.call("HSET", "b:k", *field_arguments(range(30)))
     cluster.world.run(1_000)
-    assert far.call("HSET", "b:k", *fields(range(25, 40))) == 10
+    assert far.call("HSET", "b:k", *field_arguments(range(25, 40))) == 10
     cluster.world.run(1_000)
     assert near.call("HLEN", "b:k") == far.call("HLEN", "b:k") == 40
 
@@ -296,9 +296,9 @@ def test_another_region_receives_the_pages_of_a_collection(conflicts: Conflicts)
 def test_a_put_with_an_old_context_keeps_the_members_that_it_has_not_seen():
     cluster = cluster_of("siblings")
     redis = client(cluster, 1)
-    redis.call("HSET", "b:k", *fields(range(10)))
+    redis.call("HSET", "b:k", *field_arguments(range(10)))
     context, _ = redis.call("KV.GET", "b:k")
-    redis.call("HSET", "b:k", *fields(range(10, 16)))
+    redis.call("HSET", "b:k", *field_arguments(range(10, 16)))
     assert not isinstance(redis.call("KV.DEL", "b:k", "CTX", context.decode()), hiredis.ReplyError)
     assert redis.call("HKEYS", "b:k") == [b"f%05d" % number for number in range(10, 16)]
 

@@ -150,7 +150,7 @@ def trees_at(cluster: MembershipCluster) -> list[int]:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("lines", [["SET text"], ["EXPIRE 9999999", "KV.PUT text OP one"]])
-def test_a_string_frees_the_pages_of_the_counters_that_it_has_replaced(lines: list[str]):
+def test_replacing_a_collection_of_counters_with_a_string_frees_its_pages(lines: list[str]):
     cluster, first, second = collecting_leaderboard()
     for line in lines:
         do(cluster, first, line)

@@ -15,7 +15,7 @@ from quorate.values.crdt.sums import observed_resets_in
 from quorate.values.elements.elements import HASH
 from tests.unit.cluster_client import ClusterClient
 from tests.unit.long_commands import Longest, calls_per_turn, while_running
-from tests.unit.paged_cluster import both_kinds, client, cluster_of, fields
+from tests.unit.paged_cluster import both_kinds, client, cluster_of, field_arguments
 from tests.unit.resp_session import command, parse_replies
 from tests.unit.small_cluster import SmallCluster
 
@@ -28,6 +28,7 @@ SHORT = 130
 
 @pytest.fixture
 def watch(pages_per_turn: Longest) -> Longest:
+    """A short name for the fixture `pages_per_turn`."""
     return pages_per_turn
 
 
@@ -55,7 +56,7 @@ def scored(prefix: str, count: int) -> list[Any]:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("at_replica", [True, False])
-def test_rewriting_an_expired_collection_takes_short_steps(at_replica: bool, watch: Longest):
+def test_rewriting_an_expired_collection_does_not_block_the_event_loop(at_replica: bool, watch: Longest):
     cluster = cluster_of("siblings", 4, fanout=4)
     redis = client(cluster, cluster.preference_list(b"k")[not at_replica][0])
     redis.call("ZADD", "b:k", *scored("old", 60))
@@ -78,13 +79,13 @@ RESETS = [["DEL"], ["EXPIRE", 100], ["SET", "text"], ["KV.DEL", "OP", "one"], ["
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("words", RESETS, ids=str)
-def test_resetting_a_collection_with_another_nodes_counters_takes_short_steps(
+def test_resetting_a_collection_with_another_nodes_counters_does_not_block_the_event_loop(
     words: list[Any], watch: Longest, monkeypatch
 ):
     cluster = cluster_of("siblings", fanout=4)
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.kill(first)
-    client(cluster, second).call("HSET", "b:k", *fields(range(SIZE)))
+    client(cluster, second).call("HSET", "b:k", *field_arguments(range(SIZE)))
     for number in (1, 400, 799):
         client(cluster, second).call("HINCRBY", "b:k", f"f{number:05}n", 5)
     cluster.come_back(first)
@@ -104,32 +105,32 @@ def test_resetting_a_collection_with_another_nodes_counters_takes_short_steps(
 
 
 @both_kinds
-def test_a_long_write_at_an_outdated_coordinator_takes_short_steps(conflicts: Conflicts, watch: Longest):
+def test_a_large_write_at_an_outdated_coordinator_does_not_block_the_event_loop(conflicts: Conflicts, watch: Longest):
     cluster = cluster_of(conflicts, fanout=4)
     first, second, third = cluster.preference_list(b"k")[0]
     redis = client(cluster, first)
-    redis.call("HSET", "b:k", *fields(range(5)))
+    redis.call("HSET", "b:k", *field_arguments(range(5)))
     cluster.cut(first, second)
     cluster.cut(first, third)
     cluster.world.run(100)
-    assert client(cluster, second).call("HSET", "b:k", *fields(range(10))) == 5
+    assert client(cluster, second).call("HSET", "b:k", *field_arguments(range(10))) == 5
     cluster.heal()
     cluster.run_until(lambda: cluster.nodes[first].peers.usable(second), "they are connected")
     counts = watch(cluster)
-    assert redis.call("HSET", "b:k", *fields(range(SIZE), "new")) == SIZE - 10
+    assert redis.call("HSET", "b:k", *field_arguments(range(SIZE), "new")) == SIZE - 10
     assert max(counts) < SHORT
 
 
 @pytest.mark.slow
-def test_writes_from_two_regions_merge_with_a_long_write_in_short_steps(
+def test_merging_a_large_write_with_writes_from_two_regions_does_not_block_the_event_loop(
     watch: Longest, monkeypatch: pytest.MonkeyPatch
 ):
     cluster = cluster_of("siblings", 6, fanout=4, regions=("eu", "us"))
     near, far = client(cluster, 1), client(cluster, 2)
-    near.call("HSET", "b:k", *fields(range(5)))
+    near.call("HSET", "b:k", *field_arguments(range(5)))
     slow_down(monkeypatch, "quorate.node.common.pages.incremental_writes", 1)
     counts, increments = watch(cluster), 0
-    for _ in while_running(cluster, near, "HSET", "b:k", *fields(range(SIZE))):
+    for _ in while_running(cluster, near, "HSET", "b:k", *field_arguments(range(SIZE))):
         increments += 1
         assert far.call("HINCRBY", "b:k", "n", 1) == increments
     assert near.receive() == SIZE - 5
@@ -143,7 +144,7 @@ def test_writes_from_two_regions_merge_with_a_long_write_in_short_steps(
 
 
 @pytest.mark.extended
-def test_a_transaction_with_long_writes_of_several_keys_takes_short_steps(
+def test_a_transaction_with_large_writes_of_several_keys_does_not_block_the_event_loop(
     watch: Longest, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
@@ -151,12 +152,12 @@ def test_a_transaction_with_long_writes_of_several_keys_takes_short_steps(
     cluster = cluster_of("none", fanout=4)
     redis, keys = client(cluster, 1), ["b:a", "b:c"]
     counts = watch(cluster)
-    assert transaction(cluster, redis, [["HSET", key, *fields(range(SIZE))] for key in keys]) == [SIZE, SIZE]
+    assert transaction(cluster, redis, [["HSET", key, *field_arguments(range(SIZE))] for key in keys]) == [SIZE, SIZE]
     assert [redis.call("HLEN", key) for key in keys] == [SIZE, SIZE]
     assert max(counts) < SHORT
 
 
-def test_a_long_write_after_many_short_ones_in_a_transaction_takes_short_steps(
+def test_a_large_write_after_many_small_ones_in_a_transaction_does_not_block_the_event_loop(
     watch: Longest, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("quorate.data.workspaces.drafts._READ_PER_STEP", 64)
@@ -169,18 +170,18 @@ def test_a_long_write_after_many_short_ones_in_a_transaction_takes_short_steps(
     assert max(counts) < SHORT
 
 
-def test_a_long_write_of_an_expired_conflicts_none_key_takes_short_steps(watch: Longest):
+def test_a_large_write_of_an_expired_conflicts_none_key_does_not_block_the_event_loop(watch: Longest):
     cluster = cluster_of("none", fanout=4)
     redis = client(cluster, 1)
     redis.call("SET", "b:k", "text", "PX", 10)
     cluster.world.run(20)
     counts = watch(cluster)
-    assert redis.call("HSET", "b:k", *fields(range(SIZE))) == SIZE
+    assert redis.call("HSET", "b:k", *field_arguments(range(SIZE))) == SIZE
     assert max(counts) < SHORT
 
 
 @pytest.mark.extended
-def test_a_transaction_of_many_commands_takes_short_steps(monkeypatch: pytest.MonkeyPatch):
+def test_a_transaction_of_many_commands_does_not_block_the_event_loop(monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("quorate.api.resp.batches._COMMANDS_PER_STEP", 100)
     cluster = cluster_of("none", fanout=32)
     planned = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "_key_usage_of")

@@ -21,7 +21,7 @@ def put(record: Record | None, context: Context, actor: int, time: int, operatio
     return update(record, context, actor, time, b"%d" % time, "", VALUE, 0, operation)
 
 
-def test_a_first_put_gets_counter_1_for_its_actor() -> None:
+def test_the_first_put_of_a_key_gets_version_counter_1() -> None:
     record = update(None, EMPTY_CONTEXT, A, 10, b"v", "text/plain", VALUE, 99, 7)
     assert record == Record({A: 1}, [Sibling(A, 1, 10, b"v", "text/plain", VALUE, 99, 7)])
     assert context_of(record) == Context({A: 1}, 10)
@@ -141,7 +141,7 @@ def test_writes_without_an_operation_id_are_never_mistaken_for_one_write() -> No
     assert context_after(record, {}, record.siblings[0], 0).clock == {A: 1}
 
 
-def test_last_write_wins_picks_the_latest_time_and_then_the_highest_dot() -> None:
+def test_last_write_wins_picks_the_latest_timestamp_and_breaks_ties_by_version() -> None:
     early, late, tied = Sibling(B, 9, 10, b""), Sibling(A, 1, 11, b""), Sibling(A, 2, 11, b"")
     assert winner([early]) is early
     assert winner([early, late]) is late

@@ -14,7 +14,7 @@ def test_a_lost_contact_is_forgotten_only_after_the_member_has_been_connected_lo
     assert times == [[7_000, 12_060], [12_060], []]
 
 
-def test_a_lost_contact_affects_only_the_members_that_were_absent():
+def test_a_loss_of_contact_is_recorded_only_for_the_members_that_were_unreachable():
     losses = LostContacts(100)
     losses.on_lost(1, (7_000, 7_000), [2], 0)
     assert [len(losses.losses_affecting([member], 1)) for member in (1, 2, 3)] == [1, 1, 0]

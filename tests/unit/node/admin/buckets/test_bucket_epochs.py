@@ -24,7 +24,7 @@ from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.planted_bugs import caught
-from tests.unit.bucket_commands import delete, done, sizes, step, stored, write
+from tests.unit.bucket_commands import admin_document, count_stored_records, delete_buckets, sizes, step, write
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -36,16 +36,16 @@ def fill(cluster: MembershipCluster, bucket: bytes, value: bytes) -> None:
         assert isinstance(write(cluster, bucket, key, value), PutResult)
 
 
-def values(cluster: MembershipCluster, bucket: bytes = b"b", node: int = 1) -> list[bytes]:
+def read_all_values(cluster: MembershipCluster, bucket: bytes = b"b", node: int = 1) -> list[bytes]:
     found = [cluster.get(node, key, bucket=bucket) for key in KEYS]
     assert all(isinstance(one, GetResult) for one in found), found
     return [sibling.value for one in found for sibling in one.siblings]
 
 
-def load(cluster: MembershipCluster, value: bytes) -> None:
-    staged = done(step(cluster, "stage"))["staged"]
+def load_and_swap(cluster: MembershipCluster, value: bytes) -> None:
+    staged = admin_document(step(cluster, "stage"))["staged"]
     fill(cluster, stored_bucket(b"b", staged), value)
-    done(step(cluster, "swap", staged))
+    admin_document(step(cluster, "swap", staged))
 
 
 def listed(cluster: MembershipCluster, bucket: bytes) -> list[bytes]:
@@ -59,7 +59,7 @@ def listed(cluster: MembershipCluster, bucket: bytes) -> list[bytes]:
 
 def of_kind(conflicts: str, size: int = 3) -> MembershipCluster:
     cluster = MembershipCluster(size)
-    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
+    admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
     cluster.until_steady()
     return cluster
 
@@ -70,11 +70,11 @@ def test_a_deleted_bucket_is_empty_takes_new_keys_and_leaves_no_records(conflict
     cluster = of_kind(conflicts)
     for round_ in (b"1", b"2"):
         fill(cluster, b"b", round_)
-        assert values(cluster, node=2) == [round_] * len(KEYS)
+        assert read_all_values(cluster, node=2) == [round_] * len(KEYS)
         assert listed(cluster, b"b") == sorted(KEYS)
-        delete(cluster, b"b")
-        assert (values(cluster, node=3), listed(cluster, b"b"), listed(cluster, ALL_BUCKETS)) == ([], [], [])
-    cluster.run_until(lambda: not stored(cluster), "the records are removed")
+        delete_buckets(cluster, b"b")
+        assert (read_all_values(cluster, node=3), listed(cluster, b"b"), listed(cluster, ALL_BUCKETS)) == ([], [], [])
+    cluster.run_until(lambda: not count_stored_records(cluster), "the records are removed")
     assert all(node.trees.empty() for node in cluster.nodes.values())
 
 
@@ -85,33 +85,39 @@ def test_a_deleted_buckets_keys_do_not_return_from_an_absent_node_or_from_hints(
     cluster.kill(4)
     cluster.world.run(3_000)
     fill(cluster, b"b", b"hinted")
-    delete(cluster, b"b")
+    delete_buckets(cluster, b"b")
     cluster.come_back(4)
-    assert values(cluster, node=4) == []
-    cluster.run_until(lambda: not stored(cluster) and not cluster.hints(), "records and hints are removed", step_ms=200)
-    assert values(cluster, node=4) == []
+    assert read_all_values(cluster, node=4) == []
+    cluster.run_until(
+        lambda: not count_stored_records(cluster) and not cluster.hints(), "records and hints are removed", step_ms=200
+    )
+    assert read_all_values(cluster, node=4) == []
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 @pytest.mark.parametrize("delay_ms", (0, 3, 6))
-def test_requests_during_a_swap_see_one_bucket_epoch_and_no_read_fails(conflicts: str, delay_ms: int) -> None:
+def test_requests_during_a_bucket_swap_see_the_old_or_the_new_contents_and_no_read_fails(
+    conflicts: str, delay_ms: int
+) -> None:
     cluster = of_kind(conflicts, 4)
     fill(cluster, b"b", b"old")
-    staged = done(step(cluster, "stage"))["staged"]
+    staged = admin_document(step(cluster, "stage"))["staged"]
     fill(cluster, stored_bucket(b"b", staged), b"new")
     replies: list[Any] = []
     cluster.nodes[1].change_bucket_epoch(b"b", "swap", staged, replies.append)
     cluster.world.run(delay_ms)
-    assert set(values(cluster, node=4)) <= {b"old", b"new"} and len(values(cluster, node=3)) == len(KEYS)
+    assert set(read_all_values(cluster, node=4)) <= {b"old", b"new"} and len(read_all_values(cluster, node=3)) == len(
+        KEYS
+    )
     cluster.run_until(lambda: bool(replies), "the swap is decided")
-    assert values(cluster, node=2) == [b"new"] * len(KEYS)
+    assert read_all_values(cluster, node=2) == [b"new"] * len(KEYS)
 
 
 def with_a_swap_that_node_3_has_missed() -> MembershipCluster:
     cluster = MembershipCluster()
-    load(cluster, b"old")
-    staged = done(step(cluster, "stage"))["staged"]
+    load_and_swap(cluster, b"old")
+    staged = admin_document(step(cluster, "stage"))["staged"]
     fill(cluster, stored_bucket(b"b", staged), b"new")
     transmit = cluster.transmit
     cluster.transmit = lambda sender, target, message: None if target == 3 else transmit(sender, target, message)
@@ -122,46 +128,46 @@ def with_a_swap_that_node_3_has_missed() -> MembershipCluster:
     return cluster
 
 
-def test_a_read_at_a_node_that_has_missed_a_swap_sees_the_new_epoch() -> None:
-    assert set(values(with_a_swap_that_node_3_has_missed(), node=3)) == {b"new"}
+def test_a_read_at_a_node_that_missed_a_bucket_swap_sees_the_new_contents() -> None:
+    assert set(read_all_values(with_a_swap_that_node_3_has_missed(), node=3)) == {b"new"}
 
 
-def test_a_write_at_a_node_that_has_missed_a_swap_is_not_acknowledged_in_the_old_epoch() -> None:
+def test_a_node_that_missed_a_bucket_swap_acknowledges_no_write_to_the_old_contents() -> None:
     cluster = with_a_swap_that_node_3_has_missed()
     result = cluster.call(partial(cluster.nodes[3].put, PutRequest(b"b", KEYS[0], b"late")))
-    assert isinstance(result, Failure) or b"late" in values(cluster)
+    assert isinstance(result, Failure) or b"late" in read_all_values(cluster)
 
 
 @pytest.mark.sources
 def test_the_tests_catch_requests_that_keep_using_a_retired_bucket_epoch() -> None:
     with caught("reads-stay-in-a-retired-bucket-generation"):
-        test_a_read_at_a_node_that_has_missed_a_swap_sees_the_new_epoch()
+        test_a_read_at_a_node_that_missed_a_bucket_swap_sees_the_new_contents()
     with caught("writes-end-in-a-retired-bucket-generation"):
-        test_a_write_at_a_node_that_has_missed_a_swap_is_not_acknowledged_in_the_old_epoch()
+        test_a_node_that_missed_a_bucket_swap_acknowledges_no_write_to_the_old_contents()
 
 
 def test_a_bulk_load_is_invisible_until_it_is_swapped_in_and_a_rollback_can_be_undone() -> None:
     cluster = MembershipCluster()
     fill(cluster, b"b", b"old")
     assert step(cluster, "rollback").kind == "caller"
-    staged = done(step(cluster, "stage"))["staged"]
+    staged = admin_document(step(cluster, "stage"))["staged"]
     fill(cluster, stored_bucket(b"b", staged), b"new")
-    assert set(values(cluster)) == {b"old"} and len(listed(cluster, ALL_BUCKETS)) == len(KEYS)
+    assert set(read_all_values(cluster)) == {b"old"} and len(listed(cluster, ALL_BUCKETS)) == len(KEYS)
     for name, expected in (("swap", b"new"), ("rollback", b"old"), ("rollback", b"new"), ("prune", b"new")):
-        done(step(cluster, name, staged if name == "swap" else 0))
+        admin_document(step(cluster, name, staged if name == "swap" else 0))
         cluster.world.run(2_500)
-        assert values(cluster) == [expected] * len(KEYS)
+        assert read_all_values(cluster) == [expected] * len(KEYS)
         assert listed(cluster, ALL_BUCKETS) == sorted(b"b:" + key for key in KEYS)
-    assert stored(cluster) == 3 * len(KEYS)
+    assert count_stored_records(cluster) == 3 * len(KEYS)
 
 
 def test_a_load_that_another_load_has_superseded_is_never_swapped_in() -> None:
     cluster = MembershipCluster()
-    first = done(step(cluster, "stage"))["staged"]
-    done(step(cluster, "stage"))
+    first = admin_document(step(cluster, "stage"))["staged"]
+    admin_document(step(cluster, "stage"))
     assert isinstance(write(cluster, stored_bucket(b"b", first), KEYS[0], b"late"), Failure)
     assert step(cluster, "swap", first).kind == "caller"
-    assert values(cluster) == []
+    assert read_all_values(cluster) == []
 
 
 def test_deleting_one_bucket_spares_the_others_and_deleting_all_leaves_no_per_bucket_metadata() -> None:
@@ -170,67 +176,69 @@ def test_deleting_one_bucket_spares_the_others_and_deleting_all_leaves_no_per_bu
     for round_ in range(2):
         for bucket in (b"b", b"default", longest):
             fill(cluster, bucket, b"v")
-        delete(cluster, b"b")
+        delete_buckets(cluster, b"b")
         assert sizes(cluster) == [(b"default", len(KEYS)), (longest, len(KEYS))], round_
-        delete(cluster, ALL_BUCKETS)
-        assert (sizes(cluster), values(cluster, longest), values(cluster, b"default")) == ([], [], [])
+        delete_buckets(cluster, ALL_BUCKETS)
+        assert (sizes(cluster), read_all_values(cluster, longest), read_all_values(cluster, b"default")) == ([], [], [])
     assert not cluster.nodes[1].view.bucket_epochs.buckets
 
 
-def test_a_conditional_delete_spares_a_newer_bucket_epoch() -> None:
+def test_a_conditional_bucket_delete_spares_contents_that_were_replaced_meanwhile() -> None:
     cluster = MembershipCluster()
     node = cluster.nodes[1]
     seen = node.bucket_epoch(b"b")
-    done(cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)))
+    admin_document(cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)))
     fill(cluster, b"b", b"v")
     assert cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)).kind == "caller"
-    assert len(values(cluster)) == len(KEYS)
+    assert len(read_all_values(cluster)) == len(KEYS)
 
 
 def test_a_context_from_before_a_bucket_delete_replaces_nothing_and_meets_no_condition() -> None:
     for conflicts in ("siblings", "none"):
         cluster = of_kind(conflicts)
         context = write(cluster, b"b", KEYS[0], b"old").context
-        delete(cluster, b"b")
+        delete_buckets(cluster, b"b")
         write(cluster, b"b", KEYS[0], b"new")
         if conflicts == "none":
             assert not write(cluster, b"b", KEYS[0], b"late", context=context, condition=IF_UNCHANGED).done
-            assert values(cluster) == [b"new"]
+            assert read_all_values(cluster) == [b"new"]
         else:
             write(cluster, b"b", KEYS[0], b"late", context=context)
-            assert sorted(values(cluster)) == [b"late", b"new"]
+            assert sorted(read_all_values(cluster)) == [b"late", b"new"]
 
 
 @pytest.mark.parametrize("bucket", [b"b", ALL_BUCKETS])
-def test_a_cursor_does_not_continue_in_another_bucket_epoch(bucket: bytes) -> None:
+def test_a_listing_cursor_does_not_continue_after_its_bucket_was_replaced(bucket: bytes) -> None:
     cluster = MembershipCluster()
     fill(cluster, b"b", b"old")
     for value in (b"1", b"2"):
         cursor = cluster.call(partial(cluster.nodes[1].keys, KeysRequest(bucket, limit=2))).cursor
-        load(cluster, value)
+        load_and_swap(cluster, value)
         assert cluster.call(partial(cluster.nodes[1].keys, KeysRequest(bucket, cursor=cursor))).kind == "caller"
 
 
 def test_data_kept_for_rollback_survives_a_join_and_bucket_property_changes() -> None:
     cluster = MembershipCluster()
-    load(cluster, b"1")
-    load(cluster, b"2")
+    load_and_swap(cluster, b"1")
+    load_and_swap(cluster, b"2")
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
     cluster.until_steady()
     for changes in ({"n": "2"}, {"conflicts": "none"}):
-        done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", changes)))
+        admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", changes)))
         cluster.until_steady()
-    cluster.run_until(lambda: stored(cluster) == 2 * 2 * len(KEYS), "two copies of each stay", step_ms=200)
-    assert values(cluster, node=4) == [b"2"] * len(KEYS)
-    done(step(cluster, "rollback"))
-    assert values(cluster, node=4) == [b"1"] * len(KEYS)
+    cluster.run_until(
+        lambda: count_stored_records(cluster) == 2 * 2 * len(KEYS), "two copies of each stay", step_ms=200
+    )
+    assert read_all_values(cluster, node=4) == [b"2"] * len(KEYS)
+    admin_document(step(cluster, "rollback"))
+    assert read_all_values(cluster, node=4) == [b"1"] * len(KEYS)
 
 
 @pytest.mark.parametrize(("action", "expected"), [(APPLY, b"1"), (COMMIT, None)])
 def test_a_transaction_stays_atomic_when_the_bucket_of_its_primary_key_is_deleted(action: int, expected: bytes) -> None:
     cluster = TransactionCluster()
     cluster.interrupt(3, action, [("INCR", "a:k"), ("INCR", "y:k"), ("INCR", "z:k")])
-    delete(cluster, b"a")
+    delete_buckets(cluster, b"a")
     cluster.come_back(3)
     cluster.run_until(lambda: not cluster.pending() and all(n.view.drained_version for n in cluster.nodes.values()))
     assert [cluster.client(1).call("GET", name) for name in ("a:k", "y:k", "z:k")] == [None, expected, expected]
@@ -241,7 +249,7 @@ def test_watch_sees_a_delete_and_transactions_work_afterwards() -> None:
     client = cluster.client(2)
     client.call("SET", "a:k", "1")
     client.call("WATCH", "a:k")
-    delete(cluster, b"a")
+    delete_buckets(cluster, b"a")
     cluster.client(2).call("SET", "a:k", "1")
     assert client.multi([("INCR", "a:k")]) is None
     assert client.multi([("INCR", "a:k"), ("INCR", "a:other")]) == [2, 1]
@@ -252,14 +260,14 @@ def test_watch_of_an_absent_key_sees_a_write_that_was_deleted_with_its_bucket() 
     client = cluster.client(2)
     client.call("WATCH", "a:k", "b:k")
     cluster.client(1).call("SET", "a:k", "1")
-    delete(cluster, b"a")
+    delete_buckets(cluster, b"a")
     assert client.multi([("INCR", "b:k")]) is None
     client.call("WATCH", "a:k", "b:k")
-    delete(cluster, b"c")
+    delete_buckets(cluster, b"c")
     assert client.multi([("INCR", "a:k"), ("INCR", "b:k")]) == [1, 1]
 
 
-def test_sizes_count_live_keys_once_across_pages_and_with_a_node_away() -> None:
+def test_bucket_sizes_count_each_live_key_once_even_while_a_node_is_down() -> None:
     cluster = MembershipCluster(4)
     expected = sorted((b"p%d" % index, 1 + index % 3) for index in range(15))
     for bucket, count in expected:
@@ -276,8 +284,8 @@ def test_sizes_count_live_keys_once_across_pages_and_with_a_node_away() -> None:
 
 def test_a_read_only_bucket_takes_loads_and_is_read_in_transactions_but_refuses_writes() -> None:
     cluster = TransactionCluster()
-    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"read_only": "true"})))
-    load(cluster, b"1")
+    admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"read_only": "true"})))
+    load_and_swap(cluster, b"1")
     assert write(cluster, b"b", KEYS[0], b"2", node=2).kind == "caller"
     assert cluster.call(partial(cluster.nodes[1].delete_buckets, [b"b"])).kind == "caller"
     client = cluster.client(2)
@@ -286,8 +294,8 @@ def test_a_read_only_bucket_takes_loads_and_is_read_in_transactions_but_refuses_
     assert "read-only" in str(client.call("INCR", "b:k0"))
     assert client.call("INCR", "a:k") == b"QUEUED" and str(client.call("EXEC")).startswith("EXECABORT")
     assert client.call("GET", "a:k") == b"1"
-    delete(cluster, ALL_BUCKETS)
-    assert (values(cluster), client.call("GET", "a:k")) == ([b"1"] * len(KEYS), None)
+    delete_buckets(cluster, ALL_BUCKETS)
+    assert (read_all_values(cluster), client.call("GET", "a:k")) == ([b"1"] * len(KEYS), None)
 
 
 def test_a_user_sees_only_readable_buckets_also_in_cursors() -> None:
@@ -308,7 +316,7 @@ def test_a_user_sees_only_readable_buckets_also_in_cursors() -> None:
     assert found == [b"p2", b"p7"]
 
 
-def test_a_large_bucket_is_estimated_from_some_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_the_size_of_a_large_bucket_is_estimated_from_a_sample_of_partitions(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(bucket_census, "COUNTED_MAX", 30)
     monkeypatch.setattr(bucket_census, "DECODED_MAX", 10)
     cluster = MembershipCluster(1)
@@ -317,21 +325,21 @@ def test_a_large_bucket_is_estimated_from_some_partitions(monkeypatch: pytest.Mo
     assert 300 < sizes(cluster)[0][1] < 500
 
 
-def test_every_region_follows_a_swap_and_a_delete_and_keys_count_once() -> None:
+def test_every_region_applies_a_bucket_swap_and_delete_and_counts_each_key_once() -> None:
     cluster = MembershipCluster(4, regions=("eu", "us"))
     fill(cluster, b"b", b"old")
-    load(cluster, b"new")
-    cluster.run_until(lambda: values(cluster, node=2) == [b"new"] * len(KEYS), "the other region has the load")
+    load_and_swap(cluster, b"new")
+    cluster.run_until(lambda: read_all_values(cluster, node=2) == [b"new"] * len(KEYS), "the other region has the load")
     assert sizes(cluster) == [(b"b", len(KEYS))]
-    delete(cluster, b"b", node=2)
-    assert values(cluster, node=1) == []
-    cluster.run_until(lambda: not stored(cluster), "the records are removed", step_ms=200)
+    delete_buckets(cluster, b"b", node=2)
+    assert read_all_values(cluster, node=1) == []
+    cluster.run_until(lambda: not count_stored_records(cluster), "the records are removed", step_ms=200)
 
 
 def test_the_write_block_of_a_restore_also_applies_to_a_bucket_that_was_deleted() -> None:
     cluster = MembershipCluster(1)
-    delete(cluster, b"b")
-    done(cluster.call(partial(cluster.nodes[1].hold_writes, b"b", 5_000)))
+    delete_buckets(cluster, b"b")
+    admin_document(cluster.call(partial(cluster.nodes[1].hold_writes, b"b", 5_000)))
     assert write(cluster, b"b", KEYS[0], b"v").kind == "unavailable"
 
 
@@ -371,18 +379,18 @@ def test_a_bucket_delete_works_during_a_join_and_reports_unreachable_members() -
     cluster = MembershipCluster()
     fill(cluster, b"b", b"old")
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
-    delete(cluster, b"b")
+    delete_buckets(cluster, b"b")
     write(cluster, b"b", KEYS[0], b"new")
     cluster.until_steady()
-    assert values(cluster, node=4) == [b"new"]
+    assert read_all_values(cluster, node=4) == [b"new"]
     cluster.kill(3)
-    assert done(cluster.call(partial(cluster.nodes[1].delete_buckets, [b"b"])))["unreached"] == ["n3"]
+    assert admin_document(cluster.call(partial(cluster.nodes[1].delete_buckets, [b"b"])))["unreached"] == ["n3"]
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_every_region_counts_each_key_once(conflicts: str) -> None:
     cluster = MembershipCluster(6, regions=("eu", "us"))
-    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
+    admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
     cluster.until_steady()
     fill(cluster, b"b", b"v")
     cluster.world.run(1_000)
@@ -392,7 +400,7 @@ def test_every_region_counts_each_key_once(conflicts: str) -> None:
 
 def test_a_bucket_swap_waits_until_every_region_has_the_loaded_data() -> None:
     cluster = MembershipCluster(7, regions=("eu", "us"))
-    staged = done(step(cluster, "stage"))["staged"]
+    staged = admin_document(step(cluster, "stage"))["staged"]
     for near, far in product((1, 3, 5, 7), (2, 4, 6)):
         cluster.cut(near, far)
     cluster.world.run(3_000)
@@ -400,4 +408,4 @@ def test_a_bucket_swap_waits_until_every_region_has_the_loaded_data() -> None:
     assert step(cluster, "swap", staged).kind == "unavailable"
     cluster.heal()
     cluster.run_until(lambda: isinstance(step(cluster, "swap", staged), Admin), "the swap is decided")
-    assert values(cluster, node=2) == [b"new"] * len(KEYS)
+    assert read_all_values(cluster, node=2) == [b"new"] * len(KEYS)

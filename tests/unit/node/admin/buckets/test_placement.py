@@ -48,7 +48,7 @@ def holders(cluster: MembershipCluster) -> dict[int, int]:
     return {number: len(cluster.held(number)) for number in cluster.running() if cluster.held(number)}
 
 
-def test_together_placement_pins_to_slot_0_when_inherited_and_by_bucket_name_when_explicit() -> None:
+def test_a_pinned_bucket_uses_slot_0_if_it_inherits_the_setting_and_else_a_slot_from_its_name() -> None:
     table = BucketTable().changed(DEFAULTS, TOGETHER).changed(b"brief", {"ttl": "5"})
     table = table.changed(b"wide", {"placement": "spread"})
     assert [table.properties(name).pin for name in (DEFAULTS, b"any", b"brief", b"wide")] == [0, 0, 0, None]

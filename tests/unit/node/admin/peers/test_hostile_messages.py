@@ -30,14 +30,14 @@ from quorate.values.elements.changes import ADD, ASSIGN, RAISE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, SET, SORTED_SET, score_of
 from quorate.values.requests import ForwardPut, PutRequest
 from quorate_testing.fuzz.__main__ import PORTS, fuzz
-from tests.unit.exchange_cluster import exchange
+from tests.unit.exchange_cluster import run_exchange
 from tests.unit.small_cluster import SmallCluster
 
-A = 1 << 48 | 5
-GOOD = encode_record(Record({A: 1}, [Sibling(A, 1, 5 << 16, b"v")]))
-LATE = encode_record(Record({A: 2**63 - 1}, [Sibling(A, 2**63 - 1, 2**63 - 1, b"v", kind=2**62)]))
+ACTOR = 1 << 48 | 5
+GOOD = encode_record(Record({ACTOR: 1}, [Sibling(ACTOR, 1, 5 << 16, b"v")]))
+LATE = encode_record(Record({ACTOR: 2**63 - 1}, [Sibling(ACTOR, 2**63 - 1, 2**63 - 1, b"v", kind=2**62)]))
 """A record whose counters leave no room for later versions."""
-TORN = encode_record(Record({}, [Sibling(A, 1, 5 << 16, b"v")]))
+TORN = encode_record(Record({}, [Sibling(ACTOR, 1, 5 << 16, b"v")]))
 KEY = b"\x00\x01\x01bk"
 RING = RingValue("ab" * 16, 0, 2, (1, 2, 3), b"\x80")
 
@@ -100,7 +100,7 @@ def write_of(cluster: SmallCluster, key: bytes, body: bytes, **changes: Any) -> 
 
 @pytest.mark.parametrize("body", [b"", b"\xc0", b"\x92\x80\x91\x90", TORN, GOOD + b"\x00"])
 @pytest.mark.parametrize("compared", [False, True])
-def test_an_invalid_record_replaces_no_record(body: bytes, compared: bool) -> None:
+def test_an_invalid_record_from_a_peer_does_not_replace_the_stored_one(body: bytes, compared: bool) -> None:
     """This holds even on the fast path, where the replica has exactly the record that the coordinator built on."""
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v", w=3)
@@ -112,7 +112,7 @@ def test_an_invalid_record_replaces_no_record(body: bytes, compared: bool) -> No
         cluster.nodes[1].on_message(2, write, 0.0)
     cluster.world.run(10)
     assert cluster.values(1, b"k") == [b"v"]
-    exchange(cluster, 2, 1)
+    run_exchange(cluster, 2, 1)
     assert cluster.values(1, b"k", r=3) == [b"v"]
     assert isinstance(cluster.put(1, b"k", b"w", w=3), PutResult)
     assert cluster.values(2, b"k", r=3) == [b"w"]
@@ -151,7 +151,7 @@ def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
     cluster.come_back(1)
     cluster.world.run(10_000)
     assert cluster.values(1, b"k", r=2) == [b"v"]
-    exchange(cluster, 1, 2)
+    run_exchange(cluster, 1, 2)
     assert cluster.values(1, b"k", r=3) == [b"v"]
     assert len(set(cluster.bodies(b"k"))) == 1, "it was repaired"
 
@@ -177,8 +177,8 @@ def test_an_invalid_stored_key_stops_no_background_work(key: bytes) -> None:
     cluster.world.run(20_000)
     node = cluster.nodes[1]
     assert all(node.storage.trees.ready(partition, 3) for partition in range(16))
-    assert exchange(cluster, 1, 2).complete
-    assert exchange(cluster, 2, 1).complete
+    assert run_exchange(cluster, 1, 2).complete
+    assert run_exchange(cluster, 2, 1).complete
     page = cluster.call(lambda reply: cluster.nodes[2].keys(KeysRequest(b"b"), reply))
     assert isinstance(page, KeysPage) and len(page.keys) in (20, 21)
     run(node.scrub.scrub_once(), lambda _: None)

@@ -23,7 +23,7 @@ from quorate.node.admin.peers.incarnations import (
 
 HOUR = 3_600_000
 N2 = OwnHistory(2, [100, 200, 300], HOUR, {}, connected=True)
-"""This store: n2, in its third incarnation, for an hour."""
+"""The history of the store under test: n2 has been in its third incarnation for an hour."""
 
 
 def verdict(greeting: Greeting, own: OwnHistory = N2, incarnation: int = 10, sent: int = 0) -> Verdict:
@@ -70,7 +70,7 @@ def test_a_new_store_is_not_treated_as_restored() -> None:
     assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.CONSISTENT
 
 
-def test_a_process_that_has_sent_fewer_frames_than_its_peer_received_is_a_resumed_snapshot() -> None:
+def test_a_node_detects_a_resumed_snapshot_if_its_peer_received_more_frames_than_it_sent() -> None:
     received = Greeting(0, {2: Contact(300, frames=1_000)}, [300])
     assert verdict(received, sent=1_000) is Verdict.CONSISTENT, "all of them arrived"
     assert verdict(received, sent=5_000) is Verdict.CONSISTENT, "some were lost"
@@ -88,7 +88,7 @@ def test_a_peer_that_knows_a_later_incarnation_indicates_a_clone_or_a_resumed_sn
 # --- copies of the cluster ---
 
 ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
-"""n3 has been connected with this store for an hour."""
+"""The same history, in which n3 has also been connected with this store for an hour."""
 
 
 @pytest.mark.parametrize(
@@ -106,7 +106,7 @@ ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
     ids=["the same", "another store beside it", "a restart just now", "an earlier one", "of former days", "of ours",
          "an empty disk that got its name", "a stranger"],
 )  # fmt: skip
-def test_a_second_store_that_runs_as_the_same_member_is_assigned_to_another_cluster(
+def test_a_second_store_with_the_same_member_identity_is_treated_as_a_cloned_cluster(
     contacts: dict[int, Contact], expected: Verdict
 ) -> None:
     assert verdict(Greeting(HOUR, contacts), ALSO_N3) is expected

@@ -14,11 +14,11 @@ def listening(cluster: SmallCluster) -> Received:
     """Record the messages that each node delivers to its subscribers."""
     received: Received = {number: [] for number in cluster.nodes}
     for number, node in cluster.nodes.items():
-        node.on_published(partial(_receive, received[number]))
+        node.on_published(partial(_record_delivery, received[number]))
     return received
 
 
-def _receive(found: list[tuple[bytes, bytes, bool]], channel: bytes, message: bytes, sharded: bool) -> None:
+def _record_delivery(found: list[tuple[bytes, bytes, bool]], channel: bytes, message: bytes, sharded: bool) -> None:
     found.append((channel, message, sharded))
 
 

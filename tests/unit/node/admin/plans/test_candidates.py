@@ -86,7 +86,7 @@ def test_a_member_whose_disk_was_lost_gets_its_identity_back() -> None:
 
 
 def test_a_member_that_any_node_can_reach_keeps_its_identity() -> None:
-    """N1 cannot reach n2, and n3 can."""
+    """Node n1 cannot reach n2, but n3 can."""
     cluster = MembershipCluster(3)
     cluster.cut(1, 2)
     cluster.world.run(5_000)

@@ -63,7 +63,7 @@ def test_members_that_were_forced_out_return_as_non_members() -> None:
     assert [member.number for member in cluster.nodes[1].ring().members] == [1]
 
 
-def test_new_members_can_join_the_survivor_of_a_force() -> None:
+def test_new_members_can_join_the_surviving_node_after_a_ring_was_forced() -> None:
     cluster = cluster_with_one_survivor()
     force(cluster, 1, ["n2", "n3"])
     cluster.until_steady()
@@ -92,7 +92,7 @@ def test_if_one_survivor_forces_a_ring_the_other_survivors_adopt_it() -> None:
         assert values in ([b"v-" + key], [])
 
 
-def test_an_invalid_force_is_refused() -> None:
+def test_an_invalid_request_to_force_a_ring_is_refused() -> None:
     cluster = cluster_with_one_survivor()
     for lost, reason in (
         (["n1"], "Run the command on another node"),

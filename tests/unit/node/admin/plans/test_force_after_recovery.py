@@ -53,7 +53,9 @@ def force(cluster: MembershipCluster, lost: tuple[int, ...]) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("size", "lost"), [(5, (4, 5)), (7, (4, 5, 6, 7))])
 @pytest.mark.parametrize("decisions", [0, 1, 2])
-def test_a_cluster_that_was_never_wiped_survives_a_force(size: int, lost: tuple[int, ...], decisions: int) -> None:
+def test_forcing_a_ring_works_in_a_cluster_whose_disks_were_never_wiped(
+    size: int, lost: tuple[int, ...], decisions: int
+) -> None:
     """Founders begin without stored votes, just like wiped members."""
     cluster = MembershipCluster(size)
     for ttl in range(1, 1 + decisions):
@@ -81,7 +83,7 @@ def test_force_works_if_the_surviving_members_were_once_wiped_and_have_recovered
 
 
 @pytest.mark.extended
-def test_several_forces_in_a_row_succeed() -> None:
+def test_a_ring_can_be_forced_several_times_in_a_row() -> None:
     cluster = MembershipCluster(9)
     change(cluster, 1)
     force(cluster, (8, 9))

@@ -14,7 +14,7 @@ AWAY = 2
 """A replica that is down."""
 LEAVER = 5
 REPLACE = MembershipChange("replace", "n5", by="n6")
-"""Only n6 gains partitions, so the plan does not wait for `AWAY`."""
+"""Replaces n5 by n6. Only n6 gains partitions, so the plan does not wait for `AWAY`."""
 
 
 def with_hints() -> MembershipCluster:
@@ -150,7 +150,7 @@ def test_a_leaving_member_keeps_hints_that_their_replica_refuses() -> None:
 
 
 @pytest.mark.slow
-def test_a_leaving_member_that_reaches_no_node_keeps_everything() -> None:
+def test_a_leaving_member_keeps_all_its_data_while_it_can_reach_no_other_node() -> None:
     cluster = with_hints()
     kept = cluster.hints()[LEAVER][AWAY]
     cluster.wait_to_join(6)

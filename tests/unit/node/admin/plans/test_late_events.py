@@ -104,7 +104,7 @@ def test_the_last_plan_stage_waits_a_minute_for_a_leaving_member_that_is_away() 
     assert [member.number for member in cluster.ring_now().members] == [1, 2, 3]
 
 
-def test_the_last_stage_continues_when_the_leaving_member_is_back() -> None:
+def test_the_last_plan_stage_continues_when_the_leaving_member_returns() -> None:
     cluster = MembershipCluster(4)
     cluster.begin(1, LEAVE)
     cluster.until_stage(Stage.READ_NEW)
@@ -141,7 +141,7 @@ def test_a_voter_recovers_again_after_a_forced_ring_has_superseded_its_recovery(
     cluster.world.run(4 * ASK_INTERVAL_MS)
     assert memory(cluster, 2) == Memory.RECOVERED
     ledger = cluster.nodes[2].rings.chain._ledger
-    ledger.now = msgspec.structs.replace(ledger.now, younger_from=0)  # As an earlier release wrote it.
+    ledger.now = msgspec.structs.replace(ledger.now, younger_from=0)  # An earlier release wrote this form.
     for number in (3, 4, 5):
         cluster.kill(number)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].force(["n3", "n4", "n5"], reply)), Admin)

@@ -166,7 +166,7 @@ def test_a_write_during_a_plan_needs_w_of_both_the_old_and_the_new_replicas() ->
 
 
 @pytest.mark.slow
-def test_a_node_filled_for_one_plan_is_filled_again_for_the_next_plan() -> None:
+def test_a_node_that_bootstrapped_for_one_plan_bootstraps_again_for_the_next() -> None:
     cluster = entered()
     cluster.until_steady()
     cluster.wait_to_join(5)

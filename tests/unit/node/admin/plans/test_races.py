@@ -14,7 +14,7 @@ from quorate.node.common.ring.decisions import Change, Decided
 from tests.unit.membership_cluster import MembershipCluster
 
 STEPS = range(1, 14)
-"""Covers all messages of a proposer among three voters (prepares, accepts and announcements), and a few more."""
+"""Message counts that cover all prepares, accepts and announcements among three voters, and a few more."""
 
 
 def test_the_second_of_two_concurrent_plans_is_refused() -> None:

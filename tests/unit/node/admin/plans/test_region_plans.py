@@ -98,7 +98,7 @@ def test_a_region_that_left_hands_over_its_last_writes_when_others_can_be_reache
     lost = (FarWrite, HoldsAsk, HoldsTreesAsk, Write)
 
     def is_lost(sender: int, target: int, message: PeerMessage) -> bool:
-        return isinstance(message, lost) and (sender - 1) // 3 != (target - 1) // 3  # Three nodes a region.
+        return isinstance(message, lost) and (sender - 1) // 3 != (target - 1) // 3  # Each region has three nodes.
 
     cluster, left, stay = with_second_region(drops=is_lost), [4, 5, 6], [1, 2, 3]
     if staged:

@@ -61,7 +61,7 @@ def test_a_leaving_member_promptly_receives_the_ring_that_removes_it() -> None:
 
 @pytest.mark.extended
 def test_sweeps_remove_no_data_during_a_plan() -> None:
-    """Rule D of `plans.advance`: an old replica may be read until the plan has ended."""
+    """An old replica may serve reads until the plan has ended (rule D of `plans.advance`)."""
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)

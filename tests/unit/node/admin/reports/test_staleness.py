@@ -38,7 +38,7 @@ def measured_cluster(**options: Any) -> SmallCluster:
     return cluster
 
 
-def ask(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -> dict[str, Any]:
+def fetch_staleness(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -> dict[str, Any]:
     answer = question(cluster, bucket, node)
     cluster.world.run(5_000)
     (found,) = answer
@@ -54,19 +54,19 @@ def question(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -> list[
 
 def test_an_idle_cluster_reports_too_few_measurements_for_an_estimate() -> None:
     cluster = SmallCluster(3)
-    found = ask(cluster)
+    found = fetch_staleness(cluster)
     assert (found["ready"], found["reason"]) == (False, "not enough measurements yet (0 of 1000)")
     assert "configurations" not in found
     cluster.put(1, b"key")
     cluster.world.run(10)
-    assert ask(cluster)["reason"] == "not enough measurements yet (2 of 1000)"
-    assert ask(cluster, node=2)["measured"]["writes"] == 0, "each node knows of its own requests alone"
+    assert fetch_staleness(cluster)["reason"] == "not enough measurements yet (2 of 1000)"
+    assert fetch_staleness(cluster, node=2)["measured"]["writes"] == 0, "each node knows of its own requests alone"
 
 
 @pytest.mark.slow
 def test_staleness_is_reported_for_every_r_and_w_with_the_current_ones_marked() -> None:
     cluster = measured_cluster()
-    found = ask(cluster, b"carts")
+    found = fetch_staleness(cluster, b"carts")
     assert (found["ready"], found["bucket"], found["seen_by"]) == (True, "carts", "n1")
     assert (found["n"], found["replicas"], found["r"], found["w"]) == (3, 3, 2, 2)
     assert found["measured"]["writes"] == 2 * PUTS
@@ -94,13 +94,13 @@ def test_staleness_is_reported_for_every_r_and_w_with_the_current_ones_marked() 
 
 
 @pytest.mark.slow
-def test_a_slow_replica_shows_in_the_estimate() -> None:
+def test_a_slow_replica_is_reflected_in_the_staleness_estimate() -> None:
     slow = SmallCluster(3)
     slow.delay_ms[3] = 30
     for number in range(PUTS):
         assert isinstance(slow.put(1, b"key%d" % number), PutResult)
     slow.world.run(100)
-    found = {(element["r"], element["w"]): element for element in ask(slow)["configurations"]}
+    found = {(element["r"], element["w"]): element for element in fetch_staleness(slow)["configurations"]}
     assert found[1, 3]["write_wait_ms"]["p50"] == pytest.approx(60.0, rel=0.2)
     assert found[1, 2]["write_wait_ms"]["p99"] == pytest.approx(2.0, rel=0.2)
     assert found[2, 1]["read_wait_ms"] is None, "nothing was read from others"
@@ -118,10 +118,10 @@ def test_one_staleness_estimate_is_cached_for_a_while(monkeypatch: pytest.Monkey
     assert sum(runs) == STALENESS_TRIALS
     assert max(runs) <= STALENESS_SLICE_REPLICAS // 3, "no turn of the loop takes long"
     assert [len(answer) for answer in answers] == [1, 1, 1]
-    assert ask(cluster)["computed_s_ago"] > 0
+    assert fetch_staleness(cluster)["computed_s_ago"] > 0
     assert sum(runs) == STALENESS_TRIALS
     cluster.world.run(STALENESS_KEPT_MS)
-    assert ask(cluster)["ready"]
+    assert fetch_staleness(cluster)["ready"]
     assert sum(runs) == 2 * STALENESS_TRIALS
 
 
@@ -132,13 +132,13 @@ def test_the_staleness_estimate_is_recomputed_for_another_n_but_not_for_another_
     cluster = measured_cluster()
     made: list[Trials] = []
     monkeypatch.setattr(Trials, "__init__", _noting(Trials.__init__, made))
-    ask(cluster)
+    fetch_staleness(cluster)
     for bucket, changes in ((b"quick", {"r": "1", "w": "1"}), (b"two", {"n": "2", "r": "1", "w": "1"})):
         cluster.call(lambda reply, b=bucket, c=changes: cluster.nodes[1].set_bucket(b, c, reply))
-    quick = ask(cluster, b"quick")
+    quick = fetch_staleness(cluster, b"quick")
     assert [(element["r"], element["w"]) for element in quick["configurations"] if element["current"]] == [(1, 1)]
     assert len(made) == 1
-    two = ask(cluster, b"two")
+    two = fetch_staleness(cluster, b"two")
     assert (two["replicas"], len(two["configurations"])) == (2, 4)
     assert len(made) == 2
 
@@ -153,7 +153,7 @@ def _noting(init: Any, made: list[Trials]) -> Any:
 
 def test_a_single_replica_is_reported_as_never_stale_without_measurements() -> None:
     cluster = SmallCluster(1, defaults=BucketProperties(n=1, r=1, w=1))
-    found = ask(cluster)
+    found = fetch_staleness(cluster)
     assert [
         (element["r"], element["w"], element["certain"], element["current"]) for element in found["configurations"]
     ] == [(1, 1, True, True)]
@@ -163,15 +163,15 @@ def test_a_single_replica_is_reported_as_never_stale_without_measurements() -> N
 def test_old_measurements_do_not_count_in_the_staleness_estimate() -> None:
     cluster = measured_cluster()
     cluster.world.run(2 * STALENESS_GENERATION_MS + 1)
-    assert ask(cluster)["reason"] == "not enough measurements yet (0 of 1000)"
+    assert fetch_staleness(cluster)["reason"] == "not enough measurements yet (0 of 1000)"
 
 
 @pytest.mark.extended
 def test_a_fenced_node_reports_why_it_has_no_estimate() -> None:
     cluster = measured_cluster()
     cluster.nodes[1].on_disk_failed(StorageError("the disk is gone"))
-    assert ask(cluster)["reason"] == "this node is not accepting writes: the disk is gone"
-    assert ask(cluster, node=2)["ready"] is False, "and others are not held up"
+    assert fetch_staleness(cluster)["reason"] == "this node is not accepting writes: the disk is gone"
+    assert fetch_staleness(cluster, node=2)["ready"] is False, "and others are not held up"
 
 
 @pytest.mark.slow
@@ -181,11 +181,11 @@ def test_commit_times_are_measured_at_the_buckets_durability_level() -> None:
     engine = cluster.engines[1]
     sync = engine.sync
     engine.sync = lambda done: (syncs.append(1), sync(done))[1]  # type: ignore[method-assign]
-    ask(cluster)
+    fetch_staleness(cluster)
     assert syncs == []
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"safe", {"durability": "fsync"}, reply))
     syncs.clear()
-    ask(cluster, b"safe")
+    fetch_staleness(cluster, b"safe")
     assert len(syncs) == STALENESS_COMMITS
 
 

@@ -100,7 +100,7 @@ def test_a_pop_learns_its_outcome_regardless_of_when_a_fault_begins(
         ("SET @ 100; INCRBY @ 5", "GETDEL @", "RENAME @ @to", []),
     ],
 )
-def test_a_pop_in_doubt_returns_only_data_that_no_other_client_has_popped(
+def test_a_pop_with_an_unknown_outcome_returns_only_data_that_no_other_client_has_popped(
     conflicts, creation, take, meanwhile, wanted
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
@@ -148,7 +148,7 @@ def test_two_concurrent_multi_member_pops_get_disjoint_members() -> None:
     assert sorted(early + share + cluster.call(cluster.first, on_key("wait 1000; SMEMBERS @"))) == members
 
 
-def test_getdel_of_a_constantly_changing_key_keeps_the_value_written_after_its_prepare() -> None:
+def test_getdel_of_a_constantly_changing_key_keeps_a_value_written_after_its_read() -> None:
     cluster = tagged_cluster()
     notices = change_after_each_prepare(cluster, 100, lambda message: False)
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"%d" % (len(notices) - 1)
@@ -156,7 +156,7 @@ def test_getdel_of_a_constantly_changing_key_keeps_the_value_written_after_its_p
 
 
 @pytest.mark.parametrize(("meanwhile", "wanted"), [("PING", b"job"), ("SPOP @", None)])
-def test_completion_records_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
+def test_the_completion_records_of_pops_survive_restarts(meanwhile: str, wanted: bytes | None) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "SPOP @")
@@ -172,10 +172,10 @@ def test_completion_records_survive_restarts(meanwhile: str, wanted: bytes | Non
 @pytest.mark.sources
 def test_the_tests_catch_a_pop_that_ignores_completion_records() -> None:
     with caught("a-take-in-doubt-ignores-receipts"):
-        test_completion_records_survive_restarts("SPOP @", None)
+        test_the_completion_records_of_pops_survive_restarts("SPOP @", None)
 
 
-def test_a_pop_in_doubt_gets_nothing_if_another_pop_took_its_element_after_replicas_restarted() -> None:
+def test_an_unanswered_pop_gets_nothing_if_another_pop_took_its_element_after_replicas_restarted() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
     client = start_pop_in_doubt(cluster, "SPOP @")
@@ -228,7 +228,7 @@ def test_a_pop_returns_no_duplicate_after_replicas_have_dropped_completion_recor
 
 
 @pytest.mark.slow
-def test_completion_records_are_written_only_for_a_while_after_a_pop_in_doubt() -> None:
+def test_completion_records_are_written_only_for_a_while_after_a_pop_with_an_unknown_outcome() -> None:
     cluster = tagged_cluster()
 
     def leaves_completion_records() -> bool:
@@ -248,7 +248,7 @@ def test_completion_records_are_written_only_for_a_while_after_a_pop_in_doubt() 
     assert not leaves_completion_records() and not stored()
 
 
-def test_a_lost_reply_does_not_lose_the_value() -> None:
+def test_a_popped_value_is_not_lost_when_a_reply_between_nodes_is_lost() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job"))
     let_go = hold_back(cluster, cluster.first, ForwardReply)

@@ -54,13 +54,13 @@ def change(cluster: RedisCluster, wanted: MembershipChange) -> None:
     cluster.run_until(lambda: all(cluster.stage(one) is None for one in others), "the plan ends")
 
 
-def join(cluster: RedisCluster, *numbers: int, weight: int = 1) -> None:
+def join_nodes(cluster: RedisCluster, *numbers: int, weight: int = 1) -> None:
     for number in numbers:
         cluster.wait_to_join(number, weight=weight)
     change(cluster, MembershipChange("join", region=""))
 
 
-def leave(cluster: RedisCluster, number: int) -> None:
+def remove_member(cluster: RedisCluster, number: int) -> None:
     change(cluster, MembershipChange("leave", node=f"n{number}"))
 
 
@@ -70,7 +70,7 @@ def replace_second(cluster: RedisCluster) -> None:
 
 
 def join_many(cluster: RedisCluster) -> None:
-    join(cluster, *range(5, 9), weight=4)
+    join_nodes(cluster, *range(5, 9), weight=4)
     assert len([one for one in replicas(cluster) if one >= 5]) >= 2
 
 
@@ -107,16 +107,16 @@ def test_exactly_one_client_gets_a_popped_value_during_cluster_changes(
 
 
 @pytest.mark.extended
-def test_a_pop_in_doubt_finds_its_outcome_although_the_replicas_changed_meanwhile() -> None:
+def test_an_unanswered_pop_learns_its_outcome_although_the_keys_replicas_have_changed() -> None:
     cluster = tagged_cluster()
     client, before = cut_off_with_prepare(cluster), replicas(cluster)
-    join(cluster, 5, 6, 7)
+    join_nodes(cluster, 5, 6, 7)
     assert 5 in replicas(cluster)
     witness = next(one for one in replicas(cluster) if one != 5)
     end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target not in (5, witness))
     assert cluster.call(witness, on_key("GETDEL @")) == b"job"
     end()
-    leave(cluster, 5)
+    remove_member(cluster, 5)
     assert replicas(cluster) == before
     end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsAsk) and target == witness)
     cluster.heal()

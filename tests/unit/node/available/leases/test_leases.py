@@ -147,7 +147,7 @@ def test_a_slow_write_is_acknowledged_if_no_other_write_takes_over_its_lease(clu
     assert slow.replies() == [1]
 
 
-def test_a_write_renews_its_lease_if_a_clock_jump_puts_its_timestamp_past_the_lease_limit(
+def test_a_write_renews_its_key_lease_if_a_clock_jump_puts_it_past_the_end_of_the_lease(
     cluster: RedisCluster,
 ) -> None:
     session = send(cluster, cluster.first, "APPEND b:{k} b")

@@ -118,7 +118,7 @@ def test_the_region_that_orders_pops_can_pop_without_the_other_regions() -> None
 
 
 @pytest.mark.extended
-def test_a_pop_waits_until_the_first_region_has_stored_it() -> None:
+def test_a_pop_is_answered_only_after_the_region_that_orders_pops_has_stored_it() -> None:
     cluster = Regions()
     cluster.call(2, on_key("SET @ a; wait 500; PING"))
     cluster.world.at(190, lambda: [cluster.cut(one, other) for one in US for other in EU + AP])

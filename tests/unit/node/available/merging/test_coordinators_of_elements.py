@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.values.requests import PutRequest
-from tests.unit.element_changes import add, assert_equal_copies, held, increment_through
+from tests.unit.element_changes import add_member, assert_equal_copies, held, increment_through
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -39,7 +39,7 @@ def test_an_isolated_node_keeps_serving_its_clients() -> None:
         cluster.cut(first, other)
     assert sorted(increment_through(cluster, *others * 2)) == [1, 2, 3, 4]
     results: list[Any] = []
-    cluster.nodes[first].put(PutRequest(b"b", b"k", w=1, changes=(add(b"m"),)), results.append)
+    cluster.nodes[first].put(PutRequest(b"b", b"k", w=1, changes=(add_member(b"m"),)), results.append)
     cluster.world.run(100)
     assert not isinstance(results[0], Failure)
     cluster.heal(introduced=True)

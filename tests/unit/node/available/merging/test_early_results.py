@@ -44,7 +44,7 @@ def test_a_forwarding_replica_replies_as_soon_as_two_replicas_have_the_write():
 
 
 @pytest.mark.parametrize("how", [{"w": 3}, {"durability": "fsync"}])
-def test_no_result_is_sent_early_if_the_write_needs_more_than_two_replicas(how: dict):
+def test_a_forwarded_write_gets_no_early_reply_if_it_needs_more_than_two_replicas(how: dict):
     cluster, (_, second, _) = cluster_with_hash(**how)
     assert client(cluster, second).call("HSET", "b:k", "new", 1) == 1
     assert (count(cluster, EarlyResult), count(cluster, ForwardReply)) == (0, 1)
@@ -78,7 +78,7 @@ def test_a_forwarding_replica_with_newer_data_replies_with_the_result_of_the_sec
 
 
 @pytest.mark.parametrize("is_heard", [True, False])
-def test_a_write_skips_its_second_round_once_an_early_result_may_have_reached_the_client(is_heard: bool):
+def test_a_forwarded_write_is_not_redone_once_an_early_reply_may_have_reached_the_client(is_heard: bool):
     cluster, (first, second, third) = cluster_with_hash()
     hide_a_write(cluster, first, third)
     cluster.delay_ms[second] = 3

@@ -13,13 +13,13 @@ from quorate.values.elements.elements import EXPIRY, SET, SORTED_SET, score_of
 from quorate.values.requests import PutRequest
 from tests.unit.element_changes import (
     TIMEOUT_MS,
-    add,
+    add_member,
     assert_equal_copies,
     change,
     held,
     increment,
-    remove,
-    stored,
+    remove_member,
+    stored_record,
     write_while_cut_off,
 )
 from tests.unit.small_cluster import SmallCluster
@@ -59,9 +59,9 @@ def test_a_conditional_write_that_fails_in_its_second_round_keeps_the_old_value(
 def test_a_set_keeps_its_ttl_if_a_removal_seemed_to_empty_it_but_missed_a_member() -> None:
     cluster = SmallCluster()
     expiry_ms = cluster.ports[1].wall_ms() + 10_000
-    change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
-    write_while_cut_off(cluster, 1, add(b"y"))
-    assert change(cluster, 1, remove(b"x")) == [1]
+    change(cluster, 1, add_member(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
+    write_while_cut_off(cluster, 1, add_member(b"y"))
+    assert change(cluster, 1, remove_member(b"x")) == [1]
     assert held(cluster) == {b"y": None}
     cluster.world.run(10_000)
     assert held(cluster) is None
@@ -70,9 +70,9 @@ def test_a_set_keeps_its_ttl_if_a_removal_seemed_to_empty_it_but_missed_a_member
 
 def test_a_refused_write_in_a_batch_does_not_clear_the_collection() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
-    change(cluster, 1, *[add(b"%d" % number) for number in range(10)])
-    too_large = (Change(CLEAR, SET), *[add(b"%060000d" % number) for number in range(200)])
-    results = write_concurrently(cluster, 1, (add(b"a"),), too_large, (add(b"b"),))
+    change(cluster, 1, *[add_member(b"%d" % number) for number in range(10)])
+    too_large = (Change(CLEAR, SET), *[add_member(b"%060000d" % number) for number in range(200)])
+    results = write_concurrently(cluster, 1, (add_member(b"a"),), too_large, (add_member(b"b"),))
     assert [isinstance(result, Failure) for result in results] == [False, True, False]
     assert set(held(cluster)) == {b"a", b"b", *[b"%d" % number for number in range(10)]}
 
@@ -90,8 +90,8 @@ def test_the_record_of_a_frequently_incremented_counter_stays_small() -> None:
         cluster.world.run(20)
     assert not [result for result in results if isinstance(result, Failure)]
     assert held(cluster) == b"150"
-    assert len(stored(cluster).clock) == 3
-    assert len(stored(cluster).elements) <= 6
+    assert len(stored_record(cluster).clock) == 3
+    assert len(stored_record(cluster).elements) <= 6
 
 
 def test_a_counter_sum_that_peers_could_not_decode_is_refused() -> None:

@@ -29,7 +29,16 @@ from quorate.values.elements.changes import (
 )
 from quorate.values.elements.elements import EXPIRY, HASH, SET, SORTED_SET, score_in, score_of
 from quorate.values.requests import PutRequest
-from tests.unit.element_changes import TIMEOUT_MS, add, assert_equal_copies, change, field, held, increment, remove
+from tests.unit.element_changes import (
+    TIMEOUT_MS,
+    add_member,
+    assert_equal_copies,
+    change,
+    field,
+    held,
+    increment,
+    remove_member,
+)
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -39,7 +48,11 @@ def test_hashes_sets_sorted_sets_and_counters_can_be_written_and_read() -> None:
     assert change(cluster, 2, field(b"a", b"1"), field(b"b", b"3")) == [UNCHANGED, CHANGED]
     assert change(cluster, 3, Change(REMOVE, HASH + b"a"), Change(REMOVE, HASH + b"x")) == [1, 0]
     assert held(cluster) == {b"b": b"3"}
-    assert change(cluster, 1, add(b"x"), add(b"y"), add(b"x"), key=b"s") == [ADDED, ADDED, UNCHANGED]
+    assert change(cluster, 1, add_member(b"x"), add_member(b"y"), add_member(b"x"), key=b"s") == [
+        ADDED,
+        ADDED,
+        UNCHANGED,
+    ]
     assert held(cluster, 2, b"s") == {b"x": None, b"y": None}
     score = Change(ASSIGN, SORTED_SET + b"m", score_of(1.5))
     assert change(cluster, 1, score, Change(ADD, SORTED_SET + b"m", score_of(2)), key=b"z") == [ADDED, score_of(3.5)]
@@ -105,9 +118,9 @@ def test_a_numeric_string_can_be_incremented() -> None:
 def test_a_key_has_only_one_type_at_a_time() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"text")
-    failure = change(cluster, 2, add(b"x"))
+    failure = change(cluster, 2, add_member(b"x"))
     assert isinstance(failure, Failure) and failure.kind == "wrong type"
-    assert change(cluster, 2, Change(CLEAR, SET), add(b"x")) == [1, ADDED]
+    assert change(cluster, 2, Change(CLEAR, SET), add_member(b"x")) == [1, ADDED]
     assert held(cluster) == {b"x": None}
     assert isinstance(change(cluster, 3, field(b"a", b"1")), Failure)
     cluster.put(3, b"k", b"again")
@@ -117,10 +130,10 @@ def test_a_key_has_only_one_type_at_a_time() -> None:
 
 def test_an_emptied_collection_is_deleted_and_leaves_a_tombstone() -> None:
     cluster = SmallCluster()
-    change(cluster, 1, add(b"x"), add(b"y"))
-    assert change(cluster, 2, remove(b"x"), remove(b"y")) == [1, 1]
+    change(cluster, 1, add_member(b"x"), add_member(b"y"))
+    assert change(cluster, 2, remove_member(b"x"), remove_member(b"y")) == [1, 1]
     assert held(cluster) is None
-    assert change(cluster, 3, remove(b"x")) == [0]
+    assert change(cluster, 3, remove_member(b"x")) == [0]
     assert change(cluster, 3, Change(ASSIGN, EXPIRY, 1, IF_KEY_PRESENT)) == [None]
     assert change(cluster, 3, field(b"a", b"1")) == [ADDED]
     assert held(cluster) == {b"a": b"1"}
@@ -133,17 +146,17 @@ def test_a_buckets_ttl_counts_from_the_last_element_write() -> None:
     cluster = SmallCluster()
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": 10}, reply))
     cluster.world.run(2_000)
-    change(cluster, 1, add(b"first"))
+    change(cluster, 1, add_member(b"first"))
     for turn in range(4):
         cluster.world.run(6_000)
-        assert change(cluster, 1 + turn % 3, add(b"%d" % turn)) == [2]
+        assert change(cluster, 1 + turn % 3, add_member(b"%d" % turn)) == [2]
     assert len(held(cluster)) == 5
     change(cluster, 1, Change(ASSIGN, EXPIRY, cluster.ports[1].wall_ms() + 7_000, IF_KEY_PRESENT))
     cluster.world.run(6_000)
-    change(cluster, 2, add(b"late"))
+    change(cluster, 2, add_member(b"late"))
     cluster.world.run(2_000)
     assert held(cluster) is None, "a lifetime that was set is not put off"
-    change(cluster, 1, add(b"new"))
+    change(cluster, 1, add_member(b"new"))
     cluster.world.run(11_000)
     assert held(cluster) is None
 
@@ -151,12 +164,12 @@ def test_a_buckets_ttl_counts_from_the_last_element_write() -> None:
 def test_a_collection_expires_as_a_whole_and_can_then_be_recreated() -> None:
     cluster = SmallCluster()
     now_ms = cluster.ports[1].wall_ms()
-    assert change(cluster, 1, add(b"x"), Change(ASSIGN, EXPIRY, now_ms + 1_000)) == [ADDED, ADDED]
-    change(cluster, 2, add(b"y"))
+    assert change(cluster, 1, add_member(b"x"), Change(ASSIGN, EXPIRY, now_ms + 1_000)) == [ADDED, ADDED]
+    change(cluster, 2, add_member(b"y"))
     assert held(cluster) == {b"x": None, b"y": None}
     cluster.world.run(1_000)
     assert held(cluster) is None
-    assert change(cluster, 3, add(b"z")) == [ADDED]
+    assert change(cluster, 3, add_member(b"z")) == [ADDED]
     assert held(cluster) == {b"z": None}
     cluster.put(1, b"n", b"5", ttl_ms=1_000)
     assert change(cluster, 2, increment(), key=b"n") == [6]
@@ -168,16 +181,20 @@ def test_a_collection_expires_as_a_whole_and_can_then_be_recreated() -> None:
 def test_a_coordinator_that_missed_a_write_still_replies_from_the_current_value(behind: int) -> None:
     """Each of the three replicas coordinates in its turn; one of them was cut off before."""
     cluster = SmallCluster()
-    change(cluster, 1, add(b"old"), add(b"kept"))
+    change(cluster, 1, add_member(b"old"), add_member(b"kept"))
     change(cluster, 1, field(b"f", b"old"), key=b"h")
     others = [number for number in (1, 2, 3) if number != behind]
     for other in others:
         cluster.cut(behind, other)
-    assert change(cluster, others[0], add(b"new"), remove(b"old")) == [ADDED, 1]
+    assert change(cluster, others[0], add_member(b"new"), remove_member(b"old")) == [ADDED, 1]
     assert change(cluster, others[1], increment(10), key=b"c") == [10]
     change(cluster, others[1], field(b"f", b"new"), key=b"h")
     cluster.heal(introduced=True)
-    assert change(cluster, behind, remove(b"new"), remove(b"old"), add(b"kept")) == [1, 0, UNCHANGED]
+    assert change(cluster, behind, remove_member(b"new"), remove_member(b"old"), add_member(b"kept")) == [
+        1,
+        0,
+        UNCHANGED,
+    ]
     assert change(cluster, behind, increment(), increment(), key=b"c") == [11, 12]
     assert change(cluster, behind, Change(ASSIGN, HASH + b"f", b"x", IF_ABSENT), key=b"h") == [None]
     assert change(cluster, behind, field(b"f", b"last"), key=b"h") == [CHANGED]
@@ -190,7 +207,7 @@ def test_a_coordinator_that_missed_a_write_still_replies_from_the_current_value(
 @pytest.mark.extended
 def test_increments_and_additions_on_both_sides_of_a_partition_all_count() -> None:
     cluster = SmallCluster(size=5)
-    change(cluster, 1, add(b"both"), add(b"removed"))
+    change(cluster, 1, add_member(b"both"), add_member(b"removed"))
     change(cluster, 1, increment(100), key=b"c")
     for one in (1, 2):
         for other in (3, 4, 5):
@@ -198,10 +215,10 @@ def test_increments_and_additions_on_both_sides_of_a_partition_all_count() -> No
     for turn in range(10):
         for node in (1, 2, 3, 4, 5):
             assert isinstance(change(cluster, node, increment(), key=b"c"), list)
-            assert change(cluster, node, add(b"%d-%d" % (node, turn))) == [ADDED]
-    change(cluster, 1, remove(b"removed"))
-    change(cluster, 1, remove(b"both"))
-    change(cluster, 5, add(b"both"))
+            assert change(cluster, node, add_member(b"%d-%d" % (node, turn))) == [ADDED]
+    change(cluster, 1, remove_member(b"removed"))
+    change(cluster, 1, remove_member(b"both"))
+    change(cluster, 5, add_member(b"both"))
     cluster.heal(introduced=True)
     cluster.world.run(5_000)
     assert held(cluster, 2, b"c") == b"150"
@@ -223,13 +240,13 @@ def test_many_writes_to_one_key_are_batched() -> None:
 def test_a_large_unpaged_set_is_decoded_once() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
     members = [b"%d" % number for number in range(1_000)]
-    change(cluster, 1, *[add(member) for member in members])
+    change(cluster, 1, *[add_member(member) for member in members])
     first = cluster.get(1, b"k")
     assert isinstance(first, GetResult) and first.collection is not None
     again = cluster.get(1, b"k")
     assert isinstance(again, GetResult) and again.collection is not None
     assert again.collection.elements[500] is first.collection.elements[500]
-    assert change(cluster, 2, remove(b"7")) == [1]
+    assert change(cluster, 2, remove_member(b"7")) == [1]
     assert sorted(held(cluster)) == sorted(set(members) - {b"7"})
 
 
@@ -239,9 +256,9 @@ def test_a_large_unpaged_set_is_decoded_once() -> None:
 @pytest.mark.parametrize(
     ("before", "written", "told"),
     [
-        ([add(b"m"), add(b"n")], remove(b"m"), 1),
-        ([add(b"m")], remove(b"m"), 1),
-        ([], add(b"m"), ADDED),
+        ([add_member(b"m"), add_member(b"n")], remove_member(b"m"), 1),
+        ([add_member(b"m")], remove_member(b"m"), 1),
+        ([], add_member(b"m"), ADDED),
         ([field(b"n", b"")], Change(ASSIGN, HASH + b"m", b"v", IF_ABSENT), ADDED),
     ],
     ids=["remove", "remove the last", "add", "assign if absent"],
@@ -287,29 +304,29 @@ def test_many_small_writes_in_one_batch_are_checked_against_the_collection_limit
     """Members are counted only when the last known headroom runs out, not on each write."""
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
     for begin in range(0, ELEMENTS_MAX, 20_000):
-        write.apply(tuple([add(b"%d" % number) for number in range(begin, begin + 20_000)]))
+        write.apply(tuple([add_member(b"%d" % number) for number in range(begin, begin + 20_000)]))
     with pytest.raises(CallerError, match=f"this one would have {ELEMENTS_MAX + 1} members and"):
-        write.apply((add(b"one more"),))
-    assert write.apply((add(b"0"),)) == [UNCHANGED]
-    assert write.apply((remove(b"0"), add(b"one more"))) == [1, ADDED]
-    assert write.apply((remove(b"1"),)) == [1]
-    assert write.apply((add(b"another"),)) == [ADDED]
+        write.apply((add_member(b"one more"),))
+    assert write.apply((add_member(b"0"),)) == [UNCHANGED]
+    assert write.apply((remove_member(b"0"), add_member(b"one more"))) == [1, ADDED]
+    assert write.apply((remove_member(b"1"),)) == [1]
+    assert write.apply((add_member(b"another"),)) == [ADDED]
 
 
 def test_a_write_in_a_batch_may_change_the_keys_type_for_later_writes() -> None:
     write = ElementWrite(None, actor=1 << 48, time=1, now_ms=1)
-    write.apply((add(b"a"), add(b"b")))
+    write.apply((add_member(b"a"), add_member(b"b")))
     with pytest.raises(WrongType):
         write.apply((field(b"a", b""),))
-    write.apply((remove(b"a"),))
+    write.apply((remove_member(b"a"),))
     with pytest.raises(WrongType):
         write.apply((field(b"a", b""),))
-    write.apply((remove(b"b"),))
+    write.apply((remove_member(b"b"),))
     write.apply((field(b"a", b""),))
     with pytest.raises(WrongType):
-        write.apply((add(b"a"),))
-    write.apply((Change(CLEAR, b""), add(b"a")))
-    write.apply((add(b"b"),))
+        write.apply((add_member(b"a"),))
+    write.apply((Change(CLEAR, b""), add_member(b"a")))
+    write.apply((add_member(b"b"),))
 
 
 A, B = 1 << 48, 2 << 48

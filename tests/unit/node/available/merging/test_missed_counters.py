@@ -159,7 +159,9 @@ def test_a_put_at_a_fallback_resets_the_counters_that_only_another_fallback_hold
 
 
 @pytest.mark.sources
-def test_a_key_with_too_many_reset_trees_refuses_resets_and_changes_nothing(monkeypatch: pytest.MonkeyPatch):
+def test_a_counter_reset_is_refused_and_changes_nothing_if_the_key_has_too_many_reset_trees(
+    monkeypatch: pytest.MonkeyPatch,
+):
     monkeypatch.setattr(reset_trees, "MANY_TREES", 2)
     monkeypatch.setattr(reset_trees, "TREES_MAX", 4)
     cluster = cluster_of("siblings", fanout=4)

@@ -71,7 +71,7 @@ def test_a_coordinator_that_cannot_fetch_the_counter_total_refuses_the_write(com
     assert cluster.call(cluster.second, "wait 5000; HGET b:k a") == b"123"
 
 
-def stored(cluster: RedisCluster) -> list[object]:
+def settled_contexts_and_values(cluster: RedisCluster) -> list[object]:
     """The context and value of the key, as each node reads it once the cluster is at rest."""
     cluster.heal()
     cluster.world.run(3_000)
@@ -93,7 +93,7 @@ def test_a_refused_context_changes_nothing_and_a_fresh_context_works(
         cluster.call(cluster.first, "HINCRBY b:k a 3")
     before = cluster.call(cluster.first, "KV.GET b:k")
     assert "read the key again" in str(cluster.call(cluster.second, f"{write} CTX {context}"))
-    assert stored(cluster) == [before] * len(cluster.nodes)
+    assert settled_contexts_and_values(cluster) == [before] * len(cluster.nodes)
     after = cluster.call(cluster.second, f"{write} CTX {cluster.context()}; GET b:k")
     assert after == (b"text" if "PUT" in write else None)
 
@@ -106,7 +106,7 @@ def test_a_cut_off_coordinator_accepts_the_context_of_its_own_read(commands: str
     context = read_context(cluster, "HINCRBY b:k a 3")
     assert "read the key again" in str(cluster.call(cluster.second, f"KV.DEL b:k CTX {context}"))
     assert isinstance(cluster.call(cluster.second, f"KV.DEL b:k CTX {cluster.context()}"), bytes)
-    stored(cluster)
+    settled_contexts_and_values(cluster)
     assert cluster.call(cluster.first, "HGETALL b:k") == [b"a", b"3"]
 
 

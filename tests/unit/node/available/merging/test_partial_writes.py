@@ -7,7 +7,7 @@ from quorate.dynamo.quorum.messages import Write
 from quorate.values.crdt.messages import PartialWrite
 from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.elements.elements import HASH
-from tests.unit.element_changes import add, assert_equal_copies, change, held
+from tests.unit.element_changes import add_member, assert_equal_copies, change, held
 from tests.unit.small_cluster import SmallCluster
 
 MEMBERS = 500
@@ -15,7 +15,7 @@ MEMBERS = 500
 
 def large_set() -> SmallCluster:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
-    assert isinstance(change(cluster, 1, *[add(b"member %04d" % number) for number in range(MEMBERS)]), list)
+    assert isinstance(change(cluster, 1, *[add_member(b"member %04d" % number) for number in range(MEMBERS)]), list)
     cluster.world.run(100)
     cluster.sent.clear()
     return cluster
@@ -28,7 +28,7 @@ def sent(cluster: SmallCluster, kind: type) -> int:
 def test_adding_a_member_replicates_only_the_new_member() -> None:
     cluster = large_set()
     for number in range(5):
-        assert change(cluster, 1 + number % 3, add(b"new %d" % number)) == [2]
+        assert change(cluster, 1 + number % 3, add_member(b"new %d" % number)) == [2]
         cluster.world.run(100)
     assert (sent(cluster, PartialWrite), sent(cluster, Write)) == (10, 0)
     assert len(held(cluster, 2)) == MEMBERS + 5
@@ -39,13 +39,13 @@ def test_a_replica_with_a_different_record_receives_the_whole_record() -> None:
     """The replicas refuse the edits, so the write is acknowledged only after they get the whole record. They reply with
     their other values."""
     cluster = large_set()
-    change(cluster, 1, add(b"seen"))
+    change(cluster, 1, add_member(b"seen"))
     cluster.world.run(100)
     cluster.muted.add(1)  # It wrote last and notices no failure, so it does not read before its next write.
-    change(cluster, 2, add(b"missed"))
+    change(cluster, 2, add_member(b"missed"))
     cluster.muted.clear()
     cluster.sent.clear()
-    assert change(cluster, 1, add(b"new")) == [2]
+    assert change(cluster, 1, add_member(b"new")) == [2]
     assert cluster.counter("partial_writes_refused") == 2
     assert sent(cluster, Write) >= 2
     assert set(held(cluster, 3)) >= {b"missed", b"new"}
@@ -55,7 +55,7 @@ def test_a_replica_with_a_different_record_receives_the_whole_record() -> None:
 def test_edits_that_do_not_produce_the_expected_record_are_refused() -> None:
     cluster = large_set()
     change(cluster, 1, Change(ASSIGN, HASH + b"f", b"v"), key=b"other")
-    change(cluster, 1, add(b"new"))
+    change(cluster, 1, add_member(b"new"))
     found = next(message for _, _, message in cluster.sent if isinstance(message, PartialWrite))
     cluster.world.run(100)
     before = cluster.bodies(b"k")

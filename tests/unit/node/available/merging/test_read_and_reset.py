@@ -151,7 +151,7 @@ def test_a_getset_of_a_value_without_increments_needs_no_other_region() -> None:
 
 
 @pytest.mark.extended
-def test_getset_and_a_getdel_in_doubt_return_each_increment_once() -> None:
+def test_getset_and_a_getdel_with_an_unknown_outcome_return_each_increment_once() -> None:
     cluster = Regions()
     cluster.call(EU[0], on_key("INCRBY @ 5; wait 500; PING"))
     transmit = cluster.transmit

@@ -10,7 +10,7 @@ from quorate.base.failure import Failure
 from quorate.values.elements.changes import ADD, ADDED, ASSIGN, IF_ABSENT, REMOVE, Change
 from quorate.values.elements.elements import HASH, SET
 from quorate.values.requests import PutRequest
-from tests.unit.element_changes import TIMEOUT_MS, add, change, field, held, increment, write_while_cut_off
+from tests.unit.element_changes import TIMEOUT_MS, add_member, change, field, held, increment, write_while_cut_off
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -92,10 +92,10 @@ def test_a_write_that_raises_an_exception_does_not_block_the_others() -> None:
 def test_a_write_that_changes_nothing_is_acknowledged_only_once_w_nodes_hold_the_value(w: int) -> None:
     """The first addition was stored on only one node, and its client retries. The reply must be durable."""
     cluster = SmallCluster()
-    change(cluster, 1, add(b"n"))
+    change(cluster, 1, add_member(b"n"))
     cluster.world.run(10)
     cluster.muted |= {2, 3}
-    answer = change(cluster, 1, add(b"m"), timeout_ms=300, w=3)
+    answer = change(cluster, 1, add_member(b"m"), timeout_ms=300, w=3)
     assert isinstance(answer, Failure) and answer.kind == "unknown"
     cluster.muted.clear()
     assert change(cluster, 1, Change(ASSIGN, SET + b"m", None, IF_ABSENT), w=w) == [None]

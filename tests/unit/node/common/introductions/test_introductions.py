@@ -21,7 +21,9 @@ def usable(cluster: SmallCluster, number: int) -> dict[int, bool]:
 
 
 @pytest.mark.parametrize("lost", [Introduction, IntroductionReply])
-def test_a_peer_is_used_only_after_an_introduction_and_a_lost_introduction_is_repeated(lost: type[PeerMessage]) -> None:
+def test_a_peer_is_used_only_after_exchanging_store_state_and_a_lost_exchange_is_repeated(
+    lost: type[PeerMessage],
+) -> None:
     cluster = SmallCluster()
     cluster.kill(3)
     transmit = cluster.transmit
@@ -38,7 +40,7 @@ def test_a_peer_is_used_only_after_an_introduction_and_a_lost_introduction_is_re
     assert cluster.values(3, b"k", r=3) == [b"v"]
 
 
-def test_a_new_connection_begins_with_a_new_introduction() -> None:
+def test_peers_exchange_their_store_state_again_on_each_new_connection() -> None:
     cluster = SmallCluster()
     cluster.cut(1, 3)
     assert not cluster.nodes[1].peers.usable(3) and not cluster.nodes[3].peers.usable(1)

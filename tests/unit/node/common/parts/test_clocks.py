@@ -68,7 +68,7 @@ def test_a_node_with_a_wrong_clock_keeps_refusing_requests_while_its_peers_resta
     assert cluster.nodes[3].serves
 
 
-def test_a_node_that_starts_with_a_wrong_clock_stops_when_it_has_met_its_peers() -> None:
+def test_a_node_that_starts_with_a_wrong_clock_stops_serving_once_it_connects_to_its_peers() -> None:
     cluster = started()
     cluster.kill(3)
     cluster.ports[3].skew_ms = HOUR_MS

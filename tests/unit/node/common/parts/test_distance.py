@@ -295,7 +295,8 @@ def test_a_node_whose_requests_wait_for_other_regions_is_not_mistaken_for_overlo
 
 
 def test_the_first_write_of_a_replica_group_with_distant_members_meets_its_time_limit() -> None:
-    """It is forwarded to a voter that must take over, load the key and replicate, at 300 ms for each round trip."""
+    """The write is forwarded to a voter that must become the leader, load the key and replicate. Each round trip takes
+    300 ms."""
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
     together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
     cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)
@@ -315,7 +316,7 @@ def test_conflicts_none_writes_across_regions_make_no_peer_look_slow() -> None:
 
 @pytest.mark.slow
 def test_two_distant_writers_of_one_conflicts_none_key_let_each_other_finish() -> None:
-    """Each node acts on its own, as when they cannot reach each other for a while."""
+    """Each node proposes its own write, as it does when the two cannot reach each other for a while."""
     places = {number: "ap" if number % 2 else "eu" for number in range(1, 7)}
     together = BucketProperties(conflicts="none", strict=True, regions="ap,eu")
     cluster = SmallCluster(6, defaults=together, regions=("ap", "eu"), places=places)

@@ -22,7 +22,7 @@ EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
 NAMES = ("eu", "us", "ap")
 
 
-def cluster(**how: object) -> SmallCluster:
+def three_region_cluster(**how: object) -> SmallCluster:
     """Nine nodes in three regions."""
     return SmallCluster(9, regions=NAMES, **how)  # type: ignore[arg-type]
 
@@ -44,8 +44,8 @@ def same_everywhere(nodes: SmallCluster, key: bytes) -> bool:
     return None not in bodies and len(set(bodies)) == 1
 
 
-def test_each_region_keeps_n_copies() -> None:
-    nodes = cluster()
+def test_each_region_stores_n_replicas_of_a_key() -> None:
+    nodes = three_region_cluster()
     for name, region in zip(NAMES, (EU, US, AP), strict=True):
         placements = JointPlacements(nodes.ring, name)
         for partition in range(nodes.ring.partitions):
@@ -56,7 +56,7 @@ def test_each_region_keeps_n_copies() -> None:
 
 
 def test_a_write_is_sent_once_to_each_other_region_and_replicated_there() -> None:
-    nodes = cluster()
+    nodes = three_region_cluster()
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     nodes.world.run(10)
     far = [(sender, target) for sender, target, message in nodes.sent if isinstance(message, FarWrite)]
@@ -69,7 +69,7 @@ def test_a_write_is_sent_once_to_each_other_region_and_replicated_there() -> Non
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("region", [US, EU])
 def test_a_region_that_is_cut_off_keeps_serving_and_converges(region: tuple[int, ...]) -> None:
-    nodes = cluster()
+    nodes = three_region_cluster()
     nodes.put(1, b"old", b"before")
     nodes.world.run(10)
     cut_off(nodes, region)
@@ -87,8 +87,8 @@ def test_a_region_that_is_cut_off_keeps_serving_and_converges(region: tuple[int,
     assert nodes.hints() == {}
 
 
-def test_with_w_each_a_write_waits_for_all_regions() -> None:
-    nodes = cluster(defaults=BucketProperties(every_region=True))
+def test_a_write_with_the_quorum_w_each_waits_for_all_regions() -> None:
+    nodes = three_region_cluster(defaults=BucketProperties(every_region=True))
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     for region in (EU, US, AP):
         assert len({*all_replicas(nodes, b"key")} & {*region}) > 1
@@ -121,14 +121,14 @@ def test_w_each_counts_both_old_and_new_replicas_in_other_regions_during_a_plan(
 
 @pytest.mark.extended
 def test_a_silent_region_gives_a_write_with_w_each_an_unknown_outcome() -> None:
-    nodes = cluster(defaults=BucketProperties(every_region=True))
+    nodes = three_region_cluster(defaults=BucketProperties(every_region=True))
     nodes.muted = set(US)
     result = nodes.put(EU[0], b"key", b"value")
     assert isinstance(result, Failure) and result.kind == "unknown" and "regions" in result.message
 
 
-def test_one_region_decides_conflicts_none_writes() -> None:
-    nodes = cluster(defaults=BucketProperties(conflicts="none", strict=True))
+def test_writes_to_a_conflicts_none_bucket_are_decided_in_one_region() -> None:
+    nodes = three_region_cluster(defaults=BucketProperties(conflicts="none", strict=True))
     assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
     assert nodes.values(AP[1], b"key") == [b"value"]
     cut_off(nodes, EU)
@@ -137,7 +137,7 @@ def test_one_region_decides_conflicts_none_writes() -> None:
 
 
 def test_a_failed_write_names_the_region_that_it_needs() -> None:
-    nodes = cluster(defaults=BucketProperties(regions="us,ap"))
+    nodes = three_region_cluster(defaults=BucketProperties(regions="us,ap"))
     cut_off(nodes, EU)
     refused = nodes.put(EU[0], b"key", b"value")
     assert isinstance(refused, Failure) and refused.kind == "unavailable"
@@ -145,7 +145,7 @@ def test_a_failed_write_names_the_region_that_it_needs() -> None:
 
 
 def test_a_bucket_is_stored_only_in_the_regions_that_it_names() -> None:
-    nodes = cluster(defaults=BucketProperties(regions="us,ap"))
+    nodes = three_region_cluster(defaults=BucketProperties(regions="us,ap"))
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     nodes.world.run(10)
     kept = all_replicas(nodes, b"key")
@@ -155,7 +155,7 @@ def test_a_bucket_is_stored_only_in_the_regions_that_it_names() -> None:
 
 @pytest.mark.extended
 def test_a_deleted_key_stays_deleted_in_a_region_that_was_away() -> None:
-    nodes = cluster()
+    nodes = three_region_cluster()
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(10)
     cut_off(nodes, US)
@@ -168,7 +168,7 @@ def test_a_deleted_key_stays_deleted_in_a_region_that_was_away() -> None:
 
 @pytest.mark.slow
 def test_a_region_that_has_lost_all_disks_answers_nothing_until_it_is_refilled() -> None:
-    nodes = cluster(anti_entropy=True)
+    nodes = three_region_cluster(anti_entropy=True)
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(20)
     for number in US:
@@ -182,7 +182,7 @@ def test_a_region_that_has_lost_all_disks_answers_nothing_until_it_is_refilled()
 
 
 def test_pending_hints_in_another_region_do_not_prevent_a_not_found_reply() -> None:
-    nodes = cluster()
+    nodes = three_region_cluster()
     cut_off(nodes, US)
     nodes.put(EU[0], b"key", b"value")
     nodes.heal()
@@ -193,7 +193,7 @@ def test_pending_hints_in_another_region_do_not_prevent_a_not_found_reply() -> N
 
 @pytest.mark.extended
 def test_a_conflicts_none_bucket_that_names_several_regions_decides_by_their_majority() -> None:
-    nodes = cluster(defaults=BucketProperties(conflicts="none", strict=True, regions="eu,us,ap"))
+    nodes = three_region_cluster(defaults=BucketProperties(conflicts="none", strict=True, regions="eu,us,ap"))
     assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
     assert len(all_replicas(nodes, b"key")) >= 5
     cut_off(nodes, EU)
@@ -207,7 +207,7 @@ def test_a_conflicts_none_bucket_that_names_several_regions_decides_by_their_maj
 
 @pytest.mark.extended
 def test_a_region_with_a_single_node_left_receives_all_data_again() -> None:
-    nodes = cluster()
+    nodes = three_region_cluster()
     nodes.kill(US[0])
     nodes.kill(US[1])
     nodes.put(EU[0], b"key", b"value")
@@ -222,7 +222,7 @@ def test_a_region_with_a_single_node_left_receives_all_data_again() -> None:
 
 @pytest.mark.extended
 def test_the_where_command_reports_the_copies_in_all_regions() -> None:
-    nodes = cluster()
+    nodes = three_region_cluster()
     nodes.put(EU[0], b"key", b"value")
     nodes.world.run(10)
     found = nodes.call(lambda reply: nodes.nodes[US[0]].where(b"b", b"key", reply)).document
@@ -235,7 +235,7 @@ def test_the_where_command_reports_the_copies_in_all_regions() -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("defaults", [BucketProperties(), BucketProperties(every_region=True)])
 def test_a_node_with_a_full_disk_does_not_block_writes_to_its_region(defaults: BucketProperties) -> None:
-    nodes = cluster(defaults=defaults)
+    nodes = three_region_cluster(defaults=defaults)
     fill_disks(nodes, US[0])
     for number in range(20):
         assert isinstance(nodes.put(EU[0], b"key%d" % number, b"value"), PutResult)
@@ -246,7 +246,7 @@ def test_a_node_with_a_full_disk_does_not_block_writes_to_its_region(defaults: B
 
 @pytest.mark.extended
 def test_nodes_of_a_region_that_is_cut_off_for_days_can_restart() -> None:
-    nodes = cluster()
+    nodes = three_region_cluster()
     nodes.put(EU[0], b"old", b"before")
     nodes.world.run(100)
     cut_off(nodes, US)

@@ -159,7 +159,7 @@ def test_reads_in_flight_to_a_silent_peer_wait_if_the_retry_budget_is_empty() ->
     assert cluster.counter("reads_around_silence") == 0
 
 
-def test_a_read_with_a_hedge_in_flight_asks_no_further_replica() -> None:
+def test_a_read_that_has_already_sent_a_hedged_request_asks_no_further_replica() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     node = cluster.nodes[write_replicas[0]]

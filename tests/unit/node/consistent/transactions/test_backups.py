@@ -16,7 +16,7 @@ from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 
-def copy_of(cluster: TransactionCluster, node: int) -> list[StoredRecord]:
+def back_up_records(cluster: TransactionCluster, node: int) -> list[StoredRecord]:
     cluster.call(cluster.nodes[node].backup_pause.seal)
     stored = cluster.engines[node].data.items()
     return sorted((key, unpack(key, value)[2]) for (space, key), value in stored if space == Space.DATA)
@@ -36,10 +36,12 @@ def pause(cluster: TransactionCluster, nodes: list[int]) -> None:
 
 
 @pytest.mark.parametrize(("step", "expected"), [(COMMIT, []), (APPLY, [-3, 3])])
-def test_a_restore_resolves_an_intent_by_the_state_of_its_primary_key(step: int, expected: list[int]) -> None:
+def test_a_restore_resolves_a_pending_transaction_write_from_the_transactions_primary_key(
+    step: int, expected: list[int]
+) -> None:
     cluster = TransactionCluster()
     cluster.interrupt(1, step)
-    assert balances([copy_of(cluster, node) for node in (2, 3)]) == expected
+    assert balances([back_up_records(cluster, node) for node in (2, 3)]) == expected
 
 
 @pytest.mark.parametrize("delay_ms", range(0, 14, 2))
@@ -50,9 +52,9 @@ def test_no_transaction_changes_a_replica_during_the_backup_pause(delay_ms: int)
     client.send_multi(TRANSFER)
     cluster.world.run(delay_ms)
     pause(cluster, [2, 3])
-    before = [copy_of(cluster, node) for node in (2, 3)]
+    before = [back_up_records(cluster, node) for node in (2, 3)]
     cluster.world.run(300)
-    assert balances([copy_of(cluster, node) for node in (2, 3)]) == balances(before)
+    assert balances([back_up_records(cluster, node) for node in (2, 3)]) == balances(before)
     assert sum(balances(before)) == 0
 
 

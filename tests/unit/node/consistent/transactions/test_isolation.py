@@ -56,7 +56,7 @@ def test_blocking_pops_on_several_keys_take_each_element_once(cluster: Transacti
 
 
 @pytest.mark.slow
-def test_commands_on_several_keys_are_never_seen_in_part(cluster: TransactionCluster) -> None:
+def test_no_client_sees_a_partly_applied_multi_key_command(cluster: TransactionCluster) -> None:
     keys = ["b:1", "b:2", "c:3"]
     writers = [[["MSET", *[word for key in keys for word in (key, value)]]] for value in "pq"]
     taken = [["MSETNX", *[word for key in keys for word in (key, "r")]]]
@@ -95,7 +95,7 @@ def test_exactly_one_of_two_clients_that_watch_each_others_keys_commits(
         assert [client.reply() for client in clients].count(None) == 1
 
 
-def test_a_key_that_was_only_read_keeps_its_version(cluster: TransactionCluster) -> None:
+def test_a_key_that_a_transaction_only_reads_keeps_its_version(cluster: TransactionCluster) -> None:
     watcher, other = cluster.client(1), cluster.client(2)
     other.call("SET", "b:read", "v")
     watcher.call("WATCH", "b:read", "b:absent")
@@ -113,7 +113,7 @@ def test_the_expiry_of_a_watched_key_stops_the_transaction(cluster: TransactionC
     assert client.call("EXISTS", "b:x", "c:y") == 0
 
 
-def test_ttls_are_preserved_through_transaction_intents(cluster: TransactionCluster) -> None:
+def test_a_write_in_a_transaction_keeps_its_ttl(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
     client.multi([["SET", "b:a", 1], ["SET", "b:s", 1, "EX", 100], ["HSET", "b:h", "f", 1], ["EXPIRE", "b:h", 50]])
     client.multi([["SET", "b:a", 2], ["INCR", "b:s"], ["HSET", "b:h", "g", 2]])

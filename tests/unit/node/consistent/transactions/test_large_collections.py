@@ -41,7 +41,7 @@ def test_commands_on_large_collections_behave_in_a_transaction_as_they_do_alone(
     assert alone == together
 
 
-def test_a_script_that_is_stopped_leaves_no_edit(monkeypatch: pytest.MonkeyPatch) -> None:
+def test_a_stopped_script_leaves_a_large_collection_unchanged(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr("quorate.api.resp.scripting.sandbox.LONG_SCRIPT_MS_MAX", 20)
     client = TransactionCluster().client(1)
     stopped = ["EVAL", "redis.call('LPOP', KEYS[1], 5) while true do end", 1, "b:k"]

@@ -151,14 +151,16 @@ def test_a_bucket_conversion_finishes_open_transactions_first(
     assert client.call("MGET", "b:x", "c:y") == values
 
 
-def test_a_commit_record_survives_the_next_commit_of_its_primary(cluster: TransactionCluster) -> None:
+def test_a_commit_record_survives_the_next_transaction_with_the_same_primary_key(cluster: TransactionCluster) -> None:
     cluster.interrupt(1, APPLY)
     cluster.use_intents(2)
     assert cluster.client(2).multi([("DECRBY", "b:x", 1), ("INCRBY", "c:z", 1)]) == [-4, 1]
     assert cluster.client(2).call("GET", "c:y") == b"3"
 
 
-def test_a_write_is_ordered_after_the_committed_intent_on_its_key(cluster: TransactionCluster) -> None:
+def test_a_write_is_ordered_after_a_committed_transactions_pending_write_to_its_key(
+    cluster: TransactionCluster,
+) -> None:
     cluster.interrupt(1, APPLY)
     assert cluster.client(2).call("INCR", "c:y") == 4
 
@@ -166,9 +168,9 @@ def test_a_write_is_ordered_after_the_committed_intent_on_its_key(cluster: Trans
 @pytest.mark.sources
 def test_each_recovery_scenario_catches_its_planted_bug() -> None:
     with caught("a-commit-replaces-earlier-marks"):
-        test_a_commit_record_survives_the_next_commit_of_its_primary(TransactionCluster())
+        test_a_commit_record_survives_the_next_transaction_with_the_same_primary_key(TransactionCluster())
     with caught("writes-ignore-intents"):
-        test_a_write_is_ordered_after_the_committed_intent_on_its_key(TransactionCluster())
+        test_a_write_is_ordered_after_a_committed_transactions_pending_write_to_its_key(TransactionCluster())
     with caught("reads-ignore-intents"):
         test_the_keys_of_a_dead_coordinator_are_usable_immediately(TransactionCluster(), 1, APPLY, BOTH)
     with caught("an-abort-does-not-write-the-primary"):

@@ -59,7 +59,7 @@ def test_each_repeated_transaction_syncs_twice_and_leaves_one_commit_record() ->
 
 
 @pytest.mark.parametrize("command", ["LLEN", "LPOP"])
-def test_only_a_commit_that_pops_stores_a_receipt(command: str) -> None:
+def test_only_a_transaction_that_pops_stores_a_completion_record(command: str) -> None:
     cluster = TransactionCluster()
     cluster.use_intents(1)
     client = cluster.client(1)

@@ -16,13 +16,13 @@ if ARGV[2] == 'writes' then redis.call('SET', 'b:sum', sum) end
 return sum
 """
 _NUMBERS = [("SET", f"b:{number}", 1) for number in range(1, 41)]
-"""Without speculative reads, each of these keys makes the script run again."""
+"""Commands that store numbers. Without speculative reads, each of their keys makes the script run again."""
 
 
 def test_each_undeclared_key_is_read_once() -> None:
     cluster = TransactionCluster()
     cluster.run_here(1)
-    cluster.nodes[1].transactions().read_speculatively = lambda key: None  # So each read is a message.
+    cluster.nodes[1].transactions().read_speculatively = lambda key: None  # This makes each read a message.
     client = cluster.client(1)
     client.multi([*TRANSFER, *_NUMBERS])
     cluster.world.run(2_000)

@@ -31,7 +31,7 @@ class Reader:
 
     def __init__(self, cluster: MembershipCluster, cursor: str = "") -> None:
         self.cluster, self.cursor = cluster, cursor
-        self.copy: dict[str, list[bytes]] = {}
+        self.bucket_copy: dict[str, list[bytes]] = {}
         self.events: dict[str, str] = {}
 
     def page(self, node: int = 1, limit: int = 7) -> Any:
@@ -43,7 +43,7 @@ class Reader:
         self.cursor = reply[0].decode()
         for key, event, (_, siblings) in reply[1]:
             self.events[key.decode()] = event.decode()
-            self.copy[key.decode()] = [sibling[0] for sibling in siblings]
+            self.bucket_copy[key.decode()] = [sibling[0] for sibling in siblings]
         return reply[2]
 
     def catch_up(self, node: int = 1) -> dict[str, str]:
@@ -91,7 +91,7 @@ def test_replaying_a_feed_rebuilds_the_bucket_despite_kills_partitions_and_a_joi
         cluster.world.run(3_000)
         reader.catch_up(rng.choice(cluster.running()))
         for key in KEYS:
-            assert reader.copy.get(key, []) == [row[0] for row in call(cluster, "KV.GET", f"b:{key}")[1]], key
+            assert reader.bucket_copy.get(key, []) == [row[0] for row in call(cluster, "KV.GET", f"b:{key}")[1]], key
 
     fill(cluster)
     turn_on(cluster)
@@ -150,7 +150,7 @@ def test_the_expiry_of_each_sibling_appears_in_the_feed() -> None:
     for seconds in (1, 2):
         cluster.put(1, b"k", b"%d" % seconds, EMPTY_CONTEXT, ttl_ms=1_000 * seconds)
     for event, values in (("set", [b"1", b"2"]), ("set", [b"2"]), ("expired", [])):
-        assert (reader.catch_up(), reader.copy) == ({"k": event}, {"k": values})
+        assert (reader.catch_up(), reader.bucket_copy) == ({"k": event}, {"k": values})
         cluster.world.run(1_300)
 
 

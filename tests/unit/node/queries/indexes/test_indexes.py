@@ -23,7 +23,7 @@ from quorate.node.queries.indexes.builds import STATES
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.cluster_client import call
-from tests.unit.indexed_bucket import KEYS, change_something, create, fill, indexes, put, rows, until_ready
+from tests.unit.indexed_bucket import KEYS, change_something, create, fill, list_indexes, put, rows, until_ready
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -62,7 +62,9 @@ def scan(cluster: MembershipCluster) -> list[tuple[int, str]]:
         ],
     ],
 )
-def test_an_index_equals_a_scan_through_kills_partitions_and_a_join(conflicts: Any, seed: int, regions: int) -> None:
+def test_an_index_matches_a_full_scan_despite_node_kills_partitions_and_a_join(
+    conflicts: Any, seed: int, regions: int
+) -> None:
     rng, size = random.Random(seed), 2 + 2 * regions
     cluster = MembershipCluster(
         size,
@@ -228,7 +230,7 @@ def test_an_index_refuses_queries_during_its_backfill_and_resumes_it_after_a_kil
     node.ports.tasks["index-build"].stop()
     call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
     assert isinstance(call(cluster, "KV.QUERY", "b", "n"), ReplyError)
-    assert (indexes(cluster)[0]["state"], indexes(cluster)[0]["progress"]) == ("building", 0)
+    assert (list_indexes(cluster)[0]["state"], list_indexes(cluster)[0]["progress"]) == ("building", 0)
     cluster.kill(1)
     cluster.boot(1)
     until_ready(cluster)
@@ -291,7 +293,7 @@ def test_invalid_index_operations_are_refused() -> None:
     ):
         assert isinstance(call(cluster, *command), ReplyError), command
     assert query(cluster, "FROM", 2, "TO", 1) == []
-    assert [index["name"] for index in indexes(cluster)] == ["n"]
+    assert [index["name"] for index in list_indexes(cluster)] == ["n"]
 
 
 def test_an_index_is_not_ready_while_a_silent_node_may_be_building_it() -> None:
@@ -301,10 +303,10 @@ def test_an_index_is_not_ready_while_a_silent_node_may_be_building_it() -> None:
     call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
     cluster.world.run(2_000)
     cluster.muted.add(3)
-    assert indexes(cluster)[0]["state"] == "building"
+    assert list_indexes(cluster)[0]["state"] == "building"
     cluster.kill(3)
     until_ready(cluster)
     assert query(cluster) == KEYS
     cluster.kill(2)
     cluster.world.run(100)
-    assert indexes(cluster)[0]["state"] == "building"
+    assert list_indexes(cluster)[0]["state"] == "building"

@@ -11,7 +11,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.feeds import POLL_MS, WAIT_MS_MAX
 from quorate.node.queries.indexes.messages import FeedAsk, FeedChanged
 from tests.unit.cluster_client import ClusterClient, call, server_of
-from tests.unit.exchange_cluster import sent
+from tests.unit.exchange_cluster import sent_messages
 from tests.unit.membership_cluster import MembershipCluster
 
 
@@ -35,7 +35,7 @@ def test_a_write_wakes_feed_readers_on_all_nodes(conflicts: Any, idle_ms: int) -
     cluster = with_feed(4, defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
     readers = [waiting(cluster, node) for node in (1, 1, 2, 3, 4)]
     cluster.world.run(idle_ms)
-    assert len(sent(cluster, FeedAsk)) == 3 * len(readers)
+    assert len(sent_messages(cluster, FeedAsk)) == 3 * len(readers)
     began_ms = cluster.world.now_ms
     call(cluster, "SET", "b:k", 1)
     assert [reader.receive()[1][0][:2] for reader in readers] == [[b"k", b"set"]] * len(readers)
@@ -51,7 +51,7 @@ def test_an_expiry_wakes_a_feed_reader_and_later_writes_send_no_further_wakeup()
     cluster.sent.clear()
     for number in range(10):
         call(cluster, "SET", "b:k", number)
-    assert len(sent(cluster, FeedChanged)) <= 2
+    assert len(sent_messages(cluster, FeedChanged)) <= 2
 
 
 def test_a_feed_wait_ends_on_timeout_or_when_the_feed_is_removed() -> None:

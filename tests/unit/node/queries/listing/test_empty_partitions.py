@@ -7,7 +7,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.interface.store import KeysRequest
 from quorate.node.queries.listing.messages import RootsAsk, Scan
-from tests.unit.collecting import deleted, lose_hints
+from tests.unit.collecting import lose_hints, put_and_delete
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -29,7 +29,7 @@ def test_a_listing_skips_partitions_without_live_keys_until_they_are_written(con
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     cluster.world.run(3_000)
     for number in range(10):
-        deleted(cluster, b"%d" % number)
+        put_and_delete(cluster, b"%d" % number)
     assert listed(cluster) == []
     cluster.put(2, b"7", b"v")
     assert listed(cluster) == [b"7"]

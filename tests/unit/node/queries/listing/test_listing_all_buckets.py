@@ -41,7 +41,9 @@ NAMES = sorted(
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("node", [1, 3, 5])
 @pytest.mark.parametrize("limit", [1, 5, 1_000])
-def test_every_node_lists_each_name_once(cluster: SmallCluster, node: int, limit: int) -> None:
+def test_a_listing_of_all_buckets_returns_each_key_once_at_every_node(
+    cluster: SmallCluster, node: int, limit: int
+) -> None:
     found: list[bytes] = []
     cursor, pages = "", 0
     while cursor or not pages:

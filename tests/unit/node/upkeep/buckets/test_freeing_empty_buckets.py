@@ -9,7 +9,7 @@ import pytest
 
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetResult, PutResult
-from tests.unit.bucket_commands import delete, done, step, stored, write
+from tests.unit.bucket_commands import admin_document, count_stored_records, delete_buckets, step, write
 from tests.unit.membership_cluster import MembershipCluster
 
 TABLE = b"dynamodb.orders"
@@ -19,7 +19,7 @@ def cluster_of(kept: int = 0, **more: Any) -> MembershipCluster:
     return MembershipCluster(options=NodeOptions(bucket_entries_kept=kept), **more)
 
 
-def entries(cluster: MembershipCluster, node: int = 1) -> set[bytes]:
+def buckets_with_metadata(cluster: MembershipCluster, node: int = 1) -> set[bytes]:
     return set(cluster.nodes[node].view.bucket_epochs.buckets)
 
 
@@ -38,11 +38,13 @@ def test_only_old_metadata_entries_of_empty_buckets_are_freed() -> None:
     names = [b"a", b"ab", b"in use", b"in", b"z" * 64, b"loaded"]
     for name in [*names, b"bystander"]:
         write(cluster, name, b"k", b"old")
-    delete(cluster, *names)
+    delete_buckets(cluster, *names)
     write(cluster, b"in use", b"k", b"new")
-    done(step(cluster, "stage", bucket=b"loaded"))
-    delete(cluster, b"latest")
-    cluster.run_until(lambda: entries(cluster) == {b"in use", b"loaded", b"latest"}, "they are freed", step_ms=100)
+    admin_document(step(cluster, "stage", bucket=b"loaded"))
+    delete_buckets(cluster, b"latest")
+    cluster.run_until(
+        lambda: buckets_with_metadata(cluster) == {b"in use", b"loaded", b"latest"}, "they are freed", step_ms=100
+    )
     assert [found(cluster, name) for name in (b"a", b"in use", b"bystander")] == [[], [b"new"], [b"old"]]
     write(cluster, b"a", b"k", b"again")
     cluster.world.run(3_000)
@@ -54,19 +56,19 @@ def test_only_old_metadata_entries_of_empty_buckets_are_freed() -> None:
 def test_deleting_a_table_also_frees_its_bucket_properties(defaults: dict[str, str]) -> None:
     cluster = cluster_of()
     for bucket, changes in ((b"", defaults), (TABLE, {"conflicts": "none"}), (b"locks", {"conflicts": "none"})):
-        done(cluster.call(partial(cluster.nodes[1].set_bucket, bucket, changes)))
+        admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, bucket, changes)))
         cluster.until_steady()
     write(cluster, TABLE, b"k", b"old")
-    delete(cluster, TABLE, b"locks")
-    cluster.run_until(lambda: not entries(cluster), "they are freed", step_ms=100)
-    assert list(cluster.nodes[1].buckets()) == [b"locks"] and not stored(cluster)
+    delete_buckets(cluster, TABLE, b"locks")
+    cluster.run_until(lambda: not buckets_with_metadata(cluster), "they are freed", step_ms=100)
+    assert list(cluster.nodes[1].buckets()) == [b"locks"] and not count_stored_records(cluster)
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("delay_ms", [0, 2, 4, 6, 8])
 def test_a_write_survives_while_its_buckets_metadata_is_being_freed(delay_ms: int) -> None:
     cluster = cluster_of()
-    delete(cluster, b"b")
+    delete_buckets(cluster, b"b")
     until_closed(cluster)
     cluster.world.run(delay_ms)
     assert isinstance(write(cluster, b"b", b"k", b"v", 2), PutResult)
@@ -76,19 +78,19 @@ def test_a_write_survives_while_its_buckets_metadata_is_being_freed(delay_ms: in
 
 def test_a_bucket_accepts_writes_again_if_the_member_that_was_freeing_its_metadata_dies() -> None:
     cluster = cluster_of()
-    delete(cluster, b"b")
+    delete_buckets(cluster, b"b")
     until_closed(cluster)
     cluster.kill(1)
     assert isinstance(write(cluster, b"b", b"k", b"v", 2), PutResult)
-    assert entries(cluster, 2) == {b"b"}
+    assert buckets_with_metadata(cluster, 2) == {b"b"}
 
 
 def test_no_bucket_metadata_is_freed_while_a_member_is_away() -> None:
     cluster = cluster_of()
     cluster.kill(3)
-    delete(cluster, b"b")
+    delete_buckets(cluster, b"b")
     cluster.world.run(5_000)
-    assert entries(cluster) == {b"b"}
+    assert buckets_with_metadata(cluster) == {b"b"}
 
 
 def test_no_key_returns_from_a_disk_snapshot_taken_before_the_bucket_delete() -> None:
@@ -96,11 +98,11 @@ def test_no_key_returns_from_a_disk_snapshot_taken_before_the_bucket_delete() ->
     for bucket in (b"b", b"other"):
         write(cluster, bucket, b"k", b"old", w=3)
     snapshot = dict(cluster.engines[3].data)
-    delete(cluster, b"b")
-    cluster.run_until(lambda: not entries(cluster), "it is freed", step_ms=100)
+    delete_buckets(cluster, b"b")
+    cluster.run_until(lambda: not buckets_with_metadata(cluster), "it is freed", step_ms=100)
     cluster.kill(3)
     cluster.set_back(3, snapshot, machine_restarts=False)
     cluster.come_back(3)
     bootstrap = cluster.nodes[3].bootstrap
     cluster.run_until(lambda: cluster.steady() and not bootstrap.partitions, "it has caught up", step_ms=100)
-    assert (found(cluster, b"b", 3), found(cluster, b"other", 3), stored(cluster)) == ([], [b"old"], 3)
+    assert (found(cluster, b"b", 3), found(cluster, b"other", 3), count_stored_records(cluster)) == ([], [b"old"], 3)

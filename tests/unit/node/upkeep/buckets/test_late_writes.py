@@ -17,7 +17,7 @@ from quorate.replica.late_write_rules import SPAN_MS, SPANS_MAX
 from quorate.replica.lone_spans import SPANS_KEY
 from quorate.values.elements.changes import ADD, ASSIGN, Change
 from quorate.values.elements.elements import COUNTER, SET
-from tests.unit.bucket_commands import delete, done, records_of, restore, step, write
+from tests.unit.bucket_commands import admin_document, delete_buckets, records_of, restore, step, write
 from tests.unit.cluster_client import call, session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command
@@ -64,9 +64,9 @@ def test_a_conversion_is_refused_while_unreachable_members_could_acknowledge_a_w
 ) -> None:
     cluster = MembershipCluster(size, regions=regions or ("",))
     node = cluster.nodes[1]
-    done(cluster.call(partial(node.set_bucket, b"b", settings)))
+    admin_document(cluster.call(partial(node.set_bucket, b"b", settings)))
     cluster.until_steady()
-    done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
+    admin_document(step(cluster, "swap", admin_document(step(cluster, "stage"))["staged"]))
     partition(cluster, *away)
     for words in (("KV.SWAP", "ROLLBACK", "b"), ("KV.DROP", "b")):
         before = node.bucket_epoch(b"b")
@@ -85,19 +85,19 @@ def test_a_write_at_a_cut_off_node_survives_a_bucket_delete_only_if_it_came_late
     change: str, conflicts: str, skew_ms: int
 ) -> None:
     cluster = MembershipCluster()
-    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
-    done(step(cluster, "swap", done(step(cluster, "stage"))["staged"]))
-    staged = done(step(cluster, "stage"))["staged"]
+    admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
+    admin_document(step(cluster, "swap", admin_document(step(cluster, "stage"))["staged"]))
+    staged = admin_document(step(cluster, "stage"))["staged"]
     write(cluster, b"b", b"both", b"old", 3)
     partition(cluster, 3)
     cluster.ports[3].skew_ms = skew_ms
     if change == "delete twice":
-        delete(cluster, b"b")
+        delete_buckets(cluster, b"b")
     assert isinstance(write(cluster, b"b", b"before", b"v", 3, w=1), PutResult)
     if change.startswith("delete"):
-        delete(cluster, ALL_BUCKETS if change == "delete all" else b"b")
+        delete_buckets(cluster, ALL_BUCKETS if change == "delete all" else b"b")
     else:
-        done(step(cluster, change, staged if change == "swap" else 0))
+        admin_document(step(cluster, change, staged if change == "swap" else 0))
     for key in (b"after", b"both", b"replaced"):
         assert isinstance(write(cluster, b"b", key, b"late", 3, w=1), PutResult)
     write(cluster, b"b", b"replaced", b"later")
@@ -115,13 +115,13 @@ def test_a_collection_at_a_cut_off_node_keeps_only_members_added_after_the_bucke
     cluster = MembershipCluster()
     backed_up, old, late = ([f"{kind}{index}" for index in range(count)] for kind in ("backed up", "old", "late"))
     add(cluster, backed_up)
-    staged = done(step(cluster, "stage"))["staged"]
+    staged = admin_document(step(cluster, "stage"))["staged"]
     if restores:
         records = [(stored_bucket(b"b", staged), key, body) for _, key, body in records_of(cluster)]
         assert isinstance(restore(cluster, records), Admin)
     add(cluster, old)
     partition(cluster, 3)
-    done(step(cluster, "swap", staged))
+    admin_document(step(cluster, "swap", staged))
     add(cluster, late, w=1)
     heal_partition(cluster)
     expected = late + backed_up * restores
@@ -136,7 +136,7 @@ def increment(cluster: MembershipCluster, key: bytes, amount: int, node: int = 3
 @pytest.mark.parametrize("away", ["cut off", "paused", "restarted"])
 def test_additions_after_a_bucket_delete_stay_and_deleted_members_do_not_return(away: str) -> None:
     cluster = MembershipCluster()
-    done(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
+    admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
     cluster.until_steady()
     partition(cluster, 3)
     increment(cluster, b"count", 100)
@@ -182,7 +182,7 @@ def test_a_write_survives_if_its_node_is_killed_before_it_detects_the_partition(
 def test_a_write_after_a_bucket_delete_survives_clock_jumps_restarts_and_long_partitions(doubt: str) -> None:
     cluster = MembershipCluster()
     partition(cluster, 3)
-    delete(cluster, b"b")
+    delete_buckets(cluster, b"b")
     count = 2 * SPANS_MAX if doubt == "long separation" else 1
     for _ in range(count):
         increment(cluster, b"count", 1)
@@ -202,7 +202,7 @@ def test_a_write_after_a_bucket_delete_survives_clock_jumps_restarts_and_long_pa
 def test_writes_of_a_fallback_and_of_a_removed_member_survive_an_earlier_bucket_delete() -> None:
     cluster = MembershipCluster(5)
     partition(cluster, 5)
-    delete(cluster, b"b")
+    delete_buckets(cluster, b"b")
     keys = [b"k%d" % index for index in range(12)]
     assert {5 in cluster.preference_list(key)[0] for key in keys} == {True, False}
     for key in keys:
@@ -231,9 +231,9 @@ def test_a_pipelined_get_sees_the_preceding_put_with_w_1() -> None:
 
 def test_a_row_of_a_cancelled_bulk_load_does_not_become_visible() -> None:
     cluster = MembershipCluster()
-    staged = done(step(cluster, "stage"))["staged"]
+    staged = admin_document(step(cluster, "stage"))["staged"]
     partition(cluster, 3)
-    delete(cluster, b"b")
+    delete_buckets(cluster, b"b")
     assert isinstance(write(cluster, stored_bucket(b"b", staged), b"k", b"row", 3, w=1), PutResult)
     heal_partition(cluster)
     assert cluster.values(1, b"k") == []

@@ -36,7 +36,7 @@ def put(cluster: SmallCluster, value: bytes, node: int = 1, **more: object) -> P
     return result
 
 
-def restored(old: SmallCluster, records: list[RestoredRecord], size: int = 3) -> SmallCluster:
+def restore_into_new_cluster(old: SmallCluster, records: list[RestoredRecord], size: int = 3) -> SmallCluster:
     """A new cluster, which was created in the same millisecond as the old one, with these records."""
     new = SmallCluster(size)
     assert begin(new, max(node.storage.epochs.reserved for node in old.nodes.values())) == [True] * size
@@ -51,7 +51,7 @@ def test_every_replica_gets_the_restored_record_unchanged(size: int) -> None:
     put(old, b"one", 1, context=EMPTY_CONTEXT)
     put(old, b"two", 2, context=EMPTY_CONTEXT)
     old.world.run(100)
-    new = restored(old, records_of(old), size)
+    new = restore_into_new_cluster(old, records_of(old), size)
     bodies = [body for body in new.bodies(b"k") if body is not None]
     assert len(bodies) == min(size, 3) and set(bodies) == set(old.bodies(b"k"))
     assert new.get(1, b"k") == old.get(1, b"k")
@@ -65,7 +65,7 @@ def test_a_context_from_the_backed_up_cluster_does_not_replace_writes_made_after
     old.world.run(100)
     records = records_of(old)
     lost = put(old, b"lost").context
-    new = restored(old, records)
+    new = restore_into_new_cluster(old, records)
     put(new, b"new")
     put(new, b"by the old client", context=lost)
     assert new.values(2, b"k") == [b"by the old client", b"new"]
@@ -75,7 +75,7 @@ def test_a_context_from_the_backed_up_cluster_replaces_the_restored_value_that_i
     old = SmallCluster()
     context = put(old, b"in the backup").context
     old.world.run(100)
-    new = restored(old, records_of(old))
+    new = restore_into_new_cluster(old, records_of(old))
     put(new, b"by the old client", context=context)
     assert new.values(2, b"k") == [b"by the old client"]
 
@@ -85,7 +85,7 @@ def test_later_writes_and_deletes_win_over_a_repeated_restore() -> None:
     put(old, b"old")
     old.world.run(100)
     records = records_of(old)
-    new = restored(old, records)
+    new = restore_into_new_cluster(old, records)
     put(new, b"new", 2)
     assert restore(new, records, 3) == Admin({"restored": 0, "written_since": 1})
     assert new.values(1, b"k") == [b"new"]

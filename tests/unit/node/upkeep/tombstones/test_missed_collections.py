@@ -78,7 +78,7 @@ def values_everywhere(cluster: SmallCluster, key: bytes) -> list[bytes]:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("size", [3, 5])
-def test_an_old_disk_revives_nothing_and_drops_only_collected_keys(size: int) -> None:
+def test_a_node_restored_from_an_old_disk_drops_only_deleted_keys_and_revives_none(size: int) -> None:
     cluster = cluster_with_data(size)
     disks = copies(cluster)
     delete_and_collect(cluster, DELETED)
@@ -98,7 +98,7 @@ def test_an_old_disk_revives_nothing_and_drops_only_collected_keys(size: int) ->
 @pytest.mark.sources
 def test_the_tests_catch_a_restored_disk_that_keeps_collected_keys() -> None:
     with caught("a-store-that-was-set-back-keeps-all"):
-        test_an_old_disk_revives_nothing_and_drops_only_collected_keys(3)
+        test_a_node_restored_from_an_old_disk_drops_only_deleted_keys_and_revives_none(3)
 
 
 @pytest.mark.extended

@@ -10,7 +10,7 @@ from quorate.net.waits import run
 from quorate.node.upkeep.tombstones import collector
 from quorate.node.upkeep.tombstones import sweep as sweep_module
 from quorate.replica.tombstones.messages import Collect, CollectAsk
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, sweep
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, put_and_delete, sweep
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -24,7 +24,7 @@ def expired(count: int, size: int = 3, value: bytes = b"v", hours: float = GRACE
     return cluster
 
 
-def stored(cluster: SmallCluster) -> int:
+def count_stored_records(cluster: SmallCluster) -> int:
     return sum(space == Space.DATA for engine in cluster.engines.values() for space, _ in engine.data)
 
 
@@ -32,7 +32,7 @@ def questions(cluster: SmallCluster) -> list[CollectAsk]:
     return [message for _, _, message in cluster.sent if isinstance(message, CollectAsk)]
 
 
-def backlog(cluster: SmallCluster) -> int:
+def total_backlog(cluster: SmallCluster) -> int:
     return sum(node.sweep.report()["backlog"] for number, node in cluster.nodes.items() if cluster.ports[number].alive)
 
 
@@ -45,17 +45,17 @@ def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.usefixtures("tiny_batches")
 @pytest.mark.parametrize("size", [1, 4])
-def test_hundreds_of_removal_batches_share_one_quiet_period(size: int) -> None:
-    """Many begin in the same millisecond, in different partitions."""
+def test_hundreds_of_tombstone_removal_batches_wait_out_one_quiet_period_together(size: int) -> None:
+    """Many batches begin in the same millisecond, in different partitions."""
     cluster = expired(300, size)
     for node in cluster.nodes.values():
         run(node.sweep.sweep_once(), lambda _: None)
     cluster.world.run(QUIET_MS + 5_000)
-    assert stored(cluster) == 0
+    assert count_stored_records(cluster) == 0
     assert cluster.counter("collections_given_up") == cluster.counter("collections_without_proof") == 0
 
 
-def test_a_record_that_awaits_removal_is_not_proposed_again() -> None:
+def test_a_record_that_awaits_removal_is_not_queued_for_removal_again() -> None:
     cluster = expired(20)
     sweep(cluster)
     asked = len(questions(cluster))
@@ -69,7 +69,7 @@ def test_rewriting_one_key_of_a_removal_batch_keeps_that_key_and_removes_the_oth
     sweep(cluster)
     cluster.put(2, b"00007", b"new")
     cluster.world.run(QUIET_MS + 1_000)
-    assert stored(cluster) == 3
+    assert count_stored_records(cluster) == 3
     assert cluster.values(1, b"00007", r=3) == [b"new"]
 
 
@@ -81,7 +81,7 @@ def test_the_sweep_waits_while_the_removal_queue_is_full(monkeypatch: pytest.Mon
     cluster.world.run(QUIET_MS / 2)
     assert 0 < len(cluster.nodes[1].collector.waiting) < 40
     cluster.world.run(50 * QUIET_MS)
-    assert stored(cluster) == 0
+    assert count_stored_records(cluster) == 0
 
 
 @pytest.mark.extended
@@ -89,7 +89,7 @@ def test_large_records_make_removal_batches_shorter() -> None:
     cluster = expired(9, value=bytes(SCAN_CHUNK_BYTES // 2))
     collect(cluster)
     assert max(len(question.entries) for question in questions(cluster)) <= 2
-    assert stored(cluster) == 0
+    assert count_stored_records(cluster) == 0
 
 
 def test_a_removal_that_names_a_key_twice_keeps_the_trees_exact() -> None:
@@ -103,26 +103,26 @@ def test_a_removal_that_names_a_key_twice_keeps_the_trees_exact() -> None:
         2, Collect(1, 1_000, node.view.version, node.collector.horizon_ms(), entries, True), 0.0
     )
     cluster.world.run(1)
-    assert stored(cluster) == 0 and node.storage.trees.empty()
+    assert count_stored_records(cluster) == 0 and node.storage.trees.empty()
 
 
 def test_keys_that_are_removed_on_time_do_not_count_as_backlog() -> None:
     cluster = expired(10)
     sweep(cluster)
-    assert questions(cluster) and backlog(cluster) == 0
+    assert questions(cluster) and total_backlog(cluster) == 0
 
 
 def test_overdue_keys_count_as_backlog_until_they_are_removed() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    away = deleted(cluster)[2]
+    away = put_and_delete(cluster)[2]
     cluster.kill(away)
     cluster.wait(hours=2 * GRACE_HOURS)
     for _ in range(2):
         collect(cluster)
-        assert backlog(cluster) == 1
+        assert total_backlog(cluster) == 1
     cluster.join(away)
     cluster.world.run(3_000)
     sweep(cluster)
-    assert backlog(cluster) > 0
+    assert total_backlog(cluster) > 0
     cluster.world.run(QUIET_MS + 1_000)
-    assert stored(cluster) == backlog(cluster) == 0
+    assert count_stored_records(cluster) == total_backlog(cluster) == 0

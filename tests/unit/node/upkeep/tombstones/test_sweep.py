@@ -15,14 +15,14 @@ from quorate.net.waits import run
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply, HoldsTreesAsk
 from quorate.storage.envelope import digest_of, pack
 from tests.unit.collecting import lose_hints
-from tests.unit.exchange_cluster import exchange
+from tests.unit.exchange_cluster import run_exchange
 from tests.unit.small_cluster import SmallCluster
 
 OPTIONS = NodeOptions(collect_quiet_ms=1_000, anti_entropy_interval_ms=0)
 GRACE_HOURS = OPTIONS.grace_ms / 3_600_000
 
 
-def sweep(cluster: SmallCluster, number: int, limit_ms: float = 60_000) -> None:
+def run_scrub(cluster: SmallCluster, number: int, limit_ms: float = 60_000) -> None:
     ended: list[None] = []
     run(cluster.nodes[number].scrub.scrub_once(), ended.append)
     begin_ms = cluster.world.now_ms
@@ -45,19 +45,19 @@ def test_the_sweep_finds_a_damaged_record_on_disk_although_the_cached_copy_is_in
     data[place] = data[place][:-1] + bytes([data[place][-1] ^ 1])
     node = cluster.nodes[2]
     assert node.storage.records.read(place[1]) is not None, "from the cache"
-    sweep(cluster, 2)
+    run_scrub(cluster, 2)
     assert node.ports.counters["records_damaged"] == 1
     assert node.scrub.schedule.progress.records_of_last_pass == 10
     assert cluster.values(2, b"k7") == [b"v"], "the others have it"
     cluster.world.run(5_000)  # The tree of the record's partition is rebuilt without it.
-    exchange(cluster, 2, 1)
+    run_exchange(cluster, 2, 1)
     assert cluster.bodies(b"k7")[1] == cluster.bodies(b"k7")[0], "one exchange repaired it"
     found = node.ports.counters["records_damaged"]
-    sweep(cluster, 2)
+    run_scrub(cluster, 2)
     assert node.ports.counters["records_damaged"] == found
 
 
-def test_a_damaged_object_does_not_end_a_sweep() -> None:
+def test_the_background_sweep_continues_past_a_damaged_record() -> None:
     """The objects are damaged, empty, truncated, intact but not a record, or in a partition that does not exist."""
     cluster = SmallCluster(options=OPTIONS)
     assert isinstance(cluster.put(1, b"k", b"v"), PutResult)
@@ -78,7 +78,7 @@ def test_a_damaged_object_does_not_end_a_sweep() -> None:
     stray = b"\x03\xff\x01bnowhere"
     data[(Space.DATA, stray)] = pack(digest_of(stray, b"body"), 0, b"body")
     cluster.wait(hours=GRACE_HOURS + 1)
-    sweep(cluster, first)
+    run_scrub(cluster, first)
     cluster.world.run(5_000)
     node = cluster.nodes[first]
     assert node.scrub.passes == 1
@@ -97,10 +97,10 @@ def test_a_disk_failure_ends_only_the_current_sweep_and_the_next_one_continues()
         raise StorageError("EIO: input/output error")
 
     engine.scan = failing  # type: ignore[method-assign, assignment]
-    sweep(cluster, 1)
+    run_scrub(cluster, 1)
     assert cluster.nodes[1].scrub.passes == 0
     engine.scan = scan  # type: ignore[method-assign]
-    sweep(cluster, 1)
+    run_scrub(cluster, 1)
     assert cluster.nodes[1].scrub.passes == 1
     assert cluster.nodes[1].scrub.schedule.progress.records_of_last_pass == 1
 
@@ -138,7 +138,7 @@ def test_the_sweep_adds_no_records_to_the_cache() -> None:
         cluster.put(1, b"k%d" % index, b"v")
     cluster.world.run(100)
     cluster.nodes[1].storage.cache.clear()
-    sweep(cluster, 1)
+    run_scrub(cluster, 1)
     cache = cluster.nodes[1].storage.cache
     assert not cache._young and not cache._old
 
@@ -166,7 +166,7 @@ def test_lowering_n_and_raising_it_again_brings_back_nothing_deleted() -> None:
     cluster.world.run(100)
     cluster.wait(hours=GRACE_HOURS + 1)
     for number in write_replicas:
-        sweep(cluster, number)
+        run_scrub(cluster, number)
     cluster.world.run(5_000)
     assert cluster.bodies(b"k") == [None, None, None]
     lowered(cluster, 3)
@@ -210,7 +210,7 @@ def test_the_only_copy_of_a_key_is_handed_over_before_it_is_dropped() -> None:
     lowered(cluster, 2)
     cluster.heal()
     cluster.world.run(3_000)
-    sweep(cluster, write_replicas[2])
+    run_scrub(cluster, write_replicas[2])
     held = cluster.bodies(b"k")
     assert held[write_replicas[2] - 1] is None
     assert held[write_replicas[0] - 1] == held[write_replicas[1] - 1] != None  # noqa: E711
@@ -248,7 +248,7 @@ def test_a_leftover_copy_that_a_replica_does_not_accept_is_kept(
 
     cluster.transmit = refusing  # type: ignore[method-assign]
     lowered(cluster, 2)
-    sweep(cluster, write_replicas[2])
+    run_scrub(cluster, write_replicas[2])
     assert refused in asked
     assert cluster.bodies(b"k")[write_replicas[2] - 1] is not None
     assert cluster.counter("strays_handed_over") == 0
@@ -258,7 +258,7 @@ def test_status_reports_the_progress_of_the_sweep() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
     cluster.world.run(100)
-    sweep(cluster, 1)
+    run_scrub(cluster, 1)
     members = cluster.call(cluster.nodes[2].status).document["members"]
     told = members[0]["report"]["sweep"]
     assert (told["passes"], told["records_of_last_pass"], told["batches_waiting"]) == (1, 1, 0)
@@ -298,7 +298,7 @@ def test_a_former_replica_does_not_drop_a_copy_on_a_confirmation_from_an_older_r
     assert cluster.bodies(b"k")[leaver - 1] is not None
     cluster.transmit = transmit  # type: ignore[method-assign]
     cluster.world.run(5_000)
-    sweep(cluster, leaver)
+    run_scrub(cluster, leaver)
     cluster.world.run(100)
     assert [body is None for body in cluster.bodies(b"k")] == [number == leaver for number in (1, 2, 3)]
 
@@ -311,11 +311,11 @@ def test_a_damaged_record_of_a_partition_that_the_node_no_longer_owns_is_removed
     cluster.world.run(100)
     data, place = cluster.engines[write_replicas[2]].data, place_of(cluster, write_replicas[2], b"k")
     data[place] = data[place][:-1] + bytes([data[place][-1] ^ 1])
-    sweep(cluster, write_replicas[2])
+    run_scrub(cluster, write_replicas[2])
     cluster.world.run(5_000)  # The tree of the record's partition is rebuilt without it.
     assert place in data, "as long as it is kept, an exchange may mend it"
     lowered(cluster, 2)
-    sweep(cluster, write_replicas[2])
+    run_scrub(cluster, write_replicas[2])
     cluster.world.run(100)
     assert place not in data
     assert cluster.values(write_replicas[0], b"k", r=2) == [b"v"]

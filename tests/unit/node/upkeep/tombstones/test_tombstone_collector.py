@@ -16,7 +16,7 @@ from quorate.net.waits import run
 from quorate.replica.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.replica.tombstones.stamp_store import PREFIX as STAMPS
 from quorate.storage.documents import opened
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, deleted, gone, lose_hints, sweep
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, put_and_delete, sweep
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -27,7 +27,7 @@ def siblings(cluster: SmallCluster, key: bytes = b"k") -> list[list[bytes]]:
 
 def test_a_tombstone_is_collected_from_all_replicas_after_the_grace_period_and_not_before() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    deleted(cluster)
+    put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS - 0.01)
     collect(cluster)
     assert None not in cluster.bodies(b"k")
@@ -46,7 +46,7 @@ def test_a_tombstone_is_collected_from_all_replicas_after_the_grace_period_and_n
 
 def test_a_quiet_period_separates_the_confirmation_of_a_tombstone_from_its_removal() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    deleted(cluster)
+    put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     sweep(cluster)
     cluster.world.run(QUIET_MS - 1_500)
@@ -56,10 +56,10 @@ def test_a_quiet_period_separates_the_confirmation_of_a_tombstone_from_its_remov
     assert gone(cluster)
 
 
-def test_nodes_sweep_automatically() -> None:
+def test_nodes_collect_tombstones_automatically() -> None:
     options = NodeOptions(collect_quiet_ms=QUIET_MS, sweep_interval_ms=20_000, anti_entropy_interval_ms=0)
     cluster = SmallCluster(options=options)
-    deleted(cluster)
+    put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     cluster.world.run(40_000)
     assert gone(cluster)
@@ -68,7 +68,7 @@ def test_nodes_sweep_automatically() -> None:
 
 def test_no_tombstone_is_collected_while_a_replica_is_down_however_long_that_lasts() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.kill(write_replicas[2])
     for _ in range(3):
         cluster.wait(hours=10 * GRACE_HOURS)
@@ -80,7 +80,7 @@ def test_no_tombstone_is_collected_while_a_replica_is_down_however_long_that_las
 @pytest.mark.parametrize("silent", [CollectAsk, CollectReply])
 def test_a_lost_request_or_answer_does_not_count_as_a_confirmation(silent: type[PeerMessage]) -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     transmit = cluster.transmit
 
@@ -121,7 +121,7 @@ def test_a_replica_with_a_different_record_prevents_the_collection() -> None:
 
 def test_a_put_between_the_confirmation_and_the_removal_of_a_tombstone_is_kept() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     sweep(cluster)
     assert isinstance(cluster.put(write_replicas[1], b"k", b"new"), PutResult)
@@ -168,12 +168,12 @@ def test_an_expired_value_is_removed_after_the_grace_period_and_its_live_sibling
     assert gone(cluster, b"only")
 
 
-def test_last_write_wins_collects_its_tombstone_as_well() -> None:
+def test_tombstones_are_also_collected_in_a_last_write_wins_bucket() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply))
     cluster.put(1, b"k", b"loser")
     cluster.world.run(10)
-    deleted(cluster)
+    put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
     assert gone(cluster)
@@ -181,7 +181,7 @@ def test_last_write_wins_collects_its_tombstone_as_well() -> None:
 
 def test_a_replica_whose_clock_is_behind_refuses_to_confirm_a_tombstone() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 0.01)
     cluster.ports[write_replicas[2]].skew_ms -= 3_600_000
     collect(cluster)
@@ -197,7 +197,7 @@ def test_a_replica_whose_clock_is_behind_refuses_to_confirm_a_tombstone() -> Non
 
 def test_a_fenced_replica_confirms_no_tombstone() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.nodes[write_replicas[1]].on_disk_failed(StorageError("Input/output error"))
     cluster.wait(hours=GRACE_HOURS + 1)
     collect(cluster)
@@ -207,7 +207,7 @@ def test_a_fenced_replica_confirms_no_tombstone() -> None:
 def test_a_replica_confirms_only_once_the_tombstone_is_on_its_disk() -> None:
     """If a power loss undid an unsynced tombstone, the deleted value would remain with no tombstone on any replica."""
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     engine = cluster.engines[write_replicas[1]]
     engine.held_syncs = []
@@ -225,7 +225,7 @@ def test_a_replica_confirms_only_once_the_tombstone_is_on_its_disk() -> None:
 
 def test_a_replica_that_missed_a_tombstone_removal_is_asked_again_and_repeats_are_harmless() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     transmit = cluster.transmit
     lost: list[int] = []
@@ -247,7 +247,7 @@ def test_a_replica_that_missed_a_tombstone_removal_is_asked_again_and_repeats_ar
 
 def test_a_replica_that_missed_a_tombstone_removal_does_not_revive_the_value() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     transmit = cluster.transmit
 
@@ -271,7 +271,7 @@ def test_a_replica_that_missed_a_tombstone_removal_does_not_revive_the_value() -
 
 def test_a_collection_request_that_is_late_or_from_another_ring_version_removes_nothing() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    write_replicas = deleted(cluster)
+    write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     node = cluster.nodes[write_replicas[1]]
     key = next(key for space, key in cluster.engines[write_replicas[1]].data if space == Space.DATA)
@@ -290,7 +290,7 @@ def test_a_collection_request_that_is_late_or_from_another_ring_version_removes_
 
 def test_tombstone_collection_creates_no_version_and_writes_no_other_record() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    deleted(cluster)
+    put_and_delete(cluster)
     ceilings = [engine.data[Space.META, b"epochs"] for engine in cluster.engines.values()]
     cluster.wait(hours=GRACE_HOURS + 1)
     cluster.sent.clear()
@@ -303,7 +303,7 @@ def test_tombstone_collection_creates_no_version_and_writes_no_other_record() ->
 def test_hash_trees_stay_exact_through_tombstone_collections() -> None:
     cluster = SmallCluster(options=OPTIONS)
     for index in range(20):
-        deleted(cluster, b"k%d" % index)
+        put_and_delete(cluster, b"k%d" % index)
         cluster.put(1, b"both%d" % index, b"short", ttl_ms=1)
         cluster.put(2, b"both%d" % index, b"long")
     cluster.get(1, b"both0", r=3)
