@@ -24,6 +24,7 @@ BOUNDS_MS: Final[tuple[float, ...]] = tuple(
 )
 """The exclusive upper bound of each bucket. One further bucket holds all larger latencies."""
 BUCKETS: Final = len(BOUNDS_MS) + 1
+"""The number of buckets in a latency histogram."""
 WINDOW_MS: Final = 10_000.0
 """The shortest period over which `RecentLatencies` computes its quantiles."""
 QUANTILES: Final = {"p50": 0.5, "p99": 0.99, "p999": 0.999}

@@ -37,36 +37,36 @@ class Wait(Generic[T]):
 class _Run:
     """A running coroutine. It loops instead of recursing, so waits that end immediately use no stack."""
 
-    __slots__ = ("_coroutine", "_done", "_running", "_value", "_waiting")
+    __slots__ = ("_coroutine", "_is_running", "_is_waiting", "_on_done", "_resume_value")
 
     def __init__(self, coroutine: Coroutine[Any, Any, Any], done: Callable[[Any], object]) -> None:
         self._coroutine = coroutine
-        self._done = done
-        self._value: Any = None
-        self._waiting = False
-        self._running = False
+        self._on_done = done
+        self._resume_value: Any = None
+        self._is_waiting = False
+        self._is_running = False
 
     def resume(self, value: Any) -> None:
-        assert self._waiting, "a step is resumed once"
-        self._waiting = False
-        self._value = value
-        if not self._running:
+        assert self._is_waiting, "a step is resumed once"
+        self._is_waiting = False
+        self._resume_value = value
+        if not self._is_running:
             self.run_until_wait()
 
     def run_until_wait(self) -> None:
-        self._running = True
+        self._is_running = True
         try:
-            while not self._waiting:
-                value, self._value = self._value, None
+            while not self._is_waiting:
+                value, self._resume_value = self._resume_value, None
                 try:
                     wait = self._coroutine.send(value)
                 except StopIteration as end:
-                    self._done(end.value)
+                    self._on_done(end.value)
                     return
-                self._waiting = True
+                self._is_waiting = True
                 wait.start(self.resume)
         finally:
-            self._running = False
+            self._is_running = False
 
 
 def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], object] = lambda result: None) -> None:

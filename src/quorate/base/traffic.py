@@ -43,7 +43,7 @@ class Traffic:
         (`node.admin.reports.large_keys`)."""
         self._distance = 1
         # The state of a private random generator, so that sampling does not consume the simulator's random numbers.
-        self._random = 1
+        self._random_state = 1
         self._samples = 0
         self._requests = 0
         self._begun_ms = now_ms
@@ -66,8 +66,8 @@ class Traffic:
         self._samples += 1
         if self._samples % (2 * SAMPLES_WANTED) == 0:
             self._distance *= 4
-        self._random = self._random * 48_271 % 2_147_483_647
-        self.countdown = 1 + self._random % (2 * self._distance - 1)
+        self._random_state = self._random_state * 48_271 % 2_147_483_647
+        self.countdown = 1 + self._random_state % (2 * self._distance - 1)
 
     def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_elements: bool) -> None:
         """Add the key to `grown` if the write is large or changes a collection.

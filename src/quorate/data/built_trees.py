@@ -65,18 +65,18 @@ class _Build:
         self._session = session
         self._fanout = builder.fanout
         self._tree = builder.begin(session.database.store.pages(*key).key, there.context.clock, there.context.time)
-        self._counter = self._tree.event[1]
+        self._highest_counter = self._tree.event[1]
         self.edit = LongEdit(self._tree.pages, None, builder.fanout)
 
     def adoption(self, seen: VersionVector | None = None) -> Adoption:
-        return Adoption(self.edit.top, self._counter, seen)
+        return Adoption(self.edit.top, self._highest_counter, seen)
 
     def clear(self) -> None:
         self.edit = LongEdit(self._tree.pages, None, self._fanout)
 
     def _elements(self, members: Iterable[Change]) -> layout.Named:
         named = {change.name: elements_after(change, *self._tree.event) for change in members}
-        self._counter = max([self._counter, *[elements[-1].counter for elements in named.values()]])
+        self._highest_counter = max([self._highest_counter, *[elements[-1].counter for elements in named.values()]])
         return named
 
     def add_in_steps(self, members: Iterable[Change]) -> Iterator[None]:
@@ -101,15 +101,15 @@ class _Build:
         """Run `work`. After each step, save the new pages and let other requests run."""
         try:
             for _ in work:
-                await self._save(False)
+                await self._save_pages(False)
         except StorageError as error:
             raise Failed(Failure("unavailable", f"this node's disk failed: {error}")) from error
 
     async def complete(self) -> None:
         await self.run_steps(self.edit.settle())
-        await self._save(True)
+        await self._save_pages(True)
 
-    async def _save(self, is_complete: bool) -> None:
+    async def _save_pages(self, is_complete: bool) -> None:
         refuse_oversized_pages(self._tree.pages, 0)
         if problem := await steps.Wait[str](partial(self._tree.save, self.edit.roots, is_complete)):
             raise Failed(Failure("unavailable", problem))
@@ -184,7 +184,7 @@ class Copy:
         self._pages.roots, self._roots = [*self._roots, *roots], roots
         old = self._copied_version if self._kind == collection.elements[0].name else None
         new, self._copied_version = PagedMembers(self._pages, collection), None
-        await self._read(builder, lambda: new.shown)
+        await self._read_fetching_pages(builder, lambda: new.shown)
         build = self._build
         count = await (self._all(build, builder, new) if old is None else self._differences(build, builder, old, new))
         await build.complete()
@@ -199,14 +199,14 @@ class Copy:
     async def elements(self, builder: Builder, begin: int, end: int) -> Elements:
         """Read the members from index `begin` to `end` of the copied version."""
         assert self._copied_version is not None, "it was updated"
-        return await self._read(builder, partial(self._copied_version.slice, begin, end))
+        return await self._read_fetching_pages(builder, partial(self._copied_version.slice, begin, end))
 
     def step(self) -> int:
         """Return how many members to read at a time from the copied version."""
         assert self._copied_version is not None, "it was updated"
         return min(_MEMBERS_PER_STEP // 2, self._copied_version.chunk_members())
 
-    async def _read(self, builder: Builder, reader: Callable[[], T]) -> T:
+    async def _read_fetching_pages(self, builder: Builder, reader: Callable[[], T]) -> T:
         """Run `reader`, and fetch the pages that it lacks. Fetched pages are kept only for this read."""
         pages = self._pages
         pages.fetched, pages.fetched_bytes = {}, 0
@@ -223,14 +223,16 @@ class Copy:
         step = min(_MEMBERS_PER_STEP, new.chunk_members())
         build.clear()
         for begin in range(0, len(new), step):
-            elements = await self._read(builder, partial(new.slice, begin, begin + step))
+            elements = await self._read_fetching_pages(builder, partial(new.slice, begin, begin + step))
             await build.run_steps(build.add_unordered_in_steps(assignments(elements)))
 
         def by_score(begin: int) -> list[Row]:
             return list(tree.between(self._pages, new.shown.order, begin, begin + step))
 
         for begin in range(0, len(new) if new.kind == SORTED_SET else 0, step):
-            await build.run_steps(build.order_in_steps(await self._read(builder, partial(by_score, begin))))
+            await build.run_steps(
+                build.order_in_steps(await self._read_fetching_pages(builder, partial(by_score, begin)))
+            )
         return len(new)
 
     async def _differences(self, build: _Build, builder: Builder, old: PagedMembers, new: PagedMembers) -> int:
@@ -241,7 +243,7 @@ class Copy:
             pairs = tree.differences(self._pages, old.shown.root, new.shown.root, after)
             return list(islice(pairs, min(_DIFFERENCES_PER_STEP, new.chunk_members())))
 
-        while pairs := await self._read(builder, read):
+        while pairs := await self._read_fetching_pages(builder, read):
             names = [row[0] for one, other in pairs if (row := one or other)]
             elements = tuple([element for _, row in pairs if row for element in layout.elements_in(row)])
             await build.run_steps(build.replace_in_steps(names, assignments(elements)))

@@ -51,6 +51,7 @@ class Database:
         self.locks = KeyLocks()
         self.long_steps = LongSteps(clock, scheduler)
         self.lines = Lines(store, scheduler)
+        """The queues of blocked clients that wait for a key to change."""
         self.contended: dict[Key, float] = {}
         """Maps each key to the time of the last transaction conflict on it."""
         self.waiting: dict[tuple[Key, ...], list[Any]] = {}

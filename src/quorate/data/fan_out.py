@@ -30,7 +30,7 @@ async def for_each(session: Session, items: Sequence[Item], operation: Callable[
     if not fan_out.errors:
         return fan_out.results
     if not session.progress:
-        session.progress = f"only {fan_out.succeeded} of {len(items)} keys are known to be done"
+        session.progress = f"only {fan_out.succeeded_count} of {len(items)} keys are known to be done"
     unknown = [error for error in fan_out.errors if isinstance(error, Failed) and error.failure.kind == "unknown"]
     raise (unknown or fan_out.errors)[0]
 
@@ -47,7 +47,7 @@ class _FanOut:
         self._started = 0
         self._is_starting = False
         self.results: list[Any] = [None] * len(items)
-        self.succeeded = 0
+        self.succeeded_count = 0
         self.errors: list[Exception] = []
 
     def start(self, done: Callable[[None], None]) -> None:
@@ -71,7 +71,7 @@ class _FanOut:
             done(None)
 
     def _in_flight(self) -> int:
-        return self._started - self.succeeded - len(self.errors)
+        return self._started - self.succeeded_count - len(self.errors)
 
     def _in_flight_max(self) -> int:
         """Return the bound on concurrent operations, which drops to one while large values are being read."""
@@ -80,6 +80,6 @@ class _FanOut:
     async def _run(self, index: int) -> None:
         try:
             self.results[index] = await self._operation(self._items[index])
-            self.succeeded += 1
+            self.succeeded_count += 1
         except (Failed, CallerError) as error:
             self.errors.append(error)

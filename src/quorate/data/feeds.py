@@ -79,7 +79,7 @@ async def changes(
     if positions is start.ahead and not incomplete:
         return ChangesPage([], feed_protocol.encode_cursor(replace(start, ahead={})), True, read_ms)
     keys = _keys_in(lists, limit)
-    found, count = await _read(session, bucket, keys, values, incomplete)
+    found, count = await _read_changed_keys(session, bucket, keys, values, incomplete)
     if identity != _identity(node, bucket):
         raise CallerError(REPLACED)
     end, more = feed_protocol.advance_cursor(asked, lists, {key for key, _ in keys[:count]}, now_ms)
@@ -114,7 +114,7 @@ def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]
     return list(expired.items())[:limit]
 
 
-async def _read(
+async def _read_changed_keys(
     session: Session, bucket: bytes, keys: list[tuple[bytes, bool]], values: bool, incomplete: bool
 ) -> tuple[list[KeyChange], int]:
     """Read the keys in order, and stop when their values fill a page. Also returns how many keys were consumed."""

@@ -200,7 +200,7 @@ class Walk:
         together = min(together, LISTED_READS_MAX, max(count, self._misses))
         batch, unread = self._unread_entries.entries[:together], self._unread_entries.entries[together:]
         keys = list(dict.fromkeys([key for _, key in batch if key not in self._found]))
-        hits = self._early_hits + [hit for some in await for_each(self._session, keys, self._read) for hit in some]
+        hits = self._early_hits + [hit for some in await for_each(self._session, keys, self._read_hits) for hit in some]
         if self._epoch != self._node.bucket_epoch(self._request.bucket):
             raise Failed(
                 Failure(
@@ -226,7 +226,7 @@ class Walk:
         self.incomplete |= listed.incomplete
         self._unread_entries, self._request = listed, replace(self._request, limit=limit, members=listed.members)
 
-    async def _read(self, key: bytes) -> list[Hit]:
+    async def _read_hits(self, key: bytes) -> list[Hit]:
         name = self._request.bucket, key
         if (result := await read_listed(self._session, name, self.incomplete)) is None:
             return []

@@ -12,11 +12,11 @@ from quorate.data.keys import Key
 
 
 class _Waiter:
-    __slots__ = ("granted", "lacking")
+    __slots__ = ("keys_awaited", "on_granted")
 
     def __init__(self, granted: Callable[[None], None]) -> None:
-        self.granted = granted
-        self.lacking = 0
+        self.on_granted = granted
+        self.keys_awaited = 0
         """How many of the transaction's keys are held by, or queued for, earlier transactions."""
 
 
@@ -34,9 +34,9 @@ class KeyLocks:
         waiter = _Waiter(granted)
         for key in keys:
             queue = self._queues.setdefault(key, deque())
-            waiter.lacking += bool(queue)
+            waiter.keys_awaited += bool(queue)
             queue.append(waiter)
-        if not waiter.lacking:
+        if not waiter.keys_awaited:
             granted(None)
 
     def release(self, keys: Sequence[Key]) -> None:
@@ -46,14 +46,14 @@ class KeyLocks:
             if not queue:
                 del self._queues[key]
                 continue
-            queue[0].lacking -= 1
-            if not queue[0].lacking:
+            queue[0].keys_awaited -= 1
+            if not queue[0].keys_awaited:
                 self._ready.append(queue[0])
         if self._is_granting:  # Avoid recursion: a transaction may release its keys as soon as it gets them.
             return
         self._is_granting = True
         try:
             while self._ready:
-                self._ready.popleft().granted(None)
+                self._ready.popleft().on_granted(None)
         finally:
             self._is_granting = False

@@ -24,17 +24,17 @@ _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 class KeyPattern:
     """A compiled pattern for one database, or for all if `database` is None. Raises `CallerError`."""
 
-    __slots__ = ("_hidden", "_literal", "_prefix_length", "_test", "bucket", "is_everything", "prefix")
+    __slots__ = ("_glob", "_hidden_prefixes", "_literal_prefix", "_prefix_length", "bucket", "is_everything", "prefix")
 
     def __init__(self, pattern: bytes, database: int | None = 0) -> None:
         if len(pattern) > _PATTERN_BYTES_MAX:
             raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes; this one has {len(pattern)}")
-        self._literal = literal = literal_prefix(pattern)
-        self._test = None if pattern == literal + b"*" else compile_glob(pattern)
+        self._literal_prefix = literal = literal_prefix(pattern)
+        self._glob = None if pattern == literal + b"*" else compile_glob(pattern)
         self._prefix_length = len(databases.PREFIXES[database or 0])
         """The length of the prefix that marks a name's database. Matching skips this prefix."""
         others = databases.PREFIXES[1:] if database == 0 else ()
-        self._hidden = (databases.FUNCTIONS + b":", *others) if not database and b":" not in literal else ()
+        self._hidden_prefixes = (databases.FUNCTIONS + b":", *others) if not database and b":" not in literal else ()
         self.is_everything = database is None and pattern == b"*"
         self.bucket, self.prefix = ALL_BUCKETS, b""
         if database:
@@ -56,15 +56,15 @@ class KeyPattern:
         """Narrow a user's rights, which are names or prefixes with a `*`, to the buckets whose keys can match."""
         found = {DEFAULT_BUCKET for right in rights if covers(right, DEFAULT_BUCKET)}
         for right in rights:
-            if right.startswith(self._literal) and right + b":" not in self._hidden:
+            if right.startswith(self._literal_prefix) and right + b":" not in self._hidden_prefixes:
                 found.add(right)
-            elif right.endswith(b"*") and covers(right, self._literal):
-                found.add(self._literal + b"*")
+            elif right.endswith(b"*") and covers(right, self._literal_prefix):
+                found.add(self._literal_prefix + b"*")
         return tuple(sorted(found))
 
     def lists(self, bucket: bytes) -> bool:
         """True if the pattern covers this bucket."""
-        return bucket + b":" not in self._hidden if self.bucket == ALL_BUCKETS else bucket == self.bucket
+        return bucket + b":" not in self._hidden_prefixes if self.bucket == ALL_BUCKETS else bucket == self.bucket
 
     def request(self, bucket: bytes, limit: int, cursor: str, rights: list[bytes]) -> KeysRequest:
         """Build the request for a page of candidate keys."""
@@ -74,12 +74,12 @@ class KeyPattern:
     def names(self, bucket: bytes, page: KeysPage, account: Account) -> list[bytes]:
         """Return the canonical names of the keys in `page` that match, and that the user may read."""
         if bucket == ALL_BUCKETS:
-            names = [name for name in page.keys if not name.startswith(self._hidden)]
+            names = [name for name in page.keys if not name.startswith(self._hidden_prefixes)]
             if not account.everything:
                 names = [name for name in names if account.reads(split_name(name)[0])]
         else:
             names = [canonical_name(bucket, key) for key in page.keys] if account.reads(bucket) else []
-        test, literal, skipped = self._test, self._literal, self._prefix_length
+        test, literal, skipped = self._glob, self._literal_prefix, self._prefix_length
         if test is not None:
             return [name for name in names if matches(test, name[skipped:])]
         return [name for name in names if name.startswith(literal, skipped)] if literal else names

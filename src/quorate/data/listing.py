@@ -108,6 +108,7 @@ async def scan(
 
 
 async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
+    """Return all matching names, as KEYS does. Raises `CallerError` if they are too large for one reply."""
     found: list[bytes] = []
     total_bytes = 0
     async for page in Pages(session, pattern):

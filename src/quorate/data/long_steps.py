@@ -37,7 +37,7 @@ class LongSteps:
         """Report the duration of a step whose length was not known in advance, such as a script."""
         if duration_ms > _SHORT_MS:
             if not self._spent_ms:
-                self._scheduler.call_soon(self._forget)
+                self._scheduler.call_soon(self._reset_spent_time)
             self._spent_ms += duration_ms
 
     async def wait(self) -> None:
@@ -57,7 +57,7 @@ class LongSteps:
                 await self.wait()
                 ends_ms = self._clock.monotonic_ms() + ISOLATED_STEP_MS
 
-    def _forget(self) -> None:
+    def _reset_spent_time(self) -> None:
         self._spent_ms = 0.0
 
     def _add(self, resume: Callable[[None], None]) -> None:

@@ -103,7 +103,7 @@ async def _with_locks(session: Session, source: Key, keys: list[Key], body: Call
 
 
 async def _lock(session: Session, key: Key, request: Change, ends_ms: float = 0) -> PutResult:
-    while isinstance(answer := await _ask(session, key, request), Failure):
+    while isinstance(answer := await _send_lock_request(session, key, request), Failure):
         if answer.kind == "unknown":
             raise Failed(replace(answer, kind="unavailable", message=_NO_LOCK))
         if answer.kind != "overloaded" or session.database.clock.monotonic_ms() >= ends_ms or not session.connected:
@@ -112,7 +112,7 @@ async def _lock(session: Session, key: Key, request: Change, ends_ms: float = 0)
     return answer
 
 
-async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failure:
+async def _send_lock_request(session: Session, key: Key, change: Change) -> PutResult | Failure:
     """Send a lock request. It uses a separate session, because it does not count as a write of the command."""
     apart = session.fork()
     apart.lock_token = 0
@@ -122,7 +122,7 @@ async def _ask(session: Session, key: Key, change: Change) -> PutResult | Failur
 async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
     """Release the locks, and return the keys whose locks had not expired."""
     session.locked_source, session.lock_token = None, 0
-    answers = {key: await _ask(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
+    answers = {key: await _send_lock_request(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
     return [key for key, answer in answers.items() if isinstance(answer, PutResult) and answer.outcomes[0]]
 
 

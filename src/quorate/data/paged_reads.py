@@ -41,6 +41,7 @@ class TooLargeForOneValue(CallerError):
 
 
 def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
+    """Open a paged collection, so that its members can be read."""
     pages = store.pages(*key)
     pages.roots = pages.roots or roots_of(collection.elements)
     pages.selections = pages.selections or {}

@@ -41,6 +41,7 @@ async def rows(session: Session, snapshot: Snapshot, bucket: bytes, start: Place
 
 
 async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) -> typed_parts.Part | None:
+    """Read the part of a large collection that begins at `cursor`. Returns None if nothing is left."""
     entry = checked(await snapshot.entry(key[1]))
     session = _snapshot_session(session, snapshot, entry)
 

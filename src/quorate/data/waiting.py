@@ -17,6 +17,7 @@ from quorate.interface.store import KeyStore
 from quorate.values.transactions.protocol import Watch
 
 POLL_MS: Final = 100
+"""The delay before another attempt to pop, after one has failed."""
 _UNDECIDED_MS: Final = 20
 """The delay before another attempt to pop, if a wake-up found no new version. The write that caused the wake-up may not
 be committed yet."""
@@ -95,13 +96,13 @@ class Line:
         if last is not None and waiter.since_ms < last.since_ms:
             self._waiters = dict.fromkeys(sorted(self._waiters, key=lambda one: one.since_ms))
         if next(iter(self._waiters)) is not first and not self._is_serving:
-            self._wait()
+            self._watch_key_or_close()
 
     def remove(self, waiter: Waiter) -> None:
         was_first = next(iter(self._waiters), None) is waiter
         self._waiters.pop(waiter, None)
         if was_first and not self._is_serving:
-            self._wait()
+            self._watch_key_or_close()
 
     def on_nothing(self, seen: Context) -> None:
         """Report that the attempt has found nothing in the version `seen`."""
@@ -110,12 +111,12 @@ class Line:
         if is_undecided and self._waiters:
             self._set_timer(_UNDECIDED_MS)
         else:
-            self._wait()
+            self._watch_key_or_close()
 
     def on_left(self) -> None:
         """Report that the client being served has left the queue, so that the next client gets its turn."""
         self._is_serving = False
-        self._wait()
+        self._watch_key_or_close()
 
     def on_failed(self) -> None:
         """Report that the attempt could not read or write the key."""
@@ -123,9 +124,9 @@ class Line:
         if self._waiters:
             self._set_timer(POLL_MS)
         else:
-            self._wait()
+            self._watch_key_or_close()
 
-    def _wait(self) -> None:
+    def _watch_key_or_close(self) -> None:
         if not self._waiters:
             self._close()
             return

@@ -31,6 +31,7 @@ from xxhash import xxh3_64_hexdigest, xxh3_64_intdigest
 from quorate._platform import MEMORY_FOLDER, MemoryFile, read_memory_file, remove_memory_file
 
 MEMORY: Final = MEMORY_FOLDER
+"""The shared-memory folder that holds the high-water mark files."""
 STALE_FILES_MAX: Final = 1_024
 """One start examines at most this many high-water mark files, to remove those of deleted stores."""
 RECENT_FILES_KEPT: Final = 256

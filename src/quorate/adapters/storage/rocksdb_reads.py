@@ -111,7 +111,7 @@ class RocksDbReads:
 
         def read_all() -> None:
             for first in range(0, len(keys), _TABLES_OPENED_PER_READ):
-                self._read(0, keys[first : first + _TABLES_OPENED_PER_READ])
+                self._read_into_cache(0, keys[first : first + _TABLES_OPENED_PER_READ])
 
         if len(keys) > _TABLES_OPENED_PER_READ:
             self._submit(read_all)
@@ -136,13 +136,13 @@ class RocksDbReads:
         while not self._has_stopped:
             self._tasks.get()()
 
-    def _read(self, space: int, keys: list[bytes]) -> None:
+    def _read_into_cache(self, space: int, keys: list[bytes]) -> None:
         if not self._has_stopped:
             with suppress(Exception):  # The read on the event loop reports the failure.
                 self._families[space].get(list(keys))
 
     def _warm(self, row: Row, done: Callable[[Row], None]) -> None:
-        self._read(row[0], [row[1]])
+        self._read_into_cache(row[0], [row[1]])
         self._prefetched_rows.append((row, done))
         if not self._is_report_due:
             self._is_report_due = True

@@ -36,12 +36,12 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         "__weakref__",
         "_closed_early",
         "_end",
-        "_failed",
         "_iterator",
         "_path",
         "_reads",
         "_reverse",
         "_start",
+        "_translate_error",
     )
 
     def __init__(
@@ -55,7 +55,7 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         options: ReadOptions | None = None,
         reads: DiskReads | None = None,
     ) -> None:
-        self._failed = failed or partial(read_error, path)
+        self._translate_error = failed or partial(read_error, path)
         self._reads = reads
         options = options or ReadOptions()
         options.set_iterate_upper_bound(end)
@@ -89,7 +89,7 @@ class RocksDbScan(Iterator[tuple[bytes, bytes]]):
         try:
             iterator.status()
         except Exception as error:
-            failure = self._failed(error)
+            failure = self._translate_error(error)
         del iterator  # Drop the iterator, or the traceback would keep the database open.
         if failure is not None:
             raise failure
@@ -111,25 +111,25 @@ class RocksDbPin:
     def __init__(self, family: Rdict, failed: Callable[[Exception], StorageError], reads: DiskReads) -> None:
         self._reads = reads
         self._iterator: RdictIter | None = family.iter(bulk_read_options(caches=True))
-        self._failed = failed
+        self._translate_error = failed
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
-        _move_and_time(self._reads, partial(self._open().seek, start))
-        while self._open().valid():
-            key = self._open().key()
+        _move_and_time(self._reads, partial(self._require_iterator().seek, start))
+        while self._require_iterator().valid():
+            key = self._require_iterator().key()
             if key >= end:
                 return
-            yield key, self._open().value()
-            _move_and_time(self._reads, self._open().next)
+            yield key, self._require_iterator().value()
+            _move_and_time(self._reads, self._require_iterator().next)
         try:
-            self._open().status()
+            self._require_iterator().status()
         except Exception as error:
-            raise self._failed(error) from error
+            raise self._translate_error(error) from error
 
     def close(self) -> None:
         self._iterator = None
 
-    def _open(self) -> RdictIter:
+    def _require_iterator(self) -> RdictIter:
         if self._iterator is None:
             raise StorageError("the snapshot or its store was closed")
         return self._iterator

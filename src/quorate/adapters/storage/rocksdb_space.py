@@ -65,16 +65,16 @@ class RocksDbSpace:
         on the event loop."""
         with self._as_storage_errors():
             disk = shutil.disk_usage(self._path)
-            memory_bytes = self._total("rocksdb.cur-size-all-mem-tables")
+            memory_bytes = self._sum_property("rocksdb.cur-size-all-mem-tables")
             return DiskRoom(disk.total, disk.free, memory_bytes + self._merged_bytes(MERGE_BYTES_MAX, memory_bytes))
 
     def _merged_bytes(self, deeper_bytes: int, memory_bytes: int = 0) -> int:
         """Return the most bytes that a compaction can write if it merges all level-0 tables with `deeper_bytes` of
         deeper tables."""
-        flushed_bytes = self._total("rocksdb.num-files-at-level0") * TABLE_FILE_BYTES
-        return memory_bytes + min(self._total("rocksdb.live-sst-files-size"), flushed_bytes + deeper_bytes)
+        flushed_bytes = self._sum_property("rocksdb.num-files-at-level0") * TABLE_FILE_BYTES
+        return memory_bytes + min(self._sum_property("rocksdb.live-sst-files-size"), flushed_bytes + deeper_bytes)
 
-    def _total(self, name: str) -> int:
+    def _sum_property(self, name: str) -> int:
         return sum(int(family.property_value(name) or 0) for family in self._families())
 
     def flush(self, records_too: bool = True) -> None:

@@ -91,7 +91,7 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
 
     `check` may refuse by raising `StorageError`. After any `StorageError` or `OSError`, no file has been lost.
     """
-    _check_room(store)
+    _check_free_space(store)
     new = store / _NEW_NAME
     shutil.rmtree(new, ignore_errors=True)
     if _log_has_hole(store):
@@ -100,7 +100,7 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
     try:
         with closing(_open_snapshot(store)) as snapshot:
             check(snapshot)
-            count = _copy(snapshot, new, gaps.append)
+            count = _copy_readable_pairs(snapshot, new, gaps.append)
         _set_aside(store, gaps)
         last = read_marker(store)
         incarnation, before = (0, 0) if last is None else (last.incarnation, last.before)
@@ -161,17 +161,19 @@ def _manifest_lacks_tables(store: Path) -> bool:
     return behind and bool(present - listed)
 
 
-def _check_room(store: Path) -> None:
+def _check_free_space(store: Path) -> None:
     size = sum(file.stat().st_size for file in (store / DATABASE_NAME).iterdir() if file.is_file())
     usage = shutil.disk_usage(store)
     if usage.free - size < usage.total * _FREE_FRACTION_MIN:
         raise StorageError(f"the disk has no room for a second copy of its {size // MIB} MiB")
 
 
-def _copy(snapshot: Snapshot, new: Path, on_gap: Callable[[Gap], None]) -> int:
+def _copy_readable_pairs(snapshot: Snapshot, new: Path, on_gap: Callable[[Gap], None]) -> int:
     try:
         with closing(Rdict(str(new), *options_for(_BATCH_BYTES, _MEMORY_BYTES, STRICT_RECOVERY))) as database:
-            count = sum(_store(database, space, readable_pairs(snapshot, space, b"", END, on_gap)) for space in Space)
+            count = sum(
+                _write_pairs(database, space, readable_pairs(snapshot, space, b"", END, on_gap)) for space in Space
+            )
     except StorageError:
         raise
     except Exception as error:
@@ -180,7 +182,7 @@ def _copy(snapshot: Snapshot, new: Path, on_gap: Callable[[Gap], None]) -> int:
     return count
 
 
-def _store(database: Rdict, space: Space, pairs: Iterator[tuple[bytes, bytes]]) -> int:
+def _write_pairs(database: Rdict, space: Space, pairs: Iterator[tuple[bytes, bytes]]) -> int:
     name = FAMILY_NAMES[space]
     handle, batch, size, count = database.get_column_family_handle(name), WriteBatch(raw_mode=True), 0, 0
     for key, value in pairs:

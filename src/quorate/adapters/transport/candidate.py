@@ -61,7 +61,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
         body = handshake.start(link.channel)
         while body is not None:
             link.write(body)
-            body = handshake.receive(await link.frame())
+            body = handshake.receive(await link.read_frame())
         peer = handshake.peer
         assert peer is not None
         link.allow_full_frames()
@@ -69,7 +69,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
         proof = proof_of(candidacy.key, link.channel) if candidacy.key and not founds else ""
         link.write(encode_messages([replace(candidacy, key=proof, peers=candidacy.peers if founds else [])]))
         while True:
-            for message in _CODEC.decode(await link.frame()):
+            for message in _CODEC.decode(await link.read_frame()):
                 if isinstance(message, Candidacy if founds else CandidacyReply):
                     return Answer(peer.name, "" if founds else handshake.peer_cluster_id, message)
 
@@ -90,9 +90,9 @@ async def answer_candidates(
         handshake = Handshake(Role.ACCEPTOR, identity, Credentials((secret,)), {}, token_bytes(NONCE_BYTES))
         handshake.start(tls.channel)
         while not handshake.done:
-            link.write(handshake.receive(await link.frame()) or b"")
+            link.write(handshake.receive(await link.read_frame()) or b"")
         link.allow_full_frames()
-        for message in _CODEC.decode(await link.frame()):
+        for message in _CODEC.decode(await link.read_frame()):
             if isinstance(message, Candidacy):
                 on_asked(message)
                 link.write(encode_messages([candidacy]))
@@ -148,12 +148,12 @@ async def cluster_at(address: str, node_id: str, secrets: tuple[bytes, ...], tls
     handshake = Handshake(Role.DIALER, identity, Credentials(secrets), {}, token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _connected(address, tls) as link:
         link.write(handshake.start(link.channel) or b"")
-        proof = handshake.receive(await link.frame())
+        proof = handshake.receive(await link.read_frame())
         if not handshake.peer_cluster_id:
             raise PeerError("that node has not joined a cluster yet. Name the peer address of a member")
         try:
             link.write(proof or b"")
-            handshake.receive(await link.frame())
+            handshake.receive(await link.read_frame())
         except HandshakeRefused as refusal:
             return handshake.peer_cluster_id, refusal.proven
         except OSError:
@@ -174,7 +174,7 @@ async def hello_of(address: str, node_id: str, tls: PeerTls) -> Hello:
     handshake = Handshake(Role.DIALER, identity, _PLACEHOLDER_CREDENTIALS, {}, token_bytes(NONCE_BYTES))
     async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _connected(address, tls) as link:
         link.write(handshake.start() or b"")
-        handshake.receive(await link.frame())
+        handshake.receive(await link.read_frame())
         return Hello(handshake.peer_cluster_id, handshake.peer_wall_ms, handshake.peer_level)
 
 
@@ -196,7 +196,7 @@ class _Link:
         """Allow frames of full size, once the peer is authenticated."""
         self._frames.limit_bytes = FRAME_BYTES_MAX
 
-    async def frame(self) -> bytes:
+    async def read_frame(self) -> bytes:
         while not self._received_frames:
             chunk = await self._reader.read(_CHUNK_BYTES)
             if not chunk:

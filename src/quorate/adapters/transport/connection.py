@@ -109,14 +109,11 @@ class PeerConnection:
         dialled: Member | None = None,
         channel: bytes = b"",
     ) -> None:
-        self._channel = channel
-        """For an incoming connection, the hash of this node's certificate. Otherwise empty."""
-        self.dialled = dialled
-        """The member that this node has dialled, or None for an incoming connection."""
+        self._channel = channel  # For an incoming connection, the hash of this node's certificate. Otherwise empty.
+        self.dialled = dialled  # The member that this node has dialled, or None for an incoming connection.
         self.member = 0
         """The peer's member number. 0 until it is admitted, and for a candidate."""
-        self.candidate = False
-        """True if the peer is not a member, and asks to join."""
+        self.candidate = False  # True if the peer is not a member, and asks to join.
         self.ended = False
         self.counters = PeerCounters()
         self.opened_ms = clock.monotonic_ms()
@@ -178,7 +175,7 @@ class PeerConnection:
             for sent_ms, body in self._reader.frames(data):
                 self._on_frame(sent_ms, body)
         except PeerError as error:
-            self._fail(error)
+            self._end_with_error(error)
 
     def eof_received(self) -> None:
         """Let the event loop close the connection."""
@@ -234,9 +231,9 @@ class PeerConnection:
     def refuse(self, code: RefusalCode, reason: str) -> None:
         """Close the connection. If the peer dialled, tell it the reason first."""
         if self.dialled is None:
-            self._fail(self._handshake.refuse(code, reason))
+            self._end_with_error(self._handshake.refuse(code, reason))
         else:
-            self._fail(PeerError(f"{code}: {reason}"))
+            self._end_with_error(PeerError(f"{code}: {reason}"))
 
     def send(self, message: PeerMessage) -> bool:
         """Queue `message` for the next frame. Returns False if the output buffer is full."""
@@ -268,7 +265,7 @@ class PeerConnection:
         """Runs once per ping interval. Closes the connection if the peer has been silent too long, and sends a ping if
         this side has sent nothing."""
         if self._silent_ticks >= SILENCE_TICKS_MAX:
-            self._fail(PeerError(f"the peer sent nothing for {PEER_SILENCE_TIMEOUT_MS} ms, not even a ping"))
+            self._end_with_error(PeerError(f"the peer sent nothing for {PEER_SILENCE_TIMEOUT_MS} ms, not even a ping"))
             return
         self._silent_ticks += 1
         if self.counters.frames_out == self._frames_out_at_tick:
@@ -330,11 +327,11 @@ class PeerConnection:
                 raise PeerError("a node that has not joined sent a second request on its connection")
             self.counters.frames_in = 1
             try:
-                self._on_candidacy(replace(message, key=proven_key(message.key, self._channel)), self._answer)
+                self._on_candidacy(replace(message, key=proven_key(message.key, self._channel)), self._answer_candidate)
             except Exception:
                 log.exception("the candidacy of %s could not be handled; this is a bug", self.remote)
 
-    def _answer(self, reply: CandidacyReply) -> None:
+    def _answer_candidate(self, reply: CandidacyReply) -> None:
         """Send `reply` to the candidate. If it grants a member's identity, check the candidate's address first."""
         if self.ended:
             return
@@ -439,9 +436,9 @@ class PeerConnection:
     # Ending.
 
     def _on_handshake_timeout(self) -> None:
-        self._fail(PeerError(f"the handshake took longer than {HANDSHAKE_TIMEOUT_MS} ms"))
+        self._end_with_error(PeerError(f"the handshake took longer than {HANDSHAKE_TIMEOUT_MS} ms"))
 
-    def _fail(self, error: PeerError) -> None:
+    def _end_with_error(self, error: PeerError) -> None:
         answer = error.answer if isinstance(error, HandshakeRefused) else None
         if answer is not None and not self.ended:
             self._write(answer)

@@ -58,7 +58,7 @@ class Dialer:
     def start(self) -> None:
         """Start dialling: immediately if eager, or else after a delay."""
         if self.eager:
-            self._attempt()
+            self._start_attempt()
         else:
             self._retry()
 
@@ -66,7 +66,7 @@ class Dialer:
         """Set whether to redial promptly, or only occasionally because the peer is expected to dial."""
         if eager and not self.eager and self._timer is not None:
             self._timer.cancel()
-            self._timer = self.scheduler.call_later(0, self._attempt)
+            self._timer = self.scheduler.call_later(0, self._start_attempt)
         self.eager = eager
 
     def stop(self) -> None:
@@ -95,9 +95,9 @@ class Dialer:
             if self.eager
             else PEER_DIAL_BACK_INTERVAL_MS * (0.5 + random / 2)
         )
-        self._timer = self.scheduler.call_later(delay_ms, self._attempt)
+        self._timer = self.scheduler.call_later(delay_ms, self._start_attempt)
 
-    def _attempt(self) -> None:
+    def _start_attempt(self) -> None:
         self._timer = None
         if self._task is not None and not self._task.done():
             return  # The attempt in progress will report its own outcome.

@@ -117,6 +117,7 @@ class SeedAddresses:
         self._last_addresses: dict[int, str] = {}
 
     def saw(self, number: int, address: str) -> None:
+        """Remember the latest address of the member `number`."""
         self._last_addresses[number] = address
 
     def next(self, number: int, failures: int, taken: Collection[str]) -> str:

@@ -98,10 +98,12 @@ class TcpTransport:
         self._roster = Roster(identity.number)
         self._counters: dict[int, PeerCounters] = {}
         self._ready: dict[int, PeerConnection] = {}
+        """The connection that carries messages to each connected member, by member number."""
         self._dialers: dict[int, Dialer] = {}
         self._unauthenticated: dict[PeerConnection, None] = {}
-        self._candidates: dict[PeerConnection, None] = {}
+        self._candidate_connections: dict[PeerConnection, None] = {}
         self._open: dict[PeerConnection, None] = {}
+        """All connections whose sockets are open."""
         self._refusals = OnceLog()
         self._listener = TlsListener(tls, self._accept)
         self._ticker: Cancellable | None = None
@@ -213,7 +215,7 @@ class TcpTransport:
         for number in [number for number in self._dialers if number not in roster.members]:
             self._dialers.pop(number).stop()
         for number in dropped:
-            self._forget(number)
+            self._forget_peer(number)
             if roster.changes != changes:
                 return  # `on_disconnected` has made a nested call with newer members.
         for number, member in roster.members.items():
@@ -274,7 +276,7 @@ class TcpTransport:
 
     def connection_ended(self, connection: PeerConnection, cause: Exception | None) -> None:
         self._unauthenticated.pop(connection, None)
-        self._candidates.pop(connection, None)
+        self._candidate_connections.pop(connection, None)
         number = connection.member
         was_ready = self._ready.get(number) is connection
         if was_ready:
@@ -374,6 +376,7 @@ class TcpTransport:
         return self._connection(Role.ACCEPTOR, None)
 
     def _connection(self, role: Role, dialled: Member | None) -> asyncio.Protocol:
+        """Create a connection with its handshake. `dialled` is None for an incoming one."""
         assert self._handler is not None
         handshake = Handshake(
             role,
@@ -412,9 +415,9 @@ class TcpTransport:
         return moved or member.number < self._identity.number
 
     def _admit_candidate(self, connection: PeerConnection) -> None:
-        if len(self._candidates) >= CANDIDATE_CONNECTIONS_MAX:
-            next(iter(self._candidates)).end(None)
-        self._candidates[connection] = None
+        if len(self._candidate_connections) >= CANDIDATE_CONNECTIONS_MAX:
+            next(iter(self._candidate_connections)).end(None)
+        self._candidate_connections[connection] = None
         connection.admit(CANDIDATE, connection.counters)
 
     async def _connect(self, member: Member, host: str, port: int) -> None:
@@ -430,7 +433,7 @@ class TcpTransport:
 
     # Closing connections.
 
-    def _forget(self, number: int) -> None:
+    def _forget_peer(self, number: int) -> None:
         """Stop dialling and disconnect the peer `number`, which the roster no longer admits."""
         dialer = self._dialers.pop(number, None)
         if dialer is not None:
@@ -447,7 +450,7 @@ class TcpTransport:
 
     def _tick(self) -> None:
         self._ticker = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick)
-        for connection in [*self._ready.values(), *self._candidates]:
+        for connection in [*self._ready.values(), *self._candidate_connections]:
             if not connection.ended:
                 connection.tick()
 

@@ -30,8 +30,10 @@ class BackgroundAdmission:
     def __init__(self, now_ms: float) -> None:
         self.rate_per_s = RATE_FIRST_PER_S
         self._samples: list[float] = []
+        """The latencies of clients' requests in the current window, in milliseconds."""
         self._has_demand = False
         self._history: list[float] = []
+        """The p99 latency of each recent window, in milliseconds."""
         self._window_ends_ms = now_ms + WINDOW_MS
         self._tokens = 0.0
         self._filled_at_ms = now_ms

@@ -23,13 +23,13 @@ class ConcurrencyLimit:
         self.limit_max = limit_max
         self.limit = limit_max
         self._above = 0
-        self._total = 0
+        self._finished_requests = 0
         self._peak = 0
         self._ends_ms = now_ms + WINDOW_MS
 
     def on_done(self, latency_ms: float, now_ms: float, in_flight: int) -> None:
         """Record a request that ended after `latency_ms`, while `in_flight` were running."""
-        self._total += 1
+        self._finished_requests += 1
         self._peak = max(self._peak, in_flight)
         if latency_ms > TARGET_MS:
             self._above += 1
@@ -37,11 +37,11 @@ class ConcurrencyLimit:
             self._next_window(now_ms)
 
     def _next_window(self, now_ms: float) -> None:
-        if self._above * 2 <= self._total:
+        if self._above * 2 <= self._finished_requests:
             self.limit = min(self.limit_max, int(self.limit * GROWTH) + 1)
         elif self._peak > LIMIT_MIN:
             # Most requests were slow, so lower the limit. Start from the peak in flight, which may be far below the
             # limit.
             self.limit = max(LIMIT_MIN, int(min(self.limit, self._peak) * SHRINK))
-        self._above = self._total = self._peak = 0
+        self._above = self._finished_requests = self._peak = 0
         self._ends_ms = now_ms + WINDOW_MS

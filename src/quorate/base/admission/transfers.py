@@ -78,17 +78,17 @@ class TransferShare:
         self.has_clients = False
         self.disk_is_behind = False
         """True if the storage engine has such a backlog that it will soon refuse clients' writes."""
-        self._due_ms = float("-inf")
+        self._next_step_due_ms = float("-inf")
 
     def on_step(self, began_ms: float, ended_ms: float, size_bytes: int, percent: int) -> None:
         """Delay the next step after one that moved `size_bytes`, so that transfers take `percent` of the time."""
         cost_ms = min(STEP_COUNTED_MAX_MS, ended_ms - began_ms + size_bytes / BYTES_PER_MS)
         if self.has_clients and percent < 100:
-            self._due_ms = max(self._due_ms, began_ms - REST_MIN_MS) + cost_ms * 100 / percent
+            self._next_step_due_ms = max(self._next_step_due_ms, began_ms - REST_MIN_MS) + cost_ms * 100 / percent
         if self.disk_is_behind:
-            self._due_ms = max(self._due_ms, ended_ms + DISK_REST_MS)
+            self._next_step_due_ms = max(self._next_step_due_ms, ended_ms + DISK_REST_MS)
 
     def rest_ms(self, now_ms: float) -> float:
         """The time until the next step may run."""
-        rest_ms = self._due_ms - now_ms
+        rest_ms = self._next_step_due_ms - now_ms
         return rest_ms if rest_ms >= REST_MIN_MS else 0.0

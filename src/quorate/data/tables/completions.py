@@ -44,6 +44,7 @@ COMPLETIONS_BYTES_MAX: Final = 16 * KIB
 _LATEST_KEPT: Final = 32
 KEY_TTL_MS: Final = 24 * 3_600_000
 REPLY_BYTES_MAX: Final = KIB
+"""The largest reply that a completion record stores."""
 _COMPLETION_BYTES: Final = 44
 """The size of a completion record without its reply."""
 _FORGOTTEN: Final = Failure(

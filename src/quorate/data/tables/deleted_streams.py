@@ -39,10 +39,10 @@ _NUMBERS: Final = msgspec.json.Decoder(int)
 
 def head_key(table: Table, stream: Stream, shard: int) -> Key:
     """Return the key for the archived copy of a shard's head, the page with its latest records."""
-    return BUCKET, b"%b.%d" % (_name(table.name, stream.created_ms), shard)
+    return BUCKET, b"%b.%d" % (_archive_name(table.name, stream.created_ms), shard)
 
 
-def _name(table_name: str, created_ms: int) -> bytes:
+def _archive_name(table_name: str, created_ms: int) -> bytes:
     return b"%b %020d" % (table_name.encode(), created_ms)
 
 
@@ -65,7 +65,7 @@ async def archive_streams(session: Session, table: Table, until_ms: float) -> bo
                 return False
         closed = replace(stream, disabled_ms=stream.disabled_ms or session.now_ms())
         remains = Table(table.name, table.id, table.created_ms, table.schema, streams=(closed,))
-        await store(session, (BUCKET, _PREFIX + _name(table.name, stream.created_ms)), remains, _TTL_MS)
+        await store(session, (BUCKET, _PREFIX + _archive_name(table.name, stream.created_ms)), remains, _TTL_MS)
     return True
 
 
@@ -97,7 +97,7 @@ async def _copy_shard(session: Session, table: Table, stream: Stream, shard: int
 async def find(session: Session, table_name: str, created_ms: int) -> Table | None:
     """Return the description of the deleted table that had this stream. It lists no other streams."""
     require(session.account, Need.READ, bucket_of(table_name))
-    key = BUCKET, _PREFIX + _name(table_name, created_ms)
+    key = BUCKET, _PREFIX + _archive_name(table_name, created_ms)
     if not session.is_register(key):
         return None
     return await load(privileged_session(session), key, TABLES)
@@ -110,7 +110,7 @@ async def list_streams(session: Session, table_name: str, after: tuple[str, int]
     If `table_name` is not empty, only the streams of tables with that name are listed.
     """
     found: list[Table] = []
-    start = _name(*after) + b"\0"
+    start = _archive_name(*after) + b"\0"
     request = KeysRequest(BUCKET, _PREFIX, limits.LISTED_ITEMS_MAX, start=start, values=True)
     if table_name:
         request = replace(request, start=max(start, f"{table_name} ".encode()), stop=f"{table_name}!".encode())

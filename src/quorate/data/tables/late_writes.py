@@ -56,14 +56,14 @@ async def resolve_in_doubt(database: Database, catalog: Catalog) -> None:
     stop."""
     for _ in range(len(catalog.in_doubt)):
         session, (table, key) = Session(database), catalog.in_doubt.popleft()
-        failure = await session.outcome(_resolve(session, catalog, table, key))
+        failure = await session.outcome(_resolve_write(session, catalog, table, key))
         if failure is not None and failure.kind != "caller":
             catalog.in_doubt.append((table, key))
             return
         await session.pause()
 
 
-async def _resolve(session: Session, catalog: Catalog, table: Table, key: Item) -> None:
+async def _resolve_write(session: Session, catalog: Catalog, table: Table, key: Item) -> None:
     if await _current_table(session, catalog, table) is not None:
         # This no-op takes a new Paxos ballot. Afterwards the in-doubt write has either taken effect or never will.
         await session.put(PutRequest(*table.key_of(key), delete=True, condition=IF_ABSENT, repeated=True))

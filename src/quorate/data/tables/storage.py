@@ -32,6 +32,7 @@ _FOREIGN: Final = Failure(
     "unavailable", "a key in the table's bucket was not written through DynamoDB's API. Delete that key"
 )
 _SLICE_BYTES: Final = 64 * KIB
+"""How much JSON `estimate_json_size` scans in one step."""
 _OBJECT_BYTES: Final = 184
 _ARRAY_BYTES: Final = 64
 _VALUE_BYTES: Final = 60
@@ -67,6 +68,7 @@ def estimate_json_size(text: bytes) -> Divided[JsonSize]:
 
 
 def decoded(found: GetResult, decoder: msgspec.json.Decoder[T]) -> T | None:
+    """Decode the JSON document in `found`, or return None if the key is absent. Raises `Failed` if it is invalid."""
     if not found.found:
         return None
     try:
@@ -76,6 +78,7 @@ def decoded(found: GetResult, decoder: msgspec.json.Decoder[T]) -> T | None:
 
 
 async def load(session: Session, key: Key, decoder: msgspec.json.Decoder[T]) -> T | None:
+    """Read and decode the JSON document at `key`, or return None if the key is absent."""
     found = await session.get(key)
     if json_bytes(found) > LONG_JSON_BYTES:
         await wait_to_decode(session, found)

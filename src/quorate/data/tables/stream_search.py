@@ -32,14 +32,14 @@ class StreamSearch:
     def __init__(self) -> None:
         self._hashes: dict[tuple[str, Key], dict[int, bytes]] = {}
         """(table id, head of the shard) → number of a full page → the concatenated hashes of its keys."""
-        self._bytes = 0
+        self._cached_bytes = 0
         self._used_ms = 0.0
         self._locks = KeyLocks()
         """Lets only one search of a shard run at a time, so that two do not read the same pages."""
 
     def forget_if_idle(self, monotonic_ms: float) -> None:
         if monotonic_ms - self._used_ms > limits.TOKEN_TTL_MS:
-            self._hashes, self._bytes = {}, 0
+            self._hashes, self._cached_bytes = {}, 0
 
     async def latest(
         self, session: Session, table: Table, head: Key, key: Key, first_page: int
@@ -63,9 +63,9 @@ class StreamSearch:
 
         async def read(number: int) -> streams.Record | None:
             records = await streams.page_records(session, head, number)
-            if number not in known and self._bytes < limits.STREAM_HASHES_BYTES_MAX:
+            if number not in known and self._cached_bytes < limits.STREAM_HASHES_BYTES_MAX:
                 known[number] = b"".join({xxh32_digest(table.key_of(one.keys)[1]): None for one in records})
-                self._bytes += _ENTRY_BYTES + len(known[number])
+                self._cached_bytes += _ENTRY_BYTES + len(known[number])
             return streams.latest_of(table, key, records) if wanted in known.get(number, wanted) else None
 
         candidates = [number for number in reversed(pages) if wanted in known.get(number, wanted)]

@@ -63,6 +63,7 @@ class Record(msgspec.Struct, frozen=True, omit_defaults=True):
 
 
 def _digest(item: Item) -> int:
+    """Hash an item, for `Record.digest`."""
     return xxh3_64_intdigest(encode(item))
 
 

@@ -91,6 +91,7 @@ class Stream(msgspec.Struct, frozen=True, omit_defaults=True):
     disabled_ms: int = 0
 
     def is_kept(self, now_ms: int) -> bool:
+        """True if the stream is enabled, or was disabled so recently that it is still readable."""
         return not self.disabled_ms or now_ms - self.disabled_ms < limits.STREAM_RETENTION_MS
 
 

@@ -43,7 +43,7 @@ _ABSENT_MS_PER_BUCKET: Final = 50
 """The interval for rechecking the bucket of a deleted table grows by this much for each bucket that the node
 maintains."""
 _ABSENT_INTERVAL_MS_MAX: Final = 60_000
-_COPY_MS: Final = 200
+_ARCHIVE_STEP_MS: Final = 200
 """How long one step copies the streams of a table that is being deleted."""
 
 
@@ -114,7 +114,7 @@ class Upkeep:
             table = await self._catalog.read(session, bucket)
             await indexes.declare(self._node, bucket, None if table is None or table.deleting else table)
             if table is None or table.deleting:
-                is_gone = table is None or await self._catalog.drop(session, bucket, _COPY_MS)
+                is_gone = table is None or await self._catalog.drop(session, bucket, _ARCHIVE_STEP_MS)
                 absent_ms = min(_ABSENT_MS_PER_BUCKET * len(self._due_ms), _ABSENT_INTERVAL_MS_MAX)
                 return max(_INTERVAL_MS, absent_ms) if is_gone else 0
             await self._activate_indexes(session, table)
@@ -157,7 +157,7 @@ class Upkeep:
             began_ms = clock.monotonic_ms()
             items = await source.more(limits.LISTED_ITEMS_MAX)
             if counts is not None:
-                _count(counts, table, items or ())
+                _add_to_counts(counts, table, items or ())
             busy_ms += clock.monotonic_ms() - began_ms
             if items is None:
                 return False, busy_ms
@@ -172,6 +172,7 @@ class Upkeep:
         return True, busy_ms
 
     async def _expire(self, session: Session, table: Table, items: list[Item]) -> None:
+        """Delete those of `items` whose TTL has passed."""
         bounds = [Constant({"N": str(bound)}) for bound in _expired_times(session)]
         is_expired = Call("BETWEEN", (Path((table.ttl_attribute,)), *bounds))
 
@@ -196,7 +197,7 @@ def _count_interval_ms(table: Table) -> int:
     return max(limits.COUNT_INTERVAL_MS, min(limits.COUNT_INTERVAL_MS * items // 1_000_000, SCRUB_INTERVAL_MS))
 
 
-def _count(counts: dict[str, tuple[int, int]], table: Table, items: Sequence[Item]) -> None:
+def _add_to_counts(counts: dict[str, tuple[int, int]], table: Table, items: Sequence[Item]) -> None:
     for item in items:
         for name, entry in [("", item), *[(index.name, table.entry(item, index)) for index in table.indexes]]:
             number, size = counts.get(name, (0, 0))

@@ -53,7 +53,7 @@ class Attempts:
         self._began_ms = began_ms
         self._queued_ms = 0
         """The transaction's age when it last waited for a large transaction. Its time limit restarts at that point."""
-        self._count = 0
+        self._attempt_count = 0
         self._reserves = reserves
         self._ticket = 0
         self._reserved: dict[Key, None] = {}
@@ -69,14 +69,14 @@ class Attempts:
 
     def begin(self) -> None:
         """Count another attempt. Raises `Failed` if the transaction has used up its attempts or its time."""
-        self._count += 1
-        is_late = self._waited_ms() - self._queued_ms > limits.ISOLATED_MS_MAX and self._count > _ATTEMPTS_MIN
+        self._attempt_count += 1
+        is_late = self._waited_ms() - self._queued_ms > limits.ISOLATED_MS_MAX and self._attempt_count > _ATTEMPTS_MIN
         if is_late or self.lost_races >= limits.ISOLATED_ATTEMPTS_MAX:
             raise Failed(CONTENDED)
 
     def stop_speculating(self) -> None:
         """Read from a majority from now on. An attempt that used speculative reads does not count against the limit."""
-        self._count -= self.has_speculated
+        self._attempt_count -= self.has_speculated
         self._may_speculate = self.has_speculated = False
 
     def take_ticket(self, last: bool = False) -> bool:

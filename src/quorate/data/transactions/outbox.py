@@ -33,6 +33,7 @@ COMMITS: Final = 2
 because replies to writes must be stored, and replies to commits must wait for a disk sync."""
 
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
+"""The failure of a command whose client has left."""
 
 Result = bytes | Failure | None
 """A program's result, or None if no leader has run it or ever will. The caller must then run it on this node."""
@@ -76,6 +77,7 @@ class Sequence:
         self.outbox = outbox
         self.waiting: deque[Submission] = deque()
         self.unanswered = 0
+        """How many of the submitted commands have not ended yet."""
         self._is_busy = False
         """True while the sequence is queued in the outbox, or is waiting for the results of programs that it has
         sent."""
@@ -135,7 +137,7 @@ class Outbox:
     def __init__(self, database: Database) -> None:
         self._database = database
         self.clock: Clock = database.clock
-        self._ready: deque[Sequence] = deque()
+        self._ready_sequences: deque[Sequence] = deque()
         """The sequences whose next programs may be sent."""
         self._is_due = False
         self._free_slots = list(range(limits.BATCHES_MAX))
@@ -144,7 +146,7 @@ class Outbox:
 
     def add(self, sequence: Sequence) -> None:
         """Send the next programs of `sequence` at the end of this iteration."""
-        self._ready.append(sequence)
+        self._ready_sequences.append(sequence)
         self._flush_soon()
 
     def _flush_soon(self) -> None:
@@ -157,10 +159,10 @@ class Outbox:
         batches: dict[tuple[Group, int], _Batch] = {}
         shares = self._database.store.transactions().takes_batches()
         bytes_max: int = min(limits.ONE_ROUND_WRITES_BYTES_MAX, self._database.value_bytes_max)
-        for _ in range(len(self._ready)):
+        for _ in range(len(self._ready_sequences)):
             if len(self._free_slots) <= len(batches):
                 break
-            sequence = self._ready.popleft()
+            sequence = self._ready_sequences.popleft()
             part = self._next_part(sequence, limits.BATCH_PROGRAMS_MAX if shares else 1, bytes_max)
             if part is None:
                 continue
@@ -247,7 +249,7 @@ class Outbox:
 
     def _on_outcomes(self, batch: _Batch, slot: int, outcomes: list[Any] | Failure) -> None:
         heappush(self._free_slots, slot)
-        if self._ready:
+        if self._ready_sequences:
             self._flush_soon()
         end, now_ms = 0, self.clock.monotonic_ms()
         for sequence, taken in batch.parts:

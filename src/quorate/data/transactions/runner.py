@@ -202,7 +202,7 @@ class _Batch:
                 free_runs -= 1
             else:
                 attempts.begin()
-            await self._read(reads)
+            await self._read_missing_keys(reads)
             key_count = len(self._keys)
             ran = await self._run_checked(reads)
             if ran is None:
@@ -278,7 +278,7 @@ class _Batch:
             contended.clear()
         contended.update(dict.fromkeys(keys, self._database.clock.monotonic_ms()))
 
-    async def _read(self, reads: dict[Key, GetResult]) -> None:
+    async def _read_missing_keys(self, reads: dict[Key, GetResult]) -> None:
         """Read the batch's keys that are missing from `reads`, and add them to it."""
 
         async def read(key: Key) -> GetResult:
@@ -291,7 +291,7 @@ class _Batch:
                 # Another transaction ran first, so the script may now need other undeclared keys.
                 self._keys = list(self._locked)
             self._read_ms = self._database.clock.monotonic_ms()
-            self._hold(-self._held_bytes)
+            self._charge_memory(-self._held_bytes)
         spares = self._is_large() and self._attempts.lost_races + self._attempts.is_firm < _DECLARED_RACES_MAX
         unreserved = set(self._keys[len(self._locked) :] if spares else ())
         for count, key in enumerate(self._speculated(), 1):
@@ -316,7 +316,7 @@ class _Batch:
         return max(len(self._keys), limits.ISOLATED_KEYS_MAX) if self._loads_all() else len(self._keys)
 
     def _charge_read(self, found: GetResult) -> GetResult:
-        self._hold(size_of(found))
+        self._charge_memory(size_of(found))
         self._database.check_transaction_bytes(self._held_bytes, "reads")
         return found
 
@@ -357,10 +357,10 @@ class _Batch:
         expiries = [(found.collection or found.siblings[-1]).expiry_ms for found in reads.values() if found.found]
         now_ms = min([database.clock.wall_ms(), *[expiry_ms - 1 for expiry_ms in expiries if expiry_ms]])
         workspace = Workspace(self._session.store, reads, self._listings, now_ms, database.workspaces, fetched)
-        workspace.watched, workspace.load = self._watched, partial(self._load, reads)
+        workspace.watched, workspace.load = self._watched, partial(self._try_load_key, reads)
         return workspace
 
-    def _load(self, reads: dict[Key, GetResult], key: Key) -> bool:
+    def _try_load_key(self, reads: dict[Key, GetResult], key: Key) -> bool:
         database, count = self._database, len(self._keys) + 1
         if self._loads_all():
             found = self._attempts.read_speculatively(key)
@@ -402,7 +402,7 @@ class _Batch:
                 raise CallerError(f"KEYS finds more than {most} bytes of names; use a narrower pattern")
 
     def _finish(self, outcomes: list[Any] | Failure) -> None:
-        self._hold(-self._held_bytes)
+        self._charge_memory(-self._held_bytes)
         self._attempts.end()
         try:
             if isinstance(outcomes, Failure) and self._attempts.in_doubt is not None:
@@ -466,6 +466,6 @@ class _Batch:
         batch._began_ms = self._began_ms
         batch.start()
 
-    def _hold(self, size: int) -> None:
+    def _charge_memory(self, size: int) -> None:
         self._held_bytes += size
         self._session.hold(size)

@@ -108,7 +108,9 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
     if not changes:
         return True
     kind = whole.changes[0].name
-    found, has_enough = await _read(session, key, kind, members_before if is_retry else min(1, members_before))
+    found, has_enough = await _read_and_check_size(
+        session, key, kind, members_before if is_retry else min(1, members_before)
+    )
     if not found.found and not members_before and request.context is None:
         # This is the first part, which alone sets the TTL.
         await session.put(replace(whole, changes=whole.changes[1:]))
@@ -140,7 +142,7 @@ async def _write(session: Session, whole: PutRequest, changes: tuple[Change, ...
         raise
 
 
-async def _read(session: Session, key: Key, kind: bytes, members_before: int) -> tuple[GetResult, bool]:
+async def _read_and_check_size(session: Session, key: Key, kind: bytes, members_before: int) -> tuple[GetResult, bool]:
     """Read the key. Returns the result, and whether the key has at least `members_before` members."""
 
     async def judged(found: GetResult) -> tuple[GetResult, bool]:

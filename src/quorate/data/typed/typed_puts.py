@@ -55,7 +55,7 @@ async def put(session: Session, request: PutRequest) -> PutResult:
     write = await _as_changes(session, request, session.now_ms(), is_register)
     if not _may_undo_writes(request):
         return await session.put(write)
-    found = await _read(session, request)
+    found = await _read_before_retry(session, request)
     if not _is_untouched(session, request, found, is_register):
         if await _has_grown_from(session, request, found, write):
             # The writer has not seen the other members, so its context must not cover them.
@@ -85,7 +85,7 @@ def _may_undo_writes(request: PutRequest) -> bool:
     return bucket_name(request.bucket) == request.bucket
 
 
-async def _read(session: Session, request: PutRequest) -> GetResult:
+async def _read_before_retry(session: Session, request: PutRequest) -> GetResult:
     properties = session.store.bucket_properties(request.bucket)
     try:
         return await session.get((request.bucket, request.key), max(properties.r_before_write, majority(properties.n)))

@@ -112,6 +112,7 @@ def _json_value(value: ElementValue) -> str | float | None:
 
 
 def _text(value: bytes) -> str:
+    """Decode bytes as UTF-8 for JSON. Invalid bytes become lone surrogates."""
     return value.decode("utf-8", "surrogateescape")
 
 
@@ -219,6 +220,7 @@ def _registers(document: Any) -> bytes:
 
 
 def _bytes(value: object) -> bytes:
+    """Convert a JSON string or number to the bytes to store. Raises `CallerError`."""
     if isinstance(value, int | float) and not isinstance(value, bool):
         return str(value).encode()
     if not isinstance(value, str):

@@ -29,6 +29,7 @@ NONE_READ: Final[ReadEarlier] = {}
 _PROBE_COST: Final = 8
 """Looking one member up costs about as much as reading this many in order."""
 _COUNTED_PER_STEP: Final = 256
+"""How many members `count_common` examines between two pauses."""
 _KEYS_PER_STEP: Final = 8
 
 
@@ -53,7 +54,7 @@ class _Fold(Generic[V]):
         """During an intersection, the members of all earlier keys that have not been found in the current key yet."""
         self.since_pause = 0
 
-    def take(self, part: Elements) -> None:
+    def add_chunk(self, part: Elements) -> None:
         """Combine a chunk of the current key's members with the result."""
         result, unmatched, aggregate = self.result, self.unmatched, self._aggregate
         new = self._convert(self.place, part)
@@ -92,9 +93,9 @@ async def combine_keys(
         if place and operator is Operator.INTERSECTION:
             fold.unmatched, fold.result = fold.result, {}
         if key not in earlier:
-            await paged_reads.each_part(session, paged_reads.members_in(session, key, found[key]), fold.take)
+            await paged_reads.each_part(session, paged_reads.members_in(session, key, found[key]), fold.add_chunk)
         for part in earlier.get(key, ()):
-            fold.take(part)
+            fold.add_chunk(part)
             await session.pause()
         await _drain_in_steps(session, fold.unmatched, lambda _: None)
     items: list[tuple[bytes, V]] = []
@@ -112,11 +113,15 @@ async def _read_relevant_members(
     """
     if operator is Operator.UNION or not found:
         return NONE_READ
-    small = keys[0] if operator is Operator.DIFFERENCE else min(found, key=lambda key: _count(found[key]))
+    small = (
+        keys[0] if operator is Operator.DIFFERENCE else min(found, key=lambda key: _estimate_member_count(found[key]))
+    )
     if small not in found:
         return NONE_READ
-    least = _PROBE_COST * _count(found[small])
-    large = [key for key, one in found.items() if paged_reads.size_in_pages(one) and _count(one) > least]
+    least = _PROBE_COST * _estimate_member_count(found[small])
+    large = [
+        key for key, one in found.items() if paged_reads.size_in_pages(one) and _estimate_member_count(one) > least
+    ]
     parts: dict[Key, list[Elements]] = {key: [] for key in large}
     if not large:
         return parts
@@ -140,7 +145,7 @@ async def _elements_also_in(session: Session, found: GetResult, members: Members
     return tuple(chain.from_iterable(await elements.look_up_members_in(session, members, names)))
 
 
-def _count(found: GetResult) -> int:
+def _estimate_member_count(found: GetResult) -> int:
     """Estimate the number of members without reading a page."""
     if found.collection is None:
         return 0
@@ -191,6 +196,7 @@ class InPlace(Generic[V]):
         self.target = target
         self.keys = keys
         self.others = [place for place, key in enumerate(keys) if key != target]
+        """The indexes of the `keys` that are not the target."""
         self.operator = operator
 
     async def combine_others(self, operator: Operator) -> list[tuple[bytes, V]]:
@@ -264,7 +270,7 @@ async def count_common(session: Session, keys: Sequence[Key], kinds: bytes, limi
     """Count the members that all these collections have. It stops at `limit`, unless that is 0."""
     found = dict(zip(keys, await elements.get_all(session, keys, kinds), strict=True))
     members = {key: paged_reads.members_in(session, key, one) for key, one in found.items()}
-    small, *others = sorted(found, key=lambda key: _count(found[key]))
+    small, *others = sorted(found, key=lambda key: _estimate_member_count(found[key]))
     size, count = await paged_reads.fetching(session.store, partial(len, members[small])), 0
     if not others:
         return min(size, limit or size)

@@ -55,7 +55,7 @@ class Field(NamedTuple):
         return (self.offset + self.width + 7) // 8
 
 
-def _read(value: bytes | bytearray, offset: int, width: int) -> int:
+def _read_bits(value: bytes | bytearray, offset: int, width: int) -> int:
     """Read `width` bits at `offset` as an unsigned integer. Bits beyond the end of the value are 0."""
     begin, end = offset // 8, (offset + width + 7) // 8
     return int.from_bytes(value[begin:end].ljust(end - begin, b"\0")) >> -(offset + width) % 8 & (1 << width) - 1
@@ -72,7 +72,7 @@ async def count(session: Session, key: Key, span: BitRange) -> int:
     for place, chunk in enumerate([] if span.last < span.first < 0 else _chunks(span.bits(len(value)))):
         if place:
             await session.pause()
-        total += _read(value, *chunk).bit_count()
+        total += _read_bits(value, *chunk).bit_count()
     return total
 
 
@@ -85,7 +85,7 @@ async def position(session: Session, key: Key, bit: int, span: BitRange, open_en
     for offset, width in _chunks(bits):
         if offset > bits.start:
             await session.pause()
-        found = _read(value, offset, width) ^ (0 if bit else (1 << width) - 1)
+        found = _read_bits(value, offset, width) ^ (0 if bit else (1 << width) - 1)
         if found:
             return offset + width - found.bit_length()
     return bits.stop if bits and open_ended and not bit else -1
@@ -121,7 +121,7 @@ async def _uses_bucket_ttl(session: Session, key: Key) -> bool:
 
 
 def _number(value: bytes | bytearray, field: Field) -> int:
-    return _wrap_around(_read(value, field.offset, field.width), field)
+    return _wrap_around(_read_bits(value, field.offset, field.width), field)
 
 
 def _wrap_around(number: int, field: Field) -> int:

@@ -117,6 +117,7 @@ def _ranges(center: Point, width: float, height: float) -> list[tuple[int, int]]
 
 
 def _hits(how: Search, center: Point, entries: list[Entry]) -> list[Hit]:
+    """Return those of `entries` that lie in the searched area, each with its distance from `center`."""
     hits = []
     for score, member in entries:
         point = point_of(score)

@@ -118,7 +118,7 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
         found = await session.get_before_write(target)
         elements.check_type(found, kinds)
         was_refused, last_read = found.context.clock == last_read, found.context.clock
-        return await _attempt(session, target, kind, source, found, was_refused)
+        return await _try_store(session, target, kind, source, found, was_refused)
 
     while True:
         try:
@@ -134,7 +134,9 @@ async def store(session: Session, target: Key, kind: bytes, kinds: bytes, source
         await session.pause(session.database.random() * min(attempts, _BACKOFF_MS_MAX))
 
 
-async def _attempt(session: Session, key: Key, kind: bytes, source: Source, found: GetResult, was_refused: bool) -> int:
+async def _try_store(
+    session: Session, key: Key, kind: bytes, source: Source, found: GetResult, was_refused: bool
+) -> int:
     """Try to store the result once. `was_refused` is true if the previous attempt read the same version and failed."""
     has_kind = found.collection is None or found.collection.elements[0].name[:1] == kind
     edit = await source.edit(found) if has_kind else None

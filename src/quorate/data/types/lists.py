@@ -39,6 +39,7 @@ _WHOLE_NAME_BYTES: Final = len(LIST) + 8
 _NAME_BYTES_MAX: Final = 256
 _DIGIT_BYTES: Final = 4
 _STEP_MAX: Final = 1 << 12
+"""The largest gap that `name_between` leaves between a new name and the latest inserted one."""
 
 
 async def length(session: Session, key: Key) -> int:
@@ -51,7 +52,7 @@ async def get(session: Session, key: Key, index: int) -> bytes | None:
 
 
 async def in_range(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
-    members, size = await _open(session, key)
+    members, size = await _open_list(session, key)
 
     def read(begin: int, end: int) -> list[bytes]:
         return [_value_of(element) for element in members.slice(begin, end)]
@@ -75,7 +76,7 @@ async def _search(
 ) -> list[tuple[int, bytes]]:
     """Return the index and stored name of up to `found_max` elements that equal `value`. Other requests run during a
     long search."""
-    members, size = await _open(session, key)
+    members, size = await _open_list(session, key)
     found: list[tuple[int, bytes]] = []
     done, step, most = 0, _SEARCHED_FIRST, min(size, compared_max or size)
     while done < most and len(found) < (found_max or size):
@@ -125,7 +126,7 @@ async def assign(session: Session, key: Key, index: int, value: bytes) -> None:
 async def trim(session: Session, key: Key, first: int, last: int) -> None:
     """Remove all elements outside a range."""
 
-    members, size = await _open(session, key)
+    members, size = await _open_list(session, key)
     kept = _span(size, first, last)
     if paged_reads.is_cheaper_to_rewrite(size - len(kept), size):
         rest = await paged_reads.if_one_write(session, [kept], members.chunk_members(), members.slice, _size_of)
@@ -166,7 +167,7 @@ async def insert(session: Session, key: Key, pivot: bytes, value: bytes, after: 
 async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[Change]:
     """Return the changes that give `value` the index `at`. If no place is free there, the elements on the
     shorter side move outwards by one."""
-    members, size = await _open(session, key)
+    members, size = await _open_list(session, key)
     if 0 < at < size:
         low, high = await _elements_in(session, members, range(at - 1, at + 1))
         if name := name_between(low.name, high.name):
@@ -242,7 +243,7 @@ async def _look(session: Session, key: Key, reader: Callable[[Members], T]) -> T
     return await elements.look(session, key, LIST, reader)
 
 
-async def _open(session: Session, key: Key) -> tuple[Members, int]:
+async def _open_list(session: Session, key: Key) -> tuple[Members, int]:
     """Open a list for a read of several steps, and return its members and its length."""
     require_order(session, [key])
     members = await elements.members_of(session, key, LIST)
@@ -256,7 +257,7 @@ async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[
         require(session.account, Need.READ, key[0])
         return found[:count] if left else found[: -count - 1 : -1], len(found)
     if count > slices.ITEMS_PER_STEP:
-        members, size = await _open(session, key)
+        members, size = await _open_list(session, key)
         _check_count(min(count, size))
         taken = await _elements_in(session, members, range(size)[:count] if left else range(size)[-count:])
         return taken if left else taken[::-1], size

@@ -24,7 +24,7 @@ from quorate.values.elements.elements import LIST, SET, SORTED_SET, values
 
 T = TypeVar("T")
 
-_READ_PER_STEP: Final = 256
+_LOOKUPS_PER_STEP: Final = 256
 _LACKS_KEYS: Final = Failure("unavailable", "the transaction needs keys that are not loaded yet, and will run again")
 
 
@@ -124,7 +124,7 @@ async def _values(session: Session, members: list[bytes], patterns: Sequence[byt
     if len(members) * len(patterns) > ELEMENTS_MAX:
         raise CallerError(f"SORT can look up at most {ELEMENTS_MAX} values; use LIMIT, or keep a sorted set")
     places = (_resolve_pattern(session, pattern, member, how) for member in members for pattern in patterns)
-    wanted = await slices.collected(session, places, _READ_PER_STEP)
+    wanted = await slices.collected(session, places, _LOOKUPS_PER_STEP)
     if session.workspace is not None:
         keys = [one[0] for one in wanted if isinstance(one, tuple)]
         if not how.in_script:
@@ -136,17 +136,17 @@ async def _values(session: Session, members: list[bytes], patterns: Sequence[byt
 
     async def value_at(place: tuple[Key, bytes] | bytes | None) -> bytes | None:
         nonlocal size_bytes
-        value = await _read(session, *place) if isinstance(place, tuple) else place
+        value = await _read_string_or_field(session, *place) if isinstance(place, tuple) else place
         size_bytes += len(value or b"")
         if size_bytes > COMMAND_BYTES_MAX:
             raise CallerError(f"the values total more than {COMMAND_BYTES_MAX} bytes; use LIMIT")
         session.hold(len(value or b""))
         return value
 
-    for begin in range(0, len(wanted), _READ_PER_STEP):
+    for begin in range(0, len(wanted), _LOOKUPS_PER_STEP):
         if begin:
             await session.pause()
-        found += await for_each(session, wanted[begin : begin + _READ_PER_STEP], value_at)
+        found += await for_each(session, wanted[begin : begin + _LOOKUPS_PER_STEP], value_at)
     return found
 
 
@@ -164,7 +164,7 @@ def _resolve_pattern(session: Session, pattern: bytes, member: bytes, how: Sort)
     return key, field
 
 
-async def _read(session: Session, key: Key, field: bytes) -> bytes | None:
+async def _read_string_or_field(session: Session, key: Key, field: bytes) -> bytes | None:
     try:
         return (await hashes.get(session, key, [field]))[0] if field else await strings.get(session, key)
     except Failed as error:

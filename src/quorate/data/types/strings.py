@@ -43,7 +43,7 @@ def latest(store: KeyStore, siblings: list[Sibling]) -> Sibling | None:
     return siblings[-1] if siblings else None
 
 
-def _value(session: Session, found: GetResult) -> bytes | None:
+def _string_in(session: Session, found: GetResult) -> bytes | None:
     """Return the string in `found`, or None. Raises WRONGTYPE if the key has another type."""
     elements.check_type(found, COUNTER)
     sibling = latest(session.store, found.siblings)
@@ -51,7 +51,7 @@ def _value(session: Session, found: GetResult) -> bytes | None:
 
 
 async def get(session: Session, key: Key) -> bytes | None:
-    return _value(session, await session.get(key))
+    return _string_in(session, await session.get(key))
 
 
 async def get_many(session: Session, keys: Sequence[Key]) -> list[bytes | None]:
@@ -81,7 +81,7 @@ async def get_pair(session: Session, first: Key, second: Key) -> tuple[bytes, by
     one, other = found[first], found[second]
     if one.collection is not None or other.collection is not None:
         raise CallerError("The specified keys must contain string values")
-    return _value(session, one) or b"", _value(session, other) or b""
+    return _string_in(session, one) or b"", _string_in(session, other) or b""
 
 
 async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
@@ -95,7 +95,7 @@ async def get_range(session: Session, key: Key, first: int, last: int) -> bytes:
 
 async def put(session: Session, key: Key, value: bytes, ttl_ms: int = BUCKET, condition: int = ALWAYS) -> bool:
     """Replace whatever the key holds. Returns whether the `condition`, `IF_ABSENT` or `IF_PRESENT`, was met."""
-    _check(session, key, value, condition != ALWAYS)
+    _check_write_allowed(session, key, value, condition != ALWAYS)
     return (await session.put(PutRequest(*key, value, ttl_ms=ttl_ms, condition=condition))).done
 
 
@@ -125,7 +125,7 @@ async def exchange(
     session: Session, key: Key, value: bytes | None, expiry_ms: int = BUCKET, condition: int = ALWAYS
 ) -> bytes | None:
     """Replace the string, or delete it if `value` is None. Returns the old value, also if the condition is not met."""
-    _check(session, key, value or b"", condition != ALWAYS)
+    _check_write_allowed(session, key, value or b"", condition != ALWAYS)
     changes = [Change(EXCHANGE, b"", value)]
     if expiry_ms != BUCKET:
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
@@ -137,7 +137,7 @@ async def exchange(
             if error.failure.code is not Code.TAKEN_BY_ANOTHER or not left or not session.connected:
                 raise
     if result.before is not None:
-        return _value(session, result.before)
+        return _string_in(session, result.before)
     old = result.outcomes[0]
     assert old is None or isinstance(old, bytes)
     return old
@@ -159,7 +159,7 @@ class SetOptions(NamedTuple):
 
 async def put_with(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
     """Run SET with options. Returns the old value if the options ask for it, or else whether the value was written."""
-    _check(session, key, value, options.condition != ALWAYS or options.test is not None)
+    _check_write_allowed(session, key, value, options.condition != ALWAYS or options.test is not None)
     if options.keep_ttl and session.coordinates_edits(key):
         require(session.account, Need.READ, key[0])
         changes = (*(() if options.get else DELETE), Change(EXCHANGE, b"", value), KEEP)
@@ -179,7 +179,7 @@ async def put_with(session: Session, key: Key, value: bytes, options: SetOptions
 @read_modify_write
 async def _put_after_read(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
     found = await session.get_before_write(key)
-    old = _value(session, found) if options.get or options.test else None
+    old = _string_in(session, found) if options.get or options.test else None
     if (options.condition == IF_PRESENT and not found.found) or (options.test and not options.test(old)):
         return old if options.get else False
     now_ms = session.now_ms()
@@ -239,7 +239,7 @@ async def edit(
     unchanged value is written too, which restarts the bucket's `ttl`.
     """
     found = await session.get_before_write(key)
-    old = _value(session, found)
+    old = _string_in(session, found)
     value = change(old or b"")
     if creates if old is None else rewrites or value != old:
         session.database.check_value(value)
@@ -250,7 +250,7 @@ async def edit(
     return len(value)
 
 
-def _check(session: Session, key: Key, value: bytes, conditional: bool) -> None:
+def _check_write_allowed(session: Session, key: Key, value: bytes, conditional: bool) -> None:
     session.database.check_value(value)
     if conditional:
         require_no_conflicts(session.store, [key])

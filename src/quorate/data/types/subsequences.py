@@ -33,7 +33,7 @@ def matches(first: bytes, second: bytes) -> Divided[list[Match]]:
         raise CallerError(f"Insufficient memory: for LCS, the product of the two lengths is at most {_TABLE_BITS_MAX}")
     if not first or not second:
         return []
-    table, width = (yield from _table(first, second)), (len(second) + 7) // 8
+    table, width = (yield from _build_lcs_table(first, second)), (len(second) + 7) // 8
     found: list[Match] = []
     row, column = len(first) - 1, len(second) - 1
     while row >= 0 and column >= 0:
@@ -50,7 +50,7 @@ def matches(first: bytes, second: bytes) -> Divided[list[Match]]:
     return found
 
 
-def _table(first: bytes, second: bytes) -> Divided[bytearray]:
+def _build_lcs_table(first: bytes, second: bytes) -> Divided[bytearray]:
     width, table, cost = (len(second) + 7) // 8, bytearray(), 0
     bits = ones = (1 << len(second)) - 1
     positions: dict[int, int] = {}

@@ -32,6 +32,7 @@ from quorate.values.plain.results import got, record_of
 from quorate.values.requests import PutRequest
 
 _READ_PER_STEP: Final = 2_048
+"""How many members or changes are processed between two pauses."""
 
 
 class Draft(msgspec.Struct, frozen=True):

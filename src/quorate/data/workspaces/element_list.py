@@ -43,7 +43,7 @@ class ElementList:
     def __init__(self, record: Record, now_ms: int) -> None:
         self._tuple: Elements | None = without_expired_fields(value_elements(record.elements), now_ms)
         self.elements = list(self._tuple)
-        self._bytes = _size_of(self.elements)
+        self._size_bytes = _size_of(self.elements)
         self._names: list[bytes] = []
         self._replaced_elements: list[Elements] = []
         """The undo log: the elements that each edit replaced. `_names` is a separate list, because a list of pairs
@@ -57,7 +57,7 @@ class ElementList:
         """False if the put could empty the collection or exceed a limit, and so must run on the whole record."""
         fits = (
             len(self.elements) + len(names) <= ELEMENTS_MAX
-            and self._bytes + _size_of(request.changes) <= ELEMENTS_BYTES_MAX
+            and self._size_bytes + _size_of(request.changes) <= ELEMENTS_BYTES_MAX
         )
         return fits and any(element.name not in names for element in self.elements)
 
@@ -68,12 +68,12 @@ class ElementList:
 
     def take_edits(self, partial_record: Record, names: Set[bytes]) -> None:
         for name in sorted(names):
-            self._replaced_elements.append(self._replace(name, elements_of(partial_record.elements, name)))
+            self._replaced_elements.append(self._replace_elements(name, elements_of(partial_record.elements, name)))
             self._names.append(name)
 
     def rewind(self, edits: int) -> None:
         while len(self._replaced_elements) > edits:
-            self._replace(self._names.pop(), self._replaced_elements.pop())
+            self._replace_elements(self._names.pop(), self._replaced_elements.pop())
 
     def as_tuple(self) -> Elements:
         if self._tuple is None:
@@ -86,11 +86,11 @@ class ElementList:
     def _span(self, name: bytes) -> slice:
         return slice(bisect_left(self.elements, name, key=_name), bisect_right(self.elements, name, key=_name))
 
-    def _replace(self, name: bytes, elements: Elements) -> Elements:
+    def _replace_elements(self, name: bytes, elements: Elements) -> Elements:
         span = self._span(name)
         before = tuple(self.elements[span])
         self.elements[span] = list(elements)
-        self._bytes += _size_of(elements) - _size_of(before)
+        self._size_bytes += _size_of(elements) - _size_of(before)
         self._tuple = None
         return before
 

@@ -76,26 +76,26 @@ class Fetched:
 class _Savepoint:
     """Undoes a command's writes if it raises. It is a class because `contextmanager` is too slow for every command."""
 
-    __slots__ = ("_before", "_drafts", "_effects", "_effects_before", "_open")
+    __slots__ = ("_drafts", "_drafts_before", "_effects", "_effects_before", "_open_savepoints")
 
     def __init__(
         self, drafts: dict[Key, Draft], open_: list[dict[Key, Draft]], effects: list[Callable[[], object]]
     ) -> None:
         self._drafts = drafts
-        self._open = open_
+        self._open_savepoints = open_
         self._effects = effects
         self._effects_before = len(effects)
-        self._before: dict[Key, Draft] = {}
+        self._drafts_before: dict[Key, Draft] = {}
 
     def __enter__(self) -> None:
-        self._open.append(self._before)
+        self._open_savepoints.append(self._drafts_before)
 
     def __exit__(self, kind: object, error: BaseException | None, traceback: object) -> None:
-        self._open.pop()
+        self._open_savepoints.pop()
         if isinstance(error, Exception):
             del self._effects[self._effects_before :]
-            self._drafts.update(self._before)
-            for draft in self._before.values():
+            self._drafts.update(self._drafts_before)
+            for draft in self._drafts_before.values():
                 if draft.element_list is not None:
                     draft.element_list.rewind(draft.edits)
 

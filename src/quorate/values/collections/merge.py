@@ -46,6 +46,7 @@ class _Side(NamedTuple):
         return paged_in(self.trees[kind]).root if kind in self.trees else tree.EMPTY
 
     def members(self, kind: bytes) -> int:
+        """Return the number of members in this side's tree of type `kind`."""
         return paged_in(self.trees[kind]).count if kind in self.trees else 0
 
 
@@ -101,7 +102,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
     for kind in sorted({*mine, *theirs}):
         # Edit the tree of the side that was written last, which usually needs the fewest changes.
         base, other = sides[::-1] if context_of(left).time < context_of(right).time else sides
-        top, changes = _plan(pages, kind, base, other, fanout, earlier, sides)
+        top, changes = _plan_merge(pages, kind, base, other, fanout, earlier, sides)
         edit = LongEdit(pages, top, fanout)
         for _ in chain(chain.from_iterable(edit.change(*change) for change in changes), edit.settle()):
             yield [*edit.roots, *_roots([trees]), *needed, *([] if earlier is None else earlier.roots)]
@@ -168,7 +169,7 @@ def _pairs_of_resets(
     return [reset_trees.paired_roots(old.new_resets, new.new_resets) for old, new in zip(before, now, strict=True)]
 
 
-def _plan(
+def _plan_merge(
     pages: PageSet,
     kind: bytes,
     base: _Side,

@@ -65,7 +65,7 @@ class _Base:
         of the record, which store the lifetime."""
         self.pages = pages
         self.record = record
-        self.heads = heads
+        self.bookkeeping_count = heads
         self.lifetime = lifetime
         self.expiry_ms: int = lifetime.expiry_ms if lifetime.own else bucket_expiry_ms
         """The key's expiry after a write."""
@@ -90,10 +90,11 @@ class _Edit:
         """The change that assigns the member's new value, or None if the member is removed."""
 
     def shown(self) -> Elements:
+        """The member's elements as readers see them after the edit."""
         change = self.change
         return () if change is None else (Element(change.name, 0, 0, 0, change.value),)
 
-    def growth(self) -> int:
+    def member_count_change(self) -> int:
         return (self.change is not None) - (len(self.stored) > 0)
 
 
@@ -180,7 +181,7 @@ class OpenValue(Members):
         counter = clock[actor] = end_of_block(clock.get(actor, 0)) + 1
         lifetime = Expiry(base.lifetime.since or time, base.expiry_ms, base.lifetime.own)
         elements = [Element(LATEST, actor, counter, time, lifetime)]
-        if base.heads > 1:
+        if base.bookkeeping_count > 1:
             elements.append(base.record.elements[1])
         after: layout.Named = {}
         assigned: list[Change] = []
@@ -229,7 +230,7 @@ class OpenValue(Members):
         index = self._base.index(name)
         for edited, edit in self._edits.items():
             if edited < name:
-                index += edit.growth()
+                index += edit.member_count_change()
         return index
 
     def slice(self, begin: int, end: int) -> Elements:

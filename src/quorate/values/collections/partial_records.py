@@ -154,17 +154,19 @@ class PartialRecord:
         names = self._names(records, [trees for _, trees in parts], wanted, actor, rules)
         for kind, top in self._trees.items():
             sums: Named = {} if rules.linear else self._shards_to_observe(top, wanted, actor)
-            self._named[kind] = {**self._read(top, names.difference(sums)), **sums}
+            self._named[kind] = {**self._load_members(top, names.difference(sums)), **sums}
             names.update(sums)
         if observed := self._names_with_resets(records, actor, rules.linear).difference(names):
             for kind, top in self._trees.items():
-                self._named[kind].update(self._read(top, observed))
+                self._named[kind].update(self._load_members(top, observed))
             names.update(observed)
         exact = len(records) > 1 or not _is_regular(records[0], now_ms)
         self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
         stand_ins = [element for elements in self._stand_ins.values() for element in elements]
         for record, (others, trees) in zip(records, parts, strict=True):
-            found = self._named if trees is self._trees else {k: self._read(top, names) for k, top in trees.items()}
+            found = (
+                self._named if trees is self._trees else {k: self._load_members(top, names) for k, top in trees.items()}
+            )
             elements = [element for named in found.values() for group in named.values() for element in group]
             head = reset_trees.without_trees(others)
             self.records.append(Record(record.clock, record.siblings, layout.joined(head, elements + stand_ins)))
@@ -235,7 +237,7 @@ class PartialRecord:
         count = foreign_sums(top, self._actor)
         return reset_trees.becomes_reset_tree(top, count, self._staying_reset_trees, self._elements)
 
-    def _read(self, top: Element, names: set[bytes]) -> Named:
+    def _load_members(self, top: Element, names: set[bytes]) -> Named:
         return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
 
     def _stand_ins_for(self, top: Element, names: set[bytes], exact: bool) -> Elements:

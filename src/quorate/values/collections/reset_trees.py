@@ -113,7 +113,7 @@ def require_room_for_trees(before: int, after: int) -> None:
 def as_reset_tree(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
     """Build the element that keeps the collection's tree `top` as a reset tree of the write `dot`. It applies only to
     the increments that the clock `seen` covers. If `reset` is False, it takes effect only when they expire."""
-    name = _name(top.name, _RESETS, dot[1]) if reset else _name(top.name, _CHECKPOINTS, 0)
+    name = _make_tree_name(top.name, _RESETS, dot[1]) if reset else _make_tree_name(top.name, _CHECKPOINTS, 0)
     return Element(name, *dot, time, ResetTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
 
@@ -126,7 +126,7 @@ def reset_trees_for_copies(copies: Iterable[Record], dot: Dot, time: int) -> Ele
             paged = paged_in(top)
             seen = {actor: copy.clock.get(actor, 0) for actor, _, _ in paged.writers}
             # One put can need several trees of the same type, so name each by a hash of its content.
-            name = _name(top.name, _RESETS, xxh3_64_intdigest(paged.root + repr(seen).encode()))
+            name = _make_tree_name(top.name, _RESETS, xxh3_64_intdigest(paged.root + repr(seen).encode()))
             found[name] = replace(as_reset_tree(top, seen, dot, time, True), name=name)
     return _ordered(found.values())
 
@@ -137,7 +137,7 @@ def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
     A new tree replaces the checkpoint trees of its type that were written at or after the HLC time `since`.
     """
     new = list(new)
-    replaced = [_name(_kind(element), _CHECKPOINTS, 0) for element in new]
+    replaced = [_make_tree_name(_kind(element), _CHECKPOINTS, 0) for element in new]
     trees = _ordered([*[element for element in held if element.name not in replaced or element.time < since], *new])
     require_room_for_trees(len(held), len(trees))
     return trees
@@ -169,7 +169,7 @@ def with_removals(
     # A reset tree needs no order by score, so those edits are never applied.
     top = LongEdit(pages, None, fanout).postponing(lambda: layout.changed(pages, top, before, after, fanout))
     assert top is not None, "it has the new resets"
-    name = _name(kind, _REMOVALS, dot[1]) if last is None else last.name
+    name = _make_tree_name(kind, _REMOVALS, dot[1]) if last is None else last.name
     tree = replace(as_reset_tree(top, seen, dot, time, True), name=name)
     return _ordered([*[element for element in held if element is not last], tree])
 
@@ -282,7 +282,7 @@ def _has_unseen_increments(elements: Elements, seen: VersionVector, known: Versi
     return False
 
 
-def _name(kind: bytes, purpose: bytes, counter: int) -> bytes:
+def _make_tree_name(kind: bytes, purpose: bytes, counter: int) -> bytes:
     return _PREFIX + kind + purpose + counter.to_bytes(8, "big")
 
 

@@ -78,19 +78,16 @@ class ElementEvent:
         self.now_ms = now_ms
         self.merges = not rules.linear
         """True if concurrent writes can occur and must merge, that is, unless the bucket has `conflicts=none`."""
-        self.found = found = self._current_epoch()
-        """The part of the record that was alive before the event."""
+        self.found = found = self._current_epoch()  # The part of the record that was alive before the event.
         self.resets: dict[Shard, ObservedReset] = (
             effective_resets(record.elements, found.since) if found.elements else {}
         )
         # A `conflicts=none` bucket stores no resets. Apply and drop any that date from before it had that setting.
         if rules.linear and self.resets:
             found.elements, self.resets = for_register(found.elements, self.resets), {}
-        self.since = found.since
-        """The HLC time at which the key's epoch began."""
+        self.since = found.since  # The HLC time at which the key's epoch began.
         self.expiry_ms = found.expiry_ms
-        self.own = found.own
-        """True if a command has set the key's expiry, so that the bucket's TTL does not apply."""
+        self.own = found.own  # True if a command has set the key's expiry, so that the bucket's TTL does not apply.
         self.sets_expiry = False
         self.drops_expiry = False
         """True if the event removes the key's own TTL, so that the bucket's `ttl` applies again."""

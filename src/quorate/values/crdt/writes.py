@@ -287,7 +287,7 @@ class ElementWrite:
         """The versions of one element, without the increments that were reset."""
         return without_reset_increments(tuple(elements), self.event.resets)
 
-    def _value(self, elements: list[Element]) -> ElementValue:
+    def _visible_value(self, elements: list[Element]) -> ElementValue:
         counted = self._without_reset_sums(elements)
         return read.value_of(counted) if counted else None
 
@@ -341,7 +341,7 @@ class ElementWrite:
         """Apply a change that stores a value. `elements` are the current versions of its element."""
         name, action = change.name, change.action
         if self._linear and elements and self._is_needless(change, elements):
-            return UNCHANGED if action == ASSIGN else read.score_of(cast(float, self._value(elements)))
+            return UNCHANGED if action == ASSIGN else read.score_of(cast(float, self._visible_value(elements)))
         added = not elements or action not in (ASSIGN, RESCORE)
         if not self._written and self.event.found.expired:
             self.event.require_room()
@@ -361,19 +361,19 @@ class ElementWrite:
             raise CallerError("a request that locks a key for a move cannot make other changes")
         if not elements:
             return ADDED
-        return CHANGED if read.value_of(self._written[name]) != self._value(elements) else UNCHANGED
+        return CHANGED if read.value_of(self._written[name]) != self._visible_value(elements) else UNCHANGED
 
     def _is_needless(self, change: Change, elements: list[Element]) -> bool:
         """True if a set or sorted set already has this member and score, and the TTL would stay. As in Redis, such a
         change does not count as a write, so it does not abort a WATCH."""
         kind, is_same = change.name[:1], False
         if kind == read.SORTED_SET and change.action in (ASSIGN, ADD):
-            is_same = read.score_in(change.value) == (0 if change.action == ADD else self._value(elements))
+            is_same = read.score_in(change.value) == (0 if change.action == ADD else self._visible_value(elements))
         is_same = is_same or (kind == read.SET and change.action == ASSIGN)
         return is_same and self.event.expiry_after_write() == self.event.expiry_ms
 
     def _rescore(self, name: bytes, elements: list[Element], how: ElementValue) -> int:
-        before = self._value(elements)
+        before = self._visible_value(elements)
         assert isinstance(how, bytes) and (before is None or isinstance(before, float))
         score = rescoring.applied(how, before)
         if score is None or (before is not None and read.score_of(score) == read.score_of(before)):
@@ -382,7 +382,7 @@ class ElementWrite:
         return CHANGED
 
     def _remove(self, change: Change, elements: list[Element]) -> Outcome:
-        score = self._value(elements) if change.value == b"" else None
+        score = self._visible_value(elements) if change.value == b"" else None
         if change.value == b"" and self._has_expired(change.name):
             self._remove_live_value(change.name)
         else:
@@ -445,12 +445,12 @@ class ElementWrite:
         if (conditions & IF_ABSENT and elements) or (conditions & IF_PRESENT and not elements):
             return False
         if elements and conditions & IF_SCORE_WITHIN:
-            score, bounds = self._value(elements) or 0.0, change.value
+            score, bounds = self._visible_value(elements) or 0.0, change.value
             assert isinstance(score, float) and isinstance(bounds, bytes)
             return read.score_in(bounds[:8]) <= score <= read.score_in(bounds[8:])
         if not elements or not conditions & (IF_GREATER | IF_LESS):
             return True
-        old = self._value(elements) or 0.0
+        old = self._visible_value(elements) or 0.0
         assert isinstance(old, float), "only scores are compared"
         given = read.score_in(change.value)
         new = _add_scores(old, given) if change.action == ADD else given
@@ -470,7 +470,7 @@ class ElementWrite:
             return self._add_to_score(name, elements, read.score_in(amount))
         assert isinstance(amount, (int, float))
         own = self._own_sum(elements)
-        number = self._sum(name, elements, amount)
+        number = self._compute_sum(name, elements, amount)
         if name == read.COUNTER and not self.event.merges and self._string() is not None:
             self._write_string(text_of(number))
         elif not self.event.merges and own is None and self._is_assigned_by_event(elements):
@@ -484,7 +484,7 @@ class ElementWrite:
     def _add_to_score(self, name: bytes, elements: list[Element], amount: float) -> bytes:
         """Add `amount` to a member's score. An infinite result is stored as an assignment rather than in a shard, since
         no increment can change it."""
-        before = self._value(elements) or 0.0
+        before = self._visible_value(elements) or 0.0
         assert isinstance(before, float)
         score = _add_scores(before, amount)
         own = self._own_sum(elements)
@@ -498,13 +498,13 @@ class ElementWrite:
         else:
             self._write_sum(name, elements, own, added)
             # The sum of the shards rounds differently from Redis's single addition, so assign the exact score.
-            if self._linear and self._value(self._written[name]) != score:
+            if self._linear and self._visible_value(self._written[name]) != score:
                 self._reset(name, [self.event.element(name, read.score_of(score))])
                 # Add a shard of 0, to record that this score was incremented and not only assigned.
                 self._write_sum(name, self._written[name], None, 0)
         self.changed = True
         # Return what readers will see, which may differ from `score` in the last digit.
-        after = self._value(self._written[name])
+        after = self._visible_value(self._written[name])
         assert isinstance(after, float)
         return read.score_of(after)
 
@@ -537,7 +537,7 @@ class ElementWrite:
         """True if this event has replaced all versions of the element."""
         return len(elements) == 1 and elements[0].dot == self.dot
 
-    def _sum(self, name: bytes, elements: list[Element], amount: int | float) -> int | Decimal:
+    def _compute_sum(self, name: bytes, elements: list[Element], amount: int | float) -> int | Decimal:
         """Return the number in a string or hash field plus `amount`. Raises `CallerError` if the value is not a
         number."""
         kind = name[:1]
@@ -546,7 +546,7 @@ class ElementWrite:
             text = self._siblings[-1].value if self._siblings else None
             value = read.text_with(text, read.amounts_in(self._without_reset_sums(elements))) if elements else text
         else:
-            value = self._value(elements)
+            value = self._visible_value(elements)
         assert value is None or isinstance(value, bytes)
         before = 0 if value is None else number_of(value)
         if isinstance(amount, int) and not isinstance(before, int):
@@ -701,7 +701,7 @@ class ElementWrite:
             if strings and strings[-1].value == value:
                 return self._clear()
         elif elements:
-            now = self._value(elements)
+            now = self._visible_value(elements)
             if value == (read.score_of(now) if isinstance(now, float) else now):
                 self._reset(name, [])
                 return 1

@@ -16,6 +16,7 @@ def number(value: float) -> float:
 
 
 def total(one: float, other: float) -> float:
+    """Add two scores. Infinities that cancel each other give 0."""
     return number(one + other)
 
 

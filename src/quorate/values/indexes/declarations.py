@@ -56,6 +56,7 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
             raise CallerError(f"an indexed field can be at most {FIELD_DEPTH_MAX} levels deep")
 
     def is_like(self, other: Index) -> bool:
+        """True if both declarations are equal apart from their ids."""
         return replace(self, id=other.id) == other
 
 

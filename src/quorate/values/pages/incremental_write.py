@@ -46,6 +46,7 @@ class IncrementalWrite:
         return (self.event[0], self._linear, self.changes) == (actor, linear, tuple(changes)) and self.builds_on(record)
 
     def fits(self, record: Record | None, changes: Sequence[Change], actor: Actor, linear: bool) -> bool:
+        """True if the precomputation has finished, and is of this same write to this same record."""
         return self.outcomes is not None and self.is_of(record, changes, actor, linear)
 
 

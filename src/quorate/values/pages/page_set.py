@@ -43,7 +43,7 @@ _NEAR_ROWS: Final = 4
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
-_count: Final = itemgetter(2)
+_count_in_row: Final = itemgetter(2)
 _oldest: Final = itemgetter(3)
 _newest: Final = itemgetter(4)
 
@@ -180,7 +180,7 @@ class PageSet:
         called when one of `roots` is used."""
         self.key = key
         """The storage key that the pages belong to."""
-        self._load = load
+        self._load_page = load
         self._cached = cached
         self._on_read = on_read
         self.made: dict[bytes, Made] = {}
@@ -211,6 +211,7 @@ class PageSet:
         """If set, returns True for a page that must be read from a slow disk. Such a page counts as missing until it is
         in `warmed`."""
         self.warmed: set[bytes] | None = None
+        """The ids of the pages that were prefetched from a slow disk, and no longer count as missing."""
         self.upcoming: dict[bytes, list[bytes]] | None = None
         """If set, a multi-step operation lists here the keys that its next step will use, by the root of their tree, so
         that their pages can be prefetched."""
@@ -223,7 +224,7 @@ class PageSet:
             self._on_read(self.key, page)
         if self.is_cold is not None and page not in (self.warmed or ()) and self.is_cold(page):
             return self.fetched.get(page)
-        return (self.fetched.get(page) if self.fetched else None) or self._load(page)
+        return (self.fetched.get(page) if self.fetched else None) or self._load_page(page)
 
     def get(self, page: bytes) -> Rows:
         rows = self.find(page)
@@ -297,7 +298,7 @@ def page_key(key: bytes, page: bytes = b"") -> bytes:
 
 def count_of(rows: Rows) -> int:
     """How many leaf rows are among or below `rows`."""
-    count: int = sum(map(_count, rows))
+    count: int = sum(map(_count_in_row, rows))
     return count
 
 

@@ -181,16 +181,16 @@ def differences(
             mine.pop()
             theirs.pop()
         elif one is not None and one[0] and (other is None or (one[0], other[1][0]) >= (other[0], one[1][0])):
-            _open(pages, mine, after)
+            _descend_into_top(pages, mine, after)
         elif other is not None and other[0]:
-            _open(pages, theirs, after)
+            _descend_into_top(pages, theirs, after)
         else:
             key = min([side[1][0] for side in (one, other) if side is not None])
             first, second = [side.pop()[1] if side and side[-1][1][0] == key else None for side in (mine, theirs)]
             yield first, second
 
 
-def _open(pages: PageSet, stack: list[tuple[int, Row]], after: bytes) -> None:
+def _descend_into_top(pages: PageSet, stack: list[tuple[int, Row]], after: bytes) -> None:
     """Replace the top (level, row) of `stack` by the rows of that row's child."""
     level, row = stack.pop()
     stack += [(level - 1, child) for child in reversed(pages.get(row[1])) if child[0] > after]

@@ -65,21 +65,21 @@ class _Ledger:
 class CompletionRecords:
     """One register's completion records while a proposer changes them. A sender's records are unpacked on first use."""
 
-    __slots__ = ("_bytes", "_ledgers", "_senders", "changed")
+    __slots__ = ("_replies_bytes", "_stored_by_member", "_unpacked_by_member", "changed")
 
     def __init__(self, senders: tuple[Sender, ...]) -> None:
-        self._senders: dict[int, Sender] = {}
-        self._ledgers: dict[int, _Ledger] = {}
-        self._bytes = 0
+        self._stored_by_member: dict[int, Sender] = {}
+        self._unpacked_by_member: dict[int, _Ledger] = {}
+        self._replies_bytes = 0
         self.changed = False
         for sender in senders:
-            self._senders[sender.member] = sender
+            self._stored_by_member[sender.member] = sender
             for completion in sender.results:
-                self._bytes += len(completion.reply)
+                self._replies_bytes += len(completion.reply)
 
     def earlier(self, delivery: Delivery) -> PutResult | Failure | None:
         """Return the reply to a write that has already run or been superseded, or None if it must be applied now."""
-        ledger, incarnation, number = self._ledger(delivery.member), delivery.incarnation, delivery.number
+        ledger, incarnation, number = self._records_of_sender(delivery.member), delivery.incarnation, delivery.number
         if ledger.incarnation < incarnation:
             return None
         if ledger.incarnation > incarnation or number < ledger.floor:
@@ -96,7 +96,7 @@ class CompletionRecords:
         return result
 
     def has_room_for(self, size: int) -> bool:
-        return size <= SMALL_REPLY_BYTES or self._bytes + size <= REPLIES_BYTES_MAX
+        return size <= SMALL_REPLY_BYTES or self._replies_bytes + size <= REPLIES_BYTES_MAX
 
     def can_store(self, result: PutResult) -> bool:
         return self.has_room_for(len(_encode(result)))
@@ -112,29 +112,29 @@ class CompletionRecords:
             if not self.has_room_for(len(reply)):
                 reply = _TOO_LARGE
         results[number] = ForwardResult(number, delivery.attempt, reply)
-        self._bytes += len(reply)
+        self._replies_bytes += len(reply)
         self.changed = True
 
-    def _ledger(self, member: int) -> _Ledger:
-        ledger = self._ledgers.get(member)
+    def _records_of_sender(self, member: int) -> _Ledger:
+        ledger = self._unpacked_by_member.get(member)
         if ledger is None:
-            ledger = self._ledgers[member] = _Ledger(self._senders.get(member))
+            ledger = self._unpacked_by_member[member] = _Ledger(self._stored_by_member.get(member))
         return ledger
 
     def _advance(self, delivery: Delivery) -> dict[int, ForwardResult]:
         """Drop the completion records that the sender no longer needs, and return its remaining ones."""
-        ledger, incarnation, floor = self._ledger(delivery.member), delivery.incarnation, delivery.floor
+        ledger, incarnation, floor = self._records_of_sender(delivery.member), delivery.incarnation, delivery.floor
         results, restarted = ledger.results, ledger.incarnation < incarnation
         if restarted or ledger.floor < floor:
             ledger.incarnation, ledger.floor = incarnation, floor
             for number in [number for number in results if restarted or number < floor]:
-                self._bytes -= len(results.pop(number).reply)
+                self._replies_bytes -= len(results.pop(number).reply)
         return results
 
     def stored(self, members: Container[int]) -> tuple[Sender, ...]:
         """Return the completion records in their stored form, without those of nodes that have left the cluster."""
-        senders = self._senders
-        for member, ledger in self._ledgers.items():
+        senders = self._stored_by_member
+        for member, ledger in self._unpacked_by_member.items():
             if ledger.incarnation != _NEVER:
                 senders[member] = Sender(member, ledger.incarnation, ledger.floor, tuple(ledger.results.values()))
         return tuple([sender for member, sender in senders.items() if member in members])
@@ -152,27 +152,27 @@ def _without_values(before: GetResult) -> GetResult:
 class Deliveries:
     """Numbers the writes that this node forwards, and tracks those that have no reply yet."""
 
-    __slots__ = ("_last", "_member", "_open")
+    __slots__ = ("_last_number", "_member", "_unanswered_by_key")
 
     def __init__(self, member: int) -> None:
         self._member = member
-        self._last = 0
-        self._open: dict[tuple[bytes, bytes], list[int]] = {}
+        self._last_number = 0
+        self._unanswered_by_key: dict[tuple[bytes, bytes], list[int]] = {}
         """(bucket, key) → the numbers of its unanswered writes, in ascending order."""
 
     def open(
         self, request: PutRequest, reply: Callable[[Any], None], incarnation: int, ring_version: int
     ) -> tuple[PutRequest, Callable[[Any], None]]:
         """Give `request` the next number, and return it with a wrapped `reply` that marks the write as answered."""
-        self._last = number = self._last + 1
+        self._last_number = number = self._last_number + 1
         key = (request.bucket, request.key)
-        numbers = self._open.setdefault(key, [])
+        numbers = self._unanswered_by_key.setdefault(key, [])
         numbers.append(number)
 
         def close(result: Any) -> None:
             numbers.remove(number)
             if not numbers:
-                del self._open[key]
+                del self._unanswered_by_key[key]
             reply(result)
 
         return replace(request, delivery=Delivery(self._member, incarnation, number, numbers[0], ring_version)), close

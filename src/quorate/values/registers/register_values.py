@@ -73,11 +73,11 @@ class RegisterValue:
     """
 
     __slots__ = (
-        "_checked",
-        "_checked_ms",
         "_clock",
         "_completions",
-        "_name",
+        "_expiry_checked_ms",
+        "_expiry_checked_record",
+        "_key_hash",
         "_pending_before",
         "_refused_before",
         "_rules",
@@ -110,7 +110,7 @@ class RegisterValue:
         self.fanout = 0 if pages is None else fanout
         self.next_event = next_event
         self._clock = clock
-        self._name = key_hash(key)
+        self._key_hash = key_hash(key)
         self._rules = Rules(ttl_ms, linear=True)
         self.record = base
         self.operations = operations_of(base)
@@ -121,8 +121,8 @@ class RegisterValue:
         self._senders = register.senders
         self._completions: CompletionRecords | None = None
         """The stored replies to forwarded writes (`completions`), unpacked when the first such write needs them."""
-        self._checked: Record | None = None
-        self._checked_ms = 0
+        self._expiry_checked_record: Record | None = None
+        self._expiry_checked_ms = 0
         """The record that was last checked for expiry, and the time of that check. Checking a collection is slow, so an
         identical check is skipped."""
         self.dot: Dot | None = None
@@ -202,8 +202,8 @@ class RegisterValue:
 
     def delete_if_expired(self) -> None:
         record, now_ms = self.record, self._clock.wall_ms()
-        if record is not None and (record is not self._checked or now_ms != self._checked_ms):
-            self._checked, self._checked_ms = record, now_ms
+        if record is not None and (record is not self._expiry_checked_record or now_ms != self._expiry_checked_ms):
+            self._expiry_checked_record, self._expiry_checked_ms = record, now_ms
             if has_expired(record, now_ms):
                 self._write(b"", "", TOMBSTONE, 0)
 
@@ -213,14 +213,14 @@ class RegisterValue:
         try:
             if isinstance(request, PutRequest):
                 return self._earlier_result(request) or self._put(request)
-            return self._read()
+            return self._read_current_value()
         except WrongType as error:
             return Failure("wrong type", str(error))
         except CallerError as error:
             return Failure("caller", str(error))
 
-    def _read(self) -> GetResult:
-        found = got(self.record, self._name, self._clock.wall_ms())
+    def _read_current_value(self) -> GetResult:
+        found = got(self.record, self._key_hash, self._clock.wall_ms())
         if found.collection is not None and self.pages.made:
             self.pages.shown += roots_of(found.collection.elements)
         return found
@@ -231,14 +231,14 @@ class RegisterValue:
         if not operation or record is None:
             return None
         if operation in self.refused:
-            return self._refused()
+            return self._refused_result()
         done = done_before(record, request)
         if done is not None and not record.elements:
             return self._done()
         if done is not None or operation in self.operations or has_ended(record, operation):
             if done is None and not request.repeated:
                 raise CallerError(ENDED)
-            return PutResult(_unmatchable_context(context_of(record, self._name)), len(record.siblings))
+            return PutResult(_unmatchable_context(context_of(record, self._key_hash)), len(record.siblings))
         return None
 
     def _put(self, request: PutRequest) -> PutResult:
@@ -247,7 +247,7 @@ class RegisterValue:
                 if self.record is None:
                     self._write(b"", "", TOMBSTONE, 0)
                 self.refused = (*self.refused, request.operation)[-ENDED_MAX:]
-            return self._refused()
+            return self._refused_result()
         if request.changes:
             return self._change(request.changes, request.condition == IF_UNCHANGED)
         if request.delete:
@@ -276,10 +276,10 @@ class RegisterValue:
     def _meets_condition(self, request: PutRequest) -> bool:
         if request.condition == IF_UNCHANGED:
             seen = request.context
-            if seen is None or (seen.key_hash and seen.key_hash != self._name):
+            if seen is None or (seen.key_hash and seen.key_hash != self._key_hash):
                 raise CallerError(FOREIGN_CONTEXT)
             return seen.clock == ({} if self.record is None else self.record.clock)
-        return self._read().found == (request.condition == IF_PRESENT)
+        return self._read_current_value().found == (request.condition == IF_PRESENT)
 
     def _change(self, changes: tuple[Change, ...], is_commit: bool) -> PutResult:
         if len(changes) == 1 and changes[0].name == EXPIRY:
@@ -325,7 +325,7 @@ class RegisterValue:
 
     def _change_expiry(self, change: Change) -> PutResult:
         """Change the TTL, which gives the key a new version although its value stays."""
-        before, record, expiry_ms = self._read(), self.record, change.value
+        before, record, expiry_ms = self._read_current_value(), self.record, change.value
         assert isinstance(expiry_ms, int)
         if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
             return PutResult(before.context, 0, (None,), False, before)
@@ -335,15 +335,15 @@ class RegisterValue:
             value = before.siblings[-1]
             kind = kind_of(expiry_ms, True) if expiry_ms or before.own_expiry_ms or self._rules.ttl_ms else value.kind
             self._write(value.value, value.content_type, kind, expiry_ms, value.operation)
-        return PutResult(context_of(self.record, self._name), 1, (1,), True, before)
+        return PutResult(context_of(self.record, self._key_hash), 1, (1,), True, before)
 
-    def _refused(self) -> PutResult:
-        return PutResult(context_of(self.record, self._name), 0, (), False, self._read())
+    def _refused_result(self) -> PutResult:
+        return PutResult(context_of(self.record, self._key_hash), 0, (), False, self._read_current_value())
 
     def _done(self, outcomes: tuple[object, ...] = ()) -> PutResult:
         record = self.record
         siblings = 0 if record is None else len(record.siblings)
-        return PutResult(context_of(record, self._name), siblings, outcomes)  # type: ignore[arg-type]
+        return PutResult(context_of(record, self._key_hash), siblings, outcomes)  # type: ignore[arg-type]
 
 
 def _is_client_request(request: Request) -> bool:

@@ -129,6 +129,7 @@ def has_commit_record(pending: Pending | None, transaction: int) -> bool:
 
 
 def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Result | Blocked:
+    """Answer a get of a key that holds `intent`. The result is `Blocked` if the transaction may change it."""
     if value.record is not None and has_expired(value.record, value.now_ms()):
         return Blocked(intent, None)  # Deleting the expired value is a write, so it must wait.
     found = value.apply(request)
@@ -150,6 +151,7 @@ def _step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
 
 
 def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    """Apply a `PREPARE` or `GUARD` step, which stores an intent."""
     pending, intent = value.pending or _NOTHING_PENDING, step.intent
     if intent is None:
         return Failure("caller", "the transaction's prepare step contains no write")
@@ -177,6 +179,7 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
 
 
 def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+    """Apply a `COMMIT` step to the transaction's primary key."""
     if has_commit_record(value.pending, step.transaction):
         return DONE
     _forget(value, step)
@@ -221,6 +224,7 @@ def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
 
 
 def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
+    """Apply an `APPLY` or `DISCARD` step, which removes the transaction's intent."""
     pending = value.pending or _NOTHING_PENDING
     intent = pending.intent
     if intent is None or intent.transaction != step.transaction or value.record is None:

@@ -90,7 +90,7 @@ def decode_context(token: str | bytes) -> Context:
         context = _decode(payload[1:])
     except (ValueError, RecursionError):  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
         raise CallerError(f"malformed context: it does not hold a clock and a time; {_ADVICE}") from None
-    _check(context)
+    _check_context(context)
     return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
@@ -115,7 +115,7 @@ def _with_resets(context: Context) -> bytes:
         resets = [*resets[: (len(resets) - 1) * 3 // 4], PARTIAL]
 
 
-def _check(context: Context) -> None:
+def _check_context(context: Context) -> None:
     if len(context.ended) > SHORT_LIST_MAX:
         raise CallerError(f"malformed context: it lists too many operations; {_ADVICE}")
     if not (context.clock or context.key_hash) or len(context.clock) > CONTEXT_ENTRIES_MAX:

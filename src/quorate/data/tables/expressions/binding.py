@@ -83,7 +83,7 @@ class Bindings:
 
     def projection(self, text: str) -> list[Path]:
         return _bind_parameter(
-            "ProjectionExpression", lambda: _check_no_overlap(list(map(self._path, syntax.parse_projection(text))))
+            "ProjectionExpression", lambda: _check_no_overlap(list(map(self._bind_path, syntax.parse_projection(text))))
         )
 
     def update(self, text: str) -> list[Action]:
@@ -103,12 +103,12 @@ class Bindings:
             return Call(node.name, tuple(map(self._condition, node.operands)))
         if node.name == "size":
             raise _misuse_error(node.name)
-        return self._call(node, _CONDITION_FUNCTIONS)
+        return self._bind_call(node, _CONDITION_FUNCTIONS)
 
     def _update(self, actions: Sequence[Action]) -> list[Action]:
         bound = []
         for verb, path, operand in actions:
-            action = Action(verb, self._path(path), operand and self._operand(operand, _UPDATE_FUNCTIONS))
+            action = Action(verb, self._bind_path(path), operand and self._operand(operand, _UPDATE_FUNCTIONS))
             if verb != "SET" and isinstance(action.operand, Constant):
                 kind = kind_of(action.operand.value)
                 if kind not in SETS and (verb, kind) != ("ADD", "N"):
@@ -120,11 +120,11 @@ class Bindings:
 
     def _operand(self, node: Node, functions: Mapping[str, int]) -> Node:
         if isinstance(node, Path):
-            return self._path(node)
+            return self._bind_path(node)
         if isinstance(node, Call):
             if node.name in _PREDICATES and node.name in functions:
                 raise _misuse_error(node.name)
-            return self._call(node, functions)
+            return self._bind_call(node, functions)
         if isinstance(node, Constant):
             return node
         if node.name not in self._values:
@@ -133,7 +133,7 @@ class Bindings:
         self._used_placeholders[node.name] = None
         return Constant(self._values[node.name])
 
-    def _call(self, node: Call, functions: Mapping[str, int]) -> Call:
+    def _bind_call(self, node: Call, functions: Mapping[str, int]) -> Call:
         name, count = node.name, len(node.operands)
         if name not in functions and name not in (*syntax.OPERATORS, "+", "-"):
             if name in _CONDITION_FUNCTIONS or name in _UPDATE_FUNCTIONS:
@@ -155,10 +155,10 @@ class Bindings:
         _check_types(call)
         return call
 
-    def _path(self, path: Path) -> Path:
-        return Path(tuple([part if isinstance(part, int) else self._name(part) for part in path.parts]))
+    def _bind_path(self, path: Path) -> Path:
+        return Path(tuple([part if isinstance(part, int) else self._resolve_name(part) for part in path.parts]))
 
-    def _name(self, name: str) -> str:
+    def _resolve_name(self, name: str) -> str:
         if name[0] != "#":
             if name.upper() in RESERVED_WORDS:
                 raise BadExpression(f"Attribute name is a reserved keyword; reserved keyword: {name}")
@@ -182,7 +182,7 @@ class Literals(Bindings):
             self._condition(condition)
         self._update(actions)
 
-    def _name(self, name: str) -> str:
+    def _resolve_name(self, name: str) -> str:
         return name
 
 

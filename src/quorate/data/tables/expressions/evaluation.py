@@ -21,6 +21,7 @@ _ORDERS: Final[dict[str, Callable[[bytes, bytes], bool]]] = {
 
 
 def find(item: Item, parts: Sequence[str | int]) -> Value | None:
+    """Return the value at the path `parts` in `item`, or None if there is none."""
     value: Value | None = {"M": item}
     for part in parts:
         if value is None:

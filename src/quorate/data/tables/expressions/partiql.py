@@ -65,7 +65,7 @@ def parse_statement(text: str, parameters: Sequence[Any]) -> Statement:
     if sum(map(value_size, values)) > limits.SUBSTITUTED_BYTES_MAX:
         raise invalid(f"The parameters of a statement can have at most {limits.SUBSTITUTED_BYTES_MAX} bytes")
     try:
-        statement = _Parser(text, values).statement()
+        statement = _Parser(text, values).parse_statement()
         Literals().check(statement.where, statement.actions)
     except BadExpression as error:
         raise invalid(f"Statement wasn't well formed, can't be processed: {error}") from None
@@ -88,7 +88,7 @@ class _Parser:
         if [token.text for token in self._tokens].count("?") != len(parameters):
             raise invalid("Number of parameters in request and statement don't match.")
 
-    def statement(self) -> Statement:
+    def parse_statement(self) -> Statement:
         verb = self._expect("SELECT", "INSERT", "UPDATE", "DELETE", "EXISTS")
         if verb == "SELECT":
             statement = self._select()
@@ -144,7 +144,7 @@ class _Parser:
     def _assignment(self) -> Action:
         path = self._path()
         self._expect("=")
-        operand = self._sum()
+        operand = self._parse_sum()
         if not isinstance(operand, Call) or operand.name not in _SET_VERBS:
             return Action("SET", path, operand)
         members = operand.operands[-1]
@@ -152,15 +152,15 @@ class _Parser:
             raise BadExpression(f"{operand.name} takes the attribute that is being set, and a set of values")
         return Action(_SET_VERBS[operand.name], path, members)
 
-    def _sum(self) -> Node:
+    def _parse_sum(self) -> Node:
         left = self._term()
         operator = self._accept("+", "-")
-        return self._call(operator, left, self._term()) if operator else left
+        return self._make_call(operator, left, self._term()) if operator else left
 
     def _term(self) -> Node:
         if not self._accept("("):
             return self._operand()
-        inner = self._parse_nested(self._sum)
+        inner = self._parse_nested(self._parse_sum)
         self._expect(")")
         return inner
 
@@ -169,11 +169,11 @@ class _Parser:
 
     def _parse_joined(self, operator: str, parse: Callable[[], Node]) -> Node:
         operands = self._parse_list_of(parse, operator)
-        return operands[0] if len(operands) == 1 else self._call(operator, *operands)
+        return operands[0] if len(operands) == 1 else self._make_call(operator, *operands)
 
     def _factor(self) -> Node:
         if self._accept("NOT"):
-            return self._call("NOT", self._parse_nested(self._factor))
+            return self._make_call("NOT", self._parse_nested(self._factor))
         if self._accept("("):
             inner = self._parse_nested(self._condition)
             self._expect(")")
@@ -187,18 +187,18 @@ class _Parser:
         if operator == "NOT":
             operator = self._expect("BETWEEN", "IN")
         if operator == "IS" and (kind := self._expect("MISSING", *_TYPES)) == "MISSING":
-            call = self._call("attribute_not_exists", left)
+            call = self._make_call("attribute_not_exists", left)
         elif operator == "IS":
-            call = self._call("attribute_type", left, Constant({"S": _TYPES[kind]}))
+            call = self._make_call("attribute_type", left, Constant({"S": _TYPES[kind]}))
         elif operator == "IN":
-            call = self._call(operator, left, *self._parse_in_list())
+            call = self._make_call(operator, left, *self._parse_in_list())
         elif operator == "BETWEEN":
             low = self._operand()
             self._expect("AND")
-            call = self._call(operator, left, low, self._operand())
+            call = self._make_call(operator, left, low, self._operand())
         else:
-            call = self._call("<>" if operator == "!=" else operator, left, self._operand())
-        return self._call("NOT", call) if is_negated else call
+            call = self._make_call("<>" if operator == "!=" else operator, left, self._operand())
+        return self._make_call("NOT", call) if is_negated else call
 
     def _parse_in_list(self) -> list[Node]:
         """Parse the operands after `IN`."""
@@ -218,7 +218,7 @@ class _Parser:
         self._position += 2
         operands = self._parse_nested(lambda: self._parse_list_of(self._operand))
         self._expect(")")
-        return self._call(token.text.lower(), *operands)
+        return self._make_call(token.text.lower(), *operands)
 
     def _path(self) -> Path:
         parts: list[str | int] = [self._name()]
@@ -304,7 +304,7 @@ class _Parser:
         self._depth -= 1
         return parsed
 
-    def _call(self, name: str, *operands: Node) -> Call:
+    def _make_call(self, name: str, *operands: Node) -> Call:
         self._operators += len(operands) - 1 if name in ("AND", "OR") else 1
         if self._operators > limits.OPERATORS_MAX:
             raise BadExpression(f"The statement has more than {limits.OPERATORS_MAX} operators and functions")

@@ -73,18 +73,18 @@ _CACHED: Final = 256
 @lru_cache(_CACHED)
 def parse_condition(text: str) -> Node:
     parser = _Parser(text)
-    return parser.expect_end(parser.condition(0))
+    return parser.expect_end(parser.parse_condition(0))
 
 
 @lru_cache(_CACHED)
 def parse_projection(text: str) -> tuple[Path, ...]:
     parser = _Parser(text)
-    return parser.expect_end(parser.several(parser.path))
+    return parser.expect_end(parser.parse_comma_separated(parser.parse_path))
 
 
 @lru_cache(_CACHED)
 def parse_update(text: str) -> tuple[Action, ...]:
-    return _Parser(text).update()
+    return _Parser(text).parse_update()
 
 
 def _is_word(token: str) -> bool:
@@ -121,18 +121,18 @@ class _Parser:
         self._expect(_END)
         return parsed
 
-    def several(self, parse: Callable[[], T]) -> tuple[T, ...]:
+    def parse_comma_separated(self, parse: Callable[[], T]) -> tuple[T, ...]:
         found = [parse()]
         while self._accept(","):
             found.append(parse())
         return tuple(found)
 
-    def condition(self, binding: int, may_be_operand: bool = False) -> Node:
+    def parse_condition(self, binding: int, may_be_operand: bool = False) -> Node:
         """Parse a condition, up to the first operator whose precedence is not above `binding`."""
         if self._accept("NOT"):
-            left: Node = Call("NOT", (self.condition(_NOT_PRECEDENCE),))
+            left: Node = Call("NOT", (self.parse_condition(_NOT_PRECEDENCE),))
         elif self._accept("("):
-            left = self._close(self.condition(0, may_be_operand=True))
+            left = self._close_parenthesis(self.parse_condition(0, may_be_operand=True))
         else:
             left = self._operand()
         while _PRECEDENCE.get(operator := self._tokens[self._position].upper(), 0) > binding:
@@ -140,7 +140,9 @@ class _Parser:
             if not isinstance(left, Call) if operator in LOGICAL else is_condition:
                 raise self._error()
             self._position += 1
-            right = (self.condition(_PRECEDENCE[operator]),) if operator in LOGICAL else self._compared_with(operator)
+            right = (
+                (self.parse_condition(_PRECEDENCE[operator]),) if operator in LOGICAL else self._compared_with(operator)
+            )
             left = Call(operator, (left, *right))
         if not (may_be_operand or isinstance(left, Call)):
             raise self._error()
@@ -155,30 +157,30 @@ class _Parser:
         self._expect("AND")
         return first, self._operand()
 
-    def update(self) -> tuple[Action, ...]:
+    def parse_update(self) -> tuple[Action, ...]:
         sections: dict[str, tuple[Action, ...]] = {}
         while not sections or self._tokens[self._position] != _END:
             verb = self._tokens[self._position].upper()
             if verb not in _VERBS:
                 raise self._error()
             self._position += 1
-            actions = self.several(lambda: self._action(verb))  # noqa: B023
+            actions = self.parse_comma_separated(lambda: self._action(verb))  # noqa: B023
             if verb in sections:
                 raise BadExpression(f'The "{verb}" section can only be used once in an update expression;')
             sections[verb] = actions
         return tuple([action for actions in sections.values() for action in actions])
 
     def _action(self, verb: str) -> Action:
-        path = self.path()
+        path = self.parse_path()
         if verb == "REMOVE":
             return Action(verb, path)
         if verb != "SET":
             return Action(verb, path, self._placeholder())
         self._expect("=")
-        return Action(verb, path, self._sum())
+        return Action(verb, path, self._parse_sum())
 
-    def _sum(self) -> Node:
-        left = self._close(self._sum()) if self._accept("(") else self._operand()
+    def _parse_sum(self) -> Node:
+        left = self._close_parenthesis(self._parse_sum()) if self._accept("(") else self._operand()
         operator = self._tokens[self._position]
         if operator not in ("+", "-") or (isinstance(left, Call) and left.name in ("+", "-")):
             return left
@@ -188,21 +190,21 @@ class _Parser:
     def _operand(self) -> Node:
         token = self._tokens[self._position]
         if self._accept("("):
-            return self._close(self._operand())
+            return self._close_parenthesis(self._operand())
         if token[0] == ":":
             return self._placeholder()
         if _is_word(token) and self._tokens[self._position + 1] == "(":
             self._position += 1
             return Call(token, self._arguments())
-        return self.path()
+        return self.parse_path()
 
     def _arguments(self) -> tuple[Node, ...]:
         self._expect("(")
-        operands = self.several(self._operand)
+        operands = self.parse_comma_separated(self._operand)
         self._expect(")")
         return operands
 
-    def _close(self, inner: Node) -> Node:
+    def _close_parenthesis(self, inner: Node) -> Node:
         self._expect(")")
         if inner is self._last_parenthesised:
             raise BadExpression("The expression has redundant parentheses;")
@@ -216,7 +218,7 @@ class _Parser:
         self._position += 1
         return Placeholder(token)
 
-    def path(self) -> Path:
+    def parse_path(self) -> Path:
         parts: list[str | int] = [self._name()]
         while True:
             if self._accept("."):

@@ -54,7 +54,9 @@ def document_of(elements: Elements) -> Divided[Any]:
     document = msgspec.to_builtins(_Stream([], _shown(head.last), _shown(head.deleted_max), head.added))
     first = 0
     while entries := stream.entries(first, limit=_PER_STEP):
-        document["entries"] += [(_shown(entry_id), [_text(part) for part in fields]) for entry_id, fields in entries]
+        document["entries"] += [
+            (_shown(entry_id), [_bytes_to_text(part) for part in fields]) for entry_id, fields in entries
+        ]
         first = entries[-1][0] + 1
         if len(entries) == _PER_STEP:
             yield
@@ -67,13 +69,15 @@ def document_of(elements: Elements) -> Divided[Any]:
 
 
 def _shown_group(stream: Stream, name: bytes, group: Group) -> Divided[_Group]:
-    consumers = [_Consumer(_text(one), times.seen_ms, _known(times.active_ms)) for one, times in stream.consumers(name)]
+    consumers = [
+        _Consumer(_bytes_to_text(one), times.seen_ms, _known(times.active_ms)) for one, times in stream.consumers(name)
+    ]
     pending = []
     for entry_id, one in stream.each_pending(name):
-        pending.append(_Pending(_shown(entry_id), _text(one.consumer), one.delivered_ms, one.deliveries))
+        pending.append(_Pending(_shown(entry_id), _bytes_to_text(one.consumer), one.delivered_ms, one.deliveries))
         if not len(pending) % _PER_STEP:
             yield
-    return _Group(_text(name), _shown(group.last), _known(group.read), consumers, pending)
+    return _Group(_bytes_to_text(name), _shown(group.last), _known(group.read), consumers, pending)
 
 
 def elements_of(document: Any) -> Divided[Iterator[tuple[bytes, ElementValue]]]:
@@ -96,22 +100,26 @@ def _fill(stream: Stream, given: _Stream) -> Iterator[None]:
         entry_id = _id(text)
         if entry_id <= last or not fields or len(fields) % 2:
             raise CallerError("a stream's entries must have ascending ids above 0-0, and alternating fields and values")
-        stream.set_entry(entry_id, [_bytes(part) for part in fields])
+        stream.set_entry(entry_id, [_text_to_bytes(part) for part in fields])
         last = entry_id
         yield
     deleted_max = _id(given.max_deleted_id)
     stream.set_head(Head(max(last, _id(given.last_id)), deleted_max, max(given.entries_added, len(given.entries))))
     for group in given.groups:
-        name = _bytes(group.name)
+        name = _text_to_bytes(group.name)
         stream.set_group(name, Group(_id(group.last_id), _stored(group.entries_read)))
         yield
         for consumer in group.consumers:
-            stream.set_consumer(name, _bytes(consumer.name), Consumer(consumer.seen_ms, _stored(consumer.active_ms)))
+            stream.set_consumer(
+                name, _text_to_bytes(consumer.name), Consumer(consumer.seen_ms, _stored(consumer.active_ms))
+            )
             yield
         for one in group.pending:
-            if stream.consumer(name, _bytes(one.consumer)) is None:
+            if stream.consumer(name, _text_to_bytes(one.consumer)) is None:
                 raise CallerError("a pending entry names a consumer that is not in its group")
-            stream.set_pending(name, _id(one.id), Pending(_bytes(one.consumer), one.delivered_ms, one.deliveries))
+            stream.set_pending(
+                name, _id(one.id), Pending(_text_to_bytes(one.consumer), one.delivered_ms, one.deliveries)
+            )
             yield
 
 
@@ -128,12 +136,12 @@ def _shown(entry_id: Id) -> str:
 
 
 def _id(text: str) -> Id:
-    return parse_id(_bytes(text))
+    return parse_id(_text_to_bytes(text))
 
 
-def _text(value: bytes) -> str:
+def _bytes_to_text(value: bytes) -> str:
     return value.decode("utf-8", "surrogateescape")
 
 
-def _bytes(text: str) -> bytes:
+def _text_to_bytes(text: str) -> bytes:
     return text.encode("utf-8", "surrogateescape")

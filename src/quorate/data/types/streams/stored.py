@@ -133,13 +133,15 @@ class Stream:
 
     def length(self, last: Id = ID_MAX) -> int:
         """Count the entries up to and including the id `last`."""
-        return self._count(_ENTRY, last)
+        return self._count_up_to_id(_ENTRY, last)
 
     def fields(self, entry_id: Id) -> list[bytes] | None:
         return self._get(_ENTRY + _packed(entry_id))
 
     def entries(self, first: Id = 0, last: Id = ID_MAX, limit: int = -1, reverse: bool = False) -> list[Entry]:
-        return [(_id(element.name), _value(element)) for element in self._range(_ENTRY, first, last, limit, reverse)]
+        return [
+            (_id(element.name), _decode_value(element)) for element in self._range(_ENTRY, first, last, limit, reverse)
+        ]
 
     def entries_in_steps(self, first: Id, limit: int) -> Divided[list[Entry]]:
         """Read up to `limit` entries from `first` on, in steps. Raises `CallerError` if they are too large for one
@@ -147,7 +149,7 @@ class Stream:
         found, size_bytes, step = list[Entry](), 0, min(_CHUNK, self._members.chunk_members())
         while True:
             elements = self._range(_ENTRY, first, ID_MAX, min(step, limit - len(found)))
-            found += [(_id(element.name), _value(element)) for element in elements]
+            found += [(_id(element.name), _decode_value(element)) for element in elements]
             if len(elements) < step:
                 return found
             first, size_bytes = found[-1][0] + 1, size_bytes + size_of(elements)
@@ -168,7 +170,9 @@ class Stream:
         return None if found is None else Group(_id(found[0]), found[1])
 
     def groups(self) -> list[tuple[bytes, Group]]:
-        found = [(element.name[len(_GROUP) :], _value(element)) for element in self._members.between(_GROUP, HEAD)]
+        found = [
+            (element.name[len(_GROUP) :], _decode_value(element)) for element in self._members.between(_GROUP, HEAD)
+        ]
         return [(name, Group(_id(value[0]), value[1])) for name, value in found]
 
     def set_group(self, name: bytes, group: Group | None) -> None:
@@ -181,7 +185,7 @@ class Stream:
     def consumers(self, group: bytes, limit: int = -1) -> list[tuple[bytes, Consumer]]:
         prefix = _CONSUMER + _length_prefixed(group)
         found = self._members.between(prefix, _after(prefix), limit)
-        return [(element.name[len(prefix) :], Consumer(*_value(element)[:2])) for element in found]
+        return [(element.name[len(prefix) :], Consumer(*_decode_value(element)[:2])) for element in found]
 
     def set_consumer(self, group: bytes, name: bytes, consumer: Consumer | None) -> None:
         self._set(_CONSUMER + _length_prefixed(group) + name, consumer)
@@ -193,7 +197,7 @@ class Stream:
         return None if found is None else Pending(*found[:3])
 
     def pending_count(self, group: bytes, consumer: bytes | None = None) -> int:
-        return self._count(_pending_prefix(group, consumer), ID_MAX)
+        return self._count_up_to_id(_pending_prefix(group, consumer), ID_MAX)
 
     def last_pending(self, group: bytes) -> Id:
         return _id(self._range(_pending_prefix(group, None), 0, ID_MAX, 1, True)[0].name)
@@ -206,7 +210,7 @@ class Stream:
         while found := self._range(prefix, first, last, limit):
             for element in found:
                 entry_id = _id(element.name)
-                pending = Pending(*_value(element)[:3]) if consumer is None else self.pending(group, entry_id)
+                pending = Pending(*_decode_value(element)[:3]) if consumer is None else self.pending(group, entry_id)
                 if pending is not None:
                     yield entry_id, pending
             first, limit = _id(found[-1].name) + 1, min(2 * limit, _CHUNK)
@@ -222,11 +226,12 @@ class Stream:
     # Access to single elements and ranges.
 
     def _get(self, name: bytes) -> list[Any] | None:
+        """Return the decoded value of the element `name`, including any collected change, or None."""
         if name in self._changed:
             value = self._changed[name]
             return None if value is None else cast(list[Any], msgpack.decode(value))
         found = self._members.named(name)
-        return _value(found[-1]) if found else None
+        return _decode_value(found[-1]) if found else None
 
     def _set(self, name: bytes, value: Sequence[Any] | None) -> None:
         self._changed[name] = None if value is None else msgpack.encode(value)
@@ -236,7 +241,7 @@ class Stream:
             return ()
         return self._members.between(prefix + _packed(first), prefix + _packed(last) + b"\0", limit, reverse)
 
-    def _count(self, prefix: bytes, last: Id) -> int:
+    def _count_up_to_id(self, prefix: bytes, last: Id) -> int:
         return 0 if last < 0 else self._members.index(prefix + _packed(last) + b"\0") - self._members.index(prefix)
 
 
@@ -266,5 +271,5 @@ def _id(name: bytes) -> Id:
     return int.from_bytes(name[-_ID_BYTES:], "big")
 
 
-def _value(element: Element) -> list[Any]:
+def _decode_value(element: Element) -> list[Any]:
     return cast(list[Any], msgpack.decode(cast(bytes, element.value)))
