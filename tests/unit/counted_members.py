@@ -24,6 +24,7 @@ def count(cluster: MembershipCluster, node: int, numbers: range, amount: int) ->
 
 
 def part(cluster: MembershipCluster, node: int) -> None:
+    """Cut `node` and the first fallback of the key off from the other nodes."""
     cluster.isolate(node, cluster.preference_list(b"k")[1][0])
 
 
