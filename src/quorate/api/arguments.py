@@ -24,7 +24,9 @@ _CURSOR_BYTES_MAX: Final = 4 * KEY_BYTES_MAX
 _MINUS: Final = 0x2D
 
 
-def integer(text: bytes, name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> int:
+def parse_integer(
+    text: bytes, name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = ""
+) -> int:
     """Parse an integer between `least` and `most`, inclusive.
 
     The error message begins with `wording`, which is Redis's text, because client libraries match it. If `beyond` is
@@ -54,7 +56,7 @@ def _error(wording: str, advice: str) -> CallerError:
 
 def integer_option(name: str, least: int, most: int, wording: str = NOT_AN_INTEGER, beyond: str = "") -> Convert:
     """Return a parser for an option whose value is an integer between `least` and `most`."""
-    return lambda text: integer(text, name, least, most, wording, beyond)
+    return lambda text: parse_integer(text, name, least, most, wording, beyond)
 
 
 def operation_id(text: bytes, name: str = "OP") -> int:
@@ -65,6 +67,7 @@ def operation_id(text: bytes, name: str = "OP") -> int:
 
 
 def content_type(text: bytes, name: str = "TYPE") -> str:
+    """Parse and validate a value's content type."""
     if len(text) > CONTENT_TYPE_BYTES_MAX:
         raise CallerError(f"{name} has at most {CONTENT_TYPE_BYTES_MAX} bytes; this one has {len(text)}")
     found = text.decode("latin-1")
@@ -73,13 +76,13 @@ def content_type(text: bytes, name: str = "TYPE") -> str:
     return found
 
 
-def prefix(text: bytes, name: str = "PREFIX") -> bytes:
+def parse_prefix(text: bytes, name: str = "PREFIX") -> bytes:
     if len(text) > KEY_BYTES_MAX:
         raise CallerError(f"{name} has at most {KEY_BYTES_MAX} bytes; this one has {len(text)}")
     return text
 
 
-def cursor(text: bytes, name: str = "CURSOR") -> str:
+def parse_cursor(text: bytes, name: str = "CURSOR") -> str:
     if len(text) > _CURSOR_BYTES_MAX or not text.isascii():
         raise CallerError(f"{name} did not come from an earlier page. Start again without it")
     return text.decode("ascii")

@@ -44,24 +44,24 @@ class Audit:
         self.users: Container[str] = ()
         """The names of the cluster's users. `Logins` keeps them current."""
         self._scheduler = scheduler
-        self._count = count
+        self._increment_metric = count
         self._repeat_counts: dict[_Kind, int] = {}
         """For each kind of event that was logged recently, how often it has been repeated since."""
 
     def action(self, user: str, address: str, action: str, result: str) -> None:
         """Log an operator's action with its result."""
-        self._count("operator_actions")
-        _write(logging.INFO, "action", user=user, address=address, action=action, result=result)
+        self._increment_metric("operator_actions")
+        _write_log_line(logging.INFO, "action", user=user, address=address, action=action, result=result)
 
     def login(self, user: str, address: str, result: str) -> None:
         """Log a login. `result` is "ok", or the reason for the refusal."""
-        self._count("logins_accepted" if result in _GOOD else "logins_refused")
+        self._increment_metric("logins_accepted" if result in _GOOD else "logins_refused")
         is_known = user in ("", DEFAULT_USER) or user in self.users
         self._log_or_count(("login", user if is_known else UNKNOWN_USER, host_of(address), result))
 
     def denied(self, user: str, address: str, action: str) -> None:
         """Log a request that the user has no right to make."""
-        self._count("requests_denied")
+        self._increment_metric("requests_denied")
         self._log_or_count(("denied", user, host_of(address), action))
 
     def _log_or_count(self, kind: _Kind) -> None:
@@ -80,7 +80,7 @@ class Audit:
         event, user, address, what = kind
         self._repeat_counts[kind] = 0
         fields = {"user": user, "address": address, "action" if event == "denied" else "result": what, **more}
-        _write(logging.INFO if what in _GOOD else logging.WARNING, event, **fields)
+        _write_log_line(logging.INFO if what in _GOOD else logging.WARNING, event, **fields)
         self._scheduler.call_later(REPEATED_MS, lambda: self._log_repeat_counts(kind))
 
     def _log_repeat_counts(self, kind: _Kind) -> None:
@@ -93,7 +93,7 @@ def host_of(address: str) -> str:
     return address.rpartition(":")[0] or address
 
 
-def _write(level: int, event: str, **fields: str) -> None:
+def _write_log_line(level: int, event: str, **fields: str) -> None:
     """Write one line to the log. `fields` may contain untrusted text."""
     shown = {name: without_passwords(text[: 4 * VALUE_LENGTH_MAX])[:VALUE_LENGTH_MAX] for name, text in fields.items()}
     text = " ".join(f"{name}={_quote_if_needed(value)}" for name, value in shown.items())

@@ -119,7 +119,7 @@ class HttpServer(ServerState, web.Server):
     async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
         request_id, started_ms = self._id_of(request), self.clock.monotonic_ms()
         try:
-            response = await self._answer(request, request_id)
+            response = await self._dispatch_request(request, request_id)
         except Problem as problem:
             if problem.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
                 self._note_failure(request, problem, request_id)
@@ -169,7 +169,7 @@ class HttpServer(ServerState, web.Server):
             extra = {"request_id": request_id}
             log.warning("%s failed with %d: %s", request.method, problem.status, problem.detail[:256], extra=extra)
 
-    async def _answer(self, request: web.BaseRequest, request_id: str) -> web.StreamResponse:
+    async def _dispatch_request(self, request: web.BaseRequest, request_id: str) -> web.StreamResponse:
         connection = request.protocol
         assert isinstance(connection, HttpConnection)
         _check_head_size(request)
@@ -249,7 +249,7 @@ class HttpServer(ServerState, web.Server):
             raise login_problem(outcome)
         if logins.initial is not None or not host:
             self.guard.check_host(host)
-        self.welcome(connection, outcome)
+        self.mark_authenticated(connection, outcome)
         return outcome
 
     def _sweep(self) -> float:

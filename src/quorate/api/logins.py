@@ -205,7 +205,7 @@ class Logins:
                 _remember(self._verified_passwords, digest, (name, b""))
             reply(DEFAULT if right else WRONG)
         else:
-            self._hash(name, password, digest, host, reply)
+            self._queue_for_hashing(name, password, digest, host, reply)
 
     def _generated_password_login(self, name: str, password: bytes) -> Login | None:
         """Return the login if `password` is one of the user's generated passwords, which need no rate limit."""
@@ -213,7 +213,9 @@ class Logins:
         match = None if user is None else find_generated_password_match(password, user.passwords)
         return None if match is None else Login(self._accounts[name], match.salt)
 
-    def _hash(self, name: str, password: bytes, digest: bytes, host: str, reply: Callable[[Outcome], None]) -> None:
+    def _queue_for_hashing(
+        self, name: str, password: bytes, digest: bytes, host: str, reply: Callable[[Outcome], None]
+    ) -> None:
         """Queue the credentials for a slow comparison with the passwords that people have chosen."""
         failures, running = self._failures.get(host, 0), self._entry_being_hashed
         entry = running if running is not None and running.digest == digest else self._queue.get(digest)

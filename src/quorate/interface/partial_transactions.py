@@ -202,7 +202,7 @@ def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]
         )
     if silent:
         reasons.append(f"{', '.join(silent)}: not answering, so any conflicts=none bucket may have had transactions")
-    return [_message(names, reasons)]
+    return [_refusal_message(names, reasons)]
 
 
 def _affected_buckets(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
@@ -246,7 +246,7 @@ def _traces_by_name(metadata: ClusterMetadata, notes: Sequence[Traces]) -> dict[
     return found | {name: ANY for name in names if min(generations.entry(name).kept()) < all_before}
 
 
-def _message(names: list[bytes], reasons: list[str]) -> str:
+def _refusal_message(names: list[bytes], reasons: list[str]) -> str:
     shown = names[:BUCKETS_NAMED_MAX]
     ways = ["bring the lost members back"]
     if DEFAULTS not in names:

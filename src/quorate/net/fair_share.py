@@ -12,6 +12,7 @@ from quorate.base.node_ports import Ports
 from quorate.net.dispatch import Handler
 
 WAITING_MAX: Final = 1_024
+"""The most messages that may wait in the queue."""
 SLICE_MAX_MS: Final = 50.0
 
 

@@ -269,13 +269,13 @@ class Handshake:
     def refuse(self, code: RefusalCode, reason: str) -> HandshakeRefused:
         """Return the refusal that an acceptor sends to an authenticated peer in place of the welcome."""
         assert self.done and self._role is Role.ACCEPTOR
-        return self._refused(code, reason)
+        return self._make_refusal(code, reason)
 
     def _step(self, body: bytes) -> bytes | None:
         try:
             frame = _decode(body)
         except (ValueError, RecursionError) as error:
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.PROTOCOL, f"a handshake frame is malformed: {_printable(str(error))}"
             ) from error
         match frame, self._state:
@@ -287,10 +287,10 @@ class Handshake:
                 return self._on_proof(proof)
             case Welcome() as welcome, _State.AWAIT_WELCOME:
                 self._check_macs([welcome.mac], Role.ACCEPTOR)
-                self._finish(welcome.greeting)
+                self._accept_peer(welcome.greeting)
                 return None
         awaited = self._state.name.removeprefix("AWAIT_").capitalize()
-        raise self._refused(RefusalCode.PROTOCOL, f"received {type(frame).__name__} while waiting for a {awaited}")
+        raise self._make_refusal(RefusalCode.PROTOCOL, f"received {type(frame).__name__} while waiting for a {awaited}")
 
     def _on_hello(self, hello: Hello, body: bytes) -> bytes:
         self._claimed = hello.number
@@ -314,10 +314,10 @@ class Handshake:
         self._check_macs(proof.macs, Role.DIALER)
         if self._claims_removed:
             raise self._removed()
-        self._finish(proof.greeting)
+        self._accept_peer(proof.greeting)
         return _encode(Welcome(self._mac(self._keys[0], Role.ACCEPTOR), self._greeting()))
 
-    def _finish(self, greeting: bytes) -> None:
+    def _accept_peer(self, greeting: bytes) -> None:
         assert self._claimant is not None
         self.peer, self.peer_greeting, self._state = self._claimant, greeting, _State.DONE
 
@@ -330,13 +330,13 @@ class Handshake:
     def _check_protocol(self, hello: Hello) -> None:
         ours = self._identity
         if hello.magic != MAGIC or len(hello.nonce) != NONCE_BYTES:
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.PROTOCOL, "the other side is not a Quorate node. Check the address and port"
             )
         self._check_level(hello)
         if max(hello.wire_version_min, ours.wire_version_min) > min(hello.wire_version, ours.wire_version):
             older, newer = (hello, ours) if hello.wire_version < ours.wire_version_min else (ours, hello)
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.WIRE_VERSION,
                 f"{_printable(newer.name)} needs feature level {newer.wire_version_min}, and the version of Quorate on "
                 f"{_printable(older.name)} supports only level {older.wire_version}. Upgrade {_printable(older.name)}",
@@ -346,7 +346,7 @@ class Handshake:
         """Refuse a peer whose feature level is too low. A joining node is judged by the highest level it supports."""
         level = hello.wire_version if hello.number == CANDIDATE else hello.wire_version_min
         if level < FEATURE_LEVEL_MIN and not self._identity.admits_lower_levels:
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.WIRE_VERSION,
                 f"{_printable(hello.name)} runs at feature level {level}, and {self._identity.name} needs level "
                 f"{FEATURE_LEVEL_MIN} or above. {UPGRADE_ADVICE}",
@@ -360,7 +360,7 @@ class Handshake:
         claim, known = (ours, hello) if ours.number == CANDIDATE else (hello, ours)
         ignorant = claim.number == CANDIDATE and not claim.cluster_id
         if not known.cluster_id or not (ignorant or claim.cluster_id == known.cluster_id):
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.WRONG_CLUSTER,
                 f"{_printable(hello.name)} belongs to cluster {_printable(hello.cluster_id)}, but {ours.name} to "
                 f"{ours.cluster_id}. Clusters cannot merge: correct the address or the data directory",
@@ -371,7 +371,9 @@ class Handshake:
         passes for now: `_on_proof` refuses it, when the refusal can carry an HMAC."""
         ours = self._identity
         if hello.id == ours.id:
-            raise self._refused(RefusalCode.SELF, f"the address leads back to {ours.name} itself: correct the address")
+            raise self._make_refusal(
+                RefusalCode.SELF, f"the address leads back to {ours.name} itself: correct the address"
+            )
         stranger = Member(hello.number, hello.id, _printable(hello.name), "", "", 0, "", "", "")
         if any(gone.id == hello.id or gone.number == hello.number for gone in self._departed):
             self._claimant, self._claims_removed = stranger, True
@@ -379,16 +381,16 @@ class Handshake:
                 raise self._removed()
             return stranger
         if self._expected is not None and hello.number == CANDIDATE:
-            raise self._refused(RefusalCode.NO_MEMBER, f"{stranger.name} has not joined the cluster yet")
+            raise self._make_refusal(RefusalCode.NO_MEMBER, f"{stranger.name} has not joined the cluster yet")
         if self._expected is not None and hello.number != self._expected:
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.WRONG_IDENTITY,
                 f"{ours.name} connected to the address of member {self._expected}, but {stranger.name} (member "
                 f"{hello.number}) answered. Correct the address",
             )
         if CANDIDATE in (ours.number, hello.number):
             if ours.number == CANDIDATE and self._role is Role.ACCEPTOR and hello.number != CANDIDATE:
-                raise self._refused(RefusalCode.NO_MEMBER, f"{ours.name} has not joined the cluster yet")
+                raise self._make_refusal(RefusalCode.NO_MEMBER, f"{ours.name} has not joined the cluster yet")
             return stranger
         member = self._members.get(hello.number)
         known = [CANDIDATE, ours.number, *self._members, *(gone.number for gone in self._departed)]
@@ -400,13 +402,13 @@ class Handshake:
         """Refuse the peer unless it is `member`, the node that has the claimed number in this node's ring."""
         ours, name = self._identity, _printable(hello.name)
         if member is None and hello.number != ours.number:
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.UNKNOWN_MEMBER,
                 f"{name} (member {hello.number}, id {_printable(hello.id)}) is not in the ring that {ours.name} has. "
                 "A removed node cannot rejoin: start it with an empty data directory, and join it as a new node",
             )
         if member is None or member.id != hello.id:
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.WRONG_IDENTITY,
                 f"{name} claims to be member {hello.number} with id {_printable(hello.id)}, but in the ring that "
                 f"{ours.name} has, that member's id is {(member.id if member else ours.id)}",
@@ -416,7 +418,7 @@ class Handshake:
     def _removed(self) -> HandshakeRefused:
         claimant = self._claimant
         assert claimant is not None
-        return self._refused(
+        return self._make_refusal(
             RefusalCode.REMOVED,
             f"{claimant.name} (member {claimant.number}, id {_printable(claimant.id)}) was removed from the cluster "
             "and cannot rejoin: start it with an empty data directory, and join it as a new node",
@@ -435,19 +437,19 @@ class Handshake:
         claimant, ours = self._claimant, self._identity
         assert claimant is not None
         if CANDIDATE in (ours.number, claimant.number):
-            raise self._refused(
+            raise self._make_refusal(
                 RefusalCode.WRONG_SECRET,
                 f"{claimant.name} has a different cluster secret from {ours.name}. Give both the same one: `quorate "
                 "secret show` prints a member's secret",
             )
-        raise self._refused(
+        raise self._make_refusal(
             RefusalCode.WRONG_SECRET,
             f"{claimant.name} and {ours.name} have no common secret. If one was started with a wrong secret, correct "
             "it. If the secret changed while one was away, restart that one with --cluster FILE, a copy of the "
             "cluster.json of a connected node",
         )
 
-    def _refused(self, code: RefusalCode, reason: str) -> HandshakeRefused:
+    def _make_refusal(self, code: RefusalCode, reason: str) -> HandshakeRefused:
         reason = reason[:REASON_CHARACTERS_MAX]
         # Sign the refusal only if the peer is authenticated. A stranger could use the HMAC to test guesses of the key.
         proves = code in _PROVEN and self._state in (_State.AWAIT_PROOF, _State.DONE)

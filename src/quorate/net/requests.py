@@ -79,8 +79,8 @@ class RequestTable:
         self._rotation = 0
         self._tick = 0
         self._started_ms = 0.0
-        self._running = False
-        self._due_ms = 0.0
+        self._is_timer_running = False
+        self._next_tick_ms = 0.0
         self._recent_ids: deque[int] = deque(maxlen=AGED_TICKS)
         """The highest request id at each of the last few ticks, oldest first."""
 
@@ -127,8 +127,8 @@ class RequestTable:
 
         The caller may append ids to the list until its last id has been handled.
         """
-        if not self._running:
-            self._running = True
+        if not self._is_timer_running:
+            self._is_timer_running = True
             self._started_ms = self._clock.monotonic_ms()
             self._tick = 0
             self._schedule_tick(self._started_ms)
@@ -164,7 +164,7 @@ class RequestTable:
             yield operation
 
     def _schedule_tick(self, now_ms: float) -> None:
-        self._due_ms = now_ms + TICK_MS
+        self._next_tick_ms = now_ms + TICK_MS
         self._scheduler.call_later(TICK_MS, self._advance)
 
     def _advance(self) -> None:
@@ -183,13 +183,13 @@ class RequestTable:
                     except Exception as error:
                         failure = error
         try:
-            self._on_tick(now_ms, now_ms - self._due_ms)
+            self._on_tick(now_ms, now_ms - self._next_tick_ms)
         finally:
             self._recent_ids.append(self._next_id)
             if self.pending:
                 self._schedule_tick(now_ms)
             else:
                 self._wheel.clear()
-                self._running = False
+                self._is_timer_running = False
         if failure is not None:
             raise failure

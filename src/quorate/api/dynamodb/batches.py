@@ -15,7 +15,7 @@ from msgspec import Raw
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, TABLE_NAME, Call, Document, Operation
 from quorate.api.dynamodb.capacity import CAPACITY, METRICS, CapacityMeter, collection_metrics
 from quorate.api.dynamodb.clauses import PROJECTION, Clauses, clauses_of
-from quorate.api.dynamodb.items import Read, checked_write, parsed_write, read_item
+from quorate.api.dynamodb.items import ItemRead, checked_write, parsed_write, read_item
 from quorate.api.dynamodb.shapes import (
     checked_request,
     list_of,
@@ -126,7 +126,7 @@ class _BatchReply:
     def __init__(self) -> None:
         self._size = self._json_bytes = 0
 
-    async def read(self, session: Session, get: _Get) -> Read | None:
+    async def read(self, session: Session, get: _Get) -> ItemRead | None:
         """Read one item. Returns None if the reply has no room for it."""
         if self._is_full():
             return None

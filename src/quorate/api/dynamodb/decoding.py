@@ -145,22 +145,22 @@ def decompressed(encoding: str, body: bytes) -> bytes:
     """Decompress `body` by its `Content-Encoding`, up to the size limit of a request. Raises `TableError`."""
     window, plain = _WINDOWS.get(encoding.lower()), b""
     if window is None:
-        raise _refusal(f"the encoding {encoding[:32]} is not supported; use gzip or deflate")
+        raise _decompression_error(f"the encoding {encoding[:32]} is not supported; use gzip or deflate")
     for _ in range(_PARTS_MAX):
         part = zlib.decompressobj(window)
         try:
             plain += part.decompress(body, REQUEST_BYTES_MAX + 1 - len(plain))
         except zlib.error as error:
-            raise _refusal(str(error)) from None
+            raise _decompression_error(str(error)) from None
         if len(plain) > REQUEST_BYTES_MAX:
-            raise _refusal(f"it has more than {REQUEST_BYTES_MAX} bytes")
+            raise _decompression_error(f"it has more than {REQUEST_BYTES_MAX} bytes")
         if not part.eof:
-            raise _refusal("it is truncated")
+            raise _decompression_error("it is truncated")
         body = part.unused_data
         if not body:
             return plain
-    raise _refusal(f"it has more than {_PARTS_MAX} parts")
+    raise _decompression_error(f"it has more than {_PARTS_MAX} parts")
 
 
-def _refusal(reason: str) -> TableError:
+def _decompression_error(reason: str) -> TableError:
     return TableError(NOT_DECOMPRESSED, f"Nothing was done, because the body cannot be decompressed: {reason}")

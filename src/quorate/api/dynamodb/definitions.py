@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.api.dynamodb.call import Document
-from quorate.api.dynamodb.shapes import violation, violations
+from quorate.api.dynamodb.shapes import violation_text, violations
 from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
 from quorate.data.tables.table import CREATING_UNTIL, Attribute, Index, KeySchema, Stream, Table
@@ -229,7 +229,9 @@ def _schema(elements: Sequence[Document], kinds: Mapping[str, str], parts_max: i
     if types != sorted(types) or (hashes > 1 and parts_max == 1):
         raise invalid("Invalid KeySchema: The second KeySchemaElement is not a RANGE key type")
     if max(hashes, len(types) - hashes) > parts_max:
-        raise violations(violation(names, "keySchema", f"have at most {parts_max} HASH and {parts_max} RANGE elements"))
+        raise violations(
+            violation_text(names, "keySchema", f"have at most {parts_max} HASH and {parts_max} RANGE elements")
+        )
     attributes = tuple([Attribute(name, kinds[name]) for name in names])
     return KeySchema(attributes[:hashes], attributes[hashes:])
 

@@ -77,9 +77,9 @@ class Endpoint:
         self.keep_up, self.upkeep_progress = upkeep.round, upkeep.progress
         self._retries = Retries()
         self._users: Mapping[str, User] | None = None
-        self._secrets: list[ClusterSecret] = []
-        self._keys: dict[str, tuple[str, bytes, str]] = {}
-        """Access key id → (user, salt of the password, secret). It is rebuilt when `_users` or `_secrets` change."""
+        self._cluster_secrets: list[ClusterSecret] = []
+        self._access_keys: dict[str, tuple[str, bytes, str]] = {}
+        """Access key id → (user, salt of the password, secret). It is rebuilt when users or secrets change."""
 
     async def answer(
         self, connection: HttpConnection, request: web.BaseRequest, request_id: str, login: Login | None
@@ -95,7 +95,7 @@ class Endpoint:
             status, body = await self._reply_to(call, caller)
         except (TableError, Problem) as error:
             connection.release()
-            status, body = self._encoded(_refusal(error))
+            status, body = self._encoded(_reply_for_error(error))
             response = web.Response(status=status, body=body, headers=_response_headers(request_id, body))
             response.force_close()  # The body may be unread.
             return response
@@ -142,7 +142,7 @@ class Endpoint:
             self._verify(connection, caller, "/", headers, body)
             operation = self._run_request(connection, caller, headers, body, request_id)
         except (TableError, Problem) as error:
-            send(_refusal(error), is_refused=True)
+            send(_reply_for_error(error), is_refused=True)
         else:
             steps.run(operation, send)
 
@@ -176,7 +176,7 @@ class Endpoint:
         self, connection: HttpConnection, caller: _Caller, headers: MultiMapping[str], body: bytes, request_id: str
     ) -> Operation[Reply]:
         server, (login, signature, _) = self._server, caller
-        server.welcome(connection, login)
+        server.mark_authenticated(connection, login)
         reservation = Reservation(connection)
         session = ClientSession(server, connection, login, reservation.add)
 
@@ -210,13 +210,13 @@ class Endpoint:
     def _login(self, signature: Signature, connection: HttpConnection) -> tuple[Login, str]:
         """The user and the secret of the access key that the signature names. Raises `TableError`."""
         logins = self._server.logins
-        if logins.users is not self._users or logins.cluster_secrets != self._secrets:
-            self._users, self._secrets, self._keys = logins.users, logins.cluster_secrets, {}
+        if logins.users is not self._users or logins.cluster_secrets != self._cluster_secrets:
+            self._users, self._cluster_secrets, self._access_keys = logins.users, logins.cluster_secrets, {}
             for name, user in logins.users.items():
-                for password, cluster in product(user.passwords, self._secrets):
+                for password, cluster in product(user.passwords, self._cluster_secrets):
                     key = access_key(password, cluster)
-                    self._keys[key.id] = (name, password.salt, key.secret)
-        name, salt, secret = self._keys.get(signature.key_id, ("", b"", ""))
+                    self._access_keys[key.id] = (name, password.salt, key.secret)
+        name, salt, secret = self._access_keys.get(signature.key_id, ("", b"", ""))
         login = logins.login_with(name, salt)
         if login is None:
             logins.audit.login("", connection.address, "unknown access key")
@@ -239,7 +239,7 @@ def _response_headers(request_id: str, body: bytes) -> CIMultiDict[str]:
     return CIMultiDict({"Content-Type": _CONTENT_TYPE, "x-amzn-RequestId": request_id, "x-amz-crc32": crc32})
 
 
-def _refusal(error: TableError | Problem) -> Reply:
+def _reply_for_error(error: TableError | Problem) -> Reply:
     if isinstance(error, TableError):
         return error_reply(error, 500 if error.kind == NOT_DECOMPRESSED else 400)
     return error_reply(TableError(_PROBLEMS.get(error.status, service.ACCESS_DENIED), error.detail), error.status)
@@ -261,20 +261,20 @@ async def _run_catching_bugs(call: Call, reservation: Reservation, target: str, 
 class Reservation:
     """The memory that one request has reserved. Its connection releases it when the reply is ready."""
 
-    __slots__ = ("_bytes", "_connection", "has_ended")
+    __slots__ = ("_connection", "_reserved_bytes", "has_ended")
 
     def __init__(self, connection: HttpConnection) -> None:
         self._connection = connection
-        self._bytes = 0
+        self._reserved_bytes = 0
         self.has_ended = False
 
     def add(self, size: int) -> None:
         """Reserve `size` more bytes, or release them if it is negative. Raises `Failed` if there is no room."""
         if self.has_ended:
             return
-        total = self._bytes + size
+        total = self._reserved_bytes + size
         if total > REQUEST_MEMORY_BYTES_MAX:
             raise Failed(_TOO_LARGE)
-        if not self._connection.hold(min(total, RESERVED_BYTES_MAX) - min(self._bytes, RESERVED_BYTES_MAX)):
+        if not self._connection.hold(min(total, RESERVED_BYTES_MAX) - min(self._reserved_bytes, RESERVED_BYTES_MAX)):
             raise Failed(_NO_ROOM)
-        self._bytes = total
+        self._reserved_bytes = total

@@ -32,7 +32,7 @@ def apply_projection(item: Item, clauses: Clauses) -> Item:
     return (project_flat if clauses.is_flat else project)(item, clauses.projection) if clauses.projection else item
 
 
-class Read(NamedTuple):
+class ItemRead(NamedTuple):
     shown: msgspec.Raw | None
     """The projected item as JSON, which takes far less memory than the decoded item. It is None if there is no item,
     or if a filter has excluded it."""
@@ -40,20 +40,20 @@ class Read(NamedTuple):
     """The size of the whole item, for limits and billing."""
 
 
-async def read_item(session: Session, found: GetResult, clauses: Clauses) -> Read:
+async def read_item(session: Session, found: GetResult, clauses: Clauses) -> ItemRead:
     """Decode, filter and project a stored item. Raises `Failed` if the node has no memory for a large one."""
     is_large = json_bytes(found) > LONG_JSON_BYTES
     if is_large:
         await wait_to_decode(session, found)
     item = decoded(found, ITEMS)
     if item is None:
-        return Read(None, 0)
+        return ItemRead(None, 0)
     if clauses.condition and not await session.database.long_steps.run(holds_in_steps(clauses.condition, item)):
-        return Read(None, item_size(item))
+        return ItemRead(None, item_size(item))
     shown = encode(apply_projection(item, clauses))
     if is_large:
         session.reserve(len(shown))
-    return Read(msgspec.Raw(shown), item_size(item))
+    return ItemRead(msgspec.Raw(shown), item_size(item))
 
 
 async def get_item(call: Call, request: Document) -> Document:
@@ -139,12 +139,14 @@ async def apply_write(call: Call, parsed: ParsedWrite) -> Document:
     """Validate and apply one write, and return a reply like that of UpdateItem."""
     write, request, session, catalog = await checked_write(call, parsed), parsed.request, call.session, call.catalog
     if call.attempt is not None and write.actions and completions.are_needed(write):
-        return await completions.update_once(session, catalog, write, call.attempt, partial(_reply, request, write))
+        return await completions.update_once(
+            session, catalog, write, call.attempt, partial(_build_write_reply, request, write)
+        )
     needs_old = request.get("ReturnValues", "NONE") != "NONE" or request.get("ReturnConsumedCapacity", "NONE") != "NONE"
-    return _reply(request, write, await writes.write_one(session, catalog, write, needs_old))
+    return _build_write_reply(request, write, await writes.write_one(session, catalog, write, needs_old))
 
 
-def _reply(request: Document, write: Write, written: Written) -> Document:
+def _build_write_reply(request: Document, write: Write, written: Written) -> Document:
     if _REPORTS.isdisjoint(request):
         return {}
     meter, wanted = CapacityMeter(request), request.get("ReturnValues", "NONE")

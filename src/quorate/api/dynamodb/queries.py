@@ -51,7 +51,7 @@ async def query(call: Call, request: Document) -> Document:
         places = _after(places, indexes.place_of(table, index, start), reverse)
     partition_key = clauses.keys[schema.partition[0].name].values[0]
     page = await query_page(call, table, index, partition_key, places, reverse, limit_of(request))
-    return await _reply(call, request, clauses, page, table, index)
+    return await _build_page_reply(call, request, clauses, page, table, index)
 
 
 def limit_of(request: Document) -> int:
@@ -119,7 +119,7 @@ async def scan(call: Call, request: Document) -> Document:
             raise
         advice = f"Please use ExclusiveStartKey with correct Segment. TotalSegments: {total} Segment: {segment}"
         raise invalid(f"{_BAD_START}: Invalid ExclusiveStartKey. {advice}") from None
-    return await _reply(call, request, clauses, page, table, index)
+    return await _build_page_reply(call, request, clauses, page, table, index)
 
 
 def _segment_of(request: Document) -> tuple[int, int]:
@@ -227,7 +227,7 @@ async def filter_and_project(
     return items
 
 
-async def _reply(
+async def _build_page_reply(
     call: Call, request: Document, clauses: Clauses, page: reads.Page, table: Table, index: Index | None
 ) -> Document:
     meter = CapacityMeter(request)

@@ -23,6 +23,7 @@ from quorate.data.tables.completions import Attempt
 from quorate.data.tables.storage import encode
 
 KEPT_BYTES_MAX: Final = 16 * MIB
+"""The memory limit for the replies that are cached for retries."""
 _ENTRY_BYTES: Final = 500
 """The memory of a cache entry, without its reply."""
 _DECODED_FACTOR: Final = 8

@@ -115,7 +115,7 @@ def violations(*errors: str) -> TableError:
     return invalid(f"{len(errors)} validation error{'s' * (len(errors) > 1)} detected: {'; '.join(errors)}")
 
 
-def violation(value: Any, place: str, rule: str) -> str:
+def violation_text(value: Any, place: str, rule: str) -> str:
     quoted = "null" if value is None else f"'{value if isinstance(value, str) else quote_value(value)}'"
     return f"Value {quoted} at '{place}' failed to satisfy constraint: Member must {rule}"
 
@@ -155,7 +155,7 @@ def _lower_first_letter(name: str) -> str:
 
 def _check_value(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
     if value is None:
-        errors.append(violation(None, place, "not be null"))
+        errors.append(violation_text(None, place, "not be null"))
         return None
     if type(value) is not shape.kind:
         if type(value) not in (int, float) or shape.kind not in (int, float):
@@ -167,7 +167,7 @@ def _check_value(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
         value, errors.arns = arn[1], {**errors.arns, arn[1]: value}
     if len(errors) < _ERRORS_MAX:
         for rule in _broken_rules(shape, value):
-            errors.append(violation(quote_value(value, shape), place, rule))
+            errors.append(violation_text(quote_value(value, shape), place, rule))
     element = shape.element
     if element is None or len(errors) >= _ERRORS_MAX:
         return value

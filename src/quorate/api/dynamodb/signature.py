@@ -61,7 +61,7 @@ def verify(
     request = f"POST\n{path}\n\n{headers}\n{signature.signed_headers}\n{hashlib.sha256(body).hexdigest()}"
     request_digest = hashlib.sha256(request.encode("utf-8", "surrogateescape")).hexdigest()
     text = f"{ALGORITHM}\n{signed_at}\n{signature.scope}\n{request_digest}"
-    expected = hmac.digest(_key(secret, signature.scope), text.encode(), "sha256").hex()
+    expected = hmac.digest(_derive_signing_key(secret, signature.scope), text.encode(), "sha256").hex()
     if not hmac.compare_digest(expected, signature.digest):
         raise _invalid(_MISMATCH)
 
@@ -81,7 +81,7 @@ def _check_time(signature: Signature, signed_at: str, now_ms: int) -> None:
 
 
 @lru_cache(maxsize=1_024)
-def _key(secret: str, scope: str) -> bytes:
+def _derive_signing_key(secret: str, scope: str) -> bytes:
     key = f"AWS4{secret}".encode()
     for part in scope.split("/"):
         key = hmac.digest(key, part.encode(), "sha256")

@@ -171,10 +171,10 @@ def _next_token(request: Document, table: Table, index: Index | None, last: Item
     statement."""
     key = table.key_attributes(last, index)
     packed = msgspec.msgpack.encode(key)
-    return {"NextToken": b64encode(_digest(request, packed) + packed).decode(), "LastEvaluatedKey": key}
+    return {"NextToken": b64encode(_token_digest(request, packed) + packed).decode(), "LastEvaluatedKey": key}
 
 
-def _digest(request: Document, packed_key: bytes) -> bytes:
+def _token_digest(request: Document, packed_key: bytes) -> bytes:
     return xxh3_64_digest(encode([request["Statement"], request.get("Parameters")]) + packed_key)
 
 
@@ -184,7 +184,7 @@ def _start_of(request: Document) -> Item | None:
         return None
     try:
         raw = b64decode(request["NextToken"])
-        if raw[:_DIGEST_BYTES] == _digest(request, raw[_DIGEST_BYTES:]):
+        if raw[:_DIGEST_BYTES] == _token_digest(request, raw[_DIGEST_BYTES:]):
             return checked_item(msgspec.msgpack.decode(raw[_DIGEST_BYTES:], type=dict[str, dict[str, str]]))
     except ValueError:
         pass

@@ -41,6 +41,7 @@ class _LocatedStream(NamedTuple):
     """True if the table was deleted, so that the records are in `deleted_streams`."""
 
     def head(self, shard: int) -> Key:
+        """Return the key under which the head of `shard` is stored."""
         return (deleted_streams.head_key if self.is_copy else streams.head_key)(self.table, self.stream, shard)
 
     @property

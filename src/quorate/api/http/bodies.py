@@ -45,7 +45,7 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
         call.connection.write_continue()
     pieces: list[bytes] = []
     size = 0
-    call.connection.body_begins()
+    call.connection.start_body_timeout()
     try:
         while not content.at_eof():
             piece = await content.readany()
@@ -57,7 +57,7 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
     except HttpProcessingError as error:
         raise Problem("bad-request", f"the body is malformed: {error.message}", close=True) from None
     finally:
-        call.connection.body_ends()
+        call.connection.stop_body_timeout()
     call.check_again()
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 

@@ -125,7 +125,7 @@ async def answer_of(
     return await future
 
 
-async def ask(
+async def await_or_raise(
     operation: Callable[[*Arguments, Callable[[Result | Failure], None]], None],
     *arguments: *Arguments,
     refused: str = "bad-request",

@@ -109,7 +109,7 @@ class HttpConnection(web.RequestHandler):
 
     def connection_lost(self, exc: BaseException | None) -> None:
         self._server.forget(self)
-        self._count(self._request_bytes, 0)
+        self._set_held_bytes(self._request_bytes, 0)
         super().connection_lost(exc)
 
     def data_received(self, data: bytes) -> None:
@@ -145,9 +145,9 @@ class HttpConnection(web.RequestHandler):
             self.release()
             return
         closes = closes or self._is_closing or server.closing
-        transport.write(direct.response(status, fields, body, server.clock.wall_ms(), closes))
+        transport.write(direct.encode_response(status, fields, body, server.clock.wall_ms(), closes))
         if self._request_bytes:
-            self._count(0, 0 if self._writing_since_ms is None else self._request_bytes)
+            self._set_held_bytes(0, 0 if self._writing_since_ms is None else self._request_bytes)
         self._is_answering = False
         if closes:
             self.force_close()
@@ -188,7 +188,7 @@ class HttpConnection(web.RequestHandler):
         super().resume_writing()
         self._writing_since_ms = None
         if self._unsent_bytes:
-            self._count(self._request_bytes, 0)
+            self._set_held_bytes(self._request_bytes, 0)
 
     # Called by aiohttp.
 
@@ -228,18 +228,18 @@ class HttpConnection(web.RequestHandler):
         """Charge `size` more bytes (fewer, if negative) to the clients' memory budget for the running request. Returns
         False if the budget is exhausted."""
         before = self._request_bytes
-        if self._count(before + size, self._unsent_bytes):
+        if self._set_held_bytes(before + size, self._unsent_bytes):
             return True
-        self._count(before, self._unsent_bytes)
+        self._set_held_bytes(before, self._unsent_bytes)
         self._server.store.count("http_sheds")
         return False
 
     def release(self) -> None:
         """Return the running request's memory to the clients' budget."""
         if self._request_bytes:
-            self._count(0, self._unsent_bytes)
+            self._set_held_bytes(0, self._unsent_bytes)
 
-    def _count(self, request_bytes: int, unsent_bytes: int) -> bool:
+    def _set_held_bytes(self, request_bytes: int, unsent_bytes: int) -> bool:
         self._server.held_bytes += request_bytes + unsent_bytes - self._request_bytes - self._unsent_bytes
         self._request_bytes, self._unsent_bytes = request_bytes, unsent_bytes
         return self._server.memory.hold(self, request_bytes + unsent_bytes)
@@ -254,10 +254,10 @@ class HttpConnection(web.RequestHandler):
         if self.transport is not None:
             self.transport.write(_CONTINUE)
 
-    def body_begins(self) -> None:
+    def start_body_timeout(self) -> None:
         self._body_since_ms = self._server.now_ms
 
-    def body_ends(self) -> None:
+    def stop_body_timeout(self) -> None:
         self._body_since_ms = None
 
     def overdue(self, now_ms: float) -> bool:
@@ -407,7 +407,7 @@ class ServerState:
         if connection.transport is not None and lacks_certificate(connection.transport):
             raise Problem("certificate-required", "connect with a certificate from a CA in tls_client_ca", close=True)
 
-    def welcome(self, connection: HttpConnection, login: Login) -> None:
+    def mark_authenticated(self, connection: HttpConnection, login: Login) -> None:
         """Record that a request on this connection was authenticated as `login`."""
         if connection in self._unauthenticated:
             del self._unauthenticated[connection]

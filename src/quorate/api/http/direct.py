@@ -64,7 +64,7 @@ def _are_usual_headers(names: tuple[str, ...], count: int) -> bool:
     return len(distinct) == count and distinct >= _REQUIRED_HEADERS and distinct.isdisjoint(_UNUSUAL_HEADERS)
 
 
-def response(status: int, fields: str, body: bytes, now_ms: int, closes: bool) -> bytes:
+def encode_response(status: int, fields: str, body: bytes, now_ms: int, closes: bool) -> bytes:
     """Encode a whole response. `fields` are further header lines, each ending in CRLF."""
     head = f"{_status_line_and_date(status, now_ms // 1000, closes)}{fields}Content-Length: {len(body)}\r\n\r\n"
     return head.encode() + body

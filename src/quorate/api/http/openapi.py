@@ -83,7 +83,7 @@ def _operation(route: Route, answers: list[Answer], schemas: dict[Any, Document]
         "summary": route.summary,
         "tags": [route.group],
         "parameters": [_parameter(parameter) for parameter in (*route.in_path, *route.parameters)],
-        "responses": {str(answer.status): _answer(answer, schemas) for answer in answers},
+        "responses": {str(answer.status): _describe_response(answer, schemas) for answer in answers},
     }
     if route.open:
         operation["security"] = []
@@ -119,7 +119,7 @@ def _parameter(parameter: Parameter) -> Document:
     return found
 
 
-def _answer(answer: Answer, schemas: dict[Any, Document]) -> Document:
+def _describe_response(answer: Answer, schemas: dict[Any, Document]) -> Document:
     headers: Document = {"Quorate-Request-Id": _REQUEST_ID}
     for name in answer.headers:
         description, schema = _HEADERS[name]

@@ -19,7 +19,7 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 from msgspec.structs import replace
 
-from quorate.api.arguments import cursor, integer_option, operation_id, prefix
+from quorate.api.arguments import integer_option, operation_id, parse_cursor, parse_prefix
 from quorate.api.http.preconditions import tags_of_read, tags_of_write, unix_seconds
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
@@ -133,12 +133,12 @@ def _name_in_path(name: str, description: str, example: str, length_max: int = 6
     return Parameter(name, "path", description, partial(bytes.decode, errors="replace"), schema, example)
 
 
-def part_of_key(name: str, description: str, example: str = "") -> Parameter:
-    return Parameter(name, "query", description, partial(prefix, name=name), example=example)
+def key_part_parameter(name: str, description: str, example: str = "") -> Parameter:
+    return Parameter(name, "query", description, partial(parse_prefix, name=name), example=example)
 
 
-def page_cursor(description: str, name: str = "cursor", place: Place = "query") -> Parameter:
-    return Parameter(name, place, description, partial(cursor, name=name))
+def cursor_parameter(description: str, name: str = "cursor", place: Place = "query") -> Parameter:
+    return Parameter(name, place, description, partial(parse_cursor, name=name))
 
 
 BUCKET = Parameter(
@@ -147,7 +147,7 @@ BUCKET = Parameter(
     partial(_validate_text, check_bucket_name),
     {"type": "string", "minLength": 1, "maxLength": BUCKET_NAME_BYTES_MAX}, "carts",
 )  # fmt: skip
-OF_BUCKET = replace(BUCKET, place="query", description="A bucket's name; without it, one that has the defaults.")
+BUCKET_IN_QUERY = replace(BUCKET, place="query", description="A bucket's name; without it, one that has the defaults.")
 KEY = Parameter(
     "key", "path",
     f"A key: any bytes, up to {KEY_BYTES_MAX}, percent-encoded; a slash in it is written %2F.",
@@ -167,26 +167,26 @@ _NODE = _name_in_path("node", "The name of a node.", "n2")
 _ACTION = _choice("action", "path", "The action.", ACTIONS, "pause")
 _FILE = _name_in_path("file", "The name of a file of the dashboard.", "app.js")
 _INDEX = _name_in_path("index", "The name of an index.", "by_city", NAME_CHARACTERS_MAX)
-IN_PATH = {parameter.name: parameter for parameter in (BUCKET, KEY, ELEMENT, _NODE, _ACTION, _FILE, _INDEX)}
+PATH_PARAMETERS = {parameter.name: parameter for parameter in (BUCKET, KEY, ELEMENT, _NODE, _ACTION, _FILE, _INDEX)}
 R = _number("r", "How many replicas must answer; the default is the bucket's.", 1, REPLICAS_MAX)
 W = _number("w", "How many replicas must acknowledge; the default is the bucket's.", 1, REPLICAS_MAX)
 TIMEOUT_MS = _number("timeout_ms", "Time limit in milliseconds.", 1, REQUEST_TIMEOUT_MAX_MS)
 SINCE_MS = _number("since_ms", "Only figures and events from this Unix time on, in milliseconds.", 0, 1 << 53)
 TTL = _ttl("Seconds until the value expires; 0: never. The default is the bucket's.")
-TTL_OF_ALL = _ttl("Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays.")
+COLLECTION_TTL = _ttl("Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays.")
 STRICT = _flag("strict", "`true`: no fallback may replace an unreachable replica.")
 RETURN = _choice("return", "query", "`value`: reply with the key's contents after the write, as GET does.", ("value",))
-PREFIX = part_of_key("prefix", "Only keys that begin with these bytes.")
-TAGGED = part_of_key("prefix", "The keys' prefix, including their `{tag}`.", "{alice}")
-FROM = part_of_key("from", "Lower bound, inclusive, for the part of the key after the prefix.", "2026-12-01")
-TO = part_of_key("to", "Upper bound, exclusive, for the part of the key after the prefix.", "2027")
+PREFIX = key_part_parameter("prefix", "Only keys that begin with these bytes.")
+TAGGED_PREFIX = key_part_parameter("prefix", "The keys' prefix, including their `{tag}`.", "{alice}")
+FROM = key_part_parameter("from", "Lower bound, inclusive, for the part of the key after the prefix.", "2026-12-01")
+TO = key_part_parameter("to", "Upper bound, exclusive, for the part of the key after the prefix.", "2027")
 REVERSE = _flag("reverse", "`true`: the last key first.")
 CONFIGURED = _flag("configured", "`true`: only the buckets whose properties were set, without sizes.")
 FORCE = _flag("force", "`true`: go ahead even if unreachable members could acknowledge writes, which may be lost.")
 PARTIAL = _flag("partial", "`true`: if too few replicas answer, return what they have, marked as `incomplete`.")
 WITH_VALUES = _flag("values", "`true`: include the values.")
 LIMIT = _number("limit", "Maximum number of keys in a page; 100 by default.", 1, LIST_PAGE_KEYS_MAX)
-CURSOR = page_cursor("The `cursor` of the previous page.")
+CURSOR = cursor_parameter("The `cursor` of the previous page.")
 CONTEXT = Parameter(
     "Quorate-Context", "header",
     "The versions to replace: the `Quorate-Context` of an earlier response for this key. "

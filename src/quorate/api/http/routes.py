@@ -39,72 +39,78 @@ from quorate.interface.reports.activity import HistoryDocument, TopDocument
 _VALUE_HEADERS = ("Quorate-Context", "ETag", "Last-Modified")
 
 
-def _problem(status: int, description: str, *headers: str) -> Answer:
+def _problem_answer(status: int, description: str, *headers: str) -> Answer:
     return Answer(status, description, ProblemDocument, headers=headers)
 
 
 COMMON_ANSWERS = (
-    _problem(400, "The request is malformed; `detail` says how."),
-    _problem(401, "A password is configured, and the request has none, or a wrong one."),
-    _problem(403, "The user lacks the required right."),
-    _problem(421, "The Host header has an unknown name. Use the node's address, or add the name to `http_hosts`."),
-    _problem(429, "Too many wrong passwords came from this address.", "Retry-After"),
-    _problem(431, "Request line and header fields are too large."),
+    _problem_answer(400, "The request is malformed; `detail` says how."),
+    _problem_answer(401, "A password is configured, and the request has none, or a wrong one."),
+    _problem_answer(403, "The user lacks the required right."),
+    _problem_answer(
+        421, "The Host header has an unknown name. Use the node's address, or add the name to `http_hosts`."
+    ),
+    _problem_answer(429, "Too many wrong passwords came from this address.", "Retry-After"),
+    _problem_answer(431, "Request line and header fields are too large."),
 )
 """The responses that any route can give."""
-COMMON_WRITE_ANSWERS = (_problem(403, "The user lacks the required right, or the request comes from another origin."),)
+COMMON_WRITE_ANSWERS = (
+    _problem_answer(403, "The user lacks the required right, or the request comes from another origin."),
+)
 
-_UNAVAILABLE = _problem(503, "Not done: the quorum cannot be met, or the node sheds load.", "Retry-After")
-_UNKNOWN = _problem(504, "The request may have been done: `outcome` is `unknown`.")
-_TOO_LARGE = _problem(413, "The body is too large.")
-_NO_DOCUMENT = _problem(415, "The body is compressed, or is not the expected JSON document.")
-_ENCODED = _problem(415, "The body has a Content-Encoding.")
-_REFUSED = _problem(409, "The cluster's state does not allow this; `detail` says why.")
-_VALUE = (
+_UNAVAILABLE = _problem_answer(503, "Not done: the quorum cannot be met, or the node sheds load.", "Retry-After")
+_OUTCOME_UNKNOWN = _problem_answer(504, "The request may have been done: `outcome` is `unknown`.")
+_TOO_LARGE = _problem_answer(413, "The body is too large.")
+_BODY_NOT_JSON = _problem_answer(415, "The body is compressed, or is not the expected JSON document.")
+_BODY_COMPRESSED = _problem_answer(415, "The body has a Content-Encoding.")
+_REFUSED = _problem_answer(409, "The cluster's state does not allow this; `detail` says why.")
+_VALUE_ANSWERS = (
     Answer(200, "The value.", media=("*/*",), headers=_VALUE_HEADERS),
     Answer(
         300, "Several concurrent values, as JSON or, if Accept prefers it, as multipart.", SiblingsDocument,
         ("multipart/mixed",), (*_VALUE_HEADERS, "Vary"),
     ),
 )  # fmt: skip
-_WRONG_TYPE = _problem(409, "The key holds a value of another type.")
-_ABSENT = _problem(404, "The key holds no value.", "Quorate-Context")
-_DONE = Answer(204, "Done.", headers=("Quorate-Context",))
-_UNMET = _problem(412, "The condition is not met; `siblings` has what the key holds.", "Quorate-Context")
-_GET = (
-    *_VALUE,
+_WRONG_TYPE = _problem_answer(409, "The key holds a value of another type.")
+_KEY_ABSENT = _problem_answer(404, "The key holds no value.", "Quorate-Context")
+_WRITE_DONE = Answer(204, "Done.", headers=("Quorate-Context",))
+_CONDITION_UNMET = _problem_answer(
+    412, "The condition is not met; `siblings` has what the key holds.", "Quorate-Context"
+)
+_GET_ANSWERS = (
+    *_VALUE_ANSWERS,
     Answer(304, "Nothing has changed.", headers=_VALUE_HEADERS),
     Answer(206, "The range of the value.", media=("*/*",), headers=(*_VALUE_HEADERS, "Content-Range")),
-    _ABSENT,
-    _problem(412, "The condition is not met.", "Quorate-Context"),
-    _problem(416, "The range is outside the value.", "Content-Range"),
+    _KEY_ABSENT,
+    _problem_answer(412, "The condition is not met.", "Quorate-Context"),
+    _problem_answer(416, "The range is outside the value.", "Content-Range"),
 )
-_GET_ELEMENT = (
+_GET_ELEMENT_ANSWERS = (
     Answer(200, "The cell's value.", media=("*/*",)),
     Answer(304, "The cell exists, and If-None-Match is `*`."),
-    _problem(404, "There is no such cell."),
-    _problem(412, "If-Match has a tag, and a cell has none."),
+    _problem_answer(404, "There is no such cell."),
+    _problem_answer(412, "If-Match has a tag, and a cell has none."),
     _WRONG_TYPE,
 )
 _KEY_PATH = "/v1/buckets/{bucket}/keys/{key}"
 _ELEMENT_PATH = f"{_KEY_PATH}/cells/{{cell}}"
 _INDEX_PATH = "/v1/buckets/{bucket}/indexes/{index}"
 _FEED_PATH = "/v1/buckets/{bucket}/changes"
-_QUORUM = (p.W, p.TIMEOUT_MS, p.STRICT)
+_QUORUM_OPTIONS = (p.W, p.TIMEOUT_MS, p.STRICT)
 _WRITE_HEADERS = (p.CONTEXT, p.OPERATION, p.RETRY_AGE, p.IF_MATCH, p.IF_ABSENT_ONLY, p.IF_UNMODIFIED_SINCE)
-_PAGE = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
-_CHANGED = (Answer(204, "Done."), _WRONG_TYPE)
-_SUM = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
-_INDEXES = Answer(200, "The bucket's indexes and change feed.", IndexesDocument)
-_PROPERTIES = Body("The properties that change.", buckets.BucketChanges)
-_ASSET = (
+_PAGE_OPTIONS = (p.LIMIT, p.CURSOR, p.TIMEOUT_MS)
+_CHANGE_ANSWERS = (Answer(204, "Done."), _WRONG_TYPE)
+_SUM_ANSWERS = (Answer(200, "The sum.", media=("text/plain",)), _WRONG_TYPE)
+_INDEXES_ANSWER = Answer(200, "The bucket's indexes and change feed.", IndexesDocument)
+_PROPERTIES_BODY = Body("The properties that change.", buckets.BucketChanges)
+_ASSET_ANSWERS = (
     Answer(200, "The file.", media=("text/html", "text/css", "text/javascript", "image/svg+xml"), headers=("ETag",)),
     Answer(304, "Nothing has changed.", headers=("ETag",)),
 )
-_TO_PAGE = (Answer(308, "To the page.", media=("text/plain",), headers=("Location",)),)
+_REDIRECT_ANSWERS = (Answer(308, "To the page.", media=("text/plain",), headers=("Location",)),)
 
 
-def _route(
+def _store_route(
     group: str,
     method: str,
     path: str,
@@ -119,23 +125,25 @@ def _route(
     """Declare a route that uses the store. It gets the store's error responses in addition to `answers`. A route with a
     `body` also gets the responses to an invalid body."""
     if body is not None:
-        answers += (_TOO_LARGE, _ENCODED if body.document is None else _NO_DOCUMENT)
+        answers += (_TOO_LARGE, _BODY_COMPRESSED if body.document is None else _BODY_NOT_JSON)
     return Route(
-        method, path, name, summary, handler, need, (*answers, _UNAVAILABLE, _UNKNOWN), parameters, body, group
+        method, path, name, summary, handler, need, (*answers, _UNAVAILABLE, _OUTCOME_UNKNOWN), parameters, body, group
     )
 
 
-_on_values, _on_buckets = partial(_route, "values"), partial(_route, "buckets")
+_on_values, _on_buckets = partial(_store_route, "values"), partial(_store_route, "buckets")
 
 
-def _read(
+def _get_route(
     path: str, name: str, summary: str, handler: Handler, need: Need, document: object, *parameters: p.Parameter
 ) -> Route:
     """A GET route that returns a JSON document."""
-    return _route("cluster", "GET", path, name, summary, handler, need, (Answer(200, summary, document),), *parameters)
+    return _store_route(
+        "cluster", "GET", path, name, summary, handler, need, (Answer(200, summary, document),), *parameters
+    )
 
 
-def _action(
+def _action_route(
     kind: str,
     summary: str,
     handler: Handler,
@@ -146,7 +154,9 @@ def _action(
     """A route for an operator's action, which is first planned and then committed with the plan's id."""
     answers = (Answer(200, "The plan: nothing has been done yet.", plan), Answer(202, "Started.", result), _REFUSED)
     body = Body("The change. Add the plan's id as `commit` to start it.", request)
-    return _route("operators", "POST", f"/v1/cluster/{kind}", kind, summary, handler, Need.ACTION, answers, body=body)
+    return _store_route(
+        "operators", "POST", f"/v1/cluster/{kind}", kind, summary, handler, Need.ACTION, answers, body=body
+    )
 
 
 async def _get_openapi(call: Call) -> web.StreamResponse:
@@ -165,134 +175,143 @@ HEALTH = (
     Route("GET", "/readyz", "readyz", "Is the node ready?", health.readyz, Need.NOTHING, (_HEALTH_ANSWER, _UNAVAILABLE),
           group="health", open=True),
 )  # fmt: skip
+"""The routes of the health checks."""
 
 ROUTES: tuple[Route, ...] = (
     # Values.
-    _on_values("GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, Need.READ, _GET,
+    _on_values("GET", _KEY_PATH, "getValue", "Get a value.", values.get_value, Need.READ, _GET_ANSWERS,
                p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS),
     _on_values("PUT", _KEY_PATH, "putValue", "Store a value.", values.put_value, Need.WRITE,
-               (*_VALUE, _DONE, _UNMET, _ABSENT), p.TTL, *_QUORUM, p.RETURN, *_WRITE_HEADERS,
-               body=Body("The value. Its Content-Type is kept with it.")),
+               (*_VALUE_ANSWERS, _WRITE_DONE, _CONDITION_UNMET, _KEY_ABSENT), p.TTL, *_QUORUM_OPTIONS, p.RETURN,
+               *_WRITE_HEADERS, body=Body("The value. Its Content-Type is kept with it.")),
     _on_values("DELETE", _KEY_PATH, "deleteValue", "Delete a key.", values.delete_value, Need.WRITE,
-               (_DONE, _UNMET, _TOO_LARGE, _ENCODED), *_QUORUM, *_WRITE_HEADERS),
+               (_WRITE_DONE, _CONDITION_UNMET, _TOO_LARGE, _BODY_COMPRESSED), *_QUORUM_OPTIONS, *_WRITE_HEADERS),
     _on_values("GET", _ELEMENT_PATH, "getCell", "A field of a hash, or a member of a set or sorted set.",
-               elements.get_element, Need.READ, _GET_ELEMENT,
+               elements.get_element, Need.READ, _GET_ELEMENT_ANSWERS,
                p.EXPECTED_TYPE, p.R, p.TIMEOUT_MS, *p.READ_CONDITIONS[:2]),
     _on_values("PUT", _ELEMENT_PATH, "putCell", "Set a field or score, or add a member.", elements.put_element,
-               Need.WRITE, _CHANGED, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_QUORUM,
+               Need.WRITE, _CHANGE_ANSWERS, p.ELEMENT_TYPE, p.COLLECTION_TTL, *_QUORUM_OPTIONS,
                body=Body("The field's value, or the score. A set's member has none.")),
     _on_values("DELETE", _ELEMENT_PATH, "deleteCell", "Remove a field or member.", elements.delete_element, Need.WRITE,
-               (*_CHANGED, _TOO_LARGE, _ENCODED), p.ELEMENT_TYPE, *_QUORUM),
+               (*_CHANGE_ANSWERS, _TOO_LARGE, _BODY_COMPRESSED), p.ELEMENT_TYPE, *_QUORUM_OPTIONS),
     _on_values("POST", _ELEMENT_PATH, "addToCell", "Add to the number in a field, or to a score.",
-               elements.add_to_element, Need.WRITE, _SUM, p.ELEMENT_TYPE, p.TTL_OF_ALL, *_QUORUM,
+               elements.add_to_element, Need.WRITE, _SUM_ANSWERS, p.ELEMENT_TYPE, p.COLLECTION_TTL, *_QUORUM_OPTIONS,
                body=Body("A number.")),
     _on_values("POST", _KEY_PATH, "addToValue", "Add to the number that a key holds.", elements.add_to_value,
-               Need.WRITE, _SUM, p.TTL_OF_ALL, *_QUORUM, body=Body("A number.")),
+               Need.WRITE, _SUM_ANSWERS, p.COLLECTION_TTL, *_QUORUM_OPTIONS, body=Body("A number.")),
     _on_values("POST", "/v1/buckets/{bucket}/transaction", "transact",
                "Write several keys atomically, if conditions hold.", transactions.transact,
                Need.WRITE,  # The handler also checks the buckets that the body names.
                (Answer(204, "All conditions held, and all writes are done."),
-                _problem(412, "Nothing was written; `unmet` has the conditions that do not hold.")),
+                _problem_answer(412, "Nothing was written; `unmet` has the conditions that do not hold.")),
                body=Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest)),
     # Buckets. Listings that need no right show only what the user may read.
-    _read("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
-          Need.NOTHING, buckets.BucketsDocument, p.CURSOR, p.CONFIGURED),
-    _read("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, Need.READ,
-          buckets.BucketDocument),
+    _get_route("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
+               Need.NOTHING, buckets.BucketsDocument, p.CURSOR, p.CONFIGURED),
+    _get_route("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, Need.READ,
+               buckets.BucketDocument),
     _on_buckets("PUT", "/v1/buckets/{bucket}", "putBucket", "Change a bucket's properties.", buckets.put_bucket,
-                Need.ACTION, (Answer(200, "The new state.", buckets.BucketDocument),), body=_PROPERTIES),
+                Need.ACTION, (Answer(200, "The new state.", buckets.BucketDocument),), body=_PROPERTIES_BODY),
     _on_buckets("DELETE", "/v1/buckets/{bucket}", "deleteBucket", "Delete all keys of a bucket.", buckets.delete_bucket,
                 Need.ACTION, (Answer(200, "The bucket is empty.", buckets.BucketDocument), _REFUSED), p.FORCE),
-    _read("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults, Need.NOTHING,
-          buckets.DefaultsDocument),
+    _get_route("/v1/defaults", "getDefaults", "The default properties of all buckets.", buckets.get_defaults,
+               Need.NOTHING, buckets.DefaultsDocument),
     _on_buckets("PUT", "/v1/defaults", "putDefaults", "Change the defaults of all buckets.", buckets.put_defaults,
-                Need.ACTION, (Answer(200, "The new state.", buckets.DefaultsDocument),), body=_PROPERTIES),
-    _read("/v1/buckets/{bucket}/keys", "listKeys", "A page of a bucket's keys.", buckets.list_keys, Need.READ,
-          buckets.KeysDocument, p.PREFIX, *_PAGE),
-    _read("/v1/buckets/{bucket}/range", "getRange", "A page of the keys that share a tag, in order.", buckets.get_range,
-          Need.READ, buckets.RangeDocument, p.TAGGED, p.FROM, p.TO, p.REVERSE, p.WITH_VALUES, *_PAGE),
+                Need.ACTION, (Answer(200, "The new state.", buckets.DefaultsDocument),), body=_PROPERTIES_BODY),
+    _get_route("/v1/buckets/{bucket}/keys", "listKeys", "A page of a bucket's keys.", buckets.list_keys, Need.READ,
+               buckets.KeysDocument, p.PREFIX, *_PAGE_OPTIONS),
+    _get_route("/v1/buckets/{bucket}/range", "getRange", "A page of the keys that share a tag, in order.",
+               buckets.get_range, Need.READ, buckets.RangeDocument, p.TAGGED_PREFIX, p.FROM, p.TO, p.REVERSE,
+               p.WITH_VALUES, *_PAGE_OPTIONS),
     # Indexes and change feeds.
     _on_buckets("GET", "/v1/buckets/{bucket}/indexes", "listIndexes", "A bucket's indexes, and how far they are built.",
-                indexes.list_indexes, Need.READ, (_INDEXES,)),
+                indexes.list_indexes, Need.READ, (_INDEXES_ANSWER,)),
     _on_buckets("PUT", _INDEX_PATH, "putIndex", "Create an index.", indexes.put_index, Need.ACTION,
-                (_INDEXES, _REFUSED), body=Body("The field to index.", indexes.IndexRequest)),
+                (_INDEXES_ANSWER, _REFUSED), body=Body("The field to index.", indexes.IndexRequest)),
     _on_buckets("DELETE", _INDEX_PATH, "deleteIndex", "Drop an index.", indexes.delete_index, Need.ACTION,
-                (_INDEXES, _REFUSED)),
+                (_INDEXES_ANSWER, _REFUSED)),
     _on_buckets("GET", _INDEX_PATH, "queryIndex", "Find keys by a field's value or range.", indexes.query_index,
                 Need.READ, (Answer(200, "A page of keys.", indexes.QueryDocument),),
-                *indexes.CONDITIONS, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.PARTIAL, p.TIMEOUT_MS),
-    _on_buckets("PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.turn_on, Need.ACTION,
-                (_INDEXES, _REFUSED)),
-    _on_buckets("DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.turn_off, Need.ACTION,
-                (_INDEXES, _REFUSED)),
+                *indexes.QUERY_PARAMETERS, p.REVERSE, p.WITH_VALUES, p.LIMIT, p.CURSOR, p.PARTIAL, p.TIMEOUT_MS),
+    _on_buckets("PUT", _FEED_PATH, "putFeed", "Turn the change feed on.", feeds.enable_feed, Need.ACTION,
+                (_INDEXES_ANSWER, _REFUSED)),
+    _on_buckets("DELETE", _FEED_PATH, "deleteFeed", "Turn the change feed off.", feeds.disable_feed, Need.ACTION,
+                (_INDEXES_ANSWER, _REFUSED)),
     _on_buckets("GET", _FEED_PATH, "getChanges", "The keys that have changed since a cursor.", feeds.get_changes,
                 Need.READ,
                 (Answer(200, "A page, or server-sent events if Accept asks for them.", feeds.ChangesDocument,
                         (feeds.EVENT_STREAM,)),),
-                feeds.CURSOR, feeds.LAST_EVENT, p.LIMIT, p.PARTIAL, p.TIMEOUT_MS),
+                feeds.CURSOR_PARAMETER, feeds.LAST_EVENT_ID_HEADER, p.LIMIT, p.PARTIAL, p.TIMEOUT_MS),
     # The dashboard's key browser and command line.
-    _read("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
-          entries.list_entries, Need.READ, entries.EntriesDocument, p.PREFIX, entries.MATCH, *_PAGE),
-    _read("/v1/entries", "findEntries", "A page of keys of all buckets, by their Redis names.", entries.find_entries,
-          Need.NOTHING, entries.EntriesDocument, entries.MATCH, *_PAGE),
-    _read("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.", entries.get_entry,
-          Need.READ, entries.EntryDocument, entries.KEY, entries.AFTER, entries.CONTAINS, entries.REVERSE, p.LIMIT,
-          p.TIMEOUT_MS),
+    _get_route("/v1/buckets/{bucket}/entries", "listEntries", "A page of keys, with their types, sizes and TTLs.",
+               entries.list_entries, Need.READ, entries.EntriesDocument, p.PREFIX, entries.MATCH_PARAMETER,
+               *_PAGE_OPTIONS),
+    _get_route("/v1/entries", "findEntries", "A page of keys of all buckets, by their Redis names.",
+               entries.find_entries, Need.NOTHING, entries.EntriesDocument, entries.MATCH_PARAMETER, *_PAGE_OPTIONS),
+    _get_route("/v1/buckets/{bucket}/entry", "getEntry", "A page of the contents of a key of any type.",
+               entries.get_entry, Need.READ, entries.EntryDocument, entries.KEY_PARAMETER, entries.AFTER_PARAMETER,
+               entries.CONTAINS_PARAMETER, entries.REVERSE_PARAMETER, p.LIMIT, p.TIMEOUT_MS),
     _on_values("POST", "/v1/buckets/{bucket}/entry", "editEntry", "Edit a key, and keep its TTL.", entries.edit_entry,
-               Need.WRITE, (*_CHANGED, _problem(412, "Nothing was written: the key is not as the edit expects.")),
-               entries.KEY, body=Body("The edit.", entries.EditRequest)),
+               Need.WRITE,
+               (*_CHANGE_ANSWERS, _problem_answer(412, "Nothing was written: the key is not as the edit expects.")),
+               entries.KEY_PARAMETER, body=Body("The edit.", entries.EditRequest)),
     Route("POST", "/v1/commands", "runCommands", "Run Redis commands that do not block.", commands.run_commands,
           Need.NOTHING,  # The Redis server checks each command.
-          (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _NO_DOCUMENT,
+          (Answer(200, "The replies, which may be errors.", commands.RepliesDocument), _TOO_LARGE, _BODY_NOT_JSON,
            _UNAVAILABLE), (), Body("The commands.", commands.CommandsRequest), "values"),
     # The cluster.
-    _read("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, Need.ADMIN,
-          reports.ClusterDocument),
-    _read("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, Need.NOTHING,
-          reports.RingDocument),
-    _read("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, from this node's measurements.",
-          cluster.get_staleness, Need.ADMIN, reports.StalenessDocument, p.OF_BUCKET),
-    _read("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, Need.ADMIN,
-          reports.MembersDocument),
-    _read("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers, Need.ADMIN,
-          reports.TransfersDocument),
-    _read("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, Need.ADMIN,
-          reports.HintsDocument),
-    _read("/v1/cluster/tasks", "getTasks", "Each node's background tasks.", cluster.get_tasks, Need.ADMIN,
-          reports.TasksDocument),
-    _read("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, Need.ADMIN,
-          reports.RepairDocument),
-    _read("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, Need.ADMIN,
-          TopDocument),
-    _read("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", cluster.get_history,
-          Need.ADMIN, HistoryDocument, p.SINCE_MS),
-    _read("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where, Need.READ,
-          reports.WhereDocument),
-    _action("join", "Join a candidate.", actions.join, actions.JoinRequest),
-    _action("leave", "Remove a member.", actions.leave, actions.LeaveRequest),
-    _action("replace", "Replace a member.", actions.replace, actions.ReplaceRequest),
-    _action("weight", "Change a member's share.", actions.weight, actions.WeightRequest),
-    _action("relocate", "Change a member's host or zone.", actions.relocate, actions.RelocateRequest),
-    _action("repair", "Compare all replicas of this node now.", actions.repair, actions.RepairRequest,
-         actions.IntentDocument, reports.RepairDocument),
-    _action("abort", "Abort the change in progress.", actions.abort, actions.AbortRequest, actions.IntentDocument),
-    _action("force", "Continue without a lost majority.", actions.force, actions.ForceRequest, actions.IntentDocument),
+    _get_route("/v1/cluster", "getCluster", "The cluster as this node sees it.", cluster.get_cluster, Need.ADMIN,
+               reports.ClusterDocument),
+    _get_route("/v1/cluster/ring", "getRing", "The owner of each partition.", cluster.get_ring, Need.NOTHING,
+               reports.RingDocument),
+    _get_route("/v1/cluster/staleness", "getStaleness", "How soon reads see writes, from this node's measurements.",
+               cluster.get_staleness, Need.ADMIN, reports.StalenessDocument, p.BUCKET_IN_QUERY),
+    _get_route("/v1/cluster/members", "getMembers", "Members and candidates.", cluster.get_members, Need.ADMIN,
+               reports.MembersDocument),
+    _get_route("/v1/cluster/transfers", "getTransfers", "The change in progress.", cluster.get_transfers, Need.ADMIN,
+               reports.TransfersDocument),
+    _get_route("/v1/cluster/hints", "getHints", "The hints on each node.", cluster.get_hints, Need.ADMIN,
+               reports.HintsDocument),
+    _get_route("/v1/cluster/tasks", "getTasks", "Each node's background tasks.", cluster.get_tasks, Need.ADMIN,
+               reports.TasksDocument),
+    _get_route("/v1/cluster/repair", "getRepair", "This node's repair progress.", cluster.get_repair, Need.ADMIN,
+               reports.RepairDocument),
+    _get_route("/v1/cluster/top", "getTop", "Hot keys, large keys and slow commands.", cluster.get_top, Need.ADMIN,
+               TopDocument),
+    _get_route("/v1/cluster/history", "getHistory", "An hour of figures, and recent events.", cluster.get_history,
+               Need.ADMIN, HistoryDocument, p.SINCE_MS),
+    _get_route("/v1/where/{bucket}/{key}", "getWhere", "What each replica of a key holds.", cluster.get_where,
+               Need.READ, reports.WhereDocument),
+    _action_route("join", "Join a candidate.", actions.join_node, actions.JoinRequest),
+    _action_route("leave", "Remove a member.", actions.remove_node, actions.LeaveRequest),
+    _action_route("replace", "Replace a member.", actions.replace_node, actions.ReplaceRequest),
+    _action_route("weight", "Change a member's share.", actions.weight, actions.WeightRequest),
+    _action_route("relocate", "Change a member's host or zone.", actions.relocate_node, actions.RelocateRequest),
+    _action_route("repair", "Compare all replicas of this node now.", actions.start_repair, actions.RepairRequest,
+                  actions.IntentDocument, reports.RepairDocument),
+    _action_route("abort", "Abort the change in progress.", actions.abort_change, actions.AbortRequest,
+                  actions.IntentDocument),
+    _action_route("force", "Continue without a lost majority.", actions.force_removal, actions.ForceRequest,
+                  actions.IntentDocument),
     # Monitoring.
     *HEALTH,
     Route("GET", "/metrics", "metrics", "This node's metrics, for Prometheus.", health.get_metrics, Need.NOTHING,
           (Answer(200, "All series, in the text format.", media=("text/plain",)),), group="health"),
     # The dashboard, which gets its data from other routes.
-    Route("GET", "/", "root", "To the dashboard.", dashboard.redirect, Need.NOTHING, _TO_PAGE, group="dashboard"),
-    Route("GET", "/ui", "ui", "To the dashboard.", dashboard.redirect, Need.NOTHING, _TO_PAGE, group="dashboard"),
-    Route("GET", "/ui/", "dashboard", "The dashboard.", dashboard.get_asset, Need.NOTHING, _ASSET, group="dashboard"),
+    Route("GET", "/", "root", "To the dashboard.", dashboard.redirect, Need.NOTHING, _REDIRECT_ANSWERS,
+          group="dashboard"),
+    Route("GET", "/ui", "ui", "To the dashboard.", dashboard.redirect, Need.NOTHING, _REDIRECT_ANSWERS,
+          group="dashboard"),
+    Route("GET", "/ui/", "dashboard", "The dashboard.", dashboard.get_asset, Need.NOTHING, _ASSET_ANSWERS,
+          group="dashboard"),
     Route("GET", "/ui/{file}", "dashboardFile", "A file of the dashboard.", dashboard.get_asset, Need.NOTHING,
-          (*_ASSET, _problem(404, "There is no such file.")), group="dashboard"),
+          (*_ASSET_ANSWERS, _problem_answer(404, "There is no such file.")), group="dashboard"),
     Route("GET", "/v1/local", "getLocal", "The nodes of `quorate up`; empty in other clusters.", cluster.get_local,
           Need.ADMIN, (Answer(200, "The nodes.", LocalNodes), _UNAVAILABLE), group="local"),
     Route("POST", "/v1/local/{node}/{action}", "actLocally", "Inject or undo a fault on a local node.",
-          cluster.act_locally, Need.ACTION,
-          (Answer(200, "Done.", LocalNodes), _problem(404, "No such node can be controlled here."), _REFUSED,
-           _TOO_LARGE, _NO_DOCUMENT, _UNAVAILABLE), (), Body("An empty document.", cluster.EmptyRequest), "local"),
+          cluster.inject_local_fault, Need.ACTION,
+          (Answer(200, "Done.", LocalNodes), _problem_answer(404, "No such node can be controlled here."), _REFUSED,
+           _TOO_LARGE, _BODY_NOT_JSON, _UNAVAILABLE), (), Body("An empty document.", cluster.EmptyRequest), "local"),
     Route("GET", "/openapi.json", "openapi", "This document.", _get_openapi, Need.NOTHING,
           (Answer(200, "An OpenAPI 3.1 document.", dict),), group="health"),
 )  # fmt: skip

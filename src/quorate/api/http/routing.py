@@ -13,7 +13,7 @@ from typing import Any
 import msgspec
 
 from quorate.api.http.call import Handler
-from quorate.api.http.parameters import IN_PATH, Parameter
+from quorate.api.http.parameters import PATH_PARAMETERS, Parameter
 from quorate.api.http.problems import Problem
 from quorate.data.rights import Need
 
@@ -43,7 +43,7 @@ class Route(msgspec.Struct, frozen=True, dict=True):
 
     method: str
     path: str
-    """The path, in which `{name}` stands for one of `parameters.IN_PATH`."""
+    """The path, in which `{name}` stands for one of `parameters.PATH_PARAMETERS`."""
     name: str
     """The `operationId` in the OpenAPI document."""
     summary: str
@@ -66,7 +66,7 @@ class Route(msgspec.Struct, frozen=True, dict=True):
 
     @cached_property
     def in_path(self) -> list[Parameter]:
-        return [IN_PATH[name] for name in re.findall(r"{(\w+)}", self.path)]
+        return [PATH_PARAMETERS[name] for name in re.findall(r"{(\w+)}", self.path)]
 
     @cached_property
     def in_query(self) -> dict[str, Parameter]:

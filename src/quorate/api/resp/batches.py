@@ -61,7 +61,7 @@ class _KeyUsage(NamedTuple):
     keys: list[Key] | None
     """The keys that the command names, or None if it uses all keys."""
     writes: bool
-    takes_part: bool
+    can_join_transaction: bool
     """True if the command can run inside the transaction."""
     blocks: bool = False
     """True for a blocking command. It must run in a transaction, where it does not wait."""
@@ -115,13 +115,13 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
         connection.reply(replies.failure(NOT_SERVING))
         return
     if len(commands) <= _COMMANDS_PER_STEP and sum(map(len, commands)) <= _ARGUMENTS_PER_STEP:
-        _start(commands, finished(_plan(connection, commands, watched)), watched, connection)
+        _start_exec_plan(commands, finished(_plan_exec(connection, commands, watched)), watched, connection)
         return
 
     async def prepare(call: Call, arguments: list[bytes]) -> bytes:
         call.hold(await slices.stepped(call, _held_bytes(commands)))
-        plan = await slices.stepped(call, _plan(connection, commands, watched))
-        connection.prepared = deque([partial(_start, commands, plan, watched)])
+        plan = await slices.stepped(call, _plan_exec(connection, commands, watched))
+        connection.prepared = deque([partial(_start_exec_plan, commands, plan, watched)])
         connection.run_again([[EXEC]], held_bytes_of([EXEC]))
         return b""
 
@@ -141,7 +141,7 @@ def _held_bytes(commands: list[list[bytes]]) -> Divided[int]:
     return held_bytes
 
 
-def _plan(
+def _plan_exec(
     connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]
 ) -> Divided[_Plan | None]:
     """Decide which commands form the transaction. Returns None while a bucket that they name is changing to
@@ -196,7 +196,7 @@ def _key_usages_of(connection: RespConnection, commands: list[list[bytes]]) -> D
     return None if is_changing else uses
 
 
-def _start(
+def _start_exec_plan(
     commands: list[list[bytes]], plan: _Plan | None, watched: Mapping[Key, Context], connection: RespConnection
 ) -> None:
     if plan is None:
@@ -244,7 +244,7 @@ def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -
     for count, (place, use) in enumerate(uses.items()):
         if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
             yield
-        if use.takes_part:
+        if use.can_join_transaction:
             blocks = blocks or use.blocks
             found.keys.update(dict.fromkeys(use.keys or ()))
             found.places.append(place)

@@ -163,9 +163,9 @@ class BlockedClient:
         ready = next(iter(connection.blocked)) is self._call.pending and not connection.writing_paused
         ready = ready and not self._server.is_stopping
         if (self._waited or not ready) and not self._may_take():
-            self._finish(self._refusal)
+            self._finish_with_reply(self._refusal)
         elif self._timed_out:
-            self._finish(self._refusal or self._null)
+            self._finish_with_reply(self._refusal or self._null)
         elif not ready:
             self._leave_lines()
             self._advance_later(POLL_MS)
@@ -195,7 +195,7 @@ class BlockedClient:
                 self.wake()
         elif self._may_deliver():
             self._end_attempt()
-            self._finish(reply)
+            self._finish_with_reply(reply)
         else:
             self._requeue()
 
@@ -219,7 +219,7 @@ class BlockedClient:
     def _dismiss(self) -> None:
         if self._may_deliver():
             self._refusal = replies.failure(IN_DOUBT)
-        self._finish(self._refusal)
+        self._finish_with_reply(self._refusal)
 
     def _attempt_in_line(self) -> None:
         left_ms = self._yields_until_ms - self._server.clock.monotonic_ms()
@@ -233,6 +233,7 @@ class BlockedClient:
         self._attempt([self._serving[0].key])
 
     def _attempt(self, keys: list[Key]) -> None:
+        """Start an attempt to pop from `keys`."""
         self._pop = Pop(self._call, [*keys, *self._request.other_keys], self._dismiss)
         self._pop.start(partial(self._take, keys), partial(self._take_at_leader, keys), self._on_attempt)
 
@@ -309,7 +310,7 @@ class BlockedClient:
             self._on_failure(result, has_taken)
         else:
             self._end_attempt()
-            self._wait()
+            self._start_waiting()
 
     def _on_failure(self, failure: Failure, has_taken: bool) -> None:
         """Handle a failed attempt. A waiting client retries during a short outage, such as the loss of a replica."""
@@ -318,17 +319,17 @@ class BlockedClient:
             self._failing_since_ms = now_ms
         may_pass = failure.kind in ("unavailable", "overloaded") or (failure.kind == "unknown" and not has_taken)
         if self._refusal or (has_taken and failure.kind == "unknown" and not self._may_deliver()):
-            self._finish(self._refusal)
+            self._finish_with_reply(self._refusal)
         elif failure == _AGAIN:
             self._advance_later(0)
         elif not (may_pass and self._waited) or now_ms - self._failing_since_ms > limits.ISOLATED_MS_MAX:
-            self._finish(replies.failure(failure))
+            self._finish_with_reply(replies.failure(failure))
         else:
             if self._serving:
                 self._serving.popleft().on_failed()
             self._advance_later(0 if self._lines else POLL_MS)
 
-    def _wait(self) -> None:
+    def _start_waiting(self) -> None:
         """Start or resume waiting, after an attempt has found nothing."""
         server = self._server
         self._failing_since_ms = None
@@ -388,7 +389,7 @@ class BlockedClient:
 
     def _on_requeued(self) -> None:
         self._end_attempt()
-        self._finish(self._refusal)
+        self._finish_with_reply(self._refusal)
 
     def _end_attempt(self) -> None:
         assert self._pop is not None, "an attempt ends once"
@@ -415,7 +416,7 @@ class BlockedClient:
         if is_served:
             line.on_left()
 
-    def _finish(self, reply: bytes) -> None:
+    def _finish_with_reply(self, reply: bytes) -> None:
         connection = self._connection
         if self._call.pending not in connection.blocked:
             return
@@ -443,7 +444,7 @@ async def yield_between_keys(call: Call, place: int) -> None:
         await call.pause()
 
 
-def blocking(
+def blocking_command(
     name: str,
     parse: Callable[[Call, list[bytes]], Request],
     arguments: tuple[int, int],

@@ -208,7 +208,7 @@ CONNECTION = ("noscript", "loading", "stale", "fast")
 """The flags that COMMAND reports for a command on the connection itself."""
 
 
-def direct(
+def direct_command(
     name: str,
     handler: Handler,
     arguments_min: int,

@@ -22,7 +22,7 @@ from quorate.api.resp import first_release, replies
 from quorate.api.resp.bucket_refusals import check_queued
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.listener import Client, RespListener
-from quorate.api.resp.options import LATE, TOO_LATE, Late, TimeLimit, time_left
+from quorate.api.resp.options import LATE_REPLY, TOO_LATE, Late, TimeLimit, time_left
 from quorate.api.resp.overload_retries import RetryingStore
 from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
 from quorate.api.resp.pipeline import (
@@ -183,7 +183,7 @@ class RespConnection(Client):
             self._adjust_socket()
             return
         self._parser.feed(data)
-        self._process()
+        self._process_input()
 
     def eof_received(self) -> bool:
         """Handle a half close: the client still gets its outstanding replies. With TLS, both directions are closed."""
@@ -352,7 +352,7 @@ class RespConnection(Client):
         """Apply the commands and limits of an authenticated client, or those of an unauthenticated one after RESET."""
         self.authenticated = authenticated
         if not authenticated:
-            self.server.meet(self)
+            self.server.mark_unauthenticated(self)
         self.release()
         parser = self._parser
         parser.bytes_max = limits.COMMAND_BYTES_MAX if authenticated else limits.UNAUTHENTICATED_BYTES_MAX
@@ -505,7 +505,7 @@ class RespConnection(Client):
             joined = bodies[0] if len(bodies) == 1 else b"".join(bodies)
             self.held_bytes -= len(joined)
             if self.muting is not None:
-                joined = self.muting.audible(bodies, self.subscriber is not None and not self.resp3)
+                joined = self.muting.join_wanted(bodies, self.subscriber is not None and not self.resp3)
             transport.write(joined)
         if counts:
             self.count_memory()
@@ -597,7 +597,7 @@ class RespConnection(Client):
         for body in late:
             self.reply(body)
 
-    def _process(self) -> None:
+    def _process_input(self) -> None:
         """Run the commands that have arrived, as far as the connection's limits allow."""
         self.read_clock()
         try:
@@ -877,7 +877,7 @@ class RespConnection(Client):
             else:
                 self.reply(replies.caller_error(error))
         except Late:
-            self.reply(LATE)
+            self.reply(LATE_REPLY)
         except Overloaded as error:
             self.reply(replies.failure(Failure("overloaded", str(error), [], error.retry_after_ms)))
         pending = self.pending[-1] if self.pending else None
@@ -918,7 +918,7 @@ class RespConnection(Client):
     def _track_partial_command(self, commands_run: int) -> None:
         """Start the timeout of a partly received command, or stop it once the command is complete."""
         if self.stranger and commands_run and self.authenticated:
-            self.server.recognize(self)
+            self.server.mark_authenticated(self)
             enlarge_receive_buffer(self._transport)
         in_command = self._parser.in_command
         if in_command or self._counted_bytes or self.transaction is not None:
@@ -965,7 +965,7 @@ class RespConnection(Client):
         if self._reading_paused:
             if self.in_flight_max < limits.PIPELINE_REQUESTS_MAX:
                 self.in_flight_max += 1
-            self._process()
+            self._process_input()
 
     def _end_pause(self, commands_run: int) -> bool:
         """Pass the input that was buffered during a pause to the parser, and return True. If there is none, resume

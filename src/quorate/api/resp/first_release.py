@@ -21,6 +21,7 @@ from quorate.base.keyspace import DEFAULT_BUCKET, canonical_name, split_name
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 
 UNKNOWN: Final = 0
+"""The client's release is not known yet."""
 LATER_RELEASE: Final = 1
 """The client has sent something that the client of the first release never sends."""
 POSSIBLY_FIRST: Final = 2

@@ -22,7 +22,7 @@ RETRY_MS_MAX: Final = 60_000
 VALIDITY_FACTOR: Final = 100
 """A count stays valid for this multiple of the time that it took."""
 PAGES_MAX: Final = 32
-WAITING_MAX: Final = 64
+WAITERS_MAX: Final = 64
 
 
 class KeyCounts:
@@ -34,16 +34,16 @@ class KeyCounts:
         self._scheduler = scheduler
         self.sizes: list[BucketSize] = []
         """The result of the last successful count."""
-        self._due_ms = 0.0
+        self._next_count_ms = 0.0
         self._is_counting = False
         self._waiting: dict[Callable[[], None], None] = {}
 
     def refresh(self, patience_ms: float, done: Callable[[], None]) -> None:
         """Call `done` when `sizes` is up to date, or after `patience_ms`."""
-        if not self._is_counting and self._clock.monotonic_ms() >= self._due_ms:
+        if not self._is_counting and self._clock.monotonic_ms() >= self._next_count_ms:
             self._is_counting = True
-            run(self._count(), lambda _: None)
-        if not self._is_counting or len(self._waiting) >= WAITING_MAX:
+            run(self._count_keys(), lambda _: None)
+        if not self._is_counting or len(self._waiting) >= WAITERS_MAX:
             done()
             return
         self._waiting[done] = None
@@ -54,7 +54,7 @@ class KeyCounts:
             del self._waiting[done]
             done()
 
-    async def _count(self) -> None:
+    async def _count_keys(self) -> None:
         begun_ms, cursor = self._clock.monotonic_ms(), ""
         sizes: list[BucketSize] = []
         valid_ms_max = RETRY_MS_MAX
@@ -68,6 +68,6 @@ class KeyCounts:
                 self.sizes, valid_ms_max = sizes, VALID_MS_MAX
                 break
         now_ms, self._is_counting = self._clock.monotonic_ms(), False
-        self._due_ms = now_ms + min(valid_ms_max, max(VALID_MS, VALIDITY_FACTOR * (now_ms - begun_ms)))
+        self._next_count_ms = now_ms + min(valid_ms_max, max(VALID_MS, VALIDITY_FACTOR * (now_ms - begun_ms)))
         for done in list(self._waiting):
             self._release(done)

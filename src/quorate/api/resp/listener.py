@@ -244,15 +244,15 @@ class RespListener:
             oldest.abort()
             self.store.count("strangers_dropped")
         self.connections[connection.number] = connection
-        self.meet(connection)
+        self.mark_unauthenticated(connection)
         return True
 
-    def meet(self, connection: Client) -> None:
+    def mark_unauthenticated(self, connection: Client) -> None:
         """Mark a connection as unauthenticated, which makes it a candidate for eviction."""
         connection.stranger = True
         self._unauthenticated[connection.number] = connection
 
-    def recognize(self, connection: Client) -> None:
+    def mark_authenticated(self, connection: Client) -> None:
         """Protect an authenticated connection from eviction."""
         connection.stranger = False
         self._unauthenticated.pop(connection.number, None)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Mapping
 from typing import Any, Final
 
-from quorate.api.arguments import NOT_AN_INTEGER, Convert, integer, integer_option
+from quorate.api.arguments import NOT_AN_INTEGER, Convert, integer_option, parse_integer
 from quorate.api.resp import replies
 from quorate.base.byte_scans import DIGITS_MAX, decimal_in, index_of
 from quorate.base.databases import DATABASES
@@ -24,7 +24,7 @@ TimeLimit = tuple[int, int, int | None]
 """A parsed TIMEOUT: the limit in milliseconds, the client's clock at sending, and the age of a retry or None."""
 _CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
 TOO_LATE: Final = "not done: timed out behind earlier commands for the same key on this connection"
-LATE: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")
+LATE_REPLY: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")
 NOT_GIVEN: Final = -1
 NO_LIMIT: Final = (0, NOT_GIVEN, None)
 
@@ -52,7 +52,7 @@ def float_amount(text: bytes, infinite: str = "value is NaN or Infinity") -> flo
 
 
 def database_number(text: bytes) -> int:
-    return integer(text, "a database", 0, DATABASES - 1, beyond="DB index is out of range")
+    return parse_integer(text, "a database", 0, DATABASES - 1, beyond="DB index is out of range")
 
 
 def time_limit(text: bytes) -> TimeLimit:
@@ -63,12 +63,12 @@ def time_limit(text: bytes) -> TimeLimit:
     if 1 <= limit <= REQUEST_TIMEOUT_MAX_MS and 0 <= clock <= CLOCK_MAX_MS:
         return limit, clock, None  # The Python client sends this form with every first attempt.
     limit_ms, dated, sent = text.partition(b"@")
-    limit = integer(limit_ms, "TIMEOUT (ms)", 1, REQUEST_TIMEOUT_MAX_MS)
+    limit = parse_integer(limit_ms, "TIMEOUT (ms)", 1, REQUEST_TIMEOUT_MAX_MS)
     if not dated:
         return limit, NOT_GIVEN, None
     clock_ms, counted, attempt = sent.partition(b":")
-    age_ms = _age_ms(integer(attempt, "the attempt number in TIMEOUT", 1, ATTEMPT_MAX)) if counted else None
-    return limit, integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), age_ms
+    age_ms = _age_ms(parse_integer(attempt, "the attempt number in TIMEOUT", 1, ATTEMPT_MAX)) if counted else None
+    return limit, parse_integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), age_ms
 
 
 def _age_ms(attempt: int) -> int | None:
@@ -129,7 +129,7 @@ def counted_keys(arguments: list[bytes], at: int) -> list[bytes]:
         wording, beyond = NOT_AN_INTEGER, f"at least 1 input key is needed for '{name}' command"
     else:
         wording = beyond = "numkeys should be greater than 0"
-    count = integer(arguments[at], "the number of keys", 1, INTEGER_MAX, wording, beyond)
+    count = parse_integer(arguments[at], "the number of keys", 1, INTEGER_MAX, wording, beyond)
     names = arguments[at + 1 : at + 1 + count]
     if len(names) < count:
         wording = "Number of keys can't be greater than number of args" if name == "sintercard" else "syntax error"

@@ -71,25 +71,25 @@ class RetryingStore:
 class _Retry:
     """Resends one request until the store accepts it, or `PIPELINE_PATIENCE_MS` has passed."""
 
-    __slots__ = ("_ask", "_connection", "_reply", "_request", "_server", "_since_ms")
+    __slots__ = ("_connection", "_first_refusal_ms", "_reply", "_request", "_server", "_store_method")
 
     def __init__(
         self, connection: Pipeline, server: RespListener, ask: Ask, request: Any, reply: Callable[[Any], None]
     ) -> None:
         self._connection = connection
         self._server = server
-        self._ask = ask
+        self._store_method = ask
         self._request = request
         self._reply = reply
-        self._since_ms = 0.0
+        self._first_refusal_ms = 0.0
         """The time of the first refusal."""
 
     def on_result(self, result: Any) -> None:
         if type(result) is Failure and result.kind == "overloaded":
             server = self._server
             now_ms = server.clock.monotonic_ms()
-            self._since_ms = self._since_ms or now_ms
-            if now_ms - self._since_ms < PIPELINE_PATIENCE_MS:
+            self._first_refusal_ms = self._first_refusal_ms or now_ms
+            if now_ms - self._first_refusal_ms < PIPELINE_PATIENCE_MS:
                 self._connection.slow_down()
                 server.scheduler.call_later(max(_RETRY_AFTER_MIN_MS, result.retry_after_ms), self._resend)
                 return
@@ -97,6 +97,6 @@ class _Retry:
 
     def _resend(self) -> None:
         if self._connection.open:
-            self._ask(self._request, self.on_result)
+            self._store_method(self._request, self.on_result)
         else:
             self._reply(Failure("overloaded", "the client has disconnected"))

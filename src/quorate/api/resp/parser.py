@@ -90,7 +90,6 @@ class RequestParser:
     """
 
     __slots__ = (
-        "_again_bytes",
         "_arguments",
         "_bulk_bytes",
         "_command_bytes",
@@ -101,6 +100,7 @@ class RequestParser:
         "_partial",
         "_position",
         "_refusal",
+        "_replay_bytes",
         "_unwanted_bytes",
         "arguments_max",
         "bytes_max",
@@ -134,7 +134,7 @@ class RequestParser:
         """How many more bytes of the current argument must be discarded."""
         self._commands_to_replay: list[list[bytes]] = []
         """The commands to replay, in reverse order."""
-        self._again_bytes = 0
+        self._replay_bytes = 0
 
     @property
     def in_command(self) -> bool:
@@ -154,7 +154,7 @@ class RequestParser:
     @property
     def held_bytes(self) -> int:
         """The memory taken by input that `next` has not returned yet."""
-        waiting = len(self._data) + len(self._partial) + self._again_bytes
+        waiting = len(self._data) + len(self._partial) + self._replay_bytes
         arguments = self._arguments
         if not arguments:
             return waiting
@@ -184,13 +184,13 @@ class RequestParser:
         """Have `next` return these commands again, ahead of newer input. `held_bytes` is their total size."""
         assert not self._commands_to_replay, "they are given in the order in which they came"
         self._commands_to_replay = commands[::-1]
-        self._again_bytes = held_bytes
+        self._replay_bytes = held_bytes
 
     def drop_command(self) -> None:
         """Discard the commands to replay, and the partly received command. `next` raises `NoRoom` once the rest of that
         command has arrived."""
         self._commands_to_replay = []
-        self._again_bytes = 0
+        self._replay_bytes = 0
         if not self._missing_arguments:
             return
         if self._arguments and self._arguments[0].upper() in _TAKE_TYPED_VALUES:
@@ -213,7 +213,7 @@ class RequestParser:
         """
         if len(self._commands_to_replay) > 0:
             again = self._commands_to_replay.pop()
-            self._again_bytes -= held_bytes_of(again)
+            self._replay_bytes -= held_bytes_of(again)
             return again
         data = self._data
         while (at := self._position) < len(data):
@@ -237,7 +237,7 @@ class RequestParser:
             if stop < 0:
                 self._wait_for_header("multibulk")
                 return None
-            count = self._count(data[at + 1 : stop])
+            count = self._parse_argument_count(data[at + 1 : stop])
             self._position = stop + 2
             if count:
                 self._missing_arguments = count
@@ -278,7 +278,7 @@ class RequestParser:
             end = at + size
             if end + 2 > available:
                 self._save_position(at, missing, size, total)
-                self._wait(size + 2)
+                self._wait_for_bytes(size + 2)
                 return None
             if data[end] != _CR or data[end + 1] != _LF:
                 raise ProtocolError("Protocol error: an argument is longer than its declared length")
@@ -320,7 +320,7 @@ class RequestParser:
         self._bulk_bytes = bulk_bytes
         self._command_bytes = command_bytes
 
-    def _count(self, digits: bytes) -> int:
+    def _parse_argument_count(self, digits: bytes) -> int:
         """Parse the number of arguments. As in Redis, zero or less is an empty command, for which this returns 0."""
         if not digits.isdigit():
             if digits[:1] == b"-" and digits[1:].isdigit():
@@ -351,7 +351,7 @@ class RequestParser:
         if stop < 0:
             if len(data) - at >= INLINE_COMMAND_BYTES_MAX:
                 raise ProtocolError("Protocol error: too big inline request")
-            self._wait(len(data) - at + 1)
+            self._wait_for_bytes(len(data) - at + 1)
             return None
         self._position = stop + 1
         return data[at:stop].split()
@@ -360,9 +360,9 @@ class RequestParser:
         waiting = len(self._data) - self._position
         if waiting >= _HEADER_BYTES_MAX:
             raise ProtocolError(f"Protocol error: invalid {what} length")
-        self._wait(waiting + 1)
+        self._wait_for_bytes(waiting + 1)
 
-    def _wait(self, needed_bytes: int) -> None:
+    def _wait_for_bytes(self, needed_bytes: int) -> None:
         """Buffer the unparsed input until it has grown to `needed_bytes`."""
         assert needed_bytes > len(self._data) - self._position, "there is enough to go on with"
         self._partial = bytearray(memoryview(self._data)[self._position :])

@@ -61,9 +61,9 @@ class Ticket:
     __slots__ = (
         "account",
         "answered",
+        "blocked_key_count",
         "held_bytes",
         "kind",
-        "lacking",
         "members",
         "more_requests",
         "names",
@@ -83,7 +83,7 @@ class Ticket:
         """The user who sent the command. A SET never replaces that of another user."""
         self.runs_alone = False
         """True for a command on all keys. It waits for all earlier commands, and later ones wait for it."""
-        self.lacking = 0
+        self.blocked_key_count = 0
         """The number of keys on which the command is still waiting for earlier commands."""
         self.start: Callable[[], None] | None = None
         """Starts a command that had to wait."""
@@ -102,17 +102,17 @@ class Ticket:
 class Lane:
     """The commands on one key: those at the front run concurrently, and the others wait behind them."""
 
-    __slots__ = ("behind", "front", "kind", "members")
+    __slots__ = ("kind", "members", "running_count", "waiting_tickets")
 
     def __init__(self, kind: int, members: frozenset[bytes] = NO_MEMBERS) -> None:
         self.kind = kind
         """The kind of the commands at the front."""
         self.members = set(members)
         """The members that the commands at the front change."""
-        self.front = 1
-        self.behind: deque[Ticket] | None = None
+        self.running_count = 1
+        self.waiting_tickets: deque[Ticket] | None = None
 
-    def takes(self, ticket: Ticket) -> bool:
+    def can_admit(self, ticket: Ticket) -> bool:
         """True if the command may run concurrently with those at the front."""
         kind = self.kind
         if kind != ticket.kind or kind in (SETS, CHANGES):
@@ -123,66 +123,66 @@ class Lane:
 class KeyOrder:
     """Orders the commands of one connection, with a queue (`Lane`) for each key that several of them use."""
 
-    __slots__ = ("_lanes", "_ready", "_starting", "alone")
+    __slots__ = ("_is_starting_commands", "_lanes_by_key", "_ready_tickets", "alone")
 
     def __init__(self) -> None:
         self.alone: dict[bytes, PendingReply] = {}
         """The keys that only one command is using. They need no queue until a second command arrives."""
-        self._lanes: dict[bytes, Lane] = {}
-        self._ready: deque[Ticket] = deque()
-        self._starting = False
+        self._lanes_by_key: dict[bytes, Lane] = {}
+        self._ready_tickets: deque[Ticket] = deque()
+        self._is_starting_commands = False
 
     def names(self) -> list[bytes]:
         """Return all keys that running or waiting commands use."""
-        return [*self.alone, *self._lanes]
+        return [*self.alone, *self._lanes_by_key]
 
     def free(self, name: bytes) -> bool:
         """True if no command uses this key."""
-        return name not in self.alone and name not in self._lanes
+        return name not in self.alone and name not in self._lanes_by_key
 
     def enter(self, ticket: Ticket) -> bool:
         """Add a command, and return True if it may run now. Otherwise its `start` is called later, unless a SET
         replaces it."""
-        lanes = self._lanes
+        lanes = self._lanes_by_key
         for name in ticket.names:
             if name in self.alone:
                 self._make_lane(name)
             lane = lanes.get(name)
             if lane is None:
                 lanes[name] = Lane(ticket.kind, ticket.members)
-            elif lane.behind is None and lane.takes(ticket):
-                lane.front += 1
+            elif lane.waiting_tickets is None and lane.can_admit(ticket):
+                lane.running_count += 1
                 lane.members |= ticket.members
             else:
-                if lane.behind is None:
-                    lane.behind = deque()
-                lane.behind.append(ticket)
-                ticket.lacking += 1
-        return ticket.lacking == 0
+                if lane.waiting_tickets is None:
+                    lane.waiting_tickets = deque()
+                lane.waiting_tickets.append(ticket)
+                ticket.blocked_key_count += 1
+        return ticket.blocked_key_count == 0
 
     def leave(self, ticket: Ticket) -> None:
         """Remove a finished command, and start those that waited only for it."""
-        lanes = self._lanes
+        lanes = self._lanes_by_key
         for name in ticket.names:
             lane = lanes.get(name)
             if lane is None:
                 continue  # The connection was lost, and `drop` has cleared the lanes.
-            lane.front -= 1
+            lane.running_count -= 1
             lane.members -= ticket.members
-            if lane.front:
+            if lane.running_count:
                 continue
-            if lane.behind is None:
+            if lane.waiting_tickets is None:
                 del lanes[name]
             else:
-                self._move_up(lane, lane.behind)
-        if self._ready and not self._starting:
+                self._move_up(lane, lane.waiting_tickets)
+        if self._ready_tickets and not self._is_starting_commands:
             self._start_ready()
 
     def drop(self) -> None:
         """Discard all waiting commands."""
         self.alone.clear()
-        self._lanes.clear()
-        self._ready.clear()
+        self._lanes_by_key.clear()
+        self._ready_tickets.clear()
 
     def _make_lane(self, name: bytes) -> None:
         """Create a lane for a key whose command has been alone on it so far."""
@@ -190,7 +190,7 @@ class KeyOrder:
         pending.key = None
         pending.ticket = Ticket(pending.kind, [name])
         # The command's members were not recorded, so it counts as a general write.
-        self._lanes[name] = Lane(min(pending.kind, CHANGES))
+        self._lanes_by_key[name] = Lane(min(pending.kind, CHANGES))
 
     def _move_up(self, lane: Lane, behind: deque[Ticket]) -> None:
         ticket = behind.popleft()
@@ -199,28 +199,28 @@ class KeyOrder:
             behind[0].replaced = ticket
             ticket = behind.popleft()
         self._admit(lane, ticket)
-        while behind and lane.takes(behind[0]):
+        while behind and lane.can_admit(behind[0]):
             self._admit(lane, behind.popleft())
         if not behind:
-            lane.behind = None
+            lane.waiting_tickets = None
 
     def _admit(self, lane: Lane, ticket: Ticket) -> None:
-        lane.front += 1
+        lane.running_count += 1
         lane.members |= ticket.members
-        ticket.lacking -= 1
-        if not ticket.lacking:
-            self._ready.append(ticket)
+        ticket.blocked_key_count -= 1
+        if not ticket.blocked_key_count:
+            self._ready_tickets.append(ticket)
 
     def _start_ready(self) -> None:
         """Start the commands that are ready. This loops instead of recursing, since one may finish as it starts."""
-        self._starting = True
+        self._is_starting_commands = True
         try:
-            while self._ready:
-                start = self._ready.popleft().start
+            while self._ready_tickets:
+                start = self._ready_tickets.popleft().start
                 assert start is not None, "a command that waits can be started"
                 start()
         finally:
-            self._starting = False
+            self._is_starting_commands = False
 
 
 class PendingReply:

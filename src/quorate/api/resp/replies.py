@@ -210,7 +210,7 @@ class Muting:
     def __init__(self) -> None:
         self._mode = REPLY_ON
 
-    def audible(self, bodies: list[bytes], is_subscribed: bool) -> bytes:
+    def join_wanted(self, bodies: list[bytes], is_subscribed: bool) -> bytes:
         """Join the replies that the client wants. It always gets messages, and confirmations of subscriptions."""
         kept = []
         for body in bodies:

@@ -7,7 +7,7 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.command import Command, CommandTable
 from quorate.api.resp.commands import ALL_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, clients, pubsub
-from quorate.api.resp.commands.refused import refusal
+from quorate.api.resp.commands.refused import unsupported_command_error
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.runner import ProgramRunner
 from quorate.api.resp.listener import RespListener
@@ -75,7 +75,7 @@ def _audited_argument_count(command: Command, connection: RespConnection, argume
 
 
 _AUDITED_COMMANDS: Final = {name: _with_audit_log(command) for name, command in ALL_COMMANDS.items()}
-_COMMANDS: Final = CommandTable(_AUDITED_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, refusal)
+_COMMANDS: Final = CommandTable(_AUDITED_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, unsupported_command_error)
 
 
 class RespServer(RespListener):
@@ -95,9 +95,9 @@ class RespServer(RespListener):
         if question == sentinel.PROBE:
             return self.sentinel.answer_probe()
         try:
-            if question[:1] == [subscriber_counts.UPDATE]:
+            if question[:1] == [subscriber_counts.UPDATE_COMMAND]:
                 return self.subscriber_counts.on_update(question[1:])
-            return pubsub.answer(self, question) or clients.answer(self, question)
+            return pubsub.answer(self, question) or clients.answer_client_query(self, question)
         except (CallerError, ValueError):
             return []  # The asking node has already checked its client's arguments.
 

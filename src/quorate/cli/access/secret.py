@@ -14,7 +14,7 @@ import click
 
 from quorate.base.errors import StartupError
 from quorate.cli.common.options import Duration, LocalPath, check_can_confirm, json_option, yes_option
-from quorate.cli.connections.cluster_link import POLL_INTERVAL_S, ClusterLink, pause
+from quorate.cli.connections.cluster_link import POLL_INTERVAL_S, ClusterLink, sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import show_document, show_line
@@ -87,7 +87,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
     with ClusterLink(*cluster) as link:
         link.learn_members()
         document = link.ask_any_member("KV.SECRET", "BEGIN", write=True)
-        document = _wait(link, document, 0 if now else timeout_s)
+        document = _wait_for_acceptance(link, document, 0 if now else timeout_s)
         needed = needed_by(document)
         if needed and not now:
             show_document(document, as_json, _print)
@@ -102,7 +102,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
     return OK
 
 
-def _wait(link: ClusterLink, document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
+def _wait_for_acceptance(link: ClusterLink, document: dict[str, Any], timeout_s: float) -> dict[str, Any]:
     """Wait until all members accept the new secret, for at most `timeout_s`."""
     ends_at = time.monotonic() + max(timeout_s, 2 * POLL_INTERVAL_S)
     said: list[str] = []
@@ -112,7 +112,7 @@ def _wait(link: ClusterLink, document: dict[str, Any], timeout_s: float) -> dict
         if needed != said and timeout_s:
             click.echo(f"Both secrets are valid. Waiting for {', '.join(needed)}", err=True)
             said = needed
-        pause()
+        sleep_poll_interval()
         document = link.ask_any_member("KV.SECRET", "STATUS")
     return document
 

@@ -82,7 +82,7 @@ class ClusterLink(Link):
                     version = document["ring_version"]
                     if done(document):
                         return document
-            pause()
+            sleep_poll_interval()
 
     def _try_next_node(self, route: list[str] | None = None) -> None:
         """Switch to the next member, or to the first of a new `route`, for the following request."""
@@ -91,6 +91,6 @@ class ClusterLink(Link):
         self._choose(self._route[0])
 
 
-def pause() -> None:
+def sleep_poll_interval() -> None:
     """Sleep for one polling interval. The caller must limit how long it polls."""
     time.sleep(POLL_INTERVAL_S)

@@ -153,7 +153,7 @@ def set_command(
         asked = _properties_request(bucket, defaults)
         if not (yes or as_json) and sys.stdin.isatty():
             _confirm_dropping_siblings(link, bucket, properties)
-        document = changed(link, [*asked, *properties], patient=not no_wait)
+        document = send_bucket_change(link, [*asked, *properties], patient=not no_wait)
         wanted = document.get("becomes")
         if wanted is not None and not no_wait:
             ended = watch_plan(link, link.ask_any_member("KV.TRANSFERS"))
@@ -223,7 +223,7 @@ def _properties_request(bucket: str | None, defaults: bool) -> list[bytes | str]
     return ["KV.DEFAULTS"] if bucket is None else ["KV.BUCKET", bucket_bytes(bucket)]
 
 
-def changed(link: ClusterLink, command: list[bytes | str], patient: bool) -> dict[str, Any]:
+def send_bucket_change(link: ClusterLink, command: list[bytes | str], patient: bool) -> dict[str, Any]:
     """Send `command` and return its reply. If `patient`, first wait for any other change that is in progress."""
     for _ in range(PLANS_MAX):
         try:

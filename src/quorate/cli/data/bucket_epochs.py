@@ -85,7 +85,7 @@ def rollback_command(bucket: str | None, every: bool, force: bool, cluster: Clus
 
     `bucket load` and `restore --replace` swap. The keys that are live now are kept, so a second rollback undoes this.
     """
-    command: list[bytes | str] = ["KV.SWAP", "ROLLBACK", _name(bucket, every), *["FORCE"] * force]
+    command: list[bytes | str] = ["KV.SWAP", "ROLLBACK", _chosen_bucket(bucket, every), *["FORCE"] * force]
     _decide(command, f"rolled back {bucket or 'all buckets'}", cluster, as_json)
 
 
@@ -96,13 +96,13 @@ def rollback_command(bucket: str | None, every: bool, force: bool, cluster: Clus
 @node_options
 def prune_command(bucket: str | None, every: bool, yes: bool, cluster: Cluster, as_json: bool) -> None:
     """Free the space of the keys that BUCKET keeps for a rollback."""
-    name = _name(bucket, every)
+    name = _chosen_bucket(bucket, every)
     command: list[bytes | str] = ["KV.SWAP", "PRUNE", name]
     _confirm("A rollback will no longer be possible. Continue?", name, cluster, yes, as_json)
     _decide(command, f"deleted the previous keys of {bucket or 'all buckets'}", cluster, as_json)
 
 
-def _name(bucket: str | None, every: bool) -> bytes:
+def _chosen_bucket(bucket: str | None, every: bool) -> bytes:
     if every == (bucket is not None):
         raise click.UsageError("name a bucket, or give --all")
     return ALL_BUCKETS if bucket is None else bucket_bytes(bucket)

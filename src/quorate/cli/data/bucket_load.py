@@ -226,7 +226,7 @@ class LoadBlocks:
         self._bucket = bucket
         self._staged = b"%d" % staged
         self._retry_window = patience
-        self._load = b"%d" % secrets.randbits(EPOCH_BITS)
+        self._load_id = b"%d" % secrets.randbits(EPOCH_BITS)
         self._requests = count(1)
         self._room = asyncio.Semaphore(BLOCKS_AT_ONCE)
         self._put_keys: set[bytes] = set()
@@ -250,7 +250,7 @@ class LoadBlocks:
         """Read `rows` back in blocks, and return those that must be checked one by one. Raises `QuorateError`."""
         now_ms = time.time() * 1000
         plain = [row for row in rows if self._checks and _is_plain(row, now_ms)]
-        found = await asyncio.gather(*map(self._confirmed, self._blocks(plain)))
+        found = await asyncio.gather(*map(self._verify_block, self._blocks(plain)))
         confirmed = {row.line for block in found for row in block}
         return [row for row in rows if row.line not in confirmed]
 
@@ -259,19 +259,19 @@ class LoadBlocks:
             [(row.key, one.data, one.content_type.encode(), one.expires_ms) for row in block for one in row.values]
         )
         # Each attempt gets a new request number, because the node gives its records new timestamps.
-        reply = await self._call(b"ROWS", block, lambda: [self._load, b"%d" % next(self._requests), packed])
+        reply = await self._send_block(b"ROWS", block, lambda: [self._load_id, b"%d" % next(self._requests), packed])
         return reply is not None and not reply.get("missed")
 
-    async def _confirmed(self, block: list[Row]) -> list[Row]:
+    async def _verify_block(self, block: list[Row]) -> list[Row]:
         packed = msgspec.msgpack.encode([(row.key, xxh3_64_intdigest(row.values[0].data)) for row in block])
-        reply = await self._call(b"CHECK", block, lambda: [packed])
+        reply = await self._send_block(b"CHECK", block, lambda: [packed])
         if reply is None:
             self._checks = False
             return []
         differing = set(reply["differing"])
         return [row for place, row in enumerate(block) if place not in differing]
 
-    async def _call(self, action: bytes, block: list[Row], arguments: Callable[[], list[bytes]]) -> Any:
+    async def _send_block(self, action: bytes, block: list[Row], arguments: Callable[[], list[bytes]]) -> Any:
         """Send `block` to a replica of its first key. Return the reply, or None if the node refused the block."""
 
         async def attempt() -> Any:

@@ -67,7 +67,7 @@ def watch_command(
     """
     command: list[bytes | str | int] = ["KV.CHANGES", bucket_bytes(bucket), "LIMIT", LIST_PAGE_KEYS_MAX]
     command += ["PARTIAL", "CURSOR"] if partial else ["CURSOR"]
-    cursor, repeats, more = _stored(cursor_file) or (b"" if every else NOW.encode()), Repeats(), True
+    cursor, repeats, more = _read_cursor_file(cursor_file) or (b"" if every else NOW.encode()), Repeats(), True
     wait: list[str | int] = [] if once else ["WAIT", WAIT_MS_MAX]
     with cluster.link(patience_ms=RETRY_WINDOW_MS) as link:
         while more or not once:
@@ -84,7 +84,7 @@ def watch_command(
             link.incomplete = mark[:1] == [1]
             write_bytes(b"".join([_line(row, as_json) for row in unrepeated(rows, repeats)]))
             if cursor_file is not None:
-                _store(cursor_file, cursor)
+                _write_cursor_file(cursor_file, cursor)
 
 
 def _line(row: list[Any], as_json: bool) -> bytes:
@@ -92,12 +92,12 @@ def _line(row: list[Any], as_json: bool) -> bytes:
     return json_line(entry_fields(key, got, event=event.decode())) if as_json else b"%b %b" % (event, key_line(key))
 
 
-def _stored(path: Path | None) -> bytes:
+def _read_cursor_file(path: Path | None) -> bytes:
     with raise_os_errors_as(CallerError, f"cannot read {path}"):
         return path.read_bytes().strip() if path is not None and path.exists() else b""
 
 
-def _store(path: Path, cursor: bytes) -> None:
+def _write_cursor_file(path: Path, cursor: bytes) -> None:
     new = path.with_name(f"{path.name}.new")
     with raise_os_errors_as(CallerError, f"cannot write {path}"):
         new.write_bytes(cursor + b"\n")

@@ -84,11 +84,11 @@ def list_command(bucket: str, count_all: bool, cluster: Cluster, as_json: bool) 
     with cluster.link() as link:
         document = link.document("KV.INDEX", "LIST", stored)
         for index in document["indexes"]:
-            index["entries"], index["more_entries"] = _count(link, stored, index["name"], count_all)
+            index["entries"], index["more_entries"] = _count_entries(link, stored, index["name"], count_all)
     show_document(document, as_json, _print)
 
 
-def _count(link: Link, bucket: bytes, name: str, count_all: bool) -> tuple[int | None, bool]:
+def _count_entries(link: Link, bucket: bytes, name: str, count_all: bool) -> tuple[int | None, bool]:
     """Return an index's number of entries, or None if it cannot be queried now, and whether it may have more."""
     count, more = 0, False
     try:

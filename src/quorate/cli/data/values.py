@@ -91,8 +91,8 @@ def put_command(
         value, source = None, sys.stdin.buffer
     if (value is None) == (source is None):
         raise click.UsageError("give either a VALUE or --file")
-    body = _read(source) if source is not None else (value or "").encode("utf-8", "surrogateescape")
-    name, condition = _name(bucket, key), "ABSENT" if if_absent else if_context
+    body = _read_value(source) if source is not None else (value or "").encode("utf-8", "surrogateescape")
+    name, condition = _canonical_key_name(bucket, key), "ABSENT" if if_absent else if_context
     content_type = content_type or _guess_type(body, source)
     options = _option_arguments(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
@@ -120,7 +120,7 @@ def get_command(
     """
     bucket, key = _bucket_and_key(bucket, key)
     with cluster.link(patience_ms=timeout_ms) as link:
-        context, rows = _get(link, _name(bucket, key), r, timeout_ms)
+        context, rows = _get_siblings(link, _canonical_key_name(bucket, key), r, timeout_ms)
     if len(rows) > 1:
         siblings = [sibling_fields(row) for row in rows]
         _print_json({"bucket": bucket, "key": key, "context": context, "siblings": siblings})
@@ -164,10 +164,10 @@ def delete_command(
     A value that another client writes at the same time stays.
     """
     bucket, key = _bucket_and_key(bucket, key)
-    name = _name(bucket, key)
+    name = _canonical_key_name(bucket, key)
     with cluster.link(patience_ms=timeout_ms) as link:
         if context is None and if_context is None:
-            context, rows = _get(link, name, None, timeout_ms)
+            context, rows = _get_siblings(link, name, None, timeout_ms)
             if not rows:
                 raise NotFound(f"{bucket}/{key} holds no value")
         reply = link.command(
@@ -225,7 +225,7 @@ def _listing(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -
     ]
 
 
-def _get(link: Link, name: bytes, r: int | None, timeout_ms: int | None) -> tuple[str, list[list[Any]]]:
+def _get_siblings(link: Link, name: bytes, r: int | None, timeout_ms: int | None) -> tuple[str, list[list[Any]]]:
     """Read a key, and return its context and one row for each sibling, as `sibling_fields` takes them."""
     # With LIFETIMES, every node returns rows of the same shape, whatever its `kv_get_elements` setting.
     context, rows, *_ = link.command("KV.GET", name, "LIFETIMES", *_option_arguments(R=r, TIMEOUT=timeout_ms))
@@ -246,11 +246,11 @@ def _bucket_and_key(bucket: str, key: str | None) -> tuple[str, str]:
     return bucket, key
 
 
-def _name(bucket: str, key: str) -> bytes:
+def _canonical_key_name(bucket: str, key: str) -> bytes:
     return canonical_name(bucket_bytes(bucket), key_bytes(key))
 
 
-def _read(source: IO[bytes]) -> bytes:
+def _read_value(source: IO[bytes]) -> bytes:
     """Read a value from `source`, but not much more than the largest value that a node accepts."""
     body = source.read(COMMAND_BYTES_MAX + 1)
     if len(body) > COMMAND_BYTES_MAX:

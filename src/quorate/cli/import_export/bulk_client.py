@@ -76,7 +76,7 @@ class ClusterAccess:
         return list(dict.fromkeys([*[one.strip() for one in self._node.split(",")], *members]))
 
 
-def _command(verb: bytes, bucket: bytes, key: bytes, expects: type, *arguments: bytes) -> Command:
+def _key_command(verb: bytes, bucket: bytes, key: bytes, expects: type, *arguments: bytes) -> Command:
     """Build a command on one key that is safe to retry."""
     name = canonical_name(bucket, key)
     return Command(verb.decode(), encode(verb, name, *arguments), expects, Safety.READ, slot_of_name(name))
@@ -124,7 +124,7 @@ class BucketSource:
 
     async def part(self, key: bytes, cursor: bytes) -> list[Any]:
         """Read the part of a large collection that begins at `cursor`."""
-        command = _command(b"KV.GETPART", self.bucket, key, list, cursor, b"LIFETIMES")
+        command = _key_command(b"KV.GETPART", self.bucket, key, list, cursor, b"LIFETIMES")
         with old_nodes_refused():
             return list(await self.access.calls.execute(command, self.bucket, None) or ())
 
@@ -168,7 +168,7 @@ class BucketSink:
             words.append(b"RETRY")
         if context:
             words += [b"CTX", context.encode()]
-        command = _command(b"KV.PUTPART", self._bucket, key, bytes, *words)
+        command = _key_command(b"KV.PUTPART", self._bucket, key, bytes, *words)
         command.safety = Safety.ONCE  # The importer retries this write itself, with the checks that a retry needs.
         reply = await self._calls.execute(self._with_staged_epoch(command), self._bucket, None)
         if not (context and reply == b"OK") and not self._staged:
@@ -184,7 +184,7 @@ class BucketSink:
         added = len(document.get("entries", ()) if kind == "stream" else document)
         wanted = added + part.members_before // (2 if kind == "stream" else 1)
         try:
-            size = await self._calls.execute(_command(_COUNTS[kind], self._bucket, key, int), self._bucket, None)
+            size = await self._calls.execute(_key_command(_COUNTS[kind], self._bucket, key, int), self._bucket, None)
         except Unavailable as error:
             raise OutcomeUnknown(
                 f"this part of the collection is stored, but the key cannot be read back: {error}"
@@ -198,7 +198,7 @@ class BucketSink:
     async def exists(self, key: bytes) -> bool:
         if self._staged:
             return bool(await self.values(key))
-        return bool(await self._calls.execute(_command(b"EXISTS", self._bucket, key, int), self._bucket, None))
+        return bool(await self._calls.execute(_key_command(b"EXISTS", self._bucket, key, int), self._bucket, None))
 
     async def values(self, key: bytes) -> list[bytes]:
         """Return the values of `key`. A very large collection is returned as empty bytes. Raises `QuorateError`."""

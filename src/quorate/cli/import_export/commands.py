@@ -227,13 +227,13 @@ def _report_progress_on_error(journal: Journal) -> Iterator[None]:
     except (Unavailable, CallerError) as error:
         if journal.is_discarded:
             raise
-        raise type(error)(f"{error}\n{_position(journal.progress)}") from None
+        raise type(error)(f"{error}\n{_resume_advice(journal.progress)}") from None
     except asyncio.CancelledError:
-        click.echo(_position(journal.progress), err=True)
+        click.echo(_resume_advice(journal.progress), err=True)
         raise
 
 
-def _position(progress: Progress) -> str:
+def _resume_advice(progress: Progress) -> str:
     return f"{progress.imported} rows are stored, up to line {progress.line}. Run the same command again to resume"
 
 

@@ -50,7 +50,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     delimiters = layout.delimiter or (declared[1].decode() if declared else DELIMITERS)
     skipped = layout.header_line - 1 if layout.header_line else int(declared is not None)
     count = 1 if layout.header_line else TITLE_ROWS_MAX
-    readings = [list(islice(_rows(lines, skipped, delimiter), count)) for delimiter in delimiters]
+    readings = [list(islice(_header_candidates(lines, skipped, delimiter), count)) for delimiter in delimiters]
     if not readings[0]:
         raise CallerError("the file has no header line with column names. Add one, or choose it with --header-line")
     first = readings[0][0]
@@ -70,7 +70,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     return _finished(found[0], key_field, layout)
 
 
-def _rows(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
+def _header_candidates(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
     """Yield each non-empty row of `lines` as a candidate for the header."""
     texts = (line.decode("utf-8", "replace") for line in lines[skipped:])
     reader = csv.reader(texts, delimiter=delimiter)

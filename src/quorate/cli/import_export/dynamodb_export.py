@@ -62,7 +62,7 @@ def write_items(path: Path, out: BinaryIO) -> None:
     """Write all items of the export at `path`, one to a line. Raises `CallerError`, `OSError`."""
     folder = _folder_of(path)
     summary, files = _manifests(folder)
-    count = sum(_copy(_path_of(folder, one), one, out) for one in files)
+    count = sum(_copy_data_file(_path_of(folder, one), one, out) for one in files)
     if summary.item_count not in (None, count):
         raise CallerError(f"its files have {count} items, but {SUMMARY} lists {summary.item_count}. {_DOWNLOAD_ADVICE}")
 
@@ -107,7 +107,7 @@ def _require_file(path: Path) -> Path:
     return path
 
 
-def _copy(path: Path, listed: _DataFile, out: BinaryIO) -> int:
+def _copy_data_file(path: Path, listed: _DataFile, out: BinaryIO) -> int:
     """Check one data file against the manifest, append its items to `out`, and return their number."""
     count, last = 0, b"\n"
     with _require_file(path).open("rb") as file:

@@ -153,7 +153,7 @@ class SnapshotExport:
         """Run the export, and return the number of keys. Raises `Unavailable` if no snapshot lasts long enough."""
         try:
             for left in reversed(range(_SNAPSHOTS_MAX)):
-                number = await self.patience.call(partial(self._ask, "OPEN"))
+                number = await self.patience.call(partial(self._send_snapshot_command, "OPEN"))
                 if not number:
                     break
                 try:
@@ -163,7 +163,7 @@ class SnapshotExport:
                         raise
                 finally:
                     with suppress(QuorateError):  # If this request fails, the snapshot ends when its lease expires.
-                        await self._ask("CLOSE", number)
+                        await self._send_snapshot_command("CLOSE", number)
         except Unavailable as error:
             raise Unavailable(f"no snapshot could be read: {error}. To export without one, {ACCEPT}") from None
         finally:
@@ -175,26 +175,28 @@ class SnapshotExport:
         self.out.truncate()
         cursor, keys = b"", 0
         while True:
-            cursor, rows, *_ = await self._read("READ", number, cursor)
+            cursor, rows, *_ = await self._read_with_retries("READ", number, cursor)
             for key, values, *_ in rows:
                 if values:
                     self._write_line(write_line(key, [read_value(*value) for value in values]))
                 else:
-                    async for line in lines_in_parts(key, partial(self._read, "PART", number, key)):
+                    async for line in lines_in_parts(key, partial(self._read_with_retries, "PART", number, key)):
                         self._write_line(line)
             keys += len(rows)
             self.on_keys(keys)
             if not cursor:
                 return keys
 
-    async def _read(self, *arguments: bytes | str | int) -> Any:
+    async def _read_with_retries(self, *arguments: bytes | str | int) -> Any:
         """Read from the snapshot. Retry only after an overload, since after other errors the snapshot may be gone."""
-        return await self.patience.call(partial(self._ask, *arguments, "LIFETIMES"), only_overloaded=True)
+        return await self.patience.call(
+            partial(self._send_snapshot_command, *arguments, "LIFETIMES"), only_overloaded=True
+        )
 
     def _write_line(self, line: bytes) -> None:
         self.out.write(with_format_marker(line, self.has_ttl and not self.out.tell()))
 
-    async def _ask(self, *arguments: bytes | str | int) -> Any:
+    async def _send_snapshot_command(self, *arguments: bytes | str | int) -> Any:
         await asyncio.sleep(0)  # The link blocks, so yield to the event loop here to let Ctrl-C take effect.
         with old_nodes_refused():
             return self._command("KV.SNAPSHOT", self.bucket, *arguments)

@@ -97,7 +97,7 @@ class Importer:
                 progress.sent_line = max(progress.sent_line, self.rows.line)
                 self.journal.save()
                 timed = await self._with_bucket_ttl(batch)
-                rejected = await self._store(timed if self.in_bulk is None else await self.in_bulk(timed))
+                rejected = await self._store_batch(timed if self.in_bulk is None else await self.in_bulk(timed))
                 if rejected:
                     self.journal.reject(rejected)
                 progress.imported += len(batch) - len(rejected)
@@ -141,7 +141,7 @@ class Importer:
             for row in batch
         ]
 
-    async def _store(self, batch: list[Row | Rejected]) -> list[Rejected]:
+    async def _store_batch(self, batch: list[Row | Rejected]) -> list[Rejected]:
         """Store the rows of `batch`, and return the rejected ones in file order."""
         rejected: list[Rejected] = []
         by_key: dict[bytes, list[Row]] = {}
@@ -325,11 +325,16 @@ def with_new_bucket_ttl(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: 
     """
     # Decide what has expired as of `sent_ms`, or as of now if the interrupted run's own writes have expired since.
     judged_ms = sent_ms if now_ms < sent_ms + ttl_ms else now_ms
-    expiries = [None if one.by_bucket and _end(one.expires_ms) > judged_ms else one.expires_ms for one in values]
-    ends = [now_ms + ttl_ms if expiry is None else _end(expiry) for expiry in expiries]
+    expiries = [
+        None if one.by_bucket and _expiry_or_infinity(one.expires_ms) > judged_ms else one.expires_ms for one in values
+    ]
+    ends = [now_ms + ttl_ms if expiry is None else _expiry_or_infinity(expiry) for expiry in expiries]
     for older in reversed(range(len(values) - 1)):
         for newer in range(older + 1, len(values)):
-            was, newer_was = _end(values[older].expires_ms), _end(values[newer].expires_ms)
+            was, newer_was = (
+                _expiry_or_infinity(values[older].expires_ms),
+                _expiry_or_infinity(values[newer].expires_ms),
+            )
             if was > newer_was or ends[newer] == inf or expiries[older] is expiries[newer] is None:
                 continue
             # If the newer sibling hid the older one for its whole life, the older one must not outlive it now.
@@ -338,5 +343,5 @@ def with_new_bucket_ttl(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: 
     return [replace(one, expires_ms=expiry) for one, expiry in zip(values, expiries, strict=True)]
 
 
-def _end(expires_ms: int | None) -> float:
+def _expiry_or_infinity(expires_ms: int | None) -> float:
     return expires_ms or inf

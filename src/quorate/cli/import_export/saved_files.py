@@ -270,7 +270,7 @@ class _Text:
         while True:
             space = _SPACE.match(self._text, self._position)
             self.skip(len(space[0]) if space else 0)
-            if self._position < len(self._text) or not self._read():
+            if self._position < len(self._text) or not self._read_more():
                 return self._text[self._position : self._position + 1]
 
     def take_value(self) -> bytes:
@@ -278,10 +278,10 @@ class _Text:
             try:
                 size = _decode(self._text, self._position)[1] - self._position
                 # A value that ends exactly at the buffer's end may be a number with more digits, so read on.
-                if self._position + size < len(self._text) or not self._read():
+                if self._position + size < len(self._text) or not self._read_more():
                     break
             except (json.JSONDecodeError, RecursionError) as error:
-                if len(self._text) - self._position > ROW_BYTES_MAX or not self._read():
+                if len(self._text) - self._position > ROW_BYTES_MAX or not self._read_more():
                     cause = getattr(error, "msg", "it is nested too deeply")
                     raise CallerError(f"line {self.line}: the row of the JSON array is not valid: {cause}") from None
         value = self._text[self._position : self._position + size].encode("utf-8", "surrogateescape")
@@ -294,7 +294,7 @@ class _Text:
         except msgspec.DecodeError:
             return b" ".join(value.splitlines())
 
-    def _read(self) -> bool:
+    def _read_more(self) -> bool:
         data = self._source.read(max(_READ_BYTES, len(self._text) - self._position))
         self._text, self._position = self._text[self._position :] + self._decoder.decode(data, not data), 0
         return bool(data)

@@ -46,14 +46,14 @@ def _print(document: dict[str, Any]) -> None:
     for line in state_lines(reasons):
         show_line(line)
     rows = [
-        (one["name"], coloured_state(one["state"]), *regions.cell(one, region), *_cells(one, _MEMBER_COLUMNS))
+        (one["name"], coloured_state(one["state"]), *regions.region_cell(one, region), *_cells(one, _MEMBER_COLUMNS))
         for one in members
     ]
     show_table(("node", "state", *region, *_MEMBER_COLUMNS), rows, by_importance=True)
     if document["candidates"]:
         click.echo("waiting for `quorate join NODE`:")
         rows = [
-            (one["name"], *regions.cell(one, region), *_cells(one, _CANDIDATE_COLUMNS), _ago(one["heard_s_ago"]))
+            (one["name"], *regions.region_cell(one, region), *_cells(one, _CANDIDATE_COLUMNS), _ago(one["heard_s_ago"]))
             for one in document["candidates"]
         ]
         show_table(("node", *region, *_CANDIDATE_COLUMNS, "heard of"), rows, by_importance=True)
@@ -110,7 +110,9 @@ def print_ring(ring: dict[str, Any]) -> None:
         of_fair = f"{tokens / fair:.1%}" if fair else None
         shares = _before_and_after(owned[0][number], tokens), f"{tokens / partitions:.1%}", of_fair
         weight = _before_and_after(weights[0].get(number), weights[1].get(number))
-        rows.append((member["name"], *regions.cell(member, region), *shares, weight, *_cells(member, _RING_COLUMNS)))
+        rows.append(
+            (member["name"], *regions.region_cell(member, region), *shares, weight, *_cells(member, _RING_COLUMNS))
+        )
     titles = ("node", *region, "partitions", "share", "of its fair share", "weight", *_RING_COLUMNS)
     show_table(titles, rows, by_importance=True)
 

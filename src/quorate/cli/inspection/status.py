@@ -18,7 +18,7 @@ from quorate.cli.inspection.staleness import staleness_text
 from quorate.cli.membership.transfers import plan_text
 from quorate.cli.output.hosts import addresses_text
 from quorate.cli.output.json_values import iso_time
-from quorate.cli.output.regions import cell, column, print_regions
+from quorate.cli.output.regions import column, print_regions, region_cell
 from quorate.cli.output.tables import (
     coloured_state,
     duration_text,
@@ -151,7 +151,7 @@ def _versions_in_use(document: dict[str, Any]) -> str:
 
 def _replica_rows(replica: dict[str, Any], region: tuple[str, ...]) -> list[tuple[object, ...]]:
     clock = ", ".join(f"{actor}:{counter}" for actor, counter in replica.get("clock", {}).items())
-    first = (replica["node"], *cell(replica, region), replica["state"], replica.get("digest", "–"))
+    first = (replica["node"], *region_cell(replica, region), replica["state"], replica.get("digest", "–"))
     held = [*map(_sibling_cells, replica.get("siblings", [])), *map(_typed_cells, replica.get("cells", []))]
     one, *others = held or [("–",) * 4]
     return [(*first, *one, clock or "–"), *((*[""] * len(first), *other, "") for other in others)]

@@ -9,7 +9,7 @@ import click
 
 from quorate.base.plain_text import printable_line
 from quorate.cli.common.options import Duration
-from quorate.cli.connections.cluster_link import pause
+from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text
 from quorate.interface.reports.activity import TOP_MAX
@@ -40,7 +40,7 @@ def top_command(limit: int, wait: int, cluster: Cluster, as_json: bool) -> None:
     with cluster.link() as link:
         document = link.document("KV.TOP")
         while document["searched"] < 1 and time.monotonic() < ends_s:
-            pause()
+            sleep_poll_interval()
             document = link.document("KV.TOP")
     show_document(document | {name: document[name][:limit] for name in _LISTS}, as_json, _print)
 
@@ -52,7 +52,13 @@ def _print(document: dict[str, Any]) -> None:
     ]
     large = [(one["bucket"], one["key"], one["type"], size_text(one["size_bytes"])) for one in document["large_keys"]]
     slow = [
-        (f"{one['duration_ms']:,.1f} ms", _clock(one["unix_ms"]), one["node"], one["client"], _command(one["command"]))
+        (
+            f"{one['duration_ms']:,.1f} ms",
+            _format_time_of_day(one["unix_ms"]),
+            one["node"],
+            one["client"],
+            _shorten_command(one["command"]),
+        )
         for one in document["slow_commands"]
     ]
     _list("Hot keys in the last minute", ("bucket", "key", "reads/s", "writes/s"), hot)
@@ -70,10 +76,10 @@ def _list(title: str, columns: tuple[str, ...], rows: list[Any]) -> None:
         show_table(columns, [list(map(printable_line, row)) for row in rows])
 
 
-def _command(arguments: list[str]) -> str:
+def _shorten_command(arguments: list[str]) -> str:
     text = " ".join(arguments)
     return text if len(text) <= COMMAND_CHARACTERS_MAX else text[: COMMAND_CHARACTERS_MAX - 1] + "…"
 
 
-def _clock(unix_ms: int) -> str:
+def _format_time_of_day(unix_ms: int) -> str:
     return time.strftime("%H:%M:%S", time.gmtime(unix_ms / 1000))

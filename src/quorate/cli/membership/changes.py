@@ -268,7 +268,7 @@ def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | N
             return now
         if time.monotonic() >= give_up_at:
             return None
-        cluster_link.pause()
+        cluster_link.sleep_poll_interval()
 
 
 def _wait_for_plan(

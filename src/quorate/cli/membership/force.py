@@ -107,6 +107,7 @@ def _preview(link: ClusterLink, lost: tuple[str, ...], remedy: tuple[str, ...]) 
 
 
 def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str], warnings: list[str]) -> None:
+    """Warn of data loss, and exit unless the operator types the confirmation."""
     click.secho("THIS CAN LOSE ACKNOWLEDGED WRITES.", fg="red", bold=True, err=True)
     click.echo(
         f"The cluster continues without {', '.join(lost)}, on {', '.join(staying)}.\n"

@@ -23,7 +23,7 @@ def level_command() -> None:
 @node_options
 def show_command(cluster: Cluster, as_json: bool) -> None:
     """Show the feature level, and the highest level that each member supports."""
-    show_document(_ask(cluster, "SHOW"), as_json, _print)
+    show_document(_send_level_command(cluster, "SHOW"), as_json, _print)
 
 
 @level_command.command("raise")
@@ -38,10 +38,10 @@ def raise_command(yes: bool, cluster: Cluster, as_json: bool) -> None:
     check_can_confirm(yes, as_json)
     if not yes:
         confirm("Nodes cannot go back to an older version afterwards. Continue?")
-    show_document(_ask(cluster, "RAISE"), as_json, _print)
+    show_document(_send_level_command(cluster, "RAISE"), as_json, _print)
 
 
-def _ask(cluster: Cluster, action: str) -> Any:
+def _send_level_command(cluster: Cluster, action: str) -> Any:
     try:
         return cluster.document("KV.LEVEL", action, write=action == "RAISE")
     except CallerError as error:

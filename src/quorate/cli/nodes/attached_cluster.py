@@ -75,21 +75,21 @@ class AttachedCluster(Supervisor):
         reader, writer = await asyncio.open_connection(sock=channel)
         with closing(writer), suppress(ConnectionError):
             while True:
-                writer.write(msgspec.json.encode(await self._answer(order)) + b"\n")
+                writer.write(msgspec.json.encode(await self._answer_order(order)) + b"\n")
                 if not (line := await reader.readline()):
                     return
                 order = msgspec.json.decode(line, type=Order)
 
-    async def _answer(self, order: Order) -> Reply:
+    async def _answer_order(self, order: Order) -> Reply:
         try:
             async with asyncio.timeout(ORDER_TIMEOUT_S):
                 await self._run_order(order)
                 await self._settle()
         except TimeoutError:
             states = ", ".join(f"{name} is {state_of(child)}" for name, child in self._children.items())
-            return _refusal(order, Unavailable(f"{order.do} did not finish within {ORDER_TIMEOUT_S} s: {states}"))
+            return _error_reply(order, Unavailable(f"{order.do} did not finish within {ORDER_TIMEOUT_S} s: {states}"))
         except QuorateError as error:
-            return _refusal(order, error)
+            return _error_reply(order, error)
         nodes = {name: LocalAddresses(one.client_address, one.http_address) for name, one in self._members.items()}
         return Reply(order.id, nodes, self._plan.cluster.password)
 
@@ -237,7 +237,7 @@ def erase_nodes(plan: LocalCluster) -> None:
         erase_node(plan.data_path(member))
 
 
-def _refusal(order: Order, error: QuorateError) -> Reply:
+def _error_reply(order: Order, error: QuorateError) -> Reply:
     return Reply(order.id, error=str(error), error_type=type(error).__name__)
 
 
@@ -268,7 +268,7 @@ def _create(path: Path, nodes: int, as_redis: bool, held: ExitStack) -> LocalClu
     raise StartupError(f"no ports near {BASE_PORTS.start} are free on {LOOPBACK}. Close other local clusters")
 
 
-def _open(order: Order, held: ExitStack) -> LocalCluster:
+def _open_cluster(order: Order, held: ExitStack) -> LocalCluster:
     """Create the cluster that `order` describes, or resume the one in its folder. Closing `held` releases it."""
     path = Path(order.data or tempfile.mkdtemp(prefix="quorate-local-"))
     if not order.data:
@@ -296,10 +296,10 @@ def main(first: Order) -> None:
     set_private_umask()
     with socket.socket(fileno=os.dup(0)) as channel, ExitStack() as held:
         try:
-            plan = _open(first, held)
+            plan = _open_cluster(first, held)
             restrict_to_owner(plan.path)
         except QuorateError as error:
-            channel.sendall(msgspec.json.encode(_refusal(first, error)) + b"\n")
+            channel.sendall(msgspec.json.encode(_error_reply(first, error)) + b"\n")
             return
         if not first.data:
             held.callback(erase_nodes, plan)

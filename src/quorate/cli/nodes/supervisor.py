@@ -291,17 +291,17 @@ class Supervisor:
             text = json.dumps({"time": moment, "level": level, "logger": "quorate.cli.supervisor", "message": text})
         elif _uses_colour():
             text = click.style(text, fg=colour)
-        _write(STDERR, text)
+        _write_without_blocking(STDERR, text)
 
     def _event(self, event: str, **fields: Any) -> None:
         if self.as_events:
-            _write(STDOUT, json.dumps({"event": event, **fields}))
+            _write_without_blocking(STDOUT, json.dumps({"event": event, **fields}))
 
 
 _writer = cache(LineWriter)
 
 
-def _write(descriptor: int, text: str) -> None:
+def _write_without_blocking(descriptor: int, text: str) -> None:
     """Write `text` without blocking, so that a paused terminal or a full pipe cannot stall the supervisor."""
     _writer(descriptor).write(text.encode(errors="backslashreplace"))
 
@@ -318,7 +318,7 @@ def describe_exit(code: int) -> str:
 
 async def _copy_log(child: Child, stream: asyncio.StreamReader) -> None:
     async for line in _lines(stream):
-        _write(STDERR, child.prefix + line.decode(errors="replace").rstrip())
+        _write_without_blocking(STDERR, child.prefix + line.decode(errors="replace").rstrip())
 
 
 async def _lines(stream: asyncio.StreamReader) -> Any:

@@ -18,7 +18,7 @@ def column(members: Iterable[Document]) -> tuple[str, ...]:
     return ("region",) if len({member.get("region", "") for member in members}) > 1 else ()
 
 
-def cell(member: Document, title: tuple[str, ...]) -> tuple[str | None, ...]:
+def region_cell(member: Document, title: tuple[str, ...]) -> tuple[str | None, ...]:
     """Return the region of `member` for its table row, or an empty tuple if the table has no region column."""
     return (member.get("region") or None,) if title else ()
 

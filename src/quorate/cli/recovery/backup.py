@@ -25,7 +25,7 @@ from quorate.base.errors import CallerError, Forbidden, NewerFormat, QuorateErro
 from quorate.base.plain_text import printable
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.options import json_option
-from quorate.cli.connections.cluster_link import pause
+from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
@@ -141,7 +141,7 @@ def create_command(
     options = [*(["FULL"] if full else []), *(["REGION"] if region is not None else [])]
     copied = threading.Event()
     with transactions_paused(everyone, cluster, copied) as silent:
-        parts = _parts(members, cluster, ["START", path, backup_id, *options], silent, copied)
+        parts = _write_parts(members, cluster, ["START", path, backup_id, *options], silent, copied)
     document = {
         "id": backup_id,
         "folder": path,
@@ -157,11 +157,11 @@ def create_command(
     show_document(document, as_json, _print)
     # Take at least a second: backup ids are times in whole seconds, and the next backup needs a different id.
     while time.monotonic() - began < 1:
-        pause()
+        sleep_poll_interval()
     return NOT_PRUNED if document.get("keep_errors") else _exit_code(document["complete"], document["covered"])
 
 
-def _parts(
+def _write_parts(
     members: list[dict[str, Any]], cluster: Cluster, start: list[str], silent: set[str], copied: threading.Event
 ) -> dict[str, dict[str, Any]]:
     """Have all members except the `silent` ones write their parts of the backup, and return each member's result. Set

@@ -167,7 +167,7 @@ class _Restore:
                 adds_users = empty and not source if self.users is None else self.users
                 added = restore_users(backup.users, link) if adds_users else []
                 present_users = link.document("KV.USERS")
-            loader = self._replace() if self.replace else self._load()
+            loader = self._load_and_swap() if self.replace else self._load()
         self.whole.check_result(loader.displaced)
         set_after_swap(later, cluster)
         if not self.replace:
@@ -276,7 +276,7 @@ class _Restore:
             conflicts = present_conflicts(self.backup, self.target, link)
         return buckets_to_hold(conflicts, lambda name: self.sources.had_registers(self.source or name))
 
-    def _replace(self) -> _Loader:
+    def _load_and_swap(self) -> _Loader:
         """Load the backup into a staged epoch, and make that epoch live if the load is complete."""
         with staged_replacement(self.target, self.cluster) as staged:
             loader = self._load(staged)

@@ -166,12 +166,12 @@ class PartialTransactionChecks:
     def check_backup(self) -> None:
         backup, loaded = self._backup, self._loaded
         if loaded and backup.uncovered()[0]:
-            raise _refusal(loaded, "The backup may lack some of their writes", "choose a complete backup")
+            raise _half_applied_error(loaded, "The backup may lack some of their writes", "choose a complete backup")
         sharing = [one for one, trace in sorted(backup.traces.items()) if trace & ACROSS_BUCKETS]
         others = sorted(set(sharing) - set(loaded))
         if others and (torn := sorted(set(sharing) & set(loaded))):
             reason = f"They may also have written {bucket_list(others)}, which this command does not load"
-            raise _refusal(torn, reason, "restore all buckets, without --bucket and --merge")
+            raise _half_applied_error(torn, reason, "restore all buckets, without --bucket and --merge")
 
     def must_be_whole(self, bucket: bytes) -> bool:
         """True if `bucket` has had transactions, so that each of its keys must get the backup's value."""
@@ -192,9 +192,13 @@ class PartialTransactionChecks:
         """Check that a merge cannot restore some keys of a transaction while others keep the cluster's values."""
         targets = [self._target or one for one in self._loaded]
         if targets and not holds_writes:
-            raise _refusal(targets, "Keys that clients write keep their values", "leave out --no-hold-writes")
+            raise _half_applied_error(
+                targets, "Keys that clients write keep their values", "leave out --no-hold-writes"
+            )
         if used := [one for one in targets if not is_empty(one)]:
-            raise _refusal(used, "The keys that are there keep their values", "use --replace instead of --merge")
+            raise _half_applied_error(
+                used, "The keys that are there keep their values", "use --replace instead of --merge"
+            )
 
 
 def with_trace(body: bytes) -> bytes:
@@ -202,7 +206,7 @@ def with_trace(body: bytes) -> bytes:
     return body if trace_in(body) == ANY else encode_register(decode_record(body), NO_BALLOT, trace=ANY)
 
 
-def _refusal(buckets: Sequence[bytes], reason: str, way_out: str) -> CallerError:
+def _half_applied_error(buckets: Sequence[bytes], reason: str, way_out: str) -> CallerError:
     return CallerError(
         f"nothing was restored: transactions could be half-applied in {bucket_list(buckets)}. {reason}."
         f" Either {way_out}, or add --accept-partial-transactions"

@@ -22,7 +22,7 @@ from quorate.base.plain_text import operands, printable
 from quorate.cli.access.user import set_user
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link
-from quorate.cli.data.bucket import changed, property_texts
+from quorate.cli.data.bucket import property_texts, send_bucket_change
 from quorate.cli.membership.transfers import watch_plan
 from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
 from quorate.metadata.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
@@ -112,7 +112,7 @@ def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster:
         if settings.read_only and source in (b"", bucket):
             with ClusterLink(*cluster) as link:
                 if applies:
-                    changed(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
+                    send_bucket_change(link, ["KV.BUCKET", target or bucket, "read_only=true"], patient=True)
                 elif not link.ask_any_member("KV.BUCKET", target or bucket).get("read_only"):
                     click.echo(f"bucket {printable(target or bucket)}: read_only=true was not set", err=True)
 
@@ -157,7 +157,7 @@ def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLin
         if not texts:
             continue
         try:
-            document = changed(link, [*command, *texts], patient=True)
+            document = send_bucket_change(link, [*command, *texts], patient=True)
             if "becomes" in document:
                 watch_plan(link, link.ask_any_member("KV.TRANSFERS"))
             if report:

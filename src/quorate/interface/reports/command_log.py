@@ -18,7 +18,7 @@ DIRECT_INTERVAL_MS: Final = 250
 otherwise flood the log. A slow-log threshold of 0 lifts the limit."""
 SLOWEST_KEPT_MS: Final = 3_600_000
 DIRECT: Final = ("get", "set", "kv.get", "kv.put", "kv.del")
-SECRET: Final = ("auth", "hello", "acl", "config", "kv.user", "kv.secret", "kv.restore")
+REDACTED_COMMANDS: Final = ("auth", "hello", "acl", "config", "kv.user", "kv.secret", "kv.restore")
 """Commands whose arguments may contain passwords. The slow log shows them with the arguments redacted."""
 
 
@@ -101,7 +101,7 @@ class CommandLog:
         if usage.direct and self.slow_ms > 0.0 and 0 <= unix_ms - usage.logged_ms < DIRECT_INTERVAL_MS:
             return
         usage.logged_ms = unix_ms
-        shown = [arguments[0], b"(redacted)"] if usage.name in SECRET else truncate_arguments(arguments)
+        shown = [arguments[0], b"(redacted)"] if usage.name in REDACTED_COMMANDS else truncate_arguments(arguments)
         entry = SlowCommand(self._next_number, unix_ms, int(duration_ms * 1000), shown, address, client)
         self._next_number += 1
         self.entries.appendleft(entry)

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, answer_of, ask, json_answer
+from quorate.api.http.call import Call, answer_of, await_or_raise, json_answer
 from quorate.api.http.documents import Name, RangeEntry, Seconds, name_of
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem, problem_of_failure
@@ -133,7 +133,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
 async def delete_bucket(call: Call) -> web.StreamResponse:
     await call.perform(lambda session: protection.check_deletion(session, [call.path["bucket"]]))
     delete = partial(call.store.delete_buckets, force=call.options.get("force", False))
-    await ask(delete, [call.path["bucket"]], refused="refused")
+    await await_or_raise(delete, [call.path["bucket"]], refused="refused")
     return await get_bucket(call)
 
 
@@ -161,12 +161,14 @@ async def put_defaults(call: Call) -> web.StreamResponse:
 async def _change(call: Call, bucket: bytes) -> None:
     changes = await read_document(call, BucketChanges)
     texts = {
-        name: _text(value) for name, value in msgspec.structs.asdict(changes).items() if value is not msgspec.UNSET
+        name: _format_property(value)
+        for name, value in msgspec.structs.asdict(changes).items()
+        if value is not msgspec.UNSET
     }
     if not texts:
         raise Problem("bad-request", 'name a property to change, such as {"n": 3}')
     await call.perform(lambda session: protection.check_properties(session, bucket, texts))
-    await ask(call.store.set_bucket, bucket, texts)
+    await await_or_raise(call.store.set_bucket, bucket, texts)
 
 
 def _page_request(call: Call) -> KeysRequest:
@@ -220,7 +222,7 @@ def _current_and_pending_properties(
     return now, msgspec.convert(now.with_pending_change(after)["becomes"], QuorumDocument)
 
 
-def _text(value: object) -> str:
+def _format_property(value: object) -> str:
     """Format a property's value as on the command line, which is the form that the store parses."""
     if value is None:
         return USE_DEFAULT

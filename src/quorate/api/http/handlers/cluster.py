@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, answer_of, ask, json_answer
+from quorate.api.http.call import Call, answer_of, await_or_raise, json_answer
 from quorate.api.http.problems import Problem
 from quorate.interface.local_control import LocalAction, LocalNodes, LocalRefusal
 from quorate.interface.reports.activity import Activity
@@ -19,7 +19,7 @@ _LOCAL_PROBLEMS = {"unknown": "not-found", "refused": "refused", "unavailable": 
 
 
 async def get_cluster(call: Call) -> web.StreamResponse:
-    return json_answer((await ask(call.store.status)).document)
+    return json_answer((await await_or_raise(call.store.status)).document)
 
 
 async def get_ring(call: Call) -> web.StreamResponse:
@@ -30,31 +30,31 @@ async def get_ring(call: Call) -> web.StreamResponse:
 
 
 async def get_staleness(call: Call) -> web.StreamResponse:
-    return json_answer((await ask(call.store.staleness, call.options.get("bucket", b""))).document)
+    return json_answer((await await_or_raise(call.store.staleness, call.options.get("bucket", b""))).document)
 
 
 async def get_members(call: Call) -> web.StreamResponse:
-    return json_answer((await ask(call.store.members)).document)
+    return json_answer((await await_or_raise(call.store.members)).document)
 
 
 async def get_transfers(call: Call) -> web.StreamResponse:
-    return json_answer((await ask(call.store.transfers)).document)
+    return json_answer((await await_or_raise(call.store.transfers)).document)
 
 
 async def get_repair(call: Call) -> web.StreamResponse:
-    return json_answer((await ask(call.store.repair_status)).document)
+    return json_answer((await await_or_raise(call.store.repair_status)).document)
 
 
 async def get_hints(call: Call) -> web.StreamResponse:
-    return json_answer(hints_document((await ask(call.store.status)).document))
+    return json_answer(hints_document((await await_or_raise(call.store.status)).document))
 
 
 async def get_tasks(call: Call) -> web.StreamResponse:
-    return json_answer(tasks_document((await ask(call.store.status)).document))
+    return json_answer(tasks_document((await await_or_raise(call.store.status)).document))
 
 
 async def get_where(call: Call) -> web.StreamResponse:
-    return json_answer((await ask(call.store.where, call.path["bucket"], call.path["key"])).document)
+    return json_answer((await await_or_raise(call.store.where, call.path["bucket"], call.path["key"])).document)
 
 
 async def get_top(call: Call) -> web.StreamResponse:
@@ -82,7 +82,7 @@ async def get_local(call: Call) -> web.StreamResponse:
     return json_answer(await _local_answer(control.nodes))
 
 
-async def act_locally(call: Call) -> web.StreamResponse:
+async def inject_local_fault(call: Call) -> web.StreamResponse:
     await read_document(call, EmptyRequest)
     control = call.server.local
     if control is None:

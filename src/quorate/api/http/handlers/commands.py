@@ -79,7 +79,7 @@ async def run_commands(call: Call) -> web.StreamResponse:
     if server is None:
         raise Problem("unavailable", "this server does not run Redis commands", {"Retry-After": "1"})
     for arguments in commands:
-        _check(server.commands, arguments)
+        _check_command_allowed(server.commands, arguments)
     connection, transport = server.connect(), _Collector(call.request.get_extra_info("peername"))
     try:
         connection.connection_made(transport)
@@ -99,7 +99,7 @@ async def run_commands(call: Call) -> web.StreamResponse:
     return json_answer(RepliesDocument(name_of(bytes(transport.data[: -len(replies.OK)])), not is_whole))
 
 
-def _check(table: CommandTable, arguments: list[bytes]) -> None:
+def _check_command_allowed(table: CommandTable, arguments: list[bytes]) -> None:
     """Raise `CallerError` for a command that needs a lasting connection."""
     words, command = [argument.upper() for argument in arguments], table.find(arguments[0])
     reason = _REFUSED.get(words[0]) or _REFUSED.get(b" ".join(words[:2]))

@@ -53,7 +53,7 @@ async def get_element(call: Call) -> web.StreamResponse:
         )
     if "If-None-Match" in call.options and call.options["If-None-Match"].wildcard:
         return web.Response(status=304, headers=SAFE_HEADERS)
-    return await _answer(call, value_of(found))
+    return await _send_element_value(call, value_of(found))
 
 
 async def put_element(call: Call) -> web.StreamResponse:
@@ -67,7 +67,7 @@ async def put_element(call: Call) -> web.StreamResponse:
     elif kind == SORTED_SET:
         value = score_of(float(_number(body)))
     member = (call.path["cell"], value)
-    await _write(
+    await _write_with_ttl(
         call, lambda session, expiry_ms: elements.assign(session, call.key, kind, [member], expiry_ms=expiry_ms)
     )
     return web.Response(status=204)
@@ -75,7 +75,9 @@ async def put_element(call: Call) -> web.StreamResponse:
 
 async def delete_element(call: Call) -> web.StreamResponse:
     kind, member = _kind(call), call.path["cell"]
-    await _write(call, lambda session, expiry_ms: elements.remove(session, call.key, kind, [member], expiry_ms))
+    await _write_with_ttl(
+        call, lambda session, expiry_ms: elements.remove(session, call.key, kind, [member], expiry_ms)
+    )
     return web.Response(status=204)
 
 
@@ -86,18 +88,20 @@ async def add_to_element(call: Call) -> web.StreamResponse:
     key, member, amount = call.key, call.path["cell"], await _amount(call)
     total: ElementValue
     if kind == HASH:
-        total = await _write(call, lambda session, expiry_ms: hashes.add(session, key, member, amount, expiry_ms))
+        total = await _write_with_ttl(
+            call, lambda session, expiry_ms: hashes.add(session, key, member, amount, expiry_ms)
+        )
     else:
-        total = await _write(
+        total = await _write_with_ttl(
             call, lambda session, expiry_ms: sorted_sets.add(session, key, member, amount, expiry_ms=expiry_ms)
         )
-    return await _answer(call, total)
+    return await _send_element_value(call, total)
 
 
 async def add_to_value(call: Call) -> web.StreamResponse:
     amount = await _amount(call)
-    total = await _write(call, lambda session, expiry_ms: counters.add(session, call.key, amount, expiry_ms))
-    return await _answer(call, total)
+    total = await _write_with_ttl(call, lambda session, expiry_ms: counters.add(session, call.key, amount, expiry_ms))
+    return await _send_element_value(call, total)
 
 
 async def _amount(call: Call) -> float:
@@ -105,7 +109,7 @@ async def _amount(call: Call) -> float:
     return number if isinstance(number, int) else float(number)
 
 
-async def _write(call: Call, operation: Callable[[Session, int], Operation[Result]]) -> Result:
+async def _write_with_ttl(call: Call, operation: Callable[[Session, int], Operation[Result]]) -> Result:
     """Run `operation(session, expiry_ms)`, with the expiry that `?ttl=` asks for."""
     ttl_ms = call.options.get("ttl", BUCKET)
     return await call.perform(lambda session: operation(session, expiry_after(ttl_ms, session.now_ms())))
@@ -122,7 +126,7 @@ def _number(body: bytes) -> Number:
     return number
 
 
-async def _answer(call: Call, value: ElementValue) -> web.StreamResponse:
+async def _send_element_value(call: Call, value: ElementValue) -> web.StreamResponse:
     """Respond with an element's value. A number is sent as text."""
     body = _text_of_number(value) if isinstance(value, int | float) else value or b""
     headers = CIMultiDict(SAFE_HEADERS)

@@ -42,13 +42,13 @@ from quorate.values.versions.context_tokens import decode_context, encode_contex
 
 PREVIEW_BYTES: Final = 200
 ROWS_DEFAULT: Final = 100
-KEY: Final = replace(p.KEY, place="query", description="The key; the empty key by default.")
-AFTER: Final = p.Parameter("after", "query", "The `after` of the previous page.")
-MATCH: Final = p.part_of_key("match", "Only keys that match this pattern, as in SCAN.")
-CONTAINS: Final = p.part_of_key(
+KEY_PARAMETER: Final = replace(p.KEY, place="query", description="The key; the empty key by default.")
+AFTER_PARAMETER: Final = p.Parameter("after", "query", "The `after` of the previous page.")
+MATCH_PARAMETER: Final = p.key_part_parameter("match", "Only keys that match this pattern, as in SCAN.")
+CONTAINS_PARAMETER: Final = p.key_part_parameter(
     "contains", "Only members whose name or value contains this text. A page may then be short or empty."
 )
-REVERSE: Final = replace(p.REVERSE, description="`true`: begin at the end of a sorted set, list or stream.")
+REVERSE_PARAMETER: Final = replace(p.REVERSE, description="`true`: begin at the end of a sorted set, list or stream.")
 
 
 class EntrySummary(msgspec.Struct, frozen=True):
@@ -204,7 +204,7 @@ def _ttl_ms(session: Session, expiry_ms: int) -> int | None:
 
 
 async def get_entry(call: Call) -> web.StreamResponse:
-    key, option = _key(call), call.options.get
+    key, option = _requested_key(call), call.options.get
     view = entries.View(
         option("after"), option("limit", ROWS_DEFAULT), option("contains", b""), option("reverse", False)
     )
@@ -245,7 +245,7 @@ def _row(row: entries.Row) -> MemberRow:
 
 async def edit_entry(call: Call) -> web.StreamResponse:
     request = await read_document(call, EditRequest, 2 * call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
-    if not await call.perform(lambda session: _apply(session, _key(call), request.edit)):
+    if not await call.perform(lambda session: _apply(session, _requested_key(call), request.edit)):
         detail = "the key already exists, or has changed or expired since it was read. Read it again"
         raise Problem("condition-not-met", detail, outcome="not done")
     return web.Response(status=204)
@@ -261,7 +261,7 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
             seen = None if edit.context is None else decode_context(edit.context)
             return await entries.save_string(session, key, bytes_of(edit.value), kind, seen)
         case ElementEdit():
-            value = None if edit.value is None else _value(session, edit.value)
+            value = None if edit.value is None else _validate_value(session, edit.value)
             return await entries.change_element(session, key, b"%d" % edit.index, bytes_of(edit.seen), value)
         case SetEdit():
             return await entries.run_if_existence_matches(session, key, edit.exists, partial(_set, key, edit))
@@ -285,12 +285,12 @@ async def _set(key: Key, edit: SetEdit, session: Session) -> bool:
         return await entries.add_element(session, key, name, edit.exists)
     kind = TYPES[edit.type]
     seen = None if edit.seen is None else bytes_of(edit.seen)
-    value = None if kind == SET else _value(session, edit.value)
+    value = None if kind == SET else _validate_value(session, edit.value)
     return await entries.set_member(session, key, kind, name, value, seen, edit.exists)
 
 
 async def _append(key: Key, edit: AppendEdit, session: Session) -> bool:
-    values = [_value(session, one) for one in edit.values]
+    values = [_validate_value(session, one) for one in edit.values]
     if edit.type == "list":
         await lists.push(session, key, values, left=False)
     elif len(values) % 2:
@@ -300,11 +300,11 @@ async def _append(key: Key, edit: AppendEdit, session: Session) -> bool:
     return True
 
 
-def _key(call: Call) -> Key:
+def _requested_key(call: Call) -> Key:
     return call.path["bucket"], call.options.get("key", b"")
 
 
-def _value(session: Session, name: Name) -> bytes:
+def _validate_value(session: Session, name: Name) -> bytes:
     value = bytes_of(name)
     session.database.check_value(value)
     return value

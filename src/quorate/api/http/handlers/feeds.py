@@ -12,7 +12,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http import parameters as p
-from quorate.api.http.call import Call, answer_of, ask, json_answer
+from quorate.api.http.call import Call, answer_of, await_or_raise, json_answer
 from quorate.api.http.documents import Name, SiblingDocument, name_of
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem
@@ -29,8 +29,10 @@ CLOSING_CHECK_MS: Final = 1_000
 FAILING_MS_MAX: Final = 30_000
 """A stream ends if its polls have failed for this long. The client may then reach a healthier node."""
 
-CURSOR = p.page_cursor("An earlier `cursor`, or `now`. Without it, the feed begins with all keys of the bucket.")
-LAST_EVENT = p.page_cursor(
+CURSOR_PARAMETER = p.cursor_parameter(
+    "An earlier `cursor`, or `now`. Without it, the feed begins with all keys of the bucket."
+)
+LAST_EVENT_ID_HEADER = p.cursor_parameter(
     "Takes the place of `cursor`. Browsers send it when they reconnect.", "Last-Event-ID", "header"
 )
 
@@ -55,16 +57,20 @@ class ChangesDocument(msgspec.Struct, frozen=True):
     """True if too few replicas have answered a `partial` read. The missing changes follow when they return."""
 
 
-async def turn_on(call: Call) -> web.StreamResponse:
-    return json_answer(await ask(call.store.indexes.change, feed_change(call.path["bucket"], True), refused="refused"))
+async def enable_feed(call: Call) -> web.StreamResponse:
+    return json_answer(
+        await await_or_raise(call.store.indexes.change, feed_change(call.path["bucket"], True), refused="refused")
+    )
 
 
-async def turn_off(call: Call) -> web.StreamResponse:
-    return json_answer(await ask(call.store.indexes.change, feed_change(call.path["bucket"], False), refused="refused"))
+async def disable_feed(call: Call) -> web.StreamResponse:
+    return json_answer(
+        await await_or_raise(call.store.indexes.change, feed_change(call.path["bucket"], False), refused="refused")
+    )
 
 
 async def get_changes(call: Call) -> web.StreamResponse:
-    resumed = call.options.get(LAST_EVENT.name)
+    resumed = call.options.get(LAST_EVENT_ID_HEADER.name)
     after = resumed or call.options.get("cursor", "")
     if EVENT_STREAM in call.request.headers.get("Accept", "") and call.request.method == "GET":
         # A browser stops reconnecting after an error status, so a resumed stream starts even if its first poll fails.
@@ -112,8 +118,8 @@ async def _stream(call: Call, page: feeds.ChangesPage) -> web.StreamResponse:
                 # An idle stream sends only its cursor, which keeps the connection open.
                 if new or clock.monotonic_ms() - sent_ms >= WAIT_MS_MAX:
                     sent_ms = clock.monotonic_ms()
-                    await _write(call, response, _events(new, page))
-                await _wait(call, page)
+                    await _write_in_pieces(call, response, _events(new, page))
+                await _wait_for_changes(call, page)
                 call.check_again()
                 polled = await _poll(call, page.cursor, polled_ms + FAILING_MS_MAX)
                 page = polled or feeds.ChangesPage([], page.cursor, False)
@@ -128,7 +134,7 @@ def _is_open(call: Call) -> bool:
     return not call.server.closing and call.request.transport is not None
 
 
-async def _wait(call: Call, page: feeds.ChangesPage) -> None:
+async def _wait_for_changes(call: Call, page: feeds.ChangesPage) -> None:
     """Wait like `feeds.wait`, but end early if the stream is closing."""
     await asyncio.sleep(0 if page.more else POLL_MS / 1000)
     wait = partial(call.store.indexes.wait_for_feed, call.path["bucket"], page.read_ms, CLOSING_CHECK_MS)
@@ -145,7 +151,7 @@ def _events(changes: list[feeds.KeyChange], page: feeds.ChangesPage) -> bytes:
     return b"".join(events) + b"event: cursor\nid: %b\ndata: %b\n\n" % ((page.cursor.encode(),) * 2)
 
 
-async def _write(call: Call, response: web.StreamResponse, body: bytes) -> None:
+async def _write_in_pieces(call: Call, response: web.StreamResponse, body: bytes) -> None:
     call.hold(len(body))
     for start in range(0, len(body), HTTP_PIECE_BYTES):
         await response.write(body[start : start + HTTP_PIECE_BYTES])

@@ -16,7 +16,7 @@ from msgspec import UNSET, convert, structs
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, ask, json_answer
+from quorate.api.http.call import Call, await_or_raise, json_answer
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
@@ -131,38 +131,41 @@ class ForceRequest(MayLoseData, frozen=True, kw_only=True):
     """Proceed even if the lost members answer."""
 
 
-async def join(call: Call) -> web.StreamResponse:
+async def join_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, JoinRequest)
     return await _grant(call, MembershipChange("join", *_target_node_or_region(request)), request.commit)
 
 
-async def leave(call: Call) -> web.StreamResponse:
+async def remove_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, LeaveRequest)
-    return await _remove(call, MembershipChange("leave", *_target_node_or_region(request)), request)
+    return await _plan_or_commit_removal(call, MembershipChange("leave", *_target_node_or_region(request)), request)
 
 
-async def replace(call: Call) -> web.StreamResponse:
+async def replace_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, ReplaceRequest)
-    return await _remove(call, MembershipChange("replace", request.node, by=request.by), request)
+    return await _plan_or_commit_removal(call, MembershipChange("replace", request.node, by=request.by), request)
 
 
-async def _remove(call: Call, change: MembershipChange, how: LeaveRequest | ReplaceRequest) -> web.StreamResponse:
+async def _plan_or_commit_removal(
+    call: Call, change: MembershipChange, how: LeaveRequest | ReplaceRequest
+) -> web.StreamResponse:
     change = structs.replace(change, stopped=how.stopped, even_if_running=how.even_if_running, remedy=_remedy_of(how))
     return await _grant(call, change, how.commit)
 
 
 async def weight(call: Call) -> web.StreamResponse:
+    """Plan or commit a change of a member's weight."""
     request = await read_document(call, WeightRequest)
     return await _grant(call, MembershipChange("weight", request.node, weight=request.weight), request.commit)
 
 
-async def relocate(call: Call) -> web.StreamResponse:
+async def relocate_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, RelocateRequest)
     change = MembershipChange("relocate", request.node, host=request.host, zone=request.zone)
     return await _grant(call, change, request.commit)
 
 
-async def repair(call: Call) -> web.StreamResponse:
+async def start_repair(call: Call) -> web.StreamResponse:
     request = await read_document(call, RepairRequest)
     bucket = b"" if request.bucket is None else request.bucket.encode()
     if request.bucket is not None:
@@ -173,12 +176,12 @@ async def repair(call: Call) -> web.StreamResponse:
     if request.commit is None:
         return json_answer(intent)
     _check_commit(request.commit, intent)
-    return json_answer((await ask(call.store.repair, bucket, refused=_REFUSED)).document, ACCEPTED)
+    return json_answer((await await_or_raise(call.store.repair, bucket, refused=_REFUSED)).document, ACCEPTED)
 
 
-async def abort(call: Call) -> web.StreamResponse:
+async def abort_change(call: Call) -> web.StreamResponse:
     request = await read_document(call, AbortRequest)
-    plan = (await ask(call.store.transfers)).document["plan"]
+    plan = (await await_or_raise(call.store.transfers)).document["plan"]
     if plan is None:
         raise Problem(_REFUSED, "no membership change is in progress")
     warning = f"plan {plan} was aborted, and the data that was copied for it is discarded"
@@ -186,10 +189,10 @@ async def abort(call: Call) -> web.StreamResponse:
     if request.commit is None:
         return json_answer(intent)
     _check_commit(request.commit, intent)
-    return json_answer((await ask(call.store.abort, refused=_REFUSED)).document, ACCEPTED)
+    return json_answer((await await_or_raise(call.store.abort, refused=_REFUSED)).document, ACCEPTED)
 
 
-async def force(call: Call) -> web.StreamResponse:
+async def force_removal(call: Call) -> web.StreamResponse:
     request = await read_document(call, ForceRequest)
     lost = sorted(set(request.lost))
     members = call.store.ring().members
@@ -209,13 +212,13 @@ async def force(call: Call) -> web.StreamResponse:
         call, "force", [*lost, str(even_if_running), *([] if remedy == Remedy() else [repr(remedy)])], warnings
     )
     if request.commit is None:
-        cost = (await ask(partial(call.store.preview_force, remedy=remedy), lost, refused=_REFUSED)).document
+        cost = (await await_or_raise(partial(call.store.preview_force, remedy=remedy), lost, refused=_REFUSED)).document
         intent = structs.replace(intent, blocked=cost.get("blocked", UNSET))
         losses = convert(cost["losses"], list[Loss])
         return json_answer(structs.replace(intent, warnings=[*warnings, *cost["warnings"]], losses=losses))
     _check_commit(request.commit, intent)
     begin = partial(call.store.force, even_if_running=even_if_running, remedy=remedy)
-    return json_answer((await ask(begin, lost, refused=_REFUSED)).document, ACCEPTED)
+    return json_answer((await await_or_raise(begin, lost, refused=_REFUSED)).document, ACCEPTED)
 
 
 def _remedy_of(request: MayLoseData) -> Remedy:
@@ -237,8 +240,8 @@ def _target_node_or_region(request: JoinRequest | LeaveRequest) -> tuple[str, st
 
 async def _grant(call: Call, change: MembershipChange, plan_id: str | None) -> web.StreamResponse:
     if plan_id is None:
-        return json_answer((await ask(call.store.plan, change, refused=_REFUSED)).document)
-    return json_answer((await ask(call.store.commit, change, plan_id, refused=_REFUSED)).document, ACCEPTED)
+        return json_answer((await await_or_raise(call.store.plan, change, refused=_REFUSED)).document)
+    return json_answer((await await_or_raise(call.store.commit, change, plan_id, refused=_REFUSED)).document, ACCEPTED)
 
 
 def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], versioned: bool = True) -> IntentDocument:

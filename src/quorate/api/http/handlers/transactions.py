@@ -59,8 +59,8 @@ class TransactionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 async def transact(call: Call) -> web.StreamResponse:
     document = await read_document(call, TransactionRequest, call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
-    conditions = [_condition(_key(call, one), one) for one in document.conditions]
-    writes = [_write(_key(call, one), one) for one in document.writes]
+    conditions = [_condition(_parse_key(call, one), one) for one in document.conditions]
+    writes = [_parse_write(_parse_key(call, one), one) for one in document.writes]
     _check_rights(call, Need.READ, {condition.key[0] for condition in conditions})
     _check_rights(call, Need.WRITE, {write.bucket for write in writes})
     unmet = await call.perform(lambda session: write_if(session, conditions, writes))
@@ -75,7 +75,7 @@ def _check_rights(call: Call, need: Need, buckets: set[bytes]) -> None:
         call.check_right(need, bucket, f"transaction {bucket.decode(errors='backslashreplace')}")
 
 
-def _key(call: Call, document: ConditionDocument | WriteDocument) -> Key:
+def _parse_key(call: Call, document: ConditionDocument | WriteDocument) -> Key:
     bucket = call.path["bucket"] if document.bucket is UNSET else bytes_of(document.bucket)
     key = bytes_of(document.key)
     check_bucket_name(bucket)
@@ -91,7 +91,7 @@ def _condition(key: Key, document: ConditionDocument) -> Condition:
     return Condition(key, IF_PRESENT if document.exists else IF_ABSENT)
 
 
-def _write(key: Key, document: WriteDocument) -> PutRequest:
+def _parse_write(key: Key, document: WriteDocument) -> PutRequest:
     given = (document.value, document.value_base64)
     values = [value.encode() if isinstance(value, str) else value for value in given if value is not UNSET]
     if len(values) + document.delete != 1:

@@ -50,7 +50,7 @@ _AT_LEADER = (
 race. Pops, `MULTI` and scripts run there too, but have their own code for that."""
 
 
-def _table(commands: list[Command]) -> dict[bytes, Command]:
+def _build_command_table(commands: list[Command]) -> dict[bytes, Command]:
     table = {one.name.upper().encode(): at_leader(one) if one.name in _AT_LEADER else one for one in commands}
     assert len(table) == len(commands), "each command has one definition"
     for command in table.values():
@@ -59,6 +59,12 @@ def _table(commands: list[Command]) -> dict[bytes, Command]:
     return table
 
 
-ALL_COMMANDS = {**_table([command for module in _MODULES for command in module.COMMANDS]), **connection.HTTP}
+ALL_COMMANDS = {
+    **_build_command_table([command for module in _MODULES for command in module.COMMANDS]),
+    **connection.HTTP_TRAP_COMMANDS,
+}
 """All commands, by name in upper case."""
-COMMANDS_BEFORE_AUTHENTICATION = {**_table(connection.BEFORE_AUTHENTICATION), **connection.HTTP}
+COMMANDS_BEFORE_AUTHENTICATION = {
+    **_build_command_table(connection.BEFORE_AUTHENTICATION),
+    **connection.HTTP_TRAP_COMMANDS,
+}

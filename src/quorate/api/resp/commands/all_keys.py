@@ -15,7 +15,7 @@ from typing import Final
 
 from xxhash import xxh3_64_intdigest
 
-from quorate.api.arguments import integer
+from quorate.api.arguments import parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, without_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
@@ -38,16 +38,16 @@ _OWN_SLOTS: Final = b"@slots"
 """A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
 
 
-def _database(call: Call) -> int:
+def _selected_database(call: Call) -> int:
     return call.connection.database if call.selected is None else call.selected
 
 
 def _pattern(call: Call, text: bytes = b"*") -> KeyPattern:
-    return KeyPattern(text, _database(call))
+    return KeyPattern(text, _selected_database(call))
 
 
 def _names_for_client(call: Call, names: list[bytes]) -> list[bytes]:
-    return call.connection.shown(names, _database(call))
+    return call.connection.shown(names, _selected_database(call))
 
 
 def _own_slots(call: Call) -> bytes:
@@ -61,13 +61,13 @@ def _own_slots(call: Call) -> bytes:
 async def scan(call: Call, arguments: list[bytes]) -> bytes:
     """SCAN cursor [MATCH pattern] [COUNT n] [TYPE type]"""
     connection = call.connection
-    begin = integer(arguments[1], "the cursor", 0, CURSOR_MAX, "invalid cursor")
+    begin = parse_integer(arguments[1], "the cursor", 0, CURSOR_MAX, "invalid cursor")
     options = parse_options(arguments, 2, SCAN_OPTIONS)
     pattern = _pattern(call, options.get(b"MATCH", b"*"))
     type_name = options.get(b"TYPE", b"").decode("latin-1").lower()
     owned = _own_slots(call) if connection.name.endswith(_OWN_SLOTS) else b""
     # The cursor becomes invalid if the slots change, because continuing would miss keys.
-    cursors, subject = connection.server.scan_cursors, b"*%d %d" % (_database(call), xxh3_64_intdigest(owned))
+    cursors, subject = connection.server.scan_cursors, b"*%d %d" % (_selected_database(call), xxh3_64_intdigest(owned))
     cursor = await cursors.position_of(call, subject, begin)
     names, cursor = await listing.scan(call, pattern, cursor, options.get(b"COUNT", 10), type_name, call.scanned_min)
     names = [name for name in _names_for_client(call, names) if not owned or owned[slot_of_name(name)]]

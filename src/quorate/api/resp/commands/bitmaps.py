@@ -7,7 +7,7 @@ import re
 from collections.abc import Iterator
 from typing import Final, Literal
 
-from quorate.api.arguments import integer
+from quorate.api.arguments import parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
@@ -30,7 +30,9 @@ _TYPE: Final = re.compile(rb"([iu])([1-9][0-9]?)")
 
 
 def _offset(text: bytes, unit: int = 1) -> int:
-    return unit * integer(text, "the offset", 0, _OFFSET_MAX // unit, "bit offset is not an integer or out of range")
+    return unit * parse_integer(
+        text, "the offset", 0, _OFFSET_MAX // unit, "bit offset is not an integer or out of range"
+    )
 
 
 async def getbit(call: Call, arguments: list[bytes]) -> bytes:
@@ -40,7 +42,7 @@ async def getbit(call: Call, arguments: list[bytes]) -> bytes:
 
 async def setbit(call: Call, arguments: list[bytes]) -> bytes:
     offset = _offset(arguments[2])
-    bit = integer(arguments[3], "the bit", 0, 1, "bit is not an integer or out of range")
+    bit = parse_integer(arguments[3], "the bit", 0, 1, "bit is not an integer or out of range")
     (old,) = await bitmaps.apply(call, call.key(arguments[1]), [Field("set", offset, 1, amount=bit)])
     return replies.encode(old, call.resp3)
 

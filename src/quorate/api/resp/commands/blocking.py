@@ -10,7 +10,7 @@ from math import isfinite
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.blocked import Request, blocking, popping
+from quorate.api.resp.blocked import Request, blocking_command, popping
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands.sorted_sets import pairs_reply
@@ -26,7 +26,7 @@ Encode = Callable[[queues.Popped, bool], list[bytes]]
 """Encodes the parts of a pop's reply that follow the key's name. The second argument selects RESP3."""
 
 
-def _timeout_ms(text: bytes) -> float:
+def _parse_timeout_ms(text: bytes) -> float:
     try:
         timeout_s = float(text)
     except ValueError:
@@ -80,11 +80,11 @@ def _single_pop_command(name: str, kind: bytes, last: bool, which: str) -> Comma
 
     def parse(call: Call, arguments: list[bytes]) -> Request:
         return _pop(call, arguments[1:-1], kind, last, 1, _encode_one_member)._replace(
-            timeout_ms=_timeout_ms(arguments[-1])
+            timeout_ms=_parse_timeout_ms(arguments[-1])
         )
 
     summary = f"Take the {which}, and wait for one if there is none"
-    return blocking(name, parse, (3, ANY_NUMBER), summary, WRITE, "list" if kind == LIST else "sorted-set")
+    return blocking_command(name, parse, (3, ANY_NUMBER), summary, WRITE, "list" if kind == LIST else "sorted-set")
 
 
 def _parse_multi_pop(call: Call, arguments: list[bytes], kind: bytes) -> Request:
@@ -104,9 +104,9 @@ def _multi_pop_command(name: str, kind: bytes, summary: str, group: str) -> Comm
     """Define BLMPOP or BZMPOP, which take a timeout followed by the arguments of LMPOP or ZMPOP."""
 
     def parse(call: Call, arguments: list[bytes]) -> Request:
-        return _parse_multi_pop(call, arguments[2:], kind)._replace(timeout_ms=_timeout_ms(arguments[1]))
+        return _parse_multi_pop(call, arguments[2:], kind)._replace(timeout_ms=_parse_timeout_ms(arguments[1]))
 
-    return blocking(name, parse, (5, ANY_NUMBER), summary, WRITE, group, (3, 3, 1), 2)
+    return blocking_command(name, parse, (5, ANY_NUMBER), summary, WRITE, group, (3, 3, 1), 2)
 
 
 async def lmpop(call: Call, arguments: list[bytes]) -> bytes:
@@ -124,7 +124,7 @@ def _move(call: Call, arguments: list[bytes]) -> Request:
     from_last, to_last = [_parse_pop_end(text, LIST) for text in arguments[3:-1]] or (True, False)
     source, target = call.key(arguments[1]), call.key(arguments[2])
     take = queues.Take([source], LIST, from_last, 1, target, to_last)
-    return popping(take, lambda moved: replies.bulk(moved.value), _timeout_ms(arguments[-1]))
+    return popping(take, lambda moved: replies.bulk(moved.value), _parse_timeout_ms(arguments[-1]))
 
 
 COMMANDS = [
@@ -135,6 +135,10 @@ COMMANDS = [
     on_keys("lmpop", lmpop, 4, ANY_NUMBER, "Take elements of the first list that has any", WRITE, "list", (2, 2, 1), 1),
     _multi_pop_command("blmpop", LIST, "LMPOP, and wait for an element if there is none", "list"),
     _multi_pop_command("bzmpop", SORTED_SET, "ZMPOP, and wait for a member if there is none", "sorted-set"),
-    blocking("blmove", _move, (6, 6), "LMOVE, and wait for an element if there is none", WRITE, "list", (1, 2, 1)),
-    blocking("brpoplpush", _move, (4, 4), "RPOPLPUSH, and wait if there is no element", WRITE, "list", (1, 2, 1)),
+    blocking_command(
+        "blmove", _move, (6, 6), "LMOVE, and wait for an element if there is none", WRITE, "list", (1, 2, 1)
+    ),
+    blocking_command(
+        "brpoplpush", _move, (4, 4), "RPOPLPUSH, and wait if there is no element", WRITE, "list", (1, 2, 1)
+    ),
 ]

@@ -11,7 +11,7 @@ from functools import partial
 from itertools import pairwise
 from typing import Final, cast
 
-from quorate.api.arguments import integer
+from quorate.api.arguments import parse_integer
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.connection import RespConnection
@@ -51,24 +51,26 @@ def client(connection: RespConnection, arguments: list[bytes]) -> None:
             question = [b"KILL", b"ADDR", address, b"SKIPME", b"no"]
             _on_all_nodes(connection, question, lambda killed: replies.OK if killed else _NO_SUCH_CLIENT)
         case [b"KILL", _, *_] as question:
-            _on_all_nodes(connection, question, _count)
+            _on_all_nodes(connection, question, _encode_client_count)
         case [b"UNBLOCK", number, *how] if len(how) <= 1:
             user = b"" if account.everything else account.name.encode()
-            _on_all_nodes(connection, [b"UNBLOCK", number, b"".join(how).upper(), user], _count)
+            _on_all_nodes(connection, [b"UNBLOCK", number, b"".join(how).upper(), user], _encode_client_count)
         case _:
-            connection.reply(_reply(connection, arguments[1], arguments[2:]))
+            connection.reply(_run_local_subcommand(connection, arguments[1], arguments[2:]))
 
 
-def _count(clients: list[bytes]) -> bytes:
+def _encode_client_count(clients: list[bytes]) -> bytes:
     return replies.integer(len(clients))
 
 
 def _on_all_nodes(connection: RespConnection, question: list[bytes], encode: Callable[[list[bytes]], bytes]) -> None:
-    own, pending = answer(connection.server, question, connection), connection.pending_reply()
+    own, pending = answer_client_query(connection.server, question, connection), connection.pending_reply()
     connection.server.ask(question, pending.unless_failed(lambda others: pending.fill(encode(own + others))))
 
 
-def answer(server: RespListener, question: list[bytes], caller: RespConnection | None = None) -> list[bytes]:
+def answer_client_query(
+    server: RespListener, question: list[bytes], caller: RespConnection | None = None
+) -> list[bytes]:
     """Run this node's part of a cluster-wide CLIENT command. Returns one item per affected client, or raises
     `CallerError`."""
     clients = cast("dict[int, RespConnection]", server.connections)
@@ -86,7 +88,7 @@ def answer(server: RespListener, question: list[bytes], caller: RespConnection |
     return []
 
 
-def _reply(connection: RespConnection, action: bytes, rest: list[bytes]) -> bytes:
+def _run_local_subcommand(connection: RespConnection, action: bytes, rest: list[bytes]) -> bytes:
     match [action.upper(), *rest]:
         case [b"SETINFO", field, text] if field.upper() in (b"LIB-NAME", b"LIB-VER"):
             connection.library[field.lower()] = re.sub(rb"[^!-~]", b"_", text[:CLIENT_NAME_BYTES_MAX]).decode()
@@ -161,7 +163,7 @@ def _select_for_list(clients: dict[int, RespConnection], options: list[bytes]) -
     """Select the clients for CLIENT LIST [TYPE type | ID id …]."""
     if len(options) < 2 or options[0].upper() != b"ID":
         return _matching_clients(clients, dict(clauses(options, 0, {b"TYPE": 1})))
-    numbers = dict.fromkeys([integer(text, "an id", 0, INTEGER_MAX, "Invalid client ID") for text in options[1:]])
+    numbers = dict.fromkeys([parse_integer(text, "an id", 0, INTEGER_MAX, "Invalid client ID") for text in options[1:]])
     return [clients[number] for number in numbers if number in clients]
 
 
@@ -171,10 +173,10 @@ def _matching_clients(
     found = list(clients.values())
     for name, (text,) in filters.items():
         if name == b"ID":
-            number = integer(text, "ID", 1, INTEGER_MAX, "client-id should be greater than 0")
+            number = parse_integer(text, "ID", 1, INTEGER_MAX, "client-id should be greater than 0")
             found = [one for one in found if one.number == number]
         elif name == b"MAXAGE":
-            age_s = integer(text, "MAXAGE", 0, INTEGER_MAX)
+            age_s = parse_integer(text, "MAXAGE", 0, INTEGER_MAX)
             found = [one for one in found if _age_s(one) >= age_s]
         elif name == b"TYPE":
             if text.lower() not in _TYPES:
@@ -223,7 +225,9 @@ def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
     server = connection.server
     given = list(clauses(words, 0, {b"REDIRECT": 1, b"PREFIX": 1, **dict.fromkeys(_TRACKING_FLAGS, 0)}))
     options = {name for name, _ in given if name in _TRACKING_FLAGS}
-    redirects = [integer(values[0], "the client id", 1, INTEGER_MAX) for name, values in given if name == b"REDIRECT"]
+    redirects = [
+        parse_integer(values[0], "the client id", 1, INTEGER_MAX) for name, values in given if name == b"REDIRECT"
+    ]
     if len(redirects) > 1:
         raise CallerError("A client can only redirect to a single other client")
     prefixes = _checked_prefixes(connection.tracker, options, [one[0] for name, one in given if name == b"PREFIX"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.api.arguments import NEGATIVE, NOT_AN_INTEGER, Convert, integer, integer_option
+from quorate.api.arguments import NEGATIVE, NOT_AN_INTEGER, Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand
 from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, flag, parse_options
@@ -96,7 +96,9 @@ def count_of(arguments: list[bytes], least: int) -> int | None:
         raise CallerError("syntax error; only a count may follow the key")
     wording = NOT_AN_INTEGER if least else NEGATIVE
     beyond = "value is out of range" if least else NEGATIVE
-    return integer(arguments[2], "the count", least, INTEGER_MAX, wording, beyond) if len(arguments) == 3 else None
+    return (
+        parse_integer(arguments[2], "the count", least, INTEGER_MAX, wording, beyond) if len(arguments) == 3 else None
+    )
 
 
 def scan_command(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None) -> DataCommand:
@@ -104,7 +106,7 @@ def scan_command(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         cursors, subject = call.connection.server.scan_cursors, kind + canonical_name(*call.key(arguments[1]))
-        begin = integer(arguments[2], "the cursor", 0, CURSOR_MAX, "invalid cursor")
+        begin = parse_integer(arguments[2], "the cursor", 0, CURSOR_MAX, "invalid cursor")
         after = (await cursors.position_of(call, subject, begin)).encode("latin-1")
         options = parse_options(arguments, 3, _ELEMENT_SCAN)
         if b"NOVALUES" in options and kind != HASH:

@@ -183,7 +183,7 @@ ALWAYS_ALLOWED = {
 """The commands that work in every state of a connection."""
 _SELECT = Command("select", select, 2, 2, "Choose a database", CONNECTION, group="connection")
 _AFTER_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ALWAYS_ALLOWED}
-HTTP: dict[bytes, Command] = {
+HTTP_TRAP_COMMANDS: dict[bytes, Command] = {
     name: Command("http", not_http, 1, ANY_NUMBER, "Refuse an HTTP request on this port")
     for name in (b"POST", b"HOST:")
 }

@@ -9,7 +9,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
 
-from quorate.api.arguments import Convert, integer, integer_option
+from quorate.api.arguments import Convert, integer_option, parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
@@ -66,12 +66,12 @@ async def show_ttl(call: Call, arguments: list[bytes], shown: Callable[[int, int
     return replies.integer(_FOR_EVER if expiry_ms == NEVER else shown(expiry_ms, call.now_ms()))
 
 
-def _expire(unit_ms: int, absolute: bool) -> DataCommand:
+def _make_expire_command(unit_ms: int, absolute: bool) -> DataCommand:
     most = INTEGER_MAX // unit_ms
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         key, conditions = call.key(arguments[1]), _conditions(arguments[3:])
-        amount = integer(arguments[2], "the TTL", -most, most, beyond=invalid_time(arguments[0]))
+        amount = parse_integer(arguments[2], "the TTL", -most, most, beyond=invalid_time(arguments[0]))
         expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
         if expiry_ms > INTEGER_MAX:
             raise CallerError(invalid_time(arguments[0]))
@@ -116,10 +116,20 @@ COMMANDS = [
     on_key("pttl", _pttl, 2, 2, "Milliseconds until the value expires", READ, _GROUP),
     on_key("expiretime", _expiretime, 2, 2, "Unix seconds at which the value expires", READ, _GROUP),
     on_key("pexpiretime", _pexpiretime, 2, 2, "Unix milliseconds at which the value expires", READ, _GROUP),
-    on_key("expire", _expire(1000, absolute=False), 3, 5, "Set a key's TTL in seconds", WRITE, _GROUP),
-    on_key("pexpire", _expire(1, absolute=False), 3, 5, "Set a key's TTL in milliseconds", WRITE, _GROUP),
-    on_key("expireat", _expire(1000, absolute=True), 3, 5, "Set a key's expiry in Unix seconds", WRITE, _GROUP),
-    on_key("pexpireat", _expire(1, absolute=True), 3, 5, "Set a key's expiry in Unix milliseconds", WRITE, _GROUP),
+    on_key("expire", _make_expire_command(1000, absolute=False), 3, 5, "Set a key's TTL in seconds", WRITE, _GROUP),
+    on_key("pexpire", _make_expire_command(1, absolute=False), 3, 5, "Set a key's TTL in milliseconds", WRITE, _GROUP),
+    on_key(
+        "expireat", _make_expire_command(1000, absolute=True), 3, 5, "Set a key's expiry in Unix seconds", WRITE, _GROUP
+    ),
+    on_key(
+        "pexpireat",
+        _make_expire_command(1, absolute=True),
+        3,
+        5,
+        "Set a key's expiry in Unix milliseconds",
+        WRITE,
+        _GROUP,
+    ),
     on_key("persist", persist, 2, 2, "Remove a key's TTL", WRITE, _GROUP),
     on_key("getex", getex, 2, ANY_NUMBER, "Get a value, and change its TTL", WRITE, "string"),
 ]

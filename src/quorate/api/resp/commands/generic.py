@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.arguments import Convert, content_type, integer, integer_option
+from quorate.api.arguments import Convert, content_type, integer_option, parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
@@ -102,7 +102,7 @@ async def dump(call: Call, arguments: list[bytes]) -> bytes:
 async def restore(call: Call, arguments: list[bytes]) -> bytes:
     """RESTORE key ttl payload [REPLACE] [ABSTTL] [IDLETIME s] [FREQ n]. The last two only matter for eviction."""
     options = parse_options(arguments, 4, _RESTORE_OPTIONS)
-    ttl_ms = integer(arguments[2], "the TTL", 0, INTEGER_MAX, beyond="Invalid TTL value, must be >= 0")
+    ttl_ms = parse_integer(arguments[2], "the TTL", 0, INTEGER_MAX, beyond="Invalid TTL value, must be >= 0")
     expiry_ms = ttl_ms + (0 if b"ABSTTL" in options else call.now_ms()) if ttl_ms else BUCKET
     kind, value = dumps.parse(arguments[3])
     key, checked = call.key(arguments[1]), content_type(kind, "the content type")

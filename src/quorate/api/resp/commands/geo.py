@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 from typing import Final
 
-from quorate.api.arguments import integer
+from quorate.api.arguments import parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
@@ -41,7 +41,7 @@ def _unit_m(text: bytes) -> float:
     return _UNITS_M[text.lower()]
 
 
-def _position(score: float, resp3: bool) -> bytes:
+def _encode_coordinates(score: float, resp3: bool) -> bytes:
     texts = [(b"%.17f" % coordinate).rstrip(b"0").rstrip(b".") for coordinate in geo.point_of(score)]
     return replies.array([b",%b\r\n" % text if resp3 else replies.bulk(text) for text in texts])
 
@@ -64,7 +64,7 @@ async def geoadd(call: Call, arguments: list[bytes]) -> bytes:
 
 async def geopos(call: Call, arguments: list[bytes]) -> bytes:
     def encode(score: float | None) -> bytes:
-        return replies.null_array(call.resp3) if score is None else _position(score, call.resp3)
+        return replies.null_array(call.resp3) if score is None else _encode_coordinates(score, call.resp3)
 
     found = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
     return await long_replies.array(call, found, encode, step=_ENCODED_PER_STEP)
@@ -106,7 +106,7 @@ def _search(name: str, options: Options) -> tuple[Search, float]:
         raise CallerError(f"{' or '.join(reversed(names))} cannot be negative")
     unit_m, count = _unit_m(unit), None
     if b"COUNT" in options:
-        count = integer(options[b"COUNT"][0], "COUNT", 1, INTEGER_MAX, beyond="COUNT must be > 0")
+        count = parse_integer(options[b"COUNT"][0], "COUNT", 1, INTEGER_MAX, beyond="COUNT must be > 0")
     elif b"ANY" in options:
         raise CallerError("the ANY argument requires COUNT argument")
     width, height = (sizes[0] * unit_m, sizes[1] * unit_m) if is_box else (2 * sizes[0] * unit_m, None)
@@ -118,7 +118,7 @@ def _last_of(options: Options, *names: bytes) -> bytes | None:
     return next((name for name in reversed(options) if name in names), None)
 
 
-async def _reply(call: Call, name: bytes, source: bytes, options: Options, target: bytes | None = None) -> bytes:
+async def _run_search(call: Call, name: bytes, source: bytes, options: Options, target: bytes | None = None) -> bytes:
     """Run a search, and return its members, or store them in `target`."""
     how, unit_m = _search(name.decode(), options)
     extras = [extra for extra in _EXTRAS if extra in options]
@@ -136,19 +136,19 @@ async def _reply(call: Call, name: bytes, source: bytes, options: Options, targe
         if b"WITHHASH" in extras:
             parts.append(replies.integer(int(hit.score)))
         if b"WITHCOORD" in extras:
-            parts.append(_position(hit.score, call.resp3))
+            parts.append(_encode_coordinates(hit.score, call.resp3))
         return replies.array(parts) if extras else parts[0]
 
     return await long_replies.array(call, await geo.search(call, call.key(source), how), encode, step=_ENCODED_PER_STEP)
 
 
 async def geosearch(call: Call, arguments: list[bytes]) -> bytes:
-    return await _reply(call, arguments[0], arguments[1], dict(clauses(arguments, 2, _AREAS)))
+    return await _run_search(call, arguments[0], arguments[1], dict(clauses(arguments, 2, _AREAS)))
 
 
 async def geosearchstore(call: Call, arguments: list[bytes]) -> bytes:
     options = dict(clauses(arguments, 3, {**_AREAS, b"STOREDIST": 0}))
-    return await _reply(call, arguments[0], arguments[2], options, arguments[1])
+    return await _run_search(call, arguments[0], arguments[2], options, arguments[1])
 
 
 def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
@@ -162,7 +162,7 @@ def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
         return options, None if store is None else options[store][0]
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        return await _reply(call, arguments[0], arguments[1], *parse(arguments))
+        return await _run_search(call, arguments[0], arguments[1], *parse(arguments))
 
     summary = "Members within a radius"
     if not may_store:

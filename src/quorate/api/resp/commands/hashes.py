@@ -7,7 +7,7 @@ from functools import partial
 from math import ceil
 from typing import Any, Final
 
-from quorate.api.arguments import Convert, integer, integer_option
+from quorate.api.arguments import Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand, handler_of, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
@@ -108,7 +108,7 @@ def _parse_options_and_fields(
         if len(options.keys() & choice) > 1:
             raise CallerError(f"Only one of {b', '.join(choice).decode()} can be specified")
     positive = "Parameter `numFields` should be greater than 0"
-    if width * integer(arguments[at + 1], "the count", 1, INTEGER_MAX, positive) != len(arguments) - at - 2:
+    if width * parse_integer(arguments[at + 1], "the count", 1, INTEGER_MAX, positive) != len(arguments) - at - 2:
         raise CallerError("The `numfields` parameter must match the number of arguments")
     return options, arguments[at + 2 :]
 
@@ -123,7 +123,7 @@ def _expiry(command: bytes, options: dict[bytes, Any], now_ms: int) -> int:
     return NEVER
 
 
-def _store(fields: Fields, name: bytes, value: bytes, expiry_ms: int, now_ms: int) -> int:
+def _set_field_unless_expired(fields: Fields, name: bytes, value: bytes, expiry_ms: int, now_ms: int) -> int:
     if 0 < expiry_ms <= now_ms:
         fields.pop(name, None)
         return _DELETED
@@ -131,7 +131,7 @@ def _store(fields: Fields, name: bytes, value: bytes, expiry_ms: int, now_ms: in
     return _DONE
 
 
-def _expire(unit: bytes) -> DataCommand:
+def _make_hexpire_command(unit: bytes) -> DataCommand:
     """Build a variant of `HEXPIRE key time [NX | XX | GT | LT] FIELDS count field …`."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
@@ -144,7 +144,7 @@ def _expire(unit: bytes) -> DataCommand:
                 if name not in fields:
                     yield _ABSENT
                 elif all(_CONDITIONS[one](fields[name].expiry_ms, expiry_ms) for one in conditions):
-                    yield _store(fields, name, fields[name].value, expiry_ms, now_ms)
+                    yield _set_field_unless_expired(fields, name, fields[name].value, expiry_ms, now_ms)
                 else:
                     yield _NOT_MET
 
@@ -160,7 +160,7 @@ async def hpersist(call: Call, arguments: list[bytes]) -> bytes:
     def editor(fields: Fields, now_ms: int) -> Iterator[int]:
         for name in names:
             if name in fields and fields[name].expiry_ms:
-                yield _store(fields, name, fields[name].value, NEVER, now_ms)
+                yield _set_field_unless_expired(fields, name, fields[name].value, NEVER, now_ms)
             else:
                 yield _FOR_EVER if name in fields else _ABSENT
 
@@ -193,7 +193,7 @@ async def hgetex(call: Call, arguments: list[bytes]) -> bytes:
         for name in names:
             field = fields.get(name)
             if field is not None and options and field.expiry_ms != expiry_ms:
-                _store(fields, name, field.value, expiry_ms, now_ms)
+                _set_field_unless_expired(fields, name, field.value, expiry_ms, now_ms)
             yield None if field is None else field.value
 
     return await _values(call, await hashes.edit(call, call.key(arguments[1]), names, editor))
@@ -221,7 +221,7 @@ async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
             return
         for name, value in zip(names, words[1::2], strict=True):
             keeps = b"KEEPTTL" in options and name in fields
-            yield _store(fields, name, value, fields[name].expiry_ms if keeps else expiry_ms, now_ms)
+            yield _set_field_unless_expired(fields, name, value, fields[name].expiry_ms if keeps else expiry_ms, now_ms)
 
     return replies.integer(bool(await hashes.edit(call, call.key(arguments[1]), names, editor)))
 
@@ -249,10 +249,28 @@ COMMANDS = [
     on_key("hincrbyfloat", _hincrbyfloat, 4, 4, "Add a fraction to the number in a field", WRITE, _GROUP),
     on_key("hrandfield", _hrandfield, 2, ANY_NUMBER, "Random fields of a hash", READ, _GROUP),
     on_key("hscan", _hscan, 3, ANY_NUMBER, "A page of a hash's fields, with their values", READ, _GROUP),
-    on_key("hexpire", _expire(b"EX"), 6, ANY_NUMBER, "Set the TTL of fields in seconds", WRITE, _GROUP),
-    on_key("hpexpire", _expire(b"PX"), 6, ANY_NUMBER, "Set the TTL of fields in milliseconds", WRITE, _GROUP),
-    on_key("hexpireat", _expire(b"EXAT"), 6, ANY_NUMBER, "Set the expiry of fields in Unix seconds", WRITE, _GROUP),
-    on_key("hpexpireat", _expire(b"PXAT"), 6, ANY_NUMBER, "Set the expiry of fields in Unix ms", WRITE, _GROUP),
+    on_key("hexpire", _make_hexpire_command(b"EX"), 6, ANY_NUMBER, "Set the TTL of fields in seconds", WRITE, _GROUP),
+    on_key(
+        "hpexpire", _make_hexpire_command(b"PX"), 6, ANY_NUMBER, "Set the TTL of fields in milliseconds", WRITE, _GROUP
+    ),
+    on_key(
+        "hexpireat",
+        _make_hexpire_command(b"EXAT"),
+        6,
+        ANY_NUMBER,
+        "Set the expiry of fields in Unix seconds",
+        WRITE,
+        _GROUP,
+    ),
+    on_key(
+        "hpexpireat",
+        _make_hexpire_command(b"PXAT"),
+        6,
+        ANY_NUMBER,
+        "Set the expiry of fields in Unix ms",
+        WRITE,
+        _GROUP,
+    ),
     on_key("hpersist", hpersist, 5, ANY_NUMBER, "Remove the TTL of fields", WRITE, _GROUP),
     on_key("httl", _field_ttl_command(b"EX"), 5, ANY_NUMBER, "Seconds until fields expire", READ, _GROUP),
     on_key("hpttl", _field_ttl_command(b"PX"), 5, ANY_NUMBER, "Milliseconds until fields expire", READ, _GROUP),

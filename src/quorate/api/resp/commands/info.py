@@ -31,7 +31,7 @@ _COUNT_WAIT_IF_ASKED_MS: Final = 5_000
 _system_memory_bytes: Final = cache(memory_bytes)
 
 
-def _server(server: RespListener, account: Account) -> Fields:
+def _server_section(server: RespListener, account: Account) -> Fields:
     seconds = int((server.now_ms - server.started_ms) / 1000)
     ring, number = server.store.ring(), server.store.self_number()
     run = f"{ring.cluster_id} {number} {os.getpid()} {server.started_ms}"
@@ -168,7 +168,7 @@ def _keyspace(server: RespListener, account: Account) -> Fields:
 
 
 _SECTIONS: Final[dict[str, Callable[[RespListener, Account], Fields]]] = {
-    "Server": _server,
+    "Server": _server_section,
     "Clients": _clients,
     "Memory": _memory,
     "Persistence": _persistence,

@@ -6,7 +6,7 @@ from collections.abc import Iterable
 from functools import lru_cache
 from typing import Any, Final
 
-from quorate.api.arguments import integer
+from quorate.api.arguments import parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command
@@ -177,7 +177,7 @@ def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
     """SLOWLOG GET [count] | LEN | RESET. It covers only this node."""
     log, action = connection.server.command_log, arguments[1].upper()
     if action == b"GET":
-        count = integer(arguments[2], "the count", -1, INTEGER_MAX) if len(arguments) == 3 else 10
+        count = parse_integer(arguments[2], "the count", -1, INTEGER_MAX) if len(arguments) == 3 else 10
         entries = list(log.entries)[: None if count < 0 else count]
         rows = [
             [one.number, one.unix_ms // 1000, one.duration_us, one.arguments, one.address.encode(), one.client]
@@ -203,8 +203,8 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
     server, log = connection.server, connection.server.command_log
     own, shared = _log_settings(log), _shared_settings(changes)
     wanted = {name: changes.pop(name, str(value)).encode() for name, value in own.items()}
-    threshold_us = integer(wanted[_THRESHOLD], _THRESHOLD, -1, INTEGER_MAX)
-    length = integer(wanted[_LENGTH], _LENGTH, 0, ENTRIES_MAX)
+    threshold_us = parse_integer(wanted[_THRESHOLD], _THRESHOLD, -1, INTEGER_MAX)
+    length = parse_integer(wanted[_LENGTH], _LENGTH, 0, ENTRIES_MAX)
     if changes:
         server.change_settings(changes)
     log.slow_ms = threshold_us / 1000
@@ -247,7 +247,7 @@ def wait(connection: RespConnection, arguments: list[bytes]) -> None:
     one node counts as the master. It uses the lowest w among the buckets that the user may write.
     """
     for text in arguments[1:]:
-        integer(text, "each argument", 0, INTEGER_MAX)
+        parse_integer(text, "each argument", 0, INTEGER_MAX)
     store, account = connection.server.store, connection.account
     named = [properties for name, properties in store.buckets().items() if account.writes(name)]
     writable = [one for one in (store.bucket_properties(b""), *named) if not one.read_only] or named
@@ -270,7 +270,7 @@ async def memory(call: Call, arguments: list[bytes]) -> bytes:
     if arguments[1].upper() != b"USAGE" or (options and (len(options) != 2 or options[0].upper() != b"SAMPLES")):
         raise CallerError("syntax error: use MEMORY USAGE key [SAMPLES count]")
     if options:
-        integer(options[1], "SAMPLES", 0, INTEGER_MAX)
+        parse_integer(options[1], "SAMPLES", 0, INTEGER_MAX)
     key = call.key(arguments[2])
     found = await call.get(key)
     return replies.integer(summary_of(key[1], found).size_bytes) if found.found else replies.null(call.resp3)

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
+from quorate.api.arguments import NEGATIVE, Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
@@ -23,7 +23,7 @@ _POSITION_OPTIONS: Final[dict[bytes, Convert]] = {
 
 
 def _signed(text: bytes, name: str = "an index") -> int:
-    return integer(text, name, -INTEGER_MAX, INTEGER_MAX)
+    return parse_integer(text, name, -INTEGER_MAX, INTEGER_MAX)
 
 
 async def _index(call: Call, arguments: list[bytes]) -> int:
@@ -46,7 +46,7 @@ def _push(left: bool, only_existing: bool) -> DataCommand:
 async def pop(call: Call, arguments: list[bytes], left: bool) -> bytes:
     """LPOP or RPOP key [count]"""
     counted = len(arguments) == 3
-    count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
+    count = parse_integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
     key = call.key(arguments[1])
     if not count:
         return replies.bulks([]) if await lists.length(call, key) else replies.null_array(call.resp3)

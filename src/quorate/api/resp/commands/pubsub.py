@@ -13,7 +13,7 @@ from typing import Any, Final
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, without_keys
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, Command
-from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP
+from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP_TRAP_COMMANDS
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.subscriptions import (
@@ -145,18 +145,24 @@ def _short(pattern: bytes) -> bytes:
     return pattern
 
 
-_command: Final = partial(Command, group=_GROUP)
+_pubsub_command: Final = partial(Command, group=_GROUP)
 _SUBSCRIPTIONS: Final = [
-    _command("subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Subscribe to channels", _SUBSCRIBE_FLAGS),
-    _command("psubscribe", partial(_subscribe, PATTERN), 2, ANY_NUMBER, "Subscribe to patterns", _SUBSCRIBE_FLAGS),
-    _command(
+    _pubsub_command(
+        "subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Subscribe to channels", _SUBSCRIBE_FLAGS
+    ),
+    _pubsub_command(
+        "psubscribe", partial(_subscribe, PATTERN), 2, ANY_NUMBER, "Subscribe to patterns", _SUBSCRIBE_FLAGS
+    ),
+    _pubsub_command(
         "ssubscribe", partial(_subscribe, SHARDED), 2, ANY_NUMBER, "Subscribe to sharded channels", _SUBSCRIBE_FLAGS
     ),
-    _command("unsubscribe", partial(_unsubscribe, CHANNEL), 1, ANY_NUMBER, "End subscriptions", _SUBSCRIBE_FLAGS),
-    _command(
+    _pubsub_command(
+        "unsubscribe", partial(_unsubscribe, CHANNEL), 1, ANY_NUMBER, "End subscriptions", _SUBSCRIBE_FLAGS
+    ),
+    _pubsub_command(
         "punsubscribe", partial(_unsubscribe, PATTERN), 1, ANY_NUMBER, "Unsubscribe from patterns", _SUBSCRIBE_FLAGS
     ),
-    _command(
+    _pubsub_command(
         "sunsubscribe", partial(_unsubscribe, SHARDED), 1, ANY_NUMBER, "End sharded subscriptions", _SUBSCRIBE_FLAGS
     ),
 ]
@@ -168,13 +174,13 @@ _WHILE_SUBSCRIBED: Final[dict[bytes, Command]] = {
     **{command.name.upper().encode(): command for command in _SUBSCRIPTIONS},
     b"PING": Command("ping", _ping, 1, 2, ""),
     **ALWAYS_ALLOWED,
-    **HTTP,
+    **HTTP_TRAP_COMMANDS,
 }
 COMMANDS = [
     *_SUBSCRIPTIONS,
-    _command(
+    _pubsub_command(
         "publish", partial(_publish, False), 3, 3, "Send a message to the subscribers of a channel", _PUBLISH_FLAGS
     ),
-    _command("spublish", partial(_publish, True), 3, 3, "Publish to a sharded channel", _PUBLISH_FLAGS),
+    _pubsub_command("spublish", partial(_publish, True), 3, 3, "Publish to a sharded channel", _PUBLISH_FLAGS),
     without_keys("pubsub", _pubsub, 2, ANY_NUMBER, "List channels and count subscribers", (), _GROUP),
 ]

@@ -20,7 +20,7 @@ _GROUPS: dict[str, str] = {
 REASONS = {name.encode(): reason for reason, names in _GROUPS.items() for name in names.split()}
 
 
-def refusal(name: bytes) -> bytes:
+def unsupported_command_error(name: bytes) -> bytes:
     reason = REASONS.get(name.upper())
     if reason is None:
         return replies.error(

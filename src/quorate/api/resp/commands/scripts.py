@@ -63,7 +63,7 @@ def _eval_command(name: str, summary: str, read_only: bool) -> Command:
             if read_only and not only_reads:
                 raise CallerError("Can not execute a script with write flag using *_ro command.")
         else:
-            digest = arguments[1].lower() if by_digest else await _load(call, arguments[1])
+            digest = arguments[1].lower() if by_digest else await _load_script(call, arguments[1])
             source = scripts.body_of(digest) if by_digest else arguments[1]
             if source is None:
                 return MISSING
@@ -134,7 +134,7 @@ class _ScriptRuns:
             self._misses += lookahead.has_missed
 
 
-async def _load(call: Call, body: bytes) -> bytes:
+async def _load_script(call: Call, body: bytes) -> bytes:
     """Store a script on this node and the others, and return its SHA-1.
 
     The text is stored before any wait, so that an EVALSHA behind it in the pipeline finds it.
@@ -160,7 +160,7 @@ async def _script(call: Call, arguments: list[bytes]) -> bytes:
     action, rest = arguments[1].upper(), arguments[2:]
     scripts = call.connection.server.scripts
     if action == b"LOAD" and len(rest) == 1:
-        return replies.bulk(await _load(call, rest[0]))
+        return replies.bulk(await _load_script(call, rest[0]))
     if action == b"EXISTS" and rest:
         return replies.array([replies.integer(digest.lower() in scripts) for digest in rest])
     if action == b"FLUSH" and (not rest or (len(rest) == 1 and rest[0].upper() in (b"ASYNC", b"SYNC"))):
@@ -187,10 +187,10 @@ async def _function(call: Call, arguments: list[bytes]) -> bytes:
     if action == b"LIST":
         return await _list_libraries(call, arguments)
     if action == b"DUMP" and not rest:
-        codes = [one.code for one in await libraries.read(call)]
+        codes = [one.code for one in await libraries.read_libraries(call)]
         return replies.bulk(dumps.payload(_DUMP_CONTENT_TYPE, msgspec.json.encode(codes)))
     if action == b"STATS" and not rest:
-        found = await libraries.read(Session(call.database))
+        found = await libraries.read_libraries(Session(call.database))
         counts = {"libraries_count": len(found), "functions_count": sum([len(one.functions) for one in found])}
         return replies.encode({"running_script": None, "engines": {"LUA": counts}}, call.resp3)
     if action == b"KILL" and not rest:
@@ -251,7 +251,7 @@ async def _list_libraries(call: Call, arguments: list[bytes]) -> bytes:
     def fields(**encoded: bytes) -> bytes:
         return replies.pairs([one for name in encoded for one in (replies.bulk(name.encode()), encoded[name])], resp3)
 
-    for library in await libraries.read(call):
+    for library in await libraries.read_libraries(call):
         functions = [
             fields(
                 name=replies.bulk(one.name.encode()),

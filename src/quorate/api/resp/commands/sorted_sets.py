@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.api.arguments import NEGATIVE, Convert, integer, integer_option
+from quorate.api.arguments import NEGATIVE, Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
@@ -141,7 +141,7 @@ async def zrank(call: Call, arguments: list[bytes], reverse: bool = False) -> by
 async def zpop(call: Call, arguments: list[bytes], highest: bool = False) -> bytes:
     """ZPOPMIN or ZPOPMAX key [count]"""
     counted = len(arguments) == 3
-    count = integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
+    count = parse_integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
     taken = await pops.pop_from_first_nonempty(call, [call.key(arguments[1])], SORTED_SET, highest, count)
     entries = list(taken.entries if taken else ())
     if counted:
@@ -178,7 +178,7 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _signed(text: bytes) -> int:
-    return integer(text, "a rank", -INTEGER_MAX - 1, INTEGER_MAX)
+    return parse_integer(text, "a rank", -INTEGER_MAX - 1, INTEGER_MAX)
 
 
 def _parse_score_bound(text: bytes, high: bool) -> Place:

@@ -7,7 +7,7 @@ from typing import Any, Final
 
 from xxhash import xxh3_64_hexdigest
 
-from quorate.api.arguments import Convert, integer
+from quorate.api.arguments import Convert, parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, handler_of, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
@@ -39,16 +39,16 @@ async def strlen(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def getrange(call: Call, arguments: list[bytes]) -> bytes:
-    first = integer(arguments[2], "the start", -INTEGER_MAX, INTEGER_MAX)
-    last = integer(arguments[3], "the end", -INTEGER_MAX, INTEGER_MAX)
+    first = parse_integer(arguments[2], "the start", -INTEGER_MAX, INTEGER_MAX)
+    last = parse_integer(arguments[3], "the end", -INTEGER_MAX, INTEGER_MAX)
     return replies.bulk(await strings.get_range(call, call.key(arguments[1]), first, last))
 
 
 async def digest(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(_digest(await strings.get(call, call.key(arguments[1]))), call.resp3)
+    return replies.optional(_value_digest(await strings.get(call, call.key(arguments[1]))), call.resp3)
 
 
-def _digest(value: bytes | None) -> bytes | None:
+def _value_digest(value: bytes | None) -> bytes | None:
     return None if value is None else xxh3_64_hexdigest(value).encode()
 
 
@@ -61,19 +61,21 @@ async def set_(call: Call, arguments: list[bytes]) -> bytes:
     if len(given) > 1:
         raise CallerError(f"syntax error: {given[0].decode()} and {given[1].decode()} cannot be combined")
     condition = _CONDITIONS.get(given[0], ALWAYS) if given else ALWAYS
-    chosen = strings.SetOptions(ttl_ms, b"KEEPTTL" in options, condition, _test(options), b"GET" in options, expiry_ms)
+    chosen = strings.SetOptions(
+        ttl_ms, b"KEEPTTL" in options, condition, _parse_value_condition(options), b"GET" in options, expiry_ms
+    )
     result = await strings.put_with(call, key, arguments[2], chosen)
     return replies.OK if result is True else replies.optional(None if result is False else result, call.resp3)
 
 
-def _test(options: dict[bytes, Any]) -> strings.ValueCondition | None:
+def _parse_value_condition(options: dict[bytes, Any]) -> strings.ValueCondition | None:
     """Return the test of the current value that IFEQ, IFNE, IFDEQ or IFDNE requests, if any."""
     name = next((name for name in _COMPARISONS if name in options), None)
     if name is None:
         return None
     wanted, equal = options[name], name.endswith(b"EQ")
     if name.startswith(b"IFD"):
-        return lambda value: bool(_digest(value) == wanted.lower()) == equal
+        return lambda value: bool(_value_digest(value) == wanted.lower()) == equal
     return lambda value: bool(value == wanted) == equal
 
 
@@ -84,7 +86,7 @@ async def setnx(call: Call, arguments: list[bytes]) -> bytes:
 async def setex(call: Call, arguments: list[bytes]) -> bytes:
     """SETEX key seconds value, or PSETEX key milliseconds value"""
     unit_ms, unit = (1000, "seconds") if arguments[0].upper() == b"SETEX" else (1, "ms")
-    ttl = integer(arguments[2], f"the TTL ({unit})", 1, INTEGER_MAX // unit_ms, beyond=invalid_time(arguments[0]))
+    ttl = parse_integer(arguments[2], f"the TTL ({unit})", 1, INTEGER_MAX // unit_ms, beyond=invalid_time(arguments[0]))
     await strings.put(call, call.key(arguments[1]), arguments[3], min(unit_ms * ttl, TTL_MS_MAX))
     return replies.OK
 
@@ -115,7 +117,7 @@ async def getdel(call: Call, arguments: list[bytes]) -> bytes:
 
 async def delex(call: Call, arguments: list[bytes]) -> bytes:
     """DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]"""
-    test = _test(parse_options(arguments, 2, _COMPARISONS))
+    test = _parse_value_condition(parse_options(arguments, 2, _COMPARISONS))
     key = call.key(arguments[1])
     return replies.integer(await (generic.delete(call, [key]) if test is None else strings.delete_if(call, key, test)))
 
@@ -125,7 +127,7 @@ async def append(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def setrange(call: Call, arguments: list[bytes]) -> bytes:
-    offset = integer(arguments[2], "the offset", 0, INTEGER_MAX, beyond="offset is out of range")
+    offset = parse_integer(arguments[2], "the offset", 0, INTEGER_MAX, beyond="offset is out of range")
     return replies.integer(await strings.set_range(call, call.key(arguments[1]), offset, arguments[3]))
 
 
@@ -160,7 +162,7 @@ _SET_OPTIONS: Final[dict[bytes, Convert]] = {
 }
 
 
-async def add(call: Call, arguments: list[bytes], sign: int) -> bytes:
+async def increment(call: Call, arguments: list[bytes], sign: int) -> bytes:
     amount = sign * (integer_amount(arguments[2]) if len(arguments) > 2 else 1)
     if amount > INTEGER_MAX:
         raise CallerError("decrement would overflow")
@@ -173,7 +175,7 @@ async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
 
 
 def _increment_command(name: str, sign: int, arguments: int, summary: str) -> Command:
-    command = on_key(name, partial(add, sign=sign), arguments, arguments, summary, WRITE, "string")
+    command = on_key(name, partial(increment, sign=sign), arguments, arguments, summary, WRITE, "string")
     return command.handled_by(plain.fast_increment_handler(sign, command.handler))
 
 

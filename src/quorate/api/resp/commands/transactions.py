@@ -17,7 +17,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.batches import run_batch
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, NOT_IN_TRANSACTIONS, Command, Handler
-from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP
+from quorate.api.resp.commands.connection import ALWAYS_ALLOWED, HTTP_TRAP_COMMANDS
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.pipeline import Transaction
 from quorate.base import limits
@@ -111,7 +111,7 @@ _IN_TRANSACTION: Final[dict[bytes, Command]] = {
     b"MULTI": _MULTI.handled_by(_error("MULTI calls can not be nested")),
     b"WATCH": _WATCH.handled_by(_error("WATCH inside MULTI is not allowed")),
     **ALWAYS_ALLOWED,
-    **HTTP,
+    **HTTP_TRAP_COMMANDS,
 }
 """The commands that run immediately between MULTI and EXEC. All others are queued."""
 

@@ -12,7 +12,7 @@ from quorate.api.resp.call import Call, encoded, execute
 from quorate.api.resp.command import BLOCKING
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.messages import Program, Ran
-from quorate.api.resp.leader.single_requests import GET, PUT, run_request
+from quorate.api.resp.leader.single_requests import GET_MARKER, PUT_MARKER, run_request
 from quorate.api.resp.scripting.scripts import MISSING
 from quorate.base import limits
 from quorate.base.errors import CallerError
@@ -91,7 +91,7 @@ class ProgramRunner:
         (`values.transactions.protocol.RunProgram`)."""
         server, connection, account = self._server, self._connection, EVERYTHING
         try:
-            if encoded_program[:1] in (GET, PUT):
+            if encoded_program[:1] in (GET_MARKER, PUT_MARKER):
                 return run_request(encoded_program, keys)
             program: Program = _decode_program(encoded_program)
         except msgspec.DecodeError:

@@ -21,8 +21,8 @@ from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Sibling
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import LeaderKeys
 
-GET: Final = b"G"
-PUT: Final = b"P"
+GET_MARKER: Final = b"G"
+PUT_MARKER: Final = b"P"
 """The first byte of an encoded get or put. It distinguishes them from a `Program`, which begins with a MessagePack
 array header."""
 
@@ -36,13 +36,13 @@ _decode_outcomes: Final = msgspec.msgpack.Decoder(Outcomes).decode
 
 
 def get_in_sequence(connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None]) -> None:
-    submission = Submission(None, [key], GET + _encode(key), READS, partial(_on_got, connection, key, reply))
+    submission = Submission(None, [key], GET_MARKER + _encode(key), READS, partial(_on_got, connection, key, reply))
     connection.sequence.submit(submission)
 
 
 def put_in_sequence(connection: RespConnection, request: PutRequest, reply: PutReply) -> None:
     keys, resume = [(request.bucket, request.key)], partial(_on_put, connection, request, reply)
-    connection.sequence.submit(Submission(None, keys, PUT + _encode(request), WRITES, resume))
+    connection.sequence.submit(Submission(None, keys, PUT_MARKER + _encode(request), WRITES, resume))
 
 
 def _on_got(connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None], result: Result) -> None:
@@ -65,7 +65,7 @@ def _on_put(connection: RespConnection, request: PutRequest, reply: PutReply, re
 def run_request(program: bytes, keys: LeaderKeys) -> bytes | None:
     """Apply a get or put at the leader. Returns the encoded result, or None to decline. Raises
     `msgspec.DecodeError`."""
-    if program.startswith(GET):
+    if program.startswith(GET_MARKER):
         found = keys.get(_decode_key(program[1:]))
         return _encode(found.siblings) if isinstance(found, GetResult) and found.collection is None else None
     result = keys.put(_decode_put(program[1:]))

@@ -53,12 +53,12 @@ class Sentinel:
         self._probes_in_flight: set[int] = set()
         self._waiting: list[Callable[[None], None]] = []
         self._down_ticks = 0
-        self._task = tasks.add("sentinel", self._tick)
+        self._probe_task = tasks.add("sentinel", self._tick)
 
     def watch(self) -> None:
         """Begin to watch the master. The other nodes begin too, because this one may be the next to fail."""
-        if self._task.state == "idle":
-            self._task.wake()
+        if self._probe_task.state == "idle":
+            self._probe_task.wake()
             self._store.notifications.ask(PROBE, lambda answers: None)
 
     def when_chosen(self, resume: Callable[[None], None]) -> None:
@@ -75,7 +75,7 @@ class Sentinel:
     def answer_probe(self) -> list[bytes]:
         """Answer a peer's readiness probe. An empty reply means ready, so nodes of release 0.11.0, which ignore the
         probe, count as ready."""
-        self._task.wake()
+        self._probe_task.wake()
         return [] if self._is_ready_here() else [b"UNREADY"]
 
     def _is_ready_here(self) -> bool:

@@ -18,7 +18,7 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Clock, Scheduler
 from quorate.interface.store import Store
 
-UPDATE: Final = b"SUBSCRIBERS"
+UPDATE_COMMAND: Final = b"SUBSCRIBERS"
 _NAMES_PER_UPDATE: Final = 256
 _PEER_WAIT_MS: Final = 250
 """How long SUBSCRIBE delays its reply until peers have the new count. Delivery does not depend on that count."""
@@ -75,7 +75,7 @@ class SubscriberCounts:
         periodically."""
         oldest_ms = self._clock.monotonic_ms() - _SILENCE_MS
         for number, copy in list(self._copies.items()):
-            if copy.updated_ms < oldest_ms and not (number in self._peers() and self._store.reachable(number)):
+            if copy.updated_ms < oldest_ms and not (number in self._peer_numbers() and self._store.reachable(number)):
                 del self._copies[number]
         self._send_to_all(even_if_empty=any(self._subscribers))
 
@@ -105,7 +105,7 @@ class SubscriberCounts:
                 (copy.patterns.add if count else copy.patterns.discard)(name)
         return []
 
-    def _peers(self) -> list[int]:
+    def _peer_numbers(self) -> list[int]:
         return [one.number for one in self._store.ring().members if one.number != self._store.self_number()]
 
     def _on_change(self, kind: int, name: bytes) -> None:
@@ -115,7 +115,7 @@ class SubscriberCounts:
             outbox.unsent[kind, name] = None
 
     def _send_to_all(self, even_if_empty: bool) -> None:
-        for number in self._peers() if self._is_on() else ():
+        for number in self._peer_numbers() if self._is_on() else ():
             if number not in self._outboxes and self._store.reachable(number):
                 subjects = [(kind, name) for kind, names in enumerate(self._subscribers) for name in names]
                 self._outboxes[number] = _Outbox(dict.fromkeys(subjects))
@@ -125,7 +125,7 @@ class SubscriberCounts:
         outbox = self._outboxes.get(number)
         if outbox is None or outbox.is_sending or not (outbox.unsent or even_if_empty or outbox.sequence == 0):
             return
-        words = [UPDATE, b"%d" % self._store.self_number(), b"%d" % outbox.sequence]
+        words = [UPDATE_COMMAND, b"%d" % self._store.self_number(), b"%d" % outbox.sequence]
         for _ in range(min(len(outbox.unsent), _NAMES_PER_UPDATE)):
             kind, name = outbox.unsent.popitem()[0]
             words += [b"%d" % kind, name, b"%d" % len(self._subscribers[kind].get(name, ()))]
@@ -134,7 +134,7 @@ class SubscriberCounts:
 
     def _on_answer(self, number: int, answer: list[bytes] | Failure) -> None:
         self._outboxes[number].is_sending = False
-        if answer != [] or not self._is_on() or number not in self._peers():
+        if answer != [] or not self._is_on() or number not in self._peer_numbers():
             del self._outboxes[number]
         if not isinstance(answer, Failure):
             self._send_to_all(even_if_empty=False)

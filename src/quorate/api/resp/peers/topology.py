@@ -61,7 +61,7 @@ class Topology:
         self._store = store
         self._key: tuple[int, BucketProperties, tuple[bool, ...]] | None = None
         self._view: View | None = None
-        self._lists: tuple[int, PreferenceLists] | None = None
+        self._cached_preference_lists: tuple[int, PreferenceLists] | None = None
 
     def view(self) -> View:
         """Return the current view. It is rebuilt only when the ring, the default bucket or reachability changes."""
@@ -72,7 +72,12 @@ class Topology:
         up = tuple([store.reachable(member.number) for member in ring.members])
         if self._view is None or self._key != (ring.version, bucket, up):
             reachable = frozenset(member.number for member, is_up in zip(ring.members, up, strict=True) if is_up)
-            self._view = View(ring, self._ranges(ring, bucket, reachable), reachable, self._candidates(ring, bucket))
+            self._view = View(
+                ring,
+                self._compute_slot_ranges(ring, bucket, reachable),
+                reachable,
+                self._master_candidates(ring, bucket),
+            )
             self._key = (ring.version, bucket, up)
         return self._view
 
@@ -88,17 +93,17 @@ class Topology:
         raise CallerError("this node is not a member of the cluster; use another node")
 
     def _lists_of(self, ring: Ring) -> PreferenceLists:
-        if self._lists is None or self._lists[0] != ring.version:
-            self._lists = (ring.version, PreferenceLists(ring))
-        return self._lists[1]
+        if self._cached_preference_lists is None or self._cached_preference_lists[0] != ring.version:
+            self._cached_preference_lists = (ring.version, PreferenceLists(ring))
+        return self._cached_preference_lists[1]
 
-    def _candidates(self, ring: Ring, bucket: BucketProperties) -> list[Member]:
+    def _master_candidates(self, ring: Ring, bucket: BucketProperties) -> list[Member]:
         replicas = self._lists_of(ring).of(placement_partition(bucket.pin, 0, ring.partitions), bucket.n).replicas
         members = {member.number: member for member in ring.members}
         leaders = [members.pop(number) for number in in_leader_order(tuple(sorted(replicas)))]
         return leaders + list(members.values())
 
-    def _ranges(self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int]) -> list[SlotRange]:
+    def _compute_slot_ranges(self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int]) -> list[SlotRange]:
         lists = self._lists_of(ring)
         members = {member.number: member for member in ring.members}
         slots_each = SLOTS // ring.partitions

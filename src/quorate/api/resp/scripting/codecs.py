@@ -31,7 +31,7 @@ _BYTES_PER_LIMIT_CHECK: Final = _FEW_VALUES * _VALUE_BYTES
 """How many bytes are converted between two checks of the script's time and memory limits."""
 _TABLES_MAX: Final = SCRIPT_MEMORY_BYTES_MAX // 32
 """More tables than this cannot fit into a Lua state."""
-_SHORT_BYTES: Final = 256 * KIB
+_UNCHECKED_INPUT_BYTES_MAX: Final = 256 * KIB
 _PACKED_DEPTH_MAX: Final = 16
 """Tables nested deeper than this are encoded as nil in MessagePack, which also stops cyclic tables."""
 _NUMBERS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
@@ -44,20 +44,20 @@ _lenient_json: Final = json.JSONDecoder(parse_int=float, strict=False).decode
 class Conversion:
     """One call of a library function. Its methods return the function's results, or raise `CallerError`."""
 
-    __slots__ = ("_check", "_check_at", "_lua_type", "_null", "_size", "_table")
+    __slots__ = ("_check_limits", "_converted_bytes", "_lua_null", "_lua_type", "_make_table", "_next_check_bytes")
 
     def __init__(self, table: Callable[..., Any], lua_type: Callable[[Any], str], check: Callable[[], None]) -> None:
         """`table` makes a Lua table. `check` raises once the script has used up its time or memory."""
-        self._table, self._lua_type, self._check = table, lua_type, check
-        self._size, self._check_at = 0, _BYTES_PER_LIMIT_CHECK
+        self._make_table, self._lua_type, self._check_limits = table, lua_type, check
+        self._converted_bytes, self._next_check_bytes = 0, _BYTES_PER_LIMIT_CHECK
         """About how many bytes have been converted, and at which size the limits are checked next."""
-        self._null = None
+        self._lua_null = None
 
-    def _count(self, size: int) -> None:
-        self._size += size
-        if self._size > self._check_at:
-            self._check_at = self._size + _BYTES_PER_LIMIT_CHECK
-            self._check()
+    def _count_bytes(self, size: int) -> None:
+        self._converted_bytes += size
+        if self._converted_bytes > self._next_check_bytes:
+            self._next_check_bytes = self._converted_bytes + _BYTES_PER_LIMIT_CHECK
+            self._check_limits()
 
     def _to_lua(self, value: Any, depth: int) -> Any:
         """Convert a parsed value for Lua. Small lists and dicts stay Python objects, which lupa converts faster in
@@ -68,46 +68,52 @@ class Conversion:
         if kind is int or kind is float:
             return float(value)
         if value is None or kind is bool:
-            return self._null if value is None else value
+            return self._lua_null if value is None else value
         if kind is not list and kind is not dict:
             raise CallerError(_BAD)
         if not depth:
             raise CallerError(NESTED)
-        convert, depth, began = self._to_lua, depth - 1, self._size
+        convert, depth, began = self._to_lua, depth - 1, self._converted_bytes
         if len(value) > _FEW_VALUES:
             # Add the items one by one, to check the time limit in between: Lua is slow to add many similar strings.
-            table = self._table()
+            table = self._make_table()
             for key, item in enumerate(value, 1) if kind is list else value.items():
-                self._count(_VALUE_BYTES)
+                self._count_bytes(_VALUE_BYTES)
                 one = convert(item, depth)
-                table[_key(convert(key, 0))] = self._table(one, recursive=True) if type(one) in (list, dict) else one
+                table[_validate_table_key(convert(key, 0))] = (
+                    self._make_table(one, recursive=True) if type(one) in (list, dict) else one
+                )
             return table
-        self._count(_VALUE_BYTES * (1 + len(value)))
+        self._count_bytes(_VALUE_BYTES * (1 + len(value)))
         small: Any = [convert(item, depth) for item in (value if kind is list else value.values())]
         if kind is dict:
-            keys = [key.encode(*_UTF_8) if type(key) is str else _key(convert(key, 0)) for key in value]
+            keys = [key.encode(*_UTF_8) if type(key) is str else _validate_table_key(convert(key, 0)) for key in value]
             small = dict(zip(keys, small))  # noqa: B905 - `strict` is slow
-        return small if self._size - began < _BYTES_PER_LIMIT_CHECK else self._table(small, recursive=True)
+        return (
+            small if self._converted_bytes - began < _BYTES_PER_LIMIT_CHECK else self._make_table(small, recursive=True)
+        )
 
     def _entries(self, table: Any) -> list[tuple[Any, Any]]:
         """Copy a table's keys and values. Their size is limited, as a table can refer to one long string many times."""
         entries = []
         for entry in table.items():
             key, item = entry
-            self._size += _VALUE_BYTES + (type(key) is bytes and len(key)) + (type(item) is bytes and len(item))
-            if self._size > self._check_at:
-                if self._size > SCRIPT_MEMORY_BYTES_MAX:
+            self._converted_bytes += (
+                _VALUE_BYTES + (type(key) is bytes and len(key)) + (type(item) is bytes and len(item))
+            )
+            if self._converted_bytes > self._next_check_bytes:
+                if self._converted_bytes > SCRIPT_MEMORY_BYTES_MAX:
                     raise CallerError(NO_MEMORY)
-                self._count(0)
+                self._count_bytes(0)
             entries.append(entry)
         return entries
 
     def from_json(self, text: bytes, depth_max: int, null: Any) -> list[Any]:
-        self._null = null
-        if len(text) > _SHORT_BYTES:
+        self._lua_null = null
+        if len(text) > _UNCHECKED_INPUT_BYTES_MAX:
             if len(text) > SCRIPT_DATA_BYTES_MAX or text.count(b"[") + text.count(b"{") > _TABLES_MAX:
                 raise CallerError(NO_MEMORY)
-            self._check()
+            self._check_limits()
         try:
             try:
                 return [self._to_lua(msgspec.json.decode(text), depth_max)]
@@ -140,7 +146,7 @@ class Conversion:
         length = 0
         for place, (key, item) in enumerate(self._entries(value), 1):
             if not place % _FEW_VALUES:
-                self._check()
+                self._check_limits()
             if type(key) is int:
                 length = max(length, key) if key > 0 and length >= 0 else -1
                 items[key] = self._for_json(item, depth + 1, settings)
@@ -152,11 +158,13 @@ class Conversion:
         return list(map(items.get, range(1, length + 1))) if length > 0 else items
 
     def from_msgpack(self, text: bytes) -> list[Any]:
-        if len(text) <= _SHORT_BYTES:  # msgspec checks no limits, and each byte could become a Python list.
+        if (
+            len(text) <= _UNCHECKED_INPUT_BYTES_MAX
+        ):  # msgspec checks no limits, and each byte could become a Python list.
             try:
                 return [self._to_lua(msgspec.msgpack.decode(text), -1)]
             except (msgspec.DecodeError, UnicodeError, CallerError):
-                self._check()
+                self._check_limits()
         return self.from_msgpack_at(text, 0, len(text))[1:]
 
     def from_msgpack_at(self, text: bytes, at: int, limit: int) -> list[Any]:
@@ -175,7 +183,7 @@ class Conversion:
         return [-1 if at == len(text) else at, *values]
 
     def _unpack_msgpack(self, text: bytes, at: int) -> tuple[Any, int]:
-        self._count(_VALUE_BYTES)
+        self._count_bytes(_VALUE_BYTES)
         marker, at = text[at], at + 1
         if not 128 <= marker < 224:
             return marker if marker < 128 else marker - 256, at
@@ -193,10 +201,10 @@ class Conversion:
             raise CallerError(_MISSING)
         if 160 <= marker < 220:
             return text[at : at + size], at + size
-        table = self._table()
+        table = self._make_table()
         for place in range(1, size + 1):
             key, at = (place, at) if 144 <= marker < 222 else self._unpack_msgpack(text, at)
-            table[_key(key)], at = self._unpack_msgpack(text, at)
+            table[_validate_table_key(key)], at = self._unpack_msgpack(text, at)
         return table, at
 
     def to_binary(self, number: float, letter: bytes, size: int, little: bool) -> list[bytes]:
@@ -234,11 +242,11 @@ class Conversion:
         for part in map(itemgetter(1), sorted(entries)) if is_array else chain.from_iterable(entries):
             parts.append(self._pack_msgpack(part, depth + 1))
             if not len(parts) % _FEW_VALUES:
-                self._check()
+                self._check_limits()
         return b"".join(parts)
 
 
-def _key(key: Any) -> Any:
+def _validate_table_key(key: Any) -> Any:
     if key is None or key != key:  # noqa: PLR0124 - Lua would raise this error across Python's frames.
         raise CallerError("table index is nil or NaN")
     return key

@@ -113,7 +113,7 @@ class Libraries:
             version, functions = (await session.get(_KEY)).context, self._functions
             if version != self._version:
                 functions = {}
-                for library in await read(session):
+                for library in await read_libraries(session):
                     # EVALSHA looks up only lower-case ids, so it cannot run a library.
                     digest = b"FUNCTION " + digest_of(library.code)
                     functions |= {one.name.lower().encode(): (one, digest, library.code) for one in library.functions}
@@ -132,7 +132,7 @@ class Libraries:
         """Replace the libraries by the result of `change`, which may run several times. None deletes them all."""
 
         async def body(inside: Session) -> None:
-            before = [] if change is None else await read(inside)
+            before = [] if change is None else await read_libraries(inside)
             after = [] if change is None else _check_libraries(change(before))
             if not after or sorted(after, key=lambda one: one.name) != before:
                 fields: list[elements.Member] = [(one.name.encode(), msgspec.json.encode(one)) for one in after]
@@ -143,7 +143,7 @@ class Libraries:
         await session.pause(_LEASE_MS)
 
 
-async def read(session: Session) -> list[Library]:
+async def read_libraries(session: Session) -> list[Library]:
     """Return all libraries, ordered by name."""
     try:
         return [_decode(value) for _, value in await hashes.items(session, _KEY)]

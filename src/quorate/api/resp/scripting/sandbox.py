@@ -66,7 +66,7 @@ _ARGUMENTS_PER_TIME_CHECK: Final = 32
 """How many arguments are passed to Lua between two checks of the time."""
 _TOO_LONG: Final = b"the script has run for too long"
 _NO_MEMORY: Final = b"ERR " + NO_MEMORY.encode()
-_SHORT_BYTES: Final = 4 * KIB
+_SMALL_REPLY_BYTES: Final = 4 * KIB
 """The largest reply that needs no extra memory. It fits into a Lua state that is at most a quarter full, even if the
 state's stack and string table double."""
 _STEP_S: Final = ISOLATED_STEP_MS / 1000
@@ -154,13 +154,13 @@ class LuaSandbox:
             unpack_returned_tuples=True,
             max_memory=_UNLIMITED,
         )
-        self._call: Call = _no_command
-        self._ask: Call | None = None
+        self._command_runner: Call = _no_command
+        self._long_command_runner: Call | None = None
         """Runs the commands of a long script, and is None otherwise. An empty command only pauses the script."""
         self.spent = self.has_sent_too_much = False
         self._data_bytes_max = SCRIPT_DATA_BYTES_MAX
         self._needs_steps = False
-        self._scale = 1.0
+        self._memory_scale = 1.0
         """The factor by which the memory limits are multiplied. It grows with the largest input of a long script."""
         self._own_end = self._whole_end = 0.0
         """Two deadlines, in the thread's CPU time: one for the Lua code alone, and one that includes its commands."""
@@ -180,29 +180,29 @@ class LuaSandbox:
             b"sha1": digest_of,
             b"bits": _bits,
         }
-        self._compile, self._run = self._load("sandbox")(
+        self._compile, self._run = self._load_lua_file("sandbox")(
             self._runtime.table_from(called),
-            self._runtime.table_from({name.encode(): self._load(name) for name in _FILES}),
+            self._runtime.table_from({name.encode(): self._load_lua_file(name) for name in _FILES}),
             _TOO_LONG,
             _STEP_S,
             SCRIPT_MEMORY_BYTES_MAX // KIB,
             SCRIPT_COMMANDS_MAX,
             data_bytes_max + _NAMES_BYTES,
             state_bytes_max // 4 // KIB,
-            _SHORT_BYTES,
+            _SMALL_REPLY_BYTES,
         )
 
-    def _load(self, name: str) -> Any:
+    def _load_lua_file(self, name: str) -> Any:
         source = Path(__file__).with_name(f"{name}.lua").read_bytes()
         return self._runtime.execute(b"return assert(loadstring(...))", source, b"@" + name.encode())
 
     def compile(self, body: bytes) -> Any:
         """Compile a script to a Lua function. Raises `CallerError`."""
         text = checked_text(body)
-        function, safe_text = self._compiled(text), with_safe_functions(text)
-        return function if safe_text is text else self._compiled(safe_text)
+        function, safe_text = self._compile_text(text), with_safe_functions(text)
+        return function if safe_text is text else self._compile_text(safe_text)
 
-    def _compiled(self, text: bytes) -> Any:
+    def _compile_text(self, text: bytes) -> Any:
         function, problem = self._timed(_no_command, SCRIPT_LOAD_MS_MAX, self._protected, self._compile, text)[:2]
         if not function:
             if _TOO_LONG in problem:
@@ -216,13 +216,15 @@ class LuaSandbox:
         if invocation.size_bytes() > SCRIPT_DATA_BYTES_MAX:
             return False, self.LATE, 0
         self._needs_steps = False
-        outcome = self._timed(call, SCRIPT_TIME_MS_MAX, self._start, function, invocation, SCRIPT_INSTRUCTIONS_MAX)
+        outcome = self._timed(
+            call, SCRIPT_TIME_MS_MAX, self._invoke_script, function, invocation, SCRIPT_INSTRUCTIONS_MAX
+        )
         return (False, self.LATE, 0) if self._needs_steps else outcome
 
     def list_functions(self, library: Any) -> Outcome:
         """Run a library's own code. The reply has the name, description and flags of each of its functions."""
         return self._timed(
-            _no_command, SCRIPT_LOAD_MS_MAX, self._start, library, Invocation([], [], False, 0, b""), inf
+            _no_command, SCRIPT_LOAD_MS_MAX, self._invoke_script, library, Invocation([], [], False, 0, b""), inf
         )
 
     async def run_in_steps(self, function: Any, invocation: Invocation, commands: Commands) -> Outcome:
@@ -267,14 +269,14 @@ class LuaSandbox:
             step_ends = perf_counter() + _STEP_S / 2
             return reply
 
-        self._call, self._ask = ask, ask
+        self._command_runner, self._long_command_runner = ask, ask
         self._own_end, self._whole_end = began + _STEP_S, inf
         try:
-            return self._start(function, invocation, inf)
+            return self._invoke_script(function, invocation, inf)
         finally:
-            self._call, self._ask = _no_command, None
+            self._command_runner, self._long_command_runner = _no_command, None
 
-    def _start(self, function: Any, invocation: Invocation, instructions_max: float) -> Outcome:
+    def _invoke_script(self, function: Any, invocation: Invocation, instructions_max: float) -> Outcome:
         keys, arguments, resp3, random, name = invocation
         tables = self._table_of(keys), self._table_of(arguments)
         if len(keys) + len(arguments) > _ARGUMENTS_PER_TIME_CHECK and self._seconds_left() <= 0:
@@ -297,7 +299,7 @@ class LuaSandbox:
 
     def _timed(self, call: Call, own_ms: int, action: Callable[..., Outcome], *arguments: Any) -> Outcome:
         """Run `action` on this thread. `own_ms` limits its time, not counting that of its commands."""
-        self._call = call
+        self._command_runner = call
         collects = gc.isenabled()
         gc.disable()  # A collection of the whole heap would count against the script's time limit.
         try:
@@ -306,7 +308,7 @@ class LuaSandbox:
             self._whole_end = began + max(own_ms, SCRIPT_TIME_MS_MAX + SCRIPT_COMMANDS_MS_MAX) / 1000
             return action(*arguments)
         finally:
-            self._call = _no_command
+            self._command_runner = _no_command
             if collects:
                 gc.enable()
 
@@ -328,15 +330,15 @@ class LuaSandbox:
         return thread_time() > self._whole_end
 
     def _allow(self, state_bytes: int) -> None:
-        self._runtime.set_max_memory(int(state_bytes * self._scale))
+        self._runtime.set_max_memory(int(state_bytes * self._memory_scale))
 
     def _grow_for(self, data_bytes: int) -> None:
-        self._scale = max(self._scale, 1 + _COPIES_OF_DATA * data_bytes / SCRIPT_MEMORY_BYTES_MAX)
+        self._memory_scale = max(self._memory_scale, 1 + _COPIES_OF_DATA * data_bytes / SCRIPT_MEMORY_BYTES_MAX)
 
     def _seconds_left(self) -> float:
         """Return the time until the script must stop. A script that runs in steps pauses here instead."""
         left_s = min(self._own_end, self._whole_end) - thread_time()
-        if left_s > 0 or self._ask is None or self._ask([], False) is _STOP:
+        if left_s > 0 or self._long_command_runner is None or self._long_command_runner([], False) is _STOP:
             return left_s
         self._own_end = thread_time() + _STEP_S
         return _STEP_S
@@ -348,17 +350,17 @@ class LuaSandbox:
         """
         began = perf_counter()
         try:
-            reply = self._call(list(given if type(given[0]) is bytes else given[0].values()), resp3)
+            reply = self._command_runner(list(given if type(given[0]) is bytes else given[0].values()), resp3)
         except Exception as error:
             reply = replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
         now = perf_counter()
-        if self._ask is None:  # Otherwise the command has run on another thread.
+        if self._long_command_runner is None:  # Otherwise the command has run on another thread.
             self._own_end += now - began
         self._needs_steps = self._needs_steps or reply is NEEDS_STEPS or len(reply) > self._data_bytes_max
         if len(reply) > self._data_bytes_max:
             return replies.error("ERR", f"a script gets replies of at most {self._data_bytes_max // MIB} MiB"), now
-        if len(reply) > _SHORT_BYTES:
-            if self._ask is not None:
+        if len(reply) > _SMALL_REPLY_BYTES:
+            if self._long_command_runner is not None:
                 self._grow_for(len(reply))
             self._allow(self._state_bytes_max + _ROOM_BYTES)
         return reply, now
@@ -373,7 +375,7 @@ class LuaSandbox:
             return (NESTED if isinstance(error, RecursionError) else str(error)).encode()
 
     def _check_limits(self) -> None:
-        if self._runtime.get_memory_used() > self._state_bytes_max * self._scale:
+        if self._runtime.get_memory_used() > self._state_bytes_max * self._memory_scale:
             raise CallerError(NO_MEMORY)
         if perf_counter() >= self._check_at:
             left_s = self._seconds_left()

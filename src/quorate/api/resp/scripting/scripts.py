@@ -65,7 +65,7 @@ class Scripts:
     def __init__(self) -> None:
         self._bodies: dict[bytes, bytes] = {}
         """The scripts by their SHA-1, least recently used first."""
-        self._bytes = 0
+        self._cached_bytes = 0
         self._functions: dict[bytes, Any] = {}
         """The scripts that have been compiled in the current Lua state."""
         self._sandbox: LuaSandbox | None = None
@@ -102,7 +102,7 @@ class Scripts:
         try:
             self._compile(digest, body)
         except CallerError:
-            self._forget(digest)
+            self._remove_script(digest)
             raise
 
     def receive(self, body: bytes, digest: bytes = b"") -> None:
@@ -124,7 +124,7 @@ class Scripts:
         self._bodies.clear()
         self._functions.clear()
         self.declined_ms.clear()
-        self._bytes = 0
+        self._cached_bytes = 0
         self._sandbox = None
 
     def run(self, digest: bytes, body: bytes, invocation: Invocation, commands: Commands) -> bytes:
@@ -140,7 +140,7 @@ class Scripts:
         sandbox = self._sandbox
         assert sandbox is not None, "it has compiled the script"
         commands.limit_by(sandbox.is_late)
-        return _reply(sandbox, digest, invocation, *sandbox.run(function, invocation, commands.reply_to))
+        return _encode_outcome(sandbox, digest, invocation, *sandbox.run(function, invocation, commands.reply_to))
 
     async def run_in_steps(self, digest: bytes, body: bytes, invocation: Invocation, commands: Commands) -> bytes:
         """Run a script that has raised `ScriptIsLong`, with pauses for other requests."""
@@ -157,7 +157,7 @@ class Scripts:
             outcome = await sandbox.run_in_steps(sandbox.compile(body), invocation, commands)
             if sandbox.has_sent_too_much:
                 raise too_many_bytes("writes", commands.data_bytes_max())
-            return _reply(sandbox, digest, invocation, *outcome)
+            return _encode_outcome(sandbox, digest, invocation, *outcome)
         finally:
             self.long_runs.remove(commands)
 
@@ -174,17 +174,19 @@ class Scripts:
 
     def _cache_body(self, digest: bytes, body: bytes) -> None:
         self._bodies[digest] = body
-        self._bytes += len(body)
-        while len(self._bodies) > limits.SCRIPTS_MAX or self._bytes > limits.SCRIPTS_BYTES_MAX:
-            self._forget(next(iter(self._bodies)))
+        self._cached_bytes += len(body)
+        while len(self._bodies) > limits.SCRIPTS_MAX or self._cached_bytes > limits.SCRIPTS_BYTES_MAX:
+            self._remove_script(next(iter(self._bodies)))
 
-    def _forget(self, digest: bytes) -> None:
-        self._bytes -= len(self._bodies.pop(digest, b""))
+    def _remove_script(self, digest: bytes) -> None:
+        self._cached_bytes -= len(self._bodies.pop(digest, b""))
         self._functions.pop(digest, None)
         self.declined_ms.pop(digest, None)
 
 
-def _reply(sandbox: LuaSandbox, digest: bytes, invocation: Invocation, done: bool, reply: bytes, line: int) -> bytes:
+def _encode_outcome(
+    sandbox: LuaSandbox, digest: bytes, invocation: Invocation, done: bool, reply: bytes, line: int
+) -> bytes:
     if done:
         return reply
     code, _, message = reply.decode(errors="replace").partition(" ")

@@ -46,7 +46,7 @@ _HEADER_BYTES = 16
 _DENSE, _SPARSE = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 
 
-class Content(NamedTuple):
+class KeyContent(NamedTuple):
     key: bytes
     kind: Any
     """The key's type, as the reply to TYPE names it."""
@@ -56,7 +56,7 @@ class Content(NamedTuple):
     """The commands that rebuild the key, or none if it does not exist. Iterating may raise `KeyRefused`."""
 
 
-def read(shard: Shard, keys: list[bytes]) -> Iterator[Content]:
+def read_keys(shard: Shard, keys: list[bytes]) -> Iterator[KeyContent]:
     """Read `keys` from Redis. Consume each `Content` before taking the next, so that only one page is in memory."""
     server, room = shard.server, shard.health.check(shard.server)
     lifetime, now_ms = (b"PEXPIRETIME", 0) if shard.has_expiry_times else (b"PTTL", int(time.time() * 1000))
@@ -66,20 +66,20 @@ def read(shard: Shard, keys: list[bytes]) -> Iterator[Content]:
     requests = ((_first_page(kinds[key], key, plan), plan.reply_bytes) for key, plan in planned.items())
     for key, left, page in zip(keys, heads[1::2], server.pipeline_within(requests, room.page_bytes), strict=True):
         commands = _commands(server, key, (kinds[key], left, page), planned[key], shard.has_field_ttls)
-        yield Content(key, kinds[key], _expiry_ms(left, now_ms), commands)
+        yield KeyContent(key, kinds[key], _expiry_ms(left, now_ms), commands)
 
 
-def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys: list[bytes]) -> Iterator[Content]:
+def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys: list[bytes]) -> Iterator[KeyContent]:
     """Read the copies of `keys` from Quorate. It trusts the types in `kinds`, to save a quorum read per key."""
     replies = server.pipeline_commands(command for key in keys for command in _reads_of_copy(kinds[key], key))
     for key in keys:
         kind, reply = kinds[key], next(replies)
         if kind in _COLLECTIONS:
             commands = _commands(server, key, (kind, reply, next(replies)), _plan_of_copy(kind), field_ttls)
-            yield Content(key, kind, _expiry_ms(reply, 0), commands)
+            yield KeyContent(key, kind, _expiry_ms(reply, 0), commands)
         else:
             expires_ms = reply[1][-1][3] if isinstance(reply, list) and reply[1] else 0
-            yield Content(key, kind, expires_ms, _values(server, key, reply))
+            yield KeyContent(key, kind, expires_ms, _values(server, key, reply))
 
 
 def _plan_of_copy(kind: Any) -> Plan:
@@ -115,7 +115,7 @@ def _first_page(kind: Any, key: bytes, plan: Plan) -> Command:
     if kind == b"list":
         return _elements_after(key, 0, None, plan.pace.count)
     if kind == b"stream":
-        return streams.first_page(key, plan.pace.count)
+        return streams.first_page_command(key, plan.pace.count)
     return (b"GET" if kind == b"string" else b"EXISTS"), key
 
 
@@ -137,7 +137,7 @@ def _commands(
         for elements in pages(server, page, partial(_elements_after, key), plan.pace):
             yield from _writes(b"RPUSH", key, elements)
     elif kind == b"stream":
-        yield from streams.commands(server, key, page, plan.pace)
+        yield from streams.rebuild_stream(server, key, page, plan.pace)
     else:
         raise KeyRefused(f"Quorate does not support the Redis type {kind.decode(errors='replace')}")
 
@@ -183,7 +183,7 @@ def _writes(verb: bytes, key: bytes, words: list[bytes]) -> Iterator[Command]:
         yield verb, key, *words
 
 
-def digest(content: Content) -> int:
+def digest(content: KeyContent) -> int:
     """Hash a key's content, independently of its division into pages and the order of its members."""
     total = position = 0
     for command in content.commands:
@@ -223,7 +223,7 @@ def plans(server: Server, kinds: dict[bytes, Any], room: ReplyLimits) -> dict[by
     """
     questions = {key: _size_queries(kind, key) for key, kind in kinds.items()}
     replies = iter(list(server.pipeline_commands(command for commands in questions.values() for command in commands)))
-    return {key: _plan(kinds[key], [next(replies) for _ in commands], room) for key, commands in questions.items()}
+    return {key: _plan_read(kinds[key], [next(replies) for _ in commands], room) for key, commands in questions.items()}
 
 
 def _size_queries(kind: Any, key: bytes) -> list[Command]:
@@ -232,7 +232,7 @@ def _size_queries(kind: Any, key: bytes) -> list[Command]:
     return [(b"STRLEN", key)] if kind == b"string" else []
 
 
-def _plan(kind: Any, replies: list[Any], room: ReplyLimits) -> Plan:
+def _plan_read(kind: Any, replies: list[Any], room: ReplyLimits) -> Plan:
     if not replies:
         return Plan(PageSizer())
     if not all(isinstance(reply, int) for reply in replies):  # Some hosted services disable MEMORY.

@@ -14,7 +14,7 @@ from quorate.base.errors import Unavailable
 from quorate.base.limits import MIB
 from quorate.cli.common.retry import DELAY_MAX_S, DELAY_MIN_S
 from quorate.cli.import_export.redis import contents
-from quorate.cli.import_export.redis.contents import Content
+from quorate.cli.import_export.redis.contents import KeyContent
 from quorate.cli.import_export.redis.servers import Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard
 
@@ -56,7 +56,7 @@ class Copier:
         return {key: reason for key, reason in reasons.items() if reason}
 
     def differing_keys(self, keys: list[bytes]) -> list[bytes]:
-        original = self._retry_remaining_keys(keys, partial(_summarise, self._read))
+        original = self._retry_remaining_keys(keys, partial(_summarise, self._read_from_redis))
         kinds = {key: summary.kind for key, summary in original.items()}
         read_copies = partial(contents.read_copies, self.target, kinds, self.shard.has_field_ttls)
         copied = self._retry_remaining_keys(keys, partial(_summarise, read_copies))
@@ -96,8 +96,8 @@ class Copier:
     def _names_another_database(self, key: bytes) -> bool:
         return self.shard.database == 0 and key.startswith(_DATABASE_PREFIXES)
 
-    def _read(self, keys: list[bytes]) -> Iterator[Content]:
-        for content in contents.read(self.shard, keys):
+    def _read_from_redis(self, keys: list[bytes]) -> Iterator[KeyContent]:
+        for content in contents.read_keys(self.shard, keys):
             yield (
                 content._replace(commands=iter(_refuse_name, None))
                 if self._names_another_database(content.key)
@@ -107,7 +107,7 @@ class Copier:
     def _copy(self, persist: bool, keys: list[bytes], reasons: dict[bytes, str]) -> None:
         writes = _Writes(self.target)
         try:
-            for content in self._read(keys):
+            for content in self._read_from_redis(keys):
                 writes.add(content.key, _replacement_commands(content, persist))
             writes.flush()
         finally:
@@ -162,7 +162,7 @@ def _ask_each(server: Server, verb: bytes, keys: list[bytes], results: dict[byte
 
 
 def _summarise(
-    read: Callable[[list[bytes]], Iterator[Content]], keys: list[bytes], results: dict[bytes, Summary]
+    read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes], results: dict[bytes, Summary]
 ) -> None:
     for content in read(keys):
         try:
@@ -172,7 +172,7 @@ def _summarise(
         results[content.key] = Summary(content.kind, digest, content.expires_ms)
 
 
-def _replacement_commands(content: Content, persist: bool) -> Iterator[Command]:
+def _replacement_commands(content: KeyContent, persist: bool) -> Iterator[Command]:
     key, expiry = content.key, b"%d" % content.expires_ms
     first = next(content.commands, None)
     if first is not None and first[0] == b"SET":
@@ -198,10 +198,11 @@ class _Writes:
     def __init__(self, target: Server) -> None:
         self._target = target
         self._queue: list[tuple[bytes, Command]] = []
-        self._bytes = 0
+        self._queued_bytes = 0
         self._complete: list[bytes] = []
         self._failed: set[bytes] = set()
         self.begun: set[bytes] = set()
+        """The keys for which at least one write has succeeded."""
         self.stored: list[bytes] = []
         self.refused: dict[bytes, str] = {}
         self.failure: Unavailable | None = None
@@ -211,9 +212,13 @@ class _Writes:
         try:
             for command in commands:
                 self._queue.append((key, command))
-                self._bytes += sum(map(len, command))
+                self._queued_bytes += sum(map(len, command))
                 words += len(command)
-                if self._bytes >= WRITE_BYTES_MAX or len(self._queue) >= WRITE_COMMANDS_MAX or words >= KEY_WORDS_MAX:
+                if (
+                    self._queued_bytes >= WRITE_BYTES_MAX
+                    or len(self._queue) >= WRITE_COMMANDS_MAX
+                    or words >= KEY_WORDS_MAX
+                ):
                     self.flush()
                     words = 0
                 if key in self._failed:
@@ -238,4 +243,4 @@ class _Writes:
                 self.failure = error
                 self._failed.add(key)
         self.stored += [key for key in self._complete if key not in self._failed]
-        self._queue, self._bytes, self._complete = [], 0, []
+        self._queue, self._queued_bytes, self._complete = [], 0, []

@@ -187,7 +187,7 @@ class _Migration:
         total = sum(shard.keys for shard in shards)
         with progress_bar(total, time_left=True) as show:
             for shard in shards:
-                self._copy(shard, show)
+                self._copy_shard(shard, show)
         self._result.imported = self._journal.position.copied
         with progress_bar(total, time_left=True) as show:
             self._remove_deleted(show)
@@ -231,7 +231,7 @@ class _Migration:
             )
         self._result.other_databases = numbers
 
-    def _copy(self, shard: Shard, show: Callable[[float, str], None]) -> None:
+    def _copy_shard(self, shard: Shard, show: Callable[[float, str], None]) -> None:
         position, copier = self._journal.position, self._copiers[shard]
         name = f"{shard.address[0]}:{shard.address[1]}/{shard.database}"
         while (cursor := position.cursors.get(name, "0")) is not None:

@@ -34,7 +34,7 @@ FIRST_COUNT = 32
 COUNT_MAX = 500
 PAGE_BYTES = MIB
 
-Request = Callable[[int, Any, int], Command]
+NextPageCommand = Callable[[int, Any, int], Command]
 """Builds the command for the next page from the number of elements read, the last element and the page size."""
 
 
@@ -59,7 +59,7 @@ class Server:
     run_id: str = ""
     advice: str = ""
     _has_answered: bool = False
-    _open: dict[str, tuple[socket.socket, hiredis.Reader]] = field(default_factory=dict)
+    _connections_by_role: dict[str, tuple[socket.socket, hiredis.Reader]] = field(default_factory=dict)
 
     def call(self, *words: bytes) -> Any:
         """Send one command, and return its reply. An error reply is raised, as in `raise_if_error`."""
@@ -111,8 +111,8 @@ class Server:
 
     def close(self) -> None:
         """Close both connections. The next command connects again."""
-        while self._open:
-            self._open.popitem()[1][0].close()
+        while self._connections_by_role:
+            self._connections_by_role.popitem()[1][0].close()
 
     def _error(self, text: str) -> QuorateError:
         code = text.partition(" ")[0]
@@ -127,9 +127,9 @@ class Server:
 
     def _exchange(self, role: str, payload: bytes | bytearray, count: int) -> Iterator[Any]:
         try:
-            if role not in self._open:
+            if role not in self._connections_by_role:
                 self._open_connection(role)
-            connected, reader = self._open[role]
+            connected, reader = self._connections_by_role[role]
             connected.settimeout(REPLY_TIMEOUT_S)
             connected.sendall(payload)
             for _ in range(count):
@@ -144,18 +144,22 @@ class Server:
             # With TLS 1.3, the refusal of a client's certificate arrives after the handshake.
             if isinstance(error, ssl.SSLError) and "ALERT" in (error.reason or ""):
                 raise CallerError(f"{self.name} refuses the TLS connection ({error.reason}). {self.advice}") from None
-            advice = f". {self.advice}" if self.advice and not self._has_answered and role in self._open else ""
+            advice = (
+                f". {self.advice}"
+                if self.advice and not self._has_answered and role in self._connections_by_role
+                else ""
+            )
             raise Unavailable(f"{self.name} does not answer: {reason(error)}{advice}") from None
         except hiredis.ProtocolError:
             raise PeerError(f"{self.name} does not speak the Redis protocol. Check the host and port") from None
 
     def _open_connection(self, role: str) -> None:
-        self._open[role] = self.connect(), hiredis.Reader()
+        self._connections_by_role[role] = self.connect(), hiredis.Reader()
         try:
             self._greet(role)
         except QuorateError:
             # Close the connection, or the next command would run without the login, or in the wrong database.
-            self._open.pop(role)[0].close()
+            self._connections_by_role.pop(role)[0].close()
             raise
 
     def _greet(self, role: str) -> None:
@@ -207,7 +211,7 @@ class PageSizer:
         self.count = max(1, count)
 
 
-def pages(server: Server, reply: Any, request: Request, pace: PageSizer) -> Iterator[list[Any]]:
+def pages(server: Server, reply: Any, request: NextPageCommand, pace: PageSizer) -> Iterator[list[Any]]:
     """Yield the pages of a list or stream, beginning with `reply`, the first page. Raises the errors of
     `Server.raise_if_error`."""
     done, last = 0, None

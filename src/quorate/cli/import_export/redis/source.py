@@ -23,7 +23,7 @@ from quorate.base.databases import DATABASES
 from quorate.base.errors import CallerError, Forbidden, Unavailable
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import KIB, MIB
-from quorate.cli.connections.cluster_link import pause
+from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.tls import client_context
 from quorate.cli.import_export.journal import RedisTls
 from quorate.cli.import_export.redis.servers import PAGE_BYTES, Command, Info, KeyRefused, Server
@@ -139,7 +139,7 @@ class Source:
     def _server(self, address: Address, database: int, run_id: str = "") -> Server:
         greeting = [*self._login, (b"SELECT", b"%d" % database)] if database else self._login
         advice = _MAY_NEED_CERTIFICATE if self._tls else _MAY_NEED_TLS
-        return Server(_name(address), partial(self._connect, address), greeting, run_id, advice)
+        return Server(_label_of(address), partial(self._connect, address), greeting, run_id, advice)
 
     def _connect(self, address: Address) -> socket.socket:
         connected = socket.create_connection(address, CONNECT_TIMEOUT_S)
@@ -149,18 +149,18 @@ class Source:
             return self._tls.wrap_socket(connected, server_hostname=address[0])
         except ssl.SSLCertVerificationError as error:
             raise CallerError(
-                f"the TLS certificate of {_name(address)} was refused: {error.verify_message}. Name its CA with "
+                f"the TLS certificate of {_label_of(address)} was refused: {error.verify_message}. Name its CA with "
                 "--redis-ca, and use a host name that the certificate has"
             ) from None
         except OSError as error:
             if "ALERT" in (getattr(error, "reason", None) or ""):
                 raise  # `Server` explains these errors itself, because they can also occur after connecting.
             raise Unavailable(
-                f"{_name(address)} did not complete the TLS handshake ({error}). If this port has no TLS, use redis://"
+                f"{_label_of(address)} did not complete the TLS handshake ({error}). If this port has no TLS, use redis://"
             ) from None
 
 
-def _name(address: Address) -> str:
+def _label_of(address: Address) -> str:
     return f"Redis at {address[0]}:{address[1]}"
 
 
@@ -231,7 +231,7 @@ def wait_for_primary(server: Server, patience_s: float) -> None:
     while offset is not None and info.get("slave_repl_offset") == offset:
         if time.monotonic() > deadline:
             raise _cut_off(server, f"has received nothing from its primary for {wait_s:.0f} s")
-        pause()
+        sleep_poll_interval()
         info = server.info()
         _check_link(server, info)
 

@@ -15,11 +15,11 @@ _ID_MAX = (1 << 128) - 1
 _PLACEHOLDER_FIELD = (b"", b"")
 
 
-def first_page(key: bytes, count: int) -> Command:
+def first_page_command(key: bytes, count: int) -> Command:
     return _entries_after(key, 0, None, count)
 
 
-def commands(server: Server, key: bytes, page: Any, pace: PageSizer) -> Iterator[Command]:
+def rebuild_stream(server: Server, key: bytes, page: Any, pace: PageSizer) -> Iterator[Command]:
     """Yield the commands that rebuild the stream `key`, whose first page of entries is `page`.
 
     A deleted entry can still be pending. XCLAIM needs the entry, so a placeholder is added and then deleted.
@@ -31,7 +31,7 @@ def commands(server: Server, key: bytes, page: Any, pace: PageSizer) -> Iterator
     deleted, is_empty = [], True
     for number, rows in groupby(heapq.merge(entries, *pending, key=itemgetter(0)), itemgetter(0)):
         fields, is_empty = next(rows)[1], False
-        yield b"XADD", key, _text(number), *(fields or _PLACEHOLDER_FIELD)
+        yield b"XADD", key, _format_entry_id(number), *(fields or _PLACEHOLDER_FIELD)
         if fields is None:
             deleted.append(number)
     if is_empty:
@@ -40,7 +40,7 @@ def commands(server: Server, key: bytes, page: Any, pace: PageSizer) -> Iterator
     for group in groups:
         yield from _group(server, key, group)
     for number in deleted:
-        yield b"XDEL", key, _text(number)
+        yield b"XDEL", key, _format_entry_id(number)
     head = _fields(server.call(b"XINFO", b"STREAM", key))
     counts: Command = ()
     if b"entries-added" in head:
@@ -80,7 +80,7 @@ def _pending_after(key: bytes, group: bytes, _done: int, last: Any, count: int) 
 
 def _ids_after(row: Any) -> tuple[bytes, bytes]:
     first = 0 if row is None else _number(row[0]) + 1
-    return (_text(first), b"+") if first <= _ID_MAX else (b"+", b"-")
+    return (_format_entry_id(first), b"+") if first <= _ID_MAX else (b"+", b"-")
 
 
 def _fields(row: list[Any]) -> dict[bytes, Any]:
@@ -92,5 +92,5 @@ def _number(entry_id: bytes) -> int:
     return int(time) << 64 | int(sequence)
 
 
-def _text(number: int) -> bytes:
+def _format_entry_id(number: int) -> bytes:
     return b"%d-%d" % divmod(number, 1 << 64)

@@ -9,10 +9,10 @@ from typing import Final
 
 import msgspec
 
-from quorate.api.arguments import Convert, integer
+from quorate.api.arguments import Convert, parse_integer
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import Call
-from quorate.api.resp.command import ADMIN, CONNECTION, READ, Command, direct
+from quorate.api.resp.command import ADMIN, CONNECTION, READ, Command, direct_command
 from quorate.api.resp.commands.native.requester import Requester
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import INTEGER_MAX, NO_LIMIT, flag, parse_options, time_limit
@@ -49,7 +49,7 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     The reply includes the default n, which clients cannot derive from the members. With several regions or a default
     placement, it also includes all default bucket properties.
     """
-    known = integer(arguments[1], "the version", 0, INTEGER_MAX) if len(arguments) == 2 else -1
+    known = parse_integer(arguments[1], "the version", 0, INTEGER_MAX) if len(arguments) == 2 else -1
     if len(arguments) == 1:
         connection.client_release = first_release.after_handshake(connection.client_release)
     ring = connection.store.ring()
@@ -178,7 +178,7 @@ def kv_compact(connection: Requester, arguments: list[bytes]) -> None:
 
 
 COMMANDS = [
-    direct("kv.where", kv_where, 2, 2, "Show a key's replicas and what each holds", READ, "kv"),
+    direct_command("kv.where", kv_where, 2, 2, "Show a key's replicas and what each holds", READ, "kv"),
     Command("kv.status", kv_status, 1, 1, "The cluster as this node sees it", ADMIN, group="kv"),
     Command(
         "kv.staleness", kv_staleness, 1, 2, "How soon reads see writes, by this node's measurements", ADMIN, group="kv"

@@ -10,7 +10,7 @@ from typing import Final
 from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
-from quorate.api.arguments import content_type, integer
+from quorate.api.arguments import content_type, parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, Command
@@ -49,14 +49,17 @@ def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
             backups.status(connection.pending_reply().tell)
         case [b"START", folder, name, *options] if {one.upper() for one in options} <= {b"FULL", b"REGION"}:
             full, regional = (any(one.upper() == word for one in options) for word in (b"FULL", b"REGION"))
-            backups.start(_path(folder), _id(name), full, regional, connection.pending_reply().tell)
+            backups.start(_parse_folder_path(folder), _id(name), full, regional, connection.pending_reply().tell)
         case [b"DONE", name]:
             backups.record(_id(name), connection.pending_reply().tell)
         case [b"PAUSE", stage] if stage.upper().decode("latin-1") in PAUSE_STAGES:
             backups.pause(stage.upper().decode(), connection.pending_reply().tell)
         case [b"PRUNE", folder, keep, *good] if len(good) <= 1:
-            count, good_id = integer(keep, "the number of backups to keep", 1, KEEP_MAX), _id(good[0]) if good else None
-            backups.prune(_path(folder), count, good_id, connection.pending_reply().tell)
+            count, good_id = (
+                parse_integer(keep, "the number of backups to keep", 1, KEEP_MAX),
+                _id(good[0]) if good else None,
+            )
+            backups.prune(_parse_folder_path(folder), count, good_id, connection.pending_reply().tell)
         case _:
             raise CallerError("KV.BACKUP takes START folder id [FULL], STATUS, DONE id, or PRUNE folder keep [id]")
 
@@ -72,16 +75,16 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     if action == b"MERGE":
         action, rest, source = b"RECORDS", rest[1:], _source(rest[0])
     if action == b"STAGED":
-        action, rest, staged = b"RECORDS", rest[1:], integer(rest[0], "the id", 1, COUNT_MAX)
+        action, rest, staged = b"RECORDS", rest[1:], parse_integer(rest[0], "the id", 1, COUNT_MAX)
     if action in (b"BEGIN", b"HOLD") and len(rest) in (1, 2):
         bucket = rest[1] if len(rest) == 2 else b""
         if len(rest) == 2:
             check_bucket_name(bucket)
         if action == b"HOLD":
-            duration_ms = integer(rest[0], "the duration", 0, HOLD_MAX_MS)
+            duration_ms = parse_integer(rest[0], "the duration", 0, HOLD_MAX_MS)
             connection.store.hold_writes(bucket, duration_ms, connection.pending_reply().tell)
             return
-        epoch = integer(rest[0], "the epoch", 0, EPOCH_MASK)
+        epoch = parse_integer(rest[0], "the epoch", 0, EPOCH_MASK)
         connection.store.begin_restore(bucket, epoch, connection.pending_reply().tell)
     elif action == b"ROWS" and len(rest) == 5:
         _store_rows(connection, arguments)
@@ -112,7 +115,7 @@ def _backups(connection: Requester) -> Backups:
     return connection.server.backups
 
 
-def _path(folder: bytes) -> str:
+def _parse_folder_path(folder: bytes) -> str:
     if not 1 <= len(folder) <= PATH_BYTES_MAX or b"\0" in folder:
         raise CallerError(f"the folder's path must have 1 to {PATH_BYTES_MAX} bytes")
     return folder.decode(errors="surrogateescape")
@@ -128,7 +131,10 @@ def _id(name: bytes) -> str:
 def _store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RESTORE ROWS bucket id load request rows stores a block of rows for `quorate bucket load`."""
     store, server, bucket = connection.store, connection.server, _staged(arguments)
-    load, request = integer(arguments[4], "the load", 0, EPOCH_MASK), integer(arguments[5], "request", 1, REQUESTS_MAX)
+    load, request = (
+        parse_integer(arguments[4], "the load", 0, EPOCH_MASK),
+        parse_integer(arguments[5], "request", 1, REQUESTS_MAX),
+    )
     members = store.ring().members
     is_whole = all(store.reachable(one.number) and one.region == members[0].region for one in members)
     if not is_whole:
@@ -173,7 +179,7 @@ def _check_rows(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def _staged(arguments: list[bytes]) -> bytes:
     check_bucket_name(arguments[2])
-    return stored_bucket(arguments[2], integer(arguments[3], "the id", 1, COUNT_MAX))
+    return stored_bucket(arguments[2], parse_integer(arguments[3], "the id", 1, COUNT_MAX))
 
 
 COMMANDS = [

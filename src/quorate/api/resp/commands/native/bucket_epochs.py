@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.arguments import Convert, cursor, integer, integer_option
+from quorate.api.arguments import Convert, integer_option, parse_cursor, parse_integer
 from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call
@@ -28,7 +28,7 @@ _STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
 """Maps the subcommand and argument count of a KV.SWAP to the step of the bucket swap that it requests."""
 _SIZES_OPTIONS: Final[dict[bytes, Convert]] = {
     b"BUCKET": bytes,
-    b"CURSOR": cursor,
+    b"CURSOR": parse_cursor,
     b"LIMIT": integer_option("LIMIT", 1, BUCKETS_PER_PAGE_MAX),
 }
 
@@ -74,7 +74,7 @@ def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
         raise CallerError(
             "KV.SWAP takes STAGE, ROLLBACK or PRUNE and a bucket, or COMMIT or CANCEL, a bucket and an id"
         )
-    staged = integer(arguments[3], "the id", 1, COUNT_MAX) if len(arguments) == 4 else 0
+    staged = parse_integer(arguments[3], "the id", 1, COUNT_MAX) if len(arguments) == 4 else 0
     connection.store.change_bucket_epoch(arguments[2], step, staged, connection.pending_reply().tell, force)
 
 

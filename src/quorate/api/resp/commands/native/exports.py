@@ -24,11 +24,11 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.arguments import Convert, content_type, cursor, integer, integer_option
+from quorate.api.arguments import Convert, content_type, integer_option, parse_cursor, parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of, on_key
 from quorate.api.resp.command import READ, WRITE, Command
-from quorate.api.resp.commands.native.kv import PXAT, with_exact_expiry
+from quorate.api.resp.commands.native.kv import PXAT_OPTION, with_exact_expiry
 from quorate.api.resp.options import flag, parse_options
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
@@ -88,7 +88,7 @@ def _encoded_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) -
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:
     """KV.PUTPART key members-before content-type value [CTX context] [TTL s | PXAT unix-ms] [RETRY] [STAGED id]"""
-    before = integer(arguments[2], "the number of earlier members", 0, 1 << 48)
+    before = parse_integer(arguments[2], "the number of earlier members", 0, 1 << 48)
     kind, options = content_type(arguments[3], "the content type"), parse_options(arguments, 5, _PUT_OPTIONS)
     bucket, key = call.key(arguments[1])
     if b"STAGED" in options:
@@ -112,7 +112,7 @@ def _first_context(token: bytes) -> Context:
 _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
     b"CTX": _first_context,
     b"TTL": integer_option("TTL (seconds)", 0, TTL_S_MAX),
-    **PXAT,
+    **PXAT_OPTION,
     b"RETRY": flag,
     b"STAGED": integer_option("STAGED", 1, COUNT_MAX),
 }
@@ -124,10 +124,10 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
     if len(rest) not in _COUNTS.get(action, ()):
         raise CallerError(_USAGE)
     if action == b"KEYS":
-        page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, cursor(b"".join(rest)), deleted=True))
+        page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, parse_cursor(b"".join(rest)), deleted=True))
         return replies.encode([page.cursor, page.keys], call.resp3)
     if action == b"ROWS":
-        return await _current_rows(call, bucket, cursor(b"".join(rest)))
+        return await _current_rows(call, bucket, parse_cursor(b"".join(rest)))
     service = call.connection.store.snapshots
     if action == b"TRACED":
         traced = await service.may_have_traces(bucket)
@@ -137,7 +137,7 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
         if isinstance(opened, Failure):
             raise Failed(opened)
         return replies.encode(opened, call.resp3)
-    number = integer(rest[0], "the snapshot's id", 1, COUNT_MAX)
+    number = parse_integer(rest[0], "the snapshot's id", 1, COUNT_MAX)
     if (snapshot := service.find(bucket, number)) is None:
         raise Failed(_ENDED)
     if action == b"CLOSE":
@@ -147,7 +147,7 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
         check_key(rest[1])
         lifetimes = _asks_for_lifetimes(rest, 3)
         return _encoded_part(await snapshots.part(call, snapshot, (bucket, rest[1]), rest[2]), lifetimes, call.resp3)
-    return await _read(call, snapshot, bucket, b"".join(rest[1:2]), _asks_for_lifetimes(rest, 2))
+    return await _read_snapshot_page(call, snapshot, bucket, b"".join(rest[1:2]), _asks_for_lifetimes(rest, 2))
 
 
 async def _current_rows(call: Call, bucket: bytes, start: str) -> bytes:
@@ -156,7 +156,7 @@ async def _current_rows(call: Call, bucket: bytes, start: str) -> bytes:
     return _encoded_rows(page.cursor.encode(), list(zip(page.keys, values, strict=True)), True)
 
 
-async def _read(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes, lifetimes: bool) -> bytes:
+async def _read_snapshot_page(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes, lifetimes: bool) -> bytes:
     if len(start) == 1 or len(start) > KEY_BYTES_MAX + 3:
         raise CallerError("the cursor did not come from an earlier page. Start again without it")
     found, reached = await snapshots.rows(call, snapshot, bucket, (int.from_bytes(start[:2], "big"), start[2:]))

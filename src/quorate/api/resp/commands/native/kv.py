@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from quorate.api.arguments import Convert, content_type, integer_option, operation_id
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import announce_put, session_for
-from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct
+from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct_command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
 from quorate.api.resp.pipeline import PendingReply
@@ -146,17 +146,17 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
             bucket = stored_bucket(bucket, options[b"STAGED"])
         request = GetRequest(bucket, key, options.get(b"R", 0), connection.time_left(limit))
         if b"LIFETIMES" in options:
-            _get(connection, request, PendingGetWithLifetimes(connection, connection.resp3))
+            _start_get(connection, request, PendingGetWithLifetimes(connection, connection.resp3))
             return
     if connection.client_release >= first_release.POSSIBLY_FIRST:
         connection.client_release = first_release.after_get(connection.client_release, limit)
         if connection.client_release >= first_release.FIRST:
-            _get(connection, request, PendingFirstReleaseGet(connection, False))
+            _start_get(connection, request, PendingFirstReleaseGet(connection, False))
             return
-    _get(connection, request, PendingKvGet(connection, connection.resp3))
+    _start_get(connection, request, PendingKvGet(connection, connection.resp3))
 
 
-def _get(connection: RespConnection, request: GetRequest, pending: PendingKvGet) -> None:
+def _start_get(connection: RespConnection, request: GetRequest, pending: PendingKvGet) -> None:
     pending.request = request
     connection.pending.append(pending)
     connection.store.get(request, pending.on_result)
@@ -187,7 +187,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         if request.content_type and is_typed(request.content_type):
             _put_typed(connection, request)
             return
-    put(connection, request)
+    start_put(connection, request)
 
 
 def with_exact_expiry(request: PutRequest, options: dict[bytes, Any], now_ms: int) -> PutRequest:
@@ -209,7 +209,7 @@ def _put_typed(connection: RespConnection, request: PutRequest) -> None:
 
 def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
     bucket, key = connection.key(arguments[1])
-    put(connection, _write_request(connection, bucket, key, b"", True, parse_options(arguments, 2, _DEL_OPTIONS)))
+    start_put(connection, _write_request(connection, bucket, key, b"", True, parse_options(arguments, 2, _DEL_OPTIONS)))
 
 
 def _write_request(
@@ -261,7 +261,7 @@ def _is_conditional(connection: RespConnection, request: PutRequest) -> bool:
     return bool(request.condition)
 
 
-def put(connection: RespConnection, request: PutRequest) -> None:
+def start_put(connection: RespConnection, request: PutRequest) -> None:
     """Send a put to the store, and reply with the new context."""
     size = len(request.value)
     connection.held_bytes += size
@@ -309,12 +309,18 @@ _DEL_OPTIONS: Final[dict[bytes, Convert]] = {
     b"TIMEOUT": time_limit,
     b"IF": bytes,
 }
-PXAT: Final[dict[bytes, Convert]] = {b"PXAT": integer_option("PXAT (Unix milliseconds)", 1, COUNT_MAX)}
-_PUT_OPTIONS: Final[dict[bytes, Convert]] = {**_DEL_OPTIONS, **_STAGED, b"TTL": _ttl_ms, **PXAT, b"TYPE": content_type}
+PXAT_OPTION: Final[dict[bytes, Convert]] = {b"PXAT": integer_option("PXAT (Unix milliseconds)", 1, COUNT_MAX)}
+_PUT_OPTIONS: Final[dict[bytes, Convert]] = {
+    **_DEL_OPTIONS,
+    **_STAGED,
+    b"TTL": _ttl_ms,
+    **PXAT_OPTION,
+    b"TYPE": content_type,
+}
 
 COMMANDS = [
-    direct("kv.get", kv_get, 2, ANY_NUMBER, "All siblings of a key and their context", READ, "kv"),
-    direct(
+    direct_command("kv.get", kv_get, 2, ANY_NUMBER, "All siblings of a key and their context", READ, "kv"),
+    direct_command(
         "kv.put",
         kv_put,
         3,
@@ -323,5 +329,7 @@ COMMANDS = [
         WRITE,
         "kv",
     ),
-    direct("kv.del", kv_del, 2, ANY_NUMBER, "Delete the key's value, or the versions in a context", WRITE, "kv"),
+    direct_command(
+        "kv.del", kv_del, 2, ANY_NUMBER, "Delete the key's value, or the versions in a context", WRITE, "kv"
+    ),
 ]

@@ -20,7 +20,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.api.arguments import Convert, cursor, integer_option, prefix
+from quorate.api.arguments import Convert, integer_option, parse_cursor, parse_prefix
 from quorate.api.resp import replies
 from quorate.api.resp.call import session_for
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
@@ -42,13 +42,13 @@ from quorate.values.indexes.declarations import Index, IndexChange, IndexType, f
 _TYPES: Final[dict[bytes, IndexType]] = {b"": "text", b"TEXT": "text", b"NUMBER": "number"}
 _PAGE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
-    b"CURSOR": cursor,
+    b"CURSOR": parse_cursor,
     b"TIMEOUT": time_limit,
 }
-_KEYS_OPTIONS: Final[dict[bytes, Convert]] = {b"PREFIX": prefix, **_PAGE_OPTIONS}
+_KEYS_OPTIONS: Final[dict[bytes, Convert]] = {b"PREFIX": parse_prefix, **_PAGE_OPTIONS}
 _RANGE_OPTIONS: Final[dict[bytes, Convert]] = {
-    b"FROM": lambda text: prefix(text, "FROM"),
-    b"TO": lambda text: prefix(text, "TO"),
+    b"FROM": lambda text: parse_prefix(text, "FROM"),
+    b"TO": lambda text: parse_prefix(text, "TO"),
     b"REV": flag,
     b"VALUES": flag,
     **_PAGE_OPTIONS,
@@ -128,14 +128,14 @@ def _reply_with_indexes(connection: RespConnection) -> Callable[[IndexesDocument
 
 def _change(action: bytes, bucket: bytes, rest: list[bytes]) -> IndexChange:
     if action == b"DROP" and len(rest) == 1:
-        return IndexChange(bucket, drop=[_text(rest[0])])
+        return IndexChange(bucket, drop=[_decode_name(rest[0])])
     kind = _TYPES.get(b"".join(rest[2:]).upper())
     if action == b"CREATE" and len(rest) >= 2 and kind is not None:
-        return IndexChange(bucket, create=[Index(_text(rest[0]), _text(rest[1]), kind)])
+        return IndexChange(bucket, create=[Index(_decode_name(rest[0]), _decode_name(rest[1]), kind)])
     raise CallerError("KV.INDEX takes CREATE bucket name field [TEXT|NUMBER], DROP bucket name, or LIST bucket")
 
 
-def _text(name: bytes) -> str:
+def _decode_name(name: bytes) -> str:
     try:
         return name.decode()
     except UnicodeDecodeError:
@@ -146,7 +146,7 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
     options = parse_options(arguments, 3, _QUERY_OPTIONS)
     request = indexes.Query(
         arguments[1],
-        _text(arguments[2]),
+        _decode_name(arguments[2]),
         options.get(b"EQ"),
         options.get(b"FROM"),
         options.get(b"TO"),

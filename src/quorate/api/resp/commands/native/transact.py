@@ -11,7 +11,7 @@ from __future__ import annotations
 
 from typing import Final
 
-from quorate.api.arguments import content_type, integer
+from quorate.api.arguments import content_type, parse_integer
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, handler_of
 from quorate.api.resp.command import ANY_NUMBER, NOT_IN_TRANSACTIONS, WRITE, Command
@@ -36,7 +36,7 @@ async def _transact(call: Call, arguments: list[bytes]) -> bytes:
         elif verb == b"DEL":
             writes.append(PutRequest(*key, delete=True))
         else:
-            ttl = integer(rest[2], "ttl (seconds)", BUCKET, TTL_S_MAX)
+            ttl = parse_integer(rest[2], "ttl (seconds)", BUCKET, TTL_S_MAX)
             writes.append(PutRequest(*key, rest[0], content_type(rest[1]), ttl_ms=1000 * ttl if ttl > 0 else ttl))
     call.hold(sum(map(len, arguments)))
     if not await write_if(call, conditions, writes):

@@ -36,7 +36,7 @@ def kv_user(connection: RespConnection, arguments: list[bytes]) -> None:
         connection.reply(replies.json(_access_key(connection, name)))
     elif action == b"SET" and len(arguments) in (4, 5):
         change = _change(arguments[3])
-        password = _hash(arguments[4]) if len(arguments) == 5 else None
+        password = _parse_password_hash(arguments[4]) if len(arguments) == 5 else None
         connection.store.set_user(name, change, password, connection.pending_reply().tell)
     else:
         raise CallerError("KV.USER takes SET name change [kind:salt:digest], DELETE name, or ACCESSKEY name")
@@ -60,7 +60,7 @@ def _change(body: bytes) -> UserChange:
         raise CallerError(f'the user\'s description must be JSON, such as {{"write": ["carts*"]}}: {error}') from None
 
 
-def _hash(text: bytes) -> PasswordHash:
+def _parse_password_hash(text: bytes) -> PasswordHash:
     """Parse a password hash of the form `kind:salt:digest`, with the last two in hexadecimal."""
     kind, *numbers = text.decode(errors="replace").split(":")
     try:

@@ -7,7 +7,14 @@ from functools import partial
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, long_entries_reply, options
+from quorate.api.resp.commands.streams.syntax import (
+    GROUP,
+    SYNTAX,
+    bound,
+    id_reply,
+    long_entries_reply,
+    parse_stream_options,
+)
 from quorate.api.resp.options import integer_amount
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
@@ -111,7 +118,7 @@ async def xlen(call: Call, arguments: list[bytes]) -> bytes:
 async def xrange(call: Call, arguments: list[bytes], reverse: bool = False) -> bytes:
     """XRANGE key start end [COUNT n], or XREVRANGE key end start [COUNT n]"""
     first, last = bound(arguments[2 + reverse], high=False), bound(arguments[3 - reverse], high=True)
-    count = options(arguments[4:], (), (b"COUNT",)).get(b"COUNT")
+    count = parse_stream_options(arguments[4:], (), (b"COUNT",)).get(b"COUNT")
     limit = -1 if count is None else max(0, integer_amount(count))
     found = await access.entries(call, call.key(arguments[1]), first, last, limit, reverse)
     if found is not None and not limit:
@@ -121,7 +128,7 @@ async def xrange(call: Call, arguments: list[bytes], reverse: bool = False) -> b
 
 async def xsetid(call: Call, arguments: list[bytes]) -> bytes:
     """XSETID key id [ENTRIESADDED n] [MAXDELETEDID id]"""
-    last, given = parse_id(arguments[2]), options(arguments[3:], (), (b"ENTRIESADDED", b"MAXDELETEDID"))
+    last, given = parse_id(arguments[2]), parse_stream_options(arguments[3:], (), (b"ENTRIESADDED", b"MAXDELETEDID"))
     added = integer_amount(given[b"ENTRIESADDED"]) if b"ENTRIESADDED" in given else None
     if added is not None and added < 0:
         raise CallerError("entries_added must be positive")

@@ -8,7 +8,7 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams import syntax
-from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, in_group, options
+from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, in_group, parse_stream_options
 from quorate.api.resp.options import integer_amount
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
@@ -72,7 +72,7 @@ async def xgroup(call: Call, arguments: list[bytes]) -> bytes:
 async def _set_position(call: Call, arguments: list[bytes], creates: bool) -> bytes:
     """XGROUP CREATE | SETID key group id [options]"""
     problem = f"unknown subcommand or wrong number of arguments for '{arguments[1].decode()}'. Try XGROUP HELP."
-    given = options(arguments[5:], (b"MKSTREAM",) if creates else (), (b"ENTRIESREAD",), problem)
+    given = parse_stream_options(arguments[5:], (b"MKSTREAM",) if creates else (), (b"ENTRIESREAD",), problem)
     name, text, read = arguments[3], arguments[4], integer_amount(given.get(b"ENTRIESREAD", b"-1"))
     if read < UNKNOWN:
         raise CallerError("value for ENTRIESREAD must be positive or -1")
@@ -145,7 +145,7 @@ async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
         idle_ms_min = integer_amount(arguments[4], "Invalid min-idle-time argument for XCLAIM")
         end = next((at for at in range(5, len(arguments)) if not arguments[at][:1].isdigit()), len(arguments))
         valued = (*_CLAIM_NUMBERS, b"LASTID")
-        given = options(arguments[end:], (b"FORCE", b"JUSTID"), valued, "Unrecognized XCLAIM option '{}'")
+        given = parse_stream_options(arguments[end:], (b"FORCE", b"JUSTID"), valued, "Unrecognized XCLAIM option '{}'")
         idle_ms, delivered_ms, deliveries = [
             integer_amount(given[name], f"Invalid {name.decode()} option argument for XCLAIM")
             if name in given
@@ -172,7 +172,7 @@ async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
 async def xautoclaim(call: Call, arguments: list[bytes]) -> bytes:
     """XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]"""
     idle_ms_min = integer_amount(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
-    first, given = bound(arguments[5], high=False), options(arguments[6:], (b"JUSTID",), (b"COUNT",))
+    first, given = bound(arguments[5], high=False), parse_stream_options(arguments[6:], (b"JUSTID",), (b"COUNT",))
     count = integer_amount(given[b"COUNT"], "COUNT must be > 0") if b"COUNT" in given else _AUTOCLAIM_COUNT
     if not 0 < count <= _AUTOCLAIM_COUNT_MAX:
         raise CallerError("COUNT must be > 0")

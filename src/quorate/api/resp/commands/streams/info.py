@@ -92,14 +92,14 @@ def _stream(stream: Stream) -> dict[str, Any]:
     return {**_head(stream), "groups": len(stream.groups()), "first-entry": first, "last-entry": last}
 
 
-def _position(stream: Stream, group: Group) -> dict[str, Any]:
+def _describe_group_position(stream: Stream, group: Group) -> dict[str, Any]:
     read = None if group.read == UNKNOWN else group.read
     return {"last-delivered-id": id_text(group.last), "entries-read": read, "lag": Progress(stream).lag(group)}
 
 
 def _group(stream: Stream, name: bytes, group: Group) -> dict[str, Any]:
     counts = {"consumers": len(stream.consumers(name)), "pending": stream.pending_count(name)}
-    return {"name": name, **counts, **_position(stream, group)}
+    return {"name": name, **counts, **_describe_group_position(stream, group)}
 
 
 def _consumer(stream: Stream, group: bytes, name: bytes, consumer: Consumer) -> dict[str, Any]:
@@ -130,7 +130,12 @@ def _full_group(stream: Stream, name: bytes, group: Group, count: int) -> Divide
     for consumer, times in stream.consumers(name):
         own = yield from pending(consumer)
         consumers.append({"name": consumer, "seen-time": times.seen_ms, "active-time": times.active_ms, **own})
-    return {"name": name, **_position(stream, group), **(yield from pending(None)), "consumers": consumers}
+    return {
+        "name": name,
+        **_describe_group_position(stream, group),
+        **(yield from pending(None)),
+        "consumers": consumers,
+    }
 
 
 COMMANDS = [on_keys("xinfo", xinfo, 2, ANY_NUMBER, "Describe a stream or its groups", READ, syntax.GROUP, (2, 2, 1))]

@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.api.resp import replies
-from quorate.api.resp.blocked import Request, Taken, blocking, yield_between_keys
+from quorate.api.resp.blocked import Request, Taken, blocking_command, yield_between_keys
 from quorate.api.resp.call import Call
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands.streams.syntax import (
@@ -73,14 +73,14 @@ def _split(arguments: list[bytes]) -> _Arguments:
     return _Arguments(options, rest[: len(rest) // 2], rest[len(rest) // 2 :])
 
 
-def _keys(arguments: list[bytes]) -> list[bytes]:
+def _find_stream_keys(arguments: list[bytes]) -> list[bytes]:
     try:
         return _split(arguments).names
     except CallerError:
         return []  # The command fails before it reads a key.
 
 
-def _reply(found: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
+def _encode_read_reply(found: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
     """Encode the reply from the name and the encoded entries of each stream."""
     if resp3:
         return replies.pairs([part for name, entries in found for part in (replies.bulk(name), entries)], resp3)
@@ -108,16 +108,16 @@ def _xread(call: Call, arguments: list[bytes]) -> Request:
                 continue
             start = after[at]
             if start is None:
-                now: Id = await access.read(inside, key, partial(_start, given.ids[at] == b"+"))
+                now: Id = await access.read(inside, key, partial(_id_to_read_after, given.ids[at] == b"+"))
                 start = after[at] = now
             if entries := await access.entries(inside, key, start + 1, limit=count):
                 found.append((given.names[at], await long_entries_reply(inside, entries)))
-        return Taken(_reply(found, inside.resp3)) if found else None
+        return Taken(_encode_read_reply(found, inside.resp3)) if found else None
 
     return Request(list(dict.fromkeys(keys)), take, timeout_ms, None)
 
 
-def _start(with_last: bool, stream: Stream) -> Id:
+def _id_to_read_after(with_last: bool, stream: Stream) -> Id:
     """Return the id after which to read: for `$` the stream's last id, and for `+` the one before its last entry."""
     last = stream.entries(limit=1, reverse=True) if with_last else []
     return last[0][0] - 1 if last else stream.head().last
@@ -132,7 +132,7 @@ class _GroupRead:
         if b"$" in given.ids:
             raise CallerError(_LAST_IN_GROUP)
         self.group, self._consumer = given.options[b"GROUP"]
-        self._count = given.limit
+        self._entries_max = given.limit
         self._acknowledged = b"NOACK" in given.options
         self.keys = [call.key(name) for name in given.names]
         after = [None if text == b">" else parse_id(text) for text in given.ids]
@@ -157,13 +157,13 @@ class _GroupRead:
                 deliveries.by_key.append((key, delivery._replace(entries=ids)))
         if call.taken is not None:
             call.taken.append(deliveries)
-        return Taken(_reply(found, call.resp3), deliveries.requeue) if found else None
+        return Taken(_encode_read_reply(found, call.resp3), deliveries.requeue) if found else None
 
     def _redeliver(self, after: Id, stream: Stream) -> Divided[list[tuple[Id, list[bytes] | None]]]:
-        return groups.redeliver(stream, self.group, self._consumer, after, self._count)
+        return groups.redeliver(stream, self.group, self._consumer, after, self._entries_max)
 
     def _deliver(self, stream: Stream) -> Divided[groups.Delivery | None]:
-        return groups.deliver(stream, self.group, self._consumer, self._count, self._acknowledged)
+        return groups.deliver(stream, self.group, self._consumer, self._entries_max, self._acknowledged)
 
 
 def _xreadgroup(call: Call, arguments: list[bytes]) -> Request:
@@ -174,18 +174,18 @@ def _xreadgroup(call: Call, arguments: list[bytes]) -> Request:
     return Request(list(dict.fromkeys(read.keys)), read.take, timeout_ms, (STREAM, read.group))
 
 
-def _command(
+def _stream_read_command(
     name: str, parse: Callable[[Call, list[bytes]], Request], arguments_min: int, summary: str, flags: tuple[str, ...]
 ) -> Command:
     first = arguments_min - 2  # The position of the first key if there are no options.
-    command = blocking(
+    command = blocking_command(
         name, parse, (arguments_min, ANY_NUMBER), summary, (*flags, "movablekeys"), GROUP, (first, first, 1)
     )
-    command.find_keys = _keys
+    command.find_keys = _find_stream_keys
     return command
 
 
 COMMANDS = [
-    _command("xread", _xread, 4, "The entries after an id; with BLOCK, wait for one", ("readonly",)),
-    _command("xreadgroup", _xreadgroup, 7, "Take entries for a consumer; with BLOCK, wait for one", WRITE),
+    _stream_read_command("xread", _xread, 4, "The entries after an id; with BLOCK, wait for one", ("readonly",)),
+    _stream_read_command("xreadgroup", _xreadgroup, 7, "Take entries for a consumer; with BLOCK, wait for one", WRITE),
 ]

@@ -28,7 +28,7 @@ def bound(text: bytes, high: bool) -> Id:
     return found
 
 
-def options(
+def parse_stream_options(
     arguments: Sequence[bytes], flags: Sequence[bytes], valued: Sequence[bytes], problem: str = SYNTAX
 ) -> dict[bytes, bytes]:
     """Parse options into a dict, with an empty value for each flag. `problem` is the error message, in which `{}`
