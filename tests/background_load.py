@@ -19,8 +19,8 @@ from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster
 from tests.settled import differing_keys, eventually, wait_until_all_connected, wait_until_hints_are_delivered
 
 PATIENCE_S = 60.0
-USERS = 6
-SAMPLE = 200
+CONCURRENT_CLIENTS = 6
+COMPARED_KEYS_SAMPLE = 200
 """Roughly how many keys are compared across all their replicas."""
 
 
@@ -33,7 +33,7 @@ class BackgroundClients:
         self._timeout_ms = timeout_ms
         self._lock = threading.Condition()
         self._stopping = False
-        self._thread = threading.Thread(target=lambda: asyncio.run(self._work()), daemon=True)
+        self._thread = threading.Thread(target=lambda: asyncio.run(self._run_all_clients()), daemon=True)
         self.written: dict[str, int] = {}
         """Acknowledged writes: key → value."""
         self.failures: list[str] = []
@@ -62,12 +62,12 @@ class BackgroundClients:
             self._lock.wait_for(lambda: len(self.written) >= target or bool(self.failures), PATIENCE_S)
             return len(self.written) >= target and not self.failures
 
-    async def _work(self) -> None:
+    async def _run_all_clients(self) -> None:
         async with await quorate.aio.connect(list(self._addresses), timeout_ms=self._timeout_ms) as db:
             bucket = db.bucket(self._bucket)
-            await asyncio.gather(*(self._shop(bucket, user) for user in range(USERS)))
+            await asyncio.gather(*(self._run_client(bucket, user) for user in range(CONCURRENT_CLIENTS)))
 
-    async def _shop(self, bucket: quorate.aio.Bucket, user: int) -> None:
+    async def _run_client(self, bucket: quorate.aio.Bucket, user: int) -> None:
         number = 0
         while not self._stopping:
             number += 1
@@ -76,16 +76,16 @@ class BackgroundClients:
                 await bucket.put(key, number)
                 found = await bucket.get(key)
                 if [sibling.value for sibling in found.siblings] != [number]:
-                    self._failed(f"{key} was written and reads as {found.siblings}")
+                    self._record_failure(f"{key} was written and reads as {found.siblings}")
             except QuorateError as error:
-                self._failed(f"{key}: {type(error).__name__}: {error}")
+                self._record_failure(f"{key}: {type(error).__name__}: {error}")
             else:
                 with self._lock:
                     self.written[key] = number
                     self._lock.notify_all()
             await asyncio.sleep(0.005)  # Think time: this load is not a benchmark.
 
-    def _failed(self, what: str) -> None:
+    def _record_failure(self, what: str) -> None:
         with self._lock:
             self.failures.append(what)
             self._lock.notify_all()
@@ -96,8 +96,8 @@ class RepeatedCalls:
 
     def __init__(self, *works: Callable[[int], object]) -> None:
         self.failures: list[BaseException] = []
-        self._done = [0] * len(works)
-        self._over = threading.Event()
+        self._call_counts = [0] * len(works)
+        self._stopping = threading.Event()
         self._threads = [threading.Thread(target=self._repeat, args=pair) for pair in enumerate(works)]
 
     def __enter__(self) -> RepeatedCalls:
@@ -106,23 +106,25 @@ class RepeatedCalls:
         return self
 
     def __exit__(self, *_: object) -> None:
-        self._over.set()
+        self._stopping.set()
         for thread in self._threads:
             thread.join(EVENT_TIMEOUT_S)
 
     def go_on(self) -> None:
         """Wait until each function has run ten more times, or one has failed."""
-        before = list(self._done)
+        before = list(self._call_counts)
         eventually(
             "all go on",
-            lambda: bool(self.failures) or all(now > then + 10 for now, then in zip(self._done, before, strict=True)),
+            lambda: (
+                bool(self.failures) or all(now > then + 10 for now, then in zip(self._call_counts, before, strict=True))
+            ),
         )
 
     def _repeat(self, index: int, work: Callable[[int], object]) -> None:
-        while not self._over.is_set():
+        while not self._stopping.is_set():
             try:
-                work(self._done[index])
-                self._done[index] += 1
+                work(self._call_counts[index])
+                self._call_counts[index] += 1
             except Exception as error:
                 self.failures.append(error)
                 return
@@ -139,7 +141,7 @@ def run_during_fault(cluster: Cluster, bucket: str, trouble: Callable[[Backgroun
         wait_until_all_connected(link, names=[member.name for member in cluster.members])
         wait_until_hints_are_delivered(link)
         keys = list(users.written)
-        step = max(1, len(keys) // SAMPLE)
+        step = max(1, len(keys) // COMPARED_KEYS_SAMPLE)
         sample = [f"{bucket}:{key}" for key in keys[::step]]
         # A killed coordinator may have reached only two of three replicas. Anti-entropy repairs the third.
         eventually("all replicas hold the same", lambda: differing_keys(link, sample) == [])

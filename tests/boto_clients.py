@@ -9,8 +9,8 @@ from botocore.config import Config
 
 from tests.conftest import Cluster
 
-SESSION = boto3.Session(region_name="eu-west-1")
-STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}}
+BOTO_SESSION = boto3.Session(region_name="eu-west-1")
+STREAM_OPTIONS = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}}
 
 
 def connection_options(cluster: Cluster, node: int = 1, key_id: str = "any", secret: str = "any") -> dict[str, Any]:
@@ -23,7 +23,7 @@ def connection_options(cluster: Cluster, node: int = 1, key_id: str = "any", sec
 
 
 def read_stream_records(cluster: Cluster, arn: str) -> list[Any]:
-    streams = SESSION.client("dynamodbstreams", **connection_options(cluster, 2))
+    streams = BOTO_SESSION.client("dynamodbstreams", **connection_options(cluster, 2))
     (shard,) = streams.describe_stream(StreamArn=arn)["StreamDescription"]["Shards"]
     start = streams.get_shard_iterator(StreamArn=arn, ShardId=shard["ShardId"], ShardIteratorType="TRIM_HORIZON")
     return streams.get_records(ShardIterator=start["ShardIterator"])["Records"]

@@ -21,14 +21,14 @@ class Authority:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._name = _named(path.stem)
-        self._key = generate_private_key(SECP256R1())
+        self._name = _to_common_name(path.stem)
+        self._private_key = generate_private_key(SECP256R1())
         usage = x509.KeyUsage(False, False, False, False, False, True, True, False, False)
         certificate = (
-            self._builder(self._name, self._key, 365 * DAY_S)
+            self._certificate_builder(self._name, self._private_key, 365 * DAY_S)
             .add_extension(x509.BasicConstraints(ca=True, path_length=0), critical=True)
             .add_extension(usage, critical=True)
-            .sign(self._key, SHA256())
+            .sign(self._private_key, SHA256())
         )
         path.write_bytes(certificate.public_bytes(Encoding.PEM))
 
@@ -36,10 +36,10 @@ class Authority:
         """Replace the file `path` with a new certificate and key for these hosts. Returns its serial number."""
         key = generate_private_key(SECP256R1())
         certificate = (
-            self._builder(_named("node"), key, expires_in_s)
-            .add_extension(x509.SubjectAlternativeName([_host(host) for host in hosts]), critical=False)
+            self._certificate_builder(_to_common_name("node"), key, expires_in_s)
+            .add_extension(x509.SubjectAlternativeName([_to_alternative_name(host) for host in hosts]), critical=False)
             .add_extension(x509.BasicConstraints(ca=False, path_length=None), critical=True)
-            .sign(self._key, SHA256())
+            .sign(self._private_key, SHA256())
         )
         private = key.private_bytes(Encoding.PEM, PrivateFormat.PKCS8, NoEncryption())
         whole = path.with_suffix(".new")
@@ -51,7 +51,7 @@ class Authority:
         """Return the TLS context of a client that trusts only this CA."""
         return ssl.create_default_context(cafile=self.path)
 
-    def _builder(
+    def _certificate_builder(
         self, subject: x509.Name, key: EllipticCurvePrivateKey, expires_in_s: float
     ) -> x509.CertificateBuilder:
         now = datetime.datetime.now(datetime.UTC)
@@ -64,15 +64,17 @@ class Authority:
             .not_valid_before(now - datetime.timedelta(days=30))
             .not_valid_after(now + datetime.timedelta(seconds=expires_in_s))
             .add_extension(x509.SubjectKeyIdentifier.from_public_key(key.public_key()), critical=False)
-            .add_extension(x509.AuthorityKeyIdentifier.from_issuer_public_key(self._key.public_key()), critical=False)
+            .add_extension(
+                x509.AuthorityKeyIdentifier.from_issuer_public_key(self._private_key.public_key()), critical=False
+            )
         )
 
 
-def _named(name: str) -> x509.Name:
+def _to_common_name(name: str) -> x509.Name:
     return x509.Name([x509.NameAttribute(NameOID.COMMON_NAME, name)])
 
 
-def _host(host: str) -> x509.GeneralName:
+def _to_alternative_name(host: str) -> x509.GeneralName:
     try:
         return x509.IPAddress(ipaddress.ip_address(host))
     except ValueError:

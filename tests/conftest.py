@@ -31,7 +31,7 @@ from quorate.base.members import Member
 from quorate.cli.nodes.local_cluster import LocalCluster, plan_cluster
 from tests.forked import Forked, run_forked
 from tests.free_ports import BLOCKS_MAX, locked_blocks
-from tests.programs import need
+from tests.programs import require_programs
 from tests.sampling import SEED_VARIABLE, pin_sample_seed, unsampled_cases
 from tests.steady_clock import steady_time
 
@@ -99,7 +99,7 @@ def pytest_collection_finish() -> None:
 
 def pytest_runtest_setup(item: pytest.Item) -> None:
     for marker in item.iter_markers("needs"):
-        need(*marker.args)
+        require_programs(*marker.args)
 
 
 def pipe() -> tuple[BinaryIO, BinaryIO]:

@@ -16,41 +16,45 @@ WAITING_BYTES_MAX = 1 << 20
 """The most bytes in flight in one direction of a connection. Reading pauses above this."""
 
 
-class _End(asyncio.Protocol):
+class _LinkEnd(asyncio.Protocol):
     """One end of a delayed connection. The data that it receives leaves at `other_end`."""
 
     def __init__(self, delay_s: float) -> None:
-        self.other_end: _End | None = None
+        self.other_end: _LinkEnd | None = None
         self._delay_s = delay_s
-        self._late: deque[bytes] = deque()
-        self._late_bytes = 0
+        self._delayed_chunks: deque[bytes] = deque()
+        self._delayed_bytes = 0
         self._transport: asyncio.Transport | None = None
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
 
     def data_received(self, data: bytes) -> None:
-        self._later(data)
+        self._forward_after_delay(data)
 
     def connection_lost(self, _: Exception | None) -> None:
-        self._later(b"")
+        self._forward_after_delay(b"")
 
     def close(self) -> None:
         if self._transport is not None:
             self._transport.close()
 
-    def _later(self, data: bytes) -> None:
+    def _forward_after_delay(self, data: bytes) -> None:
         """Forward `data` when its delay has passed. Empty data closes the other end."""
-        self._late.append(data)
-        self._late_bytes += len(data)
-        if self._late_bytes > WAITING_BYTES_MAX and self._transport is not None:
+        self._delayed_chunks.append(data)
+        self._delayed_bytes += len(data)
+        if self._delayed_bytes > WAITING_BYTES_MAX and self._transport is not None:
             self._transport.pause_reading()
-        asyncio.get_running_loop().call_later(self._delay_s, self._arrived)
+        asyncio.get_running_loop().call_later(self._delay_s, self._deliver_oldest_chunk)
 
-    def _arrived(self) -> None:
-        data = self._late.popleft()
-        self._late_bytes -= len(data)
-        if self._transport is not None and not self._transport.is_closing() and self._late_bytes <= WAITING_BYTES_MAX:
+    def _deliver_oldest_chunk(self) -> None:
+        data = self._delayed_chunks.popleft()
+        self._delayed_bytes -= len(data)
+        if (
+            self._transport is not None
+            and not self._transport.is_closing()
+            and self._delayed_bytes <= WAITING_BYTES_MAX
+        ):
             self._transport.resume_reading()
         assert self.other_end is not None
         if data and self.other_end._transport is not None:
@@ -67,7 +71,7 @@ class DelayedLinks:
         self._thread = threading.Thread(target=self._loop.run_forever, daemon=True)
         self._thread.start()
         self._servers: list[asyncio.Server] = []
-        self._ends: list[_End] = []
+        self._ends: list[_LinkEnd] = []
         return self
 
     def __exit__(self, *_: type[BaseException] | BaseException | TracebackType | None) -> None:
@@ -82,15 +86,15 @@ class DelayedLinks:
     async def _listen(self, address: str, delay_s: float, port: int) -> str:
         host, _, far_port = address.rpartition(":")
 
-        def accepted() -> _End:
-            near, far = _End(delay_s), _End(delay_s)
+        def accepted() -> _LinkEnd:
+            near, far = _LinkEnd(delay_s), _LinkEnd(delay_s)
             near.other_end, far.other_end = far, near
             self._ends += [near, far]
             self._tasks.add(task := self._loop.create_task(connect(near, far)))
             task.add_done_callback(self._tasks.discard)
             return near
 
-        async def connect(near: _End, far: _End) -> None:
+        async def connect(near: _LinkEnd, far: _LinkEnd) -> None:
             try:
                 await self._loop.create_connection(lambda: far, host, int(far_port))
             except OSError:

@@ -12,14 +12,14 @@ ROOT: Final = Path(__file__).parents[1]
 DOCS: Final = ROOT / "docs"
 
 
-def blocks(page: Path) -> list[tuple[str, str]]:
+def code_blocks(page: Path) -> list[tuple[str, str]]:
     """The language and the text of each fenced block, including those in lists."""
     found = re.findall(r"^ *```(\w*)\n(.*?)^ *```$", page.read_text(encoding="utf-8"), re.MULTILINE | re.DOTALL)
     return [(language, textwrap.dedent(text)) for language, text in found]
 
 
 def code_blocks_in(language: str, page: Path) -> list[str]:
-    return [text for found, text in blocks(page) if found == language]
+    return [text for found, text in code_blocks(page) if found == language]
 
 
 def issue_certificates(folder: Path) -> None:

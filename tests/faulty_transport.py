@@ -30,22 +30,22 @@ class FaultyTransport:
         self._inner = inner
         self._scheduler = scheduler
         self._faults = faults
-        self._delayed = 0
+        self._delayed_count = 0
 
     def send(self, member: int, message: PeerMessage) -> bool:
         if not self._inner.connected(member):
             return False
         delay_ms = self._faults.delay_ms(member, message)
-        if delay_ms is None or self._delayed >= DELAYED_MESSAGES_MAX:
+        if delay_ms is None or self._delayed_count >= DELAYED_MESSAGES_MAX:
             return True
         if delay_ms <= 0:
             return self._inner.send(member, message)
 
         def arrive() -> None:
-            self._delayed -= 1
+            self._delayed_count -= 1
             self._inner.send(member, message)
 
-        self._delayed += 1
+        self._delayed_count += 1
         self._scheduler.call_later(delay_ms, arrive)
         return True
 

@@ -21,8 +21,8 @@ from typing import Final
 
 from quorate.cli import main as program
 
-_SERVER: Final = multiprocessing.get_context("forkserver")
-_SERVER.set_forkserver_preload(["tests.forked_modules"])
+_FORK_SERVER: Final = multiprocessing.get_context("forkserver")
+_FORK_SERVER.set_forkserver_preload(["tests.forked_modules"])
 
 
 class Forked:
@@ -35,7 +35,9 @@ class Forked:
         self, arguments: Sequence[str], environment: Mapping[str, str], files: tuple[int, int, int], daemon: bool
     ) -> None:
         theirs = [Connection(os.dup(file)) for file in files]  # multiprocessing can send a `Connection`.
-        self._process = _SERVER.Process(target=_run, args=(list(arguments), dict(environment), theirs), daemon=daemon)
+        self._process = _FORK_SERVER.Process(
+            target=_run_in_child, args=(list(arguments), dict(environment), theirs), daemon=daemon
+        )
         self._process.start()
         for file in theirs:
             file.close()
@@ -81,7 +83,7 @@ def run_forked(
         return subprocess.CompletedProcess(arguments, code, out.read(), err.read())
 
 
-def _run(arguments: list[str], environment: dict[str, str], files: list[Connection]) -> None:
+def _run_in_child(arguments: list[str], environment: dict[str, str], files: list[Connection]) -> None:
     for number, file in enumerate(files):
         os.dup2(file.fileno(), number)
         file.close()

@@ -8,9 +8,13 @@ import importlib
 
 from quorate.cli.main import COMMANDS
 
-_ON_DEMAND = ("server.directory.healing", "adapters.storage.memory", "cli.connections.missing_node")
+_LAZILY_IMPORTED_MODULES = ("server.directory.healing", "adapters.storage.memory", "cli.connections.missing_node")
 
-for name in ("server.process", *_ON_DEMAND, *(f"cli.{module}" for module, _ in COMMANDS.values() if module)):
+for name in (
+    "server.process",
+    *_LAZILY_IMPORTED_MODULES,
+    *(f"cli.{module}" for module, _ in COMMANDS.values() if module),
+):
     importlib.import_module(f"quorate.{name}")
 
 # A node collects garbage when it starts. In a fork, that would copy every page of the imported modules.

@@ -2,7 +2,7 @@
 
 A port that the kernel gives (by binding port 0) lies in the range of outgoing connections: once it is let go, any
 process may get it before the test has bound it, or while a node is down. So tests take theirs from below that range,
-in blocks of `BLOCK`, and hold a lock on each block for as long as they use it. A server within the test's own
+in blocks of `PORTS_PER_BLOCK`, and hold a lock on each block for as long as they use it. A server within the test's own
 process may use `held_port` instead.
 """
 
@@ -18,8 +18,8 @@ from contextlib import contextmanager
 from pathlib import Path
 from typing import BinaryIO
 
-BLOCK = 300
-BASE_PORTS = range(11_000, 31_000, BLOCK)
+PORTS_PER_BLOCK = 300
+BASE_PORTS = range(11_000, 31_000, PORTS_PER_BLOCK)
 """The ports lie below the kernel's range for outgoing connections."""
 BLOCKS_MAX = 4
 """The most blocks for one process. The limit leaves enough for several test runs at a time."""
@@ -39,7 +39,7 @@ def locked_blocks() -> Iterator[tuple[int, BinaryIO]]:
             yield base, lock
 
 
-def _ports() -> Iterator[int]:
+def _cycle_own_ports() -> Iterator[int]:
     """Ports of this process's own blocks, which are held until it ends.
 
     After `BLOCKS_MAX` of them it begins again with the first: the tests that had those ports have long ended.
@@ -53,8 +53,8 @@ def _ports() -> Iterator[int]:
             mine.rotate(-1)
         else:
             mine.append(another[0])
-            _held.append(another[1])
-        for port in range(mine[-1], mine[-1] + BLOCK):
+            _held_block_locks.append(another[1])
+        for port in range(mine[-1], mine[-1] + PORTS_PER_BLOCK):
             try:
                 socket.create_server(("127.0.0.1", port)).close()
             except OSError:
@@ -79,5 +79,5 @@ def held_port() -> Iterator[int]:
         yield holder.getsockname()[1]
 
 
-_held: list[BinaryIO] = []
-_own_ports = _ports()
+_held_block_locks: list[BinaryIO] = []
+_own_ports = _cycle_own_ports()

@@ -61,9 +61,9 @@ class ManualTime:
 
     def __init__(self) -> None:
         self.now_ms = 1000.0
-        self._soon: deque[Callable[[], None]] = deque()
-        self._later: list[tuple[float, int, _Timer]] = []
-        self._made = 0
+        self._ready_callbacks: deque[Callable[[], None]] = deque()
+        self._timer_heap: list[tuple[float, int, _Timer]] = []
+        self._timer_count = 0
 
     def wall_ms(self) -> int:
         return 1_700_000_000_000 + int(self.now_ms)
@@ -72,28 +72,28 @@ class ManualTime:
         return self.now_ms
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        self._soon.append(callback)
+        self._ready_callbacks.append(callback)
 
     def call_last(self, callback: Callable[[], None]) -> None:
         self.call_soon(callback)
 
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> _Timer:
         timer = _Timer(callback)
-        self._made += 1
-        heappush(self._later, (self.now_ms + delay_ms, self._made, timer))
+        self._timer_count += 1
+        heappush(self._timer_heap, (self.now_ms + delay_ms, self._timer_count, timer))
         return timer
 
     def turn(self) -> None:
         """Run the callbacks that were due when this call began."""
-        for _ in range(len(self._soon)):
-            self._soon.popleft()()
+        for _ in range(len(self._ready_callbacks)):
+            self._ready_callbacks.popleft()()
 
     def advance(self, duration_ms: float) -> None:
         """Let time pass, timer by timer."""
         end_ms = self.now_ms + duration_ms
         self.turn()
-        while self._later and self._later[0][0] <= end_ms:
-            deadline_ms, _, timer = heappop(self._later)
+        while self._timer_heap and self._timer_heap[0][0] <= end_ms:
+            deadline_ms, _, timer = heappop(self._timer_heap)
             self.now_ms = deadline_ms
             if timer.callback is not None:
                 timer.callback()

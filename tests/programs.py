@@ -12,7 +12,7 @@ from typing import Final
 
 import pytest
 
-PACKAGES: Final = {
+DEBIAN_PACKAGES: Final = {
     "chromium": "chromium",
     "chromedriver": "chromium-driver",
     "haproxy": "haproxy",
@@ -38,19 +38,19 @@ _OTHER_NAMES: Final = {
 }
 
 
-def find(program: str) -> str | None:
+def find_program(program: str) -> str | None:
     """The path of a program, or None if it is not installed."""
     return next(filter(None, map(shutil.which, (program, *_OTHER_NAMES.get(program, ())))), None)
 
 
-def need(*programs: str) -> None:
+def require_programs(*programs: str) -> None:
     """Skip or fail the running test unless all programs are installed. The marker `needs` calls this."""
-    missing = [program for program in programs if find(program) is None]
+    missing = [program for program in programs if find_program(program) is None]
     for program in missing:
         stop = pytest.fail if os.environ.get("CI") == "true" else pytest.skip
         if program in CONDA_PACKAGES:
             stop(f"{program} is not installed (conda-forge has it as {CONDA_PACKAGES[program]})")
-        if program in PACKAGES:
-            stop(f"{program} is not installed (on Debian: apt install {PACKAGES[program]})")
+        if program in DEBIAN_PACKAGES:
+            stop(f"{program} is not installed (on Debian: apt install {DEBIAN_PACKAGES[program]})")
     if missing:
         pytest.skip(f"not installed: {', '.join(missing)}")

@@ -19,7 +19,7 @@ import quorate_testing
 
 SEED_VARIABLE = "SAMPLE_SEED"
 _DEFAULT_EXAMPLES = 100
-_GUARANTEES = Path(__file__).with_name("guarantees")
+_GUARANTEES_FOLDER = Path(__file__).with_name("guarantees")
 
 
 def examples(count: int, **more: Any) -> settings:
@@ -51,14 +51,14 @@ def unsampled_cases(items: list[pytest.Function], seed: str) -> Iterator[pytest.
             continue
         if marker := item.get_closest_marker("sample"):
             tables[item.function, marker.args[0]].append(item)
-        elif _GUARANTEES in item.path.parents and not item.get_closest_marker("every_case"):
+        elif _GUARANTEES_FOLDER in item.path.parents and not item.get_closest_marker("every_case"):
             tables[item.function, 1].append(item)
     for (_, count), cases in tables.items():
-        chosen = _varied(cases, count, seed)
+        chosen = _pick_varied_cases(cases, count, seed)
         yield from [case for place, case in enumerate(cases) if place not in chosen]
 
 
-def _varied(cases: list[pytest.Function], count: int, seed: str) -> list[int]:
+def _pick_varied_cases(cases: list[pytest.Function], count: int, seed: str) -> list[int]:
     """Return the indices of `count` cases that share few arguments. The seed and the test's name select the first."""
     arguments = [[(name, id(value)) for name, value in case.callspec.params.items()] for case in cases]
     chosen: list[int] = []

@@ -14,7 +14,7 @@ from quorate.cli.connections.link import Link
 from quorate.interface.reports.documents import hints_document
 
 SETTLE_TIMEOUT_S = 60.0
-_ASK_AGAIN_S = 0.1
+_POLL_INTERVAL_S = 0.1
 
 
 def eventually(what: str, holds: Callable[[], bool]) -> None:
@@ -22,7 +22,7 @@ def eventually(what: str, holds: Callable[[], bool]) -> None:
     until = time.monotonic() + SETTLE_TIMEOUT_S
     while not holds():
         assert time.monotonic() < until, f"it did not come about that {what}"
-        time.sleep(_ASK_AGAIN_S)
+        time.sleep(_POLL_INTERVAL_S)
 
 
 def wait_until_all_connected(link: Link, *, names: Iterable[str]) -> None:

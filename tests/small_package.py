@@ -11,8 +11,10 @@ from pathlib import Path
 
 from quorate import _compiled, _platform
 
-ASK = "from quorate import _compiled; print(_compiled.BUILD); import quorate.one; print(quorate.one.__file__)"
-EXTENSION = f"entry_points_0{EXTENSION_SUFFIXES[0]}"
+PRINT_BUILD_SCRIPT = (
+    "from quorate import _compiled; print(_compiled.BUILD); import quorate.one; print(quorate.one.__file__)"
+)
+EXTENSION_FILE = f"entry_points_0{EXTENSION_SUFFIXES[0]}"
 """The file of a build that starts `quorate.one`."""
 
 
@@ -26,8 +28,8 @@ def place_build(sources: Path) -> Path:
     environment = {**clean_environment(), "PYTHONPATH": str(sources)}
     folder = Path(subprocess.check_output([sys.executable, "-c", program], env=environment, text=True).strip())
     folder.mkdir(parents=True)
-    (folder / EXTENSION).write_text("not an extension")
-    return folder / EXTENSION
+    (folder / EXTENSION_FILE).write_text("not an extension")
+    return folder / EXTENSION_FILE
 
 
 class Package:
@@ -53,7 +55,7 @@ class Package:
 
     def ask(self, **environment: str) -> subprocess.CompletedProcess[str]:
         """Prints which build runs, and the file of the hot module."""
-        return self.run(ASK, **environment)
+        return self.run(PRINT_BUILD_SCRIPT, **environment)
 
     def build(self) -> Path:
         return place_build(self.path.parent)

@@ -32,18 +32,18 @@ STEP_MAX_S = 0.02
 class SteadyClock:
     def __init__(self) -> None:
         self._lock = threading.RLock()  # A finaliser may read the clock.
-        self._read_s = time.monotonic()
-        self._lost_s = 0.0
+        self._last_read_s = time.monotonic()
+        self._stalled_s = 0.0
         self._pid = os.getpid()
 
     def monotonic(self) -> float:
         """A clock that skips stalls. It must be read every `TICK_S`, because a longer gap counts as a stall."""
         if os.getpid() != self._pid:  # A forked child has no thread that reads the clock regularly.
-            return time.monotonic() - self._lost_s
+            return time.monotonic() - self._stalled_s
         with self._lock:
-            before_s, self._read_s = self._read_s, time.monotonic()
-            self._lost_s += max(0.0, self._read_s - before_s - STEP_MAX_S)
-            return self._read_s - self._lost_s
+            before_s, self._last_read_s = self._last_read_s, time.monotonic()
+            self._stalled_s += max(0.0, self._last_read_s - before_s - STEP_MAX_S)
+            return self._last_read_s - self._stalled_s
 
     def parts_of(self, seconds: float) -> Iterator[float]:
         """Yield real durations to sleep for, until `seconds` have passed on this clock."""
@@ -56,7 +56,7 @@ class SteadyClock:
             time.sleep(part_s)
 
 
-def _queue_class(clock: SteadyClock) -> type:
+def _make_steady_queue_class(clock: SteadyClock) -> type:
     class SteadyQueue(queue.SimpleQueue[Any]):
         def get(self, block: bool = True, timeout: float | None = None) -> Any:
             if not block or timeout is None:
@@ -100,7 +100,7 @@ def steady_time(*more_modules: ModuleType) -> Iterator[None]:
     replacements = {
         "monotonic": (time.monotonic, clock.monotonic),
         "sleep": (time.sleep, clock.sleep),
-        "SimpleQueue": (queue.SimpleQueue, _queue_class(clock)),
+        "SimpleQueue": (queue.SimpleQueue, _make_steady_queue_class(clock)),
     }
     found = pkgutil.walk_packages(quorate.client.__path__, "quorate.client.")
     with pytest.MonkeyPatch.context() as patch:

@@ -90,7 +90,7 @@ def members_on_free_ports(count: int = 2) -> list[Member]:
 
 
 @asynccontextmanager
-async def started(*peers: Peer) -> AsyncIterator[LogLines]:
+async def running_peers(*peers: Peer) -> AsyncIterator[LogLines]:
     """Start the transports, stop them at the end, and check that no exception has escaped into the loop."""
     lines, log, escaped = LogLines(), logging.getLogger("quorate.peer"), []
     asyncio.get_running_loop().set_exception_handler(lambda _, context: escaped.append(context))
@@ -117,7 +117,7 @@ class RawPeer:
         self.handshake = Handshake(
             Role.DIALER, make_identity(number), credentials(), {1: make_member(1)}, os.urandom(32), expected=1
         )
-        self._frames = FrameReader(FRAME_BYTES_MAX)
+        self._frame_reader = FrameReader(FRAME_BYTES_MAX)
 
     @classmethod
     async def dial(cls, address: str, number: int) -> RawPeer:
@@ -132,7 +132,7 @@ class RawPeer:
                 chunk = await self.reader.read(65_536)
                 if not chunk:
                     return []
-                found = [bytes(body) for _, body in self._frames.frames(chunk)]
+                found = [bytes(body) for _, body in self._frame_reader.frames(chunk)]
             return found
 
     def write(self, body: bytes) -> None:
@@ -156,7 +156,7 @@ def peer_states(transport: TcpTransport) -> dict[int, dict[str, Any]]:
     states = {}
     for number, member in transport._roster.members.items():
         connection = transport._ready.get(number)
-        counters = transport._counters[number]
+        counters = transport._counters_by_member[number]
         states[number] = {
             "connected": connection is not None,
             "address": member.peer_address,

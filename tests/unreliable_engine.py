@@ -41,22 +41,22 @@ class UnreliableEngine(MemoryEngine):
     def __init__(self, scheduler: Scheduler, *, sync_delay_ms: float = 0.0) -> None:
         super().__init__(scheduler)
         self._sync_delay_ms = sync_delay_ms
-        self._undo: list[list[WriteOperation]] = []
+        self._undo_batches: list[list[WriteOperation]] = []
         """For each unsynced batch, oldest first, the values that its keys had before it."""
-        self._batches = 0
+        self._batch_count = 0
         """Batches in the store, synced ones included."""
-        self._dead = False
-        self._suspect = False
+        self._has_crashed = False
+        self._may_have_lost_writes = False
         self._witness = Witness.AGREES
-        self._broken: StorageError | None = None
+        self._permanent_failure: StorageError | None = None
         self._failures: dict[Operation, StorageError] = {}
         self._apply_failed_writes = False
-        self._free = 1.0
+        self._free_fraction = 1.0
 
     @property
     def unsynced_batches(self) -> int:
         """How many batches a loss of power could undo now."""
-        return len(self._undo)
+        return len(self._undo_batches)
 
     def crash(self, lose_unsynced: bool, rng: Rng | None = None) -> UnreliableEngine:
         """End this engine as a crash would, and return the one that finds what is left.
@@ -68,19 +68,19 @@ class UnreliableEngine(MemoryEngine):
             return self.restart()
         lost = 0
         if lose_unsynced:
-            lost = len(self._undo) - (rng.below(len(self._undo) + 1) if rng is not None else 0)
+            lost = len(self._undo_batches) - (rng.below(len(self._undo_batches) + 1) if rng is not None else 0)
         for _ in range(lost):
-            for space, key, value in self._undo.pop():
-                self._set(space, key, value)
-        self._batches -= lost
+            for space, key, value in self._undo_batches.pop():
+                self._put_or_delete(space, key, value)
+        self._batch_count -= lost
         if lose_unsynced:
-            self._undo.clear()
-        return self._successor(clean=False, lost=lose_unsynced)
+            self._undo_batches.clear()
+        return self._make_successor(clean=False, lost=lose_unsynced)
 
     def restart(self) -> UnreliableEngine:
         """Return a new engine with the data that this one left at its clean close."""
-        assert not self._open and not self._dead, "only a closed engine restarts; one that runs can crash"
-        return self._successor(clean=self._broken is None, lost=False)
+        assert not self._open and not self._has_crashed, "only a closed engine restarts; one that runs can crash"
+        return self._make_successor(clean=self._permanent_failure is None, lost=False)
 
     def fail_with(
         self,
@@ -113,11 +113,11 @@ class UnreliableEngine(MemoryEngine):
 
     def set_free_fraction(self, fraction: float) -> None:
         """Set the value that `free_fraction` returns from now on."""
-        self._free = fraction
+        self._free_fraction = fraction
 
     def free_fraction(self) -> float:
         super().free_fraction()
-        return self._free
+        return self._free_fraction
 
     def get(self, space: Space, key: bytes) -> bytes | None:
         if self._failures:
@@ -140,48 +140,48 @@ class UnreliableEngine(MemoryEngine):
         if failure is None or self._apply_failed_writes:
             undo: list[WriteOperation] = [(space, key, self._values[space].get(key)) for space, key, _ in batch]
             super().write(batch)
-            self._undo.append(undo)
-            self._batches += 1
+            self._undo_batches.append(undo)
+            self._batch_count += 1
         if failure is not None:
-            self._broken = failure
+            self._permanent_failure = failure
             raise failure
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         if not self._open:
-            self._refuse()
-        covered = self._batches
-        self._scheduler.call_later(self._sync_delay_ms, lambda: self._synced(covered, done))
+            self._raise_closed()
+        covered = self._batch_count
+        self._scheduler.call_later(self._sync_delay_ms, lambda: self._finish_sync(covered, done))
 
     def close(self) -> None:
         if self._open:
-            self._broken = self._broken or self._failures.get("sync")
-            if self._broken is None:
-                self._undo.clear()
+            self._permanent_failure = self._permanent_failure or self._failures.get("sync")
+            if self._permanent_failure is None:
+                self._undo_batches.clear()
         super().close()
 
-    def _synced(self, covered_batches: int, done: Callable[[StorageError | None], None]) -> None:
-        if self._dead:
+    def _finish_sync(self, covered_batches: int, done: Callable[[StorageError | None], None]) -> None:
+        if self._has_crashed:
             return
-        self._broken = failure = self._broken or self._failures.get("sync")
+        self._permanent_failure = failure = self._permanent_failure or self._failures.get("sync")
         if failure is None:
-            still_unsynced = max(self._batches - covered_batches, 0)
-            del self._undo[: max(len(self._undo) - still_unsynced, 0)]
-            self._suspect, self._witness = False, Witness.AGREES
+            still_unsynced = max(self._batch_count - covered_batches, 0)
+            del self._undo_batches[: max(len(self._undo_batches) - still_unsynced, 0)]
+            self._may_have_lost_writes, self._witness = False, Witness.AGREES
         done(failure)
 
-    def _successor(self, *, clean: bool, lost: bool) -> UnreliableEngine:
+    def _make_successor(self, *, clean: bool, lost: bool) -> UnreliableEngine:
         heir = UnreliableEngine(self._scheduler, sync_delay_ms=self._sync_delay_ms)
         heir._values = self._values
-        heir._undo, heir._batches = self._undo, self._batches
-        heir._suspect = self._suspect or lost or self._broken is not None
+        heir._undo_batches, heir._batch_count = self._undo_batches, self._batch_count
+        heir._may_have_lost_writes = self._may_have_lost_writes or lost or self._permanent_failure is not None
         heir._failures = self._failures
         heir._apply_failed_writes = self._apply_failed_writes
-        heir._free = self._free
-        fresh = self._batches == 0
+        heir._free_fraction = self._free_fraction
+        fresh = self._batch_count == 0
         heir._witness = max(self._witness, Witness.SILENT if lost else Witness.AGREES)
-        heir._report = OpenReport(fresh, clean or fresh, heir._suspect, heir._witness)
-        self._open, self._dead = False, True
-        self._values, self._undo = [], []
+        heir._report = OpenReport(fresh, clean or fresh, heir._may_have_lost_writes, heir._witness)
+        self._open, self._has_crashed = False, True
+        self._values, self._undo_batches = [], []
         return heir
 
     def _maybe_fail(self, operation: Operation) -> None:
@@ -191,6 +191,6 @@ class UnreliableEngine(MemoryEngine):
 
     def _refuse_if_broken(self) -> None:
         if not self._open:
-            self._refuse()
-        if self._broken is not None:
-            raise self._broken
+            self._raise_closed()
+        if self._permanent_failure is not None:
+            raise self._permanent_failure

@@ -20,11 +20,11 @@ from itertools import pairwise
 from pathlib import Path
 
 import quorate.aio
-from benchmarks.shared.local_nodes import Nodes, running, say
+from benchmarks.shared.local_nodes import Nodes, running_cluster, say
 from quorate.base.errors import QuorateError
 from quorate.base.keyspace import canonical_name, slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.node.consistent.groups.election import HAND_BACK_MS
+from quorate.node.consistent.groups.election import RETAKE_LEAD_AFTER_MS
 from quorate.node.consistent.groups.service import in_leader_order
 
 BUCKET = "locks"
@@ -38,7 +38,10 @@ def main() -> None:
     parser.add_argument("--kills", type=int, default=10, help="how many leaders to kill")
     parser.add_argument("--keys", type=int, default=10, help="keys that are written at the same time")
     options = parser.parse_args()
-    with tempfile.TemporaryDirectory(prefix="quorate-failover-") as folder, running(Path(folder) / "data") as nodes:
+    with (
+        tempfile.TemporaryDirectory(prefix="quorate-failover-") as folder,
+        running_cluster(Path(folder) / "data") as nodes,
+    ):
         outages_s = asyncio.run(measure(nodes, options.kills, options.keys))
     worst_s, median_s = max(outages_s), statistics.median(outages_s)
     met = "ok  " if worst_s <= LIMIT_S else "MISS"
@@ -73,7 +76,7 @@ async def measure(nodes: Nodes, kills: int, count: int) -> list[float]:
             outages_s += found_s
             await asyncio.to_thread(nodes.start, victim)
             await asyncio.to_thread(nodes.wait_connected)
-            await asyncio.sleep(HAND_BACK_MS / 1000)
+            await asyncio.sleep(RETAKE_LEAD_AFTER_MS / 1000)
     return outages_s
 
 

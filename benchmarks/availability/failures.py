@@ -32,14 +32,22 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from benchmarks.shared.local_nodes import QUORATE, Load, Nodes, check_target, running, say, wait_for_no_hints
+from benchmarks.shared.local_nodes import (
+    QUORATE_COMMAND,
+    Load,
+    Nodes,
+    check_target,
+    running_cluster,
+    say,
+    wait_for_no_hints,
+)
 from quorate.base.errors import QuorateError
 
 Windows = list[dict[str, Any]]
-SAMPLE = 300
+SAMPLE_KEYS = 300
 """The number of keys whose replicas are compared."""
 KEYS = 5_000
-FLOOD_S = 60
+OVERLOAD_S = 60
 VALUE_BYTES = 200
 WIPED_KEYS = 200_000
 
@@ -54,7 +62,7 @@ def main() -> None:
     for name in options.scenario.split(","):
         with (
             tempfile.TemporaryDirectory(prefix="quorate-availability-") as folder,
-            running(Path(folder) / "data", 3 if name == "wipe" else 5, options.engine) as nodes,
+            running_cluster(Path(folder) / "data", 3 if name == "wipe" else 5, options.engine) as nodes,
         ):
             saturation = 2 * options.rate or measure_saturation(nodes)
             say(f"\n== {name}: saturation {saturation:.0f} ops/s")
@@ -94,7 +102,7 @@ def measure_paused_node(nodes: Nodes, saturation: float, healthy_s: float) -> No
     run_with_fault(nodes, saturation, healthy_s, 40, act)
 
 
-def kill_two(nodes: Nodes, saturation: float, healthy_s: float) -> None:
+def measure_two_killed_nodes(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     def act() -> None:
         nodes.kill(3, 5)
         time.sleep(20)
@@ -103,7 +111,7 @@ def kill_two(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     run_with_fault(nodes, saturation, healthy_s, 30, act)
 
 
-def slow_down(nodes: Nodes, saturation: float, healthy_s: float) -> None:
+def measure_slow_node(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     run_with_fault(nodes, saturation, healthy_s, 30, lambda: nodes.slow_down(5, 30, 1, 99))
 
 
@@ -127,28 +135,31 @@ def check_latency_and_errors(report: dict[str, Any], windows: Windows, fault_uni
     healthy_ms = statistics.median(window["p99_ms"] for window in before)
     say(f"whole run: {report['ops_per_s']} ops/s, success {report['success']:.4%}, errors {report['errors']}")
     check_target("failed puts", report["failed_puts"], "0", report["failed_puts"] == 0)
-    worst = min(success_of(windows[start : start + 10]) for start in range(max(1, len(windows) - 9)))
+    worst = min(success_fraction(windows[start : start + 10]) for start in range(max(1, len(windows) - 9)))
     check_target("success in the worst 10 s", f"{worst:.4%}", "≥ 99.9%", worst >= 0.999)
     bad = [index for index, window in enumerate(after) if window["p99_ms"] > 3 * healthy_ms]
-    say(f"p99 healthy {healthy_ms:.1f} ms; each second from the fault on: " + list_p99s(after))
+    say(f"p99 healthy {healthy_ms:.1f} ms; each second from the fault on: " + format_p99s(after))
     calm_s = next((second for second in range(len(after)) if not {second, second + 1, second + 2} & set(bad)), 99)
     check_target("p99 within 3x of healthy after", f"{calm_s} s", "≤ 5 s", calm_s <= 5)
     say(f"seconds with p99 above 3x healthy: {len(bad)} of {len(after)}")
     p99_ms = [window["p99_ms"] for window in after]
-    say(f"p99 of the whole run {report['p99_ms']:.0f} ms; of the seconds from the fault on: {median_and_worst(p99_ms)}")
+    say(
+        f"p99 of the whole run {report['p99_ms']:.0f} ms; of the seconds from the fault on: "
+        f"{format_median_and_worst(p99_ms)}"
+    )
 
 
-def median_and_worst(figures_ms: list[float]) -> str:
+def format_median_and_worst(figures_ms: list[float]) -> str:
     return f"median {statistics.median(figures_ms):.0f} ms, worst {max(figures_ms):.0f} ms"
 
 
-def success_of(windows: Windows) -> float:
+def success_fraction(windows: Windows) -> float:
     failed = sum(window["failed_puts"] + window["failed_gets"] for window in windows)
     done = sum(window["ops_per_s"] for window in windows)
     return 1 - failed / max(1, done + failed)
 
 
-def deliver_hints(nodes: Nodes, saturation: float, healthy_s: float) -> None:
+def measure_hint_delivery(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     """Measure hint delivery under load: kill a node, write 17,000 keys (three in five leave a hint), and restart it."""
     nodes.kill(5)
     fill = ["--workload", "put", "--keys", "17000", "--value-bytes", str(VALUE_BYTES), "--warm-up", "0"]
@@ -172,7 +183,7 @@ def deliver_hints(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     check_target(
         "p99 during the delivery", f"{worst_ms:.1f} ms", f"≤ 2 x {healthy_ms:.1f} ms", worst_ms <= 2 * healthy_ms
     )
-    say("p99 of each second from the return on: " + list_p99s(during))
+    say("p99 of each second from the return on: " + format_p99s(during))
     wait_for_no_hints(nodes, 30)
     for bucket in ("filled", "bench"):
         compare_replicas(nodes, bucket)
@@ -195,11 +206,13 @@ def measure_wiped_node(nodes: Nodes, saturation: float, healthy_s: float) -> Non
     say(f"{WIPED_KEYS} keys; errors {report['errors']}")
     check_target("refilled after", f"{took_s:.1f} s", "< 200 s", took_s < 200)
     check_target(f"seconds with p99 above 2 x {healthy_ms:.1f} ms", f"{over} of {len(during)}", "0", over == 0)
-    say("p99 of each second from the return on: " + list_p99s(during))
+    say("p99 of each second from the return on: " + format_p99s(during))
     say(f"p99 of all seconds of the run, those before the loss included: {report['p99_ms']:.1f} ms")
     check_target("failed puts", report["failed_puts"], "0", report["failed_puts"] == 0)
     wait_for_no_hints(nodes, 30)
-    done = subprocess.run([*QUORATE, "repair", "--node", nodes.address(), "--json"], capture_output=True, check=False)
+    done = subprocess.run(
+        [*QUORATE_COMMAND, "repair", "--node", nodes.address(), "--json"], capture_output=True, check=False
+    )
     found = [report["received"] + report["sent"] for report in json.loads(done.stdout)["nodes"].values()]
     check_target(
         "records moved by a repair afterwards, which reads every record on every node", found, "none", not any(found)
@@ -222,10 +235,10 @@ def wait_until_refilled(nodes: Nodes, number: int, timeout_s: float) -> float:
 
 def measure_overload(nodes: Nodes, saturation: float, healthy_s: float) -> None:
     peak, _ = start_load(nodes, healthy_s, "--concurrency", "64").finish()
-    flood, flooded = start_load(nodes, FLOOD_S, "--rate", str(round(3 * saturation))).finish()
-    ended_unix_ms = flooded[0]["unix_ms"] + 1000 * FLOOD_S
-    say(f"peak {peak['ops_per_s']} ops/s; offered {3 * saturation:.0f} ops/s for {FLOOD_S} s:")
-    goodput = statistics.mean(window["ops_per_s"] for window in flooded[:FLOOD_S])
+    flood, flooded = start_load(nodes, OVERLOAD_S, "--rate", str(round(3 * saturation))).finish()
+    ended_unix_ms = flooded[0]["unix_ms"] + 1000 * OVERLOAD_S
+    say(f"peak {peak['ops_per_s']} ops/s; offered {3 * saturation:.0f} ops/s for {OVERLOAD_S} s:")
+    goodput = statistics.mean(window["ops_per_s"] for window in flooded[:OVERLOAD_S])
     say(f"goodput during the overload {goodput:.0f} ops/s; p99 {flood['p99_ms']:.0f} ms; errors {flood['errors']}")
     _, windows = start_load(nodes, 30, "--concurrency", "64").finish()
     good = [window for window in windows if window["ops_per_s"] >= 0.9 * peak["ops_per_s"]]
@@ -235,21 +248,21 @@ def measure_overload(nodes: Nodes, saturation: float, healthy_s: float) -> None:
 
 
 def compare_replicas(nodes: Nodes, bucket: str) -> None:
-    keys = [b"user%012d" % number for number in range(0, KEYS, KEYS // SAMPLE)]
+    keys = [b"user%012d" % number for number in range(0, KEYS, KEYS // SAMPLE_KEYS)]
     differing = nodes.differing(bucket, keys)
     check_target(f"keys whose replicas differ, of {len(keys)} in '{bucket}'", differing, "0", differing == 0)
 
 
-def list_p99s(windows: Windows) -> str:
+def format_p99s(windows: Windows) -> str:
     return ", ".join(f"{window['p99_ms']:.0f}" for window in windows) + " ms"
 
 
 SCENARIOS: dict[str, Callable[[Nodes, float, float], None]] = {
     "kill": measure_killed_node,
     "pause": measure_paused_node,
-    "two": kill_two,
-    "slow": slow_down,
-    "hints": deliver_hints,
+    "two": measure_two_killed_nodes,
+    "slow": measure_slow_node,
+    "hints": measure_hint_delivery,
     "wipe": measure_wiped_node,
     "overload": measure_overload,
 }

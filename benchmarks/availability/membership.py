@@ -30,7 +30,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Any
 
-from benchmarks.shared.local_nodes import QUORATE, Load, check_target, cpu_s, free_base_port, say
+from benchmarks.shared.local_nodes import QUORATE_COMMAND, Load, check_target, cpu_s, free_base_port, say
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import plan_cluster
@@ -39,8 +39,8 @@ from quorate.net.address import split_address
 
 Window = dict[str, Any]
 VALUE_BYTES = 200
-SAMPLE = 300
-CALM_S = 4.0
+SAMPLE_KEYS = 300
+PAUSE_BETWEEN_STEPS_S = 4.0
 """The pause between two steps, so that no one-second window of the report covers both."""
 
 
@@ -70,7 +70,7 @@ class ChangingCluster:
         """Start a node that asks the member `join` to join the cluster, and return its name."""
         name = f"n{number}"
         self._commands[name] = [
-            *QUORATE, "start", "--name", name, "--data", str(self.plan.path / name), "--attached",
+            *QUORATE_COMMAND, "start", "--name", name, "--data", str(self.plan.path / name), "--attached",
             "--join", self.peer_address(join), "--cluster", str(self.plan.cluster_path),
             *self._assign_listen_options(name, number),
         ]  # fmt: skip
@@ -80,7 +80,7 @@ class ChangingCluster:
     def move(self, name: str, number: int) -> None:
         """Start a stopped node at other addresses."""
         self._commands[name] = [
-            *QUORATE, "start", "--name", name, "--data", str(self.plan.path / name), "--attached",
+            *QUORATE_COMMAND, "start", "--name", name, "--data", str(self.plan.path / name), "--attached",
             *self._assign_listen_options(name, number),
         ]  # fmt: skip
         self.start(name)
@@ -143,7 +143,7 @@ class Steps:
         act()
         self.finished_steps.append((what, began * 1000, time.time() * 1000))
         say(f"  {what}: {time.time() - began:.1f} s")
-        time.sleep(CALM_S)
+        time.sleep(PAUSE_BETWEEN_STEPS_S)
 
 
 def main() -> None:
@@ -176,10 +176,10 @@ def measure_membership_changes(cluster: ChangingCluster, rate: int, keys: int, h
     time.sleep(healthy_s)
     steps = Steps()
     take_steps(cluster, steps)
-    time.sleep(CALM_S)
+    time.sleep(PAUSE_BETWEEN_STEPS_S)
     stop.set()
     windows, report, verdict = load.finish()
-    judge(cluster, windows, report, verdict, steps)
+    report_results(cluster, windows, report, verdict, steps)
 
 
 def take_steps(cluster: ChangingCluster, steps: Steps) -> None:
@@ -203,7 +203,7 @@ def take_steps(cluster: ChangingCluster, steps: Steps) -> None:
 def run_command(cluster: ChangingCluster, through: str, command: str, *arguments: str) -> None:
     """Run an operator's command, and wait until it has finished."""
     done = subprocess.run(
-        [*QUORATE, command, *arguments, "--yes", "--json", "--node", cluster.client_addresses[through]],
+        [*QUORATE_COMMAND, command, *arguments, "--yes", "--json", "--node", cluster.client_addresses[through]],
         capture_output=True,
         check=False,
     )
@@ -237,10 +237,19 @@ def restart(cluster: ChangingCluster, name: str) -> None:
 class CheckedLoad:
     """A `quorate bench --check` that runs until it is stopped, and whose output is collected."""
 
-    SECONDS = 600
+    DURATION_MAX_S = 600
 
     def __init__(self, address: str, options: list[str]) -> None:
-        command = [*QUORATE, "bench", "--json", "--node", address, "--seconds", str(self.SECONDS), *options]
+        command = [
+            *QUORATE_COMMAND,
+            "bench",
+            "--json",
+            "--node",
+            address,
+            "--seconds",
+            str(self.DURATION_MAX_S),
+            *options,
+        ]
         self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE)
         self._address = address
 
@@ -258,7 +267,7 @@ class CheckedLoad:
         return lines[:-2], lines[-2], lines[-1]
 
 
-def judge(
+def report_results(
     cluster: ChangingCluster, windows: list[Window], report: dict[str, Any], verdict: dict[str, Any], steps: Steps
 ) -> None:
     first = steps.finished_steps[0][1]
@@ -279,8 +288,8 @@ def judge(
     check_target("acknowledged puts lost", verdict["lost"], "0", verdict["lost"] == 0 and verdict["unread"] == 0)
     hints = wait_for_no_hints(cluster)
     check_target("hints left", hints, "0", hints == 0)
-    keys = [b"bench:user%012d" % number for number in range(0, verdict["keys"], max(1, verdict["keys"] // SAMPLE))]
-    differing = sum(differs(cluster.document("n1", "KV.WHERE", key)) for key in keys)
+    keys = [b"bench:user%012d" % number for number in range(0, verdict["keys"], max(1, verdict["keys"] // SAMPLE_KEYS))]
+    differing = sum(has_differing_replicas(cluster.document("n1", "KV.WHERE", key)) for key in keys)
     check_target(f"keys whose replicas differ, of {len(keys)}", differing, "0", differing == 0)
     ring = cluster.document("n1", "KV.RING")
     owned = Counter(ring["owners"])
@@ -291,7 +300,7 @@ def judge(
     check_target("distance from the fair share, at most", f"{even:.1%}", "≤ 5%", even <= 0.05)
 
 
-def differs(document: dict[str, Any]) -> bool:
+def has_differing_replicas(document: dict[str, Any]) -> bool:
     return len({(replica["state"], replica.get("digest")) for replica in document["replicas"]}) != 1
 
 

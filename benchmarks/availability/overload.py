@@ -18,13 +18,13 @@ import time
 from collections import deque
 from pathlib import Path
 
-from benchmarks.shared.local_nodes import Nodes, running, say
+from benchmarks.shared.local_nodes import Nodes, running_cluster, say
 from quorate.net.address import split_address
 
 CONNECTIONS = 192
 PEAK_S, AFTER_S, PROMPT_S = 5, 10, 0.25
 RECOVERY_MAX_S, TAKEOVERS_MAX = 5, 3
-WRITE = b"*2\r\n$4\r\nINCR\r\n$9\r\nk%04d%04d\r\n"
+INCR_TEMPLATE = b"*2\r\n$4\r\nINCR\r\n$9\r\nk%04d%04d\r\n"
 KEYS_PER_CONNECTION = 50
 BLOCKED_S = 1.0
 """Once a reply is this late, a client counts new writes as failed instead of sending them, to bound the backlog."""
@@ -37,13 +37,13 @@ def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     parser.add_argument("--seconds", type=int, default=60, help="duration of the overload")
     seconds = parser.parse_args().seconds
-    with tempfile.TemporaryDirectory() as folder, running(Path(folder) / "data", 3, as_redis=True) as nodes:
-        asyncio.run(offer(nodes, PEAK_S, 0))  # This first run elects the leader and warms it up.
-        peak = served(asyncio.run(offer(nodes, PEAK_S, 0)), PEAK_S)
-        before = takeovers(nodes)
-        goodput = served(asyncio.run(offer(nodes, seconds, 2 * peak)), seconds)
-        after = asyncio.run(offer(nodes, AFTER_S, peak / 4))
-        elections = takeovers(nodes) - before
+    with tempfile.TemporaryDirectory() as folder, running_cluster(Path(folder) / "data", 3, as_redis=True) as nodes:
+        asyncio.run(offer_load(nodes, PEAK_S, 0))  # This first run elects the leader and warms it up.
+        peak = successes_per_s(asyncio.run(offer_load(nodes, PEAK_S, 0)), PEAK_S)
+        before = count_takeovers(nodes)
+        goodput = successes_per_s(asyncio.run(offer_load(nodes, seconds, 2 * peak)), seconds)
+        after = asyncio.run(offer_load(nodes, AFTER_S, peak / 4))
+        elections = count_takeovers(nodes) - before
     recovery_s = max(
         (sent for sent, answered, is_done in after if not is_done or answered - sent > PROMPT_S), default=0.0
     )
@@ -52,15 +52,15 @@ def main() -> int:
     return int(recovery_s > RECOVERY_MAX_S or elections > TAKEOVERS_MAX)
 
 
-def served(outcomes: list[Outcome], seconds: int) -> float:
+def successes_per_s(outcomes: list[Outcome], seconds: int) -> float:
     return sum(is_done for _, _, is_done in outcomes) / seconds
 
 
-def takeovers(nodes: Nodes) -> int:
+def count_takeovers(nodes: Nodes) -> int:
     return sum(member["report"]["counters"].get("group_takeovers", 0) for member in nodes.status()["members"])
 
 
-async def offer(nodes: Nodes, seconds: int, rate: float) -> list[Outcome]:
+async def offer_load(nodes: Nodes, seconds: int, rate: float) -> list[Outcome]:
     """Send `rate` writes a second through all nodes. At rate 0, each connection awaits a reply before it goes on."""
     outcomes: list[Outcome] = []
     began_s = time.monotonic()
@@ -77,7 +77,7 @@ async def offer(nodes: Nodes, seconds: int, rate: float) -> list[Outcome]:
                 if pending and now_s() - pending[0] > BLOCKED_S:
                     outcomes.append((now_s(), now_s(), False))
                 else:
-                    writer.write(WRITE % (number, count % KEYS_PER_CONNECTION))
+                    writer.write(INCR_TEMPLATE % (number, count % KEYS_PER_CONNECTION))
                     pending.append(now_s())
                 count, due_s = count + 1, due_s + CONNECTIONS / rate if rate else seconds
             try:

@@ -17,7 +17,7 @@ from pathlib import Path
 import redis
 
 from benchmarks.availability.membership import ChangingCluster
-from benchmarks.shared.local_nodes import QUORATE, say
+from benchmarks.shared.local_nodes import QUORATE_COMMAND, say
 
 BATCH_KEYS = 500
 WAIT_S_MAX = 3_600
@@ -31,7 +31,7 @@ def wait_until(holds: Callable[[], bool], pause_s: float = 1) -> None:
     raise SystemExit("the work did not end within an hour")
 
 
-def fill(client: redis.Redis, keys: int) -> None:
+def write_keys(client: redis.Redis, keys: int) -> None:
     for first in range(0, keys, BATCH_KEYS):
         batch = client.pipeline(transaction=False)
         for number in range(first, min(keys, first + BATCH_KEYS)):
@@ -41,7 +41,9 @@ def fill(client: redis.Redis, keys: int) -> None:
 
 def measure(cluster: ChangingCluster, keys: int, conflicts: str) -> None:
     def quorate(*words: str) -> None:
-        subprocess.run([*QUORATE, *words, "--node", cluster.client_addresses["n1"]], check=True, capture_output=True)
+        subprocess.run(
+            [*QUORATE_COMMAND, *words, "--node", cluster.client_addresses["n1"]], check=True, capture_output=True
+        )
 
     def show(name: str, work: Callable[[], object]) -> None:
         before_s = cluster.cpu_s()
@@ -60,11 +62,11 @@ def measure(cluster: ChangingCluster, keys: int, conflicts: str) -> None:
     client = redis.Redis.from_url(f"redis://{cluster.client_addresses['n1']}", protocol=2, socket_timeout=WAIT_S_MAX)
     client.execute_command("KV.BUCKET", "b", f"conflicts={conflicts}")
     client.config_set("request_timeout_ms", 20_000)
-    fill(client, keys)
+    write_keys(client, keys)
     show("DBSIZE", client.dbsize)
     show("export", lambda: quorate("export", "b", str(cluster.plan.path / "export")))
     cluster.start_candidate(4, "n1")
-    join = [*QUORATE, "join", "n4", "--yes", "--node", cluster.client_addresses["n1"]]
+    join = [*QUORATE_COMMAND, "join", "n4", "--yes", "--node", cluster.client_addresses["n1"]]
     with subprocess.Popen(join, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL):
         show("join", lambda: wait_until(lambda: "handing over" in (cluster.plan.path / "n1.log").read_text(), 0.02))
         show("clean-up", lambda: wait_until(is_cleaned_up))

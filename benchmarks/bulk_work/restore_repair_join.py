@@ -77,9 +77,9 @@ def measure(cluster: InstalledCluster, backup: Path, rate: int) -> Iterator[str]
 
     def timed(name: str, step: Callable[[], None]) -> str:
         with background_load(cluster, rate) as report:
-            began_s, before_s = time.monotonic(), used_s(cluster)
+            began_s, before_s = time.monotonic(), total_cpu_s(cluster)
             step()
-            seconds, cpu = time.monotonic() - began_s, used_s(cluster) - before_s
+            seconds, cpu = time.monotonic() - began_s, total_cpu_s(cluster) - before_s
         latency = f"; clients: p99 {report['p99_ms']:.1f} ms, {sum(report['errors'].values())} failed" if rate else ""
         say(f"{name}: {seconds:.1f} s, processor time {cpu:.1f} s{latency}")
         return f"{seconds:.0f} s"
@@ -103,7 +103,7 @@ def refill_third_node(cluster: InstalledCluster) -> None:
     raise SystemExit("n3 did not get its data within an hour")
 
 
-def used_s(cluster: InstalledCluster) -> float:
+def total_cpu_s(cluster: InstalledCluster) -> float:
     commands = resource.getrusage(resource.RUSAGE_CHILDREN)
     return commands.ru_utime + commands.ru_stime + sum(map(cpu_s, cluster.pids))
 

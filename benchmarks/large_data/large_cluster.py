@@ -48,11 +48,11 @@ class LargeCluster:
     """Runs the nodes in `path` with the installation of Quorate that belongs to `python`."""
 
     def __init__(self, python: str, path: Path) -> None:
-        self._quorate = [python, "-m", "quorate.cli.main"]
+        self._quorate_command = [python, "-m", "quorate.cli.main"]
         self.path = path
         self.directories = {number: path / f"n{number}" for number in (*FOUNDERS, 4)}
         self.nodes: dict[int, subprocess.Popen[bytes]] = {}
-        self._commands: list[subprocess.Popen[bytes]] = []
+        self._command_processes: list[subprocess.Popen[bytes]] = []
         source = Path(__file__).with_name("slow_disk.c")
         subprocess.run(["cc", "-shared", "-fPIC", source, "-o", path / "slow_disk.so"], check=True)
         (path / "node.toml").write_text(f"cache_bytes_max = {CACHE_BYTES}\n")
@@ -61,12 +61,12 @@ class LargeCluster:
             self.disk = Disk.from_buffer(mmap.mmap(file.fileno(), 0))
 
     def launch(self, number: int) -> None:
-        peers = ",".join(address(one, 200) for one in FOUNDERS)
-        command = [*self._quorate, "start", "--config", str(self.path / "node.toml"), "--name", f"n{number}"]
+        peers = ",".join(node_address(one, 200) for one in FOUNDERS)
+        command = [*self._quorate_command, "start", "--config", str(self.path / "node.toml"), "--name", f"n{number}"]
         command += ["--host", f"h{number}", "--data", str(self.directories[number])]
-        command += ["--peers", peers] if number in FOUNDERS else ["--join", address(1, 200)]
+        command += ["--peers", peers] if number in FOUNDERS else ["--join", node_address(1, 200)]
         for kind, offset in ("client", 0), ("http", 100), ("peer", 200):
-            command += [f"--{kind}-listen", address(number, offset)]
+            command += [f"--{kind}-listen", node_address(number, offset)]
         environment = {
             **os.environ,
             "QUORATE_SECRET": "a secret for this benchmark only",
@@ -99,7 +99,7 @@ class LargeCluster:
             process.wait()
 
     def close(self) -> None:
-        for command in self._commands:
+        for command in self._command_processes:
             command.kill()
             command.wait()
         self.stop(*self.nodes, kill=True)
@@ -107,15 +107,17 @@ class LargeCluster:
     def command(self, *arguments: str) -> Callable[[], bool]:
         """Start a command. Returns a function that tells whether it has ended."""
         with (self.path / "log").open("ab") as log:
-            process = subprocess.Popen([*self._quorate, *arguments, "--node", address(1)], stdout=log, stderr=log)
-        self._commands.append(process)
+            process = subprocess.Popen(
+                [*self._quorate_command, *arguments, "--node", node_address(1)], stdout=log, stderr=log
+            )
+        self._command_processes.append(process)
         return lambda: process.poll() == 0
 
     def wait(self, is_done: Callable[[], object], limit_s: float) -> bool:
         """Return False if `is_done` has not become true in time."""
         ends = time.monotonic() + limit_s
         while time.monotonic() < ends:
-            if any(process.poll() for process in [*self.nodes.values(), *self._commands]):
+            if any(process.poll() for process in [*self.nodes.values(), *self._command_processes]):
                 raise SystemExit(f"a process has failed:\n{(self.path / 'log').read_text()[-2_000:]}")
             with suppress(QuorateError):
                 if is_done():
@@ -125,7 +127,7 @@ class LargeCluster:
 
     def document(self, command: str) -> Any:
         """Run `command` on the first node, and return its JSON reply."""
-        with Link(address(1)) as link:
+        with Link(node_address(1)) as link:
             return link.document(command)
 
     def member_reports(self) -> list[dict[str, Any]]:
@@ -152,7 +154,7 @@ class LargeCluster:
         return max(int(state.split("VmHWM:")[1].split()[0]) for state in states) // 1024
 
 
-def address(number: int, offset: int = 0) -> str:
+def node_address(number: int, offset: int = 0) -> str:
     return f"127.0.0.1:{FIRST_PORT + offset + number}"
 
 
@@ -170,7 +172,7 @@ def large_cluster(python: str, folder: Path, keys: int, value_bytes: int) -> Ite
     kept = folder / f"{keys}-keys-of-{value_bytes}" / f"{version}-port-{FIRST_PORT}"
     if not kept.exists():
         say(f"building {kept}")
-        _build(python, kept, keys, value_bytes)
+        _build_kept_cluster(python, kept, keys, value_bytes)
     with tempfile.TemporaryDirectory(dir=folder) as path:
         copy_directory(kept, Path(path))
         with closing(LargeCluster(python, Path(path))) as cluster:
@@ -178,7 +180,7 @@ def large_cluster(python: str, folder: Path, keys: int, value_bytes: int) -> Ite
             yield cluster
 
 
-def _build(python: str, kept: Path, keys: int, value_bytes: int) -> None:
+def _build_kept_cluster(python: str, kept: Path, keys: int, value_bytes: int) -> None:
     tables = kept.with_name("tables")
     kept.parent.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory(dir=kept.parent) as path, closing(LargeCluster(python, Path(path))) as cluster:
@@ -190,7 +192,7 @@ def _build(python: str, kept: Path, keys: int, value_bytes: int) -> None:
             Path(path, "tables").rename(tables)
         for number in FOUNDERS:
             copy_directory(tables, Path(path, "tables"))
-            _ingest(cluster.directories[number], Path(path, "tables"))
+            _ingest_tables(cluster.directories[number], Path(path, "tables"))
         cluster.start(*FOUNDERS)
         cluster.stop(*FOUNDERS)
         Path(path).rename(kept)
@@ -213,7 +215,7 @@ def _write_tables(folder: Path, keys: int, value_bytes: int, partitions: int) ->
         writer.finish()
 
 
-def _ingest(directory: Path, tables: Path) -> None:
+def _ingest_tables(directory: Path, tables: Path) -> None:
     """Move `tables` into a stopped node's store, and remove its hash trees, so that it rebuilds them."""
     moving = IngestExternalFileOptions()
     moving.set_move_files(True)

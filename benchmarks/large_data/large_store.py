@@ -31,7 +31,14 @@ import hiredis
 import uvloop
 
 import quorate
-from benchmarks.large_data.large_cluster import BUCKET, FOUNDERS, LargeCluster, address, copy_directory, large_cluster
+from benchmarks.large_data.large_cluster import (
+    BUCKET,
+    FOUNDERS,
+    LargeCluster,
+    copy_directory,
+    large_cluster,
+    node_address,
+)
 from benchmarks.shared.local_nodes import say
 from quorate.base.limits import MIB
 from quorate.node.queries.listing.listing import encode_cursor
@@ -50,13 +57,15 @@ class Clients:
         self._count, self._keys, self._interval_s, self._value, self._nodes = count, keys, count / rate, value, nodes
         self._random = Random()
         self.latencies_ms: list[float] = []
-        self._failed = 0
+        self._failed_count = 0
 
     async def run(self, until: asyncio.Task[bool]) -> None:
-        await asyncio.gather(*[self._send(self._nodes[one % len(self._nodes)], until) for one in range(self._count)])
+        await asyncio.gather(
+            *[self._send_requests(self._nodes[one % len(self._nodes)], until) for one in range(self._count)]
+        )
 
-    async def _send(self, node: int, until: asyncio.Task[bool]) -> None:
-        reader, writer = await asyncio.open_connection(*address(node).split(":"))
+    async def _send_requests(self, node: int, until: asyncio.Task[bool]) -> None:
+        reader, writer = await asyncio.open_connection(*node_address(node).split(":"))
         due = time.perf_counter() + self._random.random() * self._interval_s
         replies = hiredis.Reader()
         with closing(writer):
@@ -69,7 +78,7 @@ class Clients:
                 if reply is None:
                     raise SystemExit(f"the key {command[1]!r} is missing")
                 if isinstance(reply, Exception):
-                    self._failed += 1
+                    self._failed_count += 1
                 else:
                     self.latencies_ms.append(1000 * (time.perf_counter() - began))
                 due = began + self._interval_s
@@ -81,10 +90,10 @@ class Clients:
     def summary(self, seconds: float) -> str:
         ordered = sorted(self.latencies_ms) or [float("nan")]
         tails = f"p50 {ordered[len(ordered) // 2]:.1f} ms, p99 {ordered[len(ordered) * 99 // 100]:.1f} ms"
-        return f"{len(self.latencies_ms) / seconds:.0f} a second, {tails}, {self._failed} failed"
+        return f"{len(self.latencies_ms) / seconds:.0f} a second, {tails}, {self._failed_count} failed"
 
 
-class Ranges(Clients):
+class RangeClients(Clients):
     def _build_command(self, number: int) -> tuple[bytes, ...]:
         cursor = encode_cursor(self._random.randrange(256), b"%d" % number)
         return b"KV.KEYS", BUCKET, b"CURSOR", cursor.encode(), b"LIMIT", b"5"
@@ -94,22 +103,26 @@ class Scenarios:
     """Each public method is a scenario."""
 
     def __init__(self, side: str, cluster: LargeCluster, options: argparse.Namespace) -> None:
-        self._side, self._cluster, self._options = side, cluster, options
+        self._release_label, self._cluster, self._options = side, cluster, options
 
     def requests(self) -> None:
         keys, seconds, unlimited = self._options.keys, self._options.seconds, float("inf")
         self._warm_up()
-        rate = self._measure("gets", _after(seconds), Clients(CLIENTS, keys, unlimited))
+        rate = self._measure("gets", _make_deadline_check(seconds), Clients(CLIENTS, keys, unlimited))
         value = Random(1).randbytes(self._options.value_bytes)
-        self._measure("overwrites", _after(seconds), Clients(CLIENTS, keys, unlimited, value))
-        self._measure("half load", _after(seconds), Clients(CLIENTS, keys, rate / 2))
+        self._measure("overwrites", _make_deadline_check(seconds), Clients(CLIENTS, keys, unlimited, value))
+        self._measure("half load", _make_deadline_check(seconds), Clients(CLIENTS, keys, rate / 2))
 
     def ranges(self) -> None:
         self._warm_up()
-        self._measure("ranges", _after(self._options.seconds), Ranges(CLIENTS // 4, self._options.keys, float("inf")))
+        self._measure(
+            "ranges",
+            _make_deadline_check(self._options.seconds),
+            RangeClients(CLIENTS // 4, self._options.keys, float("inf")),
+        )
 
     def crash(self) -> None:
-        self._write_some()
+        self._write_missed_keys()
         self._cluster.stop(3, kill=True)
         self._cluster.launch(3)
         self._measure("crash", self._cluster.is_ready)
@@ -119,7 +132,7 @@ class Scenarios:
         cluster.stop(3)
         copy_directory(cluster.directories[3], cluster.path / "outdated")
         cluster.start(3)
-        self._write_some()
+        self._write_missed_keys()
         cluster.stop(3)
         cluster.directories[3] = cluster.path / "outdated"
         self._warm_up()
@@ -148,10 +161,10 @@ class Scenarios:
             self._measure("clean-up", lambda: cluster.sum_counter("strays_handed_over") >= 0.74 * self._options.keys)
 
     def idle(self) -> None:
-        self._measure("idle", _after(self._options.idle_seconds))
+        self._measure("idle", _make_deadline_check(self._options.idle_seconds))
 
-    def _write_some(self) -> None:
-        with quorate.connect(address(1)) as db:
+    def _write_missed_keys(self) -> None:
+        with quorate.connect(node_address(1)) as db:
             for number in range(1, MISSED_WRITES + 1):
                 db.bucket(BUCKET.decode()).put(str(number), b"new", w=3)
 
@@ -159,7 +172,11 @@ class Scenarios:
         """Bring the tables' indexes and filters into the caches, as on nodes that have been running for a while."""
         self._cluster.disk.delay_us = 200
         nodes = tuple(one for one in FOUNDERS if one in self._cluster.nodes)
-        uvloop.run(self._wait(_after(2), [Clients(CLIENTS, self._options.keys, float("inf"), nodes=nodes)]))
+        uvloop.run(
+            self._run_clients_until(
+                _make_deadline_check(2), [Clients(CLIENTS, self._options.keys, float("inf"), nodes=nodes)]
+            )
+        )
 
     def _measure(self, name: str, is_done: Callable[[], object], cold: Clients | None = None) -> float:
         """Print the time and cost until `is_done()`, and return the request rate of the `cold` clients, which read
@@ -170,10 +187,10 @@ class Scenarios:
         loads = {} if cold is None else {"cold keys": cold, "hot key": Clients(2, 1, 100, nodes=(1, 2))}
         disk.delay_us, disk.reads, disk.bytes, disk.loop_reads = int(1000 * options.read_ms), 0, 0, 0
         began, used_s = time.monotonic(), cluster.cpu_s()
-        has_ended = uvloop.run(self._wait(is_done, list(loads.values())))
+        has_ended = uvloop.run(self._run_clients_until(is_done, list(loads.values())))
         seconds, used_s = time.monotonic() - began, cluster.cpu_s() - used_s
         say(
-            f"{name:10} {self._side:5} {'' if has_ended else 'unfinished after '}{seconds:.1f} s, "
+            f"{name:10} {self._release_label:5} {'' if has_ended else 'unfinished after '}{seconds:.1f} s, "
             f"processor {used_s:.1f} s, {disk.reads} reads of {disk.bytes / MIB:.0f} MiB, "
             f"{disk.loop_reads} on the loop ({disk.loop_reads * options.read_ms / 1000:.2f} s), "
             f"memory {cluster.peak_mib()} MiB"
@@ -182,13 +199,13 @@ class Scenarios:
             say(f"{'':17}{label}: {clients.summary(seconds)}")
         return 0 if cold is None else len(cold.latencies_ms) / seconds
 
-    async def _wait(self, is_done: Callable[[], object], loads: list[Clients]) -> bool:
+    async def _run_clients_until(self, is_done: Callable[[], object], loads: list[Clients]) -> bool:
         until = asyncio.create_task(asyncio.to_thread(self._cluster.wait, is_done, self._options.limit))
         await asyncio.gather(*[clients.run(until) for clients in loads])
         return await until
 
 
-def _after(seconds: float) -> Callable[[], bool]:
+def _make_deadline_check(seconds: float) -> Callable[[], bool]:
     ends = time.monotonic() + seconds
     return lambda: time.monotonic() >= ends
 

@@ -28,15 +28,15 @@ import uvloop
 
 import quorate.aio
 from benchmarks.large_data.soak_probes import GRACE_S, MIB, cluster_cpu_s, disk_bytes, node_report, resident_bytes
-from benchmarks.shared.local_nodes import Nodes, running, say
+from benchmarks.shared.local_nodes import Nodes, running_cluster, say
 from quorate.base.errors import QuorateError
 
-TICK_S = 0.001
+TIMER_RESOLUTION_S = 0.001
 TIMEOUT_MS = 30_000
 """The time limit of a put. It is long, so that a slow put shows up as latency and not as a failure."""
 IN_FLIGHT_MAX = 20_000
 """The limit on puts in flight. A put that would exceed it counts as failed."""
-CURVES = {"keys": "keys on disk", "disk_mib": "MiB on disk", "memory_mib": "MiB of memory", "p99_ms": "p99, ms"}
+CURVE_TITLES = {"keys": "keys on disk", "disk_mib": "MiB on disk", "memory_mib": "MiB of memory", "p99_ms": "p99, ms"}
 
 Sample = dict[str, float]
 
@@ -65,7 +65,7 @@ class Sessions:
         for number in range(int(rate_per_s * seconds)):
             scheduled_s = began_s + number / rate_per_s
             if (early_s := scheduled_s - time.monotonic()) > 0:
-                await asyncio.sleep(early_s + TICK_S)  # Timers may fire up to a tick early.
+                await asyncio.sleep(early_s + TIMER_RESOLUTION_S)  # Timers may fire up to a tick early.
             if len(running) >= IN_FLIGHT_MAX:
                 self.failed += 1
                 continue
@@ -90,9 +90,9 @@ def main() -> None:
     gc.disable()  # With many puts in flight, collections would slow the generator so much that it never caught up.
     with (
         tempfile.TemporaryDirectory(prefix="quorate-removal-") as folder,
-        running(Path(folder, "data"), options.nodes, grace_s=GRACE_S) as nodes,
+        running_cluster(Path(folder, "data"), options.nodes, grace_s=GRACE_S) as nodes,
     ):
-        samples = uvloop.run(soak(nodes, options))
+        samples = uvloop.run(run_soak(nodes, options))
     if options.json:
         options.json.write_text(json.dumps(samples))
     summarise(samples)
@@ -100,7 +100,7 @@ def main() -> None:
         plot(figures.Figure(figsize=(8, 8), layout="constrained"), samples, options.plot)
 
 
-async def soak(nodes: Nodes, options: argparse.Namespace) -> list[Sample]:
+async def run_soak(nodes: Nodes, options: argparse.Namespace) -> list[Sample]:
     async with quorate.aio.connect(nodes.address(), timeout_ms=TIMEOUT_MS) as client:
         sessions = Sessions(client.bucket("sessions"), options)
         say(f"offering {options.rate:,} new keys a second for {options.minutes:g} minutes")
@@ -111,13 +111,15 @@ async def soak(nodes: Nodes, options: argparse.Namespace) -> list[Sample]:
             if load.done():
                 break
             latencies_s, sessions.latencies_s = sessions.latencies_s, []
-            samples.append(await asyncio.to_thread(sample, nodes, sessions, latencies_s, time.monotonic() - began_s))
+            samples.append(
+                await asyncio.to_thread(take_sample, nodes, sessions, latencies_s, time.monotonic() - began_s)
+            )
             say("  ".join(f"{name} {value:.10g}" for name, value in samples[-1].items()))
         await load
     return samples
 
 
-def sample(nodes: Nodes, sessions: Sessions, latencies_s: list[float], at_s: float) -> Sample:
+def take_sample(nodes: Nodes, sessions: Sessions, latencies_s: list[float], at_s: float) -> Sample:
     own = node_report(nodes)
     return {
         "at_s": round(at_s),
@@ -134,14 +136,14 @@ def sample(nodes: Nodes, sessions: Sessions, latencies_s: list[float], at_s: flo
 def summarise(samples: list[Sample]) -> None:
     """Print each metric's maximum in each third of the run. It has levelled off if the last two are about equal."""
     third = len(samples) // 3
-    for name, title in CURVES.items() if third else ():
+    for name, title in CURVE_TITLES.items() if third else ():
         highest = [max(one[name] for one in samples[part * third : (part + 1) * third]) for part in range(3)]
         say(f"{title}, highest in each third of the run: {', '.join(f'{value:,.10g}' for value in highest)}")
 
 
 def plot(figure: Any, samples: list[Sample], path: Path) -> None:
     minutes = [one["at_s"] / 60 for one in samples]
-    for axes, (name, title) in zip(figure.subplots(len(CURVES), sharex=True), CURVES.items(), strict=True):
+    for axes, (name, title) in zip(figure.subplots(len(CURVE_TITLES), sharex=True), CURVE_TITLES.items(), strict=True):
         axes.plot(minutes, [one[name] for one in samples])
         axes.set(ylabel=title, ylim=(0, None))
         axes.grid(color="#d8dee4", linewidth=0.6)

@@ -26,14 +26,14 @@ from pathlib import Path
 from typing import Any
 
 import quorate
-from benchmarks.shared.local_nodes import QUORATE, Load, say
+from benchmarks.shared.local_nodes import QUORATE_COMMAND, Load, say
 from quorate.base.errors import QuorateError
 from quorate.server.backups.parts import chosen_backup
 from quorate.server.backups.reader import BackupReader
 from quorate_testing.trials.ground import command
 from quorate_testing.trials.namespaces import Namespaces
 
-SAMPLES = 200
+SAMPLE_KEYS = 200
 PEER_PORT, CLIENT_PORT = 7601, 7401
 WAIT_S = 120.0
 SECRET = "only for this measurement"
@@ -63,7 +63,9 @@ class Hosts:
                 where += [f"--client-listen={self.addresses[host]}:{CLIENT_PORT}"]
             with (self._path / f"{name}.log").open("ab") as log:
                 self._processes[host] = subprocess.Popen(
-                    [*self._net.launcher(host), *QUORATE, "start", *where, option, peers], stdout=log, stderr=log
+                    [*self._net.launcher(host), *QUORATE_COMMAND, "start", *where, option, peers],
+                    stdout=log,
+                    stderr=log,
                 )
 
     def data(self, host: int) -> Path:
@@ -94,7 +96,9 @@ class Hosts:
 
     def run(self, *words: str) -> dict[str, Any]:
         """Run a `quorate` command against a running node, and return its JSON output."""
-        done = subprocess.run([*QUORATE, *words, "--node", self.node(), "--json"], capture_output=True, check=False)
+        done = subprocess.run(
+            [*QUORATE_COMMAND, *words, "--node", self.node(), "--json"], capture_output=True, check=False
+        )
         if done.returncode:
             raise QuorateError(f"`quorate {' '.join(words)}` ended with {done.returncode}: {done.stderr.decode()}")
         document: dict[str, Any] = json.loads(done.stdout)
@@ -102,10 +106,10 @@ class Hosts:
 
     def wait(self) -> None:
         """Wait until all running nodes are up, and their replicas have converged."""
-        eventually(lambda: self._up() >= {f"h{host}" for host in self._processes})
-        eventually(self._repaired)
+        wait_until(lambda: self._names_of_up_members() >= {f"h{host}" for host in self._processes})
+        wait_until(self._try_repair)
 
-    def _repaired(self) -> bool:
+    def _try_repair(self) -> bool:
         """Run a repair, and return whether it succeeded. It can fail while newly started nodes are still connecting."""
         try:
             self.run("repair")
@@ -113,7 +117,7 @@ class Hosts:
             return False
         return True
 
-    def _up(self) -> set[str]:
+    def _names_of_up_members(self) -> set[str]:
         try:
             members = self.run("members")["members"]
         except QuorateError:
@@ -121,7 +125,7 @@ class Hosts:
         return {member["name"] for member in members if member["state"] == "up"}
 
 
-def eventually(done: Callable[[], bool]) -> None:
+def wait_until(done: Callable[[], bool]) -> None:
     until = time.monotonic() + WAIT_S
     while not done():
         if time.monotonic() > until:
@@ -133,7 +137,7 @@ def write_samples(hosts: Hosts) -> None:
     hosts.run("bucket", "set", "sessions", "conflicts=lww", "w=3")
     with quorate.connect(hosts.node(), SECRET) as db:
         carts, sessions = db.bucket("carts"), db.bucket("sessions")
-        for number in range(SAMPLES):
+        for number in range(SAMPLE_KEYS):
             seen = carts.put(f"cart{number}", b"first")
             carts.put(f"cart{number}", b"milk", context=seen)
             carts.put(f"cart{number}", b"eggs", context=seen)
@@ -142,11 +146,11 @@ def write_samples(hosts: Hosts) -> None:
             carts.delete(f"gone{number}")
 
 
-def wrong_samples(hosts: Hosts) -> int:
+def count_wrong_samples(hosts: Hosts) -> int:
     wrong = 0
     with quorate.connect(hosts.node(), SECRET) as db:
         carts, sessions = db.bucket("carts"), db.bucket("sessions")
-        for number in range(SAMPLES):
+        for number in range(SAMPLE_KEYS):
             found = sorted(sibling.data for sibling in carts.get(f"cart{number}").siblings)
             (session,) = sessions.get(b"\xff%d" % number).siblings
             wrong += found != [b"eggs", b"milk"] or session.data != b"token" or bool(carts.get(f"gone{number}"))
@@ -156,14 +160,14 @@ def wrong_samples(hosts: Hosts) -> int:
 
 
 @contextmanager
-def step(hosts: Hosts, name: str, *, empty: bool = False) -> Iterator[None]:
+def timed_step(hosts: Hosts, name: str, *, empty: bool = False) -> Iterator[None]:
     """Time the block as one step, wait until the replicas have converged, and check the sample keys unless the cluster
     is `empty`."""
     began = time.monotonic()
     yield
     hosts.wait()
-    checked = "" if empty else f", {wrong_samples(hosts)} of {3 * SAMPLES} keys wrong"
-    say(f"{name}: {time.monotonic() - began:.0f} s{checked} ({load_text()})")
+    checked = "" if empty else f", {count_wrong_samples(hosts)} of {3 * SAMPLE_KEYS} keys wrong"
+    say(f"{name}: {time.monotonic() - began:.0f} s{checked} ({describe_load_average()})")
 
 
 def main() -> None:
@@ -187,45 +191,45 @@ def main() -> None:
 
 def run_lifecycle(hosts: Hosts, path: Path, keys: int, rate: int) -> None:
     first = (1, 2, 3, 4, 5)
-    with step(hosts, "founded on five hosts", empty=True):
+    with timed_step(hosts, "founded on five hosts", empty=True):
         hosts.start(first, "--peers", first)
-    with step(hosts, f"wrote {keys} keys"):
+    with timed_step(hosts, f"wrote {keys} keys"):
         write_samples(hosts)
         many = ("--keys", str(keys), "--value-bytes", "50", "--processes", "2")
         Load(hosts.node(), "--workload", "get", "--seconds", "1", *many).finish()
     load = checked_load(hosts, rate, 20)
     made = hosts.run("backup", str(path / "backups"))
-    say(f"backed up {made['size_bytes'] / 2**20:.0f} MiB in {made['seconds']} s, with {load_text()}")
+    say(f"backed up {made['size_bytes'] / 2**20:.0f} MiB in {made['seconds']} s, with {describe_load_average()}")
     report_errors(load)
-    with step(hosts, "lost the disk of h3"):
+    with timed_step(hosts, "lost the disk of h3"):
         hosts.end([3], signal.SIGKILL)
         shutil.rmtree(path / "h3")
         hosts.start([3], "--peers", first)
-    with step(hosts, "gave all hosts new addresses"):
+    with timed_step(hosts, "gave all hosts new addresses"):
         hosts.end(first)
         for host in first:
             hosts.move(host)
         hosts.start(first, "--peers", first)
-    with step(hosts, "restarted all hosts in turn, under load"):
+    with timed_step(hosts, "restarted all hosts in turn, under load"):
         load = checked_load(hosts, rate, 30)
         for host in reversed(first):
             hosts.end([host])
             hosts.start([host], "--peers", first)
-            eventually(lambda: len(hosts._up()) == len(first))
+            wait_until(lambda: len(hosts._names_of_up_members()) == len(first))
         report_errors(load)
-    with step(hosts, "replaced the dead host h5 by h6"):
+    with timed_step(hosts, "replaced the dead host h5 by h6"):
         hosts.end([5], signal.SIGKILL)
         hosts.start([6], "--join", (1, 2))
-        eventually(lambda: any(one["name"] == "h6" for one in hosts.run("members")["candidates"]))
+        wait_until(lambda: any(one["name"] == "h6" for one in hosts.run("members")["candidates"]))
         hosts.run("replace", "h5", "--by", "h6", "--stopped", "--yes")
     hosts.run("backup", str(path / "backups"))
     hosts.close()
     for data in path.glob("h*"):
         shutil.rmtree(data, ignore_errors=True)
     rest = (7, 8, 9)
-    with step(hosts, "lost all directories, and restored the backup on three hosts"):
+    with timed_step(hosts, "lost all directories, and restored the backup on three hosts"):
         hosts.start(rest, "--peers", rest)
-        eventually(lambda: len(hosts._up()) == len(rest))
+        wait_until(lambda: len(hosts._names_of_up_members()) == len(rest))
         say(f"restored: {hosts.run('restore', str(path / 'backups'))}")
     hosts.run("backup", str(path / "again"))
     compare_backups(path / "backups", path / "again")
@@ -252,7 +256,7 @@ def compare_backups(one: Path, other: Path) -> None:
     say(f"compared {count} records: {differing} differ")
 
 
-def load_text() -> str:
+def describe_load_average() -> str:
     return f"load average {os.getloadavg()[0]:.0f} on {os.cpu_count()} cores"
 
 

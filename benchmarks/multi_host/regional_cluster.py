@@ -20,19 +20,19 @@ from tempfile import TemporaryFile
 from typing import IO, Any
 
 import quorate
-from benchmarks.multi_host.hosts import CLIENT_PORT, SECRET, Hosts, eventually
-from benchmarks.shared.local_nodes import QUORATE, say
+from benchmarks.multi_host.hosts import CLIENT_PORT, SECRET, Hosts, wait_until
+from benchmarks.shared.local_nodes import QUORATE_COMMAND, say
 from quorate.adapters.storage.snapshot import Snapshot
 from quorate.base.errors import QuorateError, StorageError
 from quorate.base.ports import Space
 from quorate.storage.envelope import unpack
 from quorate_testing.trials.regional_network import RegionalNetwork
 
-HOSTS = 3
+HOSTS_PER_REGION = 3
 """The number of hosts in each region."""
-VERIFY_S = 120
+VERIFY_TIMEOUT_S = 120
 CLIENT_TIMEOUT_MS = 10_000
-_END = b"\xff" * 8
+_END_KEY = b"\xff" * 8
 
 
 class RegionalCluster(Hosts):
@@ -50,7 +50,7 @@ class RegionalCluster(Hosts):
         self.wait_up(len(hosts))
 
     def wait_up(self, count: int) -> None:
-        eventually(lambda: len(self._up()) == count)
+        wait_until(lambda: len(self._names_of_up_members()) == count)
 
     def seeds(self, region: str) -> str:
         return ",".join(f"{self.addresses[host]}:{CLIENT_PORT}" for host in self.net.hosts(region))
@@ -69,20 +69,20 @@ class RegionalCluster(Hosts):
         stores = []
         try:
             for region in regions:
-                stores += [self._store(host) for host in self.net.hosts(region)]
-            return count_differing([_digests(store) for store in stores])
+                stores += [self._open_snapshot(host) for host in self.net.hosts(region)]
+            return count_differing([_scan_digests(store) for store in stores])
         finally:
             for store in stores:
                 store.close()
 
-    def _store(self, host: int) -> Snapshot:
+    def _open_snapshot(self, host: int) -> Snapshot:
         return Snapshot(self.data(host) / "store" / "rocksdb")
 
     def record_bytes(self, region: str, more_than: int) -> int:
         """Return the median stored size (key, value and clock) of the records larger than `more_than` bytes."""
-        store = self._store(self.net.hosts(region)[0])
+        store = self._open_snapshot(self.net.hosts(region)[0])
         try:
-            sizes = [len(key) + len(stored) for key, stored in store.scan(Space.DATA, b"", _END)]
+            sizes = [len(key) + len(stored) for key, stored in store.scan(Space.DATA, b"", _END_KEY)]
             return int(median(size for size in sizes if size > more_than))
         finally:
             store.close()
@@ -104,8 +104,8 @@ class RegionalCluster(Hosts):
         return float("inf")
 
 
-def _digests(store: Snapshot) -> Iterator[tuple[bytes, int]]:
-    return ((key, unpack(key, stored)[0]) for key, stored in store.scan(Space.DATA, b"", _END))
+def _scan_digests(store: Snapshot) -> Iterator[tuple[bytes, int]]:
+    return ((key, unpack(key, stored)[0]) for key, stored in store.scan(Space.DATA, b"", _END_KEY))
 
 
 def count_differing(stores: Sequence[Iterator[tuple[bytes, int]]]) -> int:
@@ -124,26 +124,26 @@ class RegionalLoad:
         """Start the load generators. Each region uses its own bucket, whose name begins with `bucket`."""
         self._cluster = cluster
         self._bucket = bucket
-        self._running: dict[str, tuple[subprocess.Popen[bytes], IO[bytes]]] = {}
+        self._generators_by_region: dict[str, tuple[subprocess.Popen[bytes], IO[bytes]]] = {}
         for region in regions:
             where = ("--node", cluster.seeds(region), "--bucket", f"{bucket}-{region}")
             output = TemporaryFile()  # noqa: SIM115 (a pipe would be full after some minutes)
             with cluster.net.among_clients(region):
-                process = subprocess.Popen([*QUORATE, "bench", "--json", *where, *options], stdout=output)
-            self._running[region] = process, output
+                process = subprocess.Popen([*QUORATE_COMMAND, "bench", "--json", *where, *options], stdout=output)
+            self._generators_by_region[region] = process, output
 
     def wait_written(self, keys: int) -> None:
         """Wait until each load generator has written all its keys once, and starts the measured load."""
-        for region in self._running:
+        for region in self._generators_by_region:
             with self._cluster.client(region) as client:
                 bucket = client.bucket(f"{self._bucket}-{region}")
-                eventually(lambda bucket=bucket: key_exists(bucket, f"user{keys - 1:012}"))
+                wait_until(lambda bucket=bucket: key_exists(bucket, f"user{keys - 1:012}"))
 
     def finish(self, timeout_s: float) -> dict[str, list[dict[str, Any]]]:
         """Return the output lines of each load generator."""
         lines = {}
         try:
-            for region, (process, output) in self._running.items():
+            for region, (process, output) in self._generators_by_region.items():
                 process.wait(timeout_s)
                 output.seek(0)
                 lines[region] = [json.loads(line) for line in output]
@@ -155,12 +155,12 @@ class RegionalLoad:
 
     def stop(self) -> dict[str, list[dict[str, Any]]]:
         """Stop the load early. With `--check`, all keys are then read once more."""
-        for process, _ in self._running.values():
+        for process, _ in self._generators_by_region.values():
             process.send_signal(signal.SIGTERM)
-        return self.finish(VERIFY_S)
+        return self.finish(VERIFY_TIMEOUT_S)
 
     def kill(self) -> None:
-        for process, _ in self._running.values():
+        for process, _ in self._generators_by_region.values():
             process.kill()
 
 

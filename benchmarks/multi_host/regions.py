@@ -25,25 +25,25 @@ from itertools import permutations
 from pathlib import Path
 from tempfile import TemporaryDirectory
 
-from benchmarks.multi_host.hosts import SECRET, eventually, load_text
-from benchmarks.multi_host.regional_cluster import HOSTS, RegionalCluster, RegionalLoad, Verdicts
+from benchmarks.multi_host.hosts import SECRET, describe_load_average, wait_until
+from benchmarks.multi_host.regional_cluster import HOSTS_PER_REGION, RegionalCluster, RegionalLoad, Verdicts
 from benchmarks.shared.local_nodes import say
 from quorate.base.errors import QuorateError
 from quorate_testing.trials.regional_network import RegionalNetwork, Traffic, parse_delays
 
-P99_AIM_MS = 10
-LAG_AIM = 2.0
+P99_TARGET_MS = 10
+LAG_TARGET_FACTOR = 2.0
 """The target for the median replication lag, as a multiple of the one-way latency between the regions."""
-TRAFFIC_AIM = 1.2
+TRAFFIC_TARGET_FACTOR = 1.2
 """The target for the traffic that one put causes with each remote region, as a multiple of the record's size."""
-EQUAL_AIM_S = 300
+CONVERGENCE_TARGET_S = 300
 VALUE_BYTES = 1000
-SAMPLES = 100
+SAMPLE_KEYS = 100
 MARKER_TIMEOUT_S = 30
 KEYS = 2000
 """The number of keys that the clients of one region use, except in the step `membership`."""
-MIXED = ("--workload", "mixed", "--keys", str(KEYS), "--value-bytes", str(VALUE_BYTES))
-ENDLESS = (*MIXED, "--concurrency", "8", "--seconds", "7200", "--windows", "1")
+MIXED_LOAD_OPTIONS = ("--workload", "mixed", "--keys", str(KEYS), "--value-bytes", str(VALUE_BYTES))
+ENDLESS_LOAD_OPTIONS = (*MIXED_LOAD_OPTIONS, "--concurrency", "8", "--seconds", "7200", "--windows", "1")
 """Options for a load that runs until it is stopped. It first writes its keys, eight at a time."""
 
 
@@ -67,10 +67,15 @@ class Bench:
     def rate_of_region(self) -> str:
         """Return the request rate for one region: half of the machine's peak rate, divided among all regions."""
         if not self.rate:
-            load = RegionalLoad(self.cluster, self.regions, "speed", *MIXED, "--concurrency", "16", "--seconds", "8")
+            load = RegionalLoad(
+                self.cluster, self.regions, "speed", *MIXED_LOAD_OPTIONS, "--concurrency", "16", "--seconds", "8"
+            )
             saturation = sum(lines[-1]["ops_per_s"] for lines in load.finish(60).values())
             self.rate = saturation / 2
-            say(f"clients in all regions together: up to {saturation:.0f} operations per second ({load_text()})")
+            say(
+                f"clients in all regions together: up to {saturation:.0f} operations per second "
+                f"({describe_load_average()})"
+            )
         return str(max(1, round(self.rate / len(self.regions))))
 
 
@@ -78,7 +83,14 @@ def check_speed(bench: Bench) -> None:
     """Measure the latency within a region, and the replication lag to the others."""
     rate = bench.rate_of_region()
     load = RegionalLoad(
-        bench.cluster, bench.regions, "speed", *MIXED, "--rate", rate, "--seconds", str(bench.full_or_quick(60, 20))
+        bench.cluster,
+        bench.regions,
+        "speed",
+        *MIXED_LOAD_OPTIONS,
+        "--rate",
+        rate,
+        "--seconds",
+        str(bench.full_or_quick(60, 20)),
     )
     lines = load.finish(180)
     say(f"{rate} operations per second in each region:\n  region        p50 ms   p99 ms  p99.9 ms")
@@ -87,16 +99,16 @@ def check_speed(bench: Bench) -> None:
             columns = "".join(f"{figures[name]:9.2f}" for name in ("p50_ms", "p99_ms", "p999_ms"))
             say(f"  {region:6}{operation:5}{columns}")
         bench.verdicts.check_target(
-            f"p99 in {region}", f"{phase['p99_ms']} ms", f"< {P99_AIM_MS} ms", phase["p99_ms"] < P99_AIM_MS
+            f"p99 in {region}", f"{phase['p99_ms']} ms", f"< {P99_TARGET_MS} ms", phase["p99_ms"] < P99_TARGET_MS
         )
-    load = RegionalLoad(bench.cluster, bench.regions, "speed", *ENDLESS, "--rate", rate)
+    load = RegionalLoad(bench.cluster, bench.regions, "speed", *ENDLESS_LOAD_OPTIONS, "--rate", rate)
     try:
         time.sleep(5)
         for source, target in permutations(bench.regions, 2):
             delay_ms = bench.cluster.net.delay_ms(source, target)
             lag_ms = statistics.median(lags_ms(bench.cluster, source, target, delay_ms, bench.full_or_quick(50, 10)))
-            met = lag_ms < LAG_AIM * delay_ms
-            aim = f"< {LAG_AIM * delay_ms:.0f} ms"
+            met = lag_ms < LAG_TARGET_FACTOR * delay_ms
+            aim = f"< {LAG_TARGET_FACTOR * delay_ms:.0f} ms"
             bench.verdicts.check_target(f"median lag from {source} to {target}", f"{lag_ms:.0f} ms", aim, met)
     finally:
         load.kill()
@@ -142,7 +154,7 @@ def check_traffic(bench: Bench) -> None:
         ratio = (there + back) / record_bytes
         text = f"{ratio:.2f} times the record of {record_bytes} bytes ({there:.0f} bytes there, {back:.0f} back)"
         what = f"traffic for each put in {source} with {region}"
-        bench.verdicts.check_target(what, text, f"≤ {TRAFFIC_AIM}", ratio <= TRAFFIC_AIM)
+        bench.verdicts.check_target(what, text, f"≤ {TRAFFIC_TARGET_FACTOR}", ratio <= TRAFFIC_TARGET_FACTOR)
         say(f"  without load: {(idle_sent + idle_received) / idle_s:.0f} bytes per second")
 
 
@@ -162,57 +174,60 @@ def check_outage(bench: Bench) -> None:
     """Cut off one region while clients on both sides write."""
     cluster, lost = bench.cluster, bench.regions[-1]
     rate = bench.rate_of_region()
-    load = RegionalLoad(cluster, bench.regions, "outage", *ENDLESS, "--check", "--rate", rate)
+    load = RegionalLoad(cluster, bench.regions, "outage", *ENDLESS_LOAD_OPTIONS, "--check", "--rate", rate)
     try:
         load.wait_written(KEYS)
-        write_before(cluster)
+        write_before_outage(cluster)
         time.sleep(10)
         say(f"{lost} is cut off for {bench.full_or_quick(600, 60)} s")
         cluster.net.cut_off(lost)
-        write_during(cluster, lost)
+        write_during_outage(cluster, lost)
         time.sleep(bench.full_or_quick(600, 60))
         cluster.net.reconnect(lost)
-        say(f"{lost} is connected again ({load_text()})")
+        say(f"{lost} is connected again ({describe_load_average()})")
         connected = time.monotonic()
         time.sleep(10)
         lines = load.stop()
     finally:
         load.kill()
     bench.verdicts.judge_clients(lines)
-    cluster.wait_equal(bench.regions, 2 * EQUAL_AIM_S)
+    cluster.wait_equal(bench.regions, 2 * CONVERGENCE_TARGET_S)
     equal_s = time.monotonic() - connected
     bench.verdicts.check_target(
-        "all replicas are equal", f"{equal_s:.0f} s after", f"≤ {EQUAL_AIM_S} s", equal_s <= EQUAL_AIM_S
+        "all replicas are equal",
+        f"{equal_s:.0f} s after",
+        f"≤ {CONVERGENCE_TARGET_S} s",
+        equal_s <= CONVERGENCE_TARGET_S,
     )
-    wrong = sum(wrong_samples(cluster, region, lost) for region in bench.regions)
-    checked = 3 * SAMPLES * len(bench.regions)
+    wrong = sum(count_wrong_samples(cluster, region, lost) for region in bench.regions)
+    checked = 3 * SAMPLE_KEYS * len(bench.regions)
     bench.verdicts.check_target("values lost or deleted values back", f"{wrong} of {checked}", "0", wrong == 0)
 
 
-def write_before(cluster: RegionalCluster) -> None:
+def write_before_outage(cluster: RegionalCluster) -> None:
     with cluster.client(cluster.net.regions[0]) as client:
         samples = client.bucket("samples")
-        for number in range(SAMPLES):
+        for number in range(SAMPLE_KEYS):
             for name in ("deleted-here", "deleted-there"):
                 samples.put(f"{name}{number}", b"old")
 
 
-def write_during(cluster: RegionalCluster, lost: str) -> None:
+def write_during_outage(cluster: RegionalCluster, lost: str) -> None:
     """Write the same keys on both sides of the outage, and on each side delete keys that the other still has."""
     for region, deleted in ((cluster.net.regions[0], "deleted-here"), (lost, "deleted-there")):
         with cluster.client(region) as client:
             samples = client.bucket("samples")
-            for number in range(SAMPLES):
+            for number in range(SAMPLE_KEYS):
                 samples.put(f"both{number}", region.encode())
                 samples.delete(f"{deleted}{number}")
 
 
-def wrong_samples(cluster: RegionalCluster, region: str, lost: str) -> int:
+def count_wrong_samples(cluster: RegionalCluster, region: str, lost: str) -> int:
     wanted = sorted((cluster.net.regions[0].encode(), lost.encode()))
     wrong = 0
     with cluster.client(region) as client:
         samples = client.bucket("samples")
-        for number in range(SAMPLES):
+        for number in range(SAMPLE_KEYS):
             wrong += sorted(sibling.data for sibling in samples.get(f"both{number}").siblings) != wanted
             wrong += sum(bool(samples.get(f"{name}{number}")) for name in ("deleted-here", "deleted-there"))
     return wrong
@@ -225,36 +240,41 @@ def check_membership(bench: Bench) -> None:
     began = time.monotonic()
     RegionalLoad(cluster, old[:1], "many", "--workload", "get", "--seconds", "1", *keys).finish(1800)
     say(f"wrote {bench.keys} keys in {time.monotonic() - began:.0f} s")
-    load = RegionalLoad(cluster, old, "checked", *ENDLESS, "--check", "--rate", bench.rate_of_region())
+    load = RegionalLoad(cluster, old, "checked", *ENDLESS_LOAD_OPTIONS, "--check", "--rate", bench.rate_of_region())
     try:
         load.wait_written(KEYS)
         time.sleep(10)
         hosts = list(cluster.net.hosts(new))
         cluster.start(hosts, "--join", list(cluster.net.hosts(old[0])))
         names = {f"h{host}" for host in hosts}
-        eventually(lambda: {one["name"] for one in cluster.run("members")["candidates"]} >= names)
+        wait_until(lambda: {one["name"] for one in cluster.run("members")["candidates"]} >= names)
         join = partial(cluster.run, "join", "--region", new, "--yes")
-        sent = measure_traffic(cluster, [new], lambda: timed(f"{new} joins", join))[new][0].received
+        sent = measure_traffic(cluster, [new], lambda: run_timed(f"{new} joins", join))[new][0].received
         size = bench.keys * cluster.record_bytes(old[0], 200)
         say(f"  it was sent {sent / size:.1f} times the size of all records")
-        here = RegionalLoad(cluster, [new], "checked", *MIXED, "--check", "--rate", "100", "--seconds", "10")
+        here = RegionalLoad(
+            cluster, [new], "checked", *MIXED_LOAD_OPTIONS, "--check", "--rate", "100", "--seconds", "10"
+        )
         bench.verdicts.judge_clients(here.finish(120))
-        timed(f"{new} leaves", lambda: cluster.run("leave", "--region", new, "--yes"))
+        run_timed(f"{new} leaves", lambda: cluster.run("leave", "--region", new, "--yes"))
         time.sleep(5)
         lines = load.stop()
     finally:
         load.kill()
     bench.verdicts.judge_clients(lines)
-    equal_s = cluster.wait_equal(old, EQUAL_AIM_S)
+    equal_s = cluster.wait_equal(old, CONVERGENCE_TARGET_S)
     bench.verdicts.check_target(
-        "all replicas are equal", f"after {equal_s:.0f} s", f"≤ {EQUAL_AIM_S} s", equal_s <= EQUAL_AIM_S
+        "all replicas are equal",
+        f"after {equal_s:.0f} s",
+        f"≤ {CONVERGENCE_TARGET_S} s",
+        equal_s <= CONVERGENCE_TARGET_S,
     )
 
 
-def timed(what: str, act: Callable[[], object]) -> None:
+def run_timed(what: str, act: Callable[[], object]) -> None:
     began = time.monotonic()
     act()
-    say(f"  {what}: {time.monotonic() - began:.1f} s ({load_text()})")
+    say(f"  {what}: {time.monotonic() - began:.1f} s ({describe_load_average()})")
 
 
 STEPS = {"speed": check_speed, "traffic": check_traffic, "outage": check_outage, "membership": check_membership}
@@ -267,7 +287,10 @@ def run_steps(bench: Bench, net: RegionalNetwork, regions: list[str], steps: lis
         try:
             began = time.monotonic()
             cluster.found_cluster(regions)
-            say(f"{HOSTS} nodes in each of {', '.join(regions)} are up after {time.monotonic() - began:.1f} s")
+            say(
+                f"{HOSTS_PER_REGION} nodes in each of {', '.join(regions)} are up after {time.monotonic() - began:.1f} "
+                "s"
+            )
             bench.cluster, bench.regions = cluster, regions
             for step in steps:
                 say(f"\n{step}: {STEPS[step].__doc__}")
@@ -304,7 +327,7 @@ def main() -> None:
     steps = options.steps.split(",")
     if unknown := set(steps) - set(STEPS):
         parser.error(f"no step is called {', '.join(unknown)}")
-    net = RegionalNetwork(options.delays, HOSTS)
+    net = RegionalNetwork(options.delays, HOSTS_PER_REGION)
     bench = Bench(options)
     try:
         net.open()

@@ -23,16 +23,16 @@ from contextlib import asynccontextmanager
 from pathlib import Path
 from typing import Any
 
-from benchmarks.shared.local_nodes import cpu_s, free_base_port, running, say
+from benchmarks.shared.local_nodes import cpu_s, free_base_port, running_cluster, say
 from quorate.cli.connections.link import Link
 
 CLIENTS = 16
 KEYS = 800
 QUERIES = 100
 VALUE = "v" * 100
-ID_MARK = b"0" * 36
-IDS = itertools.count()
-SIGNED = (
+INVOCATION_ID_PLACEHOLDER = b"0" * 36
+INVOCATION_IDS = itertools.count()
+SIGNATURE_HEADERS = (
     "X-Amz-Date: 20260101T000000Z\r\nContent-Type: application/x-amz-json-1.0\r\nAuthorization: AWS4-HMAC-SHA256 "
     "Credential=any/20260101/us-east-1/dynamodb/aws4_request, SignedHeaders=host, Signature=0\r\n"
 )
@@ -43,9 +43,12 @@ def encode_http_request(method: str, path: str, body: str = "", headers: str = "
 
 
 def encode_dynamodb_request(operation: str, service: str = "DynamoDB", **request: Any) -> bytes:
-    attempt = f"amz-sdk-invocation-id: {ID_MARK.decode()}\r\namz-sdk-request: attempt=1\r\n"
+    attempt = f"amz-sdk-invocation-id: {INVOCATION_ID_PLACEHOLDER.decode()}\r\namz-sdk-request: attempt=1\r\n"
     return encode_http_request(
-        "POST", "/", json.dumps(request), f"X-Amz-Target: {service}_20120810.{operation}\r\n{attempt}{SIGNED}"
+        "POST",
+        "/",
+        json.dumps(request),
+        f"X-Amz-Target: {service}_20120810.{operation}\r\n{attempt}{SIGNATURE_HEADERS}",
     )
 
 
@@ -54,13 +57,13 @@ def item_key(number: int) -> dict[str, Any]:
     return {"pk": {"S": f"p{number // 10}"}, "sk": {"N": str(number)}}
 
 
-def put_item(table: str, number: int) -> bytes:
+def put_item_request(table: str, number: int) -> bytes:
     return encode_dynamodb_request(
         "PutItem", TableName=table, Item={**item_key(number), "g": item_key(number)["pk"], "v": {"S": VALUE}}
     )
 
 
-def create_table(name: str, **more: Any) -> bytes:
+def create_table_request(name: str, **more: Any) -> bytes:
     kinds = [{"AttributeName": one, "AttributeType": kind} for one, kind in (("pk", "S"), ("sk", "N"), ("g", "S"))]
     schema = [{"AttributeName": "pk", "KeyType": "HASH"}, {"AttributeName": "sk", "KeyType": "RANGE"}]
     used = kinds if "GlobalSecondaryIndexes" in more else kinds[:2]
@@ -80,7 +83,9 @@ async def open_http_connection(address: str) -> AsyncIterator[Callable[[bytes], 
     reader, writer = await asyncio.open_connection(host, int(port))
 
     async def ask(request: bytes) -> bytes:
-        writer.write(request.replace(ID_MARK, b"%036d" % next(IDS), 1))  # As in an SDK, each request has its own id.
+        writer.write(
+            request.replace(INVOCATION_ID_PLACEHOLDER, b"%036d" % next(INVOCATION_IDS), 1)
+        )  # As in an SDK, each request has its own id.
         head = (await reader.readuntil(b"\r\n\r\n")).lower()
         body = await reader.readexactly(int(head.partition(b"content-length:")[2].partition(b"\r")[0] or 0))
         if head[9:10] != b"2":
@@ -107,7 +112,7 @@ async def send_all(addresses: Sequence[str], requests: Sequence[bytes], seconds:
 
 
 async def compare_rates(ours: list[str], pids: list[int], dynalite: list[str], rounds: int, seconds: float) -> None:
-    puts = [put_item("plain", number) for number in range(KEYS)]
+    puts = [put_item_request("plain", number) for number in range(KEYS)]
     gets = [encode_dynamodb_request("GetItem", TableName="plain", Key=item_key(number)) for number in range(KEYS)]
     paths = [f"/v1/buckets/native/keys/k{number}" for number in range(KEYS)]
     workloads = {
@@ -126,7 +131,7 @@ async def compare_rates(ours: list[str], pids: list[int], dynalite: list[str], r
         **({"dynalite PutItem": (dynalite, puts), "dynalite GetItem": (dynalite, gets)} if dynalite else {}),
     }
     for addresses in filter(None, (ours, dynalite)):
-        await send_all(addresses, [create_table("plain")])
+        await send_all(addresses, [create_table_request("plain")])
     results: dict[str, list[tuple[float, float]]] = {name: [] for name in workloads}
     for _ in range(rounds):
         for name, (addresses, requests) in workloads.items():
@@ -150,8 +155,8 @@ async def time_queries(addresses: list[str], items: int) -> None:
     }
     sizes = {"small": items, "large": 10 * items}
     for table, size in sizes.items():
-        await send_all(addresses, [create_table(table, GlobalSecondaryIndexes=[index])])
-        await send_all(addresses, [put_item(table, number) for number in range(size)])
+        await send_all(addresses, [create_table_request(table, GlobalSecondaryIndexes=[index])])
+        await send_all(addresses, [put_item_request(table, number) for number in range(size)])
     for what, name, attribute in (("the table", None, "pk"), ("a global index", "by_g", "g")):
         times: dict[str, list[float]] = {table: [] for table in sizes}
         async with open_http_connection(addresses[0]) as ask:
@@ -186,7 +191,7 @@ async def time_stream(addresses: list[str], count: int) -> None:
             return json.loads(await ask(encode_dynamodb_request(operation, "DynamoDBStreams", **request)))
 
         created = await ask(
-            create_table("streamed", StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"})
+            create_table_request("streamed", StreamSpecification={"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"})
         )
         arn = json.loads(created)["TableDescription"]["LatestStreamArn"]
         (shard,) = (await read("DescribeStream", StreamArn=arn))["StreamDescription"]["Shards"]
@@ -210,7 +215,7 @@ def main() -> None:
     parser.add_argument("--items", type=int, default=1_500, help="items in the smaller table, and in the stream")
     parser.add_argument("--dynalite", type=Path, help="dynalite's cli.js, from `npm install dynalite`")
     options, peer, dynalite = parser.parse_args(), None, []
-    with tempfile.TemporaryDirectory() as folder, running(Path(folder) / "cluster", 3) as nodes:
+    with tempfile.TemporaryDirectory() as folder, running_cluster(Path(folder) / "cluster", 3) as nodes:
         if options.dynalite:
             port = free_base_port(1) + 1
             settings = [

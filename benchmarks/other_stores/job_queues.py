@@ -34,7 +34,7 @@ QUEUES = {"Celery": ("celery_jobs.py", 5), "RQ": ("rq_jobs.py", 1), "BullMQ": ("
 """Maps each job queue to the program that runs it, and to the factor by which it multiplies `--jobs`."""
 PAUSE_BEFORE_PUSH_S = 0.01
 """How long to wait before a push, so that the worker's BLPOP is already blocked."""
-SETTLES_S = 1.2
+SETTLE_S = 1.2
 """How long to wait after a run, so that the processor time includes the nodes' clean-up of the last transactions."""
 
 
@@ -102,11 +102,11 @@ def run_jobs(queue: JobQueue, jobs: int, pids: list[int]) -> tuple[float, float]
     queue.add(jobs)
     queue.wait_for_jobs()
     rate = jobs / (time.perf_counter() - began_s)
-    time.sleep(SETTLES_S if pids else 0)
+    time.sleep(SETTLE_S if pids else 0)
     return rate, 1000 * (sum(map(cpu_s, pids)) - used_s) / jobs
 
 
-def count_jobs(queue: JobQueue, jobs: int) -> int:
+def run_and_count_jobs(queue: JobQueue, jobs: int) -> int:
     run_jobs(queue, jobs, [])
     return jobs
 
@@ -127,7 +127,9 @@ def measure(title: str, servers: dict[str, Server], options: argparse.Namespace)
         ]
         if options.profile:
             ours = servers["Quorate"]
-            profile(f"{title}, one job", ours.addresses, ours.pids, partial(count_jobs, queues["Quorate"], jobs))
+            profile(
+                f"{title}, one job", ours.addresses, ours.pids, partial(run_and_count_jobs, queues["Quorate"], jobs)
+            )
     rates = {name: statistics.median(one[name][0] for one in rounds) for name in servers}
     job_ms = statistics.median(one["Quorate"][1] for one in rounds)
     for name, rate in rates.items():

@@ -33,13 +33,13 @@ CONTENDERS: Final = (
     Contender("Redis Cluster", "redis"),
 )
 PERCENTILES: Final = {"p50": 0.5, "p99": 0.99, "p99.9": 0.999}
-OVERLOADED_MS: Final = 100
-FAILED_MS: Final = 10_000
+OVERLOADED_P50_MS: Final = 100
+FAILED_REQUEST_MS: Final = 10_000
 """The latency that is recorded for a failed request, which is the load generator's timeout."""
 WARM_UP_S: Final = 0.3
 
 
-class Turn(NamedTuple):
+class RoundResult(NamedTuple):
     """The results of one store at one rate, in one round."""
 
     latencies_ms: list[float]
@@ -47,7 +47,7 @@ class Turn(NamedTuple):
     overloaded: bool
 
 
-Curves = dict[str, dict[int, list[Turn]]]
+Curves = dict[str, dict[int, list[RoundResult]]]
 """The results of all rounds, by contender and then by rate."""
 
 
@@ -87,8 +87,8 @@ def measure(clusters: dict[str, Cluster], options: argparse.Namespace) -> Curves
                     each, clusters[each.store], "mixed", rate=rate, seconds=seconds, warm_up=WARM_UP_S, **sizes
                 )
                 failed = sum(result["errors"].values())
-                latencies_ms = [one / 1e6 for one in result.pop("latencies_ns") or []] + [FAILED_MS] * failed
-                turn = Turn(latencies_ms, result["cpu_us"], failed > 0 or result["p50_ms"] > OVERLOADED_MS)
+                latencies_ms = [one / 1e6 for one in result.pop("latencies_ns") or []] + [FAILED_REQUEST_MS] * failed
+                turn = RoundResult(latencies_ms, result["cpu_us"], failed > 0 or result["p50_ms"] > OVERLOADED_P50_MS)
                 figures = " / ".join(f"{percentile([turn], share):.1f}" for share in PERCENTILES.values())
                 say(f"round {number}  {rate:6}/s  {each.title:26} {figures} ms  {result['errors'] or ''}")
                 curves[each.title][rate].append(turn)
@@ -104,7 +104,7 @@ def without_overload(curves: Curves, rounds: int) -> Curves:
     }
 
 
-def percentile(turns: list[Turn], share: float) -> float:
+def percentile(turns: list[RoundResult], share: float) -> float:
     ordered = sorted(latency for turn in turns for latency in turn.latencies_ms)
     return ordered[int(share * (len(ordered) - 1))]
 

@@ -23,13 +23,13 @@ from contextlib import ExitStack
 from pathlib import Path
 from typing import NamedTuple
 
-from benchmarks.shared.local_nodes import QUORATE, free_base_port, running
+from benchmarks.shared.local_nodes import QUORATE_COMMAND, free_base_port, running_cluster
 
-SOURCES = Path(__file__).parent / "generator"
-INSTALLED = Path.home() / ".cache" / "quorate-peers"
+GENERATOR_SOURCES = Path(__file__).parent / "generator"
+INSTALL_FOLDER = Path.home() / ".cache" / "quorate-peers"
 START_TIMEOUT_S = 300
 Command = list[str | Path]
-REDIS = "redis-server=8.8.0=h9a70dda_0"
+REDIS_PACKAGE = "redis-server=8.8.0=h9a70dda_0"
 REDIS_SHA256 = "5b3e688329464e616cb933e24486ddb267390a742d37a4a72be98ddf586f51a7"
 CASSANDRA_SHA256 = "468f1f52b1fd9d223b1dd529b835ea84bd6d829058fdca673365f144021cc69f"
 """The checksum of all of Cassandra's files together."""
@@ -52,8 +52,8 @@ JAVA_OPTIONS = """
     -XX:G1HeapRegionSize=16m -XX:G1RSetUpdatingPauseTimePercent=5 -XX:MaxGCPauseMillis=300
     -XX:InitiatingHeapOccupancyPercent=70 -XX:+ExitOnOutOfMemoryError -XX:+PerfDisableSharedMem
     -Djava.net.preferIPv4Stack=true -Djdk.attach.allowAttachSelf=true -Dio.netty.tryReflectionSetAccessible=true"""
-COMPACTION = {"scaling_parameters": "T4", "target_sstable_size": "1GiB", "min_sstable_size": "100MiB"}
-LOGBACK = """<configuration><appender name="out" class="ch.qos.logback.core.ConsoleAppender"><encoder>
+CASSANDRA_COMPACTION = {"scaling_parameters": "T4", "target_sstable_size": "1GiB", "min_sstable_size": "100MiB"}
+LOGBACK_XML = """<configuration><appender name="out" class="ch.qos.logback.core.ConsoleAppender"><encoder>
 <pattern>%d %-5level %msg%n</pattern></encoder></appender><root level="INFO"><appender-ref ref="out"/></root>
 </configuration>"""
 
@@ -66,26 +66,32 @@ class Cluster(NamedTuple):
 
 
 def install(stores: list[str]) -> None:
-    """Build or download the load generator and the `stores`, unless they are in `INSTALLED`."""
+    """Build or download the load generator and the `stores`, unless they are in `INSTALL_FOLDER`."""
     for tool in ("go", "micromamba", *(("java", "mvn") if "cassandra" in stores else ())):
         if shutil.which(tool) is None:
             raise SystemExit(f"Install '{tool}'. You need Go 1.26 and micromamba, and for Cassandra Java 17 and Maven.")
-    INSTALLED.mkdir(parents=True, exist_ok=True)
+    INSTALL_FOLDER.mkdir(parents=True, exist_ok=True)
     for program, package in (("load", "."), ("etcd", "go.etcd.io/etcd/server/v3")):
-        subprocess.run(["go", "build", "-buildvcs=false", "-o", INSTALLED / program, package], cwd=SOURCES, check=True)
-    redis = INSTALLED / "redis"  # Cassandra uses this package's memory allocator too.
+        subprocess.run(
+            ["go", "build", "-buildvcs=false", "-o", INSTALL_FOLDER / program, package],
+            cwd=GENERATOR_SOURCES,
+            check=True,
+        )
+    redis = INSTALL_FOLDER / "redis"  # Cassandra uses this package's memory allocator too.
     if not redis.exists():
-        subprocess.run(["micromamba", "create", "-q", "-y", "-p", redis, "-c", "conda-forge", REDIS], check=True)
+        subprocess.run(
+            ["micromamba", "create", "-q", "-y", "-p", redis, "-c", "conda-forge", REDIS_PACKAGE], check=True
+        )
     (package_file,) = (redis / "conda-meta").glob("redis-server-*.json")
     check_checksum(redis, json.loads(package_file.read_text())["sha256"], REDIS_SHA256)
     if "cassandra" in stores:
-        install_cassandra(INSTALLED / "cassandra")
+        install_cassandra(INSTALL_FOLDER / "cassandra")
 
 
 def install_cassandra(libraries: Path) -> None:
     if not libraries.exists():
         copy = ["mvn", "-q", "-B", "--strict-checksums", "dependency:copy-dependencies", "-DincludeScope=runtime"]
-        subprocess.run([*copy, f"-DoutputDirectory={libraries}"], cwd=SOURCES, check=True)
+        subprocess.run([*copy, f"-DoutputDirectory={libraries}"], cwd=GENERATOR_SOURCES, check=True)
     digest = hashlib.sha256()
     for file in sorted(libraries.iterdir()):
         digest.update(file.read_bytes())
@@ -98,9 +104,9 @@ def check_checksum(folder: Path, found: str, expected: str) -> None:
 
 
 def start_quorate(folder: Path, stack: ExitStack, count: int) -> Cluster:
-    nodes = stack.enter_context(running(folder, count))
+    nodes = stack.enter_context(running_cluster(folder, count))
     for bucket, setting in BUCKETS.items():
-        command = [*QUORATE, "bucket", "set", bucket, setting, "--node", nodes.address()]
+        command = [*QUORATE_COMMAND, "bucket", "set", bucket, setting, "--node", nodes.address()]
         subprocess.run(command, capture_output=True, check=True)
     numbers = [member.number for member in nodes.members]
     return Cluster([nodes.address(number) for number in numbers], [nodes.pid(number) for number in numbers])
@@ -109,7 +115,7 @@ def start_quorate(folder: Path, stack: ExitStack, count: int) -> Cluster:
 def start_redis(folder: Path, stack: ExitStack, count: int) -> Cluster:
     base = free_base_port(2 * count)
     ports = range(base + 1, base + 1 + 2 * count)
-    programs = INSTALLED / "redis" / "bin"
+    programs = INSTALL_FOLDER / "redis" / "bin"
     processes = []
     for port in ports:
         data = folder / str(port)
@@ -117,9 +123,9 @@ def start_redis(folder: Path, stack: ExitStack, count: int) -> Cluster:
         options = f"--port {port} --cluster-port {port + 100} --bind 127.0.0.1 --cluster-enabled yes"
         options += " --appendonly yes --appendfsync everysec --repl-diskless-sync-delay 0"
         command: Command = [programs / "redis-server", *options.split(), "--save", "", "--dir", data]
-        processes.append(start(command, data, stack))
+        processes.append(start_process(command, data, stack))
     addresses = [f"127.0.0.1:{port}" for port in ports]
-    wait_until(lambda: all(map(accepts, addresses)), processes, folder)
+    wait_until(lambda: all(map(accepts_connections, addresses)), processes, folder)
     client = str(programs / "redis-cli")
     subprocess.run(
         [client, "--cluster", "create", *addresses, "--cluster-replicas", "1", "--cluster-yes"],
@@ -147,23 +153,23 @@ def start_etcd(folder: Path, stack: ExitStack, count: int) -> Cluster:
         options = f"--name {name} --listen-peer-urls {peer} --initial-advertise-peer-urls {peer}"
         options += f" --listen-client-urls {client} --advertise-client-urls {client} --initial-cluster {members}"
         command: Command = [
-            INSTALLED / "etcd",
+            INSTALL_FOLDER / "etcd",
             *options.split(),
             "--quota-backend-bytes",
             str(8 * 2**30),
             "--data-dir",
             data,
         ]
-        processes.append(start(command, data, stack))
+        processes.append(start_process(command, data, stack))
     addresses = [f"127.0.0.1:{base + number}" for number in range(1, count + 1)]
-    wait_until(lambda: all(map(accepts, addresses)), processes, folder)
+    wait_until(lambda: all(map(accepts_connections, addresses)), processes, folder)
     return Cluster(addresses, [process.pid for process in processes])
 
 
 def start_cassandra(folder: Path, stack: ExitStack, count: int) -> Cluster:
     base = free_base_port(count)
     hosts = [f"127.0.0.{number}" for number in range(1, count + 1)]
-    libraries = INSTALLED / "cassandra"
+    libraries = INSTALL_FOLDER / "cassandra"
     (agent,) = libraries.glob("jamm-*.jar")
     options = [f"-javaagent:{agent}", *JAVA_OPTIONS.split()]
     for kind, packages in JAVA_PACKAGES.items():
@@ -172,7 +178,7 @@ def start_cassandra(folder: Path, stack: ExitStack, count: int) -> Cluster:
     for number, host in enumerate(hosts):
         data = folder / host
         data.mkdir(parents=True)
-        (data / "logback.xml").write_text(LOGBACK)
+        (data / "logback.xml").write_text(LOGBACK_XML)
         settings = cassandra_settings(data, host, base, number * (2**64 // count) - 2**63 + 1)
         (data / "cassandra.yaml").write_text(json.dumps(settings))  # Any JSON document is valid YAML.
         properties = {
@@ -183,9 +189,11 @@ def start_cassandra(folder: Path, stack: ExitStack, count: int) -> Cluster:
         }
         command: Command = ["java", *options, *(f"-D{name}={value}" for name, value in properties.items())]
         command += ["-cp", f"{libraries}/*", "org.apache.cassandra.service.CassandraDaemon"]
-        processes.append(start(command, data, stack, preload=str(INSTALLED / "redis" / "lib" / "libjemalloc.so.2")))
+        processes.append(
+            start_process(command, data, stack, preload=str(INSTALL_FOLDER / "redis" / "lib" / "libjemalloc.so.2"))
+        )
     addresses = [f"{host}:{base + 1}" for host in hosts]
-    wait_until(lambda: all(map(accepts, addresses)), processes, folder)
+    wait_until(lambda: all(map(accepts_connections, addresses)), processes, folder)
     return Cluster(addresses, [process.pid for process in processes])
 
 
@@ -217,14 +225,14 @@ def cassandra_settings(data: Path, host: str, base: int, token: int) -> dict[str
         },
         "memtable_allocation_type": "offheap_objects",
         "sstable": {"selected_format": "bti"},
-        "default_compaction": {"class_name": "UnifiedCompactionStrategy", "parameters": COMPACTION},
+        "default_compaction": {"class_name": "UnifiedCompactionStrategy", "parameters": CASSANDRA_COMPACTION},
         "disk_access_mode": "mmap_index_only",
         "key_cache_size": "0MiB",
         "trickle_fsync": True,
     }
 
 
-def start(command: Command, folder: Path, stack: ExitStack, preload: str = "") -> subprocess.Popen[bytes]:
+def start_process(command: Command, folder: Path, stack: ExitStack, preload: str = "") -> subprocess.Popen[bytes]:
     """Start a node's process, which is stopped when `stack` closes."""
     with (folder / "log").open("wb") as log:
         environment = {**os.environ, "LD_PRELOAD": preload}
@@ -234,7 +242,7 @@ def start(command: Command, folder: Path, stack: ExitStack, preload: str = "") -
     return process
 
 
-def accepts(address: str) -> bool:
+def accepts_connections(address: str) -> bool:
     host, _, port = address.partition(":")
     with socket.socket() as probe:
         return probe.connect_ex((host, int(port))) == 0

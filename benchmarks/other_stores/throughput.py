@@ -27,7 +27,7 @@ from pathlib import Path
 from typing import Any, Final, NamedTuple
 
 from benchmarks.other_stores.stores import (
-    INSTALLED,
+    INSTALL_FOLDER,
     Cluster,
     Command,
     install,
@@ -40,10 +40,10 @@ from benchmarks.shared.local_nodes import cpu_s, say, say_table
 from quorate._compiled import COMPILED
 
 Result = dict[str, Any]
-Found = dict[tuple[str, int], dict[str, list[Result]]]
+ResultsByPhase = dict[tuple[str, int], dict[str, list[Result]]]
 """Results by phase, requests in flight, and contender."""
 
-STARTS: Final[dict[str, Callable[[Path, ExitStack, int], Cluster]]] = {
+START_FUNCTIONS_BY_STORE: Final[dict[str, Callable[[Path, ExitStack, int], Cluster]]] = {
     "quorate": start_quorate,
     "redis": start_redis,
     "cassandra": start_cassandra,
@@ -71,18 +71,20 @@ CONTENDERS: Final = (
     Contender("Cassandra", "cassandra"),
     Contender("etcd", "etcd"),
 )
-IDLE_CORES: Final = 0.2
+IDLE_CORES_MAX: Final = 0.2
 IDLE_WAIT_S: Final = 5
 WINDOW_S: Final = 15
-LEVEL_WINDOWS: Final = 3
-LEVEL_GAIN: Final = 1.05
-"""Warm-up ends when the median rate of the last `LEVEL_WINDOWS` windows exceeds that of the windows before by less than
-this factor."""
+WARM_UP_WINDOWS: Final = 3
+WARM_UP_GAIN_MIN: Final = 1.05
+"""Warm-up ends when the median rate of the last `WARM_UP_WINDOWS` windows exceeds that of the windows before by less
+than this factor."""
 
 
 def main() -> None:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
-    parser.add_argument("--stores", default=",".join(STARTS), help="which stores, separated by commas")
+    parser.add_argument(
+        "--stores", default=",".join(START_FUNCTIONS_BY_STORE), help="which stores, separated by commas"
+    )
     parser.add_argument("--rounds", type=int, default=3, help="turns of each store")
     parser.add_argument("--seconds", type=float, default=3, help="duration of puts, and of gets, in a turn")
     parser.add_argument("--concurrency", type=int, nargs="+", default=[64, 1], help="requests in flight")
@@ -110,13 +112,13 @@ def main() -> None:
 def start(store: str, folder: Path, stack: ExitStack, nodes: int = 3) -> Cluster:
     """Start a cluster on empty directories, and wait until it has stored a value."""
     began = time.monotonic()
-    cluster = STARTS[store](folder / store, stack, nodes)
+    cluster = START_FUNCTIONS_BY_STORE[store](folder / store, stack, nodes)
     load(Contender(store, store), cluster, "fill", keys=1)
     say(f"{store}: started in {time.monotonic() - began:.1f} s")
     return cluster
 
 
-def measure(contenders: list[Contender], clusters: dict[str, Cluster], options: argparse.Namespace) -> Found:
+def measure(contenders: list[Contender], clusters: dict[str, Cluster], options: argparse.Namespace) -> ResultsByPhase:
     sizes = {"keys": options.keys, "value_bytes": options.value_bytes}
     for each in contenders:
         load(each, clusters[each.store], "fill", **sizes)
@@ -125,7 +127,7 @@ def measure(contenders: list[Contender], clusters: dict[str, Cluster], options: 
     for store, cluster in clusters.items():
         wait_until_idle(clusters)
         pin_if_faster(Contender(store, store), cluster, options.seconds, sizes)
-    found: Found = defaultdict(lambda: defaultdict(list))
+    found: ResultsByPhase = defaultdict(lambda: defaultdict(list))
     for number in range(1, options.rounds + 1):
         for concurrency in options.concurrency:
             for each in contenders:
@@ -151,22 +153,22 @@ def warm_up(contender: Contender, cluster: Cluster, seconds_max: float, sizes: d
 
 
 def has_levelled_off(rates: list[float]) -> bool:
-    if len(rates) < 3 * LEVEL_WINDOWS:
+    if len(rates) < 3 * WARM_UP_WINDOWS:
         return False
-    before, last = rates[-2 * LEVEL_WINDOWS : -LEVEL_WINDOWS], rates[-LEVEL_WINDOWS:]
-    return statistics.median(last) < LEVEL_GAIN * statistics.median(before)
+    before, last = rates[-2 * WARM_UP_WINDOWS : -WARM_UP_WINDOWS], rates[-WARM_UP_WINDOWS:]
+    return statistics.median(last) < WARM_UP_GAIN_MIN * statistics.median(before)
 
 
 def pin_if_faster(contender: Contender, cluster: Cluster, seconds: float, sizes: dict[str, int]) -> None:
     rates = {True: 0.0, False: 0.0}
     for pinned in (True, False, False, True):
-        pin(cluster, pinned)
+        pin_to_cores(cluster, pinned)
         rates[pinned] += load(contender, cluster, "put", seconds=seconds, **sizes)["ops_per_s"]
-    pin(cluster, rates[True] > rates[False])
+    pin_to_cores(cluster, rates[True] > rates[False])
     say(f"{contender.title}: pinned nodes reach {rates[True] / rates[False]:.2f} of the puts of others")
 
 
-def pin(cluster: Cluster, pinned: bool) -> None:
+def pin_to_cores(cluster: Cluster, pinned: bool) -> None:
     """If `pinned`, pin each node to one core, chosen round-robin. Otherwise let every node use all cores."""
     cores = sorted(os.sched_getaffinity(0))
     for number, pid in enumerate(cluster.pids):
@@ -177,7 +179,7 @@ def pin(cluster: Cluster, pinned: bool) -> None:
 
 def load(contender: Contender, cluster: Cluster, phase: str, **options: float) -> Result:
     """Run the load generator. Return its figures, and the processor time of all nodes for one operation."""
-    command: Command = [INSTALLED / "load", "-store", contender.client or contender.store, "-phase", phase]
+    command: Command = [INSTALL_FOLDER / "load", "-store", contender.client or contender.store, "-phase", phase]
     command += ["-addresses", ",".join(cluster.addresses), "-prefix", contender.prefix]
     command += [f"-{name.replace('_', '-')}={value}" for name, value in options.items()]
     before, result = 0.0, {}
@@ -202,7 +204,7 @@ def wait_until_idle(clusters: dict[str, Cluster]) -> None:
     while time.monotonic() < until:
         before = sum(map(cpu_s, pids))
         time.sleep(0.5)
-        if sum(map(cpu_s, pids)) - before < IDLE_CORES * 0.5:
+        if sum(map(cpu_s, pids)) - before < IDLE_CORES_MAX * 0.5:
             return
 
 

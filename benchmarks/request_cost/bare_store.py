@@ -41,20 +41,20 @@ NODE_LIFETIME_S = 600
 """A node ends after this long, even if the load generator was killed before it could stop it."""
 
 
-class Framed(asyncio.Protocol):
+class FramedProtocol(asyncio.Protocol):
     """Exchanges length-prefixed frames. All messages sent in one iteration of the event loop share one frame."""
 
-    def __init__(self, on_message: Callable[[Framed, Any], None]) -> None:
+    def __init__(self, on_message: Callable[[FramedProtocol, Any], None]) -> None:
         self.on_message = on_message
-        self.rest = b""
+        self.partial_frame = b""
         self.unsent_messages: list[Any] = []
 
     def connection_made(self, transport: Any) -> None:
         self.transport = transport
 
     def data_received(self, data: bytes) -> None:
-        if self.rest:
-            data = self.rest + data
+        if self.partial_frame:
+            data = self.partial_frame + data
         at, end = 0, len(data)
         while end - at >= 4:
             size = int.from_bytes(data[at : at + 4], "big")
@@ -63,7 +63,7 @@ class Framed(asyncio.Protocol):
             for message in decode(data[at + 4 : at + 4 + size]):
                 self.on_message(self, message)
             at += 4 + size
-        self.rest = data[at:]
+        self.partial_frame = data[at:]
 
     def send(self, message: Any) -> None:
         self.unsent_messages.append(message)
@@ -75,7 +75,7 @@ class Framed(asyncio.Protocol):
         self.transport.write(len(body).to_bytes(4, "big") + body)
 
 
-async def connect(factory: Callable[[], Framed], port: int) -> Any:
+async def connect(factory: Callable[[], FramedProtocol], port: int) -> Any:
     """Connect as soon as the port is open, and return the protocol."""
     for _ in range(CONNECT_ATTEMPTS):
         try:
@@ -99,7 +99,7 @@ class Node:
         options.create_if_missing(True)
         self.store = Rdict(folder, options)
         self.index, self.port = index, port
-        self.peers: list[Framed] = []
+        self.peers: list[FramedProtocol] = []
         self.operations: dict[int, Operation] = {}
         self.commit_queue: list[tuple[bytes, bytes, Callable[[], None]]] = []
         self.next_id = 0
@@ -107,12 +107,12 @@ class Node:
     async def serve(self) -> None:
         self.loop = asyncio.get_running_loop()
         peer_port = self.port + PEER_PORT_OFFSET
-        await self.loop.create_server(lambda: Framed(self.on_peer), HOST, peer_port + self.index)
+        await self.loop.create_server(lambda: FramedProtocol(self.on_peer), HOST, peer_port + self.index)
         for other in range(N):
             if other != self.index:
-                self.peers.append(await connect(lambda: Framed(self.on_reply), peer_port + other))
+                self.peers.append(await connect(lambda: FramedProtocol(self.on_reply), peer_port + other))
         # Open the client port last, so that no request arrives before the peers are connected.
-        await self.loop.create_server(lambda: Framed(self.on_client), HOST, self.port + self.index)
+        await self.loop.create_server(lambda: FramedProtocol(self.on_client), HOST, self.port + self.index)
         await asyncio.sleep(NODE_LIFETIME_S)
 
     def commit(self, key: bytes, value: bytes, then: Callable[[], None]) -> None:
@@ -129,7 +129,7 @@ class Node:
         for _, _, then in queue:
             then()
 
-    def on_client(self, client: Framed, message: Any) -> None:
+    def on_client(self, client: FramedProtocol, message: Any) -> None:
         operation = Operation()
         operation.client, operation.values, operation.acks = client, [], 0
         operation.id, operation.kind, key = message[0], message[1], message[2]
@@ -148,7 +148,7 @@ class Node:
                 peer.send((number, GET, key, None))
             self.on_reply(None, (number, self.store.get(key)))
 
-    def on_peer(self, peer: Framed, message: Any) -> None:
+    def on_peer(self, peer: FramedProtocol, message: Any) -> None:
         number, kind, key, value = message
         old = self.store.get(key)
         if kind == GET:
@@ -158,7 +158,7 @@ class Node:
                 decode(old)
             self.commit(key, value, lambda: peer.send((number, None)))
 
-    def on_reply(self, _: Framed | None, message: Any) -> None:
+    def on_reply(self, _: FramedProtocol | None, message: Any) -> None:
         number, value = message
         operation = self.operations[number]
         operation.acks += 1
@@ -170,7 +170,7 @@ class Node:
             del self.operations[number]
 
 
-class Client(Framed):
+class Client(FramedProtocol):
     """One connection to one node, shared by all requests."""
 
     def __init__(self) -> None:

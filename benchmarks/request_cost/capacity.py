@@ -31,7 +31,7 @@ import hiredis
 import uvloop
 
 import quorate.aio
-from benchmarks.shared.local_nodes import Nodes, cpu_s, running, say, say_table
+from benchmarks.shared.local_nodes import Nodes, cpu_s, running_cluster, say, say_table
 
 CONNECTIONS = 64
 KEYS = 2_048
@@ -39,11 +39,11 @@ RATES = (100, 300, 1_000, 3_000, 10_000)
 SMALL_BYTES, MEDIUM_BYTES, LARGE_BYTES = 100, 1_000, 10_000
 LARGE_RATE = 1_000
 """The rate at which large values are compared with small ones."""
-SETTLES_S = 0.15
+SETTLE_S = 0.15
 """A pause before each measurement, in which the nodes finish the previous one and accept the new connections."""
 MIX_FACTOR = 1.15
 """A mix of SETs and GETs costs this many times the average of pure SETs and pure GETs. Measured with half of each."""
-ERROR_MAX = 0.3
+PREDICTION_ERROR_MAX = 0.3
 BUCKETS: dict[str, dict[str, Any]] = {"default": {}, "conflicts=none": {"conflicts": "none"}}
 SHARES_OF_PEAK = {"a tenth": 0.1, "half": 0.5}
 
@@ -68,8 +68,10 @@ class Point(NamedTuple):
 
 Points = dict[tuple[Workload, int | str], Point]
 """Results by workload and load. A load is a rate, "peak", or a key of `SHARES_OF_PEAK`."""
-COLUMNS = [Workload(bucket, writes) for bucket in BUCKETS for writes in (1, 0)]
-MIXES = [Workload(bucket, *mix) for bucket in BUCKETS for mix in ((0.5, SMALL_BYTES), (0.5, MEDIUM_BYTES), (0.25, 300))]
+PURE_WORKLOADS = [Workload(bucket, writes) for bucket in BUCKETS for writes in (1, 0)]
+MIXED_WORKLOADS = [
+    Workload(bucket, *mix) for bucket in BUCKETS for mix in ((0.5, SMALL_BYTES), (0.5, MEDIUM_BYTES), (0.25, 300))
+]
 
 
 def main() -> None:
@@ -79,15 +81,15 @@ def main() -> None:
     parser.add_argument("--keys", type=int, default=50_000, help="keys for disk and memory; 0 skips that part")
     options = parser.parse_args()
     with tempfile.TemporaryDirectory(prefix="quorate-capacity-") as folder:
-        with running(Path(folder) / "three", 3) as nodes:
+        with running_cluster(Path(folder) / "three", 3) as nodes:
             say(f"An empty node uses {resident_mib(nodes):.0f} MiB of memory.")
             points = uvloop.run(measure_all(nodes, options.rounds, options.seconds))
         report_cores(points)
         worst_error = check_formula(points)
         for value_bytes in (SMALL_BYTES, MEDIUM_BYTES) if options.keys else ():
             report_key_size(Path(folder) / str(value_bytes), options.keys, value_bytes)
-    if worst_error > ERROR_MAX:
-        raise SystemExit(f"A prediction is off by {worst_error:.0%}, and the limit is {ERROR_MAX:.0%}.")
+    if worst_error > PREDICTION_ERROR_MAX:
+        raise SystemExit(f"A prediction is off by {worst_error:.0%}, and the limit is {PREDICTION_ERROR_MAX:.0%}.")
 
 
 # --- the formula ---
@@ -125,18 +127,18 @@ def cores_per_megabyte(points: Points, column: Workload) -> float:
 
 
 def report_cores(points: Points) -> None:
-    curves = [dict(curve_of(points, column)) for column in COLUMNS]
+    curves = [dict(curve_of(points, column)) for column in PURE_WORKLOADS]
     rows = [[f"{rate:,}", *(f"{curve[rate]:.2f}" if rate in curve else "" for curve in curves)] for rate in RATES]
-    peaks = [points[column, "peak"] for column in COLUMNS]
+    peaks = [points[column, "peak"] for column in PURE_WORKLOADS]
     rows.append(["the peak", *(f"{peak.cores:.2f} at {round(peak.rate, -2):,.0f}" for peak in peaks)])
-    rows.append(["for each MB a second, add", *(f"{cores_per_megabyte(points, one):.3f}" for one in COLUMNS)])
+    rows.append(["for each MB a second, add", *(f"{cores_per_megabyte(points, one):.3f}" for one in PURE_WORKLOADS)])
     say_table(["requests a second", "`SET`", "`GET`", "`SET`, `conflicts=none`", "`GET`, `conflicts=none`"], rows)
 
 
 def check_formula(points: Points) -> float:
     """Print the predictions beside the measurements, and return the largest relative error."""
     rows, errors = [], []
-    for mix in MIXES:
+    for mix in MIXED_WORKLOADS:
         for load in SHARES_OF_PEAK:
             rate, cores = points[mix, load]
             predicted = predict_cores(points, mix, rate)
@@ -158,22 +160,22 @@ async def measure_all(nodes: Nodes, rounds: int, seconds: float) -> Points:
         turns[workload, load].append(point := await measure(nodes, workload, rate, seconds))
         return point.rate
 
-    for mix in MIXES:
-        await fill(nodes, mix, KEYS)
+    for mix in MIXED_WORKLOADS:
+        await write_keys(nodes, mix, KEYS)
     for _ in range(rounds):
         for rate in RATES:
-            for column in COLUMNS:
+            for column in PURE_WORKLOADS:
                 await take_turn(column, rate, rate)
-        for column in COLUMNS:
+        for column in PURE_WORKLOADS:
             await take_turn(column, "peak", 0)
-        for mix in MIXES:
+        for mix in MIXED_WORKLOADS:
             peak_rate = await take_turn(mix, "peak", 0)
             for load, share in reversed(SHARES_OF_PEAK.items()):
                 await take_turn(mix, load, share * peak_rate)
     # Large values come last, and their gets first, because their compactions would disturb later turns.
     for bucket in BUCKETS:
-        await fill(nodes, Workload(bucket, 1, LARGE_BYTES), KEYS)
-    for column in sorted(COLUMNS * rounds, key=lambda one: one.writes):
+        await write_keys(nodes, Workload(bucket, 1, LARGE_BYTES), KEYS)
+    for column in sorted(PURE_WORKLOADS * rounds, key=lambda one: one.writes):
         await take_turn(column._replace(value_bytes=LARGE_BYTES), LARGE_RATE, LARGE_RATE)
     return {case: Point(*map(statistics.median, zip(*found, strict=True))) for case, found in turns.items()}
 
@@ -204,11 +206,11 @@ async def measure(nodes: Nodes, workload: Workload, rate: float, seconds: float)
             done += 1
 
     streams = [await asyncio.open_connection(*nodes.address(1 + one % 3).split(":")) for one in range(CONNECTIONS)]
-    await asyncio.sleep(SETTLES_S)
-    before_s, began_s = used_s(nodes), time.monotonic()
+    await asyncio.sleep(SETTLE_S)
+    before_s, began_s = nodes_cpu_s(nodes), time.monotonic()
     ends_s = began_s + seconds
     await asyncio.gather(asyncio.sleep(seconds), *(client(number, *pair) for number, pair in enumerate(streams)))
-    cpu, elapsed_s = used_s(nodes) - before_s, time.monotonic() - began_s
+    cpu, elapsed_s = nodes_cpu_s(nodes) - before_s, time.monotonic() - began_s
     for _, writer in streams:
         writer.close()
     return Point(done / elapsed_s, cpu / elapsed_s)
@@ -218,7 +220,7 @@ def key_name(number: int) -> bytes:
     return b"key-%012d" % number
 
 
-async def fill(nodes: Nodes, workload: Workload, keys: int) -> None:
+async def write_keys(nodes: Nodes, workload: Workload, keys: int) -> None:
     async with quorate.aio.connect(nodes.address(), timeout_ms=10_000) as db:
         bucket, left = db.bucket(workload.bucket_name), iter(range(keys))
         if settings := BUCKETS[workload.bucket]:
@@ -231,7 +233,7 @@ async def fill(nodes: Nodes, workload: Workload, keys: int) -> None:
         await asyncio.gather(*(worker() for _ in range(CONNECTIONS)))
 
 
-def used_s(nodes: Nodes) -> float:
+def nodes_cpu_s(nodes: Nodes) -> float:
     return sum(cpu_s(nodes.pid(member.number)) for member in nodes.members)
 
 
@@ -239,9 +241,9 @@ def used_s(nodes: Nodes) -> float:
 
 
 def report_key_size(path: Path, keys: int, value_bytes: int) -> None:
-    with running(path, 1) as nodes:
+    with running_cluster(path, 1) as nodes:
         empty_mib = resident_mib(nodes)
-        uvloop.run(fill(nodes, Workload("default", 1, value_bytes), keys))
+        uvloop.run(write_keys(nodes, Workload("default", 1, value_bytes), keys))
         memory_bytes = (resident_mib(nodes) - empty_mib) * 2**20 / keys
         nodes.stop(1)
         disk_bytes = sum(file.stat().st_size for file in path.rglob("*.sst")) / keys

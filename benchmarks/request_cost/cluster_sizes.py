@@ -74,7 +74,7 @@ def main() -> None:
             measure(size, options.depth, (options.keep or Path(temporary)) / str(size))
 
 
-def cases(owners: Sequence[int], depth: int, rounds: int) -> Iterator[tuple[str, Rounds]]:
+def generate_cases(owners: Sequence[int], depth: int, rounds: int) -> Iterator[tuple[str, Rounds]]:
     """Yield the name and the requests of each case. `owners` has the first replica of each partition."""
     rng = random.Random(0)
     routed = keys_by_node(owners, depth * rounds, rng)
@@ -117,24 +117,24 @@ def measure(size: int, depth: int, folder: Path) -> None:
     folder.mkdir(parents=True)
     plan = plan_cluster(folder / "data", size, port)
     ring = plan.cluster.ring
-    instructions.set_clocks(folder, instructions.START_RATE)
+    instructions.set_clocks(folder, instructions.START_CLOCK_RATE)
     commands = [plan.start_command(member) for member in ring.members]
-    commands[0] = [*instructions.callgrind(folder, "n1"), *commands[0]]
+    commands[0] = [*instructions.callgrind_prefix(folder, "n1"), *commands[0]]
     with ExitStack() as stack:
-        slowed = instructions.slow_clock(folder)
-        nodes = [stack.enter_context(instructions.started([*slowed, *one], folder)) for one in commands]
+        slowed = instructions.slow_clock_prefix(folder)
+        nodes = [stack.enter_context(instructions.running_process([*slowed, *one], folder)) for one in commands]
         for node in nodes:
             instructions.wait_ready(node, folder)
         clients = [Client([stack.enter_context(instructions.connect(port + one.number))]) for one in ring.members]
         clients[-1].wait_connected()
-        measured = list(cases(ring.owners, depth, rounds))
+        measured = list(generate_cases(ring.owners, depth, rounds))
         warm_up([load for name, load in measured if name.startswith("SET")], folder, clients, nodes)
         instructions.send_to_callgrind(nodes[:1], "instrumentation", "on")
         for number, (name, load) in enumerate(measured, 1):
             instructions.send_to_callgrind(nodes[:1], "zero")
             run_rounds(load, clients, nodes)
             instructions.send_to_callgrind(nodes[:1], "dump")
-            count = instructions.total(folder / f"n1.profile.{number}") / (depth * rounds)
+            count = instructions.total_instructions(folder / f"n1.profile.{number}") / (depth * rounds)
             say(f"{size:3} nodes  {name:14} {count:9,.0f} instructions")
 
 
@@ -147,18 +147,18 @@ def warm_up(loads: list[Rounds], folder: Path, clients: list[Client], nodes: lis
     # Send the first writes while the clocks still run, because a new cluster may need its timers for them.
     for client, sent in zip(clients, loads[0][0], strict=True):
         client.exchange(sent)
-    instructions.set_clocks(folder, instructions.COUNT_RATE)
+    instructions.set_clocks(folder, instructions.COUNT_CLOCK_RATE)
     time.sleep(2)
     for load in loads:
         run_rounds(load, clients, nodes)
-    instructions.set_clocks(folder, instructions.START_RATE)
-    time.sleep(2 + 3 * TICK_INTERVAL_MS / 1000 / instructions.START_RATE)
-    instructions.set_clocks(folder, instructions.COUNT_RATE)
+    instructions.set_clocks(folder, instructions.START_CLOCK_RATE)
+    time.sleep(2 + 3 * TICK_INTERVAL_MS / 1000 / instructions.START_CLOCK_RATE)
+    instructions.set_clocks(folder, instructions.COUNT_CLOCK_RATE)
     time.sleep(2)
 
 
 def run_rounds(load: Rounds, clients: list[Client], nodes: list[subprocess.Popen[bytes]]) -> None:
-    with instructions.stopped(nodes):
+    with instructions.stopped_nodes(nodes):
         for own in load:
             for client, sent in zip(clients, own, strict=True):
                 client.send(sent)
@@ -196,7 +196,7 @@ def simulate(size: int, depth: int) -> None:
                 replies = session.replies()
                 assert len(replies) == len(sent) and not any(isinstance(one, Exception) for one in replies), replies
 
-    for name, load in cases(cluster.ring.owners, depth, rounds):
+    for name, load in generate_cases(cluster.ring.owners, depth, rounds):
         if name.startswith("SET"):
             run_simulated(load)
         cluster.sent.clear()

@@ -25,10 +25,10 @@ from time import perf_counter, sleep
 
 from redis import Redis, ResponseError
 
-from benchmarks.shared.local_nodes import Nodes, cpu_s, running, say
+from benchmarks.shared.local_nodes import Nodes, cpu_s, running_cluster, say
 from benchmarks.shared.node_profile import profile
 
-SMALL = 100
+SMALL_MEMBERS = 100
 MEMBERS_PER_WRITE = 1_000
 ROUNDS = 3
 IDLE_S = 6
@@ -36,7 +36,7 @@ IDLE_S = 6
 SETTLING_S_MAX = 90
 BUCKETS = ("siblings", "none")
 VALUE = "value"
-JOB = bytes(1_000)
+JOB_PAYLOAD = bytes(1_000)
 Step = Callable[[Redis, str, str], object]
 COMMANDS: dict[str, tuple[str, Step]] = {
     "HSET": ("hash", lambda redis, key, member: redis.hset(key, member, str(random.random()))),
@@ -50,7 +50,7 @@ def connect(address: str) -> Redis:
     return Redis.from_url(f"redis://{address}")
 
 
-def member(number: int) -> str:
+def member_name(number: int) -> str:
     return f"member-{number:07}"
 
 
@@ -77,19 +77,28 @@ def fill_all(address: str, members: int) -> None:
         with connect(address) as redis:
             if "hash" in key:
                 fill(
-                    size, partial(redis.hlen, key), lambda new: redis.hset(key, mapping={member(n): VALUE for n in new})
+                    size,
+                    partial(redis.hlen, key),
+                    lambda new: redis.hset(key, mapping={member_name(n): VALUE for n in new}),
                 )
             else:
-                fill(size, partial(redis.zcard, key), lambda new: redis.zadd(key, {member(n): n / size for n in new}))
+                fill(
+                    size,
+                    partial(redis.zcard, key),
+                    lambda new: redis.zadd(key, {member_name(n): n / size for n in new}),
+                )
 
     sizes = {
-        f"{bucket}:{kind}{size}": size for size in (SMALL, members) for kind in ("zset", "hash") for bucket in BUCKETS
+        f"{bucket}:{kind}{size}": size
+        for size in (SMALL_MEMBERS, members)
+        for kind in ("zset", "hash")
+        for bucket in BUCKETS
     }
     with ThreadPoolExecutor(len(sizes)) as pool:
         list(pool.map(fill_one, sizes, sizes.values()))
 
 
-def used_s(nodes: Nodes) -> float:
+def nodes_cpu_s(nodes: Nodes) -> float:
     return sum(cpu_s(nodes.pid(number)) for number in (1, 2, 3))
 
 
@@ -97,9 +106,9 @@ def settle(nodes: Nodes) -> None:
     """Wait until the nodes have removed the pages that a fill has replaced, and have compacted their files."""
     began_s = busy_s = perf_counter()
     while perf_counter() < min(busy_s + IDLE_S, began_s + SETTLING_S_MAX):
-        before_s = used_s(nodes)
+        before_s = nodes_cpu_s(nodes)
         sleep(1)
-        if used_s(nodes) - before_s > 0.2:
+        if nodes_cpu_s(nodes) - before_s > 0.2:
             busy_s = perf_counter()
     say(f"the nodes were busy for another {busy_s - began_s:.0f} s")
 
@@ -118,44 +127,44 @@ def compare(nodes: Nodes, name: str, steps: list[Callable[[], object]], seconds:
     spent_s = [0.0, 0.0]
     for _ in range(ROUNDS):
         for side, step in enumerate(steps):
-            before_s = used_s(nodes)
+            before_s = nodes_cpu_s(nodes)
             times[side] += time_repeatedly_ms(step, seconds / ROUNDS)
-            spent_s[side] += used_s(nodes) - before_s
+            spent_s[side] += nodes_cpu_s(nodes) - before_s
     latency = [statistics.median(side) for side in times]
     processor = [1000 * used / len(side) for used, side in zip(spent_s, times, strict=True)]
     shown = [f"{small:5.2f} -> {large:5.2f} ms ({large / small:.1f}x)" for small, large in (latency, processor)]
     say(f"{name:<22} latency {shown[0]}   processor {shown[1]}")
 
 
-def on_random_member(redis: Redis, step: Step, key: str, size: int) -> None:
-    step(redis, f"{key}{size}", member(random.randrange(size)))
+def run_on_random_member(redis: Redis, step: Step, key: str, size: int) -> None:
+    step(redis, f"{key}{size}", member_name(random.randrange(size)))
 
 
-def change_large(address: str, size: int, seconds: float) -> None:
+def keep_changing_collections(address: str, size: int, seconds: float) -> None:
     redis = connect(address)
 
     def change() -> None:
         kind, step = COMMANDS[random.choice(("HSET", "ZADD"))]
-        on_random_member(redis, step, f"{random.choice(BUCKETS)}:{kind}", size)
+        run_on_random_member(redis, step, f"{random.choice(BUCKETS)}:{kind}", size)
 
     time_repeatedly_ms(change, seconds)
 
 
-def other_keys(nodes: Nodes, redis: Redis, size: int, seconds: float) -> None:
+def measure_other_keys(nodes: Nodes, redis: Redis, size: int, seconds: float) -> None:
     with ProcessPoolExecutor(1) as pool:
-        for busy_size in (SMALL, size):
-            busy = pool.submit(change_large, nodes.address(), busy_size, seconds)
+        for busy_size in (SMALL_MEMBERS, size):
+            busy = pool.submit(keep_changing_collections, nodes.address(), busy_size, seconds)
             times = sorted(time_repeatedly_ms(lambda: redis.get(f"other:{random.randrange(1_000)}"), seconds))
             busy.result()
             say(f"GET of other keys beside changes at {busy_size:,}: p99 {times[len(times) * 99 // 100]:.1f} ms")
 
 
-def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float, profiles: bool) -> None:
-    fill(jobs, partial(redis.llen, "none:long"), lambda new: redis.lpush("none:long", *[JOB] * len(new)))
+def measure_queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float, profiles: bool) -> None:
+    fill(jobs, partial(redis.llen, "none:long"), lambda new: redis.lpush("none:long", *[JOB_PAYLOAD] * len(new)))
     settle(nodes)
 
     def turn(key: str) -> None:
-        redis.lpush(key, JOB)
+        redis.lpush(key, JOB_PAYLOAD)
         redis.rpop(key)
 
     compare(nodes, f"queue, 0 -> {jobs:,}", [partial(turn, "none:empty"), partial(turn, "none:long")], seconds)
@@ -173,7 +182,7 @@ def queue(nodes: Nodes, redis: Redis, jobs: int, seconds: float, profiles: bool)
         say(f"node {number}: at most {int(peak[0]) // 1024} MiB of memory" if peak else "")
 
 
-def wake_up(nodes: Nodes, redis: Redis, seconds: float) -> None:
+def measure_worker_wake_up(nodes: Nodes, redis: Redis, seconds: float) -> None:
     def work(worker: Redis) -> float:
         assert worker.blpop(["none:woken"], 10) is not None
         return perf_counter()
@@ -184,7 +193,7 @@ def wake_up(nodes: Nodes, redis: Redis, seconds: float) -> None:
             woken = pool.submit(work, random.choice((second, third)))
             sleep(0.02)  # Give the worker time to find the queue empty and block.
             pushed_s = perf_counter()
-            redis.lpush("none:woken", JOB)
+            redis.lpush("none:woken", JOB_PAYLOAD)
             times.append(1000 * (woken.result() - pushed_s))
     say(f"a blocked worker has its job after {statistics.median(times):.2f} ms (median of {len(times)})")
 
@@ -196,13 +205,13 @@ def main() -> None:
     parser.add_argument("--seconds", type=float, default=1.0, help="duration for each command and size")
     parser.add_argument("--profile", action="store_true", help="show where the processor time goes; needs perf")
     options = parser.parse_args()
-    sizes = (SMALL, options.members)
+    sizes = (SMALL_MEMBERS, options.members)
     with (
         tempfile.TemporaryDirectory(prefix="quorate-collections-") as folder,
-        running(Path(folder) / "data", 3, "rocksdb") as nodes,
+        running_cluster(Path(folder) / "data", 3, "rocksdb") as nodes,
         connect(nodes.address()) as redis,
     ):
-        say(f"{SMALL} -> {options.members:,} members")
+        say(f"{SMALL_MEMBERS} -> {options.members:,} members")
         for conflicts in BUCKETS:
             redis.execute_command("KV.BUCKET", conflicts, f"conflicts={conflicts}")
         began_s = perf_counter()
@@ -211,11 +220,11 @@ def main() -> None:
         settle(nodes)
         for conflicts in BUCKETS:
             for name, (kind, step) in COMMANDS.items():
-                steps = [partial(on_random_member, redis, step, f"{conflicts}:{kind}", size) for size in sizes]
+                steps = [partial(run_on_random_member, redis, step, f"{conflicts}:{kind}", size) for size in sizes]
                 compare(nodes, f"{name}, {conflicts}", list(steps), options.seconds)
-        other_keys(nodes, redis, options.members, 5 * options.seconds)
-        wake_up(nodes, redis, 3 * options.seconds)
-        queue(nodes, redis, options.jobs, options.seconds, options.profile)
+        measure_other_keys(nodes, redis, options.members, 5 * options.seconds)
+        measure_worker_wake_up(nodes, redis, 3 * options.seconds)
+        measure_queue(nodes, redis, options.jobs, options.seconds, options.profile)
 
 
 if __name__ == "__main__":

@@ -42,16 +42,17 @@ from tests.releases.installed import RELEASES, ROOT, git
 
 from benchmarks.shared.local_nodes import free_base_port, say
 
-GROWTH_MAX = 1.05
-BASELINE = "25663e11"
+GROWTH_FACTOR_MAX = 1.05
+BASELINE_COMMIT = "25663e11"
 NODES = ("n1", "n2", "n3")
-DEPTH = 16
+PIPELINE_DEPTH = 16
 KEYS = 64
 VALUE = "v" * 100
 FIELDS = [part for field in range(10) for part in (f"f{field}", VALUE)]
-START_RATE = 0.05
-COUNT_RATE = 0.000001
-"""The speed of the nodes' clocks, relative to real time: `START_RATE` during their start, and this while counting."""
+START_CLOCK_RATE = 0.05
+COUNT_CLOCK_RATE = 0.000001
+"""The speed of the nodes' clocks, relative to real time: `START_CLOCK_RATE` during their start, and this while
+counting."""
 WAIT_S = 300
 
 Case = Callable[[int, Any], tuple[Any, ...]]
@@ -95,7 +96,9 @@ def timeout_option() -> tuple[str, str]:
 def main() -> int:
     parser = argparse.ArgumentParser(description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter)
     other = parser.add_mutually_exclusive_group()
-    other.add_argument("--last", action="store_true", help=f"compare with the last release instead of {BASELINE}")
+    other.add_argument(
+        "--last", action="store_true", help=f"compare with the last release instead of {BASELINE_COMMIT}"
+    )
     other.add_argument("--release", type=Path, help="compare with this compiled checkout, which has its .venv")
     parser.add_argument("--requests", type=int, default=256, help="requests of each kind")
     parser.add_argument("--only", help="kinds of requests, separated by commas")
@@ -103,7 +106,7 @@ def main() -> int:
     options = parser.parse_args()
     if not shutil.which("valgrind"):
         raise SystemExit("valgrind is missing")
-    checkout = options.release or compiled_release(RELEASES[-1].commit if options.last else BASELINE)
+    checkout = options.release or compiled_release(RELEASES[-1].commit if options.last else BASELINE_COMMIT)
     pythons = {"release": str(checkout.absolute() / ".venv/bin/python"), "here": sys.executable}
     for python in pythons.values():
         check_compiled(python)
@@ -115,9 +118,9 @@ def main() -> int:
     say(f"{'instructions':20} {'release':>10} {'here':>10}  ratio")
     for name in cases:
         say(f"{name:20} {release[name]:10,.0f} {here[name]:10,.0f}  {here[name] / release[name]:.3f}")
-    grown = [name for name in cases if here[name] > GROWTH_MAX * release[name]]
+    grown = [name for name in cases if here[name] > GROWTH_FACTOR_MAX * release[name]]
     if grown:
-        say(f"Grown by more than {GROWTH_MAX - 1:.0%}: {', '.join(grown)}")
+        say(f"Grown by more than {GROWTH_FACTOR_MAX - 1:.0%}: {', '.join(grown)}")
     return int(bool(grown))
 
 
@@ -147,21 +150,24 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
     port = free_base_port()
     folder.mkdir(parents=True)
     create_cluster(quorate, folder, port)
-    set_clocks(folder, START_RATE)
+    set_clocks(folder, START_CLOCK_RATE)
     counts = {}
     with ExitStack() as stack:
-        nodes = [stack.enter_context(started(under_callgrind(quorate, folder, name), folder)) for name in NODES]
+        nodes = [
+            stack.enter_context(running_process(start_command_in_callgrind(quorate, folder, name), folder))
+            for name in NODES
+        ]
         for node in nodes:
             wait_ready(node, folder)
-        sockets = [stack.enter_context(connect(port + 1)) for _ in range(2 + DEPTH)]
+        sockets = [stack.enter_context(connect(port + 1)) for _ in range(2 + PIPELINE_DEPTH)]
         redis, python, apart = Client(sockets[:1]), Client(sockets[1:2]), Client(sockets[2:])
         redis.wait_connected()
-        set_clocks(folder, COUNT_RATE)
+        set_clocks(folder, COUNT_CLOCK_RATE)
         # Wait until the clocks have stopped. If a periodic tick ran under load, the node would switch to timing only a
         # sample of its requests, which changes the count.
         time.sleep(2)
         python.exchange([("KV.CLUSTER", "UNORDERED")])
-        apart.exchange([("KV.CLUSTER", "UNORDERED")] * DEPTH)
+        apart.exchange([("KV.CLUSTER", "UNORDERED")] * PIPELINE_DEPTH)
         clients = {
             name: redis if name[0].isupper() else apart if name.endswith(SEPARATE_CONNECTIONS) else python
             for name in cases
@@ -172,14 +178,16 @@ def measure(python: str, folder: Path, cases: dict[str, Case], rounds: int) -> d
             send_to_callgrind(nodes, "zero")
             clients[name].run(case, replies[name], rounds, nodes)
             send_to_callgrind(nodes, "dump")
-            counts[name] = sum(total(folder / f"{node}.profile.{number}") for node in NODES) / (rounds * KEYS)
+            counts[name] = sum(total_instructions(folder / f"{node}.profile.{number}") for node in NODES) / (
+                rounds * KEYS
+            )
     return counts
 
 
 def create_cluster(quorate: list[str], folder: Path, port: int) -> None:
     """Create a cluster with the command `quorate`, so that each compared release uses its own data formats."""
     up = [*quorate, "up", "--json", "--partitions=16", f"--port={port}", f"--data={folder / 'data'}"]
-    with started(up, folder) as process:
+    with running_process(up, folder) as process:
         wait_ready(process, folder)
         settings = ["bucket", "set", "none", "conflicts=none", f"--node=127.0.0.1:{port + 1}"]
         subprocess.run([*quorate, *settings], capture_output=True, check=True, timeout=WAIT_S)
@@ -193,12 +201,12 @@ def set_clocks(folder: Path, rate: float) -> None:
     (folder / "clock.new").replace(folder / "clock")
 
 
-def under_callgrind(quorate: list[str], folder: Path, name: str) -> list[str]:
+def start_command_in_callgrind(quorate: list[str], folder: Path, name: str) -> list[str]:
     options = [f"--name={name}", f"--data={folder / 'data' / name}", f"--cluster={folder / 'data/cluster.json'}"]
-    return [*slow_clock(folder), *callgrind(folder, name), *quorate, "start", *options, "--attached"]
+    return [*slow_clock_prefix(folder), *callgrind_prefix(folder, name), *quorate, "start", *options, "--attached"]
 
 
-def slow_clock(folder: Path) -> list[str]:
+def slow_clock_prefix(folder: Path) -> list[str]:
     """Return a command prefix that runs a program under libfaketime, with a clock that `set_clocks` controls."""
     library = next(Path("/usr/lib").glob("**/faketime/libfaketimeMT.so.1"), None)
     if library is None:
@@ -209,7 +217,7 @@ def slow_clock(folder: Path) -> list[str]:
     ]  # fmt: skip
 
 
-def callgrind(folder: Path, name: str) -> list[str]:
+def callgrind_prefix(folder: Path, name: str) -> list[str]:
     return [
         "valgrind", "--quiet", "--tool=callgrind", "--instr-atstart=no", "--toggle-collect=clock_gettime",
         "--collect-atstart=yes", f"--callgrind-out-file={folder / name}.profile",
@@ -217,7 +225,7 @@ def callgrind(folder: Path, name: str) -> list[str]:
 
 
 @contextmanager
-def started(command: list[str], folder: Path) -> Iterator[subprocess.Popen[bytes]]:
+def running_process(command: list[str], folder: Path) -> Iterator[subprocess.Popen[bytes]]:
     with (
         (folder / "log").open("ab") as log,
         subprocess.Popen(command, stdin=subprocess.PIPE, stdout=subprocess.PIPE, stderr=log) as process,
@@ -244,7 +252,7 @@ def send_to_callgrind(nodes: list[subprocess.Popen[bytes]], *command: str) -> No
         list(pool.map(send_to_one, nodes))
 
 
-def total(profile: Path) -> int:
+def total_instructions(profile: Path) -> int:
     (count,) = re.findall(rb"^totals: (\d+)", profile.read_bytes(), re.MULTILINE)
     return int(count)
 
@@ -267,7 +275,7 @@ def signal_and_wait(node: subprocess.Popen[bytes], number: int, state: str) -> N
 
 
 @contextmanager
-def stopped(nodes: Sequence[subprocess.Popen[bytes]]) -> Iterator[None]:
+def stopped_nodes(nodes: Sequence[subprocess.Popen[bytes]]) -> Iterator[None]:
     """Stop the nodes, so that they run only in `take_turns`."""
     for node in nodes:
         signal_and_wait(node, signal.SIGSTOP, "T")
@@ -299,10 +307,10 @@ class Client:
 
     def run(self, case: Case, replies: list[Any], rounds: int, nodes: list[subprocess.Popen[bytes]]) -> list[Any]:
         """Send the request for each key, `rounds` times, while the nodes run in turns. Returns the last replies."""
-        with stopped(nodes):
+        with stopped_nodes(nodes):
             for _ in range(rounds):
                 requests = [case(key, last) for key, last in enumerate(replies)]
-                batches = [requests[at : at + DEPTH] for at in range(0, KEYS, DEPTH)]
+                batches = [requests[at : at + PIPELINE_DEPTH] for at in range(0, KEYS, PIPELINE_DEPTH)]
                 replies = [reply for batch in batches for reply in self.exchange(batch, nodes)]
         return replies
 

@@ -19,9 +19,9 @@ import tempfile
 from pathlib import Path
 from typing import Any
 
-from benchmarks.shared.local_nodes import Load, free_base_port, running, say
+from benchmarks.shared.local_nodes import Load, free_base_port, running_cluster, say
 
-FIELDS = ("ops_per_s", "p50_ms", "p99_ms", "p999_ms")
+REPORTED_FIELDS = ("ops_per_s", "p50_ms", "p99_ms", "p999_ms")
 BARE_STORE = Path(__file__).with_name("bare_store.py")
 Phases = list[dict[str, Any]]
 Rounds = dict[str, Phases]
@@ -39,10 +39,10 @@ def main() -> None:
     options = parser.parse_args()
     ours: Rounds = {}
     theirs: Rounds = {}
-    sides = [("quorate", run_quorate, ours), ("other" if options.against else "bare", run_other, theirs)]
+    sides = [("quorate", run_quorate, ours), ("other" if options.against else "bare", run_baseline, theirs)]
     for number in range(1, options.rounds + 1):
         for name, measure, rounds in sides:
-            collect(rounds, measure(options), f"round {number} {name:7}")
+            record_round(rounds, measure(options), f"round {number} {name:7}")
         sides.reverse()
     report(ours, theirs)
 
@@ -50,13 +50,13 @@ def main() -> None:
 def run_quorate(options: argparse.Namespace) -> Phases:
     with (
         tempfile.TemporaryDirectory(prefix="quorate-compare-") as folder,
-        running(Path(folder) / "data", 3, options.engine) as nodes,
+        running_cluster(Path(folder) / "data", 3, options.engine) as nodes,
     ):
         last, earlier = Load(nodes.address(), *load_options(options)).finish()
         return [*earlier, last]
 
 
-def run_other(options: argparse.Namespace) -> Phases:
+def run_baseline(options: argparse.Namespace) -> Phases:
     if options.against:
         command = shlex.split(options.against)
     else:
@@ -71,10 +71,10 @@ def load_options(options: argparse.Namespace) -> list[str]:
     return [f"--{name.replace('_', '-')}={getattr(options, name)}" for name in names]
 
 
-def collect(rounds: Rounds, phases: Phases, title: str) -> None:
+def record_round(rounds: Rounds, phases: Phases, title: str) -> None:
     for phase in phases:
         rounds.setdefault(phase["phase"], []).append(phase)
-        say(f"{title}  {phase['phase']:4} " + "  ".join(f"{field} {phase[field]}" for field in FIELDS))
+        say(f"{title}  {phase['phase']:4} " + "  ".join(f"{field} {phase[field]}" for field in REPORTED_FIELDS))
         if phase.get("errors"):
             say(f"{title}  errors: {phase['errors']}")
 
@@ -82,7 +82,7 @@ def collect(rounds: Rounds, phases: Phases, title: str) -> None:
 def report(ours: Rounds, theirs: Rounds) -> None:
     say(f"\n{'medians':14} {'quorate':>10} {'other':>10}")
     for phase in (phase for phase in ours if phase in theirs):
-        for field in FIELDS:
+        for field in REPORTED_FIELDS:
             mine, other = ([result[field] for result in side[phase]] for side in (ours, theirs))
             ratios = [ratio(*pair) for pair in zip(mine, other, strict=True)]
             medians = statistics.median(mine), statistics.median(other)

@@ -37,7 +37,7 @@ from quorate.client.wire.protocol import encode
 
 CLIENTS = 16
 KEYS_PER_CLIENT = 50
-PIPELINE = 16
+PIPELINE_DEPTH = 16
 
 Request = Callable[[int, int], list[bytes]]
 """A function that returns the commands of one request, given the client's number and the request's number."""
@@ -48,7 +48,7 @@ class Cluster(NamedTuple):
     pids: list[int]
 
 
-class Figures(NamedTuple):
+class RunResult(NamedTuple):
     rate: float
     cpu_us: float
     """The processor time of all nodes for each request."""
@@ -64,40 +64,42 @@ def transfer_commands(source: bytes, target: bytes) -> list[bytes]:
     return [encode(b"MULTI"), encode(b"DECR", source), encode(b"INCR", target), encode(b"EXEC")]
 
 
-def own_keys(client: int, turn: int) -> list[bytes]:
+def transfer_on_own_keys(client: int, turn: int) -> list[bytes]:
     return transfer_commands(*(b"t:%b%d-%d" % (side, client, turn % KEYS_PER_CLIENT) for side in (b"a", b"b")))
 
 
-def own_values(client: int, turn: int) -> list[bytes]:
+def set_two_own_keys(client: int, turn: int) -> list[bytes]:
     names = [b"t:%b%d-%d" % (side, client, turn % KEYS_PER_CLIENT) for side in (b"c", b"d")]
     return [encode(b"MULTI"), *[encode(b"SET", name, b"value") for name in names], encode(b"EXEC")]
 
 
-def same_keys(client: int, turn: int) -> list[bytes]:
+def transfer_on_shared_keys(client: int, turn: int) -> list[bytes]:
     return transfer_commands(b"t:source", b"t:target")
 
 
-def pipelined(name: bytes, prefix: bytes, *arguments: bytes) -> Request:
-    return lambda client, _: [encode(name, b"t:%b%d-%d" % (prefix, client, at), *arguments) for at in range(PIPELINE)]
+def make_pipelined_request(name: bytes, prefix: bytes, *arguments: bytes) -> Request:
+    return lambda client, _: [
+        encode(name, b"t:%b%d-%d" % (prefix, client, at), *arguments) for at in range(PIPELINE_DEPTH)
+    ]
 
 
 WORKLOADS: dict[str, tuple[Request, int]] = {
     "puts": (single_put, CLIENTS),
-    "uncontended transactions, two puts": (own_values, CLIENTS),
-    "uncontended transactions, two increments": (own_keys, CLIENTS),
-    "one client on two keys": (same_keys, 1),
-    f"{CLIENTS} clients on two keys": (same_keys, CLIENTS),
+    "uncontended transactions, two puts": (set_two_own_keys, CLIENTS),
+    "uncontended transactions, two increments": (transfer_on_own_keys, CLIENTS),
+    "one client on two keys": (transfer_on_shared_keys, 1),
+    f"{CLIENTS} clients on two keys": (transfer_on_shared_keys, CLIENTS),
 }
-SINGLE_KEYS = {
-    "SET": pipelined(b"SET", b"s", b"value"),
-    "GET": pipelined(b"GET", b"s"),
-    "INCR": pipelined(b"INCR", b"n"),
-    "HSET": pipelined(b"HSET", b"h", b"field", b"value"),
+SINGLE_KEY_REQUESTS = {
+    "SET": make_pipelined_request(b"SET", b"s", b"value"),
+    "GET": make_pipelined_request(b"GET", b"s"),
+    "INCR": make_pipelined_request(b"INCR", b"n"),
+    "HSET": make_pipelined_request(b"HSET", b"h", b"field", b"value"),
 }
 
 
 @contextmanager
-def cluster_of(python: str) -> Iterator[Cluster]:
+def consensus_cluster(python: str) -> Iterator[Cluster]:
     with installed_cluster(python) as cluster:
         cluster.command("bucket", "set", "t", "conflicts=none")
         yield Cluster(cluster.addresses, cluster.pids)
@@ -124,7 +126,7 @@ async def run_client(address: str, request: Request, client: int, ends_s: float)
     return turns - errors, errors
 
 
-async def measure(cluster: Cluster, request: Request, clients: int, seconds: float, first_node: int) -> Figures:
+async def measure(cluster: Cluster, request: Request, clients: int, seconds: float, first_node: int) -> RunResult:
     began_s, used_s = time.monotonic(), sum(map(cpu_s, cluster.pids))
     addresses = [cluster.addresses[(first_node + client) % 3] for client in range(clients)]
     counts = await asyncio.gather(
@@ -132,17 +134,17 @@ async def measure(cluster: Cluster, request: Request, clients: int, seconds: flo
     )
     done, errors = map(sum, zip(*counts, strict=True))
     cpu_us = 1e6 * (sum(map(cpu_s, cluster.pids)) - used_s) / (done + errors)
-    return Figures(done / (time.monotonic() - began_s), cpu_us, errors, done)
+    return RunResult(done / (time.monotonic() - began_s), cpu_us, errors, done)
 
 
-def in_turns(runs: list[tuple[Cluster, Request, int]], rounds: int, seconds: float) -> list[Figures]:
+def measure_interleaved(runs: list[tuple[Cluster, Request, int]], rounds: int, seconds: float) -> list[RunResult]:
     """Measure `runs` in interleaved rounds, and return the medians and the total errors of each.
 
     An additional first round creates the keys, and is left out of the medians.
     """
     found = [[asyncio.run(measure(*run, seconds, turn)) for run in runs] for turn in range(1 + rounds)]
     return [
-        Figures(
+        RunResult(
             statistics.median(one.rate for one in figures[1:]),
             statistics.median(one.cpu_us for one in figures[1:]),
             sum(one.errors for one in figures),
@@ -158,15 +160,15 @@ def profile_run(title: str, run: tuple[Cluster, Request, int], seconds: float, c
 
 
 def compare_workloads(rounds: int, seconds: float, profiles: bool) -> None:
-    with cluster_of(sys.executable) as cluster:
-        found = in_turns([(cluster, *workload) for workload in WORKLOADS.values()], rounds, seconds)
+    with consensus_cluster(sys.executable) as cluster:
+        found = measure_interleaved([(cluster, *workload) for workload in WORKLOADS.values()], rounds, seconds)
         for name, workload in WORKLOADS.items() if profiles else ():
             profile_run(name, (cluster, *workload), seconds)
     report(found)
 
 
 def compare_syncs(rounds: int, seconds: float) -> None:
-    with cluster_of(sys.executable) as synced, cluster_of(sys.executable) as unsynced:
+    with consensus_cluster(sys.executable) as synced, consensus_cluster(sys.executable) as unsynced:
         for address in unsynced.addresses:
             host, _, port = address.rpartition(":")
             with socket.create_connection((host, int(port))) as connection:
@@ -174,13 +176,13 @@ def compare_syncs(rounds: int, seconds: float) -> None:
                 if (reply := connection.recv(1024)) != b"+OK\r\n":
                     raise SystemExit(f"the node at {address} keeps its syncs: {reply!r}")
         runs = [(cluster, *workload) for workload in WORKLOADS.values() for cluster in (synced, unsynced)]
-        found = in_turns(runs, rounds, seconds)
+        found = measure_interleaved(runs, rounds, seconds)
     for setting, figures in (("true", found[::2]), ("false", found[1::2])):
         say(f"sync_transactions={setting}")
         report(figures)
 
 
-def report(found: list[Figures]) -> None:
+def report(found: list[RunResult]) -> None:
     for name, one in zip(WORKLOADS, found, strict=True):
         say(f"{name}: {one.rate:.0f}/s, {one.cpu_us:.0f} µs of processor time each, {one.errors} errors")
     puts, two_puts, two_increments, one_client, all_clients = [one.rate for one in found]
@@ -189,17 +191,17 @@ def report(found: list[Figures]) -> None:
 
 
 def compare_releases(python: str, rounds: int, seconds: float, profiles: bool) -> None:
-    with cluster_of(sys.executable) as ours, cluster_of(python) as theirs:
-        runs = [(cluster, request, CLIENTS) for request in SINGLE_KEYS.values() for cluster in (ours, theirs)]
-        found = in_turns(runs, rounds, seconds)
-        for name, request in SINGLE_KEYS.items() if profiles else ():
-            profile_run(f"{name} here", (ours, request, CLIENTS), seconds, PIPELINE)
-            profile_run(f"{name} in the release", (theirs, request, CLIENTS), seconds, PIPELINE)
-    for name, here, there in zip(SINGLE_KEYS, found[::2], found[1::2], strict=True):
+    with consensus_cluster(sys.executable) as ours, consensus_cluster(python) as theirs:
+        runs = [(cluster, request, CLIENTS) for request in SINGLE_KEY_REQUESTS.values() for cluster in (ours, theirs)]
+        found = measure_interleaved(runs, rounds, seconds)
+        for name, request in SINGLE_KEY_REQUESTS.items() if profiles else ():
+            profile_run(f"{name} here", (ours, request, CLIENTS), seconds, PIPELINE_DEPTH)
+            profile_run(f"{name} in the release", (theirs, request, CLIENTS), seconds, PIPELINE_DEPTH)
+    for name, here, there in zip(SINGLE_KEY_REQUESTS, found[::2], found[1::2], strict=True):
         say(
-            f"{name}: {PIPELINE * here.rate:.0f}/s here, {PIPELINE * there.rate:.0f}/s in the release "
-            f"({here.rate / there.rate:.2f}); {here.cpu_us / PIPELINE:.0f} and {there.cpu_us / PIPELINE:.0f} µs of "
-            f"processor time; {here.errors} and {there.errors} errors"
+            f"{name}: {PIPELINE_DEPTH * here.rate:.0f}/s here, {PIPELINE_DEPTH * there.rate:.0f}/s in the release "
+            f"({here.rate / there.rate:.2f}); {here.cpu_us / PIPELINE_DEPTH:.0f} and "
+            f"{there.cpu_us / PIPELINE_DEPTH:.0f} µs of processor time; {here.errors} and {there.errors} errors"
         )
 
 

@@ -25,10 +25,10 @@ class InstalledCluster:
         """The command line that runs this installation of `quorate`."""
         self._path = path
         self._stack = stack
-        self._port = free_base_port(nodes + 1)
+        self._base_port = free_base_port(nodes + 1)
         self._pids: dict[str, int] = {}
-        self.addresses = [f"127.0.0.1:{self._port + number}" for number in range(1, nodes + 1)]
-        self._start("up", f"--data={path}", f"--port={self._port}", f"--nodes={nodes}", "--json", *options)
+        self.addresses = [f"127.0.0.1:{self._base_port + number}" for number in range(1, nodes + 1)]
+        self._start("up", f"--data={path}", f"--port={self._base_port}", f"--nodes={nodes}", "--json", *options)
 
     @property
     def pids(self) -> list[int]:
@@ -44,7 +44,10 @@ class InstalledCluster:
     def start_candidate(self) -> str:
         """Start one more node, which waits to join. Return its name."""
         number = len(self.addresses) + 1
-        listen = [f"--client-listen=127.0.0.1:{self._port + number}", f"--peer-listen={self._peer_address(number)}"]
+        listen = [
+            f"--client-listen=127.0.0.1:{self._base_port + number}",
+            f"--peer-listen={self._peer_address(number)}",
+        ]
         self.start_node(f"n{number}", "--join", self._peer_address(1), *listen, until="waiting")
         return f"n{number}"
 
@@ -61,7 +64,7 @@ class InstalledCluster:
         shutil.rmtree(self._path / name)
 
     def _peer_address(self, number: int) -> str:
-        return f"127.0.0.1:{self._port + 200 + number}"
+        return f"127.0.0.1:{self._base_port + 200 + number}"
 
     def _start(self, *arguments: str, until: str = "ready") -> int:
         """Start a process, wait until it reports the event `until`, and return its id."""

@@ -20,7 +20,7 @@ from quorate.cli.connections.link import Link
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.interface.reports.documents import hints_document
 
-QUORATE = [sys.executable, "-m", "quorate.cli.main"]
+QUORATE_COMMAND = [sys.executable, "-m", "quorate.cli.main"]
 FIRST_PORT = int(os.environ.get("BENCHMARK_PORT", "20000"))
 """Where the search for free ports begins."""
 
@@ -132,12 +132,12 @@ class Nodes:
 def free_base_port(nodes: int = 3) -> int:
     """Return a base port whose client, HTTP and peer ports for `nodes` nodes are free now."""
     for base in range(FIRST_PORT, min(FIRST_PORT + 10_000, 65_000), 300):
-        if all(is_free(base + offset + node) for offset in (0, 100, 200) for node in range(1, nodes + 1)):
+        if all(is_port_free(base + offset + node) for offset in (0, 100, 200) for node in range(1, nodes + 1)):
             return base
     raise SystemExit(f"no free ports from {FIRST_PORT} on; set BENCHMARK_PORT to another port")
 
 
-def is_free(port: int) -> bool:
+def is_port_free(port: int) -> bool:
     with socket.socket() as probe:
         probe.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
         try:
@@ -148,7 +148,7 @@ def is_free(port: int) -> bool:
 
 
 @contextmanager
-def running(
+def running_cluster(
     path: Path, count: int = 5, engine: str = "rocksdb", grace_s: int | None = None, **settings: Any
 ) -> Iterator[Nodes]:
     """Run a cluster, and stop it at the end. `settings` go to `plan_cluster`."""
@@ -165,7 +165,7 @@ class Load:
     """Runs `quorate bench` in the background, and collects its output."""
 
     def __init__(self, address: str, *options: str) -> None:
-        command = [*QUORATE, "bench", "--json", "--node", address, *options]
+        command = [*QUORATE_COMMAND, "bench", "--json", "--node", address, *options]
         self._process = subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, env=os.environ)
 
     @property

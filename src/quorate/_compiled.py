@@ -87,7 +87,7 @@ CONSTANTS: Final = (
 """Files that are not compiled, but whose `Final` constants mypyc copies into compiled modules."""
 
 
-def _entry_points() -> dict[str, str]:
+def _find_entry_points() -> dict[str, str]:
     """Map each compiled module to the extension that holds its entry point.
 
     Python finds the entry point by the last part of the module's name, so modules that share it need separate
@@ -103,7 +103,7 @@ def _entry_points() -> dict[str, str]:
     return found
 
 
-ENTRY_POINTS: Final = _entry_points()
+ENTRY_POINTS: Final = _find_entry_points()
 """The small extension that starts each compiled module. The code of all modules is in `quorate__mypyc`."""
 
 
@@ -112,10 +112,12 @@ class CompiledModules:
 
     def __init__(self, build: Path) -> None:
         extensions = {**ENTRY_POINTS, "quorate__mypyc": "quorate__mypyc"}
-        self._files = {name: f"{build / extension}{EXTENSION_SUFFIXES[0]}" for name, extension in extensions.items()}
+        self._files_by_module = {
+            name: f"{build / extension}{EXTENSION_SUFFIXES[0]}" for name, extension in extensions.items()
+        }
 
     def find_spec(self, name: str, path: Sequence[str] | None, target: ModuleType | None = None) -> ModuleSpec | None:
-        file = self._files.get(name)
+        file = self._files_by_module.get(name)
         return None if file is None else spec_from_file_location(name, file, loader=ExtensionFileLoader(name, file))
 
 

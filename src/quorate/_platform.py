@@ -30,13 +30,13 @@ from typing import Any, Final, Literal
 
 MEMORY_FOLDER: Final = Path("/dev/shm")
 MEMORY_FILE_BYTES_MAX: Final = 8_192
-_CONTROL_GROUPS: Final = Path("/sys/fs/cgroup")
-_OWN_GROUPS: Final = Path("/proc/self/cgroup")
-_DESCRIPTORS: Final = Path("/proc/self/fd")
-_THREADS: Final = Path("/proc/self/task")
-_NOT_SUPPORTED: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
+_CGROUP_ROOT: Final = Path("/sys/fs/cgroup")
+_OWN_CGROUPS_FILE: Final = Path("/proc/self/cgroup")
+_OWN_DESCRIPTORS_FOLDER: Final = Path("/proc/self/fd")
+_OWN_THREADS_FOLDER: Final = Path("/proc/self/task")
+_NOT_SUPPORTED_ERRNOS: Final = frozenset({errno.ENOTSUP, errno.EOPNOTSUPP, errno.EINVAL, errno.ENOTTY})
 _PR_SET_PDEATHSIG: Final = 1
-_HUGE_PAGES: Final = Path("/sys/kernel/mm/transparent_hugepage")
+_HUGE_PAGE_SETTINGS_FOLDER: Final = Path("/sys/kernel/mm/transparent_hugepage")
 _HUGE_PAGE_BYTES: Final = 2 << 20
 _HUGE_PAGES_MAX: Final = 64
 _MADV_COLLAPSE: Final = 25
@@ -71,7 +71,7 @@ def flush_drive(descriptor: int) -> None:
         try:
             fcntl.fcntl(descriptor, command)
         except OSError as error:
-            if error.errno not in _NOT_SUPPORTED:  # Network file systems offer only fsync(2).
+            if error.errno not in _NOT_SUPPORTED_ERRNOS:  # Network file systems offer only fsync(2).
                 raise
 
 
@@ -109,26 +109,26 @@ class MemoryFile:
         """Create the file, or replace it. Raises `OSError`."""
         remove_memory_file(path)
         self._descriptor = _open_memory_file(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
-        self._map: mmap.mmap | None = None
+        self._memory_map: mmap.mmap | None = None
         if not path.parent.is_dir():  # macOS can access a shared memory object only through a map.
             try:
                 os.ftruncate(self._descriptor, MEMORY_FILE_BYTES_MAX)
-                self._map = mmap.mmap(self._descriptor, MEMORY_FILE_BYTES_MAX)
+                self._memory_map = mmap.mmap(self._descriptor, MEMORY_FILE_BYTES_MAX)
             except OSError:
                 self.close()
                 raise
 
     def write(self, content: bytes, offset: int) -> None:
         """Overwrite the file's content. Raises `OSError`."""
-        if self._map is None:
+        if self._memory_map is None:
             os.pwrite(self._descriptor, content, offset)
         else:
-            self._map[offset : offset + len(content)] = content
+            self._memory_map[offset : offset + len(content)] = content
 
     def close(self) -> None:
         """Close the file without removing it."""
-        if self._map is not None:
-            self._map.close()
+        if self._memory_map is not None:
+            self._memory_map.close()
         os.close(self._descriptor)
 
 
@@ -150,16 +150,16 @@ def remove_memory_file(path: Path) -> None:
         if path.parent.is_dir():
             path.unlink()
         else:
-            _shared_memory().shm_unlink(_shared_memory_name(path))
+            _import_shared_memory().shm_unlink(_shared_memory_name(path))
 
 
 def _open_memory_file(path: Path, flags: int) -> int:
     if path.parent.is_dir():
         return os.open(path, flags | os.O_NOFOLLOW, 0o600)
-    return int(_shared_memory().shm_open(_shared_memory_name(path), flags, mode=0o600))
+    return int(_import_shared_memory().shm_open(_shared_memory_name(path), flags, mode=0o600))
 
 
-def _shared_memory() -> Any:
+def _import_shared_memory() -> Any:
     """Return the C module behind `multiprocessing.shared_memory`, whose class would remove the object at exit."""
     try:
         return __import__("_posixshmem")
@@ -211,7 +211,7 @@ def lower_thread_priority(niceness: int) -> None:
     """Lower the priority of the calling thread, where threads have their own priorities."""
     # On other systems, the id of a thread may be the id of an unrelated process.
     with suppress(OSError):
-        if _THREADS.is_dir():
+        if _OWN_THREADS_FOLDER.is_dir():
             os.setpriority(os.PRIO_PROCESS, threading.get_native_id(), niceness)
 
 
@@ -219,7 +219,7 @@ def lower_priority_of_threads(name_prefix: str, niceness: int) -> int:
     """Like `lower_thread_priority`, for this process's threads whose names have this prefix. Returns their number."""
     lowered = 0
     with suppress(OSError):
-        for thread in sorted(_THREADS.iterdir()):
+        for thread in sorted(_OWN_THREADS_FOLDER.iterdir()):
             with suppress(OSError):  # The thread has ended.
                 if (thread / "comm").read_text().startswith(name_prefix):
                     os.setpriority(os.PRIO_PROCESS, int(thread.name), niceness)
@@ -232,7 +232,7 @@ def die_with_parent() -> None:
 
     Only Linux supports this, so the caller must also watch a pipe from its parent.
     """
-    prctl = _c_function("prctl")
+    prctl = _load_c_function("prctl")
     if prctl is not None:
         prctl(_PR_SET_PDEATHSIG, signal.SIGKILL)
 
@@ -265,14 +265,14 @@ def processor_name() -> str:
 def deleted_open_file(path: Path) -> Path | None:
     """A path by which a deleted file can be read while this process has it open. None if there is none."""
     with suppress(OSError):
-        for descriptor in _DESCRIPTORS.iterdir():
+        for descriptor in _OWN_DESCRIPTORS_FOLDER.iterdir():
             with suppress(OSError):  # The descriptor was closed after it was listed.
                 if str(descriptor.readlink()) == f"{path.resolve()} (deleted)":
                     return descriptor
     return None
 
 
-def control_group_limits(root: Path = _CONTROL_GROUPS, own_groups: Path = _OWN_GROUPS) -> list[Path]:
+def control_group_limits(root: Path = _CGROUP_ROOT, own_groups: Path = _OWN_CGROUPS_FILE) -> list[Path]:
     """The files that may limit this process's memory: those of its control group, and of all groups above that."""
     groups = {"": "/", "memory": "/"}
     with suppress(OSError, ValueError):
@@ -309,7 +309,7 @@ def resident_bytes() -> int:
         return peak_memory_bytes()
 
 
-def use_huge_pages(settings: Path = _HUGE_PAGES) -> int:
+def use_huge_pages(settings: Path = _HUGE_PAGE_SETTINGS_FOLDER) -> int:
     """Move the code and data that this process uses now into huge pages, and return their number. Blocks.
 
     On an idle node, a request touches hundreds of small pages, and misses the processor's TLB for them. Memory that is
@@ -324,7 +324,7 @@ def use_huge_pages(settings: Path = _HUGE_PAGES) -> int:
         starts = _huge_page_starts(Path("/proc/self/maps").read_bytes())
     except OSError:
         return 0
-    mincore, madvise, count = _c_function("mincore"), _c_function("madvise"), 0
+    mincore, madvise, count = _load_c_function("mincore"), _load_c_function("madvise"), 0
     size, pages = ctypes.c_size_t(_HUGE_PAGE_BYTES), _HUGE_PAGE_BYTES // resource.getpagesize()
     resident = ctypes.create_string_buffer(pages)
     for start in map(ctypes.c_void_p, starts if mincore and madvise else ()):
@@ -364,12 +364,12 @@ def clock_is_synchronised() -> bool | None:
     """Whether a time service keeps the clock right; None if the kernel cannot be asked."""
     import ctypes  # noqa: PLC0415 - slow to import, and rarely needed
 
-    adjtimex = _c_function("adjtimex")
+    adjtimex = _load_c_function("adjtimex")
     state = -1 if adjtimex is None else int(adjtimex(ctypes.create_string_buffer(_TIMEX_BYTES)))
     return None if state < 0 else state != _TIME_ERROR
 
 
-def _c_function(name: str) -> Any:
+def _load_c_function(name: str) -> Any:
     import ctypes  # noqa: PLC0415 - slow to import, and rarely needed
 
     with suppress(OSError):

@@ -9,7 +9,7 @@ from typing import Final
 
 _GC_THRESHOLDS: Final = (50_000, 50, 100)
 """High thresholds for the garbage collector: reference counting frees almost everything, and cycles are rare."""
-_REUSED_BYTES: Final = 1024 * 1024
+_REUSED_BUFFER_BYTES_MAX: Final = 1024 * 1024
 
 
 def settle_garbage_collector() -> None:
@@ -31,13 +31,13 @@ def collect_young_objects() -> None:
 
 
 def settle_allocator() -> None:
-    """Have the C library reuse memory for buffers of up to `_REUSED_BYTES`.
+    """Have the C library reuse memory for buffers of up to `_REUSED_BUFFER_BYTES_MAX`.
 
     Event loops read from TLS connections into a fresh buffer of 256 KiB, most of which they free again. The C library
     maps pages for each, and unmaps them again, until a larger buffer has been allocated and freed once. That was
     measured at 30 µs instead of 3 for a small message.
     """
-    buffer = bytearray(_REUSED_BYTES)
+    buffer = bytearray(_REUSED_BUFFER_BYTES_MAX)
     del buffer
 
 

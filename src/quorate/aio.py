@@ -24,10 +24,10 @@ __all__ = [
     "local",
 ]
 
-_IMPORTED_ON_USE = {"LocalCluster": "AsyncLocalCluster", "local": "async_local"}
+_LAZY_IMPORTS = {"LocalCluster": "AsyncLocalCluster", "local": "async_local"}
 
 
 def __getattr__(name: str) -> Any:
-    if name not in _IMPORTED_ON_USE:
+    if name not in _LAZY_IMPORTS:
         raise AttributeError(f"module 'quorate.aio' has no attribute '{name}'")
-    return getattr(import_module("quorate.local_cluster"), _IMPORTED_ON_USE[name])
+    return getattr(import_module("quorate.local_cluster"), _LAZY_IMPORTS[name])

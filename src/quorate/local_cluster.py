@@ -63,16 +63,16 @@ class _Cluster:
         """The nodes by name: n1, n2, …"""
         self.closed = False
         self._password: str | None = None
-        self._owner = os.getpid()
+        self._owner_pid = os.getpid()
         self._lock = threading.Lock()
-        self._last_id = 0
-        self._received = b""
+        self._last_order_id = 0
+        self._receive_buffer = b""
         folder = "" if data is None else str(Path(data).expanduser().absolute())
-        first = Order(0, "start", parent=self._owner, nodes=nodes, as_redis=bool(as_redis), data=folder)
-        self._log_start = 0
+        first = Order(0, "start", parent=self._owner_pid, nodes=nodes, as_redis=bool(as_redis), data=folder)
+        self._log_start_offset = 0
         self._log = tempfile.TemporaryFile()  # noqa: SIM115 - `_stop` closes it
-        self._channel, theirs = socket.socketpair()
-        self._channel.settimeout(2 * ORDER_TIMEOUT_S)
+        self._supervisor_socket, theirs = socket.socketpair()
+        self._supervisor_socket.settimeout(2 * ORDER_TIMEOUT_S)
         # Settings for another cluster, such as its password, must not reach these nodes.
         environment = {k: v for k, v in os.environ.items() if not k.startswith("QUORATE_") or k == "QUORATE_PURE"}
         with theirs:
@@ -112,24 +112,24 @@ class _Cluster:
     def log(self) -> str:
         """The last megabyte that the nodes have logged since the last reset."""
         self._check_open()
-        start = max(self._log_start, self._log_end() - _LOG_BYTES_MAX)
+        start = max(self._log_start_offset, self._log_size() - _LOG_BYTES_MAX)
         return os.pread(self._log.fileno(), _LOG_BYTES_MAX, start).decode(errors="replace")
 
-    def _log_end(self) -> int:
+    def _log_size(self) -> int:
         return os.fstat(self._log.fileno()).st_size
 
     def _check_open(self) -> None:
         if self.closed:
             raise CallerError("this local cluster is closed. Start another with quorate.local()")
 
-    def _check_names(self, names: tuple[str, ...]) -> None:
+    def _check_node_names(self, names: tuple[str, ...]) -> None:
         self._check_open()
         for name in names:
             if not isinstance(name, str) or name not in self.nodes:
                 raise CallerError(f"no node is called {name!r}. This cluster has {', '.join(self.nodes)}")
 
     def _client_options(self, names: tuple[str, ...], timeout_ms: float) -> dict[str, Any]:
-        self._check_names(names)
+        self._check_node_names(names)
         seeds = [self.nodes[name].address for name in names or self.nodes]
         return {"seeds": seeds, "password": self._password, "timeout_ms": timeout_ms, "direct": bool(names)}
 
@@ -138,49 +138,51 @@ class _Cluster:
         self.nodes = {name: Node(name, one.client, f"http://{one.http}") for name, one in reply.nodes.items()}
         self._password = reply.password or None
 
-    def _order(self, do: Any, names: tuple[str, ...] = ()) -> None:
-        self._check_names(names)
-        if os.getpid() != self._owner:
+    def _send_to_supervisor(self, do: Any, names: tuple[str, ...] = ()) -> None:
+        self._check_node_names(names)
+        if os.getpid() != self._owner_pid:
             raise CallerError(f"only the process that started this cluster can {do} its nodes")
         if do == "partition" and len(set(names)) in (0, len(self.nodes)):
             raise CallerError("a partition needs nodes on both sides. Use nodes=3, and name some: partition('n3')")
         with self._lock:
-            self._last_id += 1
+            self._last_order_id += 1
             if do == "reset":
-                self._log_start = self._log_end()
+                self._log_start_offset = self._log_size()
             with suppress(OSError):  # `_receive_reply` reports that the supervisor has ended.
-                self._channel.sendall(msgspec.json.encode(Order(self._last_id, do, names)) + b"\n")
+                self._supervisor_socket.sendall(msgspec.json.encode(Order(self._last_order_id, do, names)) + b"\n")
             self._receive_reply()
 
     def _receive_reply(self) -> Reply:
         """Wait for the reply to the last order. Replies to earlier orders, which were interrupted, are skipped."""
         reply = Reply(-1)
-        while reply.id != self._last_id:
-            while b"\n" not in self._received:
+        while reply.id != self._last_order_id:
+            while b"\n" not in self._receive_buffer:
                 chunk = b""
                 with suppress(OSError):
-                    chunk = self._channel.recv(65_536)
+                    chunk = self._supervisor_socket.recv(65_536)
                 if not chunk:
-                    raise self._with_log(
+                    raise self._error_with_log_tail(
                         Unavailable,
                         "the process that supervises this local cluster has exited or does not respond. Start a new "
                         "cluster",
                     )
-                self._received += chunk
-            line, _, self._received = self._received.partition(b"\n")
+                self._receive_buffer += chunk
+            line, _, self._receive_buffer = self._receive_buffer.partition(b"\n")
             reply = msgspec.json.decode(line, type=Reply)
         if reply.error_type == "CallerError":
             raise CallerError(reply.error)
         if reply.error:
-            raise self._with_log(Unavailable if reply.error_type == "Unavailable" else StartupError, reply.error)
+            raise self._error_with_log_tail(
+                Unavailable if reply.error_type == "Unavailable" else StartupError, reply.error
+            )
         return reply
 
-    def _with_log(self, error_type: type[QuorateError], message: str) -> QuorateError:
+    def _error_with_log_tail(self, error_type: type[QuorateError], message: str) -> QuorateError:
         lines = self.log().splitlines()[-_LOG_LINES_IN_ERRORS:]
         return error_type("\n".join([f"{message}. The log ends with:", *lines]) if lines else message)
 
     def _stop(self) -> None:
-        if self.closed or os.getpid() != self._owner:  # A forked process leaves its parent's cluster running.
+        if self.closed or os.getpid() != self._owner_pid:  # A forked process leaves its parent's cluster running.
             return
         self.closed = True
         atexit.unregister(self._stop)
@@ -190,7 +192,7 @@ class _Cluster:
         except subprocess.TimeoutExpired:
             self._process.kill()
             self._process.wait()
-        self._channel.close()
+        self._supervisor_socket.close()
         self._log.close()
 
 
@@ -231,26 +233,26 @@ class LocalCluster(_Cluster):
 
     def kill(self, *names: str) -> None:
         """Kill the named nodes with SIGKILL, or all if none is named. Their data stays."""
-        self._order("kill", names)
+        self._send_to_supervisor("kill", names)
 
     def restart(self, *names: str) -> None:
         """Start the named nodes again with their data, or all if none is named. Running ones are killed first."""
-        self._order("restart", names)
+        self._send_to_supervisor("restart", names)
 
     def partition(self, *names: str) -> None:
         """Separate the named nodes from the others, in place of any earlier partition.
 
         Clients still reach all nodes. To stay on one side, use `connect("n3")` or that node's URL.
         """
-        self._order("partition", names)
+        self._send_to_supervisor("partition", names)
 
     def heal(self) -> None:
         """End the partition."""
-        self._order("heal")
+        self._send_to_supervisor("heal")
 
     def reset(self) -> None:
         """Reset a temporary cluster: remove all data, settings and faults. Clients lose their connections."""
-        self._order("reset")
+        self._send_to_supervisor("reset")
 
     def close_clients(self) -> None:
         """Close `client` and all clients from `connect`. The nodes keep running."""
@@ -300,23 +302,23 @@ class AsyncLocalCluster(_Cluster):
 
     async def kill(self, *names: str) -> None:
         """Kill the named nodes with SIGKILL, or all if none is named. Their data stays."""
-        await asyncio.to_thread(self._order, "kill", names)
+        await asyncio.to_thread(self._send_to_supervisor, "kill", names)
 
     async def restart(self, *names: str) -> None:
         """Start the named nodes again with their data, or all if none is named. Running ones are killed first."""
-        await asyncio.to_thread(self._order, "restart", names)
+        await asyncio.to_thread(self._send_to_supervisor, "restart", names)
 
     async def partition(self, *names: str) -> None:
         """Separate the named nodes from the others, in place of any earlier partition."""
-        await asyncio.to_thread(self._order, "partition", names)
+        await asyncio.to_thread(self._send_to_supervisor, "partition", names)
 
     async def heal(self) -> None:
         """End the partition."""
-        await asyncio.to_thread(self._order, "heal")
+        await asyncio.to_thread(self._send_to_supervisor, "heal")
 
     async def reset(self) -> None:
         """Reset a temporary cluster: remove all data, settings and faults. Clients lose their connections."""
-        await asyncio.to_thread(self._order, "reset")
+        await asyncio.to_thread(self._send_to_supervisor, "reset")
 
     async def close(self) -> None:
         """Stop the nodes, and remove their data if it is temporary."""

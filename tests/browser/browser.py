@@ -23,20 +23,20 @@ from selenium.webdriver.remote.webelement import WebElement
 from selenium.webdriver.support.wait import WebDriverWait
 
 from tests.conftest import EVENT_TIMEOUT_S
-from tests.programs import find
+from tests.programs import find_program
 
-_FLAGS = (
+_CHROMIUM_FLAGS = (
     *("--headless=new", "--no-sandbox", "--disable-dev-shm-usage", "--disable-gpu", "--no-first-run"),
     *("--disable-background-networking", "--disable-component-update", "--disable-sync", "--disable-default-apps"),
     *("--no-default-browser-check", "--no-proxy-server", "--window-size=1500,1000", "--lang=en"),
 )
-_NOT_YET = (
+_RETRYABLE_EXCEPTIONS = (
     ElementClickInterceptedException,
     ElementNotInteractableException,
     NoSuchElementException,
     StaleElementReferenceException,
 )
-_ANSWERED = ("live", "degraded", "limited")
+_ANSWERED_STATES = ("live", "degraded", "limited")
 DEADLINE_S = max(120.0, EVENT_TIMEOUT_S)
 
 
@@ -53,7 +53,7 @@ class Page:
         for kind in ("browser", "performance"):
             self.driver.get_log(kind)
         self.driver.get(f"{self.origin}/ui/#{view}")
-        self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED, "the node has answered")
+        self.until(lambda: self.attribute("connection", "data-state") in _ANSWERED_STATES, "the node has answered")
 
     def show(self, view: str) -> None:
         self.driver.find_element(By.CSS_SELECTOR, f'nav a[href="#{view}"]').click()
@@ -82,7 +82,7 @@ class Page:
         def clicked() -> bool:
             try:
                 self[element_id].click()
-            except _NOT_YET:
+            except _RETRYABLE_EXCEPTIONS:
                 return False
             return True
 
@@ -94,7 +94,7 @@ class Page:
         def pressed() -> bool:
             try:
                 self[element_id].send_keys(Keys.ENTER)
-            except _NOT_YET:
+            except _RETRYABLE_EXCEPTIONS:
                 return False
             return True
 
@@ -136,7 +136,7 @@ class Page:
         media = {"features": [{"name": "prefers-color-scheme", "value": scheme}]}
         self.driver.execute_cdp_cmd("Emulation.setEmulatedMedia", media)
 
-    def check_conduct(self, errors_of: tuple[str, ...] = ()) -> None:
+    def check_errors_and_requests(self, errors_of: tuple[str, ...] = ()) -> None:
         """Check that the console has only errors that match `errors_of`, and that the page has contacted no other
         host."""
         complaints = [
@@ -178,11 +178,11 @@ def create_orders(dynamodb: Any, name: str, count: int) -> Any:
 @contextmanager
 def open_browser(profile: Path) -> Iterator[webdriver.Chrome]:
     options = webdriver.ChromeOptions()
-    options.binary_location = find("chromium") or ""
-    for flag in (*_FLAGS, f"--user-data-dir={profile}"):
+    options.binary_location = find_program("chromium") or ""
+    for flag in (*_CHROMIUM_FLAGS, f"--user-data-dir={profile}"):
         options.add_argument(flag)
     options.set_capability("goog:loggingPrefs", {"browser": "ALL", "performance": "ALL"})
-    driver = webdriver.Chrome(options=options, service=Service(find("chromedriver")))
+    driver = webdriver.Chrome(options=options, service=Service(find_program("chromedriver")))
     driver.set_page_load_timeout(DEADLINE_S)
     try:
         yield driver

@@ -20,21 +20,21 @@ import redis
 from botocore.config import Config
 
 from quorate.base.limits import PARTITIONS_DEFAULT
-from tests.boto_clients import SESSION
+from tests.boto_clients import BOTO_SESSION
 from tests.browser.browser import Page, create_orders, open_browser
 from tests.conftest import free_base_port, run_cli
 from tests.integration.running_up import UpProcess
 
-IMAGES = Path(__file__).parents[2] / "docs" / "images"
-VIEWS = (
+IMAGES_FOLDER = Path(__file__).parents[2] / "docs" / "images"
+SCREENSHOT_VIEWS = (
     *("overview", "data/games/leaderboard", "data/%3a/users/bob", "data/jobs/events", "data/dynamodb.orders"),
     *("commands", "activity", "buckets", "cluster"),
 )
-TYPED = ("HGETALL users:alice\n", "GET users:bob\n", "INCR visits\n", "BLPOP jobs:queue 0\n", "zra")
+TYPED_COMMANDS = ("HGETALL users:alice\n", "GET users:bob\n", "INCR visits\n", "BLPOP jobs:queue 0\n", "zra")
 SLOW_SCRIPT = "for i = 1, 300 do redis.call('HINCRBY', KEYS[1], i % 50, i) end"
 
 
-def fill(client: Any) -> None:
+def store_sample_data(client: Any) -> None:
     for number in range(40):
         cart = json.dumps({"items": ["milk", "eggs", "tea"][: 1 + number % 3], "coupon": None})
         client.execute_command("KV.PUT", f"carts:customer-{number:03}", cart, "TYPE", "application/json")
@@ -55,7 +55,7 @@ def fill(client: Any) -> None:
         client.eval(SLOW_SCRIPT, 1, "jobs:totals")
 
 
-def work(client: Any, ended: threading.Event) -> None:
+def generate_traffic(client: Any, ended: threading.Event) -> None:
     """Read and write at a changing rate, so that the charts have something to show."""
     while not ended.wait(0.03 + 0.015 * math.sin(time.monotonic() / 9)):
         with suppress(redis.RedisError):
@@ -63,14 +63,14 @@ def work(client: Any, ended: threading.Event) -> None:
             client.mget("users:settings", f"sessions:s{random.randrange(500)}", f"sessions:s{random.randrange(5)}")
 
 
-def take(page: Page, path: Path, width: int, height: int, scheme: str = "light") -> None:
+def take_screenshot(page: Page, path: Path, width: int, height: int, scheme: str = "light") -> None:
     page.resize(width, height, scheme)
     # The charts resize with the window.
     page.driver.execute_async_script("scrollTo(0, 0); setTimeout(arguments[0], 700)")
     page.driver.save_screenshot(str(path))
 
 
-def points(page: Page) -> int:
+def count_chart_points(page: Page) -> int:
     return int(page.attribute("charts", "data-points") or 0)
 
 
@@ -80,22 +80,25 @@ def take_all(page: Page, folder: Path | None) -> None:
     page.fill("locate-bucket", "carts")
     page.fill("locate-key", "alice")
     page.click("locate-go")
-    page.until(lambda: points(page) >= 12, "there is a history")
+    page.until(lambda: count_chart_points(page) >= 12, "there is a history")
     if folder:
-        take(page, folder / "healthy.png", 1600, 1500)
+        take_screenshot(page, folder / "healthy.png", 1600, 1500)
     page.click("local-n3-kill")
-    page.until(lambda: points(page) >= 18, "the history shows the fault")
-    take(page, IMAGES / "dashboard-overview.png", 1440, 1010)
+    page.until(lambda: count_chart_points(page) >= 18, "the history shows the fault")
+    take_screenshot(page, IMAGES_FOLDER / "dashboard-overview.png", 1440, 1010)
     page.open_key("carts", "alice")
     page.until(lambda: page.all("#replicas-ring svg") and page.all("#keys a") and page.all(".picks a"), "all is shown")
-    take(page, IMAGES / "dashboard-inspect.png", 1440, 1010, "dark")
-    for view in VIEWS if folder else ():
+    take_screenshot(page, IMAGES_FOLDER / "dashboard-inspect.png", 1440, 1010, "dark")
+    for view in SCREENSHOT_VIEWS if folder else ():
         page.open(view)
-        for line in TYPED if view == "commands" else ():
+        for line in TYPED_COMMANDS if view == "commands" else ():
             page["command"].send_keys(line)
         for width, height in ((1600, 1000), (390, 1700)):
-            take(
-                page, (folder or IMAGES) / f"{view.replace('/', '-').replace('%3a', 'all')}-{width}.png", width, height
+            take_screenshot(
+                page,
+                (folder or IMAGES_FOLDER) / f"{view.replace('/', '-').replace('%3a', 'all')}-{width}.png",
+                width,
+                height,
             )
 
 
@@ -108,13 +111,13 @@ def main() -> int:
             port = int(address.rpartition(":")[2])
             run_cli("bucket", "set", "jobs", "conflicts=none", "--node", address)
             client = redis.Redis(port=port)
-            fill(client)
+            store_sample_data(client)
             dummy = {"aws_access_key_id": "any", "aws_secret_access_key": "any", "config": Config(proxies={})}
             create_orders(
-                SESSION.resource("dynamodb", endpoint_url=f"http://127.0.0.1:{port + 100}", **dummy), "orders", 99
+                BOTO_SESSION.resource("dynamodb", endpoint_url=f"http://127.0.0.1:{port + 100}", **dummy), "orders", 99
             )
             run_cli("backup", str(Path(scratch) / "backups"), "--node", address)
-            threading.Thread(target=work, args=(client, ended), daemon=True).start()
+            threading.Thread(target=generate_traffic, args=(client, ended), daemon=True).start()
             take_all(Page(driver, f"http://127.0.0.1:{port + 100}"), Path(sys.argv[1]) if sys.argv[1:] else None)
         finally:
             ended.set()

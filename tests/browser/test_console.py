@@ -17,18 +17,18 @@ from selenium import webdriver
 from selenium.webdriver.common.action_chains import ActionChains
 from selenium.webdriver.common.keys import Keys
 
-from tests.boto_clients import SESSION, connection_options
+from tests.boto_clients import BOTO_SESSION, connection_options
 from tests.browser.browser import DEADLINE_S, Page, create_orders, open_browser
 from tests.conftest import Cluster, MakeCluster, clusters, free_base_port
 from tests.integration.running_up import UpProcess
 from tests.settled import eventually
-from tests.unit.user_examples import basic
+from tests.unit.user_examples import basic_auth_header
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("chromium", "chromedriver")]
 
-MARKUP = "<img src=x onerror=\"document.title='run'\"><script>document.title='run'</script>"
+HOSTILE_MARKUP = "<img src=x onerror=\"document.title='run'\"><script>document.title='run'</script>"
 HOUR_S = 3_600
-BUSY = ("status of 503", "status of 504")
+BUSY_MACHINE_ERRORS = ("status of 503", "status of 504")
 """Errors of polls that fail on a busy machine. The page repeats such a poll."""
 
 
@@ -86,7 +86,7 @@ def test_editing_a_string_keeps_its_ttl_and_content_type(page: Page, node: Clust
     assert client.pexpiretime("carts:alice") == expiry
     page.edit("ttl-remove")
     assert client.ttl("carts:alice") == -1
-    page.check_conduct(BUSY)
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 def test_editing_a_collection_keeps_its_ttl(page: Page, client: Any) -> None:
@@ -111,7 +111,7 @@ def test_editing_a_collection_keeps_its_ttl(page: Page, client: Any) -> None:
         if key != "visitors":
             page.edit("member-remove-0", "confirm-yes")
         assert client.pexpiretime(f"ordered:{key}") == expiry, key
-        page.check_conduct(BUSY)
+        page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
     assert client.hgetall("ordered:hash") == {b"b": b"7", b"c": b"3"}
     assert client.smembers("ordered:set") == {b"b", b"c"}
     assert (client.zscore("ordered:scores", "b"), client.zrange("ordered:scores", 0, -1)) == (7, [b"c", b"b"])
@@ -163,18 +163,18 @@ def test_keeping_a_sibling_stores_its_exact_bytes(page: Page, node: Cluster, val
 
 def test_markup_is_shown_as_text_in_the_key_browser_and_the_key_reports(page: Page, client: Any) -> None:
     client.config_set("slowlog-log-slower-than", 0)
-    client.set(f"<b>:{MARKUP}", MARKUP * 2_000)
+    client.set(f"<b>:{HOSTILE_MARKUP}", HOSTILE_MARKUP * 2_000)
     client.config_set("slowlog-log-slower-than", -1)
-    page.open_key("<b>", MARKUP)
-    assert page.text("entry-key") == MARKUP
-    page.until_listed(lambda: MARKUP in page.text("keys"), "the key is listed")
+    page.open_key("<b>", HOSTILE_MARKUP)
+    assert page.text("entry-key") == HOSTILE_MARKUP
+    page.until_listed(lambda: HOSTILE_MARKUP in page.text("keys"), "the key is listed")
     page.show("activity")
-    page.until(lambda: client.get(f"<b>:{MARKUP}") and MARKUP in page.text("hot-keys"), "it is hot")
-    page.until(lambda: MARKUP in page.text("large-keys"), "it is large")
+    page.until(lambda: client.get(f"<b>:{HOSTILE_MARKUP}") and HOSTILE_MARKUP in page.text("hot-keys"), "it is hot")
+    page.until(lambda: HOSTILE_MARKUP in page.text("large-keys"), "it is large")
     assert page.driver.title == "Quorate"
     assert page.all("main img, main b, main script") == []
     assert page.all("#slow-commands tbody th")
-    page.check_conduct(BUSY)
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 def test_a_key_can_be_created_in_the_console(page: Page, client: Any) -> None:
@@ -207,7 +207,7 @@ def test_keys_are_found_by_pattern_and_by_their_redis_names(page: Page, client: 
     page.until(lambda: page.text("entry-name") == "vets:rex", "the key is shown")
     page.edit("entry-delete", "confirm-yes")
     assert (page.texts("#keys a"), client.exists("vets:rex", "pets:rex")) == ([], 1)
-    page.check_conduct(BUSY)
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 def test_the_console_orders_a_large_sorted_set_by_score_and_can_search_its_members(page: Page, client: Any) -> None:
@@ -230,11 +230,16 @@ def test_the_console_orders_a_large_sorted_set_by_score_and_can_search_its_membe
     page.fill("member-value-0", "-9000")
     page.edit("member-save-0")
     shows(["player-4990"], 11)
-    page.check_conduct(BUSY)
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 def test_json_is_formatted_and_its_siblings_merge_into_valid_json(page: Page, node: Cluster) -> None:
-    older = {"id": 12345678901234567890, "items": ["milk", "milk", "tea"], "to": {"city": "Oslo"}, "note": MARKUP}
+    older = {
+        "id": 12345678901234567890,
+        "items": ["milk", "milk", "tea"],
+        "to": {"city": "Oslo"},
+        "note": HOSTILE_MARKUP,
+    }
     newer = {"id": older["id"], "items": ["milk", "eggs"], "to": {"city": "Rome", "zip": '0"1'}}
     for value in (older, newer):
         request_cart_key(
@@ -247,22 +252,24 @@ def test_json_is_formatted_and_its_siblings_merge_into_valid_json(page: Page, no
     assert json.loads(request_cart_key(node, "GET", "erin")[0]) == json.loads(page.text("json")) == merged
     assert '\n  "id": 12345678901234567890,\n' in page.text("json")
     assert page.all("main img") == []
-    page.check_conduct(BUSY)
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 def test_a_stream_shows_its_groups_with_their_lag(page: Page, client: Any) -> None:
     for number in range(5):
         client.xadd("ordered:events", {"number": number}, f"{number + 1}-0")
-    client.xgroup_create("ordered:events", MARKUP, "0")
-    client.xreadgroup(MARKUP, "worker-1", {"ordered:events": ">"}, count=2)
+    client.xgroup_create("ordered:events", HOSTILE_MARKUP, "0")
+    client.xreadgroup(HOSTILE_MARKUP, "worker-1", {"ordered:events": ">"}, count=2)
     page.open_key("ordered", "events")
-    page.until(lambda: page.texts("#groups tbody :is(th, td)") == [MARKUP, "3", "2", "1", "2-0"], "the group is shown")
+    page.until(
+        lambda: page.texts("#groups tbody :is(th, td)") == [HOSTILE_MARKUP, "3", "2", "1", "2-0"], "the group is shown"
+    )
     page.click("group-0")
     page.until(lambda: page.texts("#consumers tbody :is(th, td)")[:2] == ["worker-1", "2"], "its consumer is shown")
-    page.check_conduct(BUSY)
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
-def enter(page: Page, line: str) -> str:
+def enter_command(page: Page, line: str) -> str:
     """Type a command, and return the text of its reply."""
     count = len(page.all("#transcript > li"))
     page["command"].send_keys(line, Keys.ENTER)
@@ -272,17 +279,17 @@ def enter(page: Page, line: str) -> str:
 
 def test_the_command_line_works_like_redis_cli(page: Page, client: Any) -> None:
     page.open("commands")
-    assert enter(page, r'''RPUSH ordered:typed "a b\x00\xff" '<img src=x>' ""''') == "(integer) 3"
+    assert enter_command(page, r'''RPUSH ordered:typed "a b\x00\xff" '<img src=x>' ""''') == "(integer) 3"
     assert client.lrange("ordered:typed", 0, -1) == [b"a b\x00\xff", b"<img src=x>", b""]
-    assert enter(page, "lrange ordered:typed 0 -1") == r'''"a b\x00\xff""<img src=x>"''' + '""'
-    assert [enter(page, line) for line in ("MULTI", "INCRBY ordered:n 9007199254740993")] == ["OK", "QUEUED"]
+    assert enter_command(page, "lrange ordered:typed 0 -1") == r'''"a b\x00\xff""<img src=x>"''' + '""'
+    assert [enter_command(page, line) for line in ("MULTI", "INCRBY ordered:n 9007199254740993")] == ["OK", "QUEUED"]
     assert not client.exists("ordered:n")
-    assert enter(page, "EXEC") == "(integer) 9007199254740993"
-    assert [enter(page, line) for line in ("SELECT 3", "SET a 1", "GET b")] == ["OK", "OK", "(nil)"]
+    assert enter_command(page, "EXEC") == "(integer) 9007199254740993"
+    assert [enter_command(page, line) for line in ("SELECT 3", "SET a 1", "GET b")] == ["OK", "OK", "(nil)"]
     assert client.get("redis-db-3:a") == b"1"
     for line in ("BLPOP ordered:typed 0", "SUBSCRIBE news", "WATCH a"):
-        assert "redis-cli" in enter(page, line)
-    assert "quote" in enter(page, 'SET a "1')
+        assert "redis-cli" in enter_command(page, line)
+    assert "quote" in enter_command(page, 'SET a "1')
     page["command"].send_keys("FLUSHALL", Keys.ENTER)
     page.click("confirm-no")
     page["command"].send_keys("hgeta", Keys.TAB)
@@ -290,7 +297,7 @@ def test_the_command_line_works_like_redis_cli(page: Page, client: Any) -> None:
     page["command"].send_keys(Keys.ARROW_UP)
     assert page["command"].get_attribute("value") == "FLUSHALL"
     assert client.exists("ordered:typed") and page.all("main img") == []
-    page.check_conduct((*BUSY, "status of 400"))
+    page.check_errors_and_requests((*BUSY_MACHINE_ERRORS, "status of 400"))
 
 
 def test_a_read_only_user_gets_no_edit_controls_and_cannot_run_write_commands(
@@ -300,15 +307,15 @@ def test_a_read_only_user_gets_no_edit_controls_and_cannot_run_write_commands(
     password = cluster.document("user", "set", "ann", "--read", "carts", "--password", "sesame")["password"]
     cluster.output("put", "carts", "alice", "milk", "--password", "sesame")
     page.origin, send = f"http://{cluster.members[0].http_address}", page.driver.execute_cdp_cmd
-    send("Network.setExtraHTTPHeaders", {"headers": {"Authorization": basic("ann", password)}})
+    send("Network.setExtraHTTPHeaders", {"headers": {"Authorization": basic_auth_header("ann", password)}})
     try:
         page.open_key("carts", "alice")
         page.until(lambda: not page["key-new"].is_displayed(), "no new key is offered")
         assert [one.text for one in page.all("#entry button") if one.is_displayed()] == ["Reload"]
         page.show("commands")
-        assert enter(page, "GET carts:alice") == '"milk"'
+        assert enter_command(page, "GET carts:alice") == '"milk"'
         for line in ("DEL carts:alice", "GET payroll:boss", "KV.STATUS"):
-            assert enter(page, line).startswith("NOPERM")
+            assert enter_command(page, line).startswith("NOPERM")
     finally:
         send("Network.setExtraHTTPHeaders", {"headers": {}})
 
@@ -351,7 +358,7 @@ def write_item(page: Page, *buttons: str) -> None:
 @pytest.mark.parametrize("count", [200, pytest.param(20_000, marks=pytest.mark.slow)])
 def test_a_table_item_is_found_by_its_key_and_edited_in_the_console(page: Page, node: Cluster, count: int) -> None:
     name, number = f"orders{count}", count * 3 // 4 + 1
-    table = create_orders(SESSION.resource("dynamodb", **connection_options(node)), name, count)
+    table = create_orders(BOTO_SESSION.resource("dynamodb", **connection_options(node)), name, count)
     key = {"customer": f"customer-{number // 4}", "number": number}
     before = table.get_item(Key=key)["Item"]
     page.open(f"data/dynamodb.{name}")
@@ -370,14 +377,14 @@ def test_a_table_item_is_found_by_its_key_and_edited_in_the_console(page: Page, 
     page.click("attribute-remove-4")
     page.click("item-add")
     page.fill("attribute-name-6", "note")
-    page.fill("attribute-value-6", MARKUP)
+    page.fill("attribute-value-6", HOSTILE_MARKUP)
     write_item(page, "item-save")
     del before["tags"]
-    after = before | {"state": "sent", "total": Decimal("12345678901234567890.5"), "note": MARKUP}
+    after = before | {"state": "sent", "total": Decimal("12345678901234567890.5"), "note": HOSTILE_MARKUP}
     assert table.get_item(Key=key)["Item"] == after
-    assert MARKUP in page.texts("#items td")
+    assert HOSTILE_MARKUP in page.texts("#items td")
     assert (page.driver.title, page.all("main img")) == ("Quorate", [])
-    page.check_conduct(BUSY)
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page: Page, node: Cluster) -> None:
@@ -386,7 +393,7 @@ def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page:
         page.click("statement-go")
         page.until(lambda: expected in page.text("items-note"), expected)
 
-    table = create_orders(SESSION.resource("dynamodb", **connection_options(node)), "few", 3)
+    table = create_orders(BOTO_SESSION.resource("dynamodb", **connection_options(node)), "few", 3)
     page.resize(360, 800)
     page.open("data/dynamodb.few")
     page.until(lambda: page.text("items-note") == "3 items", "the items are listed")
@@ -411,7 +418,7 @@ def test_items_are_created_queried_and_deleted_and_a_stale_edit_is_refused(page:
     assert table.scan()["Count"] == 3
     page.show("buckets")
     page.until(lambda: page.texts("[data-table=few]") == ["3"], "the list of buckets counts the items")
-    page.check_conduct((*BUSY, "status of 400"))
+    page.check_errors_and_requests((*BUSY_MACHINE_ERRORS, "status of 400"))
 
 
 def test_bucket_properties_can_be_changed_in_the_console(page: Page, node: Cluster) -> None:
@@ -467,7 +474,7 @@ def test_one_key_among_many_is_found_with_the_keyboard(page: Page, client: Any, 
     ActionChains(page.driver).send_keys(Keys.TAB, Keys.TAB, Keys.ENTER).perform()
     page.until(lambda: page.text("entry-key") == key, "it is shown")
     assert page["value"].get_attribute("value") == str(number)
-    page.check_conduct(BUSY)
+    page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
 
 
 def test_the_cluster_summary_shows_that_a_node_was_killed(driver: webdriver.Chrome, tmp_path: Path) -> None:
@@ -502,7 +509,7 @@ def test_the_cluster_summary_shows_that_a_node_was_killed(driver: webdriver.Chro
         page.until(lambda: len(page.all("#members tbody tr")) == 3, "the members are listed")
         assert page.all("#weigh-n1") and not page.all("#leave-n1"), "n=3 needs all three"
         page.until(lambda: page.text("connection") == "live", "the header is green again")
-        page.check_conduct(BUSY)
+        page.check_errors_and_requests(BUSY_MACHINE_ERRORS)
     finally:
         up.end()
     page.until(lambda: page.attribute("connection", "data-state") == "lost", "the page notices that its node is gone")

@@ -20,7 +20,7 @@ from quorate.base.ports import Engine, Space
 from tests.conformance.simulated_engines import SimulatedEngines
 from tests.unreliable_engine import UnreliableEngine
 
-END = b"\xff" * 64
+SCAN_END_KEY = b"\xff" * 64
 MEMORY_DISK = Path("/dev/shm")
 """A RAM disk, if the system has one, for tests that open and close many stores."""
 
@@ -32,7 +32,7 @@ class EngineFactory:
         self.kind = kind
         self.directory = directory
         self.loop = asyncio.new_event_loop()
-        self.made: list[Engine] = []
+        self.opened_engines: list[Engine] = []
 
     def open(self, name: str = "n1") -> Engine:
         engine: Engine
@@ -42,12 +42,12 @@ class EngineFactory:
             engine = UnreliableEngine(LoopScheduler(self.loop))
         else:
             engine = RocksDbEngine(self.directory / name, self.loop.call_soon_threadsafe)
-        self.made.append(engine)
+        self.opened_engines.append(engine)
         return engine
 
     def reopen(self, closed: Engine) -> Engine:
         if isinstance(closed, UnreliableEngine):
-            self.made.append(heir := closed.restart())
+            self.opened_engines.append(heir := closed.restart())
             return heir
         return self.open()
 
@@ -57,17 +57,17 @@ class EngineFactory:
         return self.loop.run_until_complete(asyncio.wait_for(future, 20))
 
     def shut(self) -> None:
-        for engine in self.made:
+        for engine in self.opened_engines:
             engine.close()
         self.loop.close()
 
 
-KINDS = ["memory", "unreliable", "rocksdb"]
+ENGINE_KINDS = ["memory", "unreliable", "rocksdb"]
 PERSISTENT_ENGINE_KINDS = ["unreliable", "rocksdb"]
 """The engines whose data survives a close."""
 
 
-@pytest.fixture(params=[*KINDS, "sim"])
+@pytest.fixture(params=[*ENGINE_KINDS, "sim"])
 def lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[EngineFactory | SimulatedEngines]:
     """Opens engines of each kind in turn, including the simulator's."""
     if request.param == "sim":
@@ -87,7 +87,7 @@ def lasting_lab(request: pytest.FixtureRequest, tmp_path: Path) -> Iterator[Engi
 
 
 def scan_all_rows(engine: Engine, space: Space = Space.DATA) -> list[tuple[bytes, bytes]]:
-    return list(engine.scan(space, b"", END))
+    return list(engine.scan(space, b"", SCAN_END_KEY))
 
 
 def test_a_new_engine_is_empty_and_reports_a_clean_start(lab: EngineFactory) -> None:
@@ -144,7 +144,7 @@ def test_a_scan_stops_at_its_end_key_even_if_the_caller_has_dropped_that_object(
     keys = [bytes([letter]) * 20 for letter in b"abcdef"]
     engine.write([(Space.DATA, key, b"x") for key in keys])
     scans = [engine.scan(Space.DATA, b"a", bytes(bytearray(b"c" * 20))) for _ in range(50)]
-    back = [engine.scan(Space.DATA, bytes(bytearray(b"c" * 20)), END, reverse=True) for _ in range(50)]
+    back = [engine.scan(Space.DATA, bytes(bytearray(b"c" * 20)), SCAN_END_KEY, reverse=True) for _ in range(50)]
     others = [bytes(bytearray(b"\xff" * 20)) for _ in range(5_000)]
     assert [[key for key, _ in scan] for scan in scans] == [keys[:2]] * 50
     assert [[key for key, _ in scan] for scan in back] == [keys[:1:-1]] * 50
@@ -161,14 +161,16 @@ def test_a_scan_returns_keys_in_order_and_only_within_its_bounds(lab: EngineFact
     assert list(engine.scan(Space.DATA, b"b", b"b")) == []
     assert list(engine.scan(Space.DATA, b"c", b"a")) == []
     assert [key for key, _ in engine.scan(Space.DATA, b"a", b"b", reverse=True)] == [b"aa", b"a\x00", b"a"]
-    assert [key for key, _ in engine.scan(Space.DATA, b"\x00", END, reverse=True)] == sorted(keys, reverse=True)
+    assert [key for key, _ in engine.scan(Space.DATA, b"\x00", SCAN_END_KEY, reverse=True)] == sorted(
+        keys, reverse=True
+    )
 
 
 def test_a_scan_ignores_writes_made_after_it_was_created(lab: EngineFactory) -> None:
     engine = lab.open()
     before = [(b"%04d" % number, b"old") for number in range(500)]
     engine.write([(Space.DATA, key, value) for key, value in before])
-    untouched, begun = engine.scan(Space.DATA, b"", END), engine.scan(Space.DATA, b"", END)
+    untouched, begun = engine.scan(Space.DATA, b"", SCAN_END_KEY), engine.scan(Space.DATA, b"", SCAN_END_KEY)
     first = [next(begun) for _ in range(10)]
     engine.write([(Space.DATA, key, None if number % 2 else b"new") for number, (key, _) in enumerate(before)])
     engine.write([(Space.DATA, b"0000a", b"new")])
@@ -184,12 +186,12 @@ def test_scans_of_a_pinned_snapshot_ignore_later_writes(lab: EngineFactory) -> N
     pin = engine.pin()
     engine.write([(Space.DATA, key, None if number % 2 else b"new") for number, (key, _) in enumerate(before)])
     engine.write([(Space.DATA, b"0000a", b"new")])
-    assert list(pin.scan(b"0400", END)) == before[400:]
+    assert list(pin.scan(b"0400", SCAN_END_KEY)) == before[400:]
     assert list(pin.scan(b"", b"0100")) == before[:100]
     assert list(pin.scan(b"0000a", b"0001")) == []
 
 
-@pytest.mark.parametrize("lab", KINDS, indirect=True)  # The simulated disk has no asyncio loop.
+@pytest.mark.parametrize("lab", ENGINE_KINDS, indirect=True)  # The simulated disk has no asyncio loop.
 def test_sync_callbacks_run_later_on_the_loop_and_in_order(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"k", b"v")])
@@ -216,13 +218,13 @@ def test_the_free_disk_fraction_is_between_0_and_1(lab: EngineFactory) -> None:
 def test_a_closed_engine_refuses_everything(lab: EngineFactory) -> None:
     engine = lab.open()
     engine.write([(Space.DATA, b"%d" % number, b"v") for number in range(10)])
-    scan = engine.scan(Space.DATA, b"", END)
+    scan = engine.scan(Space.DATA, b"", SCAN_END_KEY)
     next(scan)
     engine.close()
     engine.close()
     for refused in (
         lambda: engine.get(Space.DATA, b"1"),
-        lambda: engine.scan(Space.DATA, b"", END),
+        lambda: engine.scan(Space.DATA, b"", SCAN_END_KEY),
         lambda: engine.write([(Space.DATA, b"k", b"v")]),
         lambda: engine.sync(lambda _: None),
         engine.free_fraction,
@@ -251,7 +253,7 @@ def test_all_data_is_found_after_closing_and_reopening(lasting_lab: EngineFactor
 KEYS = st.binary(min_size=0, max_size=3).map(lambda key: bytes(byte % 4 for byte in key))
 SPACES = st.sampled_from(list(Space))
 OPERATIONS = st.tuples(SPACES, KEYS, st.one_of(st.none(), st.binary(max_size=4)))
-STEPS = st.lists(
+MODEL_STEPS = st.lists(
     st.one_of(
         st.tuples(st.just("write"), st.lists(OPERATIONS, max_size=12)),
         st.tuples(st.just("scan"), st.tuples(SPACES, KEYS, KEYS)),
@@ -261,9 +263,9 @@ STEPS = st.lists(
 )
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", ENGINE_KINDS)
 @settings(max_examples=25, deadline=None)
-@given(steps=STEPS)
+@given(steps=MODEL_STEPS)
 def test_engines_behave_like_dictionaries(kind: str, steps: list[tuple[str, object]]) -> None:
     """The reference model is a sorted dictionary for each space."""
     with TemporaryDirectory(dir=MEMORY_DISK if MEMORY_DISK.is_dir() else None) as directory:

@@ -17,7 +17,7 @@ from quorate.adapters.runtime import system
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
 from quorate.base.ports import Cancellable
 
-LOOPS: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
+LOOP_FACTORIES: dict[str, Callable[[], asyncio.AbstractEventLoop]] = {
     "asyncio": asyncio.new_event_loop,
     "uvloop": uvloop.new_event_loop,
 }
@@ -53,16 +53,16 @@ class LoopRunner:
         assert what in self.notes
 
 
-def freeze(monkeypatch: pytest.MonkeyPatch) -> None:
+def freeze_scheduler_clock(monkeypatch: pytest.MonkeyPatch) -> None:
     """Stop the scheduler's clock (not the loop's) until `monkeypatch.undo`."""
     now = time.monotonic()
     monkeypatch.setattr(system, "monotonic", lambda: now)
 
 
-@pytest.fixture(params=list(LOOPS))
+@pytest.fixture(params=list(LOOP_FACTORIES))
 def turns(request: pytest.FixtureRequest) -> Iterator[LoopRunner]:
     """A scheduler on a new event loop, of each kind in turn."""
-    loop = LOOPS[request.param]()
+    loop = LOOP_FACTORIES[request.param]()
     yield LoopRunner(loop)
     loop.close()
 
@@ -96,7 +96,7 @@ def test_call_soon_runs_callbacks_later_and_in_order(turns: LoopRunner) -> None:
 
 
 def test_timers_run_in_the_order_of_their_deadlines(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
-    freeze(monkeypatch)
+    freeze_scheduler_clock(monkeypatch)
     for delay_ms in (30, 10, 20, 0, 5):
         turns.scheduler.call_later(delay_ms, turns.note(delay_ms))
     monkeypatch.undo()
@@ -109,7 +109,7 @@ def test_timers_with_equal_deadlines_run_in_the_order_of_their_creation(
     turns: LoopRunner, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """There are enough timers that a heap which compares only deadlines would reorder them."""
-    freeze(monkeypatch)
+    freeze_scheduler_clock(monkeypatch)
     for number in range(200):
         turns.scheduler.call_later(2, turns.note(number))
     monkeypatch.undo()
@@ -148,7 +148,7 @@ def test_a_cancelled_timer_does_not_run(turns: LoopRunner) -> None:
 
 
 def test_timers_that_are_due_together_can_cancel_each_other(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
-    freeze(monkeypatch)
+    freeze_scheduler_clock(monkeypatch)
     turns.scheduler.call_later(1, lambda: [timer.cancel() for timer in turns.timers_to_cancel])
     turns.timers_to_cancel = [turns.scheduler.call_later(1, turns.note("cancelled")) for _ in range(3)]
     monkeypatch.undo()
@@ -177,7 +177,7 @@ def test_a_timer_that_reschedules_itself_does_not_block_the_loop(
         if len(turns.notes) < 100:
             turns.scheduler.call_later(0, renew)
 
-    freeze(monkeypatch)
+    freeze_scheduler_clock(monkeypatch)
     turns.scheduler.call_later(0, renew)
     turns.scheduler._on_wake_up()
     assert turns.notes == ["renewed"]
@@ -193,7 +193,7 @@ def test_a_negative_delay_counts_as_zero(turns: LoopRunner) -> None:
 
 
 def test_a_failing_callback_is_reported_and_the_others_run(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
-    freeze(monkeypatch)
+    freeze_scheduler_clock(monkeypatch)
     turns.scheduler.call_later(1, turns.note("first"))
     turns.scheduler.call_later(1, {}.popitem)
     turns.scheduler.call_later(1, turns.note("last"))
@@ -231,7 +231,7 @@ def test_call_last_runs_after_the_other_work_of_the_same_loop_iteration(turns: L
 
 def test_no_callback_runs_after_the_scheduler_is_closed(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
     """This covers callbacks scheduled before and after the close, and those that threads deliver."""
-    freeze(monkeypatch)
+    freeze_scheduler_clock(monkeypatch)
     scheduler = turns.scheduler
     ways = (scheduler.call_soon, scheduler.call_last, scheduler.deliver, partial(scheduler.call_later, 0))
     for schedule in ways:
@@ -248,7 +248,7 @@ def test_no_callback_runs_after_the_scheduler_is_closed(turns: LoopRunner, monke
 
 
 def test_callbacks_of_the_same_turn_do_not_run_after_close(turns: LoopRunner, monkeypatch: pytest.MonkeyPatch) -> None:
-    freeze(monkeypatch)
+    freeze_scheduler_clock(monkeypatch)
     turns.scheduler.call_later(1, turns.scheduler.close)
     turns.scheduler.call_later(1, turns.note("timer"))
     turns.scheduler._on_wake_up()

@@ -58,11 +58,11 @@ class TcpNetwork:
 
     def __init__(self, new_loop: Callable[[], asyncio.AbstractEventLoop]) -> None:
         self._loop = new_loop()
-        self._running: dict[int, TcpTransport] = {}
-        self._changed = asyncio.Event()
+        self._running_transports: dict[int, TcpTransport] = {}
+        self._handler_event = asyncio.Event()
         self.handlers = {number: RecordingHandler() for number in (1, 2, 3)}
         for handler in self.handlers.values():
-            handler.wake = self._changed.set
+            handler.wake = self._handler_event.set
         self.members = {
             number: make_member(number, f"127.0.0.1:{port}") for number, port in enumerate(free_ports(3), 1)
         }
@@ -82,21 +82,21 @@ class TcpNetwork:
             bind_address=self.members[number].peer_address,
         )
         self._loop.run_until_complete(transport.start())
-        self._running[number] = transport
+        self._running_transports[number] = transport
         return self.wrap(transport, scheduler)
 
     def wrap(self, transport: TcpTransport, scheduler: LoopScheduler) -> Transport:
         return transport
 
     def stop(self, number: int) -> None:
-        self._loop.run_until_complete(self._running.pop(number).stop())
+        self._loop.run_until_complete(self._running_transports.pop(number).stop())
 
     def run_until(self, condition: Callable[[], bool]) -> None:
         async def wait() -> None:
             async with asyncio.timeout(WAIT_SECONDS):
                 while not condition():
-                    self._changed.clear()
-                    await self._changed.wait()
+                    self._handler_event.clear()
+                    await self._handler_event.wait()
 
         self._loop.run_until_complete(wait())
 
@@ -108,7 +108,7 @@ class TcpNetwork:
         self._loop.run_until_complete(pass_by())
 
     def close(self) -> None:
-        for number in list(self._running):
+        for number in list(self._running_transports):
             self.stop(number)
         self._loop.close()
 
@@ -125,16 +125,16 @@ class FaultyTcpNetwork(TcpNetwork):
         return FaultyTransport(transport, scheduler, _NoFaults())
 
 
-FACTORIES: dict[str, Callable[[], Network]] = {
+NETWORK_FACTORIES: dict[str, Callable[[], Network]] = {
     "tcp on asyncio": lambda: TcpNetwork(asyncio.new_event_loop),
     "tcp on uvloop": lambda: TcpNetwork(uvloop.new_event_loop),
     "tcp with faults": lambda: FaultyTcpNetwork(uvloop.new_event_loop),
 }
 
 
-@pytest.fixture(params=FACTORIES)
+@pytest.fixture(params=NETWORK_FACTORIES)
 def network(request: pytest.FixtureRequest) -> Iterator[Network]:
-    made = FACTORIES[request.param]()
+    made = NETWORK_FACTORIES[request.param]()
     yield made
     made.close()
 
@@ -148,11 +148,11 @@ def start_and_connect(network: Network, *numbers: int) -> dict[int, Transport]:
     return transports
 
 
-def reply(number: int) -> WriteReply:
+def make_write_reply(number: int) -> WriteReply:
     return WriteReply(number, 0)
 
 
-def received(network: Network, number: int) -> list[tuple[int, PeerMessage]]:
+def messages_received_by(network: Network, number: int) -> list[tuple[int, PeerMessage]]:
     return network.handlers[number].messages
 
 
@@ -169,12 +169,12 @@ def test_nothing_is_sent_without_a_connection(network: Network) -> None:
     alone = network.start(1)
     assert not alone.connected(2)
     for number in (1, 2, 99):
-        assert alone.send(number, reply(7)) is False
+        assert alone.send(number, make_write_reply(7)) is False
     other = network.start(2)
     network.run_until(lambda: alone.connected(2) and other.connected(1))
-    assert other.send(1, reply(8))
-    network.run_until(lambda: received(network, 1) != [])
-    assert received(network, 1) == [(2, reply(8))] and received(network, 2) == []
+    assert other.send(1, make_write_reply(8))
+    network.run_until(lambda: messages_received_by(network, 1) != [])
+    assert messages_received_by(network, 1) == [(2, make_write_reply(8))] and messages_received_by(network, 2) == []
 
 
 def test_messages_arrive_complete_in_order_and_with_their_sender(network: Network) -> None:
@@ -183,14 +183,16 @@ def test_messages_arrive_complete_in_order_and_with_their_sender(network: Networ
         Write(1, 900, 3, b"bucket:key", bytes(range(256)) * 40, 1),
         Read(2, 900, 3, b"key", False),
         ReadReply(3, 0, 2**64 - 1, b"x" * 100_000),
-        *(reply(number) for number in range(500)),
+        *(make_write_reply(number) for number in range(500)),
     ]
     for message in sent:
         assert transports[2].send(1, message)
-    assert transports[3].send(1, reply(-1 & 0xFFFF))
-    network.run_until(lambda: len(received(network, 1)) == len(sent) + 1)
-    assert [message for number, message in received(network, 1) if number == 2] == sent
-    assert [message for number, message in received(network, 1) if number == 3] == [reply(0xFFFF)]
+    assert transports[3].send(1, make_write_reply(-1 & 0xFFFF))
+    network.run_until(lambda: len(messages_received_by(network, 1)) == len(sent) + 1)
+    assert [message for number, message in messages_received_by(network, 1) if number == 2] == sent
+    assert [message for number, message in messages_received_by(network, 1) if number == 3] == [
+        make_write_reply(0xFFFF)
+    ]
 
 
 def test_messages_flow_in_both_directions_and_a_handler_may_reply_immediately(network: Network) -> None:
@@ -201,46 +203,48 @@ def test_messages_flow_in_both_directions_and_a_handler_may_reply_immediately(ne
         def react(member: int, message: PeerMessage) -> None:
             assert member == other and isinstance(message, WriteReply)
             if message.id < rounds:
-                transports[own].send(other, reply(message.id + 1))
+                transports[own].send(other, make_write_reply(message.id + 1))
 
         return react
 
     for own, other in ((1, 2), (2, 1)):
         network.handlers[own].react = answer(own, other)
-    transports[1].send(2, reply(0))
-    network.run_until(lambda: len(received(network, 1)) + len(received(network, 2)) == rounds + 1)
+    transports[1].send(2, make_write_reply(0))
+    network.run_until(
+        lambda: len(messages_received_by(network, 1)) + len(messages_received_by(network, 2)) == rounds + 1
+    )
 
 
 def test_a_handler_may_send_from_its_connection_callback(network: Network) -> None:
     first = network.start(1)
-    network.handlers[1].on_connect = lambda member: first.send(member, reply(5)) and None
+    network.handlers[1].on_connect = lambda member: first.send(member, make_write_reply(5)) and None
     network.start(2)
-    network.run_until(lambda: received(network, 2) != [])
-    assert received(network, 2) == [(1, reply(5))]
+    network.run_until(lambda: messages_received_by(network, 2) != [])
+    assert messages_received_by(network, 2) == [(1, make_write_reply(5))]
 
 
 def test_a_received_message_reports_how_long_it_was_in_transit(network: Network) -> None:
     transports = start_and_connect(network, 1, 2)
     for number in range(10):
-        transports[2].send(1, reply(number))
-        network.run_until(lambda expected=number + 1: len(received(network, 1)) == expected)  # type: ignore[misc]
+        transports[2].send(1, make_write_reply(number))
+        network.run_until(lambda expected=number + 1: len(messages_received_by(network, 1)) == expected)  # type: ignore[misc]
     assert all(0.0 <= age_ms < WAIT_SECONDS * 1000 for age_ms in network.handlers[1].ages_ms)
 
 
 def test_a_value_of_several_megabytes_is_delivered(network: Network) -> None:
     transports = start_and_connect(network, 1, 2)
     large = Write(1, 1000, 1, b"key", b"v" * 9 * MIB, 0)
-    assert transports[1].send(2, large) and transports[1].send(2, reply(1))
-    network.run_until(lambda: len(received(network, 2)) == 2)
-    assert [message for _, message in received(network, 2)] == [large, reply(1)]
+    assert transports[1].send(2, large) and transports[1].send(2, make_write_reply(1))
+    network.run_until(lambda: len(messages_received_by(network, 2)) == 2)
+    assert [message for _, message in messages_received_by(network, 2)] == [large, make_write_reply(1)]
 
 
 def test_an_oversized_message_is_refused_and_the_connection_survives(network: Network) -> None:
     transports = start_and_connect(network, 1, 2)
     assert transports[1].send(2, Write(1, 1000, 1, b"key", bytes(FRAME_BYTES_MAX), 0)) is False
-    assert transports[1].send(2, reply(1))
-    network.run_until(lambda: received(network, 2) != [])
-    assert received(network, 2) == [(1, reply(1))]
+    assert transports[1].send(2, make_write_reply(1))
+    network.run_until(lambda: messages_received_by(network, 2) != [])
+    assert messages_received_by(network, 2) == [(1, make_write_reply(1))]
 
 
 def test_a_failing_handler_does_not_lose_other_messages(network: Network) -> None:
@@ -251,8 +255,8 @@ def test_a_failing_handler_does_not_lose_other_messages(network: Network) -> Non
 
     network.handlers[2].react = fail
     for number in range(3):
-        transports[1].send(2, reply(number))
-    network.run_until(lambda: len(received(network, 2)) == 3)
+        transports[1].send(2, make_write_reply(number))
+    network.run_until(lambda: len(messages_received_by(network, 2)) == 3)
     assert transports[1].connected(2) and transports[2].connected(1)
 
 
@@ -262,8 +266,8 @@ def test_the_time_of_a_peers_last_message_is_recorded(network: Network) -> None:
     network.run_until(lambda: transports[1].connected(2) and transports[2].connected(1))
     before_ms = SystemClock().monotonic_ms()
     assert transports[2].heard_ms(1) <= before_ms
-    assert transports[1].send(2, reply(1))
-    network.run_until(lambda: received(network, 2) != [])
+    assert transports[1].send(2, make_write_reply(1))
+    network.run_until(lambda: messages_received_by(network, 2) != [])
     assert before_ms <= transports[2].heard_ms(1) <= SystemClock().monotonic_ms()
     assert transports[2].heard_ms(3) == -inf
     network.stop(1)
@@ -279,7 +283,7 @@ def test_a_stopped_peer_is_disconnected_and_reconnects_when_it_restarts(network:
         network.run_until(lambda: not any(transports[other].connected(stopped) for other in others))  # noqa: B023
         for other in others:
             assert network.handlers[other].connections_of(stopped)[-1] == "disconnected"
-            assert transports[other].send(stopped, reply(1)) is False
+            assert transports[other].send(stopped, make_write_reply(1)) is False
         transports[stopped] = network.start(stopped)
         network.run_until(
             lambda: all(transports[o].connected(stopped) and transports[stopped].connected(o) for o in others)  # noqa: B023
@@ -296,12 +300,12 @@ def test_a_removed_member_is_disconnected_at_once_and_may_be_added_again(network
     transports[1].set_members([network.members[1], network.members[3]])
     assert not transports[1].connected(2)
     assert network.handlers[1].connections_of(2) == ["connected", "disconnected"]
-    assert transports[1].send(2, reply(1)) is False
+    assert transports[1].send(2, make_write_reply(1)) is False
     network.run_until(lambda: not transports[2].connected(1))
     transports[1].set_members(everybody)
     network.run_until(lambda: transports[1].connected(2) and transports[2].connected(1))
-    assert transports[2].send(1, reply(2))
-    network.run_until(lambda: received(network, 1) != [])
+    assert transports[2].send(1, make_write_reply(2))
+    network.run_until(lambda: messages_received_by(network, 1) != [])
 
 
 def test_setting_an_unchanged_member_list_leaves_connections_unchanged(network: Network) -> None:
@@ -323,7 +327,7 @@ def test_nothing_is_delivered_after_the_sender_was_removed(network: Network) -> 
 
     network.handlers[1].react = remove
     for number in range(20):
-        transports[2].send(1, reply(number))
+        transports[2].send(1, make_write_reply(number))
     network.run_until(lambda: not transports[2].connected(1))
     assert network.handlers[1].events == [("connected", 2), ("message", 2), ("disconnected", 2)]
 

@@ -12,11 +12,11 @@ sys.modules["program"] = program
 spec.loader.exec_module(program)
 
 
-async def finish(result):
+async def await_result(result):
     return await result
 
 
 program.setup(int(port))
 result = getattr(program, test)()
 if inspect.isawaitable(result):
-    asyncio.run(finish(result))
+    asyncio.run(await_result(result))

@@ -14,7 +14,7 @@ from pathlib import Path
 
 import pytest
 
-_FOLDER = Path(__file__).parents[2] / "build" / "foreign"
+_INSTALL_FOLDER = Path(__file__).parents[2] / "build" / "foreign"
 _CANNOT_CONNECT = ("connection broken", "ENOTFOUND", "EAI_AGAIN", "ECONNREFUSED", "ECONNRESET", "ETIMEDOUT")
 """What pip and npm write if they cannot connect."""
 _NPM_BEFORE = "2026-12-20"
@@ -27,16 +27,16 @@ _unreachable: set[str] = set()
 def install_packages(packages: str, *, for_node: bool) -> Path:
     """A virtual environment with these packages, or a folder with `node_modules`."""
     key = f"{packages} {for_node} {_NPM_BEFORE} {sys.version}"
-    folder = _FOLDER / hashlib.sha256(key.encode()).hexdigest()[:16]
+    folder = _INSTALL_FOLDER / hashlib.sha256(key.encode()).hexdigest()[:16]
     finished = folder / "installed"
     if not finished.exists():
         shutil.rmtree(folder, ignore_errors=True)
         folder.mkdir(parents=True)
         if for_node:
             options = ["--prefix", str(folder), "--before", _NPM_BEFORE, "--no-audit", "--no-fund"]
-            _install("npm", "npm", "install", *options, *packages.split())
+            _run_installer("npm", "npm", "install", *options, *packages.split())
         else:
-            _run(sys.executable, "-m", "venv", "--without-pip", str(folder))
+            _run_command(sys.executable, "-m", "venv", "--without-pip", str(folder))
             pip = [
                 sys.executable,
                 "-m",
@@ -45,7 +45,7 @@ def install_packages(packages: str, *, for_node: bool) -> Path:
                 str(folder / "bin" / "python"),
                 "--disable-pip-version-check",
             ]
-            _install("pip", *pip, "install", "--no-compile", *packages.split())
+            _run_installer("pip", *pip, "install", "--no-compile", *packages.split())
         finished.touch()
     return folder
 
@@ -53,16 +53,16 @@ def install_packages(packages: str, *, for_node: bool) -> Path:
 def java_command(folder: Path) -> list[str]:
     """The start of a command that runs a Java program with the libraries of the `pom.xml` in this folder."""
     with tempfile.NamedTemporaryFile() as file:
-        done = _run(
+        done = _run_command(
             "mvn", "-q", "-B", "-f", str(folder), "dependency:build-classpath", f"-Dmdep.outputFile={file.name}"
         )
         assert done.returncode == 0, done.stdout
         return ["java", "-XX:TieredStopAtLevel=1", "-cp", Path(file.name).read_text()]
 
 
-def _install(installer: str, *command: str) -> None:
+def _run_installer(installer: str, *command: str) -> None:
     if installer not in _unreachable:
-        done = _run(*command)
+        done = _run_command(*command)
         if done.returncode and any(sign in done.stdout for sign in _CANNOT_CONNECT):
             _unreachable.add(installer)
     if installer in _unreachable:
@@ -70,7 +70,7 @@ def _install(installer: str, *command: str) -> None:
     assert done.returncode == 0, done.stdout
 
 
-def _run(*command: str) -> subprocess.CompletedProcess[str]:
+def _run_command(*command: str) -> subprocess.CompletedProcess[str]:
     return subprocess.run(
         command, stdout=subprocess.PIPE, stderr=subprocess.STDOUT, text=True, timeout=_TIMEOUT_S, check=False
     )

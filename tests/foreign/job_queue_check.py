@@ -12,12 +12,12 @@ from redis import Redis
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports
 from tests.foreign.job_queues import JobQueue
 
-JOBS = 12
+JOB_COUNT = 12
 REQUEST_TIMEOUT_MS = 30_000
 """Requests must outlast a stall of the machine: queues do not repeat a command that has timed out."""
 
 
-def check(folder: Path, command: Sequence[str | Path], key: str) -> None:
+def check_job_queue(folder: Path, command: Sequence[str | Path], key: str) -> None:
     """Run the queue and kill its leader. `key` is the queue's Redis key."""
     with closing(Cluster(plan_on_free_ports(folder / "data", nodes=4, partitions=64, conflicts="none"))) as cluster:
         try:
@@ -35,14 +35,14 @@ def check(folder: Path, command: Sequence[str | Path], key: str) -> None:
 
 def _run_jobs(queue: JobQueue, cluster: Cluster, victim: int) -> None:
     queue.warm_up(3)
-    queue.add(JOBS)
+    queue.add(JOB_COUNT)
     queue.wait_for_jobs()
     assert sorted(number for number, _ in queue.runs()) == queue.accepted
     assert not queue.errors(), queue.logs()
 
-    queue.add(JOBS, meanwhile=cluster.node(victim).kill)
+    queue.add(JOB_COUNT, meanwhile=cluster.node(victim).kill)
     queue.wait_for_jobs()
-    assert queue.all_work() and not queue.failures, queue.logs()
+    assert queue.are_all_workers_alive() and not queue.failures, queue.logs()
 
 
 def _proposer_port(cluster: Cluster, key: str) -> int:

@@ -21,7 +21,7 @@ from tests.foreign.installing import install_packages
 
 PROGRAMS = Path(__file__).parent / "queues"
 TIMEOUT_S = 90
-_ERROR = re.compile(r"^.*(?:\bERROR\b|\bCRITICAL\b|Error\b|Exception\b|Traceback).*$", re.MULTILINE)
+_ERROR_LINE_PATTERN = re.compile(r"^.*(?:\bERROR\b|\bCRITICAL\b|Error\b|Exception\b|Traceback).*$", re.MULTILINE)
 
 
 def bullmq_command() -> list[str]:
@@ -38,8 +38,8 @@ class JobQueue:
         """The numbers of the jobs that the queue has accepted."""
         self.failures: list[str] = []
         self._folder = folder
-        self._jobs = folder / "jobs"
-        self._jobs.touch()
+        self._jobs_file = folder / "jobs"
+        self._jobs_file.touch()
         self._workers = [self._start([*command, "work", str(port)], f"worker{at}") for at, port in enumerate(ports)]
         self._producer = self._start([*command, "add", str(ports[0] if ports else 0)], "producer", subprocess.PIPE)
 
@@ -50,7 +50,7 @@ class JobQueue:
                 stdin=pipe or subprocess.DEVNULL,
                 stdout=pipe or log,
                 stderr=log,
-                env={**os.environ, "JOBS_FILE": str(self._jobs), "C_FORCE_ROOT": "1"},
+                env={**os.environ, "JOBS_FILE": str(self._jobs_file), "C_FORCE_ROOT": "1"},
                 text=True,
                 start_new_session=True,  # Workers start child processes.
             )
@@ -70,14 +70,14 @@ class JobQueue:
 
     def runs(self) -> list[tuple[int, int]]:
         """The number of each job that has run, and the port of its worker."""
-        lines = self._jobs.read_text().split("\n")[:-1]
+        lines = self._jobs_file.read_text().split("\n")[:-1]
         return [(int(number), int(port)) for number, port in map(str.split, lines)]
 
     def wait_for_jobs(self) -> None:
         """Wait until every accepted job has run, if there are workers. No worker may exit."""
         ends_s = time.monotonic() + TIMEOUT_S
         while self._workers and (missing := set(self.accepted) - {number for number, _ in self.runs()}):
-            assert self.all_work(), f"a worker has exited:\n{self.logs()}"
+            assert self.are_all_workers_alive(), f"a worker has exited:\n{self.logs()}"
             assert time.monotonic() < ends_s, f"jobs {sorted(missing)} did not run:\n{self.logs()}"
             time.sleep(0.02)
 
@@ -85,16 +85,16 @@ class JobQueue:
         """Add jobs until workers of this many ports have run one."""
         ends_s = time.monotonic() + TIMEOUT_S
         while len({port for _, port in self.runs()}) < ports:
-            assert self.all_work() and time.monotonic() < ends_s, f"a worker gets no job:\n{self.logs()}"
+            assert self.are_all_workers_alive() and time.monotonic() < ends_s, f"a worker gets no job:\n{self.logs()}"
             self.add(3)
             self.wait_for_jobs()
             time.sleep(0.1)
 
-    def all_work(self) -> bool:
+    def are_all_workers_alive(self) -> bool:
         return all(worker.poll() is None for worker in self._workers)
 
     def errors(self) -> list[str]:
-        return [*self.failures, *_ERROR.findall(self.logs())]
+        return [*self.failures, *_ERROR_LINE_PATTERN.findall(self.logs())]
 
     def logs(self) -> str:
         paths = sorted(self._folder.glob("*.log"))

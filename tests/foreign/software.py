@@ -10,7 +10,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 PROGRAMS = Path(__file__).parent / "programs"
-_TEST = re.compile(r"^(?:export )?(?:async )?(?:def|function) (test_\w+)\(", re.MULTILINE)
+_TEST_NAME_PATTERN = re.compile(r"^(?:export )?(?:async )?(?:def|function) (test_\w+)\(", re.MULTILINE)
 
 
 @dataclass(frozen=True)
@@ -29,42 +29,44 @@ class Software:
         return PROGRAMS / self.program
 
     def tests(self) -> list[str]:
-        return _TEST.findall(self.path.read_text(encoding="utf-8"))
+        return _TEST_NAME_PATTERN.findall(self.path.read_text(encoding="utf-8"))
 
 
-SET_NX = SETNX = "conditions need a conflicts=none bucket"
+SET_NX = SETNX_REFUSAL = "conditions need a conflicts=none bucket"
 SCRIPT = "scripts need a conflicts=none bucket"
-WATCH = "WATCH needs a conflicts=none bucket"
-WITHOUT_CONFLICTS = (SET_NX, SCRIPT, WATCH)
+WATCH_REFUSAL = "WATCH needs a conflicts=none bucket"
+WITHOUT_CONFLICTS = (SET_NX, SCRIPT, WATCH_REFUSAL)
 """Refusals that do not occur in `conflicts=none` buckets."""
 
-DJANGO = "Django==5.2.20 asgiref==3.14.0 sqlparse==0.6.1 redis==8.2.1 "
-DJANGO_REDIS = DJANGO + "django-redis==7.0.0"
-CELERY = (
+DJANGO_PACKAGES = "Django==5.2.20 asgiref==3.14.0 sqlparse==0.6.1 redis==8.2.1 "
+DJANGO_REDIS = DJANGO_PACKAGES + "django-redis==7.0.0"
+CELERY_PACKAGES = (
     "celery==5.7.0 amqp==5.4.2 billiard==4.3.2 click-didyoumean==0.3.1 click-plugins==1.1.1.2 "
     "click-repl==0.4.1 click==8.5.1 kombu==5.7.0 packaging==26.3 prompt_toolkit==3.0.53 "
     "python-dateutil==2.9.0.post0 redis==8.2.1 six==1.17.0 typing_extensions==4.16.0 tzlocal==5.4.5 vine==5.1.0 "
     "wcwidth==0.9.6"
 )
-_FLASK = (
+_FLASK_PACKAGES = (
     "Flask==3.1.3 blinker==1.9.0 cachelib==0.17.2 click==8.5.1 itsdangerous==2.2.0 Jinja2==3.1.6 MarkupSafe==3.0.4 "
     "Werkzeug==3.1.9 redis==8.2.1 "
 )
-_STARLETTE = (
+_STARLETTE_PACKAGES = (
     "starlette==1.11.2 anyio==4.16.0 certifi==2026.10.19.post1 h11==0.16.0 httpcore==1.0.9 httpx==0.29.0 idna==3.22 "
     "typing_extensions==4.16.0 "
 )
-_PYDANTIC = (
+_PYDANTIC_PACKAGES = (
     "pydantic==2.14.4 annotated-types==0.8.0 click==8.5.1 pydantic_core==2.50.5 typing-inspection==0.4.5 "
     "typing_extensions==4.16.0 "
 )
 
-SOFTWARE = [
-    Software("Django's cache", "django_cache.py", DJANGO, {"test_add": SET_NX, "test_get_or_set": SET_NX}),
-    Software("Django's sessions", "django_sessions.py", DJANGO, {"test_cache": SET_NX}),
+TESTED_SOFTWARE = [
+    Software("Django's cache", "django_cache.py", DJANGO_PACKAGES, {"test_add": SET_NX, "test_get_or_set": SET_NX}),
+    Software("Django's sessions", "django_sessions.py", DJANGO_PACKAGES, {"test_cache": SET_NX}),
     Software("django-redis", "django_redis.py", DJANGO_REDIS, {"test_add": SET_NX, "test_lock": SET_NX}),
-    Software("Flask-Session", "flask_session.py", _FLASK + "Flask-Session==0.8.0 msgspec==0.23.0"),
-    Software("Flask-Caching", "flask_caching.py", _FLASK + "Flask-Caching==2.5.1", {"test_add": SETNX}),
+    Software("Flask-Session", "flask_session.py", _FLASK_PACKAGES + "Flask-Session==0.8.0 msgspec==0.23.0"),
+    Software(
+        "Flask-Caching", "flask_caching.py", _FLASK_PACKAGES + "Flask-Caching==2.5.1", {"test_add": SETNX_REFUSAL}
+    ),
     Software(
         "aiocache",
         "aiocache.py",
@@ -80,8 +82,8 @@ SOFTWARE = [
     Software(
         "fastapi-cache2",
         "fastapi_cache.py",
-        _STARLETTE
-        + _PYDANTIC
+        _STARLETTE_PACKAGES
+        + _PYDANTIC_PACKAGES
         + "fastapi-cache2==0.2.2 annotated-doc==0.0.7 fastapi==0.168.3 Jinja2==3.1.6 MarkupSafe==3.0.4 "
         "opentelemetry-api==1.46.2 pendulum==3.3.0 "
         "python-dateutil==4.0.0 redis==4.6.0 tzdata==2026.6 uvicorn==0.58.0",
@@ -90,12 +92,15 @@ SOFTWARE = [
     Software(
         "Redis OM for Python",
         "redis_om.py",
-        _PYDANTIC + "redis-om==1.2.0 PyYAML==6.0.5 cffi==2.1.1 cryptography==51.0.1 hiredis==3.5.0 jsonpath-ng==1.18.0 "
+        _PYDANTIC_PACKAGES
+        + "redis-om==1.2.0 PyYAML==6.0.5 cffi==2.1.1 cryptography==51.0.1 hiredis==3.5.0 jsonpath-ng==1.18.0 "
         "ml_dtypes==0.7.0 more-itertools==11.2.1 numpy==2.4.6 pycparser==3.12 pydantic-extra-types==2.11.1 "
         "python-ulid==3.1.0 redis==8.2.1 redisvl==0.30.0 setuptools==84.2.1 tenacity==9.2.1 types-cffi==2.1.0.20261217 "
         "types-pyOpenSSL==24.1.0.20240722 types-redis==4.6.0.20241004 types-setuptools==84.2.0.20261204",
     ),
-    Software("starsessions", "starsessions.py", _STARLETTE + "starsessions==2.2.1 itsdangerous==2.2.0 redis==8.2.1"),
+    Software(
+        "starsessions", "starsessions.py", _STARLETTE_PACKAGES + "starsessions==2.2.1 itsdangerous==2.2.0 redis==8.2.1"
+    ),
     Software(
         "Django Channels",
         "channels.py",
@@ -106,7 +111,7 @@ SOFTWARE = [
     Software(
         "Celery's results",
         "celery_results.py",
-        CELERY,
+        CELERY_PACKAGES,
         {"test_chords": SCRIPT},
     ),
     Software(
@@ -125,7 +130,7 @@ SOFTWARE = [
         "redis-py",
         "redis_py.py",
         "redis==8.2.1",
-        {"test_lock": SET_NX, "test_watch": WATCH, "test_scripts": SCRIPT},
+        {"test_lock": SET_NX, "test_watch": WATCH_REFUSAL, "test_scripts": SCRIPT},
     ),
     Software(
         "connect-redis",

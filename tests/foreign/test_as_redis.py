@@ -23,7 +23,7 @@ SOCKET_IO = (
     "@socket.io/redis-adapter@8.3.0 @socket.io/redis-streams-adapter@0.3.1 socket.io@4.8.4 socket.io-client@4.8.4 "
     "redis@5.12.5"
 )
-LANGCHAIN = (
+LANGCHAIN_PACKAGES = (
     "langchain-community==0.4.2 redis==8.2.1 aiohttp==3.14.5 httpx-sse==0.4.3 langchain-classic==1.1.0 "
     "langchain-core==1.9.7 langsmith==0.18.3 numpy==2.4.6 pydantic-settings==2.16.4 PyYAML==6.0.5 requests==2.34.2 "
     "SQLAlchemy==2.1.10 tenacity==9.2.1 aiohappyeyeballs==2.7.1 aiosignal==1.4.0 anyio==4.16.0 attrs==26.1.0 "
@@ -58,7 +58,9 @@ def test_node_js_libraries_work_with_as_redis(ports: list[str], program: str, pa
 
 
 def test_langchain_works_with_as_redis(ports: list[str]) -> None:
-    run_command(install_packages(LANGCHAIN, for_node=False) / "bin" / "python", "-I", "langchain_store.py", *ports)
+    run_command(
+        install_packages(LANGCHAIN_PACKAGES, for_node=False) / "bin" / "python", "-I", "langchain_store.py", *ports
+    )
 
 
 def test_the_client_side_cache_of_redis_py_works(ports: list[str]) -> None:

@@ -20,7 +20,7 @@ from tests.conftest import EVENT_TIMEOUT_S, Cluster, plan_on_free_ports
 from tests.foreign.installing import install_packages, java_command
 from tests.foreign.job_queues import PROGRAMS as QUEUES
 from tests.foreign.job_queues import JobQueue, bullmq_command
-from tests.foreign.software import CELERY, DJANGO_REDIS
+from tests.foreign.software import CELERY_PACKAGES, DJANGO_REDIS
 from tests.http_requests import send_http_request
 from tests.settled import eventually
 
@@ -38,23 +38,23 @@ def python_command(packages: str, program: Path) -> Command:
     return [install_packages(packages, for_node=False) / "bin" / "python", "-I", program]
 
 
-def node_redis() -> Command:
+def node_redis_command() -> Command:
     return ["node", shutil.copy(CLIENTS / "node_redis.mjs", install_packages("redis@5.12.5", for_node=True))]
 
 
-def case(name: str, command: Callable[[], Command], workers: int, *programs: str) -> object:
+def make_test_case(name: str, command: Callable[[], Command], workers: int, *programs: str) -> object:
     return pytest.param(command, workers, id=name, marks=pytest.mark.needs(*programs))
 
 
 CASES = [
-    case("celery", lambda: python_command(CELERY, QUEUES / "celery_jobs.py"), 1),
-    case("bullmq", bullmq_command, 1, "npm"),
-    case("sidekiq", lambda: ["ruby", QUEUES / "sidekiq_jobs.rb"], 1, "sidekiq"),
-    case("django", lambda: python_command(DJANGO_REDIS, CLIENTS / "django_session.py"), 0),
-    case("spring", lambda: [*java_command(CLIENTS), CLIENTS / "SpringSession.java"], 0, "mvn", "java"),
-    case("jedis", lambda: [*java_command(CLIENTS), CLIENTS / "JedisPool.java"], 0, "mvn", "java"),
-    case("node-redis", node_redis, 0, "npm"),
-    case("go-redis", lambda: ["go", "run", "-C", CLIENTS / "go_redis", "."], 0, "go"),
+    make_test_case("celery", lambda: python_command(CELERY_PACKAGES, QUEUES / "celery_jobs.py"), 1),
+    make_test_case("bullmq", bullmq_command, 1, "npm"),
+    make_test_case("sidekiq", lambda: ["ruby", QUEUES / "sidekiq_jobs.rb"], 1, "sidekiq"),
+    make_test_case("django", lambda: python_command(DJANGO_REDIS, CLIENTS / "django_session.py"), 0),
+    make_test_case("spring", lambda: [*java_command(CLIENTS), CLIENTS / "SpringSession.java"], 0, "mvn", "java"),
+    make_test_case("jedis", lambda: [*java_command(CLIENTS), CLIENTS / "JedisPool.java"], 0, "mvn", "java"),
+    make_test_case("node-redis", node_redis_command, 0, "npm"),
+    make_test_case("go-redis", lambda: ["go", "run", "-C", CLIENTS / "go_redis", "."], 0, "go"),
 ]
 
 
@@ -78,7 +78,7 @@ def wait_until_ready(cluster: Cluster) -> None:
     )
 
 
-def work(application: JobQueue) -> None:
+def run_one_job(application: JobQueue) -> None:
     """Repeat a request until it succeeds, and wait for its job."""
     ends_s, accepted = time.monotonic() + EVENT_TIMEOUT_S, len(application.accepted)
     while len(application.accepted) == accepted:
@@ -88,7 +88,7 @@ def work(application: JobQueue) -> None:
     application.wait_for_jobs()
 
 
-def restart(cluster: Cluster, node: int) -> None:
+def restart_node(cluster: Cluster, node: int) -> None:
     assert cluster.node(node).terminate() == 0
     cluster.restart(node)
     wait_until_ready(cluster)
@@ -101,21 +101,21 @@ def test_a_sentinel_client_continues_after_its_node_is_killed(
     with closing(JobQueue(command(), [0] * workers, tmp_path)) as application, ThreadPoolExecutor() as pool:
         recoveries_s = []
         for node in NODES:  # Kill every node in turn, so that a client also loses the node that it moved to.
-            work(application)
+            run_one_job(application)
             killed_s = time.monotonic()
             cluster.node(node).kill()
-            work(application)
+            run_one_job(application)
             recoveries_s.append(round(time.monotonic() - killed_s, 1))
             cluster.restart(node)
             wait_until_ready(cluster)
 
         for node in NODES:
-            restarting = pool.submit(restart, cluster, node)
+            restarting = pool.submit(restart_node, cluster, node)
             while not restarting.done():
                 application.add(1)
                 time.sleep(0.02)
             restarting.result()
-            work(application)
+            run_one_job(application)
         print(f"recovered after {recoveries_s} s; failed requests: {application.failures}")
         assert "wrong\n" not in application.failures
         assert max(recoveries_s) <= RECOVERY_S, application.logs()

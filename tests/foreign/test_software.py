@@ -17,7 +17,7 @@ import pytest
 
 from tests.conftest import MakeCluster, run_cli
 from tests.foreign.installing import install_packages
-from tests.foreign.software import DJANGO_REDIS, SOFTWARE, WITHOUT_CONFLICTS, Software
+from tests.foreign.software import DJANGO_REDIS, TESTED_SOFTWARE, WITHOUT_CONFLICTS, Software
 from tests.local_clusters import ports_of, three_nodes
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
@@ -26,7 +26,7 @@ HERE = Path(__file__).parent
 TIMEOUT_S = 60
 CASES = [
     pytest.param(software, test, id=f"{software.path.stem}-{test}")
-    for software in SOFTWARE
+    for software in TESTED_SOFTWARE
     for test in software.tests()
 ]
 

@@ -10,7 +10,7 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.options import NodeOptions
-from quorate.dynamo.gossip.silence import SILENT_MS
+from quorate.dynamo.gossip.silence import SILENCE_MS_MIN
 from quorate.dynamo.quorum.messages import HintedWrite, Write, WriteReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import default_properties
@@ -20,7 +20,7 @@ from quorate.metadata.messages import Candidacy, StandingAsk, StandingReply
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.requests import AGED_TICKS, TICK_MS
 from quorate.values.requests import PutRequest
-from tests.guarantees.support.links import ABOUT_RINGS
+from tests.guarantees.support.links import RING_MESSAGE_TYPES
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.transaction_cluster import TransactionCluster
@@ -96,7 +96,9 @@ def test_no_request_waits_long_for_a_stopped_node_even_in_the_first_second() -> 
     cluster.muted = {stopped}
     latencies, failures = run_load(cluster, others, 1_000, replicas_only=True)
     assert failures == 0
-    assert max(latencies) <= SILENT_MS + (AGED_TICKS + 2) * TICK_MS, "four times less than until a request is retried"
+    assert max(latencies) <= SILENCE_MS_MIN + (AGED_TICKS + 2) * TICK_MS, (
+        "four times less than until a request is retried"
+    )
     assert percentile(latencies, 0.97) <= 3
 
 
@@ -328,7 +330,7 @@ def test_a_dead_joining_node_does_not_prevent_aborting_the_plan() -> None:
 
 
 FOURTH = 4
-STEPS_OF_A_JOIN = (*ABOUT_RINGS, Candidacy, StandingAsk, StandingReply)
+STEPS_OF_A_JOIN = (*RING_MESSAGE_TYPES, Candidacy, StandingAsk, StandingReply)
 IN_FLIGHT_REQUESTS_MIN = 2
 
 

@@ -17,21 +17,21 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Reco
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.net.messages import PeerMessage
 from quorate.node.queries.listing import listing, scanner
-from tests.unit.exchange_cluster import damage_record, plant, record_of, run_exchange, stored_bodies
+from tests.unit.exchange_cluster import damage_record, plant_record, record_of, run_exchange, stored_bodies
 from tests.unit.small_cluster import SmallCluster, Wire
 
 # --- A page of a listing does bounded work. It may be short or empty, and the listing always ends. Compare
 # scylladb#7873, openzipkin/zipkin#872.
 
 
-DEAD = 6_000
+DEAD_KEY_COUNT = 6_000
 LONG_AGO_MS = 1_700_000_000_000
 ACTOR = make_actor(1, 7)
-DELETED = Record({ACTOR: 2}, [Sibling(ACTOR, 2, LONG_AGO_MS << 16, b"", "", TOMBSTONE)])
-EXPIRED = Record({ACTOR: 1}, [Sibling(ACTOR, 1, LONG_AGO_MS << 16, b"v", "", VALUE, LONG_AGO_MS + 1)])
+DELETED_RECORD = Record({ACTOR: 2}, [Sibling(ACTOR, 2, LONG_AGO_MS << 16, b"", "", TOMBSTONE)])
+EXPIRED_RECORD = Record({ACTOR: 1}, [Sibling(ACTOR, 1, LONG_AGO_MS << 16, b"v", "", VALUE, LONG_AGO_MS + 1)])
 
 
-def pages(cluster: SmallCluster, limit: int, node: int = 1, timeout_ms: int = 0) -> list[list[bytes]]:
+def list_all_pages(cluster: SmallCluster, limit: int, node: int = 1, timeout_ms: int = 0) -> list[list[bytes]]:
     found: list[list[bytes]] = []
     cursor = ""
     while cursor or not found:
@@ -44,22 +44,22 @@ def pages(cluster: SmallCluster, limit: int, node: int = 1, timeout_ms: int = 0)
     return found
 
 
-def listed(cluster: SmallCluster, node: int, cursor: str) -> KeysPage | Failure:
+def list_one_page(cluster: SmallCluster, node: int, cursor: str) -> KeysPage | Failure:
     request = KeysRequest(b"b", b"", 1_000, cursor)
     page: KeysPage | Failure = cluster.call(lambda reply: cluster.nodes[node].keys(request, reply))
     return page
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("dead", [DELETED, EXPIRED], ids=["deleted", "expired"])
+@pytest.mark.parametrize("dead", [DELETED_RECORD, EXPIRED_RECORD], ids=["deleted", "expired"])
 def test_a_listing_finds_one_key_among_thousands_of_deleted_ones(dead: Record) -> None:
     cluster = SmallCluster()
     for number in cluster.nodes:
-        for index in range(DEAD):
-            plant(cluster, number, b"job%d" % index, dead)
-        plant(cluster, number, b"left", record_of(b"v"))
+        for index in range(DEAD_KEY_COUNT):
+            plant_record(cluster, number, b"job%d" % index, dead)
+        plant_record(cluster, number, b"left", record_of(b"v"))
     for limit in (1, 10, 1_000):
-        assert list(chain(*pages(cluster, limit))) == [b"left"]
+        assert list(chain(*list_all_pages(cluster, limit))) == [b"left"]
 
 
 @pytest.mark.extended
@@ -70,8 +70,8 @@ def test_pages_finish_in_time_however_many_deleted_keys_lie_between_two_keys(mon
     cluster = SmallCluster()
     for number in cluster.nodes:
         for index in range(300):
-            plant(cluster, number, b"k%d" % index, record_of(b"v") if index % 100 == 0 else DELETED)
-    found = pages(cluster, 10, timeout_ms=100)
+            plant_record(cluster, number, b"k%d" % index, record_of(b"v") if index % 100 == 0 else DELETED_RECORD)
+    found = list_all_pages(cluster, 10, timeout_ms=100)
     assert sorted(chain(*found)) == [b"k0", b"k100", b"k200"]
     assert [] in found, "a page may be empty, and not the last"
 
@@ -86,9 +86,9 @@ def test_a_listing_page_that_cannot_continue_returns_its_keys_so_far() -> None:
     first = placements[0].read_replicas
     for member in next(found.read_replicas for found in placements if not set(found.read_replicas) & set(first)):
         cluster.kill(member)
-    page = listed(cluster, first[0], "")
+    page = list_one_page(cluster, first[0], "")
     assert isinstance(page, KeysPage) and page.keys and page.cursor
-    failure = listed(cluster, first[0], page.cursor)
+    failure = list_one_page(cluster, first[0], page.cursor)
     assert isinstance(failure, Failure) and "cannot be listed" in failure.message
 
 
@@ -99,19 +99,19 @@ def test_a_listing_continues_past_a_damaged_record_and_omits_no_key() -> None:
     cluster.world.run(100)
     for index in range(0, 20, 2):
         damage_record(cluster, 1 + index % 3, b"k%d" % index)
-    assert sorted(chain(*pages(cluster, 7))) == sorted(b"k%d" % index for index in range(20))
+    assert sorted(chain(*list_all_pages(cluster, 7))) == sorted(b"k%d" % index for index in range(20))
 
 
 # --- A put that would make a record too large to send is refused. Merged records above that limit still replicate.
 
 
-LARGE = b"v" * (8 * MIB - 10)
+LARGE_VALUE = b"v" * (8 * MIB - 10)
 
 
-def fill(cluster: SmallCluster, node: int, **more: int) -> int:
+def add_siblings_until_refused(cluster: SmallCluster, node: int, **more: int) -> int:
     """Add siblings until one is refused, and return how many were accepted."""
     for count in range(100):
-        result = cluster.put(node, b"k", b"%d %d" % (node, count) + LARGE, EMPTY_CONTEXT, **more)
+        result = cluster.put(node, b"k", b"%d %d" % (node, count) + LARGE_VALUE, EMPTY_CONTEXT, **more)
         if isinstance(result, Failure):
             assert result.kind == "caller" and "merge its values" in result.message
             return count
@@ -121,8 +121,8 @@ def fill(cluster: SmallCluster, node: int, **more: int) -> int:
 @pytest.mark.extended
 def test_a_put_that_makes_the_record_too_large_is_refused_with_advice_that_works() -> None:
     cluster = SmallCluster()
-    taken = fill(cluster, 1)
-    assert taken == RECORD_BYTES_MAX // len(LARGE) == 2
+    taken = add_siblings_until_refused(cluster, 1)
+    assert taken == RECORD_BYTES_MAX // len(LARGE_VALUE) == 2
     assert len(cluster.values(2, b"k", r=3)) == taken, "nothing acknowledged is lost"
     read = cluster.get(2, b"k")
     assert isinstance(read, GetResult)
@@ -135,7 +135,7 @@ def test_an_oversized_record_merged_after_a_partition_can_be_replicated_and_reso
     cluster = SmallCluster()
     for one, other in ((1, 2), (1, 3), (2, 3)):
         cluster.cut(one, other)
-    taken = sum(fill(cluster, node, w=1) for node in (1, 2, 3))
+    taken = sum(add_siblings_until_refused(cluster, node, w=1) for node in (1, 2, 3))
     cluster.heal()
     cluster.world.run(20_000)
     for one, other in ((1, 2), (2, 3), (1, 3)):
@@ -145,7 +145,7 @@ def test_an_oversized_record_merged_after_a_partition_can_be_replicated_and_reso
     assert RECORD_BYTES_MAX < len(bodies[0]) < EXCHANGE_RECORD_BYTES_MAX
     assert cluster.hints() == {}
     assert len(cluster.values(2, b"k", r=3)) == taken == 6
-    assert fill(cluster, 3) == 0, "it grows no more"
+    assert add_siblings_until_refused(cluster, 3) == 0, "it grows no more"
     read = cluster.get(3, b"k")
     assert isinstance(read, GetResult)
     assert isinstance(cluster.put(2, b"k", b"merged", read.context), PutResult)
@@ -162,7 +162,7 @@ def test_a_read_does_not_hang_on_a_record_that_is_too_large_to_send(monkeypatch:
     monkeypatch.setattr(Wire, "send", limited)
     cluster = SmallCluster()
     write_replicas = cluster.preference_list(b"k")[0]
-    plant(cluster, write_replicas[0], b"k", record_of(LARGE))
+    plant_record(cluster, write_replicas[0], b"k", record_of(LARGE_VALUE))
     began_ms = cluster.world.now_ms
     failure = cluster.get(write_replicas[1], b"k", r=3)
     assert isinstance(failure, Failure) and failure.kind == "unavailable"
@@ -200,7 +200,7 @@ def test_a_repair_exchange_moves_oversized_records_in_both_directions() -> None:
         cluster = SmallCluster(size=2, partitions=2, options=NodeOptions(value_bytes_max=10))
         for name, size_bytes in sizes.items():
             for index in range(3):
-                plant(cluster, holder, b"%s %d" % (name, index), record_of(b"v" * size_bytes))
+                plant_record(cluster, holder, b"%s %d" % (name, index), record_of(b"v" * size_bytes))
         figures = run_exchange(cluster, 1, 2)
         assert figures.complete, figures.ended_because
         assert figures.received + figures.sent == 9
@@ -214,7 +214,7 @@ def test_a_record_too_large_for_a_frame_does_not_block_other_records(monkeypatch
     for holder in (1, 2):
         cluster = SmallCluster(size=2, partitions=2)
         for index in range(50):
-            plant(cluster, holder, b"k%d" % index, record_of(b"v" * (6_000 if index == 7 else 100)))
+            plant_record(cluster, holder, b"k%d" % index, record_of(b"v" * (6_000 if index == 7 else 100)))
         figures = run_exchange(cluster, 1, 2)
         assert figures.received + figures.sent == 49
         assert cluster.counter("records_too_large_to_send") == 1

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from tests.unit.cluster_client import session_of
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect_tombstones
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.outcome_cluster import KEY, WRITABLE, execute, kind_of, outcome_cluster
 from tests.unit.resp_session import command
@@ -141,7 +141,7 @@ def test_only_a_put_without_a_context_applies_its_ttl_to_its_siblings(context: C
     cluster.world.run(3_000)
     assert cluster.values(1, KEY) == left
     cluster.wait(GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.values(1, KEY) == left
     assert any(cluster.bodies(KEY)) == bool(left)
 

@@ -12,7 +12,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.store.bootstrap import HINT_POLL_INTERVAL_MS
 from quorate.node.admin.reports.readiness import MEMBER_WAIT_MS
 from tests.unit.cluster_client import call
-from tests.unit.indexed_bucket import KEYS, create, fill, put
+from tests.unit.indexed_bucket import KEYS, create_index, fill_bucket, put
 from tests.unit.membership_cluster import MembershipCluster
 
 AWAY = 5
@@ -22,7 +22,7 @@ def five_nodes(**properties: Any) -> MembershipCluster:
     """Return a cluster with an index and a feed, whose `replicas` and `others` are those of `key_elsewhere`."""
     cluster = MembershipCluster(5, defaults=BucketProperties(**properties))
     cluster.world.run(3_000)
-    create(cluster)
+    create_index(cluster)
     call(cluster, "KV.FEED", "ON", "b")
     call(cluster, "KV.BUCKET", "hinted", "strict=false")
     cluster.world.run(500)
@@ -182,7 +182,7 @@ def test_a_request_does_not_wait_for_replicas_that_are_down(line: str) -> None:
 def _with_two_nodes_down(conflicts: str) -> tuple[MembershipCluster, int, list[str]]:
     """A filled cluster, a node that is up, and the keys that the remaining replicas can serve."""
     cluster = five_nodes(conflicts=conflicts, strict=conflicts == "none")
-    fill(cluster)
+    fill_bucket(cluster)
     cluster.world.run(200)
     up, *down = cluster.replicas
     for number in down:

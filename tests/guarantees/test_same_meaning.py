@@ -6,15 +6,15 @@ from typing import Any
 
 import pytest
 
-from tests.guarantees.support.clusters import Client, configure, session_at
-from tests.guarantees.support.commands import MEMBERS, code_or_value, every_kind
+from tests.guarantees.support.clusters import Client, configure_bucket, session_at
+from tests.guarantees.support.commands import MEMBERS, code_or_value, each_bucket_kind
 from tests.guarantees.support.links import EU, US, between_regions, two_regions
 from tests.unit.redis_cluster import on_numbered_key, tagged_cluster
 from tests.unit.resp_session import command
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.transaction_cluster import TransactionCluster
 
-TRANSCRIPT = [
+COMMANDS_WITH_REPLIES = [
     ("SET @ 10", b"OK"),
     ("INCRBY @ 5", 15),
     ("APPEND @ 0", 3),
@@ -44,7 +44,7 @@ TRANSCRIPT = [
 )
 def test_commands_get_the_same_replies_however_they_are_sent(conflicts: str, form: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    for line, expected in TRANSCRIPT:
+    for line, expected in COMMANDS_WITH_REPLIES:
         session = session_at(cluster, cluster.fallback)
         for sent in on_numbered_key(0, form.format(line)).split("; "):
             session.connection.data_received(command(*sent.split()))
@@ -53,13 +53,13 @@ def test_commands_get_the_same_replies_however_they_are_sent(conflicts: str, for
         assert code_or_value(reply[0] if form.startswith("MULTI") else reply) == expected, line
 
 
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize("edit", [("APPEND", "b:k", ""), ("SETRANGE", "b:k", 0, "1")], ids=["APPEND", "SETRANGE"])
 def test_an_edit_that_changes_no_byte_keeps_the_content_type_and_counts_as_a_write(
     conflicts: str, edit: tuple[object, ...]
 ) -> None:
     cluster = TransactionCluster()
-    configure(cluster, conflicts=conflicts, ttl="50")
+    configure_bucket(cluster, conflicts=conflicts, ttl="50")
     cluster.world.run(2_000)
     client = cluster.client(1)
     client.call("KV.PUT", "b:k", "12", "TYPE", "application/json")
@@ -109,7 +109,7 @@ def test_getex_changes_only_strings_and_counters() -> None:
 # --- Every pair of commands is sent both as a pipeline and one at a time.
 
 
-MANY = " ".join(f"b:{{k}}other{number}" for number in range(70))
+MANY_KEYS = " ".join(f"b:{{k}}other{number}" for number in range(70))
 """More keys than one command has in flight at once."""
 COMMANDS = [
     "SET @ a",
@@ -118,8 +118,8 @@ COMMANDS = [
     "SET @ d GET",
     "GETSET @ e",
     "SETEX @ 200 f",
-    f"MSET {MANY} @ g",
-    f"DEL {MANY} @",
+    f"MSET {MANY_KEYS} @ g",
+    f"DEL {MANY_KEYS} @",
     "GETDEL @",
     "EXPIRE @ 300",
     "EXPIRE @ 0",
@@ -131,7 +131,7 @@ COMMANDS = [
     "KV.PUT @ h",
     "KV.DEL @",
 ]
-LISTING = "SCAN 0 MATCH b:{k}key*"
+SCAN_COMMAND = "SCAN 0 MATCH b:{k}key*"
 """A listing, which is sent only as the second command of a pair. It must see the first command's change."""
 
 
@@ -147,13 +147,13 @@ def comparable_reply(replies: list[Any], key: str) -> list[str]:
 @pytest.mark.parametrize("first", COMMANDS, ids=lambda line: line[:16])
 def test_a_pipeline_has_the_same_effect_as_its_commands_one_by_one(place: str, conflicts: str, first: str) -> None:
     cluster = SmallCluster(size=5)
-    configure(cluster, conflicts=conflicts)
+    configure_bucket(cluster, conflicts=conflicts)
     cluster.world.run(20)
     write_replicas, fallbacks = cluster.preference_list(b"{k}")
     cluster.delay_ms[write_replicas[0]] = 4
     client = Client(cluster, write_replicas[1] if place == "replica" else fallbacks[0])
     wrong = []
-    for number, second in enumerate([*COMMANDS, LISTING]):
+    for number, second in enumerate([*COMMANDS, SCAN_COMMAND]):
         outcomes = []
         for pipelined in (False, True):
             key = f"b:{{k}}key{number}{'p' if pipelined else 's'}"
@@ -161,7 +161,7 @@ def test_a_pipeline_has_the_same_effect_as_its_commands_one_by_one(place: str, c
             lines = [first.replace("@", key), second.replace("@", key)]
             replies = client.send(*lines) if pipelined else client.send(lines[0]) + client.send(lines[1])
             outcomes.append(comparable_reply(replies + client.send(f"GET {key}") + client.send(f"TTL {key}"), key))
-            client.send(f"DEL {MANY} {key}" if MANY in first + second else f"DEL {key}")
+            client.send(f"DEL {MANY_KEYS} {key}" if MANY_KEYS in first + second else f"DEL {key}")
         if outcomes[0] != outcomes[1]:
             wrong.append((first[:20], second[:20], *outcomes))
     assert wrong == []

@@ -19,13 +19,13 @@ import uvloop
 
 from quorate.adapters.transport.candidate import ask
 from quorate.adapters.transport.tls import make_tls
-from quorate.api.logins import FAILURE_MS, FREE_FAILURES
+from quorate.api.logins import FAILURE_INTERVAL_MS, FAILURES_WITHOUT_DELAY
 from quorate.api.resp.server import RespServer
 from quorate.base.errors import PeerError
 from quorate.base.members import Member
 from quorate.dynamo.quorum.messages import ForwardGet
 from quorate.dynamo.requests import GetRequest
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.messages import Candidacy
 from quorate.net.codec import encode_messages
 from quorate.net.handshake import CANDIDATE, Credentials, Handshake, HandshakeRefused, Identity, RefusalCode, Role
@@ -34,7 +34,7 @@ from quorate.values.requests import ForwardPut, PutRequest
 from tests.conftest import Cluster as RealCluster
 from tests.conftest import MakeCluster, run_cli
 from tests.peer_cluster import CLUSTER_ID
-from tests.transport_peers import TLS, Peer, RawPeer, members_on_free_ports, started
+from tests.transport_peers import TLS, Peer, RawPeer, members_on_free_ports, running_peers
 from tests.unit.fake_store import FakeStore
 from tests.unit.resp_session import Session, command
 from tests.unit.small_machine import Ports, World
@@ -42,21 +42,23 @@ from tests.unit.small_machine import Ports, World
 # --- A user reaches only the buckets that it has rights to.
 
 
-OPERATOR = ("--password", "password-of-the-operators")
+OPERATOR_OPTIONS = ("--password", "password-of-the-operators")
 
 
 @pytest.fixture
 def shop_cluster(make_cluster: MakeCluster) -> RealCluster:
-    return make_cluster(nodes=3, engine="memory", password=OPERATOR[1])
+    return make_cluster(nodes=3, engine="memory", password=OPERATOR_OPTIONS[1])
 
 
 @pytest.mark.extended
 @pytest.mark.integration
 def test_an_application_user_can_access_only_its_own_buckets(shop_cluster: RealCluster) -> None:
-    made = shop_cluster.cli("user", "set", "shop", "--read", "catalog", "--write", "carts*", "--json", *OPERATOR)
+    made = shop_cluster.cli(
+        "user", "set", "shop", "--read", "catalog", "--write", "carts*", "--json", *OPERATOR_OPTIONS
+    )
     assert made.returncode == 0, made.stderr
     shop = ("--user", "shop", "--password", json.loads(made.stdout)["password"])
-    assert shop_cluster.cli("put", "payroll", "boss", "9999", *OPERATOR).returncode == 0
+    assert shop_cluster.cli("put", "payroll", "boss", "9999", *OPERATOR_OPTIONS).returncode == 0
 
     def result(*arguments: str, node: int = 2) -> tuple[int, bytes]:
         done = shop_cluster.cli(*arguments, *shop, node=node)
@@ -77,7 +79,7 @@ def test_an_application_user_can_access_only_its_own_buckets(shop_cluster: RealC
     assert [code for code, _ in refused] == [1] * len(refused)
     assert all(b"user 'shop'" in text for _, text in refused), refused
     assert refused[0] == refused[1], "the answer does not tell whether the key exists"
-    members = json.loads(shop_cluster.cli("members", "--json", *OPERATOR).stdout)
+    members = json.loads(shop_cluster.cli("members", "--json", *OPERATOR_OPTIONS).stdout)
     assert [member["name"] for member in members["members"]] == ["n1", "n2", "n3"]
     audit = shop_cluster.logs()
     assert "denied user=shop address=127.0.0.1" in audit and "KV.USER SET shop" in audit
@@ -94,8 +96,8 @@ def test_no_command_works_without_credentials(shop_cluster: RealCluster) -> None
 # --- Guessing a password is slow, counted and logged.
 
 
-GUESSES = 500
-SECONDS = 9
+PASSWORD_GUESSES = 500
+GUESSING_SECONDS = 9
 """How long the test guesses. A connection that has not logged in after ten seconds is closed."""
 
 
@@ -104,11 +106,11 @@ def test_password_guesses_are_slowed_counted_and_logged(caplog: pytest.LogCaptur
     ports = Ports(world)
     store = FakeStore(ports)
     attacker = Session(server=RespServer(store, ports, ports, "clients-password"))
-    attacker.connection.data_received(b"".join(command("AUTH", f"guess{number}") for number in range(GUESSES)))
-    world.run(SECONDS * 1_000)
+    attacker.connection.data_received(b"".join(command("AUTH", f"guess{number}") for number in range(PASSWORD_GUESSES)))
+    world.run(GUESSING_SECONDS * 1_000)
     replies = b"".join(attacker.transport.written)
-    assert replies.count(b"WRONGPASS") == GUESSES == store.counted.count("logins_refused")
-    assert replies.count(b"WRONGPASS invalid") == FREE_FAILURES, "the others were not checked"
+    assert replies.count(b"WRONGPASS") == PASSWORD_GUESSES == store.counted.count("logins_refused")
+    assert replies.count(b"WRONGPASS invalid") == FAILURES_WITHOUT_DELAY, "the others were not checked"
     assert [record.getMessage() for record in caplog.records if record.name == "quorate.audit"] == [
         'login user=default address=127.0.0.1 result="wrong password"',
         'login user=default address=127.0.0.1 result="too many wrong passwords on this connection"',
@@ -120,12 +122,14 @@ def test_reconnecting_for_each_password_guess_does_not_speed_up_guessing() -> No
     ports = Ports(world)
     store = FakeStore(ports)
     server = RespServer(store, ports, ports, "clients-password")
-    attackers = [Session(server=server) for _ in range(GUESSES)]
+    attackers = [Session(server=server) for _ in range(PASSWORD_GUESSES)]
     for number, attacker in enumerate(attackers):
         attacker.connection.data_received(command("AUTH", f"guess{number}"))
-    world.run(SECONDS * 1_000)
+    world.run(GUESSING_SECONDS * 1_000)
     judged = b"".join(b"".join(attacker.transport.written) for attacker in attackers).count(b"WRONGPASS")
-    assert FREE_FAILURES < judged <= FREE_FAILURES + SECONDS * 1_000 / FAILURE_MS + 1
+    assert (
+        FAILURES_WITHOUT_DELAY < judged <= FAILURES_WITHOUT_DELAY + GUESSING_SECONDS * 1_000 / FAILURE_INTERVAL_MS + 1
+    )
 
 
 # --- A relay between two nodes can neither read nor add messages.
@@ -176,7 +180,7 @@ def test_a_relay_between_nodes_cannot_read_their_traffic() -> None:
         reached = [msgspec.structs.replace(first, peer_address=place.peer_address), second]
         low, high = Peer(1, [first, second]), Peer(2, [first, second], knows=reached)
         passed: list[bytes] = []
-        async with relay_connections(place, first, encrypted=False, seen=passed.append), started(low, high):
+        async with relay_connections(place, first, encrypted=False, seen=passed.append), running_peers(low, high):
             await high.until_connected(1)
             await low.until_connected(2)
             message = ForwardPut(1, 2_000, 1, PutRequest(b"cards", b"alice", SECRET_VALUE))
@@ -194,7 +198,7 @@ def test_nodes_refuse_a_man_in_the_middle_that_poses_as_each_of_them() -> None:
         reached = [msgspec.structs.replace(first, peer_address=place.peer_address), second]
         low, high = Peer(1, [first, second]), Peer(2, [first, second], knows=reached)
         read: list[bytes] = []
-        async with relay_connections(place, first, encrypted=True, seen=read.append), started(low, high) as log:
+        async with relay_connections(place, first, encrypted=True, seen=read.append), running_peers(low, high) as log:
             assert "wrong secret" in await log.until("no handshake with n2")
             assert low.handler.events == high.handler.events == []
             assert CLUSTER_ID.encode() in b"".join(read), "it has read the hellos, and nothing after them"
@@ -210,12 +214,12 @@ def run_on_uvloop(main: Coroutine[Any, Any, None]) -> None:
     uvloop.run(main)
 
 
-def candidacy(cluster: RealCluster, id: str, name: str = "n9", key: str = "") -> Candidacy:
+def make_candidacy(cluster: RealCluster, id: str, name: str = "n9", key: str = "") -> Candidacy:
     address = cluster.members[2].peer_address
     return Candidacy(id, name, "host", "", 1, address, address, address, "1", "rocksdb", [], key)
 
 
-async def dial(cluster: RealCluster, identity: Identity) -> RawPeer:
+async def dial_first_node(cluster: RealCluster, identity: Identity) -> RawPeer:
     """Connect to n1 with only the credentials in a node's configuration."""
     first = cluster.members[0]
     secret = bytes.fromhex(cluster.plan.cluster.secret)
@@ -236,7 +240,7 @@ def test_the_cluster_secret_alone_does_not_make_a_node_a_member(shared_cluster: 
             Identity(cluster_id, 999, "9" * 32, "nobody"),
             Identity(cluster_id, third.number, third.id, third.name),
         ):
-            raw = await dial(shared_cluster, identity)
+            raw = await dial_first_node(shared_cluster, identity)
             with pytest.raises(HandshakeRefused) as refused:
                 await raw.shake_hands()
             assert refused.value.code == RefusalCode.WRONG_SECRET and not refused.value.proven
@@ -249,7 +253,7 @@ def test_the_cluster_secret_alone_does_not_make_a_node_a_member(shared_cluster: 
 @pytest.mark.integration
 def test_the_cluster_secret_only_lets_a_node_ask_to_join(shared_cluster: RealCluster) -> None:
     async def main() -> None:
-        raw = await dial(shared_cluster, Identity("", CANDIDATE, "9" * 32, "nobody"))
+        raw = await dial_first_node(shared_cluster, Identity("", CANDIDATE, "9" * 32, "nobody"))
         await raw.shake_hands()
         assert raw.handshake.done
         raw.write(encode_messages([ForwardGet(1, 2_000, 1, GetRequest(b"cards", b"alice"))]))
@@ -268,9 +272,9 @@ def test_the_cluster_secret_does_not_reveal_the_membership_key(shared_cluster: R
         address = shared_cluster.members[0].peer_address
         secret = bytes.fromhex(shared_cluster.plan.cluster.secret)
         for id, key in (("9" * 32, ""), (shared_cluster.members[1].id, ""), (shared_cluster.members[1].id, "5" * 64)):
-            answer = await ask(address, candidacy(shared_cluster, id, key=key), secret, "", TLS)
+            answer = await ask(address, make_candidacy(shared_cluster, id, key=key), secret, "", TLS)
             assert not isinstance(answer.reply, Candidacy)
-            metadata = of_value(answer.reply.ring)
+            metadata = decode_ring_value(answer.reply.ring)
             assert len(metadata.ring.members) == 3 and metadata.secrets == []
 
     run_on_uvloop(main())
@@ -282,7 +286,7 @@ def test_a_node_without_the_secret_cannot_ask_to_join(shared_cluster: RealCluste
     async def main() -> None:
         address = shared_cluster.members[0].peer_address
         with pytest.raises(PeerError, match="wrong secret"):
-            await ask(address, candidacy(shared_cluster, "9" * 32), b"a guess of the secret", "", TLS)
+            await ask(address, make_candidacy(shared_cluster, "9" * 32), b"a guess of the secret", "", TLS)
 
     run_on_uvloop(main())
 
@@ -338,7 +342,7 @@ def test_a_data_directory_that_others_can_read_is_made_private_and_reported(
 # Hat 2020).
 
 
-TICKET = b"\r\nSET carts:alice pwned\r\nDEL sessions:admin\r\n"
+TICKET_WITH_COMMANDS = b"\r\nSET carts:alice pwned\r\nDEL sessions:admin\r\n"
 _SESSION_TICKET = 35
 
 
@@ -366,8 +370,8 @@ def client_hello(ticket: bytes) -> bytes:
 @pytest.mark.parametrize("step", [1 << 16, 1])
 def test_a_tls_hello_on_a_plain_port_runs_no_command(step: int) -> None:
     session = Session()
-    hello = client_hello(TICKET)
-    assert TICKET in hello
+    hello = client_hello(TICKET_WITH_COMMANDS)
+    assert TICKET_WITH_COMMANDS in hello
     for at in range(0, len(hello), step):
         if not session.transport.closed:
             session.receive(hello[at : at + step])

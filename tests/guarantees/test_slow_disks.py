@@ -13,7 +13,7 @@ import pytest
 from quorate.base.limits import COLD_REQUESTS_MAX, COLD_WAIT_MS_MAX
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetRequest
-from tests.oracle.known import CONDITIONAL_LINES, LINES, REDIS_8
+from tests.oracle.known import CONDITIONAL_LINES, REDIS_8, SUPPORTED_LINES
 from tests.unit.cluster_client import session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import RedisCluster, send
@@ -29,7 +29,7 @@ def numbered_members(pattern, count=40):
 
 
 # For each family: the command that fills a key, and the commands to run. A, B and C stand for keys. C begins absent.
-FAMILIES = {
+COMMANDS_BY_FAMILY = {
     "strings": (
         "SET A hello",
         "GET A, SET A x, APPEND A y, GETSET A z, SETRANGE A 1 q, MGET A B C, GETDEL A, MSET A 1 B 2",
@@ -81,7 +81,9 @@ WITH_CONSENSUS = {
         "EVAL return(redis.call('HSET',KEYS[2],'f1',redis.call('HGET',KEYS[1],'f22'))) 2 A B, HGETALL B",
     ),
 }
-CASES = [(family, bucket) for family in FAMILIES for bucket in BUCKETS] + [(one, BUCKETS[2]) for one in WITH_CONSENSUS]
+CASES = [(family, bucket) for family in COMMANDS_BY_FAMILY for bucket in BUCKETS] + [
+    (one, BUCKETS[2]) for one in WITH_CONSENSUS
+]
 
 
 def paged_cluster(bucket):
@@ -120,7 +122,7 @@ def count_cold_reads(cluster):
 
 def run_family(cluster, family, read_ms, blocked, nodes=(1, 2, 3, 4)):
     """Run each command through each node. Half of the nodes use keys that share their replicas."""
-    fill, commands = (FAMILIES | WITH_CONSENSUS)[family]
+    fill, commands = (COMMANDS_BY_FAMILY | WITH_CONSENSUS)[family]
     replies = []
     for node in nodes:
         prefix = f"b:{{{node}}}" if node % 2 else f"b:{node}"
@@ -166,7 +168,7 @@ def test_requests_do_not_block_on_the_disk_while_a_replica_is_away(family, bucke
     run_family(cluster, family, READ_MS, blocked, nodes=(1, 2, 3))
     empty_caches(cluster, blocked)
     cluster.heal()
-    cluster.run_until(lambda: not any(node.storage.hints.by_replica for node in cluster.nodes.values()))
+    cluster.run_until(lambda: not any(node.storage.hints.backlog_by_replica for node in cluster.nodes.values()))
     assert not blocked, "\n".join(blocked)
 
 
@@ -175,7 +177,7 @@ def test_requests_do_not_block_on_the_disk_while_a_replica_is_away(family, bucke
 def test_no_command_that_is_compared_with_redis_blocks_the_event_loop_on_the_disk(bucket):
     cluster, blocked, random = paged_cluster(bucket), set(), Random(1)
     assert not isinstance(cluster.call(1, f"KV.BUCKET default {bucket}"), Exception)
-    lines = [one for one in (*LINES, *CONDITIONAL_LINES, *REDIS_8) if " key" in one.text]
+    lines = [one for one in (*SUPPORTED_LINES, *CONDITIONAL_LINES, *REDIS_8) if " key" in one.text]
     for line in {one.text.split()[0]: one for one in reversed(lines)}.values():
         empty_caches(cluster, blocked)
         session_of(cluster, random.randint(1, 4)).connection.data_received(command(*line.draw(random)))

@@ -20,13 +20,13 @@ class ConfiguredNode:
         listen = {"client": base + 1, "http": base + 101, "peer": base + 201}
         self.http_address = f"127.0.0.1:{listen['http']}"
         self.client_address = f"127.0.0.1:{listen['client']}"
-        self._always = "".join(f'{what}_listen = "127.0.0.1:{port}"\n' for what, port in listen.items())
+        self._listen_settings = "".join(f'{what}_listen = "127.0.0.1:{port}"\n' for what, port in listen.items())
         self.write("")
         command = [*QUORATE, "start", "--data", str(path / "n1"), "--config", str(self.path), "--attached", *flags]
         self.process = NodeProcess(command, path / "n1.log")
 
     def write(self, more: str) -> None:
-        self.path.write_text(self._always + more)
+        self.path.write_text(self._listen_settings + more)
 
     def reload(self, more: str, expected: str) -> None:
         """Change the file, and wait until the log says `expected`."""

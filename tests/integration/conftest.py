@@ -14,7 +14,7 @@ import uvloop
 
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, clusters
 from tests.integration.running_up import UpProcess
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import connected_client
 
 
 @pytest.fixture
@@ -48,7 +48,7 @@ def with_each_client(request: pytest.FixtureRequest, shared_node: Cluster) -> Ca
     """Runs `scenario(db, name of an empty bucket)` with the synchronous and with the asyncio client."""
 
     async def main(scenario: Callable[[Any, str], Coroutine[Any, Any, None]]) -> None:
-        async with connected(request.param, shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
+        async with connected_client(request.param, shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
             await scenario(db, uuid.uuid4().hex)
 
     return lambda scenario: asyncio.run(main(scenario))

@@ -10,14 +10,14 @@ from pathlib import Path
 ROOT = Path(__file__).parents[2]
 
 
-def _lines(text: str) -> list[str]:
+def _non_comment_lines(text: str) -> list[str]:
     return [line for line in text.splitlines() if line.strip() and not line.startswith("#")]
 
 
 def parse_instructions() -> list[tuple[str, str]]:
     """Each instruction's keyword, and the rest of its lines."""
     text = (ROOT / "deploy" / "Containerfile").read_text().replace("\\\n", "")
-    return [(line.split()[0], line.split(maxsplit=1)[1]) for line in _lines(text)]
+    return [(line.split()[0], line.split(maxsplit=1)[1]) for line in _non_comment_lines(text)]
 
 
 def health_check() -> str:
@@ -27,20 +27,24 @@ def health_check() -> str:
 
 def build_context() -> list[str]:
     """The files of this checkout that an engine receives. The last matching line of .dockerignore decides."""
-    rules = _lines((ROOT / ".dockerignore").read_text())
+    rules = _non_comment_lines((ROOT / ".dockerignore").read_text())
     listed = subprocess.check_output(["git", "ls-files", "-z", "--cached", "--others", "--exclude-standard"], cwd=ROOT)
 
     def is_sent(file: str) -> bool:
-        matching = [rule for rule in rules if _matches(rule.removeprefix("!").strip("/").split("/"), file.split("/"))]
+        matching = [
+            rule
+            for rule in rules
+            if _matches_ignore_pattern(rule.removeprefix("!").strip("/").split("/"), file.split("/"))
+        ]
         return not matching or matching[-1].startswith("!")
 
     return [file for file in listed.decode().split("\0") if (ROOT / file).is_file() and is_sent(file)]
 
 
-def _matches(pattern: list[str], path: list[str]) -> bool:
+def _matches_ignore_pattern(pattern: list[str], path: list[str]) -> bool:
     """True if the pattern matches the path or one of its folders. `**` stands for any number of folders."""
     if not pattern or not path:
         return not pattern
     if pattern[0] == "**":
-        return _matches(pattern[1:], path) or _matches(pattern, path[1:])
-    return fnmatchcase(path[0], pattern[0]) and _matches(pattern[1:], path[1:])
+        return _matches_ignore_pattern(pattern[1:], path) or _matches_ignore_pattern(pattern, path[1:])
+    return fnmatchcase(path[0], pattern[0]) and _matches_ignore_pattern(pattern[1:], path[1:])

@@ -31,10 +31,10 @@ class ForgetfulEngine:
         self._engine.close()
 
 
-def forgetful(engine: Engine, name: str) -> Engine:
+def make_forgetful_on_n2(engine: Engine, name: str) -> Engine:
     """Return `engine`, or for n2 a wrapper that loses records."""
     return cast(Engine, ForgetfulEngine(engine)) if name == "n2" else engine
 
 
 if __name__ == "__main__":
-    sys.exit(main(forgetful))
+    sys.exit(main(make_forgetful_on_n2))

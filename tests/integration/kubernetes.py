@@ -23,7 +23,7 @@ from tests.certificates import Authority
 from tests.conftest import EVENT_TIMEOUT_S
 from tests.forked import Forked
 from tests.free_ports import free_ports
-from tests.integration.pods import JOB, PODS, Pods
+from tests.integration.pods import JOB_POD_ORDINAL, POD_COUNT, Pods
 from tests.settled import eventually
 from tests.unit.repository.manifests import NAMESPACE, Manifests
 
@@ -41,7 +41,7 @@ class Kubernetes:
         clients, peers, self.port = free_ports(3)
         self.authority = Authority(path / "ca.crt")
         self.authority.issue(path / "server.pem", "127.0.0.1")
-        self._tls: ssl.SSLContext = self.authority.context()
+        self._tls_context: ssl.SSLContext = self.authority.context()
         (path / "tokens").write_text("token,admin,admin,system:masters\n")
         self.config = self._write_config()
         """The path of the kubeconfig file."""
@@ -72,7 +72,7 @@ class Kubernetes:
         self.call("POST", "/api/v1/nodes", {"metadata": name, "status": {"capacity": room, "allocatable": room}})
         expandable = {"metadata": {"name": "disks"}, "provisioner": "example.com/none", "allowVolumeExpansion": True}
         self.call("POST", "/apis/storage.k8s.io/v1/storageclasses", expandable)
-        for number in range(PODS):
+        for number in range(POD_COUNT):
             volume = {"capacity": {"storage": "20Gi"}, "accessModes": ["ReadWriteOnce"], "hostPath": {"path": "/none"}}
             body = {"metadata": {"name": f"disk-{number}"}, "spec": volume | {"storageClassName": "disks"}}
             self.call("POST", "/api/v1/persistentvolumes", body)
@@ -86,7 +86,7 @@ class Kubernetes:
         headers = {"Authorization": "Bearer token", "Content-Type": kind}
         data = None if body is None else json.dumps(body).encode()
         request = urllib.request.Request(f"https://127.0.0.1:{self.port}{path}", data, headers, method=method)
-        with urllib.request.urlopen(request, timeout=EVENT_TIMEOUT_S, context=self._tls) as reply:
+        with urllib.request.urlopen(request, timeout=EVENT_TIMEOUT_S, context=self._tls_context) as reply:
             return json.load(reply)
 
     def _write_config(self) -> Path:
@@ -120,12 +120,12 @@ class Kubelet:
         """Each node's pod that was deleted, with the other pods that were not ready at that time."""
         self.ready: set[str] = set()
         """The names of the pods that pass their readiness probe."""
-        self._running: dict[str, Forked | subprocess.Popen[bytes]] = {}
+        self._process_by_pod_uid: dict[str, Forked | subprocess.Popen[bytes]] = {}
         self._stopping: set[str] = set()
         closing = threading.Event()
         thread = threading.Thread(target=self._run, args=(closing,))
         thread.start()
-        stack.callback(lambda: [process.send_signal(signal.SIGKILL) for process in self._running.values()])
+        stack.callback(lambda: [process.send_signal(signal.SIGKILL) for process in self._process_by_pod_uid.values()])
         stack.callback(thread.join)
         stack.callback(closing.set)
 
@@ -156,9 +156,9 @@ class Kubelet:
     def _update(self, pod: Any, nodes: set[str]) -> None:
         name, uid = pod["metadata"]["name"], pod["metadata"]["uid"]
         is_deleted = "deletionTimestamp" in pod["metadata"]
-        if uid not in self._running:
-            self._running[uid] = self._start(pod, name in nodes)
-        process = self._running[uid]
+        if uid not in self._process_by_pod_uid:
+            self._process_by_pod_uid[uid] = self._start(pod, name in nodes)
+        process = self._process_by_pod_uid[uid]
         if is_deleted and uid not in self._stopping and name not in self.frozen:
             self._stopping.add(uid)
             if name in nodes:
@@ -166,7 +166,7 @@ class Kubelet:
             process.send_signal(signal.SIGTERM)
         code = process.poll()
         may_be_ready = name in nodes and code is None and not is_deleted and name not in self.frozen
-        is_ready = may_be_ready and self.pods.passes(pod, _ordinal(pod), "readinessProbe")
+        is_ready = may_be_ready and self.pods.passes(pod, _pod_ordinal(pod), "readinessProbe")
         self.ready = self.ready | {name} if is_ready else self.ready - {name}
         self._report(pod, code, is_ready, ends=is_deleted or name not in nodes)
         if is_deleted and code is not None:
@@ -188,10 +188,10 @@ class Kubelet:
     def _start(self, pod: Any, is_node: bool) -> Forked | subprocess.Popen[bytes]:
         container = self.manifests().container(pod, pod["metadata"]["name"], "")
         if is_node:
-            return self.pods.start(container, _ordinal(pod))
-        arguments, environment = self.pods.local(container, JOB)
+            return self.pods.start(container, _pod_ordinal(pod))
+        arguments, environment = self.pods.local(container, JOB_POD_ORDINAL)
         command = pod["spec"]["containers"][0].get("command", ["quorate"])
-        account = str(self._account(pod))
+        account = str(self._service_account_folder(pod))
         command = [word.replace("/var/run/secrets/kubernetes.io/serviceaccount", account) for word in command]
         environment |= {
             "KUBERNETES_SERVICE_HOST": "127.0.0.1",
@@ -201,7 +201,7 @@ class Kubelet:
         with (self._kubernetes.path / "jobs.log").open("ab") as log:
             return subprocess.Popen([*command, *arguments], env=environment, stdout=log, stderr=log)
 
-    def _account(self, pod: Any) -> Path:
+    def _service_account_folder(self, pod: Any) -> Path:
         """A folder with the token of the pod's service account, so that the pod has only the rights of its Role."""
         folder = self._kubernetes.path / pod["metadata"]["uid"]
         folder.mkdir(exist_ok=True)
@@ -212,5 +212,5 @@ class Kubelet:
         return folder
 
 
-def _ordinal(pod: Any) -> int:
+def _pod_ordinal(pod: Any) -> int:
     return int(pod["metadata"]["name"].rpartition("-")[2])

@@ -28,7 +28,7 @@ from typing import Final
 import quorate
 from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, clusters
 
-_FORKS: Final = multiprocessing.get_context("forkserver")
+_FORK_SERVER: Final = multiprocessing.get_context("forkserver")
 TTL_S: Final = 1
 CLIENT_FAULT_PROBABILITY: Final = 0.03
 """The share of opportunities at which a client stops."""
@@ -44,7 +44,7 @@ class FencedCounterFile:
     """
 
     def __init__(self, path: Path, fenced: bool = True) -> None:
-        self._file = os.open(path, os.O_RDWR | os.O_CREAT)
+        self._file_descriptor = os.open(path, os.O_RDWR | os.O_CREAT)
         self._fenced = fenced
 
     def read(self, token: int = 0) -> int | None:
@@ -56,16 +56,16 @@ class FencedCounterFile:
         return self._step(number, token)
 
     def _step(self, number: int | None, token: int) -> int | None:
-        flock(self._file, LOCK_EX)
+        flock(self._file_descriptor, LOCK_EX)
         try:
-            stored, greatest = map(int, (os.pread(self._file, RECORD_BYTES, 0) or b"0 0").split())
+            stored, greatest = map(int, (os.pread(self._file_descriptor, RECORD_BYTES, 0) or b"0 0").split())
             if token and self._fenced and token < greatest:
                 return None
             number = stored if number is None else number
-            os.pwrite(self._file, b"%020d %020d\n" % (number, max(token, greatest)), 0)
+            os.pwrite(self._file_descriptor, b"%020d %020d\n" % (number, max(token, greatest)), 0)
             return number
         finally:
-            flock(self._file, LOCK_UN)
+            flock(self._file_descriptor, LOCK_UN)
 
 
 def run_client(addresses: list[str], path: Path, events: Connection, fenced: bool) -> None:
@@ -102,13 +102,13 @@ class LockTrial:
         self.happened: Counter[str] = Counter()
         """Counts the faults and the refused tokens, by kind."""
         self._cluster = cluster
-        self._file = FencedCounterFile(path, fenced)
-        self._reading, self._writing = _FORKS.Pipe(duplex=False)
-        self._arguments = (cluster.addresses, path, self._writing, fenced)
+        self._counter_file = FencedCounterFile(path, fenced)
+        self._event_reader, self._event_writer = _FORK_SERVER.Pipe(duplex=False)
+        self._client_arguments = (cluster.addresses, path, self._event_writer, fenced)
         self._client_by_pid: dict[int, ForkServerProcess] = {}
         self._stopped: dict[int, int] = {}
         """For each stopped client, the number of counts when it stopped."""
-        self._node_troubles = self._trouble_nodes()
+        self._node_faults = self._inject_node_faults()
         with quorate.connect(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
             db.bucket("locks").configure(conflicts="none")
         for _ in range(clients):
@@ -117,12 +117,12 @@ class LockTrial:
     def run(self, troubles: int) -> None:
         """Run until this many clients have stopped, and then end all clients."""
         while self.happened["clients stopped"] < troubles:
-            assert self._reading.poll(EVENT_TIMEOUT_S), f"nobody counts any more: {self.happened}"
+            assert self._event_reader.poll(EVENT_TIMEOUT_S), f"nobody counts any more: {self.happened}"
             self._read_events()
         for client in self._client_by_pid.values():
             client.kill()
             client.join()
-        self._writing.close()
+        self._event_writer.close()
         while self._read_events():
             pass
 
@@ -133,19 +133,19 @@ class LockTrial:
     @property
     def unreported(self) -> int:
         """Counts by clients that were killed before they could report them."""
-        return (self._file.read() or 0) - len(self.numbers)
+        return (self._counter_file.read() or 0) - len(self.numbers)
 
     def _start_client(self) -> None:
-        client = _FORKS.Process(target=run_client, args=self._arguments, daemon=True)
+        client = _FORK_SERVER.Process(target=run_client, args=self._client_arguments, daemon=True)
         client.start()
         assert client.pid is not None
         self._client_by_pid[client.pid] = client
 
     def _read_events(self) -> bool:
         """Read the available events. Returns False if no more will come. A client writes each event in one piece."""
-        found = os.read(self._reading.fileno(), 1 << 16)
+        found = os.read(self._event_reader.fileno(), 1 << 16)
         while found and found[-1:] != b"\n":
-            found += os.read(self._reading.fileno(), 1 << 16)
+            found += os.read(self._event_reader.fileno(), 1 << 16)
         for line in found.splitlines():
             self._on_event(*map(int, line.split()))
         return bool(found)
@@ -158,10 +158,10 @@ class LockTrial:
             self.happened["tokens refused"] += 1
         else:
             self.numbers[number] += 1
-            if not self._writing.closed:
-                self._go_on()
+            if not self._event_writer.closed:
+                self._resume_suspended_clients()
 
-    def _go_on(self) -> None:
+    def _resume_suspended_clients(self) -> None:
         """Resume each suspended client once others have incremented the counter, which means that it has lost the
         lock."""
         counts = self.numbers.total()
@@ -174,9 +174,9 @@ class LockTrial:
                 self.happened["clients killed"] += 1
                 self._start_client()
         if counts % COUNTS_BETWEEN_NODE_FAULTS == 0:
-            self.happened[next(self._node_troubles)] += 1
+            self.happened[next(self._node_faults)] += 1
 
-    def _trouble_nodes(self) -> Iterator[str]:
+    def _inject_node_faults(self) -> Iterator[str]:
         while True:
             for member in self._cluster.members:
                 node = self._cluster.node(member.number)

@@ -21,22 +21,32 @@ from quorate.base.errors import QuorateError
 from quorate.server.backups.object_store import ObjectStore
 from tests.certificates import Authority
 
-EXPIRY = "2999-01-01T00:00:00Z"
+CREDENTIALS_EXPIRY = "2999-01-01T00:00:00Z"
 received_requests: list[str] = []
 
 
-class Services(BaseHTTPRequestHandler):
+class MockAwsServices(BaseHTTPRequestHandler):
     def do_GET(self) -> None:
         authorization = self.headers.get("Authorization", "")
         if self.path == "/container":
-            keys = {"AccessKeyId": "CONTAINER", "SecretAccessKey": "dummy", "Token": "dummy", "Expiration": EXPIRY}
+            keys = {
+                "AccessKeyId": "CONTAINER",
+                "SecretAccessKey": "dummy",
+                "Token": "dummy",
+                "Expiration": CREDENTIALS_EXPIRY,
+            }
             self._reply(f"container {authorization}", json.dumps(keys))
         else:
             self._reply(f"s3 {''.join(re.findall('Credential=([A-Z]+)', authorization))}", "<ListBucketResult/>")
 
     def do_POST(self) -> None:
         (token,) = parse_qs(urlsplit(self.path).query)["WebIdentityToken"]
-        keys = {"AccessKeyId": "WEB", "SecretAccessKey": "dummy", "SessionToken": "dummy", "Expiration": EXPIRY}
+        keys = {
+            "AccessKeyId": "WEB",
+            "SecretAccessKey": "dummy",
+            "SessionToken": "dummy",
+            "Expiration": CREDENTIALS_EXPIRY,
+        }
         body = "".join(f"<{name}>{value}</{name}>" for name, value in keys.items())
         for name in ("Credentials", "AssumeRoleWithWebIdentityResult", "AssumeRoleWithWebIdentityResponse"):
             body = f"<{name}>{body}</{name}>"
@@ -59,7 +69,7 @@ def main(folder: Path, variables: list[str]) -> None:
     Authority(folder / "ca.crt").issue(folder / "server.pem", "127.0.0.1")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     tls.load_cert_chain(folder / "server.pem")
-    server = ThreadingHTTPServer(("127.0.0.1", 0), Services)
+    server = ThreadingHTTPServer(("127.0.0.1", 0), MockAwsServices)
     server.socket = tls.wrap_socket(server.socket, server_side=True)
     threading.Thread(target=server.serve_forever, daemon=True).start()
     url = f"https://127.0.0.1:{server.server_port}"

@@ -43,7 +43,7 @@ def run_refused_start(data: Path, *flags: str) -> str:
     return ended.stderr.decode()
 
 
-def ring(cluster: Cluster, node: int = 1) -> dict[str, Any]:
+def members_by_name(cluster: Cluster, node: int = 1) -> dict[str, Any]:
     """Map each name to its member, according to `quorate members`."""
     done = cluster.cli("members", "--json", node=node)
     assert done.returncode == 0, done.stderr

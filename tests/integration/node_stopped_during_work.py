@@ -35,7 +35,7 @@ class WatchedClock(SystemClock):
 
     def monotonic_ms(self) -> float:
         if self.closed:
-            sys.stderr.write(f"used after the store was closed, by {sorted(_callers())}\n")
+            sys.stderr.write(f"used after the store was closed, by {sorted(_calling_files())}\n")
         return super().monotonic_ms()
 
 
@@ -60,7 +60,7 @@ class WatchedEngine:
         def call(*arguments: Any) -> Any:
             if self._clock.closed:
                 sys.stderr.write(f"{name} was called after the store was closed\n")
-            elif self._part and self._part in _callers():
+            elif self._part and self._part in _calling_files():
                 self._part = ""
                 sys.stderr.write("stopped at work\n")
                 os.kill(os.getpid(), signal.SIGTERM)
@@ -69,7 +69,7 @@ class WatchedEngine:
         return call
 
 
-def _callers() -> set[str]:
+def _calling_files() -> set[str]:
     """The names of the files whose functions are running."""
     frame, files = sys._getframe(1), set()
     while frame.f_back is not None:

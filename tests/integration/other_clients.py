@@ -7,11 +7,11 @@ import subprocess
 
 import pytest
 
-from tests.programs import need
+from tests.programs import require_programs
 
 
 def output_of(*arguments: str | int) -> str:
-    need(str(arguments[0]))
+    require_programs(str(arguments[0]))
     done = subprocess.run([str(argument) for argument in arguments], capture_output=True, timeout=120, check=False)
     assert done.returncode == 0, done.stdout + done.stderr
     return done.stdout.decode()

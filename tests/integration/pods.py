@@ -15,8 +15,8 @@ from tests.forked import Forked, run_forked
 from tests.free_ports import free_ports
 from tests.unit.repository.manifests import Container
 
-PODS = 5
-JOB = -1
+POD_COUNT = 5
+JOB_POD_ORDINAL = -1
 """The ordinal for a pod that does not run a node."""
 
 
@@ -25,8 +25,8 @@ class Pods:
 
     def __init__(self, path: Path, stack: ExitStack) -> None:
         self._path, self._stack = path, stack
-        ports = iter(free_ports(3 * PODS))
-        self._ports = {(str(pod), port): next(ports) for pod in range(PODS) for port in ("7401", "7501", "7601")}
+        ports = iter(free_ports(3 * POD_COUNT))
+        self._ports = {(str(pod), port): next(ports) for pod in range(POD_COUNT) for port in ("7401", "7501", "7601")}
         (path / "tls").mkdir()
         self._authority = Authority(path / "tls" / "ca.crt")
         self._authority.issue(path / "tls" / "tls.crt", "127.0.0.1")
@@ -41,7 +41,7 @@ class Pods:
 
     def run(self, container: Container, *arguments: str) -> subprocess.CompletedProcess[bytes]:
         """Run the container's own command, or else `arguments` as `kubectl exec` would."""
-        own, environment = self.local(container, JOB)
+        own, environment = self.local(container, JOB_POD_ORDINAL)
         return run_forked(arguments or own, environment, b"", EVENT_TIMEOUT_S)
 
     def http_address(self, ordinal: int) -> str:

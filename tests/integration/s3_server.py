@@ -52,9 +52,9 @@ class S3Server:
         ]
         with (self._path / "server.log").open("ab") as log:
             self._process = subprocess.Popen(command, cwd=self._path, stdout=log, stderr=log, stdin=subprocess.DEVNULL)
-        eventually("the S3 server stores objects", self._serves)
+        eventually("the S3 server stores objects", self._is_serving)
 
-    def _serves(self) -> bool:
+    def _is_serving(self) -> bool:
         assert self._process.poll() is None, (self._path / "server.log").read_text()
         try:
             if not self.client.list_buckets()["Buckets"]:

@@ -12,11 +12,11 @@ import quorate
 from quorate.base.errors import Unavailable
 from quorate.cli.nodes.local_cluster import base_port, plan_cluster
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import connected_client
 
 pytestmark = pytest.mark.integration
 
-REFUSED_MS = 2_000
+REFUSED_CALL_TIMEOUT_MS = 2_000
 """The time limit of refused calls. It must let a node answer, or the error cannot name the cause."""
 
 
@@ -31,10 +31,10 @@ async def assert_calls_refused(client: Any, ours: str, theirs: str) -> None:
     bucket = client.bucket("b")
     # The read comes first: the client may not yet have seen that its connections are gone.
     with pytest.raises(Unavailable, match=words):
-        await bucket.get("before", timeout_ms=REFUSED_MS)
+        await bucket.get("before", timeout_ms=REFUSED_CALL_TIMEOUT_MS)
     for number in range(2):  # Each call tries all nodes, until its time is over.
         with pytest.raises(Unavailable, match=words):
-            await bucket.put(f"k{number}", number, timeout_ms=REFUSED_MS)
+            await bucket.put(f"k{number}", number, timeout_ms=REFUSED_CALL_TIMEOUT_MS)
 
 
 def test_a_client_never_writes_to_another_cluster_that_took_over_its_ports(cluster: Cluster, tmp_path: Path) -> None:
@@ -42,8 +42,8 @@ def test_a_client_never_writes_to_another_cluster_that_took_over_its_ports(clust
 
     async def main() -> None:
         async with (
-            connected("async", ",".join(cluster.addresses), timeout_ms=PATIENT_TIMEOUT_MS) as one,
-            connected("sync", ",".join(cluster.addresses), timeout_ms=PATIENT_TIMEOUT_MS) as two,
+            connected_client("async", ",".join(cluster.addresses), timeout_ms=PATIENT_TIMEOUT_MS) as one,
+            connected_client("sync", ",".join(cluster.addresses), timeout_ms=PATIENT_TIMEOUT_MS) as two,
         ):
             clients = {"one": one, "two": two}
             for name, client in clients.items():

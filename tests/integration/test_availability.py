@@ -23,7 +23,7 @@ from tests.settled import differing_keys, eventually, wait_until_hints_are_deliv
 pytestmark = pytest.mark.integration
 
 PAUSE_S = 10.0
-CRAWL_TURNS = 40
+SLOW_NODE_PAUSES = 40
 
 
 @pytest.fixture(scope="module")
@@ -65,7 +65,7 @@ def test_writes_succeed_with_a_very_slow_node(five: Cluster) -> None:
 
     def trouble(users: BackgroundClients) -> None:
         turns, enough = count(), len(users.written) + 100
-        while not users.failures and (next(turns) < CRAWL_TURNS or len(users.written) < enough):
+        while not users.failures and (next(turns) < SLOW_NODE_PAUSES or len(users.written) < enough):
             five.node(2).stop()
             time.sleep(0.1)
             five.node(2).cont()

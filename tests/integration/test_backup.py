@@ -21,7 +21,7 @@ from tests.conftest import Cluster, MakeCluster, run_cli
 pytestmark = pytest.mark.integration
 
 KEYS = 100
-NAMES = [
+KEY_NAMES = [
     *(b"b:k%d" % number for number in range(KEYS)),
     *(
         b"b:siblings",
@@ -37,7 +37,7 @@ NAMES = [
 ]
 
 
-def fill(link: Link) -> None:
+def store_sample_data(link: Link) -> None:
     for number in range(KEYS):
         link.command("KV.PUT", b"b:k%d" % number, b"v%d" % number)
     for value in ("one", "two", "three"):
@@ -55,7 +55,7 @@ def fill(link: Link) -> None:
 def visible_state(cluster: Cluster) -> dict[bytes, Any]:
     """What clients can see of each key: siblings with types and times, context, expiry."""
     with Link(cluster.address()) as link:
-        return {name: (link.command("KV.GET", name), link.command("PEXPIRETIME", name)) for name in NAMES}
+        return {name: (link.command("KV.GET", name), link.command("PEXPIRETIME", name)) for name in KEY_NAMES}
 
 
 def run_backup(cluster: Cluster, folder: Path, *options: str) -> tuple[int, dict[str, Any]]:
@@ -74,7 +74,7 @@ def test_a_backup_restores_all_data_into_a_cluster_of_another_size(
     password = json.loads(cluster.cli("user", "set", "shop", "--write", "b", "--json").stdout)["password"]
     with Link(cluster.address()) as link:
         users = link.document("KV.USERS")
-        fill(link)
+        store_sample_data(link)
         cluster.node(3).kill()
         link.command("KV.PUT", "late:k", "kept as a hint where n3 is a replica")
     code, document = run_backup(cluster, tmp_path / "partial")
@@ -92,7 +92,7 @@ def test_a_backup_restores_all_data_into_a_cluster_of_another_size(
         other = make_cluster(nodes, patient=True)
         done = other.cli("restore", str(tmp_path / folder), "--json")
         assert done.returncode == 0, done.stderr.decode()
-        assert json.loads(done.stdout)["keys"] == len(NAMES) - 1, "one is deleted"
+        assert json.loads(done.stdout)["keys"] == len(KEY_NAMES) - 1, "one is deleted"
         with Link(other.address()) as link:
             assert link.document("KV.USERS") == users
             assert link.command("AUTH", "shop", password)
@@ -115,7 +115,7 @@ def test_several_backups_can_share_one_folder(make_cluster: MakeCluster, tmp_pat
     cluster, folder = make_cluster(3, patient=True), tmp_path / "backups"
     assert cluster.cli("bucket", "set", "lww", "conflicts=lww").returncode == 0
     with Link(cluster.address()) as link:
-        fill(link)
+        store_sample_data(link)
         first = run_backup(cluster, folder)[1]
         link.command("KV.PUT", "b:k1", "changed")
         code, second = run_backup(cluster, folder, "--keep", "2")

@@ -16,7 +16,7 @@ from tests.conftest import ENVIRONMENT, Cluster, MakeCluster, free_base_port, ru
 pytestmark = pytest.mark.integration
 
 
-def refused(*arguments: str) -> str:
+def run_refused_start(*arguments: str) -> str:
     done = run_cli("start", *arguments)
     text = done.stderr.decode()
     assert (done.returncode, done.stdout) == (1, b""), text
@@ -25,13 +25,13 @@ def refused(*arguments: str) -> str:
     return text
 
 
-def listening(port: int) -> list[str]:
+def listen_options(port: int) -> list[str]:
     return ["--client-listen", f"127.0.0.1:{port}", "--peer-listen", f"127.0.0.1:{port + 1}"]
 
 
 def test_a_data_directory_in_use_is_refused(cluster: Cluster) -> None:
     data = str(cluster.plan.data_path(cluster.members[0]))
-    assert f"is in use by process {cluster.node(1).pid}; stop that node" in refused("--data", data)
+    assert f"is in use by process {cluster.node(1).pid}; stop that node" in run_refused_start("--data", data)
     assert cluster.cli("put", "b", "k", "v").returncode == 0
 
 
@@ -41,11 +41,13 @@ def test_a_data_directory_of_another_node_or_cluster_is_refused(
     one, two = make_cluster(nodes=1), make_cluster(nodes=1)
     data = str(one.plan.data_path(one.members[0]))
     assert one.node(1).terminate() == 0
-    assert "belongs to node n1, not to n2" in refused("--data", data, "--name", "n2")
-    assert "A node cannot change its cluster" in refused("--data", data, "--cluster", str(two.plan.cluster_path))
+    assert "belongs to node n1, not to n2" in run_refused_start("--data", data, "--name", "n2")
+    assert "A node cannot change its cluster" in run_refused_start(
+        "--data", data, "--cluster", str(two.plan.cluster_path)
+    )
     with monkeypatch.context() as patch:
         patch.setitem(ENVIRONMENT, "QUORATE_SECRET", two.plan.cluster.secret)  # A node needs these options to join.
-        joins = refused("--data", data, "--join", two.members[0].peer_address)
+        joins = run_refused_start("--data", data, "--join", two.members[0].peer_address)
     assert f"{two.members[0].peer_address} belongs to cluster {two.plan.cluster.cluster_id}" in joins
     assert "To join that one, give an empty --data directory" in joins
     one.restart(1)
@@ -74,7 +76,9 @@ def test_a_node_refuses_to_start_if_its_data_volume_is_not_mounted(make_cluster:
     assert cluster.node(1).terminate() == 0
     volume = data.rename(data.with_name("volume"))
     data.mkdir()
-    assert f"{data} holds no node. If it should, check that its volume is mounted" in refused("--data", str(data))
+    assert f"{data} holds no node. If it should, check that its volume is mounted" in run_refused_start(
+        "--data", str(data)
+    )
     shutil.rmtree(data)
     volume.rename(data)
     cluster.restart(1)
@@ -87,14 +91,14 @@ def test_a_node_refuses_to_start_on_a_port_in_use(tmp_path: Path, what: str) -> 
     port = free_base_port()
     taken = port if what == "client" else port + 1
     with socket.create_server(("127.0.0.1", taken)):
-        text = refused("--data", str(tmp_path / "n1"), "--new-cluster", *listening(port))
+        text = run_refused_start("--data", str(tmp_path / "n1"), "--new-cluster", *listen_options(port))
     assert f"cannot listen for {what}s on 127.0.0.1:{taken}: port {taken} is in use" in text
     assert not (tmp_path / "n1" / "identity.json").exists(), "nothing was made"
 
 
 def test_a_node_refuses_to_start_on_the_address_of_another_machine(tmp_path: Path) -> None:
     peers = f"127.0.0.1:{free_base_port()}"
-    text = refused(
+    text = run_refused_start(
         *("--data", str(tmp_path), "--client-listen", "192.0.2.1:7401", "--peer-listen", peers),
         *("--password", "open sesame", "--new-cluster"),
     )
@@ -103,30 +107,32 @@ def test_a_node_refuses_to_start_on_the_address_of_another_machine(tmp_path: Pat
 
 def test_a_node_refuses_to_listen_on_a_public_address_without_credentials(tmp_path: Path) -> None:
     exposed = ["--client-listen", "0.0.0.0:7401", "--client-advertise", "10.0.0.1:7401"]
-    text = refused("--data", str(tmp_path), "--new-cluster", *exposed)
+    text = run_refused_start("--data", str(tmp_path), "--new-cluster", *exposed)
     assert "refusing to listen on client 0.0.0.0:7401 without a password" in text
 
 
 def test_a_node_with_a_damaged_identity_file_refuses_to_start(tmp_path: Path) -> None:
     (tmp_path / "identity.json").write_text("{}")
-    assert f"the node's identity in {tmp_path / 'identity.json'} is damaged" in refused("--data", str(tmp_path))
+    assert f"the node's identity in {tmp_path / 'identity.json'} is damaged" in run_refused_start(
+        "--data", str(tmp_path)
+    )
 
 
 def test_a_node_refuses_to_start_in_an_unwritable_directory(tmp_path: Path) -> None:
     (tmp_path / "file").write_text("")
-    assert "cannot use data directory" in refused("--data", str(tmp_path / "file" / "n1"))
+    assert "cannot use data directory" in run_refused_start("--data", str(tmp_path / "file" / "n1"))
     # No user can create directories here, not even root.
-    assert "cannot use data directory /proc/n1" in refused("--data", "/proc/n1")
+    assert "cannot use data directory /proc/n1" in run_refused_start("--data", "/proc/n1")
 
 
 def test_a_node_refuses_to_start_with_an_unknown_setting(tmp_path: Path) -> None:
     (tmp_path / "n.toml").write_text('nmae = "n1"')
-    text = refused("--data", str(tmp_path), "--config", str(tmp_path / "n.toml"))
+    text = run_refused_start("--data", str(tmp_path), "--config", str(tmp_path / "n.toml"))
     assert "unknown configuration key 'nmae' (did you mean 'name'?)" in text
 
 
 def test_a_start_without_a_data_directory_is_refused() -> None:
-    assert "a node needs a data directory. Add --data DIR" in refused()
+    assert "a node needs a data directory. Add --data DIR" in run_refused_start()
 
 
 @pytest.fixture
@@ -149,7 +155,7 @@ def test_a_start_on_a_full_disk_is_refused(tiny_disk: Path) -> None:
                 pass
     finally:
         os.close(filler)
-    text = refused("--data", str(tiny_disk / "n1"), "--new-cluster", *listening(free_base_port()))
+    text = run_refused_start("--data", str(tiny_disk / "n1"), "--new-cluster", *listen_options(free_base_port()))
     assert "the disk is full; make room" in text
     assert not (tiny_disk / "n1" / "identity.json").exists()
 

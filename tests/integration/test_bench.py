@@ -12,13 +12,13 @@ import pytest
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, QUORATE, Cluster
 
 pytestmark = pytest.mark.integration
-LOAD = ("--processes", "2", "--keys", "200", "--concurrency", "8", "--timeout-ms", "10000", "--json")
+BENCH_OPTIONS = ("--processes", "2", "--keys", "200", "--concurrency", "8", "--timeout-ms", "10000", "--json")
 
 
 def test_the_results_of_two_benchmark_processes_add_up(shared_cluster: Cluster) -> None:
     run = ("--workload", "mixed,get", "--seconds", "1", "--warm-up", "0.2", "--windows", "0.5", "--bucket", "both")
     # On a schedule, operations count in the window in which they were due, so a stall empties none.
-    done = shared_cluster.cli("bench", *run, "--rate", "400", *LOAD)
+    done = shared_cluster.cli("bench", *run, "--rate", "400", *BENCH_OPTIONS)
     assert done.returncode == 0, done.stderr.decode()
     lines = [json.loads(line) for line in done.stdout.splitlines()]
     phases = {line["phase"]: line for line in lines if "at_s" not in line}
@@ -33,7 +33,9 @@ def test_the_results_of_two_benchmark_processes_add_up(shared_cluster: Cluster) 
 
 
 def test_two_benchmark_processes_verify_their_writes(shared_cluster: Cluster) -> None:
-    done = shared_cluster.cli("bench", "--workload", "mixed", "--check", "--seconds", "0.5", "--warm-up", "0", *LOAD)
+    done = shared_cluster.cli(
+        "bench", "--workload", "mixed", "--check", "--seconds", "0.5", "--warm-up", "0", *BENCH_OPTIONS
+    )
     assert done.returncode == 0, done.stderr.decode()
     report, verdict = [json.loads(line) for line in done.stdout.splitlines()]
     assert report["errors"] == {}
@@ -46,7 +48,7 @@ def test_a_benchmark_leaves_no_process_behind(shared_cluster: Cluster, end: sign
     bucket = f"ended-by-{end.name}"
     command = [*QUORATE, "bench", "--workload", "put", "--seconds", "600", "--warm-up", "0", "--bucket", bucket]
     with subprocess.Popen(
-        [*command, *LOAD, "--node", shared_cluster.address()],
+        [*command, *BENCH_OPTIONS, "--node", shared_cluster.address()],
         stdout=subprocess.PIPE,
         stderr=subprocess.PIPE,
         env=ENVIRONMENT,

@@ -17,7 +17,7 @@ from tests.unit.resp_session import command
 pytestmark = pytest.mark.integration
 
 HOST = "127.0.0.1"
-BEHIND = {"nothing": b"", "a command": command("PING"), "megabytes": command("ECHO", bytes(100_000)) * 80}
+BYTES_SENT_AFTER_POP = {"nothing": b"", "a command": command("PING"), "megabytes": command("ECHO", bytes(100_000)) * 80}
 
 
 class Node:
@@ -58,7 +58,7 @@ def reset_on_close(client: socket.socket) -> None:
     client.setsockopt(socket.SOL_SOCKET, socket.SO_LINGER, struct.pack("ii", 1, 0))
 
 
-@pytest.mark.parametrize("behind", BEHIND)
+@pytest.mark.parametrize("behind", BYTES_SENT_AFTER_POP)
 @pytest.mark.parametrize("ending", ["close", "half close", "reset"])
 @pytest.mark.parametrize("tls", [False, True], ids=["plain", "tls"])
 def test_a_disconnected_client_pops_nothing(node: Node, tls: bool, ending: str, behind: str) -> None:
@@ -66,7 +66,7 @@ def test_a_disconnected_client_pops_nothing(node: Node, tls: bool, ending: str, 
     with node.connect(tls) as worker:
         worker.sendall(command("PING") + command("BRPOP", key, 0))
         assert worker.recv(100) == b"+PONG\r\n"
-        worker.sendall(BEHIND[behind])
+        worker.sendall(BYTES_SENT_AFTER_POP[behind])
         if ending == "half close":
             worker.shutdown(socket.SHUT_WR)
         else:

@@ -14,8 +14,8 @@ from tests.integration.newcomers import Newcomer
 
 pytestmark = pytest.mark.integration
 
-LOAD = ["--workload", "mixed", "--check", "--json", "--rate", "300", "--keys", "1000", "--seconds", "12"]
-LOAD += ["--windows", "1", "--timeout-ms", "10000"]
+BENCH_OPTIONS = ["--workload", "mixed", "--check", "--json", "--rate", "300", "--keys", "1000", "--seconds", "12"]
+BENCH_OPTIONS += ["--windows", "1", "--timeout-ms", "10000"]
 
 
 @pytest.fixture
@@ -31,7 +31,7 @@ def newcomers(make_cluster: MakeCluster) -> Iterator[Callable[[Cluster, int], Ne
         node.process.close()
 
 
-def declared(cluster: Cluster, bucket: str) -> dict[str, Any]:
+def show_bucket(cluster: Cluster, bucket: str) -> dict[str, Any]:
     document: dict[str, Any] = json.loads(cluster.cli("bucket", "show", bucket, "--json").stdout)
     return document
 
@@ -41,13 +41,13 @@ def test_a_cluster_that_grew_from_one_node_survives_the_loss_of_any_node(
 ) -> None:
     """The first node, which had all the data, is lost."""
     cluster = make_cluster(1)
-    assert declared(cluster, "carts")["n"] == 1
+    assert show_bucket(cluster, "carts")["n"] == 1
     assert cluster.cli("put", "carts", "before", "milk").returncode == 0
     nodes = [newcomers(cluster, number) for number in (2, 3)]
     for node in nodes:
         node.start(*node.flags).wait_for("waiting")
         assert cluster.cli("join", node.name, "--yes").returncode == 0
-    assert [declared(cluster, "carts")[name] for name in ("n", "r", "w")] == [3, 2, 2]
+    assert [show_bucket(cluster, "carts")[name] for name in ("n", "r", "w")] == [3, 2, 2]
     assert cluster.cli("put", "carts", "after", "milk").returncode == 0
     cluster.node(1).kill()
     for key in ("before", "after"):
@@ -69,7 +69,7 @@ def test_no_read_misses_a_write_while_a_bucket_changes_under_load(
 ) -> None:
     cluster = make_cluster(3)
     assert cluster.cli("bucket", "set", "bench", before, "w=3" if before == "r=1" else "ttl=0").returncode == 0
-    command = [*QUORATE, "bench", "run", *LOAD, "--node", cluster.address(2)]
+    command = [*QUORATE, "bench", "run", *BENCH_OPTIONS, "--node", cluster.address(2)]
     with subprocess.Popen(command, stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True, env=ENVIRONMENT) as load:
         assert load.stdout is not None
         for _ in range(3):
@@ -80,4 +80,4 @@ def test_no_read_misses_a_write_while_a_bucket_changes_under_load(
         assert load.wait() == 0, (lines[-2:], load.stderr and load.stderr.read())
     assert (lines[-1]["lost"], lines[-1]["unread"]) == (0, 0)
     assert lines[-2]["errors"] == {}
-    assert declared(cluster, "bench")[after[0]] == int(after[2])
+    assert show_bucket(cluster, "bench")[after[0]] == int(after[2])

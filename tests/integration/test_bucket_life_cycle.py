@@ -24,11 +24,11 @@ def run_cli_json(cluster: Cluster, *arguments: object) -> Any:
     return json.loads(done.stdout)
 
 
-def counts(cluster: Cluster) -> dict[str, int]:
+def key_counts_by_bucket(cluster: Cluster) -> dict[str, int]:
     return {name: found["keys"] for name, found in run_cli_json(cluster, "bucket", "list").items()}
 
 
-def rows(path: Path, *pairs: tuple[str, int]) -> Path:
+def write_rows_file(path: Path, *pairs: tuple[str, int]) -> Path:
     path.write_text("".join(json.dumps({"id": key, "price": price}) + "\n" for key, price in pairs))
     return path
 
@@ -44,9 +44,12 @@ def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: M
         for first in range(0, 6_000, 2_000):  # Enough members for the collection to be stored in pages.
             link.command("HSET", "shop:large", *[word for n in range(first, first + 2_000) for word in (n, "v" * 50)])
         link.command("KV.BUCKET", "p", "read_only=true")
-        first = rows(tmp_path / "1.jsonl", ("a", 0), ("b", 1)), rows(tmp_path / "2.jsonl", ("a", 1))
+        first = (
+            write_rows_file(tmp_path / "1.jsonl", ("a", 0), ("b", 1)),
+            write_rows_file(tmp_path / "2.jsonl", ("a", 1)),
+        )
         run_cli_json(cluster, "bucket", "load", "p", *first, "--key", "id")
-        packed = gzip.compress(rows(tmp_path / "3.jsonl", ("c", 2)).read_bytes())
+        packed = gzip.compress(write_rows_file(tmp_path / "3.jsonl", ("c", 2)).read_bytes())
         assert cluster.cli("bucket", "load", "p", "-", "--key", "id", stdin=packed).returncode == 0
         assert prices() == [None, None, 2]
         for write in (("SET", "p:a", "x"), ("DEL", "p:c"), ("EXPIRE", "p:c", 1), ("KV.DROP", "p")):
@@ -63,7 +66,7 @@ def test_a_bucket_can_be_loaded_rolled_back_deleted_and_restored(make_cluster: M
         run_cli_json(cluster, "bucket", "delete", "shop", "--yes")
         link.command("KV.SWAP", "ROLLBACK", "p")
         link.command("SET", "later:a", "1")
-        assert counts(cluster) == {"later": 1, "p": 1}
+        assert key_counts_by_bucket(cluster) == {"later": 1, "p": 1}
         assert run_cli_json(cluster, "restore", tmp_path / "backups", "--merge")["left_out"] == 4
         assert (prices(), link.command("GET", "shop:a")) == ([None, None, 2], None)
         assert run_cli_json(cluster, "restore", tmp_path / "backups", "--replace")["keys"] == 4

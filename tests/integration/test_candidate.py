@@ -17,7 +17,7 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import StagedRing
-from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.messages import CandidacyReply
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.secrets import ClusterSecret
@@ -28,16 +28,16 @@ from quorate.server.cluster.cluster_file import (
     read_cluster_file,
     write_cluster_file,
 )
-from quorate.server.cluster.identity import NewMembership, StartupIdentity, establish, identify
-from quorate.server.cluster.joining import JoinApplication, Waiting, check_membership, prepare
+from quorate.server.cluster.identity import NewMembership, StartupIdentity, determine_identity, write_identity
+from quorate.server.cluster.joining import JoinApplication, JoinWaiter, check_membership, prepare_application
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity
 from tests.free_ports import free_ports
 from tests.peer_cluster import CLUSTER_ID, SECRET, credentials, make_identity, make_member
-from tests.transport_peers import TLS, WAIT_SECONDS, LogLines, Peer, members_on_free_ports, started
+from tests.transport_peers import TLS, WAIT_SECONDS, LogLines, Peer, members_on_free_ports, running_peers
 
 pytestmark = pytest.mark.integration
-PAIR = ClusterSecret(SECRET.decode(), "5e" * 32)
+CLUSTER_SECRET = ClusterSecret(SECRET.decode(), "5e" * 32)
 
 
 @pytest.fixture(autouse=True)
@@ -47,8 +47,9 @@ def short_intervals(monkeypatch: pytest.MonkeyPatch) -> None:
 
 def ring_of(*present: Member, version: int = 1, users: dict[str, User] | None = None) -> RingValue:
     ring = StagedRing(CLUSTER_ID, version, list(present), [present[0].number] * 4, last_number=present[-1].number)
-    return to_value(
-        ClusterMetadata(ring, BucketTable(), secrets=[PAIR], users=users or {}).at_level(FEATURE_LEVEL_MAX), forced=0
+    return encode_metadata(
+        ClusterMetadata(ring, BucketTable(), secrets=[CLUSTER_SECRET], users=users or {}).at_level(FEATURE_LEVEL_MAX),
+        forced=0,
     )
 
 
@@ -65,11 +66,11 @@ class JoiningNode:
     def __init__(self, path: Path, settings: NodeConfiguration) -> None:
         self.settings = settings
         self.directory = DataDirectory.open(path)
-        self.application: JoinApplication = prepare(settings, self.directory)
+        self.application: JoinApplication = prepare_application(settings, self.directory)
         self.events: list[tuple[str, dict[str, Any]]] = []
-        self.emitted = asyncio.Event()
+        self.event_emitted = asyncio.Event()
         self.stopping = asyncio.Event()
-        self.waiting = Waiting(self.application, self._emit)
+        self.waiting = JoinWaiter(self.application, self._emit)
         self.task = asyncio.create_task(self.waiting.run(self.stopping))
 
     @property
@@ -84,11 +85,11 @@ class JoiningNode:
 
     async def until_waiting(self) -> None:
         async with asyncio.timeout(WAIT_SECONDS):
-            await self.emitted.wait()
+            await self.event_emitted.wait()
 
     def _emit(self, event: str, **fields: Any) -> None:
         self.events.append((event, fields))
-        self.emitted.set()
+        self.event_emitted.set()
 
 
 def test_a_joining_node_asks_all_members_until_a_ring_includes_it(run: Callable[[Any], None], tmp_path: Path) -> None:
@@ -97,7 +98,7 @@ def test_a_joining_node_asks_all_members_until_a_ring_includes_it(run: Callable[
         first, second = Peer(1, both), Peer(2, both)
         for peer in (first, second):
             peer.handler.answer = CandidacyReply(ring_of(*both), "", 77)
-        async with started(first, second):
+        async with running_peers(first, second):
             wait = JoiningNode(tmp_path / "n9", make_configuration(both[0]))
             await wait.until_waiting()
             assert wait.events == [
@@ -131,7 +132,7 @@ def test_the_log_shows_the_command_that_accepts_the_node(
         peers = [Peer(number, all_three) for number in (1, 2, 3) if number not in down]
         for peer in peers:
             peer.handler.answer = CandidacyReply(ring_of(*all_three), "", 77)
-        async with started(*peers):
+        async with running_peers(*peers):
             wait = JoiningNode(tmp_path / "n9", make_configuration(all_three[0]))
             await wait.until_waiting()
             wait.stopping.set()
@@ -159,8 +160,8 @@ def test_an_accepted_node_stores_its_new_identity_and_reads_it_back(tmp_path: Pa
 
     def begin(joined: NewMembership | None, **changes: Any) -> StartupIdentity:
         settings = NodeConfiguration(**changes)
-        standing = identify(settings, directory, joined)
-        establish(standing, directory)
+        standing = determine_identity(settings, directory, joined)
+        write_identity(standing, directory)
         return standing
 
     born = begin(NewMembership(identity, cluster))
@@ -189,7 +190,7 @@ def test_a_joining_node_stops_waiting_when_it_is_refused(
         both = members_on_free_ports()
         peer = Peer(1, both)
         peer.handler.answer = CandidacyReply(ring_of(*both), refused, 77)
-        async with started(peer):
+        async with running_peers(peer):
             wait = JoiningNode(tmp_path / "n9", make_configuration(both[0]))
             if refused:
                 with pytest.raises(StartupError, match=f"n1 refuses this node: {refused}"):
@@ -214,7 +215,7 @@ def test_a_node_without_a_password_refuses_to_join_a_cluster_that_has_users(
         both = members_on_free_ports()
         peer = Peer(1, both)
         peer.handler.answer = CandidacyReply(ring_of(*both, users={"shop": User()}), "", 77)
-        async with started(peer):
+        async with running_peers(peer):
             wait = JoiningNode(tmp_path / "n9", make_configuration(both[0], password=password))
             if password:
                 await wait.until_waiting()
@@ -241,7 +242,7 @@ def test_a_node_that_several_members_refuse_reports_a_wrong_secret(
         others = [member.peer_address for member in both]
         settings = make_configuration(both[0], secret="another secret, long enough", join=[])
         addresses = others if way == "join" else [*others, settings.peer_listen]
-        async with started(Peer(1, both), Peer(2, both)):
+        async with running_peers(Peer(1, both), Peer(2, both)):
             wait = JoiningNode(tmp_path / "n9", msgspec.structs.replace(settings, **{way: addresses}))
             line = await lines.until(f"refused by {', '.join(sorted(others))}: the cluster secrets differ")
             assert "`quorate secret show --data DIR`" in line and wait.waiting.doing == line, "/readyz says the same"
@@ -262,7 +263,7 @@ def test_a_joining_node_stops_waiting_if_its_secret_is_wrong(
     async def main() -> None:
         both = members_on_free_ports()
         peer = Peer(1, both)
-        async with started(peer):
+        async with running_peers(peer):
             wait = JoiningNode(tmp_path / "n9", make_configuration(both[0], secret=secret))
             with pytest.raises(StartupError, match="refused this node: wrong secret"):
                 await wait.result()
@@ -297,7 +298,7 @@ def test_a_joining_node_waits_for_a_member_that_has_not_started_yet(run: Callabl
         await asyncio.sleep(0)
         peer = Peer(1, both)
         peer.handler.answer = CandidacyReply(ring_of(*both, wait.member, version=2), "", 77)
-        async with started(peer):
+        async with running_peers(peer):
             result = await wait.result()
             assert result is not None and result.identity.number == 9
         wait.directory.close()
@@ -316,7 +317,7 @@ def test_a_joining_node_ignores_an_invalid_ring_or_one_of_another_cluster(
         good = ring_of(*both, wait.member, version=2)
         changes: dict[str, Any] = {"body": b"none"} if kind == "body" else {"cluster_id": "d2" * 16}
         peer.handler.answer = CandidacyReply(msgspec.structs.replace(good, **changes), "", 77)
-        async with started(peer):
+        async with running_peers(peer):
             await peer.until(lambda: len(peer.handler.candidacies) >= 2)
             assert not wait.task.done() and wait.events == []
             wait.stopping.set()
@@ -338,7 +339,7 @@ def test_a_directory_copied_before_the_other_members_joined_is_refused_with_advi
             CLUSTER_ID, both[:known], NodeConfiguration(partitions=4, engine="memory", secret=SECRET.decode())
         )
         identity = Identity(CLUSTER_ID, both[0].id, "n1", 1, "memory")
-        async with started(Peer(2, both)):
+        async with running_peers(Peer(2, both)):
             check = asyncio.to_thread(check_membership, [both[1].peer_address], identity, cluster, TLS)
             if known == 1:
                 with pytest.raises(StartupError, match=r"a copy from before they joined. Add --cluster FILE"):
@@ -364,7 +365,7 @@ def test_an_unauthenticated_peer_cannot_keep_a_member_from_starting(
         identity = Identity(CLUSTER_ID, both[0].id, "n1", 1, "memory")
         other = msgspec.structs.replace(make_identity(2), cluster_id=claims)
         answers = Peer(2, both, identity=other, credentials=credentials(SECRET if proves else b"another"))
-        async with started(answers):
+        async with running_peers(answers):
             check = asyncio.to_thread(check_membership, [both[1].peer_address], identity, cluster, TLS)
             if proves:
                 with pytest.raises(StartupError):
@@ -384,7 +385,7 @@ def test_a_member_with_an_empty_disk_recovers_its_identity_without_an_operator(
         peer = Peer(1, both)
         reply = CandidacyReply(ring_of(*both), "", 77)
         peer.handler.answer = msgspec.structs.replace(reply, waits_for="start n3")
-        async with started(peer):
+        async with running_peers(peer):
             wait = JoiningNode(tmp_path / "n2", make_configuration(both[0], name="n2"))
             await peer.until(lambda: len(peer.handler.candidacies) >= 3)
             assert wait.events == [] and not wait.task.done()
@@ -406,7 +407,7 @@ def test_a_joining_node_ignores_an_older_ring_that_included_it(run: Callable[[An
         wait = JoiningNode(tmp_path / "n9", make_configuration(both[0]))
         first.handler.answer = CandidacyReply(ring_of(*both, version=3), "", 77)
         second.handler.answer = CandidacyReply(ring_of(*both, wait.member, version=2), "", 77)
-        async with started(first, second):
+        async with running_peers(first, second):
             await second.until(lambda: len(second.handler.candidacies) >= 2)
             assert not wait.task.done()
             wait.stopping.set()

@@ -22,7 +22,7 @@ from tests.settled import eventually, wait_until_all_connected
 
 pytestmark = pytest.mark.integration
 
-RECORDS = 300
+RECORD_COUNT = 300
 
 
 def _wait_with_hints(cluster: Cluster, begin: Callable[[], None]) -> None:
@@ -30,7 +30,7 @@ def _wait_with_hints(cluster: Cluster, begin: Callable[[], None]) -> None:
     with Link(cluster.address(2)) as link:
         wait_until_all_connected(link, names=("n1", "n2", "n3"))
         cluster.node(3).kill()
-        write(cluster)
+        write_through_n2(cluster)
         eventually("n2 keeps hints", lambda: bool(hints_document(link.document("KV.STATUS"))["nodes"]["n2"]["homes"]))
 
 
@@ -39,15 +39,15 @@ def _deliver_hints(cluster: Cluster, begin: Callable[[], None]) -> None:
     cluster.node(3).start()
 
 
-def _exchange(cluster: Cluster, begin: Callable[[], None]) -> None:
-    write(cluster)
+def _provoke_exchange(cluster: Cluster, begin: Callable[[], None]) -> None:
+    write_through_n2(cluster)
     cluster.node(2).close()
     shutil.rmtree(cluster.plan.data_path(cluster.members[1]))
     begin()
 
 
-def _sweep(cluster: Cluster, begin: Callable[[], None]) -> None:
-    write(cluster)
+def _provoke_sweep(cluster: Cluster, begin: Callable[[], None]) -> None:
+    write_through_n2(cluster)
     begin()
     assert cluster.cli("bucket", "set", "b", "conflicts=lww").returncode == 0
 
@@ -57,8 +57,8 @@ def _sweep(cluster: Cluster, begin: Callable[[], None]) -> None:
     [
         pytest.param("", _wait_with_hints, id="hints wait"),
         pytest.param("handoff.py", _deliver_hints, id="hints are delivered"),
-        pytest.param("leaf_scan.py", _exchange, id="an exchange is under way"),
-        pytest.param("sweep.py", _sweep, id="a sweep is under way"),
+        pytest.param("leaf_scan.py", _provoke_exchange, id="an exchange is under way"),
+        pytest.param("sweep.py", _provoke_sweep, id="a sweep is under way"),
     ],
 )
 def test_a_node_does_nothing_after_it_logs_stopped(
@@ -91,8 +91,8 @@ def test_a_node_does_nothing_after_it_logs_stopped(
     assert lines[-1].endswith(" stopped"), "\n".join(lines[-10:])
 
 
-def write(cluster: Cluster) -> None:
+def write_through_n2(cluster: Cluster) -> None:
     """Write through n2, because the coordinator keeps the hints. A client would prefer the fastest node."""
     with Link(cluster.address(2), patience_ms=30_000) as link:
-        for number in range(RECORDS):
+        for number in range(RECORD_COUNT):
             retry_until_answered(partial(link.command, "KV.PUT", f"b:k{number}", "v", write=True))

@@ -8,7 +8,7 @@ from pathlib import Path
 
 import pytest
 
-from quorate.server.cluster.identity import HTTP_OFFSET
+from quorate.server.cluster.identity import HTTP_PORT_OFFSET
 from tests.conftest import QUORATE, Cluster, MakeCluster, NodeProcess, run_cli
 from tests.free_ports import free_ports
 from tests.patience import retry_until_success
@@ -29,14 +29,14 @@ def test_status_names_the_hosts_that_a_new_cluster_waits_for(tmp_path: Path) -> 
     """The error must not advise starting a cluster, which would create a second one."""
     http, peer = free_ports(2)
     flags = ["--peers", f"127.0.0.1:{peer},127.0.0.2:{peer}", "--peer-listen", f"127.0.0.1:{peer}"]
-    flags += ["--client-listen", f"127.0.0.1:{http - HTTP_OFFSET}", "--data", str(tmp_path / "n1")]
+    flags += ["--client-listen", f"127.0.0.1:{http - HTTP_PORT_OFFSET}", "--data", str(tmp_path / "n1")]
     (tmp_path / "quorate.toml").write_text('secret = "a secret that all nodes share"\n')
     flags += ["--config", str(tmp_path / "quorate.toml")]
     process = NodeProcess([*QUORATE, "start", "--attached", *flags], tmp_path / "log")
     process.start()
     try:
         eventually("the node is asked", lambda: f"waiting for 127.0.0.2:{peer} to start" in process.log())
-        done = run_cli("status", "--node", f"127.0.0.1:{http - HTTP_OFFSET}")
+        done = run_cli("status", "--node", f"127.0.0.1:{http - HTTP_PORT_OFFSET}")
     finally:
         process.close()
     assert done.returncode == 5

@@ -12,7 +12,7 @@ from opentelemetry.sdk.trace.export.in_memory_span_exporter import InMemorySpanE
 
 import quorate
 from tests.conftest import PATIENT_TIMEOUT_MS
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import connected_client
 
 pytestmark = pytest.mark.integration
 
@@ -25,7 +25,7 @@ def test_trace_spans_never_contain_values_and_contain_keys_only_on_request(share
 
     async def main():
         options = {"tracing": provider, "trace_keys": with_keys, "timeout_ms": PATIENT_TIMEOUT_MS}
-        async with connected(flavour, shared_node.address(1), **options) as db:
+        async with connected_client(flavour, shared_node.address(1), **options) as db:
             with provider.get_tracer("application").start_as_current_span("checkout"):
                 await db.bucket("b").put("ann\r\n", "private")
                 await db.bucket("b").get_many(["ann\r\n", "bob"])
@@ -45,13 +45,13 @@ def test_trace_spans_never_contain_values_and_contain_keys_only_on_request(share
     assert spans[1].attributes.get("quorate.keys") == (("ann\r\n", "bob") if with_keys else None)
 
 
-PATCHES = {
+MONKEY_PATCH_BY_LIBRARY = {
     "gevent": "from gevent import monkey, spawn, Timeout; monkey.patch_all(); join = lambda task: task.get()",
     "eventlet": "from eventlet import monkey_patch, spawn, Timeout; monkey_patch(); join = lambda task: task.wait()",
 }
-CONNECT = f"import quorate; db = quorate.connect(timeout_ms={PATIENT_TIMEOUT_MS})"
-FORK = "import os\nif os.fork(): os._exit(os.waitstatus_to_exitcode(os.wait()[1]))"
-GREEN_WORK = """
+CONNECT_CODE = f"import quorate; db = quorate.connect(timeout_ms={PATIENT_TIMEOUT_MS})"
+FORK_CODE = "import os\nif os.fork(): os._exit(os.waitstatus_to_exitcode(os.wait()[1]))"
+GREEN_THREADS_SCRIPT = """
 import os, signal, sys, time
 bucket = db.bucket("green")
 
@@ -80,11 +80,15 @@ db.close()
 """
 
 
-@pytest.mark.parametrize("library", PATCHES)
+@pytest.mark.parametrize("library", MONKEY_PATCH_BY_LIBRARY)
 @pytest.mark.parametrize("preloaded", [False, True])
 def test_gevent_and_eventlet_threads_can_share_a_client(shared_node, library, preloaded):
-    steps = [CONNECT, FORK, PATCHES[library]] if preloaded else [PATCHES[library], CONNECT]
-    command = [sys.executable, "-c", "\n".join([*steps, GREEN_WORK]), str(shared_node.node(1).pid)]
+    steps = (
+        [CONNECT_CODE, FORK_CODE, MONKEY_PATCH_BY_LIBRARY[library]]
+        if preloaded
+        else [MONKEY_PATCH_BY_LIBRARY[library], CONNECT_CODE]
+    )
+    command = [sys.executable, "-c", "\n".join([*steps, GREEN_THREADS_SCRIPT]), str(shared_node.node(1).pid)]
     variables = {**os.environ, "QUORATE_NODE": f"localhost:{shared_node.port(1)}"}
     try:
         done = subprocess.run(command, env=variables, capture_output=True, text=True, timeout=120, check=False)

@@ -11,7 +11,7 @@ from tests.conftest import Cluster, MakeCluster
 from tests.settled import eventually
 
 
-def disk_bytes(cluster: Cluster) -> int:
+def compact_and_get_disk_bytes(cluster: Cluster) -> int:
     size_bytes: int = json.loads(cluster.cli("compact", "n1", "--json").stdout)["nodes"]["n1"]["bytes"]
     return size_bytes
 
@@ -29,7 +29,7 @@ def test_compact_frees_the_space_of_deleted_values_and_keeps_the_rest(make_clust
         document = json.loads(done.stdout)
         assert document["complete"] and document["nodes"]["n1"]["bytes_before"] > 4 * MIB
         # RocksDB deletes its old log in a thread of its own.
-        eventually("the space is free", lambda: disk_bytes(cluster) < MIB)
+        eventually("the space is free", lambda: compact_and_get_disk_bytes(cluster) < MIB)
         assert link.command("GET", "b:kept") == kept
         assert link.command("GET", "b:0") is None
     assert cluster.cli("compact", "n9").returncode != 0

@@ -13,7 +13,7 @@ import pytest
 import quorate
 from quorate.base.errors import CallerError, ConditionNotMet, LockNotHeld
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import connected_client
 
 pytestmark = pytest.mark.integration
 
@@ -33,7 +33,9 @@ def play(request: pytest.FixtureRequest, nodes: Cluster) -> Iterator[Play]:
 
     def run(scenario: Callable[[Any], Awaitable[None]]) -> None:
         async def main() -> None:
-            client: AbstractAsyncContextManager[Any] = connected(request.param, nodes.addresses, timeout_ms=10_000)
+            client: AbstractAsyncContextManager[Any] = connected_client(
+                request.param, nodes.addresses, timeout_ms=10_000
+            )
             async with client as db:
                 await scenario(db)
 

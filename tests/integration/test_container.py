@@ -15,8 +15,8 @@ import pytest
 
 from tests.integration.containerfile import health_check
 
-UNSHARE: Final = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--mount")
-INSIDE: Final = """
+UNSHARE_COMMAND: Final = ("unshare", "--pid", "--fork", "--kill-child", "--mount-proc", "--net", "--mount")
+CONTAINER_SETUP_SCRIPT: Final = """
 set -e
 ip link set lo up
 mount --bind "$1" "$1"
@@ -36,14 +36,14 @@ pytestmark = [
 
 @pytest.fixture(scope="module", autouse=True)
 def namespaces_are_allowed() -> None:
-    if subprocess.run([*UNSHARE, "ip", "link", "set", "lo", "up"], capture_output=True, check=False).returncode:
+    if subprocess.run([*UNSHARE_COMMAND, "ip", "link", "set", "lo", "up"], capture_output=True, check=False).returncode:
         pytest.skip("this machine allows no namespaces")
 
 
 def test_a_node_runs_as_process_1_on_a_read_only_file_system(tmp_path: Path) -> None:
     command = [sys.executable, "-m", "quorate.cli.main", "start"]
     process = subprocess.Popen(
-        [*UNSHARE, "sh", "-c", INSIDE, "sh", str(tmp_path), *command],
+        [*UNSHARE_COMMAND, "sh", "-c", CONTAINER_SETUP_SCRIPT, "sh", str(tmp_path), *command],
         stdout=subprocess.PIPE, stderr=subprocess.PIPE, text=True,
     )  # fmt: skip
     try:

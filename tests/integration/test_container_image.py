@@ -22,7 +22,7 @@ from tests.small_package import clean_environment, place_build
 
 pytestmark = pytest.mark.integration
 
-PYTHON3 = """#!/bin/sh
+FAKE_PYTHON3_SCRIPT = """#!/bin/sh
 set -e
 [ "$1 $2" = "-m venv" ]
 '{python}' -m venv --without-pip "$3"
@@ -33,18 +33,18 @@ chmod +x "$3/bin/pip"
 ABSOLUTE_PATH = re.compile(r"(?<=[\s=])(?=/)")
 
 
-class Builder:
+class ImageBuilder:
     """Runs the instructions of the Containerfile in local folders, without a container engine."""
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._context = path / "context"
+        self._context_folder = path / "context"
         for file in build_context():
-            (self._context / file).parent.mkdir(parents=True, exist_ok=True)
-            shutil.copy(ROOT / file, self._context / file)
+            (self._context_folder / file).parent.mkdir(parents=True, exist_ok=True)
+            shutil.copy(ROOT / file, self._context_folder / file)
         self.root = self._workdir = path / "root"
         """The file system of the current stage."""
-        self._stage = ""
+        self._current_stage = ""
         self.environment = {**clean_environment(), "PIP_NO_INDEX": "1", "PIP_COMPILE": "0"}
         self.environment["PATH"] = f"{self._provide_python()}:/usr/bin:/bin"
 
@@ -55,7 +55,7 @@ class Builder:
         for installed in Path(sysconfig.get_path("purelib")).iterdir():
             if "quorate" not in installed.name:
                 (packages / installed.name).symlink_to(installed)
-        (programs / "python3").write_text(PYTHON3.format(python=sys.executable, packages=packages))
+        (programs / "python3").write_text(FAKE_PYTHON3_SCRIPT.format(python=sys.executable, packages=packages))
         (programs / "python3").chmod(0o755)
         return programs
 
@@ -70,9 +70,9 @@ class Builder:
 
     def _from(self, text: str) -> None:
         # Every stage has the same folder, because a virtual environment contains its own path.
-        if self._stage:
-            self.root.rename(self._path / f"stage-{self._stage}")
-        self._stage = text.partition(" AS ")[2] or "last"
+        if self._current_stage:
+            self.root.rename(self._path / f"stage-{self._current_stage}")
+        self._current_stage = text.partition(" AS ")[2] or "last"
         self._change_folder("/")
 
     def _inside(self, path: str) -> Path:
@@ -84,7 +84,7 @@ class Builder:
 
     def _copy(self, text: str) -> None:
         *sources, target = text.split()
-        origin = self._context
+        origin = self._context_folder
         if sources[0].startswith("--from="):
             origin = self._path / f"stage-{sources.pop(0).removeprefix('--from=')}"
         for source in (origin / name.lstrip("/") for name in sources):
@@ -110,7 +110,7 @@ class Builder:
 
 
 def test_the_image_builds_from_its_context_and_runs_its_command(tmp_path: Path) -> None:
-    builder = Builder(tmp_path)
+    builder = ImageBuilder(tmp_path)
     builder.build()
 
     (packages,) = builder.root.glob("opt/quorate/lib/*/site-packages")

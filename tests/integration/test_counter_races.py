@@ -15,7 +15,7 @@ from tests.conftest import Cluster
 from tests.patience import retry_until_answered, retry_until_success
 
 pytestmark = pytest.mark.integration
-INCREMENTS = 100
+INCREMENTS_PER_CLIENT = 100
 """The number of increments that each of the six clients sends."""
 UNKNOWN_MAX = 20
 """Increments whose outcome is unknown. That happens only while a busy machine makes a node look slow."""
@@ -45,15 +45,15 @@ def test_each_increment_is_returned_by_exactly_one_counter_reset(
 ) -> None:
     """If the outcome of a reset is unknown, so is the sum. Such a race is repeated on a new key."""
     retry_until_success(shared_cluster, "bucket", "set", f"races-{conflicts}", f"conflicts={conflicts}", "ttl=600")
-    retry_until_answered(lambda: race(clients, f"races-{conflicts}:{uuid4()}", conflicts))
+    retry_until_answered(lambda: race_increments_with_resets(clients, f"races-{conflicts}:{uuid4()}", conflicts))
 
 
-def race(clients: list[redis.Redis], key: str, conflicts: str) -> None:
+def race_increments_with_resets(clients: list[redis.Redis], key: str, conflicts: str) -> None:
     resets = [lambda client: client.getset(key, 0), lambda client: client.getdel(key)]
     resets.append(resets[0] if conflicts == "none" else lambda client: reset_with_context(client, key))
 
     def count(client: redis.Redis) -> None:
-        for _ in range(INCREMENTS):
+        for _ in range(INCREMENTS_PER_CLIENT):
             try:
                 client.incr(key)
             except redis.ResponseError as error:
@@ -77,7 +77,11 @@ def race(clients: list[redis.Redis], key: str, conflicts: str) -> None:
             taken.append(int(resets[turn % 3](clients[turn // 3 % 3]) or 0))
     for future in (*counting, changing):
         future.result()
-    assert 6 * INCREMENTS - len(unknown) <= sum(taken) + int(clients[2].get(key) or 0) <= 6 * INCREMENTS
+    assert (
+        6 * INCREMENTS_PER_CLIENT - len(unknown)
+        <= sum(taken) + int(clients[2].get(key) or 0)
+        <= 6 * INCREMENTS_PER_CLIENT
+    )
     assert len(unknown) <= UNKNOWN_MAX, unknown[0]
     assert sum(map(bool, taken)) > 3, "the resets have raced with the increments"
 

@@ -10,7 +10,7 @@ from typing import Any
 import pytest
 from botocore.exceptions import ClientError
 
-from tests.boto_clients import SESSION, STREAM, connection_options, read_stream_records
+from tests.boto_clients import BOTO_SESSION, STREAM_OPTIONS, connection_options, read_stream_records
 from tests.conftest import Cluster, MakeCluster
 from tests.patience import retry_until_success
 from tests.unit.table_cluster import definition, item
@@ -18,13 +18,13 @@ from tests.unit.table_cluster import definition, item
 pytestmark = pytest.mark.integration
 
 
-def compress(params: dict[str, Any], **_: Any) -> None:
+def compress_request(params: dict[str, Any], **_: Any) -> None:
     params["body"] = gzip.compress(params["body"])
     params["headers"]["Content-Encoding"] = "gzip"
 
 
 def test_exports_of_dynamodb_and_of_quorate_are_imported(shared_cluster: Cluster, tmp_path: Path) -> None:
-    client = SESSION.client("dynamodb", **connection_options(shared_cluster))
+    client = BOTO_SESSION.client("dynamodb", **connection_options(shared_cluster))
     client.create_table(**definition(TableName="loaded"))
     items, file = [item(pk="Zoë", n=1.5, l=[None, {1, 2}]), item(pk=1)], tmp_path / "items.json"
     file.write_text("".join(json.dumps({"Item": one}) + "\n" for one in items))
@@ -48,16 +48,16 @@ def test_with_a_password_only_signed_requests_are_answered(make_cluster: MakeClu
 
     def refusal(key_id: str, secret: str, name: str = "things") -> str:
         with pytest.raises(ClientError) as refused:
-            SESSION.client("dynamodb", **connection_options(cluster, 1, key_id, secret)).scan(TableName=name)
+            BOTO_SESSION.client("dynamodb", **connection_options(cluster, 1, key_id, secret)).scan(TableName=name)
         return refused.value.response["Error"]["Code"]
 
     user("set", "shop", "--write", "dynamodb.things")
     key = json.loads(user("access-key", "shop"))
     key_id, secret = key["access_key_id"], key["secret_access_key"]
-    client = SESSION.client("dynamodb", **connection_options(cluster, 1, key_id, secret))
+    client = BOTO_SESSION.client("dynamodb", **connection_options(cluster, 1, key_id, secret))
     client.create_table(**definition())
     client.put_item(TableName="things", Item=item(pk="é"))
-    client.meta.events.register("before-call.dynamodb.GetItem", compress)
+    client.meta.events.register("before-call.dynamodb.GetItem", compress_request)
     assert client.get_item(TableName="things", Key=item(pk="é"))["Item"] == item(pk="é")
     assert refusal("any", "any") == "UnrecognizedClientException"
     assert refusal(key_id, "wrong") == "InvalidSignatureException"
@@ -74,8 +74,8 @@ def test_with_a_password_only_signed_requests_are_answered(make_cluster: MakeClu
 
 def test_a_restored_or_imported_table_starts_a_new_stream(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster = make_cluster(2, patient=True)
-    client = SESSION.client("dynamodb", **connection_options(cluster))
-    old = client.create_table(**definition(**STREAM))["TableDescription"]["LatestStreamArn"]
+    client = BOTO_SESSION.client("dynamodb", **connection_options(cluster))
+    old = client.create_table(**definition(**STREAM_OPTIONS))["TableDescription"]["LatestStreamArn"]
     bucket, backups, export = "dynamodb.things", str(tmp_path / "backups"), str(tmp_path / "things.jsonl")
     client.put_item(TableName="things", Item=item(pk="saved"))
     retry_until_success(cluster, "backup", backups)

@@ -17,8 +17,8 @@ from tests.documents import DOCS, ROOT, code_blocks_in
 
 pytestmark = pytest.mark.integration
 
-EXAMPLES = ROOT / "examples"
-SHOP = EXAMPLES / "shop"
+EXAMPLES_FOLDER = ROOT / "examples"
+SHOP_FOLDER = EXAMPLES_FOLDER / "shop"
 
 
 def run_command(*command, folder=ROOT, exit_code=0, **variables):
@@ -28,7 +28,7 @@ def run_command(*command, folder=ROOT, exit_code=0, **variables):
 
 
 def test_examples_import_only_public_names():
-    for path in EXAMPLES.rglob("*.py"):
+    for path in EXAMPLES_FOLDER.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Import | ast.ImportFrom):
                 prefix = f"{node.module}." if isinstance(node, ast.ImportFrom) else ""
@@ -37,7 +37,7 @@ def test_examples_import_only_public_names():
 
 
 def test_the_cart_example_keeps_the_changes_of_both_sides_of_a_partition():
-    assert run_command(sys.executable, EXAMPLES / "cart_partition.py").splitlines() == [
+    assert run_command(sys.executable, EXAMPLES_FOLDER / "cart_partition.py").splitlines() == [
         "The cart has 6 eggs, 1 milk",
         "n3 is cut off from n1 and n2.",
         "At n1, add 2 eggs and remove the milk: 8 eggs",
@@ -47,13 +47,13 @@ def test_the_cart_example_keeps_the_changes_of_both_sides_of_a_partition():
 
 
 def test_removed_cart_items_stay_removed():
-    assert run_command(sys.executable, EXAMPLES / "cart_story.py").endswith(
+    assert run_command(sys.executable, EXAMPLES_FOLDER / "cart_story.py").endswith(
         "Nothing was lost, and nothing came back.\n"
     )
 
 
 def test_the_recipe_and_the_readme_quote_the_test_of_the_shop_example_exactly():
-    test = (SHOP / "test_shop.py").read_text()
+    test = (SHOP_FOLDER / "test_shop.py").read_text()
     assert code_blocks_in("python", DOCS / "recipes" / "test-your-application.md") == [test]
     assert test[test.index("@pytest") :] in code_blocks_in("python", ROOT / "README.md")
 
@@ -81,14 +81,14 @@ def installed(tmp_path_factory):
 
 
 def test_the_testing_recipe_passes_outside_the_checkout(installed, tmp_path):
-    shutil.copytree(SHOP, tmp_path, dirs_exist_ok=True)
+    shutil.copytree(SHOP_FOLDER, tmp_path, dirs_exist_ok=True)
     assert str(ROOT) not in run_command(installed, "-c", "import quorate; print(quorate.__file__)", folder=tmp_path)
     assert "1 passed" in run_command(installed, "-m", "pytest", "-q", "-p", "no:schemathesis", folder=tmp_path)
 
 
 @pytest.mark.slow
 def test_mypy_accepts_the_recipe_and_rejects_a_put_of_the_wrong_type(installed, tmp_path):
-    shutil.copytree(SHOP, tmp_path, dirs_exist_ok=True)
+    shutil.copytree(SHOP_FOLDER, tmp_path, dirs_exist_ok=True)
     mypy = (installed, "-m", "mypy", "--strict", ".")
     run_command(*mypy, folder=tmp_path)
     application = tmp_path / "shop.py"

@@ -21,7 +21,7 @@ def run_cli_for_stderr(cluster: Cluster, *arguments: object) -> str:
     return done.stderr.decode()
 
 
-def fill(db: Redis, prefix: str) -> list[str]:
+def store_collections(db: Redis, prefix: str) -> list[str]:
     db.incr(f"{prefix}counter")
     db.hset(f"{prefix}small", "f", 1)
     db.hset(f"{prefix}paged", mapping=dict.fromkeys(map(str, range(3_000)), 1))
@@ -36,7 +36,11 @@ def test_export_and_import_preserve_each_ttl(make_cluster: MakeCluster, tmp_path
     with Redis.from_url(f"redis://{cluster.address()}") as db:
         for bucket, ttl in {"b": 1_000, "imported": 5_000, "loaded": 5_000, "without": 0}.items():
             run_cli_for_stderr(cluster, "bucket", "set", bucket, f"conflicts={conflicts}", f"ttl={ttl}")
-        renewed, own, permanent = fill(db, "b:"), fill(db, "b:own-"), fill(db, "b:permanent-")
+        renewed, own, permanent = (
+            store_collections(db, "b:"),
+            store_collections(db, "b:own-"),
+            store_collections(db, "b:permanent-"),
+        )
         assert all(db.pexpire(key, 900_500) for key in own) and all(map(db.persist, permanent))
         run_cli_for_stderr(cluster, "export", "b", path)
         lines = [json.loads(line) for line in path.read_bytes().splitlines()]

@@ -9,7 +9,7 @@ import pytest
 import redis
 
 from tests.conftest import Cluster, MakeCluster
-from tests.integration.newcomers import Newcomer, ring
+from tests.integration.newcomers import Newcomer, members_by_name
 
 pytestmark = pytest.mark.integration
 
@@ -24,20 +24,20 @@ class Writer:
         self._client = redis.Redis(host=host, port=int(port), socket_timeout=30)
         self.errors: list[str] = []
         self.last_value_by_key: dict[str, int] = {}
-        self._count = 0
+        self._write_count = 0
         self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
 
     def _run(self) -> None:
         while not self._stopping.is_set():
-            self._count += 1
-            key = f"key{self._count % KEYS}"
+            self._write_count += 1
+            key = f"key{self._write_count % KEYS}"
             try:
-                self._client.set(key, self._count)
-                self.last_value_by_key[key] = self._count
+                self._client.set(key, self._write_count)
+                self.last_value_by_key[key] = self._write_count
             except redis.RedisError as error:
-                self.errors.append(f"write {self._count}: {error}")
+                self.errors.append(f"write {self._write_count}: {error}")
 
     def stop(self) -> None:
         self._stopping.set()
@@ -68,7 +68,7 @@ def test_writes_keep_succeeding_while_a_single_node_cluster_grows(grown: tuple[C
     finally:
         writer.stop()
     assert writer.errors == []
-    assert list(ring(cluster)) == ["n1", "n2", "n3"]
+    assert list(members_by_name(cluster)) == ["n1", "n2", "n3"]
     for node in newcomers:
         host, port = node.client.rsplit(":", 1)
         with redis.Redis(host=host, port=int(port), socket_timeout=30) as client:

@@ -22,7 +22,7 @@ from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
-HOSTS = [1, 2, 3, 4, 5]
+HOST_NUMBERS = [1, 2, 3, 4, 5]
 SECRET = "a secret that all nodes share"
 
 
@@ -39,7 +39,7 @@ class Hosts:
 
     def move(self) -> None:
         """All hosts get other addresses."""
-        self._ports = {host: free_ports(3) for host in HOSTS}
+        self._ports = {host: free_ports(3) for host in HOST_NUMBERS}
 
     def peer(self, host: int) -> str:
         return f"127.0.0.{host}:{self._ports[host][0]}"
@@ -58,7 +58,7 @@ class Hosts:
         flags = {
             "--config": str(self.config_path),
             "--data": str(self._path / f"h{host}"),
-            "--peers": ",".join(self.peer(other) for other in HOSTS),
+            "--peers": ",".join(self.peer(other) for other in HOST_NUMBERS),
             "--name": f"h{host}",
             "--peer-listen": self.peer(host),
             "--client-listen": self.client(host),
@@ -75,7 +75,7 @@ class Hosts:
 
     def wait_connected(self, *hosts: int) -> None:
         for host in hosts:
-            self.process(host).wait_connected({f"h{other}" for other in HOSTS if other != host})
+            self.process(host).wait_connected({f"h{other}" for other in HOST_NUMBERS if other != host})
 
     def members(self, host: int) -> dict[str, Any]:
         done = run_cli("members", "--json", "--node", self.client(host))
@@ -98,10 +98,10 @@ def hosts(tmp_path: Path) -> Iterator[Hosts]:
 
 
 def test_five_hosts_found_one_cluster_and_survive_lost_disks_and_new_addresses(hosts: Hosts) -> None:
-    clusters = {host: hosts.start(host) for host in HOSTS}
+    clusters = {host: hosts.start(host) for host in HOST_NUMBERS}
     found = {process.wait_for("ready")["cluster_id"] for process in clusters.values()}
     assert len(found) == 1
-    hosts.wait_connected(*HOSTS)
+    hosts.wait_connected(*HOST_NUMBERS)
     members = hosts.members(3)["members"]
     assert [member["name"] for member in members] == ["h1", "h2", "h3", "h4", "h5"]
     assert run_cli("put", "carts", "alice", "milk", "--node", hosts.client(1)).returncode == 0
@@ -117,20 +117,22 @@ def test_five_hosts_found_one_cluster_and_survive_lost_disks_and_new_addresses(h
         eventually("all copies are whole again", partial(is_filled, hosts, host))
 
     # All hosts move at the same time.
-    for host in HOSTS:
+    for host in HOST_NUMBERS:
         assert hosts.process(host).terminate() == 0
     hosts.move()
-    for process in [hosts.start(host) for host in HOSTS]:
+    for process in [hosts.start(host) for host in HOST_NUMBERS]:
         assert process.wait_for("ready")["cluster_id"] in found
-    hosts.wait_connected(*HOSTS)
-    eventually("the ring has the new addresses", lambda: addresses(hosts) == [hosts.peer(host) for host in HOSTS])
+    hosts.wait_connected(*HOST_NUMBERS)
+    eventually(
+        "the ring has the new addresses", lambda: peer_addresses(hosts) == [hosts.peer(host) for host in HOST_NUMBERS]
+    )
     assert run_cli("get", "carts", "alice", "--node", hosts.client(2)).stdout == b"milk"
 
 
 def test_a_running_members_identity_cannot_be_taken_by_another_host(hosts: Hosts, tmp_path: Path) -> None:
-    for host in HOSTS:
+    for host in HOST_NUMBERS:
         hosts.start(host)
-    hosts.wait_connected(*HOSTS)
+    hosts.wait_connected(*HOST_NUMBERS)
     listen = [f"127.0.0.9:{port}" for port in free_ports(3)]
     flags = ["--peer-listen", listen[0], "--client-listen", listen[1], "--http-listen", listen[2]]
     said = run_refused_start(
@@ -145,7 +147,7 @@ def is_filled(hosts: Hosts, host: int) -> bool:
     return bool(reports) and reports[0]["partitions_being_filled"] == 0
 
 
-def addresses(hosts: Hosts) -> list[str]:
+def peer_addresses(hosts: Hosts) -> list[str]:
     return [member["peer_address"] for member in hosts.members(1)["members"]]
 
 

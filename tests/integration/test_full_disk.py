@@ -33,7 +33,7 @@ def on_small_disk(tmp_path: Path) -> Iterator[Cluster]:
         subprocess.run(["umount", "-l", tmp_path], check=True)
 
 
-def fill(link: Link) -> list[str]:
+def fill_disk(link: Link) -> list[str]:
     keys = []
     with pytest.raises(Unavailable, match="the disk is full"):
         for number in itertools.count():
@@ -49,13 +49,13 @@ def test_a_node_with_a_full_disk_serves_reads_restarts_and_gets_its_space_back(
 ) -> None:
     cluster = on_small_disk
     with Link(cluster.address()) as link:
-        keys = fill(link)
+        keys = fill_disk(link)
     assert len(keys) * VALUE_BYTES > 20_000_000
     cluster.node(1).kill()
     cluster.restart(1)
     with Link(cluster.address()) as link:
         assert [link.command("STRLEN", key) for key in keys] == [VALUE_BYTES] * len(keys)
-        keys += fill(link)
+        keys += fill_disk(link)
         if way == "keys":
             for key in keys:
                 retry_until_answered(lambda: link.command("DEL", key))  # noqa: B023

@@ -19,12 +19,12 @@ from redis.retry import Retry
 from tests.conftest import Cluster, MakeCluster
 from tests.foreign.installing import install_packages
 from tests.foreign.job_queues import PROGRAMS
-from tests.foreign.software import DJANGO
+from tests.foreign.software import DJANGO_PACKAGES
 from tests.free_ports import free_ports
 from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("haproxy")]
-CONFIGURATION = Path(__file__).parents[2] / "deploy" / "haproxy.cfg"
+HAPROXY_CONFIG_PATH = Path(__file__).parents[2] / "deploy" / "haproxy.cfg"
 DJANGO_SITE = """
 import sys
 from redis.backoff import ConstantBackoff
@@ -77,17 +77,19 @@ def port(cluster: Cluster, tmp_path: Path) -> Iterator[int]:
         member = cluster.members[int(match[1]) - 1]
         return f"{member.client_address} port {member.http_address.rpartition(':')[2]}"
 
-    text = re.sub(r"h(\d):7401", server, CONFIGURATION.read_text()).replace("bind :6379", f"bind 127.0.0.1:{port}")
+    text = re.sub(r"h(\d):7401", server, HAPROXY_CONFIG_PATH.read_text()).replace(
+        "bind :6379", f"bind 127.0.0.1:{port}"
+    )
     (tmp_path / "haproxy.cfg").write_text(text)
     with subprocess.Popen(["haproxy", "-db", "-f", tmp_path / "haproxy.cfg"]) as process:
         try:
-            eventually("HAProxy listens", lambda: listens(port))
+            eventually("HAProxy listens", lambda: is_listening(port))
             yield port
         finally:
             process.kill()
 
 
-def listens(port: int) -> bool:
+def is_listening(port: int) -> bool:
     with socket.socket() as probe:
         return not probe.connect_ex(("127.0.0.1", port))
 
@@ -144,7 +146,7 @@ def test_celery_survives_the_loss_of_each_node(cluster: Cluster, port: int, tmp_
 def test_django_serves_every_request_while_each_node_is_killed(cluster: Cluster, port: int, tmp_path: Path) -> None:
     cluster.output("bucket", "set", "cache", "conflicts=lww")
     cluster.output("bucket", "set", "sessions", "conflicts=none")
-    python, log = install_packages(DJANGO, for_node=False) / "bin" / "python", tmp_path / "pages"
+    python, log = install_packages(DJANGO_PACKAGES, for_node=False) / "bin" / "python", tmp_path / "pages"
 
     def pages() -> list[str]:
         return log.read_text().split("\n")[:-1]

@@ -11,16 +11,24 @@ from typing import Any
 import pytest
 
 from tests.conftest import EVENT_TIMEOUT_S
-from tests.integration.pods import PODS, Pods
+from tests.integration.pods import POD_COUNT, Pods
 from tests.integration.s3_server import S3Server
 from tests.settled import eventually
-from tests.unit.repository.manifests import ALL_FEATURES, CHART, SECRETS, Container, Manifests, configured, run_helm
+from tests.unit.repository.manifests import (
+    ALL_FEATURES,
+    CHART_FOLDER,
+    SECRETS,
+    Container,
+    Manifests,
+    configuration_from_arguments,
+    run_helm,
+)
 from tools import kubernetes
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("helm")]
 
 
-def rendered(secrets: Any = SECRETS, **values: Any) -> Manifests:
+def render_chart(secrets: Any = SECRETS, **values: Any) -> Manifests:
     done = run_helm("template", "quorate", **values)
     assert done.returncode == 0, done.stderr
     return Manifests(done.stdout, secrets)
@@ -33,7 +41,9 @@ def test_helm_lint_finds_no_problem(values: dict[str, Any]) -> None:
 
 
 def test_the_plain_manifests_match_the_charts_output() -> None:
-    assert (CHART.parent / "kubernetes.yaml").read_text() == kubernetes.manifests(), "run python -m tools.kubernetes"
+    assert (CHART_FOLDER.parent / "kubernetes.yaml").read_text() == kubernetes.manifests(), (
+        "run python -m tools.kubernetes"
+    )
 
 
 @pytest.mark.parametrize("values", [{"replicas": 2}, {"backup": {"url": "/backups"}}, {"users": [{"name": "ann"}]}])
@@ -63,18 +73,18 @@ def test_the_chart_schema_names_a_mistyped_value(values: dict[str, Any], named: 
 
 def test_chart_settings_reach_the_node_and_restart_its_pod(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
     settings = ALL_FEATURES["settings"] | {"log_format": "text", "sentinel_name": 'a"b', "value_bytes_max": 1 << 24}
-    manifests = rendered(settings=settings)
-    found = configured(manifests.node(0).with_settings_in(tmp_path / "quorate.toml"), monkeypatch)
+    manifests = render_chart(settings=settings)
+    found = configuration_from_arguments(manifests.node(0).with_settings_in(tmp_path / "quorate.toml"), monkeypatch)
     hosts = {*settings.pop("http_hosts"), "quorate-client", "quorate-client.shop.svc.cluster.local"}
     assert hosts <= set(found.http_hosts)
     assert {name: getattr(found, name) for name in settings} == settings
-    assert manifests.node_template["metadata"] != rendered().node_template["metadata"]
+    assert manifests.node_template["metadata"] != render_chart().node_template["metadata"]
 
 
 def test_the_chart_renders_without_the_values_that_older_charts_lacked() -> None:
     """`helm upgrade --reuse-values` does not add the new chart's defaults."""
     newer = ("settings", "singleMachine", "plainRollout", "serviceAccountName", "extraEnv", "extraVolumes")
-    assert rendered(**dict.fromkeys(newer), extraVolumeMounts=None).objects == rendered().objects
+    assert render_chart(**dict.fromkeys(newer), extraVolumeMounts=None).objects == render_chart().objects
 
 
 def test_the_as_redis_chart_value_sets_the_command_line_flag() -> None:
@@ -82,7 +92,7 @@ def test_the_as_redis_chart_value_sets_the_command_line_flag() -> None:
 
 
 def test_scaling_restarts_no_pod_and_clients_reach_only_ready_nodes() -> None:
-    three, five = rendered(**ALL_FEATURES), rendered(**ALL_FEATURES, replicas=5)
+    three, five = render_chart(**ALL_FEATURES), render_chart(**ALL_FEATURES, replicas=5)
     assert three.node_template == five.node_template
     service = three.objects["Service", "quorate-client"]["spec"]
     assert service["selector"] == three.node_template["metadata"]["labels"]
@@ -102,7 +112,7 @@ def s3(tmp_path_factory: pytest.TempPathFactory) -> Iterator[S3Server]:
 @pytest.mark.needs("weed")
 def test_a_cluster_with_all_features_starts_backs_up_and_scales(s3: S3Server, tmp_path: Path) -> None:
     secrets = {**SECRETS, "s3": s3.environment, "shop": {"password": "shop's " * 4}, "ann": {"password": "ann's " * 4}}
-    three, five = rendered(secrets, **ALL_FEATURES), rendered(secrets, **ALL_FEATURES, replicas=PODS)
+    three, five = render_chart(secrets, **ALL_FEATURES), render_chart(secrets, **ALL_FEATURES, replicas=POD_COUNT)
     with ExitStack() as stack:
         pods = Pods(tmp_path, stack)
 
@@ -138,7 +148,9 @@ def test_a_cluster_with_all_features_starts_backs_up_and_scales(s3: S3Server, tm
         output(shell, "join", "quorate-3", "quorate-4", "--yes")
         wait_for("readinessProbe", 3, 4)
         members = json.loads(output(shell, "ring", "--json"))["members"]
-        assert {one["name"]: one["zone"] for one in members} == {f"quorate-{i}": f"zone-{i % 3}" for i in range(PODS)}
+        assert {one["name"]: one["zone"] for one in members} == {
+            f"quorate-{i}": f"zone-{i % 3}" for i in range(POD_COUNT)
+        }
         output(shell, "leave", "quorate-3", "quorate-4", "--yes")
         assert [process.wait(EVENT_TIMEOUT_S) for process in added] == [0, 0]
         assert output(shell, "get", "carts", "alice") == b"milk"

@@ -24,8 +24,8 @@ from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("ip", "nft")]
 
-OPERATE = Path(__file__).parents[2] / "docs" / "operate"
-SET_UP = 'mount --bind "$1" /etc/hosts && hostname "$2" && shift 2 && exec "$@"'
+OPERATE_DOCS = Path(__file__).parents[2] / "docs" / "operate"
+HOST_SETUP_SCRIPT = 'mount --bind "$1" /etc/hosts && hostname "$2" && shift 2 && exec "$@"'
 
 
 class Hosts:
@@ -45,7 +45,17 @@ class Hosts:
         """Return the command that runs `line` of the page on h<host>."""
         words = line.replace("/var/lib/quorate", str(self._path / f"h{host}")).split()
         assert words[0] == "quorate"
-        inside = ["unshare", "--mount", "--uts", "sh", "-c", SET_UP, "sh", str(self._path / f"hosts{host}"), f"h{host}"]
+        inside = [
+            "unshare",
+            "--mount",
+            "--uts",
+            "sh",
+            "-c",
+            HOST_SETUP_SCRIPT,
+            "sh",
+            str(self._path / f"hosts{host}"),
+            f"h{host}",
+        ]
         return [*self._net.launcher(host), *inside, sys.executable, "-m", "quorate.cli.main", *words[1:]]
 
     def start(self, host: int, line: str) -> NodeProcess:
@@ -91,7 +101,7 @@ def hosts(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Hosts]:
 
 
 def commands_on_page(page: str) -> list[str]:
-    return re.findall(r"^quorate \w.*$", (OPERATE / page).read_text(encoding="utf-8"), re.MULTILINE)
+    return re.findall(r"^quorate \w.*$", (OPERATE_DOCS / page).read_text(encoding="utf-8"), re.MULTILINE)
 
 
 def test_the_manuals_commands_start_a_cluster_add_a_host_and_replace_a_disk(hosts: Hosts) -> None:
@@ -109,9 +119,9 @@ def test_the_manuals_commands_start_a_cluster_add_a_host_and_replace_a_disk(host
 
     hosts.lose_disk(2)
     hosts.start(2, start).wait_for("ready")
-    eventually("all are up again", partial(all_up, hosts))
+    eventually("all are up again", partial(are_all_hosts_up, hosts))
     eventually("h2 serves", lambda: hosts.attempt(4, "quorate get carts alice --node h2:7401").stdout == b"milk")
 
 
-def all_up(hosts: Hosts) -> bool:
+def are_all_hosts_up(hosts: Hosts) -> bool:
     return hosts.states() == dict.fromkeys(["h1", "h2", "h3", "h4"], "up")

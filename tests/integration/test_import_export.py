@@ -21,8 +21,8 @@ from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, QUO
 
 pytestmark = [pytest.mark.integration]
 
-ROWS = 1_000
-SLOWLY = ("--batch", "1")
+ROW_COUNT = 1_000
+SLOW_IMPORT_OPTIONS = ("--batch", "1")
 """Options that slow an import down, so that it is still running when a test interrupts it."""
 StartImport = Callable[..., subprocess.Popen[bytes]]
 
@@ -46,7 +46,7 @@ def write_rows(path: Path, rows: list[dict[str, Any]]) -> None:
     path.write_text("".join(json.dumps(row) + "\n" for row in rows), encoding="utf-8")
 
 
-def exported(cluster: Cluster, path: Path, node: int) -> dict[str, Any]:
+def export_values(cluster: Cluster, path: Path, node: int) -> dict[str, Any]:
     done = cluster.cli("export", "packages", str(path), node=node)
     assert done.returncode == 0, done.stderr.decode()
     lines = [json.loads(line) for line in path.read_text(encoding="utf-8").splitlines()]
@@ -57,7 +57,7 @@ def exported(cluster: Cluster, path: Path, node: int) -> dict[str, Any]:
 
 def assert_all_exported(cluster: Cluster, path: Path, node: int, rows: list[dict[str, Any]]) -> None:
     """Check that the export has exactly the rows, field by field. A failure lists only the keys."""
-    held = exported(cluster, path, node)
+    held = export_values(cluster, path, node)
     expected = {row["Package"]: row for row in rows}
     missing = [f"line {line}: {key}" for line, key in enumerate(expected, start=1) if key not in held]
     assert missing == [], f"{len(missing)} rows are not in the export"
@@ -99,11 +99,11 @@ def wait_for_progress(path: Path, process: subprocess.Popen[bytes], beyond: int 
 
 def test_an_export_matches_the_import_field_by_field(shared_cluster: Cluster, tmp_path: Path) -> None:
     cluster = shared_cluster
-    rows = package_rows(ROWS)
+    rows = package_rows(ROW_COUNT)
     write_rows(tmp_path / "p.jsonl", rows)
     done = cluster.cli("import", "packages", str(tmp_path / "p.jsonl"), "--key", "Package", "--json")
     assert done.returncode == 0, done.stderr.decode()
-    assert json.loads(done.stdout)["imported"] == ROWS
+    assert json.loads(done.stdout)["imported"] == ROW_COUNT
     assert_all_exported(cluster, tmp_path / "out.jsonl", 2, rows)
     assert not list(tmp_path.glob("*.quorate-import"))
     # Import again with other values: the new rows replace the old ones, and create no siblings.
@@ -118,22 +118,22 @@ def test_killing_all_nodes_during_an_import_loses_no_acknowledged_row(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
     """All nodes are killed together, twice. The importer waits for them, and continues automatically."""
-    rows = package_rows(ROWS)
+    rows = package_rows(ROW_COUNT)
     write_rows(tmp_path / "p.jsonl", rows)
-    process = start_import(cluster, tmp_path / "p.jsonl", *SLOWLY)
+    process = start_import(cluster, tmp_path / "p.jsonl", *SLOW_IMPORT_OPTIONS)
     done_before = 0
     for _ in range(2):
         done_before = wait_for_progress(tmp_path / "p.jsonl", process, beyond=done_before)
         cluster.kill_all()
         process.send_signal(signal.SIGSTOP)  # Pause the import, so that it is still running at the second kill.
         cluster.start()
-        held = exported(cluster, tmp_path / "out.jsonl", node=2)
+        held = export_values(cluster, tmp_path / "out.jsonl", node=2)
         missing = [row["Package"] for row in rows[:done_before] if row["Package"] not in held]
         assert missing == [], "what the journal calls done is there after a kill of all nodes"
         process.send_signal(signal.SIGCONT)
     out, err = process.communicate(timeout=EVENT_TIMEOUT_S)
     assert process.returncode == 0, err.decode()
-    assert json.loads(out)["imported"] == ROWS
+    assert json.loads(out)["imported"] == ROW_COUNT
     assert_all_exported(cluster, tmp_path / "out.jsonl", 3, rows)
 
 
@@ -141,9 +141,9 @@ def test_an_import_can_resume_after_its_process_is_killed(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
     """Changes that clients have made since the interruption stay."""
-    rows = package_rows(ROWS)
+    rows = package_rows(ROW_COUNT)
     write_rows(tmp_path / "p.jsonl", rows)
-    process = start_import(cluster, tmp_path / "p.jsonl", *SLOWLY)
+    process = start_import(cluster, tmp_path / "p.jsonl", *SLOW_IMPORT_OPTIONS)
     line = wait_for_progress(tmp_path / "p.jsonl", process)
     with quorate.connect(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as db:
         bucket = db.bucket("packages")
@@ -157,15 +157,15 @@ def test_an_import_can_resume_after_its_process_is_killed(
     done = cluster.cli("import", "packages", str(tmp_path / "p.jsonl"), "--key", "Package", "--json", node=2)
     assert done.returncode == 0, done.stderr.decode()
     assert b"resuming after line" in done.stderr
-    assert json.loads(done.stdout)["imported"] == ROWS
+    assert json.loads(done.stdout)["imported"] == ROW_COUNT
     assert_all_exported(cluster, tmp_path / "out.jsonl", 3, rows)
 
 
 def test_an_interrupted_importer_reports_its_position(
     make_cluster: MakeCluster, tmp_path: Path, start_import: StartImport
 ) -> None:
-    write_rows(tmp_path / "p.jsonl", package_rows(ROWS))
-    process = start_import(make_cluster(1), tmp_path / "p.jsonl", *SLOWLY)
+    write_rows(tmp_path / "p.jsonl", package_rows(ROW_COUNT))
+    process = start_import(make_cluster(1), tmp_path / "p.jsonl", *SLOW_IMPORT_OPTIONS)
     wait_for_progress(tmp_path / "p.jsonl", process)
     process.send_signal(signal.SIGINT)
     out, err = process.communicate(timeout=EVENT_TIMEOUT_S)
@@ -178,9 +178,9 @@ def test_an_interrupted_importer_reports_its_position(
 def test_an_importer_without_a_cluster_exits_with_5_and_keeps_its_journal(
     cluster: Cluster, tmp_path: Path, start_import: StartImport
 ) -> None:
-    rows = package_rows(ROWS)
+    rows = package_rows(ROW_COUNT)
     write_rows(tmp_path / "p.jsonl", rows)
-    process = start_import(cluster, tmp_path / "p.jsonl", "--patience", "1", *SLOWLY)
+    process = start_import(cluster, tmp_path / "p.jsonl", "--patience", "1", *SLOW_IMPORT_OPTIONS)
     wait_for_progress(tmp_path / "p.jsonl", process)
     cluster.kill_all()
     _, err = process.communicate(timeout=EVENT_TIMEOUT_S)
@@ -273,7 +273,7 @@ def test_an_interrupted_import_of_an_export_resumes(
     value = {"content_type": "text/plain", "value": "x" * 100}
     lines = [{"key": f"k{n}", "siblings": [{**value, "value": f"{n}-{each}"} for each in range(3)]} for n in range(400)]
     path.write_text("".join(json.dumps(line) + "\n" for line in lines))
-    process = start_import(cluster, path, *SLOWLY, key=None)
+    process = start_import(cluster, path, *SLOW_IMPORT_OPTIONS, key=None)
     wait_for_progress(path, process)
     process.kill()
     process.communicate()

@@ -29,7 +29,7 @@ def run_cli_for_lines(cluster: Cluster, *arguments: object) -> list[str]:
     return retry_until_success(cluster, *map(str, arguments)).stdout.decode().splitlines()
 
 
-def http(cluster: Cluster, path: str, method: str = "GET", body: object = None, **headers: str) -> Any:
+def send_http_request(cluster: Cluster, path: str, method: str = "GET", body: object = None, **headers: str) -> Any:
     url = f"http://{cluster.members[0].http_address}/v1/buckets/users/{path}"
     data = None if body is None else json.dumps(body).encode()
     request = Request(url, data, {"Content-Type": "application/json", **headers}, method=method)
@@ -38,7 +38,7 @@ def http(cluster: Cluster, path: str, method: str = "GET", body: object = None, 
 
 def stream_feed_events(cluster: Cluster) -> Generator[dict[str, Any], None, None]:
     """The changes from now on, and {} for each cursor."""
-    with http(cluster, "changes?cursor=now", Accept="text/event-stream") as stream:
+    with send_http_request(cluster, "changes?cursor=now", Accept="text/event-stream") as stream:
         for line in stream:
             if line.startswith((b"id: ", b"data: {")):
                 yield json.loads(line[5:]) if line.startswith(b"data") else {}
@@ -55,8 +55,8 @@ def check_partial_results(cluster, users):
     assert [key for key, _ in index.query(partial=True)] == ["grace", "alan"] and index.incomplete
     assert {change.key for change in changes} == {"ada", "alan", "grace"} and changes.incomplete
     for path in ("indexes/age?partial=true", "changes?partial=true"):
-        assert json.load(http(cluster, path))["incomplete"]
-    with http(cluster, "changes?partial=true", Accept="text/event-stream") as stream:
+        assert json.load(send_http_request(cluster, path))["incomplete"]
+    with send_http_request(cluster, "changes?partial=true", Accept="text/event-stream") as stream:
         assert next(line for line in stream if line.startswith(b"event: ")) == b"event: incomplete\n"
     for arguments in (("index", "query", "users", "age"), ("watch", "users", "--all", "--once")):
         done = retry_until_success(cluster, *arguments, "--partial")
@@ -71,7 +71,7 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
         users.map("alan").put("age", 41)
         assert users.index("age").create(type="number")["state"] == "ready"
         users.feed()
-        assert http(cluster, "indexes/city", "PUT", {"field": "address.city"}).status == 200
+        assert send_http_request(cluster, "indexes/city", "PUT", {"field": "address.city"}).status == 200
         run_cli_for_lines(cluster, "index", "create", "users", "city", "address.city")
         eventually("every node has the indexes and the feed", lambda: are_indexes_ready(cluster))
         changes = users.changes()
@@ -83,7 +83,9 @@ def test_indexes_and_feeds_work_in_every_interface(make_cluster: MakeCluster, tm
         cluster.node(3).kill()
         users.put("grace", {"age": 9, "address": {"city": "London"}})
         assert [key for key, _ in users.index("age").query(start=5, stop=40)] == ["grace", "ada"]
-        assert [entry["key"] for entry in json.load(http(cluster, "indexes/city?value=London"))["entries"]] == [
+        assert [
+            entry["key"] for entry in json.load(send_http_request(cluster, "indexes/city?value=London"))["entries"]
+        ] == [
             "ada",
             "grace",
         ]

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.foreign.job_queue_check import check
+from tests.foreign.job_queue_check import check_job_queue
 from tests.foreign.job_queues import PROGRAMS
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
@@ -15,4 +15,4 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 @pytest.mark.parametrize(("program", "key"), [("celery_jobs.py", "celery"), ("rq_jobs.py", "rq:queue:default")])
 def test_job_queue_libraries_run_every_job(tmp_path: Path, program: str, key: str) -> None:
-    check(tmp_path, [sys.executable, PROGRAMS / program], key)
+    check_job_queue(tmp_path, [sys.executable, PROGRAMS / program], key)

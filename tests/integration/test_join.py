@@ -17,7 +17,7 @@ import pytest
 from quorate.cli.nodes.local_cluster import base_port
 from quorate.server.cluster.identity import http_default
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, MakeCluster, run_cli
-from tests.integration.newcomers import Newcomer, ring, run_refused_start, start_node
+from tests.integration.newcomers import Newcomer, members_by_name, run_refused_start, start_node
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
@@ -33,7 +33,7 @@ def send_probe(address: str, path: str) -> tuple[int, dict[str, Any]]:
     return response.status, document
 
 
-def serves(cluster: Cluster, node: int) -> bool:
+def accepts_writes(cluster: Cluster, node: int) -> bool:
     return cluster.cli("put", "carts", "bob", "bread", node=node).returncode == 0
 
 
@@ -83,7 +83,7 @@ def test_a_node_can_join_serve_and_leave_but_cannot_rejoin(newcomer: tuple[Clust
     assert (ready["node_id"], ready["client"]) == (waiting["node_id"], node.client)
     node.process.wait_connected({"n1", "n2", "n3"})
     assert run_cli("get", "carts", "alice", "--node", node.client).stdout == b"milk"
-    assert ring(cluster)["n4"]["number"] == 4
+    assert members_by_name(cluster)["n4"]["number"] == 4
 
     assert node.process.terminate() == 0
     node.start("--join", cluster.members[0].peer_address).wait_for("ready")
@@ -97,7 +97,7 @@ def test_a_node_can_join_serve_and_leave_but_cannot_rejoin(newcomer: tuple[Clust
     assert json.loads((node.data / "retired.json").read_text())["name"] == "n4"
     for flags in ((), tuple(node.flags)):
         assert "has left cluster" in run_refused_start(node.data, *flags)
-    assert "n4" not in ring(cluster)
+    assert "n4" not in members_by_name(cluster)
 
 
 def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_cluster: MakeCluster) -> None:
@@ -105,7 +105,7 @@ def test_a_node_that_was_removed_while_it_was_away_hands_over_and_stops(make_clu
     cluster = make_cluster(4, "rocksdb")
     # A node serves once it has asked all others whether anything was decided; from then on it votes as well.
     for number in range(1, 5):
-        eventually(f"n{number} serves", partial(serves, cluster, number))
+        eventually(f"n{number} serves", partial(accepts_writes, cluster, number))
     cluster.node(1).kill()
     left = cluster.cli("leave", "n1", "--stopped", "--yes", "--json", node=2)
     assert left.returncode == 0, left.stderr
@@ -129,7 +129,7 @@ def test_peers_find_a_member_that_restarts_at_a_new_address(make_cluster: MakeCl
         moved.wait_for("ready")
         moved.wait_connected({"n2", "n3"})
         assert run_cli("put", "carts", "alice", "milk", "--node", client).returncode == 0
-        eventually("n2 knows where n1 is", lambda: ring(cluster, node=2)["n1"]["peer_address"] == peer)
+        eventually("n2 knows where n1 is", lambda: members_by_name(cluster, node=2)["n1"]["peer_address"] == peer)
         cluster.node(3).kill()
         cluster.node(3).start()
         cluster.node(3).wait_connected({"n1", "n2"})

@@ -18,11 +18,11 @@ import pytest
 
 from tests.integration.kubernetes import IN_NAMESPACE, PROGRAMS, Kubelet, Kubernetes
 from tests.settled import eventually
-from tests.unit.repository.manifests import ALL_FEATURES, CHART, NAMESPACE, SECRETS, run_helm
+from tests.unit.repository.manifests import ALL_FEATURES, CHART_FOLDER, NAMESPACE, SECRETS, run_helm
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.needs(*PROGRAMS), pytest.mark.timeout(900)]
 VALUES = {"singleMachine": True, "storage": {"className": "disks"}}
-SETTINGS = {"partitions": 16, "request_timeout_ms": 10_000}
+NODE_SETTINGS = {"partitions": 16, "request_timeout_ms": 10_000}
 
 
 @pytest.fixture
@@ -45,16 +45,16 @@ class Release:
         secret = {"metadata": {"name": "quorate"}, "stringData": SECRETS["quorate"]}
         kubernetes.call("POST", f"{IN_NAMESPACE}/secrets", secret)
         self.kubelet = Kubelet(kubernetes, stack)
-        self._values: dict[str, Any] = {**VALUES, "settings": SETTINGS}
+        self._chart_values: dict[str, Any] = {**VALUES, "settings": NODE_SETTINGS}
 
     def attempt(self, **changes: Any) -> subprocess.CompletedProcess[str]:
         options = ("--install", "--wait", "--timeout=5m", f"--kubeconfig={self.kubernetes.config}")
-        return run_helm("upgrade", "quorate", *options, **(self._values | changes))
+        return run_helm("upgrade", "quorate", *options, **(self._chart_values | changes))
 
     def apply(self, **changes: Any) -> None:
         done = self.attempt(**changes)
         assert done.returncode == 0, (done.stderr, self.kubelet.job_log())
-        self._values |= changes
+        self._chart_values |= changes
 
     def exec(self, *arguments: str) -> bytes:
         pod = self.kubernetes.call("GET", f"{IN_NAMESPACE}/pods/quorate-0")
@@ -75,7 +75,7 @@ def test_kubernetes_accepts_the_manifests_and_the_chart_with_all_features(kubern
     """The PodMonitor is left out, because only the Prometheus Operator defines that kind."""
     everything = kubernetes.path / "all.yaml"
     everything.write_text(run_helm("template", "quorate", **{**ALL_FEATURES, "podMonitor": {}}).stdout)
-    for file, objects in ((CHART.parent / "kubernetes.yaml", 5), (everything, 13)):
+    for file, objects in ((CHART_FOLDER.parent / "kubernetes.yaml", 5), (everything, 13)):
         applied = kubernetes.kubectl("apply", "--dry-run=server", "--validate=strict", f"--filename={file}")
         assert (applied.returncode, applied.stderr, len(applied.stdout.splitlines())) == (0, "", objects)
 
@@ -112,7 +112,7 @@ def test_an_upgrade_stops_no_pod_while_another_is_down(release: Release) -> None
     release.apply()
     release.exec("put", "carts", "alice", "milk")
     with ThreadPoolExecutor(1) as pool:
-        upgrade = pool.submit(release.apply, settings=SETTINGS | {"log_level": "warning"})
+        upgrade = pool.submit(release.apply, settings=NODE_SETTINGS | {"log_level": "warning"})
         eventually("the first pod restarts", lambda: kubelet.stops)
         kubelet.frozen = {"quorate-0"}
         eventually("only the failed pod is missing", lambda: "waiting for quorate-0 to" in kubelet.job_log())
@@ -126,7 +126,7 @@ def test_an_upgrade_stops_no_pod_while_another_is_down(release: Release) -> None
 def test_a_setting_that_crashes_the_node_stops_one_pod_and_can_be_rolled_back(release: Release) -> None:
     release.apply()
     options = ("--timeout=30s", f"--kubeconfig={release.kubernetes.config}")
-    broken = SETTINGS | {"tls_client_ca": "/missing"}
+    broken = NODE_SETTINGS | {"tls_client_ca": "/missing"}
     assert run_helm("upgrade", "quorate", *options, **VALUES, settings=broken).returncode != 0
     release.apply()
     assert release.kubelet.stops == [("quorate-2", [])] * 2 and len(release.kubelet.ready) == 3
@@ -135,7 +135,7 @@ def test_a_setting_that_crashes_the_node_stops_one_pod_and_can_be_rolled_back(re
 def test_a_helm_upgrade_can_switch_between_the_upgrade_job_and_a_plain_rolling_update(release: Release) -> None:
     """Starts from a release without the job, as installed with `plainRollout` or by an older chart."""
     release.apply(plainRollout=True)
-    release.apply(plainRollout=False, settings=SETTINGS | {"log_level": "warning"})
+    release.apply(plainRollout=False, settings=NODE_SETTINGS | {"log_level": "warning"})
     assert release.kubelet.stops == [(f"quorate-{ordinal}", []) for ordinal in (2, 1, 0)]
     release.apply(plainRollout=True)
     strategy = release.kubernetes.kubectl("get", "statefulset", "quorate", "-o=jsonpath={.spec.updateStrategy.type}")

@@ -16,10 +16,10 @@ from tests.patience import retry_until_answered
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 VALUE_BYTES = 32 * KIB
-COUNT = ELEMENTS_BYTES_MAX * 5 // 4 // VALUE_BYTES
+MEMBER_COUNT = ELEMENTS_BYTES_MAX * 5 // 4 // VALUE_BYTES
 
 
-def connected(cluster: Cluster) -> Redis:
+def connect_redis(cluster: Cluster) -> Redis:
     return Redis.from_url(f"redis://{cluster.address()}", socket_timeout=EVENT_TIMEOUT_S)
 
 
@@ -46,8 +46,8 @@ def test_large_collections_are_restored_from_a_backup_and_from_an_export(
     cluster = make_cluster(1, patient=True)
     for bucket in ("b", "imported"):
         run_cli_command(cluster, "bucket", "set", bucket, "conflicts=none")
-    with connected(cluster) as redis:
-        for number in range(COUNT):
+    with connect_redis(cluster) as redis:
+        for number in range(MEMBER_COUNT):
             value = b"%d " % number + bytes([97 + number % 26]) * VALUE_BYTES
             redis.lpush("b:list", value)
             redis.hset("b:hash", str(number), value)
@@ -66,5 +66,5 @@ def test_large_collections_are_restored_from_a_backup_and_from_an_export(
     other = make_cluster(3)
     assert json.loads(run_cli_command(other, "restore", str(tmp_path / "backup"), "--json"))["keys"] == 4
     with Redis.from_url(f"redis://{other.address(2)}", socket_timeout=EVENT_TIMEOUT_S) as redis:
-        assert retry_until_answered(lambda: redis.llen("b:list")) == COUNT
+        assert retry_until_answered(lambda: redis.llen("b:list")) == MEMBER_COUNT
         assert read_collections(redis, "b") == before

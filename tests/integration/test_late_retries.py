@@ -14,7 +14,7 @@ from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
-NAMES = ["siblings:k", "lww:k"]
+KEY_NAMES = ["siblings:k", "lww:k"]
 BACKUP_ID = "20260101T000000Z"
 
 
@@ -25,7 +25,7 @@ def back_up(link: Link, folder: Path) -> None:
 
 def read_sibling_values(cluster: Cluster, *options: object) -> list[list[bytes]]:
     with Link(cluster.address()) as link:
-        return [[row[0] for row in link.command("KV.GET", name, *options)[1]] for name in NAMES]
+        return [[row[0] for row in link.command("KV.GET", name, *options)[1]] for name in KEY_NAMES]
 
 
 def test_a_late_retry_revives_no_value_in_the_cluster_or_in_its_backup(
@@ -36,7 +36,7 @@ def test_a_late_retry_revives_no_value_in_the_cluster_or_in_its_backup(
         assert cluster.cli("bucket", "set", conflicts, f"conflicts={conflicts}", "r=1", "w=1").returncode == 0
     cluster.node(2).kill()
     with Link(cluster.address(1)) as link:
-        for name in NAMES:
+        for name in KEY_NAMES:
             link.command("KV.PUT", name, "old", "OP", 25)
             for number in range(2 * ENDED_MAX):
                 link.command("KV.PUT", name, "new", "OP", 100 + number, "CTX", link.command("KV.GET", name)[0])
@@ -44,7 +44,7 @@ def test_a_late_retry_revives_no_value_in_the_cluster_or_in_its_backup(
     cluster.node(1).kill()
     cluster.restart(2)
     with Link(cluster.address(2)) as link:
-        for name in NAMES:
+        for name in KEY_NAMES:
             link.command("KV.PUT", name, "old", "OP", 25, "TIMEOUT", f"30000@{int(time.monotonic() * 1000)}:1100")
         back_up(link, folder)
     cluster.restart(1)

@@ -18,14 +18,14 @@ import redis
 from botocore.config import Config
 
 import quorate
-from tests.boto_clients import SESSION
+from tests.boto_clients import BOTO_SESSION
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S
 from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
 LIBRARY = "#!lua name=lib\nredis.register_function('one', function() return 1 end)"
-TABLE = {
+TABLE_DEFINITION = {
     "TableName": "orders",
     "KeySchema": [{"AttributeName": "id", "KeyType": "HASH"}],
     "AttributeDefinitions": [{"AttributeName": "id", "AttributeType": "S"}],
@@ -33,7 +33,7 @@ TABLE = {
 }
 
 
-def listens(address):
+def is_listening(address):
     host, _, port = address.rpartition(":")
     with socket.socket() as probe:
         return probe.connect_ex((host, int(port))) == 0
@@ -41,10 +41,10 @@ def listens(address):
 
 def dynamodb_client(cluster):
     login = {"aws_access_key_id": "any", "aws_secret_access_key": "any"}
-    return SESSION.client("dynamodb", endpoint_url=cluster.dynamodb_endpoint, config=Config(proxies={}), **login)
+    return BOTO_SESSION.client("dynamodb", endpoint_url=cluster.dynamodb_endpoint, config=Config(proxies={}), **login)
 
 
-def siblings(client):
+def read_sibling_values(client):
     return sorted(sibling.value for sibling in client.bucket("notes").get("k").siblings)
 
 
@@ -81,7 +81,7 @@ def test_resetting_a_local_cluster_removes_all_state_and_keeps_open_clients_work
             digest = first.script_load("return 1")
             first.function_load(LIBRARY)
             first.config_set("notify-keyspace-events", "KEA")
-            tables.create_table(**TABLE)
+            tables.create_table(**TABLE_DEFINITION)
             tables.put_item(TableName="orders", Item={"id": {"S": "1"}}, ConditionExpression="attribute_not_exists(id)")
 
             cluster.reset()
@@ -100,9 +100,9 @@ def test_both_sides_of_a_partition_accept_writes_and_every_node_has_both_after_h
     three.partition("n3")
     left.bucket("notes").put("k", "left")
     right.bucket("notes").put("k", "right")
-    assert (siblings(left), siblings(right)) == (["left"], ["right"])
+    assert (read_sibling_values(left), read_sibling_values(right)) == (["left"], ["right"])
     three.heal()
-    assert [siblings(three.connect(name)) for name in three.nodes] == [["left", "right"]] * 3
+    assert [read_sibling_values(three.connect(name)) for name in three.nodes] == [["left", "right"]] * 3
 
 
 def test_fault_injection_waits_for_a_bucket_change_in_progress(three):
@@ -115,7 +115,7 @@ def test_fault_injection_waits_for_a_bucket_change_in_progress(three):
             assert time.monotonic() < deadline
         three.partition("n3")
     alone.bucket("notes").put("k", "w is 1")
-    assert siblings(alone) == ["w is 1"]
+    assert read_sibling_values(alone) == ["w is 1"]
 
 
 def test_a_partition_keeps_each_side_connected_and_survives_a_node_restart(three):
@@ -128,7 +128,7 @@ def test_a_partition_keeps_each_side_connected_and_survives_a_node_restart(three
 
 def test_a_restarted_node_has_the_writes_that_it_missed(three):
     three.kill("n2")
-    assert not listens(three.nodes["n2"].address)
+    assert not is_listening(three.nodes["n2"].address)
     three.client.bucket("notes").put("k", "missed")
     three.restart("n2")
     three.kill("n1", "n3")
@@ -139,7 +139,7 @@ def test_data_survives_killing_all_nodes(three):
     three.client.bucket("notes").put("k", "kept")
     three.kill()
     three.restart()
-    assert siblings(three.client) == ["kept"]
+    assert read_sibling_values(three.client) == ["kept"]
 
 
 def test_resetting_a_local_cluster_ends_all_faults_including_those_from_the_dashboard(three):
@@ -185,7 +185,7 @@ def test_a_data_folder_is_persistent_and_is_used_by_one_cluster_at_a_time(tmp_pa
     with socket.create_server(("127.0.0.1", port)), pytest.raises(quorate.StartupError, match=f"{port} is in use"):
         quorate.local(data=tmp_path)
     with quorate.local(data=tmp_path) as again:
-        assert siblings(again.client) == ["kept"]
+        assert read_sibling_values(again.client) == ["kept"]
 
 
 def test_the_cluster_outlives_the_thread_that_started_it_and_works_inside_an_event_loop():
@@ -198,7 +198,7 @@ def test_the_cluster_outlives_the_thread_that_started_it_and_works_inside_an_eve
         with started[0] as cluster:
             cluster.restart()
             cluster.client.bucket("notes").put("k", "v")
-            return siblings(cluster.client)
+            return read_sibling_values(cluster.client)
 
     assert asyncio.run(cell_of_a_notebook()) == ["v"]
 
@@ -218,12 +218,12 @@ def test_the_asyncio_local_cluster_can_inject_the_same_faults():
             assert (await first.get("k")).value == "v"
             await cluster.reset()
             assert (await first.get("k")).value is None
-        assert not any(listens(node.address) for node in cluster.nodes.values())
+        assert not any(is_listening(node.address) for node in cluster.nodes.values())
 
     asyncio.run(run())
 
 
-PARENT = """
+PARENT_SCRIPT = """
 import os, sys, quorate
 cluster = quorate.local(nodes=2)
 if os.fork() == 0:
@@ -239,18 +239,18 @@ sys.stdin.read()
 def test_the_nodes_stop_and_their_data_is_removed_when_the_parent_is_killed(tmp_path):
     environment = {**ENVIRONMENT, "TMPDIR": str(tmp_path), "QUORATE_PASSWORD": "of another cluster"}
     pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE}
-    with subprocess.Popen([sys.executable, "-c", PARENT], env=environment, text=True, **pipes) as parent:
+    with subprocess.Popen([sys.executable, "-c", PARENT_SCRIPT], env=environment, text=True, **pipes) as parent:
         addresses = parent.stdout.readline().strip().split(",")
-        assert all(map(listens, addresses)) and any(tmp_path.iterdir())
+        assert all(map(is_listening, addresses)) and any(tmp_path.iterdir())
         os.kill(parent.pid, signal.SIGKILL)
         eventually("the data is removed", lambda: not any(tmp_path.iterdir()))
-        assert not any(map(listens, addresses))
+        assert not any(map(is_listening, addresses))
 
 
 def test_local_nodes_exit_when_their_supervisor_does(monkeypatch, tmp_path):
     monkeypatch.setenv("TMPDIR", str(tmp_path))
     with quorate.local(nodes=2) as cluster:
         cluster._process.kill()
-        eventually("the nodes end", lambda: not any(listens(node.address) for node in cluster.nodes.values()))
+        eventually("the nodes end", lambda: not any(is_listening(node.address) for node in cluster.nodes.values()))
         with pytest.raises(quorate.Unavailable):
             cluster.restart()

@@ -8,7 +8,7 @@ from quorate import CallerError, ConditionNotMet, WrongType
 from quorate.base.limits import VALUE_BYTES_MAX_DEFAULT
 from tests.conftest import PATIENT_TIMEOUT_MS
 from tests.local_clusters import three_nodes
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import connected_client
 
 pytestmark = pytest.mark.integration
 
@@ -70,8 +70,8 @@ def test_batch_calls_continue_when_a_node_is_killed():
     async def main(cluster):
         options = {"timeout_ms": PATIENT_TIMEOUT_MS}
         async with (
-            connected("sync", cluster.nodes["n1"].address, **options) as one,
-            connected("async", cluster.nodes["n1"].address, **options) as other,
+            connected_client("sync", cluster.nodes["n1"].address, **options) as one,
+            connected_client("async", cluster.nodes["n1"].address, **options) as other,
         ):
             values = {f"k{number}": number for number in range(150)}
             await one.bucket("b").put_many(dict.fromkeys(values, "old"))

@@ -14,7 +14,7 @@ from tests.conftest import EVENT_TIMEOUT_S, Cluster
 pytestmark = pytest.mark.integration
 
 
-def scrape(cluster: Cluster, number: int) -> dict[str, list[tuple[dict[str, str], float]]]:
+def scrape_metrics(cluster: Cluster, number: int) -> dict[str, list[tuple[dict[str, str], float]]]:
     found: dict[str, list[tuple[dict[str, str], float]]] = {}
     url = f"http://{cluster.members[number - 1].http_address}/metrics"
     with urllib.request.urlopen(url, timeout=EVENT_TIMEOUT_S) as response:
@@ -25,22 +25,22 @@ def scrape(cluster: Cluster, number: int) -> dict[str, list[tuple[dict[str, str]
     return found
 
 
-def total(found: dict[str, list[tuple[dict[str, str], float]]], name: str, **labels: str) -> float:
+def sum_samples(found: dict[str, list[tuple[dict[str, str], float]]], name: str, **labels: str) -> float:
     return sum(value for has, value in found.get(name, ()) if labels.items() <= has.items())
 
 
 def test_every_request_is_counted_by_the_node_that_coordinated_it(shared_cluster: Cluster) -> None:
     numbers = range(1, len(shared_cluster.members) + 1)
-    before = [scrape(shared_cluster, number) for number in numbers]
+    before = [scrape_metrics(shared_cluster, number) for number in numbers]
     for index in range(20):
         assert shared_cluster.cli("put", "metrics", f"key{index}", "value", node=1).returncode == 0
         assert shared_cluster.cli("get", "metrics", f"key{index}", node=2).returncode == 0
     shared_cluster.cli("get", "metrics", "no such key", node=1)
-    after = [scrape(shared_cluster, number) for number in numbers]
+    after = [scrape_metrics(shared_cluster, number) for number in numbers]
 
     def grown(name: str, **labels: str) -> float:
-        return sum(total(found, name, **labels) for found in after) - sum(
-            total(found, name, **labels) for found in before
+        return sum(sum_samples(found, name, **labels) for found in after) - sum(
+            sum_samples(found, name, **labels) for found in before
         )
 
     assert grown("quorate_requests_total", kind="put", result="ok") == 20
@@ -52,9 +52,9 @@ def test_every_request_is_counted_by_the_node_that_coordinated_it(shared_cluster
     named = {series.name for series in SERIES if series.kind == "counter"}
     assert named <= set(after[0]) | {"quorate_events_total"}
     for found in after:
-        assert total(found, "quorate_members") == len(shared_cluster.members)
-        assert total(found, "quorate_up") == 1
-    owned = sum(total(found, "quorate_partitions_owned") for found in after)
+        assert sum_samples(found, "quorate_members") == len(shared_cluster.members)
+        assert sum_samples(found, "quorate_up") == 1
+    owned = sum(sum_samples(found, "quorate_partitions_owned") for found in after)
     assert owned == shared_cluster.plan.cluster.ring.partitions
 
 

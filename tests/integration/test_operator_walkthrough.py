@@ -23,9 +23,9 @@ from tests.free_ports import free_ports
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 
 DOCS: Final = Path(__file__).parents[2] / "docs" / "operate"
-KINDS: Final = {"74": "client", "75": "http", "76": "peer"}
+KIND_BY_PORT_PREFIX: Final = {"74": "client", "75": "http", "76": "peer"}
 SECRET: Final = "a secret that all nodes share"
-ASKS: Final = ("join", "leave", "replace")
+COMMANDS_THAT_PROMPT: Final = ("join", "leave", "replace")
 
 
 class Hosts:
@@ -33,14 +33,16 @@ class Hosts:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._ports = {host: dict(zip(KINDS.values(), free_ports(3), strict=True)) for host in range(1, 6)}
+        self._ports = {
+            host: dict(zip(KIND_BY_PORT_PREFIX.values(), free_ports(3), strict=True)) for host in range(1, 6)
+        }
         self.nodes: dict[int, NodeProcess] = {}
         (path / "quorate.toml").write_text(f'secret = "{SECRET}"\nrequest_timeout_ms = {PATIENT_TIMEOUT_MS}\n')
 
     def start(self, host: int, page: str, command: str) -> NodeProcess:
         """Start a node with a command of a page."""
         options = ["--config", str(self._path / "quorate.toml"), "--name", f"h{host}", "--attached"]
-        for kind in KINDS.values():
+        for kind in KIND_BY_PORT_PREFIX.values():
             options += [f"--{kind}-listen", self.address(host, kind)]
         words = self._words(page, command.replace("/var/lib/quorate", str(self._path / f"data{host}")), command)
         node = self.nodes[host] = NodeProcess([*QUORATE, *words, *options], self._path / f"h{host}.log")
@@ -55,7 +57,7 @@ class Hosts:
             here = re.sub(rf"\b{name}\b", other, here)
         words = self._words(page, here.replace("/backups", str(self._path / "backups")), command)
         done = subprocess.run(
-            [*QUORATE, *words, *(["--yes"] if words[0] in ASKS else [])],
+            [*QUORATE, *words, *(["--yes"] if words[0] in COMMANDS_THAT_PROMPT else [])],
             env={**ENVIRONMENT, "QUORATE_NODE": ",".join(self.address(host, "client") for host in (1, 2))},
             cwd=self._path, capture_output=True, text=True, timeout=EVENT_TIMEOUT_S, check=False,
         )  # fmt: skip
@@ -68,7 +70,9 @@ class Hosts:
     def _words(self, page: str, here: str, command: str) -> list[str]:
         lines = [line.removeprefix("$ ") for line in (DOCS / page).read_text(encoding="utf-8").splitlines()]
         assert any(line.startswith(command) for line in lines), f"{page} has no {command}"
-        here = re.sub(r"\bh(\d):(7[456])01\b", lambda found: self.address(int(found[1]), KINDS[found[2]]), here)
+        here = re.sub(
+            r"\bh(\d):(7[456])01\b", lambda found: self.address(int(found[1]), KIND_BY_PORT_PREFIX[found[2]]), here
+        )
         return shlex.split(re.sub(r"\bn(\d)\b", r"h\1", here))[1:]
 
 

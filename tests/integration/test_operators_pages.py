@@ -22,14 +22,14 @@ from tests.documents import DOCS, code_blocks_in, issue_certificates
 
 pytestmark = [pytest.mark.integration]
 
-PAGES: Final = [page for page in sorted((DOCS / "operate").iterdir()) if code_blocks_in("sh", page)]
-RESTART: Final = "sudo systemctl restart quorate"
-PORTS: Final = {"4": "client_address", "5": "http_address", "6": "peer_address"}
+PAGES_WITH_COMMANDS: Final = [page for page in sorted((DOCS / "operate").iterdir()) if code_blocks_in("sh", page)]
+RESTART_COMMAND: Final = "sudo systemctl restart quorate"
+ADDRESS_FIELD_BY_DIGIT: Final = {"4": "client_address", "5": "http_address", "6": "peer_address"}
 
 
 def shell_scripts_on_page(page: Path) -> list[str]:
-    """What a reader would type, block by block; `RESTART` is a separate script."""
-    parts = [part.strip() for block in code_blocks_in("sh", page) for part in re.split(f"({RESTART})", block)]
+    """What a reader would type, block by block; `RESTART_COMMAND` is a separate script."""
+    parts = [part.strip() for block in code_blocks_in("sh", page) for part in re.split(f"({RESTART_COMMAND})", block)]
     return [part for part in parts if part]
 
 
@@ -37,7 +37,7 @@ def adapt_command(command: str, cluster: Cluster, etc: Path) -> str:
     """Adapt `command` to the cluster under test, whose first node has the host 127.0.0.1."""
 
     def address(found: re.Match[str]) -> str:
-        return str(getattr(cluster.members[int(found[1] or 1) - 1], PORTS[found[2]]))
+        return str(getattr(cluster.members[int(found[1] or 1) - 1], ADDRESS_FIELD_BY_DIGIT[found[2]]))
 
     command = re.sub(r"\b(?:10\.0\.0\.(\d)|127\.0\.0\.1):7([456])01\b", address, command)
     command = command.replace("/etc/quorate", str(etc)).replace("/backups", str(etc / "backups"))
@@ -53,16 +53,16 @@ def environment_with_quorate(folder: Path) -> dict[str, str]:
 
 
 def test_the_operator_pages_contain_commands() -> None:
-    assert sum(len(shell_scripts_on_page(page)) for page in PAGES) >= 10
+    assert sum(len(shell_scripts_on_page(page)) for page in PAGES_WITH_COMMANDS) >= 10
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: page.stem)
+@pytest.mark.parametrize("page", PAGES_WITH_COMMANDS, ids=lambda page: page.stem)
 def test_the_commands_on_the_operator_pages_run(page: Path, shared_cluster: Cluster, tmp_path: Path) -> None:
     (tmp_path / "quorate.toml").write_text('log_format = "json"\n')
     (tmp_path / "secrets").write_text(f"QUORATE_SECRET={shared_cluster.plan.cluster.secret}\n")
     environment = {**environment_with_quorate(tmp_path), "QUORATE_NODE": ",".join(shared_cluster.addresses)}
     for script in shell_scripts_on_page(page):
-        if script == RESTART:
+        if script == RESTART_COMMAND:
             assert shared_cluster.node(1).terminate() == 0
             shared_cluster.restart(1)
             continue

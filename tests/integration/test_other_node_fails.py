@@ -19,7 +19,7 @@ ROUNDS = 12
 SCRIPT = "return redis.call('INCR', KEYS[1])"
 
 
-def work(client: redis.Redis, worker: int, under_way: Event) -> None:
+def write_and_check_replies(client: redis.Redis, worker: int, under_way: Event) -> None:
     """Send writes and check each reply: a write that was lost or applied twice changes the reply."""
     for done in range(ROUNDS):
         if done == 2:
@@ -57,7 +57,9 @@ def test_clients_get_no_errors_and_exact_totals_when_another_node_fails(make_clu
     clients = [redis.Redis.from_url(f"redis://{cluster.address(number)}", socket_timeout=30) for number in (1, 2)]
     under_way = Event()
     with clients[0], clients[1], ThreadPoolExecutor(WORKERS) as pool:
-        workers = [pool.submit(work, clients[worker % 2], worker, under_way) for worker in range(WORKERS)]
+        workers = [
+            pool.submit(write_and_check_replies, clients[worker % 2], worker, under_way) for worker in range(WORKERS)
+        ]
         for worker in workers:
             worker.add_done_callback(lambda _: under_way.set())
         assert under_way.wait(60)

@@ -14,10 +14,10 @@ from tests.settled import eventually
 
 pytestmark = pytest.mark.integration
 
-ACCEPT = "--accept-partial-transactions"
+ACCEPT_PARTIAL_OPTION = "--accept-partial-transactions"
 
 
-def client(cluster: Cluster) -> redis.Redis:
+def connect_redis(cluster: Cluster) -> redis.Redis:
     return redis.Redis.from_url(f"redis://{cluster.address()}")
 
 
@@ -27,17 +27,17 @@ def run_cli_command(cluster: Cluster, *arguments: object) -> bytes:
     return done.stdout
 
 
-def refusal(cluster: Cluster, *arguments: object) -> str:
+def run_refused_command(cluster: Cluster, *arguments: object) -> str:
     done = cluster.cli(*map(str, arguments))
-    assert done.returncode == 1 and ACCEPT.encode() in done.stderr, done.stderr.decode()
+    assert done.returncode == 1 and ACCEPT_PARTIAL_OPTION.encode() in done.stderr, done.stderr.decode()
     return done.stderr.decode()
 
 
-def stock(cluster: Cluster) -> None:
+def store_transactions(cluster: Cluster) -> None:
     """Fill the buckets: one transaction in `bank`, one across `left` and `right`, and none in `locks`."""
     for name in ("bank", "left", "right", "locks"):
         run_cli_command(cluster, "bucket", "set", name, "conflicts=none")
-    with client(cluster) as db:
+    with connect_redis(cluster) as db:
         db.mset({"bank:x": 70, "bank:y": 130})
         db.mset({"left:x": 1, "right:x": 1})
         db.set("locks:a", 1)
@@ -45,35 +45,35 @@ def stock(cluster: Cluster) -> None:
 
 def test_a_restore_loads_whole_transactions_or_nothing(make_cluster: MakeCluster, tmp_path: Path) -> None:
     cluster, folder = make_cluster(3, patient=True), tmp_path / "backups"
-    stock(cluster)
+    store_transactions(cluster)
     run_cli_command(cluster, "backup", folder)
     cluster.close()
     other = make_cluster(1, patient=True)
-    assert "'right'" in refusal(other, "restore", folder, "--bucket", "left")
-    assert "--no-hold-writes" in refusal(other, "restore", folder, "--merge", "--no-hold-writes")
-    with client(other) as db:
+    assert "'right'" in run_refused_command(other, "restore", folder, "--bucket", "left")
+    assert "--no-hold-writes" in run_refused_command(other, "restore", folder, "--merge", "--no-hold-writes")
+    with connect_redis(other) as db:
         assert json.loads(db.execute_command("KV.BUCKETS")) == {}
         run_cli_command(other, "restore", folder, "--bucket", "bank")
         db.set("bank:x", 100)
-        assert "'bank'" in refusal(other, "restore", folder, "--merge")
+        assert "'bank'" in run_refused_command(other, "restore", folder, "--merge")
         assert db.get("locks:a") is None
         for _ in range(2):
             run_cli_command(other, "restore", folder, "--merge", "--bucket", "locks")
         run_cli_command(other, "restore", folder, "--merge", "--bucket", "bank", "--as", "copy")
-        run_cli_command(other, "restore", folder, "--merge", ACCEPT)
+        run_cli_command(other, "restore", folder, "--merge", ACCEPT_PARTIAL_OPTION)
         assert db.mget("bank:x", "bank:y", "copy:x", "left:x", "right:x") == [b"100", b"130", b"70", b"1", b"1"]
 
         for node in ("n1", "n2"):
             shutil.rmtree(next(folder.glob(f"*/{node}")))
-        assert "may lack" in refusal(other, "restore", folder, "--replace", "--incomplete")
+        assert "may lack" in run_refused_command(other, "restore", folder, "--replace", "--incomplete")
         assert db.get("bank:x") == b"100"
-        run_cli_command(other, "restore", folder, "--replace", "--incomplete", ACCEPT)
+        run_cli_command(other, "restore", folder, "--replace", "--incomplete", ACCEPT_PARTIAL_OPTION)
 
 
 def test_a_removed_node_withholds_its_transactions_until_the_operator_accepts_them(make_cluster: MakeCluster) -> None:
     cluster = make_cluster(4)
-    stock(cluster)
-    with client(cluster) as db:
+    store_transactions(cluster)
+    with connect_redis(cluster) as db:
         db.mset({f"bank:{number}": number for number in range(20)})
 
     def all_applied() -> bool:  # A node that is forced out drops the transactions that are only in its logs.
@@ -86,8 +86,10 @@ def test_a_removed_node_withholds_its_transactions_until_the_operator_accepts_th
     node, path = cluster.node(4), cluster.plan.data_path(cluster.members[3])
     node.start()
     assert "bank" in node.wait_for("withheld")["buckets"]
-    assert node.wait_until_gone() == 0 and ACCEPT in node.log()
-    told = NodeProcess([*cluster.plan.start_command(cluster.members[3]), ACCEPT], path.with_suffix(".told"))
+    assert node.wait_until_gone() == 0 and ACCEPT_PARTIAL_OPTION in node.log()
+    told = NodeProcess(
+        [*cluster.plan.start_command(cluster.members[3]), ACCEPT_PARTIAL_OPTION], path.with_suffix(".told")
+    )
     try:
         told.start()
         told.wait_for("retired")

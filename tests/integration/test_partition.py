@@ -30,7 +30,7 @@ from quorate.server.cluster.cluster_file import found_cluster, write_cluster_fil
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import new_id
 from tests.conftest import Cluster
-from tests.programs import need
+from tests.programs import require_programs
 from tests.settled import differing_keys, eventually, wait_until_all_connected, wait_until_hints_are_delivered
 
 pytestmark = pytest.mark.integration
@@ -94,7 +94,7 @@ def sides() -> Iterator[tuple[Side, Side]]:
     """Create two connected network namespaces, or skip the test if that is impossible."""
     if os.geteuid() != 0:
         pytest.skip("network namespaces need root")
-    need("ip")
+    require_programs("ip")
     left, right = Side(f"ql{os.getpid()}", 1), Side(f"qr{os.getpid()}", 2)
     try:
         try:

@@ -10,7 +10,7 @@ import pytest
 
 from quorate.base.members import Member
 from tests.free_ports import free_ports
-from tests.transport_peers import Peer, members_on_free_ports, started
+from tests.transport_peers import Peer, members_on_free_ports, running_peers
 
 pytestmark = pytest.mark.integration
 
@@ -33,9 +33,9 @@ def test_a_clone_of_a_running_node_is_refused_with_advice(run: Callable[[Any], N
             duplicate_of_n2(known, incarnation=5),
             duplicate_of_n2(known, incarnation=9),
         )
-        async with started(host, original):
+        async with running_peers(host, original):
             await host.until_connected(2)
-            async with started(copy):
+            async with running_peers(copy):
                 await copy.until(lambda: bool(copy.handler.displaced))
             (reason,) = copy.handler.displaced
             assert "n2 is already running" in reason and "copy of its data directory" in reason
@@ -55,9 +55,9 @@ def test_a_restarted_node_replaces_its_stale_connection(run: Callable[[Any], Non
             duplicate_of_n2(known, incarnation=9),
         )
         host.handler.answers = False
-        async with started(host, before):
+        async with running_peers(host, before):
             await host.until_connected(2)
-            async with started(after):
+            async with running_peers(after):
                 await after.until_connected(1)
                 await host.until(
                     lambda: host.handler.connections_of(2)[:3] == ["connected", "disconnected", "connected"]
@@ -77,9 +77,9 @@ def test_an_older_process_of_a_node_is_notified_that_a_newer_one_exists(run: Cal
             duplicate_of_n2(known, incarnation=5),
             duplicate_of_n2(known, incarnation=9),
         )
-        async with started(host, later):
+        async with running_peers(host, later):
             await host.until_connected(2)
-            async with started(earlier):
+            async with running_peers(earlier):
                 await earlier.until(lambda: bool(earlier.handler.displaced))
             assert "it was started later" in earlier.handler.displaced[0]
 
@@ -96,9 +96,9 @@ def test_an_original_node_keeps_running_if_only_one_peer_has_accepted_its_clone(
             duplicate_of_n2(known, incarnation=9),
         )
         original.handler.incarnation = 5
-        async with started(host, copy):
+        async with running_peers(host, copy):
             await host.until_connected(2)
-            async with started(other, original) as log:
+            async with running_peers(other, original) as log:
                 await other.until_connected(2)
                 await log.until("displaced by a later start")
                 assert original.handler.displaced == []
@@ -111,7 +111,7 @@ def test_a_peer_whose_store_does_not_match_is_refused_with_the_reason(run: Calla
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
         low.handler.refuse = "it belongs to a copy"
-        async with started(low, high) as log:
+        async with running_peers(low, high) as log:
             assert "it belongs to a copy" in await log.until("refused by n1")
             assert low.handler.greetings[0] == (2, 1, b"to 1")
             assert low.handler.events == high.handler.events == []

@@ -16,7 +16,7 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.net.handshake import Handshake, Role
 from tests.peer_cluster import credentials, make_identity, make_member, member_id
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, running_peers
 
 pytestmark = pytest.mark.integration
 
@@ -26,7 +26,7 @@ def test_a_newer_connection_from_a_peer_replaces_the_older_one(run: Callable[[An
 
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        async with started(peer):
+        async with running_peers(peer):
             old = await RawPeer.dial(peer.member.peer_address, 2)
             await old.shake_hands()
             await peer.until_connected(2)
@@ -50,7 +50,7 @@ def test_a_member_removed_while_its_connection_is_replaced_is_refused(run: Calla
         both = members_on_free_ports()
         peer = Peer(1, both)
         peer.handler.on_disconnect = lambda member: peer.transport.set_members([both[0]], [Departed(2, member_id(2))])
-        async with started(peer):
+        async with running_peers(peer):
             old, new = [await RawPeer.dial(peer.member.peer_address, 2) for _ in range(2)]
             await old.shake_hands()
             await peer.until_connected(2)
@@ -67,7 +67,7 @@ def test_a_member_removed_while_its_connection_is_replaced_is_refused(run: Calla
 def test_an_unauthenticated_connection_does_not_replace_an_existing_one(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        async with started(peer) as log:
+        async with running_peers(peer) as log:
             real = await RawPeer.dial(peer.member.peer_address, 2)
             await real.shake_hands()
             await peer.until_connected(2)
@@ -91,7 +91,7 @@ def test_a_member_removed_during_its_handshake_is_refused(run: Callable[[Any], N
     async def main() -> None:
         both = members_on_free_ports()
         peer = Peer(1, both)
-        async with started(peer) as log:
+        async with running_peers(peer) as log:
             raw = await RawPeer.dial(peer.member.peer_address, 2)
             raw.write(raw.handshake.start(channel_of(raw.writer.transport)) or b"")
             proof = raw.handshake.receive((await raw.bodies())[0])
@@ -111,7 +111,7 @@ def test_a_late_connection_attempt_does_not_replace_a_working_connection(run: Ca
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await high.until_connected(1)
             await low.until_connected(2)
             await high.transport._connect(both[0], *_host_and_port(both[0]))
@@ -132,7 +132,7 @@ def test_two_nodes_that_dial_each_other_keep_the_same_one_of_both_connections(
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await high.until_connected(1)
             await low.until_connected(2)
             dial = partial(low.transport._connection, Role.DIALER, both[1])
@@ -166,7 +166,7 @@ def test_a_delayed_connection_attempt_closes_no_connection_that_is_in_use(
             await genuine(tls, make, host, port)
 
         monkeypatch.setattr(tcp, "connect", connect)
-        async with started(low, high):
+        async with running_peers(low, high):
             attempt = high.transport._dialers[1]._task
             low.transport._dialers[2].set_eager(True)
             for _ in range(lead_iterations):
@@ -196,14 +196,14 @@ def test_a_member_can_reconnect_from_another_address(run: Callable[[Any], None])
     async def main() -> None:
         both, elsewhere = members_on_free_ports(), members_on_free_ports(1)[0]
         low, high = Peer(1, both), Peer(2, both)
-        async with started(high):
+        async with running_peers(high):
             await low.transport.start()
             await high.until_connected(1)
             await low.transport.stop()
             await high.until(lambda: not high.transport.connected(1))
             moved = [elsewhere, both[1]]
             low = Peer(1, moved)
-            async with started(low):
+            async with running_peers(low):
                 high.transport.set_members(moved)
                 await high.until_connected(1)
                 assert peer_states(high.transport)[1]["address"] == elsewhere.peer_address

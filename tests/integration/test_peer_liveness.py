@@ -16,7 +16,7 @@ import pytest
 from quorate.base.limits import MIB, PEER_OUTPUT_BYTES_MAX, PEER_SILENCE_TIMEOUT_MS
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.net.codec import PING
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, running_peers
 
 pytestmark = pytest.mark.integration
 
@@ -24,7 +24,7 @@ pytestmark = pytest.mark.integration
 def test_a_peer_that_does_not_read_is_sent_a_bounded_amount(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        async with started(peer):
+        async with running_peers(peer):
             raw = await RawPeer.dial(peer.member.peer_address, 2)
             await raw.shake_hands()
             await peer.until_connected(2)
@@ -60,9 +60,9 @@ def test_a_paused_peer_is_detected_and_reconnects_when_it_resumes(run: Callable[
     async def main() -> None:
         both = members_on_free_ports()
         low = Peer(1, both)
-        async with started(low) as log:
+        async with running_peers(low) as log:
             child = await asyncio.create_subprocess_exec(
-                *(sys.executable, "-c", _CHILD, both[0].peer_address, both[1].peer_address),
+                *(sys.executable, "-c", _CHILD_SCRIPT, both[0].peer_address, both[1].peer_address),
                 cwd=Path(__file__).parents[2],
             )
             try:
@@ -79,7 +79,7 @@ def test_a_paused_peer_is_detected_and_reconnects_when_it_resumes(run: Callable[
     run(main())
 
 
-_CHILD = """
+_CHILD_SCRIPT = """
 import asyncio, sys
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock
 from quorate.adapters.transport.tcp import TcpTransport
@@ -106,7 +106,7 @@ def test_a_node_does_not_mistake_its_own_stall_for_a_silent_peer(run: Callable[[
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await low.until_connected(2)
             await high.until_connected(1)
             time.sleep(PEER_SILENCE_TIMEOUT_MS / 1000 + 0.3)  # noqa: ASYNC251 - the stall itself
@@ -123,7 +123,7 @@ def test_queued_messages_are_sent_before_a_peer_connection_closes(run: Callable[
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await high.until_connected(1)
             for number in range(10):
                 high.transport.send(1, WriteReply(number, 0))

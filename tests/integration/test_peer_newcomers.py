@@ -23,25 +23,25 @@ from quorate.base.members import Departed, Member
 from quorate.dynamo.quorum.messages import WriteReply
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
-from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata
 from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
-from quorate.metadata.secrets import ClusterSecret, id_of_key
+from quorate.metadata.secrets import ClusterSecret, node_id_of_key
 from quorate.net.codec import encode_messages
 from quorate.net.framing import frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, Identity, Refusal, RefusalCode, Role
 from tests.peer_cluster import CLUSTER_ID, SECRET, ManualTime, credentials, make_identity, make_member, member_id
-from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, started
+from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, peer_states, running_peers
 
 pytestmark = pytest.mark.integration
 
 CANDIDACY = Candidacy("ca" * 16, "n9", "host", "", 1, "127.0.0.1:7", "127.0.0.1:8", "127.0.0.1:9", "0.1", "memory")
-REPLY = CandidacyReply(RingValue(CLUSTER_ID, 0, 1, (1,), b"ring"), "", 60)
-GONE = [Departed(2, member_id(2))]
+CANDIDACY_REPLY = CandidacyReply(RingValue(CLUSTER_ID, 0, 1, (1,), b"ring"), "", 60)
+DEPARTED_MEMBERS = [Departed(2, member_id(2))]
 
 
-async def raw_candidate(peer: Peer) -> RawPeer:
+async def connect_raw_candidate(peer: Peer) -> RawPeer:
     raw = await RawPeer.dial(peer.member.peer_address, 2)
     identity = Identity("", CANDIDATE, CANDIDACY.id, CANDIDACY.name)
     raw.handshake = Handshake(Role.DIALER, identity, credentials(), {}, os.urandom(32))
@@ -55,11 +55,11 @@ async def raw_candidate(peer: Peer) -> RawPeer:
 def test_a_joining_node_gets_an_answer_but_does_not_become_a_peer(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        peer.handler.answer = REPLY
-        async with started(peer) as log:
+        peer.handler.answer = CANDIDACY_REPLY
+        async with running_peers(peer) as log:
             for _ in range(2):
                 answer = await ask(peer.member.peer_address, CANDIDACY, SECRET, "", TLS)
-                assert answer == ("n1", CLUSTER_ID, REPLY)
+                assert answer == ("n1", CLUSTER_ID, CANDIDACY_REPLY)
             assert peer.handler.candidacies == [CANDIDACY] * 2
             assert peer.handler.events == [] and not peer.transport.connected(CANDIDATE)
             assert not peer.transport.send(CANDIDATE, WriteReply(1, 0))
@@ -75,21 +75,21 @@ def test_a_man_in_the_middle_cannot_pose_as_a_joining_node(run: Callable[[Any], 
 
     async def main() -> None:
         private = "5a" * 32
-        candidacy = replace(CANDIDACY, id=id_of_key(public_key(private)), key=private)
+        candidacy = replace(CANDIDACY, id=node_id_of_key(public_key(private)), key=private)
         relay, member = Peer(1, members_on_free_ports(), tls=make_tls()), Peer(1, members_on_free_ports())
-        relay.handler.answer = member.handler.answer = REPLY
+        relay.handler.answer = member.handler.answer = CANDIDACY_REPLY
         seen = []
         proven = connection_module.proven_key
         with pytest.MonkeyPatch.context() as patch:
             patch.setattr(connection_module, "proven_key", lambda proof, at: seen.append(proof) or proven(proof, at))
-            async with started(relay, member):
+            async with running_peers(relay, member):
                 await ask(relay.member.peer_address, candidacy, SECRET, "", TLS)
-                raw = await raw_candidate(member)
+                raw = await connect_raw_candidate(member)
                 raw.write(encode_messages([replace(candidacy, key=seen[0])]))
                 await member.until(lambda: member.handler.candidacies != [])
                 raw.writer.close()
         assert private not in seen[0]
-        assert [id_of_key(found.key) for found in relay.handler.candidacies] == [candidacy.id]
+        assert [node_id_of_key(found.key) for found in relay.handler.candidacies] == [candidacy.id]
         assert [found.key for found in member.handler.candidacies] == [""]
 
     run(main())
@@ -100,9 +100,9 @@ def test_a_joining_node_may_send_only_one_request_per_connection(run: Callable[[
 
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        peer.handler.answer = REPLY
-        async with started(peer) as log:
-            raw = await raw_candidate(peer)
+        peer.handler.answer = CANDIDACY_REPLY
+        async with running_peers(peer) as log:
+            raw = await connect_raw_candidate(peer)
             raw.write(encode_messages([CANDIDACY] * 3))
             await raw.until_closed()
             assert "sent a second request" in await log.until("a node that has not joined")
@@ -115,8 +115,8 @@ def test_a_joining_node_may_send_only_one_request_per_connection(run: Callable[[
 def test_a_joining_node_that_sends_other_messages_is_disconnected(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        async with started(peer) as log:
-            raw = await raw_candidate(peer)
+        async with running_peers(peer) as log:
+            raw = await connect_raw_candidate(peer)
             raw.write(encode_messages([WriteReply(1, 0)]))
             await raw.until_closed()
             assert "a node that has not joined sent WriteReply, which only members may" in await log.until(
@@ -131,7 +131,7 @@ def test_a_joining_node_that_sends_other_messages_is_disconnected(run: Callable[
 def test_a_joining_node_without_the_secret_or_from_another_cluster_is_refused(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        async with started(peer):
+        async with running_peers(peer):
             for secret, cluster_id, code in (
                 (b"another secret", "", RefusalCode.WRONG_SECRET),
                 (SECRET, "d2" * 16, RefusalCode.WRONG_CLUSTER),
@@ -151,9 +151,9 @@ def test_joining_nodes_are_limited_in_number_and_silent_ones_are_dropped(
     async def main() -> None:
         by_hand = ManualTime()
         peer = Peer(1, members_on_free_ports(), scheduler=by_hand)
-        async with started(peer):
-            first = await raw_candidate(peer)
-            second = await raw_candidate(peer)
+        async with running_peers(peer):
+            first = await connect_raw_candidate(peer)
+            second = await connect_raw_candidate(peer)
             with suppress(ConnectionResetError):
                 await first.until_closed()
             assert not second.reader.at_eof(), "the oldest makes room"
@@ -161,7 +161,7 @@ def test_joining_nodes_are_limited_in_number_and_silent_ones_are_dropped(
                 by_hand.advance(PEER_PING_INTERVAL_MS)
             with suppress(ConnectionResetError):
                 await second.until_closed()
-            third = await raw_candidate(peer)
+            third = await connect_raw_candidate(peer)
             third.write(encode_messages([CANDIDACY]))
             await peer.until(lambda: peer.handler.candidacies != [])
             for raw in (first, second, third):
@@ -180,7 +180,7 @@ def test_a_new_member_stays_connected_when_its_peer_receives_the_ring_that_inclu
     async def main() -> None:
         three = members_on_free_ports(3)
         low, new = Peer(1, three, knows=three[:2]), Peer(3, three)
-        async with started(low, new):
+        async with running_peers(low, new):
             await new.until_connected(1)
             await low.until_connected(3)
             assert 3 not in peer_states(low.transport)
@@ -199,7 +199,7 @@ def test_a_new_member_whose_number_is_not_in_the_ring_is_disconnected(run: Calla
     async def main() -> None:
         three = members_on_free_ports(3)
         low, new = Peer(1, three, knows=three[:2]), Peer(3, three)
-        async with started(low, new) as log:
+        async with running_peers(low, new) as log:
             await low.until_connected(3)
             low.transport.set_members([*three[:2], make_member(4)])
             assert low.handler.connections_of(3) == ["connected", "disconnected"]
@@ -217,16 +217,16 @@ def test_a_departing_member_keeps_its_connection_until_it_has_finished(run: Call
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await low.until_connected(2)
             await high.until_connected(1)
             for _ in range(2):
-                low.transport.set_members([both[0]], GONE, [2])
+                low.transport.set_members([both[0]], DEPARTED_MEMBERS, [2])
             assert low.transport.connected(2) and peer_states(low.transport) == {}
             assert high.transport.send(1, WriteReply(1, 0)) and low.transport.send(2, WriteReply(2, 0))
             await low.until(lambda: low.handler.messages != [])
             await high.until(lambda: high.handler.messages != [])
-            low.transport.set_members([both[0]], GONE, [])
+            low.transport.set_members([both[0]], DEPARTED_MEMBERS, [])
             assert low.handler.connections_of(2) == ["connected", "disconnected"]
             await high.until(lambda: high.handler.removals != [])
             assert low.handler.connections_of(2) == ["connected", "disconnected"]
@@ -243,7 +243,7 @@ def test_a_removed_node_is_notified_once_although_it_keeps_retrying(run: Callabl
         for peer in others:
             peer.transport.set_members([three[0], three[1]], [Departed(3, member_id(3))])
         back = Peer(3, three)
-        async with started(*others, back) as log:
+        async with running_peers(*others, back) as log:
             await back.until(lambda: back.handler.removals != [])
             for number in (1, 2):
                 await log.until(f"refused by n{number}")
@@ -262,7 +262,7 @@ def test_a_removed_node_is_notified_even_if_no_member_dials_it(run: Callable[[An
         both, by_hand = members_on_free_ports(), ManualTime()
         back, other = Peer(1, both, scheduler=by_hand), Peer(2, both, knows=[both[1]])
         other.transport.set_members([both[1]], [Departed(1, member_id(1))])
-        async with started(back, other):
+        async with running_peers(back, other):
             assert back.handler.removals == []
             by_hand.advance(PEER_DIAL_BACK_INTERVAL_MS)
             await back.until(lambda: back.handler.removals != [])
@@ -277,7 +277,7 @@ def test_a_removal_notice_on_an_incoming_connection_is_ignored(run: Callable[[An
         stranger = Handshake(
             Role.DIALER, make_identity(2), credentials(), {1: both[0]}, os.urandom(32), 1, [Departed(1, member_id(1))]
         )
-        async with started(peer) as log:
+        async with running_peers(peer) as log:
             raw = await RawPeer.dial(peer.member.peer_address, 2)
             raw.write(stranger.start() or b"")
             with pytest.raises(HandshakeRefused) as refused:
@@ -307,7 +307,7 @@ def test_a_node_ignores_an_unproven_removal_notice_from_an_address_that_it_dials
         host, port = both[0].peer_address.split(":")
         server = await asyncio.start_server(refuse, host, int(port), ssl=TLS.server)
         peer = Peer(2, both)
-        async with server, started(peer) as log:
+        async with server, running_peers(peer) as log:
             assert "removed from the cluster: go away" in await log.until("refused by n1")
             assert peer.handler.removals == []
 
@@ -317,7 +317,7 @@ def test_a_node_ignores_an_unproven_removal_notice_from_an_address_that_it_dials
 # Which side dials.
 
 
-def moved(member: Member, elsewhere: Member) -> Member:
+def with_address_of(member: Member, elsewhere: Member) -> Member:
     return msgspec.structs.replace(member, peer_address=elsewhere.peer_address)
 
 
@@ -326,10 +326,10 @@ def test_a_node_whose_address_differs_from_the_ring_dials_all_members(run: Calla
 
     async def main() -> None:
         both, elsewhere = members_on_free_ports(), members_on_free_ports(1)[0]
-        here = moved(both[0], elsewhere)
+        here = with_address_of(both[0], elsewhere)
         high = Peer(2, both)
         low = Peer(1, [here, both[1]], knows=both, advertised=here.peer_address, scheduler=ManualTime())
-        async with started(high, low):
+        async with running_peers(high, low):
             await high.until_connected(1)
             await low.until_connected(2)
 
@@ -345,7 +345,7 @@ def test_nodes_that_all_changed_address_reconnect_through_a_given_address(
             Peer(number, here, knows=before, advertised=here[number - 1].peer_address, meeting=[here[0].peer_address])
             for number in (1, 2, 3)
         ]
-        async with started(*peers):
+        async with running_peers(*peers):
             for peer in peers[1:]:
                 await peer.until_connected(1)
 
@@ -355,10 +355,10 @@ def test_nodes_that_all_changed_address_reconnect_through_a_given_address(
 def test_nodes_find_each_other_from_a_list_of_new_addresses_without_node_names(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         before, here = members_on_free_ports(6), members_on_free_ports(6)[::-1]
-        here = [moved(one, elsewhere) for one, elsewhere in zip(before, here, strict=True)]
+        here = [with_address_of(one, elsewhere) for one, elsewhere in zip(before, here, strict=True)]
         places = sorted(member.peer_address for member in here)
         peers = [Peer(one.number, here, knows=before, advertised=one.peer_address, meeting=places) for one in here]
-        async with started(*peers) as log:
+        async with running_peers(*peers) as log:
             for peer in peers:
                 for other in here:
                     if other.number != peer.member.number:
@@ -382,8 +382,8 @@ def test_a_node_dials_all_members_only_while_the_ring_has_its_address_wrong(
 
         host, port = both[1].peer_address.split(":")
         server = await asyncio.start_server(accept, host, int(port))
-        async with server, started(peer):
-            peer.transport.set_members([moved(both[0], elsewhere), both[1]])
+        async with server, running_peers(peer):
+            peer.transport.set_members([with_address_of(both[0], elsewhere), both[1]])
             by_hand.advance(0)
             async with asyncio.timeout(WAIT_SECONDS):
                 await dialled.wait()
@@ -400,14 +400,14 @@ def test_the_node_that_accepted_a_connection_detects_its_loss(
     async def main() -> None:
         both, by_hand = members_on_free_ports(), ManualTime()
         low, high = Peer(1, both, scheduler=by_hand), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await low.until_connected(2)
             by_hand.advance(PEER_DIAL_BACK_INTERVAL_MS)  # The node finds the existing connection, and does not dial.
             await asyncio.sleep(0)
             await high.transport.stop()
             await low.until(lambda: not low.transport.connected(2))
-            again = Peer(2, [moved(both[0], both[1]), both[1]])
-            async with started(again):
+            again = Peer(2, [with_address_of(both[0], both[1]), both[1]])
+            async with running_peers(again):
                 by_hand.advance(PEER_DIAL_BACK_INTERVAL_MS)
                 await low.until_connected(2)
                 assert low.handler.connections_of(2) == ["connected", "disconnected", "connected"]
@@ -427,13 +427,15 @@ def test_a_member_can_reclaim_its_identity_only_from_its_own_address(
         both = members_on_free_ports()
         ring = staged(create_ring(CLUSTER_ID, [both[0], msgspec.structs.replace(both[1], peer_address=at)], 8, 1))
         pair = ClusterSecret("a secret of the cluster", "5e" * 32)
-        whole = to_value(ClusterMetadata(ring, BucketTable(), secrets=[pair]).at_level(FEATURE_LEVEL_MAX), 0)
+        whole = encode_metadata(ClusterMetadata(ring, BucketTable(), secrets=[pair]).at_level(FEATURE_LEVEL_MAX), 0)
         peer = Peer(1, both)
         peer.handler.answer = CandidacyReply(whole, "", 60, returns_as=member_id(2))
-        async with started(peer):
+        async with running_peers(peer):
             reply = (await ask(peer.member.peer_address, CANDIDACY, SECRET, "", TLS)).reply
             assert isinstance(reply, CandidacyReply)
-            assert (reply.returns_as, of_value(reply.ring).secrets) == ((member_id(2), [pair]) if given else ("", []))
+            assert (reply.returns_as, decode_ring_value(reply.ring).secrets) == (
+                (member_id(2), [pair]) if given else ("", [])
+            )
             assert given or "connects from 127.0.0.1" in reply.waits_for
 
     run(main())
@@ -448,7 +450,7 @@ def test_a_non_member_must_authenticate_with_the_new_key_after_a_secret_rotation
     async def main() -> None:
         known = members_on_free_ports(3)
         host, member, newcomer = Peer(1, known, knows=known[:2]), Peer(2, known), Peer(3, known)
-        async with started(host, member, newcomer):
+        async with running_peers(host, member, newcomer):
             await host.until_connected(2)
             await host.until_connected(3)
             halfway = await RawPeer.dial(known[0].peer_address, 3)

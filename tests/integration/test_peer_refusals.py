@@ -14,21 +14,21 @@ from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.limits import HANDSHAKE_TIMEOUT_MS, PEER_CONNECTIONS_MAX, RECONNECT_DELAY_MAX_MS
 from quorate.net.handshake import Identity
 from tests.peer_cluster import ManualTime, credentials, make_identity
-from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, started
+from tests.transport_peers import WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, running_peers
 
 pytestmark = pytest.mark.integration
 
 NEXT_LEVEL = FEATURE_LEVEL_MAX + 1
 
 
-def other_cluster(identity: Identity) -> Identity:
+def with_other_cluster_id(identity: Identity) -> Identity:
     return msgspec.structs.replace(identity, cluster_id="d2" * 16)
 
 
 @pytest.mark.parametrize(
     ("changes", "reason"),
     [
-        ({"identity": other_cluster(make_identity(2))}, "wrong cluster"),
+        ({"identity": with_other_cluster_id(make_identity(2))}, "wrong cluster"),
         ({"identity": msgspec.structs.replace(make_identity(2), id="ab" * 16)}, "wrong identity"),
         ({"credentials": credentials(b"another secret")}, "wrong secret"),
         (
@@ -49,7 +49,7 @@ def test_a_refused_peer_receives_the_reason_and_both_sides_log_it_once(
     async def main() -> None:
         both, time_of_dialer = members_on_free_ports(), ManualTime()
         low, high = Peer(1, both), Peer(2, both, scheduler=time_of_dialer, **changes)
-        async with started(low, high) as log:
+        async with running_peers(low, high) as log:
             refused_by = await log.until("refused by n1")
             refused = await log.until("no handshake with")
             assert reason in refused and reason in refused_by
@@ -82,7 +82,7 @@ def test_a_peer_address_that_leads_to_the_node_itself_is_refused(run: Callable[[
     async def main() -> None:
         both = members_on_free_ports()
         misled = [msgspec.structs.replace(both[0], peer_address=both[1].peer_address), both[1]]
-        async with started(Peer(2, misled)) as log:
+        async with running_peers(Peer(2, misled)) as log:
             assert "connected to itself" in await log.until("refused by n1")
 
     run(main())
@@ -91,7 +91,7 @@ def test_a_peer_address_that_leads_to_the_node_itself_is_refused(run: Callable[[
 def test_a_redis_client_on_the_peer_port_is_cut_off(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        async with started(peer) as log:
+        async with running_peers(peer) as log:
             reader, writer = await asyncio.open_connection(*peer.member.peer_address.split(":"))
             writer.write(b"*1\r\n$4\r\nPING\r\n")
             async with asyncio.timeout(WAIT_SECONDS):
@@ -106,7 +106,7 @@ def test_a_silent_unauthenticated_connection_is_closed_in_time(run: Callable[[An
     async def main() -> None:
         by_hand = ManualTime()
         peer = Peer(1, members_on_free_ports(), scheduler=by_hand)
-        async with started(peer):
+        async with running_peers(peer):
             raw = await RawPeer.dial(peer.member.peer_address, 2)
             raw.write(raw.handshake.start() or b"")
             assert len(await raw.bodies()) == 1, "the hello is answered"
@@ -123,7 +123,7 @@ def test_unauthenticated_connections_are_bounded(run: Callable[[Any], None], mon
 
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        async with started(peer) as log:
+        async with running_peers(peer) as log:
             raws = [await RawPeer.dial(peer.member.peer_address, 2) for _ in range(5)]
             await log.until("waiting for their handshake")
             for raw in raws[:2]:

@@ -19,7 +19,7 @@ from quorate.adapters.transport.tls import CertificateFiles, make_tls
 from quorate.base.errors import StartupError
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from tests.peer_cluster import credentials
-from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, started
+from tests.transport_peers import TLS, WAIT_SECONDS, Peer, RawPeer, members_on_free_ports, running_peers
 
 pytestmark = pytest.mark.integration
 
@@ -29,9 +29,9 @@ class Authority:
 
     def __init__(self, folder: Path, name: str) -> None:
         self._folder, self._name = folder, x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, name)])
-        self._key = generate_private_key(SECP256R1())
+        self._private_key = generate_private_key(SECP256R1())
         self.path = folder / f"{name}.pem"
-        self.path.write_bytes(self._sign(self._name, self._key, authority=True))
+        self.path.write_bytes(self._sign(self._name, self._private_key, authority=True))
 
     def issue(self, name: str) -> CertificateFiles:
         key = generate_private_key(SECP256R1())
@@ -54,7 +54,7 @@ class Authority:
             .not_valid_before(now - datetime.timedelta(days=1))
             .not_valid_after(now + datetime.timedelta(days=1))
             .add_extension(x509.BasicConstraints(ca=authority, path_length=None), critical=True)
-            .sign(self._key, SHA256())
+            .sign(self._private_key, SHA256())
         )
         return certificate.public_bytes(serialization.Encoding.PEM)
 
@@ -62,7 +62,7 @@ class Authority:
 def test_a_connection_is_encrypted_with_tls_1_3(run: Callable[[Any], None]) -> None:
     async def main() -> None:
         peer = Peer(1, members_on_free_ports())
-        async with started(peer):
+        async with running_peers(peer):
             raw = await RawPeer.dial(peer.member.peer_address, 2)
             connection: ssl.SSLObject = raw.writer.get_extra_info("ssl_object")
             assert connection.version() == "TLSv1.3"
@@ -76,7 +76,7 @@ def test_an_older_tls_version_is_refused(run: Callable[[Any], None]) -> None:
         peer = Peer(1, members_on_free_ports())
         old = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
         old.check_hostname, old.verify_mode, old.maximum_version = False, ssl.CERT_NONE, ssl.TLSVersion.TLSv1_2
-        async with started(peer) as log:
+        async with running_peers(peer) as log:
             host, _, port = peer.member.peer_address.rpartition(":")
             with pytest.raises(OSError):  # The other side closes the connection.
                 await asyncio.open_connection(host, int(port), ssl=old)
@@ -95,12 +95,12 @@ def test_silent_connections_are_dropped_to_admit_newer_ones(
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low):
+        async with running_peers(low):
             host, _, port = low.member.peer_address.rpartition(":")
             silent = [await asyncio.open_connection(host, int(port)) for _ in range(4)]
             async with asyncio.timeout(WAIT_SECONDS):
                 assert await silent[0][0].read() == b"", "the oldest has to go"
-            async with started(high):
+            async with running_peers(high):
                 await high.until_connected(1)
             for _, writer in silent:
                 writer.close()
@@ -116,7 +116,7 @@ def test_large_and_small_messages_arrive_in_order(run: Callable[[Any], None]) ->
         low, high = Peer(1, both), Peer(2, both)
         sizes = (1, 5_000_000, 9, 200_000)
         sent = [Write(number, 2_000, 1, b"key", bytes([number]) * size, 0) for number, size in enumerate(sizes)]
-        async with started(low, high):
+        async with running_peers(low, high):
             await high.until_connected(1)
             for message in sent:
                 assert high.transport.send(1, message)
@@ -131,14 +131,14 @@ def test_nodes_with_certificates_of_one_authority_connect(run: Callable[[Any], N
     async def main() -> None:
         authority, both = Authority(tmp_path, "company"), members_on_free_ports()
         low, high = (Peer(number, both, tls=make_tls(authority.issue(f"n{number}"))) for number in (1, 2))
-        async with started(low, high):
+        async with running_peers(low, high):
             await high.until_connected(1)
             await low.until_connected(2)
             low.transport.use_tls(make_tls(authority.issue("renewed")))
             await high.transport.stop()
             await low.until(lambda: not low.transport.connected(2))
             again = Peer(2, both, tls=make_tls(authority.issue("n2")))
-            async with started(again):
+            async with running_peers(again):
                 await again.until_connected(1)
                 assert again.transport.send(1, WriteReply(1, 0))
 
@@ -153,7 +153,7 @@ def test_a_certificate_of_another_authority_is_refused_before_a_byte_is_read(
         low = Peer(1, both, tls=make_tls(company.issue("n1")))
         for tls in (make_tls(other.issue("n2")), TLS):
             high = Peer(2, both, tls=tls, credentials=credentials())
-            async with started(low, high) as log:
+            async with running_peers(low, high) as log:
                 await log.until("no TLS handshake with 127.0.0.1" if tls is TLS else "unreachable")
                 assert low.handler.events == high.handler.events == []
             low = Peer(1, both, tls=make_tls(company.issue("n1")))

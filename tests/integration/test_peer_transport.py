@@ -20,7 +20,7 @@ from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.net.messages import PeerMessage
 from tests.faulty_transport import FaultyTransport
 from tests.peer_cluster import ManualTime, make_member
-from tests.transport_peers import Peer, members_on_free_ports, peer_states, started
+from tests.transport_peers import Peer, members_on_free_ports, peer_states, running_peers
 
 pytestmark = pytest.mark.integration
 
@@ -29,7 +29,7 @@ def test_the_transport_refuses_to_start_on_a_port_in_use(run: Callable[[Any], No
     async def main() -> None:
         both = members_on_free_ports(1) * 2
         first, second = Peer(1, both), Peer(1, both)
-        async with started(first):
+        async with running_peers(first):
             with pytest.raises(StartupError, match=f"peer port {both[0].peer_address} is in use.*another port"):
                 await second.transport.start()
 
@@ -60,7 +60,7 @@ def test_the_handshake_reply_to_another_region_is_not_compressed(run: Callable[[
         low, high = Peer(1, both), Peer(2, both)
         long = bytes(2_000)
         low.handler.greet = high.handler.greet = lambda _: long  # type: ignore[method-assign]
-        async with started(low, high) as log:
+        async with running_peers(low, high) as log:
             await low.until_connected(2)
             await high.until_connected(1)
             assert {greeting for *_, greeting in low.handler.greetings + high.handler.greetings} == {long}
@@ -74,7 +74,7 @@ def test_messages_sent_in_one_event_loop_iteration_share_one_frame(run: Callable
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await high.until_connected(1)
             before = peer_states(high.transport)[1]
             for number in range(100):
@@ -95,7 +95,7 @@ def test_messages_that_exceed_one_frame_are_split(run: Callable[[Any], None]) ->
     async def main() -> None:
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await high.until_connected(1)
             body = bytes(9 * MIB)
             sent = [Write(number, 1000, 1, b"key", body, 0) for number in range(FRAME_BYTES_MAX // len(body) + 2)]
@@ -123,7 +123,7 @@ def test_nagles_algorithm_is_off_at_both_ends(run: Callable[[Any], None], monkey
         monkeypatch.setattr(TcpTransport, "connection_opened", keep)
         both = members_on_free_ports()
         low, high = Peer(1, both), Peer(2, both)
-        async with started(low, high):
+        async with running_peers(low, high):
             await high.until_connected(1)
             assert len(handles) == 2
             assert all(handle.getsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY) for handle in handles)
@@ -134,7 +134,7 @@ def test_nagles_algorithm_is_off_at_both_ends(run: Callable[[Any], None], monkey
 # Faults.
 
 
-class Script:
+class ScriptedFaults:
     """Faults that drop the messages with odd ids, and delay the message with id 100."""
 
     def delay_ms(self, member: int, message: PeerMessage) -> float | None:
@@ -148,8 +148,8 @@ def test_injected_faults_drop_and_delay_messages(run: Callable[[Any], None]) -> 
     async def main() -> None:
         both, by_hand = members_on_free_ports(), ManualTime()
         low, high = Peer(1, both), Peer(2, both)
-        faulty = FaultyTransport(high.transport, by_hand, Script())
-        async with started(low, high):
+        faulty = FaultyTransport(high.transport, by_hand, ScriptedFaults())
+        async with running_peers(low, high):
             assert not faulty.send(1, WriteReply(0, 0)), "no connection yet"
             await high.until_connected(1)
             for number in (100, 1, 2, 3, 4):

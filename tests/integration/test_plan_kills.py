@@ -30,15 +30,15 @@ class Writer:
     def __init__(self, seeds: list[str]) -> None:
         self._client = quorate.connect(seeds, timeout_ms=PATIENT_TIMEOUT_MS)
         self._bucket = self._client.bucket("counted")
-        self.acknowledged: dict[str, int] = {}
-        self._number = 0
+        self.acknowledged_by_key: dict[str, int] = {}
+        self._write_count = 0
 
     def put(self, key: str) -> None:
-        self._number += 1
-        value = str(self._number).rjust(VALUE_BYTES).encode()
+        self._write_count += 1
+        value = str(self._write_count).rjust(VALUE_BYTES).encode()
         got = self._bucket.get(key)
         self._bucket.put(key, value, context=got.context or None)
-        self.acknowledged[key] = self._number
+        self.acknowledged_by_key[key] = self._write_count
 
     def check(self) -> None:
         """Check that every acknowledged write is readable once the absent or slow nodes have their hints."""
@@ -46,7 +46,7 @@ class Writer:
 
     def _missing(self) -> list[str]:
         """Return the keys whose value is older than the last acknowledged write."""
-        return [key for key, number in self.acknowledged.items() if self._newest(key) < number]
+        return [key for key, number in self.acknowledged_by_key.items() if self._newest(key) < number]
 
     def _newest(self, key: str) -> int:
         return max((int(sibling.data) for sibling in self._bucket.get(key).siblings), default=0)
@@ -71,7 +71,7 @@ def joining(make_cluster: MakeCluster) -> Iterator[tuple[Cluster, Newcomer, Writ
         node.process.close()
 
 
-def begin(cluster: Cluster, node: int) -> subprocess.Popen[bytes]:
+def start_join_command(cluster: Cluster, node: int) -> subprocess.Popen[bytes]:
     """Start `quorate join n4`, without waiting for its end."""
     address = cluster.members[node - 1].client_address
     command = [*QUORATE, "join", "n4", "--yes", "--json", "--node", address]
@@ -88,12 +88,12 @@ def fetch_transfer_report(cluster: Cluster, node: int) -> dict[str, Any]:
 def begin_stalled_join(cluster: Cluster, newcomer: Newcomer, seen_by: int) -> subprocess.Popen[bytes]:
     """Have n1 begin the join while the newcomer is stopped. Otherwise the plan could end before it is seen."""
     newcomer.process.stop()  # The members know the candidate, but it no longer receives any message.
-    command = begin(cluster, 1)
+    command = start_join_command(cluster, 1)
     eventually("the plan has begun", lambda: fetch_transfer_report(cluster, seen_by)["plan"] is not None)
     return command
 
 
-def finished(cluster: Cluster, node: int) -> None:
+def wait_for_plan_end(cluster: Cluster, node: int) -> None:
     eventually("the plan ends", lambda: fetch_transfer_report(cluster, node)["plan"] is None)
 
 
@@ -115,7 +115,7 @@ def test_a_killed_newcomer_resumes_its_join(joining: tuple[Cluster, Newcomer, Wr
     if waits["plan"] is not None and waits["stage"] == "read old":
         assert any("n4" in text for text in waits["waiting"]), waits
     node.start()
-    finished(cluster, 2)
+    wait_for_plan_end(cluster, 2)
     assert command.wait() == 0
     assert member_names(cluster, 3) == ["n1", "n2", "n3", "n4"]
     writer.check()
@@ -135,7 +135,7 @@ def test_the_join_of_a_dead_newcomer_is_aborted_and_can_be_repeated(joining: tup
     assert command.wait() != 0, "the join was not done, and says so"
     assert member_names(cluster, 1) == ["n1", "n2", "n3"]
     node.start(*node.flags, *cluster.options).wait_for("waiting")
-    assert begin(cluster, 3).wait() == 0
+    assert start_join_command(cluster, 3).wait() == 0
     assert member_names(cluster, 1) == ["n1", "n2", "n3", "n4"]
     writer.check()
 
@@ -152,7 +152,7 @@ def test_a_plan_survives_the_death_of_its_proposer_or_of_a_data_source(
     for number in range(20):
         writer.put(f"key{number}")
     cluster.node(victim).start()
-    finished(cluster, 3)
+    wait_for_plan_end(cluster, 3)
     eventually("all go by the same ring", lambda: member_names(cluster, victim) == ["n1", "n2", "n3", "n4"])
     writer.check()
 
@@ -168,7 +168,7 @@ def test_a_plan_survives_the_death_of_a_node_between_its_stages(joining: tuple[C
     cluster.node(1).kill()
     for number in range(20):
         writer.put(f"key{number}")
-    finished(cluster, 3)
+    wait_for_plan_end(cluster, 3)
     cluster.node(1).start()
     eventually("it has learned of it", lambda: member_names(cluster, 1) == ["n1", "n2", "n3", "n4"])
     writer.check()

@@ -11,7 +11,7 @@ from tests.conftest import ENVIRONMENT
 
 pytestmark = pytest.mark.integration
 
-APPLICATION = """
+APPLICATION_TESTS = """
 import os, pytest
 
 @pytest.mark.parametrize("leaves", ["data", "a killed node", "a closed cluster", "data again"] * 2)
@@ -58,7 +58,7 @@ def run_pytest(folder, tests, *options):
 
 
 def test_each_test_starts_with_an_empty_store_under_pytest_xdist(tmp_path):
-    assert "8 passed in" in run_pytest(tmp_path, APPLICATION, "-p", "xdist", "-n", "2")
+    assert "8 passed in" in run_pytest(tmp_path, APPLICATION_TESTS, "-p", "xdist", "-n", "2")
 
 
 def test_plugin_options_configure_the_cluster_and_a_failed_test_shows_its_log(tmp_path):

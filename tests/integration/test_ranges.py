@@ -15,7 +15,7 @@ from tests.conftest import MakeCluster
 
 pytestmark = pytest.mark.integration
 
-EVENTS = 2_500
+EVENT_COUNT = 2_500
 
 
 def test_a_range_read_is_complete_while_a_node_is_down(make_cluster: MakeCluster) -> None:
@@ -32,13 +32,13 @@ def test_a_range_read_is_complete_while_a_node_is_down(make_cluster: MakeCluster
         async with quorate.aio.connect(cluster.addresses, timeout_ms=10_000) as db:
             return [key async for key, _ in db.bucket("events").range("{alice}", stop="02", reverse=True, limit=3)]
 
-    asyncio.run(write(range(EVENTS // 2)))
+    asyncio.run(write(range(EVENT_COUNT // 2)))
     with quorate.connect(cluster.addresses, timeout_ms=10_000) as db:
         down = int(db.where("events", "{alice}")["preference_list"][0].removeprefix("n"))
     cluster.node(down).kill()
-    asyncio.run(write(range(EVENTS // 2, EVENTS)))
+    asyncio.run(write(range(EVENT_COUNT // 2, EVENT_COUNT)))
 
-    expected = [number for number in range(EVENTS) if number % 5]
+    expected = [number for number in range(EVENT_COUNT) if number % 5]
     with quorate.connect(cluster.addresses, timeout_ms=10_000) as db:
         found = list(db.bucket("events").range("{alice}"))
         assert [got.value["n"] for _, got in found] == expected

@@ -20,7 +20,7 @@ from quorate.cli.main import run
 from tests.conftest import EVENT_TIMEOUT_S, Cluster, clusters
 from tests.free_ports import free_ports
 from tests.patience import retry_until_success
-from tests.programs import find
+from tests.programs import find_program
 
 pytestmark = [pytest.mark.integration, pytest.mark.needs("redis-server")]
 StartRedis = Callable[..., tuple[Redis, int]]
@@ -44,7 +44,7 @@ def start_redis(tmp_path: Path) -> Iterator[StartRedis]:
         command = ["redis-server", "--bind", "127.0.0.1", "--port", str(port), "--save", "", *options]
         if "--cluster-enabled" in options:
             command += ["--cluster-port", str(cluster_port)]
-        process = subprocess.Popen(command, executable=find(program), stdout=subprocess.PIPE, cwd=folder)
+        process = subprocess.Popen(command, executable=find_program(program), stdout=subprocess.PIPE, cwd=folder)
         processes.append(process)
         assert any(b"eady to accept connections" in line for line in process.stdout or ()), "Redis did not start"
         return Redis("127.0.0.1", port, protocol=2, socket_timeout=EVENT_TIMEOUT_S), port
@@ -74,7 +74,7 @@ def client_of(cluster: Cluster, database: int = 0) -> Redis:
     return Redis(host, int(port), database, protocol=2, socket_timeout=EVENT_TIMEOUT_S)
 
 
-def fill(redis: Redis) -> None:
+def store_every_type(redis: Redis) -> None:
     redis.set(b"all:\xff", b"\0\xfe", ex=5_000)
     redis.set("plain", "")
     redis.set("all:number", 41)
@@ -100,7 +100,7 @@ def test_all_redis_types_are_imported_and_a_second_run_copies_the_changes(
     shared_cluster: Cluster, start_redis: StartRedis, run_import: Import
 ) -> None:
     (redis, port), copy = start_redis(), client_of(shared_cluster)
-    fill(redis)
+    store_every_type(redis)
     Redis("127.0.0.1", port, 3, protocol=2, socket_timeout=EVENT_TIMEOUT_S).pfadd("plain", "x", "y")
     copy.set("all:own", "stays")
     code, result = run_import(f"redis://127.0.0.1:{port}")

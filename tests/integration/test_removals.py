@@ -16,7 +16,7 @@ from tests.settled import eventually, wait_until_all_connected, wait_until_hints
 pytestmark = pytest.mark.integration
 
 
-def status_of(address: str, method: str, path: str, body: bytes | None = None) -> int:
+def request_status(address: str, method: str, path: str, body: bytes | None = None) -> int:
     connection = http.client.HTTPConnection(address, timeout=20)
     try:
         connection.request(method, f"/v1/buckets/b/keys/{path}", body)
@@ -44,10 +44,10 @@ def test_puts_are_accepted_and_removals_are_refused_while_all_replicas_are_down(
     for number in replicas:
         cluster.node(number).kill()
     address = fallback.http_address
-    eventually("a fallback accepts a put", lambda: status_of(address, "PUT", "k", b"new") == 204)
+    eventually("a fallback accepts a put", lambda: request_status(address, "PUT", "k", b"new") == 204)
 
-    assert status_of(address, "DELETE", "k") == 503
-    assert status_of(address, "PUT", "other?ttl=1", b"brief") == 204
+    assert request_status(address, "DELETE", "k") == 503
+    assert request_status(address, "PUT", "other?ttl=1", b"brief") == 204
     with quorate.connect(fallback.client_address, timeout_ms=1_000) as db:
         bucket = db.bucket("b")
         eventually("the removal is refused", partial(is_refused, lambda: bucket.delete("k")))

@@ -33,14 +33,14 @@ def count_forwarded_requests(cluster: Cluster) -> int:
     return sum(member["report"]["counters"].get("forwards", 0) for member in status["members"])
 
 
-def port(cluster: Cluster, node: int) -> int:
+def client_port(cluster: Cluster, node: int) -> int:
     return int(cluster.address(node).rpartition(":")[2])
 
 
 def test_a_client_without_a_slot_map_has_its_requests_forwarded(five: Cluster) -> None:
     """The other tests rely on the counter of forwarded requests, so this one shows that it works."""
     before = count_forwarded_requests(five)
-    with Redis(port=port(five, 1)) as client:
+    with Redis(port=client_port(five, 1)) as client:
         for number in range(KEYS):
             assert client.set(f"plain:{number}", number)
     assert KEYS * 0.2 < count_forwarded_requests(five) - before < KEYS * 0.6, "two of five nodes hold no replica"
@@ -49,7 +49,7 @@ def test_a_client_without_a_slot_map_has_its_requests_forwarded(five: Cluster) -
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_requests_from_redis_py_are_never_forwarded(five: Cluster, protocol: int) -> None:
     before = count_forwarded_requests(five)
-    with RedisCluster(host="127.0.0.1", port=port(five, 2), protocol=protocol) as client:
+    with RedisCluster(host="127.0.0.1", port=client_port(five, 2), protocol=protocol) as client:
         for number in range(KEYS):
             key = f"straight{protocol}:{number}"
             assert client.set(key, number)
@@ -72,7 +72,7 @@ def test_redis_py_routes_any_key_name_and_scan_returns_it(five: Cluster) -> None
     )
     names = {pattern % number for pattern in patterns for number in range(KEYS // 10)} | {b"", b":"}
     before = count_forwarded_requests(five)
-    with RedisCluster(host="127.0.0.1", port=port(five, 2)) as client:
+    with RedisCluster(host="127.0.0.1", port=client_port(five, 2)) as client:
         for name in names:
             assert client.set(name, name)
             assert client.get(name) == name
@@ -88,7 +88,8 @@ def test_redis_py_routes_any_key_name_and_scan_returns_it(five: Cluster) -> None
 def test_requests_from_redis_benchmark_are_never_forwarded(five: Cluster) -> None:
     before, requests = count_forwarded_requests(five), 2000
     subprocess.run(
-        ["redis-benchmark", "--cluster", "-p", str(port(five, 3)), "-t", "set,get", "-n", str(requests), "-c", "10",
+        ["redis-benchmark", "--cluster", "-p", str(client_port(five, 3)), "-t", "set,get", "-n", str(requests),
+         "-c", "10",
          "-r", "1000", "-q"],
         capture_output=True, timeout=EVENT_TIMEOUT_S, check=True,
     )  # fmt: skip

@@ -17,7 +17,7 @@ from tests.conftest import Cluster
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow]
 KEYS = 8
-ACKNOWLEDGED = 300
+COMMANDS_PER_STEP = 300
 """The number of commands between two steps of a test."""
 
 
@@ -54,7 +54,7 @@ class Clients:
                     self.stopped.wait(0.002)
 
     def wait_for_progress(self) -> None:
-        goal, ends_s = len(self.appended_tokens) + ACKNOWLEDGED, time.monotonic() + 120
+        goal, ends_s = len(self.appended_tokens) + COMMANDS_PER_STEP, time.monotonic() + 120
         while len(self.appended_tokens) < goal:
             assert time.monotonic() < ends_s, "two of three nodes keep accepting appends"
             time.sleep(0.01)

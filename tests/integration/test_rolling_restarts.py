@@ -18,7 +18,7 @@ pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(1_8
 
 ROUNDS = 20
 """The number of rounds. Each restarts all three nodes."""
-NUMBERS = (1, 2, 3)
+NODE_NUMBERS = (1, 2, 3)
 PAUSE_S = 0.05
 CELERY_SETTINGS = "broker_transport_options = {'visibility_timeout': 10, 'unacked_restore_throttle': 1}"
 """A worker that loses its connection leaves its prefetched jobs in `unacked`, by default for an hour."""
@@ -34,7 +34,7 @@ def wait_for_readyz(cluster, number):
 
 
 def restart_in_turn(cluster):
-    for number in NUMBERS * ROUNDS:
+    for number in NODE_NUMBERS * ROUNDS:
         assert cluster.node(number).terminate() == 0
         cluster.node(number).start()
         wait_for_readyz(cluster, number)
@@ -51,11 +51,11 @@ def test_rolling_restarts_lose_no_job(tmp_path, monkeypatch, library):
     monkeypatch.setenv("PYTHONPATH", str(tmp_path))
     monkeypatch.setenv("CELERY_CONFIG_MODULE", "settings")
     command = bullmq_command() if library == "bullmq" else [sys.executable, PROGRAMS / "celery_jobs.py"]
-    plan = plan_on_free_ports(tmp_path / "data", nodes=len(NUMBERS), partitions=64, conflicts="none")
+    plan = plan_on_free_ports(tmp_path / "data", nodes=len(NODE_NUMBERS), partitions=64, conflicts="none")
     with closing(Cluster(plan, patient=True)) as cluster:
         cluster.start()
-        with closing(JobQueue(command, [cluster.port(number) for number in NUMBERS], tmp_path)) as queue:
-            queue.warm_up(len(NUMBERS))
+        with closing(JobQueue(command, [cluster.port(number) for number in NODE_NUMBERS], tmp_path)) as queue:
+            queue.warm_up(len(NODE_NUMBERS))
             before, stopped = len(queue.runs()), threading.Event()
             with ThreadPoolExecutor(1) as pool:
                 producer = pool.submit(add_jobs, queue, stopped)

@@ -33,7 +33,7 @@ main()
 """
 
 
-def upgrade(cluster: Cluster, number: int) -> NodeProcess:
+def upgrade_node(cluster: Cluster, number: int) -> NodeProcess:
     """Stop a node, and start the next version on its data."""
     member = cluster.members[number - 1]
     assert cluster.node(number).terminate() == 0
@@ -55,7 +55,7 @@ def test_a_cluster_can_be_upgraded_to_the_next_version_one_node_at_a_time(make_c
     upgraded: list[NodeProcess] = []
     try:
         for number in (1, 2, 3):
-            upgraded.append(upgrade(cluster, number))
+            upgraded.append(upgrade_node(cluster, number))
             for through in (1, 2, 3):
                 put = run_cli("put", "carts", "alice", f"by {number} and {through}", "--node", cluster.address(through))
                 assert put.returncode == 0, put.stderr

@@ -25,16 +25,16 @@ from quorate.server.directory.data_directory import new_id
 from quorate_testing.trials.ground import Skipped
 from quorate_testing.trials.namespaces import Namespaces, namespaces
 from tests.conftest import QUORATE, NodeProcess
-from tests.programs import need
+from tests.programs import require_programs
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(1_800)]
 
 PASSWORD = "the cluster's password"
-NUMBERS = (1, 2, 3, 4, 5)
-EVENTS = 10
+NODE_NUMBERS = (1, 2, 3, 4, 5)
+EVENTS_PER_SEED = 10
 """The number of events for each of two seeds."""
 CLIENTS = 6
-REQUESTS_BETWEEN = 150
+REQUESTS_BETWEEN_EVENTS = 150
 PAUSE_S = 0.02
 PATIENCE_S = 120
 BUCKETS = {
@@ -43,7 +43,7 @@ BUCKETS = {
     "strict": "strict=true",
     "none": "conflicts=none",
 }
-LINES = (
+COMMAND_TEMPLATES = (
     *('SET {b}:s{k} {{"n":{k}}}', "SET {b}:s{k} v EX 100", "GET {b}:s{k}", "DEL {b}:s{k}", "APPEND {b}:s{k} v"),
     *("GET {b}:absent{k}", "MGET {b}:s{k} {b}:absent{k}", "EXPIRE {b}:s{k} 100", "INCR {b}:c{k}"),
     *("HSET {b}:h{k} n {k}", "HDEL {b}:h{k} n", "HGETALL {b}:h{k}", "SADD {b}:t{k} m", "SPOP {b}:t{k}"),
@@ -51,12 +51,12 @@ LINES = (
 )
 
 
-class Trial:
+class RoutineEventsCluster:
     """Five nodes, each in a network namespace, and their clients, which do not retry."""
 
     def __init__(self, network: Namespaces, folder: Path) -> None:
         self.network = network
-        self.members = {number: self._member(number) for number in NUMBERS}
+        self.members = {number: self._member(number) for number in NODE_NUMBERS}
         file = folder / "cluster.json"
         settings = NodeConfiguration(partitions=64, engine="rocksdb", password=PASSWORD)
         write_cluster_file(file, found_cluster(new_id(), [*self.members.values()], settings))
@@ -72,7 +72,7 @@ class Trial:
         self.event = ""
         """The event in progress. Empty while errors are allowed: a write forwarded over a breaking link may time
         out."""
-        self.ended = asyncio.Queue[None]()
+        self.finished_requests = asyncio.Queue[None]()
         self.outcome_counts = Counter[str]()
         self.errors: list[str] = []
 
@@ -89,7 +89,7 @@ class Trial:
             async with aiohttp.ClientSession() as http, http.get(url) as response:
                 return response.ok
 
-        await until(is_ready)
+        await wait_until(is_ready)
         if number in self.client_by_node:
             await self.client_by_node[number].aclose()
         host, port = self.members[number].client_address.split(":")
@@ -97,13 +97,13 @@ class Trial:
         self.victim = 0
 
     async def prepare(self) -> None:
-        for number in NUMBERS:
+        for number in NODE_NUMBERS:
             await self.use(number)
         for name, setting in BUCKETS.items():
             for line in (f"KV.BUCKET {name} {setting}", f"KV.INDEX CREATE {name} n n NUMBER", f"KV.FEED ON {name}"):
-                await until(lambda line=line: self.client_by_node[1].execute_command(*line.split()))
+                await wait_until(lambda line=line: self.client_by_node[1].execute_command(*line.split()))
         for name in BUCKETS:
-            await until(lambda name=name: self._is_prepared(name))
+            await wait_until(lambda name=name: self._is_prepared(name))
 
     async def _is_prepared(self, name: str) -> bool:
         found = json.loads(await self.client_by_node[1].execute_command("KV.INDEX", "LIST", name))
@@ -112,8 +112,8 @@ class Trial:
 
     async def client(self, rng: random.Random) -> None:
         while self.is_running:
-            number, event = rng.choice([one for one in NUMBERS if one != self.victim]), self.event
-            line = rng.choice(LINES).format(b=rng.choice([*BUCKETS]), k=rng.randrange(50))
+            number, event = rng.choice([one for one in NODE_NUMBERS if one != self.victim]), self.event
+            line = rng.choice(COMMAND_TEMPLATES).format(b=rng.choice([*BUCKETS]), k=rng.randrange(50))
             try:
                 await self.client_by_node[number].execute_command(*line.split())
             except RedisError as error:
@@ -123,12 +123,12 @@ class Trial:
                 else:
                     self.outcome_counts["failed as a link broke"] += 1
             self.outcome_counts["judged" if event and self.event else "not judged"] += 1
-            self.ended.put_nowait(None)
+            self.finished_requests.put_nowait(None)
             await asyncio.sleep(PAUSE_S * 2 * rng.random())
 
-    async def requests(self, count: int = REQUESTS_BETWEEN) -> None:
-        for _ in range(self.ended.qsize() + count):
-            await self.ended.get()
+    async def requests(self, count: int = REQUESTS_BETWEEN_EVENTS) -> None:
+        for _ in range(self.finished_requests.qsize() + count):
+            await self.finished_requests.get()
 
     async def restart(self, number: int) -> None:
         self.victim = number
@@ -141,7 +141,7 @@ class Trial:
     async def cut_and_heal(self, number: int) -> None:
         self.victim, self.event, name = number, "", f"n{number}"
         await self.network.split([number])
-        for other in set(NUMBERS) - {number}:
+        for other in set(NODE_NUMBERS) - {number}:
             await asyncio.to_thread(self.processes[other].wait_for, "peers", lambda seen: name not in seen["connected"])
         await asyncio.to_thread(self.processes[number].wait_for, "peers", lambda seen: not seen["connected"])
         # The node returns with hints for every other, which makes them all catch up.
@@ -151,14 +151,14 @@ class Trial:
         await self.requests()
         self.event = f"links of {name} heal"
         await self.network.heal()
-        for other in set(NUMBERS) - {number}:
+        for other in set(NODE_NUMBERS) - {number}:
             await asyncio.to_thread(self.processes[other].wait_for, "peers", lambda seen: name in seen["connected"])
-        await asyncio.to_thread(self.processes[number].wait_connected, {f"n{one}" for one in NUMBERS} - {name})
+        await asyncio.to_thread(self.processes[number].wait_connected, {f"n{one}" for one in NODE_NUMBERS} - {name})
         await self.use(number)
         await self.requests()
 
 
-async def until(condition: Callable[[], Awaitable[Any]]) -> None:
+async def wait_until(condition: Callable[[], Awaitable[Any]]) -> None:
     async with asyncio.timeout(PATIENCE_S):
         while True:
             with suppress(RedisError, aiohttp.ClientError):
@@ -168,25 +168,27 @@ async def until(condition: Callable[[], Awaitable[Any]]) -> None:
 
 
 @pytest.fixture
-def trial(tmp_path: Path) -> Iterator[Trial]:
-    need("ip", "nft")
+def trial(tmp_path: Path) -> Iterator[RoutineEventsCluster]:
+    require_programs("ip", "nft")
     with ExitStack() as stack:
         try:
-            made = Trial(stack.enter_context(namespaces(len(NUMBERS), delays=False)), tmp_path)
+            made = RoutineEventsCluster(stack.enter_context(namespaces(len(NODE_NUMBERS), delays=False)), tmp_path)
         except Skipped as reason:
             pytest.skip(str(reason))
         for process in made.processes.values():
             process.start()
             stack.callback(process.close)
         for number, process in made.processes.items():
-            process.wait_connected({f"n{one}" for one in NUMBERS if one != number})
+            process.wait_connected({f"n{one}" for one in NODE_NUMBERS if one != number})
         yield made
 
 
 @pytest.mark.parametrize("seed", [1, 2])
-@pytest.mark.parametrize("event", [Trial.restart, Trial.cut_and_heal], ids=["restarts", "links"])
+@pytest.mark.parametrize(
+    "event", [RoutineEventsCluster.restart, RoutineEventsCluster.cut_and_heal], ids=["restarts", "links"]
+)
 def test_routine_operations_cause_no_error_for_clients_of_healthy_nodes(
-    trial: Trial, event: Callable[[Trial, int], Awaitable[None]], seed: int
+    trial: RoutineEventsCluster, event: Callable[[RoutineEventsCluster, int], Awaitable[None]], seed: int
 ) -> None:
     async def main() -> None:
         await trial.prepare()
@@ -194,8 +196,8 @@ def test_routine_operations_cause_no_error_for_clients_of_healthy_nodes(
             for number in range(CLIENTS):
                 tasks.create_task(trial.client(random.Random(f"{seed} {number}")))
             await trial.requests()
-            for count in range(EVENTS):
-                await event(trial, NUMBERS[count % len(NUMBERS)])
+            for count in range(EVENTS_PER_SEED):
+                await event(trial, NODE_NUMBERS[count % len(NODE_NUMBERS)])
             await trial.requests()
             trial.is_running = False
         for link in trial.client_by_node.values():
@@ -204,4 +206,4 @@ def test_routine_operations_cause_no_error_for_clients_of_healthy_nodes(
     asyncio.run(main())
     print(dict(trial.outcome_counts))
     assert trial.errors == []
-    assert trial.outcome_counts["judged"] > EVENTS * CLIENTS
+    assert trial.outcome_counts["judged"] > EVENTS_PER_SEED * CLIENTS

@@ -16,7 +16,7 @@ import pytest
 
 from quorate.base.limits import MIB
 from quorate.cli.connections.link import Link
-from tests.boto_clients import SESSION, connection_options
+from tests.boto_clients import BOTO_SESSION, connection_options
 from tests.conftest import ENVIRONMENT, Cluster, MakeCluster, run_cli
 from tests.integration.s3_server import BUCKET, KEY_ID, SECRET_KEY, S3Server
 from tests.settled import eventually
@@ -49,16 +49,16 @@ def store_large_values(cluster: Cluster, seed: int, count: int) -> dict[str, byt
     return values
 
 
-def holds(cluster: Cluster, values: dict[str, bytes]) -> bool:
+def has_all_values(cluster: Cluster, values: dict[str, bytes]) -> bool:
     with Link(cluster.address()) as link:
         return all(link.command("GET", name) == value for name, value in values.items())
 
 
 def dynamodb_client(cluster: Cluster) -> Any:
-    return SESSION.client("dynamodb", **connection_options(cluster))
+    return BOTO_SESSION.client("dynamodb", **connection_options(cluster))
 
 
-def listed(url: str) -> dict[str, bool]:
+def completeness_by_backup(url: str) -> dict[str, bool]:
     """Whether each backup is complete."""
     return {one["id"]: one["complete"] for one in json.loads(run_cli("backup", "list", url, "--json").stdout)}
 
@@ -97,14 +97,14 @@ def test_a_cluster_that_has_lost_every_disk_is_restored(s3: S3Server, make_clust
     values |= store_large_values(cluster, 2, 1)
     second = cluster.document("backup", url, "--keep", "1")
     assert second["removed"] == [first["id"]] and second["copied_bytes"] < second["size_bytes"] / 10
-    assert listed(url) == {second["id"]: True}
+    assert completeness_by_backup(url) == {second["id"]: True}
     cluster.kill_all()
     assert KEY_ID not in cluster.logs() and SECRET_KEY not in cluster.logs()
 
     assert run_cli("backup", "verify", url).returncode == 0
     fresh = make_cluster(1, patient=True)
     fresh.output("restore", url)
-    assert holds(fresh, values)
+    assert has_all_values(fresh, values)
     check(fresh)
     assert b"another cluster" in fresh.output("backup", url, code=1)
 
@@ -128,19 +128,19 @@ def test_backups_continue_after_the_server_and_a_node_were_killed(s3: S3Server, 
     values |= store_large_values(cluster, 2, 40)
     code, lost = interrupted_backup(cluster, url, s3.kill)
     s3.start()
-    assert code != 0 and not listed(url).get(lost["id"])
+    assert code != 0 and not completeness_by_backup(url).get(lost["id"])
     assert run_cli("backup", "verify", url, first).returncode == 0
 
     values |= store_large_values(cluster, 3, 40)
     code, partial = interrupted_backup(cluster, url, cluster.node(3).kill)
-    assert (code, listed(url)[partial["id"]]) == (5, False)
+    assert (code, completeness_by_backup(url)[partial["id"]]) == (5, False)
     cluster.restart(3)
     last = cluster.document("backup", url, "--keep", "1")["id"]
-    assert listed(url) == {last: True}
+    assert completeness_by_backup(url) == {last: True}
     cluster.kill_all()
     fresh = make_cluster(1, patient=True)
     fresh.output("restore", url)
-    assert holds(fresh, values)
+    assert has_all_values(fresh, values)
     check(fresh)
 
 
@@ -153,7 +153,7 @@ def test_exports_and_imports_work_through_s3(
     cluster.output("export", "big", url)
     cluster.output("export", "misspelled", url, code=4)
     cluster.output("import", "copy", url)
-    assert holds(cluster, {name.replace("big:", "copy:"): value for name, value in values.items()})
+    assert has_all_values(cluster, {name.replace("big:", "copy:"): value for name, value in values.items()})
 
     for name, body in {
         "manifest-summary.json": b'{"itemCount": 1}',

@@ -28,7 +28,7 @@ from quorate_testing.sim.transactions.dialogue import Table
 from quorate_testing.trials.ground import Skipped
 from quorate_testing.trials.namespaces import Namespaces, namespaces
 from tests.conftest import QUORATE, NodeProcess, run_cli
-from tests.programs import need
+from tests.programs import require_programs
 
 pytestmark = [pytest.mark.integration, pytest.mark.slow, pytest.mark.timeout(900)]
 
@@ -121,7 +121,7 @@ def _decode_key_name(name: Any) -> bytes:
 
 @pytest.fixture
 def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
-    need("ip", "nft")
+    require_programs("ip", "nft")
     monkeypatch.setenv("AWS_EC2_METADATA_DISABLED", "true")
     with ExitStack() as stack:
         try:
@@ -136,13 +136,13 @@ def nodes(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> Iterator[Nodes]:
         yield made
 
 
-async def insist(attempt: Callable[[SeededRng], Awaitable[bool]], rng: SeededRng) -> None:
+async def retry_until_success(attempt: Callable[[SeededRng], Awaitable[bool]], rng: SeededRng) -> None:
     async with asyncio.timeout(PATIENCE_S):
         while not await attempt(rng):  # noqa: ASYNC110
             await asyncio.sleep(0.05)
 
 
-async def disturb(nodes: Nodes, turns: Callable[[], Awaitable[None]]) -> None:
+async def inject_faults(nodes: Nodes, turns: Callable[[], Awaitable[None]]) -> None:
     await turns()
     nodes.processes[1].kill()
     await turns()
@@ -158,9 +158,9 @@ async def disturb(nodes: Nodes, turns: Callable[[], Awaitable[None]]) -> None:
     await turns()
 
 
-async def story(nodes: Nodes, link: HttpLink, table: Table) -> None:
+async def run_clients_under_faults(nodes: Nodes, link: HttpLink, table: Table) -> None:
     ledger, rng, turned, running = Ledger(link, table, shards=2), SeededRng(0), asyncio.Queue[None](), True
-    await insist(ledger.create, rng)
+    await retry_until_success(ledger.create, rng)
     await nodes.cli("feed", "on", BUCKET.decode())
 
     async def repeat(turn: Callable[[SeededRng], Awaitable[object]], rng: SeededRng) -> None:
@@ -177,9 +177,9 @@ async def story(nodes: Nodes, link: HttpLink, table: Table) -> None:
         for number, turn in enumerate([ledger.follow, *[ledger.take_turn] * CLIENTS], start=1):
             tasks.create_task(repeat(turn, SeededRng(number)))
         tasks.create_task(ledger.add_index(rng))
-        await disturb(nodes, turns)
+        await inject_faults(nodes, turns)
         running = False
-    await insist(ledger.audit, rng)
+    await retry_until_success(ledger.audit, rng)
 
 
 def test_table_totals_indexes_streams_and_feeds_stay_correct_under_faults(nodes: Nodes) -> None:
@@ -190,7 +190,7 @@ def test_table_totals_indexes_streams_and_feeds_stay_correct_under_faults(nodes:
         key = await nodes.cli("user", "access-key", "shop")
         # A short time limit makes clients retry requests that are still running.
         async with aiohttp.ClientSession(timeout=aiohttp.ClientTimeout(2)) as http:
-            await story(nodes, HttpLink(http, nodes.members, key), table)
+            await run_clients_under_faults(nodes, HttpLink(http, nodes.members, key), table)
 
     asyncio.run(main())
     assert table.violations == []

@@ -12,7 +12,7 @@ from quorate.base.ports import Space
 from quorate.cli.connections.link import Link
 from quorate.dynamo.store.journal import checkpoint_key
 from quorate.dynamo.store.merkle import Forest, leaves_per_partition
-from quorate.storage.documents import opened
+from quorate.storage.documents import strip_checksum
 from quorate.storage.envelope import unpack
 from tests.background_load import BackgroundClients
 from tests.conftest import PATIENT_TIMEOUT_MS, Cluster, MakeCluster
@@ -20,7 +20,7 @@ from tests.settled import eventually, wait_until_all_connected, wait_until_hints
 
 pytestmark = pytest.mark.integration
 
-KILLS = 3
+KILL_COUNT = 3
 
 
 def ready_trees(link: Link) -> dict[str, int]:
@@ -38,7 +38,7 @@ def stored_and_computed_trees(path: Path, partitions: int) -> tuple[Forest, Fore
     try:
         assert engine.report.clean
         for row, stored in engine.scan(Space.META, checkpoint_key(0), checkpoint_key(partitions)):
-            for leaves in msgspec.msgpack.decode(opened(stored, row))[2].values():
+            for leaves in msgspec.msgpack.decode(strip_checksum(stored, row))[2].values():
                 saved.set_leaves(int.from_bytes(row[-2:], "big"), leaves)
         records = 0
         for key, stored in engine.scan(Space.DATA, b"", b"\xff\xff"):
@@ -54,7 +54,7 @@ def test_hash_trees_match_the_records_after_kills_during_writes(make_cluster: Ma
     partitions = len(cluster.plan.cluster.ring.owners)
     everyone = [member.name for member in cluster.members]
     with BackgroundClients(cluster.addresses, timeout_ms=PATIENT_TIMEOUT_MS) as users:
-        for kill in range(KILLS):
+        for kill in range(KILL_COUNT):
             users.wait_for(100)
             cluster.node(1 + kill).kill()
             users.wait_for(50)

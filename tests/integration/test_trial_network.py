@@ -21,11 +21,11 @@ from quorate_testing.trials.regional_network import RegionalNetwork, parse_delay
 pytestmark = [pytest.mark.integration, pytest.mark.needs("ip", "nft", "tc"), pytest.mark.slow]
 
 PORT = 7000
-TRIES = 20
+DATAGRAM_COUNT = 20
 DELAY_MS = 80
 MIN_FRAME_BYTES = 42
 
-ECHO = f"""
+ECHO_SERVER_SCRIPT = f"""
 import socket
 server = socket.socket(type=socket.SOCK_DGRAM)
 server.bind(("", {PORT}))
@@ -33,12 +33,12 @@ print("ready", flush=True)
 while True:
     server.sendto(*server.recvfrom(100))
 """
-ASK = f"""
+ECHO_CLIENT_SCRIPT = f"""
 import json, socket, sys, time
 asker = socket.socket(type=socket.SOCK_DGRAM)
 asker.settimeout(float(sys.argv[2]))
 answered, fastest_ms = 0, float("inf")
-for _ in range({TRIES}):
+for _ in range({DATAGRAM_COUNT}):
     began = time.monotonic()
     asker.sendto(b"x", (sys.argv[1], {PORT}))
     try:
@@ -53,12 +53,12 @@ Answered = tuple[int, float]
 
 
 @asynccontextmanager
-async def echoing(net: Namespaces, *numbers: int) -> AsyncIterator[None]:
+async def running_echo_servers(net: Namespaces, *numbers: int) -> AsyncIterator[None]:
     """Nodes that echo each datagram."""
     servers = []
     try:
         for number in numbers:
-            program = [*net.launcher(number), sys.executable, "-c", ECHO]
+            program = [*net.launcher(number), sys.executable, "-c", ECHO_SERVER_SCRIPT]
             server = await asyncio.create_subprocess_exec(*program, stdout=asyncio.subprocess.PIPE)
             servers.append(server)
             assert server.stdout is not None
@@ -71,7 +71,7 @@ async def echoing(net: Namespaces, *numbers: int) -> AsyncIterator[None]:
 
 
 async def measure_echoes(net: Namespaces, source: int, target: int, patience_s: float = 5.0) -> Answered:
-    program = [*net.launcher(source), sys.executable, "-c", ASK, net.address(target)[0], str(patience_s)]
+    program = [*net.launcher(source), sys.executable, "-c", ECHO_CLIENT_SCRIPT, net.address(target)[0], str(patience_s)]
     asker = await asyncio.create_subprocess_exec(*program, stdout=asyncio.subprocess.PIPE)
     out, _ = await asker.communicate()
     answered, fastest_ms = json.loads(out)
@@ -83,7 +83,7 @@ def with_network(check: Callable[[Namespaces], Coroutine[Any, Any, None]]) -> No
 
     async def run() -> None:
         with namespaces(3) as net:
-            async with echoing(net, 1, 2, 3):
+            async with running_echo_servers(net, 1, 2, 3):
                 await check(net)
 
     try:
@@ -94,15 +94,15 @@ def with_network(check: Callable[[Namespaces], Coroutine[Any, Any, None]]) -> No
 
 def test_a_network_cut_blocks_one_direction_and_can_be_healed() -> None:
     async def check(net: Namespaces) -> None:
-        assert (await measure_echoes(net, 1, 2))[0] == TRIES
+        assert (await measure_echoes(net, 1, 2))[0] == DATAGRAM_COUNT
         await net.cut(1, 2)
         assert (await measure_echoes(net, 1, 2, 0.05))[0] == 0, "requests are cut off"
-        assert await net.heal() >= TRIES
+        assert await net.heal() >= DATAGRAM_COUNT
         await net.cut(2, 1)
         assert (await measure_echoes(net, 1, 2, 0.05))[0] == 0, "answers are cut off"
-        assert (await measure_echoes(net, 1, 3))[0] == TRIES, "others are not"
+        assert (await measure_echoes(net, 1, 3))[0] == DATAGRAM_COUNT, "others are not"
         await net.heal()
-        assert (await measure_echoes(net, 1, 2))[0] == TRIES
+        assert (await measure_echoes(net, 1, 2))[0] == DATAGRAM_COUNT
         assert await net.heal() == 0
 
     with_network(check)
@@ -112,8 +112,8 @@ def test_packet_loss_drops_some_packets_but_not_all() -> None:
     async def check(net: Namespaces) -> None:
         await net.lose(2, 50)
         answered, _ = await measure_echoes(net, 1, 2, 0.3)
-        assert 0 < answered < TRIES, "a fair coin fails this once in half a million times"
-        assert await net.heal() >= TRIES - answered
+        assert 0 < answered < DATAGRAM_COUNT, "a fair coin fails this once in half a million times"
+        assert await net.heal() >= DATAGRAM_COUNT - answered
 
     with_network(check)
 
@@ -121,14 +121,14 @@ def test_packet_loss_drops_some_packets_but_not_all() -> None:
 def test_the_test_network_delays_the_packets_that_a_node_sends() -> None:
     async def check(net: Namespaces) -> None:
         if not net.delays:
-            pytest.skip(net.no_delay_because)
+            pytest.skip(net.no_delay_reason)
         await net.delay(1, DELAY_MS)
         for source, target in ((1, 2), (2, 1)):
             answered, fastest_ms = await measure_echoes(net, source, target)
-            assert answered == TRIES
+            assert answered == DATAGRAM_COUNT
             assert fastest_ms >= DELAY_MS, "a frame never comes early"
         await net.heal()
-        assert (await measure_echoes(net, 1, 2))[0] == TRIES
+        assert (await measure_echoes(net, 1, 2))[0] == DATAGRAM_COUNT
 
     with_network(check)
 
@@ -137,18 +137,18 @@ def test_regions_have_latency_between_them_and_one_can_be_cut_off() -> None:
     async def check(net: RegionalNetwork) -> None:
         one, other = net.hosts("eu")
         far = net.clients("us")
-        async with echoing(net, other, far):
+        async with running_echo_servers(net, other, far):
             answered, fastest_ms = await measure_echoes(net, one, far)
-            assert (answered, fastest_ms >= 2 * DELAY_MS) == (TRIES, True)
+            assert (answered, fastest_ms >= 2 * DELAY_MS) == (DATAGRAM_COUNT, True)
             before = net.traffic("us")
             assert (await measure_echoes(net, one, other))[1] < 2 * DELAY_MS, "within a region there is no delay"
             net.cut_off("us")
             assert (await measure_echoes(net, one, far, 0.05))[0] == 0
-            assert (await measure_echoes(net, one, other))[0] == TRIES
-            assert net.traffic("us").since(before).received < TRIES * MIN_FRAME_BYTES
+            assert (await measure_echoes(net, one, other))[0] == DATAGRAM_COUNT
+            assert net.traffic("us").since(before).received < DATAGRAM_COUNT * MIN_FRAME_BYTES
             net.reconnect("us")
-            assert (await measure_echoes(net, one, far))[0] == TRIES
-            assert net.traffic("us").since(before).received >= TRIES * MIN_FRAME_BYTES
+            assert (await measure_echoes(net, one, far))[0] == DATAGRAM_COUNT
+            assert net.traffic("us").since(before).received >= DATAGRAM_COUNT * MIN_FRAME_BYTES
 
     net = RegionalNetwork(parse_delays(f"eu-us={DELAY_MS}"), 2)
     try:

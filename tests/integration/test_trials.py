@@ -21,15 +21,15 @@ from quorate_testing.trials.__main__ import main, report_as_json
 from quorate_testing.trials.cluster import RealCluster
 from quorate_testing.trials.nemesis import NEMESES, FaultTarget, pause
 from quorate_testing.trials.run import Options, Report, run_trial
-from quorate_testing.trials.verdict import open_stores, stored_in
+from quorate_testing.trials.verdict import open_stores, read_all_stored
 from tests.conftest import EVENT_TIMEOUT_S
-from tests.programs import need
+from tests.programs import require_programs
 
 pytestmark = pytest.mark.integration
 
-CYCLES = {"kill": 2, "disk-full": 2, "network": 3, "clock": 3}
+CYCLES_BY_TRIAL = {"kill": 2, "disk-full": 2, "network": 3, "clock": 3}
 CLIENTS = 8
-ENOUGH = {"put ok": 60, "register written": 150}
+OPERATIONS_NEEDED = {"put ok": 60, "register written": 150}
 """The number of operations after which a planted fault has certainly had an effect."""
 
 
@@ -39,14 +39,15 @@ def run_short_trial(trial: str, cycles: int = 1, **options: Any) -> Report:
 
 @pytest.fixture
 def scenes(monkeypatch: pytest.MonkeyPatch) -> list[FaultTarget]:
-    """Keep the trial "pause" running until its clients have done `ENOUGH` operations, however slow the machine is."""
+    """Keep the trial "pause" running until its clients have done `OPERATIONS_NEEDED` operations, however slow the
+    machine is."""
     played: list[FaultTarget] = []
 
     async def pause_and_go_on(scene: FaultTarget) -> None:
         played.append(scene)
         await pause(scene)
         async with asyncio.timeout(EVENT_TIMEOUT_S):
-            while any(scene.workload.counts.get(what, 0) < least for what, least in ENOUGH.items()):
+            while any(scene.workload.counts.get(what, 0) < least for what, least in OPERATIONS_NEEDED.items()):
                 await scene.load(0.1, 0.1)
 
     monkeypatch.setitem(NEMESES, "pause", pause_and_go_on)
@@ -57,12 +58,12 @@ def scenes(monkeypatch: pytest.MonkeyPatch) -> list[FaultTarget]:
 @pytest.mark.parametrize("trial", NEMESES)
 def test_a_trial_on_a_correct_store_finds_no_violation(trial: str) -> None:
     if trial in ("network", "lost-host"):
-        need("ip", "nft", "tc")
-    report = run_short_trial(trial, CYCLES.get(trial, 1))
+        require_programs("ip", "nft", "tc")
+    report = run_short_trial(trial, CYCLES_BY_TRIAL.get(trial, 1))
     if not report.cycles and report.skipped:
         pytest.skip(report.skipped[0])
     assert report.violations == [], report.folder
-    assert report.cycles == CYCLES.get(trial, 1)
+    assert report.cycles == CYCLES_BY_TRIAL.get(trial, 1)
     assert sum(report.faults.values()) >= report.cycles
     assert report.operations["put ok"] > 0
     assert report.changes > report.operations["put ok"], "the nodes' disks were watched"
@@ -74,7 +75,7 @@ def test_a_trial_on_a_correct_store_finds_no_violation(trial: str) -> None:
 
 @pytest.mark.slow
 def test_transactions_stay_whole_under_faults_and_in_backups() -> None:
-    need("ip", "nft")
+    require_programs("ip", "nft")
     report = run_short_trial("transactions", 4)
     if report.skipped:
         pytest.skip(report.skipped[0])
@@ -92,7 +93,7 @@ def test_a_trial_detects_an_acknowledged_record_that_is_missing_from_all_stores(
         with ExitStack() as stack:
             engines = open_stores(cluster, stack)
             acknowledged = {write.storage_key for write in scenes[0].workload.writes if write.acks}
-            key = next(key for key in stored_in(engines[1], Space.DATA) if b"hot" in key and key in acknowledged)
+            key = next(key for key in read_all_stored(engines[1], Space.DATA) if b"hot" in key and key in acknowledged)
             taken.append(key)
             for engine in engines.values():
                 engine.write([(Space.DATA, key, None)])

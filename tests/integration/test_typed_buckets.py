@@ -56,20 +56,25 @@ class Login(pydantic.BaseModel):
     token: pydantic.SecretStr
 
 
-FIELDS = {"id": UUID(int=7), "placed": datetime(2026, 1, 2, 3, 4, 5, 6, UTC), "total": Decimal("0.10"), "items": {"a"}}
-KINDS = [Order, OrderStruct, OrderModel]
+ORDER_FIELDS = {
+    "id": UUID(int=7),
+    "placed": datetime(2026, 1, 2, 3, 4, 5, 6, UTC),
+    "total": Decimal("0.10"),
+    "items": {"a"},
+}
+ORDER_CLASSES = [Order, OrderStruct, OrderModel]
 
 
-def union(a, b):
+def merge_carts(a, b):
     return Cart(a.items | b.items)
 
 
 @pytest.mark.parametrize(
     ("kind", "value"),
     [
-        *[(kind, kind(**FIELDS)) for kind in KINDS],
-        (Customer, Customer([OrderModel(**FIELDS)])),
-        (dict[str, OrderModel], {"a": OrderModel(**FIELDS)}),
+        *[(kind, kind(**ORDER_FIELDS)) for kind in ORDER_CLASSES],
+        (Customer, Customer([OrderModel(**ORDER_FIELDS)])),
+        (dict[str, OrderModel], {"a": OrderModel(**ORDER_FIELDS)}),
         (list[Cart], [Cart({"tea"})]),
         (int | str, "3"),
     ],
@@ -82,7 +87,7 @@ def test_values_are_stored_as_json_and_read_back_equal(with_each_client, kind, v
         got = await bucket.get("k")
         assert got.value == value == pickle.loads(pickle.dumps(got)).value
         assert got.siblings[0].content_type == "application/json"
-        if kind in KINDS:
+        if kind in ORDER_CLASSES:
             assert (await db.bucket(name).get("k")).value["total"] == "0.10"
 
     with_each_client(scenario)
@@ -90,7 +95,7 @@ def test_values_are_stored_as_json_and_read_back_equal(with_each_client, kind, v
 
 def test_get_and_update_merge_siblings(with_each_client):
     async def scenario(db, name):
-        carts = db.bucket(name, type=Cart, merge=union)
+        carts = db.bucket(name, type=Cart, merge=merge_carts)
         for item in "abc":
             await carts.put("k", Cart({item}), context="")
         got = await carts.get("k")
@@ -107,7 +112,7 @@ def test_get_and_update_merge_siblings(with_each_client):
     with_each_client(scenario)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", ORDER_CLASSES)
 def test_update_keeps_unknown_fields_that_a_newer_application_version_wrote(with_each_client, kind):
     def add_item(order):
         order.items.add("b")
@@ -115,7 +120,7 @@ def test_update_keeps_unknown_fields_that_a_newer_application_version_wrote(with
 
     async def scenario(db, name):
         plain, orders = db.bucket(name), db.bucket(name, type=kind, merge=lambda a, b: a)
-        await plain.put("k", {**msgspec.to_builtins(FIELDS), "coupon": "SALE"})
+        await plain.put("k", {**msgspec.to_builtins(ORDER_FIELDS), "coupon": "SALE"})
         await orders.update("k", add_item, ttl=60)
         stored = (await plain.get("k")).value
         assert (stored["coupon"], sorted(stored["items"])) == ("SALE", ["a", "b"])
@@ -128,10 +133,10 @@ def test_update_keeps_unknown_fields_that_a_newer_application_version_wrote(with
     with_each_client(scenario)
 
 
-@pytest.mark.parametrize("kind", KINDS)
+@pytest.mark.parametrize("kind", ORDER_CLASSES)
 def test_a_value_of_the_wrong_type_is_reported_with_its_key_and_field_and_is_kept(with_each_client, kind):
     async def scenario(db, name):
-        stored = {**msgspec.to_builtins(FIELDS), "placed": "confidential"}
+        stored = {**msgspec.to_builtins(ORDER_FIELDS), "placed": "confidential"}
         context = await db.bucket(name).put("order-1", stored)
         orders = db.bucket(name, type=kind)
         got = await orders.get("order-1")
@@ -139,7 +144,7 @@ def test_a_value_of_the_wrong_type_is_reported_with_its_key_and_field_and_is_kep
             _ = got.value
         assert "confidential" not in str(raised.value)
         with pytest.raises(WrongType, match=r"order-1.*placed"):
-            await orders.update("order-1", lambda _: kind(**FIELDS))
+            await orders.update("order-1", lambda _: kind(**ORDER_FIELDS))
         after = await db.bucket(name).get("order-1")
         assert (after.value, after.context) == (stored, context)
 
@@ -149,12 +154,12 @@ def test_a_value_of_the_wrong_type_is_reported_with_its_key_and_field_and_is_kep
 @pytest.mark.parametrize(
     ("kind", "value"),
     [
-        (Cart, Order(**FIELDS)),
+        (Cart, Order(**ORDER_FIELDS)),
         (Cart, None),
         (Cart, Cart({1})),
         (Cart, Cart({object()})),
         (list[float], [float("nan")]),
-        (OrderModel, OrderModel.model_construct(**{**FIELDS, "items": 3})),
+        (OrderModel, OrderModel.model_construct(**{**ORDER_FIELDS, "items": 3})),
         (Login, Login(token="sesame")),
     ],
 )
@@ -169,7 +174,7 @@ def test_a_value_that_would_not_read_back_is_not_written(with_each_client, kind,
 
 def test_a_buckets_value_type_applies_in_transactions_queries_feeds_and_maps(shared_node):
     with quorate.connect(shared_node.address(1), timeout_ms=PATIENT_TIMEOUT_MS) as db:
-        carts = db.bucket("everywhere", type=Cart, merge=union)
+        carts = db.bucket("everywhere", type=Cart, merge=merge_carts)
         carts.configure(conflicts="none")
         carts.feed()
         db.transaction(lambda tx: tx.bucket("everywhere", type=Cart).put("{a}1", Cart({"tea"})))
@@ -196,7 +201,7 @@ def test_a_buckets_value_type_applies_in_transactions_queries_feeds_and_maps(sha
     assert quorate.aio.TypedBucket[Cart].__origin__ is quorate.aio.Bucket[Cart].__origin__
 
 
-PROGRAM = """
+TYPED_PROGRAM = """
 from dataclasses import dataclass
 from typing import Any, assert_type
 import quorate, quorate.aio
@@ -232,8 +237,8 @@ async def waiting(db: quorate.aio.Client) -> None:
 
 @pytest.mark.slow
 def test_mypy_knows_the_type_of_a_bucket(tmp_path):
-    (tmp_path / "program.py").write_text(PROGRAM)
+    (tmp_path / "program.py").write_text(TYPED_PROGRAM)
     command = [sys.executable, "-m", "mypy", "--strict", "program.py"]
     report = subprocess.run(command, cwd=tmp_path, capture_output=True, text=True, check=False).stdout
-    rejected = {number for number, line in enumerate(PROGRAM.split("\n"), 1) if line.endswith("# rejected")}
+    rejected = {number for number, line in enumerate(TYPED_PROGRAM.split("\n"), 1) if line.endswith("# rejected")}
     assert set(map(int, re.findall(r":(\d+): error", report))) == rejected, report

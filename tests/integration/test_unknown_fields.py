@@ -21,7 +21,7 @@ from quorate.api.resp.replies import encode
 from tests.conftest import Cluster, run_cli
 
 pytestmark = pytest.mark.integration
-ADDED = [b"added", [1]]
+EXTRA_ELEMENTS = [b"added", [1]]
 
 
 def with_fields(value: Any) -> Any:
@@ -35,10 +35,10 @@ def with_fields(value: Any) -> Any:
 
 
 def with_elements(got: list[Any]) -> list[Any]:
-    return [got[0], [row + ADDED for row in got[1]], *ADDED]
+    return [got[0], [row + EXTRA_ELEMENTS for row in got[1]], *EXTRA_ELEMENTS]
 
 
-def extended(command: list[bytes], reply: Any) -> Any:
+def extend_reply(command: list[bytes], reply: Any) -> Any:
     """The reply of a later release."""
     if not command[0].startswith(b"KV."):
         return reply
@@ -49,10 +49,10 @@ def extended(command: list[bytes], reply: Any) -> Any:
     if command[0] in (b"KV.GET", b"KV.PUT", b"KV.DEL"):
         return with_elements(reply)
     if command[0] == b"KV.RANGE" and b"VALUES" in command:
-        return [reply[0], [[name, with_elements(got), *ADDED] for name, got in reply[1]], *ADDED]
+        return [reply[0], [[name, with_elements(got), *EXTRA_ELEMENTS] for name, got in reply[1]], *EXTRA_ELEMENTS]
     if command[0] == b"KV.SNAPSHOT" and command[2] in (b"READ", b"ROWS"):
-        return [reply[0], [with_elements(row) for row in reply[1]], *ADDED]
-    return reply + ADDED
+        return [reply[0], [with_elements(row) for row in reply[1]], *EXTRA_ELEMENTS]
+    return reply + EXTRA_ELEMENTS
 
 
 def read_resp_messages(link: socket.socket) -> Iterator[Any]:
@@ -63,14 +63,14 @@ def read_resp_messages(link: socket.socket) -> Iterator[Any]:
             yield message
 
 
-class LaterNode(socketserver.ThreadingTCPServer):
+class LaterReleaseProxy(socketserver.ThreadingTCPServer):
     """A proxy for one node that extends its replies, and names the other proxies in place of their nodes."""
 
     daemon_threads = True
 
     def __init__(self, node: str, proxies: dict[str, str]) -> None:
         super().__init__(("127.0.0.1", 0), socketserver.BaseRequestHandler)
-        self._port, self._proxies = int(node.rpartition(":")[2]), proxies
+        self._port, self._proxy_by_address = int(node.rpartition(":")[2]), proxies
         proxies[node] = f"127.0.0.1:{self.server_address[1]}"
 
     def finish_request(self, request: Any, client_address: Any) -> None:
@@ -78,8 +78,8 @@ class LaterNode(socketserver.ThreadingTCPServer):
             replies = read_resp_messages(node)
             for command in read_resp_messages(request):
                 node.sendall(hiredis.pack_command(tuple(command)))
-                reply = extended(command, next(replies))
-                for address, proxy in self._proxies.items() if isinstance(reply, bytes) else ():
+                reply = extend_reply(command, next(replies))
+                for address, proxy in self._proxy_by_address.items() if isinstance(reply, bytes) else ():
                     reply = reply.replace(address.encode(), proxy.encode())
                 request.sendall(f"-{reply}\r\n".encode() if isinstance(reply, Exception) else encode(reply, False))
 
@@ -91,7 +91,7 @@ def later(shared_cluster: Cluster) -> Iterator[str]:
     proxies: dict[str, str] = {}
     with ExitStack() as stack:
         for node in shared_cluster.addresses:
-            server = stack.enter_context(LaterNode(node, proxies))
+            server = stack.enter_context(LaterReleaseProxy(node, proxies))
             threading.Thread(target=server.serve_forever, args=(0.02,), daemon=True).start()
             stack.callback(server.shutdown)
         yield proxies[shared_cluster.address()]

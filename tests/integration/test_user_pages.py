@@ -24,15 +24,17 @@ import pytest
 from redis.cluster import RedisCluster
 
 from tests.conftest import ENVIRONMENT, EVENT_TIMEOUT_S, free_base_port
-from tests.documents import DOCS, ROOT, blocks
+from tests.documents import DOCS, ROOT, code_blocks
 from tests.patience import PATIENT_CLIENTS, make_patient
-from tests.programs import need
+from tests.programs import require_programs
 from tests.settled import eventually
 
 pytestmark = [pytest.mark.integration, pytest.mark.foreign]
 
 FOR_USERS = [page for part in ("start", "build", "recipes") for page in sorted((DOCS / part).iterdir())]
-PAGES = [page for page in [ROOT / "README.md", *FOR_USERS] if {"console", "python", "sh"} & dict(blocks(page)).keys()]
+PAGES = [
+    page for page in [ROOT / "README.md", *FOR_USERS] if {"console", "python", "sh"} & dict(code_blocks(page)).keys()
+]
 FULL_MINUTE_S = 60 * 30_000_000
 MASKS = (
     (r"\bAZ[\w-]{14,}", "CONTEXT"),
@@ -123,7 +125,7 @@ def mask_variable_parts(text: str) -> list[str]:
 def shell(running: QuorateUp, script: str) -> str:
     """Run a script that must succeed, and return its output."""
     if "redis-cli" in script:
-        need("redis-cli")
+        require_programs("redis-cli")
     done = subprocess.run(
         ["bash", "-c", PRELUDE + script],
         cwd=running.folder,
@@ -164,7 +166,7 @@ def check_program(running: QuorateUp, program: str, shown: str) -> None:
 
 @pytest.mark.parametrize("page", PAGES, ids=lambda page: page.name)
 def test_the_examples_print_what_the_pages_show(running: QuorateUp, page: Path) -> None:
-    found = blocks(page)
+    found = code_blocks(page)
     for (language, text), following in zip(found, [*found[1:], None], strict=True):
         if language == "console":
             check_transcript(running, text)

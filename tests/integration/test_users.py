@@ -20,7 +20,7 @@ from tests.conftest import EVENT_TIMEOUT_S, PATIENT_TIMEOUT_MS, Cluster, MakeClu
 
 pytestmark = pytest.mark.integration
 
-OPERATOR = ("--password", "operators")
+OPERATOR_OPTIONS = ("--password", "operators")
 
 
 @pytest.fixture
@@ -31,19 +31,19 @@ def guarded(make_cluster: MakeCluster) -> Cluster:
 
 def user_command(cluster: Cluster, *arguments: str) -> str:
     """Run `quorate user` as an operator; the password that it shows, if any."""
-    done = cluster.cli("user", *arguments, *OPERATOR, "--json")
+    done = cluster.cli("user", *arguments, *OPERATOR_OPTIONS, "--json")
     assert done.returncode == 0, done.stderr
     return json.loads(done.stdout)["password"] if b"password" in done.stdout else ""
 
 
-class Load:
+class BackgroundLoad:
     """A thread that writes and reads, until it is stopped. Every failure counts."""
 
     def __init__(self, name: str, put: Callable[[str, str], object], get: Callable[[str], object]) -> None:
         self.failures: list[Exception] = []
         self.success_count = 0
         self._name, self._put, self._get = name, put, get
-        self._stop = threading.Event()
+        self._stopping = threading.Event()
         self._thread = threading.Thread(target=self._run)
         self._thread.start()
         self.wait_for(10)
@@ -53,14 +53,14 @@ class Load:
         goal, end = self.success_count + more, time.monotonic() + EVENT_TIMEOUT_S
         while self.success_count < goal and not self.failures:
             assert time.monotonic() < end, f"{self._name} does nothing any more"
-            self._stop.wait(0.01)
+            self._stopping.wait(0.01)
 
     def stop(self) -> None:
-        self._stop.set()
+        self._stopping.set()
         self._thread.join()
 
     def _run(self) -> None:
-        while not self._stop.is_set():
+        while not self._stopping.is_set():
             key = f"{self._name}{self.success_count % 500}"
             try:
                 self._put(key, str(self.success_count))
@@ -71,15 +71,15 @@ class Load:
             self.success_count += 1
 
 
-def loads(cluster: Cluster, name: str, password: str) -> list[Load]:
+def start_loads(cluster: Cluster, name: str, password: str) -> list[BackgroundLoad]:
     """Load from our client and from redis-py's cluster client, as the user shop."""
     # Time enough for a busy machine: a request that only takes long has not failed.
     ours = quorate.connect(cluster.addresses, password, timeout_ms=10_000, user="shop").bucket("carts")
     host, port = cluster.address(1).split(":")
     theirs = RedisCluster(host=host, port=int(port), username="shop", password=password)
     return [
-        Load(f"quorate-{name}", ours.put, ours.get),
-        Load(
+        BackgroundLoad(f"quorate-{name}", ours.put, ours.get),
+        BackgroundLoad(
             f"redis-{name}",
             lambda key, value: theirs.set(f"carts:{key}", value),
             lambda key: theirs.get(f"carts:{key}"),
@@ -90,10 +90,10 @@ def loads(cluster: Cluster, name: str, password: str) -> list[Load]:
 def test_a_password_changes_without_a_failed_request(guarded: Cluster) -> None:
     """Clients are restarted with the new password one after the other, while the old one is valid."""
     first = user_command(guarded, "set", "shop", "--write", "carts*")
-    before = loads(guarded, "old", first)
+    before = start_loads(guarded, "old", first)
     second = user_command(guarded, "password", "shop")
     assert second != first
-    after = loads(guarded, "new", second)
+    after = start_loads(guarded, "new", second)
     for load in before:
         load.wait_for(50)
         load.stop()
@@ -123,7 +123,7 @@ def test_a_deleted_user_loses_access_on_every_node(guarded: Cluster) -> None:
 def test_passwords_can_be_read_from_files(guarded: Cluster, tmp_path: Path) -> None:
     file = tmp_path / "password"
     file.write_text("too short\n")
-    refused = guarded.cli("user", "set", "anna", "--admin", "--password-file", str(file), *OPERATOR)
+    refused = guarded.cli("user", "set", "anna", "--admin", "--password-file", str(file), *OPERATOR_OPTIONS)
     assert refused.returncode == 1 and b"at least 12 characters" in refused.stderr
     file.write_text("long enough for me\n")
     assert user_command(guarded, "set", "anna", "--admin", "--password-file", str(file)) == ""
@@ -131,7 +131,7 @@ def test_passwords_can_be_read_from_files(guarded: Cluster, tmp_path: Path) -> N
     assert listed.stdout == b"anna  admin\n", listed.stderr
 
 
-def status_of(url: str, authorization: str) -> int:
+def request_status(url: str, authorization: str) -> int:
     request = urllib.request.Request(url, None, {"Authorization": authorization})
     try:
         with urllib.request.urlopen(request, timeout=EVENT_TIMEOUT_S) as response:
@@ -145,7 +145,7 @@ def test_the_http_port_accepts_the_same_users_as_the_redis_port(guarded: Cluster
     basic = "Basic " + b64encode(f"prometheus:{password}".encode()).decode()
     for member in guarded.members:
         url = f"http://{member.http_address}"
-        assert status_of(f"{url}/metrics", basic) == 200
-        assert status_of(f"{url}/v1/cluster", basic) == 403
-        assert status_of(f"{url}/v1/buckets/carts/keys/alice", basic) == 403
-        assert status_of(f"{url}/metrics", "Bearer wrong") == 401
+        assert request_status(f"{url}/metrics", basic) == 200
+        assert request_status(f"{url}/v1/cluster", basic) == 403
+        assert request_status(f"{url}/v1/buckets/carts/keys/alice", basic) == 403
+        assert request_status(f"{url}/metrics", "Bearer wrong") == 401

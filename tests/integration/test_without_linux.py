@@ -29,7 +29,7 @@ def use_system(system: str, tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> 
     monkeypatch.setitem(ENVIRONMENT, "DRIVE_FLUSHES", str(tmp_path / "flushes"))
 
 
-def command(*arguments: str) -> str:
+def run_quorate(*arguments: str) -> str:
     done = subprocess.run(
         [*QUORATE, *arguments], env=ENVIRONMENT, capture_output=True, text=True, timeout=EVENT_TIMEOUT_S, check=False
     )
@@ -38,7 +38,7 @@ def command(*arguments: str) -> str:
 
 
 @contextmanager
-def running(data: Path, port: int, nodes: int) -> Iterator[UpProcess]:
+def running_cluster(data: Path, port: int, nodes: int) -> Iterator[UpProcess]:
     cluster = UpProcess(data, port, "--nodes", str(nodes))
     try:
         cluster.wait_for("ready")
@@ -64,23 +64,25 @@ def test_a_cluster_serves_restarts_and_restores_without_linux_only_calls(
     use_system(system, tmp_path, monkeypatch)
     port = free_base_port()
     node, data, backup = f"127.0.0.1:{port + 1}", tmp_path / "data", str(tmp_path / "backup")
-    with running(data, port, 3) as cluster, Link(node) as link, Link(node) as subscriber:
-        command("bucket", "set", "synced", "durability=fsync", "--node", node)
-        command("bucket", "set", "decided", "conflicts=none", "--node", node)
+    with running_cluster(data, port, 3) as cluster, Link(node) as link, Link(node) as subscriber:
+        run_quorate("bucket", "set", "synced", "durability=fsync", "--node", node)
+        run_quorate("bucket", "set", "decided", "conflicts=none", "--node", node)
         for key in KEYS:
             link.command("SET", key, "value")
         assert subscriber.command("SUBSCRIBE", "news") == [b"subscribe", b"news", 1]
-        command("bench", "--node", node, "--processes", "2", "--keys", "20", "--seconds", "0.1", "--warm-up", "0")
-        command("backup", backup, "--node", node)
-        findings = {found["check"]: found for found in json.loads(command("doctor", "--json", "--data", f"{data}/n1"))}
+        run_quorate("bench", "--node", node, "--processes", "2", "--keys", "20", "--seconds", "0.1", "--warm-up", "0")
+        run_quorate("backup", backup, "--node", node)
+        findings = {
+            found["check"]: found for found in json.loads(run_quorate("doctor", "--json", "--data", f"{data}/n1"))
+        }
         assert findings["peers"]["state"] == "ok"
         assert findings["open files"]["state"] == "warning", "the kernel allows fewer than it reports"
         os.kill(cluster.pids["n3"], signal.SIGKILL)
         assert has_values(node)
-    with running(data, port, 3):
+    with running_cluster(data, port, 3):
         eventually("n3 serves again", lambda: has_values(f"127.0.0.1:{port + 3}"))
-    with running(tmp_path / "restored", port, 1):
-        command("restore", backup, "--node", node)
+    with running_cluster(tmp_path / "restored", port, 1):
+        run_quorate("restore", backup, "--node", node)
         assert has_values(node)
 
 
@@ -90,8 +92,8 @@ def test_on_macos_a_synced_write_flushes_the_drive_before_its_reply(
     use_system("macos", tmp_path, monkeypatch)
     port = free_base_port()
     node = f"127.0.0.1:{port + 1}"
-    with running(tmp_path / "data", port, 1), Link(node) as link, (tmp_path / "flushes").open() as flushes:
-        command("bucket", "set", "synced", "durability=fsync", "--node", node)
+    with running_cluster(tmp_path / "data", port, 1), Link(node) as link, (tmp_path / "flushes").open() as flushes:
+        run_quorate("bucket", "set", "synced", "durability=fsync", "--node", node)
         for number in range(20):
             flushes.read()
             link.command("SET", "synced:k", number)

@@ -65,7 +65,7 @@ def host(tmp_path: Path) -> Iterator[Callable[..., Host]]:
         each.process.close()
 
 
-def listen(port: int) -> list[str]:
+def listen_options(port: int) -> list[str]:
     flags = []
     for kind, offset in (("client", 1), ("http", 101), ("peer", 201)):
         flags += [f"--{kind}-listen", f"127.0.0.1:{port + offset}"]
@@ -88,7 +88,7 @@ def host_lines(address: str) -> list[list[str]]:
 
 def test_the_workers_of_a_host_start_stop_and_resume_together(host: Callable[..., Host]) -> None:
     port = free_base_port()
-    first = host("--name", "n7", "--workers", "3", "--new-cluster", "--partitions", "16", *listen(port))
+    first = host("--name", "n7", "--workers", "3", "--new-cluster", "--partitions", "16", *listen_options(port))
     addresses = first.wait_ready()
     assert addresses == {f"n7.{i}": f"127.0.0.1:{port + i}" for i in (1, 2, 3)}
     make_patient([port + 1])
@@ -122,7 +122,7 @@ def test_the_workers_of_a_host_start_stop_and_resume_together(host: Callable[...
 
 
 def test_workers_do_not_outlive_the_process_that_started_them(host: Callable[..., Host]) -> None:
-    running = host("--workers", "2", "--new-cluster", "--partitions", "16", *listen(free_base_port()))
+    running = host("--workers", "2", "--new-cluster", "--partitions", "16", *listen_options(free_base_port()))
     running.wait_ready()
     running.process.kill()
     for pid in running.pid_by_worker.values():
@@ -138,7 +138,7 @@ def test_a_host_joins_in_one_plan_and_exits_after_it_has_left(
     port = base_port(cluster.plan.cluster) + 50
     joining = host(
         *("--name", "n4", "--workers", "2", "--cluster", str(cluster.plan.cluster_path)),
-        *("--join", cluster.members[0].peer_address, *listen(port), *cluster.options),
+        *("--join", cluster.members[0].peer_address, *listen_options(port), *cluster.options),
     )
     assert {joining.wait_for("waiting")["name"] for _ in range(2)} == {"n4.1", "n4.2"}
     joined = cluster.cli("join", "n4", "--yes")

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from tests.oracle.replies import Error, Typed
+from tests.oracle.replies import Error, TypedReply
 
 Comparison = Callable[[Any, Any], bool]
 """(Redis's reply, Quorate's reply)"""
@@ -15,7 +15,7 @@ LIFETIME_MIN = 1_000
 """Greater numbers in the reply of a transaction or script are TTLs."""
 
 
-def equal(redis: Any, quorate: Any) -> bool:
+def is_equal_reply(redis: Any, quorate: Any) -> bool:
     """Compare two replies. If a command is wrong in two ways, each server may report either."""
     if isinstance(redis, Error) and isinstance(quorate, Error) and {redis.word, quorate.word} == {"ERR", "WRONGTYPE"}:
         return True
@@ -29,30 +29,30 @@ def same_error(redis: Error, quorate: Error) -> bool:
 
 def in_any_order(redis: Any, quorate: Any) -> bool:
     """Arrays, sets and maps with the same elements."""
-    if isinstance(redis, Typed) and isinstance(quorate, Typed) and redis.type == quorate.type == "%":
-        return _pairs(redis.content) == _pairs(quorate.content)
-    if isinstance(redis, Typed) and isinstance(quorate, Typed) and redis.type == quorate.type:
+    if isinstance(redis, TypedReply) and isinstance(quorate, TypedReply) and redis.type == quorate.type == "%":
+        return _sorted_pairs(redis.content) == _sorted_pairs(quorate.content)
+    if isinstance(redis, TypedReply) and isinstance(quorate, TypedReply) and redis.type == quorate.type:
         return in_any_order(redis.content, quorate.content)
     if isinstance(redis, list) and isinstance(quorate, list):
         return sorted(redis, key=repr) == sorted(quorate, key=repr)
-    return equal(redis, quorate)
+    return is_equal_reply(redis, quorate)
 
 
 def pairs_in_any_order(redis: Any, quorate: Any) -> bool:
     """Flat arrays of names and values, as RESP2 has them, or maps."""
     if isinstance(redis, list) and isinstance(quorate, list):
-        return _pairs(redis) == _pairs(quorate)
+        return _sorted_pairs(redis) == _sorted_pairs(quorate)
     return in_any_order(redis, quorate)
 
 
-def _pairs(flat: list[Any]) -> list[Any]:
+def _sorted_pairs(flat: list[Any]) -> list[Any]:
     return sorted(zip(flat[::2], flat[1::2], strict=True), key=repr)
 
 
 def same_type(redis: Any, quorate: Any) -> bool:
     """Compare only the types of replies that are random, or specific to one server."""
-    if isinstance(redis, Error | Typed):
-        return equal(redis, quorate)
+    if isinstance(redis, Error | TypedReply):
+        return is_equal_reply(redis, quorate)
     return type(redis) is type(quorate)
 
 
@@ -65,11 +65,11 @@ def same_count_and_types(redis: Any, quorate: Any) -> bool:
 
 def similar_ttl(redis: Any, quorate: Any) -> bool:
     """Compare two TTLs or expiry times approximately."""
-    return _within(redis, quorate, TTL_TOLERANCE)
+    return _is_within(redis, quorate, TTL_TOLERANCE)
 
 
 def similar_ttl_ms(redis: Any, quorate: Any) -> bool:
-    return _within(redis, quorate, 1000 * TTL_TOLERANCE)
+    return _is_within(redis, quorate, 1000 * TTL_TOLERANCE)
 
 
 def elementwise(comparison: Comparison) -> Comparison:
@@ -78,19 +78,19 @@ def elementwise(comparison: Comparison) -> Comparison:
     def compare(redis: Any, quorate: Any) -> bool:
         if isinstance(redis, list) and isinstance(quorate, list):
             return len(redis) == len(quorate) and all(map(comparison, redis, quorate))
-        return equal(redis, quorate)
+        return is_equal_reply(redis, quorate)
 
     return compare
 
 
-def _within(redis: Any, quorate: Any, most: int) -> bool:
+def _is_within(redis: Any, quorate: Any, most: int) -> bool:
     if isinstance(redis, int) and isinstance(quorate, int) and redis >= 0 and quorate >= 0:
         return abs(redis - quorate) < most
-    return equal(redis, quorate)
+    return is_equal_reply(redis, quorate)
 
 
 def same_scan_result(redis: Any, quorate: Any) -> bool:
     """Compare two [cursor, elements] replies of a scan that finishes in one call."""
     if isinstance(redis, list) and isinstance(quorate, list):
         return redis[0] == quorate[0] and in_any_order(redis[1], quorate[1])
-    return equal(redis, quorate)
+    return is_equal_reply(redis, quorate)

@@ -15,7 +15,7 @@ class Difference:
     """True if the commands are refused only in always-writable buckets."""
 
 
-DIFFERENCES = [
+KNOWN_DIFFERENCES = [
     Difference(
         "`SET … NX`, `SET … XX`, `SETNX`, `MSETNX`, `HSETNX`, `RENAMENX`, `EXPIRE … NX`, `XX`, `GT`, `LT`",
         """

@@ -8,17 +8,17 @@ from dataclasses import dataclass, replace
 from random import Random
 from typing import Any
 
-from tests.oracle.comparisons import Comparison, equal, same_error
+from tests.oracle.comparisons import Comparison, is_equal_reply, same_error
 from tests.oracle.replies import Error
 from tests.oracle.sides import Side
 from tests.oracle.words import Line
 
-COMMANDS_EACH = 500
+COMMANDS_PER_EPISODE = 500
 """The length of an episode, which begins with two empty servers."""
-PIPELINES = (1, 10, 100)
+PIPELINE_LENGTHS = (1, 10, 100)
 ATTEMPTS_MAX = 400
 """The most attempts to shorten a failing sequence."""
-_REFUSALS = ("not supported", "conflicts=none")
+_REFUSAL_PHRASES = ("not supported", "conflicts=none")
 
 
 @dataclass(frozen=True)
@@ -58,10 +58,10 @@ class Mismatch:
 
 def as_cli_arguments(arguments: list[bytes]) -> str:
     """Format a command as a shell's arguments to `redis-cli`."""
-    return " ".join([_quoted(argument) for argument in arguments])
+    return " ".join([_quote_for_shell(argument) for argument in arguments])
 
 
-def _quoted(argument: bytes) -> str:
+def _quote_for_shell(argument: bytes) -> str:
     if re.fullmatch(rb"[\w.:@%+=,/-]+", argument):
         return argument.decode()
     if re.fullmatch(rb"[ -&(-~]*", argument):
@@ -72,11 +72,11 @@ def _quoted(argument: bytes) -> str:
 def random_episode(random: Random, lines: Sequence[Line], refused: Sequence[Line]) -> Episode:
     """Generate mostly commands that both servers support, and occasionally one that Quorate refuses."""
     steps = []
-    for _ in range(COMMANDS_EACH):
+    for _ in range(COMMANDS_PER_EPISODE):
         refuses = random.random() < 0.02
         line = random.choice(refused if refuses else lines)
         steps.append(Step(line.draw(random), refuses))
-    return Episode(steps, random.choice((2, 3)), random.choice(PIPELINES))
+    return Episode(steps, random.choice((2, 3)), random.choice(PIPELINE_LENGTHS))
 
 
 Connect = Callable[[int], tuple[Side, Side]]
@@ -94,19 +94,19 @@ def first_mismatch(episode: Episode, connect: Connect, compared: dict[bytes, Com
         expected = iter(redis.receive(len(known)))
         for at, (step, reply) in enumerate(zip(steps, quorate.receive(len(steps)), strict=True)):
             wanted: Any = "(refused)" if step.refused else next(expected)
-            if not _agree(step, wanted, reply, compared):
+            if not _replies_agree(step, wanted, reply, compared):
                 return Mismatch(replace(episode, steps=episode.steps[: begin + at + 1]), wanted, reply)
     return None
 
 
-def _agree(step: Step, redis: Any, quorate: Any, compared: dict[bytes, Comparison]) -> bool:
+def _replies_agree(step: Step, redis: Any, quorate: Any, compared: dict[bytes, Comparison]) -> bool:
     if step.refused:
-        return isinstance(quorate, Error) and any(text in quorate.message for text in _REFUSALS)
+        return isinstance(quorate, Error) and any(text in quorate.message for text in _REFUSAL_PHRASES)
     if isinstance(redis, Error) and isinstance(quorate, Error):
         return same_error(redis, quorate)
     if isinstance(redis, Error) or isinstance(quorate, Error):
-        return equal(redis, quorate)
-    return compared.get(step.arguments[0].upper(), equal)(redis, quorate)
+        return is_equal_reply(redis, quorate)
+    return compared.get(step.arguments[0].upper(), is_equal_reply)(redis, quorate)
 
 
 def shrink_episode(mismatch: Mismatch, look: Callable[[Episode], Mismatch | None]) -> Mismatch:

@@ -15,26 +15,26 @@ class Error:
 
 
 @dataclass(frozen=True)
-class Typed:
+class TypedReply:
     """Any reply but a bulk string, an integer or an array, by the first byte of its type."""
 
     type: str
     content: Any
 
 
-class Incomplete(Exception):
+class IncompleteReply(Exception):
     """The rest of the reply has not arrived."""
 
 
-_PAIRS = "%"
-_AGGREGATES = "*~>"
+_MAP_TYPE_BYTE = "%"
+_AGGREGATE_TYPE_BYTES = "*~>"
 
 
-def parse(data: bytes, at: int = 0) -> tuple[Any, int]:
+def parse_reply(data: bytes, at: int = 0) -> tuple[Any, int]:
     """Return the reply that begins at `at`, and the offset of the next one."""
     end = data.find(b"\r\n", at)
     if end < 0:
-        raise Incomplete
+        raise IncompleteReply
     kind, line = chr(data[at]), data[at + 1 : end]
     at = end + 2
     if kind == ":":
@@ -42,34 +42,34 @@ def parse(data: bytes, at: int = 0) -> tuple[Any, int]:
     if kind == "$" and line != b"-1":
         end = at + int(line)
         if end + 2 > len(data):
-            raise Incomplete
+            raise IncompleteReply
         return data[at:end], end + 2
-    if kind in _AGGREGATES + _PAIRS and line != b"-1":
+    if kind in _AGGREGATE_TYPE_BYTES + _MAP_TYPE_BYTE and line != b"-1":
         elements = []
-        for _ in range(int(line) * (2 if kind == _PAIRS else 1)):
-            element, at = parse(data, at)
+        for _ in range(int(line) * (2 if kind == _MAP_TYPE_BYTE else 1)):
+            element, at = parse_reply(data, at)
             elements.append(element)
-        return elements if kind == "*" else Typed(kind, elements), at
+        return elements if kind == "*" else TypedReply(kind, elements), at
     if kind == "-":
         return Error(line.split()[0].decode(), line.decode(errors="backslashreplace")), at
-    return Typed(kind, line), at
+    return TypedReply(kind, line), at
 
 
-class Replies:
+class ReplyParser:
     """An incremental parser of a stream of replies."""
 
     def __init__(self) -> None:
-        self._rest = b""
+        self._unparsed_bytes = b""
 
     def feed(self, data: bytes) -> list[Any]:
         """The replies that are complete now."""
-        data = self._rest + data
+        data = self._unparsed_bytes + data
         at, found = 0, []
         try:
             while at < len(data):
-                reply, at = parse(data, at)
+                reply, at = parse_reply(data, at)
                 found.append(reply)
-        except Incomplete:
+        except IncompleteReply:
             pass
-        self._rest = data[at:]
+        self._unparsed_bytes = data[at:]
         return found

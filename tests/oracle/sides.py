@@ -10,8 +10,8 @@ from typing import Any, Protocol
 
 from quorate.api.resp.server import RespServer
 from quorate.dynamo.ring.buckets import BucketProperties
-from tests.oracle.replies import Replies
-from tests.programs import find
+from tests.oracle.replies import ReplyParser
+from tests.programs import find_program
 from tests.unit.resp_session import FakeTransport, command
 from tests.unit.small_cluster import SmallCluster
 
@@ -38,7 +38,7 @@ class RedisProcess:
         options = {"port": "0", "unixsocket": str(self._path), "save": "", "dir": str(folder)}
         arguments = [part for name, value in options.items() for part in (f"--{name}", value)]
         self._process = subprocess.Popen(
-            ["redis-server", *arguments], executable=find(program), stdout=subprocess.PIPE, cwd=folder
+            ["redis-server", *arguments], executable=find_program(program), stdout=subprocess.PIPE, cwd=folder
         )
         assert self._process.stdout is not None
         log = []
@@ -67,7 +67,7 @@ class RedisSide:
 
     def __init__(self, connection: socket.socket) -> None:
         self._socket = connection
-        self._replies = Replies()
+        self._replies = ReplyParser()
 
     def send(self, commands: list[list[bytes]]) -> None:
         self._socket.sendall(b"".join([command(*arguments) for arguments in commands]))
@@ -98,7 +98,7 @@ class QuorateSide:
         self._connection = server.connect()
         self._transport = FakeTransport()
         self._connection.connection_made(self._transport)
-        self._replies = Replies()
+        self._replies = ReplyParser()
         self.send([[b"HELLO", b"%d" % protocol]])
         self.receive(1)
 

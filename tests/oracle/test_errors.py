@@ -7,12 +7,12 @@ from random import Random
 import pytest
 
 from tests.oracle.episodes import Connect, as_cli_arguments
-from tests.oracle.known import CONDITIONAL_LINES, LINES
+from tests.oracle.known import CONDITIONAL_LINES, SUPPORTED_LINES
 from tests.oracle.replies import Error
 
 pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs("redis-server")]
 
-DRAWS_EACH = 6
+COMMANDS_PER_LINE = 6
 DIFFERING_MESSAGES = {
     # HyperLogLogs are a type of their own here, so a string is refused like any other type.
     "WRONGTYPE Key is not a valid HyperLogLog string value.": "WRONGTYPE Operation against a key",
@@ -26,13 +26,13 @@ def test_errors_begin_with_the_same_words_as_in_redis(connect: Connect, caplog: 
     caplog.set_level("WARNING", "quorate.audit")
     redis, quorate = connect(2)
     compared, different = set(), {}
-    for line in [*LINES, *CONDITIONAL_LINES]:
+    for line in [*SUPPORTED_LINES, *CONDITIONAL_LINES]:
         random = Random(line.text)
-        commands = [line.draw(random) for _ in range(DRAWS_EACH)]
+        commands = [line.draw(random) for _ in range(COMMANDS_PER_LINE)]
         redis.send(commands)
         quorate.send(commands)
         for command, wanted, reply in zip(
-            commands, redis.receive(DRAWS_EACH), quorate.receive(DRAWS_EACH), strict=True
+            commands, redis.receive(COMMANDS_PER_LINE), quorate.receive(COMMANDS_PER_LINE), strict=True
         ):
             if isinstance(wanted, Error) and wanted == reply:
                 compared.add(wanted.message)

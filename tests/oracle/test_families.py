@@ -5,9 +5,9 @@ from __future__ import annotations
 from tools.reference.redis_commands import needs_consensus
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from tests.oracle.known import CONDITIONAL_LINES, LINES, REDIS_8
+from tests.oracle.known import CONDITIONAL_LINES, REDIS_8, SUPPORTED_LINES
 
-WITHOUT_DATA = {"connection", "cluster", "server", "kv", "transactions", "scripting", "pubsub"}
+GROUPS_WITHOUT_DATA = {"connection", "cluster", "server", "kv", "transactions", "scripting", "pubsub"}
 """Groups of commands about the connection and the servers, and those that only Quorate has. Transactions and
 scripts have tests of their own."""
 
@@ -16,8 +16,8 @@ _ALSO_ALWAYS_WRITABLE = {"DELEX", "DIGEST", "HTTL", "HPTTL", "HEXPIRETIME", "HPE
 
 
 def test_every_command_on_data_is_compared_with_redis() -> None:
-    supported = {command.name.upper() for command in ALL_COMMANDS.values() if command.group not in WITHOUT_DATA}
-    compared = {line.text.split()[0] for line in (*LINES, *CONDITIONAL_LINES, *REDIS_8)}
+    supported = {command.name.upper() for command in ALL_COMMANDS.values() if command.group not in GROUPS_WITHOUT_DATA}
+    compared = {line.text.split()[0] for line in (*SUPPORTED_LINES, *CONDITIONAL_LINES, *REDIS_8)}
     missing = supported - compared - {"HTTP"}
     assert not missing, f"add lines for them to a file in tests/oracle/families: {', '.join(sorted(missing))}"
 
@@ -25,6 +25,6 @@ def test_every_command_on_data_is_compared_with_redis() -> None:
 def test_the_command_table_shows_which_commands_need_consensus() -> None:
     """These are the commands that the oracle can compare only in `conflicts=none` buckets."""
     only_there = {line.text.split()[0] for line in (*CONDITIONAL_LINES, *REDIS_8)} - _ALSO_ALWAYS_WRITABLE
-    only_there -= {line.text.split()[0] for line in LINES}
-    on_data = [command for command in ALL_COMMANDS.values() if command.group not in WITHOUT_DATA]
+    only_there -= {line.text.split()[0] for line in SUPPORTED_LINES}
+    on_data = [command for command in ALL_COMMANDS.values() if command.group not in GROUPS_WITHOUT_DATA]
     assert {command.name.upper() for command in on_data if needs_consensus(command)} == only_there

@@ -10,8 +10,8 @@ import pytest
 
 from quorate.api.resp.commands import ALL_COMMANDS
 from tests.oracle.episodes import as_cli_arguments
-from tests.oracle.known import CONDITIONAL_LINES, LINES, REDIS_8
-from tests.oracle.replies import Typed
+from tests.oracle.known import CONDITIONAL_LINES, REDIS_8, SUPPORTED_LINES
+from tests.oracle.replies import TypedReply
 from tests.oracle.sides import QuorateSide, RedisProcess, Side
 
 REDIS = "redis-server-8"
@@ -31,11 +31,11 @@ def events_of(writer: Side, subscriber: Side, *commands: list[bytes]) -> list[tu
         side.send([*sent, [b"ECHO", marker]])
         while marker not in found:
             found += side.receive(1)
-    pushes = [one.content for one in found if isinstance(one, Typed) and one.content[:1] == [b"pmessage"]]
+    pushes = [one.content for one in found if isinstance(one, TypedReply) and one.content[:1] == [b"pmessage"]]
     return [(one[2].partition(b":")[2], one[3]) for one in pushes]
 
 
-def agree(command: list[bytes], expected: list[Any], seen: list[Any]) -> bool:
+def events_match(command: list[bytes], expected: list[Any], seen: list[Any]) -> bool:
     name = command[0].upper()
     if name in (b"MSET", b"MSETNX"):  # A key that is named twice is written once.
         expected = list(dict.fromkeys(expected))
@@ -64,18 +64,18 @@ def sides(redis: RedisProcess, caplog: pytest.LogCaptureFixture) -> Iterator[Sid
 @pytest.mark.parametrize("how", ["always writable", "alone", "in MULTI"])
 def test_random_commands_publish_the_same_events_as_redis(sides: Sides, how: str) -> None:
     random, (ours, theirs) = Random(how), sides(serialised=how != "always writable")
-    lines = LINES if how == "always writable" else [*LINES, *CONDITIONAL_LINES, *REDIS_8]
+    lines = SUPPORTED_LINES if how == "always writable" else [*SUPPORTED_LINES, *CONDITIONAL_LINES, *REDIS_8]
     names = set()
     for _ in range(COMMANDS):
         command = random.choice(lines).draw(random)
         sent = [[b"MULTI"], command, [b"EXISTS", b"k"], [b"EXEC"]] if how == "in MULTI" else [command]
         expected, seen = events_of(*theirs, *sent), events_of(ours, ours, *sent)
         names |= {name for name, _ in seen}
-        assert agree(command, expected, seen), f"{as_cli_arguments(command)}: {expected} in Redis, but {seen}"
+        assert events_match(command, expected, seen), f"{as_cli_arguments(command)}: {expected} in Redis, but {seen}"
     assert len(names) > 20
 
 
-STORY = """
+WRITE_SCENARIO = """
 SET s 1; SETEX s 900 2; PERSIST s; PSETEX s 900000 3; GETEX s PERSIST; GETEX s EX 900; GETSET s 4; INCR s; INCRBY s 2
 DECR s; DECRBY s 2; INCRBYFLOAT s 0.5; APPEND s 0; SETRANGE s 1 x; EXPIRE s 900; PEXPIRE s 800000
 EXPIREAT s 4000000000; PEXPIREAT s 4000000001000; COPY s s2; RENAME s2 s3; RENAMENX s3 s4; GETDEL s4; SETNX s2 a
@@ -103,16 +103,21 @@ XGROUP SETID x G 0; XGROUP DESTROY x G; XDEL x 1-2; XTRIM x MAXLEN 0; XSETID x 5
 """Each write command of Redis, in a state in which it changes something. MEMBERS and PAIRS fill a collection."""
 
 
-def story(size: int) -> list[list[bytes]]:
+def scenario_commands(size: int) -> list[list[bytes]]:
     members = " ".join(map(str, range(size)))
     pairs = " ".join(f"{number} {number}" for number in range(size))
-    text = STORY.strip().replace("\n", ";").replace("MEMBERS", members).replace("PAIRS", pairs)
+    text = WRITE_SCENARIO.strip().replace("\n", ";").replace("MEMBERS", members).replace("PAIRS", pairs)
     return [line.encode().split() for line in text.split(";")]
 
 
 def test_the_keyspace_event_scenario_covers_every_write_command() -> None:
     writes = {one.name for one in ALL_COMMANDS.values() if "write" in one.flags and not one.name.startswith("kv.")}
-    assert writes - {command[0].decode().lower() for command in story(1)} == {"eval", "evalsha", "fcall", "restore"}
+    assert writes - {command[0].decode().lower() for command in scenario_commands(1)} == {
+        "eval",
+        "evalsha",
+        "fcall",
+        "restore",
+    }
 
 
 @pytest.mark.parametrize("size", [3, 3_000])
@@ -120,7 +125,7 @@ def test_the_keyspace_event_scenario_covers_every_write_command() -> None:
 def test_each_write_command_publishes_the_same_events_as_redis(sides: Sides, how: str, size: int) -> None:
     ours, theirs = sides(serialised=True)
     restore = [b"EVAL", b"redis.call('RESTORE', 'r', 0, redis.call('DUMP', 's'))", b"0"]
-    first, *others = story(size)
+    first, *others = scenario_commands(size)
     for command in (first, restore, *others):
         sent = [[b"MULTI"], command, [b"EXEC"]] if how == "in MULTI" else [command]
         if how == "in a script" and command is not restore:

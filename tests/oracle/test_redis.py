@@ -11,8 +11,8 @@ from random import Random
 
 import pytest
 
-from tests.oracle.episodes import COMMANDS_EACH, Connect, first_mismatch, random_episode, shrink_episode
-from tests.oracle.known import COMPARED, CONDITIONAL_LINES, LINES, REFUSED, REFUSED_ALWAYS
+from tests.oracle.episodes import COMMANDS_PER_EPISODE, Connect, first_mismatch, random_episode, shrink_episode
+from tests.oracle.known import COMPARED, CONDITIONAL_LINES, REFUSED_ALWAYS, REFUSED_LINES, SUPPORTED_LINES
 from tests.sampling import seed_of_the_sources
 
 pytestmark = [pytest.mark.foreign, pytest.mark.needs("redis-server")]
@@ -40,8 +40,12 @@ def test_random_commands_get_the_replies_of_redis(
 ) -> None:
     caplog.set_level("WARNING", "quorate.audit")  # The audit log would get a line for each FLUSHALL.
     random = Random(seed)
-    known, refused = (LINES, REFUSED) if conflicts == "siblings" else ([*LINES, *CONDITIONAL_LINES], REFUSED_ALWAYS)
-    for number in range(commands // COMMANDS_EACH):
+    known, refused = (
+        (SUPPORTED_LINES, REFUSED_LINES)
+        if conflicts == "siblings"
+        else ([*SUPPORTED_LINES, *CONDITIONAL_LINES], REFUSED_ALWAYS)
+    )
+    for number in range(commands // COMMANDS_PER_EPISODE):
         mismatch = first_mismatch(random_episode(random, known, refused), connect, COMPARED)
         if mismatch is not None:
             shortest = shrink_episode(mismatch, lambda episode: first_mismatch(episode, connect, COMPARED))

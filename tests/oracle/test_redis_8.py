@@ -7,18 +7,21 @@ from random import Random
 import pytest
 
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
-from tests.oracle.known import COMPARED, CONDITIONAL_LINES, LINES, REDIS_8
+from tests.oracle.known import COMPARED, CONDITIONAL_LINES, REDIS_8, SUPPORTED_LINES
 
 REDIS = "redis-server-8"
 pytestmark = [pytest.mark.extended, pytest.mark.foreign, pytest.mark.needs(REDIS)]
 
-_OTHERS = {"HSET", "HSETNX", "HINCRBY", "HDEL", "HGETALL", "HLEN", "COPY", "RENAME", "EXISTS", "GET"}
+_RELATED_COMMANDS = {"HSET", "HSETNX", "HINCRBY", "HDEL", "HGETALL", "HLEN", "COPY", "RENAME", "EXISTS", "GET"}
 
 
 @pytest.mark.parametrize("connect", ["none", "as_redis"], indirect=True)
 @pytest.mark.parametrize("seeds", [range(2), pytest.param(range(2, 12), marks=pytest.mark.slow)], ids=["few", "many"])
 def test_newer_commands_reply_as_in_redis(connect: Connect, seeds: range) -> None:
-    known = [*REDIS_8, *[line for line in (*LINES, *CONDITIONAL_LINES) if line.text.split()[0] in _OTHERS]]
+    known = [
+        *REDIS_8,
+        *[line for line in (*SUPPORTED_LINES, *CONDITIONAL_LINES) if line.text.split()[0] in _RELATED_COMMANDS],
+    ]
     for seed in seeds:
         random = Random(seed)
         episode = Episode([Step(random.choice(known).draw(random)) for _ in range(800)], 2 + seed % 2, 10)

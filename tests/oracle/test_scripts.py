@@ -11,9 +11,9 @@ import pytest
 from redis.lock import Lock
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from tests.oracle.comparisons import LIFETIME_MIN, Comparison, equal, similar_ttl_ms
+from tests.oracle.comparisons import LIFETIME_MIN, Comparison, is_equal_reply, similar_ttl_ms
 from tests.oracle.episodes import Connect, Episode, Step, first_mismatch, shrink_episode
-from tests.oracle.known import COMPARED, CONDITIONAL_LINES, LINES
+from tests.oracle.known import COMPARED, CONDITIONAL_LINES, SUPPORTED_LINES
 from tests.oracle.words import Line
 
 pytestmark = [
@@ -23,9 +23,9 @@ pytestmark = [
     pytest.mark.parametrize("connect", ["none", pytest.param("as_redis", marks=pytest.mark.slow)], indirect=True),
 ]
 
-EPISODES = 12
-COMMANDS_EACH = 200
-CALL = b"return redis.call(unpack(ARGV))"
+EPISODE_COUNT = 12
+COMMANDS_PER_EPISODE = 200
+CALL_COMMAND_SCRIPT = b"return redis.call(unpack(ARGV))"
 FIXED_WINDOW = b"""
 local count = redis.call('INCRBY', KEYS[1], ARGV[1])
 if count == tonumber(ARGV[1]) then redis.call('PEXPIRE', KEYS[1], ARGV[2]) end
@@ -52,12 +52,12 @@ if allowed then tokens = tokens - 1 end
 redis.call('HSET', KEYS[1], 'tokens', tokens, 'at', ARGV[1])
 return {allowed, tostring(tokens), cjson.encode({tokens = tokens, list = {1, 'a/b', false}})}
 """
-QUEUE = b"""
+QUEUE_SCRIPT = b"""
 local taken = redis.call('ZPOPMIN', KEYS[1], ARGV[1])
 for place = 1, #taken, 2 do redis.call('HSET', KEYS[2], taken[place], taken[place + 1]) end
 return #taken
 """
-REPLIES = [
+REPLY_SCRIPTS = [
     "return {1, 2.9, -2.9, 'a', {true, false}, nil, 3}",
     "return {ok = 'FINE'}",
     "return redis.error_reply('MINE is wrong')",
@@ -72,11 +72,11 @@ REPLIES = [
     "unknown = 1",
     "error('no')",
 ]
-NUMBERS = "0, 1, -1, 127, 128, -32, -33, -128, -129, 255, 256, 65535, 65536, -32769, 2^32, -2^31 - 1, 2^53, -2^62"
-FRACTIONS = "0.1, -1.5, 1e300, 1e-40, 5e-324, 2^-149, 16777217.5, 1/0, -1/0"
-LIBRARIES = [
-    f"return cmsgpack.pack({NUMBERS}, {FRACTIONS}, 2^64, true, false, nil)",
-    f"local all = {{cmsgpack.unpack(cmsgpack.pack({NUMBERS}, {FRACTIONS}))}} return table.concat(all, ' ')",
+LUA_INTEGERS = "0, 1, -1, 127, 128, -32, -33, -128, -129, 255, 256, 65535, 65536, -32769, 2^32, -2^31 - 1, 2^53, -2^62"
+LUA_FRACTIONS = "0.1, -1.5, 1e300, 1e-40, 5e-324, 2^-149, 16777217.5, 1/0, -1/0"
+LUA_LIBRARY_SCRIPTS = [
+    f"return cmsgpack.pack({LUA_INTEGERS}, {LUA_FRACTIONS}, 2^64, true, false, nil)",
+    f"local all = {{cmsgpack.unpack(cmsgpack.pack({LUA_INTEGERS}, {LUA_FRACTIONS}))}} return table.concat(all, ' ')",
     "return cmsgpack.pack('', ('x'):rep(31), ('x'):rep(32), ('x'):rep(256), ('x'):rep(65536))",
     "return cmsgpack.pack({}, {a = {1, 2}}, {[2] = 1})",
     "local all = {} for n = 1, 20 do all[n] = n end return cmsgpack.unpack(cmsgpack.pack(all))",
@@ -91,7 +91,7 @@ LIBRARIES = [
     "return cmsgpack.unpack('\\129\\192\\1')",
     "return {cmsgpack.unpack('')}",
     "return cmsgpack.pack(0/0 ~= 0, cjson.null, type, -0.0, 2^63, 1e39)",
-    f"return cjson.encode({{{NUMBERS}, 0.1, -1.5, 1e300, 5e-324, 1e14, 123456789012345}})",
+    f"return cjson.encode({{{LUA_INTEGERS}, 0.1, -1.5, 1e300, 5e-324, 1e14, 123456789012345}})",
     "local all = {} for n = 0, 255 do all[n + 1] = string.char(n) end return cjson.encode(table.concat(all))",
     "local all = {} for n = 0, 255 do all[n + 1] = string.char(n) end return cjson.decode(cjson.encode(all))",
     "return {cjson.encode({}), cjson.encode({[2] = 1}), cjson.encode({[1.5] = 1}), cjson.encode({[0] = {[-1] = 2}})}",
@@ -111,8 +111,8 @@ LIBRARIES = [
     "return {struct.unpack('Bc0I', struct.pack('Bc0I', 2, 'id', 7))}",
     "return struct.pack('>bhi3lxs<!4bHI2Tc2', -1, -2, -3, -4, 'text', 1, 2, 3, 4, 'abc')",
     "return {struct.unpack('>bhi3lxs<!4bH', struct.pack('x>bhi3lxs<!4bH', -1, -2, -3, -4, 'text', 1, 2), 2)}",
-    f"return struct.pack(('f'):rep(9) .. '>' .. ('d'):rep(9), {FRACTIONS}, {FRACTIONS})",
-    f"return table.concat({{struct.unpack(('f'):rep(9), struct.pack(('f'):rep(9), {FRACTIONS}))}}, ' ')",
+    f"return struct.pack(('f'):rep(9) .. '>' .. ('d'):rep(9), {LUA_FRACTIONS}, {LUA_FRACTIONS})",
+    f"return table.concat({{struct.unpack(('f'):rep(9), struct.pack(('f'):rep(9), {LUA_FRACTIONS}))}}, ' ')",
     "return {struct.size('!bdh'), struct.size('bi8c3')}",
     "return struct.unpack('i', 'abc')",
     "return struct.pack('i99999999999', 1)",
@@ -141,21 +141,30 @@ LIBRARIES = [
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_the_lua_libraries_behave_as_in_redis(connect: Connect, protocol: int) -> None:
-    check(Episode([Step([b"EVAL", body.encode(), b"0"]) for body in LIBRARIES], protocol, 1), connect)
+    check_episode(Episode([Step([b"EVAL", body.encode(), b"0"]) for body in LUA_LIBRARY_SCRIPTS], protocol, 1), connect)
 
 
-SHOP = """#!lua name=shop
+SHOP_LIBRARY = """#!lua name=shop
 redis.register_function('restock', function(keys, args) return redis.call('INCRBY', keys[1], args[1]) end)"""
 PEEK_LIBRARY = """#!lua name=peek
 redis.register_function{function_name = 'peek', description = 'Reads', flags = {'no-writes'},
   callback = function(keys, args) return {redis.call(args[1], keys[1])} end}"""
-FUNCTIONS = [
+FUNCTION_COMMANDS = [
     ("FUNCTION", "FLUSH"),
-    *[("FUNCTION", "LOAD", code) for code in (SHOP, SHOP, PEEK_LIBRARY, SHOP.replace("=shop", "=copy"), "return 1")],
-    *[("FUNCTION", "LOAD", "REPLACE", code) for code in (SHOP, SHOP + " error('no')", "#!lua name=shop\nreturn 1")],
-    *[("FUNCTION", "LOAD", "REPLACE", SHOP.replace(*edit)) for edit in [("lua", "go"), ("shop", "a-b"), ("ock", "-")]],
-    ("FUNCTION", "LOAD", "REPLACE", SHOP + " redis.call('PING')"),
-    ("FUNCTION", "LOAD", "REPLACE", SHOP + SHOP.partition("\n")[2]),
+    *[
+        ("FUNCTION", "LOAD", code)
+        for code in (SHOP_LIBRARY, SHOP_LIBRARY, PEEK_LIBRARY, SHOP_LIBRARY.replace("=shop", "=copy"), "return 1")
+    ],
+    *[
+        ("FUNCTION", "LOAD", "REPLACE", code)
+        for code in (SHOP_LIBRARY, SHOP_LIBRARY + " error('no')", "#!lua name=shop\nreturn 1")
+    ],
+    *[
+        ("FUNCTION", "LOAD", "REPLACE", SHOP_LIBRARY.replace(*edit))
+        for edit in [("lua", "go"), ("shop", "a-b"), ("ock", "-")]
+    ],
+    ("FUNCTION", "LOAD", "REPLACE", SHOP_LIBRARY + " redis.call('PING')"),
+    ("FUNCTION", "LOAD", "REPLACE", SHOP_LIBRARY + SHOP_LIBRARY.partition("\n")[2]),
     ("FUNCTION", "LOAD", "REPLACE", PEEK_LIBRARY.replace("no-writes", "other")),
     *[(call, "restock", "1", "tea", amount) for call in ("FCALL", "FCALL_RO") for amount in ("12", "x")],
     *[(call, "PEEK", "1", "tea", command) for call in ("FCALL", "FCALL_RO") for command in ("GET", "INCR")],
@@ -173,39 +182,41 @@ FUNCTIONS = [
 
 @pytest.mark.parametrize("protocol", [2, 3])
 def test_functions_behave_as_in_redis(connect: Connect, protocol: int) -> None:
-    check(Episode([Step([word.encode() for word in command]) for command in FUNCTIONS], protocol, 1), connect)
+    check_episode(
+        Episode([Step([word.encode() for word in command]) for command in FUNCTION_COMMANDS], protocol, 1), connect
+    )
 
 
 def as_script(command: list[bytes]) -> list[bytes]:
     """The same command through a script."""
     known = ALL_COMMANDS[command[0].upper()]
     keys = known.keys(command) if known.arguments_min <= len(command) <= known.arguments_max else []
-    return [b"EVAL", CALL, b"%d" % len(keys), *keys, *command]
+    return [b"EVAL", CALL_COMMAND_SCRIPT, b"%d" % len(keys), *keys, *command]
 
 
 def test_each_command_replies_the_same_in_a_script(connect: Connect) -> None:
-    fit = [line for line in [*LINES, *CONDITIONAL_LINES] if _fits(line)]
-    for seed in range(EPISODES):
+    fit = [line for line in [*SUPPORTED_LINES, *CONDITIONAL_LINES] if _is_comparable_in_script(line)]
+    for seed in range(EPISODE_COUNT):
         random = Random(seed)
-        steps = [Step(as_script(random.choice(fit).draw(random))) for _ in range(COMMANDS_EACH)]
-        check(Episode(steps, 2, random.choice((1, 10))), connect)
+        steps = [Step(as_script(random.choice(fit).draw(random))) for _ in range(COMMANDS_PER_EPISODE)]
+        check_episode(Episode(steps, 2, random.choice((1, 10))), connect)
 
 
-def _fits(line: Line) -> bool:
+def _is_comparable_in_script(line: Line) -> bool:
     name = line.text.split()[0]
     if "blocking" in ALL_COMMANDS[name.encode()].flags:
         return False  # Scripts may call blocking commands only since Redis 7.2.
-    return ALL_COMMANDS[name.encode()].run is not None and COMPARED.get(name.encode(), equal) is equal
+    return ALL_COMMANDS[name.encode()].run is not None and COMPARED.get(name.encode(), is_equal_reply) is is_equal_reply
 
 
 def test_lock_and_rate_limiter_scripts_behave_as_in_redis(connect: Connect) -> None:
-    for seed in range(EPISODES):
+    for seed in range(EPISODE_COUNT):
         random = Random(seed)
-        steps = [Step(_script(random)) for _ in range(COMMANDS_EACH)]
-        check(Episode(steps, random.choice((2, 3)), random.choice((1, 10))), connect)
+        steps = [Step(_random_script_command(random)) for _ in range(COMMANDS_PER_EPISODE)]
+        check_episode(Episode(steps, random.choice((2, 3)), random.choice((1, 10))), connect)
 
 
-def _script(random: Random) -> list[bytes]:
+def _random_script_command(random: Random) -> list[bytes]:
     def one(*values: object) -> bytes:
         return str(random.choice(values)).encode()
 
@@ -220,28 +231,28 @@ def _script(random: Random) -> list[bytes]:
             [b"EVAL", FIXED_WINDOW, b"1", b"fixed" + name, one(1, 2), lifetime],
             [b"EVAL", SLIDING_WINDOW, b"1", b"sliding" + name, now + b"000", b"20000", b"5", one(*range(30))],
             [b"EVAL", TOKEN_BUCKET, b"1", b"tokens" + name, now],
-            [b"EVAL", QUEUE, b"2", b"sliding" + name, b"taken", one(1, 3)],
+            [b"EVAL", QUEUE_SCRIPT, b"2", b"sliding" + name, b"taken", one(1, 3)],
             [b"HGETALL", b"taken"],
             [b"PTTL", lock],
             [b"GET", lock],
-            [b"EVAL", one(*REPLIES), b"1", b"plain", token],
+            [b"EVAL", one(*REPLY_SCRIPTS), b"1", b"plain", token],
             [b"EVALSHA", b"0" * 40, b"0"],
             [b"EVAL", b"return 1", one(-1, 1, "x")],
         ]
     )
 
 
-def check(episode: Episode, connect: Connect) -> None:
-    compared: dict[bytes, Comparison] = {**COMPARED, b"EVAL": _same}
+def check_episode(episode: Episode, connect: Connect) -> None:
+    compared: dict[bytes, Comparison] = {**COMPARED, b"EVAL": _is_same_reply}
     mismatch = first_mismatch(episode, connect, compared)
     if mismatch is not None:
         shortest = shrink_episode(mismatch, lambda episode: first_mismatch(episode, connect, compared))
         pytest.fail(str(shortest), pytrace=False)
 
 
-def _same(redis: Any, quorate: Any) -> bool:
+def _is_same_reply(redis: Any, quorate: Any) -> bool:
     if isinstance(redis, list) and isinstance(quorate, list):
-        return len(redis) == len(quorate) and all(map(_same, redis, quorate))
+        return len(redis) == len(quorate) and all(map(_is_same_reply, redis, quorate))
     if isinstance(redis, int) and redis > LIFETIME_MIN:
         return similar_ttl_ms(redis, quorate)
-    return equal(redis, quorate)
+    return is_equal_reply(redis, quorate)

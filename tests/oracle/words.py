@@ -52,6 +52,6 @@ class Line:
         ]
 
 
-def lines(text: str, words: dict[str, Word] | None = None) -> list[Line]:
+def parse_lines(text: str, words: dict[str, Word] | None = None) -> list[Line]:
     known = {**WORDS, **(words or {})}
     return [Line(line.strip(), known) for line in text.splitlines() if line.strip()]

@@ -12,7 +12,7 @@ Event = int
 History = frozenset[Event]
 """Events, together with the whole past of each of them."""
 
-NOTHING: History = frozenset()
+EMPTY_HISTORY: History = frozenset()
 
 
 class CausalGraph:

@@ -13,9 +13,9 @@ from math import inf
 from quorate.dynamo.versions.actor import (
     EpochCounter,
     first_epoch,
+    includes_own_writes,
     make_actor,
     may_reuse_marker,
-    remembers,
     reusable_actor,
 )
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
@@ -34,7 +34,7 @@ from quorate.values.versions.algebra import resolve_last_write_wins, sync, updat
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.losers import without_losers
 from quorate_testing.sim.observers.record_invariants import check
-from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
+from tests.property.causal_graph import EMPTY_HISTORY, CausalGraph, Event, History
 
 BIRTH_MS = 1_750_000_000_000
 NEVER_MS = 1 << 43
@@ -43,11 +43,11 @@ SKEW_MAX_MS = 60_000
 
 
 @dataclass(frozen=True)
-class Reading:
+class ReadResult:
     """The result of a read: the context, and the exact history that it represents."""
 
     context: Context = EMPTY_CONTEXT
-    seen: History = NOTHING
+    seen: History = EMPTY_HISTORY
 
 
 Expiry = tuple[Event, int, int]
@@ -60,12 +60,12 @@ class Disk:
 
     record: Record | None = None
     marker: Actor = 0
-    known: History = NOTHING
+    known: History = EMPTY_HISTORY
     lifetimes: frozenset[Expiry] = frozenset()
     """Every TTL change that the store has ever received."""
 
 
-def _rank(lifetime: Expiry) -> tuple[int, float]:
+def _ttl_precedence(lifetime: Expiry) -> tuple[int, float]:
     """The later change wins. Of two concurrent changes, the one with the longer TTL wins."""
     _, count, expiry_ms = lifetime
     return count, expiry_ms or inf
@@ -112,7 +112,7 @@ def production_actor_rule(store: PureStore, seen: VersionVector) -> Actor:
     if (
         disk.record is not None
         and may_reuse_marker(disk.marker, store.floor_epoch, store.member)
-        and remembers(disk.marker, disk.record.clock, seen)
+        and includes_own_writes(disk.marker, disk.record.clock, seen)
     ):
         return reusable_actor(disk.marker, disk.record, seen) or store.mint()
     store.disk = replace(disk, marker=0)
@@ -152,10 +152,10 @@ class PureReplicas:
         self.event_times: list[int] = []
 
     def put(
-        self, at: PureStore, reading: Reading | None = None, wall_ms: int = BIRTH_MS, *, delete: bool = False
+        self, at: PureStore, reading: ReadResult | None = None, wall_ms: int = BIRTH_MS, *, delete: bool = False
     ) -> Event:
         """Coordinate a put; its value is the event's number."""
-        reading = reading or Reading()
+        reading = reading or ReadResult()
         event = self.graph.add(reading.seen)
         actor = at.choose_actor(at, reading.context.clock)
         disk = at.disk
@@ -165,7 +165,7 @@ class PureReplicas:
         record = update(disk.record, reading.context, actor, time, value, "", kind, 0, event + 1)
         self.event_times.append(time)
         known = disk.known | reading.seen | {event}
-        at.disk = Disk(self._settle(record), disk.marker or actor, known, disk.lifetimes)
+        at.disk = Disk(self._resolve_conflicts(record), disk.marker or actor, known, disk.lifetimes)
         return event
 
     def change_expiry(self, at: PureStore, source: PureStore, expiry_ms: int) -> None:
@@ -177,14 +177,18 @@ class PureReplicas:
         least = (expiry_ms or NEVER_MS) * COUNTS_PER_MS
         changed = change_expiry(read.record, expiry_ms, BIRTH_MS, bucket_has_ttl=False)
         changes = {
-            (sibling.operation - 1, max(least, 1 + max(self._changes(read, sibling.operation - 1))), expiry_ms)
+            (
+                sibling.operation - 1,
+                max(least, 1 + max(self._ttl_change_counts(read, sibling.operation - 1))),
+                expiry_ms,
+            )
             for sibling in read.record.siblings
             if sibling.kind != TOMBSTONE and (expiry_ms or sibling.expiry_ms)
         }
         self._merge(at, Disk(changed, 0, read.known, read.lifetimes | changes))
 
     @staticmethod
-    def _changes(disk: Disk, event: Event) -> list[int]:
+    def _ttl_change_counts(disk: Disk, event: Event) -> list[int]:
         return [0, *(count for of, count, _ in disk.lifetimes if of == event)]
 
     def send(self, source: PureStore, target: PureStore) -> None:
@@ -195,22 +199,22 @@ class PureReplicas:
         held = target.disk
         if sent.record is None:
             return
-        record = sent.record if held.record is None else self._settle(sync(held.record, sent.record))
+        record = sent.record if held.record is None else self._resolve_conflicts(sync(held.record, sent.record))
         marker = held.marker
-        if held.record is not None and not remembers(marker, held.record.clock, record.clock):
+        if held.record is not None and not includes_own_writes(marker, held.record.clock, record.clock):
             marker = 0
         target.disk = Disk(record, marker, held.known | sent.known, held.lifetimes | sent.lifetimes)
 
-    def read(self, *stores: PureStore) -> Reading:
+    def read(self, *stores: PureStore) -> ReadResult:
         """Return what a client gets from a read of all `stores`."""
         merged: Record | None = None
-        seen = NOTHING
+        seen = EMPTY_HISTORY
         for store in stores:
             record = store.disk.record
             seen |= store.disk.known
             if record is not None:
-                merged = record if merged is None else self._settle(sync(merged, record))
-        return Reading(context_of(merged), seen)
+                merged = record if merged is None else self._resolve_conflicts(sync(merged, record))
+        return ReadResult(context_of(merged), seen)
 
     def exchange_all(self) -> None:
         """Send every store's record to every other, twice. All replicas must then be identical."""
@@ -237,7 +241,7 @@ class PureReplicas:
         """Compare one store with the reference model."""
         record = store.disk.record
         if record is None:
-            assert store.disk.known == NOTHING
+            assert store.disk.known == EMPTY_HISTORY
             return
         check(record)
         held, expected = self.standing(store), self.expected(store)
@@ -248,8 +252,8 @@ class PureReplicas:
         assert context_of(record).time == max(self.event_times[event] for event in store.disk.known)
         for sibling in without_losers(record.siblings):
             changes = [change for change in store.disk.lifetimes if change[0] == sibling.operation - 1]
-            _, count, expiry_ms = max(changes, key=_rank, default=(0, 0, 0))
+            _, count, expiry_ms = max(changes, key=_ttl_precedence, default=(0, 0, 0))
             assert (sibling.kind // EXPIRY_CHANGED, sibling.expiry_ms) == (count, expiry_ms), "the last change counts"
 
-    def _settle(self, record: Record) -> Record:
+    def _resolve_conflicts(self, record: Record) -> Record:
         return resolve_last_write_wins(record, True) if self.last_write_wins else record

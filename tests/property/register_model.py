@@ -10,17 +10,17 @@ from quorate_testing.sim.base.history import OK, UNKNOWN
 from quorate_testing.sim.registers.history import CAS, READ, WRITE, Kind, Operation, Value, constraining_operations
 
 
-def brute_force(operations: Sequence[Operation]) -> bool:
+def is_linearizable_by_definition(operations: Sequence[Operation]) -> bool:
     """Check the definition: there is an order of all successful operations and some unknown ones that respects real
     time, and in which every answer is that of a register."""
     said = constraining_operations(operations)
     must = [operation for operation in said if operation.outcome == OK]
     may = [operation for operation in said if operation.outcome == UNKNOWN]
     chosen = (must + list(some) for count in range(len(may) + 1) for some in combinations(may, count))
-    return any(_legal(order) for some in chosen for order in permutations(some))
+    return any(_is_legal_order(order) for some in chosen for order in permutations(some))
 
 
-def _legal(order: Sequence[Operation]) -> bool:
+def _is_legal_order(order: Sequence[Operation]) -> bool:
     value: Value = None
     for index, operation in enumerate(order):
         if any(later.ends_us < operation.invoked_us for later in order[index + 1 :]):
@@ -28,7 +28,7 @@ def _legal(order: Sequence[Operation]) -> bool:
         if operation.kind == READ and operation.value != value:
             return False
         if operation.kind == CAS and (operation.expected == value) != operation.swapped:
-            return operation.outcome == UNKNOWN and _legal([*order[:index], *order[index + 1 :]])
+            return operation.outcome == UNKNOWN and _is_legal_order([*order[:index], *order[index + 1 :]])
         if operation.kind == WRITE or (operation.kind == CAS and operation.swapped):
             value = operation.value
     return True

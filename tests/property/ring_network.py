@@ -22,7 +22,7 @@ from quorate.base.errors import Unavailable
 from quorate.metadata.paxos import protocol as rc
 from quorate.metadata.paxos.chain import RingChain
 from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory
-from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, End, Proposer, retry_delay_ms
+from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, AttemptEnd, Proposer, retry_delay_ms
 from quorate.metadata.paxos.protocol import RingId, RingValue
 from quorate.metadata.paxos.recovery import RecoveryRound
 
@@ -47,22 +47,22 @@ class SeededRng:
         return self._seed.randbytes(size)
 
 
-def genesis(voters: tuple[int, ...]) -> RingValue:
+def first_ring(voters: tuple[int, ...]) -> RingValue:
     return RingValue("c" * 32, 0, 1, voters, msgspec.msgpack.encode([]))
 
 
-def applied(ring: RingValue) -> list[Command]:
+def commands_in_ring(ring: RingValue) -> list[Command]:
     return msgspec.msgpack.decode(ring.body, type=list[tuple[str, int]])
 
 
-def planned(ring: RingValue, command: Command) -> RingValue:
+def ring_after_command(ring: RingValue, command: Command) -> RingValue:
     kind, number = command
     voters = set(ring.voters)
     if kind == "join":
         voters.add(number)
     elif kind == "leave":
         voters.discard(number)
-    body = msgspec.msgpack.encode([*applied(ring), command])
+    body = msgspec.msgpack.encode([*commands_in_ring(ring), command])
     return RingValue(ring.cluster_id, ring.forced, ring.version + 1, tuple(sorted(voters)), body)
 
 
@@ -79,7 +79,7 @@ class SafetyChecker:
         self.rings: dict[RingId, RingValue] = {first.id: first}
         self.votes: dict[tuple[RingId, rc.Ballot], dict[int, RingValue]] = {}
         self.chosen: dict[RingId, RingValue] = {}
-        self.believed: dict[tuple[int, int], RingValue] = {first.position: first}
+        self.adopted_by_position: dict[tuple[int, int], RingValue] = {first.position: first}
 
     def on_vote(self, member: int, base: RingId, accepted: rc.Accepted) -> None:
         votes = self.votes.setdefault((base, accepted.ballot), {})
@@ -90,8 +90,8 @@ class SafetyChecker:
             assert self.chosen.setdefault(base, accepted.value) == accepted.value, f"two rings chosen after {base}"
             self.rings[accepted.value.id] = accepted.value
 
-    def on_belief(self, ring: RingValue) -> None:
-        assert self.believed.setdefault(ring.position, ring) == ring, f"two rings of {ring.position}"
+    def on_adoption(self, ring: RingValue) -> None:
+        assert self.adopted_by_position.setdefault(ring.position, ring) == ring, f"two rings of {ring.position}"
         assert ring.id in self.rings, f"{ring.position} is believed, and was never chosen"
 
 
@@ -146,7 +146,7 @@ class Node:
             return
         raw = msgspec.msgpack.encode(state)
         self.writes.append(raw)
-        slow = not self.network.calm and self.network.random.random() < self.network.slow_disk
+        slow = not self.network.calm and self.network.random.random() < self.network.slow_disk_share
         delay_ms = self.network.random.uniform(0, 1_000 if slow else 20)
         delay_ms = max(delay_ms, self.write_free_ms - self.network.now_ms + 0.01)  # writes are done in order
         self.write_free_ms = self.network.now_ms + delay_ms
@@ -196,11 +196,11 @@ class Node:
         elif self.proposer is not None:
             for to, question in self.proposer.on_reply(sender, message):
                 self.send(to, question)
-            self.look_at(self.proposer)
-        self.network.safety_checker.on_belief(chain.ring)
+            self.handle_outcome(self.proposer)
+        self.network.safety_checker.on_adoption(chain.ring)
 
     def learn(self, ring: RingValue) -> None:
-        self.network.safety_checker.on_belief(ring)
+        self.network.safety_checker.on_adoption(ring)
         self.once_durable(self.chain.learn(ring), lambda _: self.propose_next_command())
 
     def tick(self) -> None:
@@ -229,12 +229,12 @@ class Node:
 
     def propose_next_command(self) -> None:
         """Continue with the operator's commands."""
-        done = applied(self.chain.ring)
+        done = commands_in_ring(self.chain.ring)
         self.commands = [command for command in self.commands if command not in done]
         # With only two voters, one wipe would lose the majority. So a member leaves only if three voters remain.
         possible = [command for command in self.commands if command[0] != "leave" or len(self.chain.ring.voters) > 3]
         if possible and not self.busy:
-            self.propose(planned(self.chain.ring, possible[0]))
+            self.propose(ring_after_command(self.chain.ring, possible[0]))
 
     def propose(self, value: RingValue) -> None:
         try:
@@ -252,12 +252,12 @@ class Node:
 
         def late() -> None:
             proposer.on_timeout()
-            self.look_at(proposer)
+            self.handle_outcome(proposer)
 
         self.after(ATTEMPT_TIMEOUT_MS, late)
-        self.look_at(proposer)
+        self.handle_outcome(proposer)
 
-    def look_at(self, proposer: Proposer) -> None:
+    def handle_outcome(self, proposer: Proposer) -> None:
         outcome = proposer.outcome
         if outcome is None or self.proposer is not proposer:
             return
@@ -266,7 +266,7 @@ class Node:
             self.busy = False
             self.failed = 0
             self.highest = rc.NO_BALLOT
-            if outcome.end is End.DECIDED:
+            if outcome.end is AttemptEnd.DECIDED:
                 for to in sorted({*proposer.base.voters, *outcome.ring.voters}):
                     self.send(to, rc.Announcement(outcome.ring))
             self.learn(outcome.ring)
@@ -290,16 +290,16 @@ class Network:
         self.random = random.Random(seed)
         self.replies_before_sync = False
         """A planted bug: replies are sent before the state that they report is durable."""
-        self.slow_disk = 0.1
+        self.slow_disk_share = 0.1
         self.calm = False
         self.now_ms = 0.0
         self._events: list[tuple[float, int, Callable[[], None]]] = []
-        self._made = 0
+        self._event_count = 0
         self.loss = self.random.choice([0.0, 0.05, 0.2])
         self.cut: frozenset[tuple[int, int]] = frozenset()
         self.wiped_memory = Memory.LOST
         self.wipes = 0
-        first = genesis(tuple(range(1, voters + 1)))
+        first = first_ring(tuple(range(1, voters + 1)))
         self.safety_checker = SafetyChecker(first)
         self.nodes: dict[int, Node] = {}
         for number in range(1, voters + joiners + 1):
@@ -307,8 +307,8 @@ class Network:
             self.nodes[number] = Node(self, number, LedgerState(first, memory))
 
     def at(self, delay_ms: float, action: Callable[[], None]) -> None:
-        self._made += 1
-        heapq.heappush(self._events, (self.now_ms + delay_ms, self._made, action))
+        self._event_count += 1
+        heapq.heappush(self._events, (self.now_ms + delay_ms, self._event_count, action))
 
     def send(self, sender: int, to: int, message: Any) -> None:
         kind, raw = type(message), msgspec.msgpack.encode(message)
@@ -399,7 +399,7 @@ class Network:
     def settled(self, commands: list[Command]) -> bool:
         """True if every command is in the ring, and every node has confirmed that ring."""
         rings = [node.chain.confirmed for node in self.nodes.values()]
-        return all(ring == rings[0] for ring in rings) and sorted(applied(rings[0])) == sorted(commands)
+        return all(ring == rings[0] for ring in rings) and sorted(commands_in_ring(rings[0])) == sorted(commands)
 
 
 def run_schedule(

@@ -8,33 +8,33 @@ from hypothesis import strategies as st
 from quorate.dynamo.versions.record import Dot, Record, Sibling, VersionVector, encode_record
 from quorate.dynamo.versions.version_vectors import covers, descends, join
 from quorate.values.versions.algebra import resolve_last_write_wins, sync
-from tests.property.pure_replicas import BIRTH_MS, Disk, PureReplicas, Reading
+from tests.property.pure_replicas import BIRTH_MS, Disk, PureReplicas, ReadResult
 from tests.sampling import examples
 
-STORES = 3
+STORE_COUNT = 3
 
 # (action, store, other store, index of an earlier read, wall clock offset in ms)
 Step = tuple[str, int, int, int, int]
-KINDS = (*("put",) * 4, *("send",) * 3, *("read",) * 2, *("lifetime",) * 2, "delete", "wipe", "crash")
+STEP_KINDS = (*("put",) * 4, *("send",) * 3, *("read",) * 2, *("lifetime",) * 2, "delete", "wipe", "crash")
 steps = st.lists(
     st.tuples(
-        st.sampled_from(KINDS),
-        st.integers(0, STORES - 1),
-        st.integers(0, STORES - 1),
+        st.sampled_from(STEP_KINDS),
+        st.integers(0, STORE_COUNT - 1),
+        st.integers(0, STORE_COUNT - 1),
         st.integers(0, 5),
         st.sampled_from([0, 0, 0, 1, 2, -5, 30_000, 3_600_000, -3_600_000]),
     ),
     max_size=40,
 )
 clocks = st.dictionaries(st.integers(1, 5), st.integers(1, 5), max_size=5)
-law_settings = examples(40)
+algebra_test_settings = examples(40)
 
 
 def run_history(history: list[Step], *, last_write_wins: bool) -> tuple[PureReplicas, list[Record]]:
     """Run a history, verifying after every step; returns the replicas and every record that ever existed."""
-    replicas = PureReplicas(STORES, last_write_wins=last_write_wins)
-    readings = [Reading()]
-    disks: list[list[Disk]] = [[Disk()] for _ in range(STORES)]
+    replicas = PureReplicas(STORE_COUNT, last_write_wins=last_write_wins)
+    readings = [ReadResult()]
+    disks: list[list[Disk]] = [[Disk()] for _ in range(STORE_COUNT)]
     records: list[Record] = []
     for what, here, there, choice, wall_offset_ms in history:
         store, other = replicas.stores[here], replicas.stores[there]
@@ -59,7 +59,7 @@ def run_history(history: list[Step], *, last_write_wins: bool) -> tuple[PureRepl
     return replicas, records
 
 
-@law_settings
+@algebra_test_settings
 @given(steps)
 def test_siblings_are_exactly_the_writes_that_no_later_write_has_seen(history: list[Step]) -> None:
     replicas, _ = run_history(history, last_write_wins=False)
@@ -68,7 +68,7 @@ def test_siblings_are_exactly_the_writes_that_no_later_write_has_seen(history: l
         replicas.verify(store)
 
 
-@law_settings
+@algebra_test_settings
 @given(steps)
 def test_last_write_wins_keeps_the_latest_surviving_write(history: list[Step]) -> None:
     replicas, _ = run_history(history, last_write_wins=True)
@@ -77,7 +77,7 @@ def test_last_write_wins_keeps_the_latest_surviving_write(history: list[Step]) -
         replicas.verify(store)
 
 
-@law_settings
+@algebra_test_settings
 @given(steps, st.booleans())
 def test_replicas_that_exchanged_everything_hold_the_same_bytes(history: list[Step], last_write_wins: bool) -> None:
     replicas, _ = run_history(history, last_write_wins=last_write_wins)
@@ -86,7 +86,7 @@ def test_replicas_that_exchanged_everything_hold_the_same_bytes(history: list[St
     assert len({None if record is None else encode_record(record) for record in held}) == 1
 
 
-@law_settings
+@algebra_test_settings
 @given(steps, st.booleans(), st.data())
 def test_merging_records_is_commutative_associative_and_idempotent(
     history: list[Step], last_write_wins: bool, data: st.DataObject
@@ -106,7 +106,7 @@ def test_merging_records_is_commutative_associative_and_idempotent(
     assert merge(merge(a, b), b) == merge(a, b)
 
 
-@law_settings
+@algebra_test_settings
 @given(steps, st.data())
 def test_merging_two_records_returns_an_input_object_if_the_result_equals_it(
     history: list[Step], data: st.DataObject
@@ -136,7 +136,7 @@ def any_records(draw: st.DrawFn) -> Record:
     return Record(clock, siblings)
 
 
-@law_settings
+@algebra_test_settings
 @given(any_records(), any_records(), any_records())
 def test_a_merged_record_knows_and_overwrites_every_write_that_either_input_did(
     a: Record, b: Record, c: Record
@@ -156,7 +156,7 @@ def test_a_merged_record_knows_and_overwrites_every_write_that_either_input_did(
     assert sync(merged, c) == sync(a, sync(b, c))
 
 
-@law_settings
+@algebra_test_settings
 @given(clocks, clocks, st.integers(1, 5), st.integers(1, 6))
 def test_version_vectors_compare_and_join_like_the_sets_that_they_represent(
     left: VersionVector, right: VersionVector, actor: int, counter: int

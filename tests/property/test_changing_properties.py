@@ -9,37 +9,37 @@ import pytest
 
 from quorate.dynamo.ring.schemes import Quorum
 from tests.property.transition_model import (
-    DEFAULT,
-    LARGE,
+    DEFAULT_QUORUM,
+    LARGE_CASES,
     STATES_MAX,
     Model,
     PlantedBugs,
     explore,
-    planted,
+    planted_bugs_id,
     ring_chain,
     run_random_schedule,
 )
 
-ALL = (1, 2, 3)
-CHANGED: list[tuple[list[tuple[int, ...]], list[Quorum], tuple[int, ...]]] = [
-    ([ALL, ALL], [Quorum(1, 1, 1), DEFAULT], ()),
-    ([ALL, ALL], [DEFAULT, Quorum(1, 1, 1)], ()),
-    ([ALL, ALL], [Quorum(3, 1, 1), DEFAULT], ()),
-    ([ALL, ALL], [DEFAULT, Quorum(3, 1, 3)], ()),
-    ([ALL, ALL], [Quorum(3, 1, 3), Quorum(3, 3, 1)], ()),
-    ([ALL, ALL], [Quorum(3, 3, 1), Quorum(2, 1, 2)], ()),
-    ([ALL, ALL], [Quorum(2, 2, 1), Quorum(3, 1, 3)], ()),
+THREE_MEMBERS = (1, 2, 3)
+PROPERTY_CHANGE_CASES: list[tuple[list[tuple[int, ...]], list[Quorum], tuple[int, ...]]] = [
+    ([THREE_MEMBERS, THREE_MEMBERS], [Quorum(1, 1, 1), DEFAULT_QUORUM], ()),
+    ([THREE_MEMBERS, THREE_MEMBERS], [DEFAULT_QUORUM, Quorum(1, 1, 1)], ()),
+    ([THREE_MEMBERS, THREE_MEMBERS], [Quorum(3, 1, 1), DEFAULT_QUORUM], ()),
+    ([THREE_MEMBERS, THREE_MEMBERS], [DEFAULT_QUORUM, Quorum(3, 1, 3)], ()),
+    ([THREE_MEMBERS, THREE_MEMBERS], [Quorum(3, 1, 3), Quorum(3, 3, 1)], ()),
+    ([THREE_MEMBERS, THREE_MEMBERS], [Quorum(3, 3, 1), Quorum(2, 1, 2)], ()),
+    ([THREE_MEMBERS, THREE_MEMBERS], [Quorum(2, 2, 1), Quorum(3, 1, 3)], ()),
     ([(1, 2), (1, 2), (1, 2)], [Quorum(2, 1, 1), Quorum(2, 2, 1), Quorum(1, 1, 1)], ()),
     ([(1, 2), (1, 2), (1, 2)], [Quorum(1, 1, 1), Quorum(2, 1, 2), Quorum(2, 2, 1)], (0,)),
     ([(1,), (1, 2)], [Quorum(1, 1, 1), Quorum(2, 2, 2)], ()),
-    ([(1, 2), ALL], [Quorum(2, 2, 2), DEFAULT], ()),
+    ([(1, 2), THREE_MEMBERS], [Quorum(2, 2, 2), DEFAULT_QUORUM], ()),
     ([(1, 2), (3, 1)], [Quorum(2, 2, 1), Quorum(1, 1, 1)], ()),
 ]
 """Members from plan to plan, the quorum of each, and which plan is aborted. In some, members change as well."""
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("sets", "quorums", "aborted"), CHANGED)
+@pytest.mark.parametrize(("sets", "quorums", "aborted"), PROPERTY_CHANGE_CASES)
 def test_no_order_of_events_loses_a_write_while_n_r_and_w_change(
     sets: list[tuple[int, ...]], quorums: list[Quorum], aborted: tuple[int, ...]
 ) -> None:
@@ -56,24 +56,24 @@ def test_no_order_of_events_loses_a_write_while_n_r_and_w_change(
 @pytest.mark.parametrize(
     ("mistakes", "quorums"),
     [
-        (PlantedBugs(newcomers_only=True), [Quorum(3, 1, 1), DEFAULT]),
-        (PlantedBugs(newcomers_only=True), [DEFAULT, Quorum(1, 1, 1)]),
-        (PlantedBugs(filled_short=1), [Quorum(3, 1, 1), DEFAULT]),
-        (PlantedBugs(filled_short=1), [Quorum(1, 1, 1), DEFAULT]),
-        (PlantedBugs(sources_short=1), [DEFAULT, Quorum(1, 1, 1)]),
-        (PlantedBugs(sources_short=1), [Quorum(3, 1, 1), DEFAULT]),
-        (PlantedBugs(sources_unconfirmed=True), [DEFAULT, Quorum(1, 1, 1)]),
-        (PlantedBugs(confirmations_short=1), [DEFAULT, Quorum(3, 3, 1)]),
-        (PlantedBugs(one_w=True), [Quorum(1, 1, 1), DEFAULT]),
-        (PlantedBugs(write_only=0), [Quorum(1, 1, 1), DEFAULT]),
-        (PlantedBugs(write_only=1), [DEFAULT, Quorum(1, 1, 1)]),
-        (PlantedBugs(unfenced=True), [DEFAULT, Quorum(1, 1, 1)]),
+        (PlantedBugs(newcomers_only=True), [Quorum(3, 1, 1), DEFAULT_QUORUM]),
+        (PlantedBugs(newcomers_only=True), [DEFAULT_QUORUM, Quorum(1, 1, 1)]),
+        (PlantedBugs(filled_short=1), [Quorum(3, 1, 1), DEFAULT_QUORUM]),
+        (PlantedBugs(filled_short=1), [Quorum(1, 1, 1), DEFAULT_QUORUM]),
+        (PlantedBugs(sources_short=1), [DEFAULT_QUORUM, Quorum(1, 1, 1)]),
+        (PlantedBugs(sources_short=1), [Quorum(3, 1, 1), DEFAULT_QUORUM]),
+        (PlantedBugs(sources_unconfirmed=True), [DEFAULT_QUORUM, Quorum(1, 1, 1)]),
+        (PlantedBugs(confirmations_short=1), [DEFAULT_QUORUM, Quorum(3, 3, 1)]),
+        (PlantedBugs(one_w=True), [Quorum(1, 1, 1), DEFAULT_QUORUM]),
+        (PlantedBugs(write_only=0), [Quorum(1, 1, 1), DEFAULT_QUORUM]),
+        (PlantedBugs(write_only=1), [DEFAULT_QUORUM, Quorum(1, 1, 1)]),
+        (PlantedBugs(unfenced=True), [DEFAULT_QUORUM, Quorum(1, 1, 1)]),
     ],
-    ids=planted,
+    ids=planted_bugs_id,
 )
 def test_each_planted_bug_in_changing_properties_is_found(mistakes: PlantedBugs, quorums: list[Quorum]) -> None:
     """With one filled replica, source or confirmation fewer, a read misses a write."""
-    model = Model(ring_chain(ALL, ALL), quorums, mistakes)
+    model = Model(ring_chain(THREE_MEMBERS, THREE_MEMBERS), quorums, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
 
 
@@ -82,7 +82,9 @@ def test_no_random_schedule_loses_a_write_while_members_and_properties_change() 
     rng = Random(7)
     finished = 0
     for _ in range(60):
-        sets = rng.choice([*LARGE, [ALL, ALL, ALL], [(1, 2, 3, 4), (1, 2, 3, 4), (1, 2, 3, 5)]])
+        sets = rng.choice(
+            [*LARGE_CASES, [THREE_MEMBERS, THREE_MEMBERS, THREE_MEMBERS], [(1, 2, 3, 4), (1, 2, 3, 4), (1, 2, 3, 5)]]
+        )
         terms = []
         for members in sets:
             n = rng.randrange(1, len(members) + 1)

@@ -43,17 +43,17 @@ from quorate.values.plain.results import got
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import context_of
-from quorate.values.versions.write_rules import SUPERSEDED_KEPT_MS, Rules
+from quorate.values.versions.write_rules import SUPERSEDED_KEPT_MS, WriteRules
 from quorate_testing.sim.observers.record_invariants import check
 from tests.sampling import first_of
 
 SEEDS = first_of(range(16))
-HISTORIES = 12
+HISTORIES_PER_SEED = 12
 """The number of random histories for each seed."""
 INCREMENTS_MAX = 30
-NOTHING = Record({}, [])
+EMPTY_RECORD = Record({}, [])
 FIELDS = (HASH + b"a", HASH + b"b")
-NEVER = 1 << 62
+NEVER_MS = 1 << 62
 
 
 @dataclass(frozen=True, eq=False)
@@ -65,32 +65,32 @@ class Event:
     name: bytes = b""
     amount: int = 0
     resets: tuple[bytes, ...] = ()
-    expiry_ms: int = NEVER
+    expiry_ms: int = NEVER_MS
     """The key's expiry after this write, as its replica saw it."""
     sets_expiry: bool = False
     spares: frozenset[Event] = frozenset()
     """For a pop: the increments that it did not return. It need not remove those that had merely expired."""
 
 
-Known = frozenset[Event]
+KnownEvents = frozenset[Event]
 
 
-def totals(found: GetResult) -> dict[bytes, int]:
+def counter_totals(found: GetResult) -> dict[bytes, int]:
     if found.collection is not None:
         return {HASH + name: int(value or 0) for name, value in values(found.collection.elements)}
     return {COUNTER: int(found.siblings[-1].value)} if found.siblings else {}
 
 
 def expiry_of(found: GetResult) -> int:
-    return (found.collection or found.siblings[-1]).expiry_ms or NEVER if found.found else NEVER
+    return (found.collection or found.siblings[-1]).expiry_ms or NEVER_MS if found.found else NEVER_MS
 
 
 class Replica:
-    def __init__(self, number: int, rules: Rules) -> None:
+    def __init__(self, number: int, rules: WriteRules) -> None:
         self.actor = number << 48
         self.rules = rules
-        self.record = NOTHING
-        self.known: Known = frozenset()
+        self.record = EMPTY_RECORD
+        self.known: KnownEvents = frozenset()
 
     def time(self, now_ms: int) -> int:
         return max(now_ms << 16, context_of(self.record).time + 1)
@@ -128,11 +128,11 @@ class History:
         self.rng = rng
         self.lifetimes = lifetimes
         self.names = rng.choice([(COUNTER,), FIELDS])
-        rules = Rules(rng.choice([0, 0, 60]) if lifetimes else 0, apart_since_ms=rng.choice([0, 1]))
+        rules = WriteRules(rng.choice([0, 0, 60]) if lifetimes else 0, apart_since_ms=rng.choice([0, 1]))
         self.replicas = [Replica(number, rules) for number in (1, 2, 3)]
         self.now_ms = 1_000
         self.increments = 0
-        self.copies: list[tuple[Record, Known]] = [(NOTHING, frozenset())]
+        self.copies: list[tuple[Record, KnownEvents]] = [(EMPTY_RECORD, frozenset())]
         if rng.random() < 0.3:
             self.begin_with_old_record(self.replicas[0])
 
@@ -148,7 +148,7 @@ class History:
             self.increments += 1
             self.record_event(replica, name=name, amount=amount)
 
-    def record_event(self, replica: Replica, past: Known | None = None, **fields: object) -> None:
+    def record_event(self, replica: Replica, past: KnownEvents | None = None, **fields: object) -> None:
         expiry_ms = expiry_of(replica.read(self.now_ms))
         event = Event(self.now_ms, replica.known if past is None else past, expiry_ms=expiry_ms, **fields)
         replica.known |= {event, *event.past}
@@ -171,7 +171,7 @@ class History:
             change = rng.choice([Change(EXCHANGE, b"", b"0"), Change(EXCHANGE, b""), Change(CLEAR, b"")])
         else:
             change = rng.choice([Change(ASSIGN, name, b"0"), Change(REMOVE, name), Change(CLEAR, b"")])
-        read, is_take = totals(replica.read(self.now_ms)), change.action == EXCHANGE
+        read, is_take = counter_totals(replica.read(self.now_ms)), change.action == EXCHANGE
         spares = frozenset(one for one in replica.known if is_take and one.amount and not times_counted(one, read))
         if replica.write(self.now_ms, change):
             self.record_event(replica, resets=(name,) if change.name else self.names, spares=spares)
@@ -200,7 +200,7 @@ def times_counted(event: Event, read: dict[bytes, int]) -> int:
     return read.get(event.name, 0) // event.amount % 4
 
 
-def is_reset(event: Event, known: Known) -> bool:
+def is_reset(event: Event, known: KnownEvents) -> bool:
     return any(event in later.past and event.name in later.resets and event not in later.spares for later in known)
 
 
@@ -215,11 +215,11 @@ def assert_merges_alike(records: list[Record]) -> None:
 @pytest.mark.parametrize("seed", SEEDS)
 def test_a_counter_is_the_sum_of_the_increments_that_no_reset_has_seen(seed: int) -> None:
     rng = random.Random(seed)
-    for _ in range(HISTORIES):
+    for _ in range(HISTORIES_PER_SEED):
         history = History(rng, lifetimes=False)
         for _ in range(60):
             replica = history.step()
-            read = totals(replica.read(history.now_ms))
+            read = counter_totals(replica.read(history.now_ms))
             for name in history.names:
                 counting = [one for one in replica.known if one.name == name and not is_reset(one, replica.known)]
                 assert read.get(name, 0) == sum(one.amount for one in counting)
@@ -229,12 +229,12 @@ def test_a_counter_is_the_sum_of_the_increments_that_no_reset_has_seen(seed: int
 @pytest.mark.parametrize("seed", SEEDS)
 def test_increments_expire_with_their_key_and_not_before(seed: int) -> None:
     rng = random.Random(seed)
-    for _ in range(HISTORIES):
+    for _ in range(HISTORIES_PER_SEED):
         history = History(rng, lifetimes=True)
         for _ in range(60):
             replica = history.step()
             now_ms, known = history.now_ms + rng.choice([0, 0, 50]), replica.known
-            read = totals(replica.read(now_ms))
+            read = counter_totals(replica.read(now_ms))
             for event in [one for one in known if one.amount]:
                 count = times_counted(event, read)
                 assert count <= (not is_reset(event, known))
@@ -253,7 +253,7 @@ def test_increments_expire_with_their_key_and_not_before(seed: int) -> None:
                 assert not read
 
 
-def is_totally_ordered(known: Known) -> bool:
+def is_totally_ordered(known: KnownEvents) -> bool:
     return sorted(len(one.past) for one in known) == list(range(len(known)))
 
 
@@ -261,16 +261,16 @@ def is_totally_ordered(known: Known) -> bool:
 @pytest.mark.parametrize("linear", [False, True])
 def test_a_single_replica_keeps_the_same_values_and_ttls_as_a_dictionary(seed: int, linear: bool) -> None:
     rng = random.Random(seed)
-    for _ in range(HISTORIES):
+    for _ in range(HISTORIES_PER_SEED):
         replica, names = (
-            Replica(1, Rules(linear=linear, apart_since_ms=rng.choice([0, 1]))),
+            Replica(1, WriteRules(linear=linear, apart_since_ms=rng.choice([0, 1]))),
             rng.choice([(COUNTER,), FIELDS]),
         )
-        now_ms, held, expiry_ms, own = 1_000, {}, NEVER, False
+        now_ms, held, expiry_ms, own = 1_000, {}, NEVER_MS, False
         for _ in range(80):
             now_ms += rng.choice([0, 1, 10, 40])
             if expiry_ms <= now_ms or not held:
-                held, expiry_ms, own = {}, NEVER, False
+                held, expiry_ms, own = {}, NEVER_MS, False
             name, choice, wrote = rng.choice(names), rng.random(), True
             if choice < 0.5:
                 replica.write(now_ms, Change(ADD, name, 3))
@@ -282,19 +282,19 @@ def test_a_single_replica_keeps_the_same_values_and_ttls_as_a_dictionary(seed: i
                 replica.write(now_ms, Change(CLEAR, b"") if name == COUNTER else Change(REMOVE, name))
                 wrote = held.pop(name, None) is not None
             elif choice < 0.8 and held:
-                expiry_ms, own = rng.choice([NEVER, now_ms + 5, now_ms + 100]), True
-                replica.write(now_ms, Change(ASSIGN, EXPIRY, expiry_ms % NEVER))
+                expiry_ms, own = rng.choice([NEVER_MS, now_ms + 5, now_ms + 100]), True
+                replica.write(now_ms, Change(ASSIGN, EXPIRY, expiry_ms % NEVER_MS))
             else:
                 replica.rules.ttl_ms, wrote = rng.choice([0, 30, 90]), False
             if wrote and not own:
-                expiry_ms = now_ms + replica.rules.ttl_ms if replica.rules.ttl_ms else NEVER
+                expiry_ms = now_ms + replica.rules.ttl_ms if replica.rules.ttl_ms else NEVER_MS
             found = replica.read(now_ms)
-            assert (totals(found), expiry_of(found)) == (held, expiry_ms if held else NEVER)
+            assert (counter_totals(found), expiry_of(found)) == (held, expiry_ms if held else NEVER_MS)
             check(replica.record)
 
 
 def test_a_counter_that_is_reset_elsewhere_and_keeps_expiring_stays_small() -> None:
-    here, there = Replica(1, Rules()), Replica(2, Rules())
+    here, there = Replica(1, WriteRules()), Replica(2, WriteRules())
     for now_ms in range(1_000, 30_000, 50):
         here.write(now_ms, Change(ADD, COUNTER, 1), Change(ASSIGN, EXPIRY, now_ms + 5))
         if now_ms % 350 == 0:
@@ -311,13 +311,13 @@ def test_a_counter_that_is_reset_elsewhere_and_keeps_expiring_stays_small() -> N
 )
 @pytest.mark.extended
 def test_the_record_of_a_rate_limiter_key_stays_small(lifetime_ms: int, elements_max: int, writers: int) -> None:
-    replicas = [Replica(number + 1, Rules()) for number in range(writers)]
+    replicas = [Replica(number + 1, WriteRules()) for number in range(writers)]
     for step in range(1, 600):
         now_ms, copies = 100_000 + step * lifetime_ms, [replica.record for replica in replicas]
         for replica in replicas:
             replica.record = sync(replica.record, copies[step % writers])
             replica.write(now_ms, Change(ADD, COUNTER, 1), Change(ASSIGN, EXPIRY, now_ms + lifetime_ms))
-            assert totals(replica.read(now_ms)) == {COUNTER: 1}
+            assert counter_totals(replica.read(now_ms)) == {COUNTER: 1}
             assert len(replica.record.elements) <= elements_max * writers
     check(replicas[0].record)
 
@@ -330,7 +330,7 @@ def test_the_record_of_a_rate_limiter_key_stays_small(lifetime_ms: int, elements
 def test_expired_elements_are_retained_until_any_ttl_extension_must_have_arrived(
     seed: int, apart_since_ms: int, pauses_ms: tuple[int, ...], delay_ms: int
 ) -> None:
-    rng, here, now_ms = random.Random(seed), Replica(1, Rules(apart_since_ms=apart_since_ms)), 100_000
+    rng, here, now_ms = random.Random(seed), Replica(1, WriteRules(apart_since_ms=apart_since_ms)), 100_000
     under_way: list[tuple[int, int, Record]] = []
     for number in range(0, 240, 2):
         for field in (number, number + 1):
@@ -338,29 +338,29 @@ def test_expired_elements_are_retained_until_any_ttl_extension_must_have_arrived
             now_ms += rng.choice(pauses_ms)
             under_way = [one for one in under_way if now_ms <= one[0] + delay_ms]
             for _, first, record in under_way[:1]:
-                names = totals(got(sync(here.record, record), 1, now_ms))
+                names = counter_totals(got(sync(here.record, record), 1, now_ms))
                 assert list(names) == [HASH + b"%03d" % one for one in range(first, field + 1)]
         here.write(now_ms - 1, Change(ASSIGN, EXPIRY, now_ms))
-        there = Replica(2, Rules())
+        there = Replica(2, WriteRules())
         there.record = here.record
         there.set_lifetime(now_ms - 1, 0)
         under_way.append((now_ms, number, there.record))
 
 
 def test_a_key_that_keeps_expiring_in_a_partition_stays_small_and_keeps_a_value_made_permanent() -> None:
-    here, there = Replica(1, Rules()), Replica(2, Rules())
+    here, there = Replica(1, WriteRules()), Replica(2, WriteRules())
     here.write(1_000, Change(ADD, FIELDS[0], 1), Change(ASSIGN, EXPIRY, 1_010))
     there.record, here.rules.apart_since_ms = here.record, 1_001
     there.set_lifetime(1_002, 0)
     for now_ms in range(1_010, 10_000, 10):
         here.write(now_ms, Change(ADD, FIELDS[1], 1), Change(ASSIGN, EXPIRY, now_ms + 5))
         assert len(here.record.elements) < 520
-    assert totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
+    assert counter_totals(got(sync(here.record, there.record), 1, 7_000))[FIELDS[0]] == 1
 
 
 @pytest.mark.parametrize("other", ["repaired", "unreachable", "just back"])
 def test_old_counter_reset_markers_are_pruned_only_once_all_replicas_are_repaired(other: str) -> None:
-    gone, here = Replica(1, Rules()), Replica(2, Rules(apart_since_ms=1_000 if other == "unreachable" else 0))
+    gone, here = Replica(1, WriteRules()), Replica(2, WriteRules(apart_since_ms=1_000 if other == "unreachable" else 0))
     here.rules.contact_changed_ms = RESETS_KEPT_MS if other == "just back" else 0
     fields = [HASH + b"%d" % number for number in range(2 * OLD_RESETS_MAX)]
     gone.write(1_000, *[Change(ADD, field, 1) for field in fields])
@@ -371,7 +371,7 @@ def test_old_counter_reset_markers_are_pruned_only_once_all_replicas_are_repaire
 
 
 def test_old_reset_markers_are_kept_if_later_increments_depend_on_them() -> None:
-    there, here = Replica(1, Rules()), Replica(2, Rules())
+    there, here = Replica(1, WriteRules()), Replica(2, WriteRules())
     fields = [HASH + b"%d" % number for number in range(2 * OLD_RESETS_MAX)]
     there.write(1_000, *[Change(ADD, field, 50) for field in fields])
     here.record = there.record
@@ -379,13 +379,13 @@ def test_old_reset_markers_are_kept_if_later_increments_depend_on_them() -> None
     there.write(1_002, *[Change(ADD, field, 1) for field in fields])
     here.record = sync(here.record, there.record)
     here.write(2 * RESETS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert set(totals(here.read(2 * RESETS_KEPT_MS)).values()) == {1}
+    assert set(counter_totals(here.read(2 * RESETS_KEPT_MS)).values()) == {1}
 
 
 def with_too_many_counters() -> tuple[Replica, Replica, list[bytes]]:
     """Return two replicas of a hash that is too large for all its reset markers, and its fields, each incremented to
     50."""
-    there, here = Replica(1, Rules()), Replica(2, Rules())
+    there, here = Replica(1, WriteRules()), Replica(2, WriteRules())
     fields = [HASH + b"%d" % number + b"." * 9_000 for number in range(ELEMENTS_BYTES_MAX // 9_060)]
     there.write(1_000, *[Change(ADD, field, 50) for field in fields])
     here.record = there.record
@@ -413,7 +413,9 @@ def test_counters_beyond_the_record_limit_are_removed_exactly_in_batches() -> No
     now_ms = 1_002 + DELIVERY_MS
     here.write(now_ms, *[Change(REMOVE, field) for field in fields[half:]])
     there.write(now_ms, *[Change(ADD, field, 1) for field in fields[half:]])
-    assert totals(got(sync(here.record, there.record), 1, now_ms)) == dict.fromkeys([fields[0], *fields[half:]], 1)
+    assert counter_totals(got(sync(here.record, there.record), 1, now_ms)) == dict.fromkeys(
+        [fields[0], *fields[half:]], 1
+    )
 
 
 @pytest.mark.parametrize("away_ms", [2 * DELIVERY_MS, REPAIR_MS])
@@ -426,7 +428,7 @@ def test_reset_markers_are_kept_until_a_returned_replica_has_caught_up(away_ms: 
     with suppress(CallerError):
         here.write(back_ms + 1, *second)
     here.record = sync(here.record, there.record)
-    read = totals(here.read(back_ms + 2))
+    read = counter_totals(here.read(back_ms + 2))
     assert {read[field] for field in fields[::2]} == {1}
 
 
@@ -446,17 +448,17 @@ def test_a_delete_after_a_ttl_change_resets_all_counters_of_a_nearly_full_record
     here.set_lifetime(1_002, 9_000)
     here.write(1_003, Change(CLEAR, b""))
     there.write(1_004, Change(ADD, fields[-1], 1))
-    assert totals(got(sync(here.record, there.record), 1, 1_005)) == {fields[-1]: 1}
+    assert counter_totals(got(sync(here.record, there.record), 1, 1_005)) == {fields[-1]: 1}
 
 
 def test_a_counter_reset_stays_exact_however_late_the_other_side_of_a_partition_returns() -> None:
-    away, here = Replica(1, Rules()), Replica(2, Rules())
+    away, here = Replica(1, WriteRules()), Replica(2, WriteRules())
     away.write(1_000, Change(ADD, FIELDS[0], 50))
     here.record = away.record
     here.write(1_001, Change(ASSIGN, FIELDS[0], b"0"))
     away.write(1_002, Change(ADD, FIELDS[0], 1))
     here.write(10 * RESETS_KEPT_MS, Change(ADD, FIELDS[0], 1))
-    assert totals(got(sync(here.record, away.record), 1, 10 * RESETS_KEPT_MS))[FIELDS[0]] == 2
+    assert counter_totals(got(sync(here.record, away.record), 1, 10 * RESETS_KEPT_MS))[FIELDS[0]] == 2
 
 
 def test_increments_in_the_second_releases_format_expire_only_with_their_string() -> None:
@@ -464,7 +466,7 @@ def test_increments_in_the_second_releases_format_expire_only_with_their_string(
     elements = tuple(
         Element(name, 1, 257, time + 1, value) for name, value in ((b"", None), (EXPIRY, -2_000), (COUNTER, -70))
     )
-    here = Replica(2, Rules(1_000))
+    here = Replica(2, WriteRules(1_000))
     here.record = Record({1: 257}, [Sibling(1, 1, time, b"100")], elements)
     assert [(one.value, one.expiry_ms) for one in got(here.record, 1, 5_000).siblings] == [(b"30", 0)]
     here.write(5_000, Change(ADD, COUNTER, 1))

@@ -24,12 +24,12 @@ from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory
 from quorate.metadata.paxos.proposer import Proposer
 from quorate.metadata.paxos.protocol import RingId, RingValue
 from quorate.metadata.paxos.recovery import RecoveryRound
-from quorate.metadata.placement.stages import FORCED_VERSIONS
+from quorate.metadata.placement.stages import FORCED_VERSION_JUMP
 
 RUNS = 3_000
 STEPS = 40
-SIZES = (3, 4, 5, 6, 7)
-Monkey = pytest.MonkeyPatch
+CLUSTER_SIZES = (3, 4, 5, 6, 7)
+MonkeyPatch = pytest.MonkeyPatch
 
 
 class RecoveryModel:
@@ -37,12 +37,12 @@ class RecoveryModel:
 
     def __init__(self, seed: int) -> None:
         self.random = Random(seed)
-        numbers = tuple(range(1, 1 + self.random.choice(SIZES)))
+        numbers = tuple(range(1, 1 + self.random.choice(CLUSTER_SIZES)))
         self.genesis = RingValue("c" * 32, 0, 1, numbers, b"")
         memory = self.random.choice((Memory.WHOLE, Memory.LOST))
         self.chains = {number: RingChain(number, LedgerState(self.genesis, memory)) for number in numbers}
         """The votes of the running members."""
-        self.asking: dict[int, RecoveryRound] = {}
+        self.recovery_rounds: dict[int, RecoveryRound] = {}
         self.former: dict[int, set[RingId]] = {number: set() for number in numbers}
         """For each member, the rings that it adopted in incarnations which it has forgotten."""
         self.incarnation: dict[int, set[RingId]] = {number: set() for number in numbers}
@@ -52,7 +52,7 @@ class RecoveryModel:
         self.told = 0
         """How many of those members may vote although they learned of several forced rings at once."""
 
-    def pick(self) -> int:
+    def random_member(self) -> int:
         return self.random.choice(list(self.chains))
 
     def step(self) -> None:
@@ -69,36 +69,36 @@ class RecoveryModel:
     # --- Events.
 
     def wipe(self) -> None:
-        number = self.pick()
+        number = self.random_member()
         self.former[number] |= self.incarnation[number]
         self.incarnation[number] = set()
-        self.asking.pop(number, None)
+        self.recovery_rounds.pop(number, None)
         self.chains[number] = RingChain(number, LedgerState(self.genesis, Memory.LOST))
 
     def die(self) -> None:
         """Kill a member for good."""
         if len(self.chains) > 2:
-            del self.chains[self.pick()]
+            del self.chains[self.random_member()]
 
     def ask(self) -> None:
         """One member asks some reachable members, and acts on the answers so far."""
-        number = self.pick()
+        number = self.random_member()
         chain = self.chains[number]
         if not chain.is_recovering:
             return
-        recovery = self.asking.get(number)
+        recovery = self.recovery_rounds.get(number)
         if recovery is None or recovery.base.id != chain.ring.id:
-            recovery = self.asking[number] = RecoveryRound(number, chain.ring, self.random.getrandbits(60))
+            recovery = self.recovery_rounds[number] = RecoveryRound(number, chain.ring, self.random.getrandbits(60))
         for voter, question in recovery.questions():
             if voter in self.chains and self.random.random() < 0.8:
                 recovery.on_answer(voter, self.chains[voter].on_recovery_question(question))
         if recovery.newer is not None:
             self.adopt(number, recovery.newer)
         elif recovery.has_result:
-            done(chain.recover(recovery))
+            sync_and_get_reply(chain.recover(recovery))
 
     def spread_ring(self) -> None:
-        ring = self.chains[self.pick()].ring
+        ring = self.chains[self.random_member()].ring
         for number in list(self.chains):
             if self.random.random() < 0.5:
                 self.adopt(number, ring)
@@ -106,7 +106,7 @@ class RecoveryModel:
     def adopt(self, number: int, ring: RingValue) -> None:
         chain = self.chains[number]
         known = chain.ring
-        done(chain.learn(ring))
+        sync_and_get_reply(chain.learn(ring))
         if chain.ring.forced > known.forced:
             self.kept[chain.memory] += 1
             self.told += ring.forced > known.forced + 1 and chain.memory is Memory.RECOVERED
@@ -116,7 +116,7 @@ class RecoveryModel:
 
     def decide(self) -> None:
         """Run one proposal attempt, which some voters do not receive."""
-        number = self.pick()
+        number = self.random_member()
         chain = self.chains[number]
         base = chain.ring
         if base.forced < max(other.ring.forced for other in self.chains.values()):
@@ -125,14 +125,14 @@ class RecoveryModel:
             return
         heard = [to for to in base.voters if to == number or (to in self.chains and self.random.random() < 0.8)]
         value = RingValue(base.cluster_id, base.forced, base.version + 1, base.voters, b"")
-        proposer: Proposer = done(chain.begin(value))
+        proposer: Proposer = sync_and_get_reply(chain.begin(value))
         questions = proposer.start()
         while questions and proposer.outcome is None:
             to, question = questions.pop(0)
             if to in heard:
                 voter = self.chains[to]
                 ask: Any = voter.on_prepare if isinstance(question, rc.Prepare) else voter.on_accept
-                questions += proposer.on_reply(to, done(ask(number, question)))
+                questions += proposer.on_reply(to, sync_and_get_reply(ask(number, question)))
         if proposer.outcome is None:
             proposer.on_timeout()
         assert proposer.outcome is not None
@@ -140,7 +140,7 @@ class RecoveryModel:
             self.adopt(number, proposer.outcome.ring)
 
     def force(self) -> None:
-        number = self.pick()
+        number = self.random_member()
         chain = self.chains[number]
         ring = chain.ring
         survivors = tuple(voter for voter in ring.voters if voter in self.chains)
@@ -151,12 +151,12 @@ class RecoveryModel:
             ahead = other.ring.position > ring.position
             if other.ring.forced > ring.forced or (ahead and 2 * len(alive) > len(other.ring.voters)):
                 return  # Operators do not force while the others could decide.
-        version = ring.version + FORCED_VERSIONS
-        done(chain.force(RingValue(ring.cluster_id, ring.forced + 1, version, survivors, b"")))
+        version = ring.version + FORCED_VERSION_JUMP
+        sync_and_get_reply(chain.force(RingValue(ring.cluster_id, ring.forced + 1, version, survivors, b"")))
         self.incarnation[number].add(chain.ring.id)
 
 
-def done(held: HeldReply[Any]) -> Any:
+def sync_and_get_reply(held: HeldReply[Any]) -> Any:
     held.state_to_sync()
     return held.saved()
 
@@ -180,15 +180,15 @@ def test_no_member_votes_on_a_forced_ring_that_it_has_forgotten() -> None:
     assert not kept[Memory.ABSTAINING] and not kept[Memory.FOUNDING]
 
 
-def plant_always_trust_votes(monkeypatch: Monkey) -> None:
+def plant_always_trust_votes(monkeypatch: MonkeyPatch) -> None:
     monkeypatch.setattr(voting_rights, "_was_forced_after_loss", lambda state, ring: True)
 
 
-def who_abstains_counts_as_if_all_had_answered(monkeypatch: Monkey) -> None:
+def plant_abstainer_votes_too_early(monkeypatch: MonkeyPatch) -> None:
     monkeypatch.setattr(voting_rights, "_younger_from", lambda state: state.younger_from or state.ring.version)
 
 
-def who_is_lost_need_not_have_heard_of_all(monkeypatch: Monkey) -> None:
+def plant_lost_voter_votes_too_early(monkeypatch: MonkeyPatch) -> None:
     honest = voting_rights._was_forced_after_loss
 
     def is_younger(state: LedgerState, ring: RingValue) -> bool:
@@ -203,12 +203,12 @@ def who_is_lost_need_not_have_heard_of_all(monkeypatch: Monkey) -> None:
     "plant",
     [
         plant_always_trust_votes,
-        who_abstains_counts_as_if_all_had_answered,
-        who_is_lost_need_not_have_heard_of_all,
+        plant_abstainer_votes_too_early,
+        plant_lost_voter_votes_too_early,
     ],
 )
 def test_the_model_catches_each_planted_bug_in_recovering_from_a_forced_ring(
-    monkeypatch: Monkey, plant: Callable[[Monkey], None]
+    monkeypatch: MonkeyPatch, plant: Callable[[MonkeyPatch], None]
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match="voted upon this forced ring"):

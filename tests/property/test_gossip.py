@@ -14,7 +14,7 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import PeerError
 from quorate.dynamo.gossip.gossip import (
-    GROUPS,
+    STATE_GROUPS,
     GossipDigest,
     GossipStates,
     GossipSyn,
@@ -24,16 +24,16 @@ from quorate.dynamo.gossip.gossip import (
     next_generation,
 )
 from tests.sampling import examples
-from tests.unit.gossip_cluster import RING, GossipCluster, facts, members, node, uuid
+from tests.unit.gossip_cluster import INITIAL_RING_RANK, GossipCluster, facts, make_gossip, member_id, members
 
-EVERYONE = members(1, 2, 3, 17)
+ALL_MEMBERS = members(1, 2, 3, 17)
 """Member 17 is included because gossip puts it into the same group as member 1."""
 
 states = st.builds(
     lambda number, generation, sequence, software: MemberState(
-        number, uuid(number), generation, sequence, facts(number, software=software)
+        number, member_id(number), generation, sequence, facts(number, software=software)
     ),
-    st.sampled_from(sorted(EVERYONE)),
+    st.sampled_from(sorted(ALL_MEMBERS)),
     st.integers(0, 2),
     st.integers(0, 2),
     st.sampled_from(["a", "b"]),
@@ -56,7 +56,7 @@ def reference_merge(said: list[MemberState]) -> dict[int, MemberState]:
 
 def table_of(said: list[MemberState]) -> StateTable:
     table = StateTable()
-    table.set_members(EVERYONE)
+    table.set_members(ALL_MEMBERS)
     for state in said:
         table.take(encode_state(state), state)
     return table
@@ -83,9 +83,11 @@ def test_merging_gossip_states_keeps_the_newest_of_each(
     for table in (one, other, mixed):
         assert table.states() == expected
         assert table.sums == one.sums
-    for group in range(GROUPS):
+    for group in range(STATE_GROUPS):
         hashes = [
-            xxh3_64_intdigest(encode_state(state)) for state in expected.values() if state.number % GROUPS == group
+            xxh3_64_intdigest(encode_state(state))
+            for state in expected.values()
+            if state.number % STATE_GROUPS == group
         ]
         assert int.from_bytes(one.sums[8 * group : 8 * group + 8], "big") == reduce(xor, hashes, 0)
 
@@ -100,11 +102,11 @@ def test_a_gossip_comparison_finds_what_each_side_lacks_and_little_else(
     groups = here.differing_groups(there.sums)
     assert groups == sum(
         1 << group
-        for group in range(GROUPS)
-        if any(ours.get(number) != theirs.get(number) for number in EVERYONE if number % GROUPS == group)
+        for group in range(STATE_GROUPS)
+        if any(ours.get(number) != theirs.get(number) for number in ALL_MEMBERS if number % STATE_GROUPS == group)
     )
     newer, wanted = here.compare(groups, there.digest(groups))
-    for number in EVERYONE:
+    for number in ALL_MEMBERS:
         mine, yours = ours.get(number), theirs.get(number)
         if mine == yours:
             assert number not in newer and number not in wanted
@@ -157,7 +159,9 @@ def test_gossip_converges_on_all_nodes_and_versions_never_decrease(
                 del cluster.nodes[number]
         else:
             previous = gossip.own.generation if action == "restart" else 0
-            cluster.nodes[number] = node(number, cluster.rings[RING], next_generation(previous, argument))
+            cluster.nodes[number] = make_gossip(
+                number, cluster.rings[INITIAL_RING_RANK], next_generation(previous, argument)
+            )
             cluster.nodes[number].set_ring(gossip.ring, cluster.rings[gossip.ring])
         no_table_went_back()
     cluster.loss = 0.0
@@ -172,12 +176,12 @@ def test_gossip_converges_on_all_nodes_and_versions_never_decrease(
 
 
 counts = st.integers(0, 2**63 - 1)
-garbage = st.one_of(
-    st.builds(GossipSyn, st.tuples(counts, counts), st.binary(min_size=8 * GROUPS, max_size=8 * GROUPS)),
+invalid_messages = st.one_of(
+    st.builds(GossipSyn, st.tuples(counts, counts), st.binary(min_size=8 * STATE_GROUPS, max_size=8 * STATE_GROUPS)),
     st.builds(
         GossipDigest,
         st.tuples(counts, counts),
-        st.integers(0, 2**GROUPS - 1),
+        st.integers(0, 2**STATE_GROUPS - 1),
         st.integers(0, 30).flatmap(lambda entries: st.binary(min_size=20 * entries, max_size=20 * entries)),
     ),
     st.builds(
@@ -186,37 +190,37 @@ garbage = st.one_of(
         st.lists(st.one_of(st.binary(max_size=40), states.map(encode_state)), max_size=8),
         st.lists(st.integers(1, 2**32 - 1), max_size=8),
     ),
-    st.builds(GossipDigest, st.just(RING), st.just(3), st.binary(max_size=100)),
+    st.builds(GossipDigest, st.just(INITIAL_RING_RANK), st.just(3), st.binary(max_size=100)),
 )
 
 
 @examples(25)
-@given(st.lists(garbage, max_size=20))
+@given(st.lists(invalid_messages, max_size=20))
 def test_invalid_gossip_is_not_stored_and_breaks_nothing(
     messages: list[GossipSyn | GossipDigest | GossipStates],
 ) -> None:
-    gossip, peer = node(1, EVERYONE), node(2, EVERYONE)
+    gossip, peer = make_gossip(1, ALL_MEMBERS), make_gossip(2, ALL_MEMBERS)
     for message in messages:
         try:
             heard = gossip.receive(message)
         except PeerError:
             continue
         assert heard.answer is None or len(msgspec.msgpack.encode(heard.answer)) < 2_000
-    assert set(gossip.table.states()) <= set(EVERYONE)
-    assert gossip.ring == RING and gossip.own.facts == facts(1)
+    assert set(gossip.table.states()) <= set(ALL_MEMBERS)
+    assert gossip.ring == INITIAL_RING_RANK and gossip.own.facts == facts(1)
     cluster = GossipCluster(2)
     cluster.nodes = {1: gossip, 2: peer}
     for _ in range(2):
-        cluster.converse(2, 1, GossipSyn(RING, peer.table.sums))
+        cluster.converse(2, 1, GossipSyn(INITIAL_RING_RANK, peer.table.sums))
     assert gossip.table.states() == peer.table.states()
 
 
 @examples(50)
 @given(st.binary(max_size=200), st.integers(0, 80), st.integers(0, 255))
 def test_a_damaged_gossip_state_decodes_to_a_valid_state_or_is_refused(junk: bytes, place: int, byte: int) -> None:
-    damaged = bytearray(encode_state(MemberState(2, uuid(2), 5, 0, facts(2))))
+    damaged = bytearray(encode_state(MemberState(2, member_id(2), 5, 0, facts(2))))
     damaged[place % len(damaged)] = byte
-    gossip = node(1, EVERYONE)
-    heard = gossip.receive(GossipStates(RING, [junk, bytes(damaged)], []))
+    gossip = make_gossip(1, ALL_MEMBERS)
+    heard = gossip.receive(GossipStates(INITIAL_RING_RANK, [junk, bytes(damaged)], []))
     assert len(heard.changed) + heard.ignored + heard.refuted >= 1
-    assert set(gossip.table.states()) <= set(EVERYONE)
+    assert set(gossip.table.states()) <= set(ALL_MEMBERS)

@@ -88,7 +88,7 @@ class HintStoreMachine(RuleBasedStateMachine):
         stored = {key[1]: value for key, value in self.engine.data.items() if key[0] == Space.HINTS}
         assert self.store.size_bytes == sum(len(key) + len(value) for key, value in stored.items()) <= BYTES_MAX
         for home in (1, 2, 3):
-            count = self.store.by_replica.get(home)
+            count = self.store.backlog_by_replica.get(home)
             assert (count.hints if count else 0) == len(self.keys_of(home))
         for place, record in self.expected.items():
             hint = unpack_hint(hint_key(*place), stored[hint_key(*place)])

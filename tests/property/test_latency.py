@@ -7,7 +7,7 @@ import random
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.base.admission.hedging import FLOOR_MS, QUANTILE, LatencyQuantile, TokenBudget
+from quorate.base.admission.hedging import ESTIMATE_MIN_MS, QUANTILE, LatencyQuantile, TokenBudget
 from tests.sampling import examples
 
 
@@ -39,7 +39,7 @@ def test_the_latency_estimate_stays_positive_and_below_the_largest_sample(sample
     quantile = LatencyQuantile(10.0)
     for sample in samples:
         quantile.observe(sample)
-    assert FLOOR_MS * 0.99 <= quantile.estimate_ms <= max(10.0, *samples, 0.0) * 1.02
+    assert ESTIMATE_MIN_MS * 0.99 <= quantile.estimate_ms <= max(10.0, *samples, 0.0) * 1.02
 
 
 @examples(25)

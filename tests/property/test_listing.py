@@ -10,9 +10,9 @@ from hypothesis import strategies as st
 
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.node.queries.listing import listing, scanner
-from tests.property.record_states import DEAD, LIVE, STATES
+from tests.property.record_states import DEAD, LIVE, RECORD_STATES
 from tests.sampling import examples
-from tests.unit.exchange_cluster import plant
+from tests.unit.exchange_cluster import plant_record
 from tests.unit.small_cluster import SmallCluster
 
 pytestmark = pytest.mark.sources
@@ -25,7 +25,7 @@ def key_of(index: int) -> bytes:
 
 @examples(15)
 @given(
-    st.lists(st.tuples(*[st.sampled_from(sorted(STATES))] * 3), max_size=25),
+    st.lists(st.tuples(*[st.sampled_from(sorted(RECORD_STATES))] * 3), max_size=25),
     st.integers(1, 8),
     st.integers(1, 6),
     st.sampled_from([0, 5, 200]),
@@ -37,9 +37,9 @@ def test_a_listing_terminates_and_includes_every_key_that_is_live_on_all_replica
     cluster = SmallCluster(partitions=4)
     for index, states in enumerate(keys):
         for number, state in enumerate(states, start=1):
-            record = STATES[state]
+            record = RECORD_STATES[state]
             if record is not None:
-                plant(cluster, number, key_of(index), record)
+                plant_record(cluster, number, key_of(index), record)
     found: list[bytes] = []
     cursor, pages = "", 0
     with patch.object(scanner, "LISTED_RECORDS_MAX", records_max), patch.object(listing, "LIST_PAGE_MS", page_ms):

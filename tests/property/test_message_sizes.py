@@ -18,23 +18,39 @@ from quorate.values.registers.register_types import Ballot
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.sampling import examples
 
-MOST = (1 << 64) - 1
-KEY = b"k" * KEY_BYTES_MAX
-BALLOT = Ballot(MOST, MOST, MOST, MOST)
-TYPE = "t" * CONTENT_TYPE_BYTES_MAX
+UINT64_MAX = (1 << 64) - 1
+LONGEST_KEY = b"k" * KEY_BYTES_MAX
+LARGEST_BALLOT = Ballot(UINT64_MAX, UINT64_MAX, UINT64_MAX, UINT64_MAX)
+LONGEST_CONTENT_TYPE = "t" * CONTENT_TYPE_BYTES_MAX
 
 
 @examples(30)
 @given(st.binary(max_size=5_000), st.integers(0, CONTEXT_ENTRIES_MAX), st.integers(0, 100))
 def test_no_message_is_larger_than_its_estimated_size(value: bytes, entries: int, siblings: int) -> None:
-    context = Context({ACTOR_MAX - number: MOST for number in range(entries)}, MOST)
-    sibling = Sibling(ACTOR_MAX, MOST, MOST, value, TYPE, MOST, MOST, MOST)
+    context = Context({ACTOR_MAX - number: UINT64_MAX for number in range(entries)}, UINT64_MAX)
+    sibling = Sibling(
+        ACTOR_MAX, UINT64_MAX, UINT64_MAX, value, LONGEST_CONTENT_TYPE, UINT64_MAX, UINT64_MAX, UINT64_MAX
+    )
     messages: list[PeerMessage] = [
-        Write(MOST, MOST, MOST, KEY, value, MOST, MOST),
-        PartialWrite(MOST, MOST, MOST, KEY, ((MOST, MOST, value),) * 2 * siblings, MOST, MOST, MOST),
-        HintedWrite(MOST, MOST, MOST, MOST, KEY, value, MOST),
-        ForwardPut(MOST, MOST, MOST, PutRequest(b"b" * 64, KEY, value, TYPE, context, operation=MOST)),
-        ForwardReply(MOST, GetResult(context, [sibling] * siblings)),
+        Write(UINT64_MAX, UINT64_MAX, UINT64_MAX, LONGEST_KEY, value, UINT64_MAX, UINT64_MAX),
+        PartialWrite(
+            UINT64_MAX,
+            UINT64_MAX,
+            UINT64_MAX,
+            LONGEST_KEY,
+            ((UINT64_MAX, UINT64_MAX, value),) * 2 * siblings,
+            UINT64_MAX,
+            UINT64_MAX,
+            UINT64_MAX,
+        ),
+        HintedWrite(UINT64_MAX, UINT64_MAX, UINT64_MAX, UINT64_MAX, LONGEST_KEY, value, UINT64_MAX),
+        ForwardPut(
+            UINT64_MAX,
+            UINT64_MAX,
+            UINT64_MAX,
+            PutRequest(b"b" * 64, LONGEST_KEY, value, LONGEST_CONTENT_TYPE, context, operation=UINT64_MAX),
+        ),
+        ForwardReply(UINT64_MAX, GetResult(context, [sibling] * siblings)),
     ]
     for message in messages:
         assert CODEC.weigh(message) >= len(encode_messages([message]))

@@ -13,7 +13,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.values.collections.members import Members
 from quorate.values.collections.open_value import are_simple
 from quorate.values.elements.changes import ADD, ASSIGN, DELETE, REMOVE, Change
-from quorate.values.elements.elements import EXPIRY, HASH, LIST, SET, SORTED_SET, STREAM, score_of, values
+from quorate.values.elements.elements import EXPIRY, HASH, LIST, SET, SORTED_SET, STREAM, encode_score, values
 from quorate.values.expiry.fields import assignment
 from quorate.values.pages import layout
 from quorate.values.pages.incremental_write import IncrementalWrite
@@ -42,7 +42,7 @@ kinds = st.sampled_from([HASH, LIST, SET, SORTED_SET, STREAM])
 
 
 def request_of(kind, action, members, amount, now_ms):
-    value = {SET: None, SORTED_SET: score_of([0.0, -0.0, 1.5, 2][amount])}.get(
+    value = {SET: None, SORTED_SET: encode_score([0.0, -0.0, 1.5, 2][amount])}.get(
         kind, b"1" * (300 if amount > 2 else amount)
     )
     names = [kind + b"%d" % member for member in members]
@@ -62,7 +62,7 @@ def request_of(kind, action, members, amount, now_ms):
     return PutRequest(b"b", b"k", b"text") if action == "set" else PutRequest(b"b", b"k", changes=tuple(changes))
 
 
-def register(record, pages, now_ms, ttl_ms):
+def make_register_value(record, pages, now_ms, ttl_ms):
     def next_event(record):
         return make_actor(1 + now_ms // 8 % 2, 1), max(now_ms << LOGICAL_BITS, context_of(record).time + 1)
 
@@ -75,7 +75,10 @@ def test_the_fast_path_writes_what_the_general_code_does(kind, steps, ttl_ms):
     record, pages = None, PageSet()
     for now_ms, step in enumerate(steps, 1_000):
         request = request_of(kind, *step, now_ms)
-        fast, general = register(record, pages, now_ms, ttl_ms), register(record, pages, now_ms, ttl_ms)
+        fast, general = (
+            make_register_value(record, pages, now_ms, ttl_ms),
+            make_register_value(record, pages, now_ms, ttl_ms),
+        )
         result = fast.apply(request)
         # This placeholder matches no write, but its presence turns the fast path off.
         pages.incremental = IncrementalWrite(None, (), (0, 0, 0), True)
@@ -87,7 +90,7 @@ def test_the_fast_path_writes_what_the_general_code_does(kind, steps, ttl_ms):
 @given(kinds, steps)
 def test_batched_in_memory_changes_give_the_same_value_as_changes_written_one_by_one(kind, steps):
     pages = PageSet()
-    single = register(None, pages, 1_000, 0)
+    single = make_register_value(None, pages, 1_000, 0)
     opened = single.opened(kind)
     for step in steps:
         request = request_of(kind, *step, 1_000)

@@ -14,7 +14,7 @@ from hypothesis import strategies as st
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash, storage_key
 from quorate.base.steps import finished
-from quorate.dynamo.store.new_versions import Coordinated
+from quorate.dynamo.store.new_versions import PreparedPut
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record
@@ -22,9 +22,9 @@ from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.available.plain.paged_puts import PagedPuts
-from quorate.values.collections.conflicts import PagedConflict, conflict_if_paged, telling
+from quorate.values.collections.conflicts import PagedConflict, conflict_if_paged, report_conflict_in_steps
 from quorate.values.collections.partial_records import RecordWrite
-from quorate.values.crdt.missed_writes import replies_of
+from quorate.values.crdt.missed_writes import apply_requests
 from quorate.values.crdt.sums import observed_resets_in
 from quorate.values.elements.changes import Change
 from quorate.values.elements.merge import unseen_elements
@@ -33,14 +33,14 @@ from quorate.values.pages.selections import LongSelection
 from quorate.values.plain.results import got
 from quorate.values.plain.second_round import conflict_report
 from quorate.values.requests import PutRequest
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 from tests.property.paged_records import FANOUT, replicas, writes
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster
 
 pytestmark = [pytest.mark.sources, pytest.mark.usefixtures("inline_reset_markers")]
 histories = st.lists(st.tuples(replicas, writes), min_size=3, max_size=8)
-_numbers = count()
+_key_numbers = count()
 
 
 @cache
@@ -53,7 +53,7 @@ class Key:
 
     def __init__(self, history: list[tuple[int, tuple[Change, ...]]], last_write_wins: bool) -> None:
         self.storage, self.last_write_wins = cluster().nodes[1].storage, last_write_wins
-        self.key = storage_key(0, b"b", b"k%d" % next(_numbers))
+        self.key = storage_key(0, b"b", b"k%d" % next(_key_numbers))
         self.actors = [self.storage.epochs.mint(), make_actor(2, 1), make_actor(3, 1)]
         self.versions = [Record({}, [])]
         for writer, changes in history:
@@ -61,8 +61,10 @@ class Key:
 
     def written(self, record: Record, writer: int, changes: tuple[Change, ...]) -> Record:
         pages, time = self.storage.pages.of(self.key), self.storage.new_versions.time_after(0)
-        write = RecordWrite(pages, record, changes, (self.actors[writer], time, time >> LOGICAL_BITS), Rules(), FANOUT)
-        replies_of(write.elements, [changes])
+        write = RecordWrite(
+            pages, record, changes, (self.actors[writer], time, time >> LOGICAL_BITS), WriteRules(), FANOUT
+        )
+        apply_requests(write.elements, [changes])
         result = write.result()
         self.storage.pages.commit(pages, result)
         return result
@@ -87,13 +89,13 @@ class Key:
     def _selecting(self, wanted: LongSelection) -> Callable[[Callable[[Any], None]], None]:
         return lambda reply: self.storage.pages.select(wanted, lambda failure: reply([failure]))
 
-    def assert_alike(self, made: Coordinated | str, model: Coordinated | str, before: Record) -> None:
+    def assert_alike(self, made: PreparedPut | str, model: PreparedPut | str, before: Record) -> None:
         """Assert equality, except for the actor and the time of the new event."""
         if isinstance(made, str) or isinstance(model, str):
             assert made == model
             return
         record, expected = decode_record(made[1]), decode_record(model[1])
-        assert self._shown(self.plain(record), before) == self._shown(expected, before)
+        assert self._comparable_parts(self.plain(record), before) == self._comparable_parts(expected, before)
         if layout.is_paged(record):  # The order by score and the summaries must also match these members.
             pages = self.storage.pages.of(self.key)
             assert layout.split(pages, record.elements, 0)[1] == layout.split(pages, expected.elements, FANOUT)[1]
@@ -105,7 +107,7 @@ class Key:
             covers(exact, *one.dot) for one in expected.siblings
         ]
 
-    def _shown(self, record: Record, before: Record) -> tuple[object, ...]:
+    def _comparable_parts(self, record: Record, before: Record) -> tuple[object, ...]:
         clock = [record.clock[actor] for actor in before.clock]
         siblings = [(one.value, one.kind, one.operation) for one in record.siblings]
         return (
@@ -152,7 +154,11 @@ def test_a_contested_put_has_the_same_result_with_and_without_pages(
             assert model is None
             return
         answer = conflict_if_paged(key.key, held, flags, found)
-        others = (finished(telling(store.of(key.key), answer)) if isinstance(answer, PagedConflict) else answer)[0]
+        others = (
+            finished(report_conflict_in_steps(store.of(key.key), answer))
+            if isinstance(answer, PagedConflict)
+            else answer
+        )[0]
         assert (others, b"") == model
     here = sent
     if meanwhile == "replaced":

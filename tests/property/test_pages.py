@@ -14,34 +14,34 @@ from msgspec.structs import replace
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Element, Record, decode_record, encode_record
-from quorate.values.collections.long_writes import adapts, precomputing
+from quorate.values.collections.long_writes import precompute_in_steps, try_rebase
 from quorate.values.collections.members import Members, PagedMembers
 from quorate.values.collections.merge import synced
 from quorate.values.collections.partial_records import RecordWrite
-from quorate.values.collections.sorted_sets import PagedSortedSet, Place, SortedSet
-from quorate.values.crdt.missed_writes import replies_of
+from quorate.values.collections.sorted_sets import PagedSortedSet, RangeBound, SortedSet
+from quorate.values.crdt.missed_writes import apply_requests
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import ASSIGN, Change
-from quorate.values.elements.elements import EXPIRY, HASH, SORTED_SET, score_of
+from quorate.values.elements.elements import EXPIRY, HASH, SORTED_SET, encode_score
 from quorate.values.pages import layout, tree
-from quorate.values.pages.adoption import BUILDERS, Adoption
+from quorate.values.pages.adoption import BUILDER_MEMBER_NUMBER, Adoption
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.long_edits import LongEdit
-from quorate.values.pages.page_log import entry_of, pages_in
+from quorate.values.pages.page_log import encode_entry, pages_in
 from quorate.values.pages.page_set import LEAF, PageSet, Row
-from quorate.values.pages.selections import Selection, selected, selecting
+from quorate.values.pages.selections import Selection, filter_tree, filter_tree_in_steps
 from quorate.values.plain.results import got
 from quorate.values.versions.algebra import sync
-from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, Rules
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, WriteRules
 from tests.property.paged_records import (
     FANOUT,
+    apply_changes,
+    apply_changes_in_steps,
     kinds,
-    precomputed,
-    prepared,
+    prepare_merge,
     replicas,
-    whole_keys,
+    whole_key_changes,
     writes,
-    written,
 )
 from tests.sampling import examples
 
@@ -62,8 +62,8 @@ def test_a_tree_depends_only_on_its_rows(edits: list[dict[bytes, bytes | None]],
         rows = {key: None if item is None else row(key, item) for key, item in batch.items()}
         before, old_root = model, root
         model = {key: one for key, one in sorted({**model, **rows}.items()) if one is not None}
-        root = tree.edited(pages, root, rows, fanout)
-        assert root == tree.edited(PageSet(), tree.EMPTY, model, fanout)
+        root = tree.apply_edits(pages, root, rows, fanout)
+        assert root == tree.apply_edits(PageSet(), tree.EMPTY, model, fanout)
         assert list(tree.between(pages, root, 1, 30)) == list(model.values())[1:30]
         assert tree.find_all(pages, root, batch) == {key: model[key] for key in batch if key in model}
         assert tree.index(pages, root, b"3") == sum(key < b"3" for key in model)
@@ -92,10 +92,10 @@ def test_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout: int, t
             edits[key] = None if rng.random() < 0.25 else (key, bytes(rng.choice([0, 9, 300])), 1, time, time * 2)
             model = {key: one for key, one in {**model, **edits}.items() if one is not None}
         pages = PageSet(b"", stored.find, lambda page: stored.made[page].encoded)
-        root = tree.edited(pages, root, edits, fanout)
-        assert root == tree.edited(PageSet(), tree.EMPTY, model, fanout)
-        ids = pages.made_below([root])
-        entry = entry_of(ids, [pages.made[page] for page in ids])
+        root = tree.apply_edits(pages, root, edits, fanout)
+        assert root == tree.apply_edits(PageSet(), tree.EMPTY, model, fanout)
+        ids = pages.new_pages_under([root])
+        entry = encode_entry(ids, [pages.made[page] for page in ids])
         assert pages_in(entry, lambda page: stored.made[page].encoded) == {one: pages.made[one].encoded for one in ids}
         stored.made.update({page: pages.made[page] for page in ids})
         assert not root or pages_below(stored, root) <= set(stored.made)
@@ -105,19 +105,19 @@ def test_edits_of_a_stored_tree_make_the_same_pages_as_a_new_tree(fanout: int, t
 def test_a_commit_after_several_edits_stores_every_new_page_that_its_trees_need(fanout: int):
     rng, first = random.Random(fanout), PageSet()
     keys = [b"%02d" % number for number in range(60)]
-    root = tree.edited(first, tree.EMPTY, {key: row(key, b"") for key in keys}, fanout)
+    root = tree.apply_edits(first, tree.EMPTY, {key: row(key, b"") for key in keys}, fanout)
     stored = {page: first.get(page) for page in pages_below(first, root)}
     encoded = {page: first.made[page].encoded for page in stored}
     for _ in range(150):
         pages, roots = PageSet(b"", stored.get, encoded.get), [root]
         for _ in range(rng.randrange(1, 8)):  # Use few keys and values, so that edits recreate earlier pages.
             edits = {key: rng.choice([None, row(key, b""), row(key, b"v")]) for key in rng.sample(keys[::5], 2)}
-            roots.append(tree.edited(pages, rng.choice(roots[-2:]), edits, fanout))
+            roots.append(tree.apply_edits(pages, rng.choice(roots[-2:]), edits, fanout))
         root, shown = roots[-1], rng.choice(roots)
-        needed, new = pages_below(pages, root) | pages_below(pages, shown), pages.made_below([root, shown])
+        needed, new = pages_below(pages, root) | pages_below(pages, shown), pages.new_pages_under([root, shown])
         assert needed - stored.keys() <= set(new) <= needed
         bases = {page: encoded[page] for source in pages.sources for page in pages_below(pages, source)}
-        built = pages_in(entry_of(new, [pages.made[page] for page in new]), bases.get)
+        built = pages_in(encode_entry(new, [pages.made[page] for page in new]), bases.get)
         assert built == {page: pages.made[page].encoded for page in new}
         encoded |= built
         stored = {page: pages.get(page) for page in pages_below(pages, root)}
@@ -128,15 +128,15 @@ def test_a_value_that_looks_like_a_page_reference_is_stored_unchanged(other: byt
     rows = {key: row(key, b"v") for key in (b"%02d" % number for number in range(20))}
     rows[other] = row(other, msgspec.msgpack.encode(rows[b"02"]))
     pages, edit = PageSet(), {b"02": row(b"02", b"w")}
-    root = tree.edited(pages, tree.EMPTY, rows, 1_024)
+    root = tree.apply_edits(pages, tree.EMPTY, rows, 1_024)
     assert root[0] == LEAF
-    assert tree.edited(pages, root, edit, 1_024) == tree.edited(PageSet(), tree.EMPTY, rows | edit, 1_024)
+    assert tree.apply_edits(pages, root, edit, 1_024) == tree.apply_edits(PageSet(), tree.EMPTY, rows | edit, 1_024)
 
 
 steps = st.lists(
     st.one_of(
         st.tuples(st.just("write"), replicas, writes),
-        st.tuples(st.just("write"), replicas, writes | whole_keys),
+        st.tuples(st.just("write"), replicas, writes | whole_key_changes),
         st.tuples(st.just("expire"), replicas, st.sampled_from([0, 1_000, 5_000])),
         st.tuples(st.just("merge"), replicas, replicas),
         st.tuples(st.just("prepare"), replicas, replicas),
@@ -171,17 +171,19 @@ def assert_reads_alike(pages: PageSet, paged: Record, plain: Record, now_ms: int
         ranked, ranked_model = PagedSortedSet(shown), SortedSet(elements)
         assert repr(ranked.by_rank(0, 99)) == repr(ranked_model.ranked)
         assert ranked.rank(b"5") == ranked_model.rank(b"5")
-        for place in (Place(0.0, False), Place(-0.0, True), Place(-1.0, True)):
+        for place in (RangeBound(0.0, False), RangeBound(-0.0, True), RangeBound(-1.0, True)):
             assert ranked.score_index(place) == ranked_model.score_index(place)
 
 
-def adopted(pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, int], rules: Rules) -> Record:
-    builder = make_actor(BUILDERS, event[0] >> 48)
+def record_with_built_tree(
+    pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, int], rules: WriteRules
+) -> Record:
+    builder = make_actor(BUILDER_MEMBER_NUMBER, event[0] >> 48)
     counter = record.clock.get(builder, 0) + 64
     elements = tuple(
-        Element(kind + b"%d" % member, builder, counter, event[1] - 1, score_of(member)) for member in range(9)
+        Element(kind + b"%d" % member, builder, counter, event[1] - 1, encode_score(member)) for member in range(9)
     )
-    changes = Adoption(layout.built(pages, elements, FANOUT), counter).changes()
+    changes = Adoption(layout.build_tree(pages, elements, FANOUT), counter).changes()
     write = RecordWrite(pages, record, changes, event, rules, FANOUT)
     write.elements.apply(changes)
     assert layout.unpaged(pages, write.result()).elements[-9:] == elements
@@ -196,16 +198,16 @@ def adopted(pages: PageSet, record: Record, kind: bytes, event: tuple[int, int, 
 def test_paged_collections_write_and_merge_like_inline_collections(history: list[tuple], ttl_ms: int, apart: bool):
     pages, now_ms, ticks = PageSet(), 1_000_000, count()
     plain, paged = [Record({}, [])] * 3, [Record({}, [])] * 3
-    rules = Rules(ttl_ms, apart_since_ms=int(apart))
+    rules = WriteRules(ttl_ms, apart_since_ms=int(apart))
     earlier = None
     for step, at, argument in history:
         if step == "wait":
             now_ms += argument
         elif step == "prepare":
-            earlier = prepared(pages, paged[at], paged[argument], earlier)
+            earlier = prepare_merge(pages, paged[at], paged[argument], earlier)
         elif step == "adopt":
             event = (make_actor(at + 1, 1), (now_ms << LOGICAL_BITS) + next(ticks) + 1, now_ms)
-            paged[at] = adopted(pages, paged[at], argument, event, rules)
+            paged[at] = record_with_built_tree(pages, paged[at], argument, event, rules)
             plain[at], _ = layout.unpaged(pages, paged[at]), next(ticks)
         elif step == "merge":
             merged = synced(pages, paged[at], paged[argument], earlier)
@@ -218,11 +220,11 @@ def test_paged_collections_write_and_merge_like_inline_collections(history: list
                 ElementWrite(plain[at], *event, rules),
                 RecordWrite(pages, paged[at], changes, event, rules, FANOUT),
             )
-            replies = repr(replies_of(model, [changes]))
-            assert repr(replies_of(write.elements, [changes])) == replies
+            replies = repr(apply_requests(model, [changes]))
+            assert repr(apply_requests(write.elements, [changes])) == replies
             before, plain[at], paged[at] = paged[at], model.result(), write.result()
             if len(changes) > 8:
-                in_steps, paged[at] = precomputed(pages, before, changes, event, rules)
+                in_steps, paged[at] = apply_changes_in_steps(pages, before, changes, event, rules)
                 assert repr(in_steps) == replies
         assert layout.unpaged(pages, decode_record(encode_record(paged[at]))) == plain[at]
         assert_reads_alike(pages, paged[at], plain[at], now_ms)
@@ -236,27 +238,27 @@ def test_elements_selected_incrementally_equal_those_selected_from_scratch(histo
         pages, record, source = PageSet(), Record({}, []), None
         edit = LongEdit(pages, None, FANOUT)
         for now_ms, (at, changes) in enumerate(history, 1):
-            record = written(pages, record, changes, at + 1, now_ms, Rules())
+            record = apply_changes(pages, record, changes, at + 1, now_ms, WriteRules())
             if layout.is_paged(record) and (source is None or source.name == record.elements[-1].name):
-                assert not any(selecting(pages, record.elements[-1], selection, source, edit))
+                assert not any(filter_tree_in_steps(pages, record.elements[-1], selection, source, edit))
                 source = record.elements[-1]
-                assert edit.top == selected(pages, source, selection)
+                assert edit.top == filter_tree(pages, source, selection)
 
 
 @examples(10)
-@given(writes, writes, writes | whole_keys)
+@given(writes, writes, writes | whole_key_changes)
 def test_an_incremental_paged_write_includes_another_write_that_arrived_meanwhile(
     first: tuple, long: tuple, other: tuple
 ):
-    pages, rules = PageSet(), Rules()
-    base = written(pages, Record({}, []), first, 1, 1, rules)
+    pages, rules = PageSet(), WriteRules()
+    base = apply_changes(pages, Record({}, []), first, 1, 1, rules)
     incremental = IncrementalWrite(base, long, (make_actor(1, 1), 3 << LOGICAL_BITS, 3), False)
-    list(precomputing(pages, base, incremental, rules, FANOUT))
+    list(precompute_in_steps(pages, base, incremental, rules, FANOUT))
     if (result := incremental.result) is not None:
         # The prepared write cannot be adapted to a record in which its own dot is already used.
-        assert not adapts(pages, incremental, written(pages, base, long, 1, 2, rules), rules, FANOUT)
-        current = written(pages, base, other, 2, 2, rules)
-        if adapts(pages, incremental, current, rules, FANOUT):
+        assert not try_rebase(pages, incremental, apply_changes(pages, base, long, 1, 2, rules), rules, FANOUT)
+        current = apply_changes(pages, base, other, 2, 2, rules)
+        if try_rebase(pages, incremental, current, rules, FANOUT):
             assert incremental.builds_on(current) and incremental.result == synced(pages, current, result)
 
 
@@ -264,12 +266,12 @@ def test_an_incremental_paged_write_includes_another_write_that_arrived_meanwhil
 def test_paged_and_inline_collections_retain_the_same_expired_elements(apart_since_ms: int, generations: int):
     """Elements that expired in the last ten seconds stay. During a partition, the oldest expired ones stay too."""
     pages, paged, plain = PageSet(), Record({}, []), Record({}, [])
-    rules = Rules(1_000, apart_since_ms=apart_since_ms)
+    rules = WriteRules(1_000, apart_since_ms=apart_since_ms)
     for number in range(1, 16):
         now_ms = number * 2_100
         changes = tuple(Change(ASSIGN, HASH + b"%d" % (member * 16 + number), b"") for member in range(50))
         model = ElementWrite(plain, make_actor(1, 1), now_ms << LOGICAL_BITS, now_ms, rules)
         model.apply(changes)
-        paged, plain = written(pages, paged, changes, 1, now_ms, rules), model.result()
+        paged, plain = apply_changes(pages, paged, changes, 1, now_ms, rules), model.result()
         assert layout.unpaged(pages, paged) == plain
     assert len(plain.elements) // 50 == generations

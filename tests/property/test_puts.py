@@ -24,26 +24,26 @@ from quorate.replica.new_versions import NodeVersions
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import context_of
 from quorate_testing.sim.observers.record_invariants import check
-from tests.property.causal_graph import NOTHING, CausalGraph, Event, History
+from tests.property.causal_graph import EMPTY_HISTORY, CausalGraph, Event, History
 from tests.sampling import examples
 from tests.unit.small_cluster import SmallCluster
 
-STORES = 3
+STORE_COUNT = 3
 
 # (action, store, source store or index of an earlier read)
 Step = tuple[str, int, int]
-KINDS = ("put", "plain", "beside", "go on", "go on", "send", "send", "read", "forget", "unclean stop", "snapshot")
+STEP_KINDS = ("put", "plain", "beside", "go on", "go on", "send", "send", "read", "forget", "unclean stop", "snapshot")
 steps = st.lists(
-    st.tuples(st.sampled_from(KINDS), st.integers(0, STORES - 1), st.integers(0, STORES - 1)),
+    st.tuples(st.sampled_from(STEP_KINDS), st.integers(0, STORE_COUNT - 1), st.integers(0, STORE_COUNT - 1)),
     min_size=15,
     max_size=60,
 )
-_numbers = count(1)
+_key_numbers = count(1)
 
 
 @cache
 def cluster() -> SmallCluster:
-    return SmallCluster(size=STORES)
+    return SmallCluster(size=STORE_COUNT)
 
 
 @dataclass
@@ -52,7 +52,7 @@ class StoreState:
 
     records: RecordStore
     new_versions: NodeVersions
-    known: History = NOTHING
+    known: History = EMPTY_HISTORY
     incarnations: int = 1
     """How often the store has started without its record of the key."""
     earlier: list[tuple[Any, History]] = field(default_factory=list)
@@ -62,14 +62,14 @@ class KeyHistory:
     """One key on three stores."""
 
     def __init__(self) -> None:
-        self.key = storage_key(0, b"b", b"k%d" % next(_numbers))
-        self.stores = [cluster().nodes[number].storage for number in range(1, STORES + 1)]
+        self.key = storage_key(0, b"b", b"k%d" % next(_key_numbers))
+        self.stores = [cluster().nodes[number].storage for number in range(1, STORE_COUNT + 1)]
         self.copies = [StoreState(store.records, store.new_versions) for store in self.stores]
         self.graph = CausalGraph()
         self.dots: dict[Dot, Event] = {}
         self.siblings_max = 1
-        self.readings: list[tuple[Context, History]] = [(EMPTY_CONTEXT, NOTHING)]
-        self.own: list[tuple[Context, History]] = [(EMPTY_CONTEXT, NOTHING)] * STORES
+        self.readings: list[tuple[Context, History]] = [(EMPTY_CONTEXT, EMPTY_HISTORY)]
+        self.own: list[tuple[Context, History]] = [(EMPTY_CONTEXT, EMPTY_HISTORY)] * STORE_COUNT
         """The context that the last put through each store returned, which a writer can use for its next put."""
 
     def record(self, copy: StoreState) -> Record | None:
@@ -83,7 +83,7 @@ class KeyHistory:
         event = self.graph.add(seen)
         request = PutRequest(b"b", b"k", b"%d" % event, context=None if reading is None else reading[0])
         result, body, marker, *_ = copy.new_versions.coordinate(self.key, found, request, 0, False)
-        copy.records.write(self.key, body, marker, False, _ignore, None, found[2])
+        copy.records.write(self.key, body, marker, False, _ignore_commit, None, found[2])
         copy.known |= seen | {event}
         new = next(sibling for sibling in decode_record(body).siblings if sibling.value == b"%d" % event)
         assert new.dot not in self.dots, "no dot is issued twice"
@@ -96,15 +96,15 @@ class KeyHistory:
     def send(self, source: int, target: int) -> None:
         stored = self.copies[source].records.read(self.key)
         if stored is not None and source != target:
-            self.copies[target].records.merge(self.key, stored[2], False, False, _ignore, None)
+            self.copies[target].records.merge(self.key, stored[2], False, False, _ignore_commit, None)
             self.copies[target].known |= self.copies[source].known
 
     def forget(self, place: int) -> None:
         """Lose the record, as if the partition had moved away and back, or the record was damaged."""
         copy = self.copies[place]
         stored = copy.records.read(self.key)
-        if stored is not None and copy.records.remove(self.key, stored[0], _ignore, None):
-            copy.known, copy.incarnations = NOTHING, copy.incarnations + 1
+        if stored is not None and copy.records.remove(self.key, stored[0], _ignore_commit, None):
+            copy.known, copy.incarnations = EMPTY_HISTORY, copy.incarnations + 1
 
     def set_back(self, place: int, steps_back: int) -> None:
         """Roll the store's disk back to an earlier state."""
@@ -114,7 +114,7 @@ class KeyHistory:
         if stored is None:
             self.forget(place)
             return
-        copy.records.write(self.key, stored[2], stored[1], False, _ignore, None, 0 if now is None else now[0])
+        copy.records.write(self.key, stored[2], stored[1], False, _ignore_commit, None, 0 if now is None else now[0])
         copy.known, copy.incarnations = known, copy.incarnations + 1
 
     def stop_uncleanly(self, place: int, steps_back: int) -> None:
@@ -141,7 +141,7 @@ class KeyHistory:
         record = self.record(copy)
         copy.earlier.append((copy.records.read(self.key), copy.known))
         if record is None:
-            assert copy.known == NOTHING
+            assert copy.known == EMPTY_HISTORY
             return
         check(record)
         assert {self.dots[sibling.dot] for sibling in record.siblings} == self.graph.standing(copy.known)
@@ -153,7 +153,7 @@ class KeyHistory:
             )
 
 
-def _ignore(argument: object, durable: bool) -> None:
+def _ignore_commit(argument: object, durable: bool) -> None:
     pass
 
 
@@ -161,7 +161,7 @@ def _ignore(argument: object, durable: bool) -> None:
 @given(steps)
 def test_versions_and_contexts_match_an_exact_causal_history(history: list[Step]) -> None:
     story = KeyHistory()
-    for place in range(STORES):
+    for place in range(STORE_COUNT):
         story.verify(place)
     for what, place, other in history:
         if what == "send":

@@ -14,9 +14,9 @@ from msgspec.structs import replace
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.node.queries.listing import listing, scanner
-from tests.property.record_states import DEAD, LIVE, STATES
+from tests.property.record_states import DEAD, LIVE, RECORD_STATES
 from tests.sampling import examples
-from tests.unit.exchange_cluster import plant
+from tests.unit.exchange_cluster import plant_record
 from tests.unit.small_cluster import SmallCluster
 
 TAG = b"{alice}"
@@ -100,7 +100,7 @@ def test_a_range_returns_exactly_the_written_keys(
 
 @examples(15)
 @given(
-    keys=st.lists(st.tuples(*[st.sampled_from(sorted(STATES))] * 3), max_size=12),
+    keys=st.lists(st.tuples(*[st.sampled_from(sorted(RECORD_STATES))] * 3), max_size=12),
     limit=st.integers(1, 8),
     records_max=st.integers(1, 4),
     reverse=st.booleans(),
@@ -114,9 +114,9 @@ def test_a_range_omits_no_key_when_replicas_differ(
     cluster = SmallCluster(partitions=4)
     for index, states in enumerate(keys):
         for number, state in enumerate(states, start=1):
-            record = STATES[state]
+            record = RECORD_STATES[state]
             if record is not None:
-                plant(cluster, number, b"%b%02d" % (TAG, index), record)
+                plant_record(cluster, number, b"%b%02d" % (TAG, index), record)
     with patch.object(scanner, "LISTED_RECORDS_MAX", records_max):
         found = read_range(cluster, 1, KeysRequest(b"b", TAG, limit, reverse=reverse, values=values))
     listed = [key for key, _ in found]

@@ -8,7 +8,7 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import PeerError
 from quorate.base.keyspace import storage_key
-from quorate.dynamo.repair.reconcile import Comparison, bounds_of_bucket, check_listing
+from quorate.dynamo.repair.reconcile import KeyListComparison, bounds_of_bucket, check_listing
 from tests.sampling import examples
 
 KEYS = [b"%c" % letter for letter in range(ord("a"), ord("j"))]
@@ -20,7 +20,7 @@ holdings = st.dictionaries(st.sampled_from(KEYS), st.integers(1, 3))
 def test_a_comparison_transfers_exactly_the_differing_records(
     asker: dict[bytes, int], answerer: dict[bytes, int], covered: bytes
 ) -> None:
-    comparison = Comparison(sorted(asker.items()))
+    comparison = KeyListComparison(sorted(asker.items()))
     seen = [key for key in sorted(answerer) if not covered or key <= covered]
     sent = [key for key in seen if comparison.lacks(key, answerer[key])]
     wanted = comparison.wanted_keys(covered)
@@ -40,7 +40,7 @@ def test_replicas_converge_however_the_comparison_is_split_into_key_ranges(
     for upto in [*sorted(set(cuts)), b""]:
         listed = [(key, one[key]) for key in sorted(one) if key > after and (not upto or key <= upto)]
         check_listing(listed, after, upto)
-        comparison = Comparison(listed)
+        comparison = KeyListComparison(listed)
         seen = [key for key in sorted(other) if key > after and (not upto or key <= upto)]
         sent = [key for key in seen if comparison.lacks(key, other[key])]
         wanted = comparison.wanted_keys(b"")

@@ -14,14 +14,14 @@ from quorate.base.members import Member
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable, majority
 from quorate.dynamo.ring.schemes import TOGETHER
 from quorate.dynamo.ring.transition import Stage, staged
-from quorate.metadata.contents import ClusterMetadata, of_value, quorums, to_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata, quorums
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.regions import members_by_region, regions_of
 from quorate.metadata.plans import succession
 from quorate.metadata.plans.advance import may_advance
 from quorate.metadata.plans.plan import Plan, plan_join, plan_leave, plan_rename, plan_replace
-from quorate.metadata.plans.region_changes import check_kept, check_no_bucket_names_region
+from quorate.metadata.plans.region_changes import check_buckets_keep_a_region, check_no_bucket_names_region
 from tests.property.transition_model import member
 from tests.sampling import first_of
 
@@ -38,13 +38,13 @@ def newcomers(first: int, region: str, count: int) -> list[Member]:
     return [replace(member(number), region=region) for number in range(first, first + count)]
 
 
-def some_members(present: ClusterMetadata, rng: random.Random) -> list[int]:
+def random_members(present: ClusterMetadata, rng: random.Random) -> list[int]:
     """Return the numbers of all members of a random region, or of a random subset of them."""
     members = rng.choice(list(members_by_region(present.ring.members).values()))
     return [one.number for one in rng.sample(members, rng.choice([len(members), rng.randint(1, len(members))]))]
 
 
-def some_plan(present: ClusterMetadata, rng: random.Random) -> Plan:
+def random_plan(present: ClusterMetadata, rng: random.Random) -> Plan:
     ring, used, stopped = present.ring, quorums(present), rng.random() < 0.5
     new = newcomers(ring.last_number + 1, rng.choice(REGIONS), rng.choice([1, 3, 3]))
     kind = rng.choice(["join", "join", "leave", "leave", "replace", "rename"])
@@ -55,27 +55,27 @@ def some_plan(present: ClusterMetadata, rng: random.Random) -> Plan:
         for name in names:
             check_no_bucket_names_region(name, present.buckets)
         return plan_rename(ring, *names, used)
-    numbers = some_members(present, rng)
+    numbers = random_members(present, rng)
     plan = (
         plan_leave(ring, numbers, used, stopped) if kind == "leave" else plan_replace(ring, numbers, new, used, stopped)
     )
-    check_kept(present, plan.after, present.buckets, stopped)
+    check_buckets_keep_a_region(present, plan.after, present.buckets, stopped)
     return plan
 
 
-def following(present: ClusterMetadata, rng: random.Random) -> tuple[str, ClusterMetadata]:
+def draw_next_ring(present: ClusterMetadata, rng: random.Random) -> tuple[str, ClusterMetadata]:
     """Return a description of the change, and the next ring. Raises `CallerError` if the change is refused."""
     steady = present.ring.transition is None
     what = rng.choice(["force", "bucket", *(["plan"] * 5 + ["bucket"] if steady else ["advance"] * 7 + ["abort"])])
     if what == "force":
-        return what, succession.forced(present, some_members(present, rng))[0]
+        return what, succession.metadata_after_force(present, random_members(present, rng))[0]
     if what == "bucket":
         known = regions_of(present.ring)
         named = ",".join(rng.sample(known, rng.randint(1, len(known))))
         change = rng.choice([{"regions": named}, {"regions": named}, {"regions": "default"}, {"n": rng.choice("123")}])
         return what, succession.with_buckets(present, present.buckets.changed(rng.choice(BUCKETS), change))
     if what == "plan":
-        return what, succession.started(present, some_plan(present, rng), present.buckets)
+        return what, succession.started(present, random_plan(present, rng), present.buckets)
     return what, succession.advance_stage(present) if what == "advance" else succession.abort_plan(present)
 
 
@@ -131,12 +131,12 @@ def test_quorums_intersect_through_any_changes_of_regions(block: int) -> None:
         present = ClusterMetadata(staged(create_ring("c" * 32, members, PARTITIONS)), table).at_level(FEATURE_LEVEL_MAX)
         for _ in range(STEPS):
             try:
-                what, after = following(present, rng)
+                what, after = draw_next_ring(present, rng)
                 if what != "force":
                     succession.check_succession(present, after)
             except CallerError:
                 continue
-            after = of_value(to_value(after, 0))
+            after = decode_ring_value(encode_metadata(after, 0))
             for bucket in BUCKETS:
                 check_step(what, present, after, bucket)
             happened[what] += 1

@@ -23,10 +23,10 @@ from quorate_testing.sim.registers.history import (
 )
 from quorate_testing.sim.registers.search import search
 from quorate_testing.sim.registers.zones import check_zones
-from tests.property.register_model import atomic_history, brute_force
+from tests.property.register_model import atomic_history, is_linearizable_by_definition
 from tests.sampling import examples
 
-TIMES = 8
+DISTINCT_TIMES = 8
 """Few distinct times, so that many operations overlap."""
 
 
@@ -34,8 +34,8 @@ TIMES = 8
 def operations(draw: st.DrawFn, kinds: tuple[Kind, ...], value: int) -> Operation:
     """An arbitrary operation on the values None and 1 to 3. A write stores `value`, unless that is 0."""
     kind = draw(st.sampled_from(kinds))
-    invoked_us = draw(st.integers(0, TIMES))
-    length_us = draw(st.integers(0, TIMES // 2))
+    invoked_us = draw(st.integers(0, DISTINCT_TIMES))
+    length_us = draw(st.integers(0, DISTINCT_TIMES // 2))
     outcome: Outcome = OK if kind == READ else draw(st.sampled_from((OK, OK, OK, UNKNOWN)))
     ends: int | None = invoked_us + length_us
     if outcome == UNKNOWN and draw(st.booleans()):
@@ -67,7 +67,7 @@ def verdict(linearizable: bool) -> str:
     return LINEARIZABLE if linearizable else NOT_LINEARIZABLE
 
 
-def explained(judgement: RegisterVerdict) -> bool:
+def has_explanation(judgement: RegisterVerdict) -> bool:
     """Return False if the verdict is "not linearizable" but lacks an explanation or the offending operations."""
     return judgement.verdict != NOT_LINEARIZABLE or bool(judgement.explanation and judgement.offenders)
 
@@ -75,18 +75,18 @@ def explained(judgement: RegisterVerdict) -> bool:
 @examples(100)
 @given(register_histories())
 def test_both_linearizability_checkers_agree_with_the_definition_for_unique_values(history: list[Operation]) -> None:
-    expected = verdict(brute_force(history))
+    expected = verdict(is_linearizable_by_definition(history))
     for judgement in (check_zones(history), search(history)):
         assert judgement.verdict == expected
-        assert explained(judgement)
+        assert has_explanation(judgement)
 
 
 @examples(100)
 @given(histories)
 def test_the_linearizability_search_agrees_with_the_definition(history: list[Operation]) -> None:
     judgement = search(history)
-    assert judgement.verdict == verdict(brute_force(history))
-    assert explained(judgement)
+    assert judgement.verdict == verdict(is_linearizable_by_definition(history))
+    assert has_explanation(judgement)
 
 
 @examples(100)
@@ -100,7 +100,7 @@ def test_the_search_agrees_with_the_definition_on_nearly_linearizable_histories(
     if wrong:
         index = rng.randrange(length)
         history[index] = msgspec.structs.replace(history[index], value=rng.randint(1, 2))
-    assert search(history).verdict == verdict(brute_force(history))
+    assert search(history).verdict == verdict(is_linearizable_by_definition(history))
 
 
 @examples(50)
@@ -114,7 +114,7 @@ def test_the_operations_that_the_zone_checker_reports_are_enough_to_show_the_vio
         shown = [operation for operation in judgement.offenders if operation in history]
         named = {operation.value for operation in shown}
         writes = [one for one in history if one.kind == WRITE and one.value in named]
-        assert not brute_force(list(dict.fromkeys([*shown, *writes])))
+        assert not is_linearizable_by_definition(list(dict.fromkeys([*shown, *writes])))
 
 
 @examples(30)

@@ -18,7 +18,7 @@ from quorate.values.collections.merge import synced
 from quorate.values.collections.partial_records import RecordWrite
 from quorate.values.collections.reset_trees import LARGE_TREES_KEPT_MS, MANY_TREES, TREES_MAX, trees_in
 from quorate.values.collections.sorted_sets import PagedSortedSet, SortedSet
-from quorate.values.crdt.missed_writes import replies_of
+from quorate.values.crdt.missed_writes import apply_requests
 from quorate.values.crdt.sums import DELIVERY_MS, RESETS_KEPT_MS, observed_resets_in
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import ASSIGN, DELETE, Change
@@ -27,8 +27,16 @@ from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import got
 from quorate.values.versions.algebra import sync
-from quorate.values.versions.write_rules import Rules
-from tests.property.paged_records import FANOUT, changes_of, precomputed, prepared, replicas, whole_keys, written
+from quorate.values.versions.write_rules import WriteRules
+from tests.property.paged_records import (
+    FANOUT,
+    apply_changes,
+    apply_changes_in_steps,
+    changes_of,
+    prepare_merge,
+    replicas,
+    whole_key_changes,
+)
 from tests.sampling import examples
 
 members = st.lists(st.integers(0, 7), min_size=1, max_size=6)
@@ -38,16 +46,16 @@ rounds = st.tuples(
     st.lists(increments | merges, max_size=4),
     st.one_of(
         st.tuples(st.sampled_from(["remove", "assign", "empty"]), replicas, members),
-        st.tuples(st.just("reset"), replicas, whole_keys),
+        st.tuples(st.just("reset"), replicas, whole_key_changes),
         st.tuples(st.just("expire"), replicas, st.sampled_from([0, 1_000, 5_000])),
         st.tuples(st.just("prepare"), replicas, replicas),
     ),
     st.sampled_from([0, 0, 2_000]),
 )
-SHARED = [("add", 0, range(8)), ("merge", 1, 0), ("add", 1, range(8)), ("merge", 0, 1), ("merge", 2, 1)]
+SHARED_COUNTER_STEPS = [("add", 0, range(8)), ("merge", 1, 0), ("add", 1, range(8)), ("merge", 0, 1), ("merge", 2, 1)]
 
 
-def shown(pages: PageSet, record: Record, now_ms: int) -> object:
+def visible_values(pages: PageSet, record: Record, now_ms: int) -> object:
     found = got(record, 0, now_ms)
     if found.collection is None:
         return [one.value for one in found.siblings]
@@ -72,16 +80,16 @@ class Copies:
         self.earlier = None
 
     def write(self, at: int, changes: tuple[Change, ...]) -> None:
-        rules, before = Rules(apart_since_ms=1), self.paged[at]
+        rules, before = WriteRules(apart_since_ms=1), self.paged[at]
         event = (make_actor(at + 1, 1), (self.now_ms << LOGICAL_BITS) + next(self._ticks), self.now_ms)
         model, write = (
             ElementWrite(self.plain[at], *event, rules),
             RecordWrite(self.pages, before, changes, event, rules, FANOUT),
         )
-        assert repr(replies_of(write.elements, [changes])) == repr(replies_of(model, [changes]))
+        assert repr(apply_requests(write.elements, [changes])) == repr(apply_requests(model, [changes]))
         self.plain[at], self.paged[at] = model.result(), write.result()
         if len(changes) > 8:
-            self.paged[at] = precomputed(self.pages, before, changes, event, rules)[1]
+            self.paged[at] = apply_changes_in_steps(self.pages, before, changes, event, rules)[1]
 
     def merge(self, at: int, other: int) -> None:
         pages, left, right = self.pages, self.paged[at], self.paged[other]
@@ -94,12 +102,14 @@ class Copies:
         if step == "merge":
             self.merge(at, argument)
         elif step == "prepare":
-            self.earlier = prepared(self.pages, self.paged[at], self.paged[argument], self.earlier)
+            self.earlier = prepare_merge(self.pages, self.paged[at], self.paged[argument], self.earlier)
         elif step == "expire":
             self.write(at, (Change(ASSIGN, EXPIRY, argument and self.now_ms + argument),))
         else:
             self.write(at, argument if step == "reset" else changes_of(kind, step, argument, 3))
-        assert shown(self.pages, self.paged[at], self.now_ms) == shown(self.pages, self.plain[at], self.now_ms)
+        assert visible_values(self.pages, self.paged[at], self.now_ms) == visible_values(
+            self.pages, self.plain[at], self.now_ms
+        )
 
 
 @examples(30)
@@ -107,7 +117,7 @@ class Copies:
 @pytest.mark.extended
 def test_reset_markers_give_the_same_counts_in_trees_as_in_the_record(history: list[tuple], kind: bytes):
     copies = Copies()
-    for step in SHARED:
+    for step in SHARED_COUNTER_STEPS:
         copies.run_step(kind, *step)
     for steps, last, wait_ms in history:
         copies.run_step(kind, *last)
@@ -118,13 +128,13 @@ def test_reset_markers_give_the_same_counts_in_trees_as_in_the_record(history: l
         copies.run_step(kind, "merge", at, other)
 
 
-def counted(pages: PageSet, record: Record, now_ms: int, numbers: range = range(8)) -> Record:
-    return written(pages, record, changes_of(HASH, "add", list(numbers), 5), 1, now_ms, Rules())
+def increment_fields(pages: PageSet, record: Record, now_ms: int, numbers: range = range(8)) -> Record:
+    return apply_changes(pages, record, changes_of(HASH, "add", list(numbers), 5), 1, now_ms, WriteRules())
 
 
 def test_a_slow_merge_of_reset_trees_includes_a_ttl_change_made_while_it_ran():
     copies = Copies()
-    for step in [*SHARED, ("expire", 1, 1_000), ("add", 0, [1]), ("merge", 1, 0)]:
+    for step in [*SHARED_COUNTER_STEPS, ("expire", 1, 1_000), ("add", 0, [1]), ("merge", 1, 0)]:
         copies.run_step(HASH, *step)
     copies.now_ms += 2_000
     copies.run_step(HASH, "add", 2, [1])
@@ -135,33 +145,40 @@ def test_a_slow_merge_of_reset_trees_includes_a_ttl_change_made_while_it_ran():
 
 def test_reset_trees_are_kept_while_a_replica_is_away_and_stay_dropped_after_merges():
     pages, late_ms = PageSet(), RESETS_KEPT_MS + 10
-    deleted = written(pages, counted(pages, Record({}, []), 1), DELETE, 2, 2, Rules())
+    deleted = apply_changes(pages, increment_fields(pages, Record({}, []), 1), DELETE, 2, 2, WriteRules())
     assign = changes_of(HASH, "assign", [0], 1)
-    assert trees_in(written(pages, deleted, assign, 2, LARGE_TREES_KEPT_MS + 10, Rules()).elements)
-    assert trees_in(written(pages, deleted, assign, 2, late_ms, Rules(apart_since_ms=1)).elements)
-    dropped = written(pages, deleted, assign, 2, late_ms, Rules())
+    assert trees_in(apply_changes(pages, deleted, assign, 2, LARGE_TREES_KEPT_MS + 10, WriteRules()).elements)
+    assert trees_in(apply_changes(pages, deleted, assign, 2, late_ms, WriteRules(apart_since_ms=1)).elements)
+    dropped = apply_changes(pages, deleted, assign, 2, late_ms, WriteRules())
     assert not layout.is_paged(dropped)
     assert synced(pages, deleted, dropped) is dropped
 
 
 def test_a_counter_reset_survives_a_merge_with_a_copy_that_lacks_its_reset_tree():
     pages = PageSet()
-    before = counted(pages, Record({}, []), 1)
-    deleted = written(pages, before, DELETE, 2, 2, Rules())
-    copies = [deleted, Record(deleted.clock, deleted.siblings), counted(pages, before, 3, range(1))]
-    assert shown(pages, reduce(lambda left, right: synced(pages, left, right), copies), 4) == [(b"0", b"5")]
+    before = increment_fields(pages, Record({}, []), 1)
+    deleted = apply_changes(pages, before, DELETE, 2, 2, WriteRules())
+    copies = [deleted, Record(deleted.clock, deleted.siblings), increment_fields(pages, before, 3, range(1))]
+    assert visible_values(pages, reduce(lambda left, right: synced(pages, left, right), copies), 4) == [(b"0", b"5")]
 
 
 def test_the_reset_trees_of_a_key_are_bounded_and_keep_its_record_small():
     pages, record = PageSet(), Record({}, [])
     for number in range(TREES_MAX):
-        record = written(pages, counted(pages, record, 2 * number + 1), DELETE, 2, 2 * number + 2, Rules())
+        record = apply_changes(
+            pages, increment_fields(pages, record, 2 * number + 1), DELETE, 2, 2 * number + 2, WriteRules()
+        )
     assert len(trees_in(record.elements)) == TREES_MAX and not observed_resets_in(record.elements)
-    full = counted(pages, record, 1_000)
+    full = increment_fields(pages, record, 1_000)
     for changes in (DELETE, (Change(ASSIGN, EXPIRY, 5_000),)):
         with pytest.raises(CallerError):
-            written(pages, full, changes, 2, 1_001, Rules())
-    removed = written(pages, full, changes_of(HASH, "remove", list(range(8)), 0), 2, 1_001, Rules())
+            apply_changes(pages, full, changes, 2, 1_001, WriteRules())
+    removed = apply_changes(pages, full, changes_of(HASH, "remove", list(range(8)), 0), 2, 1_001, WriteRules())
     assert not observed_resets_in(removed.elements)
-    assert shown(pages, synced(pages, removed, counted(pages, full, 1_002, range(1))), 1_003) == [(b"0", b"5")]
-    assert len(trees_in(written(pages, full, DELETE, 2, 2 * DELIVERY_MS, Rules()).elements)) == MANY_TREES // 2 + 1
+    assert visible_values(pages, synced(pages, removed, increment_fields(pages, full, 1_002, range(1))), 1_003) == [
+        (b"0", b"5")
+    ]
+    assert (
+        len(trees_in(apply_changes(pages, full, DELETE, 2, 2 * DELIVERY_MS, WriteRules()).elements))
+        == MANY_TREES // 2 + 1
+    )

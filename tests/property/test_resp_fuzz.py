@@ -9,7 +9,7 @@ from hypothesis import HealthCheck, given
 from hypothesis import strategies as st
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.commands.refused import REASONS
+from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
 from quorate.api.resp.parser import ProtocolError, RequestParser
 from quorate.data.glob import compile_glob, literal_prefix, matches
 from tests.sampling import examples
@@ -19,7 +19,7 @@ words = st.sampled_from(
     [b"", b"0", b"-1", b"7", b"k", b"carts:k", b"{t}k", b"EX", b"CTX", b"MATCH", b"*", b"\r\n", b"3"]
 )
 arguments = st.lists(words | st.binary(max_size=300), max_size=5)
-names = st.sampled_from([*ALL_COMMANDS, *REASONS, b"NOSUCH"])
+names = st.sampled_from([*ALL_COMMANDS, *REASONS_BY_COMMAND, b"NOSUCH"])
 commands = st.builds(lambda name, rest: command(name, *rest), names, arguments)
 fragments = st.sampled_from(
     [b"*", b"$", b"\r\n", b"*3\r\n", b"$5\r\n", b"$-1\r\n", b"*1000000000\r\n", b"9", b"PING\r\n"]
@@ -29,7 +29,7 @@ streams = st.lists(commands | fragments | st.binary(max_size=40), max_size=12).m
 Outcome = tuple[list[list[bytes]], str]
 
 
-def cut(data: bytes, cuts: list[int]) -> list[bytes]:
+def split_at(data: bytes, cuts: list[int]) -> list[bytes]:
     edges = [0, *sorted(at % (len(data) + 1) for at in cuts), len(data)]
     return [data[low:high] for low, high in pairwise(edges)]
 
@@ -47,7 +47,7 @@ def parse(pieces: list[bytes]) -> Outcome:
     return found, ""
 
 
-def plain_parse(data: bytes) -> Outcome:
+def reference_parse(data: bytes) -> Outcome:
     """The reference parser: no state, no time limits, and one regular expression for each token."""
     found: list[list[bytes]] = []
     while data:
@@ -93,9 +93,9 @@ def plain_parse(data: bytes) -> Outcome:
 @given(streams, st.lists(st.integers(0, 5000), max_size=8))
 def test_the_parser_agrees_with_the_reference_parser_however_the_input_is_split(data: bytes, cuts: list[int]) -> None:
     whole = parse([data])
-    assert parse(cut(data, cuts)) == whole
+    assert parse(split_at(data, cuts)) == whole
     assert parse([data[at : at + 1] for at in range(len(data))]) == whole
-    found, error = plain_parse(data)
+    found, error = reference_parse(data)
     assert (whole[0], bool(whole[1])) == (found, bool(error))
 
 
@@ -107,7 +107,7 @@ def test_any_bytes_get_well_formed_replies(data: bytes, cuts: list[int], passwor
     if resp3 and not password:
         session.call("HELLO", 3)
         session.transport.written.clear()
-    for piece in cut(data, cuts):
+    for piece in split_at(data, cuts):
         if not session.transport.closed:
             session.receive(piece)
     replies = session.replies()
@@ -134,13 +134,13 @@ GLOB_PARTS = {b"a": "a", b"b": "b", b"?": "ab*c", b"[ab]": "ab", b"[^a]": "b*c",
 """Each part of a pattern, with the characters that it matches."""
 
 
-def plain_matches(parts: list[bytes], text: str) -> bool:
+def reference_matches(parts: list[bytes], text: str) -> bool:
     """The reference matcher, which tries every way that a star could match."""
     if not parts:
         return not text
     if parts[0] == b"*":
-        return any(plain_matches(parts[1:], text[at:]) for at in range(len(text) + 1))
-    return bool(text) and text[0] in GLOB_PARTS[parts[0]] and plain_matches(parts[1:], text[1:])
+        return any(reference_matches(parts[1:], text[at:]) for at in range(len(text) + 1))
+    return bool(text) and text[0] in GLOB_PARTS[parts[0]] and reference_matches(parts[1:], text[1:])
 
 
 @examples(75)
@@ -148,7 +148,7 @@ def plain_matches(parts: list[bytes], text: str) -> bool:
 def test_globs_match_like_the_reference_matchers(parts: list[bytes], text: str) -> None:
     pattern = b"".join(parts)
     found = matches(compile_glob(pattern), text.encode())
-    assert found == plain_matches(parts, text)
+    assert found == reference_matches(parts, text)
     assert not found or text.encode().startswith(literal_prefix(pattern))
 
 

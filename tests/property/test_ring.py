@@ -18,7 +18,7 @@ from quorate.dynamo.ring.validation import check_ring
 from quorate.metadata.placement.create import create_ring
 from tests.sampling import examples
 
-CLUSTER = "c" * 32
+CLUSTER_ID = "c" * 32
 
 
 def make_member(number: int, host: int, zone: int, weight: int) -> Member:
@@ -82,7 +82,7 @@ def test_the_ring_walk_equals_a_brute_force_model(
 ) -> None:
     numbers = st.sampled_from([member.number for member in members])
     owners = data.draw(st.lists(numbers, min_size=partitions, max_size=partitions))
-    ring = Ring(CLUSTER, 1, members, owners)
+    ring = Ring(CLUSTER_ID, 1, members, owners)
     lists = PreferenceLists(ring)
     for partition in range(partitions):
         made = lists.of(partition, n)
@@ -93,7 +93,7 @@ def test_the_ring_walk_equals_a_brute_force_model(
 @examples(10)
 @given(member_lists(), st.sampled_from([64, 256, 1024]), st.integers(1, 5))
 def test_a_newly_created_ring_is_valid(members: list[Member], partitions: int, n: int) -> None:
-    check_ring(create_ring(CLUSTER, members, partitions, n), n)
+    check_ring(create_ring(CLUSTER_ID, members, partitions, n), n)
 
 
 @examples(10)
@@ -102,9 +102,9 @@ def test_a_membership_change_moves_few_partitions_and_leaves_a_valid_ring(
     change: tuple[list[Member], list[Member]], partitions: int, n: int
 ) -> None:
     before, after = change
-    previous = create_ring(CLUSTER, before, partitions, n).owners
+    previous = create_ring(CLUSTER_ID, before, partitions, n).owners
     owners = claim(previous, after, partitions, n)
-    check_ring(Ring(CLUSTER, 2, after, owners), n)
+    check_ring(Ring(CLUSTER_ID, 2, after, owners), n)
     moved = sum(old != new for old, new in zip(previous, owners, strict=True))
     assert moved <= 1.05 * fewest_moves(Counter(previous), after, partitions)
 
@@ -114,10 +114,10 @@ def test_a_membership_change_moves_few_partitions_and_leaves_a_valid_ring(
 def test_a_series_of_membership_changes_keeps_the_ring_balanced(
     start: list[Member], then: list[list[Member]], n: int
 ) -> None:
-    owners = create_ring(CLUSTER, start, 128, n).owners
+    owners = create_ring(CLUSTER_ID, start, 128, n).owners
     for members in then:
         previous, owners = owners, claim(owners, members, 128, n)
-        check_ring(Ring(CLUSTER, 2, members, owners), n)
+        check_ring(Ring(CLUSTER_ID, 2, members, owners), n)
         moved = sum(old != new for old, new in zip(previous, owners, strict=True))
         assert moved <= 1.05 * fewest_moves(Counter(previous), members, 128)
 
@@ -127,16 +127,16 @@ def test_a_series_of_membership_changes_keeps_the_ring_balanced(
 def test_partition_assignment_depends_only_on_the_set_of_members(change: tuple[list[Member], list[Member]]) -> None:
     """A node computes the same owners in whatever order it lists the members, and a second `claim` changes nothing."""
     before, after = change
-    previous = create_ring(CLUSTER, before, 128).owners
+    previous = create_ring(CLUSTER_ID, before, 128).owners
     owners = claim(previous, after, 128, 3)
     assert claim(previous, after[::-1], 128, 3) == owners
-    assert create_ring(CLUSTER, before[::-1], 128).owners == previous
+    assert create_ring(CLUSTER_ID, before[::-1], 128).owners == previous
     assert claim(owners, after, 128, 3) == owners
 
 
 def load_range(owners: list[int], members: list[Member]) -> tuple[float, float]:
     """The least and the most replicas that a member holds, in units of the mean."""
-    lists = PreferenceLists(Ring(CLUSTER, 1, members, owners))
+    lists = PreferenceLists(Ring(CLUSTER_ID, 1, members, owners))
     held = Counter(number for partition in range(len(owners)) for number in lists.of(partition, 3).replicas)
     mean = 3 * len(owners) / len(members)
     return min(held.values()) / mean, max(held.values()) / mean
@@ -156,7 +156,7 @@ def test_replicas_are_balanced_as_evenly_as_tokens(sizes: range) -> None:
 def test_members_of_an_uneven_zone_share_its_load_evenly() -> None:
     """Three zones have 3, 2 and 2 members. Each zone holds one replica of everything, which its members share."""
     members = [make_member(number, number, number % 3, 1) for number in range(1, 8)]
-    least, most = load_range(create_ring(CLUSTER, members, 1024).owners, members)
+    least, most = load_range(create_ring(CLUSTER_ID, members, 1024).owners, members)
     assert least >= 0.9 * (7 / 3 / 3)
     assert most <= 1.1 * (7 / 3 / 2)
 
@@ -168,7 +168,7 @@ def walk_around(ring: Ring, partition: int) -> list[int]:
     return list(dict.fromkeys(around + sorted(numbers)))
 
 
-def three_passes(ring: Ring, walk: list[int]) -> list[int]:
+def reference_member_order(ring: Ring, walk: list[int]) -> list[int]:
     """The reference order of the members, in which each pass covers the whole walk."""
     chosen: list[int] = []
     for zones_too, hosts_too in ((True, True), (False, True), (False, False)):
@@ -194,12 +194,12 @@ def test_cached_preference_lists_equal_those_from_walking_the_ring(
     owners = data.draw(st.lists(common, min_size=partitions, max_size=partitions))
     for rare in data.draw(st.lists(st.sampled_from(numbers), max_size=6)):
         owners[data.draw(st.integers(0, partitions - 1))] = rare
-    ring = Ring(CLUSTER, 1, members, owners)
+    ring = Ring(CLUSTER_ID, 1, members, owners)
     lists = PreferenceLists(ring)
     order = list(range(partitions))
     data.draw(st.randoms(use_true_random=False)).shuffle(order)
     for partition in order[:48]:
-        expected = three_passes(ring, walk_around(ring, partition))
+        expected = reference_member_order(ring, walk_around(ring, partition))
         for n in (1, 3, 16):
             assert lists.replicas(partition, n) == tuple(expected[:n])
             made = lists.of(partition, n)

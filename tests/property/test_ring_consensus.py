@@ -24,13 +24,13 @@ from quorate.metadata.paxos.acceptor import Acceptor
 from quorate.metadata.paxos.chain import RingChain
 from quorate.metadata.paxos.ledger import LedgerState, Memory
 from quorate.metadata.paxos.proposer import Proposer
-from tests.property.ring_network import Network, genesis, planned, run_schedule
+from tests.property.ring_network import Network, first_ring, ring_after_command, run_schedule
 from tests.sampling import first_of
 
-BASE = genesis((1, 2, 3))
-VALUES = {1: planned(BASE, ("tag", 1)), 2: planned(BASE, ("tag", 2))}
+BASE_RING = first_ring((1, 2, 3))
+PROPOSED_RINGS = {1: ring_after_command(BASE_RING, ("tag", 1)), 2: ring_after_command(BASE_RING, ("tag", 2))}
 
-Monkey = pytest.MonkeyPatch
+MonkeyPatch = pytest.MonkeyPatch
 
 
 # --- The smallest case, in every order -----------------------------------------------------------------------------
@@ -59,11 +59,11 @@ class ModelState:
 
 
 def initial_state() -> ModelState:
-    states = {number: LedgerState(BASE, Memory.WHOLE) for number in (1, 2, 3)}
+    states = {number: LedgerState(BASE_RING, Memory.WHOLE) for number in (1, 2, 3)}
     proposers: dict[int, Proposer] = {}
     messages = set()
     for number in (1, 2):
-        held = RingChain(number, states[number]).begin(VALUES[number])
+        held = RingChain(number, states[number]).begin(PROPOSED_RINGS[number])
         state = held.state_to_sync()
         assert state is not None
         states[number] = state
@@ -117,7 +117,7 @@ def explore(lasting: bool = True) -> tuple[int, set[rc.RingValue | None]]:
 @pytest.mark.extended
 def test_three_voters_and_two_proposers_decide_one_value_in_every_message_order() -> None:
     worlds, decided = explore()
-    assert decided == set(VALUES.values()), "either may win"
+    assert decided == set(PROPOSED_RINGS.values()), "either may win"
     assert worlds > 1_000
 
 
@@ -126,7 +126,7 @@ def test_the_exhaustive_search_catches_votes_that_are_not_stored() -> None:
         explore(lasting=False)
 
 
-def test_the_exhaustive_search_catches_a_proposer_that_ignores_votes(monkeypatch: Monkey) -> None:
+def test_the_exhaustive_search_catches_a_proposer_that_ignores_votes(monkeypatch: MonkeyPatch) -> None:
     monkeypatch.setattr(ring_proposer, "chosen", lambda promises, own: own)
     with pytest.raises(AssertionError, match="two values"):
         explore()
@@ -153,11 +153,11 @@ def test_the_same_seed_gives_the_same_run() -> None:
     assert first.safety_checker.chosen == second.safety_checker.chosen
 
 
-def no_bug(_: Monkey) -> None:
+def no_bug(_: MonkeyPatch) -> None:
     pass
 
 
-def plant_half_as_majority(monkeypatch: Monkey) -> None:
+def plant_half_as_majority(monkeypatch: MonkeyPatch) -> None:
     monkeypatch.setattr(ring_proposer, "majority", lambda voters: max(1, len(voters) // 2))
 
 
@@ -177,11 +177,11 @@ class CountsNextVersionsVoters(Proposer):
         return super()._question(None if catch_up is None else self._true_base)
 
 
-def majority_of_the_wrong_version(monkeypatch: Monkey) -> None:
+def plant_wrong_versions_majority(monkeypatch: MonkeyPatch) -> None:
     monkeypatch.setattr(ring_chain, "Proposer", CountsNextVersionsVoters)
 
 
-def the_lowest_vote_wins(monkeypatch: Monkey) -> None:
+def plant_lowest_vote_wins(monkeypatch: MonkeyPatch) -> None:
     def lowest(promises: dict[int, Any], own: rc.RingValue) -> rc.RingValue:
         votes = sorted((a.ballot, n) for n, a in promises.items() if a is not None)
         return promises[votes[0][1]].value if votes else own
@@ -189,11 +189,11 @@ def the_lowest_vote_wins(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(ring_proposer, "chosen", lowest)
 
 
-def votes_are_overlooked(monkeypatch: Monkey) -> None:
+def plant_ignored_votes(monkeypatch: MonkeyPatch) -> None:
     monkeypatch.setattr(ring_proposer, "chosen", lambda promises, own: own)
 
 
-def promises_do_not_bind(monkeypatch: Monkey) -> None:
+def plant_broken_promises(monkeypatch: MonkeyPatch) -> None:
     honest = Acceptor.on_accept
 
     def lax(self: Acceptor, sender: int, message: rc.Accept) -> Any:
@@ -204,7 +204,7 @@ def promises_do_not_bind(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(Acceptor, "on_accept", lax)
 
 
-def votes_on_an_older_ring(monkeypatch: Monkey) -> None:
+def plant_vote_on_older_ring(monkeypatch: MonkeyPatch) -> None:
     """A planted bug: a voter that knows the newer ring still votes on the older one."""
     honest = Acceptor._refused
 
@@ -219,34 +219,34 @@ def votes_on_an_older_ring(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(acceptor.Acceptor, "_refused", lax)
 
 
-def hasty(network: Network) -> None:
+def plant_reply_before_sync(network: Network) -> None:
     network.replies_before_sync = True
-    network.slow_disk = 0.8
+    network.slow_disk_share = 0.8
 
 
-def wiped_votes_at_once(network: Network) -> None:
+def plant_wiped_voter_votes(network: Network) -> None:
     network.wiped_memory = Memory.WHOLE
 
 
-def sound(network: Network) -> None:
+def no_network_bug(network: Network) -> None:
     pass
 
 
-PLANTED: Final = [
-    (plant_half_as_majority, sound, 100),
-    (majority_of_the_wrong_version, sound, 400),
-    pytest.param(the_lowest_vote_wins, sound, 600, marks=pytest.mark.slow),  # These seeds take about 7 s.
-    (votes_are_overlooked, sound, 100),
-    (promises_do_not_bind, sound, 100),
-    (votes_on_an_older_ring, sound, 100),
-    (no_bug, hasty, 400),
-    (no_bug, wiped_votes_at_once, 400),
+PLANTED_BUGS: Final = [
+    (plant_half_as_majority, no_network_bug, 100),
+    (plant_wrong_versions_majority, no_network_bug, 400),
+    pytest.param(plant_lowest_vote_wins, no_network_bug, 600, marks=pytest.mark.slow),  # These seeds take about 7 s.
+    (plant_ignored_votes, no_network_bug, 100),
+    (plant_broken_promises, no_network_bug, 100),
+    (plant_vote_on_older_ring, no_network_bug, 100),
+    (no_bug, plant_reply_before_sync, 400),
+    (no_bug, plant_wiped_voter_votes, 400),
 ]
 
 
-@pytest.mark.parametrize(("plant", "spoil", "seeds"), PLANTED)
+@pytest.mark.parametrize(("plant", "spoil", "seeds"), PLANTED_BUGS)
 def test_random_fault_schedules_catch_the_planted_consensus_bugs(
-    monkeypatch: Monkey, plant: Callable[[Monkey], None], spoil: Callable[[Network], None], seeds: int
+    monkeypatch: MonkeyPatch, plant: Callable[[MonkeyPatch], None], spoil: Callable[[Network], None], seeds: int
 ) -> None:
     plant(monkeypatch)
     for seed in range(seeds):

@@ -20,18 +20,18 @@ from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, staged
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.placement.stages import abort, begin, move_member, next_stage
+from quorate.metadata.placement.stages import abort, begin_plan, move_member, next_stage
 from quorate.metadata.plans.advance import may_advance
 from quorate.metadata.plans.plan import Plan, plan_force, plan_join, plan_leave, plan_replace, plan_weight, start
 from tests.property.transition_model import (
-    DEFAULT,
-    LARGE,
+    DEFAULT_QUORUM,
+    LARGE_CASES,
     STATES_MAX,
     Model,
     PlantedBugs,
     explore,
     member,
-    planted,
+    planted_bugs_id,
     ring_chain,
     ring_of,
     run_random_schedule,
@@ -40,25 +40,25 @@ from tests.sampling import examples
 
 pytestmark = pytest.mark.slow
 
-SMALL = [
+SMALL_CASES = [
     ([(1,), (2,)], Quorum(1, 1, 1), ()),
     ([(1, 2), (3, 1)], Quorum(2, 1, 2), ()),
     ([(1, 2), (3, 1)], Quorum(2, 2, 1), ()),
     ([(1, 2), (3, 1)], Quorum(2, 1, 1), ()),
     ([(1, 2), (3, 4)], Quorum(2, 2, 1), ()),
     ([(1, 2), (3, 4)], Quorum(2, 1, 2), ()),
-    ([(1, 2), (1, 2, 3)], DEFAULT, ()),
+    ([(1, 2), (1, 2, 3)], DEFAULT_QUORUM, ()),
     ([(1,), (1, 2), (1, 2, 3)], Quorum(3, 3, 1), ()),
     ([(1, 2), (3, 1), (3, 2)], Quorum(2, 1, 2), ()),
     ([(1, 2), (3, 1), (3, 2)], Quorum(2, 2, 1), ()),
     ([(1, 2), (3, 1), (3, 1)], Quorum(2, 1, 2), (0,)),
-    ([(1, 2, 3), (4, 1, 2)], DEFAULT, ()),
+    ([(1, 2, 3), (4, 1, 2)], DEFAULT_QUORUM, ()),
     ([(1, 2, 3), (4, 1, 2)], Quorum(3, 3, 1), ()),
 ]
 """Replicas from plan to plan, and which plan is aborted."""
 
 
-@pytest.mark.parametrize(("sets", "quorum", "aborted"), SMALL)
+@pytest.mark.parametrize(("sets", "quorum", "aborted"), SMALL_CASES)
 def test_no_order_of_events_in_a_ring_transition_loses_a_write(
     sets: list[tuple[int, ...]], quorum: Quorum, aborted: tuple[int, ...]
 ) -> None:
@@ -75,7 +75,7 @@ def test_no_order_of_events_in_a_ring_transition_loses_a_write(
     ("sets", "quorums"),
     [
         ([(1,), (1, 2)], [Quorum(1, 1, 1), Quorum(2, 2, 2)]),
-        ([(1, 2), (1, 2, 3)], [Quorum(2, 2, 2), DEFAULT]),
+        ([(1, 2), (1, 2, 3)], [Quorum(2, 2, 2), DEFAULT_QUORUM]),
         ([(1, 2), (3, 1)], [Quorum(2, 1, 2)]),
     ],
 )
@@ -103,11 +103,11 @@ def test_no_order_of_events_loses_a_write_when_joining_nodes_connect_first(
         PlantedBugs(unfenced=True),
         PlantedBugs(early_drop=True),
     ],
-    ids=planted,
+    ids=planted_bugs_id,
 )
 def test_the_exhaustive_search_finds_each_planted_bug_in_ring_transitions(mistakes: PlantedBugs) -> None:
     """Every part of the rule is needed, down to the last confirmation and the last source."""
-    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT, mistakes)
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT_QUORUM, mistakes)
     assert any(explore(model, (version,), STATES_MAX)[0] for version in range(4))
 
 
@@ -118,7 +118,7 @@ def test_a_copy_made_for_an_aborted_plan_does_not_count_as_complete() -> None:
     assert explore(Model(rings, Quorum(2, 2, 1)), (0,), STATES_MAX)[0] == ""
 
 
-QUORUMS = [DEFAULT, Quorum(3, 1, 3), Quorum(3, 3, 1), Quorum(3, 2, 3), Quorum(3, 1, 1), Quorum(3, 1, 2)]
+QUORUMS = [DEFAULT_QUORUM, Quorum(3, 1, 3), Quorum(3, 3, 1), Quorum(3, 2, 3), Quorum(3, 1, 1), Quorum(3, 1, 2)]
 
 
 def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
@@ -126,7 +126,7 @@ def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
     rng = Random(5)
     finished = 0
     for _ in range(50):
-        sets = rng.choice(LARGE)
+        sets = rng.choice(LARGE_CASES)
         rings = ring_chain(*sets, aborted=(0,) if rng.random() < 0.2 and sets[0] == sets[-1] else ())
         model = Model(rings, rng.choice(QUORUMS))
         for _ in range(300):
@@ -137,14 +137,16 @@ def test_no_random_schedule_of_a_larger_cluster_loses_a_write() -> None:
     assert finished > 1_000, "schedules get to the end of plans"
 
 
-@pytest.mark.parametrize("mistakes", [PlantedBugs(one_source=True), PlantedBugs(confirmations_short=1)], ids=planted)
+@pytest.mark.parametrize(
+    "mistakes", [PlantedBugs(one_source=True), PlantedBugs(confirmations_short=1)], ids=planted_bugs_id
+)
 def test_random_schedules_also_find_the_planted_bugs(mistakes: PlantedBugs) -> None:
     rng = Random(6)
-    model = Model(ring_chain((1, 2, 3), (4, 1, 2), (4, 1, 5)), DEFAULT, mistakes)
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2), (4, 1, 5)), DEFAULT_QUORUM, mistakes)
     assert any(run_random_schedule(model, (rng.randrange(7),), rng, 200)[0] for _ in range(3_000))
 
 
-@pytest.mark.parametrize("quorum", [DEFAULT, Quorum(3, 1, 3), Quorum(3, 3, 1)], ids=str)
+@pytest.mark.parametrize("quorum", [DEFAULT_QUORUM, Quorum(3, 1, 3), Quorum(3, 3, 1)], ids=str)
 def test_a_member_that_stopped_for_good_does_not_block_the_plan(quorum: Quorum) -> None:
     """Node 3 acknowledged a write and never returned. With W = 1, the operator accepts that the write may be lost."""
     model = Model(ring_chain((1, 2, 3), (4, 1, 2), stopped=(3,)), quorum, dead=3)
@@ -158,7 +160,7 @@ def test_a_member_that_stopped_for_good_does_not_block_the_plan(quorum: Quorum) 
 def test_a_plan_waits_for_a_needed_dead_member_unless_it_is_declared_stopped() -> None:
     waits = Model(ring_chain((1, 2, 3), (4, 1, 2)), Quorum(3, 3, 1), dead=3)
     assert explore(waits, (1,), STATES_MAX) == ("", 1)
-    goes_on = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT, dead=3)
+    goes_on = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT_QUORUM, dead=3)
     assert explore(goes_on, (1,), STATES_MAX) == ("", 3)
 
 
@@ -275,7 +277,7 @@ def newcomer(ring: StagedRing, host: int, weight: int, place: int = 1) -> Member
     return Member(number, f"{number:032x}", f"n{number}", f"h{host}", f"z{number % 2}", weight, "p:1", "c:1", "h:1")
 
 
-def some_plan(ring: StagedRing, rng: Random, quorums: list[Quorum]) -> Plan:
+def random_plan(ring: StagedRing, rng: Random, quorums: list[Quorum]) -> Plan:
     """Any change that is not refused, of one member or of several at once."""
     while True:
         several = rng.randrange(1, 3)
@@ -293,11 +295,11 @@ def some_plan(ring: StagedRing, rng: Random, quorums: list[Quorum]) -> Plan:
             continue
 
 
-def versions(rng: Random, plans: int, quorums: list[Quorum]) -> list[StagedRing]:
+def random_ring_versions(rng: Random, plans: int, quorums: list[Quorum]) -> list[StagedRing]:
     members = [member(number) for number in range(1, rng.randrange(2, 5))]
     rings = [staged(create_ring("c" * 32, members, 16))]
     for _ in range(plans):
-        rings.append(start(rings[-1], some_plan(rings[-1], rng, quorums)))
+        rings.append(start(rings[-1], random_plan(rings[-1], rng, quorums)))
         while rings[-1].transition is not None:
             given_up = rings[-1].transition.stage == Stage.READ_OLD and rng.random() < 0.2
             rings.append(abort(rings[-1]) if given_up else next_stage(rings[-1]))
@@ -308,7 +310,7 @@ def versions(rng: Random, plans: int, quorums: list[Quorum]) -> list[StagedRing]
 @given(st.integers(0, 10**9))
 def test_placements_are_correct_in_every_stage(seed: int) -> None:
     """In every stage, no preference list is empty or short, and replicas share no host."""
-    rings = versions(Random(seed), 4, [DEFAULT, Quorum(2, 1, 2)])
+    rings = random_ring_versions(Random(seed), 4, [DEFAULT_QUORUM, Quorum(2, 1, 2)])
     for ring in rings:
         placements = JointPlacements(ring)
         hosts = {one.number: one.host for one in ring.members}
@@ -332,11 +334,11 @@ def test_placements_are_correct_in_every_stage(seed: int) -> None:
 
 
 @examples(20)
-@given(st.integers(0, 10**9), st.sampled_from([DEFAULT, Quorum(3, 1, 3), Quorum(2, 2, 1)]))
-@example(844, DEFAULT)
+@given(st.integers(0, 10**9), st.sampled_from([DEFAULT_QUORUM, Quorum(3, 1, 3), Quorum(2, 2, 1)]))
+@example(844, DEFAULT_QUORUM)
 def test_plans_from_the_real_planner_lose_no_write(seed: int, quorum: Quorum) -> None:
     rng = Random(seed)
-    rings = versions(rng, 2, [quorum])
+    rings = random_ring_versions(rng, 2, [quorum])
     finished = False
     for partition in (0, 5, 11):
         model = Model(rings, quorum, partition=partition)
@@ -351,16 +353,16 @@ def test_plans_from_the_real_planner_lose_no_write(seed: int, quorum: Quorum) ->
 @given(st.integers(0, 10**9))
 def test_plans_predict_their_effects_correctly(seed: int) -> None:
     rng = Random(seed)
-    rings = versions(rng, 1, [DEFAULT])
+    rings = random_ring_versions(rng, 1, [DEFAULT_QUORUM])
     ring = rings[-1]
-    plan = some_plan(ring, rng, [DEFAULT])
+    plan = random_plan(ring, rng, [DEFAULT_QUORUM])
     assert len(plan.moves) <= plan.fewest_moves * 1.05
     owners = list(ring.owners)
     for move in plan.moves:
         assert owners[move.partition] == move.source
         owners[move.partition] = move.target
     assert owners == plan.after.owners
-    begun = begin(ring, plan.id, plan.after, plan.stopped)
+    begun = begin_plan(ring, plan.id, plan.after, plan.stopped)
     placements = JointPlacements(begun)
     placed = [placements.of(partition, 3) for partition in range(16)]
     assert plan.copied[3] == sum(len(one.write_replicas) - len(one.sides[0]) for one in placed)
@@ -379,7 +381,7 @@ def test_a_ring_without_a_plan_has_one_placement() -> None:
 # Any sequence of changes, over 1 to 50 members.
 
 
-def drawn_member(number: int, rng: Random, hosts: int, zones: int, heavy: int) -> Member:
+def random_member(number: int, rng: Random, hosts: int, zones: int, heavy: int) -> Member:
     host, weight = rng.randrange(hosts), rng.randrange(1, heavy + 1)
     return Member(number, f"{number:032x}", f"n{number}", f"h{host}", f"z{host % zones}", weight, "p:1", "c:1", "h:1")
 
@@ -398,7 +400,7 @@ def assert_balanced(side: Side) -> None:
         assert abs(side.owners.count(one.number) - fair) <= max(1.0, 0.05 * fair)
 
 
-def assert_apart(ring: StagedRing, n: int) -> None:
+def assert_replicas_apart(ring: StagedRing, n: int) -> None:
     """No two replicas of a side share a host or a zone while there are enough of them."""
     placements = JointPlacements(ring)
     for index, side in enumerate(sides_of(ring)):
@@ -424,7 +426,7 @@ def assert_few_moves(before: Side, after: Side) -> None:
     assert moved <= 1.05 * max(given, taken)
 
 
-def changed(
+def begin_random_change(
     ring: StagedRing, kind: str, joiners: list[Member], old: list[int], weight: int, quorum: Quorum, rng: Random
 ) -> StagedRing:
     """Return the ring version that begins a change of this kind, of one or more members. Raises `CallerError`."""
@@ -449,17 +451,17 @@ def test_any_sequence_of_changes_keeps_rings_balanced_and_moves_little(
 ) -> None:
     rng = Random(seed)
     hosts, zones, quorum = rng.randrange(1, 51), rng.randrange(1, 5), Quorum(n, 1, n)
-    members = [drawn_member(number, rng, hosts, zones, heavy) for number in range(1, size + 1)]
+    members = [random_member(number, rng, hosts, zones, heavy) for number in range(1, size + 1)]
     rings = [staged(create_ring("c" * 32, members, 128, n))]
     for _ in range(5):
         ring = rings[-1]
         numbers = range(ring.last_number + 1, ring.last_number + rng.randrange(2, 5))
-        joiners = [drawn_member(number, rng, hosts, zones, heavy) for number in numbers]
+        joiners = [random_member(number, rng, hosts, zones, heavy) for number in numbers]
         old = [one.number for one in rng.sample(ring.members, min(len(ring.members), rng.randrange(1, 4)))]
         weight = rng.randrange(1, heavy + 1)
         kind = rng.choice(["join", "leave", "replace", "weight", "force", "move"])
         try:
-            rings.append(changed(ring, kind, joiners, old, weight, quorum, rng))
+            rings.append(begin_random_change(ring, kind, joiners, old, weight, quorum, rng))
         except CallerError:
             continue
         while rings[-1].transition is not None:
@@ -473,5 +475,5 @@ def test_any_sequence_of_changes_keeps_rings_balanced_and_moves_little(
             assert_balanced(side)
         if ring.transition is not None:
             assert_few_moves(ring.transition.before, ring.transition.after)
-        assert_apart(ring, n)
+        assert_replicas_apart(ring, n)
         assert not {one.number for one in ring.members} & {gone.number for gone in ring.departed}

@@ -22,17 +22,17 @@ from quorate.metadata.paxos.chain import RingChain
 from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory
 from quorate.metadata.paxos.proposer import Proposer
 from quorate.metadata.paxos.recovery import RecoveryRound
-from tests.property.ring_network import genesis, planned
+from tests.property.ring_network import first_ring, ring_after_command
 
-BASE = genesis((1, 2, 3))
-VALUES = {1: planned(BASE, ("tag", 1)), 2: planned(BASE, ("tag", 2))}
-WIPED = 3
-QUESTION = rc.RecoveryQuestion(BASE.id, 9)
-WORLDS_MAX = 50_000
+BASE_RING = first_ring((1, 2, 3))
+PROPOSED_RINGS = {1: ring_after_command(BASE_RING, ("tag", 1)), 2: ring_after_command(BASE_RING, ("tag", 2))}
+WIPED_VOTER = 3
+RECOVERY_QUESTION = rc.RecoveryQuestion(BASE_RING.id, 9)
+STATES_MAX = 50_000
 
-Monkey = pytest.MonkeyPatch
+MonkeyPatch = pytest.MonkeyPatch
 Event = tuple[Any, ...]
-Mail = tuple[int, int, Any]
+AddressedMessage = tuple[int, int, Any]
 """(sender, receiver, message)"""
 
 
@@ -41,7 +41,7 @@ class ModelState:
     states: tuple[LedgerState, ...]
     """The state of voters 1, 2 and 3, which is always durable here."""
     proposers: tuple[Proposer, Proposer]
-    messages: tuple[Mail, ...]
+    messages: tuple[AddressedMessage, ...]
     """The messages, each once, in the order in which they were first sent."""
     wiped: bool = False
     answers: frozenset[tuple[int, rc.RecoveryAnswer]] = frozenset()
@@ -59,12 +59,12 @@ class ModelState:
         )
         return self.states, told, frozenset(self.messages), self.wiped, self.answers
 
-    def sent(self, messages: Iterable[Mail]) -> tuple[Mail, ...]:
+    def sent(self, messages: Iterable[AddressedMessage]) -> tuple[AddressedMessage, ...]:
         return tuple(dict.fromkeys([*self.messages, *messages]))
 
     def chain(self, number: int) -> RingChain:
         chain = RingChain(number, self.states[number - 1])
-        if number != WIPED:
+        if number != WIPED_VOTER:
             chain._attempt = self.proposers[number - 1]
         return chain
 
@@ -78,14 +78,14 @@ class ModelState:
 
 
 def initial_state() -> ModelState:
-    world = ModelState((LedgerState(BASE, Memory.WHOLE),) * 3, (None, None), ())  # type: ignore[arg-type]
+    world = ModelState((LedgerState(BASE_RING, Memory.WHOLE),) * 3, (None, None), ())  # type: ignore[arg-type]
     proposers = []
-    messages: list[Mail] = []
+    messages: list[AddressedMessage] = []
     for number in (1, 2):
-        held = RingChain(number, world.states[number - 1]).begin(VALUES[number])
+        held = RingChain(number, world.states[number - 1]).begin(PROPOSED_RINGS[number])
         world = world.saved(number, held)
         proposers.append(held.saved())
-        messages += [(number, to, message) for to, message in proposers[-1].start() if to == WIPED]
+        messages += [(number, to, message) for to, message in proposers[-1].start() if to == WIPED_VOTER]
     return replace(world, proposers=(proposers[0], proposers[1]), messages=tuple(messages))
 
 
@@ -93,7 +93,7 @@ def events(world: ModelState) -> list[Event]:
     found: list[Event] = [("late", 1), ("late", 2), *(("deliver", *message) for message in world.messages)]
     if not world.wiped:
         return [*found, ("wipe",)]
-    if Memory(world.states[WIPED - 1].memory) in (Memory.LOST, Memory.ABSTAINING):
+    if Memory(world.states[WIPED_VOTER - 1].memory) in (Memory.LOST, Memory.ABSTAINING):
         asked = [voter for voter, _ in world.answers]
         found += [("ask", voter) for voter in (1, 2) if voter not in asked] + [("recover",)]
     return found
@@ -104,27 +104,27 @@ def state_after(world: ModelState, event: Event) -> ModelState | None:
     if event[0] == "deliver":
         return deliver(world, *event[1:])
     if event[0] == "late":
-        proposers, proposer = copied(world, event[1])
+        proposers, proposer = copy_proposer(world, event[1])
         proposer.on_timeout()
         return replace(world, proposers=proposers)
     if event[0] == "wipe":
-        states = (*world.states[:2], LedgerState(BASE, Memory.LOST))
+        states = (*world.states[:2], LedgerState(BASE_RING, Memory.LOST))
         return replace(world, states=states, wiped=True)
     if event[0] == "ask":
         outcome = world.proposers[event[1] - 1].outcome
         if outcome is not None and outcome.ring is not None:
             return None  # The proposer has adopted the ring that it got decided, and announces it.
-        answer = world.chain(event[1]).on_recovery_question(QUESTION)
+        answer = world.chain(event[1]).on_recovery_question(RECOVERY_QUESTION)
         return replace(world, answers=world.answers | {(event[1], answer)})
-    recovery = RecoveryRound(WIPED, BASE, QUESTION.nonce)
+    recovery = RecoveryRound(WIPED_VOTER, BASE_RING, RECOVERY_QUESTION.nonce)
     for voter, answer in world.answers:
         recovery.on_answer(voter, answer)
     if recovery.memory is None:
         return None
-    return world.saved(WIPED, world.chain(WIPED).recover(recovery))
+    return world.saved(WIPED_VOTER, world.chain(WIPED_VOTER).recover(recovery))
 
 
-def copied(world: ModelState, number: int) -> tuple[tuple[Proposer, Proposer], Proposer]:
+def copy_proposer(world: ModelState, number: int) -> tuple[tuple[Proposer, Proposer], Proposer]:
     """Copy proposer `number`, so that a step can change it. Returns both proposers with the copy in place, and the
     copy."""
     proposer = copy.copy(world.proposers[number - 1])
@@ -145,7 +145,7 @@ def deliver(world: ModelState, sender: int, to: int, message: Any) -> ModelState
         return replace(following, messages=world.sent([(to, sender, held.saved())]))
     if world.proposers[to - 1].outcome is not None:
         return None
-    proposers, proposer = copied(world, to)
+    proposers, proposer = copy_proposer(world, to)
     sent = [(to, other, question) for other, question in proposer.on_reply(sender, message)]
     return replace(world, proposers=proposers, messages=world.sent(sent))
 
@@ -172,14 +172,14 @@ def explore() -> tuple[int, set[Memory], set[rc.RingValue]]:
         world = front.pop()
         decided = check(world)
         if world.wiped:
-            memories.add(Memory(world.states[WIPED - 1].memory))
-            outcomes |= decided if Memory(world.states[WIPED - 1].memory) is Memory.RECOVERED else set()
+            memories.add(Memory(world.states[WIPED_VOTER - 1].memory))
+            outcomes |= decided if Memory(world.states[WIPED_VOTER - 1].memory) is Memory.RECOVERED else set()
         for event in events(world):
             following = state_after(world, event)
             if following is not None and (key := following.key()) not in seen:
                 seen.add(key)
                 front.append(following)
-        assert len(seen) <= WORLDS_MAX, "this model is too large to be explored"
+        assert len(seen) <= STATES_MAX, "this model is too large to be explored"
     return len(seen), memories, outcomes
 
 
@@ -188,14 +188,14 @@ def test_wiping_a_voter_at_any_moment_never_lets_two_rings_be_decided() -> None:
     worlds, memories, outcomes = explore()
     assert worlds > 10_000
     assert memories == {Memory.LOST, Memory.ABSTAINING, Memory.RECOVERED}
-    assert outcomes == set(VALUES.values()), "it comes to vote, and its vote counts"
+    assert outcomes == set(PROPOSED_RINGS.values()), "it comes to vote, and its vote counts"
 
 
-def votes_as_soon_as_it_may_abstain(monkeypatch: Monkey) -> None:
+def plant_early_vote_after_wipe(monkeypatch: MonkeyPatch) -> None:
     monkeypatch.setattr(RecoveryRound, "memory", property(lambda self: Memory.RECOVERED if self.done else None))
 
 
-def forgotten_promises_do_not_bind(monkeypatch: Monkey) -> None:
+def plant_forgotten_promises(monkeypatch: MonkeyPatch) -> None:
     honest = RingChain.on_recovery_question
 
     def silent(self: RingChain, question: rc.RecoveryQuestion) -> rc.RecoveryAnswer:
@@ -204,16 +204,14 @@ def forgotten_promises_do_not_bind(monkeypatch: Monkey) -> None:
     monkeypatch.setattr(RingChain, "on_recovery_question", silent)
 
 
-def proposers_hide_their_attempts(monkeypatch: Monkey) -> None:
+def plant_hidden_attempts(monkeypatch: MonkeyPatch) -> None:
     monkeypatch.setattr(Proposer, "awaits_votes", property(lambda _: False))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(
-    "plant", [votes_as_soon_as_it_may_abstain, forgotten_promises_do_not_bind, proposers_hide_their_attempts]
-)
+@pytest.mark.parametrize("plant", [plant_early_vote_after_wipe, plant_forgotten_promises, plant_hidden_attempts])
 def test_the_model_catches_each_planted_bug_in_a_wiped_voters_recovery(
-    monkeypatch: Monkey, plant: Callable[[Monkey], None]
+    monkeypatch: MonkeyPatch, plant: Callable[[MonkeyPatch], None]
 ) -> None:
     plant(monkeypatch)
     with pytest.raises(AssertionError, match="two rings"):

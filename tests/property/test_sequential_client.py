@@ -15,7 +15,7 @@ from quorate.values.elements.changes import ADD, ADDED, ASSIGN, CLEAR, IF_ABSENT
 from quorate.values.elements.elements import COUNTER, HASH
 from quorate.values.requests import PutRequest
 from tests.sampling import first_of
-from tests.unit.element_changes import TIMEOUT_MS, held
+from tests.unit.element_changes import TIMEOUT_MS, read_value
 from tests.unit.small_cluster import SmallCluster
 
 FIELDS = (b"a", b"b")
@@ -86,4 +86,4 @@ def test_a_sequential_client_gets_the_same_replies_as_from_redis(seed: int) -> N
         cluster.world.run(rng.choice((0, 0, 1, 20)))
     cluster.heal(introduced=True)
     cluster.world.run(3_000)
-    assert [held(cluster, number) for number in (1, 2, 3)] == [value] * 3
+    assert [read_value(cluster, number) for number in (1, 2, 3)] == [value] * 3

@@ -13,14 +13,14 @@ from hypothesis import strategies as st
 
 from quorate.base.limits import STALENESS_GENERATION_MS, STALENESS_PEER_SAMPLES_MIN
 from quorate.node.admin.reports.staleness.figures import configurations, links_of, resolution
-from quorate.node.admin.reports.staleness.trials import TIMES_MS, Link, Trials, lags
+from quorate.node.admin.reports.staleness.trials import REPORTED_DELAYS_MS, Link, Trials, compute_lags
 from quorate.node.common.parts.one_way_latencies import (
+    BUCKET_LOWER_BOUNDS_MS,
     BUCKETS,
-    LOWER_MS,
-    Draw,
+    LatencySampler,
     OneWayLatencies,
     bucket_of,
-    draw_from,
+    make_sampler,
 )
 
 pytestmark = pytest.mark.slow
@@ -38,7 +38,7 @@ def deviations_from(share: float, truth: float) -> float:
     return abs(share - truth) / deviation
 
 
-def one_of(*values: float) -> Draw:
+def one_of(*values: float) -> LatencySampler:
     return lambda chance: values[int(chance * len(values))]
 
 
@@ -52,7 +52,7 @@ def test_staleness_lag_is_the_time_until_a_read_sees_the_write(drawn: tuple[list
     n = len(visible)
     commit, others = visible[0], range(1, n)
     acknowledged = [visible[place] + back[place] for place in others]
-    found = lags(commit, visible, acknowledged, arrives)
+    found = compute_lags(commit, visible, acknowledged, arrives)
     for r, w, after in itertools.product(range(1, n + 1), range(1, n + 1), range(-45, 90, 5)):
         answered = sorted([commit, *acknowledged])[w - 1]
         seen = any(visible[place] <= answered + after + arrives[place] for place in range(r))
@@ -65,7 +65,7 @@ def test_overlapping_quorums_are_never_stale_and_larger_ones_are_never_staler(
 ) -> None:
     visible, back, arrives = drawn
     n = len(visible)
-    found = lags(visible[0], visible, [visible[place] + back[place] for place in range(1, n)], arrives)
+    found = compute_lags(visible[0], visible, [visible[place] + back[place] for place in range(1, n)], arrives)
     for r, w in itertools.product(range(1, n + 1), range(1, n + 1)):
         lag = found[w - 1][r - 1]
         if r + w > n:
@@ -84,7 +84,7 @@ def exact_shares(
     replica, `latencies` has the equally likely delays of a write, of its reply, and of a read request."""
     n = len(latencies) + 1
     pairs = [(r, w) for r in range(1, n + 1) for w in range(1, n + 1)]
-    seen = {pair: [0] * len(TIMES_MS) for pair in pairs}
+    seen = {pair: [0] * len(REPORTED_DELAYS_MS) for pair in pairs}
     ways = 0
     for commit, aways, backs in itertools.product(
         commits,
@@ -92,7 +92,7 @@ def exact_shares(
         itertools.product(*(round_trips[1] for round_trips in latencies)),
     ):
         answered = sorted([commit, *(away + back for away, back in zip(aways, backs, strict=True))])
-        for reader, asked in readings(n):
+        for reader, asked in read_orders(n):
             # A read request to the writer takes as long as one from the writer to this reader.
             choices = [latencies[reader if replica < 0 else replica][2] for replica in asked]
             for reads in itertools.product(*choices):
@@ -100,13 +100,13 @@ def exact_shares(
                 there = [(aways[reader], 0.0)]
                 there += [(commit if k < 0 else aways[k], read) for k, read in zip(asked, reads, strict=True)]
                 for r, w in pairs:
-                    for place, after in enumerate(TIMES_MS):
+                    for place, after in enumerate(REPORTED_DELAYS_MS):
                         begun = answered[w - 1] + after
                         seen[r, w][place] += any(visible <= begun + read for visible, read in there[:r])
     return {pair: [count / ways for count in counts] for pair, counts in seen.items()}
 
 
-def readings(n: int) -> Iterator[tuple[int, tuple[int, ...]]]:
+def read_orders(n: int) -> Iterator[tuple[int, tuple[int, ...]]]:
     """Yield each coordinator of a read, with each order in which it can ask the others. The writer is number -1."""
     for reader in range(n - 1):
         for asked in itertools.permutations([-1, *(other for other in range(n - 1) if other != reader)]):
@@ -132,7 +132,7 @@ def test_sampled_trials_agree_with_a_brute_force_count(others: int) -> None:
     n = others + 1
     for pair, shares in truth.items():
         assert found[pair]["certain"] == (sum(pair) > n)
-        assert not found[pair]["certain"] or shares == [1.0] * len(TIMES_MS)
+        assert not found[pair]["certain"] or shares == [1.0] * len(REPORTED_DELAYS_MS)
         for share, mixed, true in zip(found[pair]["fresh_elsewhere"], found[pair]["fresh"], shares, strict=True):
             assert deviations_from(share, true) < TOLERANCE, (pair, share, true)
             assert mixed == pytest.approx((1 + (n - 1) * share) / n, abs=2e-6)
@@ -141,11 +141,11 @@ def test_sampled_trials_agree_with_a_brute_force_count(others: int) -> None:
 def test_the_estimate_matches_the_closed_form_for_two_replicas_with_exponential_delay() -> None:
     """With n = 2 and r = w = 1, a read elsewhere misses the write while that is in flight: exp(-t / mean)."""
     mean = 4.0
-    slow: Draw = lambda chance: -mean * math.log(1.0 - chance)  # noqa: E731
+    slow: LatencySampler = lambda chance: -mean * math.log(1.0 - chance)  # noqa: E731
     trials = Trials(one_of(0.0), [[Link(slow, one_of(1.0))]], random.Random(2).random)
     trials.run(TRIALS)
     found = configurations(trials, 1, 1)[0]
-    for after, share in zip(TIMES_MS, found["fresh_elsewhere"], strict=True):
+    for after, share in zip(REPORTED_DELAYS_MS, found["fresh_elsewhere"], strict=True):
         assert deviations_from(share, 1.0 - math.exp(-after / mean)) < TOLERANCE
     within = found["fresh_within_ms"]["p99"]
     assert within == pytest.approx(-mean * math.log(0.02), rel=0.15), "one read in two sees it for certain"
@@ -157,7 +157,7 @@ def test_identical_replicas_get_identical_estimates() -> None:
     trials = Trials(one_of(0.0), [[Link(three, three, three, three)] * 4], random.Random(3).random)
     trials.run(50)
     found = {(element["r"], element["w"]): element for element in configurations(trials, 1, 2)}
-    at = {after: place for place, after in enumerate(TIMES_MS)}
+    at = {after: place for place, after in enumerate(REPORTED_DELAYS_MS)}
     assert found[1, 1]["fresh_elsewhere"][at[2.0]] == 0.0
     assert found[1, 1]["fresh_elsewhere"][at[5.0]] == 1.0
     assert found[2, 1]["fresh_elsewhere"][0] == found[1, 2]["fresh_elsewhere"][0] == 1.0
@@ -181,7 +181,7 @@ def test_the_fresh_read_probability_never_falls_as_time_r_or_w_grows(n: int, see
         for smaller in ((r - 1, w), (r, w - 1)):
             assert all(less <= more for less, more in zip(fresh.get(smaller, shares), shares, strict=True))
         if r + w > n:
-            assert shares == [1.0] * len(TIMES_MS)
+            assert shares == [1.0] * len(REPORTED_DELAYS_MS)
 
 
 # --- measured latencies ---
@@ -190,9 +190,9 @@ def test_the_fresh_read_probability_never_falls_as_time_r_or_w_grows(n: int, see
 @given(st.floats(0, 70_000))
 def test_every_duration_falls_into_a_histogram_bucket(milliseconds: float) -> None:
     bucket = bucket_of(milliseconds)
-    assert LOWER_MS[bucket] <= milliseconds
-    assert milliseconds < LOWER_MS[bucket + 1] or bucket == BUCKETS - 1
-    assert list(LOWER_MS) == sorted(set(LOWER_MS))
+    assert BUCKET_LOWER_BOUNDS_MS[bucket] <= milliseconds
+    assert milliseconds < BUCKET_LOWER_BOUNDS_MS[bucket + 1] or bucket == BUCKETS - 1
+    assert list(BUCKET_LOWER_BOUNDS_MS) == sorted(set(BUCKET_LOWER_BOUNDS_MS))
 
 
 @given(st.lists(st.floats(0.02, 5_000), min_size=1, max_size=60), st.floats(0, 0.999999))
@@ -201,9 +201,9 @@ def test_a_delay_drawn_from_a_histogram_is_close_to_the_exact_quantile(samples: 
     for sample in samples:
         counts[bucket_of(sample)] += 1
     exact = sorted(samples)[int(chance * len(samples))]
-    assert draw_from(counts)(chance) == pytest.approx(exact, rel=0.126)
-    assert draw_from(counts, 7.0)(chance) == pytest.approx(draw_from(counts)(chance) + 7.0)
-    assert draw_from(counts, -1e6)(chance) == 0.0
+    assert make_sampler(counts)(chance) == pytest.approx(exact, rel=0.126)
+    assert make_sampler(counts, 7.0)(chance) == pytest.approx(make_sampler(counts)(chance) + 7.0)
+    assert make_sampler(counts, -1e6)(chance) == 0.0
 
 
 @given(st.lists(st.tuples(st.floats(0.0, 50), st.floats(0.0, 50)), min_size=1, max_size=50))

@@ -11,7 +11,13 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Record, Sibling
-from quorate.node.upkeep.tombstones.rules import NEVER, after_collection, collectable, dead_since_ms, may_be_collected
+from quorate.node.upkeep.tombstones.rules import (
+    NEVER_MS,
+    after_collection,
+    dead_since_ms,
+    is_collectable,
+    may_be_collected,
+)
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.contexts import context_of
 from quorate_testing.sim.observers.record_invariants import check
@@ -22,7 +28,7 @@ from tests.sampling import examples
 
 
 @st.composite
-def replicated(draw: st.DrawFn) -> list[Record]:
+def replica_records(draw: st.DrawFn) -> list[Record]:
     """What three replicas hold of one key after some puts, deletes and merges, at milliseconds 1, 2, 3 …"""
     held: list[Record | None] = [None, None, None]
     for now_ms in range(1, draw(st.integers(1, 12)) + 1):
@@ -47,14 +53,14 @@ def is_dead(sibling: Sibling, horizon_ms: int) -> bool:
 
 
 @examples(30)
-@given(records=replicated(), horizon_ms=st.integers(0, 16))
+@given(records=replica_records(), horizon_ms=st.integers(0, 16))
 def test_collection_removes_only_dead_siblings_and_keeps_the_version_vector(
     records: list[Record], horizon_ms: int
 ) -> None:
     for record in records:
         living = [sibling for sibling in record.siblings if not is_dead(sibling, horizon_ms)]
         left = after_collection(record, horizon_ms)
-        assert collectable(record, horizon_ms) == (len(living) < len(record.siblings))
+        assert is_collectable(record, horizon_ms) == (len(living) < len(record.siblings))
         if left is None:
             assert living == []
         else:
@@ -64,7 +70,7 @@ def test_collection_removes_only_dead_siblings_and_keeps_the_version_vector(
 
 
 @examples(30)
-@given(records=replicated(), horizon_ms=st.integers(0, 16))
+@given(records=replica_records(), horizon_ms=st.integers(0, 16))
 def test_replicas_converge_whichever_collects_a_tombstone_first(records: list[Record], horizon_ms: int) -> None:
     """Replicas collect before or after a merge, on one side or on both. Once all have collected, they are identical."""
     for left in records:
@@ -82,7 +88,7 @@ def test_replicas_converge_whichever_collects_a_tombstone_first(records: list[Re
 
 
 @examples(30)
-@given(records=replicated(), horizon_ms=st.integers(0, 16))
+@given(records=replica_records(), horizon_ms=st.integers(0, 16))
 def test_collecting_tombstones_revives_no_value(records: list[Record], horizon_ms: int) -> None:
     for left in records:
         for right in records:
@@ -96,7 +102,7 @@ def test_collecting_tombstones_revives_no_value(records: list[Record], horizon_m
 
 
 @examples(30)
-@given(records=replicated())
+@given(records=replica_records())
 def test_every_replaced_version_is_older_than_the_latest_sibling(records: list[Record]) -> None:
     """The horizon relies on this: if all siblings of a record predate it, so does everything that the clock covers."""
     for record in records:
@@ -110,12 +116,12 @@ def test_every_replaced_version_is_older_than_the_latest_sibling(records: list[R
 def test_an_expiry_time_from_a_slow_clock_counts_as_no_earlier_than_the_write() -> None:
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=7)) == 100
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v", expiry_ms=700)) == 700
-    assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v")) == NEVER
+    assert dead_since_ms(Sibling(1, 1, 100 << 16, b"v")) == NEVER_MS
     assert dead_since_ms(Sibling(1, 1, 100 << 16, b"", kind=TOMBSTONE)) == 100
 
 
 @examples(30)
-@given(records=replicated(), horizon_ms=st.integers(0, 16))
+@given(records=replica_records(), horizon_ms=st.integers(0, 16))
 def test_every_collected_write_is_earlier_than_the_collection_timestamp(records: list[Record], horizon_ms: int) -> None:
     """So a restored store may keep any record with a later event, because that record cannot have been collected."""
     for record in records:
@@ -128,7 +134,7 @@ def test_every_collected_write_is_earlier_than_the_collection_timestamp(records:
 # --- The model.
 
 GRACE_MS = 100
-FLIGHT_MS = 10
+IN_FLIGHT_MS_MAX = 10
 
 
 @dataclass(frozen=True)
@@ -149,7 +155,7 @@ class CollectionModel:
         self.replicas_asked = replicas_asked
         self.fallbacks_asked = fallbacks_asked
         self.now_ms = 0
-        self.parcels: list[RecordInFlight] = []
+        self.records_in_flight: list[RecordInFlight] = []
         self.hints: list[Disk] = []
         self.proofs: list[tuple[int, int, Record, list[PureStore]]] = []
 
@@ -161,15 +167,15 @@ class CollectionModel:
         elif action == 1:
             self._put(store, delete=True, seen=True)
         elif action == 2:
-            self.parcels.append(RecordInFlight(store.disk, self.now_ms + FLIGHT_MS))
+            self.records_in_flight.append(RecordInFlight(store.disk, self.now_ms + IN_FLIGHT_MS_MAX))
         elif action == 3:
             self._deliver(self.stores[other], choice)
         elif action == 4:
-            self.now_ms += (1, FLIGHT_MS, GRACE_MS // 2, GRACE_MS)[choice % 4]
+            self.now_ms += (1, IN_FLIGHT_MS_MAX, GRACE_MS // 2, GRACE_MS)[choice % 4]
         elif action == 5:
             self.replicas.exchange_all()
         elif action == 6:
-            self._prove()
+            self._confirm_tombstone()
         else:
             self._collect(choice)
         self.verify()
@@ -184,15 +190,15 @@ class CollectionModel:
 
     def _deliver(self, target: PureStore, choice: int) -> None:
         """Deliver a message in flight, or a hint, which its holder then deletes."""
-        self.parcels = [parcel for parcel in self.parcels if parcel.until_ms >= self.now_ms]
-        disks = [parcel.disk for parcel in self.parcels] + self.hints
+        self.records_in_flight = [parcel for parcel in self.records_in_flight if parcel.until_ms >= self.now_ms]
+        disks = [parcel.disk for parcel in self.records_in_flight] + self.hints
         if disks:
             carrier = PureStore(9, self.stores[0].choose_actor)
             carrier.disk = disks[choice % len(disks)]
             self.replicas.send(carrier, target)
             self.hints = [disk for disk in self.hints if disk is not carrier.disk]
 
-    def _prove(self) -> None:
+    def _confirm_tombstone(self) -> None:
         first = self.stores[0].disk.record
         horizon_ms = BIRTH_MS + self.now_ms - GRACE_MS
         if first is not None and after_collection(first, horizon_ms) is None and self._all_confirm(first):
@@ -235,13 +241,13 @@ steps = st.lists(
 @examples(75)
 @given(steps=steps)
 def test_no_deleted_value_returns(steps: list[tuple[int, int, int, int]]) -> None:
-    world = CollectionModel(quiet_ms=FLIGHT_MS + 1)
+    world = CollectionModel(quiet_ms=IN_FLIGHT_MS_MAX + 1)
     for step in steps:
         world.step(*step)
 
 
 PUT, DELETE, SEND, DELIVER, TICK, EXCHANGE, PROVE, COLLECT = range(8)
-LAGGARD = [
+LAGGING_REPLICA_STEPS = [
     (PUT, 0, 0, 0),
     (EXCHANGE, 0, 0, 0),
     (DELETE, 0, 0, 0),
@@ -249,34 +255,43 @@ LAGGARD = [
     (TICK, 0, 0, 0),
     (SEND, 2, 0, 0),  # The third replica still holds the value, and has just sent it, as a read repair.
 ]
-REMOVED_AND_DELIVERED = [(COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (DELIVER, 0, 0, 0)]
+COLLECT_THEN_DELIVER_STEPS = [(COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (DELIVER, 0, 0, 0)]
 
 
-def happens(world: CollectionModel, steps: list[tuple[int, int, int, int]]) -> None:
+def run_steps(world: CollectionModel, steps: list[tuple[int, int, int, int]]) -> None:
     for step in steps:
         world.step(*step)
 
 
 def test_without_the_quiet_period_a_late_read_repair_revives_a_deleted_value() -> None:
     """The model shows why the safeguard is needed: the replicas' confirmations alone are not enough."""
-    proven = [*LAGGARD, (EXCHANGE, 0, 0, 0), (PROVE, 0, 0, 0), *REMOVED_AND_DELIVERED]
+    proven = [*LAGGING_REPLICA_STEPS, (EXCHANGE, 0, 0, 0), (PROVE, 0, 0, 0), *COLLECT_THEN_DELIVER_STEPS]
     with pytest.raises(AssertionError, match="a deleted value is back"):
-        happens(CollectionModel(quiet_ms=0), proven)
-    waiting = [*proven[:-4], (TICK, 0, 0, 1), (TICK, 0, 0, 0), *REMOVED_AND_DELIVERED]
-    happens(CollectionModel(quiet_ms=FLIGHT_MS + 1), waiting)
+        run_steps(CollectionModel(quiet_ms=0), proven)
+    waiting = [*proven[:-4], (TICK, 0, 0, 1), (TICK, 0, 0, 0), *COLLECT_THEN_DELIVER_STEPS]
+    run_steps(CollectionModel(quiet_ms=IN_FLIGHT_MS_MAX + 1), waiting)
 
 
 def test_collecting_after_only_a_majority_confirms_lets_a_lagging_replica_revive_a_value() -> None:
-    two_agree = [*LAGGARD, (SEND, 0, 0, 0), (DELIVER, 0, 1, 1), (PROVE, 0, 0, 0), (TICK, 0, 0, 1), (TICK, 0, 0, 0)]
+    two_agree = [
+        *LAGGING_REPLICA_STEPS,
+        (SEND, 0, 0, 0),
+        (DELIVER, 0, 1, 1),
+        (PROVE, 0, 0, 0),
+        (TICK, 0, 0, 1),
+        (TICK, 0, 0, 0),
+    ]
     removed = [(COLLECT, 0, 0, 0), (COLLECT, 0, 0, 0), (EXCHANGE, 0, 0, 0)]
     with pytest.raises(AssertionError, match="a deleted value is back"):
-        happens(CollectionModel(FLIGHT_MS + 1, replicas_asked=2), [*two_agree, *removed])
-    happens(CollectionModel(FLIGHT_MS + 1), [*two_agree, *removed])
+        run_steps(CollectionModel(IN_FLIGHT_MS_MAX + 1, replicas_asked=2), [*two_agree, *removed])
+    run_steps(CollectionModel(IN_FLIGHT_MS_MAX + 1), [*two_agree, *removed])
 
 
 def test_collecting_without_checking_hints_lets_a_hint_revive_a_deleted_value() -> None:
     kept = [(TICK, 0, 0, 0), (PUT, 0, 0, 0), (EXCHANGE, 0, 0, 0), (TICK, 0, 0, 0), (DELETE, 0, 0, 0)]
     proven = [(EXCHANGE, 0, 0, 0), (TICK, 0, 0, 3), (TICK, 0, 0, 0), (PROVE, 0, 0, 0), (TICK, 0, 0, 1), (TICK, 0, 0, 0)]
     with pytest.raises(AssertionError, match="a deleted value is back"):
-        happens(CollectionModel(FLIGHT_MS + 1, fallbacks_asked=False), [*kept, *proven, *REMOVED_AND_DELIVERED])
-    happens(CollectionModel(FLIGHT_MS + 1), [*kept, *proven, *REMOVED_AND_DELIVERED])
+        run_steps(
+            CollectionModel(IN_FLIGHT_MS_MAX + 1, fallbacks_asked=False), [*kept, *proven, *COLLECT_THEN_DELIVER_STEPS]
+        )
+    run_steps(CollectionModel(IN_FLIGHT_MS_MAX + 1), [*kept, *proven, *COLLECT_THEN_DELIVER_STEPS])

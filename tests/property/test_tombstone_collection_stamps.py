@@ -14,8 +14,8 @@ FOUNDER = 1
 PARTITIONS = (0, 1)
 
 member = st.sampled_from(MEMBERS)
-some = st.sets(st.sampled_from(PARTITIONS), min_size=1)
-latest = st.integers(0, 3)
+partition_sets = st.sets(st.sampled_from(PARTITIONS), min_size=1)
+recent_indexes = st.integers(0, 3)
 reached = st.one_of(st.just(set(MEMBERS)), st.sets(member))
 skew_ms = st.sampled_from((0, 0, 5, -7, 1_000_000))
 
@@ -34,11 +34,11 @@ class ReferenceStore:
     """What one store would know if it remembered everything. It is restored together with its stamps."""
 
     def __init__(self) -> None:
-        self.took_part: set[Proof] = set()
+        self.proofs_taken_part_in: set[Proof] = set()
         self.set_back = False
 
 
-class Stores(RuleBasedStateMachine):
+class CollectionStampsMachine(RuleBasedStateMachine):
     def __init__(self) -> None:
         super().__init__()
         self.stores = {number: CollectionStamps({}) for number in MEMBERS}
@@ -49,7 +49,7 @@ class Stores(RuleBasedStateMachine):
         self.proofs: list[Proof] = []
         self.now_ms = 100
 
-    @rule(first=member, partitions=some, skew=skew_ms)
+    @rule(first=member, partitions=partition_sets, skew=skew_ms)
     def ask(self, first: int, partitions: set[int], skew: int) -> None:
         self.now_ms += 1
         store = self.stores[first]
@@ -57,7 +57,7 @@ class Stores(RuleBasedStateMachine):
         assert time_of(stamp) >= self.now_ms + skew
         self.proofs.append(Proof(frozenset(partitions), stamp))
 
-    @rule(number=member, which=latest)
+    @rule(number=member, which=recent_indexes)
     def confirm(self, number: int, which: int) -> None:
         """Deliver a collection's first request to a member. Requests arrive late, in any order, or never."""
         for proof in self.proofs[-1 - which :][:1]:
@@ -65,9 +65,9 @@ class Stores(RuleBasedStateMachine):
             if store.may_confirm(proof.partitions, proof.stamp):
                 store.confirm(proof.partitions, proof.stamp)
                 proof.confirmed_by.add(number)
-                self.reference_stores[number].took_part.add(proof)
+                self.reference_stores[number].proofs_taken_part_in.add(proof)
 
-    @rule(which=latest, reached=reached)
+    @rule(which=recent_indexes, reached=reached)
     def collect(self, which: int, reached: set[int]) -> None:
         """Send a collection's second request to the members in `reached`. Tombstones are removed only if it reaches
         all."""
@@ -76,13 +76,13 @@ class Stores(RuleBasedStateMachine):
         for proof in self.proofs[-1 - which :][:1]:
             if len(proof.confirmed_by) < len(MEMBERS):
                 return
-            if any(proof not in twin.took_part for twin in self.reference_stores.values()):
+            if any(proof not in twin.proofs_taken_part_in for twin in self.reference_stores.values()):
                 return  # The store was restored since, and does not remember the first request.
             for number in reached:
                 self.stores[number].record_all_confirmed(proof.partitions, proof.stamp)
             proof.removed |= len(reached) == len(MEMBERS)
 
-    @rule(partitions=some, skew=skew_ms)
+    @rule(partitions=partition_sets, skew=skew_ms)
     def collect_alone(self, partitions: set[int], skew: int) -> None:
         """Let the founder collect under its oldest ring, in which it is alone. That must neither count as a
         confirmation by the other members, nor hide a collection that the founder has missed."""
@@ -93,12 +93,12 @@ class Stores(RuleBasedStateMachine):
             store.confirm(partitions, stamp)
             store.record_all_confirmed(partitions, stamp)
 
-    @rule(number=member, ago=latest)
+    @rule(number=member, ago=recent_indexes)
     def set_back(self, number: int, ago: int) -> None:
         """Restore a store to one of its latest states, and let it meet all peers again."""
         stamps, took_part = self.history[number][-1 - ago :][0]
         self.stores[number] = CollectionStamps(stamps)
-        self.reference_stores[number].took_part = set(took_part)
+        self.reference_stores[number].proofs_taken_part_in = set(took_part)
         self.reference_stores[number].set_back = True
         for other in MEMBERS:
             if other != number:
@@ -117,8 +117,8 @@ class Stores(RuleBasedStateMachine):
         for proof in self.proofs:
             if (
                 proof.removed
-                and proof in self.reference_stores[peer].took_part
-                and proof not in self.reference_stores[number].took_part
+                and proof in self.reference_stores[peer].proofs_taken_part_in
+                and proof not in self.reference_stores[number].proofs_taken_part_in
             ):
                 missed = self.stores[number].missed
                 known = {p for p in proof.partitions if self.stores[peer].stamps.get(p, (0, 0))[1] >= proof.stamp}
@@ -132,14 +132,14 @@ class Stores(RuleBasedStateMachine):
             store.catch_up(partition)
             assert store.stamps[partition] == (stamp, stamp)
             if not store.missed:
-                twin.took_part |= {
+                twin.proofs_taken_part_in |= {
                     p for p in self.proofs if all(store.stamps.get(q, (0, 0))[1] >= p.stamp for q in p.partitions)
                 }
 
     @invariant()
     def remember(self) -> None:
         for number, store in self.stores.items():
-            state = dict(store.stamps), set(self.reference_stores[number].took_part)
+            state = dict(store.stamps), set(self.reference_stores[number].proofs_taken_part_in)
             if state != self.history[number][-1]:
                 self.history[number].append(state)
 
@@ -154,5 +154,5 @@ class Stores(RuleBasedStateMachine):
             assert CollectionStamps(store.stamps).missed == store.missed
 
 
-TestStores = Stores.TestCase
+TestStores = CollectionStampsMachine.TestCase
 TestStores.settings = examples(25, stateful_step_count=40)

@@ -21,10 +21,10 @@ from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import Side
 from quorate.dynamo.store import trees as trees_module
-from quorate.dynamo.store.merkle import Forest, HashTree, children, leaf_of, widths
+from quorate.dynamo.store.merkle import Forest, HashTree, child_indexes, leaf_of, level_widths
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Record, Sibling, encode_record
-from quorate.metadata.contents import ClusterMetadata, to_value
-from quorate.metadata.placement.stages import begin
+from quorate.metadata.contents import ClusterMetadata, encode_metadata
+from quorate.metadata.placement.stages import begin_plan
 from quorate.storage.envelope import unpack
 from quorate.values.requests import PutRequest
 from tests.sampling import examples
@@ -34,11 +34,13 @@ from tests.unit.tree_model import mismatched_trees
 PARTITIONS = 2
 KEYS = [b"\x00\x00\x01b1", b"\x00\x00\x01b2", b"\x00\x00\x01b3", b"\x00\x00\x07special1", b"\x00\x01\x01b1"]
 keys = st.sampled_from(KEYS)
-some_n = st.integers(1, 3)
+replica_counts = st.integers(1, 3)
 tables = st.builds(
     BucketTable,
-    copies=some_n,
-    buckets=st.dictionaries(st.sampled_from([b"b", b"special"]), st.builds(BucketSettings, n=some_n), max_size=2),
+    copies=replica_counts,
+    buckets=st.dictionaries(
+        st.sampled_from([b"b", b"special"]), st.builds(BucketSettings, n=replica_counts), max_size=2
+    ),
 )
 
 
@@ -46,7 +48,7 @@ def subsets(members: list[bytes]) -> Iterator[tuple[bytes, ...]]:
     return chain.from_iterable(combinations(members, size) for size in range(len(members) + 1))
 
 
-def ignore(argument: Any, durable: bool) -> None:
+def ignore_commit(argument: Any, durable: bool) -> None:
     pass
 
 
@@ -100,13 +102,13 @@ class TreesMachine(RuleBasedStateMachine):
         found = records.previous(key)
         request = PutRequest(b"", b"", b"v%d" % self.written, context=None if overwrite else EMPTY_CONTEXT)
         new = self.node.storage.new_versions.coordinate(key, found, request, 0, False)
-        records.write(key, new[1], new[2], False, ignore, None, found[2])
+        records.write(key, new[1], new[2], False, ignore_commit, None, found[2])
         self.changed(key)
 
     @rule(key=keys, actor=st.integers(1, 3), counter=st.integers(1, 3))
     def merge(self, key: bytes, actor: int, counter: int) -> None:
         body = encode_record(Record({actor: counter}, [Sibling(actor, counter, counter << 16, b"w%d" % counter)]))
-        self.node.storage.records.merge(key, body, False, False, ignore, None)
+        self.node.storage.records.merge(key, body, False, False, ignore_commit, None)
         self.changed(key)
         assert self.node.storage.records.read(key) is not None, "a merge leaves a whole record"
 
@@ -117,13 +119,13 @@ class TreesMachine(RuleBasedStateMachine):
         found = records.previous(key)
         request = PutRequest(b"", b"", b"u%d" % self.written)
         new = self.node.storage.new_versions.coordinate(key, found, request, 0, False)
-        records.merge(key, new[1], False, False, ignore, None, new[3])
+        records.merge(key, new[1], False, False, ignore_commit, None, new[3])
         self.changed(key)
 
     @rule(key=keys, right=st.booleans())
     def remove(self, key: bytes, right: bool) -> None:
         digest = self.digests.get(key, 5) if right else 7
-        if self.node.storage.records.remove(key, digest, ignore, None):
+        if self.node.storage.records.remove(key, digest, ignore_commit, None):
             del self.digests[key]
             self.whole.pop(key, None)
             assert self.node.storage.commits.get(key) is None
@@ -174,7 +176,7 @@ class TreesMachine(RuleBasedStateMachine):
         """Start a plan in which each bucket has an old and a new n. It may end with either, or with a third value."""
         ring = self.node.view.ring
         if ring.transition is None:
-            self.learn(ClusterMetadata(begin(ring, "plan", Side(ring.members, ring.owners), []), table, former))
+            self.learn(ClusterMetadata(begin_plan(ring, "plan", Side(ring.members, ring.owners), []), table, former))
 
     @rule(table=tables)
     def change_n(self, table: BucketTable) -> None:
@@ -182,7 +184,7 @@ class TreesMachine(RuleBasedStateMachine):
         self.learn(ClusterMetadata(replace(ring, version=ring.version + 1, transition=None), table))
 
     def learn(self, metadata: ClusterMetadata) -> None:
-        self.node.rings.learn(to_value(metadata.at_level(self.node.view.metadata.level), 0))
+        self.node.rings.learn(encode_metadata(metadata.at_level(self.node.view.metadata.level), 0))
 
     @rule(clean=st.booleans(), spoil=st.sampled_from(["nothing", "a document", "a bit"]))
     def restart(self, clean: bool, spoil: str) -> None:
@@ -242,8 +244,8 @@ def test_a_forest_of_hash_trees_equals_the_trees_built_separately(
             assert found.root == reduce(xor, leaves[partition])
             above, sums_above = [0], [found.root]
             width = 1
-            for width_below in widths(leaf_count):
-                below = children(above, width, width_below)
+            for width_below in level_widths(leaf_count):
+                below = child_indexes(above, width, width_below)
                 assert below == list(range(width_below))
                 sums = found.sums(width_below, below)
                 span = width_below // width

@@ -23,12 +23,12 @@ from quorate.base.members import Member
 from quorate.dynamo.ring.schemes import Quorum, sources_awaited
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing
 from quorate.metadata.placement.joint import Change, JointPlacement, JointPlacements
-from quorate.metadata.placement.stages import abort, begin, next_stage, with_connect_stage
+from quorate.metadata.placement.stages import abort, begin_plan, next_stage, with_connect_stage
 from quorate.metadata.plans.advance import may_advance
 
 STATES_MAX = 60_000
-DEFAULT = Quorum(3, 2, 2)
-LARGE: list[list[tuple[int, ...]]] = [
+DEFAULT_QUORUM = Quorum(3, 2, 2)
+LARGE_CASES: list[list[tuple[int, ...]]] = [
     [(1, 2, 3), (4, 1, 2), (4, 1, 5)],
     [(1, 2, 3), (4, 5, 1), (2, 4, 5)],
     [(1, 2, 3), (4, 5, 6)],
@@ -67,14 +67,14 @@ class PlantedBugs:
     """A write needs only the old W on both sides."""
 
 
-RIGHT = PlantedBugs()
+NO_BUGS = PlantedBugs()
 
 
-def planted(mistakes: object) -> str:
+def planted_bugs_id(mistakes: object) -> str:
     """Return the pytest id of a test with these mistakes."""
     if not isinstance(mistakes, PlantedBugs):
         return ""
-    return ", ".join(f"{name}={value}" for name, value in vars(mistakes).items() if value != getattr(RIGHT, name))
+    return ", ".join(f"{name}={value}" for name, value in vars(mistakes).items() if value != getattr(NO_BUGS, name))
 
 
 Action = tuple[str, int, int]
@@ -100,7 +100,7 @@ def ring_chain(
     for index, replicas in enumerate(sets[1:]):
         side = Side([member(number) for number in sorted(replicas)], [replicas[0]])
         living = [number for number in stopped if number in sets[0]]
-        begun = begin(rings[-1], f"plan {index}", side, living if index == 0 else [])
+        begun = begin_plan(rings[-1], f"plan {index}", side, living if index == 0 else [])
         if awaits and with_connect_stage(begun) != begun:
             rings.append(with_connect_stage(begun))
             begun = next_stage(rings[-1])
@@ -113,7 +113,7 @@ def ring_chain(
     return rings
 
 
-def terms_of(rings: Sequence[StagedRing], quorums: Sequence[Quorum]) -> list[Quorum]:
+def quorums_by_version(rings: Sequence[StagedRing], quorums: Sequence[Quorum]) -> list[Quorum]:
     """Return the quorum at each ring version. Plan i changes quorum i into quorum i + 1, and the last quorum stays."""
     found: list[Quorum] = []
     present, plans = quorums[0], 0
@@ -134,7 +134,7 @@ def terms_of(rings: Sequence[StagedRing], quorums: Sequence[Quorum]) -> list[Quo
     return found
 
 
-def mask(numbers: tuple[int, ...] | list[int]) -> int:
+def to_bit_mask(numbers: tuple[int, ...] | list[int]) -> int:
     return sum(1 << number for number in numbers)
 
 
@@ -172,14 +172,14 @@ class Model:
         self,
         rings: list[StagedRing],
         quorum: Quorum | Sequence[Quorum],
-        mistakes: PlantedBugs = RIGHT,
+        mistakes: PlantedBugs = NO_BUGS,
         partition: int = 0,
         dead: int = 0,
     ) -> None:
         """`quorum` is one quorum, or one for each steady ring if plans change it. The node `dead` took part in writes
         under the first version, and has not responded since."""
         self.rings = rings
-        self.terms = terms_of(rings, [quorum] if isinstance(quorum, Quorum) else quorum)
+        self.terms = quorums_by_version(rings, [quorum] if isinstance(quorum, Quorum) else quorum)
         self.mistakes = mistakes
         self.dead = 1 << dead if dead else 0
         self.placements = [OnePartition(ring, partition) for ring in rings]
@@ -187,11 +187,11 @@ class Model:
             made.of(partition, terms.scheme) for made, terms in zip(self.placements, self.terms, strict=True)
         ]
         self.nodes = tuple(sorted({number for placed in self.joint_placements for number in placed.write_replicas}))
-        self.write_replicas = [mask(placed.write_replicas) for placed in self.joint_placements]
-        self.read = [mask(self._readers(placed)) for placed in self.joint_placements]
+        self.write_replicas = [to_bit_mask(placed.write_replicas) for placed in self.joint_placements]
+        self.read = [to_bit_mask(self._readers(placed)) for placed in self.joint_placements]
         self.sides = [self._sides(version) for version in range(len(rings))]
         self.began = [ring.transition.began if ring.transition else 0 for ring in rings]
-        self._advances: dict[tuple[int, tuple[int, ...], tuple[int, ...]], bool] = {}
+        self._may_advance_cache: dict[tuple[int, tuple[int, ...], tuple[int, ...]], bool] = {}
 
     def start(self, writes: tuple[int, ...]) -> State:
         """Put all nodes on the first version, with writes in flight under the versions at these indices."""
@@ -252,8 +252,8 @@ class Model:
     def _sides(self, version: int) -> list[tuple[int, int]]:
         """Return each side that counts, with the number of its replicas that must acknowledge."""
         placed, terms, mistakes = self.joint_placements[version], self.terms[version], self.mistakes
-        found = [(mask(placed.sides[0]), terms.before.w)]
-        found.append((mask(placed.sides[-1]), terms.before.w if mistakes.one_w else terms.w))
+        found = [(to_bit_mask(placed.sides[0]), terms.before.w)]
+        found.append((to_bit_mask(placed.sides[-1]), terms.before.w if mistakes.one_w else terms.w))
         return found if mistakes.write_only is None or not placed.changing else [found[mistakes.write_only]]
 
     def _adopt(self, state: State, node: int, version: int) -> State | None:
@@ -265,7 +265,9 @@ class Model:
             compared[node] = 0
         versions[node] = version
         keeps = (
-            mask(self.joint_placements[version].sides[-1]) if self.mistakes.early_drop else self.write_replicas[version]
+            to_bit_mask(self.joint_placements[version].sides[-1])
+            if self.mistakes.early_drop
+            else self.write_replicas[version]
         )
         writes = state.writes
         if not keeps >> node & 1:
@@ -287,13 +289,13 @@ class Model:
         compared = list(state.compared)
         compared[node] |= 1 << source
         filled = list(state.filled)
-        if self._whole(version, node, compared[node]):
+        if self._is_filled(version, node, compared[node]):
             filled[node] = transition.began
             compared[node] = 0
         writes = tuple((at, accepted, held | (held >> source & 1) << node) for at, accepted, held in state.writes)
         return State(state.decided, state.versions, tuple(compared), tuple(filled), writes)
 
-    def _whole(self, version: int, node: int, compared: int) -> bool:
+    def _is_filled(self, version: int, node: int, compared: int) -> bool:
         """Return whether the node would report itself as filled if all others were down, which is the weakest
         condition."""
         placed, transition = self.joint_placements[version], self.rings[version].transition
@@ -321,17 +323,17 @@ class Model:
 
     def _decide(self, state: State) -> State | None:
         now = state.decided
-        if now + 1 == len(self.rings) or not self._may_follow(state, now):
+        if now + 1 == len(self.rings) or not self._may_decide_next_version(state, now):
             return None
         return State(now + 1, state.versions, state.compared, state.filled, state.writes)
 
-    def _may_follow(self, state: State, now: int) -> bool:
+    def _may_decide_next_version(self, state: State, now: int) -> bool:
         transition = self.rings[now].transition
         following = self.rings[now + 1].transition
         if transition is None or transition.stage == Stage.CONNECT or (transition.reads_before and following is None):
             return True  # A plan begins, its newcomers have connected, or it is aborted.
         key = (now, state.versions, state.filled)
-        known = self._advances.get(key)
+        known = self._may_advance_cache.get(key)
         if known is None:
             confirmed = {node: self.rings[state.versions[node]].version for node in self.nodes}
             if transition.stage == Stage.READ_NEW:
@@ -346,7 +348,7 @@ class Model:
             unfilled = [node for node in after if filled[node] != transition.began]
             filled.update(dict.fromkeys(unfilled[: self.mistakes.filled_short], transition.began))
             known = may_advance(self.placements[now], confirmed, filled, [self.terms[now]], self.nodes) is None
-            self._advances[key] = known
+            self._may_advance_cache[key] = known
         return known
 
 
@@ -378,7 +380,7 @@ def run_random_schedule(model: Model, writes: tuple[int, ...], rng: Random, trie
     state = model.start(writes)
     actions = model.actions(len(writes))
     while tries > 0:
-        asleep = mask([node for node in model.nodes if rng.random() < 0.2])
+        asleep = to_bit_mask([node for node in model.nodes if rng.random() < 0.2])
         some = [action for action in actions if not (asleep >> action[1] | asleep >> action[2]) & 1]
         for _ in range(20):
             tries -= 1

@@ -36,12 +36,12 @@ class Deployment:
         self.path = path
         self.port = free_base_port()
         self.environment = {**ENVIRONMENT, "QUORATE_PASSWORD": PASSWORD}
-        self._running: dict[int, subprocess.Popen[bytes]] = {}
+        self._process_by_node: dict[int, subprocess.Popen[bytes]] = {}
         path.mkdir()
 
     @property
     def running(self) -> list[int]:
-        return list(self._running)
+        return list(self._process_by_node)
 
     def address(self, node: int) -> str:
         return f"127.0.0.1:{self.port + node}"
@@ -88,7 +88,7 @@ class Deployment:
     def end_of(self, release: Release, node: int) -> int:
         """The exit code of a node that is not expected to start."""
         code = self.launch(release, node).wait(COMMAND_TIMEOUT_S)
-        del self._running[node]
+        del self._process_by_node[node]
         return code
 
     def launch(self, release: Release, node: int, *arguments: object, settings: str = "") -> subprocess.Popen[bytes]:
@@ -110,7 +110,7 @@ class Deployment:
 
     def wait_ready(self, *nodes: int) -> None:
         def ready() -> bool:
-            for node, process in self._running.items():
+            for node, process in self._process_by_node.items():
                 assert process.poll() is None, f"n{node} has ended:\n{self.log(node)}"
             return all(self.answers(node, "/readyz") for node in nodes)
 
@@ -118,14 +118,14 @@ class Deployment:
 
     def stop(self, *nodes: int, kill: bool = False) -> None:
         """Stop these nodes, or all nodes if none are given."""
-        ending = [self._running.pop(node) for node in nodes or list(self._running)]
+        ending = [self._process_by_node.pop(node) for node in nodes or list(self._process_by_node)]
         for process in ending:
             process.kill() if kill else process.terminate()
         for process in ending:
             process.wait(COMMAND_TIMEOUT_S)
 
     def close(self) -> None:
-        self.stop(kill=0 not in self._running)  # `quorate up` has to stop its nodes.
+        self.stop(kill=0 not in self._process_by_node)  # `quorate up` has to stop its nodes.
 
     def attempt(self, release: Release, *arguments: object, node: int = 1, **variables: str):
         """Run a command of `release` against `node`."""
@@ -167,8 +167,10 @@ class Deployment:
         environment = self.environment | patient_variables(release)
         with (self.path / f"n{node}.log").open("ab") as log:
             command = [release.bin / "quorate", *map(str, arguments)]
-            self._running[node] = subprocess.Popen(command, stdout=log, stderr=log, env=environment, cwd=self.path)
-        return self._running[node]
+            self._process_by_node[node] = subprocess.Popen(
+                command, stdout=log, stderr=log, env=environment, cwd=self.path
+            )
+        return self._process_by_node[node]
 
     def answers(self, node: int, path: str) -> bool:
         opener = urllib.request.build_opener(urllib.request.ProxyHandler({}))

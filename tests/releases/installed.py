@@ -18,7 +18,7 @@ from pathlib import Path
 from packaging.requirements import Requirement
 
 ROOT = Path(__file__).parents[2]
-INSTALLATIONS = Path(os.environ.get("QUORATE_RELEASES", ROOT / "build" / "releases"))
+INSTALLATIONS_FOLDER = Path(os.environ.get("QUORATE_RELEASES", ROOT / "build" / "releases"))
 
 
 @dataclass(frozen=True)
@@ -29,7 +29,7 @@ class Release:
 
     @property
     def source(self) -> Path:
-        return INSTALLATIONS / self.commit if self.commit else ROOT
+        return INSTALLATIONS_FOLDER / self.commit if self.commit else ROOT
 
     @property
     def bin(self) -> Path:
@@ -67,10 +67,10 @@ def install(release: Release) -> Release:
     downloading everything again would take longer than the tests.
     """
     folder, shared = release.source, sysconfig.get_path("purelib")
-    INSTALLATIONS.mkdir(parents=True, exist_ok=True)
-    with (INSTALLATIONS / f"{release.commit}.lock").open("w") as lock:
+    INSTALLATIONS_FOLDER.mkdir(parents=True, exist_ok=True)
+    with (INSTALLATIONS_FOLDER / f"{release.commit}.lock").open("w") as lock:
         fcntl.flock(lock, fcntl.LOCK_EX)
-        stamp, versions = folder / ".installed", f"{shared} {sorted(_versions().items())}"
+        stamp, versions = folder / ".installed", f"{shared} {sorted(_installed_versions().items())}"
         if not stamp.exists() or stamp.read_text() != versions:
             shutil.rmtree(folder, ignore_errors=True)
             folder.mkdir()
@@ -85,21 +85,21 @@ def install(release: Release) -> Release:
     return release
 
 
-def _versions() -> dict[str, str]:
+def _installed_versions() -> dict[str, str]:
     """The version of each package of this checkout."""
-    return {_normal(found.name): found.version for found in importlib.metadata.distributions()}
+    return {_normalise_package_name(found.name): found.version for found in importlib.metadata.distributions()}
 
 
-def _normal(name: str) -> str:
+def _normalise_package_name(name: str) -> str:
     return re.sub(r"[-_.]+", "-", name).lower()
 
 
 def _missing_dependencies(folder: Path, project) -> list[str]:
     """The release's pinned dependencies that this checkout lacks, or has in another version."""
-    locked, present = folder / "requirements" / "runtime.txt", _versions()
+    locked, present = folder / "requirements" / "runtime.txt", _installed_versions()
     lines = re.findall(r"^\w[^\\#\n]*", locked.read_text(), re.M) if locked.exists() else project["dependencies"]
     pins = [pin for pin in map(Requirement, lines) if pin.marker is None or pin.marker.evaluate()]
-    return [str(pin) for pin in pins if present.get(_normal(pin.name), "0") not in pin.specifier]
+    return [str(pin) for pin in pins if present.get(_normalise_package_name(pin.name), "0") not in pin.specifier]
 
 
 def _link_sources(release: Release, project, shared: str) -> None:

@@ -23,7 +23,7 @@ class Origin(NamedTuple):
         return f"{self.release} at level {self.level}"
 
 
-ORIGINS = [
+CLUSTER_ORIGINS = [
     Origin(FIRST, 1, FIRST),
     Origin(SECOND, 1, SECOND),
     Origin(THIRD, 1, SECOND),

@@ -32,10 +32,10 @@ import msgspec
 
 Facts = Iterator[tuple[str, Any]]
 PRESENT = "present"
-EMPTY = "empty"
+EMPTY_SHAPE = "empty"
 """The shape of a null, or of an empty list or object, which reveals no type."""
 
-MANY = 5
+MANY_ARGUMENTS = 5
 """Stands for any number of arguments."""
 PROTOCOLS = re.compile(r"__(init|a?enter|a?exit|a?iter|await|len|bool|getitem|contains)__")
 BUILT_BY_USERS = re.compile(r"Got|Sibling|.*(Error|Unknown|Unavailable|Overloaded|NotMet)")
@@ -44,27 +44,27 @@ CLIENT_MODULES = re.compile(r"quorate\.client\.a?synchronous(?!_calls)\w*")
 """Modules whose classes programs use: what `Bucket.map`, `Bucket.lock` and the like return."""
 KEYED_BY_DATA = re.compile(r"n\d+|[\d.@:]+|n\d+\W.*|probe.*")
 """Members of JSON objects that are named after a node, a number or a bucket."""
-COUNTERS = ("counters", "comparisons")
+VARYING_OBJECTS = ("counters", "comparisons")
 """JSON objects whose members depend on what has happened so far."""
 
 
-def below(name: str, facts: Facts) -> Facts:
+def prefix_facts(name: str, facts: Facts) -> Facts:
     return ((f"{name} / {path}" if path else name, value) for path, value in facts)
 
 
 def json_shape(value: Any) -> Facts:
     """The type of a JSON value and of everything in it."""
     if value is None or value in ([], {}):
-        yield "", EMPTY
+        yield "", EMPTY_SHAPE
         return
     yield "", "number" if type(value) in (int, float) else type(value).__name__
     if isinstance(value, list):
         for item in value:
-            yield from below("*", json_shape(item))
+            yield from prefix_facts("*", json_shape(item))
     elif isinstance(value, dict):
         for key, item in value.items():
-            if key not in COUNTERS:
-                yield from below("*" if KEYED_BY_DATA.fullmatch(key) else key, json_shape(item))
+            if key not in VARYING_OBJECTS:
+                yield from prefix_facts("*" if KEYED_BY_DATA.fullmatch(key) else key, json_shape(item))
 
 
 # --- Facts that the package declares.
@@ -78,13 +78,13 @@ def declared() -> Facts:
 
     for module in map(importlib.import_module, ("quorate", "quorate.aio")):
         for name in module.__all__:
-            yield from below(f"python / {module.__name__}.{name}", python_object(getattr(module, name)))
+            yield from prefix_facts(f"python / {module.__name__}.{name}", python_object_facts(getattr(module, name)))
     yield from client_classes()
     # The ring module moved after 0.10.
     ring = sys.modules.get("quorate.dynamo.ring.ring") or sys.modules["quorate.core.ring.ring"]
     for kind in (ring.Ring, ring.Member):  # What `Client.ring` returns.
         yield from ((f"python / {kind.__name__} / {field}", PRESENT) for field in kind.__struct_fields__)
-    yield from below("command / quorate", cli_command_facts(cli))
+    yield from prefix_facts("command / quorate", cli_command_facts(cli))
     for field in msgspec.structs.fields(NodeConfiguration):
         yield f"setting / {field.name}", PRESENT
     yield "setting / required", [field.name for field in msgspec.structs.fields(NodeConfiguration) if field.required]
@@ -100,14 +100,14 @@ def client_classes() -> Facts:
         if CLIENT_MODULES.fullmatch(module.name):
             for name, kind in inspect.getmembers(importlib.import_module(module.name), inspect.isclass):
                 if CLIENT_MODULES.fullmatch(kind.__module__) and not name.startswith("_"):
-                    facts = iter([("", PRESENT)]) if name in ("Client", "Bucket") else python_object(kind)
-                    yield from below(f"python / {module.name}.{name}", facts)
+                    facts = iter([("", PRESENT)]) if name in ("Client", "Bucket") else python_object_facts(kind)
+                    yield from prefix_facts(f"python / {module.name}.{name}", facts)
 
 
-def python_object(thing: Any) -> Facts:
+def python_object_facts(thing: Any) -> Facts:
     yield "", PRESENT
     if inspect.isfunction(thing):
-        yield from signature(thing)
+        yield from signature_facts(thing)
     elif inspect.isclass(thing):
         for base in thing.__mro__[1:]:
             if issubclass(base, BaseException):
@@ -115,10 +115,10 @@ def python_object(thing: Any) -> Facts:
         for name in dir(thing):
             wanted = BUILT_BY_USERS.fullmatch(thing.__name__) if name == "__init__" else PROTOCOLS.fullmatch(name)
             if wanted or not name.startswith("_"):
-                yield from below(name, python_object(getattr(thing, name)))
+                yield from prefix_facts(name, python_object_facts(getattr(thing, name)))
 
 
-def signature(function: Callable[..., Any]) -> Facts:
+def signature_facts(function: Callable[..., Any]) -> Facts:
     parameters = inspect.signature(function).parameters.values()
     named = [one for one in parameters if one.kind not in (one.VAR_POSITIONAL, one.VAR_KEYWORD)]
     yield "coroutine", inspect.iscoroutinefunction(function)
@@ -140,7 +140,7 @@ def cli_command_facts(found: click.Command) -> Facts:
     arguments = [one for one in found.params if isinstance(one, click.Argument)]
     required = [f"argument {place}" for place, one in enumerate(arguments) if one.required]
     yield "required", required + [one.opts[0] for one in options if one.required]
-    takes = MANY if any(one.nargs < 0 for one in arguments) else len(arguments)
+    takes = MANY_ARGUMENTS if any(one.nargs < 0 for one in arguments) else len(arguments)
     yield from ((f"argument {place}", PRESENT) for place in range(takes))
     for option in options:
         for flag in option.opts + option.secondary_opts:
@@ -153,7 +153,7 @@ def cli_command_facts(found: click.Command) -> Facts:
     if isinstance(found, click.Group):
         context = click.Context(found)
         for name in found.list_commands(context):
-            yield from below(name, cli_command_facts(found.get_command(context, name)))
+            yield from prefix_facts(name, cli_command_facts(found.get_command(context, name)))
 
 
 # --- Facts that nodes serve.
@@ -186,7 +186,9 @@ def served(client_port: str, http_port: str) -> Facts:
     for line in RESP_VALUES + RESP_SHAPES:
         reply = send_resp_command(int(client_port), line)
         if not isinstance(reply, hiredis.ReplyError):  # An unknown command may become a known one.
-            yield from below(f"resp / {line}", resp_shape(reply) if line in RESP_SHAPES else iter([("", repr(reply))]))
+            yield from prefix_facts(
+                f"resp / {line}", resp_shape(reply) if line in RESP_SHAPES else iter([("", repr(reply))])
+            )
     for name, *_ in send_resp_command(int(client_port), "COMMAND"):
         yield f"resp command / {name.decode().upper()}", PRESENT
     for name in re.findall(r"^(\w+):", send_resp_command(int(client_port), "INFO").decode(), re.MULTILINE):
@@ -198,9 +200,11 @@ def served(client_port: str, http_port: str) -> Facts:
             if header.startswith(("quorate", "etag", "last-modified")):
                 yield f"http / {call} / header {header}", PRESENT
         if "json" in headers.get("content-type", ""):
-            yield from below(f"http / {call} / body", json_shape(json.loads(body)))
-    yield from below("openapi", openapi_facts(json.loads(send_http_request(int(http_port), "GET /openapi.json")[2])))
-    yield from below("metric", metrics(send_http_request(int(http_port), "GET /metrics")[2]))
+            yield from prefix_facts(f"http / {call} / body", json_shape(json.loads(body)))
+    yield from prefix_facts(
+        "openapi", openapi_facts(json.loads(send_http_request(int(http_port), "GET /openapi.json")[2]))
+    )
+    yield from prefix_facts("metric", metric_facts(send_http_request(int(http_port), "GET /metrics")[2]))
 
 
 def send_resp_command(port: int, line: str) -> Any:
@@ -257,7 +261,7 @@ def openapi_facts(document: dict[str, Any]) -> Facts:
         part = resolved(part)
         for name, inner in part.get("properties", {}).items() if depth < 6 else ():
             yield name, PRESENT
-            yield from below(name, fields(inner, depth + 1))
+            yield from prefix_facts(name, fields(inner, depth + 1))
         for inner in (part.get("schema"), part.get("items"), *part.get("anyOf", ()), *part.get("content", {}).values()):
             if inner:
                 yield from fields(inner, depth)
@@ -267,31 +271,33 @@ def openapi_facts(document: dict[str, Any]) -> Facts:
         yield "", call.get("operationId")
         yield "required", [one["name"] for one in parameters if one.get("required")]
         yield from ((f"{one['in']} {one['name']}", PRESENT) for one in parameters)
-        yield from below("request", fields(call.get("requestBody", {})))
+        yield from prefix_facts("request", fields(call.get("requestBody", {})))
         for status, response in call["responses"].items():
             if status < "400":
                 yield status, PRESENT
-                yield from below(status, fields(response))
+                yield from prefix_facts(status, fields(response))
 
     for path, calls in document["paths"].items():
         for method, call in calls.items():
-            yield from below(f"{method.upper()} {path}", operation(call))
+            yield from prefix_facts(f"{method.upper()} {path}", operation(call))
 
 
-def metrics(page: str) -> Facts:
+def metric_facts(page: str) -> Facts:
     for name, kind in re.findall(r"^# TYPE (\S+) (\S+)", page, re.MULTILINE):
         samples = " ".join(re.findall(rf"^{name}(?:_bucket)?{{.*", page, re.MULTILINE))
         yield name, kind
-        yield f"{name} / labels", PRESENT if samples else EMPTY
+        yield f"{name} / labels", PRESENT if samples else EMPTY_SHAPE
         yield from ((f"{name} / labels / {label}", PRESENT) for label in re.findall(r'(\w+)="', samples))
 
 
 # --- Facts that programs receive.
 
-NOT_OFFERED = re.compile(r"No such (command|option)|Got unexpected extra|Invalid value for '--workload'|--node.*,")
+NOT_OFFERED_ERRORS = re.compile(
+    r"No such (command|option)|Got unexpected extra|Invalid value for '--workload'|--node.*,"
+)
 """Errors of a release that lacks a command, a flag or a form of value."""
-BRIEFLY = "--seconds 0.1 --warm-up 0 --keys 8 --concurrency 2 --timeout-ms 20000"
-OPERATIONS = {"mixed": ("put", "get"), "a,e,f": ("read", "update", "read_modify_write")}
+SHORT_BENCH_OPTIONS = "--seconds 0.1 --warm-up 0 --keys 8 --concurrency 2 --timeout-ms 20000"
+OPERATIONS_BY_WORKLOAD = {"mixed": ("put", "get"), "a,e,f": ("read", "update", "read_modify_write")}
 """The kinds that these workloads report."""
 COMMAND_LINES = (
     *("put B k v --ttl 900", "get B k", "get B k --node NODE,NODE --timeout-ms 20000", "get B absent", "get"),
@@ -300,11 +306,11 @@ COMMAND_LINES = (
     *("import B rows.jsonl --key id", "import B rows.csv --key id", "import B-copy out.jsonl --key key"),
     *("bucket set B ttl=900", "bucket set B unknown=1", "bucket show B", "bucket list", "user list"),
     *("status", "ring", "members", "transfers", "hints", "repair", "weight n1 2 --plan-only", "abort --yes"),
-    f"bench --bucket B-bench --workload mixed --check {BRIEFLY}",
-    f"bench run --bucket B-ycsb --workload a,e,f --windows 0.1 --output run.json {BRIEFLY}",
+    f"bench --bucket B-bench --workload mixed --check {SHORT_BENCH_OPTIONS}",
+    f"bench run --bucket B-ycsb --workload a,e,f --windows 0.1 --output run.json {SHORT_BENCH_OPTIONS}",
     "bench compare run.json run.json",
 )
-CALLS = (
+CLIENT_CALLS = (
     "bool(client := connect(node, password, timeout_ms=20000))",
     "bool(bucket := client.bucket(name))",
     "type(context := bucket.put('k', {'a': 1}))",
@@ -339,16 +345,16 @@ def programs(client_port: str, bucket: str) -> Facts:
         Path("rows.csv").write_text("id,size\nb,1\n")
         for line in COMMAND_LINES:
             words = shlex.split(line.replace("B", f"{bucket}-cli").replace("NODE", node))
-            yield from below(f"run / quorate {line}", until_complete([*words, "--json"]))
+            yield from prefix_facts(f"run / quorate {line}", until_complete([*words, "--json"]))
         if Path("run.json").exists():
-            yield from below("run / result file", json_shape(json.loads(Path("run.json").read_text())))
-    yield from below("call", python_calls(node, f"{bucket}-sync", asynchronous=False))
-    yield from below("await", python_calls(node, f"{bucket}-async", asynchronous=True))
+            yield from prefix_facts("run / result file", json_shape(json.loads(Path("run.json").read_text())))
+    yield from prefix_facts("call", python_call_facts(node, f"{bucket}-sync", asynchronous=False))
+    yield from prefix_facts("await", python_call_facts(node, f"{bucket}-async", asynchronous=True))
 
 
 def until_complete(arguments: list[str]) -> Facts:
     """Yield the facts of a command. A short benchmark is repeated until it has run every kind of operation."""
-    kinds = [kind for word in arguments for kind in OPERATIONS.get(word, ())]
+    kinds = [kind for word in arguments for kind in OPERATIONS_BY_WORKLOAD.get(word, ())]
     for _ in range(10):
         facts = list(command_line(arguments))
         if not facts or all(any(name.endswith(f"operations / {kind}") for name, _ in facts) for kind in kinds):
@@ -371,27 +377,27 @@ def command_line(arguments: list[str]) -> Facts:
             os._exit(99)
     code = os.waitstatus_to_exitcode(os.waitpid(child, 0)[1])
     output, errors = Path("stdout").read_text(), Path("stderr").read_text()
-    if NOT_OFFERED.search(errors):
+    if NOT_OFFERED_ERRORS.search(errors):
         return
     yield "", "crashes" if code == 99 else f"exit {code}"
     for text in [output] if output.startswith("{\n") else [*output.splitlines(), *errors.splitlines()]:
         if text.startswith(("{", "[")):
-            yield from below("json", json_shape(json.loads(text)))
+            yield from prefix_facts("json", json_shape(json.loads(text)))
 
 
-class Blocking:
+class BlockingProxy:
     """Lets the calls that are written for the synchronous client run on the asynchronous one."""
 
     def __init__(self, target: Any, loop: asyncio.AbstractEventLoop) -> None:
         self._target, self._loop = target, loop
 
-    def __getattr__(self, name: str) -> Blocking:
-        return Blocking(getattr(self._target, name), self._loop)
+    def __getattr__(self, name: str) -> BlockingProxy:
+        return BlockingProxy(getattr(self._target, name), self._loop)
 
     def __call__(self, *arguments: Any, **options: Any) -> Any:
         result = self._loop.run_until_complete(self._completed(*arguments, **options))
         has_calls = type(result).__module__.startswith("quorate.client.asynchronous")
-        return Blocking(result, self._loop) if has_calls else result
+        return BlockingProxy(result, self._loop) if has_calls else result
 
     async def _completed(self, *arguments: Any, **options: Any) -> Any:
         result = self._target(*arguments, **options)
@@ -400,13 +406,13 @@ class Blocking:
         return await result if inspect.isawaitable(result) else result
 
 
-def python_calls(node: str, bucket: str, asynchronous: bool) -> Facts:
+def python_call_facts(node: str, bucket: str, asynchronous: bool) -> Facts:
     import quorate
     import quorate.aio
 
-    connect = Blocking(quorate.aio.connect, asyncio.new_event_loop()) if asynchronous else quorate.connect
+    connect = BlockingProxy(quorate.aio.connect, asyncio.new_event_loop()) if asynchronous else quorate.connect
     names = {"connect": connect, "node": node, "password": os.environ.get("QUORATE_PASSWORD"), "name": bucket}
-    for code in CALLS:
+    for code in CLIENT_CALLS:
         try:
             yield code, repr(eval(code, names))
         except quorate.QuorateError as error:
@@ -418,7 +424,7 @@ def python_calls(node: str, bucket: str, asynchronous: bool) -> Facts:
 def main(task: str, *arguments: str) -> None:
     facts: dict[str, Any] = {}
     for name, value in {"declared": declared, "served": served, "programs": programs}[task](*arguments):
-        if value != EMPTY or name not in facts:
+        if value != EMPTY_SHAPE or name not in facts:
             facts[name] = value
     print(json.dumps(facts))
 

@@ -11,7 +11,7 @@ from tests.patience import make_patient
 from tests.releases.deployment import COMMAND_TIMEOUT_S, ENVIRONMENT
 from tests.releases.installed import CURRENT, PREVIOUS, THIRD
 
-EXAMPLES = PREVIOUS.source / "examples"
+EXAMPLES_FOLDER = PREVIOUS.source / "examples"
 
 
 def run_example(name, *arguments, given="", release=PREVIOUS, **variables):
@@ -25,7 +25,7 @@ def run_example(name, *arguments, given="", release=PREVIOUS, **variables):
 
 
 def test_the_tests_cover_every_released_example():
-    assert {path.stem for path in EXAMPLES.glob("*.py")} == {
+    assert {path.stem for path in EXAMPLES_FOLDER.glob("*.py")} == {
         "cart_partition",
         "cart_story",
         "leaderboard",

@@ -21,8 +21,8 @@ from tests.releases.installed import CURRENT, PREVIOUS, SECOND
 from tests.settled import eventually
 
 NODES = (1, 2, 3)
-COUNTERS = ("load:counter", "locks:counter")
-TWINS = ("locks:left", "locks:right")
+COUNTER_KEYS = ("load:counter", "locks:counter")
+TRANSACTION_KEYS = ("locks:left", "locks:right")
 
 
 class Writers:
@@ -31,8 +31,8 @@ class Writers:
     def __init__(self, nodes):
         self._nodes = nodes
         self._stopping = threading.Event()
-        self._done = {node: [] for node in NODES}
-        self._increments = {node: Counter() for node in NODES}
+        self._writes_by_node = {node: [] for node in NODES}
+        self._increments_by_node = {node: Counter() for node in NODES}
         self._threads = [threading.Thread(target=self._write, args=(node,)) for node in NODES]
 
     def __enter__(self):
@@ -46,35 +46,35 @@ class Writers:
             thread.join()
 
     def wait_for_writes(self, *nodes):
-        wanted = {node: len(self._done[node]) + 10 for node in nodes}
-        eventually("writes succeed", lambda: all(len(self._done[node]) >= wanted[node] for node in nodes))
+        wanted = {node: len(self._writes_by_node[node]) + 10 for node in nodes}
+        eventually("writes succeed", lambda: all(len(self._writes_by_node[node]) >= wanted[node] for node in nodes))
 
     def check(self, node):
-        names = [name for done in self._done.values() for name in done]
-        increments = sum(self._increments.values(), Counter())
+        names = [name for done in self._writes_by_node.values() for name in done]
+        increments = sum(self._increments_by_node.values(), Counter())
         with self._nodes.redis(node) as db:
             assert [db.get(f"load:{name.decode()}") for name in names] == names
             assert db.smembers("load:set") >= set(names)
-            for key in COUNTERS:
+            for key in COUNTER_KEYS:
                 assert increments[key, "done"] <= int(db.get(key)) <= increments[key, "sent"], key
-            assert len(set(db.mget(TWINS))) == 1
+            assert len(set(db.mget(TRANSACTION_KEYS))) == 1
 
     def _write(self, node):
-        increments = self._increments[node]
+        increments = self._increments_by_node[node]
         with self._nodes.redis(node) as db:
             for number in itertools.takewhile(lambda _: not self._stopping.wait(0.02), range(100_000)):
                 name = f"{node}.{number}"
                 try:
                     db.set(f"load:{name}", name)
                     db.sadd("load:set", name)
-                    for key in COUNTERS:
+                    for key in COUNTER_KEYS:
                         increments[key, "sent"] += 1
                         db.incr(key)
                         increments[key, "done"] += 1
-                    db.pipeline().incr(TWINS[0]).incr(TWINS[1]).execute()
+                    db.pipeline().incr(TRANSACTION_KEYS[0]).incr(TRANSACTION_KEYS[1]).execute()
                 except redis.RedisError:
                     continue  # Its node is restarting.
-                self._done[node].append(name.encode())
+                self._writes_by_node[node].append(name.encode())
 
 
 @pytest.mark.timeout(600)  # It restarts nodes about ten times, which is slow while CI compiles.

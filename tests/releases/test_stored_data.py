@@ -14,10 +14,10 @@ from tests.releases.application import BUCKETS
 from tests.releases.contents import Contents
 from tests.releases.deployment import COMMAND_TIMEOUT_S
 from tests.releases.installed import CURRENT, FIRST, PREVIOUS, THIRD
-from tests.releases.origins import ORIGINS, Origin
+from tests.releases.origins import CLUSTER_ORIGINS, Origin
 from tests.settled import eventually
 
-KILLED_AT_A_RENAME = """
+KILL_AT_RENAME_SCRIPT = """
 import itertools, os, signal, sys
 from quorate.cli.main import main
 
@@ -37,7 +37,9 @@ CLUSTER_IN_CI = Origin(PREVIOUS, 9, THIRD)
 
 
 @pytest.mark.parametrize(
-    "origin", [pytest.param(one, marks=() if one == CLUSTER_IN_CI else pytest.mark.slow) for one in ORIGINS], ids=str
+    "origin",
+    [pytest.param(one, marks=() if one == CLUSTER_IN_CI else pytest.mark.slow) for one in CLUSTER_ORIGINS],
+    ids=str,
 )
 def test_data_of_each_release_opens_after_a_full_cluster_stop(nodes, origin):
     """n4 is stopped first and misses writes, and n3 is killed."""
@@ -95,7 +97,7 @@ def interrupt_migration(nodes, node, release):
     identity = nodes.data(node) / "identity.json"
     for renames in range(2, 20):
         arguments = [str(renames), "start", "--config", nodes.path / f"n{node}.toml"]
-        command = [CURRENT.bin / "python", "-c", KILLED_AT_A_RENAME, *arguments]
+        command = [CURRENT.bin / "python", "-c", KILL_AT_RENAME_SCRIPT, *arguments]
         done = subprocess.run(command, env=nodes.environment, timeout=COMMAND_TIMEOUT_S, check=False)
         assert done.returncode == -signal.SIGKILL
         assert json.loads(identity.read_text()).get("feature_level", 1) < FEATURE_LEVEL_MIN
@@ -117,7 +119,7 @@ def check_old_node_is_kept_out(nodes, node, release):
 
 @pytest.mark.parametrize(
     "origin",
-    [pytest.param(one, marks=() if one.release == one.founder else pytest.mark.slow) for one in ORIGINS],
+    [pytest.param(one, marks=() if one.release == one.founder else pytest.mark.slow) for one in CLUSTER_ORIGINS],
     ids=str,
 )
 def test_data_directories_exports_and_backups_of_each_release_open(nodes, origin):

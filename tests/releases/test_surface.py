@@ -25,7 +25,7 @@ from tests.patience import make_patient
 from tests.releases import surface_probe
 from tests.releases.deployment import ENVIRONMENT, Deployment, patient_variables
 from tests.releases.installed import CURRENT, FIRST, ROOT, Release, git
-from tests.releases.surface_probe import EMPTY, PRESENT, json_shape
+from tests.releases.surface_probe import EMPTY_SHAPE, PRESENT, json_shape
 
 pytestmark = pytest.mark.integration
 Facts = dict[str, Any]
@@ -41,7 +41,7 @@ class Contradiction(NamedTuple):
     reason: str
 
 
-CONTRADICTIONS = [
+KNOWN_CONTRADICTIONS = [
     Contradiction(
         "f4cb35e",
         r"python / quorate(\.aio)?\.Bucket / update / position 4",
@@ -91,7 +91,7 @@ class Nodes(NamedTuple):
 
 
 @contextmanager
-def running(release: Release, folder: Path, password: str | None = None) -> Iterator[Nodes]:
+def running_cluster(release: Release, folder: Path, password: str | None = None) -> Iterator[Nodes]:
     port = free_base_port()
     command = [release.bin / "quorate", "up", "--json", "--partitions", "16", "--port", str(port), "--data", folder]
     command += ["--password", password] if password else []
@@ -119,7 +119,7 @@ def run_probe(release: Release, *arguments: object, **environment: str) -> Facts
     return json.loads(subprocess.run(command, env=environment, stdout=subprocess.PIPE, check=True).stdout)
 
 
-def packaging(release: Release) -> Facts:
+def packaging_facts(release: Release) -> Facts:
     """Return the release's extras and scripts. They come from pyproject.toml, because installed metadata may be
     stale."""
     text = git("show", f"{release.commit}:pyproject.toml") if release.commit else (ROOT / "pyproject.toml").read_bytes()
@@ -128,14 +128,14 @@ def packaging(release: Release) -> Facts:
     return extras | {f"script / {name}": PRESENT for name in project["scripts"]}
 
 
-def surface(release: Release, nodes: Nodes) -> Facts:
+def all_release_facts(release: Release, nodes: Nodes) -> Facts:
     """All facts of a release that runs against its own nodes."""
     return {
-        **packaging(release),
+        **packaging_facts(release),
         **run_probe(release, "declared"),
         **run_probe(release, "programs", nodes.port + 1, "probe"),
         **run_probe(release, "served", nodes.port + 1, nodes.port + 101),
-        **dict(surface_probe.below("event / ready", json_shape(nodes.ready))),
+        **dict(surface_probe.prefix_facts("event / ready", json_shape(nodes.ready))),
     }
 
 
@@ -149,13 +149,13 @@ def broken_facts(old: Facts, new: Facts) -> dict[str, str]:
         if now == was or requires_less or name.startswith(skipped):
             continue
         skipped += (f"{name} / ",)
-        if now == "gone" or EMPTY not in (was, now):
+        if now == "gone" or EMPTY_SHAPE not in (was, now):
             found[name] = f"{was} -> {now}"
     return found
 
 
-def unexplained(release: Release, found: dict[str, str]) -> str:
-    known = [one.facts for one in CONTRADICTIONS if one.release == release.commit]
+def format_unexplained_changes(release: Release, found: dict[str, str]) -> str:
+    known = [one.facts for one in KNOWN_CONTRADICTIONS if one.release == release.commit]
     return "\n".join(
         f"{name}: {change}" for name, change in found.items() if not any(re.fullmatch(one, name) for one in known)
     )
@@ -163,13 +163,13 @@ def unexplained(release: Release, found: dict[str, str]) -> str:
 
 @pytest.fixture(scope="module")
 def nodes(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    with running(CURRENT, tmp_path_factory.mktemp("current") / "data") as started:
+    with running_cluster(CURRENT, tmp_path_factory.mktemp("current") / "data") as started:
         yield started
 
 
 @pytest.fixture(scope="module")
 def nodes_with_password(tmp_path_factory: pytest.TempPathFactory) -> Iterator[Nodes]:
-    with running(CURRENT, tmp_path_factory.mktemp("password") / "data", PASSWORD) as started:
+    with running_cluster(CURRENT, tmp_path_factory.mktemp("password") / "data", PASSWORD) as started:
         yield started
 
 
@@ -177,8 +177,8 @@ def nodes_with_password(tmp_path_factory: pytest.TempPathFactory) -> Iterator[No
 def surface_of(tmp_path_factory: pytest.TempPathFactory) -> Callable[[Release], Facts]:
     @cache
     def of(release: Release) -> Facts:
-        with running(release, tmp_path_factory.mktemp(str(release)) / "data") as own:
-            return surface(release, own)
+        with running_cluster(release, tmp_path_factory.mktemp(str(release)) / "data") as own:
+            return all_release_facts(release, own)
 
     return of
 
@@ -188,7 +188,7 @@ def test_the_public_interfaces_of_a_release_are_kept(release: Release, surface_o
     kinds = {name.partition(" / ")[0] for name in old}
     assert kinds >= {"python", "command", "setting", "extra", "resp", "http", "openapi", "metric", "run", "await"}
     assert old["await / bucket.update('k', lambda value: value + 1, merge=max)"] == "3", "the probe's programs work"
-    problems = unexplained(release, broken_facts(old, surface_of(CURRENT)))
+    problems = format_unexplained_changes(release, broken_facts(old, surface_of(CURRENT)))
     assert not problems, problems
 
 
@@ -200,7 +200,7 @@ def test_old_programs_work_against_new_nodes(
     port = request.getfixturevalue("nodes_with_password" if password else "nodes").port
     environment = {"QUORATE_PASSWORD": password} if password else {}
     new = run_probe(release, "programs", port + 1, f"probe-{release}", **environment)
-    problems = unexplained(
+    problems = format_unexplained_changes(
         release, {f"old program / {name}": change for name, change in broken_facts(old, new).items()}
     )
     assert not problems, problems
@@ -225,7 +225,7 @@ def test_bench_result_files_are_compatible_between_releases(
         command = [version.bin / "quorate", "bench", *words, "--json"]
         return subprocess.check_output(command, env=ENVIRONMENT, cwd=tmp_path).splitlines()
 
-    where = ["--node", f"127.0.0.1:{nodes.port + 1}", *surface_probe.BRIEFLY.split()]
+    where = ["--node", f"127.0.0.1:{nodes.port + 1}", *surface_probe.SHORT_BENCH_OPTIONS.split()]
     bench(release, "--workload", "f", "--output", "old.json", *where)
     (line,) = bench(CURRENT, "--workload", "f", "--phases", "run", "--output", "new.json", *where)
     assert json.loads(line)["errors"] == {}, "it finds the keys and records that the release has loaded"
@@ -238,7 +238,7 @@ def test_bench_result_files_are_compatible_between_releases(
 
 def test_the_interface_comparison_flags_changes_but_not_additions() -> None:
     def facts(function: Callable[..., Any]) -> Facts:
-        return dict(surface_probe.signature(function))
+        return dict(surface_probe.signature_facts(function))
 
     old = facts(lambda key, r=2: None)
     assert not broken_facts(old, facts(lambda key=None, r=2, codec=None, *, strict=False: None))
@@ -246,6 +246,8 @@ def test_the_interface_comparison_flags_changes_but_not_additions() -> None:
     assert set(broken_facts(old, facts(lambda key, codec=None, r=2: None))) == {"position 1"}
     assert set(broken_facts(old, facts(lambda key, r=1: None))) == {"r / default"}
     assert set(broken_facts(old, facts(lambda key, r=2, *, codec: None))) == {"required"}
-    document = dict(surface_probe.below("json", json_shape({"size": 1, "plan": None, "nodes": [{"name": "a"}]})))
-    changed = dict(surface_probe.below("json", json_shape({"size": "1", "plan": {"a": 1}, "nodes": [{"id": "a"}]})))
+    document = dict(surface_probe.prefix_facts("json", json_shape({"size": 1, "plan": None, "nodes": [{"name": "a"}]})))
+    changed = dict(
+        surface_probe.prefix_facts("json", json_shape({"size": "1", "plan": {"a": 1}, "nodes": [{"id": "a"}]}))
+    )
     assert set(broken_facts(document, changed)) == {"json / size", "json / nodes / * / name"}

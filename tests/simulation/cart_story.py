@@ -26,7 +26,7 @@ from quorate_testing.fuzz.sockets import Socket
 from quorate_testing.sim.run import SimOptions, Simulation
 
 HOUR_MS = 3_600_000
-AWAY = 3
+ABSENT_NODE = 3
 HINT_MS = 600_000
 """How long a hint waits for its replica before the other replicas get it: minutes here, hours by default."""
 
@@ -41,9 +41,9 @@ class CartStory:
         self.as_expected = True
         for number in self.cluster.machines:
             self.cluster.start(number)
-        self.until_well()
+        self.wait_until_healthy()
 
-    def until_well(self) -> None:
+    def wait_until_healthy(self) -> None:
         """Wait until all nodes are up, connected, and ready to serve reads."""
         settled = lambda: self.cluster.whole() and not self.cluster.bootstrap()  # noqa: E731
         if not self.simulation.wait_until(settled, 120_000):
@@ -98,8 +98,8 @@ def main() -> int:
     story.redis((1, "HSET carts:alice eggs 6 milk 1"))
     story.print_step("Alice puts eggs and milk into her cart.", "6 eggs, 1 milk")
     story.hours(1)
-    snapshot = copy.deepcopy(cluster.machines[AWAY].disk.values)
-    cluster.kill(AWAY)
+    snapshot = copy.deepcopy(cluster.machines[ABSENT_NODE].disk.values)
+    cluster.kill(ABSENT_NODE)
     story.print_step("n3 goes down. A copy of its disk is kept.", "6 eggs, 1 milk")
     story.redis((1, "HINCRBY carts:alice eggs 2"), (2, "HINCRBY carts:alice eggs 4"))
     story.print_step("Her phone adds 2 eggs, and her laptop 4, at the same moment.", "12 eggs, 1 milk")
@@ -107,28 +107,28 @@ def main() -> int:
     story.print_step("She removes the milk. Hints for n3 are stored.", "12 eggs")
     story.hours(13)
     story.print_step("After 13 hours, the other replicas have taken the hints.", "12 eggs")
-    cluster.start(AWAY)
-    story.until_well()
+    cluster.start(ABSENT_NODE)
+    story.wait_until_healthy()
     story.seconds(30)
     story.print_step("n3 returns with milk on its disk. The milk stays removed.", "12 eggs")
-    cluster.kill(AWAY)
+    cluster.kill(ABSENT_NODE)
     story.seconds(1)
     story.redis((1, "DEL carts:alice"))
     story.print_step("n3 goes down again. Alice pays, and her cart is deleted.", "")
     story.hours(48)
     story.print_step("After two days, the tombstone stays, because n3 is down.", "")
-    cluster.start(AWAY)
-    story.until_well()
+    cluster.start(ABSENT_NODE)
+    story.wait_until_healthy()
     story.seconds(30)
     story.print_step("n3 returns with 12 eggs on its disk. The cart stays empty.", "")
     story.hours(1)
     story.print_step("All nodes have confirmed the delete, so the tombstone is gone.", "")
-    cluster.kill(AWAY)
-    disk = cluster.machines[AWAY].disk
+    cluster.kill(ABSENT_NODE)
+    disk = cluster.machines[ABSENT_NODE].disk
     disk.values = snapshot
     disk.keys = {space: sorted(values) for space, values in disk.values.items()}
-    cluster.start(AWAY)
-    story.until_well()
+    cluster.start(ABSENT_NODE)
+    story.wait_until_healthy()
     story.seconds(30)
     story.print_step("n3 is restored from the old copy. The cart stays empty.", "")
     story.hours(24)

@@ -36,13 +36,13 @@ class ScriptedSimulation:
     def advance_ms(self, milliseconds: float) -> None:
         self.simulation.advance(milliseconds)
 
-    def until_reachable(self, node: int, peer: int) -> None:
+    def wait_until_reachable(self, node: int, peer: int) -> None:
         machine = self.cluster.machines[node]
         assert self.simulation.wait_until(
             lambda: machine.ready and machine.node is not None and machine.node.reachable(peer), 5_000
         )
 
-    def until_connected_pair(self, first: int, second: int) -> None:
+    def wait_until_pair_connected(self, first: int, second: int) -> None:
         transports = [self.cluster.network.transport_of(number) for number in (first, second)]
         assert self.simulation.wait_until(
             lambda: transports[0].connected(second) and transports[1].connected(first), 5_000

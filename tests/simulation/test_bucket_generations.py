@@ -6,7 +6,7 @@ import pytest
 
 from quorate_testing.sim.base.fault_kinds import HOST_KINDS, KINDS
 from quorate_testing.sim.base.options import SimOptions
-from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
+from quorate_testing.sim.bucket_generations.model import LivePeriod, Model, Read, Write
 from quorate_testing.sim.run import run
 from tests.simulation.tiers import tiers
 
@@ -39,6 +39,6 @@ def test_a_late_reply_to_an_earlier_bucket_operation_does_not_end_the_live_gener
 def test_the_model_allows_a_value_only_while_its_bucket_generation_is_live(
     values: list[bytes], at_us: int, explained: bool
 ) -> None:
-    periods = [Period(0, 0, 20), Period(1, 10, 40), Period(0, 30)]
+    periods = [LivePeriod(0, 0, 20), LivePeriod(1, 10, 40), LivePeriod(0, 30)]
     model = Model(periods, [Write(b"k", b"old", 1, 2)], [Read(b"k", values, at_us, at_us)])
     assert (not model.unexplained_reads()) == explained

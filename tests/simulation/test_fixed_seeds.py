@@ -14,14 +14,14 @@ from quorate_testing.sim.runner.replay import replay_command
 from tests.sampling import seed_of_the_sources
 from tests.simulation.tiers import tiers
 
-FIXED_FIRST = 1_000_000
-FIXED = 200
-NEW = 50
-NEW_PER_TEST = 5
+FIRST_FIXED_SEED = 1_000_000
+FIXED_SEED_COUNT = 200
+NEW_SEED_COUNT = 50
+NEW_SEEDS_PER_TEST = 5
 OPTIONS = SimOptions(seconds=12)
 
 
-@pytest.mark.parametrize("seed", tiers(range(FIXED_FIRST, FIXED_FIRST + FIXED), default=2))
+@pytest.mark.parametrize("seed", tiers(range(FIRST_FIXED_SEED, FIRST_FIXED_SEED + FIXED_SEED_COUNT), default=2))
 def test_simulations_with_fixed_seeds_find_no_violation(seed: int) -> None:
     outcome = run(seed, OPTIONS)
     assert outcome.violations == [], replay_command(seed, OPTIONS)
@@ -29,9 +29,9 @@ def test_simulations_with_fixed_seeds_find_no_violation(seed: int) -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("part", range(NEW // NEW_PER_TEST))
+@pytest.mark.parametrize("part", range(NEW_SEED_COUNT // NEW_SEEDS_PER_TEST))
 def test_simulations_with_new_seeds_find_no_violation(part: int) -> None:
-    first = seed_of_the_sources() + part * NEW_PER_TEST
-    for seed in range(first, first + NEW_PER_TEST):
+    first = seed_of_the_sources() + part * NEW_SEEDS_PER_TEST
+    for seed in range(first, first + NEW_SEEDS_PER_TEST):
         outcome = run(seed, OPTIONS)
         assert outcome.violations == [], replay_command(seed, OPTIONS)

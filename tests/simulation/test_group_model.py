@@ -34,20 +34,21 @@ SEEDS = {
 }
 """The first seed that catches each bug. A change of the model or the search changes these seeds."""
 
-OLD = Group(1, (0, 1, 2), tuple(KEYS))
-NEW = Group(3, (3, 4, 5), tuple(KEYS))
+OLD_GROUP = Group(1, (0, 1, 2), tuple(KEYS))
+NEW_GROUP = Group(3, (3, 4, 5), tuple(KEYS))
 
 
 class ScriptedRun(World):
-    """A scripted run without random faults, in which a plan moves all keys from `OLD` to `NEW`. Node 0 leads."""
+    """A scripted run without random faults, in which a plan moves all keys from `OLD_GROUP` to `NEW_GROUP`. Node 0
+    leads."""
 
     def __init__(self, node_type):
         super().__init__(random.Random(0), node_type)
         self.lateness = self.overlap = 0
         self.drops_message = lambda receiver, message: False
-        self.ring = Ring(2, (OLD,), upgraded=1)
+        self.ring = Ring(2, (OLD_GROUP,), upgraded=1)
         self.nodes = [node_type(number, self.ring, self) for number in range(6)]
-        self.run_timers(OLD)
+        self.run_timers(OLD_GROUP)
 
     def send(self, sender, receiver, message):
         if not self.drops_message(receiver, message):
@@ -58,17 +59,17 @@ class ScriptedRun(World):
         self.deliver()
 
     def switch_to_new_group(self):
-        self.decide(self.ring._replace(groups=(NEW,), former=(OLD,)))
+        self.decide(self.ring._replace(groups=(NEW_GROUP,), former=(OLD_GROUP,)))
         self.spread_ring()
 
     def close(self):
         for _ in range(4):
-            self.run_timers(OLD)
-        assert OLD in self.nodes[5].closed
+            self.run_timers(OLD_GROUP)
+        assert OLD_GROUP in self.nodes[5].closed
 
     def fetch(self, node, peers):
         for peer in peers:
-            self.nodes[node].compare(NEW, self.nodes[peer])
+            self.nodes[node].compare(NEW_GROUP, self.nodes[peer])
 
 
 def an_undecided_entry_outlives_a_takeover(scene):
@@ -77,10 +78,10 @@ def an_undecided_entry_outlives_a_takeover(scene):
     scene.write()
     scene.switch_to_new_group()
     scene.drops_message = lambda receiver, message: receiver == 2 and isinstance(message, Accept)
-    scene.nodes[1].take_over(OLD)
+    scene.nodes[1].take_over(OLD_GROUP)
     scene.deliver()
     scene.isolated, scene.drops_message = {1}, lambda receiver, message: False
-    scene.nodes[0].take_over(OLD)
+    scene.nodes[0].take_over(OLD_GROUP)
     scene.close()
     assert scene.nodes[2].stored(0).value, "the entry was decided after all"
 
@@ -89,10 +90,10 @@ def the_new_replicas_lose_power(scene):
     scene.write()
     scene.switch_to_new_group()
     scene.close()
-    for node in NEW.replicas:
+    for node in NEW_GROUP.replicas:
         scene.fetch(node, range(6))
     scene.finish_plan()
-    for node in NEW.replicas:
+    for node in NEW_GROUP.replicas:
         scene.restart(scene.nodes[node], scene.nodes[node].disks[0])
 
 
@@ -118,22 +119,22 @@ def a_floor_passes_during_a_comparison(scene):
     scene.fetch(3, [0, 1, 4])
     scene.fetch(4, range(6))
     scene.isolated = {3}
-    scene.nodes[4].take_over(NEW)
+    scene.nodes[4].take_over(NEW_GROUP)
     scene.deliver()
     scene.write(leader=4)
     for _ in range(4):
         for node in scene.nodes[4:]:
-            node.checkpoint(NEW)
+            node.checkpoint(NEW_GROUP)
             node.sync()
-        scene.nodes[4].replicate(NEW)
+        scene.nodes[4].replicate(NEW_GROUP)
         scene.deliver()
     scene.isolated = set()
-    scene.nodes[4].replicate(NEW)
+    scene.nodes[4].replicate(NEW_GROUP)
     scene.deliver()
     scene.fetch(3, [3])
 
 
-SCENES = {
+SCRIPTS_BY_BUG = {
     bugs.ComparesAcrossGap: a_floor_passes_during_a_comparison,
     bugs.ClosesEmptyTailEarly: an_undecided_entry_outlives_a_takeover,
     bugs.EndsPlanUnsynced: the_new_replicas_lose_power,
@@ -142,7 +143,7 @@ SCENES = {
 """A scripted scenario for each bug that a short random search would miss."""
 
 
-def play(script, node_type):
+def run_script(script, node_type):
     scene = ScriptedRun(node_type)
     script(scene)
     scene.settle()
@@ -153,7 +154,7 @@ def bug_name(bug):
 
 
 def test_every_planted_bug_has_a_test():
-    assert {*SEEDS, *SCENES} == set(bugs.BUGS)
+    assert {*SEEDS, *SCRIPTS_BY_BUG} == set(bugs.BUGS)
 
 
 @pytest.mark.parametrize("bug", SEEDS, ids=bug_name)
@@ -162,11 +163,11 @@ def test_the_model_search_catches_each_planted_bug(bug):
         search(SEEDS[bug], bug)
 
 
-@pytest.mark.parametrize("bug", SCENES, ids=bug_name)
+@pytest.mark.parametrize("bug", SCRIPTS_BY_BUG, ids=bug_name)
 def test_each_scripted_scenario_fails_only_with_its_planted_bug(bug):
-    play(SCENES[bug], Node)
+    run_script(SCRIPTS_BY_BUG[bug], Node)
     with pytest.raises(Violation):
-        play(SCENES[bug], bug)
+        run_script(SCRIPTS_BY_BUG[bug], bug)
 
 
 def test_a_group_keeps_committing_after_applying_entries_never_reported_as_durable():
@@ -174,21 +175,21 @@ def test_a_group_keeps_committing_after_applying_entries_never_reported_as_durab
     scene = ScriptedRun(Node)
     scene.write()
     for leader in scene.nodes[:2]:
-        leader.take_over(OLD)
+        leader.take_over(OLD_GROUP)
         scene.deliver()
         for node in scene.nodes:
             node.sync()
-        leader.replicate(OLD)
+        leader.replicate(OLD_GROUP)
         scene.deliver()
-        leader.checkpoint(OLD)
+        leader.checkpoint(OLD_GROUP)
         leader.sync()
-    scene.nodes[2].take_over(OLD)
+    scene.nodes[2].take_over(OLD_GROUP)
     scene.deliver()
     for node in scene.nodes:
         node.sync()
-    scene.nodes[2].replicate(OLD)
+    scene.nodes[2].replicate(OLD_GROUP)
     scene.deliver()
-    assert scene.nodes[2].replica(OLD).tail.floor == 1
+    assert scene.nodes[2].replica(OLD_GROUP).tail.floor == 1
     scene.write(leader=2)
     scene.write(leader=2)
     scene.settle()
@@ -208,9 +209,9 @@ def test_a_majority_serves_after_a_power_failure_and_a_lost_write_stays_lost():
     for has_waited in (False, True):
         for node in scene.nodes[1:3] if has_waited else ():
             scene.stop_waiting(node)
-        scene.nodes[1].take_over(OLD)
+        scene.nodes[1].take_over(OLD_GROUP)
         scene.deliver()
-        assert bool(scene.nodes[1].leadership(OLD)) == has_waited
+        assert bool(scene.nodes[1].leadership(OLD_GROUP)) == has_waited
     scene.settle()
     assert [len(node.stored(0).value) for node in scene.nodes[:3]] == [1, 1, 1]
 

@@ -9,8 +9,8 @@ from quorate_testing.sim.cluster.cluster import add_counts
 from quorate_testing.sim.run import SimOptions, run
 from quorate_testing.sim.runner.batch import replay_command
 
-CALM = SimOptions(seconds=20, faults=(MEMBERSHIP,))
-ROUGH = SimOptions(
+MEMBERSHIP_ONLY = SimOptions(seconds=20, faults=(MEMBERSHIP,))
+WITH_OTHER_FAULTS = SimOptions(
     seconds=20, faults=(MEMBERSHIP, "kill", "power", "wipe", "partition", "isolate", "pause", "restart", "slow disk")
 )
 
@@ -19,7 +19,7 @@ ROUGH = SimOptions(
 @pytest.mark.timeout(900)  # 28 simulations, on a machine that may be busy.
 def test_membership_changes_lose_no_data() -> None:
     reached: dict[str, int] = {}
-    for options, seeds in ((CALM, 20), (ROUGH, 8)):
+    for options, seeds in ((MEMBERSHIP_ONLY, 20), (WITH_OTHER_FAULTS, 8)):
         for seed in range(seeds):
             outcome = run(seed, options)
             assert outcome.violations == [], replay_command(seed, options)

@@ -19,7 +19,7 @@ from tests.simulation.tiers import tiers
 
 MIXED = SimOptions(workload="mixed")
 
-CAUGHT_BY = {
+SEEDS_BY_MUTANT = {
     "logged-pages-are-not-stored": 120_000,
     "a-merge-ignores-trees-of-marks": 1,
     "deleted-elements-return-with-a-sketch": 1,
@@ -85,14 +85,16 @@ def test_the_report_counts_the_pairs_of_features_that_interacted(tmp_path) -> No
 
 
 def test_every_searchable_planted_bug_of_the_data_model_has_a_known_seed() -> None:
-    assert CAUGHT_BY.keys() == {name for name, one in searchable_mutants().items() if one.options.workload == "mixed"}
+    assert SEEDS_BY_MUTANT.keys() == {
+        name for name, one in searchable_mutants().items() if one.options.workload == "mixed"
+    }
 
 
 @pytest.mark.slow
 @pytest.mark.sources
-@pytest.mark.parametrize("name", CAUGHT_BY)
+@pytest.mark.parametrize("name", SEEDS_BY_MUTANT)
 def test_the_mixed_workload_finds_each_planted_bug(name: str) -> None:
     mutant = find_mutant(name)
-    found = search_seeds(mutant, range(CAUGHT_BY[name], CAUGHT_BY[name] + SEEDS_MAX))
+    found = search_seeds(mutant, range(SEEDS_BY_MUTANT[name], SEEDS_BY_MUTANT[name] + SEEDS_MAX))
     assert found.check in mutant.checks, mutant.bug
     assert run(found.seed, mutant.options).violations == [], "the seed passes without the bug"

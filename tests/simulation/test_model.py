@@ -24,7 +24,9 @@ def _parse_command(text: str) -> tuple[str, ...]:
     return name, key, *more
 
 
-def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = True, paged: bool = False) -> bool:
+def is_history_allowed(
+    conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = True, paged: bool = False
+) -> bool:
     history: list[Operation] = []
     for line in lines:
         when, rest = line.split(": ", 1)
@@ -56,7 +58,7 @@ def allowed(conflicts: str, lines: list[str], ttl_ms: int = 0, overlaps: bool = 
 
 
 # Each entry is (kind of bucket, history, allowed replies to its last line, forbidden replies to its last line).
-STORIES = {
+EXAMPLE_HISTORIES = {
     "a later write wins": (
         "siblings",
         ["1 1-2: SET a → 'OK'", "1 3-4: SET b → 'OK'", "1 5-6: GET"],
@@ -243,71 +245,73 @@ STORIES = {
 }
 
 
-@pytest.mark.parametrize("name", STORIES)
+@pytest.mark.parametrize("name", EXAMPLE_HISTORIES)
 def test_the_model_accepts_allowed_replies_and_rejects_forbidden_ones(name: str) -> None:
-    conflicts, (*before, last), right, wrong = STORIES[name]
-    verdicts = {reply: allowed(conflicts, [*before, f"{last} → {reply}"]) for reply in (*right, *wrong)}
+    conflicts, (*before, last), right, wrong = EXAMPLE_HISTORIES[name]
+    verdicts = {reply: is_history_allowed(conflicts, [*before, f"{last} → {reply}"]) for reply in (*right, *wrong)}
     assert verdicts == {**dict.fromkeys(right, True), **dict.fromkeys(wrong, False)}
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
 def test_a_buckets_ttl_counts_from_the_last_write_unless_the_key_has_its_own(conflicts: str) -> None:
     written = ["1 1-1: SET 100 → 'OK'", "1 50-50: INCRBY 1 → 101"]
-    assert allowed(conflicts, [*written, "1 60-60: PEXPIRETIME → 150"], ttl_ms=100)
-    assert not allowed(conflicts, [*written, "1 60-60: PEXPIRETIME → 101"], ttl_ms=100)
+    assert is_history_allowed(conflicts, [*written, "1 60-60: PEXPIRETIME → 150"], ttl_ms=100)
+    assert not is_history_allowed(conflicts, [*written, "1 60-60: PEXPIRETIME → 101"], ttl_ms=100)
     persisted = [written[0], "1 2-3: PERSIST → 1", written[1]]
-    assert allowed(conflicts, [*persisted, "1 900-901: GET → '101'"], ttl_ms=100)
-    assert not allowed(conflicts, [*persisted, "1 900-901: GET → '100'"], ttl_ms=100)
+    assert is_history_allowed(conflicts, [*persisted, "1 900-901: GET → '101'"], ttl_ms=100)
+    assert not is_history_allowed(conflicts, [*persisted, "1 900-901: GET → '100'"], ttl_ms=100)
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_an_unanswered_rename_of_conflicts_none_keys_is_all_or_nothing(conflicts: str) -> None:
     moved = ["1 1-2: SET a → 'OK'", "2 3-4: RENAME twin → ?", "3 5-6: twin GET → 'a'"]
-    assert allowed(conflicts, [*moved, "3 7-8: GET → None"])
-    assert allowed(conflicts, [*moved, "3 7-8: GET → 'a'"]) == (conflicts != "none")
+    assert is_history_allowed(conflicts, [*moved, "3 7-8: GET → None"])
+    assert is_history_allowed(conflicts, [*moved, "3 7-8: GET → 'a'"]) == (conflicts != "none")
 
 
 def test_an_increment_of_one_sibling_keeps_the_other_siblings() -> None:
     before = ["1 0-1: KV.GET @1 → []", "1 1-2: SET 1 → 'OK'", "1 3-4: KV.PUT 5 CTX @1 → 'OK'", "2 5-6: INCRBY 1 → 6"]
-    assert allowed("siblings", [*before, "3 7-8: KV.GET → [('1', '', 0), ('6', 'application/json', 0)]"])
-    assert not allowed("siblings", [*before, "3 7-8: KV.GET → [('6', 'application/json', 0)]"])
+    assert is_history_allowed("siblings", [*before, "3 7-8: KV.GET → [('1', '', 0), ('6', 'application/json', 0)]"])
+    assert not is_history_allowed("siblings", [*before, "3 7-8: KV.GET → [('6', 'application/json', 0)]"])
 
 
 def test_a_getdel_that_finds_nothing_removes_nothing() -> None:
     before = ["1 1-1: SET a PX 100 → 'OK'", "2 50-51 eu: PERSIST → 1", "2 150-151 us: GETDEL → None"]
-    assert allowed("siblings", [*before, "3 200-201: GET → 'a'"])
-    assert not allowed("siblings", [*before, "3 200-201: GET → None"])
+    assert is_history_allowed("siblings", [*before, "3 200-201: GET → 'a'"])
+    assert not is_history_allowed("siblings", [*before, "3 200-201: GET → None"])
 
 
 def test_the_model_lets_a_rename_restart_the_bucket_ttl_but_not_the_keys_own_ttl() -> None:
     collided = ["1 1-1 eu: INCRBY 5 → 5", "1 2-2 us: SADD a → 1"]
     renamed = "3 50-50: RENAME twin → 'OK'"
     counter = "3 60-60: KV.GET → [('5', 'application/json', {})]"
-    assert allowed("lww", [*collided, renamed, counter.format(150)], ttl_ms=100)
+    assert is_history_allowed("lww", [*collided, renamed, counter.format(150)], ttl_ms=100)
     own = [*collided, "2 10-10: PEXPIRE 70 → 1", renamed]
-    assert allowed("lww", [*own, counter.format(80)], ttl_ms=100)
-    assert not allowed("lww", [*own, counter.format(150)], ttl_ms=100)
+    assert is_history_allowed("lww", [*own, counter.format(80)], ttl_ms=100)
+    assert not is_history_allowed("lww", [*own, counter.format(150)], ttl_ms=100)
 
 
 def test_a_delete_that_only_fallbacks_acknowledged_still_takes_effect() -> None:
     deleted = ["1 1-2: SET a → 'OK'", "2 3-4: KV.DEL → 'OK'"]
-    assert allowed("siblings", [*deleted, "3 5-6: GET → None"], overlaps=False)
-    assert not allowed("siblings", [*deleted, "3 5-6: GET → 'a'"], overlaps=False)
+    assert is_history_allowed("siblings", [*deleted, "3 5-6: GET → None"], overlaps=False)
+    assert not is_history_allowed("siblings", [*deleted, "3 5-6: GET → 'a'"], overlaps=False)
 
 
 def test_fallbacks_remove_only_the_members_that_they_hold() -> None:
     old, added = "1 1-2: HSET a 1 → 1", "2 3-4: HSET a 2 → 1"
-    assert allowed("siblings", [old, added, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
-    assert not allowed("siblings", [old, "2 5-6: HDEL a → 0"], overlaps=False)
-    assert not allowed("siblings", [old, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
+    assert is_history_allowed("siblings", [old, added, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
+    assert not is_history_allowed("siblings", [old, "2 5-6: HDEL a → 0"], overlaps=False)
+    assert not is_history_allowed("siblings", [old, "2 5-6: HDEL a → 1", "3 7-8: HGET a → '1'"], overlaps=False)
 
 
 def test_the_model_allows_a_put_beside_the_value_it_replaces_only_until_it_is_answered() -> None:
     both = "KV.GET → [('a', '', 0), ('b', '', 0)]"
     puts = ["1 1-2: SET a → 'OK'", "1 3-8: SET b → 'OK'"]
-    assert allowed("siblings", [*puts, f"1 4-5: {both}"])
-    assert not allowed("siblings", [*puts, f"1 9-10: {both}"])
-    assert not allowed("siblings", [puts[0], "2 3-8: SET b → 'OK'", f"2 4-5: {both}"]), "all replicas held the first"
+    assert is_history_allowed("siblings", [*puts, f"1 4-5: {both}"])
+    assert not is_history_allowed("siblings", [*puts, f"1 9-10: {both}"])
+    assert not is_history_allowed("siblings", [puts[0], "2 3-8: SET b → 'OK'", f"2 4-5: {both}"]), (
+        "all replicas held the first"
+    )
 
 
 @pytest.mark.parametrize(
@@ -321,8 +325,8 @@ def test_the_model_allows_a_put_beside_the_value_it_replaces_only_until_it_is_an
 )
 def test_a_value_must_not_survive_a_write_whose_context_covers_it(conflicts: str, write: str, rows: str) -> None:
     rest = ["1 2-3: KV.GET @1 → [('a', '', 0)]", f"1 5-8: {write} CTX @1 → 'OK'", f"2 20-21: KV.GET → {rows}"]
-    assert not allowed(conflicts, ["1 1-6: SET a → 'OK'", *rest])
-    assert not allowed("none", ["1 1-6: SET a → 'OK'", *rest])
+    assert not is_history_allowed(conflicts, ["1 1-6: SET a → 'OK'", *rest])
+    assert not is_history_allowed("none", ["1 1-6: SET a → 'OK'", *rest])
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
@@ -337,56 +341,56 @@ def test_the_model_lets_a_put_undo_a_write_that_read_it_only_while_the_put_is_in
         raced = [f"2 3-{put_ended}: {put}", f"2 5-8: {write}"]
         return ["1 1-2: twin SET a → 'OK'", *raced, "3 20-21: KV.GET → [('a', '', 0)]"]
 
-    assert allowed(conflicts, undone(put_ended=6)) == ("APPEND" not in write)
-    assert not allowed(conflicts, undone(put_ended=4))
-    assert not allowed("none", undone(put_ended=6))
+    assert is_history_allowed(conflicts, undone(put_ended=6)) == ("APPEND" not in write)
+    assert not is_history_allowed(conflicts, undone(put_ended=4))
+    assert not is_history_allowed("none", undone(put_ended=6))
 
 
 @pytest.mark.parametrize("copy", ["twin COPY key REPLACE → 1", "twin RENAME key → 'OK'"])
 def test_the_model_forbids_a_copied_collection_to_return_after_a_delete(copy: str) -> None:
     raced = ["1 1-2: twin SADD a → 1", f"2 3-6: {copy}", "2 5-8: DEL → 1"]
-    assert allowed("siblings", [*raced, "3 20-21: SCARD → 0"])
-    assert not allowed("siblings", [*raced, "3 20-21: SCARD → 1"])
+    assert is_history_allowed("siblings", [*raced, "3 20-21: SCARD → 0"])
+    assert not is_history_allowed("siblings", [*raced, "3 20-21: SCARD → 1"])
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("write", ["GETDEL → '100'", "GETSET 7 → '100'", "RENAME twin → 'OK'"])
 def test_the_model_forbids_a_value_popped_during_its_put_to_reappear(conflicts: str, write: str) -> None:
     raced = ["1 1-8: SET 100 → 'OK'", f"1 6-7: {write}"]
-    assert allowed(conflicts, raced)
-    assert not allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
+    assert is_history_allowed(conflicts, raced)
+    assert not is_history_allowed(conflicts, [*raced, "2 20-21: GET → '100'"])
 
 
 @pytest.mark.parametrize("take", ["GETDEL", "GETSET b"])
 def test_the_model_lets_a_put_in_flight_undo_a_ttl_change_but_not_a_pop(take: str) -> None:
     raced = ["1 1-9: SET a → 'OK'", "1 2-3: PEXPIRE 900 → 1", "1 4-5: PEXPIRETIME → 902"]
-    assert allowed("siblings", [*raced, "2 20-21: PEXPIRETIME → -1"])
-    assert not allowed("siblings", [*raced, f"1 6-7: {take} → 'a'", "2 20-21: GET → 'a'"])
+    assert is_history_allowed("siblings", [*raced, "2 20-21: PEXPIRETIME → -1"])
+    assert not is_history_allowed("siblings", [*raced, f"1 6-7: {take} → 'a'", "2 20-21: GET → 'a'"])
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 def test_the_model_lets_only_one_region_pop_a_value(conflicts: str) -> None:
     taken = ["1 1-2 eu: SET a → 'OK'", "2 3-4 eu: GETDEL → 'a'"]
-    assert allowed(conflicts, [*taken, "2 3-4 us: GETDEL → None"])
-    assert allowed(conflicts, [*taken, "2 3-4 us: GETSET b → 'a'"])
-    assert not allowed(conflicts, [*taken, "2 3-4 us: GETDEL → 'a'"])
+    assert is_history_allowed(conflicts, [*taken, "2 3-4 us: GETDEL → None"])
+    assert is_history_allowed(conflicts, [*taken, "2 3-4 us: GETSET b → 'a'"])
+    assert not is_history_allowed(conflicts, [*taken, "2 3-4 us: GETDEL → 'a'"])
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 @pytest.mark.parametrize("take", ["GETSET 0", "GETDEL"])
 def test_the_model_lets_only_one_regions_getdel_return_an_increment(conflicts: str, take: str) -> None:
     drained = ["1 1-2 eu: INCRBY 50 → 50", "2 3-4 eu: GETSET 0 → '50'"]
-    assert allowed(conflicts, [*drained, f"2 3-4 us: {take} → '0'"])
-    assert not allowed(conflicts, [*drained, f"2 3-4 us: {take} → '50'"])
+    assert is_history_allowed(conflicts, [*drained, f"2 3-4 us: {take} → '0'"])
+    assert not is_history_allowed(conflicts, [*drained, f"2 3-4 us: {take} → '50'"])
 
 
 @pytest.mark.parametrize("delete", ["DEL → 1", "PEXPIREAT 1 → 1"])
 def test_the_model_allows_a_partly_applied_delete_only_until_it_is_answered(delete: str) -> None:
     puts = ["1 1-2: KV.GET @1 → []", "1 3-4: KV.PUT a CTX @1 → 'OK'", "1 5-6: KV.PUT b CTX @1 → 'OK'"]
     one = "KV.GET → [('b', '', 0)]"
-    assert allowed("siblings", [*puts, f"1 7-20: {delete}", f"1 8-9: {one}"])
-    assert not allowed("siblings", [*puts, f"1 7-20: {delete}", f"1 21-22: {one}"])
-    assert not allowed("siblings", [*puts, f"2 7-20: {delete}", f"2 8-9: {one}"]), "all replicas held both"
+    assert is_history_allowed("siblings", [*puts, f"1 7-20: {delete}", f"1 8-9: {one}"])
+    assert not is_history_allowed("siblings", [*puts, f"1 7-20: {delete}", f"1 21-22: {one}"])
+    assert not is_history_allowed("siblings", [*puts, f"2 7-20: {delete}", f"2 8-9: {one}"]), "all replicas held both"
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
@@ -405,7 +409,7 @@ def test_the_model_lets_an_add_show_a_deleted_keys_ttl_only_until_it_is_answered
     def shows(end: int, read: str = "14-15", value: int = 2) -> bool:
         before = [f"1 1-2: {old}", "1 3-3: PEXPIRE 900 → 1", f"2 8-9: KV.GET @1 → {rows.format(5, 903)}"]
         raced = [f"2 11-20: {new}", f"2 10-12: {delete}", f"2 {read}: KV.GET → {rows.format(value, end)}"]
-        return allowed(conflicts, [*before, *raced, f"3 30-31: KV.GET → {rows.format(2, 0)}"])
+        return is_history_allowed(conflicts, [*before, *raced, f"3 30-31: KV.GET → {rows.format(2, 0)}"])
 
     assert shows(903)
     assert not shows(903, read="21-22"), "the addition was answered"
@@ -417,30 +421,30 @@ def test_the_model_allows_refusing_a_context_only_if_counter_totals_may_be_missi
     read = ["1 1-2 eu: HINCRBY a 5 → 5", "1 3-4 eu: KV.GET @1 → [({'a': '5'}, 'hash', 0)]"]
     here, elsewhere = (f"1 7-8 {region}: KV.DEL CTX @1 → no totals" for region in ("eu", "us"))
     grown = [*read, "1 5-6 eu: HINCRBY a 1 → 6", here]
-    assert allowed("siblings", [*grown, "2 9-10: HGET a → '6'"], paged=True)
-    assert not allowed("siblings", [*grown, "2 9-10: HGET a → '1'"], paged=True)
-    assert not allowed("siblings", grown), "the context of a small hash has all totals"
-    assert allowed("siblings", [*read, elsewhere], paged=True)
-    assert not allowed("siblings", [*read, here], paged=True)
-    assert not allowed("siblings", [*read, "1 5-6 eu: HSET b 1 → 1", here], paged=True)
-    assert not allowed("siblings", ["1 1-2 eu: HSET a 5 → 1", read[1], elsewhere], paged=True)
+    assert is_history_allowed("siblings", [*grown, "2 9-10: HGET a → '6'"], paged=True)
+    assert not is_history_allowed("siblings", [*grown, "2 9-10: HGET a → '1'"], paged=True)
+    assert not is_history_allowed("siblings", grown), "the context of a small hash has all totals"
+    assert is_history_allowed("siblings", [*read, elsewhere], paged=True)
+    assert not is_history_allowed("siblings", [*read, here], paged=True)
+    assert not is_history_allowed("siblings", [*read, "1 5-6 eu: HSET b 1 → 1", here], paged=True)
+    assert not is_history_allowed("siblings", ["1 1-2 eu: HSET a 5 → 1", read[1], elsewhere], paged=True)
 
 
 @pytest.mark.extended
 def test_the_model_finds_the_order_of_appends_with_unknown_outcomes() -> None:
     appends = ["1 1-2: SET a → 'OK'", "2 3-4: APPEND b → 2", *(f"2 3-5: APPEND {more} → ?" for more in "cde")]
     for order in permutations("cde"):
-        assert allowed("lww", [*appends, f"3 20-21: GET → 'ab{''.join(order)}'"])
+        assert is_history_allowed("lww", [*appends, f"3 20-21: GET → 'ab{''.join(order)}'"])
 
 
 def test_the_model_applies_an_increment_after_a_watch_exactly_once() -> None:
     before = ["1 1-2: SET 5 → 'OK'", "2 3-4: WATCH @1 → 'OK'"]
-    assert allowed("siblings", [*before, "2 5-6: INCRBY 1 → 6"], overlaps=False)
-    assert not allowed("siblings", [*before, "2 5-6: INCRBY 1 → 7"], overlaps=False)
+    assert is_history_allowed("siblings", [*before, "2 5-6: INCRBY 1 → 6"], overlaps=False)
+    assert not is_history_allowed("siblings", [*before, "2 5-6: INCRBY 1 → 7"], overlaps=False)
 
 
 def test_fallbacks_never_report_a_key_as_missing() -> None:
-    assert not allowed("siblings", ["1 1-2: SET a → 'OK'", "2 3-4: GET → None"], overlaps=False)
+    assert not is_history_allowed("siblings", ["1 1-2: SET a → 'OK'", "2 3-4: GET → None"], overlaps=False)
 
 
 def test_a_bucket_conversion_keeps_one_of_the_siblings() -> None:
@@ -450,14 +454,14 @@ def test_a_bucket_conversion_keeps_one_of_the_siblings() -> None:
         "1 5-6: KV.PUT b CTX @1 → 'OK'",
         f"2 7-7: {KEEP_LATEST} → ",
     ]
-    assert allowed("siblings", [*before, "3 8-9: KV.GET → [('b', '', 0)]"])
-    assert not allowed("siblings", [*before, "3 8-9: KV.GET → []"])
+    assert is_history_allowed("siblings", [*before, "3 8-9: KV.GET → [('b', '', 0)]"])
+    assert not is_history_allowed("siblings", [*before, "3 8-9: KV.GET → []"])
 
 
 def test_getex_sets_the_ttl_only_on_the_value_that_it_returns() -> None:
     def ends(put: str, reply: str) -> list[int]:
         raced = ["1 1-2: INCRBY 5 → 5", f"2 3-8: GETEX PX 1000 → '{reply}'", f"2 4-5: {put} → 'OK'"]
-        return [end for end in (-1, 1005) if allowed("lww", [*raced, f"3 20-21: PEXPIRETIME → {end}"])]
+        return [end for end in (-1, 1005) if is_history_allowed("lww", [*raced, f"3 20-21: PEXPIRETIME → {end}"])]
 
     assert ends("SET 7", "5") == [-1]
     assert 1005 in ends("SET 7", "7")
@@ -469,7 +473,9 @@ def test_the_model_lets_a_ttl_set_after_a_delete_win_over_an_earlier_persist() -
         *("1 1-2 eu: SET a → 'OK'", "2 3-4 eu: PERSIST → 0", "2 5-6 eu: DEL → 1", "2 7-8 us: APPEND b → 2"),
         "2 9-10 eu: PEXPIREAT 1000 → 1",
     ]
-    assert [end for end in (-1, 1000) if allowed("siblings", [*raced, f"3 20-21: PEXPIRETIME → {end}"])] == [1000]
+    assert [end for end in (-1, 1000) if is_history_allowed("siblings", [*raced, f"3 20-21: PEXPIRETIME → {end}"])] == [
+        1000
+    ]
 
 
 @pytest.mark.parametrize(("count", "is_allowed"), [(1, True), (3, False)])

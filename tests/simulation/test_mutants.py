@@ -36,7 +36,7 @@ pytestmark = pytest.mark.sources
 
 FIRST_SEED = 120_000
 """The start of a measured range of seeds in which no rare bug takes long to find."""
-FOUND_AT = {
+SEEDS_BY_MUTANT = {
     "a-hedge-counts-twice": 120_022,
     "a-hint-is-removed-although-it-has-changed": 120_007,
     "a-replica-without-memory-votes": 120_036,
@@ -69,7 +69,7 @@ SEARCHED_MUTANTS = sorted(name for name, one in searchable_mutants().items() if 
 """The bugs that this module searches for. `test_mixed` covers those of the mixed workload."""
 
 
-def _outcome(*checks: str) -> Outcome:
+def _outcome_with_violations(*checks: str) -> Outcome:
     return Outcome(1, "", 0, 0, "os", {}, {}, [Violation(check, "seen") for check in checks])
 
 
@@ -77,7 +77,7 @@ def _outcome(*checks: str) -> Outcome:
 @pytest.mark.timeout(900)  # Finding a rare bug can take nearly all the allowed seeds.
 @pytest.mark.parametrize("name", SEARCHED_MUTANTS)
 def test_the_simulator_finds_each_planted_bug(name: str) -> None:
-    mutant, first = find_mutant(name), FOUND_AT.get(name, FIRST_SEED)
+    mutant, first = find_mutant(name), SEEDS_BY_MUTANT.get(name, FIRST_SEED)
     found = search_seeds(mutant, range(first, first + SEEDS_MAX))
     assert found.caught_at is not None, f"no check of {mutant.checks} saw it within {SEEDS_MAX} seeds: {mutant.bug}"
     assert found.check in mutant.checks and found.options.mutant == name
@@ -90,7 +90,7 @@ def test_every_bug_without_a_seed_search_is_caught_by_a_scenario() -> None:
     assert mutants().keys() - searchable_mutants().keys() - in_scenarios == set()
 
 
-SET_UPS = {
+MUTANT_NAMES_BY_OPTIONS = {
     one.options: name
     for name, one in searchable_mutants().items()
     if one.options.workload == "transactions" or one.options.register_clients
@@ -98,7 +98,7 @@ SET_UPS = {
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("options", SET_UPS, ids=SET_UPS.values())
+@pytest.mark.parametrize("options", MUTANT_NAMES_BY_OPTIONS, ids=MUTANT_NAMES_BY_OPTIONS.values())
 def test_the_workload_of_a_bug_search_passes_without_the_bug(options: SimOptions) -> None:
     assert run(FIRST_SEED, options).violations == []
 
@@ -196,8 +196,8 @@ def test_a_run_applies_its_mutant_and_restores_the_code() -> None:
 
 def test_a_planted_bug_counts_as_found_only_by_the_checks_that_it_names() -> None:
     mutant = find_mutant("fsync-is-skipped")
-    assert first_expected_violation(mutant, _outcome("heal", Check.HASH_TREES)) is None
-    found = first_expected_violation(mutant, _outcome("heal", Check.LOST_WRITE, Check.WRITE_QUORUM))
+    assert first_expected_violation(mutant, _outcome_with_violations("heal", Check.HASH_TREES)) is None
+    found = first_expected_violation(mutant, _outcome_with_violations("heal", Check.LOST_WRITE, Check.WRITE_QUORUM))
     assert found is not None and found.check == Check.LOST_WRITE
 
 

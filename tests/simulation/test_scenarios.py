@@ -11,10 +11,10 @@ from quorate.base.ports import Space
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.interface.store import KeysPage, KeysRequest, MembershipChange
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState
-from quorate.storage.documents import opened
+from quorate.storage.documents import strip_checksum
 from tests.planted_bugs import caught
 from tests.simulation.story import BUCKET, ScriptedSimulation
 
@@ -30,7 +30,7 @@ def test_an_acknowledgement_for_an_earlier_incarnation_of_a_node_is_ignored() ->
     story.cluster.kill(1)
     story.advance_ms(20)
     story.cluster.start(1)
-    story.until_reachable(1, 2)
+    story.wait_until_reachable(1, 2)
     answers = story.put(1, b"b", b"second", timeout_ms=10_000)
     while not answers:
         story.advance_ms(10)
@@ -53,7 +53,7 @@ def test_a_forwarded_write_that_may_have_been_applied_is_not_reported_as_not_don
             story.cluster.start(young)
             for other in (*replicas, outsider):
                 if other != young:
-                    story.until_connected_pair(young, other)
+                    story.wait_until_pair_connected(young, other)
         for number in range(forwards_before):
             story.put(outsider, b"k", b"before %d" % number)
             story.advance_ms(100)
@@ -284,9 +284,13 @@ def test_bucket_properties_survive_a_loss_of_power_in_either_mode() -> None:
         story.set_bucket(strict="true")
         kept = 0
         for machine in story.cluster.machines.values():
-            stored = opened(machine.disk.synced_value(LEDGER_KEY, Space.META) or b"")
+            stored = strip_checksum(machine.disk.synced_value(LEDGER_KEY, Space.META) or b"")
             assert stored is not None
-            kept += of_value(msgspec.msgpack.decode(stored, type=LedgerState).ring).buckets.properties(BUCKET).strict
+            kept += (
+                decode_ring_value(msgspec.msgpack.decode(stored, type=LedgerState).ring)
+                .buckets.properties(BUCKET)
+                .strict
+            )
         assert kept == 5
 
 

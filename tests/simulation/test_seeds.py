@@ -18,7 +18,7 @@ from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.checks import placement as placement_check
 from quorate_testing.sim.checks.placement import check_placement
 from quorate_testing.sim.cluster.cluster import add_counts
-from quorate_testing.sim.cluster.swarm import PARTITIONS, choose
+from quorate_testing.sim.cluster.swarm import PARTITION_COUNTS, choose
 from quorate_testing.sim.run import SimOptions, Simulation, run
 from quorate_testing.sim.runner.batch import replay_command
 from quorate_testing.sim.storage.dispatcher import LARGE_MIN_BYTES
@@ -83,7 +83,7 @@ def test_the_seeds_cover_every_kind_of_fault_and_outcome() -> None:
 
 def test_different_seeds_choose_different_clusters_and_clients() -> None:
     choices = [choose(Streams(seed), SimOptions()) for seed in range(100)]
-    assert {choice.layout.partitions for choice in choices} == {*PARTITIONS}
+    assert {choice.layout.partitions for choice in choices} == {*PARTITION_COUNTS}
     assert {choice.layout.members_on_host for choice in choices} == {1, 2}
     assert {choice.layout.zones for choice in choices} == {1, 2, 3}
     assert {choice.clients for choice in choices} == {3, 4, 5, 6, 7, 8}

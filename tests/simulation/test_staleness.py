@@ -22,14 +22,14 @@ from tests.simulation.tiers import tiers
 MEASURED_PUTS = 800
 SPACING_MS = 40.0
 """Longer than nearly every frame's delay, so no frame queues behind another."""
-OBSERVED = 400
+OBSERVED_PAIRS = 400
 """Number of put-and-read pairs for each measured delay."""
 TOLERANCE = 0.075
 """Three standard deviations of an observed share, at the share of 0.5 where the variance is highest."""
-LATE = 0.05
+UNDERESTIMATE_TOLERANCE = 0.05
 """Extra tolerance for estimates that are too low. The baseline delay in `net.age` rises by a thousandth of the elapsed
 time, which is about half a millisecond on these slow, idle links."""
-AFTER_MS = (5.0, 0.0, 1.0, 20.0)
+READ_DELAYS_MS = (5.0, 0.0, 1.0, 20.0)
 
 
 class SlowLinkSimulation(ScriptedSimulation):
@@ -51,8 +51,8 @@ class SlowLinkSimulation(ScriptedSimulation):
         self.advance_ms(5_000)
         (answer,) = answers
         assert isinstance(answer, Admin) and answer.document["ready"], answer
-        self.told = answer.document
-        self.elements = {(element["r"], element["w"]): element for element in self.told["configurations"]}
+        self.estimate = answer.document
+        self.elements = {(element["r"], element["w"]): element for element in self.estimate["configurations"]}
 
     def store(self, number: int) -> Any:
         return self.cluster.machines[number].node
@@ -65,7 +65,7 @@ class SlowLinkSimulation(ScriptedSimulation):
         self.store(1).put(PutRequest(BUCKET, key, b"value", w=w), answered)
 
     def predicted(self, r: int, w: int, after_ms: float) -> float:
-        share: float = self.elements[r, w]["fresh_elsewhere"][self.told["times_ms"].index(after_ms)]
+        share: float = self.elements[r, w]["fresh_elsewhere"][self.estimate["times_ms"].index(after_ms)]
         return share
 
     def observed(self, r: int, w: int, after_ms: float) -> float:
@@ -80,36 +80,36 @@ class SlowLinkSimulation(ScriptedSimulation):
 
             self.store(reader).get(GetRequest(BUCKET, key, r), answered)
 
-        for number in range(OBSERVED):
+        for number in range(OBSERVED_PAIRS):
             key = b"observed %d %d %g %d" % (r, w, after_ms, number)
             reader = 2 + number % 2
             self.begin_put(key, w, lambda k=key, n=reader: loop.after_ms(after_ms, lambda: read(k, n)))
             self.advance_ms(SPACING_MS)
         self.advance_ms(1_000)
-        assert len(seen) == OBSERVED
-        return sum(seen) / OBSERVED
+        assert len(seen) == OBSERVED_PAIRS
+        return sum(seen) / OBSERVED_PAIRS
 
 
-def every_link(least_ms: float, mean_ms: float) -> dict[tuple[int, int], tuple[float, float]]:
+def same_delay_on_every_link(least_ms: float, mean_ms: float) -> dict[tuple[int, int], tuple[float, float]]:
     return {(one, other): (least_ms, mean_ms) for one in (1, 2, 3) for other in (1, 2, 3) if one != other}
 
 
-def check(told: float, seen: float) -> None:
+def assert_prediction_holds(told: float, seen: float) -> None:
     print(f"told {told:.3f}, seen {seen:.3f}")
-    assert seen - TOLERANCE - LATE <= told <= seen + TOLERANCE
+    assert seen - TOLERANCE - UNDERESTIMATE_TOLERANCE <= told <= seen + TOLERANCE
 
 
 @pytest.fixture(scope="module")
 def alike() -> SlowLinkSimulation:
-    return SlowLinkSimulation(every_link(0.5, 4.0))
+    return SlowLinkSimulation(same_delay_on_every_link(0.5, 4.0))
 
 
-@pytest.mark.parametrize("after_ms", tiers(AFTER_MS, extended=1))
+@pytest.mark.parametrize("after_ms", tiers(READ_DELAYS_MS, extended=1))
 def test_reads_with_r_1_see_a_put_as_often_as_predicted(alike: SlowLinkSimulation, after_ms: float) -> None:
     told, seen = alike.predicted(1, 1, after_ms), alike.observed(1, 1, after_ms)
     truth = 0.0 if after_ms <= 0.5 else 1.0 - math.exp(-(after_ms - 0.5) / 4.0)
     assert seen == pytest.approx(truth, abs=TOLERANCE)
-    check(told, seen)
+    assert_prediction_holds(told, seen)
 
 
 @pytest.mark.parametrize("after_ms", [0.0, 5.0])
@@ -119,7 +119,7 @@ def test_the_prediction_holds_for_larger_quorums_that_do_not_overlap(
     alike: SlowLinkSimulation, r: int, w: int, after_ms: float
 ) -> None:
     told, seen = alike.predicted(r, w, after_ms), alike.observed(r, w, after_ms)
-    check(told, seen)
+    assert_prediction_holds(told, seen)
     assert told < 1.0
 
 
@@ -133,10 +133,10 @@ def test_overlapping_quorums_never_give_a_stale_read(alike: SlowLinkSimulation, 
 @pytest.mark.slow
 def test_a_link_that_is_slow_in_one_direction_raises_the_tail_of_the_staleness_estimate() -> None:
     """The link from node 1 to node 3 is ten times as slow as the way back. The age of replies reveals the direction."""
-    cluster = SlowLinkSimulation({**every_link(0.5, 1.0), (1, 3): (0.5, 10.0)})
+    cluster = SlowLinkSimulation({**same_delay_on_every_link(0.5, 1.0), (1, 3): (0.5, 10.0)})
     for after_ms in (2.0, 10.0):
         told, seen = cluster.predicted(1, 1, after_ms), cluster.observed(1, 1, after_ms)
-        check(told, seen)
+        assert_prediction_holds(told, seen)
 
 
 @pytest.mark.parametrize("w", [2, 3])
@@ -144,10 +144,10 @@ def test_a_link_that_is_slow_in_one_direction_raises_the_tail_of_the_staleness_e
 def test_predicted_request_latencies_match_the_measured_ones(alike: SlowLinkSimulation, w: int) -> None:
     loop = alike.simulation.loop
     waits: list[float] = []
-    for number in range(OBSERVED):
+    for number in range(OBSERVED_PAIRS):
         began_us = loop.now_us
         alike.begin_put(b"waits %d %d" % (w, number), w, lambda b=began_us: waits.append((loop.now_us - b) / 1000))
         alike.advance_ms(SPACING_MS)
     told, waits = alike.elements[1, w]["write_wait_ms"], sorted(waits)
-    assert told["p50"] == pytest.approx(waits[OBSERVED // 2], rel=0.2)
-    assert told["p99"] == pytest.approx(waits[OBSERVED * 99 // 100], rel=0.4)
+    assert told["p50"] == pytest.approx(waits[OBSERVED_PAIRS // 2], rel=0.2)
+    assert told["p99"] == pytest.approx(waits[OBSERVED_PAIRS * 99 // 100], rel=0.4)

@@ -11,7 +11,7 @@ import pytest
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import quiet_logs, run
 from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, spread_keys
-from quorate_testing.sim.transactions.intents import leftovers, progress
+from quorate_testing.sim.transactions.intents import describe_progress, unfinished_transactions
 from quorate_testing.sim.transactions.run import TransactionSimulation
 from tests.simulation.tiers import tiers
 
@@ -81,7 +81,7 @@ def test_a_dead_coordinators_keys_are_consistent_and_usable_within_two_seconds(p
     def die() -> None:
         nonlocal died_us
         died_us = simulation.loop.now_us
-        steps[progress(cluster, 1)] += 1
+        steps[describe_progress(cluster, 1)] += 1
         end(1)
 
     with quiet_logs():
@@ -99,5 +99,5 @@ def test_a_dead_coordinators_keys_are_consistent_and_usable_within_two_seconds(p
             count = second.value[0]
             cluster.start(1)
             simulation.wait(lambda: cluster.whole() and not cluster.bootstrap(), "the coordinator does not return")
-        simulation.wait(lambda: not leftovers(cluster), "intents or marks stay")
+        simulation.wait(lambda: not unfinished_transactions(cluster), "intents or marks stay")
     assert {"before the commit", "after the commit", "with only marks left"} <= set(steps)

@@ -9,7 +9,7 @@ import pytest
 from boto3.dynamodb.conditions import Attr, Key
 from botocore.exceptions import WaiterError
 
-from tests.boto_clients import SESSION, STREAM, connection_options, read_stream_records
+from tests.boto_clients import BOTO_SESSION, STREAM_OPTIONS, connection_options, read_stream_records
 from tests.conftest import Cluster
 from tests.settled import eventually
 from tests.unit.table_cluster import definition, index, item, values
@@ -19,7 +19,7 @@ pytestmark = pytest.mark.integration
 
 def wait_for_table(cluster: Cluster, node: int) -> None:
     """Wait until the node serves and has the ring with the table's bucket."""
-    waiter = SESSION.client("dynamodb", **connection_options(cluster, node)).get_waiter("table_exists")
+    waiter = BOTO_SESSION.client("dynamodb", **connection_options(cluster, node)).get_waiter("table_exists")
 
     def exists() -> bool:
         with suppress(WaiterError):
@@ -31,8 +31,8 @@ def wait_for_table(cluster: Cluster, node: int) -> None:
 
 
 def test_boto3_resources_paginators_waiters_and_the_batch_writer_work(shared_cluster: Cluster) -> None:
-    resource = SESSION.resource("dynamodb", **connection_options(shared_cluster))
-    more = {"GlobalSecondaryIndexes": [index("by_g", "g")], **STREAM}
+    resource = BOTO_SESSION.resource("dynamodb", **connection_options(shared_cluster))
+    more = {"GlobalSecondaryIndexes": [index("by_g", "g")], **STREAM_OPTIONS}
     table = resource.create_table(**definition({"pk": "S", "sk": "N", "g": "S"}, **more))
     table.wait_until_exists()
     wait_for_table(shared_cluster, 2)
@@ -44,7 +44,7 @@ def test_boto3_resources_paginators_waiters_and_the_batch_writer_work(shared_clu
     assert table.query(IndexName="by_g", KeyConditionExpression=Key("g").eq("a"), Select="COUNT")["Count"] == 15
     with pytest.raises(resource.meta.client.exceptions.ConditionalCheckFailedException):
         table.put_item(Item=items[0], ConditionExpression=Attr("pk").not_exists())
-    other = SESSION.client("dynamodb", **connection_options(shared_cluster, 2))
+    other = BOTO_SESSION.client("dynamodb", **connection_options(shared_cluster, 2))
     pages = other.get_paginator("scan").paginate(TableName=table.name, PaginationConfig={"PageSize": 7})
     assert [page["Count"] for page in pages] == [7, 7, 7, 7, 2]
     assert len(read_stream_records(shared_cluster, table.latest_stream_arn)) == 30

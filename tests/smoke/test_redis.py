@@ -10,7 +10,7 @@ from redis import ResponseError
 from redis.asyncio.cluster import RedisCluster as AsyncRedisCluster
 from redis.cluster import RedisCluster
 
-from quorate.api.resp.commands.refused import REASONS
+from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
 from tests.conftest import Cluster
 
 pytestmark = pytest.mark.integration
@@ -63,7 +63,7 @@ def test_redis_py_works_unchanged(shared_cluster: Cluster, protocol: int) -> Non
 @pytest.mark.parametrize("protocol", PROTOCOLS)
 def test_a_cluster_client_shows_why_a_command_is_refused(shared_cluster: Cluster, protocol: int) -> None:
     with RedisCluster(host="127.0.0.1", port=shared_cluster.port(1), protocol=protocol) as client:
-        for name in REASONS:
+        for name in REASONS_BY_COMMAND:
             with pytest.raises(ResponseError, match=f"'{name.decode()}' is not supported: "):
                 client.execute_command(name.decode(), "1", "2", "3")
 

@@ -18,12 +18,12 @@ def read(value: object, start: int, end: int) -> Operation:
     return Operation(READ, value, start, end)
 
 
-def unknown(value: object, start: int, end: int | None = None) -> Operation:
+def unknown_write(value: object, start: int, end: int | None = None) -> Operation:
     """A write that may have happened at any time since it began, and by `end` at the latest."""
     return Operation(WRITE, value, start, end, UNKNOWN)
 
 
-GOOD = {
+LINEARIZABLE_HISTORIES = {
     "nothing happened": [],
     "nothing was there": [read(None, 0, 5), read(None, 3, 8)],
     "one after the other": [write(1, 0, 1), read(1, 2, 3), write(2, 4, 5), read(2, 6, 7)],
@@ -31,8 +31,8 @@ GOOD = {
     "or the old one": [write(1, 0, 1), write(2, 2, 10), read(1, 3, 4), read(2, 5, 6)],
     "two writes that overlap, seen in the other order": [write(1, 0, 10), write(2, 1, 9), read(2, 11, 12)],
     "a write that is seen before its acknowledgement": [write(1, 0, 100), read(1, 5, 6), read(1, 50, 51)],
-    "an unknown write that appears late": [write(1, 0, 1), unknown(2, 2), read(1, 50, 60), read(2, 100, 110)],
-    "an unknown write that never appears": [write(1, 0, 1), unknown(2, 2), read(1, 100, 110)],
+    "an unknown write that appears late": [write(1, 0, 1), unknown_write(2, 2), read(1, 50, 60), read(2, 100, 110)],
+    "an unknown write that never appears": [write(1, 0, 1), unknown_write(2, 2), read(1, 100, 110)],
     "what failed never appears": [write(1, 0, 1), Operation(WRITE, 2, 2, None, FAILED), read(1, 5, 6)],
     "all at one moment": [write(1, 5, 5), write(2, 5, 5), read(1, 5, 5), read(2, 5, 5), read(None, 5, 5)],
     "zones that touch": [write(1, 0, 5), read(1, 10, 15), write(2, 3, 10), read(2, 20, 21), write(3, 10, 10)],
@@ -40,7 +40,7 @@ GOOD = {
 }
 
 
-BAD = {
+NONLINEARIZABLE_HISTORIES = {
     "a stale read": [write(1, 0, 1), write(2, 2, 3), read(1, 4, 5)],
     "nothing, after something was there": [write(1, 0, 1), read(None, 2, 3)],
     "new and then old": [write(1, 0, 1), write(2, 2, 100), read(2, 10, 11), read(1, 12, 13)],
@@ -58,16 +58,21 @@ BAD = {
     "a write that came and went while another stood": [write(1, 0, 1), write(2, 2, 8), read(1, 9, 10), read(1, 0, 1)],
     "an unknown write that appears and is gone again": [
         write(1, 0, 1),
-        unknown(2, 2),
+        unknown_write(2, 2),
         read(2, 10, 11),
         read(1, 12, 13),
     ],
     "two that saw two unknown writes in different orders": [
-        unknown(1, 0),
-        unknown(2, 0),
+        unknown_write(1, 0),
+        unknown_write(2, 0),
         read(1, 1, 2),
         read(2, 3, 4),
         read(1, 5, 6),
     ],
-    "an unknown write that had ended by then": [unknown(1, 0, 10), unknown(2, 0, 10), read(1, 20, 21), read(2, 20, 21)],
+    "an unknown write that had ended by then": [
+        unknown_write(1, 0, 10),
+        unknown_write(2, 0, 10),
+        read(1, 20, 21),
+        read(2, 20, 21),
+    ],
 }

@@ -47,8 +47,8 @@ def write(
     return entry
 
 
-def checks(violations: list[Violation]) -> list[str]:
+def failed_checks(violations: list[Violation]) -> list[str]:
     return [violation.check for violation in violations]
 
 
-FIRST = record({A: 1}, sibling(A, 1, b"one"))
+FIRST_RECORD = record({A: 1}, sibling(A, 1, b"one"))

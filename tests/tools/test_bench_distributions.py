@@ -13,7 +13,7 @@ from random import Random
 
 import pytest
 
-from quorate_testing.bench.distributions import RANKS, THETA, ZETA, key_of, uniform, zipfian
+from quorate_testing.bench.distributions import THETA, ZETA, ZIPFIAN_RANK_COUNT, key_of_rank, uniform, zipfian
 
 DRAWS = 100_000
 
@@ -57,7 +57,7 @@ def test_the_zipfian_chooser_maps_hashed_ranks_onto_the_keys(keys: int, ranks: i
     shares = exact_ranks(ranks)
     expected = [0.0] * keys
     for rank, share in enumerate(shares):
-        expected[key_of(rank, keys)] += share
+        expected[key_of_rank(rank, keys)] += share
     zeta = sum(1 / rank**THETA for rank in range(1, ranks + 1))
     assert_drawn_from(expected, Counter(islice(zipfian(keys, Random(3), ranks, zeta), DRAWS)), DRAWS)
     # The formula approximates Zipf's law. This bounds its total error over all ranks. The first two ranks are exact.
@@ -70,12 +70,12 @@ def test_the_hottest_keys_are_as_frequent_as_in_ycsb() -> None:
     keys = 20_000
     counts = Counter(islice(zipfian(keys, Random(4)), DRAWS))
     (first, often), (second, less) = counts.most_common(2)
-    assert (first, second) == (key_of(0, keys), key_of(1, keys))
+    assert (first, second) == (key_of_rank(0, keys), key_of_rank(1, keys))
     assert often / DRAWS == pytest.approx(1 / ZETA, rel=0.1)
     assert less / DRAWS == pytest.approx(0.5**THETA / ZETA, rel=0.1)
     # Beyond the first few ranks, an integral approximates the sum.
     head = sum(1 / rank**THETA for rank in range(1, 1001))
-    rest = (RANKS ** (1 - THETA) - 1000.5 ** (1 - THETA)) / (1 - THETA)
+    rest = (ZIPFIAN_RANK_COUNT ** (1 - THETA) - 1000.5 ** (1 - THETA)) / (1 - THETA)
     assert pytest.approx(head + rest, rel=1e-4) == ZETA
 
 

@@ -11,7 +11,7 @@ import pytest
 import uvloop
 
 from quorate.base.errors import OutcomeUnknown, Unavailable
-from quorate_testing.bench.arrivals import TICK_S, closed_loop, open_loop
+from quorate_testing.bench.arrivals import ARRIVAL_TICK_S, closed_loop, open_loop
 from quorate_testing.bench.checked import CheckedBench
 from quorate_testing.bench.load import Bench, Load
 from quorate_testing.bench.recorded import PhaseRecorder
@@ -22,7 +22,7 @@ pytestmark = pytest.mark.usefixtures("counted_load")
 LOAD = Load(concurrency=8, seconds=0.05, value_bytes=10, keys=50, warm_up=0.0)
 
 
-def never() -> bool:
+def never_stop() -> bool:
     return False
 
 
@@ -65,7 +65,7 @@ def test_failures_are_counted_by_kind() -> None:
 
 def test_a_closed_loop_load_ends_when_its_time_is_over() -> None:
     recorded = PhaseRecorder("get")
-    asyncio.run(closed_loop(lambda: ("get", lambda: asyncio.sleep(0)), 2, 0.02, recorded, never))
+    asyncio.run(closed_loop(lambda: ("get", lambda: asyncio.sleep(0)), 2, 0.02, recorded, never_stop))
     assert recorded.seconds >= 0.02
 
 
@@ -84,7 +84,7 @@ def test_an_open_loop_starts_on_schedule_and_measures_from_the_scheduled_time() 
         elif started == 2:
             raise Unavailable("down")
 
-    asyncio.run(open_loop(lambda: ("get", operation), 1000, 0.1, recorded, never))
+    asyncio.run(open_loop(lambda: ("get", operation), 1000, 0.1, recorded, never_stop))
     assert started == 100
     report = recorded.report()
     assert report["errors"] == {"Unavailable": 1}
@@ -109,12 +109,12 @@ def test_an_open_loop_does_not_spin_between_arrivals() -> None:
         pass
 
     async def load() -> None:
-        await open_loop(lambda: ("get", operation), 9_000, 0.05, PhaseRecorder("get"), never)
+        await open_loop(lambda: ("get", operation), 9_000, 0.05, PhaseRecorder("get"), never_stop)
 
     with asyncio.Runner(loop_factory=Listening) as runner:
         runner.run(load())
     assert waits_s
-    assert min(waits_s) >= TICK_S
+    assert min(waits_s) >= ARRIVAL_TICK_S
 
 
 def test_arrivals_beyond_the_in_flight_limit_fail_and_use_no_memory(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -133,7 +133,7 @@ def test_arrivals_beyond_the_in_flight_limit_fail_and_use_no_memory(monkeypatch:
             release.set()
         return ("put", operation)
 
-    asyncio.run(open_loop(next_operation, 1000, 0.05, recorded, never))
+    asyncio.run(open_loop(next_operation, 1000, 0.05, recorded, never_stop))
     report = recorded.report()
     assert report["errors"]["NotSent"] == report["failed_puts"]
     assert report["failed_puts"] + report["operations"]["put"]["count"] == 50

@@ -24,7 +24,7 @@ from tests.tools.bench_fakes import FakeCluster
 
 pytestmark = pytest.mark.usefixtures("counted_load")
 
-FEW = ("--seconds", "0.1", "--warm-up", "0", "--keys", "20", "--concurrency", "4")
+SHORT_RUN_ARGUMENTS = ("--seconds", "0.1", "--warm-up", "0", "--keys", "20", "--concurrency", "4")
 Bench = Callable[..., list[dict[str, Any]]]
 
 
@@ -55,7 +55,7 @@ def bench(capfd: pytest.CaptureFixture[str]) -> Bench:
 def test_each_ycsb_workload_has_its_specified_mix_of_operations(
     bench: Bench, workload: str, write: str, share: float
 ) -> None:
-    load, measured = bench("run", "--workload", workload, *FEW, "--rate", "20000")
+    load, measured = bench("run", "--workload", workload, *SHORT_RUN_ARGUMENTS, "--rate", "20000")
     assert (load["phase"], load["operations"]["insert"]["count"]) == ("load", 20)
     counts = Counter({kind: figures["count"] for kind, figures in measured["operations"].items()})
     assert counts["read"] + counts[write] == 2000
@@ -63,23 +63,23 @@ def test_each_ycsb_workload_has_its_specified_mix_of_operations(
 
 
 def test_ycsb_workloads_write_ycsb_keys_and_records_to_their_own_bucket(bench: Bench, cluster: FakeCluster) -> None:
-    lines = bench("--workload", "E,f", "--fields", "3", "--field-bytes", "7", *FEW)
+    lines = bench("--workload", "E,f", "--fields", "3", "--field-bytes", "7", *SHORT_RUN_ARGUMENTS)
     assert [(line["phase"], line.get("applicable")) for line in lines] == [("load", None), ("e", False), ("f", None)]
     bucket = cluster.buckets[b"ycsb"]
     assert bucket.conflicts == "lww"
     record = msgspec.msgpack.decode(bucket.values[b"user6284781860667377211"])  # YCSB's first key.
     assert {name: len(data) for name, data in record.items()} == {"field0": 7, "field1": 7, "field2": 7}
-    bench("--workload", "a", "--bucket", "mine", "--value-bytes", "5", *FEW)
+    bench("--workload", "a", "--bucket", "mine", "--value-bytes", "5", *SHORT_RUN_ARGUMENTS)
     assert cluster.buckets[b"mine"].conflicts == "siblings"
     assert set(map(len, cluster.buckets[b"mine"].values.values())) == {5}
 
 
 @pytest.mark.extended
 def test_the_ycsb_load_and_run_phases_can_be_separate_commands(bench: Bench) -> None:
-    (unloaded,) = bench("--workload", "c", "--phases", "run", *FEW)
+    (unloaded,) = bench("--workload", "c", "--phases", "run", *SHORT_RUN_ARGUMENTS)
     assert (unloaded["count"], set(unloaded["errors"]), unloaded["failed_puts"]) == (0, {"MissingValue"}, 0)
-    assert [line["phase"] for line in bench("--workload", "c", "--phases", "load", *FEW)] == ["load"]
-    assert bench("--workload", "c", "--phases", "run", *FEW)[0]["errors"] == {}
+    assert [line["phase"] for line in bench("--workload", "c", "--phases", "load", *SHORT_RUN_ARGUMENTS)] == ["load"]
+    assert bench("--workload", "c", "--phases", "run", *SHORT_RUN_ARGUMENTS)[0]["errors"] == {}
 
 
 def test_the_latest_distribution_favours_the_newest_keys() -> None:
@@ -103,8 +103,10 @@ def test_contradictory_options_are_refused(words: str, cluster: FakeCluster) -> 
 
 
 def test_two_result_files_can_be_compared(bench: Bench, capfd: pytest.CaptureFixture[str]) -> None:
-    printed = bench("--workload", "mixed,put", "--rate", "500", "--output", "a.json", "--password", "hidden", *FEW)
-    bench("--workload", "mixed", "--rate", "1000", "--output", "b.json", "--processes", "2", *FEW)
+    printed = bench(
+        "--workload", "mixed,put", "--rate", "500", "--output", "a.json", "--password", "hidden", *SHORT_RUN_ARGUMENTS
+    )
+    bench("--workload", "mixed", "--rate", "1000", "--output", "b.json", "--processes", "2", *SHORT_RUN_ARGUMENTS)
     assert [phase["report"] for phase in json.loads(Path("a.json").read_text())["phases"]] == printed
     assert "hidden" not in Path("a.json").read_text()
     assert read_results(Path("b.json")).phases[0].latencies_us().total() == 100
@@ -121,7 +123,7 @@ def test_two_result_files_can_be_compared(bench: Bench, capfd: pytest.CaptureFix
 @pytest.mark.extended  # Importing matplotlib takes seconds.
 def test_runs_are_plotted(bench: Bench) -> None:
     pytest.importorskip("matplotlib")
-    bench("--workload", "get,put", "--output", "a.json", *FEW)
+    bench("--workload", "get,put", "--output", "a.json", *SHORT_RUN_ARGUMENTS)
     assert bench("plot", "a.json", "--output", "a.svg") == [{"output": "a.svg"}]
     assert all(text in Path("a.svg").read_text() for text in ("Latency by percentile", "Throughput", ">get<", ">put<"))
     bench("plot", "a.json", "a.json", "--output", "a.png")
@@ -131,7 +133,7 @@ def test_runs_are_plotted(bench: Bench) -> None:
 def test_plotting_without_matplotlib_says_how_to_install_it(
     bench: Bench, monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    bench("--workload", "get", "--output", "a.json", *FEW)
+    bench("--workload", "get", "--output", "a.json", *SHORT_RUN_ARGUMENTS)
     monkeypatch.setitem(sys.modules, "matplotlib", None)
     assert run(["bench", "plot", "a.json", "--output", "a.svg"]) == 1
     assert "pip install matplotlib" in capfd.readouterr().err
@@ -141,7 +143,7 @@ def test_plotting_without_matplotlib_says_how_to_install_it(
 def test_files_that_are_not_bench_results_are_refused(
     bench: Bench, old: str, new: str, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    bench("--workload", "get", "--output", "a.json", *FEW)
+    bench("--workload", "get", "--output", "a.json", *SHORT_RUN_ARGUMENTS)
     Path("b.json").write_text(Path("a.json").read_text().replace(old, new))
     assert run(["bench", "compare", "a.json", "b.json"]) == 1
     assert "b.json" in capfd.readouterr().err

@@ -24,7 +24,7 @@ OUTCOMES = st.lists(
 )
 
 
-def recorded(outcomes: list[Any], process: int | None = None) -> PhaseRecorder:
+def record_outcomes(outcomes: list[Any], process: int | None = None) -> PhaseRecorder:
     found = PhaseRecorder("mixed", 1.0)
     for by, kind, due_s, outcome in outcomes:
         if process not in (None, by):
@@ -41,8 +41,8 @@ def recorded(outcomes: list[Any], process: int | None = None) -> PhaseRecorder:
 @given(OUTCOMES)
 @settings(max_examples=25)
 def test_the_figures_of_several_processes_combine_like_those_of_one(outcomes: list[Any]) -> None:
-    one = recorded(outcomes)
-    first, *others = [pickle.loads(pickle.dumps(recorded(outcomes, process))) for process in range(3)]
+    one = record_outcomes(outcomes)
+    first, *others = [pickle.loads(pickle.dumps(record_outcomes(outcomes, process))) for process in range(3)]
     for other in others:
         first.add(other)
     assert first.report() == one.report()
@@ -50,7 +50,7 @@ def test_the_figures_of_several_processes_combine_like_those_of_one(outcomes: li
 
 
 def test_a_phase_is_over_when_its_last_process_has_finished() -> None:
-    first, second = recorded([]), recorded([], 1)
+    first, second = record_outcomes([]), record_outcomes([], 1)
     first.seconds, second.seconds = 2.0, 3.0
     first.add(second)
     assert (first.report()["seconds"], first.report()["unix_ms"]) == (3.0, 1000)
@@ -73,7 +73,7 @@ def test_operations_are_counted_in_the_time_window_in_which_they_were_scheduled(
 
 def test_each_kind_of_operation_has_its_own_figures() -> None:
     outcomes = [(0, "get", 0.0, 0.001)] * 3 + [(0, "put", 0.0, 0.1), (0, "put", 0.0, "Unavailable")]
-    report = recorded(outcomes).report()
+    report = record_outcomes(outcomes).report()
     assert (report["failed_puts"], report["failed_gets"], report["success"]) == (1, 0, 0.8)
     get, put = report["operations"]["get"], report["operations"]["put"]
     assert (get["count"], get["errors"], put["count"], put["errors"]) == (3, {}, 1, {"Unavailable": 1})

@@ -15,7 +15,7 @@ from tests.tools.bench_fakes import FakeBucket, FakeCluster
 
 pytestmark = pytest.mark.usefixtures("counted_load")
 
-FEW = ("--seconds", "0.1", "--warm-up", "0", "--keys", "20", "--concurrency", "4")
+SHORT_RUN_ARGUMENTS = ("--seconds", "0.1", "--warm-up", "0", "--keys", "20", "--concurrency", "4")
 
 
 @pytest.fixture
@@ -32,7 +32,7 @@ def bench(cluster: FakeCluster, capfd: pytest.CaptureFixture[str]) -> Callable[.
 
     def call(*arguments: str) -> list[dict[str, Any]]:
         capfd.readouterr()
-        assert run(["bench", *arguments, *FEW, "--json"]) == 0, capfd.readouterr().err
+        assert run(["bench", *arguments, *SHORT_RUN_ARGUMENTS, "--json"]) == 0, capfd.readouterr().err
         return [json.loads(line) for line in capfd.readouterr().out.splitlines()]
 
     return call
@@ -76,7 +76,7 @@ def test_contradictory_options_are_refused(
 
 
 def test_the_default_output_is_a_table(cluster: FakeCluster, capfd: pytest.CaptureFixture[str]) -> None:
-    assert run(["bench", "--workload", "mixed,get", "--check", *FEW]) == 0
+    assert run(["bench", "--workload", "mixed,get", "--check", *SHORT_RUN_ARGUMENTS]) == 0
     captured = capfd.readouterr()
     assert [line.split()[0] for line in captured.out.splitlines()] == ["ops/s", "mixed", "gets", "puts", "get", "20"]
     assert "20 keys read: 0 lost an acknowledged put, 0 not readable" in captured.out
@@ -95,7 +95,7 @@ def test_a_verifying_bench_run_ends_with_a_verdict(
             return await super().get(b"")
 
     cluster.buckets[b"bench"] = Empty()
-    assert run(["bench", "--workload", "get", "--check", *FEW]) == 1
+    assert run(["bench", "--workload", "get", "--check", *SHORT_RUN_ARGUMENTS]) == 1
     assert "StaleRead" in capfd.readouterr().out
 
 
@@ -121,5 +121,5 @@ def test_the_failure_of_one_process_ends_all(
             raise Unavailable("no node answers")
 
     cluster.buckets[b"bench"] = Broken()
-    assert run(["bench", "--processes", "2", *FEW]) == code
+    assert run(["bench", "--processes", "2", *SHORT_RUN_ARGUMENTS]) == code
     assert said in capfd.readouterr().err

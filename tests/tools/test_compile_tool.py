@@ -20,7 +20,7 @@ import pytest
 from tests.small_package import Package, clean_environment
 
 ROOT = Path(__file__).parents[2]
-SETUP = """
+FAKE_SETUP_SCRIPT = """
 import os, sys
 from pathlib import Path
 sys.path.insert(0, "src")
@@ -32,7 +32,7 @@ with open(os.environ["GO_ON"]) as go_on:
 build = Path("lib") / build_path().relative_to(PACKAGE_PATH.parent) / "quorate"
 build.mkdir(parents=True)
 """
-CLUSTER = """
+FAKE_CLUSTER_SCRIPT = """
 import signal, sys
 stops = {signal.SIGINT, signal.SIGTERM}
 signal.pthread_sigmask(signal.SIG_BLOCK, stops)
@@ -55,7 +55,7 @@ class Checkout:
         (path / "tools").mkdir()
         for name in ("compile.py", "run.py"):
             shutil.copy(ROOT / "tools" / name, path / "tools")
-        (path / "setup.py").write_text(SETUP)
+        (path / "setup.py").write_text(FAKE_SETUP_SCRIPT)
         for name in ("pyproject.toml", "README.md"):
             (path / name).write_text("")
         # Replace `nice`: at the lowest priority, a test would wait for minutes on a busy machine.
@@ -64,14 +64,14 @@ class Checkout:
         self.begun, self.go_on = path / "begun", path / "go_on"
         os.mkfifo(self.begun)
         os.mkfifo(self.go_on)
-        self._started: list[subprocess.Popen[str]] = []
+        self._started_processes: list[subprocess.Popen[str]] = []
 
     def compile(self) -> subprocess.Popen[str]:
         return self._start("compile.py")
 
     def run(self) -> tuple[subprocess.Popen[str], str]:
         """Start the command behind `make run`. Returns the process and its first line of output."""
-        process = self._start("run.py", sys.executable, "-c", CLUSTER)
+        process = self._start("run.py", sys.executable, "-c", FAKE_CLUSTER_SCRIPT)
         assert process.stdout is not None
         first = process.stdout.readline()
         assert process.stdout.readline() == "ready\n"
@@ -86,7 +86,7 @@ class Checkout:
             },
             stdout=subprocess.PIPE, text=True, process_group=0,
         )  # fmt: skip
-        self._started.append(process)
+        self._started_processes.append(process)
         return process
 
     def wait_begun(self) -> None:
@@ -100,7 +100,7 @@ class Checkout:
         return list((self.package.path / "compiled").glob("*"))
 
     def close(self) -> None:
-        for process in self._started:
+        for process in self._started_processes:
             if process.poll() is None:
                 os.killpg(process.pid, 9)
             process.communicate()

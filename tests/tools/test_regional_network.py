@@ -12,7 +12,7 @@ from quorate_testing.trials.regional_network import parse_delays, region_names
 from quorate_testing.trials.switch import Switch
 
 DELAY_MS = 200
-PATIENCE_S = 60
+TIMEOUT_S = 60
 PORTS = (0, 1, 2)
 BROADCAST = b"\xff" * 6
 
@@ -55,7 +55,7 @@ def test_the_virtual_switch_delays_only_frames_of_the_configured_source_and_targ
             async def took_ms(source: int, target: int, to: bytes) -> float:
                 began = loop.time()
                 hosts[source].send(to + address(source))
-                async with asyncio.timeout(PATIENCE_S):
+                async with asyncio.timeout(TIMEOUT_S):
                     assert await loop.sock_recv(hosts[target], 100) == to + address(source)
                 return (loop.time() - began) * 1000
 

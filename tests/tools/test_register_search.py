@@ -16,7 +16,7 @@ from quorate_testing.sim.registers.history import (
     Operation,
 )
 from quorate_testing.sim.registers.search import search
-from tests.tools.register_histories import BAD, GOOD, read, unknown, write
+from tests.tools.register_histories import LINEARIZABLE_HISTORIES, NONLINEARIZABLE_HISTORIES, read, unknown_write, write
 
 
 def cas(expected: object, value: object, start: int, end: int) -> Operation:
@@ -37,7 +37,7 @@ def unanswered_increment(amount: int, start: int) -> Operation:
     return Operation(ADD, amount, start, None, UNKNOWN)
 
 
-GOOD_CAS = {
+LINEARIZABLE_CAS = {
     "a delete of what is there, and one of nothing": [
         cas(ANYTHING, None, 0, 1),
         write(1, 2, 3),
@@ -51,7 +51,7 @@ GOOD_CAS = {
         read(None, 4, 5),
     ],
     "a write of what only has to exist": [write(1, 0, 1), cas(SOMETHING, 2, 2, 3), read(2, 4, 5)],
-    "an unknown write that made it exist": [unknown(1, 0), cas(SOMETHING, 2, 2, 3)],
+    "an unknown write that made it exist": [unknown_write(1, 0), cas(SOMETHING, 2, 2, 3)],
     "two unknown increments of which only the sum is seen": [
         unanswered_increment(2, 0),
         unanswered_increment(3, 0),
@@ -63,7 +63,7 @@ GOOD_CAS = {
         read(1, 9, 10),
         cas(1, 5, 11, 12),
     ],
-    "an unknown increment of an unknown write": [unknown(7, 0), unanswered_increment(2, 0), read(9, 9, 10)],
+    "an unknown increment of an unknown write": [unknown_write(7, 0), unanswered_increment(2, 0), read(9, 9, 10)],
     "a chain": [cas(None, 1, 0, 1), cas(1, 2, 2, 3), cas(2, None, 4, 5), read(None, 6, 7)],
     "a chain that only one order of what overlaps explains": [cas(2, 3, 0, 9), cas(1, 2, 0, 9), cas(None, 1, 0, 9)],
     "one of two wins": [write(1, 0, 1), cas(1, 2, 2, 9), failed_cas(1, 3, 2, 9), read(2, 10, 11)],
@@ -71,12 +71,12 @@ GOOD_CAS = {
     "one that changes nothing": [write(1, 0, 1), cas(1, 1, 2, 3), cas(1, 1, 2, 3), read(1, 4, 5)],
     "an unknown one that appears late": [write(1, 0, 1), unknown_cas(1, 2, 2), read(1, 5, 6), read(2, 90, 91)],
     "an unknown one that never appears": [write(1, 0, 1), unknown_cas(1, 2, 2), cas(1, 3, 90, 91)],
-    "an unknown one that only a miss has noticed": [write(1, 0, 1), unknown(2, 2), failed_cas(1, 3, 90, 91)],
+    "an unknown one that only a miss has noticed": [write(1, 0, 1), unknown_write(2, 2), failed_cas(1, 3, 90, 91)],
     "an unknown one that found something else": [write(1, 0, 1), unknown_cas(7, 2, 2), read(1, 5, 6)],
     "an unknown one before what follows its end": [unknown_cas(None, 1, 0, 5), read(1, 9, 10), cas(1, 2, 11, 12)],
     "a write of what is there, which matters later": [
         cas(None, 1, 0, 1),
-        unknown(3, 2),
+        unknown_write(3, 2),
         write(1, 2, 20),
         read(3, 4, 5),
         read(1, 21, 22),
@@ -84,7 +84,7 @@ GOOD_CAS = {
     "what failed never happened": [write(1, 0, 1), Operation(CAS, 2, 2, 3, FAILED, 1), cas(1, 3, 4, 5)],
 }
 
-BAD_CAS = {
+NONLINEARIZABLE_CAS = {
     "a delete that did nothing": [write(1, 0, 1), cas(ANYTHING, None, 2, 3), read(1, 4, 5)],
     "a write of what did not exist": [cas(SOMETHING, 2, 0, 1)],
     "an increment that was counted twice": [write(1, 0, 1), unanswered_increment(2, 2), read(5, 9, 10)],
@@ -110,13 +110,21 @@ BAD_CAS = {
 }
 
 
-@pytest.mark.parametrize("history", [*GOOD.values(), *GOOD_CAS.values()], ids=[*GOOD, *GOOD_CAS])
+@pytest.mark.parametrize(
+    "history",
+    [*LINEARIZABLE_HISTORIES.values(), *LINEARIZABLE_CAS.values()],
+    ids=[*LINEARIZABLE_HISTORIES, *LINEARIZABLE_CAS],
+)
 def test_the_search_accepts_a_linearizable_history(history: list[Operation]) -> None:
     assert search(history).verdict == LINEARIZABLE
     assert search(history[::-1]).verdict == LINEARIZABLE
 
 
-@pytest.mark.parametrize("history", [*BAD.values(), *BAD_CAS.values()], ids=[*BAD, *BAD_CAS])
+@pytest.mark.parametrize(
+    "history",
+    [*NONLINEARIZABLE_HISTORIES.values(), *NONLINEARIZABLE_CAS.values()],
+    ids=[*NONLINEARIZABLE_HISTORIES, *NONLINEARIZABLE_CAS],
+)
 def test_the_search_rejects_a_non_linearizable_history_and_shows_where_it_fails(history: list[Operation]) -> None:
     judgement = search(history)
     assert judgement.verdict == NOT_LINEARIZABLE
@@ -164,7 +172,7 @@ def test_the_search_handles_a_long_chain_without_recursion() -> None:
 
 
 def test_unobserved_writes_of_unknown_outcome_add_no_states() -> None:
-    history = [unknown(number, 0) for number in range(100, 200)]
+    history = [unknown_write(number, 0) for number in range(100, 200)]
     history += [write(number, 10 * number, 10 * number + 1) for number in range(1, 50)]
     history += [read(number, 10 * number + 2, 10 * number + 3) for number in range(1, 50)]
     judgement = search(history)

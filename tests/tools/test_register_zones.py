@@ -16,16 +16,16 @@ from quorate_testing.sim.registers.history import (
     RegisterVerdict,
 )
 from quorate_testing.sim.registers.zones import check_zones
-from tests.tools.register_histories import BAD, GOOD, read, write
+from tests.tools.register_histories import LINEARIZABLE_HISTORIES, NONLINEARIZABLE_HISTORIES, read, write
 
 
-@pytest.mark.parametrize("history", GOOD.values(), ids=GOOD)
+@pytest.mark.parametrize("history", LINEARIZABLE_HISTORIES.values(), ids=LINEARIZABLE_HISTORIES)
 def test_the_zone_checker_accepts_a_linearizable_history(history: list[Operation]) -> None:
     assert check_zones(history) == RegisterVerdict(LINEARIZABLE)
     assert check_zones(history[::-1]) == RegisterVerdict(LINEARIZABLE), "however it is listed"
 
 
-@pytest.mark.parametrize("history", BAD.values(), ids=BAD)
+@pytest.mark.parametrize("history", NONLINEARIZABLE_HISTORIES.values(), ids=NONLINEARIZABLE_HISTORIES)
 def test_the_zone_checker_rejects_a_non_linearizable_history_and_names_the_offenders(history: list[Operation]) -> None:
     judgement = check_zones(history)
     assert judgement.verdict == NOT_LINEARIZABLE

@@ -24,9 +24,9 @@ from quorate_testing.sim.checks.not_found import check_not_found
 from quorate_testing.sim.machine.disk import Disk
 from quorate_testing.sim.observers.copies import Copies
 from quorate_testing.sim.observers.observer import Observer
-from tests.tools.sim_histories import FIRST, KEY, A, B, checks, observer_of, record, sibling, write
+from tests.tools.sim_histories import FIRST_RECORD, KEY, A, B, failed_checks, observer_of, record, sibling, write
 
-SECOND = record({A: 2}, sibling(A, 2, b"two"))
+SECOND_RECORD = record({A: 2}, sibling(A, 2, b"two"))
 
 
 class TestNoLoss:
@@ -35,7 +35,7 @@ class TestNoLoss:
         second = write(b"two", number=1, acked={A: 2}, context={A: 1}, follows=unseen)
         third = write(b"three", number=2, acked={A: 3}, context={A: 2}, follows=second)
         final = record({A: 3}, sibling(A, 3, b"three"))
-        assert check_no_loss([unseen, second, third], final, observer_of(SECOND, final), False) == []
+        assert check_no_loss([unseen, second, third], final, observer_of(SECOND_RECORD, final), False) == []
 
     def test_only_a_conversion_may_drop_a_tombstone_beside_a_value(self) -> None:
         value = sibling(A, 1, b"one")
@@ -45,42 +45,50 @@ class TestNoLoss:
         )
         writes = [write(b"one", acked={A: 1}), write(b"", number=1, acked={B: 1}, operation=8, delete=True)]
         assert check_no_loss(writes, final, observer_of(both), False, converting_until_us=10**9) == []
-        assert checks(check_no_loss(writes, final, observer_of(both), False)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, final, observer_of(both), False)) == [Check.LOST_WRITE]
 
     def test_a_surviving_value_passes_the_check(self) -> None:
-        assert check_no_loss([write(b"one", acked={A: 1})], FIRST, observer_of(FIRST), False) == []
+        assert check_no_loss([write(b"one", acked={A: 1})], FIRST_RECORD, observer_of(FIRST_RECORD), False) == []
 
     def test_a_value_that_vanished_is_reported_as_lost(self) -> None:
         writes = [write(b"one", acked={A: 1})]
-        assert checks(check_no_loss(writes, EMPTY_RECORD, observer_of(FIRST), False)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, EMPTY_RECORD, observer_of(FIRST_RECORD), False)) == [
+            Check.LOST_WRITE
+        ]
 
     def test_a_value_dropped_without_being_replaced_is_reported_as_lost(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2})]
-        assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False)) == [
+            Check.LOST_WRITE
+        ]
 
     def test_a_value_that_an_acknowledged_write_replaced_is_not_lost(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context={A: 1})]
-        assert check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False) == []
+        assert check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False) == []
 
     def test_a_value_that_a_write_of_unknown_outcome_replaced_is_not_lost(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
-        assert check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False) == []
+        assert check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False) == []
 
     def test_a_write_that_failed_replaces_nothing(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, context={A: 1})]
-        assert checks(check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False)) == [
+            Check.LOST_WRITE
+        ]
 
     def test_a_value_is_lost_if_the_write_that_replaced_it_is_missing_from_the_final_record(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
         final = record({A: 1})
-        assert checks(check_no_loss(writes, final, observer_of(FIRST, SECOND), False)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, final, observer_of(FIRST_RECORD, SECOND_RECORD), False)) == [
+            Check.LOST_WRITE
+        ]
 
     def test_a_put_without_a_context_replaces_the_values_that_its_coordinator_held(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context=None)]
-        assert check_no_loss(writes, SECOND, observer_of(FIRST, SECOND), False) == []
+        assert check_no_loss(writes, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD), False) == []
         blind = observer_of(record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two")))
         writes[1].acks[0].clock = {B: 1}
-        assert checks(check_no_loss(writes, record({A: 1, B: 1}, sibling(B, 1, b"two")), blind, False)) == [
+        assert failed_checks(check_no_loss(writes, record({A: 1, B: 1}, sibling(B, 1, b"two")), blind, False)) == [
             Check.LOST_WRITE
         ]
 
@@ -89,49 +97,53 @@ class TestNoLoss:
         observer = observer_of(record({A: 1}, early), record({B: 1}, late))
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={B: 1})]
         assert check_no_loss(writes, record({A: 1, B: 1}, late), observer, True) == []
-        assert checks(check_no_loss(writes, record({A: 1, B: 1}, early), observer, True)) == [Check.LOST_WRITE]
-        assert checks(check_no_loss(writes, record({A: 1, B: 1}, late), observer, False)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, record({A: 1, B: 1}, early), observer, True)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, record({A: 1, B: 1}, late), observer, False)) == [Check.LOST_WRITE]
 
     def test_a_retried_write_is_not_lost_if_its_acknowledged_dot_survives(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=4), sibling(B, 1, b"one", operation=4))
         writes = [write(b"one", acked={B: 1}, operation=4)]
         observer = observer_of(twice)
         assert check_no_loss(writes, record({B: 1}, sibling(B, 1, b"one", operation=4)), observer, False) == []
-        assert checks(check_no_loss(writes, record({A: 1}, sibling(A, 1, b"one", operation=4)), observer, False)) == [
-            Check.LOST_WRITE
-        ]
+        assert failed_checks(
+            check_no_loss(writes, record({A: 1}, sibling(A, 1, b"one", operation=4)), observer, False)
+        ) == [Check.LOST_WRITE]
 
     def test_an_acknowledged_delete_that_vanished_is_reported_as_lost(self) -> None:
         deleted = record({A: 1}, sibling(A, 1, b"", operation=8, delete=True))
         writes = [write(b"", acked={A: 1}, operation=8, delete=True)]
         assert check_no_loss(writes, deleted, observer_of(deleted), False) == []
-        assert checks(check_no_loss(writes, EMPTY_RECORD, observer_of(deleted), False)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, EMPTY_RECORD, observer_of(deleted), False)) == [Check.LOST_WRITE]
 
     def test_an_acknowledged_write_that_no_disk_ever_held_is_lost(self) -> None:
         writes = [write(b"one", acked={A: 1})]
-        assert checks(check_no_loss(writes, FIRST, Observer(), False)) == [Check.LOST_WRITE]
+        assert failed_checks(check_no_loss(writes, FIRST_RECORD, Observer(), False)) == [Check.LOST_WRITE]
 
 
-class TestNothingBack:
+class TestNoResurrection:
     WRITES = [write(b"one", acked={A: 1}), write(b"two", number=1, acked={A: 2}, context={A: 1})]
 
     def test_a_replaced_value_that_never_reappears_passes(self) -> None:
-        assert check_no_resurrection(self.WRITES, SECOND, observer_of(FIRST, SECOND)) == []
+        assert check_no_resurrection(self.WRITES, SECOND_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD)) == []
 
     def test_a_replaced_value_that_returns_is_reported(self) -> None:
         both = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
-        assert checks(check_no_resurrection(self.WRITES, both, observer_of(FIRST, SECOND))) == [Check.RESURRECTION]
+        assert failed_checks(check_no_resurrection(self.WRITES, both, observer_of(FIRST_RECORD, SECOND_RECORD))) == [
+            Check.RESURRECTION
+        ]
 
     def test_a_value_may_survive_an_overwrite_whose_outcome_is_unknown(self) -> None:
         writes = [write(b"one", acked={A: 1}), write(b"two", number=1, unknown=True, context={A: 1})]
-        assert check_no_resurrection(writes, FIRST, observer_of(FIRST, SECOND)) == []
+        assert check_no_resurrection(writes, FIRST_RECORD, observer_of(FIRST_RECORD, SECOND_RECORD)) == []
 
     def test_a_read_that_returns_a_retried_value_beside_its_replacement_is_reported(self) -> None:
         first, retry = [sibling(actor, 1, b"one", operation=7) for actor in (A, B)]
         writes = [write(b"one", operation=7), write(b"two", number=1, context={A: 1}, shown=[first])]
 
         def judged(*shown: Sibling) -> list[str]:
-            return checks(check_no_retry_in_replies(History(writes, [ReadEntry(KEY, 2, 20, 25, {}, list(shown))])))
+            return failed_checks(
+                check_no_retry_in_replies(History(writes, [ReadEntry(KEY, 2, 20, 25, {}, list(shown))]))
+            )
 
         assert judged(retry, sibling(A, 2, b"two")) == [Check.RESURRECTION]
         assert judged(retry) == judged(sibling(B, 1, b"other", operation=8), sibling(A, 2, b"two")) == []
@@ -143,7 +155,7 @@ class TestNothingBack:
         last = write(b"three", number=2, acked={A: 3}, shown=[second])
         for shown, expected in ([first], [Check.RESURRECTION]), ([], []):
             writes = [write(b"two", number=1, acked={A: 2}, shown=shown), last]
-            assert checks(check_no_retry_in_final_record(writes, final)) == expected
+            assert failed_checks(check_no_retry_in_final_record(writes, final)) == expected
 
 
 class TestReplicasEqual:
@@ -152,9 +164,9 @@ class TestReplicasEqual:
         assert check_replicas_equal(KEY, (1, 2), {1: None, 2: None, 3: None}) == []
 
     def test_different_missing_or_stray_copies_are_reported(self) -> None:
-        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"y", 3: None})) == [Check.CONVERGENCE]
-        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: None, 3: None})) == [Check.CONVERGENCE]
-        assert checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"x", 3: b"x"})) == [Check.CONVERGENCE]
+        assert failed_checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"y", 3: None})) == [Check.CONVERGENCE]
+        assert failed_checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: None, 3: None})) == [Check.CONVERGENCE]
+        assert failed_checks(check_replicas_equal(KEY, (1, 2), {1: b"x", 2: b"x", 3: b"x"})) == [Check.CONVERGENCE]
 
 
 class TestQuorumReads:
@@ -163,7 +175,7 @@ class TestQuorumReads:
 
     def judge(self, read: ReadEntry, w: int = 2, losses_us: list[int] | None = None) -> list[str]:
         history = History([write(b"one", number=1, acked={A: 1}, w=w)], [read], losses_us or [])
-        return checks(check_quorum_reads(history, observer_of(FIRST), 3))
+        return failed_checks(check_quorum_reads(history, observer_of(FIRST_RECORD), 3))
 
     def test_a_read_that_includes_the_write_passes(self) -> None:
         assert self.judge(self.read(20, {A: 1})) == []
@@ -192,7 +204,7 @@ class TestQuorumReads:
             history = History(
                 [write(b"one", number=1, acked={A: 1}, w=w)], [self.read(30, {}, r=3)], [20], wipes_us=[20]
             )
-            assert checks(check_quorum_reads(history, observer_of(FIRST), 3)) == expected
+            assert failed_checks(check_quorum_reads(history, observer_of(FIRST_RECORD), 3)) == expected
 
 
 class TestNotFound:
@@ -203,7 +215,7 @@ class TestNotFound:
         entry.acks[0].write_replicas = write_replicas
         entry.strict = False
         history = History([entry], [ReadEntry(KEY, r, 30, 35, clock or {}, [], strict=False)], **losses)
-        return checks(check_not_found(history, observer_of(FIRST).acked_dots, 3, 2))
+        return failed_checks(check_not_found(history, observer_of(FIRST_RECORD).acked_dots, 3, 2))
 
     def test_not_found_is_reported_only_if_the_read_quorum_must_overlap_the_write(self) -> None:
         assert self.judge(write_replicas=2, r=2) == self.judge(write_replicas=3, r=1) == [Check.NOT_FOUND]
@@ -227,53 +239,53 @@ class TestNotFound:
 class TestFailedNeverAppears:
     def test_a_failed_write_on_a_disk_is_reported(self) -> None:
         history = History([write(b"one")])
-        assert checks(check_failed_never_appears(history, observer_of(FIRST), {})) == [Check.FAILED_WRITE]
+        assert failed_checks(check_failed_never_appears(history, observer_of(FIRST_RECORD), {})) == [Check.FAILED_WRITE]
         assert check_failed_never_appears(history, Observer(), {}) == []
 
     def test_unknown_and_acknowledged_writes_may_be_stored(self) -> None:
         for entry in (write(b"one", unknown=True), write(b"one", acked={A: 1}), write(b"one", attempts_open=1)):
-            assert check_failed_never_appears(History([entry]), observer_of(FIRST), {KEY: FIRST}) == []
+            assert check_failed_never_appears(History([entry]), observer_of(FIRST_RECORD), {KEY: FIRST_RECORD}) == []
 
     def test_a_returned_value_that_failed_or_was_never_written_to_the_key_is_reported(self) -> None:
         answer = ReadEntry(KEY, 2, 0, 1, {A: 1}, [sibling(A, 1, b"one")])
-        assert checks(check_failed_never_appears(History([write(b"one")], [answer]), Observer(), {})) == [
+        assert failed_checks(check_failed_never_appears(History([write(b"one")], [answer]), Observer(), {})) == [
             Check.FAILED_WRITE
         ]
-        assert checks(check_failed_never_appears(History([], [answer]), Observer(), {})) == [Check.FAILED_WRITE]
+        assert failed_checks(check_failed_never_appears(History([], [answer]), Observer(), {})) == [Check.FAILED_WRITE]
         elsewhere = WriteEntry(0, KEY + b"2", b"one", attempts_unknown=1)
-        assert checks(check_failed_never_appears(History([elsewhere], [answer]), Observer(), {})) == [
+        assert failed_checks(check_failed_never_appears(History([elsewhere], [answer]), Observer(), {})) == [
             Check.FAILED_WRITE
         ]
 
     def test_a_failed_value_in_the_final_record_is_reported(self) -> None:
-        assert checks(check_failed_never_appears(History([write(b"one")]), Observer(), {KEY: FIRST})) == [
+        assert failed_checks(check_failed_never_appears(History([write(b"one")]), Observer(), {KEY: FIRST_RECORD})) == [
             Check.FAILED_WRITE
         ]
 
 
 class TestObserver:
     def test_a_dot_that_two_writes_share_is_reported(self) -> None:
-        assert observer_of(FIRST, SECOND).violations == []
-        reused = observer_of(FIRST, record({A: 1}, sibling(A, 1, b"another")))
-        assert checks(reused.violations) == ["dot"]
+        assert observer_of(FIRST_RECORD, SECOND_RECORD).violations == []
+        reused = observer_of(FIRST_RECORD, record({A: 1}, sibling(A, 1, b"another")))
+        assert failed_checks(reused.violations) == ["dot"]
 
     def test_a_record_that_breaks_its_invariants_is_reported(self) -> None:
-        assert checks(observer_of(record({}, sibling(A, 1, b"one"))).violations) == ["record"]
+        assert failed_checks(observer_of(record({}, sibling(A, 1, b"one"))).violations) == ["record"]
 
     def test_the_dots_of_a_write_are_found_by_value_and_by_operation(self) -> None:
         twice = record({A: 1, B: 2}, sibling(A, 1, b"one", operation=4), sibling(B, 2, b"one", operation=4))
-        observer = observer_of(FIRST, twice)
+        observer = observer_of(FIRST_RECORD, twice)
         assert observer.dots_of(write(b"one")) == [(A, 1)]
         observer = observer_of(twice)
         assert observer.dots_of(write(b"one", operation=4)) == [(A, 1), (B, 2)]
         assert observer.acked_dots(write(b"one", operation=4), {B: 2}) == [(B, 2)]
 
     def test_the_observer_takes_a_coordinators_clock_only_from_the_coordinators_disk(self) -> None:
-        assert observer_of(FIRST, SECOND).seen_clock(KEY, (A, 2)) == {A: 1}
-        assert observer_of(FIRST, SECOND, member=2).seen_clock(KEY, (A, 2)) == {}
+        assert observer_of(FIRST_RECORD, SECOND_RECORD).seen_clock(KEY, (A, 2)) == {A: 1}
+        assert observer_of(FIRST_RECORD, SECOND_RECORD, member=2).seen_clock(KEY, (A, 2)) == {}
 
     def test_the_observer_joins_the_clocks_of_all_acknowledgements(self) -> None:
-        observer = observer_of(FIRST, SECOND)
+        observer = observer_of(FIRST_RECORD, SECOND_RECORD)
         observer.acknowledged(write(b"two"), {A: 2})
         observer.acknowledged(write(b"one"), {A: 1})
         assert observer.acked_clocks() == {KEY: {A: 2}}
@@ -285,10 +297,10 @@ def test_sloppy_writes_and_reads_are_not_checked_against_quorums() -> None:
             writes=[write(b"one", acked={A: 1}, strict=strict_write)],
             reads=[ReadEntry(KEY, 2, 100, 110, {}, [], strict=strict_read)],
         )
-        assert checks(check_quorum_reads(history, observer_of(FIRST), 3)) == expected
+        assert failed_checks(check_quorum_reads(history, observer_of(FIRST_RECORD), 3)) == expected
 
 
-def three(key: bytes, region: str = "") -> tuple[int, ...]:
+def three_replicas(key: bytes, region: str = "") -> tuple[int, ...]:
     return (1, 2, 3)
 
 
@@ -298,7 +310,9 @@ class Disks:
     def __init__(self, synced: bool) -> None:
         loop = VirtualLoop()
         self.disks = {number: Disk(loop, Streams(1).stream("disk", number)) for number in (1, 2, 3, 4)}
-        self.copies = Copies(self.disks, read=three, all_replicas=three, staying=three, synced=synced)
+        self.copies = Copies(
+            self.disks, read=three_replicas, all_replicas=three_replicas, staying=three_replicas, synced=synced
+        )
 
     def store(self, member: int, found: Record) -> None:
         body = encode_record(found)
@@ -315,9 +329,9 @@ class Disks:
 
 def test_a_hint_counts_as_a_copy_unless_the_write_was_strict() -> None:
     lab = Disks(synced=False)
-    lab.store(1, FIRST)
-    lab.hint(4, 2, FIRST)
-    lab.hint(4, 3, FIRST)
+    lab.store(1, FIRST_RECORD)
+    lab.hint(4, 2, FIRST_RECORD)
+    lab.hint(4, 3, FIRST_RECORD)
     assert lab.copies.count(KEY, (A, 1), strict=False) == 2, "two hints on one node are one copy"
     assert lab.copies.count(KEY, (A, 1), strict=True) == 1
     assert lab.copies.hint_counts() == {4: 2}
@@ -325,8 +339,8 @@ def test_a_hint_counts_as_a_copy_unless_the_write_was_strict() -> None:
 
 def test_an_unsynced_write_is_not_a_durable_copy() -> None:
     lab = Disks(synced=True)
-    lab.store(1, FIRST)
-    lab.hint(4, 2, FIRST)
+    lab.store(1, FIRST_RECORD)
+    lab.hint(4, 2, FIRST_RECORD)
     assert lab.copies.count(KEY, (A, 1), strict=False) == 0
     lab.disks[4].mark_clean()
     assert lab.copies.count(KEY, (A, 1), strict=False) == 1
@@ -334,12 +348,12 @@ def test_an_unsynced_write_is_not_a_durable_copy() -> None:
 
 def test_the_simulator_may_wipe_a_disk_only_if_a_hint_for_another_node_holds_its_data() -> None:
     lab = Disks(synced=False)
-    lab.store(2, FIRST)
+    lab.store(2, FIRST_RECORD)
     assert not lab.may_lose(2)
-    lab.hint(4, 2, FIRST)
+    lab.hint(4, 2, FIRST_RECORD)
     assert not lab.may_lose(2), "the hint is for the victim, and may be gone as soon as that has acknowledged it"
     assert lab.may_lose(4)
-    lab.hint(4, 3, FIRST)
+    lab.hint(4, 3, FIRST_RECORD)
     assert lab.may_lose(2)
     assert not lab.may_lose(2, others_too=True), "the hint is not synced"
     lab.disks[4].mark_clean()
@@ -348,7 +362,7 @@ def test_the_simulator_may_wipe_a_disk_only_if_a_hint_for_another_node_holds_its
 
 def test_the_simulator_does_not_drop_an_unsynced_hint_that_is_the_only_copy() -> None:
     lab = Disks(synced=False)
-    lab.hint(4, 2, FIRST)
+    lab.hint(4, 2, FIRST_RECORD)
     assert not lab.may_lose(4, wiped=False)
     lab.disks[4].mark_clean()
     assert lab.may_lose(4, wiped=False)
@@ -360,12 +374,12 @@ def test_the_observer_sees_dots_in_hints_and_the_removal_of_hints() -> None:
     observer.on_hint_removed = lambda *hint: removed.append(hint)
     observe = observer.of_member(4)
     key = hint_key(2, KEY)
-    stored = pack_hint(key, Hint(0, 0, encode_record(FIRST)))
+    stored = pack_hint(key, Hint(0, 0, encode_record(FIRST_RECORD)))
     observe(Space.HINTS, key, None, stored)
     assert observer.dots_of(write(b"one")) == [(A, 1)]
     other = record({A: 1}, sibling(A, 1, b"another"))
     observe(Space.HINTS, key, stored, pack_hint(key, Hint(0, 0, encode_record(other))))
-    assert checks(observer.violations) == ["dot"]
+    assert failed_checks(observer.violations) == ["dot"]
     observe(Space.HINTS, key, stored, None)
     assert removed == [(4, 2, KEY, {A: 1})]
 
@@ -373,11 +387,11 @@ def test_the_observer_sees_dots_in_hints_and_the_removal_of_hints() -> None:
 def test_a_damaged_record_does_not_count_as_a_durable_copy() -> None:
     lab = Disks(synced=False)
     for member in (1, 2):
-        lab.store(member, FIRST)
+        lab.store(member, FIRST_RECORD)
     assert lab.may_lose(1)
     lab.disks[2].flip_bit(KEY, 200)
     assert not lab.may_lose(1) and lab.may_lose(2)
-    lab.hint(4, 3, FIRST)
+    lab.hint(4, 3, FIRST_RECORD)
     assert lab.may_lose(1), "the hint is a copy"
 
 

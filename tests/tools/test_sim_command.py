@@ -24,12 +24,12 @@ from quorate_testing.sim.base.history import Violation
 from quorate_testing.sim.run import Outcome, SimOptions, run
 from quorate_testing.sim.runner.batch import Difference, replay_command
 from quorate_testing.sim.runner.summary import Summary
-from quorate_testing.sim.runner.transcript import LEGEND, MARK
+from quorate_testing.sim.runner.transcript import LEGEND, VIOLATION_MARK
 from tests.conftest import EVENT_TIMEOUT_S
 
-QUICK = ["--seconds", "2", "--nodes", "3", "--clients", "2"]
+QUICK_RUN_ARGUMENTS = ["--seconds", "2", "--nodes", "3", "--clients", "2"]
 OPTIONS = SimOptions(seconds=2, nodes=3, clients=2)
-BUSY = ["--seconds", "10", "--nodes", "3", "--clients", "5", "--cold-keys", "0", "--faults", "none"]
+BUSY_RUN_ARGUMENTS = ["--seconds", "10", "--nodes", "3", "--clients", "5", "--cold-keys", "0", "--faults", "none"]
 
 
 def invoke(*arguments: str) -> Result:
@@ -38,7 +38,7 @@ def invoke(*arguments: str) -> Result:
 
 @pytest.mark.extended
 def test_one_run_prints_its_verdict_and_its_hash() -> None:
-    result = invoke("--seed", "3", *QUICK)
+    result = invoke("--seed", "3", *QUICK_RUN_ARGUMENTS)
     assert result.return_value == 0
     assert f"seed 3: ok  trace {run(3, OPTIONS).trace_hash}" in result.output
     assert "all 1 runs passed" in result.output
@@ -46,7 +46,7 @@ def test_one_run_prints_its_verdict_and_its_hash() -> None:
 
 @pytest.mark.extended
 def test_json_has_a_line_for_each_run_and_one_for_the_total() -> None:
-    result = invoke("--seed", "5", "--runs", "3", "--jobs", "1", "--json", *QUICK)
+    result = invoke("--seed", "5", "--runs", "3", "--jobs", "1", "--json", *QUICK_RUN_ARGUMENTS)
     lines = [json.loads(line) for line in result.stdout.splitlines()]
     assert [line["seed"] for line in lines[:3]] == [5, 6, 7]
     assert all(line["ok"] and len(line["trace_hash"]) == 32 for line in lines[:3])
@@ -94,7 +94,7 @@ def test_a_replay_command_reproduces_the_options(monkeypatch: pytest.MonkeyPatch
 
 @pytest.mark.extended
 def test_a_transcript_lists_the_events_after_a_legend() -> None:
-    result = invoke("--seed", "3", "--trace", *QUICK)
+    result = invoke("--seed", "3", "--trace", *QUICK_RUN_ARGUMENTS)
     assert result.output.startswith(LEGEND)
     assert "n1  connected to n2" in result.output and "FAULT  heal" in result.output
     assert "PUT carts:key" in result.output and "WriteReply #" in result.output and "DONE {n" in result.output
@@ -102,7 +102,7 @@ def test_a_transcript_lists_the_events_after_a_legend() -> None:
 
 @pytest.mark.slow
 def test_a_transcript_about_a_key_shows_only_that_key() -> None:
-    result = invoke("--seed", "4", "--trace", "--about", "carts:key1", "--keys", "12", *BUSY)
+    result = invoke("--seed", "4", "--trace", "--about", "carts:key1", "--keys", "12", *BUSY_RUN_ARGUMENTS)
     lines = [line for line in result.output.removeprefix(LEGEND).splitlines() if "FAULT" not in line]
     assert any("PUT carts:key1 " in line for line in lines) and any("Write #" in line for line in lines)
     assert any(" disk  record carts:key1," in line for line in lines) and any("DONE" in line for line in lines)
@@ -112,11 +112,11 @@ def test_a_transcript_about_a_key_shows_only_that_key() -> None:
 
 @pytest.mark.extended
 def test_a_transcript_can_be_limited_to_some_subjects() -> None:
-    faults = invoke("--seed", "3", "--trace", "--only", "faults", *QUICK).output.removeprefix(LEGEND)
+    faults = invoke("--seed", "3", "--trace", "--only", "faults", *QUICK_RUN_ARGUMENTS).output.removeprefix(LEGEND)
     assert "FAULT  heal" in faults and "→" not in faults
-    disk = invoke("--seed", "3", "--trace", "--only", "disk", *QUICK).output.removeprefix(LEGEND)
+    disk = invoke("--seed", "3", "--trace", "--only", "disk", *QUICK_RUN_ARGUMENTS).output.removeprefix(LEGEND)
     assert "n1 disk  metadata" in disk and "→" not in disk
-    unknown = invoke("--seed", "3", "--trace", "--about", "carts:nokey", *QUICK)
+    unknown = invoke("--seed", "3", "--trace", "--about", "carts:nokey", *QUICK_RUN_ARGUMENTS)
     assert isinstance(unknown.exception, CallerError) and "carts:key0" in str(unknown.exception)
 
 
@@ -124,12 +124,12 @@ def test_a_transcript_can_be_limited_to_some_subjects() -> None:
 @pytest.mark.extended
 def test_a_transcript_does_not_change_the_run_and_marks_where_a_check_failed() -> None:
     planted = ("--mutant", "acknowledge-one-replica-early")
-    result = invoke("--seed", "3", "--trace", *planted, *QUICK)
+    result = invoke("--seed", "3", "--trace", *planted, *QUICK_RUN_ARGUMENTS)
     assert result.return_value == 1
     outcome = run(3, msgspec.structs.replace(OPTIONS, mutant=planted[1]))
     assert f"trace {outcome.trace_hash}" in result.output
     lines = result.output.splitlines()
-    marks = [index for index, line in enumerate(lines) if f"  {MARK} write-quorum: write #" in line]
+    marks = [index for index, line in enumerate(lines) if f"  {VIOLATION_MARK} write-quorum: write #" in line]
     assert marks and "DONE" in lines[marks[0] - 1], "right after the answer that should not have been"
     assert "violation found by" in result.output
 
@@ -137,22 +137,24 @@ def test_a_transcript_does_not_change_the_run_and_marks_where_a_check_failed() -
 @pytest.mark.sources
 @pytest.mark.slow
 def test_the_smallest_failing_run_is_shown_with_its_command() -> None:
-    result = invoke("--seed", "3", "--shrink", "--jobs", "1", "--mutant", "acknowledge-one-replica-early", *QUICK)
+    result = invoke(
+        "--seed", "3", "--shrink", "--jobs", "1", "--mutant", "acknowledge-one-replica-early", *QUICK_RUN_ARGUMENTS
+    )
     assert result.return_value == 1
     assert (
         "1 clients, 1 + 0 keys" in result.output
         and LEGEND in result.output
-        and f"{MARK} write-quorum: " in result.output
+        and f"{VIOLATION_MARK} write-quorum: " in result.output
     )
     assert "--mutant acknowledge-one-replica-early --faults 'none'" in result.output.splitlines()[-1]
-    passing = invoke("--seed", "3", "--shrink", "--jobs", "1", *QUICK)
+    passing = invoke("--seed", "3", "--shrink", "--jobs", "1", *QUICK_RUN_ARGUMENTS)
     assert passing.return_value == 0 and "nothing to shrink" in passing.output
 
 
 @pytest.mark.extended
 def test_the_report_is_one_json_document(tmp_path: Path) -> None:
     report = tmp_path / "build" / "sim.json"
-    result = invoke("--seed", "5", "--runs", "3", "--jobs", "1", "--report", str(report), *QUICK)
+    result = invoke("--seed", "5", "--runs", "3", "--jobs", "1", "--report", str(report), *QUICK_RUN_ARGUMENTS)
     assert result.return_value == 0 and "cluster-hours" in result.output
     summary = msgspec.json.decode(report.read_bytes(), type=Summary)
     assert (summary.first_seed, summary.seeds, summary.runs, summary.passed) == (5, 3, 3, 3)
@@ -179,7 +181,7 @@ def test_two_runs_of_a_seed_that_differ_are_a_failure(monkeypatch: pytest.Monkey
             yield run(seed, OPTIONS), Difference(seed, "1" * 32, "2" * 32, "event 7 is …") if seed == 5 else None
 
     monkeypatch.setattr(sim_batch, "run_twice", twice)
-    result = invoke("--seed", "4", "--runs", "2", "--twice", *QUICK)
+    result = invoke("--seed", "4", "--runs", "2", "--twice", *QUICK_RUN_ARGUMENTS)
     assert result.return_value == 1
     assert f"seed 5: DIFFERENT  traces {'1' * 32} and {'2' * 32}" in result.output
     assert "event 7 is" in result.output and "1 of 2 runs failed" in result.output
@@ -201,7 +203,9 @@ def test_an_interrupt_ends_a_batch_with_a_summary_of_the_finished_runs(tmp_path:
         "2",
         "--json",
     ]
-    process = subprocess.Popen([*command, "--report", str(report), *QUICK], stdout=subprocess.PIPE, text=True)
+    process = subprocess.Popen(
+        [*command, "--report", str(report), *QUICK_RUN_ARGUMENTS], stdout=subprocess.PIPE, text=True
+    )
     assert process.stdout is not None
     first = json.loads(process.stdout.readline())
     assert first["seed"] == 1

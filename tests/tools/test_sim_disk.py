@@ -10,7 +10,7 @@ from quorate.base.ports import OpenReport, Space, Witness
 from quorate_testing.sim.machine.disk import Disk
 from tests.conformance.simulated_engines import SimulatedEngines
 
-END = b"\xff" * 8
+END_KEY = b"\xff" * 8
 
 
 def contents(disk: Disk) -> dict[bytes, bytes]:

@@ -46,29 +46,29 @@ class DiskAndEngine:
         self.disk = Disk(self.loop, Streams(0).stream("disk"))
         self.process = Process(self.loop)
         self.simulated: SimEngine = self.disk.open(self.process)
-        self.other = UnreliableEngine(Process(self.loop))
-        self.both_do(("write", b"first", b"1"))
+        self.reference = UnreliableEngine(Process(self.loop))
+        self.apply_to_both(("write", b"first", b"1"))
 
-    def both_do(self, step: tuple[object, ...]) -> None:
+    def apply_to_both(self, step: tuple[object, ...]) -> None:
         verb, *what = step
         if verb in ("write", "remove"):
             key, value = what if verb == "write" else (what[0], None)
-            assert self.written(self.simulated, key, value) == self.written(self.other, key, value)
+            assert self.try_write(self.simulated, key, value) == self.try_write(self.reference, key, value)
         elif verb == "sync":
-            assert self.try_sync(self.simulated) == self.try_sync(self.other)
+            assert self.try_sync(self.simulated) == self.try_sync(self.reference)
         elif verb == "fail":
             error = StorageError("EIO")
             operations, stored = what
-            self.both_do(("repair",))
+            self.apply_to_both(("repair",))
             self.disk.fail_with(error, operations, stored)  # type: ignore[arg-type]
-            self.other.fail_with(error, operations, apply_failed_writes=stored)  # type: ignore[arg-type]
+            self.reference.fail_with(error, operations, apply_failed_writes=stored)  # type: ignore[arg-type]
         elif verb == "repair":
             self.disk.repair()
-            self.other.fail_with(None, ("get", "write", "sync"))
+            self.reference.fail_with(None, ("get", "write", "sync"))
         else:
-            self.end(closed=verb == "close")
+            self.restart_both(closed=verb == "close")
 
-    def written(self, engine: Engine, key: object, value: object) -> bool:
+    def try_write(self, engine: Engine, key: object, value: object) -> bool:
         try:
             engine.write([(Space.DATA, key, value)])  # type: ignore[list-item]
         except StorageError:
@@ -82,21 +82,21 @@ class DiskAndEngine:
         assert len(answers) == 1
         return answers[0] is None
 
-    def end(self, closed: bool) -> None:
+    def restart_both(self, closed: bool) -> None:
         if closed:
             self.simulated.close()
-            self.other.close()
+            self.reference.close()
         self.process.kill()
         self.process = Process(self.loop)
         self.simulated = self.disk.open(self.process)
-        self.other = self.other.restart() if closed else self.other.crash(lose_unsynced=False)
+        self.reference = self.reference.restart() if closed else self.reference.crash(lose_unsynced=False)
 
     def check(self) -> None:
-        mine, other = self.simulated.report, self.other.report
+        mine, other = self.simulated.report, self.reference.report
         assert (mine.clean, mine.may_have_lost_writes) == (other.clean, other.may_have_lost_writes)
-        assert self.found(self.simulated) == self.found(self.other)
+        assert self.try_scan(self.simulated) == self.try_scan(self.reference)
 
-    def found(self, engine: Engine) -> list[tuple[bytes, bytes]] | None:
+    def try_scan(self, engine: Engine) -> list[tuple[bytes, bytes]] | None:
         try:
             return list(engine.scan(Space.DATA, b"", b"\xff"))
         except StorageError:
@@ -108,7 +108,7 @@ class DiskAndEngine:
 def test_the_simulated_disk_fails_like_the_unreliable_engine(steps: list[tuple[object, ...]]) -> None:
     pair = DiskAndEngine()
     for step in steps:
-        pair.both_do(step)
+        pair.apply_to_both(step)
         pair.check()
 
 

@@ -10,7 +10,7 @@ from quorate_testing.sim.base.fault_kinds import DAYS, KINDS, MEMBERSHIP
 from quorate_testing.sim.run import Outcome, SimOptions, Simulation, run
 from tests.simulation.tiers import tiers
 
-LINE = re.compile(r"FAULT  ([fdmj]\d+) (.*?): (.*)$")
+FAULT_LINE_PATTERN = re.compile(r"FAULT  ([fdmj]\d+) (.*?): (.*)$")
 STATE_INDEPENDENT_FAULTS = (
     "partition",
     "one way",
@@ -29,7 +29,7 @@ def faults_of(seed: int, options: SimOptions) -> tuple[Outcome, list[tuple[str, 
     """Return the outcome, and the name, kind and effect of each fault."""
     lines: list[str] = []
     outcome = run(seed, options, lines.append)
-    return outcome, [found.groups() for line in lines if (found := LINE.search(line))]  # type: ignore[misc]
+    return outcome, [found.groups() for line in lines if (found := FAULT_LINE_PATTERN.search(line))]  # type: ignore[misc]
 
 
 def options_for(kinds: tuple[str, ...], skipped: tuple[str, ...] = (), seconds: float = 12) -> SimOptions:

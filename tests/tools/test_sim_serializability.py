@@ -9,76 +9,158 @@ import pytest
 
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 from quorate_testing.sim.transactions.appends import after_blackout
-from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, anomalies
+from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, find_anomalies
 
 
-def did(*steps: Append | Read, at: tuple[int, int] = (0, 10), outcome: Outcome = OK) -> Transaction:
+def make_transaction(*steps: Append | Read, at: tuple[int, int] = (0, 10), outcome: Outcome = OK) -> Transaction:
     return Transaction([*steps], *at, outcome)
 
 
-def saw(key: str, *elements: int) -> Read:
+def make_read(key: str, *elements: int) -> Read:
     return Read(key, elements)
 
 
-LATER = (20, 30)
-LAST = (40, 50)
+LATER_INTERVAL = (20, 30)
+LAST_INTERVAL = (40, 50)
 X1, X2, Y1, Y2 = Append("x", 1), Append("x", 2), Append("y", 1), Append("y", 2)
 
-CORRECT = {
+SERIALIZABLE_HISTORIES = {
     "nothing": [],
-    "one after the other": [did(X1, Y1), did(saw("x", 1), Y2, at=LATER), did(saw("y", 1, 2), at=LAST)],
-    "a concurrent read misses a write": [did(X1), did(saw("x"))],
-    "a read ends when a write does": [did(X1), did(saw("x"), at=(10, 20))],
-    "own appends": [did(saw("x"), X1, saw("x", 1), X2, saw("x", 1, 2))],
-    "unknown and never done": [did(X1, Y1, outcome=UNKNOWN), did(saw("x"), saw("y"), at=LATER)],
-    "unknown and done late": [did(X1, outcome=UNKNOWN), did(saw("x"), at=LATER), did(saw("x", 1), at=LAST)],
-    "the reads of a refused EXEC": [did(X1), did(saw("x"), Y1, at=LATER, outcome=FAILED)],
-    "the reads of an EXEC that was not done": [did(X1), did(saw("x"), Y1, at=LATER, outcome=UNKNOWN)],
+    "one after the other": [
+        make_transaction(X1, Y1),
+        make_transaction(make_read("x", 1), Y2, at=LATER_INTERVAL),
+        make_transaction(make_read("y", 1, 2), at=LAST_INTERVAL),
+    ],
+    "a concurrent read misses a write": [make_transaction(X1), make_transaction(make_read("x"))],
+    "a read ends when a write does": [make_transaction(X1), make_transaction(make_read("x"), at=(10, 20))],
+    "own appends": [make_transaction(make_read("x"), X1, make_read("x", 1), X2, make_read("x", 1, 2))],
+    "unknown and never done": [
+        make_transaction(X1, Y1, outcome=UNKNOWN),
+        make_transaction(make_read("x"), make_read("y"), at=LATER_INTERVAL),
+    ],
+    "unknown and done late": [
+        make_transaction(X1, outcome=UNKNOWN),
+        make_transaction(make_read("x"), at=LATER_INTERVAL),
+        make_transaction(make_read("x", 1), at=LAST_INTERVAL),
+    ],
+    "the reads of a refused EXEC": [
+        make_transaction(X1),
+        make_transaction(make_read("x"), Y1, at=LATER_INTERVAL, outcome=FAILED),
+    ],
+    "the reads of an EXEC that was not done": [
+        make_transaction(X1),
+        make_transaction(make_read("x"), Y1, at=LATER_INTERVAL, outcome=UNKNOWN),
+    ],
 }
 
-INCORRECT = {
-    "write cycle": ("cycle", [did(X1, Y1), did(X2, Y2), did(saw("x", 1, 2), saw("y", 2, 1), at=LATER)]),
-    "circular reads": ("cycle", [did(X1, saw("y", 1)), did(Y1, saw("x", 1))]),
-    "half a transaction": ("cycle", [did(X1, Y1), did(saw("x", 1), saw("y"))]),
-    "half of an unknown one": ("cycle", [did(X1, Y1, outcome=UNKNOWN), did(saw("x", 1), saw("y"), at=LATER)]),
-    "write skew": ("cycle", [did(saw("x"), Y1), did(saw("y"), X1)]),
-    "lost update": ("cycle", [did(saw("x"), X1), did(saw("x"), X2)]),
-    "long fork": ("cycle", [did(X1), did(Y1), did(saw("x", 1), saw("y")), did(saw("x"), saw("y", 1))]),
-    "stale read": ("cycle", [did(X1), did(saw("x"), at=LATER)]),
-    "lost write": ("cycle", [did(X1), did(X2, at=LATER), did(saw("x", 2), at=LAST)]),
-    "writes against real time": ("cycle", [did(X1), did(X2, at=LATER), did(saw("x", 2, 1), at=(0, 50))]),
-    "a read goes back": ("cycle", [did(X1, outcome=UNKNOWN), did(saw("x", 1)), did(saw("x"), at=LATER)]),
-    "a read of the future": ("cycle", [did(saw("x", 1)), did(X1, at=LATER, outcome=UNKNOWN)]),
+ANOMALOUS_HISTORIES = {
+    "write cycle": (
+        "cycle",
+        [
+            make_transaction(X1, Y1),
+            make_transaction(X2, Y2),
+            make_transaction(make_read("x", 1, 2), make_read("y", 2, 1), at=LATER_INTERVAL),
+        ],
+    ),
+    "circular reads": ("cycle", [make_transaction(X1, make_read("y", 1)), make_transaction(Y1, make_read("x", 1))]),
+    "half a transaction": ("cycle", [make_transaction(X1, Y1), make_transaction(make_read("x", 1), make_read("y"))]),
+    "half of an unknown one": (
+        "cycle",
+        [
+            make_transaction(X1, Y1, outcome=UNKNOWN),
+            make_transaction(make_read("x", 1), make_read("y"), at=LATER_INTERVAL),
+        ],
+    ),
+    "write skew": ("cycle", [make_transaction(make_read("x"), Y1), make_transaction(make_read("y"), X1)]),
+    "lost update": ("cycle", [make_transaction(make_read("x"), X1), make_transaction(make_read("x"), X2)]),
+    "long fork": (
+        "cycle",
+        [
+            make_transaction(X1),
+            make_transaction(Y1),
+            make_transaction(make_read("x", 1), make_read("y")),
+            make_transaction(make_read("x"), make_read("y", 1)),
+        ],
+    ),
+    "stale read": ("cycle", [make_transaction(X1), make_transaction(make_read("x"), at=LATER_INTERVAL)]),
+    "lost write": (
+        "cycle",
+        [
+            make_transaction(X1),
+            make_transaction(X2, at=LATER_INTERVAL),
+            make_transaction(make_read("x", 2), at=LAST_INTERVAL),
+        ],
+    ),
+    "writes against real time": (
+        "cycle",
+        [
+            make_transaction(X1),
+            make_transaction(X2, at=LATER_INTERVAL),
+            make_transaction(make_read("x", 2, 1), at=(0, 50)),
+        ],
+    ),
+    "a read goes back": (
+        "cycle",
+        [
+            make_transaction(X1, outcome=UNKNOWN),
+            make_transaction(make_read("x", 1)),
+            make_transaction(make_read("x"), at=LATER_INTERVAL),
+        ],
+    ),
+    "a read of the future": (
+        "cycle",
+        [make_transaction(make_read("x", 1)), make_transaction(X1, at=LATER_INTERVAL, outcome=UNKNOWN)],
+    ),
     "a watched key had changed": (
         "cycle",
-        [did(X1), did(saw("x"), Y1, at=LATER, outcome=UNKNOWN), did(saw("y", 1), at=LAST)],
+        [
+            make_transaction(X1),
+            make_transaction(make_read("x"), Y1, at=LATER_INTERVAL, outcome=UNKNOWN),
+            make_transaction(make_read("y", 1), at=LAST_INTERVAL),
+        ],
     ),
-    "refused and done": ("aborted read", [did(X1, outcome=FAILED), did(saw("x", 1))]),
-    "between two appends": ("intermediate read", [did(X1, X2), did(saw("x", 1))]),
-    "appends apart": ("torn write", [did(X1, Append("x", 3)), did(X2), did(saw("x", 1, 2, 3))]),
-    "done twice": ("duplicate", [did(X1), did(saw("x", 1, 1))]),
-    "never written": ("garbage", [did(saw("x", 7))]),
-    "two orders": ("incompatible order", [did(X1), did(X2), did(saw("x", 1)), did(saw("x", 2))]),
-    "own append missing": ("internal", [did(X1, saw("x"))]),
-    "own append too early": ("internal", [did(saw("x", 1), X1)]),
-    "length of another attempt": ("wrong reply", [did(X1), did(Append("x", 2, length=1)), did(saw("x", 1, 2))]),
+    "refused and done": ("aborted read", [make_transaction(X1, outcome=FAILED), make_transaction(make_read("x", 1))]),
+    "between two appends": ("intermediate read", [make_transaction(X1, X2), make_transaction(make_read("x", 1))]),
+    "appends apart": (
+        "torn write",
+        [make_transaction(X1, Append("x", 3)), make_transaction(X2), make_transaction(make_read("x", 1, 2, 3))],
+    ),
+    "done twice": ("duplicate", [make_transaction(X1), make_transaction(make_read("x", 1, 1))]),
+    "never written": ("garbage", [make_transaction(make_read("x", 7))]),
+    "two orders": (
+        "incompatible order",
+        [
+            make_transaction(X1),
+            make_transaction(X2),
+            make_transaction(make_read("x", 1)),
+            make_transaction(make_read("x", 2)),
+        ],
+    ),
+    "own append missing": ("internal", [make_transaction(X1, make_read("x"))]),
+    "own append too early": ("internal", [make_transaction(make_read("x", 1), X1)]),
+    "length of another attempt": (
+        "wrong reply",
+        [make_transaction(X1), make_transaction(Append("x", 2, length=1)), make_transaction(make_read("x", 1, 2))],
+    ),
 }
 
 
-@pytest.mark.parametrize("name", CORRECT)
+@pytest.mark.parametrize("name", SERIALIZABLE_HISTORIES)
 def test_a_correct_history_passes(name: str) -> None:
-    assert anomalies(CORRECT[name]) == []
+    assert find_anomalies(SERIALIZABLE_HISTORIES[name]) == []
 
 
-@pytest.mark.parametrize("name", INCORRECT)
+@pytest.mark.parametrize("name", ANOMALOUS_HISTORIES)
 def test_the_checker_finds_each_kind_of_anomaly(name: str) -> None:
-    kind, history = INCORRECT[name]
-    assert kind in [anomaly.kind for anomaly in anomalies(history)]
+    kind, history = ANOMALOUS_HISTORIES[name]
+    assert kind in [anomaly.kind for anomaly in find_anomalies(history)]
 
 
 def test_a_dependency_cycle_is_reported_without_unrelated_transactions() -> None:
-    bystanders = [did(Append("z", number), at=(11, 12)) for number in range(1, 30)]
-    (anomaly,) = anomalies([did(X1), *bystanders, did(saw("x"), at=LATER)])
+    bystanders = [make_transaction(Append("z", number), at=(11, 12)) for number in range(1, 30)]
+    (anomaly,) = find_anomalies(
+        [make_transaction(X1), *bystanders, make_transaction(make_read("x"), at=LATER_INTERVAL)]
+    )
     assert "append 1 to x" in anomaly.evidence and "x is []" in anomaly.evidence and "to z" not in anomaly.evidence
 
 
@@ -119,7 +201,7 @@ def _history_of_a_faulty_store(rng: random.Random) -> list[Transaction]:
                 steps.append(Read(key, lists[key][: -1 if rng.random() < 0.2 else None]))
         began = 3 * number + rng.randrange(12)
         history.append(Transaction(steps, began, began + rng.randrange(12), outcome))
-    return [*history, did(*(Read(key, elements) for key, elements in lists.items()), at=(100, 101))]
+    return [*history, make_transaction(*(Read(key, elements) for key, elements in lists.items()), at=(100, 101))]
 
 
 @pytest.mark.extended
@@ -128,21 +210,30 @@ def test_the_checker_agrees_with_a_search_of_all_orders() -> None:
     for _ in range(1_000):
         history = _history_of_a_faulty_store(rng)
         verdicts.append(_has_a_serial_order(history))
-        assert verdicts[-1] == (not anomalies(history)), "\n".join(map(str, history))
+        assert verdicts[-1] == (not find_anomalies(history)), "\n".join(map(str, history))
     assert 200 < sum(verdicts) < 800
 
 
 @pytest.mark.parametrize(
     ("is_allowed", "history"),
     [
-        (True, [did(X1), did(saw("x", 1))]),
-        (False, [did(X1, at=LATER)]),
-        (False, [did(X1, Y1)]),
-        (False, [did(X1), did(saw("x", 1), Y1, Append("z", 1)), did(saw("y", 1), saw("z", 1), at=LAST)]),
+        (True, [make_transaction(X1), make_transaction(make_read("x", 1))]),
+        (False, [make_transaction(X1, at=LATER_INTERVAL)]),
+        (False, [make_transaction(X1, Y1)]),
+        (
+            False,
+            [
+                make_transaction(X1),
+                make_transaction(make_read("x", 1), Y1, Append("z", 1)),
+                make_transaction(make_read("y", 1), make_read("z", 1), at=LAST_INTERVAL),
+            ],
+        ),
     ],
     ids=["one key", "afterwards", "two keys", "read by a transaction on two keys"],
 )
 def test_the_checker_allows_only_the_losses_that_a_blackout_may_cause(
     is_allowed: bool, history: list[Transaction]
 ) -> None:
-    assert (not anomalies(after_blackout([*history, did(saw("x"), at=LAST)], 15))) == is_allowed
+    assert (
+        not find_anomalies(after_blackout([*history, make_transaction(make_read("x"), at=LAST_INTERVAL)], 15))
+    ) == is_allowed

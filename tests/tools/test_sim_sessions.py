@@ -64,12 +64,12 @@ def run_checks(
     return check_sessions(history, observer_of(*stored), N, tombstones, quorum_min, finals)
 
 
-def found(findings: SessionFindings) -> list[str]:
+def failed_checks(findings: SessionFindings) -> list[str]:
     return [violation.check for violation in findings.violations]
 
 
-ONE = record({A: 1}, sibling(A, 1, b"one"))
-TWO = record({A: 1, B: 1}, sibling(B, 1, b"two", time=2))
+FIRST_RECORD = record({A: 1}, sibling(A, 1, b"one"))
+SECOND_RECORD = record({A: 1, B: 1}, sibling(B, 1, b"two", time=2))
 
 
 CASES_WITHOUT_A_QUORUM = [
@@ -96,59 +96,61 @@ class TestReadYourWrites:
         self, clock: VersionVector, *, w: int = 2, r: int = 2, session: int = 1, **options: object
     ) -> SessionFindings:
         write = put(b"one", 10, {A: 1}, w=w)
-        return run_checks([write], [read(30, clock, r=r, session=session)], ONE, **options)  # type: ignore[arg-type]
+        return run_checks([write], [read(30, clock, r=r, session=session)], FIRST_RECORD, **options)  # type: ignore[arg-type]
 
     def test_a_read_that_includes_its_sessions_write_passes_and_is_counted(self) -> None:
         findings = self.judge({A: 1})
-        assert found(findings) == []
+        assert failed_checks(findings) == []
         assert findings.pairs[Check.READ_YOUR_WRITES] == 1
 
     def test_a_read_that_misses_its_sessions_write_fails(self) -> None:
-        assert found(self.judge({B: 4})) == [Check.READ_YOUR_WRITES]
+        assert failed_checks(self.judge({B: 4})) == [Check.READ_YOUR_WRITES]
 
     def test_the_checker_accepts_a_read_whose_clock_covers_a_write_that_it_does_not_return(self) -> None:
-        assert found(self.judge({A: 7})) == []
+        assert failed_checks(self.judge({A: 7})) == []
 
     @pytest.mark.parametrize("case", CASES_WITHOUT_A_QUORUM)
     def test_a_read_may_miss_a_write_of_another_session_or_without_overlapping_quorums(
         self, case: dict[str, int]
     ) -> None:
         findings = self.judge({}, **case)
-        assert found(findings) == []
+        assert failed_checks(findings) == []
         assert findings.pairs[Check.READ_YOUR_WRITES] == 0
 
     def test_a_read_with_r_1_must_see_a_write_with_w_3(self) -> None:
-        assert found(self.judge({}, r=1, w=3)) == [Check.READ_YOUR_WRITES]
+        assert failed_checks(self.judge({}, r=1, w=3)) == [Check.READ_YOUR_WRITES]
 
     def test_a_read_may_miss_its_sessions_sloppy_write(self) -> None:
-        assert found(run_checks([put(b"one", 10, {A: 1}, strict=False)], [read(30, {})], ONE)) == []
+        assert failed_checks(run_checks([put(b"one", 10, {A: 1}, strict=False)], [read(30, {})], FIRST_RECORD)) == []
 
     def test_a_read_that_began_before_the_acknowledgement_may_miss_the_write(self) -> None:
-        assert found(run_checks([put(b"one", 10, {A: 1})], [read(15, {})], ONE)) == []
+        assert failed_checks(run_checks([put(b"one", 10, {A: 1})], [read(15, {})], FIRST_RECORD)) == []
 
     @pytest.mark.parametrize("loss_us", [10, 12, 20, 30, 35])
     def test_a_read_may_miss_a_write_if_data_was_lost_since_the_write_began(self, loss_us: int) -> None:
-        assert found(self.judge({}, losses_us=[loss_us])) == []
-        assert found(self.judge({}, key_losses_us={KEY: [loss_us]})) == []
+        assert failed_checks(self.judge({}, losses_us=[loss_us])) == []
+        assert failed_checks(self.judge({}, key_losses_us={KEY: [loss_us]})) == []
 
     def test_a_data_loss_that_cannot_have_affected_a_write_does_not_excuse_missing_it(self) -> None:
-        assert found(self.judge({}, losses_us=[9])) == [Check.READ_YOUR_WRITES]
-        assert found(self.judge({}, losses_us=[36])) == [Check.READ_YOUR_WRITES]
-        assert found(self.judge({}, key_losses_us={b"other": [20]})) == [Check.READ_YOUR_WRITES]
-        assert found(self.judge({}, unsynced_losses_us=[20])) == [Check.READ_YOUR_WRITES]
+        assert failed_checks(self.judge({}, losses_us=[9])) == [Check.READ_YOUR_WRITES]
+        assert failed_checks(self.judge({}, losses_us=[36])) == [Check.READ_YOUR_WRITES]
+        assert failed_checks(self.judge({}, key_losses_us={b"other": [20]})) == [Check.READ_YOUR_WRITES]
+        assert failed_checks(self.judge({}, unsynced_losses_us=[20])) == [Check.READ_YOUR_WRITES]
 
     def test_the_checker_accepts_a_read_that_has_either_attempt_of_a_retried_write(self) -> None:
         twice = record({A: 1, B: 1}, sibling(A, 1, b"one", operation=7), sibling(B, 1, b"one", operation=7))
-        assert found(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {A: 1})], twice)) == []
-        assert found(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {B: 1})], twice)) == []
+        assert failed_checks(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {A: 1})], twice)) == []
+        assert failed_checks(run_checks([put(b"one", 10, {A: 1, B: 1}, operation=7)], [read(30, {B: 1})], twice)) == []
 
     def test_a_collected_write_need_not_be_seen(self) -> None:
-        assert found(self.judge({}, tombstones=collected(25, {A: 1}))) == []
-        assert found(self.judge({}, tombstones=collected(36, {A: 1}))) == [Check.READ_YOUR_WRITES], "not yet"
-        assert found(self.judge({}, tombstones=collected(25, {B: 1}))) == [Check.READ_YOUR_WRITES], "another event"
+        assert failed_checks(self.judge({}, tombstones=collected(25, {A: 1}))) == []
+        assert failed_checks(self.judge({}, tombstones=collected(36, {A: 1}))) == [Check.READ_YOUR_WRITES], "not yet"
+        assert failed_checks(self.judge({}, tombstones=collected(25, {B: 1}))) == [Check.READ_YOUR_WRITES], (
+            "another event"
+        )
 
     def test_a_loss_of_all_keys_excuses_a_missed_write_regardless_of_earlier_single_key_losses(self) -> None:
-        assert found(self.judge({}, losses_us=[20], key_losses_us={KEY: [3]})) == []
+        assert failed_checks(self.judge({}, losses_us=[20], key_losses_us={KEY: [3]})) == []
 
 
 class TestMonotonicReads:
@@ -158,7 +160,7 @@ class TestMonotonicReads:
         """Return the violations of two reads in session 1 that follow a put in session 2, acknowledged if `acked`."""
         write = put(b"one", 10, {A: 1} if acked else None, session=2)
         reads = [read(20, first), read(40, later, r=r)]
-        return found(run_checks([write], reads, ONE, **options))  # type: ignore[arg-type]
+        return failed_checks(run_checks([write], reads, FIRST_RECORD, **options))  # type: ignore[arg-type]
 
     def test_a_read_of_all_replicas_includes_everything_read_before(self) -> None:
         assert self.judge({A: 1}, {A: 1, B: 3}) == []
@@ -182,14 +184,16 @@ class TestMonotonicReads:
 
     def test_a_read_may_miss_writes_that_were_unacknowledged_or_in_flight_during_a_data_loss(self) -> None:
         late = put(b"one", 38, {A: 1}, session=2)
-        assert found(run_checks([late], [read(20, {A: 1}), read(40, {})], ONE)) == []
+        assert failed_checks(run_checks([late], [read(20, {A: 1}), read(40, {})], FIRST_RECORD)) == []
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[9]) == [Check.MONOTONIC_READS]
         assert self.judge({A: 1}, {}, r=2, acked=True, losses_us=[12]) == []
 
     def test_a_read_that_misses_an_old_acknowledged_write_fails_even_if_a_newer_write_is_in_flight(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}, session=2), put(b"two", 38, {A: 2}, session=2)]
-        assert found(run_checks(writes, [read(20, {A: 2}), read(40, {})], ONE, second)) == [Check.MONOTONIC_READS]
+        assert failed_checks(run_checks(writes, [read(20, {A: 2}), read(40, {})], FIRST_RECORD, second)) == [
+            Check.MONOTONIC_READS
+        ]
 
     def test_a_collected_write_need_not_be_seen(self) -> None:
         assert self.judge({A: 1}, {}, tombstones=collected(30, {A: 1})) == []
@@ -209,9 +213,9 @@ class TestMonotonicReads:
 
     def test_reads_of_two_sessions_and_sloppy_reads_are_not_compared(self) -> None:
         reads = [read(20, {A: 1}), read(40, {}, r=3, session=2)]
-        assert found(run_checks([], reads, ONE)) == []
+        assert failed_checks(run_checks([], reads, FIRST_RECORD)) == []
         reads[1].session, reads[1].strict = 1, False
-        assert found(run_checks([], reads, ONE)) == []
+        assert failed_checks(run_checks([], reads, FIRST_RECORD)) == []
 
 
 class TestCausality:
@@ -224,59 +228,75 @@ class TestCausality:
     def test_a_read_that_shows_a_write_but_not_the_writes_in_its_context_is_reported(
         self, source: Source, guarantee: str
     ) -> None:
-        good = run_checks(self.writes(source), [read(40, {A: 1, B: 1}, (B, 1, b"two"))], ONE, TWO)
-        assert found(good) == []
+        good = run_checks(self.writes(source), [read(40, {A: 1, B: 1}, (B, 1, b"two"))], FIRST_RECORD, SECOND_RECORD)
+        assert failed_checks(good) == []
         assert good.pairs[guarantee] == 1
-        assert found(run_checks(self.writes(source), [read(40, {B: 1}, (B, 1, b"two"))], ONE, TWO)) == [guarantee]
+        assert failed_checks(
+            run_checks(self.writes(source), [read(40, {B: 1}, (B, 1, b"two"))], FIRST_RECORD, SECOND_RECORD)
+        ) == [guarantee]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
     def test_a_read_that_shows_a_write_beside_the_value_it_replaced_is_reported(
         self, source: Source, guarantee: str
     ) -> None:
         both = ((A, 1, b"one"), (B, 1, b"two"))
-        assert found(run_checks(self.writes(source), [read(40, {A: 1, B: 1}, *both)], ONE, TWO)) == [guarantee]
+        assert failed_checks(
+            run_checks(self.writes(source), [read(40, {A: 1, B: 1}, *both)], FIRST_RECORD, SECOND_RECORD)
+        ) == [guarantee]
 
     @pytest.mark.parametrize(("source", "guarantee"), CASES)
     def test_causality_is_also_checked_in_final_records_and_acknowledgements(
         self, source: Source, guarantee: str
     ) -> None:
         torn = record({B: 1}, sibling(B, 1, b"two"))
-        assert found(run_checks(self.writes(source), [], ONE, TWO, finals={KEY: torn})) == [guarantee]
+        assert failed_checks(run_checks(self.writes(source), [], FIRST_RECORD, SECOND_RECORD, finals={KEY: torn})) == [
+            guarantee
+        ]
         both = record({A: 1, B: 1}, sibling(A, 1, b"one"), sibling(B, 1, b"two"))
-        assert found(run_checks(self.writes(source), [], ONE, TWO, finals={KEY: both})) == [guarantee]
+        assert failed_checks(run_checks(self.writes(source), [], FIRST_RECORD, SECOND_RECORD, finals={KEY: both})) == [
+            guarantee
+        ]
         writes = [*self.writes(source), put(b"three", 30, {B: 2})]
-        assert found(run_checks(writes, [], ONE, TWO)) == [guarantee]
+        assert failed_checks(run_checks(writes, [], FIRST_RECORD, SECOND_RECORD)) == [guarantee]
 
     def test_an_acknowledgement_may_omit_the_first_dot_of_a_put_that_was_written_twice(self) -> None:
         writes = [*self.writes("put"), put(b"three", 30, {B: 2})]
         again = record({A: 2}, sibling(A, 2, b"one"))
-        assert found(run_checks(writes, [], ONE, again, TWO)) == []
-        assert found(run_checks(self.writes("put"), [read(40, {B: 1})], ONE, again, TWO)) == [Check.MONOTONIC_WRITES]
+        assert failed_checks(run_checks(writes, [], FIRST_RECORD, again, SECOND_RECORD)) == []
+        assert failed_checks(
+            run_checks(self.writes("put"), [read(40, {B: 1})], FIRST_RECORD, again, SECOND_RECORD)
+        ) == [Check.MONOTONIC_WRITES]
 
     def test_a_read_that_shows_a_value_beside_its_replacement_by_the_same_actor_fails(self) -> None:
         second = record({A: 2}, sibling(A, 2, b"two"))
         writes = [put(b"one", 10, {A: 1}), put(b"two", 20, {A: 2}, context={A: 1}, source="put")]
         both = ((A, 1, b"one"), (A, 2, b"two"))
-        assert found(run_checks(writes, [read(40, {A: 2}, *both)], ONE, second)) == [Check.MONOTONIC_WRITES]
-
-    def test_a_read_must_also_include_the_dependencies_of_the_same_actors_earlier_writes(self) -> None:
-        stored = (ONE, TWO, record({A: 1, B: 2}, sibling(B, 2, b"three")))
-        writes = [*self.writes("put"), put(b"three", 30)]
-        assert found(run_checks(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == [Check.MONOTONIC_WRITES]
-        assert found(run_checks(writes, [read(40, {A: 1, B: 2}, (B, 2, b"three"))], *stored)) == []
-
-    def test_a_read_that_lacks_the_dependencies_of_a_write_is_reported_even_after_data_loss(self) -> None:
-        assert found(run_checks(self.writes("put"), [read(40, {B: 1})], ONE, TWO, losses_us=[30])) == [
+        assert failed_checks(run_checks(writes, [read(40, {A: 2}, *both)], FIRST_RECORD, second)) == [
             Check.MONOTONIC_WRITES
         ]
 
+    def test_a_read_must_also_include_the_dependencies_of_the_same_actors_earlier_writes(self) -> None:
+        stored = (FIRST_RECORD, SECOND_RECORD, record({A: 1, B: 2}, sibling(B, 2, b"three")))
+        writes = [*self.writes("put"), put(b"three", 30)]
+        assert failed_checks(run_checks(writes, [read(40, {B: 2}, (B, 2, b"three"))], *stored)) == [
+            Check.MONOTONIC_WRITES
+        ]
+        assert failed_checks(run_checks(writes, [read(40, {A: 1, B: 2}, (B, 2, b"three"))], *stored)) == []
+
+    def test_a_read_that_lacks_the_dependencies_of_a_write_is_reported_even_after_data_loss(self) -> None:
+        assert failed_checks(
+            run_checks(self.writes("put"), [read(40, {B: 1})], FIRST_RECORD, SECOND_RECORD, losses_us=[30])
+        ) == [Check.MONOTONIC_WRITES]
+
     def test_a_read_that_lacks_a_write_need_not_include_its_dependencies(self) -> None:
-        findings = run_checks(self.writes("put"), [read(40, {A: 1}, (A, 1, b"one")), read(50, {})], ONE, TWO)
-        assert found(findings) == []
+        findings = run_checks(
+            self.writes("put"), [read(40, {A: 1}, (A, 1, b"one")), read(50, {})], FIRST_RECORD, SECOND_RECORD
+        )
+        assert failed_checks(findings) == []
         assert findings.pairs[Check.MONOTONIC_WRITES] == 0
 
     def test_a_write_without_a_context_has_no_dependencies_to_check(self) -> None:
-        assert found(run_checks([put(b"two", 20)], [read(40, {B: 1})], TWO)) == []
+        assert failed_checks(run_checks([put(b"two", 20)], [read(40, {B: 1})], SECOND_RECORD)) == []
 
 
 def violations_by_definition(history: History, observer: Observer) -> set[tuple[str, int]]:

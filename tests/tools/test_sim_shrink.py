@@ -15,8 +15,8 @@ from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.runner.replay import format_fault_ranges, parse_fault_ranges
 from quorate_testing.sim.runner.shrink import RUNS_MAX, SECONDS_MIN, Shrinker
 
-BUG = Violation(Check.LOST_WRITE, "a write is lost")
-OTHER = Violation(Check.CONVERGENCE, "replicas differ")
+TARGET_VIOLATION = Violation(Check.LOST_WRITE, "a write is lost")
+OTHER_VIOLATION = Violation(Check.CONVERGENCE, "replicas differ")
 
 
 class FakeSimulator:
@@ -35,7 +35,19 @@ class FakeSimulator:
         bug = self.needed <= set(occurred) and options.seconds > self.begins_s
         bug = bug and (options.clients or 5) >= self.clients
         counts = {"kill": len(occurred)} if occurred else {}
-        return Outcome(1, "", 0, 0, "os", {}, counts, [BUG] if bug else [OTHER], {}, options.nodes or 5, occurred)
+        return Outcome(
+            1,
+            "",
+            0,
+            0,
+            "os",
+            {},
+            counts,
+            [TARGET_VIOLATION] if bug else [OTHER_VIOLATION],
+            {},
+            options.nodes or 5,
+            occurred,
+        )
 
     def evaluate(self, candidates: Iterable[SimOptions]) -> Iterator[Outcome]:
         for candidate in candidates:
@@ -60,7 +72,7 @@ def test_shrinking_keeps_only_the_faults_that_the_bug_needs(
     shrunk = made.shrinker(SimOptions(seconds=60)).shrink()
     assert shrunk.complete and shrunk.runs == made.runs
     assert set(shrunk.outcome.occurred) == made.needed
-    assert shrunk.outcome.violations == [BUG], "it fails the same check, not just any"
+    assert shrunk.outcome.violations == [TARGET_VIOLATION], "it fails the same check, not just any"
     assert made.run(shrunk.options) == shrunk.outcome
     options = shrunk.options
     assert options.clients == clients and options.nodes == 1 and options.keys == 1 and options.cold_keys == 0
@@ -71,7 +83,7 @@ def test_a_limit_on_runs_ends_the_search_with_a_failing_run() -> None:
     world = FakeSimulator(40, {3, 17, 30})
     shrunk = world.shrinker(SimOptions(seconds=60), runs_max=7).shrink()
     assert not shrunk.complete and shrunk.runs == 7
-    assert world.run(shrunk.options).violations == [BUG]
+    assert world.run(shrunk.options).violations == [TARGET_VIOLATION]
 
 
 def test_the_number_of_parallel_runs_does_not_change_the_result() -> None:

@@ -23,7 +23,7 @@ def tombstone(actor: int, counter: int, at_ms: int) -> Sibling:
     return Sibling(actor, counter, at_ms << 16, b"", "", TOMBSTONE, 0, 77)
 
 
-DELETED = Record({A: 2}, [tombstone(A, 2, 20)])
+DELETED_RECORD = Record({A: 2}, [tombstone(A, 2, 20)])
 
 
 class ThreeReplicas:
@@ -39,7 +39,7 @@ class ThreeReplicas:
             known=lambda member, key: self.known[member],
         )
 
-    def remove(self, member: int, record: Record = DELETED, left: Record | None = None) -> list[str]:
+    def remove(self, member: int, record: Record = DELETED_RECORD, left: Record | None = None) -> list[str]:
         self.tombstones.check_shrunk_record(member, KEY, record, left)
         if left is None:
             self.known[member] = {}
@@ -96,14 +96,14 @@ def test_the_checker_allows_dropping_a_dead_sibling_even_if_a_replica_is_outdate
 def test_a_deleted_value_must_not_return_after_its_tombstone_is_collected() -> None:
     world = ThreeReplicas()
     world.remove(1)
-    world.tombstones.stored(1, KEY, DELETED)
+    world.tombstones.stored(1, KEY, DELETED_RECORD)
     world.tombstones.stored(1, KEY, Record({B: 1}, [value(B, 1, b"new")]))
     assert world.tombstones.violations == [], "the tombstone itself, and new values, may be stored"
     world.tombstones.stored(3, KEY, Record({A: 1}, [value(A, 1, b"old")]))
     assert [violation.check for violation in world.tombstones.violations] == [Check.RESURRECTION]
 
 
-def observed(*records: Record | None, tombstones: CollectedTombstones | None = None) -> Observer:
+def observe_records(*records: Record | None, tombstones: CollectedTombstones | None = None) -> Observer:
     observer = Observer()
     observer.tombstones = tombstones
     observe = observer.of_member(1)
@@ -121,9 +121,9 @@ def test_the_observer_distinguishes_a_tombstone_collection_from_a_write() -> Non
     world = ThreeReplicas()
     both = Record({A: 2, B: 1}, [tombstone(A, 2, 20), value(B, 1, b"yes, and much longer than what follows")])
     replaced = Record({A: 2, B: 2}, [value(B, 2, b"z")])
-    observed(both, replaced, tombstones=world.tombstones)
+    observe_records(both, replaced, tombstones=world.tombstones)
     assert world.tombstones.collected == 0, "the clock has grown: a write replaced them"
-    observed(both, Record(both.clock, both.siblings[1:]), DELETED, None, tombstones=world.tombstones)
+    observe_records(both, Record(both.clock, both.siblings[1:]), DELETED_RECORD, None, tombstones=world.tombstones)
     assert world.tombstones.collected == 2
 
 
@@ -132,7 +132,7 @@ def test_the_observer_treats_a_damaged_record_as_missing() -> None:
     observer = Observer()
     observer.tombstones = world.tombstones
     observe = observer.of_member(1)
-    stored = pack(digest_of(KEY, encode_record(DELETED)), 0, encode_record(DELETED))
+    stored = pack(digest_of(KEY, encode_record(DELETED_RECORD)), 0, encode_record(DELETED_RECORD))
     observe(Space.DATA, KEY, None, stored)
     damaged = stored[:-1] + bytes([stored[-1] ^ 1])
     observe(Space.DATA, KEY, damaged, None)
@@ -149,44 +149,44 @@ def put(text: bytes, acked: VersionVector) -> WriteEntry:
     return WriteEntry(0, KEY, text, context={}, acks=[Ack(0, 5, acked)])
 
 
-FIRST = Record({A: 1}, [value(A, 1, b"one")])
-NOTHING = Record({}, [])
+FIRST_RECORD = Record({A: 1}, [value(A, 1, b"one")])
+EMPTY_RECORD = Record({}, [])
 
 
-def checks(violations: list[Violation]) -> list[str]:
+def failed_checks(violations: list[Violation]) -> list[str]:
     return [violation.check for violation in violations]
 
 
 def test_a_collected_value_does_not_count_as_lost() -> None:
     world = ThreeReplicas()
-    observer = observed(FIRST, DELETED, None, tombstones=world.tombstones)
+    observer = observe_records(FIRST_RECORD, DELETED_RECORD, None, tombstones=world.tombstones)
     writes = [put(b"one", {A: 1}), delete(context={A: 1}, acked={A: 2})]
-    assert checks(check_no_loss(writes, NOTHING, observer, False)) == [Check.LOST_WRITE, Check.LOST_WRITE]
-    assert check_no_loss(writes, world.tombstones.with_collected(KEY, NOTHING), observer, False) == []
+    assert failed_checks(check_no_loss(writes, EMPTY_RECORD, observer, False)) == [Check.LOST_WRITE, Check.LOST_WRITE]
+    assert check_no_loss(writes, world.tombstones.with_collected(KEY, EMPTY_RECORD), observer, False) == []
     other = [put(b"one", {A: 1})]
-    whole = world.tombstones.with_collected(KEY, NOTHING)
-    assert checks(check_no_loss(other, whole, observer, False)) == [Check.LOST_WRITE], "nobody replaced it"
+    whole = world.tombstones.with_collected(KEY, EMPTY_RECORD)
+    assert failed_checks(check_no_loss(other, whole, observer, False)) == [Check.LOST_WRITE], "nobody replaced it"
 
 
 def test_a_read_need_not_include_values_collected_before_it_ended() -> None:
     world = ThreeReplicas()
-    observer = observed(FIRST, DELETED, None, tombstones=world.tombstones)
+    observer = observe_records(FIRST_RECORD, DELETED_RECORD, None, tombstones=world.tombstones)
     for ended_us, expected in ((1_500, []), (900, [Check.STALE_READ])):
         history = History([delete(context={A: 1}, acked={A: 2})], [ReadEntry(KEY, 2, 100, ended_us, {}, [])])
-        assert checks(check_quorum_reads(history, observer, 3, world.tombstones)) == expected
+        assert failed_checks(check_quorum_reads(history, observer, 3, world.tombstones)) == expected
 
 
 def test_a_damaged_copy_exempts_only_reads_of_its_own_key_from_the_check() -> None:
-    observer = observed(FIRST)
+    observer = observe_records(FIRST_RECORD)
     for lost, expected in ((KEY, []), (KEY + b"2", [Check.STALE_READ])):
         history = History([put(b"one", {A: 1})], [ReadEntry(KEY, 2, 100, 110, {}, [])], key_losses_us={lost: [50]})
-        assert checks(check_quorum_reads(history, observer, 3)) == expected
+        assert failed_checks(check_quorum_reads(history, observer, 3)) == expected
 
 
 class TestAnswers:
     def judge(self, read: ReadEntry, *writes: WriteEntry) -> list[str]:
-        observer = observed(FIRST, DELETED)
-        return checks(check_replies(History(list(writes), [read]), {KEY: writes}, observer))
+        observer = observe_records(FIRST_RECORD, DELETED_RECORD)
+        return failed_checks(check_replies(History(list(writes), [read]), {KEY: writes}, observer))
 
     def test_returning_an_expired_value_is_reported(self) -> None:
         expiring = [value(A, 1, b"one", expiry_ms=50)]
@@ -196,17 +196,19 @@ class TestAnswers:
 
     def test_returning_a_value_beside_the_delete_that_removed_it_is_reported(self) -> None:
         gone = delete(context={A: 1}, acked={A: 2})
-        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, FIRST.siblings), gone) == [], "it does not know the delete"
-        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 2}, FIRST.siblings), gone) == [Check.RESURRECTION]
+        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 1}, FIRST_RECORD.siblings), gone) == [], (
+            "it does not know the delete"
+        )
+        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 2}, FIRST_RECORD.siblings), gone) == [Check.RESURRECTION]
         blind = delete(context={}, acked={A: 2})
-        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 2}, FIRST.siblings), blind) == [], "concurrent: both stay"
+        assert self.judge(ReadEntry(KEY, 2, 0, 1, {A: 2}, FIRST_RECORD.siblings), blind) == [], "concurrent: both stay"
 
 
 class TestListings:
     def judge(self, keys: list[bytes], *writes: WriteEntry, begun_us: int = 100, wall_ms: int = 1) -> list[str]:
         history = History(list(writes), listings=[ListEntry(b"carts", begun_us, begun_us + 10, keys, wall_ms)])
         grouped = {KEY: writes} if writes else {}
-        return checks(check_listings(history, grouped, observed(FIRST, DELETED), 3))
+        return failed_checks(check_listings(history, grouped, observe_records(FIRST_RECORD, DELETED_RECORD), 3))
 
     def test_an_existing_key_must_be_listed(self) -> None:
         assert self.judge([b"k"], put(b"one", {A: 1})) == []

@@ -5,14 +5,14 @@ from __future__ import annotations
 from msgspec.structs import replace
 
 from quorate.dynamo.versions.record import EXPIRY_CHANGED, Record, Sibling
-from quorate.dynamo.versions.version_vectors import BLOCK
+from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import History, LifetimeEntry
 from quorate_testing.sim.checks.checkers import check_no_value_rewritten
 from quorate_testing.sim.storage.ttl_client import check_lifetimes
-from tests.tools.sim_histories import FIRST, KEY, A, checks, observer_of, record, sibling, write
+from tests.tools.sim_histories import FIRST_RECORD, KEY, A, failed_checks, observer_of, record, sibling, write
 
-AGAIN = record({A: 2}, sibling(A, 2, b"one"))
+REWRITTEN_RECORD = record({A: 2}, sibling(A, 2, b"one"))
 
 
 def history(expiry_ms: int, change: int) -> History:
@@ -25,41 +25,43 @@ def changed_to(value: Sibling, expiry_ms: int) -> Sibling:
 
 
 def test_a_ttl_change_lasts_as_long_as_its_value() -> None:
-    changed = record({A: 1}, changed_to(FIRST.siblings[0], 700))
+    changed = record({A: 1}, changed_to(FIRST_RECORD.siblings[0], 700))
     assert check_lifetimes(history(700, 1), KEY, changed) == []
-    assert checks(check_lifetimes(history(700, 1), KEY, FIRST)) == ["life"]
-    assert check_lifetimes(history(700, 1), KEY, AGAIN) == [], "the value has been replaced"
-    assert check_lifetimes(history(700, 1), b"other", FIRST) == []
+    assert failed_checks(check_lifetimes(history(700, 1), KEY, FIRST_RECORD)) == ["life"]
+    assert check_lifetimes(history(700, 1), KEY, REWRITTEN_RECORD) == [], "the value has been replaced"
+    assert check_lifetimes(history(700, 1), b"other", FIRST_RECORD) == []
 
 
 def test_the_ttl_check_expects_the_later_change_or_the_longer_of_two_concurrent_ones() -> None:
-    once = changed_to(FIRST.siblings[0], 700)
-    for standing in (changed_to(once, 100), changed_to(FIRST.siblings[0], 900), changed_to(once, 0)):
+    once = changed_to(FIRST_RECORD.siblings[0], 700)
+    for standing in (changed_to(once, 100), changed_to(FIRST_RECORD.siblings[0], 900), changed_to(once, 0)):
         assert check_lifetimes(history(700, 1), KEY, record({A: 1}, standing)) == []
-    assert checks(check_lifetimes(history(0, 1), KEY, record({A: 1}, once))) == ["life"]
+    assert failed_checks(check_lifetimes(history(0, 1), KEY, record({A: 1}, once))) == ["life"]
 
 
 def test_ttls_are_not_checked_after_a_data_loss_that_the_guarantees_allow() -> None:
     lossy = history(700, 1)
     lossy.losses_us.append(9)
-    assert check_lifetimes(lossy, KEY, FIRST) == []
+    assert check_lifetimes(lossy, KEY, FIRST_RECORD) == []
 
 
 def test_the_observer_treats_a_version_with_a_changed_ttl_as_the_same_write() -> None:
-    observer = observer_of(FIRST, record({A: 1}, changed_to(FIRST.siblings[0], 700)))
+    observer = observer_of(FIRST_RECORD, record({A: 1}, changed_to(FIRST_RECORD.siblings[0], 700)))
     assert observer.violations == []
     assert (KEY, (A, 1)) in observer.lifetimes_changed
-    assert checks(observer_of(FIRST, record({A: 1}, sibling(A, 1, b"two"))).violations) == ["dot"]
+    assert failed_checks(observer_of(FIRST_RECORD, record({A: 1}, sibling(A, 1, b"two"))).violations) == ["dot"]
 
 
-def later(*counters: int) -> list[Record]:
+def rewritten_records(*counters: int) -> list[Record]:
     return [record({A: counter}, sibling(A, counter, b"one")) for counter in counters]
 
 
 def test_a_value_that_was_rewritten_more_often_than_its_client_sent_it_is_reported() -> None:
     once = [write(b"one", acked={A: 1})]
-    assert check_no_value_rewritten(once, observer_of(FIRST, AGAIN)) == [], "a put may have a second round"
-    assert check_no_value_rewritten(once, observer_of(*later(1, 2, 3))) == [], "with numbers of its own"
-    observer = observer_of(*later(1, 1 + BLOCK, 1 + 2 * BLOCK))
-    assert checks(check_no_value_rewritten(once, observer)) == [Check.RESURRECTION]
+    assert check_no_value_rewritten(once, observer_of(FIRST_RECORD, REWRITTEN_RECORD)) == [], (
+        "a put may have a second round"
+    )
+    assert check_no_value_rewritten(once, observer_of(*rewritten_records(1, 2, 3))) == [], "with numbers of its own"
+    observer = observer_of(*rewritten_records(1, 1 + COUNTERS_PER_PUT, 1 + 2 * COUNTERS_PER_PUT))
+    assert failed_checks(check_no_value_rewritten(once, observer)) == [Check.RESURRECTION]
     assert check_no_value_rewritten([write(b"one", acked={A: 1}, unknown=True)], observer) == []

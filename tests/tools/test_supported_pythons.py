@@ -13,11 +13,11 @@ import pytest
 from packaging.specifiers import SpecifierSet
 
 ROOT = Path(__file__).parents[2]
-REQUIRED = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
-MINORS = [minor for minor in range(100) if f"3.{minor}" in REQUIRED]
-RANGE = f"Python 3.{MINORS[0]} to 3.{MINORS[-1]}"
-UNSUPPORTED = [MINORS[0] - 1, MINORS[-1] + 1]
-PYTHON = """#!/bin/sh
+REQUIRED_PYTHON = SpecifierSet(tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["requires-python"])
+SUPPORTED_MINORS = [minor for minor in range(100) if f"3.{minor}" in REQUIRED_PYTHON]
+SUPPORTED_RANGE_TEXT = f"Python 3.{SUPPORTED_MINORS[0]} to 3.{SUPPORTED_MINORS[-1]}"
+UNSUPPORTED_MINORS = [SUPPORTED_MINORS[0] - 1, SUPPORTED_MINORS[-1] + 1]
+FAKE_PYTHON_SCRIPT = """#!/bin/sh
 case $1 in
   -V) echo Python 3.{minor}.0 ;;
   -c) code=$2; shift 2; exec '{python}' -S -c "import sys; sys.version_info = (3, {minor}); $code" "$@" ;;
@@ -36,7 +36,7 @@ def make(folder: Path, pythons: dict[str, int], *arguments: str) -> subprocess.C
     for name in ("make", "sed", "rm"):
         (programs / name).symlink_to(str(shutil.which(name)))
     for name, minor in pythons.items():
-        (programs / name).write_text(PYTHON.format(minor=minor, python=sys.executable))
+        (programs / name).write_text(FAKE_PYTHON_SCRIPT.format(minor=minor, python=sys.executable))
         (programs / name).chmod(0o755)
     environment = {"PATH": str(programs)}
     return subprocess.run(
@@ -45,35 +45,38 @@ def make(folder: Path, pythons: dict[str, int], *arguments: str) -> subprocess.C
 
 
 def test_the_package_classifiers_list_the_supported_python_versions() -> None:
-    assert re.findall(r'Python :: 3\.(\d+)"', (ROOT / "pyproject.toml").read_text()) == list(map(str, MINORS))
+    assert re.findall(r'Python :: 3\.(\d+)"', (ROOT / "pyproject.toml").read_text()) == list(map(str, SUPPORTED_MINORS))
 
 
 @pytest.mark.parametrize("target", ["run", "test"])
-@pytest.mark.parametrize("pythons", [{}, *({"python3": minor} for minor in UNSUPPORTED)], ids=str)
+@pytest.mark.parametrize("pythons", [{}, *({"python3": minor} for minor in UNSUPPORTED_MINORS)], ids=str)
 def test_make_lists_the_supported_versions_if_it_finds_no_supported_python(
     tmp_path: Path, target: str, pythons: dict[str, int]
 ) -> None:
     done = make(tmp_path, pythons, target)
-    assert done.returncode and RANGE in done.stderr
+    assert done.returncode and SUPPORTED_RANGE_TEXT in done.stderr
     assert not (tmp_path / "calls").exists()
 
 
-@pytest.mark.parametrize(("default", "chosen"), [(MINORS[0], "python3"), (UNSUPPORTED[1], f"python3.{MINORS[-1]}")])
+@pytest.mark.parametrize(
+    ("default", "chosen"),
+    [(SUPPORTED_MINORS[0], "python3"), (UNSUPPORTED_MINORS[1], f"python3.{SUPPORTED_MINORS[-1]}")],
+)
 def test_make_uses_a_supported_python_on_the_path(tmp_path: Path, default: int, chosen: str) -> None:
-    make(tmp_path, {"python3": default, f"python3.{MINORS[-1]}": MINORS[-1]}, "run")
+    make(tmp_path, {"python3": default, f"python3.{SUPPORTED_MINORS[-1]}": SUPPORTED_MINORS[-1]}, "run")
     assert (tmp_path / "calls").read_text().startswith(f"{tmp_path}/bin/{chosen} -m venv")
 
 
 def test_make_does_not_replace_a_python_that_the_user_names(tmp_path: Path) -> None:
-    done = make(tmp_path, {"python3": MINORS[0], "newest": UNSUPPORTED[1]}, "run", "PYTHON=newest")
-    assert done.returncode and RANGE in done.stderr
+    done = make(tmp_path, {"python3": SUPPORTED_MINORS[0], "newest": UNSUPPORTED_MINORS[1]}, "run", "PYTHON=newest")
+    assert done.returncode and SUPPORTED_RANGE_TEXT in done.stderr
     assert not (tmp_path / "calls").exists()
 
 
-@pytest.mark.parametrize("minor", UNSUPPORTED)
+@pytest.mark.parametrize("minor", UNSUPPORTED_MINORS)
 def test_the_build_backend_names_the_versions_before_it_needs_any_package(minor: int) -> None:
     program = f"import sys; sys.version_info = (3, {minor}); import build_backend"
     done = subprocess.run(
         [sys.executable, "-S", "-c", program], cwd=ROOT / "tools", capture_output=True, text=True, check=False
     )
-    assert done.returncode and RANGE in done.stderr and "Traceback" not in done.stderr
+    assert done.returncode and SUPPORTED_RANGE_TEXT in done.stderr and "Traceback" not in done.stderr

@@ -45,7 +45,7 @@ def answer(clock: dict[int, int], *rows: tuple[bytes, int]) -> Answer:
 
 ONE_AT_A = Sibling(A, 1, 5 << 16, b"one", operation=7)
 ONE_AT_B = Sibling(B, 1, 6 << 16, b"one", operation=7)
-RETRIED = observer_of(Record({A: 1, B: 1}, [ONE_AT_A, ONE_AT_B]))
+RETRY_OBSERVER = observer_of(Record({A: 1, B: 1}, [ONE_AT_A, ONE_AT_B]))
 
 
 @pytest.mark.parametrize(
@@ -61,7 +61,7 @@ def test_a_retried_write_is_identified_by_its_time_and_version_vector(
     clock: dict[int, int], time_ms: int, expected: list[Sibling]
 ) -> None:
     row = (b"one", time_ms)
-    assert candidates_of(put(b"one", 7), *row, answer(clock, row), RETRIED) == expected
+    assert candidates_of(put(b"one", 7), *row, answer(clock, row), RETRY_OBSERVER) == expected
 
 
 def test_a_read_is_matched_with_the_attempt_of_a_retried_write_that_explains_it() -> None:
@@ -85,10 +85,10 @@ def test_a_value_that_no_client_wrote_stays_in_the_history_with_a_placeholder_do
 
 
 def test_operation_ids_are_matched_in_their_stored_form() -> None:
-    from quorate.api.arguments import operation_id
+    from quorate.api.arguments import hash_operation_id
 
     for operation in (10**18, 10**18 + 1, 9 * 10**18):
-        assert stored_operation(operation) == operation_id(b"%d" % operation)
+        assert stored_operation(operation) == hash_operation_id(b"%d" % operation)
 
 
 def test_the_store_check_reports_missing_extra_and_changed_records() -> None:

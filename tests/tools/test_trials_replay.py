@@ -71,7 +71,7 @@ def acked(w: int, strict: bool = True) -> WriteEntry:
     return WriteEntry(0, KEY, b"one", operation=9, w=w, strict=strict, acks=[ack])
 
 
-def checks(replay: Replay) -> list[str]:
+def failed_checks(replay: Replay) -> list[str]:
     return [violation.check for violation in replay.violations]
 
 
@@ -82,13 +82,13 @@ def test_the_replay_recovers_the_dots_of_writes_and_the_contents_of_each_store(d
     assert list(replay.observer.dots[KEY]) == [DOT]
     assert replay.observer.dots_of(acked(2)) == [DOT]
     assert replay.contents[1] == replay.contents[2] != replay.contents[3]
-    assert checks(replay) == []
+    assert failed_checks(replay) == []
 
 
 def test_an_acknowledgement_needs_w_nodes(disks: Disks) -> None:
     disks.store(1)
-    assert checks(disks.replay(acked(1))) == []
-    assert checks(disks.replay(acked(2))) == [Check.WRITE_QUORUM]
+    assert failed_checks(disks.replay(acked(1))) == []
+    assert failed_checks(disks.replay(acked(2))) == [Check.WRITE_QUORUM]
 
 
 def test_a_copy_stored_after_the_acknowledgement_does_not_count_for_it(disks: Disks) -> None:
@@ -97,40 +97,40 @@ def test_a_copy_stored_after_the_acknowledgement_does_not_count_for_it(disks: Di
     while now_us() <= write.acks[0].completed_us:
         pass
     disks.store(2)
-    assert checks(disks.replay(write)) == [Check.WRITE_QUORUM]
+    assert failed_checks(disks.replay(write)) == [Check.WRITE_QUORUM]
 
 
 def test_a_hint_counts_as_a_copy_only_for_a_sloppy_write(disks: Disks) -> None:
     disks.store(1)
     disks.hint(3, home=2)
-    assert checks(disks.replay(acked(2, strict=False))) == []
-    assert checks(disks.replay(acked(2, strict=True))) == [Check.WRITE_QUORUM]
+    assert failed_checks(disks.replay(acked(2, strict=False))) == []
+    assert failed_checks(disks.replay(acked(2, strict=True))) == [Check.WRITE_QUORUM]
 
 
 def test_two_workers_of_one_host_count_once(disks: Disks) -> None:
     disks.store(1)
     disks.hint(3, home=2)
-    assert checks(disks.replay(acked(2, strict=False), hosts={1: "a", 2: "b", 3: "a"})) == [Check.WRITE_QUORUM]
+    assert failed_checks(disks.replay(acked(2, strict=False), hosts={1: "a", 2: "b", 3: "a"})) == [Check.WRITE_QUORUM]
 
 
 def test_a_record_on_a_non_replica_does_not_count_as_a_copy(disks: Disks) -> None:
     disks.store(1)
     disks.store(3)
-    assert checks(disks.replay(acked(2, strict=False))) == [Check.WRITE_QUORUM]
+    assert failed_checks(disks.replay(acked(2, strict=False))) == [Check.WRITE_QUORUM]
 
 
 def test_a_hint_may_be_dropped_once_its_replica_has_the_write(disks: Disks) -> None:
     disks.hint(3, home=2)
     disks.store(2)
     disks.hint(3, home=2, keep=False)
-    assert checks(disks.replay()) == []
+    assert failed_checks(disks.replay()) == []
 
 
 def test_a_hint_dropped_before_its_replica_has_the_write_is_a_violation(disks: Disks) -> None:
     disks.hint(3, home=2)
     disks.hint(3, home=2, keep=False)
     disks.store(2)
-    assert checks(disks.replay()) == ["hint"]
+    assert failed_checks(disks.replay()) == ["hint"]
 
 
 def test_a_batch_that_was_never_stored_has_no_dots(disks: Disks, monkeypatch: pytest.MonkeyPatch) -> None:
@@ -153,5 +153,5 @@ def test_a_finished_batch_that_is_missing_after_a_restart_is_reported_as_lost(di
     disks.restart(1)
     disks.store(1)
     replay = disks.replay()
-    assert checks(replay) == ["store"]
+    assert failed_checks(replay) == ["store"]
     assert repr(KEY) in replay.violations[0].message

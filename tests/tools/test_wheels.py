@@ -19,7 +19,7 @@ from tests.small_package import Package, clean_environment
 pytestmark = pytest.mark.extended
 
 ROOT: Final = Path(__file__).parents[2]
-BUILD: Final = "import build_backend; build_backend.build_wheel('dist')"
+BUILD_WHEEL_SCRIPT: Final = "import build_backend; build_backend.build_wheel('dist')"
 NO_COMPILER: Final = "no-such-compiler"
 
 
@@ -39,7 +39,7 @@ class Checkout:
 
     def wheel(self, **environment: str) -> tuple[Path, str]:
         """Build a wheel, and return it with the build's output."""
-        built = self.run(BUILD, **environment)
+        built = self.run(BUILD_WHEEL_SCRIPT, **environment)
         assert built.returncode == 0, built.stderr
         (wheel,) = (self.path / "dist").iterdir()
         return wheel, built.stdout
@@ -54,14 +54,14 @@ def checkout(tmp_path: Path) -> Checkout:
     return Checkout(tmp_path)
 
 
-def compiled_in(wheel: Path) -> list[str]:
+def compiled_files_in(wheel: Path) -> list[str]:
     return [name for name in ZipFile(wheel).namelist() if name.startswith("quorate/compiled/")]
 
 
 def test_without_a_compiler_the_wheel_is_plain_python(checkout: Checkout) -> None:
     wheel, said = checkout.wheel(CC=NO_COMPILER)
     assert wheel.name.endswith("-py3-none-any.whl")
-    assert compiled_in(wheel) == []
+    assert compiled_files_in(wheel) == []
     assert "install a C compiler" in said and f"{wheel.name}: plain Python" in said
 
 
@@ -73,7 +73,7 @@ def test_a_wheel_with_compiled_modules_fits_this_python_and_platform(checkout: C
     python = f"cp{sys.version_info.major}{sys.version_info.minor}"
     platform = sysconfig.get_platform().replace("-", "_").replace(".", "_")
     assert wheel.name.endswith(f"-{python}-{python}-{platform}.whl")
-    assert compiled_in(wheel) == [newest], "and not the older build"
+    assert compiled_files_in(wheel) == [newest], "and not the older build"
     assert f"{wheel.name}: with compiled modules" in said
 
 
@@ -81,7 +81,7 @@ def test_compiled_modules_can_be_left_out(checkout: Checkout) -> None:
     checkout.compile()
     wheel, _ = checkout.wheel(QUORATE_COMPILE="0")
     assert wheel.name.endswith("-py3-none-any.whl")
-    assert compiled_in(wheel) == []
+    assert compiled_files_in(wheel) == []
 
 
 def test_a_source_distribution_can_build_a_wheel(checkout: Checkout, tmp_path_factory: pytest.TempPathFactory) -> None:
@@ -97,13 +97,13 @@ def test_a_source_distribution_can_build_a_wheel(checkout: Checkout, tmp_path_fa
 
 
 def test_the_build_fails_if_compilation_is_required_and_there_is_no_compiler(checkout: Checkout) -> None:
-    required = checkout.run(BUILD, QUORATE_COMPILE="1", CC=NO_COMPILER)
+    required = checkout.run(BUILD_WHEEL_SCRIPT, QUORATE_COMPILE="1", CC=NO_COMPILER)
     assert required.returncode != 0 and "could not be compiled" in required.stderr
 
 
 def test_a_compile_error_in_the_sources_is_not_mistaken_for_a_missing_compiler(checkout: Checkout) -> None:
     (checkout.package.path / "one.py").write_text("def")
-    assert checkout.run(BUILD, QUORATE_COMPILE="1").returncode != 0
+    assert checkout.run(BUILD_WHEEL_SCRIPT, QUORATE_COMPILE="1").returncode != 0
     wheel, said = checkout.wheel()
     assert wheel.name.endswith("-py3-none-any.whl")
     assert "The hot modules could not be compiled" in said

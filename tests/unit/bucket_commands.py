@@ -27,7 +27,7 @@ def delete_buckets(cluster: MembershipCluster, *buckets: bytes, node: int = 1) -
     admin_document(cluster.call(partial(cluster.nodes[node].delete_buckets, buckets)))
 
 
-def step(cluster: MembershipCluster, name: Any, staged: int = 0, bucket: bytes = b"b") -> Any:
+def run_load_step(cluster: MembershipCluster, name: Any, staged: int = 0, bucket: bytes = b"b") -> Any:
     return cluster.call(partial(cluster.nodes[1].change_bucket_epoch, bucket, name, staged))
 
 
@@ -35,7 +35,7 @@ def write(cluster: MembershipCluster, bucket: bytes, key: bytes, value: bytes, n
     return cluster.call(partial(cluster.nodes[node].put, PutRequest(bucket, key, value, **more)))
 
 
-def sizes(cluster: MembershipCluster, limit: int = 1_000, bucket: bytes = b"") -> list[tuple[bytes, int]]:
+def list_bucket_sizes(cluster: MembershipCluster, limit: int = 1_000, bucket: bytes = b"") -> list[tuple[bytes, int]]:
     found, cursor = [], ""
     while True:
         page = cluster.call(partial(cluster.nodes[1].bucket_sizes, SizesRequest(bucket, cursor, limit)))

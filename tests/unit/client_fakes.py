@@ -1,8 +1,9 @@
 """A scripted cluster that speaks RESP, for the tests of the clients: real sockets on loopback, no node behind them.
 
 Every fake node answers from one shared dictionary, unless its `script` says otherwise. A script gets the command's
-arguments and gives the bytes of a reply, or `HANG` (never answer), `CLOSE` (drop the connection), or None (answer as
-usual). The servers run on a loop of their own in a thread, so that blocking clients can be tested as well.
+arguments and gives the bytes of a reply, or `NEVER_REPLY` (never answer), `CLOSE_CONNECTION` (drop the connection), or
+None (answer as usual). The servers run on a loop of their own in a thread, so that blocking clients can be tested as
+well.
 """
 
 import asyncio
@@ -19,27 +20,30 @@ from quorate.base.members import Member
 from quorate.dynamo.ring.ring import Ring
 from tests.free_ports import held_port
 
-HANG = object()
-CLOSE = object()
+NEVER_REPLY = object()
+CLOSE_CONNECTION = object()
 Script = Callable[[list[bytes]], object]
 
 CLUSTER_ID = "c" * 32
 
 
-def bulk(data: bytes | str | None) -> bytes:
+def encode_bulk_string(data: bytes | str | None) -> bytes:
     if data is None:
         return b"$-1\r\n"
     data = data.encode() if isinstance(data, str) else data
     return b"$%d\r\n%b\r\n" % (len(data), data)
 
 
-def array(*items: bytes) -> bytes:
+def encode_array(*items: bytes) -> bytes:
     return b"*%d\r\n%b" % (len(items), b"".join(items))
 
 
 def get_reply(context: str, *rows: tuple[bytes, str, int]) -> bytes:
-    encoded = [array(bulk(value), bulk(kind), b":%d\r\n" % time_ms, b":0\r\n") for value, kind, time_ms in rows]
-    return array(bulk(context), array(*encoded))
+    encoded = [
+        encode_array(encode_bulk_string(value), encode_bulk_string(kind), b":%d\r\n" % time_ms, b":0\r\n")
+        for value, kind, time_ms in rows
+    ]
+    return encode_array(encode_bulk_string(context), encode_array(*encoded))
 
 
 def parse_options(arguments: list[bytes], first: int) -> dict[bytes, bytes]:
@@ -70,10 +74,10 @@ class _Session(asyncio.Protocol):
         self.reader.feed(data)
         while not self.transport.is_closing() and (arguments := self.reader.gets()) is not False:
             reply = self.node.answer(self, arguments)
-            if reply is CLOSE:
+            if reply is CLOSE_CONNECTION:
                 self.transport.abort()
                 return
-            if reply is not HANG:
+            if reply is not NEVER_REPLY:
                 self.transport.write(reply)
 
 
@@ -208,27 +212,27 @@ class FakeCluster:
 
     def _ring(self, arguments: list[bytes]) -> bytes:
         if len(arguments) > 1 and int(arguments[1]) >= self.ring.version:
-            return bulk(None)
-        return bulk(msgspec.json.encode(self.ring))
+            return encode_bulk_string(None)
+        return encode_bulk_string(msgspec.json.encode(self.ring))
 
     def _cluster(self, _: list[bytes]) -> bytes:
-        return bulk(self.cluster_id)
+        return encode_bulk_string(self.cluster_id)
 
     def _buckets(self, _: list[bytes]) -> bytes:
-        return bulk(json.dumps(self.buckets))
+        return encode_bulk_string(json.dumps(self.buckets))
 
     def _bucket(self, arguments: list[bytes]) -> bytes:
         row = self.buckets.setdefault(arguments[1].decode(), {"n": 3, "r": 2, "w": 2})
         for change in arguments[2:]:
             name, _, value = change.decode().partition("=")
             row[name] = None if value == "default" else int(value)
-        return bulk(json.dumps(row))
+        return encode_bulk_string(json.dumps(row))
 
     def _status(self, _: list[bytes]) -> bytes:
-        return bulk(json.dumps({"nodes": len(self.nodes)}))
+        return encode_bulk_string(json.dumps({"nodes": len(self.nodes)}))
 
     def _where(self, arguments: list[bytes]) -> bytes:
-        return bulk(json.dumps({"slot": slot_of_name(arguments[1])}))
+        return encode_bulk_string(json.dumps({"slot": slot_of_name(arguments[1])}))
 
     def _next_context(self) -> str:
         self.context += 1
@@ -241,11 +245,11 @@ class FakeCluster:
     def _put(self, arguments: list[bytes]) -> bytes:
         kind = parse_options(arguments, 3).get(b"TYPE", b"").decode()
         self.values[arguments[1]] = (arguments[2], kind, 1_700_000_000_123)
-        return bulk(self._next_context())
+        return encode_bulk_string(self._next_context())
 
     def _del(self, arguments: list[bytes]) -> bytes:
         self.values.pop(arguments[1], None)
-        return bulk(self._next_context())
+        return encode_bulk_string(self._next_context())
 
     def _keys(self, arguments: list[bytes]) -> bytes:
         given = parse_options(arguments, 2)
@@ -253,4 +257,6 @@ class FakeCluster:
         names = sorted(name[len(arguments[1]) + 1 :] for name in self.values if name.startswith(start))
         begin, limit = int(given.get(b"CURSOR", b"0")), int(given[b"LIMIT"])
         cursor = str(begin + limit) if begin + limit < len(names) else ""
-        return array(bulk(cursor), array(*map(bulk, names[begin : begin + limit])))
+        return encode_array(
+            encode_bulk_string(cursor), encode_array(*map(encode_bulk_string, names[begin : begin + limit]))
+        )

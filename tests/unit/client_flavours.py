@@ -8,11 +8,11 @@ from typing import Any
 import quorate
 import quorate.aio
 
-PATIENT_MS = 20_000
+LONG_TIMEOUT_MS = 20_000
 """A long timeout for tests that count requests, because a client retries after an eighth of its timeout."""
 
 
-class OnThread:
+class ThreadProxy:
     """A synchronous object whose calls are made on a thread and awaited."""
 
     def __init__(self, target: Any) -> None:
@@ -30,9 +30,9 @@ class OnThread:
         if not callable(method):
             return method
         if name in ("bucket", "lock"):
-            return lambda *arguments, **named: OnThread(method(*arguments, **named))
+            return lambda *arguments, **named: ThreadProxy(method(*arguments, **named))
         if name == "keys":
-            return lambda *arguments, **named: each(method(*arguments, **named))
+            return lambda *arguments, **named: iterate_on_thread(method(*arguments, **named))
 
         async def call(*arguments: Any, **named: Any) -> Any:
             return await asyncio.to_thread(method, *arguments, **named)
@@ -40,7 +40,7 @@ class OnThread:
         return call
 
 
-async def each(items: Any) -> AsyncIterator[Any]:
+async def iterate_on_thread(items: Any) -> AsyncIterator[Any]:
     for item in await asyncio.to_thread(list, items):
         yield item
 
@@ -61,13 +61,13 @@ async def repeat_if_stalled(write: Callable[[], Awaitable[object]]) -> None:
 
 
 @asynccontextmanager
-async def connected(flavour: str, seeds: str, **named: Any) -> AsyncIterator[Any]:
+async def connected_client(flavour: str, seeds: str, **named: Any) -> AsyncIterator[Any]:
     if flavour == "async":
         async with quorate.aio.connect(seeds, **named) as client:
             yield client
         return
     client = await asyncio.to_thread(lambda: quorate.connect(seeds, **named))
     try:
-        yield OnThread(client)
+        yield ThreadProxy(client)
     finally:
         client.close()

@@ -22,7 +22,7 @@ def sweep(cluster: SmallCluster, *numbers: int) -> None:
     assert len(ended) == len(swept), "a pass comes to its end"
 
 
-def collect(cluster: SmallCluster, *numbers: int) -> None:
+def collect_tombstones(cluster: SmallCluster, *numbers: int) -> None:
     sweep(cluster, *numbers)
     cluster.world.run(QUIET_MS + 1_000)
 
@@ -37,14 +37,14 @@ def put_and_delete(cluster: SmallCluster, key: bytes = b"k") -> list[int]:
     return cluster.preference_list(key)[0]
 
 
-def gone(cluster: SmallCluster, key: bytes = b"k") -> bool:
+def is_gone_everywhere(cluster: SmallCluster, key: bytes = b"k") -> bool:
     return cluster.bodies(key) == [None] * len(cluster.nodes)
 
 
 def lose_hints(cluster: SmallCluster, number: int) -> None:
     """Delete all hints that this node holds."""
     hints = cluster.nodes[number].storage.hints
-    for home in list(hints.by_replica):
+    for home in list(hints.backlog_by_replica):
         for stored_key, stored in hints.page(home, b"", 1_000_000):
             hints.remove_if_unchanged(stored_key, stored)
     cluster.nodes[number].storage.commits.flush()

@@ -8,17 +8,17 @@ from typing import Any
 from quorate.dynamo.requests import PutResult
 from quorate.net.messages import PeerMessage
 from quorate.values.elements.changes import ADD, Change
-from quorate.values.elements.elements import SORTED_SET, score_of
+from quorate.values.elements.elements import SORTED_SET, encode_score
 from quorate.values.requests import PutRequest
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client
 
-SIZE = 600
+MEMBER_COUNT = 600
 
 
-def count(cluster: MembershipCluster, node: int, numbers: range, amount: int) -> None:
+def increment_scores(cluster: MembershipCluster, node: int, numbers: range, amount: int) -> None:
     """Run ZINCRBY as a forwarded request, so that `node` coordinates it."""
-    changes = tuple([Change(ADD, SORTED_SET + b"m%d" % number, score_of(amount)) for number in numbers])
+    changes = tuple([Change(ADD, SORTED_SET + b"m%d" % number, encode_score(amount)) for number in numbers])
     request = PutRequest(b"b", b"k", changes=changes)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 1_000)), PutResult)
 
@@ -28,14 +28,14 @@ def part(cluster: MembershipCluster, node: int) -> None:
     cluster.isolate(node, cluster.preference_list(b"k")[1][0])
 
 
-def agree(cluster: MembershipCluster) -> None:
+def heal_and_converge(cluster: MembershipCluster) -> None:
     cluster.heal()
     cluster.run_until(
         lambda: not any(cluster.hints().values()) and len({*cluster.bodies(b"k")} - {None}) == 1, "the replicas agree"
     )
 
 
-def do(cluster: MembershipCluster, node: int, line: str) -> Any:
+def run_command(cluster: MembershipCluster, node: int, line: str) -> Any:
     redis, (name, *words) = client(cluster, node), line.split()
     context = [redis.call("KV.GET", "b:k")[0].decode()] if words == ["CTX"] else []
     reply = redis.call(name, "b:k", *words, *context)
@@ -43,7 +43,7 @@ def do(cluster: MembershipCluster, node: int, line: str) -> Any:
     return reply
 
 
-def forget(cluster: MembershipCluster, node: int) -> None:
+def erase_key_at(cluster: MembershipCluster, node: int) -> None:
     """Erase the key and its hints from `node`, as if its writes had never arrived there."""
     key, engine = cluster.nodes[node].pages(b"b", b"k").key, cluster.engines[node]
     cluster.kill(node)
@@ -52,7 +52,7 @@ def forget(cluster: MembershipCluster, node: int) -> None:
     assert cluster.bodies(b"k")[node - 1] is None
 
 
-def intercept(cluster: MembershipCluster, passes: Callable[[int, PeerMessage], bool]) -> None:
+def filter_messages(cluster: MembershipCluster, passes: Callable[[int, PeerMessage], bool]) -> None:
     """Drop every message for which `passes(sender, message)` is false."""
     transmit = cluster.transmit
     cluster.transmit = lambda sender, target, one: transmit(sender, target, one) if passes(sender, one) else None

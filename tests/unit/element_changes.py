@@ -15,7 +15,7 @@ from tests.unit.small_cluster import SmallCluster
 TIMEOUT_MS = 1_000
 
 
-def change(cluster: SmallCluster, node: int, *changes: Change, key: bytes = b"k", **more: Any) -> Any:
+def change_elements(cluster: SmallCluster, node: int, *changes: Change, key: bytes = b"k", **more: Any) -> Any:
     """Send the changes as a forwarded request, so that `node` coordinates the write if it is a replica."""
     request = PutRequest(b"b", key, changes=changes, **more)
     remaining_ms = TIMEOUT_MS if node in cluster.preference_list(key)[0] else 0
@@ -23,7 +23,7 @@ def change(cluster: SmallCluster, node: int, *changes: Change, key: bytes = b"k"
     return list(result.outcomes) if isinstance(result, PutResult) else result
 
 
-def field(name: bytes, value: bytes) -> Change:
+def set_field(name: bytes, value: bytes) -> Change:
     return Change(ASSIGN, HASH + name, value)
 
 
@@ -39,7 +39,7 @@ def increment(amount: float = 1) -> Change:
     return Change(ADD, COUNTER, amount)
 
 
-def held(cluster: SmallCluster, node: int = 1, key: bytes = b"k") -> Any:
+def read_value(cluster: SmallCluster, node: int = 1, key: bytes = b"k") -> Any:
     """Return what a reader sees: a dict, a text, or None."""
     result = cluster.get(node, key)
     assert isinstance(result, GetResult), result
@@ -59,7 +59,7 @@ def write_while_cut_off(cluster: SmallCluster, node: int, *changes: Change) -> N
     others = [number for number in cluster.nodes if number != node]
     for other in others:
         cluster.cut(node, other)
-    assert isinstance(change(cluster, others[0], *changes), list)
+    assert isinstance(change_elements(cluster, others[0], *changes), list)
     cluster.heal(introduced=True)
 
 

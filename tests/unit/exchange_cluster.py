@@ -11,7 +11,7 @@ from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.repair.anti_entropy import AntiEntropy
-from quorate.dynamo.repair.exchange import ExchangeFigures
+from quorate.dynamo.repair.exchange import ExchangeStats
 from quorate.dynamo.repair.messages import ChosenKeys, FillKeys, LeafKeys, LeafKeysReply, TreeRoots, TreeRootsReply
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling, decode_record, encode_record
@@ -33,7 +33,7 @@ def record_of(value: bytes, member: int = 1, counter: int = 1) -> Record:
     return Record({actor: counter}, [Sibling(actor, counter, (1_700_000_000_000 + counter) << 16, value, "", VALUE)])
 
 
-def plant(cluster: SmallCluster, number: int, key: bytes, record: Record, bucket: bytes = b"b") -> None:
+def plant_record(cluster: SmallCluster, number: int, key: bytes, record: Record, bucket: bytes = b"b") -> None:
     """Let node `number` alone hold `record`, as if it had come by replication and the others had missed it."""
     place = stored_key(cluster, key, bucket)
     cluster.nodes[number].storage.records.merge(
@@ -50,7 +50,7 @@ def damage_record(cluster: SmallCluster, number: int, key: bytes) -> None:
     cluster.nodes[number].storage.cache.clear()
 
 
-def run_exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> ExchangeFigures:
+def run_exchange(cluster: SmallCluster, node: int, peer: int, bucket: bytes = b"") -> ExchangeStats:
     """Run one exchange to its end, and return its figures."""
     return start_exchange(cluster, node, peer, bucket).finish()
 
@@ -60,7 +60,7 @@ class RunningExchange:
 
     def __init__(self, cluster: SmallCluster, node: int, peer: int, bucket: bytes) -> None:
         self.cluster = cluster
-        self.ended: list[ExchangeFigures] = []
+        self.ended: list[ExchangeStats] = []
         """Receives the exchange's figures when it ends."""
         anti_entropy: AntiEntropy = cluster.nodes[node].anti_entropy
         run(
@@ -68,7 +68,7 @@ class RunningExchange:
             self.ended.append,
         )
 
-    def finish(self, limit_ms: float = 60_000) -> ExchangeFigures:
+    def finish(self, limit_ms: float = 60_000) -> ExchangeStats:
         begin_ms = self.cluster.world.now_ms
         while not self.ended:
             self.cluster.world.run(10)
@@ -87,7 +87,7 @@ def stored_bodies(cluster: SmallCluster, number: int) -> dict[bytes, bytes]:
     return {key: unpack(key, stored)[2] for (space, key), stored in sorted(data.items()) if space == Space.DATA}
 
 
-def clocks(cluster: SmallCluster, number: int) -> dict[bytes, dict[int, int]]:
+def version_vectors(cluster: SmallCluster, number: int) -> dict[bytes, dict[int, int]]:
     return {key: decode_record(body).clock for key, body in stored_bodies(cluster, number).items()}
 
 
@@ -103,17 +103,17 @@ def sent_messages(cluster: SmallCluster, *kinds: type) -> list[Any]:
     return [message for _, _, message in cluster.sent if isinstance(message, kinds)]
 
 
-def weight(messages: list[PeerMessage]) -> int:
+def encoded_size(messages: list[PeerMessage]) -> int:
     from quorate.net.codec import encode_messages
 
     return sum(len(encode_messages([message])) for message in messages)
 
 
-MOVED = (Write, WriteReply, LeafKeys, FillKeys, ChosenKeys, LeafKeysReply)
-ROOTS = (TreeRoots, TreeRootsReply)
+KEY_TRANSFER_MESSAGES = (Write, WriteReply, LeafKeys, FillKeys, ChosenKeys, LeafKeysReply)
+ROOT_HASH_MESSAGES = (TreeRoots, TreeRootsReply)
 
 
-def names(count: int, prefix: bytes = b"k") -> list[bytes]:
+def numbered_keys(count: int, prefix: bytes = b"k") -> list[bytes]:
     return [prefix + b"%05d" % index for index in range(count)]
 
 
@@ -121,7 +121,7 @@ def diverged_replicas(seed: int, count: int = 300, partitions: int = 4) -> Small
     """Return two replicas of `count` keys that differ in every possible way."""
     rng = random.Random(seed)
     cluster = SmallCluster(size=2, partitions=partitions)
-    for key in names(count):
+    for key in numbered_keys(count):
         common, newer, other = record_of(b"old"), record_of(b"new", counter=2), record_of(b"other", member=2)
         tombstone = Record({**newer.clock}, [msgspec.structs.replace(newer.siblings[0], kind=TOMBSTONE, value=b"")])
         one, two = rng.choice(
@@ -129,9 +129,9 @@ def diverged_replicas(seed: int, count: int = 300, partitions: int = 4) -> Small
             + [(common, None), (common, newer), (common, other), (newer, tombstone), (sync(common, other), other)]
         )
         here, there = rng.sample([1, 2], 2)
-        plant(cluster, here, key, one)
+        plant_record(cluster, here, key, one)
         if two is not None:
-            plant(cluster, there, key, two)
+            plant_record(cluster, there, key, two)
     cluster.world.run(10)
     cluster.sent.clear()
     return cluster

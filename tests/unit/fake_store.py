@@ -112,7 +112,7 @@ class FakeScheduler:
                 timer.callback()
 
 
-def members_of(client_ports: list[int]) -> list[Member]:
+def members_with_ports(client_ports: list[int]) -> list[Member]:
     return [
         Member(
             number=number,
@@ -154,7 +154,7 @@ class FakeData:
     def __init__(self, client_ports: list[int]) -> None:
         count = len(client_ports)
         owners = [partition * count // PARTITIONS + 1 for partition in range(PARTITIONS)]
-        self.ring = Ring("c" * 32, 1, members_of(client_ports), owners)
+        self.ring = Ring("c" * 32, 1, members_with_ports(client_ports), owners)
         self.records: dict[tuple[bytes, bytes], Record] = {}
         self.buckets = BucketTable()
         self.becoming: BucketTable | None = None

@@ -14,14 +14,16 @@ import msgspec
 from quorate.dynamo.gossip.gossip import Gossip, GossipMessage, MemberFacts, RingRank
 from quorate_testing.sim.base.random_streams import SeededRng
 
-RING = (0, 1)
+INITIAL_RING_RANK = (0, 1)
 
 
-def uuid(number: int) -> str:
+def member_id(number: int) -> str:
     return f"{number:032x}"
 
 
-def facts(number: int = 1, confirmed: RingRank = RING, leaving: bool = False, software: str = "0.1.0") -> MemberFacts:
+def facts(
+    number: int = 1, confirmed: RingRank = INITIAL_RING_RANK, leaving: bool = False, software: str = "0.1.0"
+) -> MemberFacts:
     """Return the facts that a member announces about itself in gossip."""
     host = f"10.0.{number >> 8 & 255}.{number & 255}"
     return MemberFacts(confirmed, (0, 0), leaving, f"{host}:7600", f"{host}:7400", f"{host}:7500", software)
@@ -29,24 +31,28 @@ def facts(number: int = 1, confirmed: RingRank = RING, leaving: bool = False, so
 
 def members(*numbers: int) -> dict[int, str]:
     """Return the ids of these members, by number."""
-    return {number: uuid(number) for number in numbers}
+    return {number: member_id(number) for number in numbers}
 
 
-def node(number: int, ring_members: Mapping[int, str], generation: int = 1_000, software: str = "0.1.0") -> Gossip:
-    gossip = Gossip(number, uuid(number), generation, facts(number, software=software))
-    gossip.set_ring(RING, ring_members)
+def make_gossip(
+    number: int, ring_members: Mapping[int, str], generation: int = 1_000, software: str = "0.1.0"
+) -> Gossip:
+    gossip = Gossip(number, member_id(number), generation, facts(number, software=software))
+    gossip.set_ring(INITIAL_RING_RANK, ring_members)
     return gossip
 
 
 class GossipCluster:
-    """`size` members that hold the ring `RING`, numbered from 1, and know only themselves."""
+    """`size` members that hold the ring `INITIAL_RING_RANK`, numbered from 1, and know only themselves."""
 
     def __init__(self, size: int, seed: int = 1, loss: float = 0.0) -> None:
         self.rng = SeededRng(seed)
         self.loss = loss
-        self.rings: dict[RingRank, dict[int, str]] = {RING: members(*range(1, size + 1))}
+        self.rings: dict[RingRank, dict[int, str]] = {INITIAL_RING_RANK: members(*range(1, size + 1))}
         """Maps each ring's rank to its members' ids by number."""
-        self.nodes = {number: node(number, self.rings[RING]) for number in self.rings[RING]}
+        self.nodes = {
+            number: make_gossip(number, self.rings[INITIAL_RING_RANK]) for number in self.rings[INITIAL_RING_RANK]
+        }
         self.bytes = 0
         """The total size of all messages sent."""
         self.messages = 0

@@ -49,10 +49,10 @@ class Session:
             return Reply(response.status, response.headers, await response.read())
 
     async def get(self, path: str = KEY, **headers: str) -> Reply:
-        return await self.ask("GET", path, headers=_headers(headers))
+        return await self.ask("GET", path, headers=_hyphenate_header_names(headers))
 
     async def put(self, path: str = KEY, body: Any = b"milk", **headers: str) -> Reply:
-        return await self.ask("PUT", path, body, _headers(headers))
+        return await self.ask("PUT", path, body, _hyphenate_header_names(headers))
 
     async def post(self, path: str, document: Any) -> Reply:
         return await self.ask("POST", path, msgspec.json.encode(document), {"Content-Type": "application/json"})
@@ -76,7 +76,7 @@ class Session:
         self.scheduler.fire_timers()
 
 
-def _headers(given: dict[str, str]) -> dict[str, str]:
+def _hyphenate_header_names(given: dict[str, str]) -> dict[str, str]:
     return {name.replace("_", "-"): value for name, value in given.items()}
 
 

@@ -7,7 +7,7 @@ import random
 from typing import Any
 
 from quorate.base.ports import Space
-from quorate.node.queries.indexes.builds import ROWS
+from quorate.node.queries.indexes.builds import ROW_KEY_PREFIX
 from tests.unit.cluster_client import ClusterClient, call, server_of
 from tests.unit.membership_cluster import MembershipCluster
 
@@ -26,7 +26,7 @@ def until_ready(cluster: MembershipCluster) -> None:
     raise AssertionError("the backfill does not end")
 
 
-def create(cluster: MembershipCluster) -> None:
+def create_index(cluster: MembershipCluster) -> None:
     assert isinstance(call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER"), bytes)
     until_ready(cluster)
 
@@ -35,12 +35,12 @@ def put(cluster: MembershipCluster, key: str, number: int, *options: Any, node: 
     return call(cluster, "SET", f"b:{key}", json.dumps({"n": number}), *options, node=node)
 
 
-def fill(cluster: MembershipCluster) -> None:
+def fill_bucket(cluster: MembershipCluster) -> None:
     for number, key in enumerate(KEYS):
         assert put(cluster, key, number) == b"OK"
 
 
-def rows(cluster: MembershipCluster, prefix: bytes = ROWS) -> list[bytes]:
+def index_rows(cluster: MembershipCluster, prefix: bytes = ROW_KEY_PREFIX) -> list[bytes]:
     stored = [key for number in cluster.running() for key in cluster.engines[number].data]
     return [key for space, key in stored if space == Space.META and key.startswith(prefix)]
 

@@ -11,13 +11,13 @@ from tests.unit.cluster_client import server_of
 from tests.unit.resp_session import FakeTransport, command, parse_replies
 from tests.unit.small_cluster import SmallCluster
 
-SERIALISED = BucketProperties(conflicts="none", strict=True)
+CONFLICTS_NONE = BucketProperties(conflicts="none", strict=True)
 
 
 class Clients:
     """A small cluster with a Redis server on each node. `servers[number]` is the server of that node."""
 
-    def __init__(self, size: int = 1, defaults: BucketProperties = SERIALISED, **options: Any) -> None:
+    def __init__(self, size: int = 1, defaults: BucketProperties = CONFLICTS_NONE, **options: Any) -> None:
         self.cluster = SmallCluster(size, defaults=defaults, **options)
         self.servers = {number: server_of(self.cluster, number) for number in self.cluster.nodes}
 

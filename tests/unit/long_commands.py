@@ -15,11 +15,11 @@ from quorate.values.requests import PutRequest
 from tests.unit.cluster_client import ClusterClient
 from tests.unit.small_cluster import SmallCluster
 
-Longest = Callable[[SmallCluster], list[int]]
+PageCounter = Callable[[SmallCluster], list[int]]
 
 
 @pytest.fixture
-def pages_per_turn(monkeypatch: pytest.MonkeyPatch) -> Longest:
+def pages_per_turn(monkeypatch: pytest.MonkeyPatch) -> PageCounter:
     """Counts the different pages that each callback of a cluster reads or makes. Unlike time, that is exact."""
     used: set[bytes] = set()
     find, make = PageSet.find, PageSet.make
@@ -50,7 +50,7 @@ def while_running(cluster: SmallCluster, redis: ClusterClient, *words: Any) -> I
         cluster.world.run(1)
 
 
-def coordinated(cluster: SmallCluster, node: int, request: PutRequest) -> PutResult | Failure:
+def put_at_coordinator(cluster: SmallCluster, node: int, request: PutRequest) -> PutResult | Failure:
     """Send the put as a forwarded request, so that this replica coordinates it."""
     return cluster.call(lambda reply: cluster.nodes[node].coordinator.put(request, reply, 2_000))
 

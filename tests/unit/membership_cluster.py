@@ -16,11 +16,11 @@ from quorate.base.ports import Space
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage, StagedRing
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.messages import Candidacy, CandidacyReply, StandingReply
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.messages import PeerMessage
-from quorate.node.admin.plans.driver import UNSOLICITED
+from quorate.node.admin.plans.driver import UNSOLICITED_REPORT_ID
 from tests.unit.small_cluster import SmallCluster, member
 from tests.unit.tree_model import digests_in, mismatched_trees
 
@@ -46,7 +46,7 @@ class MembershipCluster(SmallCluster):
         self.refused: dict[str, str] = {}
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
-        if self.in_haste or not isinstance(message, StandingReply) or message.id != UNSOLICITED:
+        if self.in_haste or not isinstance(message, StandingReply) or message.id != UNSOLICITED_REPORT_ID:
             super().transmit(sender, target, message)
 
     # --- candidates ---
@@ -77,7 +77,7 @@ class MembershipCluster(SmallCluster):
         """Handle the reply of the member `number`. It would send its whole ring if the candidate had proved its id."""
         if reply.refused:
             self.refused[candidate_id] = reply.refused
-        for found in of_value(reply.ring).ring.members:
+        for found in decode_ring_value(reply.ring).ring.members:
             if found.id == candidate_id and candidate_id in self.waiting:
                 del self.waiting[candidate_id]
                 self.world.at(0, partial(self._enter, found, self.nodes[number].rings.chain.confirmed))

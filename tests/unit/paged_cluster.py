@@ -9,13 +9,13 @@ import pytest
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
-from quorate.values.pages.page_log import LOGS
-from quorate.values.pages.page_set import LEAF, PAGES
+from quorate.values.pages.page_log import LOG_KEY_PREFIX
+from quorate.values.pages.page_set import LEAF, PAGE_KEY_PREFIX
 from tests.unit.cluster_client import ClusterClient, server_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 
-both_kinds = pytest.mark.parametrize("conflicts", ["siblings", "none"])
+both_bucket_kinds = pytest.mark.parametrize("conflicts", ["siblings", "none"])
 
 
 def cluster_of(conflicts: Conflicts, size: int = 3, fanout: int = 2, **more: Any) -> MembershipCluster:
@@ -33,11 +33,13 @@ def field_arguments(numbers: range, value: str = "v") -> list[str]:
     return [word for number in numbers for word in (f"f{number:05}", value)]
 
 
-def pages_of(cluster: SmallCluster, node: int) -> list[bytes]:
-    return sorted(key for space, key in cluster.engines[node].data if space == Space.DATA and key.startswith(PAGES))
+def page_keys_at(cluster: SmallCluster, node: int) -> list[bytes]:
+    return sorted(
+        key for space, key in cluster.engines[node].data if space == Space.DATA and key.startswith(PAGE_KEY_PREFIX)
+    )
 
 
-def held_fields(cluster: SmallCluster, node: int) -> int:
+def count_local_fields(cluster: SmallCluster, node: int) -> int:
     """How many fields of b:k the node can read from its own disk."""
     store = cluster.nodes[node].storage
     leaves = 0
@@ -54,11 +56,11 @@ def held_fields(cluster: SmallCluster, node: int) -> int:
     return leaves
 
 
-def entries_of(cluster: SmallCluster, node: int) -> list[bytes]:
-    return [key for key in pages_of(cluster, node) if key.startswith(LOGS)]
+def page_log_keys_at(cluster: SmallCluster, node: int) -> list[bytes]:
+    return [key for key in page_keys_at(cluster, node) if key.startswith(LOG_KEY_PREFIX)]
 
 
-def busy_hash(conflicts: Conflicts, size: int = 3, **more) -> tuple[SmallCluster, list[int]]:
+def cluster_with_busy_hash(conflicts: Conflicts, size: int = 3, **more) -> tuple[SmallCluster, list[int]]:
     """Return a cluster in which b:k has 200 fields and a page log on each replica, and the replicas, coordinator
     first."""
     cluster = cluster_of(conflicts, size, fanout=4, **more)

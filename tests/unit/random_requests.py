@@ -8,37 +8,55 @@ from typing import Any
 from quorate.api.dynamodb.shapes import Shape
 from tests.unit.table_cluster import TABLE, item, values
 
-OPERANDS = ["a", "l[0]", "l[7]", "m.a", "m", "l", "#n", ":n", ":s", ":l", ":ss", "size(l)", "pk"]
-FORMS = {
+EXPRESSION_OPERANDS = ["a", "l[0]", "l[7]", "m.a", "m", "l", "#n", ":n", ":s", ":l", ":ss", "size(l)", "pk"]
+FORMS_BY_PARAMETER = {
     "ConditionExpression": ["(@)", "NOT @", "@ AND @", "@ OR @", "_ = _", "_ < _", "_ BETWEEN _ AND _", "_ IN (_, _)"]
     + [f"{name}(_, _)" for name in ("contains", "begins_with", "attribute_type")],
     "UpdateExpression": ["@ @", "SET _ = _", "SET _ = _ + _", "REMOVE _, _", "ADD _ _", "DELETE _ _"]
     + [f"SET _ = {name}(_, _)" for name in ("list_append", "if_not_exists")],
 }
-NOISE = [*"()[].,#:=<+-\0é٣", "AND", "SET", "99999999999", "<EOF>", "size", ""]
-JUNK = [None, True, 0, -1, 1.5, 10**30, "", "pk", [], [None], {}, {"a": None}, {"S": 1}, {"B": "?==="}, {"L": [1]}]
+NOISE_TOKENS = [*"()[].,#:=<+-\0é٣", "AND", "SET", "99999999999", "<EOF>", "size", ""]
+JUNK_VALUES = [
+    None,
+    True,
+    0,
+    -1,
+    1.5,
+    10**30,
+    "",
+    "pk",
+    [],
+    [None],
+    {},
+    {"a": None},
+    {"S": 1},
+    {"B": "?==="},
+    {"L": [1]},
+]
 VALUES = values(n=1, s="S", l=[1], ss={"a"})["ExpressionAttributeValues"]
 
 
-def expression(chance: random.Random, forms: list[str]) -> str:
+def random_expression(chance: random.Random, forms: list[str]) -> str:
     text = "@"
     while "@" in text and len(text) < 200:
         text = text.replace("@", chance.choice(forms), 1)
     for _ in range(text.count("_")):
-        text = text.replace(" _", " " + chance.choice(OPERANDS), 1).replace("(_", "(" + chance.choice(OPERANDS), 1)
-    text = chance.choice(OPERANDS) + text[1:] if text[0] == "_" else text
+        text = text.replace(" _", " " + chance.choice(EXPRESSION_OPERANDS), 1).replace(
+            "(_", "(" + chance.choice(EXPRESSION_OPERANDS), 1
+        )
+    text = chance.choice(EXPRESSION_OPERANDS) + text[1:] if text[0] == "_" else text
     at = chance.randrange(len(text))
-    return text[:at] + chance.choice(NOISE) + text[at + 1 :] if chance.random() < 0.3 else text
+    return text[:at] + chance.choice(NOISE_TOKENS) + text[at + 1 :] if chance.random() < 0.3 else text
 
 
-def sample(chance: random.Random, shape: Shape, name: str = "") -> Any:
+def random_value_of_shape(chance: random.Random, shape: Shape, name: str = "") -> Any:
     if chance.random() < 0.03:
-        return chance.choice(JUNK)
+        return chance.choice(JUNK_VALUES)
     if shape.members is not None:
         wanted = [name for name in shape.members if name in shape.required or chance.random() < 0.2]
-        return {name: sample(chance, shape.members[name], name) for name in wanted}
+        return {name: random_value_of_shape(chance, shape.members[name], name) for name in wanted}
     if shape.element is not None:
-        elements = [sample(chance, shape.element) for _ in range(chance.choice([0, 1, 1, 1, 2]))]
+        elements = [random_value_of_shape(chance, shape.element) for _ in range(chance.choice([0, 1, 1, 1, 2]))]
         return (
             elements
             if shape.kind is list

@@ -40,7 +40,7 @@ def cut_off(cluster: MembershipCluster, side: Sequence[int]) -> None:
     cluster.world.run(10)
 
 
-def lose(cluster: MembershipCluster, numbers: Iterable[int]) -> None:
+def kill_and_wait(cluster: MembershipCluster, numbers: Iterable[int]) -> None:
     for number in numbers:
         cluster.kill(number)
     cluster.world.run(3_000)

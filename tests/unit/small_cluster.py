@@ -21,11 +21,11 @@ from quorate.dynamo.ring.buckets import BucketProperties, BucketTable, copies_fo
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context
-from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.leaders import in_leader_order
-from quorate.metadata.plans.succession import hosts_of
+from quorate.metadata.plans.succession import count_hosts
 from quorate.metadata.secrets import ClusterSecret
 from quorate.net.messages import PeerMessage
 from quorate.node.messages import CODEC
@@ -432,7 +432,7 @@ class SmallCluster:
     def pass_time_in_touch(self) -> None:
         """Simulate ten more minutes of connectivity, without running the timers of that time."""
         for node in self.nodes.values():
-            node.peers._unusable_ms -= EXPIRED_KEPT_MS
+            node.peers._became_unusable_ms -= EXPIRED_KEPT_MS
 
     def wait(self, hours: float) -> None:
         """Advance the wall clocks without running the virtual time in between."""
@@ -464,7 +464,7 @@ class SmallCluster:
         """Return the number of hints, by holder and then by replica."""
         found = {}
         for number, node in self.nodes.items():
-            by_replica = node.storage.hints.by_replica
+            by_replica = node.storage.hints.backlog_by_replica
             if by_replica:
                 found[number] = {home: count.hints for home, count in sorted(by_replica.items())}
         return found
@@ -536,9 +536,9 @@ def founding(ring: StagedRing, defaults: BucketProperties | None, level: int = F
     table = (
         bucket_table_with_defaults(defaults)
         if defaults is not None
-        else BucketTable(copies_for(hosts_of(ring.members)))
+        else BucketTable(copies_for(count_hosts(ring.members)))
     )
-    return to_value(ClusterMetadata(ring, table, secrets=[SECRET]).at_level(level), 0)
+    return encode_metadata(ClusterMetadata(ring, table, secrets=[SECRET]).at_level(level), 0)
 
 
 def member(number: int, region: str = "") -> Member:

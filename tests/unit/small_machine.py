@@ -9,7 +9,7 @@ import heapq
 from collections.abc import Callable, Iterator, Mapping, MutableMapping, Sequence
 from math import ceil
 
-from quorate.adapters.storage.memory import FRESH, CopiedPin, MemoryEngine
+from quorate.adapters.storage.memory import FRESH_STORE_REPORT, CopiedPin, MemoryEngine
 from quorate.base.errors import StorageError
 from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
 from quorate_testing.sim.base.loop import Callback, Process, Timer, VirtualLoop
@@ -18,7 +18,7 @@ from quorate_testing.sim.machine.slow_reads import SlowReads
 
 START_MS = 1_800_000_000_000
 """The wall clock when a test begins."""
-CLOSED = (Space.META, b"\xff closed")
+CLEAN_CLOSE_KEY = (Space.META, b"\xff closed")
 """The key under which an engine records a clean close. A copy of its data includes the key."""
 _AFTER_ALL_KEYS = b"\xff" * 64
 
@@ -76,7 +76,7 @@ class Ports(Process):
         self.frozen_ms = 0.0
         """How long the machine was frozen (`virtual_machines`). Monotonic clocks do not count that time."""
         world.incarnations += 1
-        self._draws = 1_000 * world.incarnations
+        self._random_counter = 1_000 * world.incarnations
 
     def wall_ms(self) -> int:
         return self._clock.wall_ms() + self.skew_ms
@@ -92,8 +92,8 @@ class Ports(Process):
         return 0.5
 
     def below(self, bound: int) -> int:
-        self._draws += 1
-        return self._draws % bound
+        self._random_counter += 1
+        return self._random_counter % bound
 
     def token_bytes(self, size: int) -> bytes:
         return bytes(size)
@@ -133,7 +133,7 @@ class DictEngine:
         self._ports = ports
         self._data = Contents(MemoryEngine(ports))
         self._witness = Witness.AGREES
-        self.report = FRESH
+        self.report = FRESH_STORE_REPORT
         self.failure: StorageError | None = None
         """The error that the engine raises while its disk is failing."""
         self.free = 0.5
@@ -158,7 +158,7 @@ class DictEngine:
 
     def open(self) -> None:
         """Open the data that the previous process has left."""
-        clean = self.data.pop(CLOSED, None) is not None
+        clean = self.data.pop(CLEAN_CLOSE_KEY, None) is not None
         self.report = OpenReport(False, clean, not clean and self._witness != Witness.AGREES, self._witness)
 
     def get(self, space: Space, key: bytes) -> bytes | None:
@@ -200,4 +200,4 @@ class DictEngine:
         return self.free
 
     def close(self) -> None:
-        self.data[CLOSED] = b""
+        self.data[CLEAN_CLOSE_KEY] = b""

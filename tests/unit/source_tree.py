@@ -9,7 +9,7 @@ from typing import NamedTuple
 
 ROOT = Path(__file__).resolve().parents[2]
 PACKAGE = "quorate"
-TESTING = "quorate_testing"
+TESTING_PACKAGE = "quorate_testing"
 """The sibling package, which the store never imports."""
 
 
@@ -26,7 +26,7 @@ class SourceFile(NamedTuple):
         Layers of the sibling package have its name in front: `quorate_testing.sim`."""
         parts = Path(self.path).parts
         layer = parts[2] if len(parts) > 3 else Path(self.path).stem
-        return f"{TESTING}.{layer}" if parts[1] == TESTING else layer
+        return f"{TESTING_PACKAGE}.{layer}" if parts[1] == TESTING_PACKAGE else layer
 
     def tree(self) -> ast.Module:
         return ast.parse(self.text, self.path)
@@ -45,12 +45,12 @@ def imported_modules(file: SourceFile, tree: ast.Module | None = None) -> Iterat
             for alias in node.names:
                 yield node.lineno, alias.name
         elif isinstance(node, ast.ImportFrom):
-            module = _resolved(file, node)
+            module = _absolute_module_name(file, node)
             for alias in node.names:
                 yield node.lineno, f"{module}.{alias.name}"
 
 
-def calls(tree: ast.AST) -> Iterator[tuple[int, str, str]]:
+def find_calls(tree: ast.AST) -> Iterator[tuple[int, str, str]]:
     """(line, callee, arguments) of every call, as text."""
     for node in ast.walk(tree):
         if isinstance(node, ast.Call):
@@ -66,7 +66,7 @@ def _unparse_fast(node: ast.expr) -> str:
     return repr(node.value) if isinstance(node, ast.Constant) else ast.unparse(node)
 
 
-def _resolved(file: SourceFile, node: ast.ImportFrom) -> str:
+def _absolute_module_name(file: SourceFile, node: ast.ImportFrom) -> str:
     """The absolute name of the module that is imported from."""
     if not node.level:
         return node.module or ""

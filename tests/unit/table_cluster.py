@@ -15,8 +15,8 @@ from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.completions import Attempt
-from quorate.data.tables.upkeep import Upkeep
-from quorate.metadata.users import EVERYTHING, Account
+from quorate.data.tables.upkeep import TableUpkeep
+from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from tests.unit.membership_cluster import MembershipCluster
 
 Document = dict[str, Any]
@@ -84,7 +84,12 @@ class TableCluster(MembershipCluster):
         return self._parts[node]
 
     def send(
-        self, operation: str, request: Any, node: int = 1, account: Account = EVERYTHING, attempt: Attempt | None = None
+        self,
+        operation: str,
+        request: Any,
+        node: int = 1,
+        account: Account = ADMIN_ACCOUNT,
+        attempt: Attempt | None = None,
     ) -> list[service.Reply]:
         """Send a request, and return a list that will receive the reply."""
         database, catalog = self.parts(node)
@@ -98,7 +103,7 @@ class TableCluster(MembershipCluster):
     def until(self, condition: Callable[[], Any]) -> None:
         self.run_until(condition, step_ms=1)
 
-    def ask(self, operation: str, node: int = 1, account: Account = EVERYTHING, **request: Any) -> Document:
+    def ask(self, operation: str, node: int = 1, account: Account = ADMIN_ACCOUNT, **request: Any) -> Document:
         """The reply to a request, by default for `TABLE`. Raises `Refused`."""
         replies = self.send(operation, {"TableName": TABLE, **request}, node, account)
         self.until(lambda: replies)
@@ -134,5 +139,5 @@ class TableCluster(MembershipCluster):
         """Run one round of background work on every node."""
         for node in [number for number in self.nodes if self.ports[number].alive]:
             ended: list[None] = []
-            steps.run(Upkeep(self.nodes[node], *self.parts(node)).round(), ended.append)
+            steps.run(TableUpkeep(self.nodes[node], *self.parts(node)).round(), ended.append)
             self.until(lambda: ended)  # noqa: B023

@@ -117,7 +117,7 @@ class TransactionCluster(MembershipCluster):
     def use_intents(self, node: int) -> None:
         """The node commits as if its transactions spanned replica groups."""
         self.run_here(node)
-        self.nodes[node].transactions()._one_round.put_for = lambda request: None
+        self.nodes[node].transactions()._one_round.one_round_put = lambda request: None
 
     def send_steps_by(self, node: int, put: Callable[[PutRequest, Any], None]) -> None:
         """Send the steps of the node's transactions through `put`. A compiled coordinator cannot be patched

@@ -14,7 +14,7 @@ PASSWORD = "correct horse battery"
 
 
 @lru_cache
-def hashed(password: str = PASSWORD, salt: int = 1) -> PasswordHash:
+def make_password_hash(password: str = PASSWORD, salt: int = 1) -> PasswordHash:
     return hash_with_scrypt(password.encode(), salt.to_bytes(SALT_BYTES, "big"))
 
 
@@ -25,12 +25,12 @@ def as_argument(found: PasswordHash) -> str:
 
 def user(*, read: tuple[str, ...] = (), write: tuple[str, ...] = (), admin: bool = False) -> User:
     """Return a user with the password `PASSWORD`."""
-    return User([*read], [*write], admin, [hashed()])
+    return User([*read], [*write], admin, [make_password_hash()])
 
 
-SHOP = user(read=("catalog",), write=("carts*",))
+SHOP_USER = user(read=("catalog",), write=("carts*",))
 """The user of an application."""
 
 
-def basic(name: str, password: str = PASSWORD) -> str:
+def basic_auth_header(name: str, password: str = PASSWORD) -> str:
     return "Basic " + base64.b64encode(f"{name}:{password}".encode()).decode()

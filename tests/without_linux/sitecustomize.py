@@ -16,9 +16,9 @@ import ssl
 import sys
 import time
 
-MACOS = os.environ["WITHOUT_LINUX"] == "macos"
-HIDDEN = ("/proc/", "/sys/", "/dev/shm/", *(() if MACOS else ("/dev/fd/",)))
-REMOVED = {
+SIMULATES_MACOS = os.environ["WITHOUT_LINUX"] == "macos"
+HIDDEN_PATH_PREFIXES = ("/proc/", "/sys/", "/dev/shm/", *(() if SIMULATES_MACOS else ("/dev/fd/",)))
+REMOVED_NAME_PREFIXES = {
     os: (
         *("memfd_create", "MFD_", "fdatasync", "posix_fa", "POSIX_FADV_", "pidfd_", "pipe2", "eventfd", "splice"),
         *("sched_getaffinity", "sched_setaffinity", "copy_file_range", "O_TMPFILE", "O_DIRECT=", "O_NOATIME", "O_PATH"),
@@ -35,11 +35,11 @@ OPEN_FILES_MAX = 4_000
 
 
 def refuse_hidden(path):
-    if isinstance(path, str | bytes | os.PathLike) and f"{os.fsdecode(path)}/".startswith(HIDDEN):
+    if isinstance(path, str | bytes | os.PathLike) and f"{os.fsdecode(path)}/".startswith(HIDDEN_PATH_PREFIXES):
         raise FileNotFoundError(errno.ENOENT, os.strerror(errno.ENOENT), path)
 
 
-def audit(event, arguments):
+def audit_hook(event, arguments):
     if event in ("open", "os.listdir", "os.scandir"):
         refuse_hidden(arguments[0])
     elif event == "ctypes.dlsym" and arguments[1] in ("prctl", "adjtimex"):
@@ -65,14 +65,14 @@ def set_priority(_which, who, _niceness):
     os._exit(70)
 
 
-def control(descriptor, command, *arguments, original=fcntl.fcntl):
+def fake_fcntl(descriptor, command, *arguments, original=fcntl.fcntl):
     if command != F_FULLFSYNC:
         return original(descriptor, command, *arguments)
     os.write(FLUSHES, b"%d\n" % os.fstat(descriptor).st_ino)
     return 0
 
 
-for module, prefixes in REMOVED.items():
+for module, prefixes in REMOVED_NAME_PREFIXES.items():
     for removed in [name for name in vars(module) if f"{name}=".startswith(prefixes)]:
         delattr(module, removed)
 os.process_cpu_count = os.cpu_count  # Behave like a system without sched_getaffinity.
@@ -82,11 +82,11 @@ hide_from(os, "stat")
 hide_from(os.path, "isdir")
 hide_from(ssl.SSLContext, "load_cert_chain", 1)
 os.setpriority = set_priority
-sys.addaudithook(audit)
+sys.addaudithook(audit_hook)
 assert not hasattr(ctypes.CDLL(None), "prctl")
-if MACOS:
+if SIMULATES_MACOS:
     FLUSHES = os.open(os.environ["DRIVE_FLUSHES"], os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
-    fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, control
+    fcntl.F_FULLFSYNC, fcntl.fcntl = F_FULLFSYNC, fake_fcntl
     multiprocessing.get_all_start_methods = lambda: ["spawn", "fork", "forkserver"]
 else:
     sys.modules["_posixshmem"] = None

@@ -14,7 +14,7 @@ from tools.reference.markdown import code_list, document, table
 
 from quorate.cli.connections.link import node_options
 from quorate.cli.exit_codes import MEANINGS
-from quorate.cli.main import GROUPS, cli
+from quorate.cli.main import COMMAND_GROUPS, cli
 from quorate.server.configuration import NodeConfiguration
 
 _Option = tuple[str, str]
@@ -43,7 +43,9 @@ _COMMON: Final = click.command()(node_options(lambda: None))
 def page() -> str:
     """The text of docs/reference/cli.md."""
     root = click.Context(cli, info_name="quorate")
-    index = [(task, ", ".join(f"[{name}](#quorate-{name})" for name in names)) for task, names in GROUPS.items()]
+    index = [
+        (task, ", ".join(f"[{name}](#quorate-{name})" for name in names)) for task, names in COMMAND_GROUPS.items()
+    ]
     commands = list(_subcommands(cli, root))
     uses = Counter(row for context in commands for row in _own_options(context))
     shared = [row for row, count in uses.items() if count >= _SHARED_BY_MIN]

@@ -13,7 +13,7 @@ from tools.reference.markdown import document, table
 
 from quorate.cli.nodes.start import start_command
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.settings.reloading import RELOADABLE
+from quorate.server.settings.reloading import RELOADABLE_SETTINGS
 
 _COMMAND_LINE_ONLY = {"new_cluster", "accept_partial_transactions", "restored"}
 _DEFAULT = " Default: "
@@ -87,7 +87,7 @@ def settings() -> list[Setting]:
 def page() -> str:
     """The text of docs/reference/configuration.md."""
     rows = [(f"`{row.name}`", row.option and f"`{row.option}`", _default(row), row.meaning) for row in settings()]
-    introduction = _INTRODUCTION.format(applied=", ".join(f"`{name}`" for name in RELOADABLE))
+    introduction = _INTRODUCTION.format(applied=", ".join(f"`{name}`" for name in RELOADABLE_SETTINGS))
     return document("Configuration", introduction, table(("setting", "option", "default", "meaning"), rows))
 
 

@@ -112,8 +112,9 @@ _CONNECTIONS: Final = (
      f"{limits.CALLS_WAITING_MAX:,} more can wait. Further calls are refused."),
     ("Subscriptions", f"{limits.SUBSCRIPTIONS_MAX:,} per client", ""),
     ("Unread messages of a subscriber", _size(limits.SUBSCRIBER_BYTES_MAX), "The node disconnects it."),
-    ("Wrong passwords from one address", f"{logins.FREE_FAILURES}, then {1_000 / logins.FAILURE_MS:g} per second",
-     f"Further logins wait for up to {_time(logins.WAIT_MAX_MS)}, and are then refused."),
+    ("Wrong passwords from one address",
+     f"{logins.FAILURES_WITHOUT_DELAY}, then {1_000 / logins.FAILURE_INTERVAL_MS:g} per second",
+     f"Further logins wait for up to {_time(logins.LOGIN_DELAY_MAX_MS)}, and are then refused."),
 )  # fmt: skip
 _CLUSTER: Final = (
     ("Members", f"{limits.MEMBERS_MAX:,}", "Each worker is a member."),

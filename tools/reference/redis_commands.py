@@ -10,7 +10,7 @@ from tools.reference.markdown import code_list, document, table
 
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.commands.refused import REASONS
+from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
 
 _GROUPS: Final = {
     "string": "Strings and counters",
@@ -90,6 +90,6 @@ def _names(commands: Iterable[Command]) -> str:
 
 def _missing() -> list[tuple[str, str]]:
     by_reason = defaultdict(list)
-    for name, reason in REASONS.items():
+    for name, reason in REASONS_BY_COMMAND.items():
         by_reason[reason].append(name.decode())
     return [(code_list(names), f"{reason[0].upper()}{reason[1:]}.") for reason, names in by_reason.items()]

@@ -18,19 +18,19 @@ from prometheus_client import CONTENT_TYPE_LATEST, CollectorRegistry, GCCollecto
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, HistogramMetricFamily, Metric
 from prometheus_client.registry import Collector
 
-from quorate.base.measures import BOUNDS_MS, LatencyHistogram, Measures
+from quorate.base.measures import BOUNDS_MS, LatencyHistogram, RequestStatistics
 
-REGIONAL = "quorate_region_"
+REGION_SERIES_PREFIX = "quorate_region_"
 """Series with this prefix are left out if the cluster has only one region."""
-_BOUNDS = [repr(bound / 1000) for bound in BOUNDS_MS]
+_BUCKET_BOUND_LABELS = [repr(bound / 1000) for bound in BOUNDS_MS]
 
 
-class Facts(msgspec.Struct, frozen=True):
+class NodeFacts(msgspec.Struct, frozen=True):
     """The state of a node, gathered once for each scrape. The metrics read their values from it."""
 
     report: dict[str, Any]
     """The node's report about itself, as `quorate status` shows it."""
-    measures: Measures
+    measures: RequestStatistics
     loop_lag: LatencyHistogram
     connections: dict[str, int]
     """The number of client connections for each protocol."""
@@ -54,7 +54,7 @@ class Facts(msgspec.Struct, frozen=True):
 
 Sample = tuple[tuple[str, ...], Any]
 """The label values and the value of one sample. The value of a histogram is a `LatencyHistogram`."""
-Read = Callable[[Facts], Iterable[Sample]]
+Read = Callable[[NodeFacts], Iterable[Sample]]
 
 
 class Series(msgspec.Struct, frozen=True):
@@ -69,8 +69,8 @@ class Series(msgspec.Struct, frozen=True):
     """Text for the docs: which values indicate a problem, and what to do. The runbook has the advice for alerts."""
 
 
-def _single_sample(value: Callable[[Facts], float | None]) -> Read:
-    def read(facts: Facts) -> Iterable[Sample]:
+def _single_sample_reader(value: Callable[[NodeFacts], float | None]) -> Read:
+    def read(facts: NodeFacts) -> Iterable[Sample]:
         found = value(facts)
         return () if found is None else (((), found),)
 
@@ -80,20 +80,25 @@ def _single_sample(value: Callable[[Facts], float | None]) -> Read:
 def _counter(name: str, event: str, help_text: str, advice: str = "") -> Series:
     """Declare a counter that exports the node's own count of `event`."""
     return Series(
-        name, "counter", help_text, _single_sample(lambda facts: facts.report["counters"].get(event, 0)), (), advice
+        name,
+        "counter",
+        help_text,
+        _single_sample_reader(lambda facts: facts.report["counters"].get(event, 0)),
+        (),
+        advice,
     )
 
 
-def _gauge(name: str, help_text: str, value: Callable[[Facts], float | None], advice: str = "") -> Series:
-    return Series(name, "gauge", help_text, _single_sample(value), (), advice)
+def _gauge(name: str, help_text: str, value: Callable[[NodeFacts], float | None], advice: str = "") -> Series:
+    return Series(name, "gauge", help_text, _single_sample_reader(value), (), advice)
 
 
-def _reported(name: str, field: str, help_text: str, advice: str = "") -> Series:
+def _report_gauge(name: str, field: str, help_text: str, advice: str = "") -> Series:
     """Declare a gauge that exports one `field` of the node's report."""
     return _gauge(name, help_text, lambda facts: facts.report[field], advice)
 
 
-def _requests(facts: Facts) -> Iterable[Sample]:
+def _read_request_counts(facts: NodeFacts) -> Iterable[Sample]:
     return (
         ((kind, result), count)
         for kind, results in facts.measures.requests().items()
@@ -101,15 +106,15 @@ def _requests(facts: Facts) -> Iterable[Sample]:
     )
 
 
-def _latencies(facts: Facts) -> Iterable[Sample]:
+def _read_latencies(facts: NodeFacts) -> Iterable[Sample]:
     return [(("get",), facts.measures.get_latency), (("put",), facts.measures.put_latency)]
 
 
-def _per_replica(what: str) -> Read:
+def _hints_per_replica_reader(what: str) -> Read:
     return lambda facts: [((home,), kept[what]) for home, kept in facts.report["hints"]["homes"].items()]
 
 
-def _regions(value: Callable[[dict[str, Any]], float | None]) -> Read:
+def _per_region_reader(value: Callable[[dict[str, Any]], float | None]) -> Read:
     return lambda facts: [
         ((region,), found)
         for region, behind in facts.report.get("regions", {}).items()
@@ -124,16 +129,16 @@ def _lag_s(behind: dict[str, Any]) -> float | None:
     return max(behind["hints_s"], delay_s or 0.0) if behind["hints"] else delay_s
 
 
-def _peers(facts: Facts) -> Iterable[Sample]:
+def _read_peer_states(facts: NodeFacts) -> Iterable[Sample]:
     return [((name,), float(peer["state"] == "up")) for name, peer in facts.report["peers"].items()]
 
 
-def _partitions_uncompared(facts: Facts) -> float:
+def _partitions_uncompared(facts: NodeFacts) -> float:
     progress = facts.report["anti_entropy"]
     return float(progress.get("partitions", 0) - progress.get("compared", 0))
 
 
-def _trees_being_built(facts: Facts) -> float:
+def _trees_being_built(facts: NodeFacts) -> float:
     return float(facts.report["trees"]["partitions"] - facts.report["trees"]["ready"])
 
 
@@ -150,24 +155,24 @@ SERIES: tuple[Series, ...] = (
     Series(
         "quorate_requests_total", "counter",
         "Requests that this node coordinated or refused, by kind (get or put; deletes are puts) and result.",
-        _requests, ("kind", "result"),
+        _read_request_counts, ("kind", "result"),
         "`unavailable`: too few replicas are reachable. `overloaded`: the node sheds load. `unknown`: writes timed out "
         "and may have been done. `siblings`: reads found concurrent values, which clients should merge.",
     ),
     Series(
         "quorate_request_seconds", "histogram",
         "Time from when the coordinator receives a request to its answer, including the wait for the quorum.",
-        _latencies, ("kind",),
+        _read_latencies, ("kind",),
     ),
-    _reported("quorate_requests_in_flight", "in_flight_requests", "Requests that are waiting for their quorum.",
+    _report_gauge("quorate_requests_in_flight", "in_flight_requests", "Requests that are waiting for their quorum.",
               "Near `quorate_requests_in_flight_max`: the node is about to shed load."),
-    _reported("quorate_requests_in_flight_max", "requests_in_flight_max",
+    _report_gauge("quorate_requests_in_flight_max", "requests_in_flight_max",
               "The current limit of requests in flight, which adapts to latency."),
     _counter("quorate_requests_shed_total", "requests_shed", "Requests refused because too many were in flight."),
-    _reported("quorate_clients_held_bytes", "clients_held_bytes",
+    _report_gauge("quorate_clients_held_bytes", "clients_held_bytes",
               "Memory that requests and responses of clients take up. Connections with up to 32 KiB do not count.",
               "Near `quorate_clients_held_bytes_max`: clients send or read large values slowly, or too many at once."),
-    _reported("quorate_clients_held_bytes_max", "clients_held_bytes_max", "Limit for all clients together."),
+    _report_gauge("quorate_clients_held_bytes_max", "clients_held_bytes_max", "Limit for all clients together."),
     _counter("quorate_clients_closed_for_memory_total", "clients_closed_for_memory",
              "Connections closed because others needed their memory."),
     _counter("quorate_strangers_dropped_total", "strangers_dropped",
@@ -219,9 +224,9 @@ SERIES: tuple[Series, ...] = (
     # Metrics of hinted handoff.
     Series(
         "quorate_hints", "gauge", "Hints on this node, by the replica that they are for.",
-        _per_replica("hints"), ("home",),
+        _hints_per_replica_reader("hints"), ("home",),
     ),
-    Series("quorate_hints_bytes", "gauge", "Size of these hints.", _per_replica("bytes"), ("home",)),
+    Series("quorate_hints_bytes", "gauge", "Size of these hints.", _hints_per_replica_reader("bytes"), ("home",)),
     _gauge("quorate_hints_bytes_max", "Limit for all hints together.",
            lambda facts: facts.report["hints"]["bytes_max"],
            "When the sum reaches it, new hints are refused, and anti-entropy repairs the replicas instead."),
@@ -233,11 +238,11 @@ SERIES: tuple[Series, ...] = (
     Series(
         "quorate_region_lag_seconds", "gauge",
         "How far another region is behind the writes of this node; absent in clusters with one region.",
-        _regions(_lag_s), ("region",),
+        _per_region_reader(_lag_s), ("region",),
     ),
     Series(
         "quorate_region_hints", "gauge", "Hints on this node for all nodes of another region.",
-        _regions(lambda behind: behind["hints"]), ("region",),
+        _per_region_reader(lambda behind: behind["hints"]), ("region",),
     ),
     # Metrics of anti-entropy and other repairs.
     _counter("quorate_anti_entropy_exchanges_total", "exchanges", "Exchanges that this node started."),
@@ -274,16 +279,16 @@ SERIES: tuple[Series, ...] = (
              "Partitions in which this store was older than its peers and had to be compared.",
              "Above 0: the node's disk was restored from a snapshot or a copy."),
     # Metrics of the ring and its members.
-    _reported("quorate_ring_version", "ring_version", "Version of the ring that this node uses."),
-    _reported("quorate_feature_level", "feature_level", "Feature level of the cluster, as this node knows it."),
+    _report_gauge("quorate_ring_version", "ring_version", "Version of the ring that this node uses."),
+    _report_gauge("quorate_feature_level", "feature_level", "Feature level of the cluster, as this node knows it."),
     _gauge("quorate_partitions_owned", "Partitions whose first replica is on this node.",
            lambda facts: facts.partitions_owned),
     _gauge("quorate_members", "Members of the cluster.", lambda facts: facts.members),
-    Series("quorate_peer_up", "gauge", "1 if the peer is up, as seen by this node.", _peers, ("peer",)),
+    Series("quorate_peer_up", "gauge", "1 if the peer is up, as seen by this node.", _read_peer_states, ("peer",)),
     Series("quorate_peer_latency_seconds", "gauge", "Smoothed response time of the peer.",
            lambda facts: [((name,), peer["latency_ms"] / 1000) for name, peer in facts.report["peers"].items()],
            ("peer",)),
-    _reported("quorate_partitions_being_filled", "partitions_being_filled",
+    _report_gauge("quorate_partitions_being_filled", "partitions_being_filled",
               "Partitions whose copy on this node is incomplete."),
     _gauge("quorate_change_in_progress", "1 while a change of members or buckets runs or waits.",
            lambda facts: float(facts.report.get("change_in_progress", False))),
@@ -297,16 +302,16 @@ SERIES: tuple[Series, ...] = (
     _counter("quorate_requests_denied_total", "requests_denied", "Requests for which the user has no right."),
     _counter("quorate_operator_actions_total", "operator_actions", "Actions of operators, as in the audit log."),
     # Metrics of the disk and the process.
-    _reported("quorate_storage_bytes", "data_bytes", "Approximate size of the records on disk."),
+    _report_gauge("quorate_storage_bytes", "data_bytes", "Approximate size of the records on disk."),
     _gauge("quorate_disk_used_bytes", "Size of the store's tables and logs, including garbage.",
            lambda facts: facts.disk_bytes,
            "Far above `quorate_storage_bytes` for hours: run `quorate compact`."),
     Series("quorate_compactions_total", "counter", "Compactions of the whole store, automatic or requested.",
-           _single_sample(lambda facts: facts.compactions)),
+           _single_sample_reader(lambda facts: facts.compactions)),
     Series("quorate_loop_disk_wait_seconds_total", "counter", "Time for which reads of the disk held up all requests.",
-           _single_sample(lambda facts: facts.report["disk_wait_s"])),
+           _single_sample_reader(lambda facts: facts.report["disk_wait_s"])),
     _counter("quorate_cold_reads_total", "cold_reads", "Reads that ran in threads, because the disk is slow."),
-    _reported("quorate_disk_free_fraction", "disk_free_fraction", "Free share of the file system."),
+    _report_gauge("quorate_disk_free_fraction", "disk_free_fraction", "Free share of the file system."),
     _gauge("quorate_disk_writable_fraction", "Share of the file system that can still fill before writes are refused.",
            lambda facts: facts.disk_writable_fraction),
     _gauge("quorate_last_backup_seconds",
@@ -328,12 +333,13 @@ SERIES: tuple[Series, ...] = (
            lambda facts: [((), facts.loop_lag)]),
     _counter("quorate_stalls_total", "own_stalls", "Times that this process was suspended for long enough to notice."),
     _gauge("quorate_time_seconds", "The clock of the machine, in seconds since 1970.", lambda _: time.time()),
-    _reported("quorate_uptime_seconds", "uptime_s", "Time since this process started."),
+    _report_gauge("quorate_uptime_seconds", "uptime_s", "Time since this process started."),
     # These metrics keep the names that the first release exported.
     _counter("quorate_writes_stood_in_total", "writes_to_fallbacks",
              "Earlier name of `quorate_writes_to_fallbacks_total`."),
     _gauge("quorate_trees_unready", "Earlier name of `quorate_trees_being_built`.", _trees_being_built),
-    Series("quorate_hints_expired_total", "counter", "Always 0: hints do not expire.", _single_sample(lambda _: 0)),
+    Series("quorate_hints_expired_total", "counter", "Always 0: hints do not expire.",
+           _single_sample_reader(lambda _: 0)),
     # One labelled metric exports all of the node's counters.
     Series("quorate_events_total", "counter", "All counters in `quorate status --json`, by name.",
            lambda facts: [((event,), count) for event, count in facts.report["counters"].items()], ("event",)),
@@ -346,24 +352,24 @@ class Metrics(Collector):
     It is a custom collector, because the library's own counters take a lock for every increment.
     """
 
-    def __init__(self, facts: Callable[[], Facts]) -> None:
-        self._facts = facts
+    def __init__(self, facts: Callable[[], NodeFacts]) -> None:
+        self._gather_facts = facts
         self._registry = CollectorRegistry(auto_describe=False)  # Otherwise registering would scrape the node.
         self._registry.register(self)
         ProcessCollector(registry=self._registry)
         GCCollector(registry=self._registry)
 
     def collect(self) -> Iterator[Metric]:
-        facts = self._facts()
-        families = (_family(series, facts) for series in SERIES)
-        return (family for family in families if family.samples or not family.name.startswith(REGIONAL))
+        facts = self._gather_facts()
+        families = (_build_metric_family(series, facts) for series in SERIES)
+        return (family for family in families if family.samples or not family.name.startswith(REGION_SERIES_PREFIX))
 
     def scrape(self) -> tuple[str, bytes]:
         """Return the content type and the body of the response."""
         return CONTENT_TYPE_LATEST, generate_latest(self._registry)
 
 
-def _family(series: Series, facts: Facts) -> Metric:
+def _build_metric_family(series: Series, facts: NodeFacts) -> Metric:
     if series.kind == "histogram":
         histograms = HistogramMetricFamily(series.name, series.help, labels=series.labels)
         for labels, histogram in series.read(facts):
@@ -378,4 +384,4 @@ def _family(series: Series, facts: Facts) -> Metric:
 
 def _cumulative_buckets(histogram: LatencyHistogram) -> list[tuple[str, float]]:
     """Convert `histogram` to Prometheus buckets: each upper bound in seconds, and the number of requests within it."""
-    return list(zip([*_BOUNDS, "+Inf"], accumulate(histogram.counts), strict=True))
+    return list(zip([*_BUCKET_BOUND_LABELS, "+Inf"], accumulate(histogram.counts), strict=True))

@@ -18,10 +18,10 @@ Convert = Callable[[bytes], Any]
 """Converts an argument's text to its value. Raises `CallerError`."""
 
 NOT_AN_INTEGER: Final = "value is not an integer or out of range"
-NEGATIVE: Final = "value is out of range, must be positive"
+MUST_BE_POSITIVE: Final = "value is out of range, must be positive"
 INTEGER_DIGITS_MAX: Final = 19
 _CURSOR_BYTES_MAX: Final = 4 * KEY_BYTES_MAX
-_MINUS: Final = 0x2D
+_MINUS_SIGN: Final = 0x2D
 
 
 def parse_integer(
@@ -33,21 +33,21 @@ def parse_integer(
     given, it replaces `wording` for a number that is out of range.
     """
     end = len(text)
-    begin = 1 if end and text[0] == _MINUS else 0
+    begin = 1 if end and text[0] == _MINUS_SIGN else 0
     number = decimal_in(text, begin, end)
     # A 64-bit integer can have one digit more than `decimal_in` parses.
     if end - begin == INTEGER_DIGITS_MAX and text[begin:].isdigit():
         number = int(text[begin:])
     if number < 0:
-        raise _error(wording, f"{name} must be an integer; got '{text[:32].decode('latin-1')}'")
+        raise _error_with_advice(wording, f"{name} must be an integer; got '{text[:32].decode('latin-1')}'")
     if begin:
         number = -number
     if not least <= number <= most:
-        raise _error(beyond or wording, f"{name} must be from {least} to {most}; got {number}")
+        raise _error_with_advice(beyond or wording, f"{name} must be from {least} to {most}; got {number}")
     return number
 
 
-def _error(wording: str, advice: str) -> CallerError:
+def _error_with_advice(wording: str, advice: str) -> CallerError:
     # These errors need no advice, and clients match their whole text.
     if wording.endswith(("' command", "must be positive")):
         return CallerError(wording)
@@ -59,7 +59,7 @@ def integer_option(name: str, least: int, most: int, wording: str = NOT_AN_INTEG
     return lambda text: parse_integer(text, name, least, most, wording, beyond)
 
 
-def operation_id(text: bytes, name: str = "OP") -> int:
+def hash_operation_id(text: bytes, name: str = "OP") -> int:
     """Hash a client's operation id to the 64 bits that a record stores. The result is never 0, which means no id."""
     if not 1 <= len(text) <= OPERATION_ID_BYTES_MAX:
         raise CallerError(f"{name} must have 1 to {OPERATION_ID_BYTES_MAX} bytes, but has {len(text)}")

@@ -3,7 +3,7 @@
 Each line has the event, the user, the address and the result. The logger `quorate.audit` ignores `log_level`.
 
 Every action of an operator is logged. Logins and denials can come in floods, so only the first of several identical
-events gets a line, and the number of repeats is logged every `REPEATED_MS`.
+events gets a line, and the number of repeats is logged every `REPEAT_LOG_INTERVAL_MS`.
 
 A login shows the user's name only if that user exists, because any other name may be a password in the wrong field.
 """
@@ -19,21 +19,21 @@ from quorate.base.ports import Scheduler
 from quorate.metadata.users import DEFAULT_USER
 from quorate.net.address import without_passwords
 
-REPEATED_MS: Final = 60_000.0
-KINDS_MAX: Final = 256
+REPEAT_LOG_INTERVAL_MS: Final = 60_000.0
+EVENT_KINDS_MAX: Final = 256
 """How many distinct events can have their own repeat counter. Beyond that, events share one counter, except that denied
 requests get up to this many extra counters, one for each user and address."""
 VALUE_LENGTH_MAX: Final = 256
 OTHER_USERS: Final = "(others)"
 UNKNOWN_USER: Final = "(unknown)"
 ACCEPTED: Final = "ok"
-OLD_PASSWORD: Final = "ok, with the old password"
-_GOOD: Final = (ACCEPTED, OLD_PASSWORD)
+ACCEPTED_OLD_PASSWORD: Final = "ok, with the old password"
+_SUCCESSFUL_RESULTS: Final = (ACCEPTED, ACCEPTED_OLD_PASSWORD)
 
 log = logging.getLogger("quorate.audit")
 log.setLevel(logging.INFO)
 
-_Kind = tuple[str, str, str, str]
+_EventKind = tuple[str, str, str, str]
 """What makes two events identical: the event's name, the user, the host, and the action or result."""
 
 
@@ -45,7 +45,7 @@ class Audit:
         """The names of the cluster's users. `Logins` keeps them current."""
         self._scheduler = scheduler
         self._increment_metric = count
-        self._repeat_counts: dict[_Kind, int] = {}
+        self._repeat_counts: dict[_EventKind, int] = {}
         """For each kind of event that was logged recently, how often it has been repeated since."""
 
     def action(self, user: str, address: str, action: str, result: str) -> None:
@@ -55,7 +55,7 @@ class Audit:
 
     def login(self, user: str, address: str, result: str) -> None:
         """Log a login. `result` is "ok", or the reason for the refusal."""
-        self._increment_metric("logins_accepted" if result in _GOOD else "logins_refused")
+        self._increment_metric("logins_accepted" if result in _SUCCESSFUL_RESULTS else "logins_refused")
         is_known = user in ("", DEFAULT_USER) or user in self.users
         self._log_or_count(("login", user if is_known else UNKNOWN_USER, host_of(address), result))
 
@@ -64,28 +64,30 @@ class Audit:
         self._increment_metric("requests_denied")
         self._log_or_count(("denied", user, host_of(address), action))
 
-    def _log_or_count(self, kind: _Kind) -> None:
-        if kind not in self._repeat_counts and len(self._repeat_counts) >= KINDS_MAX:
+    def _log_or_count(self, kind: _EventKind) -> None:
+        if kind not in self._repeat_counts and len(self._repeat_counts) >= EVENT_KINDS_MAX:
             event, user, host, _ = kind
             kind = (event, user, host, OTHER_USERS)
             # A user must not be able to hide its name and address by making many different requests.
-            if event != "denied" or (kind not in self._repeat_counts and len(self._repeat_counts) >= 2 * KINDS_MAX):
+            if event != "denied" or (
+                kind not in self._repeat_counts and len(self._repeat_counts) >= 2 * EVENT_KINDS_MAX
+            ):
                 kind = (event, OTHER_USERS, OTHER_USERS, OTHER_USERS)
         if kind in self._repeat_counts:
             self._repeat_counts[kind] += 1
         else:
-            self._write_kind(kind)
+            self._write_event(kind)
 
-    def _write_kind(self, kind: _Kind, **more: str) -> None:
+    def _write_event(self, kind: _EventKind, **more: str) -> None:
         event, user, address, what = kind
         self._repeat_counts[kind] = 0
         fields = {"user": user, "address": address, "action" if event == "denied" else "result": what, **more}
-        _write_log_line(logging.INFO if what in _GOOD else logging.WARNING, event, **fields)
-        self._scheduler.call_later(REPEATED_MS, lambda: self._log_repeat_counts(kind))
+        _write_log_line(logging.INFO if what in _SUCCESSFUL_RESULTS else logging.WARNING, event, **fields)
+        self._scheduler.call_later(REPEAT_LOG_INTERVAL_MS, lambda: self._log_repeat_counts(kind))
 
-    def _log_repeat_counts(self, kind: _Kind) -> None:
+    def _log_repeat_counts(self, kind: _EventKind) -> None:
         if more := self._repeat_counts.pop(kind):
-            self._write_kind(kind, more=str(more))
+            self._write_event(kind, more=str(more))
 
 
 def host_of(address: str) -> str:

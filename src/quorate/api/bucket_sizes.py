@@ -18,10 +18,10 @@ from quorate.metadata.users import Account
 def permitted_bucket_sizes(
     store: ClusterAdmin, account: Account, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]
 ) -> None:
-    run(_page(store, account, request), reply)
+    run(_fetch_permitted_page(store, account, request), reply)
 
 
-async def _page(store: ClusterAdmin, account: Account, request: SizesRequest) -> SizesPage | Failure:
+async def _fetch_permitted_page(store: ClusterAdmin, account: Account, request: SizesRequest) -> SizesPage | Failure:
     """Fetch one page. Its cursor reveals a bucket's name, so the page must end at a bucket that the user may read."""
     while True:
         page: SizesPage | Failure = await Wait(partial(store.bucket_sizes, request))

@@ -21,9 +21,9 @@ from aiohttp.http import RawRequestMessage
 from multidict import CIMultiDict, CIMultiDictProxy
 
 from quorate.api.http.bodies import send
-from quorate.api.http.call import Call, answer_of, problem_answer
-from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, ServerState, head_too_large
-from quorate.api.http.guard import credentials_in, login_problem
+from quorate.api.http.call import Call, await_callback, problem_response
+from quorate.api.http.connection import DynamoDbEndpoint, HttpConnection, ServerState, head_too_large_problem
+from quorate.api.http.guard import login_problem, parse_credentials
 from quorate.api.http.handlers.conditions import refuse_ignored_fields
 from quorate.api.http.parameters import Parameter, parse_query, unescape
 from quorate.api.http.problems import Problem
@@ -42,16 +42,16 @@ FAILURES_LOGGED_MAX = 10
 """The most failed requests that are logged in one second."""
 _LOGGED_IF_SLOW = re.compile(r"\w+ /v1/buckets/[^/]+/(keys|entry|range|transaction)\b|GET /v1/buckets/[^/]+/indexes/")
 """The requests that go to the slow log. Listings, operators' actions and change feeds are expected to take long."""
-_ABSOLUTE = re.compile(r"https?://([^/?#@]+)/?((?<=/).*|\?.*|)", re.IGNORECASE | re.DOTALL)
-_LINE_BYTES = len("  HTTP/1.1\r\n\r\n")
-_FIELD_BYTES = len(":\r\n")
-_REQUEST_ID = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
+_ABSOLUTE_URL_PATTERN = re.compile(r"https?://([^/?#@]+)/?((?<=/).*|\?.*|)", re.IGNORECASE | re.DOTALL)
+_REQUEST_LINE_OVERHEAD = len("  HTTP/1.1\r\n\r\n")
+_HEADER_FIELD_OVERHEAD = len(":\r\n")
+_VALID_REQUEST_ID = re.compile(r"[0-9A-Za-z._:@+-]{1,64}")
 LINGERING_S = 2.0
 """How long the rest of a refused body is read and discarded, so that its sender receives the error."""
 _KEEPALIVE_DISABLED_S = 10 * 365 * 86_400
 """Disables aiohttp's idle timer, which does not see the requests that bypass aiohttp. `HttpConnection.overdue` closes
 idle connections."""
-_MISSING = Refusal("no password was given")
+_NO_PASSWORD_GIVEN = Refusal("no password was given")
 log = logging.getLogger("quorate.http")
 
 
@@ -69,17 +69,19 @@ class HttpServer(ServerState, web.Server):
         **options: Any,
     ) -> None:
         super().__init__(store, clock, scheduler, password, **options)
-        web.Server.__init__(self, self._handle, request_factory=self._request_of)
+        web.Server.__init__(self, self._handle_request, request_factory=self._make_request)
         self._dynamodb: DynamoDbEndpoint | None = None
         self._ring_version = -1  # The version of the last ring that was searched for DynamoDB tables.
         self._serves_data = not all(route.open for route in routes)  # A node that is joining only reports its health.
         self._router = Router(routes)
-        self._failures = 0
-        self._failures_until_ms = 0.0
+        self._recent_failure_count = 0
+        self._failure_window_end_ms = 0.0
         self.tasks = Tasks(clock, scheduler)
-        self.tasks.add("http-timeouts", self._sweep, self.timeouts.sweep_ms)
+        self.tasks.add("http-timeouts", self._abort_overdue_clients, self.timeouts.sweep_ms)
         if self._serves_data:
-            self.tasks.add("dynamodb-tables", self._run_table_upkeep, self.timeouts.sweep_ms, self._tables_progress)
+            self.tasks.add(
+                "dynamodb-tables", self._run_table_upkeep, self.timeouts.sweep_ms, self._table_upkeep_progress
+            )
         self.tasks.start()
 
     def __call__(self) -> HttpConnection:
@@ -111,21 +113,21 @@ class HttpServer(ServerState, web.Server):
     def dynamodb(self) -> DynamoDbEndpoint | None:
         return self._dynamodb or (self._load_dynamodb() if self._serves_data else None)
 
-    def _request_of(
+    def _make_request(
         self, message: RawRequestMessage, payload: Any, protocol: Any, writer: Any, task: Any
     ) -> web.BaseRequest:
         return web.BaseRequest(_in_origin_form(message), payload, protocol, writer, task, self._loop)
 
-    async def _handle(self, request: web.BaseRequest) -> web.StreamResponse:
-        request_id, started_ms = self._id_of(request), self.clock.monotonic_ms()
+    async def _handle_request(self, request: web.BaseRequest) -> web.StreamResponse:
+        request_id, started_ms = self._choose_request_id(request), self.clock.monotonic_ms()
         try:
             response = await self._dispatch_request(request, request_id)
         except Problem as problem:
             if problem.status >= HTTPStatus.INTERNAL_SERVER_ERROR:
-                self._note_failure(request, problem, request_id)
-            response = problem_answer(problem, request_id)
+                self._log_failure(request, problem, request_id)
+            response = problem_response(problem, request_id)
         except CallerError as error:
-            response = problem_answer(Problem("bad-request", str(error)), request_id)
+            response = problem_response(Problem("bad-request", str(error)), request_id)
         except (asyncio.CancelledError, ConnectionError):
             raise
         except Exception:
@@ -133,7 +135,7 @@ class HttpServer(ServerState, web.Server):
                 "internal error while answering a %s; this is a bug", request.method, extra={"request_id": request_id}
             )
             bug = Problem("internal", "internal error. The node's log has details under this request's id", close=True)
-            response = problem_answer(bug, request_id)
+            response = problem_response(bug, request_id)
         if not response.prepared:
             response.headers["Quorate-Request-Id"] = request_id
             response.headers["Server"] = "Quorate"
@@ -150,22 +152,24 @@ class HttpServer(ServerState, web.Server):
             address = request.protocol.address if isinstance(request.protocol, HttpConnection) else ""
             self.log_slow(request.method, target, address, duration_ms)
 
-    def _id_of(self, request: web.BaseRequest) -> str:
+    def _choose_request_id(self, request: web.BaseRequest) -> str:
         """Return the request's id. A valid `X-Request-Id` is reused, so that the client's logs match the node's."""
         given = request.headers.get("X-Request-Id")
-        if given is None or not _REQUEST_ID.fullmatch(given):
+        if given is None or not _VALID_REQUEST_ID.fullmatch(given):
             return self.next_request_id()
         return given
 
-    def _note_failure(self, request: web.BaseRequest, problem: Problem, request_id: str) -> None:
+    def _log_failure(self, request: web.BaseRequest, problem: Problem, request_id: str) -> None:
         """Log a failed request, up to `FAILURES_LOGGED_MAX` in a second."""
         now_ms = self.clock.monotonic_ms()
-        if now_ms >= self._failures_until_ms:
-            if self._failures > FAILURES_LOGGED_MAX:
-                log.warning("%d more requests failed, which are not logged", self._failures - FAILURES_LOGGED_MAX)
-            self._failures, self._failures_until_ms = 0, now_ms + 1_000
-        self._failures += 1
-        if self._failures <= FAILURES_LOGGED_MAX:
+        if now_ms >= self._failure_window_end_ms:
+            if self._recent_failure_count > FAILURES_LOGGED_MAX:
+                log.warning(
+                    "%d more requests failed, which are not logged", self._recent_failure_count - FAILURES_LOGGED_MAX
+                )
+            self._recent_failure_count, self._failure_window_end_ms = 0, now_ms + 1_000
+        self._recent_failure_count += 1
+        if self._recent_failure_count <= FAILURES_LOGGED_MAX:
             extra = {"request_id": request_id}
             log.warning("%s failed with %d: %s", request.method, problem.status, problem.detail[:256], extra=extra)
 
@@ -184,7 +188,7 @@ class HttpServer(ServerState, web.Server):
                 connection.release()
         # Use the raw path, because `request.path` is already percent-decoded.
         path, _, query = request.raw_path.partition("?")
-        route, segments, login = await self._find(connection, request, path)
+        route, segments, login = await self._authenticate_and_route(connection, request, path)
         if route.changes:
             self.guard.check_origin(headers.get("Origin"), headers.get("Host", ""))
         values = {
@@ -204,7 +208,7 @@ class HttpServer(ServerState, web.Server):
             if type(response) is web.Response and need in (Need.READ, Need.WRITE):
                 body = response.body
                 if isinstance(body, bytes) and len(body) > limits.HTTP_PIECE_BYTES:
-                    return await _send_long(call, response, body, route.changes)
+                    return await _send_long_document(call, response, body, route.changes)
             return response
         finally:
             connection.release()
@@ -224,7 +228,7 @@ class HttpServer(ServerState, web.Server):
             action = f"{route.method} {call.request.raw_path} {wanted}".rstrip()
             self.logins.audit.action(call.account.name, call.connection.address, action, result)
 
-    async def _find(
+    async def _authenticate_and_route(
         self, connection: HttpConnection, request: web.BaseRequest, path: str
     ) -> tuple[Route, tuple[str, ...], Login]:
         """Authenticate a request and find its route. An unauthenticated client does not learn which routes exist."""
@@ -240,10 +244,10 @@ class HttpServer(ServerState, web.Server):
         checked instead."""
         self.check_certificate(connection)
         logins, host = self.logins, request.headers.get("Host")
-        given = credentials_in(request.headers.get("Authorization", ""), logins.users)
-        outcome: Outcome = logins.initial or _MISSING
+        given = parse_credentials(request.headers.get("Authorization", ""), logins.users)
+        outcome: Outcome = logins.initial or _NO_PASSWORD_GIVEN
         if given is not None:
-            outcome = await answer_of(logins.check, *given, connection.address)
+            outcome = await await_callback(logins.check, *given, connection.address)
         if isinstance(outcome, Refusal):
             self.guard.check_host(host)
             raise login_problem(outcome)
@@ -252,14 +256,14 @@ class HttpServer(ServerState, web.Server):
         self.mark_authenticated(connection, outcome)
         return outcome
 
-    def _sweep(self) -> float:
+    def _abort_overdue_clients(self) -> float:
         now_ms = self.now_ms = self.clock.monotonic_ms()
         for connection in list(self.clients):
             if connection.overdue(now_ms):
                 connection.abort()
         return self.timeouts.sweep_ms
 
-    def _tables_progress(self) -> str:
+    def _table_upkeep_progress(self) -> str:
         return "" if self._dynamodb is None else self._dynamodb.upkeep_progress()
 
     async def _run_table_upkeep(self) -> float:
@@ -281,7 +285,7 @@ class HttpServer(ServerState, web.Server):
 
 def _in_origin_form(message: RawRequestMessage) -> RawRequestMessage:
     """If the request's target is a whole URL, move its host into the Host header (RFC 9112, section 3.2.2)."""
-    match = None if message.path.startswith("/") else _ABSOLUTE.fullmatch(message.path)
+    match = None if message.path.startswith("/") else _ABSOLUTE_URL_PATTERN.fullmatch(message.path)
     if match is None:
         return message
     headers = CIMultiDict(message.headers)
@@ -291,14 +295,14 @@ def _in_origin_form(message: RawRequestMessage) -> RawRequestMessage:
 
 def _check_head_size(request: web.BaseRequest) -> None:
     """Raise `Problem` if the head is too large. `HttpConnection` cannot measure the heads of pipelined requests."""
-    size = len(request.method) + len(request.raw_path) + _LINE_BYTES
+    size = len(request.method) + len(request.raw_path) + _REQUEST_LINE_OVERHEAD
     for name, value in request.raw_headers:
-        size += len(name) + len(value) + _FIELD_BYTES
+        size += len(name) + len(value) + _HEADER_FIELD_OVERHEAD
     if size > limits.HTTP_HEAD_BYTES_MAX:
-        raise head_too_large()
+        raise head_too_large_problem()
 
 
-async def _send_long(call: Call, response: web.Response, body: bytes, changes: bool) -> web.StreamResponse:
+async def _send_long_document(call: Call, response: web.Response, body: bytes, changes: bool) -> web.StreamResponse:
     """Send a long JSON document in the same way as a large value, so that it is charged to the clients' memory
     budget."""
     try:

@@ -4,10 +4,11 @@ A generated password cannot be guessed, so it is compared immediately. A passwor
 off the event loop, one at a time. Every wrong password is hashed slowly too, and an unknown user takes as long as a
 known one. Valid credentials are cached as keyed digests, because HTTP clients send them with every request.
 
-Guessing is rate-limited: an address may fail `FREE_FAILURES` times, and then once every `FAILURE_MS`. Further logins
-are delayed *before* they are checked. Delaying only the refusals would not help, since a guesser would treat a slow
-reply as a refusal and reconnect. Passwords from the addresses with the fewest failures are hashed first, so a guesser
-cannot lock out clients from other addresses. Users are never locked, since anyone could then lock any user out.
+Guessing is rate-limited: an address may fail `FAILURES_WITHOUT_DELAY` times, and then once every `FAILURE_INTERVAL_MS`.
+Further logins are delayed *before* they are checked. Delaying only the refusals would not help, since a guesser would
+treat a slow reply as a refusal and reconnect. Passwords from the addresses with the fewest failures are hashed first,
+so a guesser cannot lock out clients from other addresses. Users are never locked, since anyone could then lock any user
+out.
 """
 
 from __future__ import annotations
@@ -23,12 +24,12 @@ from typing import Any, Final
 
 import msgspec
 
-from quorate.api.audit import ACCEPTED, OLD_PASSWORD, Audit, host_of
+from quorate.api.audit import ACCEPTED, ACCEPTED_OLD_PASSWORD, Audit, host_of
 from quorate.base.ports import Clock, Scheduler
 from quorate.metadata.secrets import ClusterSecret
 from quorate.metadata.users import (
+    ADMIN_ACCOUNT,
     DEFAULT_USER,
-    EVERYTHING,
     NOTHING,
     Account,
     PasswordHash,
@@ -37,15 +38,15 @@ from quorate.metadata.users import (
     find_scrypt_match,
 )
 
-FREE_FAILURES: Final = 10
-FAILURE_MS: Final = 250.0
-WAIT_MAX_MS: Final = 5_000.0
+FAILURES_WITHOUT_DELAY: Final = 10
+FAILURE_INTERVAL_MS: Final = 250.0
+LOGIN_DELAY_MAX_MS: Final = 5_000.0
 """A login that would be delayed for longer than this is refused without a check."""
 HASHES_WAITING_MAX: Final = 32
 """Maximum length of the queue for hashing. When it is full, the login whose address has failed most often is
 refused."""
 ADDRESSES_MAX: Final = 4_096
-REMEMBERED_MAX: Final = 8_192
+CACHED_LOGINS_MAX: Final = 8_192
 """Size of the caches of valid credentials. The oldest entry is evicted first."""
 _IPV6_SITE_BITS: Final = 64
 """One site controls all IPv6 addresses with a prefix of this length, so they count as one address."""
@@ -71,12 +72,12 @@ class Refusal(msgspec.Struct, frozen=True):
 
 
 Outcome = Login | Refusal
-DEFAULT: Final = Login(EVERYTHING)
+DEFAULT_LOGIN: Final = Login(ADMIN_ACCOUNT)
 ANONYMOUS: Final = Login(NOTHING)
-WRONG: Final = Refusal("wrong password")
+WRONG_PASSWORD: Final = Refusal("wrong password")
 
 
-class _Entry(msgspec.Struct):
+class _QueuedLogin(msgspec.Struct):
     """Credentials in the queue for hashing."""
 
     digest: bytes
@@ -106,14 +107,14 @@ class Logins:
         """The secrets from which DynamoDB access keys are derived, the newest last."""
         self.on_change: list[Callable[[], None]] = []
         """Callbacks for a change of users, so that servers can check their open connections again."""
-        self.initial = DEFAULT if password is None else None
+        self.initial = DEFAULT_LOGIN if password is None else None
         """The login of a client that has not authenticated. None if a password is required."""
         self._password = None if password is None else password.encode()
         self._clock = clock
         self._scheduler = scheduler
         self._worker = worker
         self._accounts: dict[str, Account] = {}
-        self._key = secrets.token_bytes(32)
+        self._digest_key = secrets.token_bytes(32)
         self._verified_passwords: dict[bytes, tuple[str, bytes]] = {}
         """Maps the digest of valid credentials to their user and salt."""
         self._known_logins: dict[tuple[str, bytes], bool] = {}
@@ -122,10 +123,10 @@ class Logins:
         """For each address, the time at which all its failures will have expired."""
         self._pending_logins: dict[tuple[str, bytes], list[Callable[[Outcome], None]]] = {}
         """The callbacks of logins in progress, by address and digest. Identical logins count as one attempt."""
-        self._queue: dict[bytes, _Entry] = {}
+        self._queue: dict[bytes, _QueuedLogin] = {}
         """The credentials that wait to be hashed, by digest, oldest first."""
-        self._entry_being_hashed: _Entry | None = None
-        self._failures: dict[str, int] = {}
+        self._entry_being_hashed: _QueuedLogin | None = None
+        self._failures_by_address: dict[str, int] = {}
         """For each address, its failed logins since its last success, plus those in progress."""
 
     def renew(self, users: Mapping[str, User]) -> None:
@@ -142,7 +143,7 @@ class Logins:
     def renewed(self, login: Login) -> Login | None:
         """Return `login` with its user's current rights, or None if the user or the password was removed."""
         name = login.account.name
-        return login if login.account is EVERYTHING else self.login_with(name, login.salt)
+        return login if login.account is ADMIN_ACCOUNT else self.login_with(name, login.salt)
 
     def rights_of(self, login: Login | None) -> Account:
         """Return the current rights of an earlier login, or an account without rights if the login is no longer
@@ -156,11 +157,13 @@ class Logins:
         """Write a successful login to the audit log."""
         user = self.users.get(login.account.name)
         old = user is not None and user.passwords[-1].salt != login.salt
-        self.audit.login(login.account.name, address, OLD_PASSWORD if old else ACCEPTED)
+        self.audit.login(login.account.name, address, ACCEPTED_OLD_PASSWORD if old else ACCEPTED)
 
     def check(self, user: bytes, password: bytes, address: str, reply: Callable[[Outcome], None]) -> None:
         """Check credentials from `address` (host:port). `reply` is called once, possibly before this returns."""
-        digest = hashlib.blake2b(b"%d %b%b" % (len(user), user, password), key=self._key, digest_size=16).digest()
+        digest = hashlib.blake2b(
+            b"%d %b%b" % (len(user), user, password), key=self._digest_key, digest_size=16
+        ).digest()
         host = _address_group(host_of(address))
         name = user.decode(errors="backslashreplace")
         login = self._generated_password_login(name, password)
@@ -175,19 +178,19 @@ class Logins:
         self._pending_logins[host, digest] = [reply]
 
         def judged(outcome: Outcome) -> None:
-            if outcome is not WRONG:
+            if outcome is not WRONG_PASSWORD:
                 self._clear_failures(host)
             if isinstance(outcome, Login):
-                _remember(self._known_logins, (host, digest), True)
-                self._failures.pop(host, None)
+                _add_to_bounded_cache(self._known_logins, (host, digest), True)
+                self._failures_by_address.pop(host, None)
             for tell in self._pending_logins.pop((host, digest)):
                 if isinstance(outcome, Refusal):
                     self.audit.login(name, address, outcome.message)
                 tell(outcome)
 
-        delay_ms = self._delay_ms(host)
-        if delay_ms > WAIT_MAX_MS:
-            judged(Refusal("too many wrong passwords from this address", int(WAIT_MAX_MS)))
+        delay_ms = self._rate_limit_delay_ms(host)
+        if delay_ms > LOGIN_DELAY_MAX_MS:
+            judged(Refusal("too many wrong passwords from this address", int(LOGIN_DELAY_MAX_MS)))
         elif delay_ms > 0:
             self._scheduler.call_later(delay_ms, lambda: self._check_credentials(name, password, digest, host, judged))
         else:
@@ -202,8 +205,8 @@ class Logins:
         elif name == DEFAULT_USER:
             right = self._password is None or hmac.compare_digest(password, self._password)
             if right:
-                _remember(self._verified_passwords, digest, (name, b""))
-            reply(DEFAULT if right else WRONG)
+                _add_to_bounded_cache(self._verified_passwords, digest, (name, b""))
+            reply(DEFAULT_LOGIN if right else WRONG_PASSWORD)
         else:
             self._queue_for_hashing(name, password, digest, host, reply)
 
@@ -217,11 +220,11 @@ class Logins:
         self, name: str, password: bytes, digest: bytes, host: str, reply: Callable[[Outcome], None]
     ) -> None:
         """Queue the credentials for a slow comparison with the passwords that people have chosen."""
-        failures, running = self._failures.get(host, 0), self._entry_being_hashed
+        failures, running = self._failures_by_address.get(host, 0), self._entry_being_hashed
         entry = running if running is not None and running.digest == digest else self._queue.get(digest)
         if entry is None:
-            late_ms = self._clock.monotonic_ms() + WAIT_MAX_MS
-            entry = self._queue[digest] = _Entry(digest, name, password, failures, late_ms)
+            late_ms = self._clock.monotonic_ms() + LOGIN_DELAY_MAX_MS
+            entry = self._queue[digest] = _QueuedLogin(digest, name, password, failures, late_ms)
         entry.failures = min(entry.failures, failures)
         entry.replies.append(reply)
         if len(self._queue) >= HASHES_WAITING_MAX:
@@ -244,8 +247,8 @@ class Logins:
 
         def done(match: PasswordHash | None) -> None:
             if match is not None:
-                _remember(self._verified_passwords, entry.digest, (entry.name, match.salt))
-            outcome = self._cached_login(entry.digest) or WRONG
+                _add_to_bounded_cache(self._verified_passwords, entry.digest, (entry.name, match.salt))
+            outcome = self._cached_login(entry.digest) or WRONG_PASSWORD
             self._entry_being_hashed = None
             self._hash_next()
             for tell in entry.replies:
@@ -253,7 +256,7 @@ class Logins:
 
         self._worker(lambda: find_scrypt_match(entry.password, hashes), done)
 
-    def _refuse_queued_login(self, entry: _Entry) -> None:
+    def _refuse_queued_login(self, entry: _QueuedLogin) -> None:
         """Refuse a login that waits to be hashed."""
         if self._queue.pop(entry.digest, None) is not None:
             for tell in entry.replies:
@@ -263,7 +266,7 @@ class Logins:
         found = self._verified_passwords.get(digest)
         if found is None:
             return None
-        return DEFAULT if found[0] == DEFAULT_USER else self.login_with(*found)
+        return DEFAULT_LOGIN if found[0] == DEFAULT_USER else self.login_with(*found)
 
     def login_with(self, name: str, salt: bytes) -> Login | None:
         """Return the login of a user with the password that `salt` identifies, or None if either was removed."""
@@ -274,25 +277,27 @@ class Logins:
 
     # The rate limit.
 
-    def _delay_ms(self, host: str) -> float:
+    def _rate_limit_delay_ms(self, host: str) -> float:
         """Return how long a login from `host` must wait. The login counts as a failure until `_clear_failures` is
         called."""
         now_ms = self._clock.monotonic_ms()
-        forgiven_ms = max(now_ms, self._failures_expire_ms.pop(host, 0.0)) + FAILURE_MS
-        _remember(self._failures_expire_ms, host, forgiven_ms, ADDRESSES_MAX)
-        _remember(self._failures, host, self._failures.pop(host, 0) + 1, ADDRESSES_MAX)
-        return forgiven_ms - now_ms - FREE_FAILURES * FAILURE_MS
+        forgiven_ms = max(now_ms, self._failures_expire_ms.pop(host, 0.0)) + FAILURE_INTERVAL_MS
+        _add_to_bounded_cache(self._failures_expire_ms, host, forgiven_ms, ADDRESSES_MAX)
+        _add_to_bounded_cache(
+            self._failures_by_address, host, self._failures_by_address.pop(host, 0) + 1, ADDRESSES_MAX
+        )
+        return forgiven_ms - now_ms - FAILURES_WITHOUT_DELAY * FAILURE_INTERVAL_MS
 
     def _clear_failures(self, host: str) -> None:
-        if host in self._failures:
-            self._failures[host] -= 1
+        if host in self._failures_by_address:
+            self._failures_by_address[host] -= 1
         if host in self._failures_expire_ms:
-            self._failures_expire_ms[host] -= FAILURE_MS
+            self._failures_expire_ms[host] -= FAILURE_INTERVAL_MS
             if self._failures_expire_ms[host] <= self._clock.monotonic_ms():
                 del self._failures_expire_ms[host]
 
 
-def _remember(table: dict[Any, Any], key: Any, value: Any, entries_max: int = REMEMBERED_MAX) -> None:
+def _add_to_bounded_cache(table: dict[Any, Any], key: Any, value: Any, entries_max: int = CACHED_LOGINS_MAX) -> None:
     table[key] = value
     if len(table) > entries_max:
         del table[next(iter(table))]

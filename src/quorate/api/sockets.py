@@ -64,7 +64,7 @@ def keep_alive(transport: asyncio.Transport | None) -> None:
         _platform.keep_alive(handle, _KEEPALIVE_S, _KEEPALIVE_PROBES)
 
 
-def peer_closed(transport: asyncio.Transport) -> bool:
+def has_peer_closed(transport: asyncio.Transport) -> bool:
     """True if the client has closed or reset the connection. The event loop reports that only later."""
     handle = transport.get_extra_info("socket")
     if handle is None:

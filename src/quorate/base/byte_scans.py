@@ -13,7 +13,7 @@ if TYPE_CHECKING:
 
 DIGITS_MAX: Final = 18
 """Any number with at most this many digits fits into a 64-bit integer."""
-_ZERO: Final = 0x30
+_ASCII_ZERO: Final = 0x30
 
 
 def index_of(text: bytes, byte: i64, limit: i64) -> int:
@@ -34,7 +34,7 @@ def decimal_in(text: bytes, begin: i64, end: i64) -> int:
     number: i64 = 0
     for at in range(begin, end):
         digit: i64 = text[at]
-        digit -= _ZERO
+        digit -= _ASCII_ZERO
         if not 0 <= digit <= 9:
             return -1
         number = number * 10 + digit

@@ -13,8 +13,8 @@ from quorate.base.ranges import Body, Count, Reason, Text
 
 FailureKind = Literal["caller", "wrong type", "unavailable", "overloaded", "unknown", "stale"]
 INTERNAL_ERROR: Final = "internal error; see the node's log for details"
-WITH_CONFLICTS: Final = "the bucket has just become always writable"
-WITHOUT_CONFLICTS: Final = "the bucket has just changed to conflicts=none"
+NOW_ALWAYS_WRITABLE_ERROR: Final = "the bucket has just become always writable"
+NOW_CONFLICTS_NONE_ERROR: Final = "the bucket has just changed to conflicts=none"
 
 
 class Code(Enum):
@@ -31,7 +31,7 @@ class Code(Enum):
     TAKEN_BY_ANOTHER = "another client has taken the data first; nothing was taken"
 
 
-_CODES: Final = {code.value: code for code in Code}
+_CODE_BY_MESSAGE: Final = {code.value: code for code in Code}
 
 
 class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
@@ -51,7 +51,7 @@ class Failure(msgspec.Struct, array_like=True, frozen=True, tag=3, gc=False):
     @property
     def code(self) -> Code | None:
         """The `Code` that matches `message`, or None. Callers must branch on this, never on the text."""
-        return _CODES.get(self.message)
+        return _CODE_BY_MESSAGE.get(self.message)
 
     def is_worth_retrying_within(self, left_ms: float) -> bool:
         """True if this failure was caused by replicas that are catching up, and `left_ms` is enough to try again."""

@@ -13,12 +13,12 @@ from collections.abc import Iterable
 from math import inf, log, sqrt
 from typing import Final
 
-REGISTERS: Final = 1 << 14
-_RUN_MAX: Final = 64 - 14
+REGISTER_COUNT: Final = 1 << 14
+_ZERO_RUN_MAX: Final = 64 - 14
 """The longest run of zeros in the bits of a hash that do not choose the register."""
-REGISTER_MAX: Final = _RUN_MAX + 1
-_SEED: Final = 0xADC83B19
-_FACTOR: Final = 0xC6A4A7935BD1E995
+REGISTER_MAX: Final = _ZERO_RUN_MAX + 1
+_MURMUR_SEED: Final = 0xADC83B19
+_MURMUR_MULTIPLIER: Final = 0xC6A4A7935BD1E995
 _64_BITS: Final = (1 << 64) - 1
 
 
@@ -26,37 +26,37 @@ def hash_of(element: bytes) -> int:
     """The MurmurHash64A of `element`, with the seed that Redis uses."""
     size = len(element)
     whole = size & ~7
-    state = _SEED ^ (size * _FACTOR & _64_BITS)
+    state = _MURMUR_SEED ^ (size * _MURMUR_MULTIPLIER & _64_BITS)
     for at in range(0, whole, 8):
-        word = int.from_bytes(element[at : at + 8], "little") * _FACTOR & _64_BITS
-        word = (word ^ word >> 47) * _FACTOR & _64_BITS
-        state = (state ^ word) * _FACTOR & _64_BITS
+        word = int.from_bytes(element[at : at + 8], "little") * _MURMUR_MULTIPLIER & _64_BITS
+        word = (word ^ word >> 47) * _MURMUR_MULTIPLIER & _64_BITS
+        state = (state ^ word) * _MURMUR_MULTIPLIER & _64_BITS
     if size > whole:
-        state = (state ^ int.from_bytes(element[whole:], "little")) * _FACTOR & _64_BITS
-    state = (state ^ state >> 47) * _FACTOR & _64_BITS
+        state = (state ^ int.from_bytes(element[whole:], "little")) * _MURMUR_MULTIPLIER & _64_BITS
+    state = (state ^ state >> 47) * _MURMUR_MULTIPLIER & _64_BITS
     return state ^ state >> 47
 
 
 def registers_of(elements: Iterable[bytes]) -> bytes:
     """The sketch of these elements: one byte for each register."""
-    registers = bytearray(REGISTERS)
+    registers = bytearray(REGISTER_COUNT)
     for element in elements:
         found = hash_of(element)
-        rest = found >> 14 | 1 << _RUN_MAX
+        rest = found >> 14 | 1 << _ZERO_RUN_MAX
         run = (rest & -rest).bit_length()
-        index = found & REGISTERS - 1
+        index = found & REGISTER_COUNT - 1
         registers[index] = max(registers[index], run)
     return bytes(registers)
 
 
 def estimate(registers: bytes) -> int:
     """The estimated number of distinct items in a sketch."""
-    counts = [registers.count(run) for run in range(_RUN_MAX + 2)]
-    total = REGISTERS * _tau(1 - counts[-1] / REGISTERS)
+    counts = [registers.count(run) for run in range(_ZERO_RUN_MAX + 2)]
+    total = REGISTER_COUNT * _tau(1 - counts[-1] / REGISTER_COUNT)
     for count in reversed(counts[1:-1]):
         total = (total + count) / 2
-    total += REGISTERS * _sigma(counts[0] / REGISTERS)
-    return int(REGISTERS * REGISTERS / (2 * log(2) * total) + 0.5)
+    total += REGISTER_COUNT * _sigma(counts[0] / REGISTER_COUNT)
+    return int(REGISTER_COUNT * REGISTER_COUNT / (2 * log(2) * total) + 0.5)
 
 
 def _tau(share: float) -> float:

@@ -33,15 +33,15 @@ BATCH_KEY_PREFIX: Final = b"\0quorate batch "
 it twice (`node.consistent.groups.batches`)."""
 _DEFAULT_PREFIX: Final = DEFAULT_BUCKET + b":"
 _SLOT_MASK: Final = SLOTS - 1
-_SPACE: Final = 0x20
-_COLON: Final = 0x3A
+_ASCII_SPACE: Final = 0x20
+_ASCII_COLON: Final = 0x3A
 _OPENING_BRACE: Final = 0x7B
-_DELETE: Final = 0x7F
+_ASCII_DELETE: Final = 0x7F
 BUCKET_SUFFIX_BYTES: Final = 9
 """The size of the suffix that `stored_bucket` appends to a bucket's name: a zero byte, then the 8-byte epoch."""
 _KEY_HASH_MASK: Final = 0xFFFF_FFFF
-_crc: Final = crc_hqx
-_BYTE: Final = [bytes([value]) for value in range(256)]
+_crc16: Final = crc_hqx
+_SINGLE_BYTES: Final = [bytes([value]) for value in range(256)]
 """Every one-byte string, by its value. A look-up in this table is faster than `int.to_bytes`."""
 _hash: Final = xxh3_64_intdigest
 """mypyc binds `Final` names at compile time, so these aliases save a lookup on each call."""
@@ -52,17 +52,17 @@ def stored_bucket(name: bytes, bucket_epoch: int) -> bytes:
     return name + bucket_epoch.to_bytes(BUCKET_SUFFIX_BYTES, "big") if bucket_epoch else name
 
 
-def _has_suffix(stored: bytes) -> bool:
+def _has_epoch_suffix(stored: bytes) -> bool:
     return len(stored) > BUCKET_SUFFIX_BYTES and stored[len(stored) - BUCKET_SUFFIX_BYTES] == 0
 
 
 def bucket_name(stored: bytes) -> bytes:
     """The bucket's name as clients use it: `stored` without the suffix that `stored_bucket` adds."""
-    return stored[:-BUCKET_SUFFIX_BYTES] if _has_suffix(stored) else stored
+    return stored[:-BUCKET_SUFFIX_BYTES] if _has_epoch_suffix(stored) else stored
 
 
 def bucket_epoch_of(stored: bytes) -> int:
-    return int.from_bytes(stored[-BUCKET_SUFFIX_BYTES:], "big") if _has_suffix(stored) else 0
+    return int.from_bytes(stored[-BUCKET_SUFFIX_BYTES:], "big") if _has_epoch_suffix(stored) else 0
 
 
 def bucket_prefixes(partition: int, name: bytes) -> list[bytes]:
@@ -72,9 +72,9 @@ def bucket_prefixes(partition: int, name: bytes) -> list[bytes]:
 
 def split_name(name: bytes) -> tuple[bytes, bytes]:
     """(bucket, key) of a RESP name. Raises `CallerError` if the key is too long."""
-    colon = index_of(name, _COLON, BUCKET_NAME_BYTES_MAX + 1)
+    colon = index_of(name, _ASCII_COLON, BUCKET_NAME_BYTES_MAX + 1)
     bucket, key = name[: max(0, colon)], name[colon + 1 :]
-    if not is_bucket_name(bucket) or (bucket == DEFAULT_BUCKET and not _names_bucket(key[:KEY_BYTES_MAX])):
+    if not is_bucket_name(bucket) or (bucket == DEFAULT_BUCKET and not _has_bucket_prefix(key[:KEY_BYTES_MAX])):
         bucket, key = DEFAULT_BUCKET, name
     if len(key) > KEY_BYTES_MAX:
         check_key(key)
@@ -86,10 +86,10 @@ def canonical_name(bucket: bytes, key: bytes) -> bytes:
     bucket = bucket_name(bucket)
     if bucket != DEFAULT_BUCKET:
         return bucket + b":" + key
-    return _DEFAULT_PREFIX + key if b":" in key and _names_bucket(key) else key
+    return _DEFAULT_PREFIX + key if b":" in key and _has_bucket_prefix(key) else key
 
 
-def _names_bucket(name: bytes) -> bool:
+def _has_bucket_prefix(name: bytes) -> bool:
     """True if `name` has the form `bucket:key` once any leading `default:` prefixes are skipped."""
     begin = 0
     while name.startswith(_DEFAULT_PREFIX, begin):
@@ -107,8 +107,8 @@ def slot_of_name(name: bytes) -> int:
         opening = name.find(b"{")
         closing = name.find(b"}", opening + 1)
         if closing > opening + 1:
-            return _crc(name[opening + 1 : closing], 0) & _SLOT_MASK
-    return _crc(name, 0) & _SLOT_MASK
+            return _crc16(name[opening + 1 : closing], 0) & _SLOT_MASK
+    return _crc16(name, 0) & _SLOT_MASK
 
 
 def slot_of_tag(bucket: bytes, prefix: bytes) -> int | None:
@@ -129,7 +129,13 @@ def check_tag(bucket: bytes, prefix: bytes) -> int:
 
 def storage_key(partition: int, bucket: bytes, key: bytes) -> bytes:
     """partition (2 bytes, big-endian) ‖ length of bucket (1 byte) ‖ bucket ‖ key."""
-    return b"%b%b%b%b%b" % (_BYTE[partition >> 8], _BYTE[partition & 255], _BYTE[len(bucket)], bucket, key)
+    return b"%b%b%b%b%b" % (
+        _SINGLE_BYTES[partition >> 8],
+        _SINGLE_BYTES[partition & 255],
+        _SINGLE_BYTES[len(bucket)],
+        bucket,
+        key,
+    )
 
 
 def listed_key(partition: int, bucket: bytes, key: bytes) -> bytes:
@@ -196,7 +202,7 @@ def is_bucket_name(name: bytes) -> bool:
         return False
     for at in range(len(name)):  # In compiled code, indexing is much faster than iterating or using a set.
         byte = name[at]
-        if byte < _SPACE or byte in (_COLON, _DELETE):
+        if byte < _ASCII_SPACE or byte in (_ASCII_COLON, _ASCII_DELETE):
             return False
     return True
 

@@ -1,8 +1,8 @@
 """Counts the outcomes and latencies of the requests that a node coordinates.
 
 Latency is judged at the 99.9th percentile (SOSP 2007, §2.2), so it is kept in a histogram. Each doubling of latency is
-split into `STEPS` buckets, which bounds the error at 25%. An HDR histogram would cost twenty times as much in Python,
-and a sample of recent requests would miss the rare slow ones.
+split into `BUCKETS_PER_DOUBLING` buckets, which bounds the error at 25%. An HDR histogram would cost twenty times as
+much in Python, and a sample of recent requests would miss the rare slow ones.
 
 Histograms are never reset. Recent quantiles are computed on request, by subtracting an earlier copy.
 """
@@ -12,15 +12,15 @@ from __future__ import annotations
 from collections.abc import Sequence
 from typing import Final
 
-STEPS: Final = 4
+BUCKETS_PER_DOUBLING: Final = 4
 """The number of histogram buckets for each doubling of latency."""
 LOWEST_EXPONENT: Final = -5
 HIGHEST_EXPONENT: Final = 16
 LOWEST_MS: Final = 2.0**LOWEST_EXPONENT
 BOUNDS_MS: Final[tuple[float, ...]] = tuple(
-    2.0**exponent * (STEPS + step + 1) / STEPS
+    2.0**exponent * (BUCKETS_PER_DOUBLING + step + 1) / BUCKETS_PER_DOUBLING
     for exponent in range(LOWEST_EXPONENT, HIGHEST_EXPONENT)
-    for step in range(STEPS)
+    for step in range(BUCKETS_PER_DOUBLING)
 )
 """The exclusive upper bound of each bucket. One further bucket holds all larger latencies."""
 BUCKETS: Final = len(BOUNDS_MS) + 1
@@ -34,15 +34,15 @@ GET_RESULTS: Final = ("ok", "siblings", "not_found", "caller", "unavailable", "o
 PUT_RESULTS: Final = ("ok", "caller", "unavailable", "overloaded", "unknown")
 
 
-def _bucket_of(latency_ms: float) -> int:
+def _histogram_bucket_of(latency_ms: float) -> int:
     scaled = latency_ms / LOWEST_MS
     if scaled < 1.0:
         return 0
     first = 0
     while first < BUCKETS - 1:  # In compiled code, this loop is faster than `math.frexp`.
         if scaled < 2.0:
-            return first + int((scaled - 1.0) * STEPS)
-        first, scaled = first + STEPS, scaled / 2
+            return first + int((scaled - 1.0) * BUCKETS_PER_DOUBLING)
+        first, scaled = first + BUCKETS_PER_DOUBLING, scaled / 2
     return first
 
 
@@ -53,7 +53,7 @@ class LatencyHistogram:
 
     def record(self, latency_ms: float, weight: int = 1) -> None:
         """Count `weight` requests with this latency (≥ 0)."""
-        self.counts[_bucket_of(latency_ms + 1e-9)] += weight
+        self.counts[_histogram_bucket_of(latency_ms + 1e-9)] += weight
         self.sum_ms += latency_ms * weight
 
     @property
@@ -79,19 +79,19 @@ class RecentLatencies:
 
     def __init__(self, histogram: LatencyHistogram, now_ms: float) -> None:
         self._histogram = histogram
-        self._older = self._newer = (now_ms, [0] * BUCKETS)
+        self._older_snapshot = self._newer_snapshot = (now_ms, [0] * BUCKETS)
 
     def describe(self, now_ms: float) -> dict[str, float | None]:
         """`p50`, `p99` and `p999` in milliseconds (None without requests), their `count`, and the period `window_s`."""
-        if now_ms - self._newer[0] >= WINDOW_MS:
-            self._older, self._newer = self._newer, (now_ms, self._histogram.counts.copy())
-        since_ms, before = self._older
+        if now_ms - self._newer_snapshot[0] >= WINDOW_MS:
+            self._older_snapshot, self._newer_snapshot = self._newer_snapshot, (now_ms, self._histogram.counts.copy())
+        since_ms, before = self._older_snapshot
         counts = [now - then for now, then in zip(self._histogram.counts, before, strict=True)]
         quantiles = {name: quantile_ms(counts, share) for name, share in QUANTILES.items()}
         return {**quantiles, "count": sum(counts), "window_s": round((now_ms - since_ms) / 1000, 1)}
 
 
-class Measures:
+class RequestStatistics:
     """The requests that this node has coordinated or refused. Latency runs from a request's start to its quorum.
 
     Under load, only a sample of the requests is timed (`dynamo.quorum.request_outcomes`), but all are counted.

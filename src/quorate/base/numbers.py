@@ -15,14 +15,14 @@ from quorate.base.ranges import COUNT_MAX, FLOAT_MAX
 
 Number = int | Decimal
 NUMBER_BYTES_MAX: Final = 256
-_SMALL: Final = 1 << 60
+_SMALL_INTEGER_END: Final = 1 << 60
 """Integers below this fit a machine word, so mypyc-compiled code compares them quickly."""
-_ZERO: Final = 0x30
+_ASCII_ZERO: Final = 0x30
 
 
 def number_of(text: bytes) -> Number | None:
     """Parse `text`, or return None. Only a 64-bit integer in canonical form (`1`, not `+1`) becomes an `int`."""
-    if (number := decimal_in(text, 0, len(text))) > 0 and text[0] != _ZERO:
+    if (number := decimal_in(text, 0, len(text))) > 0 and text[0] != _ASCII_ZERO:
         return number
     if len(text) <= 20 and text.removeprefix(b"-").isdigit():
         number = int(text)
@@ -68,7 +68,7 @@ def text_of(number: Number) -> bytes:
 
 def refuse_overflow(number: Number) -> None:
     """Raise `CallerError` for a sum that Redis would not store."""
-    if isinstance(number, int) and -_SMALL < number < _SMALL:
+    if isinstance(number, int) and -_SMALL_INTEGER_END < number < _SMALL_INTEGER_END:
         return
     if isinstance(number, int) and not -COUNT_MAX - 1 <= number <= COUNT_MAX:
         raise CallerError("increment or decrement would overflow")

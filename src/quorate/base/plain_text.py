@@ -12,7 +12,7 @@ _UNPRINTABLE: Final = re.compile("[\x00-\x08\x0b-\x1f\x7f-\x9f\u2028-\u202e\u206
 
 def printable(text: str | bytes) -> str:
     r"""`text` with its control characters replaced by escapes such as `\x1b`. Tabs and newlines stay."""
-    return _UNPRINTABLE.sub(lambda found: _escape(ord(found[0])), _decoded(text))
+    return _UNPRINTABLE.sub(lambda found: _escape_code_point(ord(found[0])), _to_text(text))
 
 
 def printable_line(text: str | bytes) -> str:
@@ -25,26 +25,26 @@ def printable_json(text: str) -> str:
     return _UNPRINTABLE.sub(lambda found: f"\\u{ord(found[0]):04x}", text)
 
 
-def shell_word(word: object) -> str:
+def quote_shell_word(word: object) -> str:
     """Quote `word` as one shell argument, for a command shown to the user. Unprintable bytes use the `$'…'` syntax."""
-    text = _decoded(word) if isinstance(word, bytes) else str(word)
+    text = _to_text(word) if isinstance(word, bytes) else str(word)
     if printable_line(text) == text:
         return shlex.quote(text)
     data = text.encode("utf-8", "surrogateescape")
     return "$'" + "".join(chr(b) if 32 <= b < 127 and b not in b"'\\" else f"\\x{b:02x}" for b in data) + "'"
 
 
-def operands(*words: object) -> str:
+def quote_operands(*words: object) -> str:
     """Quote `words` as the last arguments of a shell command. If one starts with `-`, put `--` before them all."""
-    quoted = [shell_word(word) for word in words]
+    quoted = [quote_shell_word(word) for word in words]
     return " ".join(["--", *quoted] if any(word.lstrip("$'").startswith("-") for word in quoted) else quoted)
 
 
-def _decoded(text: str | bytes) -> str:
+def _to_text(text: str | bytes) -> str:
     return text.decode("utf-8", "surrogateescape") if isinstance(text, bytes) else text
 
 
-def _escape(code: int) -> str:
+def _escape_code_point(code: int) -> str:
     if 0xDC80 <= code <= 0xDCFF:
         return f"\\x{code & 0xFF:02x}"
     return f"\\x{code:02x}" if code < 0x80 else f"\\u{code:04x}"

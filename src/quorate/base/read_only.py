@@ -28,39 +28,39 @@ class ReadOnlyMode:
     """Tracks which causes of read-only mode currently apply to one node."""
 
     def __init__(self) -> None:
-        self._reasons: dict[Cause, str] = {}
+        self._reason_by_cause: dict[Cause, str] = {}
         self.reason = ""
         """The message for the most severe cause, or empty if the node accepts writes."""
         self.broken = ""
         """Like `reason`, but only for the causes that last until a restart: `ENDED` and `DISK_FAILED`."""
-        self.no_growth = ""
+        self.no_growth_reason = ""
         """The reason why this node refuses writes that add data, or empty. Unlike `reason`, it includes
         `NEARLY_FULL`."""
 
     def enter(self, cause: Cause, reason: str) -> bool:
         """Add a cause. Returns False if it already applied, and then keeps the first reason."""
-        if cause in self._reasons:
+        if cause in self._reason_by_cause:
             return False
-        self._reasons[cause] = reason
+        self._reason_by_cause[cause] = reason
         self._update_state()
         return True
 
     def remove_cause(self, cause: Cause) -> bool:
         """Remove a cause. Returns False if it did not apply."""
-        if self._reasons.pop(cause, None) is None:
+        if self._reason_by_cause.pop(cause, None) is None:
             return False
         self._update_state()
         return True
 
     def has_cause(self, cause: Cause) -> bool:
-        return cause in self._reasons
+        return cause in self._reason_by_cause
 
     @property
     def lacks_space(self) -> bool:
         return any(map(self.has_cause, (Cause.DISK_FULL, Cause.RESERVE_USED, Cause.NEARLY_FULL)))
 
     def _update_state(self) -> None:
-        gravest = min(self._reasons, default=Cause.DISK_FULL)
-        self.no_growth = self._reasons.get(gravest, "")
-        self.reason = "" if gravest is Cause.NEARLY_FULL else self.no_growth
+        gravest = min(self._reason_by_cause, default=Cause.DISK_FULL)
+        self.no_growth_reason = self._reason_by_cause.get(gravest, "")
+        self.reason = "" if gravest is Cause.NEARLY_FULL else self.no_growth_reason
         self.broken = "" if gravest >= Cause.DISK_FULL else self.reason

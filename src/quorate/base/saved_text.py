@@ -4,7 +4,8 @@ from __future__ import annotations
 
 import re
 
-_MARKS = (  # Byte-order marks. UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
+# Byte-order marks. UTF-32 comes first, because its little-endian mark begins with that of UTF-16.
+_BYTE_ORDER_MARKS = (
     (b"\xff\xfe\0\0", "utf-32"),
     (b"\0\0\xfe\xff", "utf-32"),
     (b"\xff\xfe", "utf-16"),
@@ -14,7 +15,7 @@ _MARKS = (  # Byte-order marks. UTF-32 comes first, because its little-endian ma
 
 def encoding_of(head: bytes) -> str:
     """The encoding of a file that begins with `head`, by its byte-order mark or the zero bytes of UTF-16."""
-    for mark, encoding in _MARKS:
+    for mark, encoding in _BYTE_ORDER_MARKS:
         if head.startswith(mark):
             return encoding
     if re.match(rb"(?:[^\0]\0){2}", head):
@@ -22,6 +23,6 @@ def encoding_of(head: bytes) -> str:
     return "utf-16-be" if re.match(rb"(?:\0[^\0]){2}", head) else "utf-8"
 
 
-def saved_text(data: bytes) -> str:
+def decode_saved_text(data: bytes) -> str:
     """Decode a file's bytes, drop the byte-order mark, and normalise line ends. Raises `UnicodeDecodeError`."""
     return re.sub("\r\n?", "\n", data.decode(encoding_of(data)).lstrip("\ufeff"))

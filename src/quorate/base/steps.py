@@ -34,7 +34,7 @@ class Wait(Generic[T]):
         return (yield self)
 
 
-class _Run:
+class _RunningCoroutine:
     """A running coroutine. It loops instead of recursing, so waits that end immediately use no stack."""
 
     __slots__ = ("_coroutine", "_is_running", "_is_waiting", "_on_done", "_resume_value")
@@ -72,7 +72,7 @@ class _Run:
 def run(coroutine: Coroutine[Any, Any, T], done: Callable[[T], object] = lambda result: None) -> None:
     """Start `coroutine`, and call `done(result)` when it ends. The coroutine must handle all expected failures itself:
     an exception would surface in whichever callback last resumed it."""
-    _Run(coroutine, done).run_until_wait()
+    _RunningCoroutine(coroutine, done).run_until_wait()
 
 
 def finished(work: Generator[object, None, T]) -> T:

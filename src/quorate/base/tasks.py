@@ -53,7 +53,7 @@ class Task:
     ) -> None:
         self.name = name
         self._clock, self._scheduler = clock, scheduler
-        self._step, self._progress = step, progress
+        self._step, self._describe_progress = step, progress
         self._phase: TaskState | Literal["new"] = "new"
         self._timer: Cancellable | None = None
         self._due_ms = 0.0
@@ -62,7 +62,7 @@ class Task:
         self._backoff_ms = 0.0
         """The delay before the next retry. Zero unless the last step has failed."""
         self._has_new_error = False
-        self._steps = self._errors = 0
+        self._step_count = self._error_count = 0
         self._last_error: str | None = None
         self._last_error_ms = 0.0
 
@@ -99,7 +99,7 @@ class Task:
         if text != self._last_error or not (self._backoff_ms or self._has_new_error):
             log.error("background task %s has failed: %s", self.name, text)
         self._last_error, self._last_error_ms, self._has_new_error = text, self._clock.monotonic_ms(), True
-        self._errors += 1
+        self._error_count += 1
         self.wake()
 
     @property
@@ -109,9 +109,9 @@ class Task:
         return "idle" if self._phase == "new" else self._phase
 
     def report(self) -> TaskReport:
-        progress = "" if self._phase == "idle" else self._progress()
-        age_s = round((self._clock.monotonic_ms() - self._last_error_ms) / 1000, 1) if self._errors else None
-        return TaskReport(self.name, self.state, progress, self._steps, self._errors, self._last_error, age_s)
+        progress = "" if self._phase == "idle" else self._describe_progress()
+        age_s = round((self._clock.monotonic_ms() - self._last_error_ms) / 1000, 1) if self._error_count else None
+        return TaskReport(self.name, self.state, progress, self._step_count, self._error_count, self._last_error, age_s)
 
     def _schedule(self, delay_ms: float) -> None:
         self._phase, self._due_ms = "scheduled", self._clock.monotonic_ms() + delay_ms
@@ -145,9 +145,9 @@ class Task:
                 step.close()
                 self._fail_step(error)
 
-        number, value = self._steps, None
+        number, value = self._step_count, None
         try:
-            while self._phase == "running" and self._steps == number:
+            while self._phase == "running" and self._step_count == number:
                 value = await Wait(partial(start, step.send(value)))
             step.close()
         except StopIteration as end:
@@ -163,7 +163,7 @@ class Task:
             self._scheduler.call_soon(partial(_raise, error))
 
     def _end_step(self, delay_ms: float | None) -> None:
-        self._steps += 1
+        self._step_count += 1
         has_failed, self._has_new_error = self._has_new_error, False
         self._backoff_ms = min(2 * self._backoff_ms or TASK_RETRY_MIN_MS, TASK_RETRY_MAX_MS) if has_failed else 0
         if self._phase != "stopped":
@@ -185,19 +185,19 @@ class Tasks:
 
     def __init__(self, clock: Clock, scheduler: Scheduler) -> None:
         self._clock, self._scheduler = clock, scheduler
-        self._tasks: dict[str, Task] = {}
+        self._tasks_by_name: dict[str, Task] = {}
         self._started = self.stopped = False
 
     def __getitem__(self, name: str) -> Task:
-        return self._tasks[name]
+        return self._tasks_by_name[name]
 
     def add(self, name: str, step: TaskStep, first_ms: float | None = None, progress: Callable[[], str] = str) -> Task:
         """Add a task whose first step runs `first_ms` after the start, or else when it is woken.
 
         `progress()` returns a few words for operators. It must be quick, and must not read the disk.
         """
-        assert name not in self._tasks, f"two tasks are named {name}"
-        task = self._tasks[name] = Task(self._clock, self._scheduler, name, step, progress)
+        assert name not in self._tasks_by_name, f"two tasks are named {name}"
+        task = self._tasks_by_name[name] = Task(self._clock, self._scheduler, name, step, progress)
         if first_ms is not None:
             task.wake(first_ms)
         if self.stopped:
@@ -208,17 +208,17 @@ class Tasks:
 
     def include(self, other: Tasks) -> None:
         """Add the current tasks of `other` to this group, so that they are reported and stopped with it."""
-        self._tasks.update(other._tasks)
+        self._tasks_by_name.update(other._tasks_by_name)
 
     def start(self) -> None:
         self._started = True
-        for task in self._tasks.values():
+        for task in self._tasks_by_name.values():
             task.start()
 
     def stop(self) -> None:
         self.stopped = True
-        for task in self._tasks.values():
+        for task in self._tasks_by_name.values():
             task.stop()
 
     def report(self) -> list[TaskReport]:
-        return [self._tasks[name].report() for name in sorted(self._tasks)]
+        return [self._tasks_by_name[name].report() for name in sorted(self._tasks_by_name)]

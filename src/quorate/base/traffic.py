@@ -11,16 +11,16 @@ from collections import deque
 from typing import Final
 
 SAMPLES_WANTED: Final = 500
-SAMPLES_CERTAIN: Final = 3
+HOT_KEY_SAMPLES_MIN: Final = 3
 """A key with fewer samples is not reported as hot, unless every request was sampled."""
-PERIODS: Final = 12
+PERIODS_KEPT: Final = 12
 """How many past measuring periods the report of hot keys covers."""
 KEYS_KEPT: Final = 64
 """How many of a period's hottest keys are kept."""
 KEYS_MAX: Final = 8_192
 """The most distinct keys that are counted in one period."""
-GROWN_MAX: Final = 512
-"""The limit on `Traffic.grown` for small writes. Large writes may fill it to twice this size."""
+GROWN_KEYS_MAX: Final = 512
+"""The limit on `TrafficSampler.grown` for small writes. Large writes may fill it to twice this size."""
 LARGE_PUT_BYTES: Final = 16_384
 
 
@@ -33,7 +33,7 @@ class KeyUse:
         self.samples = 0
 
 
-class Traffic:
+class TrafficSampler:
     """Samples requests. Callers decrement `countdown` for each request, and call `sample` when it reaches 0."""
 
     def __init__(self, now_ms: float) -> None:
@@ -41,33 +41,33 @@ class Traffic:
         self.grown: dict[tuple[int, bytes, bytes], int] = {}
         """Maps each (partition, bucket, key) that may have become large to the size of its latest write
         (`node.admin.reports.large_keys`)."""
-        self._distance = 1
+        self._sampling_interval = 1
         # The state of a private random generator, so that sampling does not consume the simulator's random numbers.
         self._random_state = 1
-        self._samples = 0
-        self._requests = 0
-        self._begun_ms = now_ms
-        self._uses: dict[tuple[bytes, bytes], KeyUse] = {}
-        self._periods: deque[tuple[float, dict[tuple[bytes, bytes], KeyUse]]] = deque()
+        self._period_samples = 0
+        self._period_requests = 0
+        self._period_began_ms = now_ms
+        self._use_by_key: dict[tuple[bytes, bytes], KeyUse] = {}
+        self._past_periods: deque[tuple[float, dict[tuple[bytes, bytes], KeyUse]]] = deque()
 
     def sample(self, bucket: bytes, key: bytes, is_write: bool) -> None:
-        weight = self._distance
-        use = self._uses.get((bucket, key))
+        weight = self._sampling_interval
+        use = self._use_by_key.get((bucket, key))
         if use is None:
             use = KeyUse()
-            if len(self._uses) < KEYS_MAX:
-                self._uses[(bucket, key)] = use
+            if len(self._use_by_key) < KEYS_MAX:
+                self._use_by_key[(bucket, key)] = use
         use.samples += 1
         if is_write:
             use.writes += weight
         else:
             use.reads += weight
-        self._requests += weight
-        self._samples += 1
-        if self._samples % (2 * SAMPLES_WANTED) == 0:
-            self._distance *= 4
+        self._period_requests += weight
+        self._period_samples += 1
+        if self._period_samples % (2 * SAMPLES_WANTED) == 0:
+            self._sampling_interval *= 4
         self._random_state = self._random_state * 48_271 % 2_147_483_647
-        self.countdown = 1 + self._random_state % (2 * self._distance - 1)
+        self.countdown = 1 + self._random_state % (2 * self._sampling_interval - 1)
 
     def note_write(self, partition: int, bucket: bytes, key: bytes, size_bytes: int, changes_elements: bool) -> None:
         """Add the key to `grown` if the write is large or changes a collection.
@@ -75,37 +75,39 @@ class Traffic:
         Small writes may fill only half of `grown`, which leaves room for large ones.
         """
         is_large = size_bytes >= LARGE_PUT_BYTES
-        if (is_large or changes_elements) and len(self.grown) < (2 * GROWN_MAX if is_large else GROWN_MAX):
+        if (is_large or changes_elements) and len(self.grown) < (2 * GROWN_KEYS_MAX if is_large else GROWN_KEYS_MAX):
             self.grown[(partition, bucket, key)] = size_bytes
 
     def end_period(self, now_ms: float) -> None:
-        order = sorted([(-use.reads - use.writes, name) for name, use in self._uses.items()])
-        self._periods.append((self._begun_ms, {pair[1]: self._uses[pair[1]] for pair in order[:KEYS_KEPT]}))
-        if len(self._periods) > PERIODS:
-            self._periods.popleft()
-        self._distance = max(1, self._requests // SAMPLES_WANTED)
-        self.countdown = min(self.countdown, self._distance)
-        self._uses = {}
-        self._begun_ms = now_ms
-        self._samples = 0
-        self._requests = 0
+        order = sorted([(-use.reads - use.writes, name) for name, use in self._use_by_key.items()])
+        self._past_periods.append(
+            (self._period_began_ms, {pair[1]: self._use_by_key[pair[1]] for pair in order[:KEYS_KEPT]})
+        )
+        if len(self._past_periods) > PERIODS_KEPT:
+            self._past_periods.popleft()
+        self._sampling_interval = max(1, self._period_requests // SAMPLES_WANTED)
+        self.countdown = min(self.countdown, self._sampling_interval)
+        self._use_by_key = {}
+        self._period_began_ms = now_ms
+        self._period_samples = 0
+        self._period_requests = 0
 
     def hottest(self, now_ms: float) -> list[tuple[bytes, bytes, float, float]]:
         """The most used keys of the recent periods, hottest first, as (bucket, key, reads per s, writes per s)."""
         totals: dict[tuple[bytes, bytes], KeyUse] = {}
-        periods = [period[1] for period in self._periods]
-        periods.append(self._uses)
+        periods = [period[1] for period in self._past_periods]
+        periods.append(self._use_by_key)
         for uses in periods:
             for name, use in uses.items():
                 total = totals.setdefault(name, KeyUse())
                 total.reads += use.reads
                 total.writes += use.writes
                 total.samples += use.samples
-        begun_ms = self._periods[0][0] if self._periods else self._begun_ms
+        begun_ms = self._past_periods[0][0] if self._past_periods else self._period_began_ms
         seconds = max(1.0, (now_ms - begun_ms) / 1000)
         order: list[tuple[int, tuple[bytes, bytes]]] = []
         for name, use in totals.items():
-            if use.samples >= min(SAMPLES_CERTAIN, use.reads + use.writes):
+            if use.samples >= min(HOT_KEY_SAMPLES_MIN, use.reads + use.writes):
                 order.append((-use.reads - use.writes, name))
         names = [pair[1] for pair in sorted(order)[:KEYS_KEPT]]
         return [(one[0], one[1], totals[one].reads / seconds, totals[one].writes / seconds) for one in names]

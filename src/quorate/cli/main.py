@@ -24,7 +24,7 @@ from quorate.base.plain_text import printable
 from quorate.cli.exit_codes import BROKEN_PIPE, ERROR, INTERRUPTED, MEANINGS, exit_code
 from quorate.net.address import without_passwords
 
-GROUPS: dict[str, dict[str, tuple[str, str]]] = {
+COMMAND_GROUPS: dict[str, dict[str, tuple[str, str]]] = {
     "Run nodes": {
         "up": ("nodes.local_cluster", "Run a whole cluster on this machine."),
         "start": ("nodes.start", "Run one node, or all workers of one host."),
@@ -81,7 +81,7 @@ GROUPS: dict[str, dict[str, tuple[str, str]]] = {
 }
 """The commands, grouped by task as `--help` lists them."""
 
-COMMANDS = {name: entry for group in GROUPS.values() for name, entry in group.items()}
+COMMANDS = {name: entry for group in COMMAND_GROUPS.values() for name, entry in group.items()}
 """Maps each command to its module in this package and its one-line help. The module defines `<command>_command`.
 
 Commands without a module come from another package, through the entry point group `quorate.commands`.
@@ -117,7 +117,7 @@ class LazyGroup(click.Group):
 
     def format_commands(self, _ctx: click.Context, formatter: click.HelpFormatter) -> None:
         width = max(map(len, COMMANDS))
-        for task, commands in GROUPS.items():
+        for task, commands in COMMAND_GROUPS.items():
             with formatter.section(task):
                 formatter.write_dl([(name.ljust(width), text) for name, (_, text) in commands.items()])
 

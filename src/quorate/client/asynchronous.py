@@ -38,14 +38,14 @@ KeyT = TypeVar("KeyT", bound=Key)
 
 _CHANGE_POLL_S = 0.1
 _CHANGE_POLLS_MAX = 6_000
-_POLLS_PER_STATUS = 20
+_POLLS_PER_STATUS_CHECK = 20
 _RING_POLLS_MAX = 20
 _GRADUAL_PROPERTIES = ("n", "r", "w", "conflicts", "regions", "placement")
 """The bucket properties whose changes take effect only once the new replicas have the data."""
-_HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
+_OMITTED_PROPERTY_DEFAULTS = {"regions": ALL_REGIONS, "placement": "spread"}
 """Default values of properties. A node omits a property from its reply if it has this value."""
-_RETURNED_NONE = "the function given to update returned None: return the new value, or delete the key"
-_ALWAYS_CONFLICTED = (
+_RETURNED_NONE_ERROR = "the function given to update returned None: return the new value, or delete the key"
+_ALWAYS_CONFLICTED_ERROR = (
     "the update was not done: other clients have changed the key before each attempt could write. Repeat it, allow "
     "more time with timeout_ms, or use a counter"
 )
@@ -354,13 +354,13 @@ class Bucket(Generic[Written, Read]):
             merge = self._codec.merge
         for _ in range(commands.update_restarts(attempts)):
             try:
-                return await self._update(key, change, merge, ttl, timeout_ms)
+                return await self._read_modify_write(key, change, merge, ttl, timeout_ms)
             except Unavailable as error:
                 if isinstance(error, Overloaded):
                     await self._calls.sleep(error.retry_after_ms / 1000)
-        return await self._update(key, change, merge, ttl, timeout_ms)
+        return await self._read_modify_write(key, change, merge, ttl, timeout_ms)
 
-    async def _update(
+    async def _read_modify_write(
         self,
         key: Key,
         change: Callable[[Any], Written],
@@ -386,14 +386,14 @@ class Bucket(Generic[Written, Read]):
                 time.extend_deadline(command.waited_ms)
                 value = change(merged_value(got, merge))
                 if value is None:
-                    raise CallerError(_RETURNED_NONE)
+                    raise CallerError(_RETURNED_NONE_ERROR)
                 try:
                     await self._write_update_result(key, value, got, ttl, time)
                     return value
                 except ConditionNotMet as error:
                     pause_ms = time.pause_ms(monotonic() * 1000, error.got.context)
                     if not pause_ms:
-                        raise ConditionNotMet(_ALWAYS_CONFLICTED, error.got) from None
+                        raise ConditionNotMet(_ALWAYS_CONFLICTED_ERROR, error.got) from None
                     await self._calls.sleep(pause_ms / 1000)
                 except Unavailable:
                     if not time.failed_from_contention(monotonic() * 1000):
@@ -556,11 +556,15 @@ class Bucket(Generic[Written, Read]):
         for poll in range(_CHANGE_POLLS_MAX):
             # Stop waiting if a member is down: the change waits for that member to return. A change of `conflicts` is
             # aborted instead, which is detected below.
-            if "conflicts" not in wanted and poll % _POLLS_PER_STATUS == 0 and None in await self._ring_versions():
+            if (
+                "conflicts" not in wanted
+                and poll % _POLLS_PER_STATUS_CHECK == 0
+                and None in await self._fetch_ring_versions()
+            ):
                 break
             await self._calls.sleep(_CHANGE_POLL_S)
             found = name | await self.properties()
-            if found.get("becomes") != wanted and wanted.items() <= (_HIDDEN_PROPERTIES | found).items():
+            if found.get("becomes") != wanted and wanted.items() <= (_OMITTED_PROPERTY_DEFAULTS | found).items():
                 await self._wait_for_other_nodes()
                 break
             if "becomes" not in found:
@@ -574,10 +578,10 @@ class Bucket(Generic[Written, Read]):
         """Wait briefly until all reachable nodes use the same ring, since they do not adopt it simultaneously."""
         for _ in range(_RING_POLLS_MAX):
             await self._calls.sleep(_CHANGE_POLL_S)
-            if len(await self._ring_versions() - {None}) <= 1:
+            if len(await self._fetch_ring_versions() - {None}) <= 1:
                 return
 
-    async def _ring_versions(self) -> frozenset[int | None]:
+    async def _fetch_ring_versions(self) -> frozenset[int | None]:
         """The versions of the ring that the nodes use, with None for nodes that do not answer."""
         try:
             members = (await document(self._calls, commands.read_command("KV.STATUS")))["members"]

@@ -24,7 +24,7 @@ from quorate.client.wire.protocol import Command, Safety, encode
 T = TypeVar("T")
 Number = int | float
 
-_TYPES: Final = {
+_NAME_AND_READER_BY_TYPE: Final = {
     "string": ("a plain value", "bucket.get"),
     "hash": ("a map", "bucket.map"),
     "list": ("a list", "bucket.get"),
@@ -35,7 +35,7 @@ _TYPES: Final = {
 """For each Redis type, its name in Python and the method that reads it, for error messages."""
 
 
-class _Value:
+class _TypedKey:
     """The base class of counters, maps, sets and sorted sets.
 
     Every call raises `CallerError` for wrong arguments or a key of another type, `Unavailable` if it was certainly not
@@ -57,13 +57,13 @@ class _Value:
         head = encode(verb.encode(), self._name, *arguments)
         return Command(verb, head, expects, safety, slot_of_name(self._name), also=also)
 
-    async def _run(self, command: Command, convert: Callable[[Any], T], timeout_ms: float | None = None) -> T:
+    async def _run_command(self, command: Command, convert: Callable[[Any], T], timeout_ms: float | None = None) -> T:
         """Run `command`, and return `convert(reply)`. Raises `PeerError` if the conversion fails."""
         try:
             reply = await self._calls.execute(command, self._bucket, timeout_ms)
         except OutcomeUnknown as error:
             if command.safety is Safety.REPEATABLE:
-                error.repeat = partial(self._run, command, convert)
+                error.repeat = partial(self._run_command, command, convert)
             raise
         except WrongType:
             raise await self._wrong_type_error(timeout_ms) from None
@@ -74,16 +74,20 @@ class _Value:
         except (TypeError, ValueError, AttributeError):
             raise PeerError(f"the node's reply to {command.verb} is malformed") from None
 
-    async def _change_all(self, verb: str, arguments: list[bytes]) -> int:
+    async def _run_counted_write(self, verb: str, arguments: list[bytes]) -> int:
         """Run the write command `verb` with `arguments`, and return its count. Without arguments, send nothing."""
-        return await self._run(self._build_command(verb, *arguments, safety=Safety.REPEATABLE), int) if arguments else 0
+        return (
+            await self._run_command(self._build_command(verb, *arguments, safety=Safety.REPEATABLE), int)
+            if arguments
+            else 0
+        )
 
     async def _increment(self, verb: str, *field: bytes, amount: Number) -> Number:
         """Run INCRBY or HINCRBY, or its form for floats."""
         if isinstance(_check_amount(amount), int):
-            return await self._run(self._build_command(verb, *field, b"%d" % amount, safety=Safety.ONCE), int)
+            return await self._run_command(self._build_command(verb, *field, b"%d" % amount, safety=Safety.ONCE), int)
         command = self._build_command(f"{verb}FLOAT", *field, _encode_number(amount), expects=bytes, safety=Safety.ONCE)
-        return await self._run(command, _number)
+        return await self._run_command(command, _parse_number)
 
     async def _wrong_type_error(self, timeout_ms: float | None) -> WrongType:
         """Return the error for a key of another type, which names that type if it can be read."""
@@ -91,31 +95,33 @@ class _Value:
             found = await self._calls.execute(self._build_command("TYPE", expects=bytes), self._bucket, timeout_ms)
         except QuorateError:
             found = b""
-        held, method = _TYPES.get(key_text(found), ("a value of another type", "bucket.get"))
+        held, method = _NAME_AND_READER_BY_TYPE.get(key_text(found), ("a value of another type", "bucket.get"))
         return WrongType(
             f"the key {self._key!r} holds {held}; read it with {method}({self._key!r}), use another key, or delete it"
         )
 
 
-class Lifetime(_Value):
+class Lifetime(_TypedKey):
     """Reads and sets the TTL of a key of any type, for `Bucket.expire` and `Bucket.ttl`."""
 
     async def change(self, seconds: Seconds | None, timeout_ms: float | None) -> None:
         ttl = seconds_of(seconds or 0)
         verb, arguments = ("EXPIRE", [ttl]) if seconds else ("PERSIST", [])
-        await self._run(self._build_command(verb, *arguments, safety=Safety.REPEATABLE), lambda _: None, timeout_ms)
+        await self._run_command(
+            self._build_command(verb, *arguments, safety=Safety.REPEATABLE), lambda _: None, timeout_ms
+        )
 
     async def left(self, timeout_ms: float | None) -> int | None:
-        return await self._run(self._build_command("PTTL"), _seconds_left, timeout_ms)
+        return await self._run_command(self._build_command("PTTL"), _seconds_left, timeout_ms)
 
 
-class Counter(_Value):
+class Counter(_TypedKey):
     """A replicated counter. Concurrent increments all count, even on both sides of a network partition."""
 
     async def get(self) -> Number:
         """Return the counter's value, or 0 if it does not exist."""
-        return await self._run(
-            self._build_command("GET", expects=bytes, also=NoneType), lambda reply: _number(reply or b"0")
+        return await self._run_command(
+            self._build_command("GET", expects=bytes, also=NoneType), lambda reply: _parse_number(reply or b"0")
         )
 
     async def increment(self, amount: Number = 1) -> Number:
@@ -123,13 +129,15 @@ class Counter(_Value):
         return await self._increment("INCRBY", amount=amount)
 
 
-class Map(_Value):
+class Map(_TypedKey):
     """A map from fields to text, numbers or other JSON values. Changes of different fields never conflict."""
 
     async def get(self, field: Key, default: Any = None) -> Any:
         """Return the value of `field`, or `default` if the map has no such field."""
         command = self._build_command("HGET", _encode_member(field), expects=bytes, also=NoneType)
-        return await self._run(command, lambda reply: default if reply is None else _decode_field(self._codec, reply))
+        return await self._run_command(
+            command, lambda reply: default if reply is None else _decode_field(self._codec, reply)
+        )
 
     async def put(self, field: Key, value: Any) -> None:
         """Store a field's value."""
@@ -137,8 +145,8 @@ class Map(_Value):
 
     async def update(self, values: Mapping[Any, Any]) -> None:
         """Store several fields in one atomic write."""
-        pairs = [(_encode_member(field), _stored(self._codec, value)) for field, value in values.items()]
-        await self._change_all("HSET", [part for pair in pairs for part in pair])
+        pairs = [(_encode_member(field), _encode_field_value(self._codec, value)) for field, value in values.items()]
+        await self._run_counted_write("HSET", [part for pair in pairs for part in pair])
 
     async def increment(self, field: Key, amount: Number = 1) -> Number:
         """Add `amount` to the number in `field`, as a counter does, and return the new number."""
@@ -146,14 +154,14 @@ class Map(_Value):
 
     async def remove(self, *fields: Key) -> int:
         """Remove `fields`, and return how many of them existed."""
-        return await self._change_all("HDEL", [_encode_member(field) for field in fields])
+        return await self._run_counted_write("HDEL", [_encode_member(field) for field in fields])
 
     async def contains(self, field: Key) -> bool:
-        return await self._run(self._build_command("HEXISTS", _encode_member(field)), bool)
+        return await self._run_command(self._build_command("HEXISTS", _encode_member(field)), bool)
 
     async def keys(self) -> list[str]:
         """Return the names of all fields."""
-        return await self._run(
+        return await self._run_command(
             self._build_command("HKEYS", expects=list), lambda reply: [key_text(field) for field in reply]
         )
 
@@ -163,43 +171,45 @@ class Map(_Value):
 
     async def all(self) -> dict[str, Any]:
         """All fields with their values, in one read."""
-        return await self._run(
+        return await self._run_command(
             self._build_command("HGETALL", expects=list), partial(_pairs_to_dict, partial(_decode_field, self._codec))
         )
 
     async def size(self) -> int:
-        return await self._run(self._build_command("HLEN"), int)
+        return await self._run_command(self._build_command("HLEN"), int)
 
 
-class Set(_Value):
+class Set(_TypedKey):
     """An unordered set. If a member is added and removed concurrently, as in a network partition, it stays."""
 
     async def add(self, *members: Key) -> int:
         """Add `members`, and return how many of them are new."""
-        return await self._change_all("SADD", [_encode_member(member) for member in members])
+        return await self._run_counted_write("SADD", [_encode_member(member) for member in members])
 
     async def remove(self, *members: Key) -> int:
         """Remove `members`, and return how many of them existed."""
-        return await self._change_all("SREM", [_encode_member(member) for member in members])
+        return await self._run_counted_write("SREM", [_encode_member(member) for member in members])
 
     async def contains(self, member: Key) -> bool:
-        return await self._run(self._build_command("SISMEMBER", _encode_member(member)), bool)
+        return await self._run_command(self._build_command("SISMEMBER", _encode_member(member)), bool)
 
     async def all(self) -> set[str]:
         """Return all members of the set."""
-        return await self._run(self._build_command("SMEMBERS", expects=list), lambda reply: set(map(key_text, reply)))
+        return await self._run_command(
+            self._build_command("SMEMBERS", expects=list), lambda reply: set(map(key_text, reply))
+        )
 
     async def size(self) -> int:
-        return await self._run(self._build_command("SCARD"), int)
+        return await self._run_command(self._build_command("SCARD"), int)
 
 
-class SortedSet(_Value):
+class SortedSet(_TypedKey):
     """A set whose members each have a score, and are ordered by it."""
 
     async def get(self, member: Key) -> float | None:
         """Return the score of `member`, or None if it is not in the set."""
         command = self._build_command("ZSCORE", _encode_member(member), expects=bytes, also=NoneType)
-        return await self._run(command, lambda reply: None if reply is None else float(reply))
+        return await self._run_command(command, lambda reply: None if reply is None else float(reply))
 
     async def put(self, member: Key, score: Number) -> None:
         """Store a member's score."""
@@ -208,7 +218,7 @@ class SortedSet(_Value):
     async def update(self, scores: Mapping[Any, Number]) -> None:
         """Store several scores in one atomic write."""
         pairs = [(_encode_number(score), _encode_member(member)) for member, score in scores.items()]
-        await self._change_all("ZADD", [part for pair in pairs for part in pair])
+        await self._run_counted_write("ZADD", [part for pair in pairs for part in pair])
 
     async def increment(self, member: Key, amount: Number = 1) -> float:
         """Add `amount` to the score of `member`, which starts at 0, and return the new score. Concurrent additions all
@@ -216,17 +226,17 @@ class SortedSet(_Value):
         command = self._build_command(
             "ZINCRBY", _encode_number(amount), _encode_member(member), expects=bytes, safety=Safety.ONCE
         )
-        return await self._run(command, float)
+        return await self._run_command(command, float)
 
     async def remove(self, *members: Key) -> int:
         """Remove `members`, and return how many of them existed."""
-        return await self._change_all("ZREM", [_encode_member(member) for member in members])
+        return await self._run_counted_write("ZREM", [_encode_member(member) for member in members])
 
     async def rank(self, member: Key, reverse: bool = False) -> int | None:
         """Return the position of `member`, or None if it is absent. Position 0 has the lowest score, or with `reverse`
         the highest."""
         command = self._build_command("ZREVRANK" if reverse else "ZRANK", _encode_member(member), also=NoneType)
-        return await self._run(command, lambda rank: None if rank is None else int(rank))
+        return await self._run_command(command, lambda rank: None if rank is None else int(rank))
 
     async def keys(self) -> list[str]:
         """Return all members, the one with the lowest score first."""
@@ -249,7 +259,7 @@ class SortedSet(_Value):
         if stop == 0:
             return {}
         last = -1 if stop is None else stop - 1  # Unlike a slice, ZRANGE includes its last position.
-        return await self._scores(b"%d" % start, b"%d" % last, *([b"REV"] if reverse else []))
+        return await self._fetch_scores(b"%d" % start, b"%d" % last, *([b"REV"] if reverse else []))
 
     async def between(
         self, lowest: Number = -inf, highest: Number = inf, limit: int | None = None, reverse: bool = False
@@ -258,23 +268,23 @@ class SortedSet(_Value):
         first."""
         low, high = _encode_number(lowest), _encode_number(highest)
         bounds = [high, low, b"BYSCORE", b"REV"] if reverse else [low, high, b"BYSCORE"]
-        return await self._scores(*bounds, *([] if limit is None else [b"LIMIT", b"0", b"%d" % limit]))
+        return await self._fetch_scores(*bounds, *([] if limit is None else [b"LIMIT", b"0", b"%d" % limit]))
 
     async def size(self) -> int:
-        return await self._run(self._build_command("ZCARD"), int)
+        return await self._run_command(self._build_command("ZCARD"), int)
 
-    async def _scores(self, *arguments: bytes) -> dict[str, float]:
+    async def _fetch_scores(self, *arguments: bytes) -> dict[str, float]:
         command = self._build_command("ZRANGE", *arguments, b"WITHSCORES", expects=list)
-        return await self._run(command, partial(_pairs_to_dict, float))
+        return await self._run_command(command, partial(_pairs_to_dict, float))
 
 
-def _stored(codec: Codec | None, value: Any) -> bytes:
+def _encode_field_value(codec: Codec | None, value: Any) -> bytes:
     """Encode the value of a map's field. Text that looks like JSON is quoted, so that it is read back as text."""
     if codec is not None:
         return codec.encode(value)[0]
     if isinstance(value, bytes | bytearray | memoryview):
         raise CallerError("a map stores text, numbers and other JSON values; for bytes, pass a codec")
-    if isinstance(value, str) and _json_in(value) is not _NOT_JSON:
+    if isinstance(value, str) and _try_parse_json(value) is not _NOT_JSON:
         return json.dumps(value, ensure_ascii=False).encode()
     return encode_value(value, None, None)[0]
 
@@ -283,7 +293,7 @@ def _decode_field(codec: Codec | None, data: bytes) -> Any:
     if codec is not None:
         return codec.decode(data, "")
     text = key_text(data)
-    found = _json_in(text)
+    found = _try_parse_json(text)
     return text if found is _NOT_JSON else found
 
 
@@ -316,24 +326,24 @@ def _encode_number(number: Number) -> bytes:
     return repr(_check_amount(number)).encode()
 
 
-def _number(reply: bytes) -> Number:
+def _parse_number(reply: bytes) -> Number:
     text = reply.decode("ascii")
     return int(text) if text.lstrip("-").isdigit() else float(text)
 
 
 _NOT_JSON: Final = object()
-_JSON_BEGINS: Final = frozenset('"-0123456789[{ntf \t\n\r')
+_JSON_FIRST_CHARACTERS: Final = frozenset('"-0123456789[{ntf \t\n\r')
 
 
-def _refuse(constant: str) -> Any:
+def _refuse_json_constant(constant: str) -> Any:
     """Raise an error for NaN and Infinity, which Python's parser accepts although they are not JSON."""
     raise ValueError(constant)
 
 
-def _json_in(text: str) -> Any:
-    if not text or text[0] not in _JSON_BEGINS:
+def _try_parse_json(text: str) -> Any:
+    if not text or text[0] not in _JSON_FIRST_CHARACTERS:
         return _NOT_JSON
     try:
-        return json.loads(text, parse_constant=_refuse)
+        return json.loads(text, parse_constant=_refuse_json_constant)
     except (ValueError, RecursionError):
         return _NOT_JSON

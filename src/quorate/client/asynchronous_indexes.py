@@ -14,7 +14,7 @@ from quorate.client.calls import Calls, document, execute_cluster_wide
 from quorate.client.values import Codec, Got, got_of_reply
 from quorate.client.wire.commands import entry_of, key_text, listing_command, page_size, read_command
 from quorate.client.wire.protocol import Command
-from quorate.interface.feeds import POLL_MS, Repeats
+from quorate.interface.feeds import POLL_MS, DuplicateFilter
 
 T = TypeVar("T")
 Page = tuple[list[T], str]
@@ -22,8 +22,8 @@ Page = tuple[list[T], str]
 Value = str | bytes | int | float | Decimal
 """The types of value with which a query can compare an indexed field."""
 _POLL_S: Final = 0.1
-_WAIT_MS: Final = 2_000
-_PAGE_CHANGES: Final = 500
+_LONG_POLL_MS: Final = 2_000
+_CHANGES_PER_PAGE: Final = 500
 
 
 class Index:
@@ -174,12 +174,12 @@ class Changes:
         """The position to resume from. Store it after handling a change. Resuming may repeat some changes."""
 
     async def __aiter__(self) -> AsyncIterator[Change]:
-        repeats, waiter = Repeats(), None
+        repeats, waiter = DuplicateFilter(), None
         try:
             while True:
                 command = changes_command(self._bucket, self.cursor, self._partial)
                 reply = await execute_cluster_wide(self._calls, command, self._bucket)
-                changes, cursor, more = self._decoded(reply, repeats)
+                changes, cursor, more = self._decode_changes(reply, repeats)
                 self.incomplete = reply[3:4] == [1]
                 for change in changes:
                     if change is changes[-1]:
@@ -196,7 +196,7 @@ class Changes:
             if waiter is not None:
                 await waiter.close()
 
-    def _decoded(self, reply: list[Any], repeats: Repeats) -> tuple[list[Change], str, bool]:
+    def _decode_changes(self, reply: list[Any], repeats: DuplicateFilter) -> tuple[list[Change], str, bool]:
         """Decode a reply to KV.CHANGES into the changes, the next cursor, and whether more changes are waiting."""
         try:
             cursor, rows, more, *_ = reply
@@ -212,11 +212,13 @@ class Changes:
 
     async def _wait_for_change(self, waiter: Calls) -> bool:
         """Long-poll a node until the next change. Returns False if that fails, as it always does with Quorate 0.10."""
-        arguments = [self._bucket, b"WAIT", b"%d" % _WAIT_MS, *[b"PARTIAL"] * self._partial]
+        arguments = [self._bucket, b"WAIT", b"%d" % _LONG_POLL_MS, *[b"PARTIAL"] * self._partial]
         try:
             # Use a long time limit: one attempt gets only an eighth of it (`Router.attempt_ms`), and must outlast the
             # wait.
-            await waiter.execute(listing_command("KV.CHANGES", arguments, 1, self.cursor), self._bucket, 12 * _WAIT_MS)
+            await waiter.execute(
+                listing_command("KV.CHANGES", arguments, 1, self.cursor), self._bucket, 12 * _LONG_POLL_MS
+            )
         except QuorateError:
             return False
         return True
@@ -225,10 +227,10 @@ class Changes:
 def changes_command(bucket: bytes, cursor: object, partial: bool) -> Command:
     if not isinstance(cursor, str):
         raise CallerError(f"a cursor must be a string; got a {type(cursor).__name__}")
-    return listing_command("KV.CHANGES", [bucket, *[b"PARTIAL"] * partial], _PAGE_CHANGES, cursor)
+    return listing_command("KV.CHANGES", [bucket, *[b"PARTIAL"] * partial], _CHANGES_PER_PAGE, cursor)
 
 
-def unrepeated(rows: list[Any], repeats: Repeats) -> list[Any]:
+def unrepeated(rows: list[Any], repeats: DuplicateFilter) -> list[Any]:
     """Return the changes in `rows`, without those whose state the reader has already received."""
     return [
         row for row in rows if repeats.is_new(row[0], (row[1] == b"set", row[2][0], *[one[3] for one in row[2][1]]))

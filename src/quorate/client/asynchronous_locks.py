@@ -24,7 +24,7 @@ from quorate.client.values import Got
 from quorate.client.wire.commands import Key, whole_seconds
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 
-_OWN_WRITES_MAX: Final = 4
+_OWN_CONFLICT_RETRIES_MAX: Final = 4
 """How often a holder retries if its write conflicts with one of its own earlier writes that seemed to fail."""
 
 
@@ -57,10 +57,10 @@ class Lock:
         self._name = name
         self._ttl_s = ttl
         self._timeout_s = timeout.total_seconds() if isinstance(timeout, timedelta) else timeout
-        self._holder = ""
+        self._holder_id = ""
         self._context = ""
         """The context of this client's last write of the lock."""
-        self._ends_s = 0.0
+        self._expires_s = 0.0
         self._token = 0
 
     @property
@@ -71,7 +71,7 @@ class Lock:
     @property
     def seconds_left(self) -> float:
         """The time until the lock expires, by the clock of this process, which may be suspended at any moment."""
-        return max(0.0, self._ends_s - monotonic()) if self._token else 0.0
+        return max(0.0, self._expires_s - monotonic()) if self._token else 0.0
 
     async def acquire(self) -> int:
         """Wait for the lock, and take it; gives the fencing token.
@@ -82,21 +82,25 @@ class Lock:
         """
         if self._token:
             raise CallerError("this object already holds the lock: release it, or create another lock object")
-        self._holder = f"{gethostname()}, process {getpid()}, {urandom(8).hex()}"
+        self._holder_id = f"{gethostname()}, process {getpid()}, {urandom(8).hex()}"
         pauses = contention_pauses((monotonic() + self._timeout_s) * 1000)
         condition: dict[str, Any] = {"if_absent": True}
         failure: QuorateError
         while True:
             try:
                 await self._write_lock(**condition)
-                token = _time_of(self._context)
-                if token and monotonic() < self._ends_s:
+                token = _time_of_context(self._context)
+                if token and monotonic() < self._expires_s:
                     self._token = token
                     return token
                 condition = {"if_context": self._context}
                 failure = LockNotHeld(f"it took longer than {self._ttl_s} s to take the lock: choose a longer ttl")
             except ConditionNotMet as error:
-                condition = {"if_context": error.got.context} if self._is_own(error.got) else {"if_absent": True}
+                condition = (
+                    {"if_context": error.got.context}
+                    if self._is_held_by_this_client(error.got)
+                    else {"if_absent": True}
+                )
                 failure = LockNotHeld(f"the lock {self._name!r} is held by {_holder_of(error.got)}")
             except (Unavailable, OutcomeUnknown) as error:
                 failure = error
@@ -132,44 +136,44 @@ class Lock:
 
     async def _write_lock(self, **condition: Any) -> None:
         began_s = monotonic()
-        self._context = await self._bucket.put(self._name, self._holder, ttl=self._ttl_s, **condition)
-        self._ends_s = began_s + self._ttl_s
+        self._context = await self._bucket.put(self._name, self._holder_id, ttl=self._ttl_s, **condition)
+        self._expires_s = began_s + self._ttl_s
 
     async def _change_if_held(self, change: Callable[[str], Awaitable[object]]) -> None:
         """Change the lock unless another client has taken it."""
         if not self._token:
             raise CallerError("the lock is not held: acquire it first")
-        for _ in range(_OWN_WRITES_MAX):
+        for _ in range(_OWN_CONFLICT_RETRIES_MAX):
             try:
                 await change(self._context)
                 return
             except ConditionNotMet as error:
-                if not (self._is_own(error.got) or self._has_only_expired(error.got)):
+                if not (self._is_held_by_this_client(error.got) or self._has_only_expired(error.got)):
                     break
                 self._context = error.got.context
         self._token = 0
         raise LockNotHeld(f"the lock {self._name!r} has expired, and another client has taken it since")
 
-    def _is_own(self, got: Got) -> bool:
-        return _holder_of(got) == self._holder
+    def _is_held_by_this_client(self, got: Got) -> bool:
+        return _holder_of(got) == self._holder_id
 
     def _has_only_expired(self, got: Got) -> bool:
         """True if the lock's expiry is the only write since this client's last one, so no other client has held it."""
-        if got or not got.context or monotonic() < self._ends_s:
+        if got or not got.context or monotonic() < self._expires_s:
             return False
-        return _writes_between(self._context, got.context) == 1
+        return _count_writes_between(self._context, got.context) == 1
 
 
 # Decoding a context needs a dozen modules, which a program without locks should not have to import.
 
 
-def _time_of(context: str) -> int:
+def _time_of_context(context: str) -> int:
     from quorate.values.versions.context_tokens import decode_context  # noqa: PLC0415
 
     return decode_context(context).time
 
 
-def _writes_between(earlier: str, later: str) -> int:
+def _count_writes_between(earlier: str, later: str) -> int:
     from quorate.dynamo.versions.version_vectors import writes_after  # noqa: PLC0415
     from quorate.values.versions.context_tokens import decode_context  # noqa: PLC0415
 

@@ -29,11 +29,11 @@ class Transaction:
 
     def __init__(self, calls: Calls, time: TransactionTime, snapshot: Replies) -> None:
         self._calls = calls
-        self._time = time
+        self._time_budget = time
         self._snapshot = snapshot
         """The values that the previous run's failed commit returned. This run need not read those keys again."""
-        self._reads: Replies = {}
-        self._writes: dict[bytes, tuple[bytes, ...]] = {}
+        self._replies_by_key: Replies = {}
+        self._clauses_by_key: dict[bytes, tuple[bytes, ...]] = {}
         """The KV.TRANSACT clause of each key's last write, by the key's name."""
         self._is_open = True
 
@@ -70,30 +70,32 @@ class Transaction:
     async def _commit(self) -> Replies | None:
         """Try to commit. Return None on success, or the keys' current values after a conflict."""
         self._is_open = False
-        if not self._writes and self._reads.keys() <= self._snapshot.keys():
+        if not self._clauses_by_key and self._replies_by_key.keys() <= self._snapshot.keys():
             return None
-        count = len({*self._writes, *self._reads})
+        count = len({*self._clauses_by_key, *self._replies_by_key})
         if count > ISOLATED_KEYS_MAX:
             raise CallerError(
                 f"a transaction can use at most {ISOLATED_KEYS_MAX} keys, but this one has {count}; split it"
             )
-        clauses = [(b"IF", name, reply[0]) for name, reply in self._reads.items()] + list(self._writes.values())
+        clauses = [(b"IF", name, reply[0]) for name, reply in self._replies_by_key.items()] + list(
+            self._clauses_by_key.values()
+        )
         head = encode(b"KV.TRANSACT", *[part for clause in clauses for part in clause])
-        safety = Safety.ONCE if self._writes else Safety.READ
+        safety = Safety.ONCE if self._clauses_by_key else Safety.READ
         # Route by the smallest key, so that transactions on the same keys go to the same node.
-        first = min(self._writes or self._reads)
+        first = min(self._clauses_by_key or self._replies_by_key)
         command = Command("the transaction", head, bytes, safety, slot_of_name(first), also=list)
         reply = await self._execute(command, split_name(first)[0])
         if not isinstance(reply, list):
             return None
-        if len(reply) != len(self._reads):
+        if len(reply) != len(self._replies_by_key):
             raise PeerError("the node's reply to KV.TRANSACT does not have one entry for each condition")
         for entry in reply:
             got_of_reply(entry, None)
-        return dict(zip(self._reads, reply, strict=True))
+        return dict(zip(self._replies_by_key, reply, strict=True))
 
     async def _execute(self, command: Command, bucket: bytes) -> Reply:
-        return await self._calls.execute(command, bucket, self._time.request_ms(monotonic() * 1000))
+        return await self._calls.execute(command, bucket, self._time_budget.request_ms(monotonic() * 1000))
 
 
 class TransactionBucket(Generic[Written, Read]):
@@ -108,14 +110,14 @@ class TransactionBucket(Generic[Written, Read]):
         """What the key holds, including this transaction's own writes. Those have no context and no times yet."""
         transaction, name, codec = self._transaction, commands.name_of(self._name, key), codec or self._codec
         transaction._check_open()
-        if write := transaction._writes.get(name):
+        if write := transaction._clauses_by_key.get(name):
             return Got("", [[write[2], write[3], 0, 0]] if write[0] == b"PUT" else [], codec, key)
-        reply = transaction._reads.get(name) or transaction._snapshot.get(name)
+        reply = transaction._replies_by_key.get(name) or transaction._snapshot.get(name)
         if reply is None:
             reply = await transaction._execute(commands.get_command(self._name, key, None), self._name)
             transaction._check_open()
         # If the transaction reads a key twice concurrently, both reads return the reply that arrived first.
-        return got_of_reply(transaction._reads.setdefault(name, reply), codec, key)
+        return got_of_reply(transaction._replies_by_key.setdefault(name, reply), codec, key)
 
     async def put(
         self,
@@ -130,13 +132,13 @@ class TransactionBucket(Generic[Written, Read]):
         self._transaction._check_open()
         data, content_type = encode_value(value, content_type, codec or self._codec)
         seconds = b"-1" if ttl is None else commands.seconds_of(ttl)
-        self._transaction._writes[name] = (b"PUT", name, data, content_type.encode(), seconds)
+        self._transaction._clauses_by_key[name] = (b"PUT", name, data, content_type.encode(), seconds)
 
     async def delete(self, key: Key) -> None:
         """Delete what the key holds, of whatever type."""
         name = commands.name_of(self._name, key)
         self._transaction._check_open()
-        self._transaction._writes[name] = (b"DEL", name)
+        self._transaction._clauses_by_key[name] = (b"DEL", name)
 
 
 Function = Callable[[Transaction], Coroutine[Any, Any, T]]
@@ -155,7 +157,7 @@ async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float
             raise
         except Exception:
             # Validate the reads before raising, because the error may have come from an inconsistent view of the keys.
-            transaction._writes.clear()
+            transaction._clauses_by_key.clear()
             snapshot = await transaction._commit()
             if snapshot is None:
                 raise
@@ -163,7 +165,7 @@ async def run_transaction(calls: Calls, function: Function[T], timeout_ms: float
             snapshot = await transaction._commit()
             if snapshot is None:
                 return result
-        pause_ms = time.pause_ms(monotonic() * 1000, bool(transaction._writes))
+        pause_ms = time.pause_ms(monotonic() * 1000, bool(transaction._clauses_by_key))
         if pause_ms:
             snapshot = None
             await calls.sleep(pause_ms / 1000)

@@ -63,7 +63,7 @@ def iterating(method: Wrapped[Inner, P, AsyncIterator[T]]) -> Method[Inner, P, I
 
     @wraps(method)
     def call(self, /, *arguments, **options):  # type: ignore[no-untyped-def]
-        return _iterate(method(self._inner, *arguments, **options))
+        return _iterate_blocking(method(self._inner, *arguments, **options))
 
     _hide_wrapped(call, method.__module__)
     return call
@@ -86,7 +86,7 @@ def _hide_wrapped(call: Any, module: str) -> None:
     del call.__wrapped__
 
 
-def _iterate(items: AsyncIterator[T]) -> Iterator[T]:
+def _iterate_blocking(items: AsyncIterator[T]) -> Iterator[T]:
     # An event loop on this thread would adopt the generator at its first step, and close it when the loop ends.
     hooks = sys.get_asyncgen_hooks()
     sys.set_asyncgen_hooks(None, None)
@@ -111,10 +111,10 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
         if end.value.__class__ is dict:  # `put_many` returns errors in a dict, and their `retry()` must block too.
             for outcome in end.value.values():
                 if outcome.__class__ is OutcomeUnknown:
-                    _block_on_retry(outcome)
+                    _make_retry_blocking(outcome)
         return cast(T, end.value)
     except OutcomeUnknown as error:
-        _block_on_retry(error)
+        _make_retry_blocking(error)
         raise
     except RuntimeError as error:
         # Python wraps a StopIteration from the caller's function in a RuntimeError, so unwrap it.
@@ -124,12 +124,12 @@ def finish(coroutine: Coroutine[Any, Any, T]) -> T:
     raise AssertionError("the coroutine has awaited something other than `Calls`")
 
 
-def _block_on_retry(error: OutcomeUnknown) -> None:
+def _make_retry_blocking(error: OutcomeUnknown) -> None:
     if error.repeat is not None:
-        error.repeat = partial(_repeat, error.repeat)
+        error.repeat = partial(_run_repeat_blocking, error.repeat)
 
 
-def _repeat(repeat: Callable[[float | None], Any], timeout_ms: float | None) -> Any:
+def _run_repeat_blocking(repeat: Callable[[float | None], Any], timeout_ms: float | None) -> Any:
     # `repeat` is already blocking if the error came from a call inside the callback of an update or a transaction.
     result = repeat(timeout_ms)
     return finish(result) if isinstance(result, Coroutine) else result

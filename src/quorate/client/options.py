@@ -21,8 +21,8 @@ if TYPE_CHECKING:
 
 T = TypeVar("T")
 _PORT_DEFAULT: Final = 7401
-_USES_TLS: Final = {"quorate": False, "quorates": True}
-_FORM: Final = "write quorate://user:password@host:port,host:port, or quorates:// for TLS"
+_USES_TLS_BY_SCHEME: Final = {"quorate": False, "quorates": True}
+_URL_FORM_HINT: Final = "write quorate://user:password@host:port,host:port, or quorates:// for TLS"
 
 
 class _NotGiven(str):
@@ -48,12 +48,12 @@ def connection_options(
     for text in re.split(r",\s*(?=\w+://)", seeds) if isinstance(seeds, str) else seeds:
         scheme, login, hosts = _split_url(text)
         if scheme:
-            if secure is not None and secure is not _USES_TLS[scheme]:
+            if secure is not None and secure is not _USES_TLS_BY_SCHEME[scheme]:
                 raise CallerError(
                     f"{scheme}:// conflicts with ssl={ssl!r} or with the other addresses. Use TLS for all of them, or "
                     "for none"
                 )
-            secure = _USES_TLS[scheme]
+            secure = _USES_TLS_BY_SCHEME[scheme]
         name, _, secret = login.partition(":")
         user = user or unquote(name)
         password = (unquote(secret) or None) if password is None else password
@@ -82,12 +82,12 @@ def _split_url(text: object) -> tuple[str, str, list[str]]:
     scheme, separator, rest = text.strip().partition("://")
     if not separator and "@" not in text:
         return "", "", text.split(",")
-    if scheme not in _USES_TLS:
+    if scheme not in _USES_TLS_BY_SCHEME:
         fault = f"unknown scheme {scheme[:64]}://" if scheme.isalnum() else "the URL has no scheme"
-        raise CallerError(f"{fault}: {_FORM}")
+        raise CallerError(f"{fault}: {_URL_FORM_HINT}")
     login, _, hosts = rest.removesuffix("/").rpartition("@")
     if re.search("[/?#]", hosts):
-        raise CallerError(f"the URL cannot have a path or a query: {_FORM}")
+        raise CallerError(f"the URL cannot have a path or a query: {_URL_FORM_HINT}")
     named = [host.strip() for host in hosts.split(",") if host.strip()]
     return scheme, login, [host if ":" in host.rpartition("]")[2] else f"{host}:{_PORT_DEFAULT}" for host in named]
 

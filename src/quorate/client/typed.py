@@ -59,7 +59,7 @@ class TypedCodec:
     def __init__(self, kind: Any) -> None:
         if isinstance(kind, str) or not (isinstance(kind, type) or get_origin(kind) or hasattr(kind, "__name__")):
             raise TypeError("give a class, such as a dataclass, or a type such as list[str]")
-        self._kind = kind
+        self._value_type = kind
         self._type_name = kind.__name__ if isinstance(kind, type) else repr(kind)
         self._is_record = isinstance(kind, type) and (
             _is_dataclass(kind) or issubclass(kind, msgspec.Struct) or hasattr(kind, "__pydantic_validator__")
@@ -78,17 +78,19 @@ class TypedCodec:
             self._dump, self._load = msgspec.json.encode, msgspec.json.Decoder(kind).decode
 
     def __reduce__(self) -> tuple[Any, ...]:
-        return TypedCodec, (self._kind,)
+        return TypedCodec, (self._value_type,)
 
     def encode(self, value: Any) -> tuple[bytes, str]:
         # Check the class explicitly: if all its fields have defaults, the JSON of any other class would validate too.
-        if self._is_record and not isinstance(value, self._kind):
+        if self._is_record and not isinstance(value, self._value_type):
             raise CallerError(f"this bucket stores values of type {self._type_name}, not {type(value).__name__}")
         try:
             data = self._dump(value)
             read_back = self._load(data)
         except (TypeError, ValueError, OverflowError, RecursionError) as error:
-            raise CallerError(f"the value cannot be stored as {self._type_name}: {self._reason(error)}") from None
+            raise CallerError(
+                f"the value cannot be stored as {self._type_name}: {self._describe_error(error)}"
+            ) from None
         if self._adapter and _MASKED_SECRET in data:
             fields = partial(self._adapter.dump_python, warnings=False)
             if fields(read_back) != fields(value):
@@ -114,16 +116,18 @@ class TypedCodec:
         if not fields:
             return data
         meaning = self._reencode(data)
-        if not self._add(fields, new, meaning):
+        if not self._add_unknown_fields(fields, new, meaning):
             if self._reencode(data) != meaning:
                 raise refusal(fields[0].path, "a validator of this type changes the value on every read")
             # Drop any stored field that changes the decoded value: it is an alias of a known field, and would undo the
             # update.
-            fields = [field for same in by_path.values() if self._add(same, new, meaning) for field in same]
+            fields = [
+                field for same in by_path.values() if self._add_unknown_fields(same, new, meaning) for field in same
+            ]
         check_agreement(fields)
         return msgspec.json.encode(new)
 
-    def _add(self, fields: list[Field], document: Any, meaning: bytes) -> bool:
+    def _add_unknown_fields(self, fields: list[Field], document: Any, meaning: bytes) -> bool:
         """Add `fields` to their objects in `document`, provided that the type still decodes the result as `meaning`."""
         for field in fields:
             field.owner[field.name] = field.value
@@ -149,11 +153,11 @@ class TypedCodec:
             return self._load(data)
         except (ValueError, RecursionError) as error:
             raise WrongType(
-                f"the stored value does not fit {self._type_name}: {self._reason(error)}. "
+                f"the stored value does not fit {self._type_name}: {self._describe_error(error)}. "
                 "Replace it, or read it through a bucket without a type"
             ) from None
 
-    def _reason(self, error: Exception) -> str:
+    def _describe_error(self, error: Exception) -> str:
         """Name the field and its fault. Pydantic's own message would repeat the value, which may be confidential."""
         if self._adapter is None or not hasattr(error, "errors"):
             return str(error)

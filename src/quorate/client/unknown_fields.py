@@ -40,7 +40,7 @@ def unknown_fields(stored: Any, known: Any, new: Any, path: str = "$") -> Iterat
             elif name not in new:
                 yield Field(new, name, value, f"{path}.{name}")
     elif isinstance(stored, list) and isinstance(known, list) and isinstance(new, list) and stored != known:
-        yield from _in_list(stored, known, new, f"{path}[]")
+        yield from _unknown_fields_in_list(stored, known, new, f"{path}[]")
 
 
 def check_agreement(fields: list[Field]) -> None:
@@ -51,12 +51,12 @@ def check_agreement(fields: list[Field]) -> None:
             raise refusal(field.path, "siblings have different values for it")
 
 
-def _in_list(stored: list[Any], known: list[Any], new: list[Any], path: str) -> Iterator[Field]:
+def _unknown_fields_in_list(stored: list[Any], known: list[Any], new: list[Any], path: str) -> Iterator[Field]:
     unmatched: defaultdict[Hashable, deque[Any]] = defaultdict(deque)
     for item in new:
         unmatched[_fingerprint(item)].append(item)
     missing: list[Field] = []
-    for item, its_known in _pairs(stored, known, path):
+    for item, its_known in _pair_items(stored, known, path):
         if same := unmatched.get(_fingerprint(its_known)):
             yield from unknown_fields(item, its_known, same.popleft(), path)
         else:
@@ -65,15 +65,15 @@ def _in_list(stored: list[Any], known: list[Any], new: list[Any], path: str) -> 
         raise refusal(missing[0].path, "its item in the list has been changed or replaced")
 
 
-def _pairs(stored: list[Any], known: list[Any], path: str) -> Iterator[tuple[Any, Any]]:
+def _pair_items(stored: list[Any], known: list[Any], path: str) -> Iterator[tuple[Any, Any]]:
     """Pair each item of `stored` with its counterpart in `known`. The order may differ if the type uses a set."""
     whole = set(map(_fingerprint, known))
     for index, item in enumerate(stored):
         if _fingerprint(item) in whole:
             yield item, item
-        elif index < len(known) and _agree(item, known[index]):
+        elif index < len(known) and _agree_on_shared_fields(item, known[index]):
             yield item, known[index]
-        elif found := next(([other] for other in known if _agree(item, other)), None):
+        elif found := next(([other] for other in known if _agree_on_shared_fields(item, other)), None):
             yield item, found[0]
         elif len(stored) > len(known):
             raise refusal(path, "the type drops some items of this list")
@@ -81,13 +81,14 @@ def _pairs(stored: list[Any], known: list[Any], path: str) -> Iterator[tuple[Any
             yield item, known[index]
 
 
-def _agree(one: Any, other: Any) -> bool:
+def _agree_on_shared_fields(one: Any, other: Any) -> bool:
     """True if two JSON values are equal in all fields that both have."""
     if isinstance(one, dict) and isinstance(other, dict):
-        return all(_agree(value, other[name]) for name, value in one.items() if name in other)
+        return all(_agree_on_shared_fields(value, other[name]) for name, value in one.items() if name in other)
     if isinstance(one, list) and isinstance(other, list):
         return len(one) == len(other) and (
-            all(map(_agree, one, other)) or all(any(_agree(item, rival) for rival in other) for item in one)
+            all(map(_agree_on_shared_fields, one, other))
+            or all(any(_agree_on_shared_fields(item, rival) for rival in other) for item in one)
         )
     return bool(one == other)
 

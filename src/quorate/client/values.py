@@ -117,11 +117,11 @@ def _encode_as_json(value: Any) -> bytes:
         data = _encode_json(value).encode()
     except (TypeError, ValueError, RecursionError) as error:
         raise CallerError(f"the value cannot be written as JSON: {error}; give the bucket a type or a codec") from None
-    _check_names(value)
+    _check_keys_are_strings(value)
     return data
 
 
-def _check_names(value: Any) -> None:
+def _check_keys_are_strings(value: Any) -> None:
     """Refuse dictionaries with keys that are not strings. JSON would convert them, and merge 1 with "1"."""
     containers = [value]
     # The loop appends nested containers to this list, so it visits all of them without recursion.
@@ -217,9 +217,9 @@ class Got(Generic[Read]):
         Siblings are combined with the bucket's `merge` function, and raise `SiblingsError` if it has none. A value that
         does not fit the bucket's type raises `WrongType`.
         """
-        return cast(Read, self._decoded())
+        return cast(Read, self._decode_single_value())
 
-    def _decoded(self) -> Any:
+    def _decode_single_value(self) -> Any:
         if not self._rows:
             return None
         if len(self._rows) > 1:

@@ -33,12 +33,18 @@ from quorate.base.keyspace import stored_bucket
 from quorate.base.ports import Engine, Space
 from quorate.compat.levels import UNTRACED_LEVEL
 from quorate.dynamo.ring.buckets import DEFAULTS
-from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata
 from quorate.metadata.current_ring import BOOTSTRAPPED_KEY, LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState
 from quorate.metadata.paxos.protocol import RingValue
-from quorate.metadata.placement.regions import bits_of, deciding_bits, regions_keeping, regions_of, sizes_of
-from quorate.storage.documents import load, sealed
+from quorate.metadata.placement.regions import (
+    deciding_bits,
+    member_counts_by_region,
+    region_bits_of,
+    regions_of,
+    regions_storing,
+)
+from quorate.storage.documents import add_checksum, load
 from quorate.values.transactions.traces import ANY, TRACED_BUCKETS_MAX
 
 _PROMISES: Final = (b"promise ", b"promise!")
@@ -56,7 +62,7 @@ def migrated_ring(value: RingValue) -> RingValue:
     fields = msgspec.msgpack.decode(value.body, type=dict[str, msgspec.Raw])
     changes = {"past": [], "raised_level": MIGRATING_LEVEL, "migration": {"untraced": _untraced_fields(metadata)}}
     migrated = replace(value, body=msgspec.msgpack.encode({**fields, **changes}))
-    of_value(migrated)
+    decode_ring_value(migrated)
     return migrated
 
 
@@ -71,7 +77,7 @@ def migrate_ledger(engine: Engine) -> None:
     obsolete = [key for key, _ in engine.scan(Space.META, *_PROMISES)]
     if _must_bootstrap_again(stored.ring):
         obsolete.append(BOOTSTRAPPED_KEY)
-    ledger = sealed(msgspec.msgpack.encode(migrated_ledger(stored)))
+    ledger = add_checksum(msgspec.msgpack.encode(migrated_ledger(stored)))
     engine.write([(Space.META, LEDGER_KEY, ledger), *[(Space.META, key, None) for key in obsolete]])
 
 
@@ -89,7 +95,7 @@ def with_rings(state: LedgerState, change: Callable[[RingValue], RingValue]) -> 
 
 def first_ring(metadata: ClusterMetadata, level: int) -> RingValue:
     """The first ring of a cluster that was founded at `level`, as its founders encoded it. Raises `CallerError`."""
-    return to_value(replace(metadata, raised_level=msgspec.UNSET if level == FIRST_LEVEL else level), forced=0)
+    return encode_metadata(replace(metadata, raised_level=msgspec.UNSET if level == FIRST_LEVEL else level), forced=0)
 
 
 def _must_bootstrap_again(value: RingValue) -> bool:
@@ -105,13 +111,16 @@ def misread_buckets(value: RingValue) -> list[bytes]:
     plan = metadata.ring.transition
     if metadata.level != FIRST_LEVEL or plan is None:
         return []
-    regions, sizes = regions_of(metadata.ring), sizes_of(plan.before if plan.reads_before else plan.after)
+    regions, sizes = (
+        regions_of(metadata.ring),
+        member_counts_by_region(plan.before if plan.reads_before else plan.after),
+    )
     return [
         name
         for name, one in metadata.read_table().all_properties().items()
         if one.serialised
-        and regions_keeping(sizes, regions, one.n, bits_of(one, regions))
-        != regions_keeping(sizes, regions, one.n, deciding_bits(one, sizes, regions))
+        and regions_storing(sizes, regions, one.n, region_bits_of(one, regions))
+        != regions_storing(sizes, regions, one.n, deciding_bits(one, sizes, regions))
     ]
 
 

@@ -36,7 +36,7 @@ T = TypeVar("T")
 
 _MEMBERS_PER_STEP: Final = 1_024
 _DIFFERENCES_PER_STEP: Final = 32
-_FOLLOWING_ROUNDS_MAX: Final = 8
+_CATCH_UP_ROUNDS_MAX: Final = 8
 _CLIENT_DISCONNECTED: Final = Failure("unavailable", "the client has disconnected")
 
 
@@ -58,7 +58,7 @@ def builder_to_copy(session: Session, found: GetResult) -> Builder | None:
     return builder_for(session, paged.count, paged.size_bytes)
 
 
-class _Build:
+class _TreeBuild:
     """A tree of pages under construction. At most one write may adopt it, that is, make a key point to it."""
 
     def __init__(self, session: Session, builder: Builder, key: Key, there: GetResult) -> None:
@@ -74,28 +74,28 @@ class _Build:
     def clear(self) -> None:
         self.edit = LongEdit(self._tree.pages, None, self._fanout)
 
-    def _elements(self, members: Iterable[Change]) -> layout.Named:
+    def _make_elements(self, members: Iterable[Change]) -> layout.Named:
         named = {change.name: elements_after(change, *self._tree.event) for change in members}
         self._highest_counter = max([self._highest_counter, *[elements[-1].counter for elements in named.values()]])
         return named
 
     def add_in_steps(self, members: Iterable[Change]) -> Iterator[None]:
         """Add members that the tree does not have yet, in steps."""
-        yield from self.edit.change({}, self._elements(members))
+        yield from self.edit.change({}, self._make_elements(members))
 
     def add_unordered_in_steps(self, members: Iterable[Change]) -> Iterator[None]:
         for _ in self.add_in_steps(members):
             self.edit.backlog.clear()
             yield
 
-    def order_in_steps(self, rows: list[Row]) -> Iterator[None]:
-        self.edit.edit_order({row[0]: row for row in rows})
+    def add_score_rows_in_steps(self, rows: list[Row]) -> Iterator[None]:
+        self.edit.edit_score_tree({row[0]: row for row in rows})
         yield
 
     def replace_in_steps(self, names: list[bytes], members: Iterable[Change]) -> Iterator[None]:
         """Remove `names` and add `members`, in steps."""
-        before = {} if self.edit.top is None else layout.named(self._tree.pages, self.edit.top, names)
-        yield from self.edit.change(before, self._elements(members))
+        before = {} if self.edit.top is None else layout.look_up_elements(self._tree.pages, self.edit.top, names)
+        yield from self.edit.change(before, self._make_elements(members))
 
     async def run_steps(self, work: Iterator[None]) -> None:
         """Run `work`. After each step, save the new pages and let other requests run."""
@@ -117,14 +117,14 @@ class _Build:
             raise Failed(_CLIENT_DISCONNECTED)
 
 
-async def _target(session: Session, key: Key) -> GetResult:
+async def _read_target(session: Session, key: Key) -> GetResult:
     """Read the target key outside any transaction. This needs only the right to write, because the user never sees the
     result."""
     require(session.account, Need.WRITE, key[0])
     return await Session(session.database).get_before_write(key)
 
 
-async def of_members(
+async def build_from_members(
     session: Session,
     builder: Builder,
     key: Key,
@@ -135,7 +135,7 @@ async def of_members(
     """Build a tree for `key` from distinct `members`. The caller's list may be emptied in the process. If `read` is
     given, the tree can replace only that version of the key."""
     require(session.account, Need.WRITE, key[0])
-    build = _Build(session, builder, key, read or await _target(session, key))
+    build = _TreeBuild(session, builder, key, read or await _read_target(session, key))
     members = await slices.sort_in_steps(session, members)
     members.reverse()
     while members:
@@ -146,7 +146,7 @@ async def of_members(
     return build.adoption(None if read is None else read.context.clock)
 
 
-class Copy:
+class CollectionCopy:
     """A copy of a large collection for another key. It can catch up with changes of its source."""
 
     def __init__(self, session: Session, source: Key, target: Key) -> None:
@@ -155,18 +155,18 @@ class Copy:
         self._target = target
         self._pages = session.database.store.pages(*source)
         self._pages.selections = {}
-        self._build: _Build | None = None
+        self._build: _TreeBuild | None = None
         self._copied_version: PagedMembers | None = None
         """The version of the source that has been copied."""
-        self._kind = b""
+        self._copied_kind = b""
         self._roots: list[bytes] = []
 
     async def follow(self, overwrite: bool) -> None:
         """Copy the source, then repeatedly copy what has changed in it, until few changes remain. Locks no key."""
         session = self._session
-        if not overwrite and (await _target(session, self._target)).found:
+        if not overwrite and (await _read_target(session, self._target)).found:
             return
-        for _ in range(_FOLLOWING_ROUNDS_MAX):
+        for _ in range(_CATCH_UP_ROUNDS_MAX):
             found = await session.get_before_write(self._source)
             builder = builder_to_copy(session, found)
             if builder is None or found.collection is None:
@@ -177,18 +177,22 @@ class Copy:
     async def update(self, session: Session, builder: Builder, collection: Collection) -> int:
         """Make the copy equal to the `collection` that `session` has read. Returns how many members have changed."""
         if self._build is None:
-            self._build = _Build(self._session, builder, self._target, await _target(session, self._target))
+            self._build = _TreeBuild(self._session, builder, self._target, await _read_target(session, self._target))
         own = session.store.pages(*self._source)  # Inside a transaction, some pages may exist only in its workspace.
         roots = own.roots or layout.roots_of(collection.elements)
         self._pages.made.update(own.made)
         self._pages.roots, self._roots = [*self._roots, *roots], roots
-        old = self._copied_version if self._kind == collection.elements[0].name else None
+        old = self._copied_version if self._copied_kind == collection.elements[0].name else None
         new, self._copied_version = PagedMembers(self._pages, collection), None
         await self._read_fetching_pages(builder, lambda: new.shown)
         build = self._build
-        count = await (self._all(build, builder, new) if old is None else self._differences(build, builder, old, new))
+        count = await (
+            self._copy_all_members(build, builder, new)
+            if old is None
+            else self._copy_differences(build, builder, old, new)
+        )
         await build.complete()
-        self._copied_version, self._kind = new, collection.elements[0].name
+        self._copied_version, self._copied_kind = new, collection.elements[0].name
         return count
 
     def adoption(self, seen: VersionVector | None = None) -> Adoption:
@@ -216,9 +220,9 @@ class Copy:
             pages.misses = 0  # Reset the read-ahead, which would otherwise grow with every fetch.
             return reader()
 
-        return await paged_reads.fetching(self._session.database.store, read)
+        return await paged_reads.read_fetching_pages(self._session.database.store, read)
 
-    async def _all(self, build: _Build, builder: Builder, new: PagedMembers) -> int:
+    async def _copy_all_members(self, build: _TreeBuild, builder: Builder, new: PagedMembers) -> int:
         """Copy all members of `new` into an empty tree, and return their number."""
         step = min(_MEMBERS_PER_STEP, new.chunk_members())
         build.clear()
@@ -231,11 +235,11 @@ class Copy:
 
         for begin in range(0, len(new) if new.kind == SORTED_SET else 0, step):
             await build.run_steps(
-                build.order_in_steps(await self._read_fetching_pages(builder, partial(by_score, begin)))
+                build.add_score_rows_in_steps(await self._read_fetching_pages(builder, partial(by_score, begin)))
             )
         return len(new)
 
-    async def _differences(self, build: _Build, builder: Builder, old: PagedMembers, new: PagedMembers) -> int:
+    async def _copy_differences(self, build: _TreeBuild, builder: Builder, old: PagedMembers, new: PagedMembers) -> int:
         """Copy the members that differ between `old` and `new`, and return their number."""
         count, after = 0, b""
 

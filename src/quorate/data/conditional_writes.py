@@ -13,11 +13,11 @@ from quorate.base.keyspace import is_same_key
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
-from quorate.data.slices import stepped
+from quorate.data.slices import run_in_steps
 from quorate.data.transactions.runner import atomically
 from quorate.data.typed.typed_values import as_typed_put, is_typed
 from quorate.dynamo.requests import GetResult
-from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.values.elements.changes import IF_PRESENT, IF_UNCHANGED
 from quorate.values.requests import PutRequest
@@ -42,12 +42,12 @@ async def write_if(session: Session, conditions: Sequence[Condition], writes: Se
     for write in writes:
         session.database.check_value(write.value)
     puts = [
-        await stepped(session, as_typed_put(one, session.now_ms(), True)) if is_typed(one.content_type) else one
+        await run_in_steps(session, as_typed_put(one, session.now_ms(), True)) if is_typed(one.content_type) else one
         for one in writes
     ]
 
     async def body(inside: Session) -> list[int]:
-        unmet = [at for at, condition in enumerate(conditions) if not await _holds(inside, condition)]
+        unmet = [at for at, condition in enumerate(conditions) if not await _is_condition_met(inside, condition)]
         for put in () if unmet else puts:
             await inside.put(put)
         return unmet
@@ -61,22 +61,22 @@ async def snapshot(session: Session, keys: Sequence[Key]) -> list[GetResult]:
     async def body(inside: Session) -> list[GetResult]:
         for key in keys:
             await inside.get(key)
-        return [_stored(inside, key) for key in keys]
+        return [_result_as_read(inside, key) for key in keys]
 
     return await atomically(session, keys, body)
 
 
-async def _holds(inside: Session, condition: Condition) -> bool:
+async def _is_condition_met(inside: Session, condition: Condition) -> bool:
     found = await inside.get(condition.key)
     if condition.kind != IF_UNCHANGED:
         return found.found == (condition.kind == IF_PRESENT)
-    given, own = condition.context.key_hash, _stored(inside, condition.key).context.key_hash
+    given, own = condition.context.key_hash, _result_as_read(inside, condition.key).context.key_hash
     if given and not is_same_key(given, own):
-        raise CallerError(FOREIGN_CONTEXT)
+        raise CallerError(FOREIGN_CONTEXT_ERROR)
     return given in (0, own) and found.context.clock == condition.context.clock
 
 
-def _stored(inside: Session, key: Key) -> GetResult:
+def _result_as_read(inside: Session, key: Key) -> GetResult:
     """Return the key as it was read, without the writes of earlier transactions in the batch. Those writes have no
     valid context until they commit."""
     assert inside.workspace is not None, "a transaction has a workspace"

@@ -12,7 +12,7 @@ from quorate.base.ports import Clock, Scheduler
 from quorate.data.key_locks import KeyLocks
 from quorate.data.keys import Key
 from quorate.data.long_steps import LongSteps
-from quorate.data.waiting import Lines
+from quorate.data.waiting import WaitQueues
 from quorate.interface.store import KeyStore
 
 
@@ -20,7 +20,7 @@ class TransactionTooLarge(CallerError):
     """A transaction exceeds one of the node's limits."""
 
 
-def too_many_bytes(verb: str, bytes_max: int) -> TransactionTooLarge:
+def too_many_bytes_error(verb: str, bytes_max: int) -> TransactionTooLarge:
     return TransactionTooLarge(
         f"a script or transaction {verb} at most {bytes_max} bytes, so nothing was changed. "
         "Split it, or raise transaction_bytes_max"
@@ -50,13 +50,13 @@ class Database:
         """For each key, the members that this node's pops are removing right now. Other pops avoid choosing them."""
         self.locks = KeyLocks()
         self.long_steps = LongSteps(clock, scheduler)
-        self.lines = Lines(store, scheduler)
+        self.lines = WaitQueues(store, scheduler)
         """The queues of blocked clients that wait for a key to change."""
         self.contended: dict[Key, float] = {}
         """Maps each key to the time of the last transaction conflict on it."""
         self.waiting: dict[tuple[Key, ...], list[Any]] = {}
         """The transactions that are waiting for locks, grouped by their list of keys. Each group runs as one batch."""
-        self.waiting_for: dict[Key, Any] = {}
+        self.batch_waiting_for_key: dict[Key, Any] = {}
         """Maps each key of a waiting transaction to the latest small batch that uses the key."""
         self.workspaces = 0
         """The number of workspaces created so far, which gives each a unique id."""
@@ -75,7 +75,7 @@ class Database:
     def check_transaction_bytes(self, size_bytes: int, verb: str) -> None:
         """Raise `TransactionTooLarge` if a transaction may not read or write this much."""
         if size_bytes > self.transaction_bytes_max:
-            raise too_many_bytes(verb, self.transaction_bytes_max)
+            raise too_many_bytes_error(verb, self.transaction_bytes_max)
 
     def check_value(self, value: bytes) -> None:
         """Raise `CallerError` if a string is too large."""

@@ -30,7 +30,7 @@ from quorate.values.elements.changes import (
     IF_ABSENT,
     IF_KEY_PRESENT,
     IF_UNCHANGED,
-    KEEP,
+    KEEP_EXPIRY_CHANGE,
     ONLY_IF_ABSENT,
     RAISE,
     REMOVE,
@@ -38,7 +38,16 @@ from quorate.values.elements.changes import (
     only_if_unchanged,
     string_with_type,
 )
-from quorate.values.elements.elements import COUNTER, HYPERLOGLOG, LIST, SORTED_SET, STREAM, score_of, value_of, values
+from quorate.values.elements.elements import (
+    COUNTER,
+    HYPERLOGLOG,
+    LIST,
+    SORTED_SET,
+    STREAM,
+    encode_score,
+    value_of,
+    values,
+)
 from quorate.values.requests import PutRequest
 
 _SEARCHED_ROWS_MAX: Final = 2_000
@@ -97,22 +106,22 @@ async def contents(session: Session, key: Key, found: GetResult, view: View) -> 
             return Contents(estimate(registers), [])
         count = min(_SEARCHED_ROWS_MAX if text else view.limit, members.chunk_members())
         if kind == STREAM:
-            total, rows = _entries(Stream(members, 0), view, count + 1)
+            total, rows = _read_stream_rows(Stream(members, 0), view, count + 1)
         elif kind in (LIST, SORTED_SET):
             ranked = sorted_sets.as_sorted_set(members) if kind == SORTED_SET else None
-            total, rows = len(members), _by_position(members, ranked, view, count + 1)
+            total, rows = len(members), _read_rows_by_position(members, ranked, view, count + 1)
         else:
             begin = 0 if view.after is None else members.index(kind + view.after + b"\0")
             page = values(members.slice(begin, begin + count + 1))
             total, rows = len(members), [Row(name, value, name) for name, value in page]
-        hits = [row for row in rows[:count] if not text or _contains(row, kind, text)][: view.limit]
+        hits = [row for row in rows[:count] if not text or _row_contains_text(row, kind, text)][: view.limit]
         last = hits[-1] if len(hits) == view.limit else rows[:count][-1] if rows else None
         return Contents(total, hits, None if last is None or last is rows[-1] else last.cursor)
 
     return await paged_reads.read_collection(session, key, found, reader)
 
 
-def _entries(stream: Stream, view: View, count: int) -> tuple[int, list[Row]]:
+def _read_stream_rows(stream: Stream, view: View, count: int) -> tuple[int, list[Row]]:
     first, last = 0, ID_MAX
     if view.after is not None:
         first, last = (0, parse_id(view.after) - 1) if view.reverse else (parse_id(view.after) + 1, ID_MAX)
@@ -120,13 +129,13 @@ def _entries(stream: Stream, view: View, count: int) -> tuple[int, list[Row]]:
     return stream.length(), [Row(id_text(entry_id), fields, id_text(entry_id)) for entry_id, fields in entries]
 
 
-def _by_position(members: Members, ranked: SortedSet | None, view: View, count: int) -> list[Row]:
+def _read_rows_by_position(members: Members, ranked: SortedSet | None, view: View, count: int) -> list[Row]:
     """Read rows of a list, or of the sorted set `ranked`. The cursor of a row is its position."""
     if view.reverse:
-        end = len(members) if view.after is None else min(len(members), _index(view.after))
+        end = len(members) if view.after is None else min(len(members), _parse_position(view.after))
         begin = max(0, end - count)
     else:
-        begin = 0 if view.after is None else _index(view.after) + 1
+        begin = 0 if view.after is None else _parse_position(view.after) + 1
         end = begin + count
     if ranked is None:
         page = values(members.slice(begin, end))
@@ -136,12 +145,12 @@ def _by_position(members: Members, ranked: SortedSet | None, view: View, count: 
     return rows[::-1] if view.reverse else rows
 
 
-def _contains(row: Row, kind: bytes, text: bytes) -> bool:
+def _row_contains_text(row: Row, kind: bytes, text: bytes) -> bool:
     parts = row.value if isinstance(row.value, list) else [text_of(row.value) or b""]
     return (kind != LIST and text in row.name.lower()) or any(text in part.lower() for part in parts)
 
 
-def _index(text: bytes) -> int:
+def _parse_position(text: bytes) -> int:
     if not text.isdigit() or len(text) > 18:
         raise CallerError("a position in a list or sorted set must be a number, starting at 0")
     return int(text)
@@ -161,7 +170,9 @@ async def save_string(session: Session, key: Key, value: bytes, content_type: st
     context = found.context if seen is None else seen
     is_lww = session.store.bucket_properties(key[0]).conflicts == "lww"
     if is_lww and seen is not None and session.coordinates_edits(key):
-        return await _put_if_unchanged(session, key, COUNTER, seen.clock, (string_with_type(value, content_type), KEEP))
+        return await _put_if_unchanged(
+            session, key, COUNTER, seen.clock, (string_with_type(value, content_type), KEEP_EXPIRY_CHANGE)
+        )
     request = string_put(key, value, content_type, found.own_expiry_ms, session.now_ms(), context)
     if session.is_register(key):
         request = replace(request, context=seen, condition=IF_ABSENT if seen is None else IF_UNCHANGED)
@@ -237,7 +248,7 @@ async def set_member(
             score = float("nan")
         if isnan(score):
             raise CallerError("a score must be a number, such as 1 or -0.5")
-        stored = score_of(score)
+        stored = encode_score(score)
     if seen is not None:
         found = await elements.look(session, key, kind, lambda members: members.named(kind + name), before_write=True)
         if not found or text_of(value_of(found)) != seen:
@@ -266,7 +277,7 @@ async def _change_if(session: Session, key: Key, exists: bool | None, change: Ch
 
 async def change_element(session: Session, key: Key, index: bytes, seen: bytes, value: bytes | None) -> bool:
     """Replace a list element, or remove it if `value` is None. Returns False if the index now holds another element."""
-    at = _index(index)
+    at = _parse_position(index)
 
     async def body(inside: Session) -> bool:
         found = await elements.look(inside, key, LIST, lambda members: members.slice(at, at + 1))

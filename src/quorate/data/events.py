@@ -18,7 +18,7 @@ from quorate.values.elements import changes as actions
 from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
 from quorate.values.requests import PutRequest
 
-STRING: Final = b"$"
+STRING_WRITTEN: Final = b"$"
 DELETED: Final = b"del"
 EXPIRE_EVENT: Final = b"expire"
 PERSIST_EVENT: Final = b"persist"
@@ -30,10 +30,10 @@ UNNAMED: Final = (b"unnamed",)
 TRIMMED: Final = b"xtrim"
 CONSUMER_CREATED: Final = b"xgroup-createconsumer"
 """The two effects above cannot be derived from a put, so the command records them. Each is also an event's name."""
-WRITES_MAX: Final = 1_024
+ANNOUNCED_WRITES_MAX: Final = 1_024
 """A command on very many keys announces its writes in parts of this size."""
 
-_CLASSES: Final = {
+_EVENT_CLASS_BY_NAME: Final = {
     name.encode(): letter
     for letter, names in {
         "g": "del expire persist rename_from rename_to copy_to restore",
@@ -48,8 +48,8 @@ _CLASSES: Final = {
     }.items()
     for name in names.split()
 }
-_BY_EFFECT: Final = {
-    STRING: b"set",
+_EVENT_BY_EFFECT: Final = {
+    STRING_WRITTEN: b"set",
     COUNTER: b"incrby",
     HYPERLOGLOG: b"pfadd",
     HASH: b"hset",
@@ -63,7 +63,7 @@ _BY_EFFECT: Final = {
     REMOVED + LIST: b"lpop",
 }
 """The event for each effect, for commands that have no event of their own."""
-_EVENT_OF: Final = {
+_EVENT_BY_COMMAND: Final = {
     name.encode(): event.encode()
     for event, names in {
         "incrby": "incr decr decrby",
@@ -80,9 +80,9 @@ _EVENT_OF: Final = {
     }.items()
     for name in names.split()
 }
-_FIRST: Final = (b"rename_from", b"srem", b"lpush", b"rpush")
+_EVENTS_REPORTED_FIRST: Final = (b"rename_from", b"srem", b"lpush", b"rpush")
 """When a command moves data between two keys, the key with one of these events is reported first."""
-_REMOVALS: Final = (b"pop", b"rem", b"trim", b"hdel")
+_REMOVAL_EVENT_WORDS: Final = (b"pop", b"rem", b"trim", b"hdel")
 """If a command removes a key's last member, and its event's name contains one of these, that event precedes `del`."""
 
 
@@ -97,7 +97,7 @@ def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
         return []
     if not request.changes:
         has_ttl = request.ttl_ms > 0 or request.expiry_ms
-        return [DELETED] if request.delete else [STRING, EXPIRE_EVENT] if has_ttl else [STRING]
+        return [DELETED] if request.delete else [STRING_WRITTEN, EXPIRE_EVENT] if has_ttl else [STRING_WRITTEN]
     effects: dict[bytes, None] = {}
     for change, outcome in zip(request.changes, result.outcomes, strict=False):
         action, kind = change.action, change.name[:1]
@@ -106,7 +106,7 @@ def effects_of(request: PutRequest, result: PutResult) -> list[bytes]:
                 {EXPIRE_EVENT if change.value else PERSIST_EVENT: None} if action != actions.KEEP_EXPIRY else {}
             )
         elif action in (actions.EXCHANGE, actions.PATCH) and change.value is not None:
-            effects[STRING] = None
+            effects[STRING_WRITTEN] = None
         elif action in (actions.CLEAR, actions.EXCHANGE):
             effects.update({DELETED: None} if outcome not in (0, None) else {})
         elif action in (actions.REMOVE, actions.WITHDRAW, actions.REMOVE_SEEN):
@@ -147,26 +147,28 @@ def named(writes: list[Write]) -> list[tuple[Key, list[Event]]]:
     for command, by_key in by_command:
         # A flush publishes no keyspace event for each key. Its deletes appear only in change feeds.
         is_flush = bool(command) and command[0].lower().startswith(b"flush")
-        keys = [(key, _names(command, effects)) for key, effects in by_key.items()]
+        keys = [(key, _event_names_for_key(command, effects)) for key, effects in by_key.items()]
         if len(keys) > 1:
-            keys.sort(key=lambda one: not any(name in _FIRST for name in one[1]))
-        found += [(key, [("-" if is_flush else _CLASSES[name], name) for name in names]) for key, names in keys]
+            keys.sort(key=lambda one: not any(name in _EVENTS_REPORTED_FIRST for name in one[1]))
+        found += [
+            (key, [("-" if is_flush else _EVENT_CLASS_BY_NAME[name], name) for name in names]) for key, names in keys
+        ]
     return found
 
 
-def _names(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:
+def _event_names_for_key(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:
     """Return the events of one key, given the effects that a command has had on it."""
     written = [one for one in effects if len(one) == 1]
     removed = [one for one in effects if one.startswith(REMOVED)]
-    on_write, on_removal = _own_events(command)
+    on_write, on_removal = _events_of_command(command)
     is_gone = DELETED in effects and not any(len(one) == 1 for one in effects[effects.index(DELETED) :])
     if on_removal == b"rename_from" and (removed or is_gone) and not written:
         return [on_removal]
-    names = [on_write or _BY_EFFECT.get(one, b"") for one in written[:1]]
+    names = [on_write or _EVENT_BY_EFFECT.get(one, b"") for one in written[:1]]
     if (removed and not (is_gone and b"store" in on_removal)) or (
-        is_gone and any(one in on_removal for one in _REMOVALS)
+        is_gone and any(one in on_removal for one in _REMOVAL_EVENT_WORDS)
     ):
-        names.append(on_removal or _BY_EFFECT.get(removed[0], b""))
+        names.append(on_removal or _EVENT_BY_EFFECT.get(removed[0], b""))
     names += [one for one in effects if one in (TRIMMED, CONSUMER_CREATED)]
     if command and command[0].lower() == b"hsetex":
         has_ttl = any(word.upper() in (b"EX", b"PX", b"EXAT", b"PXAT") for word in command[2:4])
@@ -180,7 +182,7 @@ def _names(command: Sequence[bytes], effects: list[bytes]) -> list[bytes]:
     return [name for name in dict.fromkeys(names) if name]
 
 
-def _own_events(command: Sequence[bytes]) -> tuple[bytes, bytes]:
+def _events_of_command(command: Sequence[bytes]) -> tuple[bytes, bytes]:
     """Return the two events that are specific to a command: the event for a key that it writes, and the event for a key
     that it removes data from. Both are empty if the command has no specific events."""
     name = command[0].lower() if command else b""
@@ -200,5 +202,5 @@ def _own_events(command: Sequence[bytes]) -> tuple[bytes, bytes]:
         name += b"-" + command[1].lower()
     elif name == b"zadd" and b"INCR" in map(bytes.upper, command[2:-2]):
         name = b"zincr"
-    event = _EVENT_OF.get(name, name)
-    return (event, event) if event in _CLASSES else (b"", b"")
+    event = _EVENT_BY_COMMAND.get(name, name)
+    return (event, event) if event in _EVENT_CLASS_BY_NAME else (b"", b"")

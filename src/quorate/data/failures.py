@@ -7,9 +7,13 @@ from typing import Final
 from quorate.base.failure import Failure
 
 NOT_SERVING: Final = Failure("unavailable", "nothing was done: this node is not serving requests; use another node")
-CHANGING_KIND: Final = Failure("unavailable", "nothing was done: the bucket is changing to conflicts=none; try again")
-CHANGED_KIND: Final = Failure("unavailable", "nothing was done: the bucket has just become always writable; try again")
-HAS_REGISTERS: Final = Failure("unavailable", "the bucket has just changed to conflicts=none; try again")
+BECOMING_CONFLICTS_NONE: Final = Failure(
+    "unavailable", "nothing was done: the bucket is changing to conflicts=none; try again"
+)
+BECAME_ALWAYS_WRITABLE: Final = Failure(
+    "unavailable", "nothing was done: the bucket has just become always writable; try again"
+)
+BECAME_CONFLICTS_NONE: Final = Failure("unavailable", "the bucket has just changed to conflicts=none; try again")
 
 
 class Failed(Exception):

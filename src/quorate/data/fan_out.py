@@ -14,7 +14,7 @@ from quorate.data.session import Failed, Operation, Session
 Item = TypeVar("Item")
 T = TypeVar("T")
 
-_STARTED_PER_STEP: Final = 256
+_OPERATIONS_PER_STEP: Final = 256
 """Yield after starting this many operations, because reads of local keys finish without waiting."""
 
 
@@ -44,7 +44,7 @@ class _FanOut:
         self._scheduler = session.database.scheduler if may_wait else None
         self._items = items
         self._operation = operation
-        self._started = 0
+        self._started_count = 0
         self._is_starting = False
         self.results: list[Any] = [None] * len(items)
         self.succeeded_count = 0
@@ -59,25 +59,29 @@ class _FanOut:
         self._start_some(done)
 
     def _start_some(self, done: Callable[[None], None]) -> None:
-        step_ends = self._started + _STARTED_PER_STEP
-        while self._started < len(self._items) and not self.errors and self._in_flight() < self._in_flight_max():
-            if self._started == step_ends and self._scheduler is not None:
+        step_ends = self._started_count + _OPERATIONS_PER_STEP
+        while (
+            self._started_count < len(self._items)
+            and not self.errors
+            and self._count_in_flight() < self._in_flight_max()
+        ):
+            if self._started_count == step_ends and self._scheduler is not None:
                 self._scheduler.call_soon(partial(self._start_some, done))
                 return
-            self._started += 1
-            steps.run(self._run(self._started - 1), lambda _: self.start(done))
+            self._started_count += 1
+            steps.run(self._run_operation(self._started_count - 1), lambda _: self.start(done))
         self._is_starting = False
-        if not self._in_flight():
+        if not self._count_in_flight():
             done(None)
 
-    def _in_flight(self) -> int:
-        return self._started - self.succeeded_count - len(self.errors)
+    def _count_in_flight(self) -> int:
+        return self._started_count - self.succeeded_count - len(self.errors)
 
     def _in_flight_max(self) -> int:
         """Return the bound on concurrent operations, which drops to one while large values are being read."""
         return 1 if self._memory.reading_bytes >= FAN_OUT_READ_BYTES_MAX else FAN_OUT_REQUESTS_MAX
 
-    async def _run(self, index: int) -> None:
+    async def _run_operation(self, index: int) -> None:
         try:
             self.results[index] = await self._operation(self._items[index])
             self.succeeded_count += 1

@@ -14,16 +14,27 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name
 from quorate.base.limits import LIST_PAGE_KEYS_MAX, LISTED_READS_MAX, RANGE_BYTES_MAX
 from quorate.data.fan_out import for_each
-from quorate.data.indexes import FIRST_READS, read_listed, value_to_send
+from quorate.data.indexes import FIRST_BATCH_KEYS, read_listed, value_to_send
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session, size_of
 from quorate.dynamo.requests import GetResult
 from quorate.interface import feeds as feed_protocol
-from quorate.interface.feeds import NO_FEED, NOW, POLL_MS, START_AGAIN, WAIT_MS_MAX, Cursor, FeedList, FeedRequest
+from quorate.interface.feeds import (
+    NO_FEED_MESSAGE,
+    NOW,
+    POLL_MS,
+    START_AGAIN_ADVICE,
+    WAIT_MS_MAX,
+    Cursor,
+    FeedList,
+    FeedRequest,
+)
 from quorate.interface.store import Store
 from quorate.values.indexes.declarations import feed_in
 
-REPLACED: Final = f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN}"
+STALE_CURSOR_ERROR: Final = (
+    f"the bucket was deleted or replaced, or the cursor is from another feed. {START_AGAIN_ADVICE}"
+)
 
 Event = Literal["set", "del", "expired"]
 
@@ -66,10 +77,14 @@ async def changes(
     """Read up to `limit` changes. Without a cursor, the feed begins with all keys of the bucket."""
     check_bucket_name(bucket)
     require(session.account, Need.READ, bucket)
-    identity, now_ms, read_ms = _identity(node, bucket), session.now_ms(), session.database.clock.monotonic_ms()
+    identity, now_ms, read_ms = (
+        _feed_id_and_bucket_epoch(node, bucket),
+        session.now_ms(),
+        session.database.clock.monotonic_ms(),
+    )
     start = Cursor(*identity, now_ms, {}) if cursor in ("", NOW) else feed_protocol.decode_cursor(cursor)
     if (start.feed, start.bucket_epoch) != identity:
-        raise CallerError(REPLACED)
+        raise CallerError(STALE_CURSOR_ERROR)
     members = {member.number for member in node.ring().members}
     positions = (is_partial and start.ahead) or start.positions
     asked = replace(start, positions={number: at for number, at in positions.items() if number in members})
@@ -78,10 +93,10 @@ async def changes(
     incomplete = any(listed.incomplete for listed in lists.values())
     if positions is start.ahead and not incomplete:
         return ChangesPage([], feed_protocol.encode_cursor(replace(start, ahead={})), True, read_ms)
-    keys = _keys_in(lists, limit)
+    keys = _interleave_keys(lists, limit)
     found, count = await _read_changed_keys(session, bucket, keys, values, incomplete)
-    if identity != _identity(node, bucket):
-        raise CallerError(REPLACED)
+    if identity != _feed_id_and_bucket_epoch(node, bucket):
+        raise CallerError(STALE_CURSOR_ERROR)
     end, more = feed_protocol.advance_cursor(asked, lists, {key for key, _ in keys[:count]}, now_ms)
     if incomplete and cursor != NOW:
         end = replace(start, ahead=end.positions)
@@ -95,16 +110,16 @@ async def wait(session: Session, node: Store, bucket: bytes, page: ChangesPage, 
     return page.more or await steps.Wait[bool](partial(node.indexes.wait_for_feed, bucket, page.read_ms, left_ms))
 
 
-def _identity(node: Store, bucket: bytes) -> tuple[int, int]:
+def _feed_id_and_bucket_epoch(node: Store, bucket: bytes) -> tuple[int, int]:
     if not node.serves:
         raise Failed(Failure("unavailable", "this node has not loaded the cluster's change feeds yet; try again"))
     feed = feed_in(node.indexes.declared(bucket))
     if feed is None:
-        raise CallerError(NO_FEED)
+        raise CallerError(NO_FEED_MESSAGE)
     return feed.id, node.bucket_epoch(bucket)
 
 
-def _keys_in(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]:
+def _interleave_keys(lists: dict[int, FeedList], limit: int) -> list[tuple[bytes, bool]]:
     """Return the first `limit` keys as (key, has expired). Keys are taken from each member's list in turn, so that
     every list makes progress."""
     ranked = [(rank, entry) for listed in lists.values() for rank, entry in enumerate(listed.entries)]
@@ -119,7 +134,7 @@ async def _read_changed_keys(
 ) -> tuple[list[KeyChange], int]:
     """Read the keys in order, and stop when their values fill a page. Also returns how many keys were consumed."""
     found: list[KeyChange] = []
-    size_bytes, largest_bytes, count, passed = 0, 1, FIRST_READS, 0
+    size_bytes, largest_bytes, count, passed = 0, 1, FIRST_BATCH_KEYS, 0
     while batch := keys[passed : passed + count]:
         results = await for_each(session, batch, lambda entry: read_listed(session, (bucket, entry[0]), incomplete))
         for (key, expired), result in zip(batch, results, strict=True):

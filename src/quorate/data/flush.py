@@ -25,14 +25,14 @@ from quorate.data import events
 from quorate.data.fan_out import for_each
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.keys import Key
-from quorate.data.listing import Pages, few_to_write
+from quorate.data.listing import NamePages, list_writable_if_few
 from quorate.data.session import Failed, Session
 from quorate.data.tables import protection
 from quorate.data.types import generic
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.notifications.protocol import TRACKS
 from quorate.interface.store import Admin, ClusterAdmin
-from quorate.metadata.bucket_epochs import is_wildcard, matching, wildcard
+from quorate.metadata.bucket_epochs import is_wildcard, names_matching, wildcard_name
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import CommitResult
@@ -59,7 +59,7 @@ class Flushed(NamedTuple):
     """The buckets that were deleted as a whole."""
 
 
-class _Scope(NamedTuple):
+class _BucketScope(NamedTuple):
     buckets: list[bytes]
     """The names of the buckets to empty, and wildcards that match further ones (`metadata.bucket_epochs`)."""
     spared: list[bytes]
@@ -73,14 +73,14 @@ class Flush:
         self._session = session
         self._cluster = cluster
         self._pattern = pattern
-        self._named = list(cluster.buckets())
+        self._configured_buckets = list(cluster.buckets())
         """The buckets that have their own settings, and so are listed in the ring."""
-        self._dropped: list[bytes] = []
+        self._dropped_buckets: list[bytes] = []
         rights = session.account.rights(True)
         listed = pattern.buckets(rights)
         among = pattern.among(rights) if listed is None else ()
-        self._names = listed or [right for right in among if not right.endswith(b"*")]
-        self._wildcards = [wildcard(right[:-1]) for right in among if right.endswith(b"*")]
+        self._bucket_names = listed or [right for right in among if not right.endswith(b"*")]
+        self._wildcards = [wildcard_name(right[:-1]) for right in among if right.endswith(b"*")]
         self._is_listing_needed = (
             bool(self._wildcards) and ALL_BUCKETS not in self._wildcards and cluster.level() < LEVEL_0_12
         )
@@ -89,26 +89,31 @@ class Flush:
 
     async def run(self) -> Flushed:
         """Delete the keys. If a bucket holds a protected table, nothing is deleted."""
-        await protection.check_deletion(self._session, filter(self._should_flush, self._named))
-        transactional, always_writable = self._scope(True), self._scope(False)
-        deleted = await self._delete_together(transactional) if transactional.buckets else 0
-        if deleted is None and (failure := await self._drop(transactional)):
+        await protection.check_deletion(self._session, filter(self._should_flush, self._configured_buckets))
+        transactional, always_writable = self._select_buckets(True), self._select_buckets(False)
+        deleted = await self._delete_in_one_commit(transactional) if transactional.buckets else 0
+        if deleted is None and (failure := await self._drop_buckets(transactional)):
             raise Failed(failure)
         is_done = not always_writable.buckets and not self._is_listing_needed
-        return Flushed((deleted or 0) + (0 if is_done else await self._delete_listed(always_writable)), self._dropped)
+        return Flushed(
+            (deleted or 0) + (0 if is_done else await self._delete_remaining_keys(always_writable)),
+            self._dropped_buckets,
+        )
 
-    def _scope(self, is_transactional: bool) -> _Scope:
+    def _select_buckets(self, is_transactional: bool) -> _BucketScope:
         """Select the buckets to empty: those with `conflicts=none` if `is_transactional`, else the others."""
 
         def is_wanted(bucket: bytes) -> bool:
             return self._should_flush(bucket) and self._is_transactional(bucket) == is_transactional
 
         if self._is_listing_needed or self._is_transactional(DEFAULTS) != is_transactional:
-            named = matching(self._wildcards, self._named)
-            return _Scope(list(filter(is_wanted, dict.fromkeys([*self._names, *named]))), [])
+            named = names_matching(self._wildcards, self._configured_buckets)
+            return _BucketScope(list(filter(is_wanted, dict.fromkeys([*self._bucket_names, *named]))), [])
         # Use wildcards with exceptions, because a list of buckets could miss one that a transaction is creating.
-        known = matching(self._wildcards, [*databases.BUCKETS.values(), *self._named])
-        return _Scope([*filter(is_wanted, self._names), *self._wildcards], list(filterfalse(is_wanted, known)))
+        known = names_matching(self._wildcards, [*databases.BUCKETS.values(), *self._configured_buckets])
+        return _BucketScope(
+            [*filter(is_wanted, self._bucket_names), *self._wildcards], list(filterfalse(is_wanted, known))
+        )
 
     def _should_flush(self, bucket: bytes) -> bool:
         session = self._session
@@ -119,17 +124,19 @@ class Flush:
         properties = self._session.store.bucket_properties
         return properties(bucket).serialised or properties(bucket, True).serialised
 
-    async def _delete_together(self, scope: _Scope) -> int | None:
+    async def _delete_in_one_commit(self, scope: _BucketScope) -> int | None:
         """Try to delete the `conflicts=none` keys in one commit. Returns their number, or None if nothing was done."""
         session, store = self._session, self._session.database.store
         has_wildcards = any(map(is_wildcard, scope.buckets))
         # Cached table descriptions and client-side caches are invalidated only if the flush is a ring change.
-        has_tables = any(bucket.startswith(BUCKET_PREFIX) and self._should_flush(bucket) for bucket in self._named)
+        has_tables = any(
+            bucket.startswith(BUCKET_PREFIX) and self._should_flush(bucket) for bucket in self._configured_buckets
+        )
         if has_tables or store.notifications.interest & TRACKS:
             return None
         for _ in range(_COMMIT_ATTEMPTS if has_wildcards or len(scope.buckets) <= _LISTED_BUCKETS_MAX else 0):
             position: int = await steps.Wait(store.transactions().log_position)
-            keys = await self._few_keys([] if has_wildcards else scope.buckets) if position else None
+            keys = await self._list_keys_if_few([] if has_wildcards else scope.buckets) if position else None
             if keys is None:
                 return None
             # Even an empty listing needs the leader's confirmation: it can miss a key that is being renamed.
@@ -148,15 +155,15 @@ class Flush:
                 return len(keys)
         return None
 
-    async def _few_keys(self, only: list[bytes]) -> list[Key] | None:
+    async def _list_keys_if_few(self, only: list[bytes]) -> list[Key] | None:
         """List the `conflicts=none` keys to delete. None if that fails, or if they are too many."""
         session = self._session.fork()
-        names = await session.outcome(few_to_write(session, self._pattern, COMMITTED_KEYS_MAX, only))
+        names = await session.outcome(list_writable_if_few(session, self._pattern, COMMITTED_KEYS_MAX, only))
         if names is None or isinstance(names, Failure):
             return None
         return [key for key in map(split_name, names) if self._should_flush(key[0]) and self._is_transactional(key[0])]
 
-    async def _drop(self, scope: _Scope) -> Failure | None:
+    async def _drop_buckets(self, scope: _BucketScope) -> Failure | None:
         """Empty whole buckets. Returns a failure, without emptying any, if that is not possible now."""
         flush = partial(self._cluster.flush_buckets, scope.buckets, spared=scope.spared)
         result: Admin | Failure = await steps.Wait(flush)
@@ -164,17 +171,17 @@ class Flush:
             if result.kind == "unknown":
                 raise Failed(result)  # The flush may still take effect, and would then delete keys written after an OK.
             return result
-        self._dropped += scope.buckets
-        self._session.has_written, self._session.progress = True, f"{len(self._dropped)} buckets deleted, then"
+        self._dropped_buckets += scope.buckets
+        self._session.has_written, self._session.progress = True, f"{len(self._dropped_buckets)} buckets deleted, then"
         return None
 
-    async def _delete_listed(self, scope: _Scope) -> int:
+    async def _delete_remaining_keys(self, scope: _BucketScope) -> int:
         """List the remaining keys, and empty their buckets. Returns the number of keys deleted one by one."""
         session, deleted, may_drop, page_count = self._session, 0, True, 0
         whole = self._pattern.is_everything and session.account.everything and ALL_BUCKETS in scope.buckets
         seen: Counter[bytes] = Counter()
         only = [] if self._is_listing_needed or any(map(is_wildcard, scope.buckets)) else scope.buckets
-        pages = Pages(session, self._pattern, True, only)
+        pages = NamePages(session, self._pattern, True, only)
         async for page in pages:
             page_count += 1
             keys = list(map(split_name, page))
@@ -185,7 +192,7 @@ class Flush:
             large = [bucket for bucket in dict.fromkeys(buckets) if seen[bucket] >= DROPPED_KEYS_MIN]
             drops_all = ALL_BUCKETS in large or (page_count > LISTED_PAGES_MAX and not self._is_listing_needed)
             if (large or drops_all) and may_drop:
-                if await self._drop(scope if drops_all else _Scope(large, [])) is None:
+                if await self._drop_buckets(scope if drops_all else _BucketScope(large, [])) is None:
                     if drops_all:
                         break
                     pages.restart()  # The cursor became invalid when its bucket was deleted.
@@ -193,13 +200,15 @@ class Flush:
                 may_drop = False
             if len(seen) > _COUNTED_BUCKETS_MAX:
                 seen = Counter(dict(seen.most_common(_COUNTED_BUCKETS_MAX // 2)))
-            if not deleted and not self._dropped:
+            if not deleted and not self._dropped_buckets:
                 session.progress = ""  # If a delete fails, `for_each` then reports how many succeeded.
-            await for_each(session, keys, lambda key: generic.delete_patiently(session, PutRequest(*key, delete=True)))
+            await for_each(
+                session, keys, lambda key: generic.delete_with_retries(session, PutRequest(*key, delete=True))
+            )
             deleted += len(keys)
             session.progress = f"at least {deleted} keys deleted, then"
         return deleted
 
     def _needs_key_deletes(self, bucket: bytes) -> bool:
-        is_emptied = bucket in self._dropped or (self._is_transactional(bucket) and not self._is_listing_needed)
+        is_emptied = bucket in self._dropped_buckets or (self._is_transactional(bucket) and not self._is_listing_needed)
         return self._should_flush(bucket) and not is_emptied

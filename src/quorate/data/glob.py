@@ -11,10 +11,10 @@ import re
 from functools import cached_property
 from typing import Final
 
-_STARS: Final = re.compile(rb"\*+")
-_LITERAL: Final = re.compile(rb"(?:[^*?\[\\]+|\\.?)*+", re.DOTALL)
-_ESCAPED: Final = re.compile(rb"\\(.)", re.DOTALL)
-_SPECIAL: Final = re.compile(rb"[?\[\\]")
+_STARS_PATTERN: Final = re.compile(rb"\*+")
+_LITERAL_PREFIX_PATTERN: Final = re.compile(rb"(?:[^*?\[\\]+|\\.?)*+", re.DOTALL)
+_ESCAPED_BYTE_PATTERN: Final = re.compile(rb"\\(.)", re.DOTALL)
+_SPECIAL_BYTE_PATTERN: Final = re.compile(rb"[?\[\\]")
 """The special bytes other than `*`."""
 
 
@@ -29,7 +29,7 @@ class _Segment:
         self._parts = parts if self._literal is None else b""
 
     @cached_property
-    def _expression(self) -> re.Pattern[bytes]:
+    def _regex(self) -> re.Pattern[bytes]:
         return re.compile(
             b"".join([b"\\x%02x" % part if isinstance(part, int) else part for part in self._parts]), re.S
         )
@@ -38,7 +38,7 @@ class _Segment:
         """The start of the first match within `text[begin:end]`, or -1."""
         if self._literal is not None:
             return text.find(self._literal, begin, end)
-        found = self._expression.search(text, begin, end)
+        found = self._regex.search(text, begin, end)
         return -1 if found is None else found.start()
 
 
@@ -47,14 +47,16 @@ Glob = list[_Segment]
 
 def literal_prefix(pattern: bytes) -> bytes:
     """Return the prefix that every text matching `pattern` has."""
-    found = _LITERAL.match(pattern)
-    return b"".join(_ESCAPED.split(found[0])) if found else b""
+    found = _LITERAL_PREFIX_PATTERN.match(pattern)
+    return b"".join(_ESCAPED_BYTE_PATTERN.split(found[0])) if found else b""
 
 
 def compile_glob(pattern: bytes) -> Glob:
     """Split a pattern into the segments that `matches` takes."""
-    if not _SPECIAL.search(pattern):  # Fast path for the usual pattern, since one command may have thousands.
-        return list(map(_Segment, _STARS.split(pattern)))
+    if not _SPECIAL_BYTE_PATTERN.search(
+        pattern
+    ):  # Fast path for the usual pattern, since one command may have thousands.
+        return list(map(_Segment, _STARS_PATTERN.split(pattern)))
     segments: list[list[int | bytes]] = [[]]
     at = 0
     while at < len(pattern):
@@ -66,7 +68,7 @@ def compile_glob(pattern: bytes) -> Glob:
         elif byte == ord("?"):
             segments[-1].append(b".")
         elif byte == ord("["):
-            expression, at = _set(pattern, at)
+            expression, at = _translate_character_class(pattern, at)
             segments[-1].append(expression)
         else:
             if byte == ord("\\") and at < len(pattern):
@@ -76,7 +78,7 @@ def compile_glob(pattern: bytes) -> Glob:
     return [_Segment(parts) for parts in segments]
 
 
-def _set(pattern: bytes, at: int) -> tuple[bytes, int]:
+def _translate_character_class(pattern: bytes, at: int) -> tuple[bytes, int]:
     """Translate the character class that begins at `at`, after its `[`. Returns a regular expression, and the position
     after the class."""
     negated = pattern[at : at + 1] == b"^"

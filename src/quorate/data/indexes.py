@@ -30,11 +30,11 @@ from quorate.interface.store import KeysPage, Store
 from quorate.values.indexes.declarations import Index, find_index
 from quorate.values.indexes.terms import TEXT_BYTES_MAX, shown_terms, term_of
 
-OTHER_QUERY: Final = (
+FOREIGN_CURSOR_ERROR: Final = (
     "the cursor is not from this query, or the bucket or its index was replaced. Start again without a cursor"
 )
-_TAG_BYTES: Final = 8
-FIRST_READS: Final = 8
+_CURSOR_TAG_BYTES: Final = 8
+FIRST_BATCH_KEYS: Final = 8
 """How many keys the first batch reads. Later batches are sized by the largest value seen so far."""
 
 
@@ -64,12 +64,12 @@ async def query(session: Session, node: Store, request: Query) -> KeysPage:
     if not node.serves:
         raise Failed(Failure("unavailable", "this node has not loaded the cluster's indexes yet; try again"))
     index = find_index(node.indexes.declared(bucket), request.name)
-    span = _span_of(index, request)
+    span = _range_of_query(index, request)
     tag = xxh3_64_digest(repr((index.id, node.bucket_epoch(bucket), span.begin, span.end, span.reverse)).encode())
     if request.cursor:
         span = _range_after_cursor(span, request.cursor, tag)
-    walk = Walk(session, node, bucket, index, span, is_partial=request.partial)
-    hits, rest = await _page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
+    walk = IndexWalk(session, node, bucket, index, span, is_partial=request.partial)
+    hits, rest = await _collect_page(session, walk, min(request.limit, LIST_PAGE_KEYS_MAX), span.reverse)
     cursor = b"" if rest is None else tag + (rest.end if span.reverse else rest.begin)
     values = [await value_to_send(session, (bucket, hit.key), hit.result) for hit in hits if request.values]
     return KeysPage([hit.key for hit in hits], urlsafe_b64encode(cursor).decode().rstrip("="), values, walk.incomplete)
@@ -97,18 +97,18 @@ async def value_to_send(session: Session, key: Key, result: GetResult) -> GetRes
         return GetResult(result.context, [])
 
 
-def _span_of(index: Index, request: Query) -> IndexRange:
+def _range_of_query(index: Index, request: Query) -> IndexRange:
     if index.attributes:
         raise CallerError(f"index '{index.name}' belongs to a DynamoDB table; query it through DynamoDB's API")
     if request.value is None:
-        return IndexRange(_bound(index, request.start), _bound(index, request.stop), request.reverse)
+        return IndexRange(_encode_bound(index, request.start), _encode_bound(index, request.stop), request.reverse)
     if request.start is not None or request.stop is not None:
         raise CallerError("a query takes a value or a range, not both")
-    term = _bound(index, request.value)
+    term = _encode_bound(index, request.value)
     return IndexRange(term, term[:-1] + bytes([term[-1] + 1]), request.reverse)
 
 
-def _bound(index: Index, text: bytes | None) -> bytes:
+def _encode_bound(index: Index, text: bytes | None) -> bytes:
     if text is None:
         return b""
     if len(text) >= TEXT_BYTES_MAX:
@@ -126,9 +126,9 @@ def _range_after_cursor(span: IndexRange, cursor: str, tag: bytes) -> IndexRange
         raw = urlsafe_b64decode(cursor + "=" * (-len(cursor) % 4))
     except ValueError:
         raw = b""
-    place = raw[_TAG_BYTES:]
-    if raw[:_TAG_BYTES] != tag or not 0 < len(place) <= TERM_BYTES_MAX:
-        raise CallerError(OTHER_QUERY)
+    place = raw[_CURSOR_TAG_BYTES:]
+    if raw[:_CURSOR_TAG_BYTES] != tag or not 0 < len(place) <= TERM_BYTES_MAX:
+        raise CallerError(FOREIGN_CURSOR_ERROR)
     if span.reverse:
         return IndexRange(span.begin, min(place, span.end or place), True)
     return IndexRange(max(place, span.begin), span.end)
@@ -143,7 +143,7 @@ class Hit(NamedTuple):
     result: GetResult
 
 
-class Walk:
+class IndexWalk:
     """Finds the hits for one page of a query, a few at a time.
 
     Each listed key is read, and its current value determines its position in the result. So a key whose indexed field
@@ -175,10 +175,10 @@ class Walk:
         self._began_ms: float | None = None
         self._unread_entries = EntriesPage([], span)
         """The entries of the latest listing whose keys have not been read yet."""
-        self._found: set[bytes] = set()
+        self._found_keys: set[bytes] = set()
         self._early_hits: list[Hit] = []
         """Hits that have been read already, but whose positions lie in `rest`. A later step returns them."""
-        self._largest_bytes = self._misses = 0
+        self._largest_value_bytes = self._entries_without_hit = 0
         self.rest: IndexRange | None = span
         """The part of the index range that is still to be searched, or None once the walk has finished."""
 
@@ -195,11 +195,13 @@ class Walk:
         span = self._request.span
         assert self.rest is not None, "the walk has not ended"
         if not self._unread_entries.entries:
-            await self._list(self.rest, min(max(count + 1, 2 * self._request.limit), LIST_PAGE_KEYS_MAX))
-        together = max(1, RANGE_BYTES_MAX // self._largest_bytes) if self._largest_bytes else FIRST_READS
-        together = min(together, LISTED_READS_MAX, max(count, self._misses))
+            await self._list_entries(self.rest, min(max(count + 1, 2 * self._request.limit), LIST_PAGE_KEYS_MAX))
+        together = (
+            max(1, RANGE_BYTES_MAX // self._largest_value_bytes) if self._largest_value_bytes else FIRST_BATCH_KEYS
+        )
+        together = min(together, LISTED_READS_MAX, max(count, self._entries_without_hit))
         batch, unread = self._unread_entries.entries[:together], self._unread_entries.entries[together:]
-        keys = list(dict.fromkeys([key for _, key in batch if key not in self._found]))
+        keys = list(dict.fromkeys([key for _, key in batch if key not in self._found_keys]))
         hits = self._early_hits + [hit for some in await for_each(self._session, keys, self._read_hits) for hit in some]
         if self._epoch != self._node.bucket_epoch(self._request.bucket):
             raise Failed(
@@ -211,10 +213,10 @@ class Walk:
         self.rest = rest = span.after(b"".join(batch[-1])) if unread else self._unread_entries.rest
         self._early_hits = [hit for hit in hits if rest is not None and rest.contains(hit.place)]
         covered = [hit for hit in hits if rest is None or not rest.contains(hit.place)]
-        self._misses += max(0, len(batch) - len(covered))
+        self._entries_without_hit += max(0, len(batch) - len(covered))
         return sorted(covered, key=lambda hit: hit.place, reverse=span.reverse)
 
-    async def _list(self, span: IndexRange, limit: int) -> None:
+    async def _list_entries(self, span: IndexRange, limit: int) -> None:
         session, clock, age_ms = self._session, self._session.database.clock, 0
         if self._began_ms is None:
             self._began_ms = clock.monotonic_ms()
@@ -230,17 +232,19 @@ class Walk:
         name = self._request.bucket, key
         if (result := await read_listed(self._session, name, self.incomplete)) is None:
             return []
-        self._largest_bytes = max(self._largest_bytes, size_of(result), 1)
+        self._largest_value_bytes = max(self._largest_value_bytes, size_of(result), 1)
         terms = await paged_reads.read_collection(
             self._session, name, result, partial(shown_terms, self._index, result.siblings)
         )
         hits = [Hit(term + key, key, result) for term in sorted(terms) if self._request.span.contains(term + key)]
         if hits:
-            self._found.add(key)
+            self._found_keys.add(key)
         return hits
 
 
-async def _page(session: Session, walk: Walk, limit: int, reverse: bool) -> tuple[list[Hit], IndexRange | None]:
+async def _collect_page(
+    session: Session, walk: IndexWalk, limit: int, reverse: bool
+) -> tuple[list[Hit], IndexRange | None]:
     """Return up to `limit` hits, and the range that remains. There is also a time limit, because the walk may have to
     skip any number of outdated index entries."""
     clock, span = session.database.clock, walk.rest

@@ -26,7 +26,7 @@ class KeyLocks:
     def __init__(self) -> None:
         self._queues: dict[Key, deque[_Waiter]] = {}
         """Key → the transactions that want it, in order. The first one holds the key."""
-        self._ready: deque[_Waiter] = deque()
+        self._waiters_to_grant: deque[_Waiter] = deque()
         self._is_granting = False
 
     def acquire(self, keys: Sequence[Key], granted: Callable[[None], None]) -> None:
@@ -48,12 +48,12 @@ class KeyLocks:
                 continue
             queue[0].keys_awaited -= 1
             if not queue[0].keys_awaited:
-                self._ready.append(queue[0])
+                self._waiters_to_grant.append(queue[0])
         if self._is_granting:  # Avoid recursion: a transaction may release its keys as soon as it gets them.
             return
         self._is_granting = True
         try:
-            while self._ready:
-                self._ready.popleft().on_granted(None)
+            while self._waiters_to_grant:
+                self._waiters_to_grant.popleft().on_granted(None)
         finally:
             self._is_granting = False

@@ -34,7 +34,9 @@ class KeyPattern:
         self._prefix_length = len(databases.PREFIXES[database or 0])
         """The length of the prefix that marks a name's database. Matching skips this prefix."""
         others = databases.PREFIXES[1:] if database == 0 else ()
-        self._hidden_prefixes = (databases.FUNCTIONS + b":", *others) if not database and b":" not in literal else ()
+        self._hidden_prefixes = (
+            (databases.FUNCTIONS_BUCKET + b":", *others) if not database and b":" not in literal else ()
+        )
         self.is_everything = database is None and pattern == b"*"
         self.bucket, self.prefix = ALL_BUCKETS, b""
         if database:

@@ -7,8 +7,8 @@ from collections.abc import Iterable
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import is_same_bucket_epoch
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX
-from quorate.data.failures import CHANGING_KIND, NOT_SERVING, Failed
-from quorate.dynamo.ring.buckets import is_read_only, needs_serialised
+from quorate.data.failures import BECOMING_CONFLICTS_NONE, NOT_SERVING, Failed
+from quorate.dynamo.ring.buckets import needs_consensus_message, read_only_message
 from quorate.dynamo.versions.record import Context
 from quorate.interface.store import KeyStore
 from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED
@@ -27,7 +27,7 @@ def check_element_name(size: int) -> None:
 
 def needs_no_conflicts(bucket: bytes, feature: str) -> CallerError:
     """Return the error for a `feature`, such as "lists need", that an always-writable bucket refuses."""
-    return CallerError(needs_serialised(bucket, feature))
+    return CallerError(needs_consensus_message(bucket, feature))
 
 
 def require_no_conflicts(store: KeyStore, keys: Iterable[Key], feature: str = "conditions need") -> None:
@@ -71,14 +71,14 @@ def refuse_during_conversion(store: KeyStore, keys: Iterable[Key]) -> None:
     buckets = dict.fromkeys([bucket for bucket, _ in keys])
     becoming = all(store.bucket_properties(bucket, True).serialised for bucket in buckets)
     if becoming and not all(store.bucket_properties(bucket).serialised for bucket in buckets):
-        raise Failed(CHANGING_KIND)
+        raise Failed(BECOMING_CONFLICTS_NONE)
 
 
 def require_writable(store: KeyStore, keys: Iterable[Key]) -> None:
     """Raise `CallerError` if a key is in a read-only bucket, so that a write of several keys does not stop halfway."""
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         if store.bucket_properties(bucket).read_only:
-            raise CallerError(is_read_only(bucket))
+            raise CallerError(read_only_message(bucket))
 
 
 def is_same_version(one: Context, other: Context) -> bool:

@@ -19,11 +19,11 @@ from quorate.data.session import Failed, Session
 from quorate.data.types import generic
 
 _JOINED_PAGES_MAX: Final = 20
-_NAME_BYTES: Final = 8
+_NAME_OVERHEAD_BYTES: Final = 8
 """The bytes that each name adds to a reply, beyond its own length."""
 
 
-async def _page(
+async def _list_page(
     session: Session, pattern: KeyPattern, cursor: str, limit: int, to_write: bool = False, only: Sequence[bytes] = ()
 ) -> tuple[list[bytes], str]:
     """Return a page of names, and the cursor of the next page.
@@ -49,14 +49,14 @@ async def _page(
     return found, ""
 
 
-class Pages:
+class NamePages:
     """Iterates over the matching names, a page at a time. A page may be empty."""
 
     def __init__(
         self, session: Session, pattern: KeyPattern, to_write: bool = False, only: Sequence[bytes] = ()
     ) -> None:
-        self._only = only
-        self._to_write = to_write
+        self._only_buckets = only
+        self._needs_write_right = to_write
         self._session = session
         self._pattern = pattern
         self._cursor: str | None = None
@@ -64,7 +64,7 @@ class Pages:
     def restart(self) -> None:
         self._cursor = None
 
-    def __aiter__(self) -> Pages:
+    def __aiter__(self) -> NamePages:
         return self
 
     async def __anext__(self) -> list[bytes]:
@@ -75,15 +75,17 @@ class Pages:
             await session.pause()  # Yield, because the store may return every page without waiting.
         if not session.connected:
             raise Failed(Failure("unavailable", "the client closed the connection"))
-        names, self._cursor = await _page(
-            session, self._pattern, self._cursor or "", LIST_PAGE_KEYS_MAX, self._to_write, self._only
+        names, self._cursor = await _list_page(
+            session, self._pattern, self._cursor or "", LIST_PAGE_KEYS_MAX, self._needs_write_right, self._only_buckets
         )
         return names
 
 
-async def few_to_write(session: Session, pattern: KeyPattern, limit: int, only: Sequence[bytes]) -> list[bytes] | None:
+async def list_writable_if_few(
+    session: Session, pattern: KeyPattern, limit: int, only: Sequence[bytes]
+) -> list[bytes] | None:
     """Return all matching names in the buckets that the user may write, or None if one page cannot hold them."""
-    found, cursor = await _page(session, pattern, "", limit, True, only)
+    found, cursor = await _list_page(session, pattern, "", limit, True, only)
     return None if cursor else found
 
 
@@ -94,12 +96,12 @@ async def scan(
 
     About `count` keys are examined. If fewer than `found_min` match, a bounded number of further pages is added.
     """
-    found, cursor = await _page(session, pattern, cursor, min(max(count, found_min), LIST_PAGE_KEYS_MAX))
+    found, cursor = await _list_page(session, pattern, cursor, min(max(count, found_min), LIST_PAGE_KEYS_MAX))
     for _ in range(_JOINED_PAGES_MAX):
         if len(found) >= found_min or not cursor:
             break
         await session.pause()
-        more, cursor = await _page(session, pattern, cursor, LIST_PAGE_KEYS_MAX)
+        more, cursor = await _list_page(session, pattern, cursor, LIST_PAGE_KEYS_MAX)
         found += more
     if type_name:
         types = await for_each(session, found, lambda name: generic.type_of(session, split_name(name)))
@@ -111,9 +113,9 @@ async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
     """Return all matching names, as KEYS does. Raises `CallerError` if they are too large for one reply."""
     found: list[bytes] = []
     total_bytes = 0
-    async for page in Pages(session, pattern):
+    async for page in NamePages(session, pattern):
         found += page
-        size = sum(map(len, page)) + _NAME_BYTES * len(page)
+        size = sum(map(len, page)) + _NAME_OVERHEAD_BYTES * len(page)
         total_bytes += size
         if total_bytes > COMMAND_BYTES_MAX:
             raise CallerError(f"the names have more than {COMMAND_BYTES_MAX} bytes; use SCAN, or a narrower pattern")
@@ -124,7 +126,7 @@ async def names(session: Session, pattern: KeyPattern) -> list[bytes]:
 async def count(session: Session, pattern: KeyPattern, enough: float = inf) -> int:
     """Count the matching keys, but stop once there are more than `enough`."""
     total = 0
-    async for page in Pages(session, pattern):
+    async for page in NamePages(session, pattern):
         total += len(page)
         if total > enough:
             break
@@ -133,7 +135,7 @@ async def count(session: Session, pattern: KeyPattern, enough: float = inf) -> i
 
 async def random_name(session: Session, pattern: KeyPattern) -> bytes | None:
     """Return a random name from the first page that is not empty."""
-    async for page in Pages(session, pattern):
+    async for page in NamePages(session, pattern):
         if page:
             return page[int(session.database.random() * len(page))]
     return None

@@ -15,8 +15,8 @@ from quorate.base.ports import Clock, Scheduler
 
 T = TypeVar("T")
 
-_SHORT_MS: Final = 1
-_SPENT_MS_MAX: Final = 4 * ISOLATED_STEP_MS
+_SHORT_STEP_MS: Final = 1
+_ITERATION_BUDGET_MS: Final = 4 * ISOLATED_STEP_MS
 
 
 class LongSteps:
@@ -31,18 +31,18 @@ class LongSteps:
     @property
     def is_spent(self) -> bool:
         """True if the steps reported to `record_duration` have used up the time budget of this event-loop iteration."""
-        return self._spent_ms > _SPENT_MS_MAX
+        return self._spent_ms > _ITERATION_BUDGET_MS
 
     def record_duration(self, duration_ms: float) -> None:
         """Report the duration of a step whose length was not known in advance, such as a script."""
-        if duration_ms > _SHORT_MS:
+        if duration_ms > _SHORT_STEP_MS:
             if not self._spent_ms:
                 self._scheduler.call_soon(self._reset_spent_time)
             self._spent_ms += duration_ms
 
     async def wait(self) -> None:
         """Wait for an iteration in which no other long step runs."""
-        await steps.Wait(self._add)
+        await steps.Wait(self._enqueue)
 
     async def run(self, work: steps.Divided[T]) -> T:
         """Run `work` to its end, and wait for another iteration after every few milliseconds."""
@@ -60,7 +60,7 @@ class LongSteps:
     def _reset_spent_time(self) -> None:
         self._spent_ms = 0.0
 
-    def _add(self, resume: Callable[[None], None]) -> None:
+    def _enqueue(self, resume: Callable[[None], None]) -> None:
         self._waiting.append(resume)
         if len(self._waiting) == 1:
             self._scheduler.call_soon(self._resume_first)

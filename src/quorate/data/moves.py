@@ -22,7 +22,7 @@ from quorate.base import steps
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
 from quorate.data.keys import Key, refuse_during_conversion, require_writable
-from quorate.data.session import Failed, Operation, Session, checked
+from quorate.data.session import Failed, Operation, Session, raise_if_failure
 from quorate.data.transactions.runner import atomically_if_possible
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.storage.element_types import Elements
@@ -35,12 +35,14 @@ from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 
-_ASK_AGAIN_MS: Final = 100
-_NO_LOCK: Final = "a key's coordinator did not answer, and nothing was written; try again"
-_COPIED_NOT_REMOVED: Final = "the value was copied, but may still be in the old key; read both keys"
-_IN_BOTH: Final = "the value was copied, and is still in the old key too"
+_RETRY_DELAY_MS: Final = 100
+_LOCK_UNANSWERED_ERROR: Final = "a key's coordinator did not answer, and nothing was written; try again"
+_MAYBE_IN_BOTH_KEYS_ERROR: Final = "the value was copied, but may still be in the old key; read both keys"
+_IN_BOTH_KEYS_ERROR: Final = "the value was copied, and is still in the old key too"
 _TAKEN_CONCURRENTLY: Final = Failure("unknown", "another client may have taken the same value")
-_OVERTAKEN: Final = Failure("unknown", "another …STORE command or move may have written the key at the same time")
+_WRITTEN_CONCURRENTLY: Final = Failure(
+    "unknown", "another …STORE command or move may have written the key at the same time"
+)
 
 
 async def run(session: Session, source: Key, target: Key, body: Callable[[Session], Operation[T]]) -> T:
@@ -59,56 +61,56 @@ async def with_lock(session: Session, key: Key, body: Callable[[Session], Operat
     If the lock has expired, the write fails. The lock is granted without a majority or other regions, so it cannot
     exclude every writer. The write must therefore be able to merge with concurrent writes.
     """
-    session.lock_token = token = _new_token(session)
+    session.lock_token = token = _new_lock_token(session)
     try:
         await lock_target(session, key, ends_ms)
         result = await body(session)
     except Exception:
-        await _release(session, [key], token)
+        await _release_locks(session, [key], token)
         raise
-    if not await _release(session, [key], token) and session.has_written:
+    if not await _release_locks(session, [key], token) and session.has_written:
         session.progress = "the result is stored"
-        raise Failed(_OVERTAKEN)
+        raise Failed(_WRITTEN_CONCURRENTLY)
     return result
 
 
 async def lock_target(session: Session, key: Key, ends_ms: float = 0) -> None:
     """Take or renew the session's lock on `key`. If the lock had expired, others may have written the key since."""
-    await _lock(session, key, Change(LOCK_TARGET, b"", session.lock_token), ends_ms)
+    await _acquire_lock(session, key, Change(LOCK_TARGET, b"", session.lock_token), ends_ms)
 
 
-def _new_token(session: Session) -> int:
+def _new_lock_token(session: Session) -> int:
     return int(session.database.random() * 2**53) or 1
 
 
 async def _with_locks(session: Session, source: Key, keys: list[Key], body: Callable[[Session], Operation[T]]) -> T:
-    token = _new_token(session)
+    token = _new_lock_token(session)
     asked: list[Key] = []
     try:
         for key in sorted(keys):  # All moves lock their keys in the same order, to avoid deadlocks.
             asked.append(key)
             request = Change(LOCK_SOURCE if key == source else LOCK_TARGET, b"", token)
-            answer = await _lock(session, key, request)
+            answer = await _acquire_lock(session, key, request)
             if key == source and session.coordinates_edits(key):
                 session.locked_source = key, answer.context.clock
         result = await body(session)
     except Exception:
-        await _release(session, asked, token)
+        await _release_locks(session, asked, token)
         raise
-    lasted = await _release(session, asked, token)
+    lasted = await _release_locks(session, asked, token)
     if source not in lasted and session.has_written:
         session.progress = "the value was moved"
         raise Failed(_TAKEN_CONCURRENTLY)
     return result
 
 
-async def _lock(session: Session, key: Key, request: Change, ends_ms: float = 0) -> PutResult:
+async def _acquire_lock(session: Session, key: Key, request: Change, ends_ms: float = 0) -> PutResult:
     while isinstance(answer := await _send_lock_request(session, key, request), Failure):
         if answer.kind == "unknown":
-            raise Failed(replace(answer, kind="unavailable", message=_NO_LOCK))
+            raise Failed(replace(answer, kind="unavailable", message=_LOCK_UNANSWERED_ERROR))
         if answer.kind != "overloaded" or session.database.clock.monotonic_ms() >= ends_ms or not session.connected:
             raise Failed(answer)
-        await session.pause(answer.retry_after_ms or _ASK_AGAIN_MS)
+        await session.pause(answer.retry_after_ms or _RETRY_DELAY_MS)
     return answer
 
 
@@ -119,7 +121,7 @@ async def _send_lock_request(session: Session, key: Key, change: Change) -> PutR
     return await apart.outcome(apart.put(PutRequest(*key, changes=(change,))))
 
 
-async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
+async def _release_locks(session: Session, keys: list[Key], token: int) -> list[Key]:
     """Release the locks, and return the keys whose locks had not expired."""
     session.locked_source, session.lock_token = None, 0
     answers = {key: await _send_lock_request(session, key, Change(RELEASE, b"", token)) for key in reversed(keys)}
@@ -128,7 +130,7 @@ async def _release(session: Session, keys: list[Key], token: int) -> list[Key]:
 
 def begin(session: Session, source: Key, target: Key) -> None:
     """Prepare a move. Raises `Failed` if a region that needs the copy is unreachable."""
-    copy = checked(session.store.begin_move(source, target))
+    copy = raise_if_failure(session.store.begin_move(source, target))
     session.moved = None if copy is None else (target, copy)
 
 
@@ -144,17 +146,17 @@ async def _wait_for_other_regions(session: Session, patience_ms: int = 0) -> Non
 
     It retries for `patience_ms`. A region keeps the pages that it has received, so each attempt makes progress.
     """
-    session.progress = _COPIED_NOT_REMOVED
+    session.progress = _MAYBE_IN_BOTH_KEYS_ERROR
     if session.moved is None:
         return
     copy, session.moved = session.moved[1], None
     clock = session.database.clock
     ends_ms = clock.monotonic_ms() + min(patience_ms, session.left_ms() or patience_ms)
     while (failure := await steps.Wait[Failure | None](partial(copy.store, session.left_ms()))) is not None:
-        if clock.monotonic_ms() + _ASK_AGAIN_MS >= ends_ms or not session.connected:
-            session.progress = _IN_BOTH
+        if clock.monotonic_ms() + _RETRY_DELAY_MS >= ends_ms or not session.connected:
+            session.progress = _IN_BOTH_KEYS_ERROR
             raise Failed(failure)
-        await session.pause(_ASK_AGAIN_MS)
+        await session.pause(_RETRY_DELAY_MS)
 
 
 async def _remove(session: Session, source: Key, read: GetResult | Elements) -> None:
@@ -202,7 +204,7 @@ def _removals_by_version(read: GetResult | Elements) -> tuple[Change, ...]:
     if isinstance(read, GetResult):
         return (Change(REMOVE_SEEN, COUNTER, seen.of_string(read.context, read.siblings)),)
     by_name = groupby(read, attrgetter("name"))
-    return tuple([Change(REMOVE_SEEN, name, seen.of_elements(elements)) for name, elements in by_name])
+    return tuple([Change(REMOVE_SEEN, name, seen.encode_element_versions(elements)) for name, elements in by_name])
 
 
 def _removals_by_value(read: GetResult | Elements) -> tuple[Change, ...]:

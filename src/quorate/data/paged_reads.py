@@ -17,14 +17,14 @@ from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX
 from quorate.data.keys import Key
-from quorate.data.session import Failed, Session, checked
+from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.interface.store import KeyStore
 from quorate.storage.element_types import Element, Elements
 from quorate.values.collections.members import (
     ONE_VALUE_BYTES_MAX,
+    READ_TOO_LARGE_ERROR,
     TOO_LARGE_FOR_ONE_VALUE,
-    TOO_MUCH,
     Members,
     PagedMembers,
 )
@@ -33,7 +33,7 @@ from quorate.values.pages.missing import PagesMissing
 
 T = TypeVar("T")
 
-_REMOVED_MIN: Final = 256
+_REWRITE_REMOVALS_MIN: Final = 256
 
 
 class TooLargeForOneValue(CallerError):
@@ -48,7 +48,7 @@ def members(store: KeyStore, key: Key, collection: Collection) -> PagedMembers:
     return PagedMembers(pages, collection)
 
 
-async def fetching(store: KeyStore, reader: Callable[[], T]) -> T:
+async def read_fetching_pages(store: KeyStore, reader: Callable[[], T]) -> T:
     """Run `reader`, and run it again after fetching any pages that it lacks."""
     while True:
         try:
@@ -62,7 +62,7 @@ async def fetch_missing(store: KeyStore, error: StorageError) -> None:
     """Fetch the pages that `error` reports as missing, before the read is retried. Other errors raise `Failed`."""
     if not isinstance(error, PagesMissing):
         raise Failed(Failure("unavailable", f"this node's disk failed: {error}"))
-    checked(await steps.Wait[Failure | None](partial(store.fetch_pages, error)))
+    raise_if_failure(await steps.Wait[Failure | None](partial(store.fetch_pages, error)))
 
 
 def members_in(session: Session, key: Key, found: GetResult) -> Members:
@@ -75,10 +75,10 @@ async def read_collection(session: Session, key: Key, found: GetResult, reader: 
     """Apply `reader` to the collection in `found`, fetching pages as needed."""
     if found.collection is None or not found.collection.is_paged:
         return reader(members_in(session, key, found))
-    return await fetching(session.store, partial(reader, members_in(session, key, found)))
+    return await read_fetching_pages(session.store, partial(reader, members_in(session, key, found)))
 
 
-async def in_parts(
+async def read_in_parts(
     session: Session,
     span: range,
     step: int,
@@ -91,16 +91,16 @@ async def in_parts(
     for begin in span[::step]:
         if begin > span.start:
             await session.pause()
-        part = await fetching(session.store, partial(read, begin, min(begin + step, span.stop)))
+        part = await read_fetching_pages(session.store, partial(read, begin, min(begin + step, span.stop)))
         if len(span) > step:  # `read` itself limits the size of a single part.
             size_bytes += size_of(part)
         if size_bytes > COLLECTION_READ_BYTES_MAX:
-            raise CallerError(TOO_MUCH)
+            raise CallerError(READ_TOO_LARGE_ERROR)
         found += part
     return found
 
 
-async def if_one_write(
+async def read_if_fits_one_write(
     session: Session,
     spans: Sequence[range],
     step: int,
@@ -118,7 +118,7 @@ async def if_one_write(
             if begin > span.start:
                 await session.pause()
             try:
-                part = await fetching(session.store, partial(read, begin, min(begin + step, span.stop)))
+                part = await read_fetching_pages(session.store, partial(read, begin, min(begin + step, span.stop)))
             except CallerError:  # The members are too large even for one read.
                 return None
             found += part
@@ -130,7 +130,7 @@ async def if_one_write(
 
 def is_cheaper_to_rewrite(removed: int, size: int) -> bool:
     """True if deleting a collection and writing the members that stay costs less than removing the others."""
-    return removed > ELEMENTS_MAX or removed > max(_REMOVED_MIN, size - removed)
+    return removed > ELEMENTS_MAX or removed > max(_REWRITE_REMOVALS_MIN, size - removed)
 
 
 def size_in_pages(found: GetResult) -> int:
@@ -138,20 +138,20 @@ def size_in_pages(found: GetResult) -> int:
     return paged_in(collection.elements[0]).size_bytes if collection is not None and collection.is_paged else 0
 
 
-async def each_part(session: Session, found: Members, take: Callable[[Elements], None]) -> None:
+async def for_each_chunk(session: Session, found: Members, take: Callable[[Elements], None]) -> None:
     """Pass all members to `take`, a chunk at a time. Other requests run between the chunks."""
     if not isinstance(found, PagedMembers):
         take(found.elements)
         return
-    size_bytes = await fetching(session.store, lambda: found.shown.size_bytes)
+    size_bytes = await read_fetching_pages(session.store, lambda: found.shown.size_bytes)
     if size_bytes > COLLECTION_READ_BYTES_MAX:
-        raise CallerError(TOO_MUCH)
+        raise CallerError(READ_TOO_LARGE_ERROR)
     session.hold(size_bytes)
     step = found.chunk_members()
     for begin in range(0, len(found), step):
         if begin:
             await session.pause()
-        take(await fetching(session.store, partial(found.slice, begin, begin + step)))
+        take(await read_fetching_pages(session.store, partial(found.slice, begin, begin + step)))
     session.hold(-size_bytes)
 
 
@@ -161,7 +161,7 @@ async def load_all_members(session: Session, key: Key, found: GetResult) -> GetR
     if collection is None or not collection.is_paged:
         return found
     paged, elements = members(session.store, key, collection), list[Element]()
-    await each_part(session, paged, elements.extend)
+    await for_each_chunk(session, paged, elements.extend)
     session.hold(paged.shown.size_bytes)
     return replace(found, collection=replace(collection, elements=tuple(elements), marks=()) if elements else None)
 

@@ -29,7 +29,7 @@ from quorate.base.limits import (
 )
 from quorate.data import events
 from quorate.data.database import Database
-from quorate.data.failures import HAS_REGISTERS
+from quorate.data.failures import BECAME_CONFLICTS_NONE
 from quorate.data.failures import Failed as Failed  # noqa: PLC0414
 from quorate.data.keys import Key, require_field_ttls, require_streams
 from quorate.data.rights import Need, require
@@ -42,7 +42,7 @@ from quorate.interface.feeds import FeedRequest
 from quorate.interface.index_queries import EntriesRequest
 from quorate.interface.notifications.protocol import SUBSCRIBES
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest, KeyStore, MovedCopy
-from quorate.metadata.users import EVERYTHING, Account
+from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from quorate.values.elements.changes import DROP_EXPIRED, REMOVE, Change, adds_data, sets_field_ttls, writes_stream
 from quorate.values.elements.elements import HASH
 from quorate.values.requests import PutRequest
@@ -52,9 +52,9 @@ R = TypeVar("R", PutRequest, ExpiryRequest, KeysRequest, EntriesRequest, FeedReq
 Operation = Coroutine[Any, Any, T]
 """A coroutine of the data layer. It may raise `Failed` or `CallerError`."""
 
-_ELEMENT_BYTES: Final = 100
+_ELEMENT_OVERHEAD_BYTES: Final = 100
 """The memory that one element of a collection takes, beyond its name and value."""
-_BEHIND: Final = Failure(
+_REPLICAS_OUTDATED: Final = Failure(
     "unavailable", "the replicas that answered are outdated for this key, so nothing was moved; try again"
 )
 
@@ -71,11 +71,11 @@ class Options(NamedTuple):
 DEFAULTS: Final = Options()
 
 
-def _never() -> bool:
+def _always_false() -> bool:
     return False
 
 
-_NEVER: Final = _never
+_ALWAYS_FALSE: Final = _always_false
 
 
 class Session:
@@ -84,7 +84,7 @@ class Session:
     A compiled object has no `__dict__` to copy, so `fork` and `twin` must name every attribute.
     """
 
-    def __init__(self, database: Database, account: Account = EVERYTHING, options: Options = DEFAULTS) -> None:
+    def __init__(self, database: Database, account: Account = ADMIN_ACCOUNT, options: Options = DEFAULTS) -> None:
         self.database = database
         self.account = account
         self.command: Sequence[bytes] = ()
@@ -99,16 +99,16 @@ class Session:
         `store`."""
         self.in_script = False
         """True while Lua is waiting for this command, which therefore cannot pause."""
-        self.script_is_late: Callable[[], bool] = _NEVER
+        self.script_is_late: Callable[[], bool] = _ALWAYS_FALSE
         self.has_written = False
         self.progress = ""
         """Describes the part of the command that is done, for the error message if the rest fails."""
         self.resolve_ms = 0
         """How long a transaction keeps trying to learn the outcome of a commit that got no answer."""
-        self.keeps_resolving: Callable[[], bool] = _NEVER
+        self.keeps_resolving: Callable[[], bool] = _ALWAYS_FALSE
         """While this returns True, a transaction keeps asking for its commit's outcome even after `resolve_ms`. It
         releases its key locks first."""
-        self.has_left: Callable[[], bool] = _NEVER
+        self.has_left: Callable[[], bool] = _ALWAYS_FALSE
         """Returns True once the client of a pop or GETDEL has given up. The store then removes nothing for it."""
         self.commit_record_suffices = False
         """True if a multi-key commit need not store its reply for retries, because the transaction's commit record
@@ -129,7 +129,7 @@ class Session:
         self._writes: list[events.Write] = []
         """The committed writes that are not announced yet. Forks share the list."""
         self._options = options
-        self._ends_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
+        self._deadline_ms = database.clock.monotonic_ms() + options.timeout_ms if options.timeout_ms else 0.0
 
     # Methods for front ends.
 
@@ -143,7 +143,7 @@ class Session:
             if self.workspace is None:
                 result = await operation
                 if self._writes:
-                    self._announce()
+                    self._announce_writes()
                 return result
             with self.workspace.savepoint():
                 return await operation
@@ -152,7 +152,7 @@ class Session:
         except CallerError as error:
             failure = Failure("wrong type" if isinstance(error, WrongType) else "caller", str(error))
         if self.workspace is None:
-            self._announce()
+            self._announce_writes()
             if failure.kind == "unknown":
                 self.database.store.notifications.doubt()
         if self.has_written and self.workspace is None:
@@ -160,7 +160,7 @@ class Session:
             return replace(failure, kind="unknown", message=message)
         return failure
 
-    def _announce(self) -> None:
+    def _announce_writes(self) -> None:
         writes, self._writes[:] = self._writes[:], []
         notifications = self.database.store.notifications
         if writes and notifications.interest:
@@ -191,7 +191,7 @@ class Session:
         session.locked_source, session.lock_token, session.moved = self.locked_source, self.lock_token, self.moved
         session.read_before_write, session.pushed = self.read_before_write, self.pushed
         session.announces, session._writes = self.announces, self._writes
-        session._options, session._ends_ms = self._options, self._ends_ms
+        session._options, session._deadline_ms = self._options, self._deadline_ms
         return cast(Self, session)
 
     def twin(self) -> Session:
@@ -234,7 +234,7 @@ class Session:
             if type(answer) is GetResult and answer.collection is not None and answer.collection.fields_expired_ms:
                 await self._drop_expired_fields(key, by_name)
                 answer = await steps.Wait(partial(self.store.get, request))
-        return checked(answer)
+        return raise_if_failure(answer)
 
     async def _drop_expired_fields(self, key: Key, only_some: bool) -> None:
         """Remove a hash's expired fields, so that a slower clock cannot bring them back, and counting need not skip
@@ -254,7 +254,7 @@ class Session:
             return found
         found = await self.get(key, max(properties.r_before_write, majority(properties.n)))
         if found.found and not descends(found.context.clock, self.locked_source[1]):
-            raise Failed(_BEHIND)
+            raise Failed(_REPLICAS_OUTDATED)
         return found
 
     async def put(self, request: PutRequest) -> PutResult:
@@ -271,17 +271,17 @@ class Session:
         if self.workspace is not None:
             answer = self.workspace.apply(request)
         else:
-            answer = await steps.Wait(partial(self._sender_of(request), request))
+            answer = await steps.Wait(partial(self._choose_put_method(request), request))
         if type(answer) is Failure:
-            answer = await self._retry_until_ready(self._sender_of(request), request, answer)
+            answer = await self._retry_until_ready(self._choose_put_method(request), request, answer)
             if type(answer) is Failure and answer.code is Code.NO_OBSERVED_RESETS:
                 # The command chose this form of write before the bucket changed, so the client is not at fault.
-                answer = HAS_REGISTERS
+                answer = BECAME_CONFLICTS_NONE
         self.hold(-size)
-        result = checked(answer)
+        result = raise_if_failure(answer)
         self.has_written = self.has_written or _may_have_changed(request, result)
         if self.announces and self.database.store.notifications.interest:
-            await self._note_put(request, result)
+            await self._record_put_effects(request, result)
         elif self.workspace is not None:  # A client may begin to track the key before the commit.
             self.note((request.bucket, request.key), events.UNNAMED)
         # Let blocked clients pop the new elements. Skip this for a conditional put, which commits a transaction that
@@ -292,8 +292,8 @@ class Session:
                 await self.await_waiters()
         return result
 
-    def _sender_of(self, request: PutRequest) -> Callable[[PutRequest, PutReply], None]:
-        return self._send_pop if self.has_left is not _NEVER and request.changes else self.store.put
+    def _choose_put_method(self, request: PutRequest) -> Callable[[PutRequest, PutReply], None]:
+        return self._send_pop if self.has_left is not _ALWAYS_FALSE and request.changes else self.store.put
 
     def _with_options(self, request: PutRequest) -> PutRequest:
         options = self._options
@@ -325,7 +325,7 @@ class Session:
         elif sets_field_ttls(request.changes):
             require_field_ttls(self.database.store, (request.bucket, request.key))
 
-    async def _note_put(self, request: PutRequest, result: PutResult) -> None:
+    async def _record_put_effects(self, request: PutRequest, result: PutResult) -> None:
         key, effects = (request.bucket, request.key), events.effects_of(request, result)
         if self.database.store.notifications.interest & SUBSCRIBES and events.only_removes(effects):
             left: GetResult | Failure = await steps.Wait(partial(self.store.get, GetRequest(*key)))
@@ -338,8 +338,8 @@ class Session:
             self.workspace.after_commit.append(partial(self._writes.append, (key, effects, self.command)))
         elif effects:
             self._writes.append((key, effects, self.command))
-            if len(self._writes) >= events.WRITES_MAX:
-                self._announce()
+            if len(self._writes) >= events.ANNOUNCED_WRITES_MAX:
+                self._announce_writes()
 
     def _send_pop(self, request: PutRequest, reply: Callable[[PutResult | Failure], None]) -> None:
         """Send the put of a pop or GETDEL, which the store abandons if the client gives up."""
@@ -360,7 +360,9 @@ class Session:
         """Send `request` to the store with this command's time limit, and return the result."""
         request = replace(request, timeout_ms=self.left_ms())
         answer: T | Failure = await steps.Wait(partial(ask, request))
-        return checked(await self._retry_until_ready(ask, request, answer) if type(answer) is Failure else answer)
+        return raise_if_failure(
+            await self._retry_until_ready(ask, request, answer) if type(answer) is Failure else answer
+        )
 
     async def _retry_until_ready(
         self, ask: Callable[[R, Callable[[T | Failure], None]], None], request: R, answer: T | Failure
@@ -372,7 +374,7 @@ class Session:
         while isinstance(answer, Failure) and self.connected:
             is_preparing = answer.code in (Code.PREPARING, Code.KEY_HELD)
             limit_ms = REQUEST_TIMEOUT_MAX_MS if is_preparing else REQUEST_TIMEOUT_DEFAULT_MS
-            left_ms = (self._ends_ms or began_ms + (0 if request.timeout_ms else limit_ms)) - clock.monotonic_ms()
+            left_ms = (self._deadline_ms or began_ms + (0 if request.timeout_ms else limit_ms)) - clock.monotonic_ms()
             if not (answer.retry_after_ms < left_ms if is_preparing else answer.is_worth_retrying_within(left_ms)):
                 break
             await self.pause(answer.retry_after_ms)
@@ -406,7 +408,7 @@ class Session:
 
     def left_ms(self) -> int:
         """Return the milliseconds left of the client's time limit, or 0 if it has set none."""
-        return max(1, ceil(self._ends_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._ends_ms else 0
+        return max(1, ceil(self._deadline_ms - self.database.clock.monotonic_ms() - 1e-6)) if self._deadline_ms else 0
 
 
 def size_of(found: GetResult) -> int:
@@ -417,7 +419,7 @@ def size_of(found: GetResult) -> int:
     if found.collection is None:
         return size
     elements = found.collection.elements
-    size += _ELEMENT_BYTES * len(elements)
+    size += _ELEMENT_OVERHEAD_BYTES * len(elements)
     return size + sum(
         [len(element.name) + (len(element.value) if isinstance(element.value, bytes) else 0) for element in elements]
     )
@@ -430,7 +432,7 @@ def _size_of_request(request: PutRequest) -> int:
     return size
 
 
-def checked(result: T | Failure) -> T:
+def raise_if_failure(result: T | Failure) -> T:
     """Return the store's result, or raise `Failed`."""
     if type(result) is Failure:  # This is faster than `isinstance` when the result is not a failure.
         raise Failed(result)

@@ -17,7 +17,7 @@ ITEMS_PER_STEP: Final = 4_096
 """The size of a slice, for work that takes about a microsecond per item."""
 
 
-async def stepped(session: Session, work: Divided[T]) -> T:
+async def run_in_steps(session: Session, work: Divided[T]) -> T:
     """Run `work` to its end, with a pause after each step."""
     while True:
         try:
@@ -44,7 +44,7 @@ async def convert_slices(
     return parts
 
 
-async def mapped(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
+async def map_in_steps(session: Session, items: list[T], convert: Callable[[list[T]], Iterable[U]]) -> list[U]:
     """Apply `convert` to each slice like `convert_slices`, and concatenate the results."""
     if len(items) <= ITEMS_PER_STEP:
         return list(convert(items))
@@ -53,7 +53,7 @@ async def mapped(session: Session, items: list[T], convert: Callable[[list[T]], 
     return found
 
 
-async def collected(session: Session, items: Iterator[T], step: int = ITEMS_PER_STEP) -> list[T]:
+async def collect_in_steps(session: Session, items: Iterator[T], step: int = ITEMS_PER_STEP) -> list[T]:
     """Build a list from `items`, with a pause after each `step` items."""
     found = part = list(islice(items, step))
     while len(part) == step:
@@ -66,4 +66,4 @@ async def collected(session: Session, items: Iterator[T], step: int = ITEMS_PER_
 async def sort_in_steps(session: Session, items: list[Any]) -> list[Any]:
     """Return `items` sorted, with pauses between the steps. If the input list is long, it is emptied in the process."""
     runs = await convert_slices(session, items, sorted)
-    return runs[0] if len(runs) == 1 else await collected(session, heapq.merge(*runs))
+    return runs[0] if len(runs) == 1 else await collect_in_steps(session, heapq.merge(*runs))

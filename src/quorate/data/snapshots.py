@@ -10,7 +10,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import RANGE_BYTES_MAX
 from quorate.data import paged_reads
 from quorate.data.keys import Key
-from quorate.data.session import Session, checked
+from quorate.data.session import Session, raise_if_failure
 from quorate.data.typed import typed_parts, typed_reads
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetRequest, GetResult
@@ -25,15 +25,17 @@ Row = tuple[bytes, list[Sibling]]
 """A key and its values. The list is empty for a collection that must be read in parts."""
 
 
-async def rows(session: Session, snapshot: Snapshot, bucket: bytes, start: Place) -> tuple[list[Row], Place | None]:
+async def read_rows(
+    session: Session, snapshot: Snapshot, bucket: bytes, start: Place
+) -> tuple[list[Row], Place | None]:
     """Return the next rows, possibly none, and the position at which to continue, or None at the end."""
-    entries, reached = checked(await snapshot.entries(start))
+    entries, reached = raise_if_failure(await snapshot.entries(start))
     found: list[Row] = []
     size_bytes = 0
     for entry in entries:
         if size_bytes >= RANGE_BYTES_MAX:
             return found, (entry.partition, entry.key)
-        values = await _values(session, snapshot, bucket, entry)
+        values = await _read_values(session, snapshot, bucket, entry)
         found.append((entry.key, values))
         size_bytes += sum([len(one.value) for one in values])
         entry.pages.fetched.clear()
@@ -42,7 +44,7 @@ async def rows(session: Session, snapshot: Snapshot, bucket: bytes, start: Place
 
 async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) -> typed_parts.Part | None:
     """Read the part of a large collection that begins at `cursor`. Returns None if nothing is left."""
-    entry = checked(await snapshot.entry(key[1]))
+    entry = raise_if_failure(await snapshot.entry(key[1]))
     session = _snapshot_session(session, snapshot, entry)
 
     def ahead(members: Members) -> Elements:
@@ -53,7 +55,7 @@ async def part(session: Session, snapshot: Snapshot, key: Key, cursor: bytes) ->
     return await typed_parts.get(session, key, cursor)
 
 
-async def _values(session: Session, snapshot: Snapshot, bucket: bytes, entry: Entry) -> list[Sibling]:
+async def _read_values(session: Session, snapshot: Snapshot, bucket: bytes, entry: Entry) -> list[Sibling]:
     found = entry.found
     if paged_reads.size_in_pages(found):
         try:

@@ -29,7 +29,7 @@ def ttl_until(expiry_ms: int, now_ms: int) -> int:
     return min(max(1, expiry_ms - now_ms), TTL_MS_MAX) if expiry_ms > 0 else expiry_ms
 
 
-def follows_bucket(value: Sibling) -> bool:
+def uses_bucket_ttl(value: Sibling) -> bool:
     """True if the value has no TTL of its own, and so uses its bucket's."""
     return own_expiry_ms(value.kind, value.expiry_ms) == BUCKET
 

@@ -18,7 +18,7 @@ from quorate.values.transactions.protocol import Watch
 
 POLL_MS: Final = 100
 """The delay before another attempt to pop, after one has failed."""
-_UNDECIDED_MS: Final = 20
+_UNCOMMITTED_RETRY_MS: Final = 20
 """The delay before another attempt to pop, if a wake-up found no new version. The write that caused the wake-up may not
 be committed yet."""
 _TIMER_STEP_MS: Final = 10_000
@@ -31,19 +31,19 @@ class Timer:
         self._scheduler = scheduler
         self._left_ms = delay_ms
         self._callback: Callable[[], None] | None = callback
-        self._step()
+        self._schedule_next_step()
 
     def cancel(self) -> None:
         self._callback = None
 
-    def _step(self) -> None:
+    def _schedule_next_step(self) -> None:
         step_ms = min(self._left_ms, _TIMER_STEP_MS)
         self._left_ms -= step_ms
-        self._scheduler.call_later(step_ms, self._on_time)
+        self._scheduler.call_later(step_ms, self._on_step_elapsed)
 
-    def _on_time(self) -> None:
+    def _on_step_elapsed(self) -> None:
         if self._callback is not None:
-            self._step() if self._left_ms else self._callback()
+            self._schedule_next_step() if self._left_ms else self._callback()
 
 
 class Waiter(Protocol):
@@ -51,36 +51,36 @@ class Waiter(Protocol):
     """The Unix time at which the client began to wait. It is 0 for a client that only reads, which need not wait for
     its turn."""
 
-    def serve(self, queue: Line, /) -> None:
+    def serve(self, queue: WaitQueue, /) -> None:
         """Try to pop from `queue.key`, and then call one of the queue's `on_…` methods."""
 
 
-class Lines:
+class WaitQueues:
     """All queues of blocked clients on one node, by their key and by what they wait for."""
 
     def __init__(self, store: KeyStore, scheduler: Scheduler) -> None:
         self.store = store
         self.scheduler = scheduler
-        self.open: dict[tuple[Key, Hashable], Line] = {}
+        self.open: dict[tuple[Key, Hashable], WaitQueue] = {}
 
-    def join(self, waiter: Waiter, key: Key, wanted: Hashable, seen: Context) -> Line:
+    def join(self, waiter: Waiter, key: Key, wanted: Hashable, seen: Context) -> WaitQueue:
         """Add `waiter` to the queue of clients that want the same thing from `key`. `seen` is the version of the key
         in which the waiter found nothing."""
         queue = self.open.get((key, wanted))
         if queue is None:
-            queue = self.open[key, wanted] = Line(self, key, wanted, seen)
+            queue = self.open[key, wanted] = WaitQueue(self, key, wanted, seen)
         queue.add(waiter)
         return queue
 
 
-class Line:
+class WaitQueue:
     """The clients that wait for the same thing from one key. A queue closes when it is empty and no attempt runs."""
 
-    def __init__(self, queues: Lines, key: Key, wanted: Hashable, seen: Context) -> None:
+    def __init__(self, queues: WaitQueues, key: Key, wanted: Hashable, seen: Context) -> None:
         self.key = key
-        self._lines = queues
+        self._queues = queues
         self._wanted = wanted
-        self._seen = seen
+        self._seen_version = seen
         self._waiters: dict[Waiter, None] = {}
         self._watch: Watch | None = None
         self._timer: Timer | None = None
@@ -104,16 +104,16 @@ class Line:
         if was_first and not self._is_serving:
             self._watch_key_or_close()
 
-    def on_nothing(self, seen: Context) -> None:
+    def on_nothing_found(self, seen: Context) -> None:
         """Report that the attempt has found nothing in the version `seen`."""
-        is_undecided = self.is_woken and seen.clock == self._seen.clock
-        self._seen, self._is_serving = seen, False
+        is_undecided = self.is_woken and seen.clock == self._seen_version.clock
+        self._seen_version, self._is_serving = seen, False
         if is_undecided and self._waiters:
-            self._set_timer(_UNDECIDED_MS)
+            self._set_timer(_UNCOMMITTED_RETRY_MS)
         else:
             self._watch_key_or_close()
 
-    def on_left(self) -> None:
+    def on_client_left(self) -> None:
         """Report that the client being served has left the queue, so that the next client gets its turn."""
         self._is_serving = False
         self._watch_key_or_close()
@@ -131,8 +131,8 @@ class Line:
             self._close()
             return
         if self._watch is None:
-            self._watch = self._lines.store.transactions().watch(self.key, lambda: self._serve_first(woken=True))
-        self._watch.wait(self._seen, next(iter(self._waiters)).since_ms)
+            self._watch = self._queues.store.transactions().watch(self.key, lambda: self._serve_first(woken=True))
+        self._watch.wait(self._seen_version, next(iter(self._waiters)).since_ms)
         if self._timer is None:  # Keep a running timer, or clients with short timeouts would postpone it for ever.
             self._set_timer(WATCH_RENEWAL_MS)
 
@@ -144,7 +144,7 @@ class Line:
 
     def _set_timer(self, delay_ms: int) -> None:
         if self._timer is None:
-            self._timer = Timer(self._lines.scheduler, delay_ms, self._serve_first)
+            self._timer = Timer(self._queues.scheduler, delay_ms, self._serve_first)
 
     def _cancel_timer(self) -> None:
         if self._timer is not None:
@@ -155,4 +155,4 @@ class Line:
         self._cancel_timer()
         if self._watch is not None:
             self._watch.close()
-        del self._lines.open[self.key, self._wanted]
+        del self._queues.open[self.key, self._wanted]

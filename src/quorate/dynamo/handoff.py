@@ -25,7 +25,7 @@ from quorate.net.messages import PeerMessage, Status
 log = logging.getLogger(__name__)
 
 PASS_INTERVAL_MS = 1_000.0
-SLICE_HINTS = 16
+HINTS_PER_STEP_MAX = 16
 """The most hints that one iteration of the event loop sends. This bounds the delay for clients' requests."""
 HINT_TIMEOUT_MS = 5_000
 REDIRECT_INTERVAL_MS = 60_000.0
@@ -63,91 +63,97 @@ class Handoff:
         self._transfers = parts.load.transfers
         self._storage = parts.storage
         self._deliveries: dict[int, Delivery] = {}
-        self._served_replicas: set[int] = set()
+        self._replicas_fully_tried: set[int] = set()
         """The replicas to which this node has tried to deliver every hint since they connected."""
-        self._failed_at: dict[int, bytes] = {}
+        self._failed_key_by_replica: dict[int, bytes] = {}
         """Maps each replica to the key of the hint at which its last delivery failed."""
-        self._detour_ms: dict[int, float] = {}
+        self._next_redirect_ms: dict[int, float] = {}
         """Maps each unreachable replica to the monotonic time at which its hints next go to the other replicas."""
-        self.on_served: Callable[[int], None] = lambda replica: None
+        self.on_all_hints_tried: Callable[[int], None] = lambda replica: None
         """Called when this node has tried to deliver all hints for a replica. The replica must be notified, because it
         answers no reads while it expects hints."""
-        self._task = parts.ports.tasks.add("hinted-handoff", self._wake_all, PASS_INTERVAL_MS, self._progress)
+        self._task = parts.ports.tasks.add("hinted-handoff", self._wake_all, PASS_INTERVAL_MS, self._describe_progress)
 
     def _wake_all(self) -> float:
         """Try to deliver the hints of every replica, and return the delay until the next pass."""
-        for replica in list(self._storage.hints.by_replica):
+        for replica in list(self._storage.hints.backlog_by_replica):
             self.wake(replica)
         return PASS_INTERVAL_MS
 
-    def _progress(self) -> str:
-        left = sum([count.hints for count in self._storage.hints.by_replica.values()])
+    def _describe_progress(self) -> str:
+        left = sum([count.hints for count in self._storage.hints.backlog_by_replica.values()])
         return f"hints left: {left:,}" if left else ""
 
-    def delivers_to(self, replica: int) -> bool:
+    def is_delivering_to(self, replica: int) -> bool:
         """True while hints are being delivered to `replica`. Anti-entropy waits, to avoid sending the same records."""
         return replica in self._deliveries
 
     def replicas_with_untried_hints(self) -> list[int]:
         """The replicas for which this node has hints that it has not tried to deliver since they last connected."""
-        return [replica for replica in self._storage.hints.by_replica if replica not in self._served_replicas]
+        return [
+            replica for replica in self._storage.hints.backlog_by_replica if replica not in self._replicas_fully_tried
+        ]
 
     def on_disconnected(self, replica: int) -> None:
-        self._served_replicas.discard(replica)
+        self._replicas_fully_tried.discard(replica)
 
     def wake(self, replica: int) -> None:
         """Start delivering the hints for `replica` if it is reachable, or redirect them if it is away too long."""
         redirected = replica in self._view.names and not self._peers.usable(replica) and self._view.is_member
         if not redirected:
-            self._detour_ms.pop(replica, None)
-        if replica in self._deliveries or replica not in self._storage.hints.by_replica or self._read_only_mode.broken:
+            self._next_redirect_ms.pop(replica, None)
+        if (
+            replica in self._deliveries
+            or replica not in self._storage.hints.backlog_by_replica
+            or self._read_only_mode.broken
+        ):
             return
         if not redirected or self._is_redirect_due(replica):
-            after, now_ms = self._failed_at.pop(replica, b""), self._ports.clock.monotonic_ms()
+            after, now_ms = self._failed_key_by_replica.pop(replica, b""), self._ports.clock.monotonic_ms()
             delivery = self._deliveries[replica] = Delivery(replica, redirected, after, now_ms)
             self._continue_delivery(delivery)
 
     def _is_redirect_due(self, replica: int) -> bool:
         """True if it is time to redirect the hints of an unreachable replica."""
         now_ms = self._ports.clock.monotonic_ms()
-        if now_ms < self._detour_ms.setdefault(replica, now_ms + self._ports.options.hint_home_awaited_ms):
+        if now_ms < self._next_redirect_ms.setdefault(replica, now_ms + self._ports.options.hint_home_awaited_ms):
             return False
         if 2 * sum(map(self._peers.connected, self._view.other_numbers)) + 2 < len(self._view.names):
             return False  # This node reaches only a minority, so it is probably the one that is cut off.
-        self._detour_ms[replica] = now_ms + REDIRECT_INTERVAL_MS
+        self._next_redirect_ms[replica] = now_ms + REDIRECT_INTERVAL_MS
         return True
 
     def _continue_delivery(self, delivery: Delivery) -> None:
         """Schedule the next step of a delivery. The throttle for bulk transfers decides when it runs."""
         if not delivery.is_scheduled:
             delivery.is_scheduled = True
-            self._transfers.step().start(lambda _: self._step(delivery))
+            self._transfers.step().start(lambda _: self._run_delivery_step(delivery))
 
-    def _step(self, delivery: Delivery) -> None:
+    def _run_delivery_step(self, delivery: Delivery) -> None:
         """Run one step of a delivery, unless it has ended. If a hint causes an exception, the next pass skips it."""
         delivery.is_scheduled = False
         if self._deliveries.get(delivery.replica) is not delivery:
             return
         try:
-            self._send_more(delivery)
+            self._send_more_hints(delivery)
             if not delivery.in_flight and (delivery.failed or delivery.finished_reading):
                 self._finish_delivery(delivery)
         except Exception as error:
             self._task.record_error(error)
             if self._deliveries.pop(delivery.replica, None) is not None:
-                self._failed_at[delivery.replica] = delivery.after
+                self._failed_key_by_replica[delivery.replica] = delivery.after
             raise
 
-    def _send_more(self, delivery: Delivery) -> None:
-        """Send up to `SLICE_HINTS` hints, if the limits on hints in flight and on background work allow it."""
-        has_room = delivery.in_flight + SLICE_HINTS <= HINTS_IN_FLIGHT_MAX
+    def _send_more_hints(self, delivery: Delivery) -> None:
+        """Send up to `HINTS_PER_STEP_MAX` hints, if the limits on hints in flight and on background work allow it."""
+        has_room = delivery.in_flight + HINTS_PER_STEP_MAX <= HINTS_IN_FLIGHT_MAX
         has_more = not (delivery.failed or delivery.finished_reading)
         if not (has_more and has_room and delivery.bytes_in_flight < HINTS_BYTES_IN_FLIGHT_MAX):
             return
-        granted = self._background.take(SLICE_HINTS, self._ports.clock.monotonic_ms())
-        if granted < SLICE_HINTS:
+        granted = self._background.take(HINTS_PER_STEP_MAX, self._ports.clock.monotonic_ms())
+        if granted < HINTS_PER_STEP_MAX:
             delivery.is_scheduled = True
-            self._ports.scheduler.call_later(self._background.delay_ms(), lambda: self._step(delivery))
+            self._ports.scheduler.call_later(self._background.delay_ms(), lambda: self._run_delivery_step(delivery))
         if granted == 0:
             return
         try:
@@ -193,7 +199,7 @@ class Handoff:
             if sum(answer.status == Status.OK for answer in answers.values()) < len(others):
                 self._on_outcome(delivery, stored_key, stored, gone=False)
             elif len(targets) > len(others):
-                self._merge_here(delivery, stored_key, stored, hint)
+                self._merge_locally(delivery, stored_key, stored, hint)
             else:
                 self._delivered(delivery, stored_key, stored)
 
@@ -215,7 +221,7 @@ class Handoff:
         """
         return Write(number, timeout_ms, self._view.version, key, hint.body, self._view.bucket_of(key).flags)
 
-    def _merge_here(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
+    def _merge_locally(self, delivery: Delivery, stored_key: bytes, stored: bytes, hint: Hint) -> None:
         """Merge a hint into this node's own record, and remove the hint when that is durable."""
 
         def committed(argument: object, durable: bool) -> None:
@@ -250,20 +256,20 @@ class Handoff:
         elif replica in self._view.names and self._targets(delivery, key) == [replica]:
             # The intended replica failed to store this hint, and would probably fail the next ones too. End the pass.
             delivery.failed = True
-            self._failed_at[replica] = stored_key
+            self._failed_key_by_replica[replica] = stored_key
         if delivery.in_flight < HINTS_IN_FLIGHT_MAX // 2:
             self._continue_delivery(delivery)
 
     def _finish_delivery(self, delivery: Delivery) -> None:
         replica, offered_all = delivery.replica, not (delivery.failed or delivery.redirected)
         del self._deliveries[replica]
-        if offered_all and replica not in self._served_replicas:
-            self._served_replicas.add(replica)
-            self.on_served(replica)
+        if offered_all and replica not in self._replicas_fully_tried:
+            self._replicas_fully_tried.add(replica)
+            self.on_all_hints_tried(replica)
         if delivery.delivered_count:
             more = "; more will follow" if delivery.failed else ""
             log.info("delivered %d hints to %s%s", delivery.delivered_count, self._peers.names([replica])[0], more)
         if delivery.skipped_start and not delivery.failed:
             self.wake(replica)
         elif offered_all:
-            self._storage.hints.all_delivered(replica, delivery.began_ms)
+            self._storage.hints.note_all_delivered(replica, delivery.began_ms)

@@ -62,7 +62,7 @@ class _ProbeOperation:
         self._peers.requests.remind(self.id, PROBE_TIMEOUT_MS - waited_ms)
 
 
-class Health:
+class HealthMonitor:
     """Ticks the failure detector and sends due probes. Calls `on_recovered` when a peer is no longer suspected."""
 
     def __init__(self, ports: Ports, peers: Peers, load: Load, on_recovered: Callable[[int], None]) -> None:
@@ -70,16 +70,16 @@ class Health:
         self._peers = peers
         self._load = load
         self._on_recovered = on_recovered
-        self._suspected: dict[int, bool] = {}
+        self._suspects_at_last_tick: dict[int, bool] = {}
         self._next_tick_ms: float | None = None
-        self.lag_ms = 0.0
+        self.tick_lag_ms = 0.0
         ports.tasks.add("failure-detector", self._tick, TICK_INTERVAL_MS)
 
     def _tick(self) -> float:
         now_ms = self._ports.clock.monotonic_ms()
-        self.lag_ms = 0.0 if self._next_tick_ms is None else now_ms - self._next_tick_ms
+        self.tick_lag_ms = 0.0 if self._next_tick_ms is None else now_ms - self._next_tick_ms
         self._next_tick_ms = now_ms + TICK_INTERVAL_MS
-        if self.lag_ms > STALL_MS:
+        if self.tick_lag_ms > STALL_MS:
             self._peers.on_stall(now_ms)
         self._peers.detector.tick(now_ms)
         self._load.tick()
@@ -88,8 +88,8 @@ class Health:
                 self._ports.count("probes")
                 self._ports.transport.send(member, Probe(_ProbeOperation(self._ports, self._peers, member).id))
         suspected = dict(self._peers.detector.suspects)
-        for member in self._suspected:
+        for member in self._suspects_at_last_tick:
             if member not in suspected and self._ports.transport.connected(member):
                 self._on_recovered(member)
-        self._suspected = suspected
+        self._suspects_at_last_tick = suspected
         return TICK_INTERVAL_MS

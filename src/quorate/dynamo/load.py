@@ -7,13 +7,13 @@ from typing import Final
 
 from quorate.base.admission.background import BackgroundAdmission
 from quorate.base.admission.client_memory import ClientMemory
-from quorate.base.admission.concurrency import TARGET_MS, ConcurrencyLimit
+from quorate.base.admission.concurrency import TARGET_LATENCY_MS, ConcurrencyLimit
 from quorate.base.admission.hedging import LatencyQuantile, TokenBudget
 from quorate.base.admission.transfers import Transfers
 from quorate.base.failure import Failure
-from quorate.base.measures import Measures
+from quorate.base.measures import RequestStatistics
 from quorate.base.node_ports import Ports
-from quorate.base.traffic import Traffic
+from quorate.base.traffic import TrafficSampler
 from quorate.dynamo.gossip.peers import Peers
 
 HEDGE_FRACTION: Final = 0.05
@@ -22,10 +22,10 @@ RETRY_FRACTION: Final = 0.05
 
 ROUND_TRIPS_MAX: Final = 2
 """The most round trips between nodes that an ordinary request makes, one after the other."""
-OBSERVED_UNDER_LOAD: Final = 8
-REQUESTS_PER_TICK: Final = 100
+BUSY_SAMPLING_PERIOD: Final = 8
+BUSY_REQUESTS_PER_TICK: Final = 100
 """If more requests than this arrive between two calls of `Load.tick`, the node is busy. It then measures the latency of
-only one request in `OBSERVED_UNDER_LOAD`."""
+only one request in `BUSY_SAMPLING_PERIOD`."""
 
 
 class Load:
@@ -37,11 +37,11 @@ class Load:
         self.in_flight = 0
         """The number of clients' requests that have not been answered yet."""
         self.in_flight_bytes = 0
-        self.requests_made = self._made_before = 0
-        self.observed_every = 1
+        self.requests_made = self._requests_at_last_tick = 0
+        self.sampling_period = 1
         """The node measures the latency of one in this many requests (`dynamo.quorum.request_outcomes`)."""
-        self.measures = Measures(now_ms)
-        self.traffic = Traffic(now_ms)
+        self.measures = RequestStatistics(now_ms)
+        self.traffic = TrafficSampler(now_ms)
         self.memory = ClientMemory(ports.clock, ports.options.clients_held_bytes_max)
         self.concurrency = ConcurrencyLimit(ports.options.in_flight_requests_max, now_ms)
         self.background = BackgroundAdmission(now_ms)
@@ -55,7 +55,7 @@ class Load:
     def observation_weight(self, read: bool) -> int:
         """Count a request. If its latency is to be measured, return how many requests it stands for; otherwise 0."""
         self.requests_made += 1
-        every = self.observed_every
+        every = self.sampling_period
         if every > 1 and self.requests_made % every:
             return 0
         if read:
@@ -69,11 +69,11 @@ class Load:
         Delays caused by a distant replica, or by a few failing peers, are discounted: they do not show overload here.
         """
         distant = self._peers.detector.distant
-        if distant and latency_ms > TARGET_MS:
+        if distant and latency_ms > TARGET_LATENCY_MS:
             latency_ms = max(0.0, latency_ms - ROUND_TRIPS_MAX * distant.get(self._peers.dispatch.replier, 0.0))
         self.background.on_foreground(latency_ms, now_ms)
         suspects = self._peers.detector.suspects
-        if suspects and latency_ms > TARGET_MS and 2 * len(suspects) <= self._peers.count:
+        if suspects and latency_ms > TARGET_LATENCY_MS and 2 * len(suspects) <= self._peers.count:
             for member in awaited:
                 if member in suspects:
                     return
@@ -81,15 +81,15 @@ class Load:
 
     def tick(self) -> None:
         """Choose what fraction of requests is timed until the next tick. `dynamo.health` calls this."""
-        busy = self.requests_made - self._made_before > REQUESTS_PER_TICK
-        self.transfers.share.has_clients = self.requests_made > self._made_before
-        self._made_before = self.requests_made
-        self.observed_every = OBSERVED_UNDER_LOAD if busy else 1
+        busy = self.requests_made - self._requests_at_last_tick > BUSY_REQUESTS_PER_TICK
+        self.transfers.share.has_clients = self.requests_made > self._requests_at_last_tick
+        self._requests_at_last_tick = self.requests_made
+        self.sampling_period = BUSY_SAMPLING_PERIOD if busy else 1
 
-    def get_failed(self, failure: Failure) -> Failure:
+    def count_failed_get(self, failure: Failure) -> Failure:
         self.measures.gets[failure.kind] += 1
         return failure
 
-    def put_failed(self, failure: Failure) -> Failure:
+    def count_failed_put(self, failure: Failure) -> Failure:
         self.measures.puts[failure.kind] += 1
         return failure

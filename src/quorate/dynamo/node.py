@@ -18,7 +18,7 @@ from quorate.dynamo.gossip import messages as gossip_messages
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.handoff import Handoff
-from quorate.dynamo.health import Health
+from quorate.dynamo.health import HealthMonitor
 from quorate.dynamo.load import Load
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum import batch_messages
@@ -54,8 +54,8 @@ class DynamoNode:
         self.parts = parts = Parts(ports, read_only_mode, view, peers, load, rings, storage, bootstrap)
         self._coordinator = Coordinator(Operations(parts, self.get, self.put))
         self._handoff = Handoff(parts)
-        self._anti_entropy = AntiEntropy(parts, self._handoff.delivers_to)
-        self._health = Health(ports, peers, load, self._handoff.wake)
+        self._anti_entropy = AntiEntropy(parts, self._handoff.is_delivering_to)
+        self._health = HealthMonitor(ports, peers, load, self._handoff.wake)
         own = next(member for member in view.ring.members if member.number == ports.number)
         self.gossip = GossipRounds(
             ports, rings, own, __version__, lacks_writes=lambda: False, on_time=lambda member, wall_ms: None

@@ -27,10 +27,10 @@ POLL_MS: Final = 100
 WAIT_MS_MAX: Final = 5_000
 """A reader that waits for changes asks again after this long. That keeps its cursor from expiring, and limits the delay
 if a notification is lost."""
-NO_FEED: Final = "the bucket has no change feed. Turn it on with `quorate feed on BUCKET`"
-START_AGAIN: Final = "Discard what you have built from the feed, and start again without a cursor"
+NO_FEED_MESSAGE: Final = "the bucket has no change feed. Turn it on with `quorate feed on BUCKET`"
+START_AGAIN_ADVICE: Final = "Discard what you have built from the feed, and start again without a cursor"
 REMEMBERED_KEYS_MAX: Final = 20_000
-_CHECK_BYTES: Final = 8
+_CHECKSUM_BYTES: Final = 8
 
 
 class Position(msgspec.Struct, frozen=True, array_like=True):
@@ -101,8 +101,8 @@ def decode_cursor(text: str) -> Cursor:
     """Parse a cursor, or raise `CallerError`. Its checksum keeps a damaged cursor from silently skipping changes."""
     try:
         raw = urlsafe_b64decode(text + "=" * (-len(text) % 4))
-        if xxh3_64_digest(raw[:-_CHECK_BYTES]) == raw[-_CHECK_BYTES:]:
-            return msgspec.msgpack.decode(raw[:-_CHECK_BYTES], type=Cursor)
+        if xxh3_64_digest(raw[:-_CHECKSUM_BYTES]) == raw[-_CHECKSUM_BYTES:]:
+            return msgspec.msgpack.decode(raw[:-_CHECKSUM_BYTES], type=Cursor)
     except (ValueError, msgspec.DecodeError):
         pass
     raise CallerError("the cursor is malformed; pass one that the feed has returned, unchanged")
@@ -119,17 +119,17 @@ def advance_cursor(cursor: Cursor, lists: dict[int, FeedList], read: set[bytes],
     return Cursor(cursor.feed, cursor.bucket_epoch, max(cursor.complete_ms, complete_ms), positions), more
 
 
-class Repeats:
+class DuplicateFilter:
     """Remembers a hash of each recently delivered key and value, so that a change is delivered once even if several
     replicas list it."""
 
     def __init__(self) -> None:
-        self._states: dict[bytes, bytes] = {}
+        self._state_hashes_by_key: dict[bytes, bytes] = {}
 
     def is_new(self, key: bytes, state: object) -> bool:
         name, content = xxh3_64_digest(key), xxh3_64_digest(repr(state).encode())
-        before = self._states.pop(name, None)
-        self._states[name] = content
-        if len(self._states) > REMEMBERED_KEYS_MAX:
-            del self._states[next(iter(self._states))]
+        before = self._state_hashes_by_key.pop(name, None)
+        self._state_hashes_by_key[name] = content
+        if len(self._state_hashes_by_key) > REMEMBERED_KEYS_MAX:
+            del self._state_hashes_by_key[next(iter(self._state_hashes_by_key))]
         return before != content

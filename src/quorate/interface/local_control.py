@@ -17,7 +17,7 @@ ACTIONS: tuple[str, ...] = get_args(LocalAction)
 ORDER_TIMEOUT_S = 60
 """How long the nodes of `quorate.local()` may take to carry out an `Order`."""
 
-MAY_FOLLOW: dict[str, tuple[str, ...]] = {
+ALLOWED_ACTIONS_BY_STATE: dict[str, tuple[str, ...]] = {
     "starting": ("kill",),
     "running": ("pause", "kill", "cut"),
     "paused": ("resume", "kill"),

@@ -134,7 +134,7 @@ def outcome_of(record: Record, found: GetResult, now_ms: int) -> Outcome:
         elements = () if found.collection is None else found.collection.elements
         # For a large collection, compare only the actors that wrote it. Comparing its members would read every page.
         if are_paged(elements) or backed_up.collection.is_paged:
-            shown = not _writers(elements).isdisjoint(_writers(backed_up.collection.elements))
+            shown = not _element_actors(elements).isdisjoint(_element_actors(backed_up.collection.elements))
         else:
             shown = not {one.dot for one in elements}.isdisjoint(one.dot for one in backed_up.collection.elements)
     else:
@@ -149,7 +149,7 @@ def _is_counter(found: GetResult) -> bool:
     return any(reset.name == COUNTER for reset in found.context.marks)
 
 
-def _writers(elements: Elements) -> set[int]:
+def _element_actors(elements: Elements) -> set[int]:
     if are_paged(elements):
         return {actor for actor, _, _ in paged_in(elements[0]).writers}
     return {element.actor for element in elements}

@@ -20,14 +20,14 @@ from msgspec.structs import replace
 
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import bucket_name
-from quorate.base.plain_text import shell_word
+from quorate.base.plain_text import quote_shell_word
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.transition import side_of
 from quorate.interface.store import Remedy
 from quorate.metadata.bucket_epochs import BucketEpochs
 from quorate.metadata.contents import ClusterMetadata
-from quorate.metadata.plans.losses import Extent, extents, format_bucket_names
+from quorate.metadata.plans.losses import LossExtent, format_bucket_names, loss_extents_by_bucket
 from quorate.values.transactions.traces import ACROSS_BUCKETS, ANY, UNKNOWN_TRACES, Traces
 
 BUCKETS_NAMED_MAX: Final = 100
@@ -86,7 +86,7 @@ class LostDisks(NamedTuple):
                 # Every member has lost its disk, so a key survives only if some member copied it between two losses.
                 # That member has recorded the key's traces, so members that report unknown traces can be ignored.
                 traces = _traces_by_name(metadata, [one for one in self.notes if one.all_before < COUNT_MAX])
-            for name in _affected_among(metadata, _losses_without(metadata, emptied), traces):
+            for name in _affected_if_exposed(metadata, _losses_if_removed(metadata, emptied), traces):
                 entry = metadata.bucket_epochs.entry(name)
                 if entry.live <= until:
                     found.add(name)
@@ -98,38 +98,40 @@ class LostDisks(NamedTuple):
     def notice(self, metadata: ClusterMetadata) -> str:
         """Return a message that names the affected buckets and the remedies; empty if no bucket is affected."""
         found = self.exposure(metadata)
-        cause = f"because {_members(metadata, self.emptied)} started with empty disks"
+        cause = f"because {_member_names_text(metadata, self.emptied)} started with empty disks"
         if self.silent:
             cause += (
-                f". Start or remove {_members(metadata, self.silent)} to find out which buckets have had transactions"
+                f". Start or remove {_member_names_text(metadata, self.silent)} to find out which buckets have had "
+                "transactions"
             )
         accept = "restart the emptied nodes with `--accept-partial-transactions` to keep the keys as they are"
         if found.buckets:
             where = "any conflicts=none bucket" if found.spreads else "these buckets"
             return (
-                f"transactions could be half-applied in {bucket_list(found.buckets)}, {cause}. The emptied nodes do"
+                f"transactions could be half-applied in {format_bucket_list(found.buckets)}, {cause}. The emptied "
+                "nodes do"
                 f" not vote on {where}, so keys are unavailable. Either delete the named buckets with `quorate bucket"
                 f" delete` and restore a backup from before the loss, or {accept}"
             )
         if found.replaced:
             return (
-                f"transactions could be half-applied in the previous keys of {bucket_list(found.replaced)}, {cause}."
-                f" Either delete those keys with `quorate bucket prune`, or {accept}"
+                f"transactions could be half-applied in the previous keys of {format_bucket_list(found.replaced)}, "
+                f"{cause}. Either delete those keys with `quorate bucket prune`, or {accept}"
             )
         return ""
 
 
-def _members(metadata: ClusterMetadata, numbers: Collection[int]) -> str:
+def _member_names_text(metadata: ClusterMetadata, numbers: Collection[int]) -> str:
     return ", ".join(member.name for member in metadata.ring.members if member.number in numbers)
 
 
-def bucket_list(names: Sequence[bytes]) -> str:
+def format_bucket_list(names: Sequence[bytes]) -> str:
     """Format bucket names for a message, and abbreviate a long list."""
     more = len(names) - BUCKETS_NAMED_MAX
     return format_bucket_names(names[:BUCKETS_NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
 
 
-def moves_any(
+def is_affected_bucket_moving(
     before: BucketTable, after: BucketTable, table: BucketEpochs, names: Collection[bytes] | None, version: int
 ) -> bool:
     """True if a `conflicts=none` bucket is changing its replicas or its `conflicts` mode, and has keys that date from
@@ -149,12 +151,14 @@ def moves_any(
 def may_have_lost_writes(metadata: ClusterMetadata, emptied: Collection[int]) -> bool:
     """True if these members' lost disks may have held the only copies of a write to a `conflicts=none` bucket."""
     metadata = replace(metadata, buckets=metadata.read_table())
-    return any(metadata.buckets.properties(name).serialised for name in _losses_without(metadata, emptied))
+    return any(metadata.buckets.properties(name).serialised for name in _losses_if_removed(metadata, emptied))
 
 
-def _losses_without(metadata: ClusterMetadata, members: Collection[int]) -> dict[bytes, Extent]:
+def _losses_if_removed(metadata: ClusterMetadata, members: Collection[int]) -> dict[bytes, LossExtent]:
     ring = metadata.ring
-    return extents(metadata, side_of(ring) if ring.transition is None else ring.transition.before, members)
+    return loss_extents_by_bucket(
+        metadata, side_of(ring) if ring.transition is None else ring.transition.before, members
+    )
 
 
 def apply_remedy(begun: ClusterMetadata, remedy: Remedy) -> ClusterMetadata:
@@ -177,7 +181,7 @@ def remedy_warnings(remedy: Remedy) -> list[str]:
     return found + ["transactions may remain half-applied"] * remedy.accept_partial_transactions
 
 
-def refusal(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]:
+def refusal_reasons(begun: ClusterMetadata, survey: Survey, remedy: Remedy) -> list[str]:
     """Return the reason to refuse the membership change that starts with the ring `begun`; empty if there is none."""
     if survey.lost_disks:
         return [survey.lost_disks]
@@ -213,11 +217,13 @@ def _affected_buckets(begun: ClusterMetadata, survey: Survey) -> list[bytes]:
     transition, table = begun.ring.transition, begun.read_table()
     assert transition is not None, "a plan has begun"
     before = replace(begun, buckets=table)
-    exposed = extents(before, transition.before, [*transition.stopped, *survey.unfilled])
-    return _affected_among(before, exposed, _traces_by_name(before, survey.traces))
+    exposed = loss_extents_by_bucket(before, transition.before, [*transition.stopped, *survey.unfilled])
+    return _affected_if_exposed(before, exposed, _traces_by_name(before, survey.traces))
 
 
-def _affected_among(metadata: ClusterMetadata, exposed: Collection[bytes], traces: Mapping[bytes, int]) -> list[bytes]:
+def _affected_if_exposed(
+    metadata: ClusterMetadata, exposed: Collection[bytes], traces: Mapping[bytes, int]
+) -> list[bytes]:
     """Return the buckets that may hold half a transaction if those in `exposed` have lost writes. `traces` shows which
     kinds of transaction each bucket has had."""
     table = metadata.buckets
@@ -225,12 +231,14 @@ def _affected_among(metadata: ClusterMetadata, exposed: Collection[bytes], trace
         return []
     found = []
     for name, trace in sorted(traces.items()):
-        if table.properties(name).serialised and (_rules_of(metadata, name) in exposed or trace & ACROSS_BUCKETS):
+        if table.properties(name).serialised and (
+            _own_name_or_defaults(metadata, name) in exposed or trace & ACROSS_BUCKETS
+        ):
             found.append(name)
     return found
 
 
-def _rules_of(metadata: ClusterMetadata, name: bytes) -> bytes:
+def _own_name_or_defaults(metadata: ClusterMetadata, name: bytes) -> bytes:
     return name if name in metadata.buckets.buckets else DEFAULTS
 
 
@@ -250,8 +258,8 @@ def _refusal_message(names: list[bytes], reasons: list[str]) -> str:
     shown = names[:BUCKETS_NAMED_MAX]
     ways = ["bring the lost members back"]
     if DEFAULTS not in names:
-        options = " ".join(f"--delete-bucket={shell_word(name)}" for name in shown)
+        options = " ".join(f"--delete-bucket={quote_shell_word(name)}" for name in shown)
         ways.append(f"add `{options}` to delete all their keys, and then restore a backup")
     ways.append("or add `--accept-partial-transactions` to keep the keys as they are")
-    where = f"transactions could remain half-applied in {bucket_list(names)}"
+    where = f"transactions could remain half-applied in {format_bucket_list(names)}"
     return f"{where}. {'. '.join(reasons)}. Either {'; '.join(ways)}"

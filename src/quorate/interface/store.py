@@ -317,9 +317,9 @@ class ClusterAdmin(Protocol):
         self, buckets: Sequence[bytes], reply: Callable[[Admin | Failure], None], spared: Sequence[bytes] = ()
     ) -> None:
         """Delete all keys of these buckets at one instant, for FLUSHDB and FLUSHALL. `spared` lists buckets to exclude
-        from `ALL_BUCKETS` and other wildcards (`metadata.bucket_epochs.wildcard`). Unlike `delete_buckets`, this keeps
-        a bucket's staged and previous contents (`change_bucket_epoch`), and it needs all members if a bucket is always
-        writable. A failure means that nothing was deleted, unless its kind is `unknown`.
+        from `ALL_BUCKETS` and other wildcards (`metadata.bucket_epochs.wildcard_name`). Unlike `delete_buckets`, this
+        keeps a bucket's staged and previous contents (`change_bucket_epoch`), and it needs all members if a bucket is
+        always writable. A failure means that nothing was deleted, unless its kind is `unknown`.
         """
 
     def bucket_epoch(self, bucket: bytes) -> int:

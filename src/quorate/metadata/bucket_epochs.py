@@ -9,9 +9,9 @@ which is stored under the name alone. A new id is the version of the ring that i
     previous  it was live before the last swap, and a rollback returns to it
     dropped   any other: no request reaches it, and each node removes its records in the background
 
-An `Entry` holds a bucket's ids. Buckets without their own entry use a shared one, so deleting or replacing all buckets
-takes constant work. Likewise, a *wildcard* has an entry for all buckets with a prefix, and the longest prefix applies.
-The entry of a bucket that stays empty is eventually removed (`node.upkeep.buckets.vacant_buckets`).
+An `EpochEntry` holds a bucket's ids. Buckets without their own entry use a shared one, so deleting or replacing all
+buckets takes constant work. Likewise, a *wildcard* has an entry for all buckets with a prefix, and the longest prefix
+applies. The entry of a bucket that stays empty is eventually removed (`node.upkeep.buckets.vacant_buckets`).
 
 Deleting a bucket's key range would not work: buckets share Merkle trees, and a node that was down would bring the
 records back.
@@ -34,15 +34,16 @@ from quorate.base.ranges import Bucket, Count
 T = TypeVar("T")
 
 ENTRIES_MAX: Final = 20_000
-"""The most buckets that can have their own `Entry`. A bucket gets one when it is deleted or replaced individually."""
+"""The most buckets that can have their own `EpochEntry`. A bucket gets one when it is deleted or replaced
+individually."""
 FREED_TOGETHER_MAX: Final = 128
 """The most empty buckets whose entries are removed in one ring change."""
-NOT_STAGED: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
+LOAD_CANCELLED_ERROR: Final = "the load was cancelled: the bucket was deleted, or another load of it has started"
 _WILDCARD_SUFFIX: Final = b"*:"
 """Ends the name of a wildcard. The colon keeps it distinct from bucket names, which may contain `*` but no colon."""
 
 
-def wildcard(prefix: bytes) -> bytes:
+def wildcard_name(prefix: bytes) -> bytes:
     """Return the name that stands for all buckets with this prefix. A non-empty prefix needs feature level 11."""
     return prefix + _WILDCARD_SUFFIX if prefix else ALL_BUCKETS
 
@@ -51,7 +52,7 @@ def is_wildcard(name: bytes) -> bool:
     return name == ALL_BUCKETS or name.endswith(_WILDCARD_SUFFIX)
 
 
-def matching(wildcards: Iterable[bytes], names: Iterable[bytes]) -> list[bytes]:
+def names_matching(wildcards: Iterable[bytes], names: Iterable[bytes]) -> list[bytes]:
     """The buckets and wildcards in `names` that one of `wildcards` covers. Plain names in `wildcards` are ignored."""
     prefixes = tuple(one.removesuffix(_WILDCARD_SUFFIX) for one in wildcards if is_wildcard(one))
     return [name for name in names if name.removesuffix(_WILDCARD_SUFFIX).startswith(prefixes)]
@@ -63,7 +64,7 @@ def prefix_lengths(names: Iterable[bytes]) -> list[int]:
     return sorted(distinct, reverse=True)
 
 
-def inherited(values: Mapping[bytes, T], lengths: Sequence[int], name: bytes, shared: T) -> T:
+def inherited_value(values: Mapping[bytes, T], lengths: Sequence[int], name: bytes, shared: T) -> T:
     """Return the value that `name` inherits from the longest matching wildcard other than itself, or else `shared`.
 
     `lengths` is the result of `prefix_lengths` for the keys of `values`.
@@ -76,7 +77,7 @@ def inherited(values: Mapping[bytes, T], lengths: Sequence[int], name: bytes, sh
     return shared
 
 
-class Entry(msgspec.Struct, frozen=True, array_like=True):
+class EpochEntry(msgspec.Struct, frozen=True, array_like=True):
     """The ids of one bucket's live, previous and staged epochs."""
 
     live: Count = 0
@@ -97,8 +98,8 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     for every bucket.
     """
 
-    shared: Entry = Entry()
-    buckets: Annotated[dict[Bucket, Entry], Meta(max_length=ENTRIES_MAX)] = {}
+    shared: EpochEntry = EpochEntry()
+    buckets: Annotated[dict[Bucket, EpochEntry], Meta(max_length=ENTRIES_MAX)] = {}
     changed: Count = 0
     """The ring version in which any entry last changed."""
     swapped: Count = 0
@@ -115,10 +116,10 @@ class BucketEpochs(msgspec.Struct, frozen=True):
     """The lengths of the wildcards' prefixes, longest first, so that a request need not search `buckets` for wildcards.
     Unset if there are none."""
 
-    def entry(self, name: bytes) -> Entry:
+    def entry(self, name: bytes) -> EpochEntry:
         if self.prefix_lengths is UNSET or name in self.buckets:
             return self.buckets.get(name, self.shared)
-        return inherited(self.buckets, self.prefix_lengths, name, self.shared)
+        return inherited_value(self.buckets, self.prefix_lengths, name, self.shared)
 
     def live(self, name: bytes) -> bytes:
         """The name, including the live epoch's id, under which the records of bucket `name` are stored."""
@@ -156,36 +157,38 @@ class BucketEpochs(msgspec.Struct, frozen=True):
 
     def deleted(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
         """Give these buckets an empty live epoch, and drop all their others. `spared` buckets stay as they are."""
-        empty = Entry(version, changed=version)
+        empty = EpochEntry(version, changed=version)
         if ALL_BUCKETS in names:
-            return self._with(empty, {name: self.entry(name) for name in spared}, version)
-        return self._with(self.shared, {**self.buckets, **dict.fromkeys(names, empty)}, version)
+            return self._with_entries(empty, {name: self.entry(name) for name in spared}, version)
+        return self._with_entries(self.shared, {**self.buckets, **dict.fromkeys(names, empty)}, version)
 
     def flushed(self, names: Sequence[bytes], version: int, spared: Collection[bytes] = ()) -> BucketEpochs:
         """Give these buckets an empty live epoch, for a client's flush. Unlike `deleted`, this keeps their staged and
         previous epochs. `names` may include wildcards, which skip the buckets in `spared`."""
-        emptied = [*names, *matching(names, self.buckets)]
+        emptied = [*names, *names_matching(names, self.buckets)]
         entries = self.buckets | {name: replace(self.entry(name), live=version, changed=version) for name in emptied}
-        entries |= {name: self.entry(name) for name in matching(names, spared)}
-        return self._with(entries.pop(ALL_BUCKETS, self.shared), entries, version)
+        entries |= {name: self.entry(name) for name in names_matching(names, spared)}
+        return self._with_entries(entries.pop(ALL_BUCKETS, self.shared), entries, version)
 
     def with_staged(self, name: bytes, version: int) -> BucketEpochs:
         """Give the bucket an empty staged epoch for a load to fill, with the id `version`. It replaces any earlier
         one."""
-        return self._each(name, version, lambda entry: replace(entry, staged=version))
+        return self._with_entries_changed(name, version, lambda entry: replace(entry, staged=version))
 
     def without_staged(self, name: bytes, staged: int, version: int) -> BucketEpochs:
-        return self._each(name, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry)
+        return self._with_entries_changed(
+            name, version, lambda entry: replace(entry, staged=None) if entry.staged == staged else entry
+        )
 
     def swapped_in(self, name: bytes, staged: int, version: int) -> BucketEpochs:
         """Make the staged epoch live. The epoch that was live becomes the previous epoch."""
 
-        def swap(entry: Entry) -> Entry:
+        def swap(entry: EpochEntry) -> EpochEntry:
             if entry.staged != staged:
-                raise CallerError(NOT_STAGED)
-            return Entry(staged, entry.live)
+                raise CallerError(LOAD_CANCELLED_ERROR)
+            return EpochEntry(staged, entry.live)
 
-        return replace(self._each(name, version, swap), swapped=version)
+        return replace(self._with_entries_changed(name, version, swap), swapped=version)
 
     def rolled_back(self, name: bytes, version: int) -> BucketEpochs:
         """Exchange the live and the previous epoch.
@@ -198,28 +201,28 @@ class BucketEpochs(msgspec.Struct, frozen=True):
 
         swapped_in = max(named.live, named.previous)
 
-        def swap(entry: Entry) -> Entry:
+        def swap(entry: EpochEntry) -> EpochEntry:
             if entry.previous is None or max(entry.live, entry.previous) != swapped_in:
                 return entry
             if (entry.live == swapped_in) != (named.live == swapped_in):
                 return entry  # This bucket has already been rolled back individually.
             return replace(entry, live=entry.previous, previous=entry.live)
 
-        return replace(self._each(name, version, swap), swapped=version)
+        return replace(self._with_entries_changed(name, version, swap), swapped=version)
 
     def without_previous(self, name: bytes, version: int) -> BucketEpochs:
-        return self._each(name, version, lambda entry: replace(entry, previous=None))
+        return self._with_entries_changed(name, version, lambda entry: replace(entry, previous=None))
 
     def merged(self, other: BucketEpochs, version: int) -> BucketEpochs:
         """Merge this table with that of a conflicting ring of the same version. For each bucket, the later change
         wins."""
 
-        def later(name: bytes) -> Entry:
+        def later(name: bytes) -> EpochEntry:
             return max(self.entry(name), other.entry(name), key=lambda entry: entry.changed)
 
         theirs = [name for name, entry in other.buckets.items() if entry.changed > (self.freed or -1)]
         entries = {name: later(name) for name in [*self.buckets, *theirs]}
-        found = self._with(later(ALL_BUCKETS), entries, version)
+        found = self._with_entries(later(ALL_BUCKETS), entries, version)
         return self if (found.shared, found.buckets) == (self.shared, self.buckets) else replace(found, swapped=version)
 
     def with_closed(self, names: list[bytes], version: int) -> BucketEpochs:
@@ -235,17 +238,21 @@ class BucketEpochs(msgspec.Struct, frozen=True):
             freed=self.closed_at if names else self.freed,
         )
 
-    def _each(self, name: bytes, version: int, change: Callable[[Entry], Entry]) -> BucketEpochs:
-        def changed(entry: Entry) -> Entry:
+    def _with_entries_changed(
+        self, name: bytes, version: int, change: Callable[[EpochEntry], EpochEntry]
+    ) -> BucketEpochs:
+        def changed(entry: EpochEntry) -> EpochEntry:
             return replace(change(entry), changed=version)
 
         if name != ALL_BUCKETS:
-            return self._with(self.shared, {**self.buckets, name: changed(self.entry(name))}, version)
-        return self._with(changed(self.shared), {one: changed(entry) for one, entry in self.buckets.items()}, version)
+            return self._with_entries(self.shared, {**self.buckets, name: changed(self.entry(name))}, version)
+        return self._with_entries(
+            changed(self.shared), {one: changed(entry) for one, entry in self.buckets.items()}, version
+        )
 
-    def _with(self, shared: Entry, buckets: dict[bytes, Entry], version: int) -> BucketEpochs:
+    def _with_entries(self, shared: EpochEntry, buckets: dict[bytes, EpochEntry], version: int) -> BucketEpochs:
         lengths = prefix_lengths(buckets)
-        buckets = {name: one for name, one in buckets.items() if one != inherited(buckets, lengths, name, shared)}
+        buckets = {name: one for name, one in buckets.items() if one != inherited_value(buckets, lengths, name, shared)}
         if len(buckets) > ENTRIES_MAX:
             raise CallerError(
                 f"{ENTRIES_MAX} different buckets have been deleted or loaded, which is the limit. Reuse their names. "
@@ -256,5 +263,5 @@ class BucketEpochs(msgspec.Struct, frozen=True):
         return replace(table, prefix_lengths=prefix_lengths(buckets) or UNSET)
 
 
-UNUSED: Final = BucketEpochs()
+NO_BUCKET_EPOCHS: Final = BucketEpochs()
 """The table of a cluster in which no bucket was ever deleted or replaced."""

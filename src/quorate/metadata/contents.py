@@ -4,7 +4,8 @@ All of it shares the ring's version. So concurrent changes are applied in turn, 
 identifies the bucket properties that it used. A *plan* is a change of members or quorums that takes several versions.
 Its two *sides* are the states before and after it (`dynamo.ring.transition`).
 
-`to_value` and `of_value` convert to and from Paxos's `RingValue`. Field names are encoded, so never rename a field.
+`encode_metadata` and `decode_ring_value` convert to and from Paxos's `RingValue`. Field names are encoded, so never
+rename a field.
 """
 
 from __future__ import annotations
@@ -24,25 +25,25 @@ from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable,
 from quorate.dynamo.ring.schemes import TOGETHER, Quorum
 from quorate.dynamo.ring.transition import Side, StagedRing, side_of
 from quorate.dynamo.ring.transition import read_ring as read_ring  # noqa: PLC0414 - nodes import it from here
-from quorate.metadata.bucket_epochs import UNUSED, BucketEpochs
+from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS, BucketEpochs
 from quorate.metadata.paxos.protocol import RING_BYTES_MAX, RingValue
 from quorate.metadata.placement.regions import (
-    bits_of,
     deciding_bits,
+    member_counts_by_region,
     members_by_region,
     owners_by_region,
-    regions_keeping,
+    region_bits_of,
     regions_of,
-    sizes_of,
+    regions_storing,
 )
 from quorate.metadata.redis_settings import RedisSettings
-from quorate.metadata.secrets import ACCEPTED_MAX, ClusterSecret
+from quorate.metadata.secrets import ACCEPTED_SECRETS_MAX, ClusterSecret
 from quorate.metadata.users import USERS_MAX, User, without_passwords
 from quorate.values.indexes.declarations import NO_INDEXES, IndexTable
 from quorate.values.transactions.traces import Traces
 
 SideT = TypeVar("SideT", Side, StagedRing)
-PAST_MAX: Final = 32
+PAST_DIGESTS_MAX: Final = 32
 """The number of earlier rings whose digests a ring keeps."""
 BUCKETS_MAX = 10_000
 """The most buckets that may have settings of their own."""
@@ -64,10 +65,10 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
     buckets: BucketTable
     former: BucketTable | None = None
     """The value of `buckets` before the current plan. None unless the plan changes a bucket's quorum or `conflicts`."""
-    past: Annotated[list[Hash], msgspec.Meta(max_length=PAST_MAX)] = []
+    past: Annotated[list[Hash], msgspec.Meta(max_length=PAST_DIGESTS_MAX)] = []
     """The digests of the preceding rings, oldest first. The list starts empty when a cluster is created, migrated from
     an older release, or split off with `quorate detach`."""
-    secrets: Annotated[list[ClusterSecret], msgspec.Meta(max_length=ACCEPTED_MAX)] = []
+    secrets: Annotated[list[ClusterSecret], msgspec.Meta(max_length=ACCEPTED_SECRETS_MAX)] = []
     """The secrets that members accept, oldest first. There are two during a rotation."""
     users: Annotated[dict[Text, User], msgspec.Meta(max_length=USERS_MAX)] = {}
     raised_level: Small | msgspec.UnsetType = msgspec.UNSET
@@ -111,7 +112,7 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
 
     @property
     def bucket_epochs(self) -> BucketEpochs:
-        return UNUSED if self.used_bucket_epochs is msgspec.UNSET else self.used_bucket_epochs
+        return NO_BUCKET_EPOCHS if self.used_bucket_epochs is msgspec.UNSET else self.used_bucket_epochs
 
     @property
     def first_release_names(self) -> bool:
@@ -137,8 +138,8 @@ class ClusterMetadata(msgspec.Struct, frozen=True):
         """Return the quorum of `DEFAULTS`, followed by that of each bucket with settings of its own."""
         after, regions = self.buckets.all_properties(), regions_of(self.ring)
         transition = self.ring.transition
-        sizes = sizes_of(self.ring if transition is None else transition.after)
-        sizes_before = sizes if transition is None else sizes_of(transition.before)
+        sizes = member_counts_by_region(self.ring if transition is None else transition.after)
+        sizes_before = sizes if transition is None else member_counts_by_region(transition.before)
         if self.former is None and list(sizes.items()) == list(sizes_before.items()):
             return {name: _quorum_of(found, regions, sizes) for name, found in after.items()}
         before = after if self.former is None else self.former.all_properties()
@@ -167,13 +168,13 @@ def _quorum_of(properties: BucketProperties, regions: Sequence[str], sizes: Mapp
 
     If several regions vote together on a `conflicts=none` bucket, r and w are a majority of all their replicas.
     """
-    bits, n, r, w = bits_of(properties, regions), properties.n, properties.r, properties.w
+    bits, n, r, w = region_bits_of(properties, regions), properties.n, properties.r, properties.w
     copied = False
     if properties.serialised:
         bits = deciding_bits(properties, sizes, regions)
         copied = len(regions) > 1 and not properties.regions
     if bits & TOGETHER:
-        r = w = majority(sum(min(n, sizes[region]) for region in regions_keeping(sizes, regions, n, bits)))
+        r = w = majority(sum(min(n, sizes[region]) for region in regions_storing(sizes, regions, n, bits)))
     return Quorum(n, r, w, regions=bits, copied=copied, pinned_to=properties.pin)
 
 
@@ -182,7 +183,7 @@ def quorums(metadata: ClusterMetadata) -> list[Quorum]:
     return list(dict.fromkeys(metadata.quorums().values()))
 
 
-def voters(ring: StagedRing) -> tuple[int, ...]:
+def voters_of(ring: StagedRing) -> tuple[int, ...]:
     """Return the members that vote on the next ring after `ring`: those that serve reads and are not declared lost.
 
     A joining node has no vote until it serves reads. So if it fails earlier, the others can still abort the join.
@@ -192,7 +193,7 @@ def voters(ring: StagedRing) -> tuple[int, ...]:
     return tuple(living or sorted(member.number for member in members))
 
 
-def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
+def encode_metadata(metadata: ClusterMetadata, forced: int) -> RingValue:
     """Encode `metadata` for Paxos. Raises `CallerError` if it is too large."""
     if len(metadata.buckets.buckets) > BUCKETS_MAX:
         raise CallerError(
@@ -208,13 +209,13 @@ def to_value(metadata: ClusterMetadata, forced: int) -> RingValue:
             "Reset the properties of unused buckets"
         )
     ring = metadata.ring
-    return RingValue(ring.cluster_id, forced, ring.version, voters(ring), body)
+    return RingValue(ring.cluster_id, forced, ring.version, voters_of(ring), body)
 
 
 def encode_successor(base: RingValue, metadata: ClusterMetadata, forced: int) -> RingValue:
     """Encode `metadata` as the successor of the ring `base`, with the digest of `base` appended to `past`."""
-    past = [*of_value(base).past, base.id.digest][-PAST_MAX:]
-    return to_value(replace(metadata, past=past), forced)
+    past = [*decode_ring_value(base).past, base.id.digest][-PAST_DIGESTS_MAX:]
+    return encode_metadata(replace(metadata, past=past), forced)
 
 
 def is_known_fork_of(past: Sequence[int], ring: RingValue, older: RingValue) -> bool:
@@ -224,7 +225,7 @@ def is_known_fork_of(past: Sequence[int], ring: RingValue, older: RingValue) -> 
     lists no predecessors itself, because an upgrade may then have changed its digest.
     """
     near = ring.forced == older.forced and 0 < ring.version - older.version <= len(past)
-    return near and older.id.digest not in past and bool(of_value(older).past)
+    return near and older.id.digest not in past and bool(decode_ring_value(older).past)
 
 
 class ProposalOutcome(Enum):
@@ -248,10 +249,10 @@ def proposal_outcome(proposed: RingValue | None, newest: RingValue, metadata: Cl
     return ProposalOutcome.PASSED_OVER if replaced else ProposalOutcome.UNKNOWN
 
 
-def of_value(value: RingValue) -> ClusterMetadata:
+def decode_ring_value(value: RingValue) -> ClusterMetadata:
     """Decode and validate a ring. Raises `PeerError` if it is invalid, or has an unsupported feature level."""
     try:
-        metadata = _decode(value.body)
+        metadata = _decode_metadata(value.body)
     except (ValueError, RecursionError) as error:
         raise PeerError(f"cannot read the received ring: {error}") from error
     if metadata.level < MIGRATING_LEVEL:
@@ -259,7 +260,7 @@ def of_value(value: RingValue) -> ClusterMetadata:
     if metadata.level > FEATURE_LEVEL_MAX:
         raise PeerError(f"the cluster has feature level {metadata.level}, which needs a newer version of Quorate")
     ring = metadata.ring
-    if (ring.cluster_id, ring.version, voters(ring)) != (value.cluster_id, value.version, value.voters):
+    if (ring.cluster_id, ring.version, voters_of(ring)) != (value.cluster_id, value.version, value.voters):
         raise PeerError("a received ring's contents do not match its header")
     sides = [side_of(ring)]
     if ring.transition is not None:
@@ -275,7 +276,7 @@ def of_value(value: RingValue) -> ClusterMetadata:
             raise PeerError("a received ring has partitions whose owners are not members")
     for side in sides if ring.transition is None else sides[1:]:
         _check_regions(side)
-    _check_tables(metadata)
+    _check_bucket_tables(metadata)
     return metadata
 
 
@@ -292,21 +293,21 @@ def _check_regions(side: Side) -> None:
 
 def without_secrets(value: RingValue) -> RingValue:
     """Return `value` without secrets and password hashes, for nodes that are not members."""
-    metadata = of_value(value)
+    metadata = decode_ring_value(value)
     public = metadata.public()
-    return value if public == metadata else to_value(public, value.forced)
+    return value if public == metadata else encode_metadata(public, value.forced)
 
 
 def without_newer_secrets(value: RingValue) -> RingValue:
     """Return the ring `value` for a node that has left the cluster: during a secret rotation, without the new
     secret."""
-    metadata = of_value(value)
+    metadata = decode_ring_value(value)
     if len(metadata.secrets) < 2:
         return value
-    return to_value(replace(metadata, secrets=metadata.secrets[:1]), value.forced)
+    return encode_metadata(replace(metadata, secrets=metadata.secrets[:1]), value.forced)
 
 
-def _check_tables(metadata: ClusterMetadata) -> None:
+def _check_bucket_tables(metadata: ClusterMetadata) -> None:
     """Raise `PeerError` if any bucket has invalid properties."""
     try:
         for table in (metadata.buckets, metadata.former):
@@ -322,7 +323,7 @@ def as_detached_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, s
     The new secrets are derived from the old ones, and `peers` gives new peer addresses by member name. The result is
     deterministic, so every node of the new cluster computes the same ring. Raises `CallerError` or `PeerError`.
     """
-    metadata = of_value(value)
+    metadata = decode_ring_value(value)
     unknown = sorted(set(peers) - {member.name for member in metadata.ring.members})
     if unknown:
         names = ", ".join(member.name for member in metadata.ring.members)
@@ -337,7 +338,7 @@ def as_detached_cluster(value: RingValue, cluster_id: str, peers: Mapping[str, s
         transition = replace(transition, before=moved(transition.before), after=moved(transition.after))
     ring = replace(ring, cluster_id=cluster_id, transition=transition)
     secrets = [one.derived(cluster_id) for one in metadata.secrets]
-    return to_value(replace(metadata, ring=ring, past=[], secrets=secrets), value.forced)
+    return encode_metadata(replace(metadata, ring=ring, past=[], secrets=secrets), value.forced)
 
 
-_decode = msgspec.msgpack.Decoder(ClusterMetadata).decode
+_decode_metadata = msgspec.msgpack.Decoder(ClusterMetadata).decode

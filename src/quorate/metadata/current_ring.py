@@ -27,15 +27,15 @@ from quorate.base.limits import MIB, RECONNECT_DELAY_MAX_MS
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, Witness
 from quorate.dynamo.ring.local_ring import LocalRing, VersionedRequest
-from quorate.metadata.contents import is_known_fork_of, of_value, without_newer_secrets
-from quorate.metadata.paxos.chain import RingChain, Verdict
-from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory, forgotten
+from quorate.metadata.contents import decode_ring_value, is_known_fork_of, without_newer_secrets
+from quorate.metadata.paxos.chain import LearnOutcome, RingChain
+from quorate.metadata.paxos.ledger import HeldReply, LedgerState, Memory, with_votes_lost
 from quorate.metadata.paxos.protocol import Announcement, RingAsk, RingValue
-from quorate.metadata.plans.succession import hosts_of
+from quorate.metadata.plans.succession import count_hosts
 from quorate.metadata.view import NodeView
 from quorate.net.messages import PeerMessage
 from quorate.net.waits import Wait
-from quorate.storage.documents import load, sealed
+from quorate.storage.documents import add_checksum, load
 
 log = logging.getLogger(__name__)
 
@@ -48,13 +48,13 @@ PARKED_BYTES_MAX: Final = 32 * MIB
 PARKED_MAX_MS: Final = 10_000.0
 RESTORED_HOST_WAIT_MS: Final = 2.0 * RECONNECT_DELAY_MAX_MS
 """How long a single-host node that may have been restored from a backup waits for other members before it serves."""
-ASK_INTERVAL_MS: Final = 100.0
+RING_REQUEST_INTERVAL_MS: Final = 100.0
 """The minimum time between two requests to the same member for its ring."""
 
-AWAITING_RING: Final = (
+AWAITING_RING_ERROR: Final = (
     "this node's store is new or was restored, and it is waiting for the other nodes; use one of them"
 )
-WIPED: Final = (
+WIPED_STORE_ERROR: Final = (
     "this node's store is empty, and no member with data has answered yet. Start another member, or restart this node"
     " with that member's cluster file (--cluster). If there is no other, the data is lost: start a new cluster with an"
     " empty --data"
@@ -101,25 +101,25 @@ class CurrentRing(LocalRing):
         """Called with each request that was queued for a newer ring, once that ring has arrived."""
         self.on_fork: Callable[[RingValue], None] = lambda ring: None
         """Called with a decided ring that conflicts with the history of this node's ring (`node.admin.forks`)."""
-        self.on_forgotten: list[Callable[[], None]] = []
+        self.on_votes_lost: list[Callable[[], None]] = []
         """Called when this node finds that it has lost the record of its Paxos votes."""
         saved, is_suspected = self._open_ledger(founding, newborn, new_cluster)
         self.chain = RingChain(ports.number, saved)
-        self._founding = founding
-        self._current = saved.ring
+        self._founding_ring = founding
+        self._current_ring = saved.ring
         """The ring that `view` currently shows."""
-        super().__init__(NodeView(ports.number, of_value(saved.ring)))
-        self.left_none_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
+        super().__init__(NodeView(ports.number, decode_ring_value(saved.ring)))
+        self.left_consensus_mode_ms = ports.clock.wall_ms() if saved.ring.version > 1 or saved.wiped else 0
         """When (Unix ms) a bucket last changed from `conflicts=none` to another mode, or 0 if none has. The time is not
         stored, so a restart counts as such a change."""
-        self.view.awaits_members = is_suspected and hosts_of(self.view.ring.members) == 1
+        self.view.awaits_members = is_suspected and count_hosts(self.view.ring.members) == 1
         if self.chain.memory is not Memory.LOST and not self.may_be_restored:
             self.view.start_serving()
         self.founded = False
         """True if this node started empty and no other voter had any earlier state, so the cluster seems to be new."""
-        self._parked: list[_ParkedMessage] = []
+        self._parked_messages: list[_ParkedMessage] = []
         self._parked_bytes = 0
-        self._waiting: list[tuple[int, Callable[[], None]]] = []
+        self._newer_ring_callbacks: list[tuple[int, Callable[[], None]]] = []
         self._asked_versions: dict[int, tuple[float, int]] = {}
         """For each member, when this node last asked for its ring, and for which version."""
         self._sent_versions: dict[int, int] = {}
@@ -131,8 +131,8 @@ class CurrentRing(LocalRing):
         """Adopt the cluster file's ring if it is newer than the stored one, as after a restore of the store."""
         if self.view.awaits_members:
             self._ports.scheduler.call_later(RESTORED_HOST_WAIT_MS, self._stop_waiting_for_peers)
-        if self._founding.position > self.chain.ring.position:
-            self.learn(self._founding)
+        if self._founding_ring.position > self.chain.ring.position:
+            self.learn(self._founding_ring)
 
     def _stop_waiting_for_peers(self) -> None:
         if self.view.awaits_members:
@@ -147,7 +147,7 @@ class CurrentRing(LocalRing):
 
     @property
     def why_not_serving(self) -> str:
-        return self.view.wrong_clock or (WIPED if self.chain.wiped else AWAITING_RING)
+        return self.view.wrong_clock or (WIPED_STORE_ERROR if self.chain.wiped else AWAITING_RING_ERROR)
 
     @property
     def may_be_restored(self) -> bool:
@@ -165,10 +165,10 @@ class CurrentRing(LocalRing):
         The node stops serving until `node.common.ring.voter_recovery` has found the current ring.
         """
         self.view.stop_serving()
-        self.make_durable(self.chain.forget(), lambda _: self._forgotten())
+        self.make_durable(self.chain.forget(), lambda _: self._notify_votes_lost())
 
-    def _forgotten(self) -> None:
-        for callback in self.on_forgotten:
+    def _notify_votes_lost(self) -> None:
+        for callback in self.on_votes_lost:
             callback()
 
     # --- durability ---
@@ -226,7 +226,7 @@ class CurrentRing(LocalRing):
 
     def _write(self, state: LedgerState) -> None:
         """Store the Paxos state, without a sync."""
-        self._ports.engine.write([(Space.META, LEDGER_KEY, sealed(msgspec.msgpack.encode(state)))])
+        self._ports.engine.write([(Space.META, LEDGER_KEY, add_checksum(msgspec.msgpack.encode(state)))])
 
     def _adopt_newest(self) -> None:
         ring = self.chain.confirmed
@@ -238,20 +238,20 @@ class CurrentRing(LocalRing):
             self.founded = self.chain.memory is Memory.FOUNDING
         if ring.version <= view.version:
             return
-        before, self._current = self._current, ring
-        metadata = of_value(ring)
+        before, self._current_ring = self._current_ring, ring
+        metadata = decode_ring_value(ring)
         view.take_over(metadata)
-        if view.left_none_version == view.version:
-            self.left_none_ms = self._ports.clock.wall_ms()
+        if view.left_consensus_version == view.version:
+            self.left_consensus_mode_ms = self._ports.clock.wall_ms()
         log.info("now using ring version %d", ring.version)
         self.on_adopted()
-        waiting, self._waiting = self._waiting, []
+        waiting, self._newer_ring_callbacks = self._newer_ring_callbacks, []
         for version, go_on in waiting:
             if version < view.version:
                 go_on()
             else:
-                self._waiting.append((version, go_on))
-        self._unpark()
+                self._newer_ring_callbacks.append((version, go_on))
+        self._deliver_parked_messages()
         if view.is_member and is_known_fork_of(metadata.past, ring, before):
             self.on_fork(before)
 
@@ -261,10 +261,10 @@ class CurrentRing(LocalRing):
         """Adopt `ring`, which a peer reports as decided, if it is newer. Raises `PeerError` if it is invalid."""
         if ring.position <= self.chain.ring.position:
             held = self.chain.learn(ring)
-            if held.state_to_sync() is None and held.saved() is Verdict.FORKED:
+            if held.state_to_sync() is None and held.saved() is LearnOutcome.FORKED:
                 self.on_fork(ring)
             return
-        of_value(ring)
+        decode_ring_value(ring)
         self.make_durable(self.chain.learn(ring), lambda verdict: None)
 
     def on_ring_ask(self, member: int, message: RingAsk) -> None:
@@ -272,13 +272,13 @@ class CurrentRing(LocalRing):
         forked = ring.position == position and message.digest not in (0, ring.id.digest)
         if ring.position > position or (forked and self.view.is_member and member in self.view.names):
             self._sent_versions[member] = ring.version
-            self._ports.transport.send(member, Announcement(self.for_member(member, ring)))
+            self._ports.transport.send(member, Announcement(self.ring_for_member(member, ring)))
 
     def ask(self, member: int, wanted: int = 0) -> None:
         """Ask `member` for its ring, expecting version `wanted` (0: any newer one), unless it was asked just now."""
         now_ms = self._ports.clock.monotonic_ms()
-        asked_ms, asked_for = self._asked_versions.get(member, (-ASK_INTERVAL_MS, 0))
-        if now_ms - asked_ms < ASK_INTERVAL_MS and wanted <= asked_for:
+        asked_ms, asked_for = self._asked_versions.get(member, (-RING_REQUEST_INTERVAL_MS, 0))
+        if now_ms - asked_ms < RING_REQUEST_INTERVAL_MS and wanted <= asked_for:
             return
         self._asked_versions[member] = (now_ms, wanted)
         ring = self.chain.ring.id
@@ -289,10 +289,10 @@ class CurrentRing(LocalRing):
         ring = self.chain.confirmed
         if self._sent_versions.get(member) == ring.version:
             return
-        if self._ports.transport.send(member, Announcement(self.for_member(member, ring))):
+        if self._ports.transport.send(member, Announcement(self.ring_for_member(member, ring))):
             self._sent_versions[member] = ring.version
 
-    def for_member(self, member: int, ring: RingValue) -> RingValue:
+    def ring_for_member(self, member: int, ring: RingValue) -> RingValue:
         """Return the copy of `ring` to send to `member`. A former member's copy omits any newly added cluster secret.
 
         That copy has a different digest, so a former member's digest is never taken as a sign of conflicting rings.
@@ -317,23 +317,25 @@ class CurrentRing(LocalRing):
             return False
         self.ask(member, message.ring_version)
         now_ms = self._ports.clock.monotonic_ms()
-        if self._parked and now_ms - self._parked[0].since_ms > PARKED_MAX_MS:
-            self._parked = [parked for parked in self._parked if now_ms - parked.since_ms <= PARKED_MAX_MS]
-            self._parked_bytes = sum(len(getattr(parked.message, "body", b"")) for parked in self._parked)
+        if self._parked_messages and now_ms - self._parked_messages[0].since_ms > PARKED_MAX_MS:
+            self._parked_messages = [
+                parked for parked in self._parked_messages if now_ms - parked.since_ms <= PARKED_MAX_MS
+            ]
+            self._parked_bytes = sum(len(getattr(parked.message, "body", b"")) for parked in self._parked_messages)
         size_bytes = len(getattr(message, "body", b""))
-        if len(self._parked) >= PARKED_MESSAGES_MAX or self._parked_bytes + size_bytes > PARKED_BYTES_MAX:
+        if len(self._parked_messages) >= PARKED_MESSAGES_MAX or self._parked_bytes + size_bytes > PARKED_BYTES_MAX:
             self._ports.count("requests_not_parked")
             return None
         self._ports.count("requests_parked")
         self._parked_bytes += size_bytes
-        self._parked.append(_ParkedMessage(member, message, age_ms, now_ms))
+        self._parked_messages.append(_ParkedMessage(member, message, age_ms, now_ms))
         return None
 
     def when_newer(self, version: int, go_on: Callable[[], None]) -> None:
         if self.view.version > version:
             go_on()
-        elif len(self._waiting) < PARKED_MESSAGES_MAX:
-            self._waiting.append((version, go_on))
+        elif len(self._newer_ring_callbacks) < PARKED_MESSAGES_MAX:
+            self._newer_ring_callbacks.append((version, go_on))
 
     def newer(self, version: int, timeout_ms: float) -> Wait[bool]:
         """Wait until this node has a ring newer than `version`. False if it has none after `timeout_ms`."""
@@ -350,8 +352,8 @@ class CurrentRing(LocalRing):
 
         return Wait(start)
 
-    def _unpark(self) -> None:
-        parked, self._parked = self._parked, []
+    def _deliver_parked_messages(self) -> None:
+        parked, self._parked_messages = self._parked_messages, []
         self._parked_bytes = 0
         now_ms = self._ports.clock.monotonic_ms()
         for one in parked:
@@ -368,5 +370,5 @@ def _with_suspect_votes(saved: LedgerState, witness: Witness) -> LedgerState:
     They are lost if `witness` shows that the store was restored from a backup, and unverified if it cannot tell.
     """
     if witness == Witness.DISAGREES:
-        return forgotten(saved)
+        return with_votes_lost(saved)
     return replace(saved, doubted=saved.memory != Memory.LOST)

@@ -11,7 +11,7 @@ from quorate.base.ranges import Text
 SENTINEL_NAME = "mymaster"
 """The default of the setting `sentinel_name`."""
 
-ALL_CLASSES: Final = "g$lshzxetd"
+ALL_EVENT_CLASSES: Final = "g$lshzxetd"
 
 
 class RedisSettings(msgspec.Struct, frozen=True):
@@ -25,4 +25,4 @@ class RedisSettings(msgspec.Struct, frozen=True):
     @property
     def shown_events(self) -> str:
         """`events` as CONFIG GET shows it, with the full set of event classes abbreviated to `A`."""
-        return self.events.replace(ALL_CLASSES, "A")
+        return self.events.replace(ALL_EVENT_CLASSES, "A")

@@ -22,10 +22,10 @@ import msgspec
 from quorate.base.ranges import Reason, Text
 from quorate.net.handshake import MACS_MAX
 
-ACCEPTED_MAX: Final = MACS_MAX
+ACCEPTED_SECRETS_MAX: Final = MACS_MAX
 """How many `ClusterSecret`s a cluster accepts at once, which is needed during a rotation."""
 KEY_BYTES: Final = 32
-_ID_DIGITS: Final = 32
+_NODE_ID_DIGITS: Final = 32
 
 
 class ClusterSecret(msgspec.Struct, frozen=True):
@@ -44,11 +44,11 @@ class ClusterSecret(msgspec.Struct, frozen=True):
         return ClusterSecret(_derive_secret(purpose, self.secret), _derive_secret(purpose, self.membership_key))
 
 
-def id_of_key(key: str) -> str:
-    return hashlib.sha256(f"quorate node {key}".encode()).hexdigest()[:_ID_DIGITS]
+def node_id_of_key(key: str) -> str:
+    return hashlib.sha256(f"quorate node {key}".encode()).hexdigest()[:_NODE_ID_DIGITS]
 
 
-def newest(secrets: Sequence[ClusterSecret]) -> ClusterSecret | None:
+def newest_secret(secrets: Sequence[ClusterSecret]) -> ClusterSecret | None:
     """Return the newest pair of secrets, which is the one that remains after a rotation. None if there is none."""
     return secrets[-1] if secrets else None
 

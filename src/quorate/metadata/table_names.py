@@ -7,5 +7,5 @@ TOKEN_BUCKET: Final = b"dynamodb"
 """The bucket that holds the idempotency tokens of recent DynamoDB transactions, for all tables."""
 
 
-def is_for_tables(bucket: bytes) -> bool:
+def is_dynamodb_bucket(bucket: bytes) -> bool:
     return bucket == TOKEN_BUCKET or bucket.startswith(BUCKET_PREFIX)

@@ -26,8 +26,8 @@ from quorate.base.keyspace import check_bucket_name, is_bucket_name
 from quorate.base.ranges import Text
 
 DEFAULT_USER: Final = "default"
-ANY: Final = "*"
-NO_ADMIN: Final = " is no admin"
+WILDCARD: Final = "*"
+NOT_ADMIN_SUFFIX: Final = " is no admin"
 """The text after the user's name in every error that refuses an action reserved for admins."""
 USERS_MAX: Final = 1_000
 PATTERNS_MAX: Final = 32
@@ -126,7 +126,7 @@ def check_password(password: str) -> None:
 
 def changed_users(users: Users, name: str, change: UserChange, password: PasswordHash | None) -> dict[str, User]:
     """Return `users` after applying `change` to the user `name`, who is added if new. Raises `CallerError`."""
-    _check_name(name)
+    _check_user_name(name)
     known = users.get(name)
     if known is None and password is None:
         raise CallerError(f"there is no user '{name}'. `quorate user set {name}` adds one")
@@ -142,8 +142,8 @@ def changed_users(users: Users, name: str, change: UserChange, password: Passwor
             )
         passwords = [*passwords, password]
     user = User(
-        user.read if change.read is None else _patterns(change.read),
-        user.write if change.write is None else _patterns(change.write),
+        user.read if change.read is None else _normalise_patterns(change.read),
+        user.write if change.write is None else _normalise_patterns(change.write),
         user.admin if change.admin is None else change.admin,
         passwords,
     )
@@ -171,23 +171,23 @@ def users_document(users: Users) -> dict[str, Any]:
     }
 
 
-def _check_name(name: str) -> None:
+def _check_user_name(name: str) -> None:
     if name == DEFAULT_USER:
         raise CallerError("the user 'default' always has every right; its password is in the nodes' configuration")
     if not 1 <= len(name) <= NAME_LENGTH_MAX or not all(one.isalnum() or one in "._-@" for one in name):
         raise CallerError(f"a user name must have 1 to {NAME_LENGTH_MAX} letters, digits or any of . _ - @")
 
 
-def _patterns(patterns: Sequence[str]) -> list[str]:
+def _normalise_patterns(patterns: Sequence[str]) -> list[str]:
     found = sorted(set(patterns))
     if len(found) > PATTERNS_MAX:
         raise CallerError(
             f"a user can have rights to at most {PATTERNS_MAX} buckets or prefixes; use a prefix such as 'app*'"
         )
     for pattern in found:
-        if pattern != ANY:
-            check_bucket_name(pattern.removesuffix(ANY).encode())
-        if ANY in pattern[:-1]:
+        if pattern != WILDCARD:
+            check_bucket_name(pattern.removesuffix(WILDCARD).encode())
+        if WILDCARD in pattern[:-1]:
             raise CallerError(f"invalid bucket pattern '{pattern}': * is allowed only at the end")
     return found
 
@@ -220,7 +220,7 @@ class Account:
 
     def rights(self, to_write: bool) -> list[bytes]:
         """Return the bucket names and prefixes that this user may write (if `to_write`) or read."""
-        return [ANY.encode()] if self.everything else self._write_patterns if to_write else self._read_patterns
+        return [WILDCARD.encode()] if self.everything else self._write_patterns if to_write else self._read_patterns
 
     def _check_and_cache(self, bucket: bytes, judged: dict[bytes, bool], patterns: list[bytes]) -> bool:
         may = self.everything or any(covers(pattern, bucket) for pattern in patterns)
@@ -238,7 +238,7 @@ def covers(pattern: bytes, bucket: bytes) -> bool:
     return bucket.startswith(pattern[:-1]) if pattern.endswith(b"*") else bucket == pattern
 
 
-EVERYTHING: Final = Account(DEFAULT_USER, User(admin=True))
+ADMIN_ACCOUNT: Final = Account(DEFAULT_USER, User(admin=True))
 """The account of the user `default`."""
 NOTHING: Final = Account("", User())
 """The account of a client that has not logged in."""

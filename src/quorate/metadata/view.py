@@ -11,7 +11,7 @@ from collections.abc import Callable, Mapping
 from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS, majority
-from quorate.dynamo.ring.schemes import Quorum, changes_nothing, pins_of
+from quorate.dynamo.ring.schemes import Quorum, is_scheme_unchanged, pins_of
 from quorate.dynamo.ring.transition import Side, side_of
 from quorate.dynamo.ring.view import BucketView, ClusterView, Placement
 from quorate.metadata.contents import ClusterMetadata, read_ring
@@ -29,7 +29,7 @@ class NodeView(ClusterView):
         self.serves = False
         self.on_serving: Callable[[], None] = lambda: None
         """Called each time the node starts to serve."""
-        self._knows_ring = False
+        self._is_ring_current = False
         self.wrong_clock = ""
         """Describes how this node's clock differs from those of the other hosts. Empty if it agrees with them."""
         self.awaits_members = False
@@ -42,14 +42,14 @@ class NodeView(ClusterView):
         discarded."""
         self.conflicts_version = 0
         """The latest ring version in which this node saw a bucket change to or from `conflicts=none`."""
-        self.left_none_version = 0
+        self.left_consensus_version = 0
         """The latest ring version in which this node saw a bucket change from `conflicts=none` to another mode."""
         self.serving_version = 0
         """The ring version at which this node last started to serve. It may have missed earlier versions."""
         self.moved_version = 0
         """The latest ring version in which this node saw keys move to other replicas."""
-        self._sides: list[Side] = []
-        self._serialised: dict[bytes, bool] = {}
+        self._ring_sides: list[Side] = []
+        self._is_consensus_by_bucket: dict[bytes, bool] = {}
         self.take_over(metadata)
 
     def start_serving(self) -> None:
@@ -58,11 +58,11 @@ class NodeView(ClusterView):
         Does nothing while the node still waits for other hosts to connect (`awaits_members`).
         """
         if not self.awaits_members:
-            self._knows_ring = True
+            self._is_ring_current = True
             self._update_serves()
 
     def stop_serving(self) -> None:
-        self._knows_ring = False
+        self._is_ring_current = False
         self._update_serves()
 
     def set_wrong_clock(self, reason: str) -> None:
@@ -70,7 +70,7 @@ class NodeView(ClusterView):
         self._update_serves()
 
     def _update_serves(self) -> None:
-        served, self.serves = self.serves, self._knows_ring and not self.wrong_clock
+        served, self.serves = self.serves, self._is_ring_current and not self.wrong_clock
         if self.serves and not served:
             self.serving_version = self.version
             self.on_serving()
@@ -100,7 +100,7 @@ class NodeView(ClusterView):
         self.converting = converted_bucket(metadata)
         """The bucket (or `DEFAULTS`) whose records are being converted to another `conflicts` mode, or None."""
         self._begin_conversions(quorums)
-        self._note_conflicts()
+        self._note_conflicts_change()
         self.has_registers = any(view.serialised for view in self._views.values())
         """True if any bucket has `conflicts=none`."""
 
@@ -110,11 +110,11 @@ class NodeView(ClusterView):
         sides = [side_of(self.ring) if transition is None else transition.before]
         if transition is not None and self.joint.moves and not self.joint.connecting:
             sides.append(transition.after)
-        previous, self._sides = self._sides, sides
+        previous, self._ring_sides = self._ring_sides, sides
         moves = sides != previous or len(sides) > 1
-        if (previous and moves) or not all(changes_nothing(quorum.scheme) for quorum in quorums):
+        if (previous and moves) or not all(is_scheme_unchanged(quorum.scheme) for quorum in quorums):
             self.moved_version = self.version
-        kept = set() if moves else {quorum.scheme for quorum in quorums if changes_nothing(quorum.scheme)}
+        kept = set() if moves else {quorum.scheme for quorum in quorums if is_scheme_unchanged(quorum.scheme)}
         self._placements = {scheme: found for scheme, found in self._placements.items() if scheme in kept}
 
     def _build_placements(self, quorum: Quorum) -> list[Placement]:
@@ -136,21 +136,21 @@ class NodeView(ClusterView):
                     _begin_conversion(view, quorums[name])
         for name in switching:
             if name not in self._views:
-                self._views[name] = self._view(self._default_view.properties, usual)
+                self._views[name] = self._build_bucket_view(self._default_view.properties, usual)
         for name, view in self._views.items():
             if name in switching or (DEFAULTS in switching and table.settings(name).conflicts is None):
                 _begin_conversion(view, quorums.get(name, usual))
 
-    def _note_conflicts(self) -> None:
+    def _note_conflicts_change(self) -> None:
         """Record the current ring version if any bucket has changed to or from `conflicts=none`."""
         usual = self._default_view.serialised
         now = {name: view.serialised for name, view in self._views.items() if view.serialised != usual}
         now[DEFAULTS] = usual
-        before = self._serialised
+        before = self._is_consensus_by_bucket
         if before and any(before.get(name, before[DEFAULTS]) > now.get(name, usual) for name in (*before, *now)):
-            self.left_none_version = self.version
+            self.left_consensus_version = self.version
         if self.converting is not None or now != before:
-            self.conflicts_version, self._serialised = self.version, now
+            self.conflicts_version, self._is_consensus_by_bucket = self.version, now
 
     def bucket(self, bucket: bytes) -> BucketView:
         """Return a bucket's view. `bucket` may end in an epoch, as it does in storage keys
@@ -218,7 +218,7 @@ def member_placement(joint: JointPlacement, self_number: int, regions: Mapping[i
     own = regions.get(self_number)
     read_regions = {regions.get(number) for number in joint.read_replicas}
     placement.spans_regions = len(read_regions) > 1
-    placement.hands_over = joint.changing and len({regions.get(number) for number in joint.write_replicas}) > 1
+    placement.is_changing_region = joint.changing and len({regions.get(number) for number in joint.write_replicas}) > 1
     # Coordinate as a fallback only if this region has replicas that serve reads. Until then, no node here has the
     # versions that a write must replace.
     placement.may_act_as_fallback &= own in read_regions

@@ -5,8 +5,8 @@ frame's delay. The smallest difference seen so far serves as the baseline, and a
 exceeds that: the time that it spent in buffers or a stalled event loop. A request that is older than its remaining time
 has expired, and can be dropped.
 
-Clocks drift, so the baseline rises by `DRIFT` as time passes. As a result, the age in a queue that stays full is
-underestimated by 1 ms per second.
+Clocks drift, so the baseline rises by `CLOCK_DRIFT_RATE` as time passes. As a result, the age in a queue that stays
+full is underestimated by 1 ms per second.
 """
 
 from __future__ import annotations
@@ -14,7 +14,7 @@ from __future__ import annotations
 from math import inf
 from typing import Final
 
-DRIFT: Final = 0.001
+CLOCK_DRIFT_RATE: Final = 0.001
 """How fast the baseline rises, in ms per ms. It allows for the drift and the NTP adjustments of both nodes' clocks."""
 
 
@@ -22,15 +22,15 @@ class FrameAge:
     """Estimates the age of frames on one connection. A new connection starts afresh, as the peer may have restarted."""
 
     def __init__(self) -> None:
-        self._smallest_ms = inf
-        self._received_ms = 0.0
+        self._baseline_offset_ms = inf
+        self._last_received_ms = 0.0
 
     def of(self, sent_ms: float, received_ms: float) -> float:
         """The age of a frame sent at `sent_ms` (the sender's clock) and received at `received_ms` (ours, monotonic)."""
-        smallest_ms = self._smallest_ms + (received_ms - self._received_ms) * DRIFT
+        smallest_ms = self._baseline_offset_ms + (received_ms - self._last_received_ms) * CLOCK_DRIFT_RATE
         difference_ms = received_ms - sent_ms
         if difference_ms < smallest_ms:  # noqa: PLR1730 - several times faster than min(), once a frame
             smallest_ms = difference_ms
-        self._smallest_ms = smallest_ms
-        self._received_ms = received_ms
+        self._baseline_offset_ms = smallest_ms
+        self._last_received_ms = received_ms
         return difference_ms - smallest_ms

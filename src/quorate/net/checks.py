@@ -21,28 +21,28 @@ class Checks:
 
     def __init__(self, partitions: int, clock: Clock, last_number: Callable[[], int]) -> None:
         """`last_number()` returns the highest member number that the node's ring has assigned."""
-        self._partitions = partitions
+        self._partition_count = partitions
         self._clock = clock
-        self._last_number = last_number
+        self._last_member_number = last_number
 
     def key_of(self, message: Any) -> None:
         """Reject a message whose field `key` is not a valid storage key."""
-        self._key(message.key)
+        self._check_storage_key(message.key)
 
     def keys(self, keys: Iterable[bytes]) -> None:
         """Reject any invalid storage key."""
         for key in keys:
-            self._key(key)
+            self._check_storage_key(key)
 
-    def _key(self, key: bytes) -> None:
-        if not is_storage_key(key, self._partitions):
+    def _check_storage_key(self, key: bytes) -> None:
+        if not is_storage_key(key, self._partition_count):
             raise PeerError(f"a peer sent the invalid key {key!r}")
 
     def partitions(self, numbers: Iterable[int]) -> None:
         """Reject any partition number that the ring does not have."""
         for number in numbers:
-            if number >= self._partitions:
-                raise PeerError(f"a peer named partition {number}, but there are only {self._partitions}")
+            if number >= self._partition_count:
+                raise PeerError(f"a peer named partition {number}, but there are only {self._partition_count}")
 
     def time(self, time_ms: int) -> None:
         """Reject a timestamp that is more than a century in the future."""
@@ -53,5 +53,5 @@ class Checks:
 
     def member(self, number: int) -> None:
         """Reject an impossibly high member number. There is a margin, as the sender may know of newer members."""
-        if number > self._last_number() + MEMBERS_MAX:
+        if number > self._last_member_number() + MEMBERS_MAX:
             raise PeerError(f"a peer sent the invalid member number {number}")

@@ -39,20 +39,22 @@ class Codec:
     """Decodes messages and estimates their size. It accepts every tagged subclass of `PeerMessage` in `modules`."""
 
     def __init__(self, *modules: ModuleType) -> None:
-        found: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message(kind)]
+        found: list[Any] = [kind for module in modules for kind in vars(module).values() if _is_message_type(kind)]
         replaced = [kind.replaces for kind in found]
         kinds = [kind for kind in found if kind not in replaced]
         self.union: Any = reduce(or_, kinds)
         """The union of the message types."""
-        self._decode = _list_decoder(self.union)
+        self._decode_list = _list_decoder(self.union)
         self._decode_one = msgspec.msgpack.Decoder(self.union).decode
-        self._split = _list_decoder(msgspec.Raw)
-        self._has_body: dict[type, bool] = {kind: "body" in kind.__struct_fields__ for kind in kinds if kind.is_light}
+        self._split_list = _list_decoder(msgspec.Raw)
+        self._has_body_by_type: dict[type, bool] = {
+            kind: "body" in kind.__struct_fields__ for kind in kinds if kind.is_light
+        }
 
     def decode(self, body: Body) -> list[PeerMessage]:
         """Return the messages in `body`. Raises `PeerError` if it holds anything else."""
         try:
-            messages: list[PeerMessage] = self._decode(body)
+            messages: list[PeerMessage] = self._decode_list(body)
             return messages
         except (ValueError, RecursionError) as error:
             # ValueError is the base of msgspec's errors and of UnicodeDecodeError.
@@ -61,14 +63,14 @@ class Codec:
     def decode_large(self, body: Body) -> Iterator[PeerMessage]:
         """Yield the messages in `body` one at a time. Raises `PeerError` at the first invalid one."""
         try:
-            for one in self._split(body):
+            for one in self._split_list(body):
                 yield self._decode_one(one)
         except (ValueError, RecursionError) as error:
             raise PeerError(f"a peer sent a frame without valid messages: {error}") from error
 
     def weigh(self, message: Any) -> int:
         """Return an upper bound on the encoded size of `message`, in bytes."""
-        has_body = self._has_body.get(type(message))
+        has_body = self._has_body_by_type.get(type(message))
         if has_body is None:
             size_bytes: int = message.weigh()
             return size_bytes
@@ -104,7 +106,7 @@ def weigh_entries(entries: list[Any]) -> int:
     return size_bytes
 
 
-def _is_message(kind: Any) -> bool:
+def _is_message_type(kind: Any) -> bool:
     return isinstance(kind, type) and issubclass(kind, PeerMessage) and kind.__struct_config__.tag is not None
 
 

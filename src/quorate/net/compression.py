@@ -12,10 +12,10 @@ from typing import Final
 from quorate.base.errors import PeerError
 from quorate.net.framing import BODY_BYTES_MAX, Body
 
-COMPRESSED: Final = 0x78
+COMPRESSED_MARKER: Final = 0x78
 """The first byte of a compressed body. In msgpack it would be the integer 120, which is not a list."""
-_LEVEL: Final = 1
-_BYTES_MIN: Final = 256
+_ZLIB_LEVEL: Final = 1
+_COMPRESSIBLE_BYTES_MIN: Final = 256
 _SIZE_FRACTION_MAX: Final = 0.9
 """A body is sent uncompressed unless it shrinks to this fraction of its size."""
 _FRAMES_SKIPPED: Final = 31
@@ -32,12 +32,12 @@ class Compressor:
 
     def shrink(self, body: bytes) -> bytes:
         """Return `body`, compressed if that saves enough."""
-        if len(body) < _BYTES_MIN:
+        if len(body) < _COMPRESSIBLE_BYTES_MIN:
             return body
         if self._frames_skipped:
             self._frames_skipped -= 1
             return body
-        small = zlib.compress(body, _LEVEL)
+        small = zlib.compress(body, _ZLIB_LEVEL)
         if len(small) <= _SIZE_FRACTION_MAX * len(body):
             return small
         self._frames_skipped = _FRAMES_SKIPPED

@@ -25,11 +25,11 @@ class Dispatch:
 
     def __init__(self, pending: Mapping[int, Operation], checks: Checks) -> None:
         """`pending` is `RequestTable.pending`: the operations in flight, by request id."""
-        self._pending = pending
+        self._pending_requests = pending
         self._standard_checks = checks
-        self._checks: dict[type, Check] = {}
-        self._handlers: dict[type, Handler] = {}
-        self._screened: dict[type, Handler] = {}
+        self._checks_by_type: dict[type, Check] = {}
+        self._handlers_by_type: dict[type, Handler] = {}
+        self._unfiltered_handlers: dict[type, Handler] = {}
         """The original handlers of the message types that `screen` is currently filtering."""
         self.newcomers: dict[int, bool] = {}
         """The connected peers that joined the cluster in a ring that this node has not received yet."""
@@ -44,8 +44,8 @@ class Dispatch:
 
     def register(self, handlers: Mapping[type, Handler]) -> None:
         """Set the handler for each message type, and enable the checks that the type declares."""
-        assert self._handlers.keys().isdisjoint(handlers)
-        self._handlers.update(handlers)
+        assert self._handlers_by_type.keys().isdisjoint(handlers)
+        self._handlers_by_type.update(handlers)
         for kind in handlers:
             assert issubclass(kind, PeerMessage)
             if kind.checks_key:
@@ -55,8 +55,8 @@ class Dispatch:
 
     def add_check(self, kind: type, check: Check) -> None:
         """Run `check` on each arriving message of type `kind`, before its handler."""
-        assert kind not in self._checks
-        self._checks[kind] = check
+        assert kind not in self._checks_by_type
+        self._checks_by_type[kind] = check
 
     def screen(self, kinds: Iterable[type], refuses: Callable[[int, Any], bool]) -> None:
         """Until `unscreen` is called, drop messages of these `kinds` for which `refuses(member, message)` is true.
@@ -65,34 +65,34 @@ class Dispatch:
         """
         self.unscreen()
         for kind in kinds:
-            handler = self._screened[kind] = self._handlers[kind]
-            self._handlers[kind] = _screened(handler, refuses)
+            handler = self._unfiltered_handlers[kind] = self._handlers_by_type[kind]
+            self._handlers_by_type[kind] = _filtering_handler(handler, refuses)
 
     def unscreen(self) -> None:
         """Remove the filter that `screen` has installed."""
-        self._handlers.update(self._screened)
-        self._screened = {}
+        self._handlers_by_type.update(self._unfiltered_handlers)
+        self._unfiltered_handlers = {}
 
     def deliver(self, member: int, message: PeerMessage, age_ms: float) -> None:
         """Check and handle a message from `member` that spent `age_ms` in transit. Raises `PeerError`."""
         kind = type(message)
-        check = self._checks.get(kind)
+        check = self._checks_by_type.get(kind)
         if check is not None:
             check(message)
         if self.newcomers and member in self.newcomers and self.refuses_newcomer(member, message, age_ms):
             return
         if self.parks is not None and self.parks(member, message, age_ms):
             return
-        handler = self._handlers.get(kind)
+        handler = self._handlers_by_type.get(kind)
         if handler is None:
             raise PeerError(f"a member sent a {kind.__name__}, which this node does not accept from members")
         handler(member, message, age_ms)
 
     def on_reply(self, member: int, message: Any, age_ms: float) -> None:
         """Pass a reply to the operation that waits for it. A reply to a finished operation is dropped."""
-        operation: Any = self._pending.get(message.id)
+        operation: Any = self._pending_requests.get(message.id)
         if operation is None:
-            operation = self._pending.get(message.id & ~BLOCK_MASK)
+            operation = self._pending_requests.get(message.id & ~BLOCK_MASK)
             if not issubclass(type(operation), IdBlock):
                 return
         if type(message) not in operation.reply_kinds:
@@ -111,7 +111,7 @@ def ignoring_age(handler: Callable[[int, Any], object]) -> Handler:
     return handle
 
 
-def _screened(handler: Handler, refuses: Callable[[int, Any], bool]) -> Handler:
+def _filtering_handler(handler: Handler, refuses: Callable[[int, Any], bool]) -> Handler:
     def handle(member: int, message: Any, age_ms: float) -> None:
         if not refuses(member, message):
             handler(member, message, age_ms)

@@ -37,13 +37,13 @@ class FairShare:
             return
         self._waiting.append((handler, member, message, self._ports.clock.monotonic_ms() - age_ms))
         if self._yielded_ms is None:
-            self._yield()
+            self._schedule_slice()
 
-    def _yield(self) -> None:
+    def _schedule_slice(self) -> None:
         self._yielded_ms = self._ports.clock.monotonic_ms()
-        self._ports.scheduler.call_soon(self._slice)
+        self._ports.scheduler.call_soon(self._run_slice)
 
-    def _slice(self) -> None:
+    def _run_slice(self) -> None:
         assert self._yielded_ms is not None
         if self._ports.tasks.stopped:
             return  # The node has stopped, so the handlers could find the store closed.
@@ -59,4 +59,4 @@ class FairShare:
         finally:
             self._yielded_ms = None
             if self._waiting:
-                self._yield()
+                self._schedule_slice()

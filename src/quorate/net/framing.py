@@ -21,11 +21,11 @@ from typing import Final
 from quorate.base.errors import PeerError
 from quorate.base.limits import FRAME_BYTES_MAX
 
-_HEADER: Final = struct.Struct(">Id")
+_HEADER_FORMAT: Final = struct.Struct(">Id")
 _LENGTH_BYTES: Final = 4
-_TIME_BYTES: Final = _HEADER.size - _LENGTH_BYTES
-HEADER_BYTES: Final = _HEADER.size
-BODY_BYTES_MAX: Final = FRAME_BYTES_MAX - _TIME_BYTES
+_TIMESTAMP_BYTES: Final = _HEADER_FORMAT.size - _LENGTH_BYTES
+HEADER_BYTES: Final = _HEADER_FORMAT.size
+BODY_BYTES_MAX: Final = FRAME_BYTES_MAX - _TIMESTAMP_BYTES
 """The size of the largest body. The frame limit counts both the body and the timestamp."""
 SENT_MS_MAX: Final = 1e15
 """The largest valid timestamp, about 30,000 years. The range check against it also rejects infinity and NaN."""
@@ -35,12 +35,12 @@ _VIEW_BYTES_MIN: Final = 8 * 1024
 
 Body = bytes | bytearray | memoryview
 
-_unpack_header: Final = _HEADER.unpack_from
+_unpack_header: Final = _HEADER_FORMAT.unpack_from
 
 
 def frame_header(body_bytes: int, sent_ms: float) -> bytes:
     """Return the 12-byte header for a body of `body_bytes` that is sent at the monotonic time `sent_ms`."""
-    return _HEADER.pack(_TIME_BYTES + body_bytes, sent_ms)
+    return _HEADER_FORMAT.pack(_TIMESTAMP_BYTES + body_bytes, sent_ms)
 
 
 class FrameReader:
@@ -69,8 +69,8 @@ class FrameReader:
         while size - at >= HEADER_BYTES:
             header: tuple[int, float] = _unpack_header(data, at)
             length, sent_ms = header
-            if not _TIME_BYTES < length <= self.limit_bytes:
-                raise self._bad_length(length)
+            if not _TIMESTAMP_BYTES < length <= self.limit_bytes:
+                raise self._bad_length_error(length)
             if not 0.0 <= sent_ms <= SENT_MS_MAX:
                 raise PeerError(f"a frame has the invalid send time {sent_ms!r} ms")
             end = at + _LENGTH_BYTES + length
@@ -90,11 +90,11 @@ class FrameReader:
             self._partial_frame = data[at:]
         if len(self._partial_frame) >= _LENGTH_BYTES:
             length = int.from_bytes(self._partial_frame[:_LENGTH_BYTES], "big")
-            if not _TIME_BYTES < length <= self.limit_bytes:
-                raise self._bad_length(length)
+            if not _TIMESTAMP_BYTES < length <= self.limit_bytes:
+                raise self._bad_length_error(length)
 
-    def _bad_length(self, length: int) -> PeerError:
+    def _bad_length_error(self, length: int) -> PeerError:
         return PeerError(
-            f"a frame declares {length} bytes, but must have {_TIME_BYTES + 1} to {self.limit_bytes}. Check that only "
-            "Quorate nodes connect to the peer port"
+            f"a frame declares {length} bytes, but must have {_TIMESTAMP_BYTES + 1} to {self.limit_bytes}. Check that "
+            "only Quorate nodes connect to the peer port"
         )

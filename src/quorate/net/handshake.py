@@ -52,7 +52,7 @@ CANDIDATE: Final = 0
 """The member number that a node uses until it has joined."""
 _CODE_CHARACTERS_MAX: Final = 64
 _NAME_CHARACTERS_MAX: Final = 128
-_REFUSAL: Final = "quorate refusal"
+_REFUSAL_MAC_LABEL: Final = "quorate refusal"
 
 
 class Role(Enum):
@@ -82,7 +82,7 @@ class RefusalCode(StrEnum):
     """The peer's greeting shows that a data directory was restored or copied (`node.admin.peers.incarnations`)."""
 
 
-_PROVEN: Final = (RefusalCode.REMOVED, RefusalCode.RUNNING, RefusalCode.DISPLACED)
+_AUTHENTICATED_REFUSALS: Final = (RefusalCode.REMOVED, RefusalCode.RUNNING, RefusalCode.DISPLACED)
 """The refusals that make the refused node shut down. They carry an HMAC, so that they cannot be forged."""
 
 
@@ -157,11 +157,12 @@ class Refusal(msgspec.Struct, array_like=True, frozen=True, tag=4):
     code: str
     reason: str
     mac: bytes = b""
-    """An HMAC that authenticates the refusal. It is sent only for the codes in `_PROVEN`, after the dialer's proof."""
+    """An HMAC that authenticates the refusal. It is sent only for the codes in `_AUTHENTICATED_REFUSALS`, after the
+    dialer's proof."""
 
 
-_encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(Hello | Proof | Welcome | Refusal).decode
+_encode_frame: Final = msgspec.msgpack.Encoder().encode
+_decode_frame: Final = msgspec.msgpack.Decoder(Hello | Proof | Welcome | Refusal).decode
 
 
 class HandshakeRefused(PeerError):
@@ -230,14 +231,14 @@ class Handshake:
         self._keys: tuple[bytes, ...] = ()
         """The keys valid in this handshake. After the peer's proof, only the key that the peer used remains."""
         self._members = members
-        self._expected = expected
+        self._expected_number = expected
         self._departed = departed
-        self._greet = greet
-        self._claimant: Member | None = None
-        self._claims_removed = False
-        self._claimed: int | None = None
-        self._hello = _encode(_hello(identity, nonce))
-        self._channel = b""
+        self._make_greeting = greet
+        self._claimed_member: Member | None = None
+        self._claims_removed_member = False
+        self._claimed_number: int | None = None
+        self._encoded_hello = _encode_frame(_make_hello(identity, nonce))
+        self._channel_binding = b""
         self._transcript = b""
         self._state = _State.AWAIT_HELLO
 
@@ -251,8 +252,8 @@ class Handshake:
 
         `channel` identifies the TLS connection. The two ends see different values if a third party relays it.
         """
-        self._channel = channel
-        return self._hello if self._role is Role.DIALER else None
+        self._channel_binding = channel
+        return self._encoded_hello if self._role is Role.DIALER else None
 
     def receive(self, body: Body) -> bytes | None:
         """Handle one frame body, and return the body to answer with, if any. Check `done` and `peer` afterwards.
@@ -261,7 +262,7 @@ class Handshake:
         """
         assert self._state not in {_State.DONE, _State.FAILED}, "the handshake is over"
         try:
-            return self._step(bytes(body))
+            return self._handle_frame(bytes(body))
         except HandshakeRefused:
             self._state = _State.FAILED
             raise
@@ -271,9 +272,9 @@ class Handshake:
         assert self.done and self._role is Role.ACCEPTOR
         return self._make_refusal(code, reason)
 
-    def _step(self, body: bytes) -> bytes | None:
+    def _handle_frame(self, body: bytes) -> bytes | None:
         try:
-            frame = _decode(body)
+            frame = _decode_frame(body)
         except (ValueError, RecursionError) as error:
             raise self._make_refusal(
                 RefusalCode.PROTOCOL, f"a handshake frame is malformed: {_printable(str(error))}"
@@ -293,39 +294,41 @@ class Handshake:
         raise self._make_refusal(RefusalCode.PROTOCOL, f"received {type(frame).__name__} while waiting for a {awaited}")
 
     def _on_hello(self, hello: Hello, body: bytes) -> bytes:
-        self._claimed = hello.number
+        self._claimed_number = hello.number
         self._check_protocol(hello)
         self._check_cluster(hello)
-        self._claimant = self._check_identity(hello)
+        self._claimed_member = self._check_identity(hello)
         among_members = CANDIDATE not in (self._identity.number, hello.number)
         self._keys = self._credentials.membership_keys if among_members else self._credentials.secrets
         self.peer_cluster_id, self.peer_incarnation = hello.cluster_id, hello.incarnation
         self.peer_wall_ms, self.peer_level = hello.wall_ms, hello.wire_version_min
         self.version = min(hello.wire_version, self._identity.wire_version)
         dialing = self._role is Role.DIALER
-        first, second = (self._hello, body) if dialing else (body, self._hello)
-        self._transcript = b"".join(len(part).to_bytes(4, "big") + part for part in (self._channel, first, second))
+        first, second = (self._encoded_hello, body) if dialing else (body, self._encoded_hello)
+        self._transcript = b"".join(
+            len(part).to_bytes(4, "big") + part for part in (self._channel_binding, first, second)
+        )
         self._state = _State.AWAIT_WELCOME if dialing else _State.AWAIT_PROOF
         if not dialing:
-            return self._hello
-        return _encode(Proof([self._mac(key, Role.DIALER) for key in self._keys], self._greeting()))
+            return self._encoded_hello
+        return _encode_frame(Proof([self._transcript_mac(key, Role.DIALER) for key in self._keys], self._greeting()))
 
     def _on_proof(self, proof: Proof) -> bytes:
         self._check_macs(proof.macs, Role.DIALER)
-        if self._claims_removed:
-            raise self._removed()
+        if self._claims_removed_member:
+            raise self._refuse_removed_member()
         self._accept_peer(proof.greeting)
-        return _encode(Welcome(self._mac(self._keys[0], Role.ACCEPTOR), self._greeting()))
+        return _encode_frame(Welcome(self._transcript_mac(self._keys[0], Role.ACCEPTOR), self._greeting()))
 
     def _accept_peer(self, greeting: bytes) -> None:
-        assert self._claimant is not None
-        self.peer, self.peer_greeting, self._state = self._claimant, greeting, _State.DONE
+        assert self._claimed_member is not None
+        self.peer, self.peer_greeting, self._state = self._claimed_member, greeting, _State.DONE
 
     def _greeting(self) -> bytes:
         """Return the greeting for the peer. It is empty if either side is a candidate."""
-        assert self._claimant is not None
-        number = self._claimant.number
-        return b"" if CANDIDATE in (self._identity.number, number) else self._greet(number)
+        assert self._claimed_member is not None
+        number = self._claimed_member.number
+        return b"" if CANDIDATE in (self._identity.number, number) else self._make_greeting(number)
 
     def _check_protocol(self, hello: Hello) -> None:
         ours = self._identity
@@ -376,16 +379,16 @@ class Handshake:
             )
         stranger = Member(hello.number, hello.id, _printable(hello.name), "", "", 0, "", "", "")
         if any(gone.id == hello.id or gone.number == hello.number for gone in self._departed):
-            self._claimant, self._claims_removed = stranger, True
+            self._claimed_member, self._claims_removed_member = stranger, True
             if self._role is Role.DIALER:
-                raise self._removed()
+                raise self._refuse_removed_member()
             return stranger
-        if self._expected is not None and hello.number == CANDIDATE:
+        if self._expected_number is not None and hello.number == CANDIDATE:
             raise self._make_refusal(RefusalCode.NO_MEMBER, f"{stranger.name} has not joined the cluster yet")
-        if self._expected is not None and hello.number != self._expected:
+        if self._expected_number is not None and hello.number != self._expected_number:
             raise self._make_refusal(
                 RefusalCode.WRONG_IDENTITY,
-                f"{ours.name} connected to the address of member {self._expected}, but {stranger.name} (member "
+                f"{ours.name} connected to the address of member {self._expected_number}, but {stranger.name} (member "
                 f"{hello.number}) answered. Correct the address",
             )
         if CANDIDATE in (ours.number, hello.number):
@@ -415,8 +418,8 @@ class Handshake:
             )
         return member
 
-    def _removed(self) -> HandshakeRefused:
-        claimant = self._claimant
+    def _refuse_removed_member(self) -> HandshakeRefused:
+        claimant = self._claimed_member
         assert claimant is not None
         return self._make_refusal(
             RefusalCode.REMOVED,
@@ -424,17 +427,17 @@ class Handshake:
             "and cannot rejoin: start it with an empty data directory, and join it as a new node",
         )
 
-    def _mac(self, key: bytes, prover: Role) -> bytes:
+    def _transcript_mac(self, key: bytes, prover: Role) -> bytes:
         return hmac.digest(key, prover.value + self._transcript, "sha256")
 
     def _check_macs(self, macs: Sequence[bytes], prover: Role) -> None:
         """Refuse the peer unless one of `macs` was made with an accepted key. From now on, use only that key."""
         for key in self._keys[::-1]:
-            expected = self._mac(key, prover)
+            expected = self._transcript_mac(key, prover)
             if any(hmac.compare_digest(mac, expected) for mac in macs[:MACS_MAX]):
                 self._keys = (key,)
                 return
-        claimant, ours = self._claimant, self._identity
+        claimant, ours = self._claimed_member, self._identity
         assert claimant is not None
         if CANDIDATE in (ours.number, claimant.number):
             raise self._make_refusal(
@@ -452,23 +455,25 @@ class Handshake:
     def _make_refusal(self, code: RefusalCode, reason: str) -> HandshakeRefused:
         reason = reason[:REASON_CHARACTERS_MAX]
         # Sign the refusal only if the peer is authenticated. A stranger could use the HMAC to test guesses of the key.
-        proves = code in _PROVEN and self._state in (_State.AWAIT_PROOF, _State.DONE)
+        proves = code in _AUTHENTICATED_REFUSALS and self._state in (_State.AWAIT_PROOF, _State.DONE)
         mac = self._refusal_mac(self._keys[0], code, reason) if proves else b""
-        return HandshakeRefused(code, reason, self._claimed, _encode(Refusal(code, reason, mac)))
+        return HandshakeRefused(code, reason, self._claimed_number, _encode_frame(Refusal(code, reason, mac)))
 
     def _refused_by_peer(self, refusal: Refusal) -> HandshakeRefused:
         proven = self._state is _State.AWAIT_WELCOME and any(
             hmac.compare_digest(refusal.mac, self._refusal_mac(key, refusal.code, refusal.reason)) for key in self._keys
         )
         code = _printable(refusal.code, _CODE_CHARACTERS_MAX)
-        return HandshakeRefused(code, _printable(refusal.reason, REASON_CHARACTERS_MAX), self._claimed, None, proven)
+        return HandshakeRefused(
+            code, _printable(refusal.reason, REASON_CHARACTERS_MAX), self._claimed_number, None, proven
+        )
 
     def _refusal_mac(self, key: bytes, code: str, reason: str) -> bytes:
-        body = _encode([_REFUSAL, self._transcript, code, reason])
+        body = _encode_frame([_REFUSAL_MAC_LABEL, self._transcript, code, reason])
         return hmac.digest(key, body, "sha256")
 
 
-def _hello(identity: Identity, nonce: bytes) -> Hello:
+def _make_hello(identity: Identity, nonce: bytes) -> Hello:
     return Hello(
         MAGIC,
         identity.wire_version,

@@ -73,11 +73,11 @@ class RequestTable:
         self._on_tick = on_tick
         self._scheduler = scheduler
         self.pending: dict[int, Operation] = {}
-        self._wheel: dict[int, list[int]] = {}
+        self._ids_by_due_tick: dict[int, list[int]] = {}
         # Start the ids at a random number, so that a late reply from before a restart matches no new request.
         self._next_id = rng.below(1 << 48)
-        self._rotation = 0
-        self._tick = 0
+        self._round_robin_counter = 0
+        self._current_tick = 0
         self._started_ms = 0.0
         self._is_timer_running = False
         self._next_tick_ms = 0.0
@@ -115,8 +115,8 @@ class RequestTable:
 
         Request ids would not work for this: if each get uses two ids, `id % 2` always chooses the same replica.
         """
-        self._rotation += 1
-        return self._rotation
+        self._round_robin_counter += 1
+        return self._round_robin_counter
 
     def remind(self, number: int, delay_ms: float) -> None:
         """Call `on_time` of operation `number` after `delay_ms`, if it is still open."""
@@ -130,12 +130,12 @@ class RequestTable:
         if not self._is_timer_running:
             self._is_timer_running = True
             self._started_ms = self._clock.monotonic_ms()
-            self._tick = 0
+            self._current_tick = 0
             self._schedule_tick(self._started_ms)
-        due = self._tick + math.ceil(delay_ms / TICK_MS) + 1
-        slot = self._wheel.get(due)
+        due = self._current_tick + math.ceil(delay_ms / TICK_MS) + 1
+        slot = self._ids_by_due_tick.get(due)
         if slot is None:
-            slot = self._wheel[due] = []
+            slot = self._ids_by_due_tick[due] = []
         return slot
 
     def close(self, number: int) -> None:
@@ -165,17 +165,17 @@ class RequestTable:
 
     def _schedule_tick(self, now_ms: float) -> None:
         self._next_tick_ms = now_ms + TICK_MS
-        self._scheduler.call_later(TICK_MS, self._advance)
+        self._scheduler.call_later(TICK_MS, self._run_due_timers)
 
-    def _advance(self) -> None:
+    def _run_due_timers(self) -> None:
         now_ms = self._clock.monotonic_ms()
         now = int((now_ms - self._started_ms) / TICK_MS)
-        if now - self._tick > STALL_TICKS:
+        if now - self._current_tick > STALL_TICKS:
             self._on_stall(now_ms)
         failure: Exception | None = None
-        while self._tick < now:
-            self._tick += 1
-            for number in self._wheel.pop(self._tick, ()):
+        while self._current_tick < now:
+            self._current_tick += 1
+            for number in self._ids_by_due_tick.pop(self._current_tick, ()):
                 operation = self.pending.get(number)
                 if operation is not None:
                     try:
@@ -189,7 +189,7 @@ class RequestTable:
             if self.pending:
                 self._schedule_tick(now_ms)
             else:
-                self._wheel.clear()
+                self._ids_by_due_tick.clear()
                 self._is_timer_running = False
         if failure is not None:
             raise failure

@@ -44,9 +44,9 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.messages import FarWrite
 from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesPush
 from quorate.replica.registers.messages import Accept, GroupMessage, Promise
-from quorate.replica.retries.deduplication_store import rows_of
+from quorate.replica.retries.deduplication_store import row_keys_of
 from quorate.replica.retries.messages import DeduplicationAsk
-from quorate.storage.cold_reads import Find
+from quorate.storage.cold_reads import RowFinder
 from quorate.values.crdt.messages import PartialWrite
 from quorate.values.pages.layout import may_be_paged, roots_in
 from quorate.values.requests import AGE_MAX_MS, ForwardPut, PutRequest
@@ -56,12 +56,12 @@ log: Final = logging.getLogger(__name__)
 DISK_IS_BUSY: Final = Failure(
     "overloaded", "too many requests are waiting for this node's disk; try again later", [], 100
 )
-_FORWARDS: Final = frozenset({ForwardGet, ForwardPut, ForwardExpiry})
-_READS: Final = frozenset({Read, HintedRead})
-_WRITES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
+_FORWARD_MESSAGES: Final = frozenset({ForwardGet, ForwardPut, ForwardExpiry})
+_READ_MESSAGES: Final = frozenset({Read, HintedRead})
+_WRITE_MESSAGES: Final = frozenset({Write, PartialWrite, HintedWrite, FarWrite})
 
 _Request = GetRequest | PutRequest | ExpiryRequest
-_Needs = tuple[Sequence[object], Find]
+_QueuesAndRows = tuple[Sequence[object], RowFinder]
 """The queues ("lanes") in which a message waits its turn, and a function that lists the rows it needs from disk."""
 
 
@@ -70,23 +70,23 @@ class ColdRequests(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._place = node.place
-        self._cold = cold = node.storage.cold_reads
-        self._pages = node.storage.cold_pages
+        self._place_key = node.place
+        self._cold_reads = cold = node.storage.cold_reads
+        self._cold_pages = node.storage.cold_pages
         self._resumed_request: object = None
         """The request or message whose wait has just ended. It must not queue again behind later arrivals.
         """
-        self._disconnections: dict[int, int] = {}
+        self._disconnection_counts: dict[int, int] = {}
         self.refuse_forward: Callable[[int, Any, Failure], None] = lambda member, message, failure: None
         cold.on_switch = self._on_disk_speed_change
         self._on_disk_speed_change()
 
     def _on_disk_speed_change(self) -> None:
-        self._peers.dispatch.parks = self._parks_message if self._cold.is_on else None
+        self._peers.dispatch.parks = self._park_message_if_cold if self._cold_reads.is_on else None
 
     def on_disconnected(self, member: int) -> None:
         """Drop the waiting messages from `member`, as if they had been lost with the connection."""
-        self._disconnections[member] = self._disconnections.get(member, 0) + 1
+        self._disconnection_counts[member] = self._disconnection_counts.get(member, 0) + 1
 
     # --- Clients' requests ---
 
@@ -103,51 +103,55 @@ class ColdRequests(Component):
                 self._resumed_request = _deduct_wait(request, waited_ms)
                 serve(self._resumed_request, reply)
             else:
-                reply((self._load.get_failed if type(request) is GetRequest else self._load.put_failed)(DISK_IS_BUSY))
+                reply(
+                    (self._load.count_failed_get if type(request) is GetRequest else self._load.count_failed_put)(
+                        DISK_IS_BUSY
+                    )
+                )
 
-        return self._cold.parks(*self._needs_of_request(request), resume, len(getattr(request, "value", b"")))
+        return self._cold_reads.parks(*self._needs_of_request(request), resume, len(getattr(request, "value", b"")))
 
-    def _needs_of_request(self, request: _Request) -> _Needs:
+    def _needs_of_request(self, request: _Request) -> _QueuesAndRows:
         view, name = self._view, request.bucket
         if view.has_bucket_epochs and name == bucket_name(name):
             name = view.bucket_epochs.live(name)
-        partition, placement = self._place(view.bucket(name), name, request.key)
+        partition, placement = self._place_key(view.bucket(name), name, request.key)
         key, writes = storage_key(partition, name, request.key), type(request) is not GetRequest
         names = [change.name for change in getattr(request, "changes", ())]
 
         def find() -> list[Row]:
-            rows = self._cold.cold_for([key], writes) if placement.coordinates else []
+            rows = self._cold_reads.uncached_rows_for([key], writes) if placement.coordinates else []
             if names and placement.coordinates and not rows:
-                rows = self._pages.cold_rows_on_paths(key, names)
+                rows = self._cold_pages.cold_rows_on_paths(key, names)
             if (writes or not placement.coordinates) and not all(map(self._peers.usable, placement.all_replicas)):
-                rows += self._cold_hints(key, placement.all_replicas)
+                rows += self._cold_hint_rows(key, placement.all_replicas)
             return rows
 
         return [key], find
 
-    def _cold_hints(self, key: bytes, replicas: Sequence[int]) -> list[Row]:
-        return self._cold.cold([(Space.HINTS, hint_key(replica, key)) for replica in replicas])
+    def _cold_hint_rows(self, key: bytes, replicas: Sequence[int]) -> list[Row]:
+        return self._cold_reads.cold([(Space.HINTS, hint_key(replica, key)) for replica in replicas])
 
     # --- Peers' messages ---
 
-    def _parks_message(self, member: int, message: Any, age_ms: float) -> bool:
+    def _park_message_if_cold(self, member: int, message: Any, age_ms: float) -> bool:
         needs = None if message is self._resumed_request else self._needs_of_message(member, message)
         self._resumed_request = None
         if needs is None:
             return False
         sent_ms = self._ports.clock.monotonic_ms() - age_ms
-        resume = partial(self._resume_message, member, message, sent_ms, self._disconnections.get(member))
-        return self._cold.parks(
+        resume = partial(self._resume_message, member, message, sent_ms, self._disconnection_counts.get(member))
+        return self._cold_reads.parks(
             *needs, resume, len(getattr(message, "body", b"")) if message.is_light else message.weigh()
         )
 
     def _resume_message(
         self, member: int, message: Any, sent_ms: float, disconnections: int | None, may_run: bool
     ) -> None:
-        if self._disconnections.get(member) != disconnections:
+        if self._disconnection_counts.get(member) != disconnections:
             return
         if not may_run:
-            self._refuse(member, message)
+            self._refuse_message(member, message)
             return
         self._resumed_request = message
         try:
@@ -155,73 +159,77 @@ class ColdRequests(Component):
         except PeerError as error:
             log.warning("dropped a message from %s: %s", self._peers.names([member])[0], error)
 
-    def _refuse(self, member: int, message: Any) -> None:
+    def _refuse_message(self, member: int, message: Any) -> None:
         """Answer a read, a write or a forwarded request with an overload error. Drop other messages: their senders
         repeat them."""
         kind, send = type(message), self._ports.transport.send
-        if kind in _FORWARDS:
+        if kind in _FORWARD_MESSAGES:
             self.refuse_forward(member, message, DISK_IS_BUSY)
-        elif kind in _READS:
+        elif kind in _READ_MESSAGES:
             send(member, ReadReply(message.id, Status.OVERLOADED))
-        elif kind in _WRITES and message.id:
+        elif kind in _WRITE_MESSAGES and message.id:
             send(member, WriteReply(message.id, Status.OVERLOADED))
 
-    def _needs_of_message(self, member: int, message: Any) -> _Needs | None:
+    def _needs_of_message(self, member: int, message: Any) -> _QueuesAndRows | None:
         kind = type(message)
-        if kind in _FORWARDS:
+        if kind in _FORWARD_MESSAGES:
             return self._needs_of_request(message.request)
         if issubclass(kind, GroupMessage):
             return self._needs_of_group(member, message)
         if kind is LeaseEnd:  # This message must not overtake the request for its lease.
             return [(member, message.number)], list
-        has_key = message.checks_key or kind in _READS or kind in _WRITES
+        has_key = message.checks_key or kind in _READ_MESSAGES or kind in _WRITE_MESSAGES
         if not has_key or not is_storage_key(message.key, self._view.ring.partitions):
             return None
         lanes = [message.key, (member, message.id)] if kind is LeaseAsk else [message.key]
-        return lanes, partial(self._cold_for_message, message)
+        return lanes, partial(self._cold_rows_for_message, message)
 
-    def _cold_for_message(self, message: Any) -> list[Row]:
+    def _cold_rows_for_message(self, message: Any) -> list[Row]:
         kind, key = type(message), message.key
         if kind is PagesPush:
-            return self._pages.stored(key, message.sources)
+            return self._cold_pages.stored(key, message.sources)
         if kind is PagesOffer:
-            return self._pages.stored(key, message.roots)
+            return self._cold_pages.stored(key, message.roots)
         if kind is PagesAsk:
-            return self._pages.stored(key, message.roots) + self._pages.requested_rows(key, message.pages, message.ends)
-        if kind is DeduplicationAsk:
-            return self._cold.cold([(Space.META, row) for one in message.operations for row in rows_of(key, one)])
-        roots = self._pages.stored(key, roots_in(getattr(message, "body", b"")))
-        if kind in (HintedRead, HintedWrite):
-            rows = roots + self._cold_hints(key, self._view.placement_of(key).all_replicas)
-            return rows or (
-                self._cold_for_paged_hint(message) if kind is HintedWrite and may_be_paged(message.body) else []
+            return self._cold_pages.stored(key, message.roots) + self._cold_pages.requested_rows(
+                key, message.pages, message.ends
             )
-        return roots + self._cold.cold_for([key], kind in _WRITES)
+        if kind is DeduplicationAsk:
+            return self._cold_reads.cold(
+                [(Space.META, row) for one in message.operations for row in row_keys_of(key, one)]
+            )
+        roots = self._cold_pages.stored(key, roots_in(getattr(message, "body", b"")))
+        if kind in (HintedRead, HintedWrite):
+            rows = roots + self._cold_hint_rows(key, self._view.placement_of(key).all_replicas)
+            return rows or (
+                self._cold_rows_for_paged_hint(message) if kind is HintedWrite and may_be_paged(message.body) else []
+            )
+        return roots + self._cold_reads.uncached_rows_for([key], kind in _WRITE_MESSAGES)
 
-    def _cold_for_paged_hint(self, message: HintedWrite) -> list[Row]:
+    def _cold_rows_for_paged_hint(self, message: HintedWrite) -> list[Row]:
         key, storage = message.key, self._storage
-        rows = self._cold.cold_for([key], False)
+        rows = self._cold_reads.uncached_rows_for([key], False)
         with suppress(StorageError, PeerError):  # The handler reports the failure.
             held = storage.hints.held([message.replica], key)[0]
-            rows += storage.pages.cold_for_merge(key, held, record_of_peer(message.body))
+            rows += storage.pages.cold_rows_for_merge(key, held, record_of_peer(message.body))
         return rows
 
-    def _needs_of_group(self, member: int, message: GroupMessage) -> _Needs:
+    def _needs_of_group(self, member: int, message: GroupMessage) -> _QueuesAndRows:
         """Return the queues in which a replica group's message waits, and the rows that it needs. A voter reads a key
         only when it applies the key's log entry, so the key is prefetched as soon as the entry arrives.
         """
         entries = message.entries if isinstance(message, Accept | Promise) else []
         records = [pair for entry in entries for pair in entry.records.items()]
-        self._cold.records([key for key, _ in records], writes=True).start(lambda _: None)
+        self._cold_reads.records([key for key, _ in records], writes=True).start(lambda _: None)
         paged = [(key, roots_in(body)) for key, body in records if may_be_paged(body)]
 
         def find() -> list[Row]:
-            rows = [row for key, roots in paged for row in self._pages.stored(key, roots)]
+            rows = [row for key, roots in paged for row in self._cold_pages.stored(key, roots)]
             if isinstance(message, Accept):
                 last = message.stable if message.applies else message.floor.step
                 tail = self._storage.tails.tails.get(message.voters)
                 unapplied = entries if tail is None else tail.after(tail.applied) + entries
-                rows += self._cold.cold_for(
+                rows += self._cold_reads.uncached_rows_for(
                     [key for one in unapplied if one.ballot.step <= last for key in one.records], True
                 )
             return rows

@@ -16,11 +16,11 @@ from quorate import __version__
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import check_bucket_name, check_key, storage_key
-from quorate.base.measures import Measures
+from quorate.base.measures import RequestStatistics
 from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.read_only import Cause, ReadOnlyMode
-from quorate.dynamo.health import Health
+from quorate.dynamo.health import HealthMonitor
 from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.batch_replica import BatchReplica
 from quorate.dynamo.quorum.forward import ForwardTarget
@@ -47,7 +47,7 @@ from quorate.node.admin.reports.key_count import KeyCount
 from quorate.node.admin.reports.readiness import Readiness
 from quorate.node.admin.reports.staleness.service import Staleness
 from quorate.node.admin.service import RingService
-from quorate.node.available.expiry.forward import serve_forwarded
+from quorate.node.available.expiry.forward import serve_forwarded_expiry
 from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.available.merging import open_puts
 from quorate.node.available.moved_copies import begin_move
@@ -61,7 +61,7 @@ from quorate.node.common.requests.forward import Forwarder
 from quorate.node.common.ring.confirmation import confirm_ring
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.committer import Committer
-from quorate.node.consistent.transactions.recovery import Recovery
+from quorate.node.consistent.transactions.recovery import TransactionRecovery
 from quorate.node.consistent.transactions.snapshot_service import SnapshotService
 from quorate.node.consistent.votes import RegisterVotes
 from quorate.node.queries.indexes.service import IndexService
@@ -76,7 +76,7 @@ from quorate.node.upkeep.buckets.vacant_buckets import VacantBuckets
 from quorate.node.upkeep.page_collector import PageCollector
 from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
 from quorate.node.upkeep.repair.handoff import NodeHandoff
-from quorate.node.upkeep.repair.on_demand import Repair
+from quorate.node.upkeep.repair.on_demand import OnDemandRepair
 from quorate.node.upkeep.restore.restoring import RestoreService
 from quorate.node.upkeep.scrub import Scrub
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
@@ -114,7 +114,7 @@ class Node:
         `newborn` is True if the node's identity was just created, and `new_cluster` if no member has used `founding`
         yet. `on_departed` is called when the node has left the cluster and handed over its data.
         """
-        self.ports, self._is_newborn = ports, newborn
+        self.ports, self._is_new_member = ports, newborn
         self.read_only_mode = read_only_mode = ReadOnlyMode()
         self.rings = rings = CurrentRing(
             ports, founding, newborn, new_cluster, self._is_connected_with_any, self.on_disk_failed
@@ -134,14 +134,14 @@ class Node:
         self.incarnations = Incarnations(self.coordinator, self.on_disk_failed)
         self.replica = ExtendedReplica(self.coordinator)
         self.scanner = Scanner(self.coordinator)
-        self.introductions = Introductions(self.coordinator, self._state, self.on_introduced)
+        self.introductions = Introductions(self.coordinator, self._store_state, self.on_introduced)
         self.newcomers = Newcomers(self.coordinator, self.introductions.begin)
         self.ring_service = RingService(
             self.coordinator, self.scanner, own, software, on_departed, self.newcomers.on_member
         )
         self._make_background_work()
         self._make_transactions()
-        self._offer_cluster_changes()
+        self._bind_admin_operations()
         self.connected = peers.connected
         """`connected(member)` is True from `on_introduced` until `on_disconnected` for that member."""
         self.keys = partial(list_page, self.coordinator, self.scanner, EmptyPartitions(self.coordinator, self.scanner))
@@ -164,7 +164,7 @@ class Node:
             self.peers.on_restarted()
         try:
             self._saved_trees.start()
-            self.storage.completions.load(self._is_newborn)
+            self.storage.completions.load(self._is_new_member)
             self._save_completeness()
             self.bootstrap.restore()
             self.missed.load()
@@ -258,11 +258,11 @@ class Node:
 
     def on_removed(self, reason: str) -> None:
         """Stop serving, because a member reports that this node was removed from the cluster."""
-        self._end(f"this node was removed from the cluster: {reason}")
+        self._stop_permanently(f"this node was removed from the cluster: {reason}")
 
     def on_displaced(self, reason: str) -> None:
         """Stop serving, because another process is running with this node's identity."""
-        self._end(reason)
+        self._stop_permanently(reason)
 
     # --- Store ---
 
@@ -350,7 +350,7 @@ class Node:
     # --- For metrics ---
 
     @property
-    def measures(self) -> Measures:
+    def measures(self) -> RequestStatistics:
         """This node's request counters and latency histograms."""
         return self.load.measures
 
@@ -367,8 +367,8 @@ class Node:
 
     # --- Internals ---
 
-    def _state(self) -> StoreState:
-        empty = self.storage.trees.empty() and not self.storage.hints.by_replica and not self.storage.tails.busy
+    def _store_state(self) -> StoreState:
+        empty = self.storage.trees.empty() and not self.storage.hints.backlog_by_replica and not self.storage.tails.busy
         stamps, wall_ms = self.storage.stamps.stamps, self.ports.clock.wall_ms()
         is_emptied = bool(self.storage.emptied.version)
         return StoreState(
@@ -379,12 +379,12 @@ class Node:
         self.bootstrap.on_state(peer, state.empty, state.keeps_hints_for)
         self.groups.loads.emptied[peer] = state.is_emptied
 
-    def _end(self, reason: str) -> None:
+    def _stop_permanently(self, reason: str) -> None:
         """Stop serving permanently. The process logs the reason as it exits."""
         self.view.stop_serving()
         self.read_only_mode.enter(Cause.ENDED, reason)
 
-    def _offer_cluster_changes(self) -> None:
+    def _bind_admin_operations(self) -> None:
         """Bind the operations on members, buckets, users and secrets to the parts that perform them."""
         ring_service = self.ring_service
         reconfiguration = ring_service.reconfiguration
@@ -409,13 +409,13 @@ class Node:
         introductions.on_state += [self.missed.on_state, self._on_peer_state]
         bootstrap.introduce, storage.emptied.on_dropped = introductions.begin, introductions.reintroduce
         self.handoff = NodeHandoff(self.coordinator)
-        self.handoff.on_served = introductions.begin
-        self.health = Health(self.ports, self.peers, self.load, self.handoff.wake)
+        self.handoff.on_all_hints_tried = introductions.begin
+        self.health = HealthMonitor(self.ports, self.peers, self.load, self.handoff.wake)
         self.anti_entropy = NodeAntiEntropy(
-            self.coordinator, ring_service.plan_bootstrap, self.groups.loads, self.handoff.delivers_to
+            self.coordinator, ring_service.plan_bootstrap, self.groups.loads, self.handoff.is_delivering_to
         )
         ring_service.plan_driver.undrained = self.groups.undrained
-        self._repair = Repair(self.coordinator, self.anti_entropy)
+        self._repair = OnDemandRepair(self.coordinator, self.anti_entropy)
         restoring = RestoreService(self.coordinator)
         self.begin_restore, self.restore, self.hold_writes = restoring.begin, restoring.restore_records, restoring.hold
         self.collector = TombstoneCollector(self.coordinator, ring_service.has_former_members)
@@ -438,7 +438,7 @@ class Node:
             self.anti_entropy.report,
             self.scrub.report,
             ring_service.plan_bootstrap.report,
-            ring_service.out_of_touch,
+            ring_service.out_of_touch_advice,
             self.readiness.lacking,
         )
         self.inspection.groups = self.groups.report
@@ -451,9 +451,9 @@ class Node:
         self.page_transfer = PageTransfer(self.coordinator)
         self.page_collector = PageCollector(self.coordinator, self.page_transfer)
         self.fetch_pages = self.page_transfer.read
-        self.storage.pages.own_record = self._merged_record
+        self.storage.pages.own_record = self._record_for_merging
 
-    def _merged_record(self, key: bytes) -> Record | None:
+    def _record_for_merging(self, key: bytes) -> Record | None:
         """The local record of `key`, for merging with a peer's. None in `conflicts=none` buckets, which never merge."""
         return None if self.view.bucket_of(key).serialised else self.storage.records.previous(key)[0]
 
@@ -461,7 +461,7 @@ class Node:
         self.backup_pause = BackupPause(self.ports, self.storage)
         node, consensus = self.coordinator, self.coordinator.group_path
         self._committer = Committer(node, self.groups, consensus.deliveries, self.backup_pause)
-        self.recovery = Recovery(node, consensus.lock_table, self.backup_pause)
+        self.recovery = TransactionRecovery(node, consensus.lock_table, self.backup_pause)
         self.snapshots = SnapshotService(self.coordinator, self.backup_pause)
         self.ring_service.conversion.finish_transactions = self.recovery.finish
         self._make_bucket_epochs()
@@ -505,7 +505,7 @@ class Node:
             ScanReply: on_reply,
         }
         self.peers.dispatch.register(handlers)
-        has_moves = self.coordinator.leases.locks.awaits_release
+        has_moves = self.coordinator.leases.locks.has_unexpired_lock
         stop = OrderlyStop(self.coordinator, self.introductions, has_moves)
         self.announce_stop = stop.announce
         self.count: Callable[[str], None] = self.ports.count
@@ -521,4 +521,4 @@ class Node:
         elif isinstance(request, PutRequest):
             self.coordinator.put(request, reply, remaining_ms)
         else:
-            serve_forwarded(self.coordinator, request, remaining_ms, reply)
+            serve_forwarded_expiry(self.coordinator, request, remaining_ms, reply)

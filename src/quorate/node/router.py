@@ -30,7 +30,7 @@ from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
 from quorate.dynamo.requests import GetReply, GetRequest, PutReply
-from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.store.bootstrap import Bootstrap
 from quorate.interface.store import ExpiryRequest
@@ -112,7 +112,7 @@ class Router(NodeContext):
             if traffic.countdown <= 0:
                 traffic.sample(request.bucket, request.key, True)
         if self.view.has_bucket_epochs:
-            live = self.live_buckets.of_put(request, reply, remaining_ms)
+            live = self.live_buckets.direct_put_to_live_epoch(request, reply, remaining_ms)
             if live is None:
                 return
             request, reply = live
@@ -137,10 +137,10 @@ class Router(NodeContext):
         if bucket.read_only:
             refusal = refusal or self.live_buckets.read_only_refusal(request.bucket, None)
         if request.conditions and not bucket.serialised:
-            refusal = refusal or Failure("caller", needs_serialised(request.bucket))
+            refusal = refusal or Failure("caller", needs_consensus_message(request.bucket))
         timeout_ms = self._plain_path.time_limit_ms(request.timeout_ms)
         if refusal is not None:
-            reply(self.load.put_failed(refusal))
+            reply(self.load.count_failed_put(refusal))
         elif bucket.serialised:
             change_register_expiry(partial(self.put, caught_up=True), request, timeout_ms, reply)
         else:

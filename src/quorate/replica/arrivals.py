@@ -20,7 +20,7 @@ from quorate.dynamo.versions.version_vectors import covers, descends
 from quorate.values.crdt.missed_writes import put_writers
 from quorate.values.elements.elements import has_data_elements
 
-NOTHING_KNOWN: Final[VersionVector] = {}
+EMPTY_CLOCK: Final[VersionVector] = {}
 
 
 def _shows_race(known: VersionVector, theirs: Record) -> bool:

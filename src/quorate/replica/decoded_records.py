@@ -14,7 +14,7 @@ from quorate.base.limits import MIB
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.values.pages.layout import is_paged
 
-LARGE_BYTES: Final = 256
+CACHED_RECORD_BYTES_MIN: Final = 256
 """The minimum encoded size of a record that is worth caching."""
 KEPT_BYTES_MAX: Final = 4 * MIB
 """The limit on the encoded size of all cached records. A single record may exceed it. Decoded records take about 7
@@ -22,7 +22,7 @@ times as much memory."""
 
 Version = tuple[bytes, Record]
 """A pair of a record's encoded bytes and its decoded form."""
-Versions = tuple[Version, ...]
+CachedRecords = tuple[Version, ...]
 """The last two versions of one key. During a write, reads can find either the old or the new record."""
 
 
@@ -30,14 +30,14 @@ class DecodedRecords:
     """A size-limited cache of decoded records, by storage key."""
 
     def __init__(self) -> None:
-        self._young_generation: dict[bytes, Versions] = {}
-        self._old_generation: dict[bytes, Versions] = {}
+        self._young_generation: dict[bytes, CachedRecords] = {}
+        self._old_generation: dict[bytes, CachedRecords] = {}
         self._bytes = 0
         """The encoded size of all cached records."""
 
     def decode(self, key: bytes, body: bytes) -> Record:
         """Decode `body`, or return its cached record. Raises `msgspec.DecodeError` if it is malformed."""
-        if len(body) < LARGE_BYTES and key not in self._young_generation:
+        if len(body) < CACHED_RECORD_BYTES_MIN and key not in self._young_generation:
             return decode_record(body)
         versions = self._young_generation.get(key)
         if versions is None:
@@ -53,12 +53,12 @@ class DecodedRecords:
 
     def remember(self, key: bytes, body: bytes, record: Record) -> None:
         """Cache `record` as the decoded form of `body`, if it is large enough."""
-        if not record.elements or (len(body) < LARGE_BYTES and not is_paged(record)):
+        if not record.elements or (len(body) < CACHED_RECORD_BYTES_MIN and not is_paged(record)):
             return
         before = self._young_generation.get(key)
         if before is None:
             before = self._old_generation.pop(key, ())
-        kept: Versions = ((body, record),)
+        kept: CachedRecords = ((body, record),)
         if before and len(before[-1][0]) + len(body) <= KEPT_BYTES_MAX:
             kept = (before[-1], kept[0])
         self._young_generation[key] = kept
@@ -67,9 +67,9 @@ class DecodedRecords:
         for version in before:
             self._bytes -= len(version[0])
         while self._bytes > KEPT_BYTES_MAX and len(self._young_generation) + len(self._old_generation) > 1:
-            self._drop_one(key)
+            self._evict_one(key)
 
-    def _drop_one(self, spared: bytes) -> None:
+    def _evict_one(self, spared: bytes) -> None:
         if not self._old_generation:
             self._old_generation, self._young_generation = self._young_generation, {}
             self._young_generation[spared] = self._old_generation.pop(spared)

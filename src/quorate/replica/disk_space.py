@@ -26,7 +26,7 @@ from quorate.metadata.workers import split_worker_name
 
 CHECK_INTERVAL_MS: Final = 1_000
 RESERVE_CHECK_INTERVAL_MS: Final = 100
-AMPLE_BYTES: Final = 16_384 * MIB
+AMPLE_FREE_BYTES: Final = 16_384 * MIB
 """With this much free space, the disk cannot fill within `CHECK_INTERVAL_MS`."""
 SLACK_BYTES: Final = 64 * MIB
 """Extra room for the writes that arrive between two checks. It is capped at a sixteenth of the disk."""
@@ -36,7 +36,7 @@ DELETES_SHARE: Final = 0.01
 log = logging.getLogger("quorate.storage")
 
 
-def keep_reserve(read_only_mode: ReadOnlyMode, room: DiskRoom, free_fraction_min: float) -> float:
+def enforce_disk_reserve(read_only_mode: ReadOnlyMode, room: DiskRoom, free_fraction_min: float) -> float:
     """Enter or leave read-only mode. Returns the share of the disk that can still fill before new data is refused."""
     slack_bytes = min(SLACK_BYTES, room.disk_bytes // 16)
     reserve_bytes = room.needed_bytes + slack_bytes
@@ -53,7 +53,7 @@ def keep_reserve(read_only_mode: ReadOnlyMode, room: DiskRoom, free_fraction_min
         elif (
             room.free_bytes > least_bytes + slack_bytes // 2
             and read_only_mode.remove_cause(cause)
-            and not read_only_mode.no_growth
+            and not read_only_mode.no_growth_reason
         ):
             log.info("the disk has enough free space again; accepting writes")
     return max(0.0, room.free_bytes - wanted_bytes) / max(1, room.disk_bytes)
@@ -87,8 +87,8 @@ class DiskWatch:
             with contextlib.suppress(StorageError):  # If the disk has failed, the next check reports it.
                 room = self.measure_room()
                 shared = replace(room, needed_bytes=room.needed_bytes * self._workers_on_disk())
-                self.writable_fraction = keep_reserve(self._read_only_mode, shared, minimum)
-                if self.writable_fraction * room.disk_bytes > AMPLE_BYTES:
+                self.writable_fraction = enforce_disk_reserve(self._read_only_mode, shared, minimum)
+                if self.writable_fraction * room.disk_bytes > AMPLE_FREE_BYTES:
                     return CHECK_INTERVAL_MS
         return CHECK_INTERVAL_MS if self.measure_room is None else RESERVE_CHECK_INTERVAL_MS
 

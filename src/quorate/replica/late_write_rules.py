@@ -33,7 +33,7 @@ from quorate.dynamo.versions.record_types import Actor, Record
 from quorate.storage.element_types import Elements
 from quorate.values.crdt.sums import effective_resets, without_reset_increments
 from quorate.values.elements.elements import OBSERVED_RESET
-from quorate.values.elements.merge import place_of
+from quorate.values.elements.merge import element_sort_key
 from quorate.values.pages import layout
 from quorate.values.pages.page_set import PageSet
 
@@ -45,7 +45,7 @@ REPLY_DELAY_MS: Final = 800
 SPAN_MS: Final = 200
 """How long one `LoneSpan` lasts. A later write begins a new one."""
 SPANS_MAX: Final = 64
-_DRIFT: Final = 0.001
+_CLOCK_DRIFT_MAX: Final = 0.001
 """The largest assumed difference between the rates of two clocks."""
 
 
@@ -71,10 +71,10 @@ class LoneSpan(msgspec.Struct, frozen=True, array_like=True):
         reboot.
         """
         age_ms = min(monotonic_ms - self.ends_monotonic_ms, wall_ms - self.ends_wall_ms)
-        return age_ms > change_age_ms * (1 + _DRIFT) - REPLY_DELAY_MS / 2
+        return age_ms > change_age_ms * (1 + _CLOCK_DRIFT_MAX) - REPLY_DELAY_MS / 2
 
 
-def joined(spans: Sequence[LoneSpan]) -> LoneSpan:
+def join_spans(spans: Sequence[LoneSpan]) -> LoneSpan:
     """Merge `spans`, which must be sorted by start time, into one span that covers them all."""
     return replace(
         spans[-1],
@@ -90,7 +90,7 @@ def limit_spans(spans: list[LoneSpan]) -> list[LoneSpan]:
     if len(spans) <= SPANS_MAX:
         return spans
     at = min(range(1, len(spans) - 1), key=lambda at: abs(spans[at + 1].ends_wall_ms - spans[at - 1].ends_wall_ms))
-    return [*spans[:at], joined(spans[at : at + 2]), *spans[at + 2 :]]
+    return [*spans[:at], join_spans(spans[at : at + 2]), *spans[at + 2 :]]
 
 
 def could_acknowledge(away: Collection[int], groups: Iterable[tuple[Collection[int], int]]) -> bool:
@@ -124,7 +124,7 @@ def written_in(span: LoneSpan, pages: PageSet, record: Record, bucket_epoch: int
     if not siblings and not elements:
         return None
     clock = {new: record.clock[actor] for actor, new in actors.items()}
-    return Record(clock, sorted(siblings, key=lambda one: one.dot), tuple(sorted(elements, key=place_of)))
+    return Record(clock, sorted(siblings, key=lambda one: one.dot), tuple(sorted(elements, key=element_sort_key)))
 
 
 def _elements_since(pages: PageSet, record: Record, time: int) -> Elements:
@@ -133,7 +133,7 @@ def _elements_since(pages: PageSet, record: Record, time: int) -> Elements:
     elements = record.elements
     if layout.is_paged(record):
         others, trees = layout.split(pages, elements, 0)
-        elements = layout.joined(
+        elements = layout.join_elements(
             others, [element for top in trees.values() for element in layout.elements_since(pages, top, time)]
         )
     return without_reset_increments(elements, effective_resets(elements, 0))

@@ -50,12 +50,12 @@ _EXCLUDED_MODES: Final = ((WRITE, MOVE), (WRITE, MOVE, EXPIRE), (MOVE,), (TAKE,)
 
 HOLD_MS: Final = 200
 """The shortest time for which a grant excludes other holders."""
-NEXT_MS: Final = 60
+QUEUE_PLACE_KEPT_MS: Final = 60
 """How long a refused request keeps its place in the queue for the lease."""
 FIRST_REGION_ROUND_TRIPS: Final = 8
 """Round trips added to the timeout of a command that needs a `TAKE` lease: three for the command itself, and the rest
 for waiting in line."""
-KEPT_MS: Final = 60_000
+EXPIRED_GRANT_KEPT_MS: Final = 60_000
 """How long a replica remembers an expired grant, unless it grants the lease to another request first."""
 GRANTS_MAX: Final = 100_000
 LOCK_LAPSED: Final = Code.LOCK_EXPIRED.value
@@ -84,15 +84,15 @@ class LeaseTable:
     """The leases that one replica has granted, and the refused requests that are next in line."""
 
     def __init__(self) -> None:
-        self._all: dict[tuple[int, int], Grant] = {}
+        self._grants_by_request: dict[tuple[int, int], Grant] = {}
         """All lease requests, by the requesting member and the request's number, oldest first."""
-        self._by_key: dict[tuple[bytes, int], dict[tuple[int, int], Grant]] = {}
+        self._grants_by_key: dict[tuple[bytes, int], dict[tuple[int, int], Grant]] = {}
         """All requests, grouped by key and mode."""
         self._last_refused: dict[tuple[bytes, int, int], Grant] = {}
         """The last refused request for each key, mode and member."""
         self.expired_until = 0
         """The latest `Grant.until` of all expired grants that were revoked. New holders must write after this time."""
-        self._in_doubt: dict[bytes, float] = {}
+        self._in_doubt_until_ms: dict[bytes, float] = {}
         """Maps each key with a pop or GETDEL of unknown outcome to the time until which lease holders must write
         completion records. The oldest key comes first."""
         self._all_in_doubt_ms = float("-inf")
@@ -105,24 +105,24 @@ class LeaseTable:
         if place in self._last_refused:
             self._remove_grant(self._last_refused[place])
         name = (asked.member, asked.number)
-        if name in self._all or len(self._all) >= GRANTS_MAX:
-            return name in self._all and self._all[name].is_granted
+        if name in self._grants_by_request or len(self._grants_by_request) >= GRANTS_MAX:
+            return name in self._grants_by_request and self._grants_by_request[name].is_granted
         rivals = self._conflicting_grants(asked)
-        asked.is_granted = not any(one.ends_ms > now_ms and _precedes(one, asked) for one in rivals)
+        asked.is_granted = not any(one.ends_ms > now_ms and _has_priority_over(one, asked) for one in rivals)
         if asked.is_granted:
             for one in rivals:
                 if one.ends_ms <= now_ms and (asked.mode == MOVE or not one.is_target):
-                    self._take_over(one, now_ms)
+                    self._revoke_grant(one, now_ms)
         else:
             self._last_refused[place] = asked
-        asked.ends_ms = now_ms + (hold_ms if asked.is_granted else NEXT_MS + round_trip_ms)
-        self._all[name] = asked
-        self._by_key.setdefault((asked.key, asked.mode), {})[name] = asked
+        asked.ends_ms = now_ms + (hold_ms if asked.is_granted else QUEUE_PLACE_KEPT_MS + round_trip_ms)
+        self._grants_by_request[name] = asked
+        self._grants_by_key.setdefault((asked.key, asked.mode), {})[name] = asked
         return asked.is_granted
 
     def end(self, member: int, number: int, is_in_doubt: bool = False, now_ms: float = 0.0) -> bool:
         """End a lease. Returns True if it was granted, and has not since been revoked for another request."""
-        grant = self._all.get((member, number))
+        grant = self._grants_by_request.get((member, number))
         if grant is None:
             return False
         if is_in_doubt:
@@ -133,9 +133,9 @@ class LeaseTable:
     def needs_completions(self, granted: Grant, now_ms: float) -> bool:
         """True if a pop or GETDEL under an earlier lease on the key may have an unknown outcome. If `granted` is a
         `WRITE` or `MOVE` lease, that is assumed of any other `WRITE` lease that was granted and has not ended."""
-        if now_ms < max(self._all_in_doubt_ms, self._in_doubt.get(granted.key, now_ms)):
+        if now_ms < max(self._all_in_doubt_ms, self._in_doubt_until_ms.get(granted.key, now_ms)):
             return True
-        writes = self._by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None
+        writes = self._grants_by_key.get((granted.key, WRITE)) if granted.mode <= MOVE else None
         return writes is not None and any(one.is_granted and one is not granted for one in writes.values())
 
     def suspect_all(self, since_ms: float) -> None:
@@ -145,20 +145,20 @@ class LeaseTable:
 
     def _note_in_doubt(self, grant: Grant, now_ms: float) -> None:
         until_ms = grant.ends_ms + COMPLETIONS_KEPT_MS
-        self._in_doubt[grant.key] = max(until_ms, self._in_doubt.pop(grant.key, until_ms))
-        oldest = next(iter(self._in_doubt))
-        if self._in_doubt[oldest] <= now_ms or len(self._in_doubt) > GRANTS_MAX:
-            self._all_in_doubt_ms = max(self._all_in_doubt_ms, self._in_doubt.pop(oldest))
+        self._in_doubt_until_ms[grant.key] = max(until_ms, self._in_doubt_until_ms.pop(grant.key, until_ms))
+        oldest = next(iter(self._in_doubt_until_ms))
+        if self._in_doubt_until_ms[oldest] <= now_ms or len(self._in_doubt_until_ms) > GRANTS_MAX:
+            self._all_in_doubt_ms = max(self._all_in_doubt_ms, self._in_doubt_until_ms.pop(oldest))
 
     def _conflicting_grants(self, asked: Grant) -> list[Grant]:
         """The requests that conflict with `asked`. `WRITE` and `MOVE` requests from the same member do not conflict,
         because that member orders them itself."""
         found: list[Grant] = []
         for mode in _EXCLUDED_MODES[asked.mode]:
-            if others := self._by_key.get((asked.key, mode)):
+            if others := self._grants_by_key.get((asked.key, mode)):
                 is_ordered = max(mode, asked.mode) <= MOVE
                 found += [one for one in others.values() if not (is_ordered and one.member == asked.member)]
-        moves = self._by_key.get((asked.key, MOVE)) if asked.mode == WRITE else None
+        moves = self._grants_by_key.get((asked.key, MOVE)) if asked.mode == WRITE else None
         if moves and any(one.is_granted and one.member == asked.member for one in moves.values()):
             # Let this write skip the queue, to avoid a deadlock: the queued requests wait for this member's `MOVE`
             # lease, and the move waits for this write.
@@ -167,12 +167,12 @@ class LeaseTable:
 
     def _forget_oldest(self, now_ms: float) -> None:
         for _ in range(2):
-            oldest = next(iter(self._all.values()), None)
-            if oldest is None or now_ms < oldest.ends_ms + KEPT_MS:
+            oldest = next(iter(self._grants_by_request.values()), None)
+            if oldest is None or now_ms < oldest.ends_ms + EXPIRED_GRANT_KEPT_MS:
                 return
-            self._take_over(oldest, now_ms)
+            self._revoke_grant(oldest, now_ms)
 
-    def _take_over(self, grant: Grant, now_ms: float) -> None:
+    def _revoke_grant(self, grant: Grant, now_ms: float) -> None:
         if grant.is_granted and grant.mode in (WRITE, TAKE):
             self._note_in_doubt(grant, now_ms)
         if grant.is_granted:
@@ -180,13 +180,13 @@ class LeaseTable:
         self._remove_grant(grant)
 
     def _remove_grant(self, grant: Grant) -> None:
-        name, others = (grant.member, grant.number), self._by_key[grant.key, grant.mode]
-        del self._all[name], others[name]
+        name, others = (grant.member, grant.number), self._grants_by_key[grant.key, grant.mode]
+        del self._grants_by_request[name], others[name]
         if not others:
-            del self._by_key[grant.key, grant.mode]
+            del self._grants_by_key[grant.key, grant.mode]
         if not grant.is_granted:
             del self._last_refused[grant.key, grant.mode, grant.member]
 
 
-def _precedes(one: Grant, other: Grant) -> bool:
+def _has_priority_over(one: Grant, other: Grant) -> bool:
     return one.is_granted or (one.since_ms, one.member, one.mode) < (other.since_ms, other.member, other.mode)

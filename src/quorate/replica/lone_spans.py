@@ -15,9 +15,9 @@ import msgspec
 from quorate.base.node_ports import Ports
 from quorate.dynamo.store.storage import Storage
 from quorate.metadata.view import NodeView
-from quorate.replica.late_write_rules import SPAN_MS, LoneSpan, joined, limit_spans
+from quorate.replica.late_write_rules import SPAN_MS, LoneSpan, join_spans, limit_spans
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.documents import load_whole, sealed
+from quorate.storage.documents import add_checksum, load_if_intact
 
 SPANS_KEY: Final = b"lone spans"
 NEW_ACTORS_MAX: Final = 8
@@ -33,7 +33,7 @@ class LoneSpans:
         self._clock = ports.clock
         self._view = view
         self._storage = storage
-        stored = load_whole(ports.engine, SPANS_KEY)
+        stored = load_if_intact(ports.engine, SPANS_KEY)
         self._spans = [] if stored is None else msgspec.msgpack.decode(stored, type=list[LoneSpan])
         self._spans_being_copied: list[LoneSpan] = []
         """The spans whose writes are being copied."""
@@ -75,7 +75,7 @@ class LoneSpans:
         self.end_span()
         # If an earlier attempt to copy has failed, join its last span with the new ones, so that the list stays short.
         if self._spans_being_copied and self._spans:
-            self._spans = [joined([self._spans_being_copied.pop(), *self._spans])]
+            self._spans = [join_spans([self._spans_being_copied.pop(), *self._spans])]
         self._spans_being_copied, self._spans = self._spans_being_copied + self._spans, []
         return self._spans_being_copied
 
@@ -86,5 +86,5 @@ class LoneSpans:
     def _save(self) -> None:
         """Queue a write of all spans to disk."""
         spans = self._spans_being_copied + self._spans
-        self._storage.commits.put_meta(SPANS_KEY, sealed(msgspec.msgpack.encode(spans)) if spans else None)
+        self._storage.commits.put_meta(SPANS_KEY, add_checksum(msgspec.msgpack.encode(spans)) if spans else None)
         self._storage.commits.wait(False, no_waiter, None)

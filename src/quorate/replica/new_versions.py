@@ -17,10 +17,10 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import key_hash
 from quorate.dynamo.requests import PutResult
-from quorate.dynamo.store.new_versions import COUNTER_MAX, Coordinated, NewVersions, limit_siblings
-from quorate.dynamo.store.records import Previous
-from quorate.dynamo.versions.actor import may_reuse_marker, member_of, remembers, reusable_actor
-from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, winner
+from quorate.dynamo.store.new_versions import COUNTER_MAX, NewVersions, PreparedPut, limit_siblings
+from quorate.dynamo.store.records import PreviousRecord
+from quorate.dynamo.versions.actor import includes_own_writes, may_reuse_marker, member_of, reusable_actor
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR, winner
 from quorate.dynamo.versions.record import (
     TOMBSTONE,
     Actor,
@@ -47,14 +47,14 @@ from quorate.values.elements.changes import EXCHANGE, PATCH, Change
 from quorate.values.elements.elements import has_data_elements
 from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.expiry.kept_expiry import KeptExpiry, expiry_to_keep
-from quorate.values.expiry.late_extensions import expired_strings_to_keep, with_room
-from quorate.values.expiry.strings import as_blind, resolve_expiry
+from quorate.values.expiry.late_extensions import expired_strings_to_keep, strings_that_fit
+from quorate.values.expiry.strings import resolve_expiry, with_blind_flag
 from quorate.values.pages.page_set import PageSet
-from quorate.values.plain.conditional_writes import can_follow
-from quorate.values.plain.operations import ENDED, done_before, stands_alone
+from quorate.values.plain.conditional_writes import can_take_earlier_time
+from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, is_only_sibling, sibling_of_earlier_attempt
 from quorate.values.plain.unread import (
     context_after_put,
-    context_with_room,
+    limit_unread_to_fit,
     strings_before,
     with_unread,
     without_strings,
@@ -63,10 +63,10 @@ from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import resolve_last_write_wins, sync, update
 from quorate.values.versions.attempts import (
     has_ended,
+    hash_of_dot,
     is_later_attempt,
     latest_of,
     lists_as_ended,
-    name_of_dot,
     name_of_operation,
     name_of_put,
     with_needed_retries,
@@ -81,27 +81,27 @@ from quorate.values.versions.contexts import (
     without_unseen_rounds,
 )
 from quorate.values.versions.losers import is_loser, without_losers
-from quorate.values.versions.retention import time_of_retry
-from quorate.values.versions.write_rules import HEALTHY, Rules
+from quorate.values.versions.retention import retry_time_entry
+from quorate.values.versions.write_rules import HEALTHY, WriteRules
 
 FirstRound = tuple[bytes, Context, Record | None]
 """What a put's second round needs from its first: the encoded record that was sent, a context that covers the
 conflicting versions which replicas reported, and a record that removes any large collections among those versions
-(`values.collections.conflicts.reset_of`)."""
+(`values.collections.conflicts.make_follow_up_record`)."""
 
-_NO_TOTALS: Final = (
+_TOO_MANY_COUNTERS_TEXT: Final = (
     "this key has too many counters for a context, and they have changed since your read, so increments could count "
     "twice; read the key again, or subtract what you have read with HINCRBY or ZINCRBY"
 )
-_CONVERTED: Final = (
+_FORMAT_CHANGED_TEXT: Final = (
     "the key has changed since this context was read, and so has its storage format or its bucket's conflicts "
     "setting, so increments could count twice; read the key again"
 )
 _HYPERLOGLOG_OUTGROWN: Final = (
     "this HyperLogLog has grown too much since the read to remove only what was read; read the key again"
 )
-_ENDED_MEANWHILE: Final = "another client may have changed, replaced or deleted its value in the meantime"
-_TAKEN: Final = "another client has removed or changed its value in the meantime"
+_VALUE_REPLACED_TEXT: Final = "another client may have changed, replaced or deleted its value in the meantime"
+_VALUE_TAKEN_TEXT: Final = "another client has removed or changed its value in the meantime"
 
 
 class Redo:
@@ -138,11 +138,11 @@ def result_of_retry(record: Record, seen: Context | None, done: Sibling | None, 
     return PutResult(context_after_put(record, clock, done, name, since), len(without_losers(record.siblings)))
 
 
-def _earlier_outcome(record: Record, marker: int, request: PutRequest, name: int) -> Coordinated:
+def _earlier_outcome(record: Record, marker: int, request: PutRequest, name: int) -> PreparedPut:
     """The outcome of a request whose write was already applied and then replaced. Raises `CallerError` unless the
     request is flagged as a retry."""
     if not request.repeated:
-        raise CallerError(ENDED)
+        raise CallerError(ALREADY_REPLACED_ERROR)
     seen = None if request.context is None else without_unseen_rounds(record, request.context)
     return result_of_retry(record, seen, None, name), encode_record(record), marker, NO_PREVIOUS, False
 
@@ -150,7 +150,7 @@ def _earlier_outcome(record: Record, marker: int, request: PutRequest, name: int
 def _was_read_and_replaced(own: Sibling, here: Record, told: Context) -> bool:
     """True if a later write has read and replaced the put `own`. That write lists a hash of the put's dot or id. `here`
     is the local record, and `told` is what the replicas reported."""
-    names = (name_of_dot(own.actor, own.counter), name_of_operation(own.operation))
+    names = (hash_of_dot(own.actor, own.counter), name_of_operation(own.operation))
     return any(name in told.ended or lists_as_ended(here, name) for name in names)
 
 
@@ -165,7 +165,7 @@ def _lost_to_later_timestamp(here: Record, new: Record, told: Context, last_writ
     return any(one in told.ended or name_of_operation(one) in told.ended for one in operations)
 
 
-def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: Rules) -> Record:
+def _without_old_retries(new: Record, dot: Dot, now_ms: int, rules: WriteRules) -> Record:
     """Return `new` with the ids of old retries dropped from the `ended` list of the sibling `dot`
     (`values.versions.retention`)."""
     siblings = [with_needed_retries(one, now_ms, rules) if one.dot == dot else one for one in new.siblings]
@@ -180,7 +180,7 @@ def _with_elements(
     since: int,
     unread: list[Sibling],
     event: tuple[Actor, int, int],
-    rules: Rules,
+    rules: WriteRules,
 ) -> Record:
     """Add to the put's record `new` those elements and expired strings of `old` that survive the put. Also record how
     much of each counter the put removes (`values.crdt.sums`)."""
@@ -205,7 +205,7 @@ def _has_replaced_all(here: Record, told: Context) -> bool:
     )
 
 
-def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
+def _with_expiry_origin(made: PreparedPut, kept: KeptExpiry) -> PreparedPut:
     """Record in the new value of `made` which earlier write its TTL was inherited from
     (`values.versions.expiry_origins`)."""
     record = decode_record(made[1])
@@ -214,9 +214,9 @@ def _with_origin(made: Coordinated, kept: KeptExpiry) -> Coordinated:
     return made[0], encode_record(Record(record.clock, siblings, record.elements)), made[2], made[3], made[4]
 
 
-def _as_later_round(made: Coordinated) -> Coordinated:
+def _as_later_round(made: PreparedPut) -> PreparedPut:
     """Mark the new sibling in `made` as a repetition of its put, by adding 1 to its counter. Each put reserves spare
-    counters for this (`version_vectors.BLOCK`)."""
+    counters for this (`version_vectors.COUNTERS_PER_PUT`)."""
     result, record = made[0], decode_record(made[1])
     new = winner(record.siblings)
     if not new.operation or is_later_attempt(new):
@@ -237,12 +237,12 @@ class NodeVersions(NewVersions):
     def coordinate(  # type: ignore[override]
         self,
         key: bytes,
-        found: Previous,
+        found: PreviousRecord,
         request: PutRequest,
         ttl_ms: int,
         last_write_wins: bool,
-        rules: Rules = HEALTHY,
-    ) -> Coordinated:
+        rules: WriteRules = HEALTHY,
+    ) -> PreparedPut:
         """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
 
         Raises `Overloaded` if no new actor is available. Raises `CallerError` for another key's context, another
@@ -252,18 +252,18 @@ class NodeVersions(NewVersions):
         seen, operation, delete = request.context, request.operation, request.delete
         name = key_hash(key)
         if seen is not None and seen.key_hash != name and seen.key_hash:
-            raise CallerError(FOREIGN_CONTEXT)
+            raise CallerError(FOREIGN_CONTEXT_ERROR)
         replaces_all = seen is None or last_write_wins
         if operation and record is not None:
-            done = done_before(record, request)
+            done = sibling_of_earlier_attempt(record, request)
             if has_ended(record, operation):
                 return _earlier_outcome(record, marker, request, name)
-            if done is not None and (stands_alone(done, record) or not replaces_all):
+            if done is not None and (is_only_sibling(done, record) or not replaces_all):
                 return self._repeat_result(record, marker, done, request, name, replaces_all)
         keeps_elements = None
         if seen is not None:
             if seen.unread and record is not None:
-                seen = context_with_room(seen, record, len(request.value), self._clock.wall_ms(), rules)
+                seen = limit_unread_to_fit(seen, record, len(request.value), self._clock.wall_ms(), rules)
             seen = self._with_read_puts(record, without_unseen_rounds(record, seen), last_write_wins)
             if last_write_wins and record is not None and record.elements:
                 keeps_elements = seen.clock
@@ -271,18 +271,20 @@ class NodeVersions(NewVersions):
                 is_own = kept.expiry_ms >= 0
                 expiry_ms = kept.expiry_ms if is_own else self._clock.wall_ms() + ttl_ms if ttl_ms else 0
                 kind = kept.kind(expiry_ms, is_own, False)
-                made = self._add(found, name, seen, replaces_all, request, kind, expiry_ms, keeps_elements, rules)
-                return _with_origin(made, kept)
+                made = self._add_sibling(
+                    found, name, seen, replaces_all, request, kind, expiry_ms, keeps_elements, rules
+                )
+                return _with_expiry_origin(made, kept)
         kind, expiry_ms = self._kind_and_expiry(key, request, ttl_ms, replaces_all)
         is_usual = seen is None and not (delete or request.repeated) and rules is HEALTHY
         if is_usual and record is not None and _is_one_value(record):
             return self._overwrite(record, marker, found[2], name, request, kind, expiry_ms)
-        return self._add(found, name, seen, replaces_all, request, kind, expiry_ms, keeps_elements, rules)
+        return self._add_sibling(found, name, seen, replaces_all, request, kind, expiry_ms, keeps_elements, rules)
 
     def _overwrite(
         self, old: Record, marker: int, digest: int, name: int, request: PutRequest, kind: int, expiry_ms: int
-    ) -> Coordinated:
-        """The fast path of `_add`, with the same result: a put without a context replaces a single value."""
+    ) -> PreparedPut:
+        """The fast path of `_add_sibling`, with the same result: a put without a context replaces a single value."""
         clock, is_own = old.clock.copy(), may_reuse_marker(marker, self._epochs.floor, self._member)
         actor, known, operation = marker, clock.get(marker, 0), request.operation
         if not is_own or known > COUNTER_MAX:
@@ -298,13 +300,13 @@ class NodeVersions(NewVersions):
     def _kind_and_expiry(self, key: bytes, request: PutRequest, ttl_ms: int, replaces_all: bool) -> tuple[int, int]:
         if request.delete:
             # While the bucket's `conflicts` is changing, a delete with a context must not win over concurrent values.
-            # So `_add` gives it an early timestamp, and `expiry_ms` keeps the current time
+            # So `_add_sibling` gives it an early timestamp, and `expiry_ms` keeps the current time
             # (`values.conversion_rules`).
             is_backdated = not replaces_all and self.view.bucket_of(key).converting
             return TOMBSTONE, self._clock.wall_ms() if is_backdated else 0
         now_ms = self._clock.wall_ms() if ttl_ms or request.ttl_ms > 0 else 0
         kind, expiry_ms = resolve_expiry(request, ttl_ms, now_ms)
-        return as_blind(kind) if request.context is None else kind, expiry_ms
+        return with_blind_flag(kind) if request.context is None else kind, expiry_ms
 
     def _expiry_to_keep(self, record: Record | None, seen: Context) -> KeptExpiry:
         """The expiry that a KEEPTTL put inherits from `record`. Empty if `record` lacks writes that the context `seen`
@@ -318,16 +320,16 @@ class NodeVersions(NewVersions):
         Raises `CallerError` if a put with this context could make increments count twice."""
         if seen.marks or (record is not None and record.elements):
             if lacks_totals(record, seen):
-                raise CallerError(_NO_TOTALS)
+                raise CallerError(_TOO_MANY_COUNTERS_TEXT)
             if record is not None and misses_register_write(record, seen):
-                raise CallerError(_CONVERTED)
+                raise CallerError(_FORMAT_CHANGED_TEXT)
             if record is not None and outgrows_log(record, seen):
                 raise CallerError(_HYPERLOGLOG_OUTGROWN)
         return with_puts_read(record, seen, self._clock.wall_ms(), last_write_wins)
 
     def _repeat_result(
         self, record: Record, marker: int, done: Sibling, request: PutRequest, name: int, replaces_all: bool
-    ) -> Coordinated:
+    ) -> PreparedPut:
         """Answer a retry of a write that this replica has already applied. `done` is the sibling that the write
         created.
 
@@ -347,9 +349,9 @@ class NodeVersions(NewVersions):
             result = result_of_retry(record, seen, done, name)
         return result, encode_record(record), marker, NO_PREVIOUS, replaces_all
 
-    def _add(
+    def _add_sibling(
         self,
-        found: Previous,
+        found: PreviousRecord,
         name: int,
         seen: Context | None,
         replaces_all: bool,
@@ -357,8 +359,8 @@ class NodeVersions(NewVersions):
         kind: int,
         expiry_ms: int,
         keeps_elements: VersionVector | None,
-        rules: Rules = HEALTHY,
-    ) -> Coordinated:
+        rules: WriteRules = HEALTHY,
+    ) -> PreparedPut:
         """Add a sibling to the record that was `found`, for a writer with the context `seen`. `name` is the key's hash.
 
         With `keeps_elements`, the put replaces all siblings, but only the elements that this clock covers.
@@ -372,12 +374,12 @@ class NodeVersions(NewVersions):
             seen = seen if record is None else with_all_attempts(record, seen)
             if not descends(here.clock, seen.clock):
                 previous_digest = NO_PREVIOUS
-                vouched = vouched and remembers(marker, here.clock, seen.clock)
+                vouched = vouched and includes_own_writes(marker, here.clock, seen.clock)
             context = join_contexts(here, seen) if replaces_all else seen
         replaced = context.clock if keeps_elements is None else keeps_elements
         now_ms, unread = self._clock.wall_ms(), []
         if since and record is not None and not replaces_all:
-            unread = with_room(strings_before(record, since), record, len(value), now_ms, rules)
+            unread = strings_that_fit(strings_before(record, since), record, len(value), now_ms, rules)
         free = clock_excluding(unread, replaced) if unread else replaced
         actor, marker = self._actor_of_put(
             record, marker if vouched else 0, None if replaces_all and keeps_elements is None else free
@@ -400,11 +402,11 @@ class NodeVersions(NewVersions):
     def _with_time_entry(self, ended: tuple[int, ...]) -> tuple[int, ...]:
         """Append the current time to the list `ended`. Later writes use this time to decide when the ids of retries can
         be dropped (`values.versions.retention`)."""
-        return (*ended, time_of_retry(self._clock.wall_ms()))
+        return (*ended, retry_time_entry(self._clock.wall_ms()))
 
     def second_round(
-        self, key: bytes, found: Previous, body: bytes, told: Context, last_write_wins: bool
-    ) -> Coordinated | Redo:
+        self, key: bytes, found: PreviousRecord, body: bytes, told: Context, last_write_wins: bool
+    ) -> PreparedPut | Redo:
         """Repeat the put that sent `body`, to replace the conflicting versions that replicas reported in `told`.
 
         Raises `CallerError` if another write has replaced an attempt at this put, so that its outcome is unknown.
@@ -414,9 +416,9 @@ class NodeVersions(NewVersions):
         own, name = sent.siblings[0], key_hash(key)
         here, kept = sent if record is None else record, unseen_elements(sent.elements, {})
         if own.operation in told.ended or lists_as_ended(here, own.operation):
-            raise CallerError(_ENDED_MEANWHILE)
+            raise CallerError(_VALUE_REPLACED_TEXT)
         seen = join_contexts(context_of(sent, name), told)
-        if record is None or not remembers(marker, record.clock, seen.clock):
+        if record is None or not includes_own_writes(marker, record.clock, seen.clock):
             marker = 0
         event = next((sibling for sibling in here.siblings if sibling.dot == own.dot), None)
         is_taken = False
@@ -424,7 +426,7 @@ class NodeVersions(NewVersions):
             own = replace(own, operation=name_of_put(own))
             is_taken = _was_read_and_replaced(own, here, told)
         if is_taken and event is not None:
-            raise CallerError(_TAKEN)
+            raise CallerError(_VALUE_TAKEN_TEXT)
         if event is not None:
             elements, resets = sent.elements, told.marks
             # Give the put a later timestamp if a reported version could beat it. While the bucket's `conflicts` is
@@ -447,7 +449,7 @@ class NodeVersions(NewVersions):
                 if not is_taken:
                     return Redo(own, seen, clock_excluding(kept, seen.clock) if kept or has_lost else None)
                 if not _has_replaced_all(here, told):
-                    raise CallerError(_TAKEN)
+                    raise CallerError(_VALUE_TAKEN_TEXT)
                 # The write that read and replaced this put has also replaced the reported versions, so change nothing.
                 new = here
         if last_write_wins:
@@ -457,12 +459,12 @@ class NodeVersions(NewVersions):
         seen = Context(clock, seen.time, seen.key_hash, seen.ended, resets, (own.actor,), operations)
         return PutResult(seen, len(without_losers(new.siblings))), encode_record(new), marker, NO_PREVIOUS, False
 
-    def redo(self, key: bytes, found: Previous, redo: Redo) -> Coordinated:
+    def redo(self, key: bytes, found: PreviousRecord, redo: Redo) -> PreparedPut:
         """Write the put that `redo` describes again, on top of the record that was `found`."""
         own = redo.own
         put = PutRequest(b"", b"", own.value, own.content_type, operation=own.operation)
         made = _as_later_round(
-            self._add(found, key_hash(key), redo.seen, True, put, own.kind, own.expiry_ms, redo.keeps)
+            self._add_sibling(found, key_hash(key), redo.seen, True, put, own.kind, own.expiry_ms, redo.keeps)
         )
         return made[0], made[1], made[2], NO_PREVIOUS, False
 
@@ -487,9 +489,9 @@ class NodeVersions(NewVersions):
 
     def change_elements(
         self,
-        found: Previous,
+        found: PreviousRecord,
         requests: Sequence[tuple[Change, ...]],
-        rules: Rules,
+        rules: WriteRules,
         paging: tuple[PageSet, int],
         size_bytes: int = -1,
         early_time: int = 0,
@@ -521,7 +523,7 @@ class NodeVersions(NewVersions):
         """The HLC time for a write of elements: normally now. A conditional write proposes an `early_time`
         (`values.plain.conditional_writes`), which is used if it is after the record's last write and any past
         expiry."""
-        if early_time and can_follow(record, early_time, now_ms):
+        if early_time and can_take_earlier_time(record, early_time, now_ms):
             return early_time
         return self._hybrid_clock.tick(now_ms, context_of(record).time)
 

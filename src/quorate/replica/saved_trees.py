@@ -25,21 +25,21 @@ from quorate.base.ports import Space
 from quorate.dynamo.ring.schemes import Scheme
 from quorate.dynamo.store.journal import PREFIX, checkpoint_key, has_whole_batches, row_key
 from quorate.dynamo.store.storage import Storage
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 
 log = logging.getLogger(__name__)
 
 HEAD_KEY: Final = PREFIX + b"head"
-_STEP_PARTITIONS: Final = 16
+_PARTITIONS_PER_STEP: Final = 16
 
 Document = TypeVar("Document")
-Shape = tuple[int, int, Scheme, dict[bytes, Scheme]]
+TreeShape = tuple[int, int, Scheme, dict[bytes, Scheme]]
 """The parameters that the trees were built with: partitions, leaves in each, the default scheme, and the buckets
 with other schemes.
 """
 
 
-class _Head(msgspec.Struct, frozen=True):
+class _JournalHead(msgspec.Struct, frozen=True):
     """The stored header of the checkpoints, which names the journal's first row."""
 
     first_row: int
@@ -64,14 +64,14 @@ class SavedTrees:
     def __init__(self, ports: Ports, storage: Storage) -> None:
         self._engine = ports.engine
         self._commits, self._trees, self._journal = storage.commits, storage.trees, storage.trees.journal
-        self._unused: list[int] = []
+        self._unused_partitions: list[int] = []
         self._task = ports.tasks.add("tree-checkpoints", self._save_in_background)
 
     def start(self) -> None:
         """Restore the trees. If this raises `StorageError`, the caller must write no records."""
         journal, partitions = self._journal, range(self._trees.partitions)
         written_early = [partition for partition in partitions if journal.is_unsaved[partition]]
-        head = self._read_document(HEAD_KEY, _Head) if has_whole_batches(self._engine) else None
+        head = self._read_document(HEAD_KEY, _JournalHead) if has_whole_batches(self._engine) else None
         try:
             missing = self._start_journal() if head is None else self._load(head)
         except DamagedRecord as error:
@@ -94,13 +94,13 @@ class SavedTrees:
 
     # --- Loading ---
 
-    def _load(self, head: _Head) -> list[int]:
+    def _load(self, head: _JournalHead) -> list[int]:
         """Load the checkpoints and replay the journal. Returns the partitions that must be rebuilt."""
-        self._unused = head.unused
+        self._unused_partitions = head.unused
         trees, journal, shape_hash = self._trees, self._journal, self._shape_hash()
         next_rows = dict.fromkeys(head.unused, head.first_row)
         for row, stored in self._engine.bulk_scan(Space.META, checkpoint_key(0), checkpoint_key(trees.partitions)):
-            partition, saved = int.from_bytes(row[-2:], "big"), _decode(row, stored, _Checkpoint)
+            partition, saved = int.from_bytes(row[-2:], "big"), _decode_document(row, stored, _Checkpoint)
             next_rows.pop(partition, None)
             if saved is None:
                 continue
@@ -130,8 +130,8 @@ class SavedTrees:
         if rows := [row for row, _ in engine.bulk_scan(Space.META, PREFIX, prefix_end(PREFIX))]:
             engine.write([(Space.META, row, None) for row in rows])
         self._journal.number = 0
-        self._unused = partitions if engine.report.fresh else []
-        self._write_document(HEAD_KEY, _Head(0, self._unused))
+        self._unused_partitions = partitions if engine.report.fresh else []
+        self._write_document(HEAD_KEY, _JournalHead(0, self._unused_partitions))
         if not engine.report.fresh:
             self._journal.is_unsaved = [True] * len(partitions)
             self._task.wake()
@@ -139,19 +139,21 @@ class SavedTrees:
 
     def _load_0_11(self) -> list[int] | None:
         """Load the trees from a clean stop of Quorate 0.11. Returns the missing partitions, or None for all."""
-        head = self._read_document(HEAD_KEY, tuple[int, Shape, int, list[int]]) if self._engine.report.clean else None
-        if head is None or head[:2] != (3, self._shape()):
+        head = (
+            self._read_document(HEAD_KEY, tuple[int, TreeShape, int, list[int]]) if self._engine.report.clean else None
+        )
+        if head is None or head[:2] != (3, self._tree_shape()):
             return None
         _, _, count, missing = head
         for row, stored in self._engine.bulk_scan(Space.META, PREFIX, prefix_end(PREFIX)):
-            if row != HEAD_KEY and (leaves := opened(stored, row)):
+            if row != HEAD_KEY and (leaves := strip_checksum(stored, row)):
                 scheme, partition = divmod(int.from_bytes(row[len(PREFIX) :], "big"), 1 << 16)
                 self._trees.forests[scheme].set_leaves(partition, unpack(f"<{self._trees.leaf_count}Q", leaves))
                 count -= 1
         return None if count else missing
 
     def _read_document(self, row: bytes, kind: type[Document]) -> Document | None:
-        return _decode(row, self._engine.get(Space.META, row) or b"", kind)
+        return _decode_document(row, self._engine.get(Space.META, row) or b"", kind)
 
     # --- Saving ---
 
@@ -162,51 +164,51 @@ class SavedTrees:
 
     def _save_changed_trees(self) -> Iterator[None]:
         """Save the changed partitions, and then trim the journal. Yields whenever a batch should be written."""
-        journal, first_row = self._journal, self._end_row()
+        journal, first_row = self._journal, self._end_journal_row()
         journal.size_bytes = 0
         unsaved = [partition for partition, is_unsaved in enumerate(journal.is_unsaved) if is_unsaved]
-        self._unused = sorted(set(self._unused).difference(unsaved))
-        for first in range(0, len(unsaved), _STEP_PARTITIONS):
-            self._save_partitions(unsaved[first : first + _STEP_PARTITIONS])
+        self._unused_partitions = sorted(set(self._unused_partitions).difference(unsaved))
+        for first in range(0, len(unsaved), _PARTITIONS_PER_STEP):
+            self._save_partitions(unsaved[first : first + _PARTITIONS_PER_STEP])
             yield
-        self._write_document(HEAD_KEY, _Head(first_row, self._unused))
+        self._write_document(HEAD_KEY, _JournalHead(first_row, self._unused_partitions))
         yield
         self._engine.delete_range(Space.META, row_key(0), row_key(first_row))
 
     def _save_partitions(self, partitions: list[int]) -> None:
-        journal, next_row, shape_hash = self._journal, self._end_row(), self._shape_hash()
+        journal, next_row, shape_hash = self._journal, self._end_journal_row(), self._shape_hash()
         inexact = set(self._trees.inexact_partitions())
         for partition in partitions:
             journal.store_keys(partition)
-            leaves = None if partition in inexact else self._leaves(partition)
+            leaves = None if partition in inexact else self._leaves_by_scheme(partition)
             saved = _Checkpoint(next_row, shape_hash, leaves, journal.keys[partition], journal.segments[partition])
             self._write_document(checkpoint_key(partition), saved)
             journal.is_unsaved[partition] = False
 
-    def _leaves(self, partition: int) -> dict[Scheme, list[int]]:
+    def _leaves_by_scheme(self, partition: int) -> dict[Scheme, list[int]]:
         forests = self._trees.forests.items()
         return {n: forest.leaves(partition) for n, forest in forests if not forest.empty(partition)}
 
-    def _end_row(self) -> int:
+    def _end_journal_row(self) -> int:
         """End the journal's current row, and return the number of the next. The trees already include the queued
         writes, so a replay from that next row must not repeat them."""
         if row := self._journal.take_row():
             self._commits.put_meta(row[1], row[2])
         return self._journal.number
 
-    def _write_document(self, row: bytes, document: _Head | _Checkpoint) -> None:
-        self._commits.put_meta(row, sealed(msgspec.msgpack.encode(document), row))
+    def _write_document(self, row: bytes, document: _JournalHead | _Checkpoint) -> None:
+        self._commits.put_meta(row, add_checksum(msgspec.msgpack.encode(document), row))
 
-    def _shape(self) -> Shape:
+    def _tree_shape(self) -> TreeShape:
         trees = self._trees
         return trees.partitions, trees.leaf_count, trees.default_scheme, trees.special
 
     def _shape_hash(self) -> int:
-        return xxh3_64_intdigest(msgspec.msgpack.encode(self._shape()))
+        return xxh3_64_intdigest(msgspec.msgpack.encode(self._tree_shape()))
 
 
-def _decode(row: bytes, stored: bytes, kind: type[Document]) -> Document | None:
+def _decode_document(row: bytes, stored: bytes, kind: type[Document]) -> Document | None:
     try:
-        return msgspec.msgpack.decode(opened(stored, row) or b"", type=kind)
+        return msgspec.msgpack.decode(strip_checksum(stored, row) or b"", type=kind)
     except msgspec.DecodeError:
         return None

@@ -28,8 +28,8 @@ from quorate.replica.pages.store import PageStore
 from quorate.replica.registers.emptied_note import EmptiedNote
 from quorate.replica.registers.register_store import RegisterStore
 from quorate.replica.registers.tail_store import TailStore
-from quorate.replica.registers.withheld import Withheld
-from quorate.replica.retries.deduplication import has_list
+from quorate.replica.registers.withheld import WithheldRecords
+from quorate.replica.retries.deduplication import has_replaced_list
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.replica.tombstones.due_keys import DueKeys
@@ -48,7 +48,7 @@ class NodeStorage(Storage):
         background: BackgroundAdmission,
         on_failure: Callable[[StorageError], None],
     ) -> None:
-        self._node_view, self._number = view, ports.number
+        self._node_view, self._member_number = view, ports.number
         super().__init__(ports, read_only_mode, view, background, on_failure)
         engine = ports.engine
         self.cold_pages = ColdPages(self.cold_reads, self.pages, self.records)
@@ -62,7 +62,7 @@ class NodeStorage(Storage):
         """Called with each key whose value was changed by a record from repair, a restore or another region."""
         self.tails = TailStore(ports, view, self.commits, self.records, self.registers, self.cold_reads)
         self.emptied = EmptiedNote(engine, view)
-        self.withheld = Withheld(ports, view, self.registers.traced)
+        self.withheld = WithheldRecords(ports, view, self.registers.traced)
 
     def _open_versions(self, ports: Ports) -> NewVersions:
         self.new_versions = NodeVersions(ports.number, self.epochs, self.hybrid_clock, ports.clock)
@@ -91,18 +91,18 @@ class NodeStorage(Storage):
             self.records.merge(key, body, bucket.last_write_wins, bucket.synced, callback, argument)
         if self.on_merged is not None and self.commits.holds(key):
             placement = bucket.placement_of(key)
-            if self._number in placement.read_replicas or self._number in placement.copies:
+            if self._member_number in placement.read_replicas or self._member_number in placement.copies:
                 self.on_merged(key)
 
     def withholds_records(self) -> bool:
-        return self.withheld.may_hold_any()
+        return self.withheld.may_withhold_any()
 
     def must_sync_copy(self, bucket: BucketView, body: bytes) -> bool:
-        return bucket.synced or (bucket.serialised and self.registers.syncs_copy(body))
+        return bucket.synced or (bucket.serialised and self.registers.must_sync_copy(body))
 
     def note_deduplication_entries(self, key: bytes, new: Record) -> None:
         """Before writing `new`, record the ids of the writes that it overwrites, so that late retries are ignored."""
-        if has_list(new.siblings):
+        if has_replaced_list(new.siblings):
             try:
                 old = self.records.previous(key)[0]
             except StorageError:

@@ -35,7 +35,7 @@ from quorate.replica.bucket_ranges import first_bucket
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.envelope import digest_of, unpack
-from quorate.storage.scans import Cursor, Slice
+from quorate.storage.scans import Cursor, ScanSlice
 
 CHUNK_RECORDS: Final = HOLDS_ENTRIES_MAX
 """The most records or hints in a chunk, chosen so that one `ask_holders` request can list a whole chunk."""
@@ -119,7 +119,7 @@ class RangeStreamer:
         self._view = parts.view
         self._peers = parts.peers
         self._storage = parts.storage
-        self._background = parts.load.background
+        self._background_limiter = parts.load.background
 
     @property
     def stopped(self) -> bool:
@@ -128,30 +128,30 @@ class RangeStreamer:
 
     # --- scan ---
 
-    def records(self, ranges: Iterable[Range], pace: Pace | None = None) -> _Scan[Chunk]:
+    def records(self, ranges: Iterable[Range], pace: Pace | None = None) -> _PacedScan[Chunk]:
         """Scan the records in `ranges`, bypassing the cache. Damaged ones are reported, so anti-entropy restores them.
 
         Without `pace`, each chunk waits for the rate limiter of background work.
         """
-        return _Scan(self, self._record_chunks(ranges), pace or self.admit)
+        return _PacedScan(self, self._record_chunks(ranges), pace or self.admit)
 
-    def snapshot(self, keys: Range, pace: Pace | None = None) -> _Scan[Chunk]:
+    def snapshot(self, keys: Range, pace: Pace | None = None) -> _PacedScan[Chunk]:
         """Like `records`, but reads ahead from a snapshot. It waits far less for the disk, but a record may be
         outdated."""
-        return _Scan(self, self._snapshot_chunks(*keys), pace or self.admit)
+        return _PacedScan(self, self._snapshot_chunks(*keys), pace or self.admit)
 
-    def read_keys(self, keys: list[bytes], writes: bool = False) -> _Scan[Chunk]:
+    def read_keys(self, keys: list[bytes], writes: bool = False) -> _PacedScan[Chunk]:
         """Read the records of `keys`, bypassing the cache. Set `writes` if the caller will change them. This scan is
         not throttled, so the caller must limit its rate."""
         warm = self._storage.cold_reads.records(keys, writes)
-        return _Scan(self, self._named_chunks(keys), lambda chunk: pause(self._ports, 0), warm)
+        return _PacedScan(self, self._chunks_of_keys(keys), lambda chunk: pause(self._ports, 0), warm)
 
-    def hints(self, replica: int, prefix: bytes = b"", pace: Pace | None = None) -> _Scan[Chunk]:
+    def hints(self, replica: int, prefix: bytes = b"", pace: Pace | None = None) -> _PacedScan[Chunk]:
         """Scan the hints for `replica` whose storage keys begin with `prefix`. Damaged hints are only listed; hinted
         handoff reports them."""
-        return _Scan(self, self._hint_chunks(replica, prefix), pace or self.admit)
+        return _PacedScan(self, self._hint_chunks(replica, prefix), pace or self.admit)
 
-    def buckets(self) -> _Scan[bytes]:
+    def buckets(self) -> _PacedScan[bytes]:
         """Yield the key prefix of each stored bucket in each partition, with one seek for each."""
         seeks = 0
 
@@ -161,7 +161,7 @@ class RangeStreamer:
             if seeks % CHUNK_BUCKETS == 0:
                 await self.throttle(1)
 
-        return _Scan(self, self._bucket_prefixes(), pace)
+        return _PacedScan(self, self._bucket_prefixes(), pace)
 
     async def admit(self, chunk: Chunk) -> None:
         """The default `Pace`: charge `chunk` to the rate limiter of background work, and wait for it."""
@@ -169,11 +169,11 @@ class RangeStreamer:
 
     async def throttle(self, operations: int, delay_ms: float = 0) -> None:
         """Wait until the rate limiter admits `operations`, then for `delay_ms` or one turn of the event loop."""
-        await admission(self._ports, self._background, operations)
+        await admission(self._ports, self._background_limiter, operations)
         await pause(self._ports, delay_ms)
 
-    def begin_slice(self) -> Slice:
-        return Slice(self._ports.engine)
+    def begin_slice(self) -> ScanSlice:
+        return ScanSlice(self._ports.engine)
 
     def _snapshot_chunks(self, start: bytes, end: bytes) -> Iterator[Chunk]:
         while start < end:
@@ -183,13 +183,13 @@ class RangeStreamer:
                 chunk = Chunk()
                 for key, stored in cursor.read(CHUNK_RECORDS):
                     chunk.add(key, stored)
-                self._report(chunk.damaged)
+                self._report_damaged(chunk.damaged)
                 yield chunk
                 if cursor.is_done:
                     break
             start = cursor.position
 
-    def _report(self, damaged: list[bytes]) -> None:
+    def _report_damaged(self, damaged: list[bytes]) -> None:
         """Read these records again from the live store, which reports any that are still damaged."""
         for key in damaged:
             self._storage.cache.forget(key)
@@ -223,7 +223,7 @@ class RangeStreamer:
                 return key + b"\0"
         return end
 
-    def _named_chunks(self, keys: list[bytes]) -> Iterator[Chunk]:
+    def _chunks_of_keys(self, keys: list[bytes]) -> Iterator[Chunk]:
         for first in range(0, len(keys), COLLECT_READS_MAX):
             chunk, some = Chunk(), keys[first : first + COLLECT_READS_MAX]
             for key, stored in zip(some, self._storage.records.read_many(some), strict=True):
@@ -301,7 +301,7 @@ class RangeStreamer:
         return self._storage.records.remove(copy.key, copy.digest, no_waiter, None)
 
 
-class _Scan(Generic[T]):
+class _PacedScan(Generic[T]):
     """Yields the items of `reads`, and awaits `pace` after each. It adds a pause if a read had to wait for the disk.
 
     It is not an async generator, because asyncio would start a task to close one that is abandoned.
@@ -314,28 +314,28 @@ class _Scan(Generic[T]):
         pace: Callable[[T], Awaitable[None]],
         warm: Wait[bool] | None = None,
     ) -> None:
-        self._warm = warm
-        self._rest_ms = 0.0
+        self._prefetch = warm
+        self._pending_pause_ms = 0.0
         self._streamer = streamer
         self._reads = reads
         self._pace = pace
-        self._last: T | None = None
+        self._last_item: T | None = None
 
-    def __aiter__(self) -> _Scan[T]:
+    def __aiter__(self) -> _PacedScan[T]:
         return self
 
     async def __anext__(self) -> T:
-        if self._last is not None:
-            await self._pace(self._last)
-        elif self._warm is not None:
-            await self._warm
-        if self._rest_ms:
-            await self._streamer.throttle(0, self._rest_ms)
+        if self._last_item is not None:
+            await self._pace(self._last_item)
+        elif self._prefetch is not None:
+            await self._prefetch
+        if self._pending_pause_ms:
+            await self._streamer.throttle(0, self._pending_pause_ms)
         if self._streamer.stopped:
             await Wait(lambda resume: None)
         time = self._streamer.begin_slice()
-        self._last = next(self._reads, None)
-        self._rest_ms = time.rest_ms()
-        if self._last is None:
+        self._last_item = next(self._reads, None)
+        self._pending_pause_ms = time.rest_ms()
+        if self._last_item is None:
             raise StopAsyncIteration
-        return self._last
+        return self._last_item

@@ -7,10 +7,10 @@ import msgspec
 from quorate.base.steps import Wait
 from quorate.dynamo.versions.record import Record
 from quorate.dynamo.versions.values import Values
-from quorate.replica.arrivals import NOTHING_KNOWN, Arrivals
+from quorate.replica.arrivals import EMPTY_CLOCK, Arrivals
 from quorate.replica.decoded_records import DecodedRecords
 from quorate.replica.pages.store import PageStore
-from quorate.replica.retries.deduplication import has_list, siblings_in
+from quorate.replica.retries.deduplication import has_replaced_list, siblings_in
 from quorate.replica.retries.deduplication_store import DeduplicationStore
 from quorate.replica.retries.recent_operations import RecentOperations
 from quorate.replica.tombstones.due_keys import DueKeys
@@ -35,13 +35,13 @@ class NodeValues(Values):
     ) -> None:
         self._pages = pages
         self._deduplication = deduplication
-        self._recent = recent
+        self._recent_operations = recent
         self._arrivals = arrivals
-        self._decoded = decoded
+        self._decoded_records = decoded
         self._due_keys = due_keys
 
     def decode(self, key: bytes, body: bytes) -> Record:
-        return self._decoded.decode(key, body)
+        return self._decoded_records.decode(key, body)
 
     def merged(self, key: bytes, left: Record, right: Record) -> Record:
         """Merge two records of `key`, including their pages."""
@@ -87,14 +87,14 @@ class NodeValues(Values):
         return self._pages.fetched(member, key, body)
 
     def must_decode(self, body: bytes) -> bool:
-        return has_list(siblings_in(body))
+        return has_replaced_list(siblings_in(body))
 
     def note_next(self, key: bytes, stored_body: bytes, theirs: Record) -> None:
         """Remember the operation ids in `theirs`, which is the stored record plus one write."""
-        self._recent.note_siblings(key, theirs)
-        if has_list(theirs.siblings):
+        self._recent_operations.note_siblings(key, theirs)
+        if has_replaced_list(theirs.siblings):
             try:
-                old = self._decoded.decode(key, stored_body) if stored_body else None
+                old = self._decoded_records.decode(key, stored_body) if stored_body else None
             except msgspec.DecodeError:
                 old = None
             self._deduplication.record_replaced(key, old, theirs)
@@ -102,10 +102,10 @@ class NodeValues(Values):
     def note_merging(self, key: bytes, mine: Record | None, theirs: Record) -> None:
         if mine is None:
             self._deduplication.record_replaced(key, None, theirs)
-        known = NOTHING_KNOWN if mine is None else mine.clock
-        self._recent.note_merged(key, known, theirs)
+        known = EMPTY_CLOCK if mine is None else mine.clock
+        self._recent_operations.note_merged(key, known, theirs)
         self._arrivals.record_arrival(key, known, theirs)
 
     def note_new(self, key: bytes, record: Record) -> None:
         """Remember the operation ids in a record that repair has copied for a key that was absent here."""
-        self._recent.note_merged(key, NOTHING_KNOWN, record)
+        self._recent_operations.note_merged(key, EMPTY_CLOCK, record)

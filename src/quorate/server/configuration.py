@@ -40,7 +40,7 @@ from quorate.base.limits import (
     VALUE_BYTES_MAX_DEFAULT,
     WORKERS_MAX,
 )
-from quorate.base.saved_text import saved_text
+from quorate.base.saved_text import decode_saved_text
 from quorate.dynamo.ring.buckets import Conflicts
 from quorate.metadata.redis_settings import SENTINEL_NAME
 from quorate.server.addresses import is_loopback, is_wildcard, parse_address
@@ -205,7 +205,7 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
             settings[name] = choice.lower()
     unknown = [name for name in settings if name not in NodeConfiguration.__struct_fields__]
     if unknown:
-        raise StartupError(f"unknown configuration {_describe(unknown)}{f' in {path}' if path else ''}")
+        raise StartupError(f"unknown configuration {_describe_unknown_keys(unknown)}{f' in {path}' if path else ''}")
     try:
         configuration = msgspec.convert(settings, NodeConfiguration)
     except msgspec.ValidationError as error:
@@ -293,7 +293,7 @@ def check_grace(grace_s: int) -> None:
 
 def _read_toml(path: Path) -> dict[str, Any]:
     try:
-        text = saved_text(path.read_bytes())
+        text = decode_saved_text(path.read_bytes())
         return tomllib.loads(text)
     except OSError as error:
         raise StartupError(f"cannot read configuration {path}: {reason(error)}") from None
@@ -314,7 +314,7 @@ def _toml_advice(text: str, error: tomllib.TOMLDecodeError) -> str:
     return ""
 
 
-def _describe(unknown: list[str]) -> str:
+def _describe_unknown_keys(unknown: list[str]) -> str:
     described = []
     for name in unknown:
         near = difflib.get_close_matches(name, NodeConfiguration.__struct_fields__, 1)

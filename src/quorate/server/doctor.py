@@ -27,7 +27,7 @@ from msgspec.structs import replace
 from quorate import __version__
 from quorate._compiled import BUILD, COMPILED
 from quorate._platform import allow_open_files, clock_is_synchronised, file_system_type, memory_bytes, sync_data
-from quorate.adapters.transport.candidate import hello_of
+from quorate.adapters.transport.candidate import fetch_hello
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import PeerError, StartupError
 from quorate.base.limits import MIB
@@ -35,32 +35,38 @@ from quorate.base.options import NodeOptions
 from quorate.metadata.workers import worker_name
 from quorate.net.address import join_address, split_address
 from quorate.server.addresses import is_loopback
-from quorate.server.cluster.identity import NAME_DEFAULT, addresses_of_new_node, given_cluster, identify, refuse_retired
-from quorate.server.cluster.joining import prepare
+from quorate.server.cluster.identity import (
+    NAME_DEFAULT,
+    addresses_of_new_node,
+    determine_identity,
+    given_cluster,
+    refuse_retired_directory,
+)
+from quorate.server.cluster.joining import prepare_application
 from quorate.server.cluster.upgrading import check_newcomer, check_upgrade, needs_upgrade
 from quorate.server.configuration import NodeConfiguration, cache_bytes
 from quorate.server.directory.data_directory import DataDirectory, new_id, read_host_file, refuse_newer
 from quorate.server.directory.json_files import reason
 from quorate.server.network.certificates import ClientTls, peer_tls
-from quorate.server.network.client_ports import check_free
-from quorate.server.process import FILES_WANTED
+from quorate.server.network.client_ports import check_addresses_free
+from quorate.server.process import OPEN_FILES_WANTED
 from quorate.server.settings.own_addresses import with_derived_addresses
 
 State = Literal["ok", "warning", "problem"]
 
-NODE_BYTES: Final = 300 * MIB
+NODE_BASE_MEMORY_BYTES: Final = 300 * MIB
 """Memory that a node uses in addition to its caches: see docs/internals/performance.md."""
-FREE_FRACTION_WANTED: Final = 0.2
-SYNC_MS_WANTED: Final = 20
-_SYNCS_MAX: Final = 20
-_SYNCING_S_MAX: Final = 1.0
-_PAGE: Final = bytes(4096)
-_VOLATILE: Final = {"tmpfs", "ramfs", "overlay"}
+FREE_DISK_WARNING_FRACTION: Final = 0.2
+SYNC_WARNING_MS: Final = 20
+_SYNC_SAMPLES_MAX: Final = 20
+_SYNC_SAMPLING_S_MAX: Final = 1.0
+_SYNC_TEST_PAGE: Final = bytes(4096)
+_VOLATILE_FILE_SYSTEMS: Final = {"tmpfs", "ramfs", "overlay"}
 RESOLVE_S_MAX: Final = 5.0
 PEERS_MAX: Final = 64
 """The most other nodes that are checked. They are contacted concurrently."""
-NAMED_MAX: Final = 3
-OFFSET_MS_WANTED: Final = 1_000
+NAMES_SHOWN_MAX: Final = 3
+CLOCK_OFFSET_WARNING_MS: Final = 1_000
 
 
 class Finding(NamedTuple):
@@ -133,13 +139,13 @@ def _expected_setup(configuration: NodeConfiguration) -> _ExpectedSetup:
     """Work out what a start with `configuration` would do. Raises `StartupError` if that start would be refused."""
     refuse_newer(Path(configuration.data))
     directory, holder = DataDirectory.open_read_only(Path(configuration.data))
-    refuse_retired(directory.path)
+    refuse_retired_directory(directory.path)
     is_new = directory.identity() is None
     if is_new:
         check_newcomer(configuration)
     configuration = with_derived_addresses(configuration, is_new)
     if (configuration.join or configuration.peers) and is_new:
-        application = prepare(configuration, directory)
+        application = prepare_application(configuration, directory)
         listen, told = addresses_of_new_node(configuration, application.settings.password)
         given = given_cluster(configuration)
         members = [member.peer_address for member in given.ring.members] if given is not None else []
@@ -147,7 +153,7 @@ def _expected_setup(configuration: NodeConfiguration) -> _ExpectedSetup:
         text = f"{application.candidacy.name} {what} {', '.join(application.addresses)}"
         others = list(dict.fromkeys([*application.addresses, *members]))
         return _ExpectedSetup(text, listen, told, application.cluster_id, others, bool(configuration.peers))
-    standing = identify(configuration, directory)
+    standing = determine_identity(configuration, directory)
     own, cluster_id = standing.own, standing.identity.cluster_id
     told = {"client": own.client_address, "http": own.http_address, "peer": own.peer_address}
     others = [member.peer_address for member in standing.cluster.ring.members if member.number != own.number]
@@ -181,7 +187,7 @@ def _check_ports(listen: dict[str, str], workers: int) -> Finding:
         host, port = split_address(address)
         for index in range(workers):
             try:
-                check_free({what: join_address(host, port + index)})
+                check_addresses_free({what: join_address(host, port + index)})
             except StartupError as error:
                 return Finding("ports", "problem", str(error))
     return Finding(
@@ -194,7 +200,7 @@ def check_disk(path: Path) -> Finding:
     folder = next(place for place in (path, *path.absolute().parents) if place.exists())
     try:
         disk = os.statvfs(folder)
-        sync_ms = _sync_ms(folder)
+        sync_ms = _measure_sync_ms(folder)
     except OSError as error:
         text = f"cannot write to {folder}: {reason(error)}. Make it writable, or choose another --data"
         return Finding("disk", "problem", text)
@@ -202,11 +208,11 @@ def check_disk(path: Path) -> Finding:
     text = f"{disk.f_bavail * disk.f_frsize / 1024**3:,.1f} GiB free ({free:.0%}), {sync_ms:.1f} ms for a sync"
     if free < NodeOptions().disk_free_fraction_min:
         return Finding("disk", "problem", f"{text}. A node would refuse writes: free some space")
-    if (kind := file_system_type(folder)) in _VOLATILE:
+    if (kind := file_system_type(folder)) in _VOLATILE_FILE_SYSTEMS:
         return Finding("disk", "warning", f"{text}, on {kind}, which is erased when its machine or container stops")
-    if free < FREE_FRACTION_WANTED:
-        return Finding("disk", "warning", f"{text}. Keep {FREE_FRACTION_WANTED:.0%} free")
-    if sync_ms > SYNC_MS_WANTED:
+    if free < FREE_DISK_WARNING_FRACTION:
+        return Finding("disk", "warning", f"{text}. Keep {FREE_DISK_WARNING_FRACTION:.0%} free")
+    if sync_ms > SYNC_WARNING_MS:
         return Finding("disk", "warning", f"{text}. Each write with durability=fsync takes that long")
     return Finding("disk", "ok", text)
 
@@ -214,7 +220,7 @@ def check_disk(path: Path) -> Finding:
 def check_memory(cache_bytes_max: int, workers: int) -> Finding:
     """Check that the node, or all its workers, fit into the memory of the machine or its control group."""
     memory = memory_bytes()
-    needed = workers * (sum(cache_bytes(cache_bytes_max, memory, workers)) + NODE_BYTES)
+    needed = workers * (sum(cache_bytes(cache_bytes_max, memory, workers)) + NODE_BASE_MEMORY_BYTES)
     text = f"{memory // MIB:,} MiB; the node uses up to {needed // MIB:,} MiB"
     if needed > memory:
         return Finding("memory", "warning", f"{text}. Lower cache_bytes_max or the number of workers")
@@ -224,10 +230,13 @@ def check_memory(cache_bytes_max: int, workers: int) -> Finding:
 def check_open_files() -> Finding:
     """Check this process's limit of open files. A node that runs as a service may have another limit."""
     _, hard = resource.getrlimit(resource.RLIMIT_NOFILE)
-    allowed = allow_open_files(FILES_WANTED)  # The kernel may allow fewer than the hard limit.
-    if allowed >= FILES_WANTED:
+    allowed = allow_open_files(OPEN_FILES_WANTED)  # The kernel may allow fewer than the hard limit.
+    if allowed >= OPEN_FILES_WANTED:
         return Finding("open files", "ok", "no limit" if hard == resource.RLIM_INFINITY else f"up to {hard:,}")
-    text = f"up to {allowed:,}, and {FILES_WANTED:,} are recommended. Raise `ulimit -Hn`, or LimitNOFILE of the service"
+    text = (
+        f"up to {allowed:,}, and {OPEN_FILES_WANTED:,} are recommended. Raise `ulimit -Hn`, or LimitNOFILE of the "
+        "service"
+    )
     return Finding("open files", "warning", text)
 
 
@@ -242,20 +251,20 @@ def check_software() -> Finding:
     )
 
 
-def _sync_ms(folder: Path) -> float:
+def _measure_sync_ms(folder: Path) -> float:
     """The median time that it takes to append a page to a file and sync it; raises `OSError`."""
     times: list[float] = []
     with tempfile.TemporaryFile(dir=folder, buffering=0) as file:
         began = time.monotonic()
-        while len(times) < _SYNCS_MAX and time.monotonic() - began < _SYNCING_S_MAX:
+        while len(times) < _SYNC_SAMPLES_MAX and time.monotonic() - began < _SYNC_SAMPLING_S_MAX:
             at = time.monotonic()
-            file.write(_PAGE)
+            file.write(_SYNC_TEST_PAGE)
             sync_data(file.fileno())
             times.append((time.monotonic() - at) * 1000)
     return statistics.median(times)
 
 
-class Peer(NamedTuple):
+class PeerProbe(NamedTuple):
     """The result of contacting the node at `address`: its cluster and clock, or why it did not respond."""
 
     address: str
@@ -313,10 +322,10 @@ def check_names(
     return Finding("names", "ok", f"clients connect to {told['client']}, nodes to {told['peer']}")
 
 
-def ask_peers(others: Sequence[str], found: Mapping[str, str], tls: PeerTls) -> list[Peer]:
+def ask_peers(others: Sequence[str], found: Mapping[str, str], tls: PeerTls) -> list[PeerProbe]:
     """The reports of the nodes at `others`, except those whose names are not in `found`."""
 
-    async def ask_all() -> list[Peer]:
+    async def ask_all() -> list[PeerProbe]:
         return await asyncio.gather(
             *(_probe_peer(address, found[address], tls) for address in others if address in found)
         )
@@ -324,7 +333,7 @@ def ask_peers(others: Sequence[str], found: Mapping[str, str], tls: PeerTls) -> 
     return asyncio.run(ask_all())
 
 
-def check_peers(peers: Sequence[Peer], cluster_id: str, may_be_new: bool = False) -> Finding:
+def check_peers(peers: Sequence[PeerProbe], cluster_id: str, may_be_new: bool = False) -> Finding:
     """Check that `peers` respond, and all belong to `cluster_id`, or to any one cluster if that is empty.
 
     With `may_be_new`, they need not be running yet.
@@ -342,14 +351,14 @@ def check_peers(peers: Sequence[Peer], cluster_id: str, may_be_new: bool = False
     return Finding("peers", "ok", f"{len(peers)} of {len(peers)} respond")
 
 
-def check_clock(peers: Sequence[Peer], skew_max_ms: int) -> Finding:
+def check_clock(peers: Sequence[PeerProbe], skew_max_ms: int) -> Finding:
     """Check that this machine's clock agrees with those of `peers`, and that a time service keeps it synchronised."""
     offsets = [(peer.offset_ms, peer.address) for peer in peers if not peer.fault]
     now = time.strftime("%Y-%m-%d %H:%M:%S UTC", time.gmtime())
     remedy = "Run chrony or systemd-timesyncd on all hosts"
     if offsets:
         offset_ms, address = max(offsets, key=lambda pair: abs(pair[0]))
-        if abs(offset_ms) > OFFSET_MS_WANTED:
+        if abs(offset_ms) > CLOCK_OFFSET_WARNING_MS:
             state: State = "problem" if abs(offset_ms) > skew_max_ms else "warning"
             text = f"{abs(offset_ms) / 1000:,.1f} s {'behind' if offset_ms > 0 else 'ahead of'} {address}"
             return Finding("clock", state, f"{now}, {text}. {remedy}")
@@ -361,19 +370,19 @@ def check_clock(peers: Sequence[Peer], skew_max_ms: int) -> Finding:
     return Finding("clock", "ok", f"{now}, synchronised")
 
 
-async def _probe_peer(address: str, numeric: str, tls: PeerTls) -> Peer:
+async def _probe_peer(address: str, numeric: str, tls: PeerTls) -> PeerProbe:
     began, began_ms = time.monotonic(), time.time() * 1000
     try:
-        hello = await hello_of(numeric, new_id(), tls)
+        hello = await fetch_hello(numeric, new_id(), tls)
     except TimeoutError:
-        return Peer(address, "no answer")
+        return PeerProbe(address, "no answer")
     except (OSError, PeerError) as error:
-        return Peer(address, getattr(error, "strerror", None) or str(error))
+        return PeerProbe(address, getattr(error, "strerror", None) or str(error))
     halfway_ms = began_ms + (time.monotonic() - began) * 500
-    return Peer(address, "", hello.cluster_id, hello.wall_ms - halfway_ms)
+    return PeerProbe(address, "", hello.cluster_id, hello.wall_ms - halfway_ms)
 
 
 def _format_names(names: Sequence[str]) -> str:
     """Format the first few of `names`, followed by the number of the others."""
-    more = len(names) - NAMED_MAX
-    return ", ".join(names[:NAMED_MAX]) + (f" and {more} more" if more > 0 else "")
+    more = len(names) - NAMES_SHOWN_MAX
+    return ", ".join(names[:NAMES_SHOWN_MAX]) + (f" and {more} more" if more > 0 else "")

@@ -36,10 +36,10 @@ from quorate import __version__
 from quorate._compiled import BUILD
 from quorate._platform import allow_open_files, memory_bytes, use_huge_pages
 from quorate._process import settle_allocator, settle_garbage_collector
-from quorate.adapters.metrics import Facts, Metrics
+from quorate.adapters.metrics import Metrics, NodeFacts
 from quorate.adapters.runtime.system import LoopScheduler, SystemClock, SystemRng
 from quorate.adapters.runtime.threads import in_thread
-from quorate.adapters.storage.failures import damaged_store
+from quorate.adapters.storage.failures import damaged_store_error
 from quorate.adapters.transport.tcp import TcpTransport
 from quorate.api.http_server import HttpServer
 from quorate.api.resp import first_release
@@ -59,14 +59,14 @@ from quorate.base.ports import Clock, Engine
 from quorate.base.tasks import Tasks
 from quorate.compat.rings import migrate_ledger
 from quorate.dashboard.assets import load_assets
-from quorate.metadata.contents import of_value, read_ring
+from quorate.metadata.contents import decode_ring_value, read_ring
 from quorate.metadata.plans.losses import format_bucket_names
 from quorate.net.handshake import Identity as PeerIdentity
 from quorate.node.admin.reports.relay import CommandRelay
 from quorate.node.messages import CODEC
 from quorate.node.node import Node
 from quorate.server.backups.service import BackupService
-from quorate.server.cluster.identity import establish, identify, refuse_retired
+from quorate.server.cluster.identity import determine_identity, refuse_retired_directory, write_identity
 from quorate.server.cluster.joining import check_membership, wait_to_be_joined
 from quorate.server.cluster.ring_followers import ClusterFileUpdater, SecretsInUse, credentials_of
 from quorate.server.cluster.upgrading import upgrade_directory
@@ -80,12 +80,12 @@ from quorate.server.directory.data_directory import (
     workers_on_host,
 )
 from quorate.server.network.certificates import ClientTls, PeerCertificate, peer_tls
-from quorate.server.network.client_ports import BACKLOG, Port, bind, drain, open_port, wind_down
+from quorate.server.network.client_ports import LISTEN_BACKLOG, Port, bind, drain, open_port, wind_down
 from quorate.server.network.logins import make_logins
 from quorate.server.runtime.compactor import Compactor, follow_backlog
 from quorate.server.runtime.output import EventWriter, configure_node_log
 from quorate.server.runtime.recorder import LoopLag, Recorder
-from quorate.server.runtime.stopping import unless_stopped, watch_stop
+from quorate.server.runtime.stopping import wait_unless_stopped, watch_stop
 from quorate.server.runtime.supervision import Supervision
 from quorate.server.runtime.watched_node import WatchedNode, wait_for_peers
 from quorate.server.settings.own_addresses import with_derived_addresses
@@ -95,7 +95,7 @@ if TYPE_CHECKING:
     from quorate.adapters.storage.rocksdb import RocksDbEngine
     from quorate.server.directory.healing import StoreHealing
 
-FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_MAX + 2_048
+OPEN_FILES_WANTED = CLIENT_CONNECTIONS_MAX + HTTP_CONNECTIONS_MAX + PEER_CONNECTIONS_MAX + 2_048
 """The number of file descriptors that a node asks for: all allowed connections, and plenty for the store."""
 
 log = logging.getLogger("quorate.server")
@@ -167,7 +167,7 @@ class NodeProcess:
     def start(self) -> int:
         """Run the node once; returns the exit code. Raises `DamagedStore`."""
         configuration, directory = self.configuration, self.directory
-        refuse_retired(directory.path)
+        refuse_retired_directory(directory.path)
         is_new = directory.identity() is None
         settled = with_derived_addresses(configuration, is_new)
         others = configuration.join or configuration.peers
@@ -175,7 +175,7 @@ class NodeProcess:
         joined = wait_to_be_joined(settled, directory, self.attached) if joins else None
         if joins and joined is None:
             return 0
-        standing = self._standing = identify(settled, directory, joined)
+        standing = self._standing = determine_identity(settled, directory, joined)
         configure_node_log(configuration, standing.identity.name, self.attached)
         tls = self._tls = ClientTls.from_configuration(configuration)
         if others and not joins:
@@ -187,7 +187,7 @@ class NodeProcess:
                 log.warning("%s", warning)
             if tls is not None and (fault := tls.fault(standing.own.client_address, standing.own.http_address)):
                 log.warning("%s", fault)
-            establish(standing, directory)
+            write_identity(standing, directory)
             self._peer_certificate = PeerCertificate(configuration)
             self._reloading = ConfigurationReloader(configuration, self.load)
             self._reloading.apply.append(lambda now: configure_node_log(now, standing.identity.name, self.attached))
@@ -211,10 +211,10 @@ class NodeProcess:
         loop = asyncio.get_running_loop()
         loop.set_exception_handler(_log_exception)
         watch_stop(loop, self._stopping, self.attached, self._on_supervisor_line, self._reloading.reload)
-        self._files = allow_open_files(FILES_WANTED)
-        if self._files < FILES_WANTED:
+        self._files = allow_open_files(OPEN_FILES_WANTED)
+        if self._files < OPEN_FILES_WANTED:
             text = "the limit of open files is %d, and %d are recommended. Raise it with `ulimit -n`"
-            log.warning(text, self._files, FILES_WANTED)
+            log.warning(text, self._files, OPEN_FILES_WANTED)
         self._scheduler = scheduler = LoopScheduler(loop)
         engine = self._open_engine()
         if self.wrap_engine is not None:
@@ -222,7 +222,7 @@ class NodeProcess:
         try:
             await self._serve(engine, clients, web)
         except DamagedBlock as error:
-            raise damaged_store(self.directory.store_path, str(error.__cause__ or error)) from None
+            raise damaged_store_error(self.directory.store_path, str(error.__cause__ or error)) from None
         finally:
             if self._tasks is not None:
                 self._tasks.stop()
@@ -236,7 +236,7 @@ class NodeProcess:
                 if self.healing is None or not self.healing.found:
                     raise
         if self.healing is not None and self.healing.found:
-            raise damaged_store(self.directory.store_path, self.healing.found)
+            raise damaged_store_error(self.directory.store_path, self.healing.found)
         log.info("stopped")
         self._events.emit("stopped")
         return self._exit_code
@@ -249,12 +249,12 @@ class NodeProcess:
             name, emit = self._standing.identity.name, self._events.emit
             self._supervision = Supervision(name, emit, self._scheduler, transport.cut_off, transport.cut_from)
         self._check_store(node)
-        self._follow_level(node, transport)
+        self._follow_feature_level(node, transport)
         node.on_refused = lambda reason: self._on_refused(node, reason)
         ready = asyncio.Event()
         node.start(ready.set)
         self._watch_store(node)
-        if not await unless_stopped(ready, self._stopping):
+        if not await wait_unless_stopped(ready, self._stopping):
             return
         copy = self._follow_ring(node, transport)
         await copy.written()
@@ -266,18 +266,18 @@ class NodeProcess:
         node.ports.tasks.include(resp.tasks)
         node.ports.tasks.include(http.tasks)
         self._follow_setting_changes(node, resp, http)
-        recorder = _record_activity(node, resp, http, backups)
+        recorder = _start_activity_recorder(node, resp, http, backups)
         lag = LoopLag(node.ports)
-        http.metrics = Metrics(lambda: self._facts(node, lag, resp, http)).scrape
+        http.metrics = Metrics(lambda: self._gather_metric_facts(node, lag, resp, http)).scrape
         # Tune the collector and the allocator before peers can send requests, because both block the event loop.
         settle_garbage_collector()
         settle_allocator()
         transport.set_members(node.ring().members, node.ring().departed)
         await transport.start()
         await wait_for_peers(node, self._stopping)
-        connect, waiting = cast(Callable[[], asyncio.Protocol], resp.connect), min(BACKLOG, self._files // 4)
+        connect, waiting = cast(Callable[[], asyncio.Protocol], resp.connect), min(LISTEN_BACKLOG, self._files // 4)
         client_server = await open_port("redis", clients, connect, waiting, self._tls, node.count)
-        web_server = await open_port("http", web, http, min(BACKLOG, self._files // 32), self._tls, node.count)
+        web_server = await open_port("http", web, http, min(LISTEN_BACKLOG, self._files // 32), self._tls, node.count)
         node.ports.tasks.add("readiness", node.readiness.check_until_ready, 0)
         node.ports.tasks.add("huge-pages", _move_to_huge_pages, _HUGE_PAGES_AFTER_MS)
         self._report_ready()
@@ -296,7 +296,7 @@ class NodeProcess:
             self.healing.watch(node, self._store, self._stopping)
             node.ports.tasks.add("write-throttle", partial(follow_backlog, node, self._store.write_backlog), 0)
 
-    def _follow_level(self, node: Node, transport: TcpTransport) -> None:
+    def _follow_feature_level(self, node: Node, transport: TcpTransport) -> None:
         """Whenever the feature level rises, make older releases refuse this directory, and reject them as peers.
 
         identity.json is written synchronously, once for each level, so that it is updated before any data in a new
@@ -322,7 +322,7 @@ class NodeProcess:
     def _follow_ring(self, node: Node, transport: TcpTransport) -> ClusterFileUpdater:
         """Store each new ring in the cluster file, and pass new secrets and renewed certificates to the transport."""
         self._peer_certificate.use = transport.use_tls
-        self._reloading.read_files.append(self._peer_certificate.reload)
+        self._reloading.reread_callbacks.append(self._peer_certificate.reload)
         self._peer_certificate.follow_files(node.ports.tasks)
         node.watch_ring(
             SecretsInUse(self.configuration.secret, self.configuration.data, transport.use_credentials).on_ring
@@ -444,11 +444,11 @@ class NodeProcess:
         self._start_compactor(node, resp)
         return resp, http
 
-    def _facts(self, node: Node, lag: LoopLag, resp: RespServer, http: HttpServer) -> Facts:
+    def _gather_metric_facts(self, node: Node, lag: LoopLag, resp: RespServer, http: HttpServer) -> NodeFacts:
         """Gather the node's state for one scrape of the metrics."""
         identity, ring = self._standing.identity, read_ring(node.ring())
         peer_valid_s = self._peer_certificate.tls.valid_s
-        return Facts(
+        return NodeFacts(
             report=node.report(),
             measures=node.measures,
             loop_lag=lag.histogram,
@@ -475,7 +475,7 @@ class NodeProcess:
         identity, cluster = self._standing.identity, self._standing.cluster
         return TcpTransport(
             identity=PeerIdentity(identity.cluster_id, identity.number, identity.node_id, identity.name),
-            credentials=credentials_of(of_value(cluster.founding()).secrets),
+            credentials=credentials_of(decode_ring_value(cluster.founding()).secrets),
             tls=self._peer_certificate.tls,
             codec=CODEC,
             members=cluster.ring.members,
@@ -595,7 +595,7 @@ async def _move_to_huge_pages() -> None:
     await in_thread(use_huge_pages)
 
 
-def _record_activity(node: Node, resp: RespServer, http: HttpServer, backups: BackupService | None) -> Recorder:
+def _start_activity_recorder(node: Node, resp: RespServer, http: HttpServer, backups: BackupService | None) -> Recorder:
     recorder = Recorder(node, resp.command_log, (lambda: None) if backups is None else backups.last)
     resp.activity = http.activity = recorder.reports
     resp.measures, http.command_log = node.measures, resp.command_log

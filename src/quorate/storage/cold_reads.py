@@ -21,7 +21,7 @@ from quorate.base.steps import Wait
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.record_cache import RecordCache
 
-Find = Callable[[], list[Row]]
+RowFinder = Callable[[], list[Row]]
 """Returns the uncached rows that some work needs. It is called again after they are read, as they may refer to
 others."""
 
@@ -34,8 +34,8 @@ WARM_REQUESTS: Final = 50_000
 again."""
 
 
-class _Parked:
-    def __init__(self, lanes: Sequence[object], find: Find, resume: Callable[[bool], None]) -> None:
+class _ParkedWork:
+    def __init__(self, lanes: Sequence[object], find: RowFinder, resume: Callable[[bool], None]) -> None:
         self.queue_keys = list(dict.fromkeys(lanes))
         self.find_rows = find
         self.resume = resume
@@ -64,21 +64,21 @@ class ColdReads:
         """Hooks that return the other rows that a write of a storage key reads, such as its index entries."""
         self.referenced_rows: Callable[[bytes], list[Row]] = lambda key: []
         """A hook that returns the uncached rows to which a key's record refers. The record itself must be cached."""
-        self.requests: dict[_Parked, float] = {}
+        self.requests: dict[_ParkedWork, float] = {}
         """The requests that are waiting for the disk, with their deadlines, oldest first."""
         self._size_bytes = 0
-        self._lanes: dict[object, deque[_Parked]] = {}
-        self._readers: dict[Row, list[_Parked]] = {}
+        self._queues_by_key: dict[object, deque[_ParkedWork]] = {}
+        self._waiters_by_row: dict[Row, list[_ParkedWork]] = {}
         self._warm_requests = 0
-        self._is_slow = self._has_timer = False
-        self._reads.watch(self._on_speed)
+        self._is_disk_slow = self._has_timer = False
+        self._reads.watch(self._on_disk_speed_change)
 
-    def _on_speed(self, is_slow: bool) -> None:
-        self._is_slow, self._warm_requests = is_slow, 0
-        self._switch()
+    def _on_disk_speed_change(self, is_slow: bool) -> None:
+        self._is_disk_slow, self._warm_requests = is_slow, 0
+        self._update_is_on()
 
-    def _switch(self) -> None:
-        if self.is_on != (self._is_slow or bool(self.requests)):
+    def _update_is_on(self) -> None:
+        if self.is_on != (self._is_disk_slow or bool(self.requests)):
             self.is_on = not self.is_on
             self.on_switch()
 
@@ -86,16 +86,16 @@ class ColdReads:
 
     def cold(self, rows: Iterable[Row]) -> list[Row]:
         """Return those of `rows` that would have to be read from the disk. Empty while the disk is fast."""
-        return [row for row in rows if self._is_cold(row)] if self._is_slow else []
+        return [row for row in rows if self._is_uncached(row)] if self._is_disk_slow else []
 
-    def _is_cold(self, row: Row) -> bool:
+    def _is_uncached(self, row: Row) -> bool:
         return not self._commits.holds(row[1]) and self._reads.is_cold(row)
 
-    def cold_for(self, keys: Iterable[bytes], writes: bool) -> list[Row]:
+    def uncached_rows_for(self, keys: Iterable[bytes], writes: bool) -> list[Row]:
         """Return the uncached rows that are needed to read these storage keys, or to write them if `writes` is true."""
         found: list[Row] = []
-        for key in keys if self._is_slow else ():
-            if self._cache.get(key) is None and self._is_cold((Space.DATA, key)):
+        for key in keys if self._is_disk_slow else ():
+            if self._cache.get(key) is None and self._is_uncached((Space.DATA, key)):
                 found.append((Space.DATA, key))
             elif writes:
                 found += self.referenced_rows(key)
@@ -106,114 +106,116 @@ class ColdReads:
 
     def would_park(self, key: bytes, writes: bool) -> bool:
         """True if a request for `key` would have to wait: for the disk, or behind earlier requests for the key."""
-        return key in self._lanes or bool(self.cold_for([key], writes))
+        return key in self._queues_by_key or bool(self.uncached_rows_for([key], writes))
 
     # --- Waiting ---
 
-    def parks(self, lanes: Sequence[object], find: Find, resume: Callable[[bool], None], size_bytes: int = 0) -> bool:
+    def parks(
+        self, lanes: Sequence[object], find: RowFinder, resume: Callable[[bool], None], size_bytes: int = 0
+    ) -> bool:
         """Queue a request that must wait for the disk, and return True. Returns False if it can run now.
 
         Later, `resume(True)` is called to run the request, or `resume(False)` to refuse it because too many requests
         are waiting or it has waited too long.
         """
         rows = find()
-        if not rows and self._lanes.keys().isdisjoint(lanes):
+        if not rows and self._queues_by_key.keys().isdisjoint(lanes):
             self._warm_requests += 1
             if self._warm_requests >= WARM_REQUESTS:
-                self._on_speed(False)
+                self._on_disk_speed_change(False)
             return False
-        is_full = max(len(self.requests), len(self._readers) // _ROWS_IN_FLIGHT) >= COLD_REQUESTS_MAX
+        is_full = max(len(self.requests), len(self._waiters_by_row) // _ROWS_IN_FLIGHT) >= COLD_REQUESTS_MAX
         if is_full or self._size_bytes >= COLD_REQUESTS_BYTES_MAX:
             self._ports.count("requests_shed")
             resume(False)
             return True
-        work = _Parked(lanes, find, resume)
+        work = _ParkedWork(lanes, find, resume)
         self.requests[work] = self._ports.clock.monotonic_ms() + COLD_WAIT_MS_MAX
-        self._switch()
+        self._update_is_on()
         work.size_bytes = size_bytes
         self._size_bytes += size_bytes
         for lane in work.queue_keys:
-            self._lanes.setdefault(lane, deque()).append(work)
-        self._begin_round(work, rows)
+            self._queues_by_key.setdefault(lane, deque()).append(work)
+        self._begin_read_round(work, rows)
         self._set_timer()
         return True
 
-    def when_warm(self, find: Find, resume: Callable[[bool], None]) -> None:
+    def when_warm(self, find: RowFinder, resume: Callable[[bool], None]) -> None:
         """Call `resume(True)` once the rows from `find` are cached, possibly immediately.
 
         Unlike `parks`, this never refuses, so callers must limit how much work they queue.
         """
-        if self._is_slow:
-            self._advance(_Parked([], find, resume))
+        if self._is_disk_slow:
+            self._advance(_ParkedWork([], find, resume))
         else:
             resume(True)
 
-    def warmed(self, find: Find) -> Wait[bool]:
+    def warmed(self, find: RowFinder) -> Wait[bool]:
         """Like `when_warm`, for a coroutine."""
         return Wait(partial(self.when_warm, find))
 
     def records(self, keys: Sequence[bytes], writes: bool = False) -> Wait[bool]:
         """Wait until these storage keys can be read, or also written, without the disk."""
-        return self.warmed(partial(self.cold_for, keys, writes))
+        return self.warmed(partial(self.uncached_rows_for, keys, writes))
 
     def rows(self, space: Space, keys: Sequence[bytes]) -> Wait[bool]:
         """Wait until the engine can return these rows without the disk."""
         return self.warmed(lambda: self.cold([(space, key) for key in keys]))
 
-    def _begin_round(self, work: _Parked, rows: list[Row]) -> None:
+    def _begin_read_round(self, work: _ParkedWork, rows: list[Row]) -> None:
         work.unread_rows = [row for row in dict.fromkeys(rows) if row not in work.seen_rows]
         work.seen_rows.update(rows)
         work.read_rounds += 1
-        self._read_more(work)
+        self._start_more_reads(work)
 
-    def _read_more(self, work: _Parked) -> None:
+    def _start_more_reads(self, work: _ParkedWork) -> None:
         while work.unread_rows and work.reads_in_flight < _ROWS_IN_FLIGHT:
             row = work.unread_rows.pop()
             work.reads_in_flight += 1
-            if row in self._readers:
-                self._readers[row].append(work)
+            if row in self._waiters_by_row:
+                self._waiters_by_row[row].append(work)
             else:
-                self._readers[row], self._warm_requests = [work], 0
+                self._waiters_by_row[row], self._warm_requests = [work], 0
                 self._ports.count("cold_reads")
-                self._reads.warm(row, self._on_warm)
+                self._reads.warm(row, self._on_row_cached)
 
-    def _on_warm(self, row: Row) -> None:
-        for work in self._readers.pop(row):
+    def _on_row_cached(self, row: Row) -> None:
+        for work in self._waiters_by_row.pop(row):
             work.reads_in_flight -= 1
-            self._read_more(work)
+            self._start_more_reads(work)
             if not work.reads_in_flight:
                 self._ports.scheduler.call_soon(partial(self._advance, work))
 
-    def _advance(self, work: _Parked) -> None:
+    def _advance(self, work: _ParkedWork) -> None:
         """Read the next rows that `work` needs. If there are none, resume it, unless earlier work on one of its keys is
         still waiting."""
         if work.has_ended or work.reads_in_flight or self._ports.tasks.stopped:
             return
         if work.read_rounds < _ROUNDS_MAX:
-            self._begin_round(work, work.find_rows())
-        if not work.reads_in_flight and all(self._lanes[lane][0] is work for lane in work.queue_keys):
-            self._end(work, True)
+            self._begin_read_round(work, work.find_rows())
+        if not work.reads_in_flight and all(self._queues_by_key[lane][0] is work for lane in work.queue_keys):
+            self._finish_work(work, True)
 
-    def _end(self, work: _Parked, may_run: bool) -> None:
+    def _finish_work(self, work: _ParkedWork, may_run: bool) -> None:
         work.has_ended, work.unread_rows = True, []
         self.requests.pop(work, None)
         self._size_bytes -= work.size_bytes
-        self._switch()
+        self._update_is_on()
         for lane in work.queue_keys:
-            waiting = self._lanes[lane]
+            waiting = self._queues_by_key[lane]
             waiting.popleft()
             if waiting:
-                self._ports.scheduler.call_soon(partial(self._drain, lane))
+                self._ports.scheduler.call_soon(partial(self._resume_ready_work, lane))
             else:
-                del self._lanes[lane]
+                del self._queues_by_key[lane]
         work.resume(may_run)
 
-    def _drain(self, lane: object) -> None:
+    def _resume_ready_work(self, lane: object) -> None:
         """Resume all ready work in the queue of `lane`, which is usually a key.
 
         Resuming only one request in each iteration of the event loop would never clear the queue of a busy key.
         """
-        for work in list(self._lanes.get(lane, ())):
+        for work in list(self._queues_by_key.get(lane, ())):
             self._advance(work)
             if not work.has_ended:
                 return
@@ -221,16 +223,16 @@ class ColdReads:
     def _set_timer(self) -> None:
         if self.requests and not self._has_timer and not self._ports.tasks.stopped:
             self._has_timer = True
-            self._ports.scheduler.call_later(COLD_WAIT_MS_MAX / 10, self._refuse_late)
+            self._ports.scheduler.call_later(COLD_WAIT_MS_MAX / 10, self._refuse_overdue_requests)
 
-    def _refuse_late(self) -> None:
+    def _refuse_overdue_requests(self) -> None:
         self._has_timer, now_ms = False, self._ports.clock.monotonic_ms()
         self._set_timer()
         for work, deadline_ms in list(self.requests.items()):
             if deadline_ms > now_ms or self._ports.tasks.stopped:
                 return
             for row in work.seen_rows:  # Release the refused request, even if its disk reads never finish.
-                if work in self._readers.get(row, ()):
-                    self._readers[row].remove(work)
+                if work in self._waiters_by_row.get(row, ()):
+                    self._waiters_by_row[row].remove(work)
             self._ports.count("requests_shed")
-            self._end(work, False)
+            self._finish_work(work, False)

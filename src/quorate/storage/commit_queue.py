@@ -25,7 +25,7 @@ Waiter = tuple[Callable[[Any, bool], None], Any]
 """A callback and its argument. It is called exactly once, as `callback(argument, durable)`."""
 
 _DATA: Final = Space.DATA
-_SYNCS_ASKED_MAX: Final = 64
+_FSYNCS_IN_FLIGHT_MAX: Final = 64
 """The most fsync requests in flight. Later writes wait, and then share one request."""
 _NOT_QUEUED: Final = b""
 """The result of looking up a key that is not in the queue. It cannot be None, which means a queued delete."""
@@ -43,16 +43,17 @@ class CommitQueue:
         self._engine_get = engine.get
         self._scheduler = scheduler
         self._on_failure = on_failure
-        self._queued: dict[bytes, bytes | None] = {}
-        self._hints: dict[bytes, bytes | None] = {}
-        self._meta: dict[bytes, bytes | None] = {}
+        self._queued_records: dict[bytes, bytes | None] = {}
+        self._queued_hints: dict[bytes, bytes | None] = {}
+        self._queued_documents: dict[bytes, bytes | None] = {}
         self._waiters: list[Waiter] = []
-        self._synced_waiters: list[Waiter] = []
-        self._held_back: list[Waiter] = []
-        """The callbacks whose fsync is not requested yet, because `_SYNCS_ASKED_MAX` requests are already in flight."""
-        self._syncs_asked = 0
-        self._unsynced = 0
-        self._scheduled = False
+        self._fsync_waiters: list[Waiter] = []
+        self._deferred_fsync_waiters: list[Waiter] = []
+        """The callbacks whose fsync is not requested yet, because `_FSYNCS_IN_FLIGHT_MAX` requests are already in
+        flight."""
+        self._fsyncs_in_flight = 0
+        self._waiters_in_fsync_count = 0
+        self._is_flush_scheduled = False
         self.journal_row: Callable[[], WriteOperation | None] | None = None
         """A hook that returns the row to add to each batch for the Merkle trees' journal (`dynamo.store.journal`)."""
         self.failed = False
@@ -69,43 +70,43 @@ class CommitQueue:
 
     def get(self, key: bytes) -> bytes | None:
         """The stored bytes of a data key, including queued writes. Raises `StorageError`."""
-        queued = self._queued.get(key, _NOT_QUEUED)
+        queued = self._queued_records.get(key, _NOT_QUEUED)
         return queued if queued is not _NOT_QUEUED else self._engine_get(_DATA, key)
 
     def get_many(self, keys: list[bytes]) -> list[bytes | None]:
         """Like `get` for each key, in one call to the engine."""
         found = self._engine.get_many(_DATA, keys)
-        if not self._queued:
+        if not self._queued_records:
             return found
-        return [self._queued.get(key, found[place]) for place, key in enumerate(keys)]
+        return [self._queued_records.get(key, found[place]) for place, key in enumerate(keys)]
 
     def put(
         self, key: bytes, stored: bytes | None, synced: bool, callback: Callable[[Any, bool], None], argument: Any
     ) -> None:
         """Queue a write of `key`, or a delete if `stored` is None. Calls `callback(argument, durable)` afterwards."""
-        self._queued[key] = stored
+        self._queued_records[key] = stored
         self.wait(synced, callback, argument)
 
     def queue(self, key: bytes, stored: bytes | None) -> None:
         """Like `put`, but without a callback. To learn the outcome of many such writes, call `wait` once after them."""
-        self._queued[key] = stored
-        self._schedule()
+        self._queued_records[key] = stored
+        self._schedule_flush()
 
     def holds(self, key: bytes) -> bool:
         """True if a write of the data key `key` is queued."""
-        return key in self._queued
+        return key in self._queued_records
 
     def write_if_queued(self, key: bytes) -> None:
         """Write the batch now if it includes `key`. Call this before sending the key's record. Raises `StorageError`.
 
         Otherwise a crash could undo a version that a reader has seen, and a later write could reuse its number.
         """
-        if self._queued and key in self._queued:
+        if self._queued_records and key in self._queued_records:
             self._write_now()
 
     def write_hint_if_queued(self, key: bytes) -> None:
         """Like `write_if_queued`, for a hint. Raises `StorageError`."""
-        if key in self._hints:
+        if key in self._queued_hints:
             self._write_now()
 
     def _write_now(self) -> None:
@@ -115,78 +116,83 @@ class CommitQueue:
 
     def queued_between(self, start: bytes, end: bytes) -> list[tuple[bytes, bytes | None]]:
         """The queued writes of data keys with start ≤ key < end, unsorted. A scan of the engine would miss them."""
-        return [(key, stored) for key, stored in self._queued.items() if start <= key < end]
+        return [(key, stored) for key, stored in self._queued_records.items() if start <= key < end]
 
     def get_hint(self, key: bytes) -> bytes | None:
         """The stored bytes of a hint, including queued writes. Raises `StorageError`."""
-        return self._hints[key] if key in self._hints else self._engine_get(Space.HINTS, key)
+        return self._queued_hints[key] if key in self._queued_hints else self._engine_get(Space.HINTS, key)
 
     def put_hint(
         self, key: bytes, stored: bytes | None, synced: bool, callback: Callable[[Any, bool], None], argument: Any
     ) -> None:
         """Queue a write of a hint, or a delete if `stored` is None. Hints share the batch with the data keys."""
-        self._hints[key] = stored
+        self._queued_hints[key] = stored
         self.wait(synced, callback, argument)
 
     def get_meta(self, key: bytes) -> bytes | None:
         """A document of the META space, including queued writes. Raises `StorageError`."""
-        return self._meta[key] if key in self._meta else self._engine_get(Space.META, key)
+        return self._queued_documents[key] if key in self._queued_documents else self._engine_get(Space.META, key)
 
     def put_meta(self, key: bytes, document: bytes | None) -> None:
         """Queue a write of a metadata document; None deletes it. Call `wait` afterwards to schedule the batch."""
-        self._meta[key] = document
+        self._queued_documents[key] = document
 
     def wait(self, synced: bool, callback: Callable[[Any, bool], None], argument: Any) -> None:
         """Call `callback(argument, durable)` when all writes queued so far are written, and on disk if `synced`."""
-        (self._synced_waiters if synced else self._waiters).append((callback, argument))
-        self._schedule()
+        (self._fsync_waiters if synced else self._waiters).append((callback, argument))
+        self._schedule_flush()
 
     def committed(self, synced: bool) -> Wait[bool]:
         """Like `wait`, for a coroutine. The result is False if the disk has failed."""
         return Wait(lambda resume: self.wait(synced, lambda _, durable: resume(durable), None))
 
-    def _schedule(self) -> None:
-        if not self._scheduled:
-            self._scheduled = True
+    def _schedule_flush(self) -> None:
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._scheduler.call_soon(self.flush)
 
     def unsynced_waiters(self) -> int:
         """The number of writes that wait for an fsync. Callers refuse new writes while this number is too high."""
-        return self._unsynced + len(self._held_back) + len(self._synced_waiters)
+        return self._waiters_in_fsync_count + len(self._deferred_fsync_waiters) + len(self._fsync_waiters)
 
     def flush(self) -> None:
         """Write the batch now. This runs once per iteration of the event loop, and before each scan of the engine."""
-        self._scheduled = False
+        self._is_flush_scheduled = False
         self.number += 1
         waiters, self._waiters = self._waiters, []
-        synced_waiters, self._synced_waiters = self._synced_waiters, []
-        if self._queued or self._hints or self._meta or (self.failed and (waiters or synced_waiters)):
-            derived = None if self.derive is None else self.derive(list(self._queued.items()))
+        synced_waiters, self._fsync_waiters = self._fsync_waiters, []
+        if (
+            self._queued_records
+            or self._queued_hints
+            or self._queued_documents
+            or (self.failed and (waiters or synced_waiters))
+        ):
+            derived = None if self.derive is None else self.derive(list(self._queued_records.items()))
             if self.on_writing is not None:
-                self.on_writing(self._queued)
-            if self.observe is not None and self._queued:
-                self.observe(self._queued)
-            self.data_writes += len(self._queued)
-            batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued.items()]
+                self.on_writing(self._queued_records)
+            if self.observe is not None and self._queued_records:
+                self.observe(self._queued_records)
+            self.data_writes += len(self._queued_records)
+            batch: list[WriteOperation] = [(_DATA, key, stored) for key, stored in self._queued_records.items()]
             if derived:
                 batch += derived
             if self.journal_row is not None and (row := self.journal_row()) is not None:
                 batch.append(row)
-            if self._hints:
-                batch += [(Space.HINTS, key, stored) for key, stored in self._hints.items()]
-                self._hints = {}
-            if self._meta:
-                batch += [(Space.META, key, document) for key, document in self._meta.items()]
-                self._meta = {}
+            if self._queued_hints:
+                batch += [(Space.HINTS, key, stored) for key, stored in self._queued_hints.items()]
+                self._queued_hints = {}
+            if self._queued_documents:
+                batch += [(Space.META, key, document) for key, document in self._queued_documents.items()]
+                self._queued_documents = {}
             try:
                 if self.failed:
                     raise StorageError("the node is in read-only mode after a failure of its disk")
                 self._engine.write(batch)
             except StorageError as error:
-                self._queued = {}
+                self._queued_records = {}
                 self._fail(waiters + synced_waiters, error)
                 return
-            self._queued = {}
+            self._queued_records = {}
         try:
             _call_waiters(waiters, True)
         finally:
@@ -195,16 +201,16 @@ class CommitQueue:
 
     def _sync(self, waiters: list[Waiter]) -> None:
         """Request an fsync, and call `waiters` when it has ended."""
-        if self._syncs_asked >= _SYNCS_ASKED_MAX:
-            self._held_back += waiters
+        if self._fsyncs_in_flight >= _FSYNCS_IN_FLIGHT_MAX:
+            self._deferred_fsync_waiters += waiters
             return
-        self._syncs_asked += 1
-        self._unsynced += len(waiters)
+        self._fsyncs_in_flight += 1
+        self._waiters_in_fsync_count += len(waiters)
 
         def synced(error: StorageError | None) -> None:
-            self._syncs_asked -= 1
-            self._unsynced -= len(waiters)
-            held_back, self._held_back = self._held_back, []
+            self._fsyncs_in_flight -= 1
+            self._waiters_in_fsync_count -= len(waiters)
+            held_back, self._deferred_fsync_waiters = self._deferred_fsync_waiters, []
             if error is not None:
                 self._fail(waiters + held_back, error)
                 return

@@ -11,25 +11,25 @@ from xxhash import xxh3_64_digest
 from quorate.base.errors import StartupError
 from quorate.base.ports import Engine, Space
 
-_CHECK_BYTES: Final = 8
+_CHECKSUM_BYTES: Final = 8
 _checksum: Final[Callable[[bytes], bytes]] = xxh3_64_digest
 
 
-def sealed(document: bytes, key: bytes = b"") -> bytes:
+def add_checksum(document: bytes, key: bytes = b"") -> bytes:
     """Return `document` with a checksum in front, ready to be stored. The checksum also covers `key`, if given."""
     return _checksum(key + document if key else document) + document
 
 
-def opened(stored: bytes, key: bytes = b"") -> bytes | None:
-    """Verify and strip the checksum that `sealed` has added. Returns the document, or None if it is damaged."""
-    document = stored[_CHECK_BYTES:]
-    return document if sealed(document, key) == stored else None
+def strip_checksum(stored: bytes, key: bytes = b"") -> bytes | None:
+    """Verify and strip the checksum that `add_checksum` has added. Returns the document, or None if it is damaged."""
+    document = stored[_CHECKSUM_BYTES:]
+    return document if add_checksum(document, key) == stored else None
 
 
-def load_whole(engine: Engine, key: bytes) -> bytes | None:
+def load_if_intact(engine: Engine, key: bytes) -> bytes | None:
     """Load an optional document. Returns None if it is absent or damaged."""
     stored = engine.get(Space.META, key)
-    return None if stored is None else opened(stored)
+    return None if stored is None else strip_checksum(stored)
 
 
 def load_number(engine: Engine, key: bytes, if_damaged: int) -> int | None:
@@ -37,13 +37,13 @@ def load_number(engine: Engine, key: bytes, if_damaged: int) -> int | None:
     stored = engine.get(Space.META, key)
     if stored is None:
         return None
-    document = opened(stored)
+    document = strip_checksum(stored)
     return if_damaged if document is None else msgspec.msgpack.decode(document, type=int)
 
 
 def save_number(engine: Engine, key: bytes, number: int | None) -> None:
     """Store a number now, without a sync, or delete it if it is None. Raises `StorageError`."""
-    engine.write([(Space.META, key, None if number is None else sealed(msgspec.msgpack.encode(number)))])
+    engine.write([(Space.META, key, None if number is None else add_checksum(msgspec.msgpack.encode(number)))])
 
 
 def load(engine: Engine, key: bytes) -> bytes | None:
@@ -51,7 +51,7 @@ def load(engine: Engine, key: bytes) -> bytes | None:
     stored = engine.get(Space.META, key)
     if stored is None:
         return None
-    document = opened(stored)
+    document = strip_checksum(stored)
     if document is None:
         raise StartupError(
             f"the stored '{key.decode()}' document does not match its checksum; restore this data directory, or "

@@ -29,7 +29,7 @@ _FORMAT: Final = 1
 _HEADER: Final = Struct(">BQQ")
 HEADER_BYTES: Final = _HEADER.size
 _NO_MARKER: Final = bytes(8)
-_HASH_OF_ZERO: Final = _hash(_NO_MARKER)
+_NO_MARKER_HASH: Final = _hash(_NO_MARKER)
 
 
 def digest_of(key: bytes, body: bytes) -> int:
@@ -44,31 +44,31 @@ def pack(digest: int, local_actor: int, body: bytes) -> bytes:
     marker = _NO_MARKER
     if local_actor:
         marker = local_actor.to_bytes(8, "big")
-        digest ^= _mix(marker)
+        digest ^= _hash_marker(marker)
     return b"\x01%b%b%b" % (digest.to_bytes(8, "big"), marker, body)  # When compiled, faster than `_HEADER.pack`.
 
 
 def unpack(key: bytes, stored: bytes) -> tuple[int, int, bytes]:
     """The digest, marker and body in `stored`. Raises `DamagedRecord` if the checksum does not match."""
     if len(stored) <= HEADER_BYTES:
-        raise _damaged(key, stored, "it is too short")
+        raise _damaged_record_error(key, stored, "it is too short")
     form, check, local_actor = _HEADER.unpack_from(stored)
     if form != _FORMAT:
-        raise _damaged(key, stored, f"its format is {form}, and this version knows {_FORMAT}")
+        raise _damaged_record_error(key, stored, f"its format is {form}, and this version knows {_FORMAT}")
     if local_actor:
-        check ^= _mix(local_actor.to_bytes(8, "big"))
+        check ^= _hash_marker(local_actor.to_bytes(8, "big"))
     body = stored[HEADER_BYTES:]
     if _hash(body, _hash(key)) != check:
-        raise _damaged(key, stored, "its bytes do not match its checksum")
+        raise _damaged_record_error(key, stored, "its bytes do not match its checksum")
     return check, local_actor, body
 
 
-def _mix(marker: bytes) -> Any:
+def _hash_marker(marker: bytes) -> Any:
     # Hash the marker, or the same bit flipped in both the marker and the check would cancel out and go unnoticed.
-    return _hash(marker) ^ _HASH_OF_ZERO
+    return _hash(marker) ^ _NO_MARKER_HASH
 
 
-def _damaged(key: bytes, stored: bytes, reason: str) -> DamagedRecord:
+def _damaged_record_error(key: bytes, stored: bytes, reason: str) -> DamagedRecord:
     return DamagedRecord(
         f"the record of {len(stored)} bytes under storage key {key!r} is damaged: {reason}."
         " This replica counts as not having it, and repair brings it back from the others"

@@ -24,7 +24,7 @@ Stored = tuple[int, int, bytes]
 ENTRY_OVERHEAD_BYTES: Final = 300
 """The memory that Python needs for an entry, in addition to its key and body."""
 
-_entry: Final[Callable[[int, int, bytes], CachedRecord]] = CachedRecord
+_make_entry: Final[Callable[[int, int, bytes], CachedRecord]] = CachedRecord
 _fields_of: Final[Callable[[CachedRecord], Any]] = astuple
 """mypyc binds `Final` names at compile time, so these aliases save a lookup on each call."""
 
@@ -36,16 +36,16 @@ class RecordCache:
         self._bytes_max = bytes_max
         self._bytes = 0
         """The memory that the cached entries use."""
-        self._young: dict[bytes, CachedRecord] = {}
-        self._old: dict[bytes, CachedRecord] = {}
+        self._young_generation: dict[bytes, CachedRecord] = {}
+        self._old_generation: dict[bytes, CachedRecord] = {}
 
     def get(self, key: bytes) -> Stored | None:
-        found = self._young.get(key)
+        found = self._young_generation.get(key)
         if found is None:
-            found = self._old.pop(key, None)
+            found = self._old_generation.pop(key, None)
             if found is None:
                 return None
-            self._young[key] = found
+            self._young_generation[key] = found
         stored: Stored | None = _fields_of(found)
         return stored
 
@@ -56,29 +56,29 @@ class RecordCache:
         if size_bytes > self._bytes_max >> 4:
             self.forget(key)
             return
-        young = self._young
+        young = self._young_generation
         before = young.get(key)
         if before is None:
-            before = self._old.pop(key, None)
-        young[key] = _entry(stored[0], stored[1], stored[2])
+            before = self._old_generation.pop(key, None)
+        young[key] = _make_entry(stored[0], stored[1], stored[2])
         self._bytes += size_bytes if before is None else body_bytes - len(before.body)
         while self._bytes > self._bytes_max:
-            self._drop_one()
+            self._evict_one()
 
     def forget(self, key: bytes) -> None:
-        before = self._young.pop(key, None)
+        before = self._young_generation.pop(key, None)
         if before is None:
-            before = self._old.pop(key, None)
+            before = self._old_generation.pop(key, None)
         if before is not None:
             self._bytes -= len(before.body) + len(key) + ENTRY_OVERHEAD_BYTES
 
     def clear(self) -> None:
-        self._young = {}
-        self._old = {}
+        self._young_generation = {}
+        self._old_generation = {}
         self._bytes = 0
 
-    def _drop_one(self) -> None:
-        if not self._old:
-            self._old, self._young = self._young, self._old
-        key, before = self._old.popitem()
+    def _evict_one(self) -> None:
+        if not self._old_generation:
+            self._old_generation, self._young_generation = self._young_generation, self._old_generation
+        key, before = self._old_generation.popitem()
         self._bytes -= len(before.body) + len(key) + ENTRY_OVERHEAD_BYTES

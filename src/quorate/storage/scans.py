@@ -19,34 +19,34 @@ _PAUSE_MS_MAX: Final = 100.0
 _QUEUE_PAUSE_MS: Final = 1.0
 
 
-class Slice:
+class ScanSlice:
     """One slice of a scan. It measures how long the event loop has waited for the disk since the slice began.
 
     Callers limit a slice's processor time separately, by counting rows and bytes.
     """
 
     def __init__(self, engine: Engine) -> None:
-        self._reads = engine.reads
-        self._began_ms = engine.reads.waited_ms
-        self._first_row_ms = -1.0
+        self._disk_reads = engine.reads
+        self._disk_wait_at_start_ms = engine.reads.waited_ms
+        self._disk_wait_at_first_row_ms = -1.0
 
     def is_over(self) -> bool:
         """True if the scan should let other work run. Read some rows before calling this, because the first seek alone
         can take the whole time allowed."""
-        return self._reads.waited_ms - self._began_ms >= SCAN_WAIT_MS_MAX
+        return self._disk_reads.waited_ms - self._disk_wait_at_start_ms >= SCAN_WAIT_MS_MAX
 
     def ends_before_row(self) -> bool:
         """Like `is_over`, for a scan that starts each slice with a new seek. Call it before each row.
 
         The time of that seek is not counted. Otherwise a slice could wait for a whole block and return only one row.
         """
-        if self._first_row_ms < 0:
-            self._first_row_ms = self._reads.waited_ms
-        return self._reads.waited_ms - self._first_row_ms >= SCAN_WAIT_MS_MAX
+        if self._disk_wait_at_first_row_ms < 0:
+            self._disk_wait_at_first_row_ms = self._disk_reads.waited_ms
+        return self._disk_reads.waited_ms - self._disk_wait_at_first_row_ms >= SCAN_WAIT_MS_MAX
 
     def rest_ms(self) -> float:
         """How long to pause after this slice, so that a background scan blocks requests only a quarter of the time."""
-        return min(_PAUSE_PER_WAIT * (self._reads.waited_ms - self._began_ms), _PAUSE_MS_MAX)
+        return min(_PAUSE_PER_WAIT * (self._disk_reads.waited_ms - self._disk_wait_at_start_ms), _PAUSE_MS_MAX)
 
 
 class ScanQueue:
@@ -58,35 +58,35 @@ class ScanQueue:
 
     def __init__(self, ports: Ports) -> None:
         self._ports = ports
-        self._time = Slice(ports.engine)
-        self._waiting: deque[Callable[[bool], None]] = deque()
+        self._current_slice = ScanSlice(ports.engine)
+        self._waiting_scans: deque[Callable[[bool], None]] = deque()
         self._is_paused = False
 
     def run(self, scan: Callable[[bool], None]) -> None:
         """Call `scan(True)` now or soon. If too many scans are waiting, call `scan(False)` to refuse this one."""
-        if not self._waiting and not self._time.is_over():
+        if not self._waiting_scans and not self._current_slice.is_over():
             scan(True)
-        elif len(self._waiting) >= COLD_REQUESTS_MAX:
+        elif len(self._waiting_scans) >= COLD_REQUESTS_MAX:
             self._ports.count("requests_shed")
             scan(False)
         else:
-            self._waiting.append(scan)
+            self._waiting_scans.append(scan)
             self._pause()
 
     def _pause(self) -> None:
-        if self._waiting and not self._is_paused:
+        if self._waiting_scans and not self._is_paused:
             self._is_paused = True
             self._ports.scheduler.call_later(_QUEUE_PAUSE_MS, self._resume)
 
     def _resume(self) -> None:
-        self._time, self._is_paused = Slice(self._ports.engine), False
+        self._current_slice, self._is_paused = ScanSlice(self._ports.engine), False
         if self._ports.tasks.stopped:
             return
         try:
             # Also limit the number of scans, because scans of cached rows never reach the limit on disk waits.
-            for _ in range(min(len(self._waiting), SCAN_CHUNK_RECORDS)):
-                if not self._time.is_over():
-                    self._waiting.popleft()(True)
+            for _ in range(min(len(self._waiting_scans), SCAN_CHUNK_RECORDS)):
+                if not self._current_slice.is_over():
+                    self._waiting_scans.popleft()(True)
         finally:
             self._pause()
 
@@ -96,7 +96,7 @@ def first_rows(engine: Engine, space: Space, start: bytes, end: bytes, rows_max:
 
     The result is empty only if the range is empty.
     """
-    time, found, size_bytes = Slice(engine), [], 0
+    time, found, size_bytes = ScanSlice(engine), [], 0
     for row in engine.scan(space, start, end) if start < end else ():
         found.append(row)
         size_bytes += len(row[1])
@@ -128,7 +128,7 @@ class Cursor:
 
     def read(self, rows_max: int = SCAN_CHUNK_RECORDS, bytes_max: int = SCAN_CHUNK_BYTES) -> list[tuple[bytes, bytes]]:
         """Return the next rows: at least one, unless the range has no more. Raises `StorageError`."""
-        time, found, size_bytes = Slice(self._engine), [], 0
+        time, found, size_bytes = ScanSlice(self._engine), [], 0
         # Detach the iterator while reading. If it raises, it must not be reused: it would look exhausted.
         rows, self._rows = self._rows or self._engine.bulk_scan(self._space, self.position, self._end), None
         for row in rows:

@@ -104,13 +104,13 @@ def _with_one_ttl(record: Record, now_ms: int) -> Record:
     elements, siblings, latest = record.elements, record.siblings, found.siblings[-1]
     alone = current_key_epoch([], expiry_elements(elements), (), now_ms)
     if alone.since > found.since or _ends_before(alone.expiry_ms, found):
-        elements = tuple([_extended_expiry(element, found) for element in elements])
+        elements = tuple([_extend_to_key_expiry(element, found) for element in elements])
     if _ends_before(current_key_epoch([latest], expiry_elements(elements), (), now_ms).expiry_ms, found):
-        siblings = [_extend_attempt(one, latest, found) for one in siblings]
-        latest = _extend_attempt(latest, latest, found)
+        siblings = [_give_key_ttl_to_attempt(one, latest, found) for one in siblings]
+        latest = _give_key_ttl_to_attempt(latest, latest, found)
     left = current_key_epoch([latest], expiry_elements(elements), (), now_ms)
     if left.expiry_ms != found.expiry_ms or left.own != found.own:
-        elements = tuple([_exact_expiry(element, found) for element in elements])
+        elements = tuple([_set_to_key_expiry(element, found) for element in elements])
     return (
         record
         if (siblings, elements) == (record.siblings, record.elements)
@@ -130,7 +130,7 @@ def _present_expiry(element: Element, found: KeyEpoch) -> Expiry | None:
     return expiry if isinstance(expiry, Expiry) and element.time >= found.since and not is_boundary(element) else None
 
 
-def _extended_expiry(element: Element, found: KeyEpoch) -> Element:
+def _extend_to_key_expiry(element: Element, found: KeyEpoch) -> Element:
     if (expiry := _present_expiry(element, found)) is None:
         return element
     if _ends_before(expiry.expiry_ms, found):
@@ -138,14 +138,14 @@ def _extended_expiry(element: Element, found: KeyEpoch) -> Element:
     return replace(element, value=replace(expiry, since=min(expiry.since, found.since)))
 
 
-def _exact_expiry(element: Element, found: KeyEpoch) -> Element:
+def _set_to_key_expiry(element: Element, found: KeyEpoch) -> Element:
     if (expiry := _present_expiry(element, found)) is None:
         return element
     exact = replace(expiry, expiry_ms=found.expiry_ms, own=found.own)
     return element if exact == expiry else replace(element, value=exact, time=min(element.time + 1, TIME_MAX))
 
 
-def _extend_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
+def _give_key_ttl_to_attempt(one: Sibling, latest: Sibling, found: KeyEpoch) -> Sibling:
     """Give the key's TTL to the sibling `one`, if it is `latest` or a retry of the same put. A later EXPIRE still
     overrides that TTL."""
     if one.dot != latest.dot and not 0 < one.operation == latest.operation:

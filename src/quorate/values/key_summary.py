@@ -8,7 +8,7 @@ from quorate.dynamo.requests import GetResult
 from quorate.values.elements.elements import HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM
 from quorate.values.pages.layout import paged_in
 
-TYPES: Final = {
+TYPE_NAME_BY_KIND: Final = {
     HASH: "hash",
     HYPERLOGLOG: "hyperloglog",
     LIST: "list",
@@ -21,7 +21,7 @@ _NUMBER_BYTES: Final = 8
 
 class KeySummary(NamedTuple):
     type: str
-    """`none`, `string`, or one of `TYPES`."""
+    """`none`, `string`, or one of `TYPE_NAME_BY_KIND`."""
     size_bytes: int
     """The size of one copy of the key and its values, before compression. For a large collection that is stored in
     pages, it includes the members' version metadata."""
@@ -40,7 +40,7 @@ def summary_of(key: bytes, found: GetResult) -> KeySummary:
         size_bytes = paged_in(collection.elements[0]).size_bytes
     else:
         size_bytes = sum([len(element.name) + _value_bytes(element.value) for element in collection.elements])
-    return KeySummary(TYPES[collection.elements[0].name[:1]], len(key) + size_bytes, collection.expiry_ms)
+    return KeySummary(TYPE_NAME_BY_KIND[collection.elements[0].name[:1]], len(key) + size_bytes, collection.expiry_ms)
 
 
 def _value_bytes(value: object) -> int:

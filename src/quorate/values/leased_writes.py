@@ -9,7 +9,7 @@ from quorate.values.elements.changes import (
     REMOVE,
     REMOVE_SEEN,
     Change,
-    adopts,
+    adopts_tree,
     keeps_expiry,
 )
 from quorate.values.elements.elements import EXPIRY, SORTED_SET
@@ -21,7 +21,7 @@ def needs_lease(changes: tuple[Change, ...]) -> bool:
     first = changes[0]
     if first.action in (PATCH, EXCHANGE, REMOVE) or keeps_expiry(changes):
         return True
-    if adopts(changes):
+    if adopts_tree(changes):
         return is_conditional(changes)
     return bool(first.conditions) and (first.name == EXPIRY or first.name[:1] == SORTED_SET)
 
@@ -37,6 +37,6 @@ def may_read_and_reset(changes: tuple[Change, ...]) -> bool:
     return changes[0].action == EXCHANGE and changes[0].value is not None
 
 
-def is_of_move(changes: tuple[Change, ...]) -> bool:
+def is_part_of_move(changes: tuple[Change, ...]) -> bool:
     """True if these changes lock or remove the source of a move (such as RENAME), and so run under its `MOVE` lease."""
-    return changes[0].action in (LOCK_SOURCE, REMOVE_SEEN) or (adopts(changes) and not changes[1].name)
+    return changes[0].action in (LOCK_SOURCE, REMOVE_SEEN) or (adopts_tree(changes) and not changes[1].name)

@@ -18,7 +18,7 @@ from quorate.dynamo.requests import PlainPutRequest
 from quorate.net.checks import Checks
 from quorate.net.codec import weigh_elements
 from quorate.net.messages import LIGHT_BYTES, PeerRequest
-from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED, Changes, are_possible
+from quorate.values.elements.changes import ALWAYS, IF_UNCHANGED, Changes, are_well_formed
 from quorate.values.intent_types import Step
 
 AGE_MAX_MS: Final = 1 << 40
@@ -94,5 +94,5 @@ class ForwardPut(PeerRequest, frozen=True, tag=6):
         return LIGHT_BYTES + CONTEXT_TOKEN_BYTES_MAX + size_bytes + weigh_elements(request.changes)
 
     def check(self, checks: Checks) -> None:
-        if self.request.changes and not are_possible(self.request.changes):
+        if self.request.changes and not are_well_formed(self.request.changes):
             raise PeerError("a peer forwarded an invalid update of a collection")

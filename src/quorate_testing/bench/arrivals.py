@@ -7,8 +7,8 @@ In an *open loop*, operations are due on a fixed schedule, however long the earl
 an operation was due, even if the load generator itself was late (no coordinated omission). Operations beyond
 `IN_FLIGHT_MAX` are not sent, and fail as `NotSent`.
 
-Every `TICK_S`, the open loop starts the operations that are due, so it adds up to one tick to each latency. The event
-loop has no finer timers, and busy waiting would take a core from nodes on the same machine.
+Every `ARRIVAL_TICK_S`, the open loop starts the operations that are due, so it adds up to one tick to each latency. The
+event loop has no finer timers, and busy waiting would take a core from nodes on the same machine.
 
 Rejected: random (Poisson) arrivals. They are more realistic, but make short runs harder to compare.
 """
@@ -25,7 +25,7 @@ from quorate.base.errors import QuorateError
 from quorate_testing.bench.recorded import PhaseRecorder
 
 IN_FLIGHT_MAX: Final = 16_384
-TICK_S: Final = 0.001
+ARRIVAL_TICK_S: Final = 0.001
 
 Operation = tuple[str, Callable[[], Awaitable[None]]]
 """An operation's kind, such as "put" or "get", and a function that runs it once."""
@@ -86,7 +86,7 @@ async def open_loop(
             running.add(task)
             task.add_done_callback(running.discard)
         started = max(started, due)
-        await asyncio.sleep(max(TICK_S, started / rate - (time.perf_counter() - began)))
+        await asyncio.sleep(max(ARRIVAL_TICK_S, started / rate - (time.perf_counter() - began)))
     to.seconds = time.perf_counter() - began
     await asyncio.gather(*running)
     if not stopped():

@@ -16,10 +16,10 @@ import msgspec
 from quorate.base.errors import QuorateError
 from quorate_testing.bench.load import Bench, Load, Target
 
-NUMBER_BYTES: Final = 8
+SEQUENCE_NUMBER_BYTES: Final = 8
 VERIFY_CONCURRENCY: Final = 64
-ATTEMPTS: Final = 20
-PAUSE_S: Final = 0.25
+VERIFY_ATTEMPTS: Final = 20
+VERIFY_RETRY_PAUSE_S: Final = 0.25
 
 
 class StaleRead(QuorateError):
@@ -47,12 +47,12 @@ class CheckedBench(Bench):
 
     def __init__(self, bucket: Target, load: Load) -> None:
         super().__init__(bucket, load)
-        self._choose_from(self._own_keys)
-        self._written: dict[bytes, int] = {}
+        self._set_key_chooser(self._own_keys)
+        self._last_sent_by_key: dict[bytes, int] = {}
         """For each key, the highest sequence number that any put has carried, acknowledged or not."""
-        self._acknowledged: dict[bytes, int] = {}
+        self._last_acked_by_key: dict[bytes, int] = {}
         self._contexts_by_key: dict[bytes, str | None] = {}
-        self._busy: set[bytes] = set()
+        self._keys_in_flight: set[bytes] = set()
 
     async def verify(self) -> Verdict:
         """Read each of this process's keys, and count those that are unreadable or have lost an acknowledged put."""
@@ -61,14 +61,14 @@ class CheckedBench(Bench):
 
         async def worker() -> None:
             for key in keys:
-                for attempt in range(1, ATTEMPTS + 1):
+                for attempt in range(1, VERIFY_ATTEMPTS + 1):
                     try:
-                        found = newest(await self._bucket.get(key))
-                        verdict.lost += found < self._acknowledged.get(key, 0)
+                        found = newest_sequence_number(await self._bucket.get(key))
+                        verdict.lost += found < self._last_acked_by_key.get(key, 0)
                         break
                     except QuorateError:
-                        verdict.unread += attempt == ATTEMPTS
-                        await asyncio.sleep(PAUSE_S)
+                        verdict.unread += attempt == VERIFY_ATTEMPTS
+                        await asyncio.sleep(VERIFY_RETRY_PAUSE_S)
 
         await asyncio.gather(*(worker() for _ in range(VERIFY_CONCURRENCY)))
         return verdict
@@ -76,32 +76,32 @@ class CheckedBench(Bench):
     async def _put_any(self) -> None:
         """Put one of this process's keys, preferring one that has no put in flight."""
         key = self._next_key()
-        while key in self._busy and len(self._busy) < len(self._own_keys):
+        while key in self._keys_in_flight and len(self._keys_in_flight) < len(self._own_keys):
             key = self._next_key()
         await self._put(key)
 
     async def _put(self, key: bytes) -> None:
         contexts = self._contexts_by_key
-        self._busy.add(key)
+        self._keys_in_flight.add(key)
         try:
             if key not in contexts:
                 got = await self._bucket.get(key)
                 contexts[key] = got.context or None
-                self._written[key] = max(self._written.get(key, 0), newest(got))
-            number = self._written[key] = self._written.get(key, 0) + 1
-            value = number.to_bytes(NUMBER_BYTES, "big") + self._value
+                self._last_sent_by_key[key] = max(self._last_sent_by_key.get(key, 0), newest_sequence_number(got))
+            number = self._last_sent_by_key[key] = self._last_sent_by_key.get(key, 0) + 1
+            value = number.to_bytes(SEQUENCE_NUMBER_BYTES, "big") + self._value
             contexts[key] = await self._bucket.put(key, value, contexts[key])
-            self._acknowledged[key] = number
+            self._last_acked_by_key[key] = number
         except QuorateError:
             contexts.pop(key, None)
             raise
         finally:
-            self._busy.discard(key)
+            self._keys_in_flight.discard(key)
 
     async def _get_any(self) -> None:
         key = self._next_key()
-        floor = self._acknowledged.get(key, 0)
-        found = newest(await self._bucket.get(key))
+        floor = self._last_acked_by_key.get(key, 0)
+        found = newest_sequence_number(await self._bucket.get(key))
         if found < floor:
             raise StaleRead(
                 f"{key!r} returned the value of put {found}, but the later put {floor} was acknowledged before the "
@@ -109,6 +109,6 @@ class CheckedBench(Bench):
             )
 
 
-def newest(got: Any) -> int:
+def newest_sequence_number(got: Any) -> int:
     """Return the highest sequence number among the siblings that a get returned, or 0 if it found none."""
-    return max((int.from_bytes(sibling.data[:NUMBER_BYTES], "big") for sibling in got.siblings), default=0)
+    return max((int.from_bytes(sibling.data[:SEQUENCE_NUMBER_BYTES], "big") for sibling in got.siblings), default=0)

@@ -14,7 +14,7 @@ from typing import Final
 
 THETA: Final = 0.99
 """YCSB's zipfian constant."""
-RANKS: Final = 10_000_000_000
+ZIPFIAN_RANK_COUNT: Final = 10_000_000_000
 ZETA: Final = 26.46902820178302
 """The sum of 1/rank^0.99 over all ranks."""
 
@@ -26,7 +26,7 @@ def uniform(keys: int, rng: Random) -> Iterator[int]:
         yield int(draw() * keys)
 
 
-def zipfian(keys: int, rng: Random, ranks: int = RANKS, zeta: float = ZETA) -> Iterator[int]:
+def zipfian(keys: int, rng: Random, ranks: int = ZIPFIAN_RANK_COUNT, zeta: float = ZETA) -> Iterator[int]:
     """Yield key numbers from 0 to `keys` - 1, by drawing zipfian ranks and hashing them onto the keys."""
     draw = rng.random
     alpha, half = 1 / (1 - THETA), 1 + 0.5**THETA
@@ -35,7 +35,7 @@ def zipfian(keys: int, rng: Random, ranks: int = RANKS, zeta: float = ZETA) -> I
         chance = draw()
         share = chance * zeta
         rank = (0 if share < 1 else 1) if share < half else int(ranks * (eta * chance + 1 - eta) ** alpha)
-        yield key_of(rank, keys)
+        yield key_of_rank(rank, keys)
 
 
 def latest(keys: Sized, rng: Random) -> Iterator[int]:
@@ -54,7 +54,7 @@ def latest(keys: Sized, rng: Random) -> Iterator[int]:
         yield max(0, ranks - 1 - rank)
 
 
-def key_of(rank: int, keys: int) -> int:
+def key_of_rank(rank: int, keys: int) -> int:
     return hash((rank,)) % keys  # Hash a tuple, because an integer is its own hash.
 
 

@@ -14,14 +14,14 @@ from collections.abc import Iterator, Mapping
 from typing import Final
 
 LATENCY_US_MAX: Final = 600_000_000
-_DIGITS: Final = 3
+_SIGNIFICANT_DIGITS: Final = 3
 _HALF_BITS: Final = 10
 """Three significant digits need 2^10 histogram buckets for each doubling of the value."""
-_ENVELOPE: Final = struct.Struct(">II")
+_COMPRESSED_HEADER: Final = struct.Struct(">II")
 _HEADER: Final = struct.Struct(">IIIIQQd")
 _COMPRESSED_COOKIE: Final = 0x1C849314
-_COOKIE: Final = 0x1C849313
-_BYTES_MAX: Final = 1 << 20
+_ENCODING_COOKIE: Final = 0x1C849313
+_DECOMPRESSED_BYTES_MAX: Final = 1 << 20
 
 
 def encode(latencies_us: Mapping[int, int]) -> str:
@@ -34,11 +34,13 @@ def encode(latencies_us: Mapping[int, int]) -> str:
     payload, position = bytearray(), 0
     for bucket, count in sorted(counts.items()):
         if bucket > position:
-            _append(payload, position - bucket)
-        _append(payload, count)
+            _append_varint(payload, position - bucket)
+        _append_varint(payload, count)
         position = bucket + 1
-    compressed = zlib.compress(_HEADER.pack(_COOKIE, len(payload), 0, _DIGITS, 1, LATENCY_US_MAX, 1.0) + payload)
-    return base64.b64encode(_ENVELOPE.pack(_COMPRESSED_COOKIE, len(compressed)) + compressed).decode()
+    compressed = zlib.compress(
+        _HEADER.pack(_ENCODING_COOKIE, len(payload), 0, _SIGNIFICANT_DIGITS, 1, LATENCY_US_MAX, 1.0) + payload
+    )
+    return base64.b64encode(_COMPRESSED_HEADER.pack(_COMPRESSED_COOKIE, len(compressed)) + compressed).decode()
 
 
 def decode(text: str) -> Counter[int]:
@@ -47,11 +49,13 @@ def decode(text: str) -> Counter[int]:
     if not text:
         return counts
     try:
-        data = zlib.decompressobj().decompress(base64.b64decode(text)[_ENVELOPE.size :], _BYTES_MAX)
+        data = zlib.decompressobj().decompress(
+            base64.b64decode(text)[_COMPRESSED_HEADER.size :], _DECOMPRESSED_BYTES_MAX
+        )
         cookie, length, _, digits, lowest, _, _ = _HEADER.unpack_from(data)
     except (zlib.error, struct.error) as error:
         raise ValueError(f"not an HDR histogram: {error}") from None
-    if (cookie, length, digits, lowest) != (_COOKIE, len(data) - _HEADER.size, _DIGITS, 1):
+    if (cookie, length, digits, lowest) != (_ENCODING_COOKIE, len(data) - _HEADER.size, _SIGNIFICANT_DIGITS, 1):
         raise ValueError("not an HDR histogram of microseconds with three digits")
     bucket = 0
     for number in _decode_varints(data[_HEADER.size :]):
@@ -69,7 +73,7 @@ def _bucket_index(latency_us: int) -> int:
     return (shift << _HALF_BITS) + (latency_us >> shift)
 
 
-def _append(payload: bytearray, number: int) -> None:
+def _append_varint(payload: bytearray, number: int) -> None:
     rest = 2 * number if number >= 0 else -2 * number - 1
     while rest > 0x7F:
         payload.append(rest & 0x7F | 0x80)

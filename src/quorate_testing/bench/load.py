@@ -82,7 +82,7 @@ class Bench:
         self._own_keys = self._keys[load.process :: load.processes]
         self._value = os.urandom(load.value_bytes)
         self._stopped = False
-        self._choose_from(self._keys)
+        self._set_key_chooser(self._keys)
 
     def stop(self) -> None:
         """End the current phase, and skip those that follow."""
@@ -126,10 +126,10 @@ class Bench:
     async def measure(self, phase: str) -> PhaseRecorder | None:
         """Run a phase, such as "put", "get" or "mixed", after its warm-up. Returns None if the load was stopped."""
         if self._load.warm_up and not self._stopped:
-            await self._run(phase, self._load.warm_up)
-        return None if self._stopped else await self._run(phase, self._load.seconds)
+            await self._run_phase(phase, self._load.warm_up)
+        return None if self._stopped else await self._run_phase(phase, self._load.seconds)
 
-    async def _run(self, phase: str, seconds: float) -> PhaseRecorder:
+    async def _run_phase(self, phase: str, seconds: float) -> PhaseRecorder:
         load = self._load
         # Exclude existing objects from garbage collection, whose pauses would count as latency.
         settle_garbage_collector()
@@ -151,7 +151,7 @@ class Bench:
         get: Operation = ("get", self._get_any)
         return lambda: get if random() < gets else put
 
-    def _choose_from(self, keys: list[bytes]) -> None:
+    def _set_key_chooser(self, keys: list[bytes]) -> None:
         numbers = DISTRIBUTIONS[self._load.distribution](len(keys), Random())
         self._next_key = map(keys.__getitem__, numbers).__next__
 

@@ -58,11 +58,11 @@ def _draw_latencies(axes: Any, curves: list[tuple[str, Phase]]) -> None:
             last = min(math.log10(latencies_us.total()), NINES_MAX)
             nines = [step / POINTS_PER_NINE for step in range(int(last * POINTS_PER_NINE) + 1)]
             # Percentile 0 would be a latency of 0, which a logarithmic axis cannot show.
-            percentiles = [max(1e-9, _percentile(nine)) for nine in nines]
+            percentiles = [max(1e-9, _nines_to_percentile(nine)) for nine in nines]
             axes.plot(nines, percentiles_ms(latencies_us, percentiles), label=title)
             most = max(most, last)
     ticks = range(math.ceil(most) + 1)
-    axes.set_xticks(ticks, [f"{_percentile(tick):g}" for tick in ticks])
+    axes.set_xticks(ticks, [f"{_nines_to_percentile(tick):g}" for tick in ticks])
     axes.set(title="Latency by percentile", xlabel="percentile", ylabel="ms", yscale="log")
     axes.yaxis.set_major_formatter("{x:g}")
 
@@ -77,5 +77,5 @@ def _draw_throughput(axes: Any, curves: list[tuple[str, Phase]]) -> None:
     axes.set_ylim(bottom=0)
 
 
-def _percentile(nines: float) -> float:
+def _nines_to_percentile(nines: float) -> float:
     return float(100 * (1 - 10**-nines))

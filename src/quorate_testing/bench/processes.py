@@ -29,8 +29,8 @@ from quorate_testing.bench.ycsb import NOT_APPLICABLE, NotApplicable, YcsbBench
 
 LOAD: Final = "load"
 """Name of the phase that writes every key once."""
-CHECK: Final = "check"
-SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
+CHECK_PHASE: Final = "check"
+STOP_SIGNALS: Final = (signal.SIGINT, signal.SIGTERM)
 Result = PhaseRecorder | Verdict | NotApplicable
 
 
@@ -63,10 +63,10 @@ def bucket_properties(cluster: Cluster, conflicts: str | None) -> dict[str, Any]
 def run_phases(cluster: Cluster, load: Load, processes: int, phases: list[str], show: Callable[[Any], None]) -> None:
     """Run the phases in order, and call `show` with their results.
 
-    `LOAD` writes the keys, and has a result only for YCSB. If `CHECK` is among the phases, all reads are checked.
+    `LOAD` writes the keys, and has a result only for YCSB. If `CHECK_PHASE` is among the phases, all reads are checked.
     Raises the `QuorateError` that ends the load.
     """
-    checked = CHECK in phases
+    checked = CHECK_PHASE in phases
     if processes == 1:
         uvloop.run(_run_phases(cluster, load, checked, phases, lambda result: None if result is None else show(result)))
         return
@@ -76,7 +76,7 @@ def run_phases(cluster: Cluster, load: Load, processes: int, phases: list[str], 
         for member in members:
             member.process.terminate()
 
-    before = [signal.signal(number, stop) for number in SIGNALS]
+    before = [signal.signal(number, stop) for number in STOP_SIGNALS]
     try:
         for phase in phases:
             for member in members:
@@ -92,7 +92,7 @@ def run_phases(cluster: Cluster, load: Load, processes: int, phases: list[str], 
             member.pipe.close()
         for member in members:
             member.process.join()
-        for number, handler in zip(SIGNALS, before, strict=True):
+        for number, handler in zip(STOP_SIGNALS, before, strict=True):
             signal.signal(number, handler)
 
 
@@ -125,7 +125,7 @@ def send(pipe: Connection, message: object) -> None:
     try:
         pipe.send(message)
     except ConnectionError:
-        raise _lost_error() from None
+        raise _process_lost_error() from None
 
 
 def receive(pipe: Connection) -> Any:
@@ -133,10 +133,10 @@ def receive(pipe: Connection) -> Any:
     try:
         return pipe.recv()
     except (EOFError, OSError):  # A process that dies in the midst of a message, or with one unread, causes an OSError.
-        raise _lost_error() from None
+        raise _process_lost_error() from None
 
 
-def _lost_error() -> ProcessLost:
+def _process_lost_error() -> ProcessLost:
     return ProcessLost("a process of the load ended unexpectedly; see the messages above")
 
 
@@ -160,7 +160,7 @@ async def _run_phases(
     async with connect(cluster.node, cluster.password, cluster.timeout_ms, ssl=cluster.tls) as client:
         bench = (CheckedBench if checked else YcsbBench if load.ycsb else Bench)(client.bucket(cluster.bucket), load)
         loop = asyncio.get_running_loop()
-        for number in SIGNALS:
+        for number in STOP_SIGNALS:
             loop.add_signal_handler(number, bench.stop)
         if (first := multiprocessing.parent_process()) is not None:
             loop.add_reader(first.sentinel, bench.stop)
@@ -170,10 +170,10 @@ async def _run_phases(
                     done(await bench.preload())
                 elif phase in NOT_APPLICABLE:
                     done(NotApplicable(phase, NOT_APPLICABLE[phase]))
-                elif isinstance(bench, CheckedBench) and phase == CHECK:
+                elif isinstance(bench, CheckedBench) and phase == CHECK_PHASE:
                     done(await bench.verify())
                 else:
                     done(await bench.measure(phase))
         finally:
-            for number in SIGNALS:
+            for number in STOP_SIGNALS:
                 loop.remove_signal_handler(number)  # uvloop does not remove its signal handlers when it closes.

@@ -74,19 +74,21 @@ class PhaseRecorder:
             "phase": self.phase,
             "unix_ms": self._began_unix_ms,
             "seconds": round(self.seconds, 3),
-            **_figures(self._tallies.items(), self.seconds),
-            "operations": {kind: _figures(items, self.seconds) for kind, items in self._by_kind().items()},
+            **_compute_statistics(self._tallies.items(), self.seconds),
+            "operations": {
+                kind: _compute_statistics(items, self.seconds) for kind, items in self._tallies_by_kind().items()
+            },
         }
 
     def windows(self) -> list[dict[str, Any]]:
         """Return throughput, latency and errors for each time window, including windows without operations."""
-        places = self._by_window()
+        places = self._tallies_by_window()
         return [
             {
                 "phase": self.phase,
                 "unix_ms": self._began_unix_ms + round(place * self._window_s * 1000),
                 "at_s": round(place * self._window_s, 3),
-                **_figures(places[place], self._window_s),
+                **_compute_statistics(places[place], self._window_s),
             }
             for place in range(max(places, default=-1) + 1)
         ]
@@ -97,16 +99,16 @@ class PhaseRecorder:
             "phase": self.phase,
             "began_unix_ms": self._began_unix_ms,
             "seconds": self.seconds,
-            "kinds": {kind: _histogram(items) for kind, items in self._by_kind().items()},
+            "kinds": {kind: _histogram_report(items) for kind, items in self._tallies_by_kind().items()},
             "window_s": 0.0 if self._window_s == math.inf else self._window_s,
-            "windows": {place: _histogram(items) for place, items in sorted(self._by_window().items())},
+            "windows": {place: _histogram_report(items) for place, items in sorted(self._tallies_by_window().items())},
         }
 
-    def _by_kind(self) -> dict[str, list[_Entry]]:
+    def _tallies_by_kind(self) -> dict[str, list[_Entry]]:
         kinds = sorted({kind for _, kind in self._tallies})
         return {kind: [item for item in self._tallies.items() if item[0][1] == kind] for kind in kinds}
 
-    def _by_window(self) -> defaultdict[int, list[_Entry]]:
+    def _tallies_by_window(self) -> defaultdict[int, list[_Entry]]:
         places: defaultdict[int, list[_Entry]] = defaultdict(list)
         for item in self._tallies.items() if self._window_s != math.inf else ():
             places[item[0][0]].append(item)
@@ -124,12 +126,12 @@ def _sum_tallies(tallies: Iterable[_Entry]) -> tuple[Counter[int], dict[str, Any
     return latencies, {"failed_puts": failed_puts, "failed_gets": failed_gets, "errors": dict(sorted(errors.items()))}
 
 
-def _histogram(tallies: Iterable[_Entry]) -> dict[str, Any]:
+def _histogram_report(tallies: Iterable[_Entry]) -> dict[str, Any]:
     latencies, failures = _sum_tallies(tallies)
     return {"histogram": histograms.encode(latencies), **failures}
 
 
-def _figures(tallies: Iterable[_Entry], seconds: float) -> dict[str, Any]:
+def _compute_statistics(tallies: Iterable[_Entry], seconds: float) -> dict[str, Any]:
     latencies, failures = _sum_tallies(tallies)
     count, failed = latencies.total(), failures["failed_puts"] + failures["failed_gets"]
     p50_ms, p99_ms, p999_ms = percentiles_ms(latencies, (50, 99, 99.9))

@@ -22,12 +22,12 @@ from quorate.base.errors import CallerError
 from quorate_testing.bench import histograms
 from quorate_testing.bench.recorded import PhaseRecorder
 
-FORMAT: Final = 1
+FORMAT_VERSION: Final = 1
 FILE_BYTES_MAX: Final = 512 * 1024 * 1024
-FIGURES: Final = ("ops_per_s", "p50_ms", "p99_ms", "p999_ms", "success")
+COMPARED_STATISTICS: Final = ("ops_per_s", "p50_ms", "p99_ms", "p999_ms", "success")
 
 
-class Figures(msgspec.Struct):
+class Statistics(msgspec.Struct):
     """Throughput and latency of one kind of operation, or of all kinds."""
 
     ops_per_s: int
@@ -44,14 +44,14 @@ class Figures(msgspec.Struct):
             self.success = round(self.count / (self.count + failed), 6) if failed > 0 and self.count >= 0 else 1.0
 
 
-class Report(Figures, kw_only=True):
+class PhaseReport(Statistics, kw_only=True):
     """The statistics of one phase, in total and for each kind of operation."""
 
     phase: str
-    operations: dict[str, Figures]
+    operations: dict[str, Statistics]
 
 
-class Window(msgspec.Struct):
+class TimeWindow(msgspec.Struct):
     """The throughput in one time window of a phase."""
 
     at_s: float
@@ -75,8 +75,8 @@ class Measurements(msgspec.Struct):
 class Phase(msgspec.Struct):
     """The results of one phase of a run."""
 
-    report: Report
-    windows: list[Window]
+    report: PhaseReport
+    windows: list[TimeWindow]
     recorded: Measurements
 
     def latencies_us(self) -> Counter[int]:
@@ -98,7 +98,7 @@ class Results(msgspec.Struct):
         machine = {name: self.host.get(name) for name in ("cpu", "cpus")}
         return {"version": self.quorate, **machine, **self.options, **self.bucket}
 
-    def reports(self) -> dict[str, Report]:
+    def reports(self) -> dict[str, PhaseReport]:
         """Return the reports by phase name. A second phase "a" is called "a (2)"."""
         found, seen = {}, Counter[str]()
         for phase in self.phases:
@@ -108,7 +108,7 @@ class Results(msgspec.Struct):
         return found
 
 
-class _Marker(msgspec.Struct):
+class _FormatHeader(msgspec.Struct):
     format: int
 
 
@@ -117,11 +117,11 @@ class ResultsFile:
 
     def __init__(self, path: Path, options: dict[str, Any], bucket: dict[str, Any]) -> None:
         self._path = path
-        self._head = {
-            "format": FORMAT,
+        self._header_fields = {
+            "format": FORMAT_VERSION,
             "quorate": version("quorate"),
             "began_unix_ms": int(time.time() * 1000),
-            "host": _this_machine(),
+            "host": _describe_this_machine(),
             "options": options,
             "bucket": bucket,
         }
@@ -135,7 +135,7 @@ class ResultsFile:
         phases = [
             {"report": one.report(), "windows": one.windows(), "recorded": one.histograms()} for one in self.phases
         ]
-        document = {**self._head, "phases": phases, "not_applicable": self.not_applicable}
+        document = {**self._header_fields, "phases": phases, "not_applicable": self.not_applicable}
         try:
             self._path.write_bytes(msgspec.json.format(msgspec.json.encode(document), indent=1) + b"\n")
         except OSError as error:
@@ -148,8 +148,10 @@ def read_results(path: Path) -> Results:
         if path.stat().st_size > FILE_BYTES_MAX:
             raise ValueError(f"it is larger than {FILE_BYTES_MAX} bytes")
         data = path.read_bytes()
-        if (found := msgspec.json.decode(data, type=_Marker).format) != FORMAT:
-            raise CallerError(f"{path} has format {found}, and this version reads format {FORMAT}. Upgrade quorate")
+        if (found := msgspec.json.decode(data, type=_FormatHeader).format) != FORMAT_VERSION:
+            raise CallerError(
+                f"{path} has format {found}, and this version reads format {FORMAT_VERSION}. Upgrade quorate"
+            )
         results = msgspec.json.decode(data, type=Results)
         for phase in results.phases:
             phase.latencies_us()
@@ -182,21 +184,21 @@ def ratios(first: Results, second: Results) -> Iterator[dict[str, Any]]:
     for phase, ours in first.reports().items():
         if (theirs := others.get(phase)) is None:
             continue
-        yield _row(phase, "all", ours, theirs)
+        yield _comparison_row(phase, "all", ours, theirs)
         for kind, figures in ours.operations.items():
             if len(ours.operations) > 1 and kind in theirs.operations:
-                yield _row(phase, kind, figures, theirs.operations[kind])
+                yield _comparison_row(phase, kind, figures, theirs.operations[kind])
 
 
-def _row(phase: str, operation: str, first: Figures, second: Figures) -> dict[str, Any]:
+def _comparison_row(phase: str, operation: str, first: Statistics, second: Statistics) -> dict[str, Any]:
     row: dict[str, Any] = {"phase": phase, "operation": operation}
-    for name in FIGURES:
+    for name in COMPARED_STATISTICS:
         ours, theirs = getattr(first, name), getattr(second, name)
         row[name] = {"first": ours, "second": theirs, "ratio": round(theirs / ours, 4) if ours else None}
     return row
 
 
-def _this_machine() -> dict[str, Any]:
+def _describe_this_machine() -> dict[str, Any]:
     return {
         "cpus": usable_cores(),
         "cpu": processor_name(),

@@ -74,9 +74,9 @@ class YcsbBench(Bench):
 
     def __init__(self, bucket: Target, load: Load) -> None:
         super().__init__(bucket, load, key_name)
-        self._fields = [f"field{number}" for number in range(load.fields)]
+        self._field_names = [f"field{number}" for number in range(load.fields)]
         self._next_value = itertools.cycle([self._random_value() for _ in range(VALUES)]).__next__
-        self._new_numbers = itertools.count(load.keys + load.process, load.processes)
+        self._new_key_numbers = itertools.count(load.keys + load.process, load.processes)
 
     async def preload(self) -> PhaseRecorder:
         return await self._write_own_keys()
@@ -92,9 +92,9 @@ class YcsbBench(Bench):
         return lambda: read if random() < reads else write
 
     def _random_value(self) -> bytes:
-        if not self._fields:
+        if not self._field_names:
             return os.urandom(self._load.value_bytes)
-        return msgspec.msgpack.encode({name: os.urandom(self._load.field_bytes) for name in self._fields})
+        return msgspec.msgpack.encode({name: os.urandom(self._load.field_bytes) for name in self._field_names})
 
     async def _put(self, key: bytes) -> None:
         await self._bucket.put(key, self._next_value())
@@ -103,7 +103,7 @@ class YcsbBench(Bench):
         await self._bucket.put(self._next_key(), self._next_value())
 
     async def _insert(self) -> None:
-        key = key_name(next(self._new_numbers))
+        key = key_name(next(self._new_key_numbers))
         await self._put(key)
         self._keys.append(key)  # Reads may choose this key only after its insert is acknowledged.
 
@@ -115,11 +115,11 @@ class YcsbBench(Bench):
         await self._bucket.put(key, self._modify_record(got), got.context)
 
     def _modify_record(self, got: Any) -> bytes:
-        if not self._fields:
+        if not self._field_names:
             return self._next_value()
         try:
             record = _decode_record(got.siblings[0].data)
         except msgspec.DecodeError:
             raise WrongRecord("the bucket holds values with another layout; run the load phase again") from None
-        record[choice(self._fields)] = os.urandom(self._load.field_bytes)
+        record[choice(self._field_names)] = os.urandom(self._load.field_bytes)
         return msgspec.msgpack.encode(record)

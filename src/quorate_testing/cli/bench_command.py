@@ -20,21 +20,21 @@ from quorate_testing.bench import ycsb
 from quorate_testing.bench.checked import Verdict
 from quorate_testing.bench.distributions import DISTRIBUTIONS
 from quorate_testing.bench.load import Load
-from quorate_testing.bench.processes import CHECK, LOAD, Cluster, bucket_properties, run_phases
+from quorate_testing.bench.processes import CHECK_PHASE, LOAD, Cluster, bucket_properties, run_phases
 from quorate_testing.bench.recorded import PhaseRecorder
 from quorate_testing.bench.results import ResultsFile
 from quorate_testing.cli.bench_results import compare_command, plot_command
 
-PLAIN = ("put", "get", "mixed")
+PLAIN_WORKLOADS = ("put", "get", "mixed")
 YCSB = tuple(sorted(ycsb.WORKLOADS | ycsb.NOT_APPLICABLE))
 """The names of all YCSB workloads."""
-PLAIN_OPTIONS = ("check", "reads", "distribution")
+NON_YCSB_OPTIONS = ("check", "reads", "distribution")
 YCSB_OPTIONS = ("phases", "fields", "field_bytes", "conflicts")
 YCSB_BUCKET = "ycsb"
 FIELD_OVERHEAD_BYTES = 16
 OUTPUT_WINDOW_S = 1.0
 """The window length in a result file if --windows is not given. `quorate bench plot` needs windows."""
-TITLES = f"{'':14}{'ops/s':>10}{'p50 ms':>10}{'p99 ms':>10}{'p99.9 ms':>10}"
+TABLE_HEADER = f"{'':14}{'ops/s':>10}{'p50 ms':>10}{'p99 ms':>10}{'p99.9 ms':>10}"
 
 
 class BenchGroup(click.Group):
@@ -61,7 +61,7 @@ def _comma_separated(*choices: str) -> Callable[[click.Context, click.Parameter,
     return split
 
 
-def _number(
+def _numeric_option(
     name: str, metavar: str, kind: click.ParamType[Any], default: float, text: str
 ) -> Callable[[Callable[..., int]], Callable[..., int]]:
     return click.option(name, metavar=metavar, type=kind, default=default, show_default=True, help=text)
@@ -82,13 +82,15 @@ def _number(
     metavar="NAME,…",
     default="put,get",
     show_default=True,
-    callback=_comma_separated(*PLAIN, *YCSB),
+    callback=_comma_separated(*PLAIN_WORKLOADS, *YCSB),
     help="What to measure, in this order: put, get or mixed, or YCSB's workloads a to f.",
 )
-@_number("--reads", "PERCENT", click.FloatRange(0, 100), 50, "Share of gets in the workload mixed.")
-@_number("--seconds", "SECONDS", Duration(click.FloatRange(0.1)), 10, "Duration of each workload.")
-@_number("--warm-up", "SECONDS", Duration(click.FloatRange(0)), 1, "Load before each workload that is not measured.")
-@_number("--concurrency", "N", click.IntRange(1, 4096), 64, "Requests in progress at a time.")
+@_numeric_option("--reads", "PERCENT", click.FloatRange(0, 100), 50, "Share of gets in the workload mixed.")
+@_numeric_option("--seconds", "SECONDS", Duration(click.FloatRange(0.1)), 10, "Duration of each workload.")
+@_numeric_option(
+    "--warm-up", "SECONDS", Duration(click.FloatRange(0)), 1, "Load before each workload that is not measured."
+)
+@_numeric_option("--concurrency", "N", click.IntRange(1, 4096), 64, "Requests in progress at a time.")
 @click.option(
     "--rate",
     type=click.FloatRange(0, 1_000_000, min_open=True),
@@ -96,7 +98,7 @@ def _number(
     help="Start this many operations per second, however long they take. Latency then includes every delay. "
     "Replaces --concurrency.",
 )
-@_number("--keys", "N", click.IntRange(1, 10_000_000), 20_000, "Number of keys.")
+@_numeric_option("--keys", "N", click.IntRange(1, 10_000_000), 20_000, "Number of keys.")
 @click.option(
     "--distribution",
     type=click.Choice([*DISTRIBUTIONS]),
@@ -104,11 +106,11 @@ def _number(
     show_default=True,
     help="How keys are chosen. With zipfian, some are much more popular, as in YCSB.",
 )
-@_number("--value-bytes", "BYTES", click.IntRange(0, VALUE_BYTES_MAX_DEFAULT), 1000, "Size of each value.")
-@_number("--processes", "N", click.IntRange(1, 64), 1, "Divide the load among processes. Each uses one core.")
+@_numeric_option("--value-bytes", "BYTES", click.IntRange(0, VALUE_BYTES_MAX_DEFAULT), 1000, "Size of each value.")
+@_numeric_option("--processes", "N", click.IntRange(1, 64), 1, "Divide the load among processes. Each uses one core.")
 @click.option("--windows", type=Duration(click.FloatRange(0.1)), metavar="SECONDS", help="Also report every N seconds.")
 @click.option("--check", is_flag=True, help="Check that reads return all acknowledged writes.")
-@_number(
+@_numeric_option(
     "--timeout-ms",
     "MS",
     click.IntRange(1, REQUEST_TIMEOUT_MAX_MS),
@@ -132,8 +134,12 @@ def _number(
     callback=_comma_separated("load", "run"),
     help="YCSB: load inserts the keys, and run uses keys that are there.",
 )
-@_number("--fields", "N", click.IntRange(1, 1000), 10, "YCSB: fields of each value, unless --value-bytes is given.")
-@_number("--field-bytes", "BYTES", click.IntRange(0, VALUE_BYTES_MAX_DEFAULT // 1000), 100, "YCSB: size of each field.")
+@_numeric_option(
+    "--fields", "N", click.IntRange(1, 1000), 10, "YCSB: fields of each value, unless --value-bytes is given."
+)
+@_numeric_option(
+    "--field-bytes", "BYTES", click.IntRange(0, VALUE_BYTES_MAX_DEFAULT // 1000), 100, "YCSB: size of each field."
+)
 @click.option(
     "--conflicts",
     type=click.Choice(["siblings", "lww"]),
@@ -156,7 +162,7 @@ def run_command(cluster: tuple[str, str | None], as_json: bool, output: Path | N
     context = click.get_current_context()
     given = {name for name in options if context.get_parameter_source(name) is not ParameterSource.DEFAULT}
     is_ycsb = options["workload"][0] in YCSB
-    _refuse_contradictions(options, given, is_ycsb)
+    _refuse_conflicting_options(options, given, is_ycsb)
     if output and not output.parent.is_dir():
         raise click.UsageError(f"--output: there is no folder {output.parent}")
     if is_ycsb and "bucket" not in given:
@@ -178,7 +184,7 @@ def run_command(cluster: tuple[str, str | None], as_json: bool, output: Path | N
     )
     printer = _Printer(as_json, "windows" in given, file)
     try:
-        run_phases(target, load, options["processes"], _phases(options), printer.show)
+        run_phases(target, load, options["processes"], _phases_to_run(options), printer.show)
     finally:
         if file:
             file.write()
@@ -190,10 +196,10 @@ bench_command = BenchGroup(
 )
 
 
-def _refuse_contradictions(options: dict[str, Any], given: set[str], is_ycsb: bool) -> None:
+def _refuse_conflicting_options(options: dict[str, Any], given: set[str], is_ycsb: bool) -> None:
     if any((name in YCSB) != is_ycsb for name in options["workload"]):
         raise click.UsageError("the workloads a to f use other keys than put, get and mixed; run them separately")
-    for name in sorted(given.intersection(PLAIN_OPTIONS if is_ycsb else YCSB_OPTIONS)):
+    for name in sorted(given.intersection(NON_YCSB_OPTIONS if is_ycsb else YCSB_OPTIONS)):
         workloads = "put, get and mixed" if is_ycsb else "a to f"
         raise click.UsageError(f"--{name.replace('_', '-')} is only for the workloads {workloads}")
     if "value_bytes" in given and given & {"fields", "field_bytes"}:
@@ -211,10 +217,10 @@ def _options_for_result_file(options: dict[str, Any], given: set[str]) -> dict[s
     return options | dict.fromkeys(unused)
 
 
-def _phases(options: dict[str, Any]) -> list[str]:
+def _phases_to_run(options: dict[str, Any]) -> list[str]:
     loads = "load" in options["phases"] and set(options["workload"]) != set(ycsb.NOT_APPLICABLE)
     workloads = options["workload"] if "run" in options["phases"] else []
-    return [*([LOAD] if loads else []), *workloads, *([CHECK] if options["check"] else [])]
+    return [*([LOAD] if loads else []), *workloads, *([CHECK_PHASE] if options["check"] else [])]
 
 
 class _Printer:
@@ -227,7 +233,7 @@ class _Printer:
         self.failed = False
         """True if a check has found a missed or lost write."""
         if not as_json:
-            click.echo(TITLES)
+            click.echo(TABLE_HEADER)
 
     def show(self, result: PhaseRecorder | Verdict | ycsb.NotApplicable) -> None:
         if isinstance(result, PhaseRecorder):
@@ -246,25 +252,25 @@ class _Printer:
 
 
 def _format_result(line: dict[str, Any]) -> str:
-    if line["phase"] == CHECK:
+    if line["phase"] == CHECK_PHASE:
         return f"{line['keys']} keys read: {line['lost']} lost an acknowledged put, {line['unread']} not readable"
     if "reason" in line:
         return f"{line['phase']:14}not applicable: {line['reason']}"
     if "at_s" in line:
-        return _row(f"  at {line['at_s']:g} s", line)
+        return _format_table_row(f"  at {line['at_s']:g} s", line)
     kinds = line["operations"]
     rows = (
         [
-            _row("  " + ("read+writes" if kind == "read_modify_write" else f"{kind}s"), figures)
+            _format_table_row("  " + ("read+writes" if kind == "read_modify_write" else f"{kind}s"), figures)
             for kind, figures in kinds.items()
         ]
         if len(kinds) > 1
         else []
     )
-    return "\n".join([_row(line["phase"], line), *rows])
+    return "\n".join([_format_table_row(line["phase"], line), *rows])
 
 
-def _row(title: str, figures: dict[str, Any]) -> str:
+def _format_table_row(title: str, figures: dict[str, Any]) -> str:
     text = f"{title:14}{figures['ops_per_s']:10,}"
     text += "".join(f"{figures[name]:10.2f}" for name in ("p50_ms", "p99_ms", "p999_ms"))
     if figures["errors"]:

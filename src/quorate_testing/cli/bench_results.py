@@ -11,15 +11,15 @@ import click
 from quorate.cli.common.options import json_option
 from quorate.cli.output.tables import show_table
 from quorate_testing.bench.plots import plot
-from quorate_testing.bench.results import FIGURES, Results, differences, ratios, read_results
+from quorate_testing.bench.results import COMPARED_STATISTICS, Results, differences, ratios, read_results
 
-RESULT = click.Path(exists=True, dir_okay=False, path_type=Path)
-RUNS_MAX = 16
+RESULT_FILE_TYPE = click.Path(exists=True, dir_okay=False, path_type=Path)
+PLOTTED_RUNS_MAX = 16
 
 
 @click.command("compare", epilog="\b\nExample:\n  quorate bench compare before.json after.json")
-@click.argument("first", metavar="A.json", type=RESULT)
-@click.argument("second", metavar="B.json", type=RESULT)
+@click.argument("first", metavar="A.json", type=RESULT_FILE_TYPE)
+@click.argument("second", metavar="B.json", type=RESULT_FILE_TYPE)
 @json_option
 def compare_command(first: Path, second: Path, as_json: bool) -> None:
     """Print the figures of two runs, and the ratio of the second to the first.
@@ -44,7 +44,7 @@ def compare_command(first: Path, second: Path, as_json: bool) -> None:
 
 
 @click.command("plot", epilog="\b\nExample:\n  quorate bench plot before.json after.json --output both.svg")
-@click.argument("results", metavar="RESULT.json…", type=RESULT, nargs=-1, required=True)
+@click.argument("results", metavar="RESULT.json…", type=RESULT_FILE_TYPE, nargs=-1, required=True)
 @click.option("--output", required=True, type=click.Path(dir_okay=False, path_type=Path), help="FILE.svg or FILE.png.")
 @json_option
 def plot_command(results: tuple[Path, ...], output: Path, as_json: bool) -> None:
@@ -52,8 +52,8 @@ def plot_command(results: tuple[Path, ...], output: Path, as_json: bool) -> None
 
     Needs matplotlib: pip install matplotlib.
     """
-    if len(results) > RUNS_MAX:
-        raise click.UsageError(f"a chart can show at most {RUNS_MAX} runs; name fewer files")
+    if len(results) > PLOTTED_RUNS_MAX:
+        raise click.UsageError(f"a chart can show at most {PLOTTED_RUNS_MAX} runs; name fewer files")
     runs: dict[str, Results] = {}
     for path in results:
         runs[str(path) if path.stem in runs else path.stem] = read_results(path)
@@ -65,7 +65,7 @@ def _show_ratios(rows: list[dict[str, Any]], first: str, second: str) -> None:
     table: list[tuple[str, ...]] = []
     for row in rows:
         titles = row["phase"], row["operation"].replace("_", "-")
-        for name in FIGURES:
+        for name in COMPARED_STATISTICS:
             pair = row[name]
             if name != "success" or (pair["first"], pair["second"]) != (1, 1):
                 ratio = "–" if pair["ratio"] is None else f"{pair['ratio']:.3f}"

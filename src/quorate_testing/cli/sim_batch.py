@@ -23,7 +23,7 @@ from quorate.cli.output.tables import show_table
 from quorate_testing.cli.sim_single_run import VIOLATIONS_SHOWN, print_outcome
 from quorate_testing.sim.base.check_names import check_name
 from quorate_testing.sim.base.options import Outcome, SimOptions
-from quorate_testing.sim.mixed.features import FEATURES, pair
+from quorate_testing.sim.mixed.features import FEATURES, feature_pair_name
 from quorate_testing.sim.runner.batch import Difference, run_batch, run_twice
 from quorate_testing.sim.runner.coverage import EXPECTED_STATES, LONG_BATCH_RUNS
 from quorate_testing.sim.runner.summary import Count, Summary, versions
@@ -44,7 +44,7 @@ def simulate(
     summary = Summary(first_seed=first, seeds=runs, options=options, versions=own, twice=twice)
     if runs > 1:
         click.echo(f"seeds {first} to {first + runs - 1}, {options.seconds:g} virtual seconds each", err=True)
-    judged = run_twice(seeds, options, jobs) if twice else _run_once(seeds, options, min(jobs, runs))
+    judged = run_twice(seeds, options, jobs) if twice else _run_each_seed_once(seeds, options, min(jobs, runs))
     try:
         with closing(judged):  # type: ignore[type-var]
             _print_outcomes(judged, summary, as_json)
@@ -57,11 +57,11 @@ def simulate(
     if as_json:
         click.echo(json.dumps(_summary_line(summary)))
     else:
-        _show(summary)
+        _show_summary(summary)
     return INTERRUPTED if summary.interrupted else OK if summary.ok else ERROR
 
 
-def _run_once(seeds: range, options: SimOptions, jobs: int) -> CheckedRuns:
+def _run_each_seed_once(seeds: range, options: SimOptions, jobs: int) -> CheckedRuns:
     with closing(run_batch(seeds, options, jobs)) as outcomes:  # type: ignore[type-var]
         for outcome in outcomes:
             yield outcome, None
@@ -103,10 +103,10 @@ def _summary_line(summary: Summary) -> dict[str, object]:
         "runs": summary.runs,
         "elapsed_s": summary.elapsed_s,
         "cluster_hours": round(summary.cluster_hours, 3),
-        "operations": _times(summary.operations),
-        "faults": _times(summary.faults),
-        "reached": _times(summary.reached),
-        "states": _times(summary.states),
+        "operations": _totals_by_name(summary.operations),
+        "faults": _totals_by_name(summary.faults),
+        "reached": _totals_by_name(summary.reached),
+        "states": _totals_by_name(summary.states),
         "failed": [failed.seed for failed in summary.failed],
         "different": [difference.seed for difference in summary.different],
         "idle": [idle.seed for idle in summary.idle],
@@ -114,11 +114,11 @@ def _summary_line(summary: Summary) -> dict[str, object]:
     }
 
 
-def _times(counts: Mapping[str, Count]) -> dict[str, int]:
+def _totals_by_name(counts: Mapping[str, Count]) -> dict[str, int]:
     return {name: counts[name].times for name in sorted(counts)}
 
 
-def _show(summary: Summary) -> None:
+def _show_summary(summary: Summary) -> None:
     if summary.runs > 1:
         rows: list[tuple[str, ...]] = []
         for name, counts in (("operation", summary.operations), ("fault", summary.faults), ("state", summary.states)):
@@ -137,7 +137,7 @@ def _show(summary: Summary) -> None:
             ("faults", summary.faults),
             ("states", summary.states),
         ):
-            told = ", ".join(f"{times} {what}" for what, times in _times(counts).items())
+            told = ", ".join(f"{times} {what}" for what, times in _totals_by_name(counts).items())
             click.echo(f"{name}: {told or 'none'}")
     if summary.pairs:
         _show_pairs(summary)
@@ -154,7 +154,7 @@ def _show_pairs(summary: Summary) -> None:
         return
     click.echo("keys on which two features met (· none, 1 at least one, 2 at least ten, 3 at least a hundred, …):")
     for row, feature in enumerate(FEATURES):
-        times = [counts.get(pair(feature, other), 0) for other in FEATURES[:row]]
+        times = [counts.get(feature_pair_name(feature, other), 0) for other in FEATURES[:row]]
         click.echo(" ".join([*(str(len(str(count))) if count else "·" for count in times), feature]))
     click.echo(f"{len(counts)} of {math.comb(len(FEATURES), 2)} pairs met")
 

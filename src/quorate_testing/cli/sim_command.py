@@ -21,7 +21,7 @@ from quorate.cli.output.tables import show_table
 from quorate_testing.cli.sim_batch import simulate
 from quorate_testing.cli.sim_single_run import print_transcript, shrink_and_print
 from quorate_testing.sim.base.check_names import check_name
-from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KINDS, SETS
+from quorate_testing.sim.base.fault_kinds import ALL_KINDS, KIND_GROUPS, KINDS
 from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
 from quorate_testing.sim.mixed import features as mixed
 from quorate_testing.sim.mutants.registry import ALIASES, mutants
@@ -31,7 +31,7 @@ from quorate_testing.sim.runner.transcript import SUBJECTS
 from quorate_testing.sim.transactions import features as transactions
 
 RUNS_MAX = 1_000_000
-SEEDS_RANGE = 1 << 32
+RANDOM_SEED_LIMIT = 1 << 32
 
 
 def _parse_list(text: str | None, known: tuple[str, ...], what: str) -> tuple[str, ...]:
@@ -42,12 +42,12 @@ def _parse_list(text: str | None, known: tuple[str, ...], what: str) -> tuple[st
     return parts
 
 
-def _fault_kinds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
-    names = KINDS if text is None else _parse_list(text, (*SETS, *ALL_KINDS), "fault")
-    return tuple(dict.fromkeys(kind for name in names for kind in SETS.get(name, (name,))))
+def _parse_fault_kinds(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
+    names = KINDS if text is None else _parse_list(text, (*KIND_GROUPS, *ALL_KINDS), "fault")
+    return tuple(dict.fromkeys(kind for name in names for kind in KIND_GROUPS.get(name, (name,))))
 
 
-def _features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
+def _parse_features(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
     return _parse_list(text, tuple(dict.fromkeys((*mixed.FEATURES, *transactions.FEATURES))), "feature")
 
 
@@ -59,18 +59,18 @@ def _check_features(options: SimOptions) -> None:
             raise click.UsageError(f"'{feature}' belongs to the {workload} workload; add --workload {workload}")
 
 
-def _subjects(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
+def _parse_subjects(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
     return _parse_list(text, SUBJECTS, "subject")
 
 
-def _fault_names(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
+def _parse_fault_names(_context: click.Context, _parameter: click.Parameter, text: str | None) -> tuple[str, ...]:
     try:
         return parse_fault_ranges(text or "")
     except CallerError as error:
         raise click.BadParameter(str(error)) from error
 
 
-def _mutant(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
+def _parse_mutant_name(_context: click.Context, _parameter: click.Parameter, name: str) -> str:
     name = ALIASES.get(name, name)
     if name and name not in mutants():
         raise click.BadParameter(f"unknown mutant '{name}'; choose from: {', '.join(mutants())}")
@@ -96,7 +96,7 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 )
 @click.option(
     "--features",
-    callback=_features,
+    callback=_parse_features,
     metavar="A,B,…",
     help="Parts of `mixed` or `transactions`. By default each seed chooses.",
 )
@@ -138,15 +138,20 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.option("--durability", type=click.Choice(["os", "fsync"]), help="By default each seed chooses.")
 @click.option(
     "--faults",
-    callback=_fault_kinds,
+    callback=_parse_fault_kinds,
     metavar="A,B,…",
     help="Kinds that may occur, or 'none'. 'hosts' stands for 'blackout', 'reboot two', 'slow host' and 'lost host'. "
     "'default' is all but these, 'bad block' and 'failover'.",
 )
 @click.option(
-    "--skip", callback=_fault_names, metavar="F1-F9,M2", help="Skip these faults, by their names in the transcript."
+    "--skip",
+    callback=_parse_fault_names,
+    metavar="F1-F9,M2",
+    help="Skip these faults, by their names in the transcript.",
 )
-@click.option("--mutant", callback=_mutant, default="", metavar="NAME", help="Plant this bug, which a check must find.")
+@click.option(
+    "--mutant", callback=_parse_mutant_name, default="", metavar="NAME", help="Plant this bug, which a check must find."
+)
 @click.option(
     "--mutants",
     is_flag=True,
@@ -159,7 +164,9 @@ def _list_mutants(context: click.Context, _parameter: click.Parameter, wanted: b
 @click.option("--twice", is_flag=True, help="Run each seed in two processes, and compare the two runs.")
 @click.option("--trace", is_flag=True, help="Print a transcript of every event (one run only).")
 @click.option("--about", metavar="KEY", default="", help="Limit the transcript to this key (BUCKET:KEY).")
-@click.option("--only", callback=_subjects, metavar="A,B,…", help=f"Limit the transcript to: {', '.join(SUBJECTS)}.")
+@click.option(
+    "--only", callback=_parse_subjects, metavar="A,B,…", help=f"Limit the transcript to: {', '.join(SUBJECTS)}."
+)
 @click.option("--shrink", is_flag=True, help="Find a smaller run that fails the same check, and print its end.")
 @click.option("--shrink-runs", type=click.IntRange(1, 100_000), default=SHRINK_RUNS_DEFAULT, show_default=True)
 @click.option("--json", "as_json", is_flag=True, help="One JSON line per run, and one for the summary.")
@@ -194,7 +201,7 @@ def sim_command(
     options = msgspec.convert({**settings, **chosen, "skipped": skip}, SimOptions)
     _check_modes(seed, runs, trace, shrink, twice, as_json, report, bool(about or only))
     _check_features(options)
-    first = secrets.randbelow(SEEDS_RANGE) if seed is None else seed
+    first = secrets.randbelow(RANDOM_SEED_LIMIT) if seed is None else seed
     if options.mutant:
         run_upon_sources()  # A planted bug replaces functions, which is impossible in compiled modules.
     if shrink:

@@ -17,13 +17,13 @@ from quorate_testing.sim.run import run
 from quorate_testing.sim.runner.batch import limit_s, run_task, run_tasks
 from quorate_testing.sim.runner.replay import replay_command
 from quorate_testing.sim.runner.shrink import Shrinker, ShrinkResult
-from quorate_testing.sim.runner.transcript import LEGEND, MARK, run_with_transcript
+from quorate_testing.sim.runner.transcript import LEGEND, VIOLATION_MARK, run_with_transcript
 from quorate_testing.sim.runner.workers import Workers
 
 VIOLATIONS_SHOWN = 5
-LINES_SHOWN = 200
+LINES_BEFORE_VIOLATION = 200
 """Number of transcript lines to print before the first violation of the smallest run."""
-LINES_AFTER = 20
+LINES_AFTER_VIOLATION = 20
 
 
 def print_outcome(outcome: Outcome, options: SimOptions) -> None:
@@ -66,7 +66,7 @@ def shrink_and_print(
 
 def _print_events_around_failure(seed: int, options: SimOptions, about: str, only: tuple[str, ...]) -> None:
     """Print the events before the first violation, and a few after it."""
-    before: deque[str] = deque(maxlen=LINES_SHOWN)
+    before: deque[str] = deque(maxlen=LINES_BEFORE_VIOLATION)
     after: list[str] = []
     told = 0
 
@@ -75,9 +75,9 @@ def _print_events_around_failure(seed: int, options: SimOptions, about: str, onl
         if line == LEGEND:
             return
         told += 1
-        if not after and MARK not in line:
+        if not after and VIOLATION_MARK not in line:
             before.append(line)
-        elif len(after) < LINES_AFTER:
+        elif len(after) < LINES_AFTER_VIOLATION:
             after.append(line)
 
     try:

@@ -19,26 +19,26 @@ import msgspec
 from rich.console import Console
 
 from quorate._platform import peak_memory_bytes
-from quorate_testing.fuzz.dynamodb_bodies import DynamoDbBodies
+from quorate_testing.fuzz.dynamodb_bodies import DynamoDbFuzzer
 from quorate_testing.fuzz.findings import Finding, Findings
 from quorate_testing.fuzz.hostile_peer import HostilePeer
-from quorate_testing.fuzz.http_port import HttpPort
-from quorate_testing.fuzz.lua_boundary import LuaBoundary
-from quorate_testing.fuzz.resp_port import RespPort
+from quorate_testing.fuzz.http_port import HttpPortFuzzer
+from quorate_testing.fuzz.lua_boundary import LuaFuzzer
+from quorate_testing.fuzz.resp_port import RespPortFuzzer
 
 ALL_FUZZERS: Final = "all"
-PORTS: Final[dict[str, Callable[[int, Findings], Any]]] = {
+FUZZERS_BY_NAME: Final[dict[str, Callable[[int, Findings], Any]]] = {
     "peer": HostilePeer,
-    "login": lambda seed, faults: RespPort(seed, faults, authenticated=False),
-    "resp": lambda seed, faults: RespPort(seed, faults, authenticated=True),
-    "http": HttpPort,
-    "lua": LuaBoundary,
-    "dynamodb": DynamoDbBodies,
+    "login": lambda seed, faults: RespPortFuzzer(seed, faults, authenticated=False),
+    "resp": lambda seed, faults: RespPortFuzzer(seed, faults, authenticated=True),
+    "http": HttpPortFuzzer,
+    "lua": LuaFuzzer,
+    "dynamodb": DynamoDbFuzzer,
 }
 """The fuzzers by name. `login` fuzzes the client port before authentication, and `resp` after it. `lua` and `dynamodb`
 also check limits on processor time and memory.
 """
-COSTS: Final = {"lua": 100, "dynamodb": 100}
+MESSAGE_DIVISORS: Final = {"lua": 100, "dynamodb": 100}
 """When all fuzzers run, these slow ones divide the requested number of messages by this factor."""
 MESSAGES_DEFAULT: Final = 10_000
 MESSAGES_MAX: Final = 1_000_000_000
@@ -63,7 +63,7 @@ def fuzz(port: str, messages: int, seed: int) -> Report:
     faults = Findings()
     began = time.monotonic()
     with faults.watching_logs():
-        fuzzer = PORTS[port](seed, faults)
+        fuzzer = FUZZERS_BY_NAME[port](seed, faults)
         fuzzer.run(messages)
     seconds = round(time.monotonic() - began, 1)
     memory_mib = peak_memory_bytes() // 2**20
@@ -73,7 +73,9 @@ def fuzz(port: str, messages: int, seed: int) -> Report:
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the fuzzers named on the command line. Returns the exit code."""
     parser = argparse.ArgumentParser(prog="python -m quorate_testing.fuzz", description="Fuzz the ports of a node.")
-    parser.add_argument("port", choices=[*PORTS, ALL_FUZZERS], help="which port; login: the client port before login")
+    parser.add_argument(
+        "port", choices=[*FUZZERS_BY_NAME, ALL_FUZZERS], help="which port; login: the client port before login"
+    )
     parser.add_argument("--messages", type=int, default=MESSAGES_DEFAULT, help="how many (default: %(default)s)")
     parser.add_argument("--seed", type=int, help="repeat a run; drawn at random if left out")
     options = parser.parse_args(arguments)
@@ -82,8 +84,8 @@ def main(arguments: Sequence[str] | None = None) -> int:
     seed = secrets.randbelow(1 << 32) if options.seed is None else options.seed
     out = Console(highlight=False, soft_wrap=True, markup=False)
     found = 0
-    for port in PORTS if options.port == ALL_FUZZERS else [options.port]:
-        share = COSTS.get(port, 1) if options.port == ALL_FUZZERS else 1
+    for port in FUZZERS_BY_NAME if options.port == ALL_FUZZERS else [options.port]:
+        share = MESSAGE_DIVISORS.get(port, 1) if options.port == ALL_FUZZERS else 1
         report = fuzz(port, max(1, options.messages // share), seed)
         found += len(report.faults)
         out.print(

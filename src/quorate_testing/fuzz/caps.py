@@ -18,13 +18,13 @@ class Caps:
     """
 
     def __init__(self, faults: Findings, scheduler: Scheduler, iteration_ms: int, growth_mib: int) -> None:
-        self._faults = faults
+        self._findings = faults
         self._scheduler = scheduler
-        self._iteration_ms = iteration_ms
-        self._growth_mib = growth_mib
+        self._iteration_ms_max = iteration_ms
+        self._growth_mib_max = growth_mib
         self._first_peak_bytes = peak_memory_bytes()
-        self._iteration = 0
-        self._began_ms = self.monotonic_ms()
+        self._iteration_number = 0
+        self._iteration_began_ms = self.monotonic_ms()
 
     def monotonic_ms(self) -> float:
         """Processor time, which does not depend on how busy the machine is."""
@@ -35,25 +35,25 @@ class Caps:
 
     def begin(self) -> None:
         """Restart the measurement, to exclude the fuzzer's own work."""
-        self._began_ms = self.monotonic_ms()
+        self._iteration_began_ms = self.monotonic_ms()
 
     def end_iteration(self) -> None:
-        if self.monotonic_ms() - self._began_ms > self._iteration_ms:
-            self._faults.add(f"one iteration takes more than {self._iteration_ms} ms of processor time")
-        if peak_memory_bytes() - self._first_peak_bytes > self._growth_mib * MIB:
-            self._faults.add(f"the process has grown by more than {self._growth_mib} MiB")
+        if self.monotonic_ms() - self._iteration_began_ms > self._iteration_ms_max:
+            self._findings.add(f"one iteration takes more than {self._iteration_ms_max} ms of processor time")
+        if peak_memory_bytes() - self._first_peak_bytes > self._growth_mib_max * MIB:
+            self._findings.add(f"the process has grown by more than {self._growth_mib_max} MiB")
             self._first_peak_bytes = peak_memory_bytes()
-        self._iteration += 1
+        self._iteration_number += 1
         self.begin()
 
     def call_last(self, callback: Callable[[], None]) -> None:
         self.call_soon(callback)
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        scheduled_in = self._iteration
+        scheduled_in = self._iteration_number
 
         def run() -> None:
-            if scheduled_in == self._iteration:
+            if scheduled_in == self._iteration_number:
                 self.end_iteration()
             callback()
 

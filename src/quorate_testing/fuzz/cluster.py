@@ -17,7 +17,7 @@ from quorate.dynamo.ring.buckets import BucketTable, copies_for
 from quorate.dynamo.ring.transition import staged
 from quorate.interface.reports.activity import NodeHistory
 from quorate.interface.reports.command_log import CommandLog
-from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.placement.create import create_ring
 from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.node.admin.reports.relay import CommandRelay
@@ -66,7 +66,9 @@ class FuzzCluster:
         self.network = Network(self.loop, self.streams, Trace(), [])
         members = [make_member(number) for number in range(1, size + 1)]
         ring = staged(create_ring(CLUSTER_ID, members, PARTITIONS, copies_for(size)))
-        self.founding = to_value(ClusterMetadata(ring, BucketTable(copies_for(size))).at_level(FEATURE_LEVEL_MAX), 0)
+        self.founding = encode_metadata(
+            ClusterMetadata(ring, BucketTable(copies_for(size))).at_level(FEATURE_LEVEL_MAX), 0
+        )
         """The cluster's first ring."""
         self.machines = {number: Machine(number, self.loop, self.streams) for number in range(1, size + 1)}
         for number in self.machines:
@@ -159,9 +161,9 @@ class FuzzCluster:
         """Return the number of hints, by the node that holds them and the replica that they are for."""
         nodes = {number: machine.node for number, machine in self.machines.items()}
         return {
-            number: {home: count.hints for home, count in node.storage.hints.by_replica.items()}
+            number: {home: count.hints for home, count in node.storage.hints.backlog_by_replica.items()}
             for number, node in nodes.items()
-            if node is not None and node.storage.hints.by_replica
+            if node is not None and node.storage.hints.backlog_by_replica
         }
 
     def _expect_service(self, when: str) -> None:

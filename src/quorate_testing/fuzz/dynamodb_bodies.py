@@ -21,8 +21,8 @@ from quorate_testing.fuzz.cluster import FuzzCluster
 from quorate_testing.fuzz.findings import Findings
 from quorate_testing.sim.base.random_streams import Streams
 
-ITERATION_MS: Final = 1_500
-GROWTH_MIB: Final = 768
+ITERATION_MS_MAX: Final = 1_500
+MEMORY_GROWTH_MIB_MAX: Final = 768
 REPLY_MS_MAX: Final = 60_000
 KEYS: Final = 25
 """Number of distinct keys that the requests use."""
@@ -41,38 +41,49 @@ VALUES: Final = (
     ),
     *('{"L":[<{"NS":["1","2"]}>]}', '{"L":[<[]>]}', '{"L":[<0>]}', '{"S":"x","other":[<{}>]}', '{<"#":null>}'),
 )
-_KEY: Final = '"TableName":"things","Key":{"id":{"S":"$"}}'
-_ITEM: Final = '"Item":{"id":{"S":"$"},"a":@}'
-_KEYS: Final = ",".join(['{"id":{"S":"%d"}}' % number for number in range(KEYS)])  # noqa: UP031
-_CONTAINS: Final = " OR ".join(["contains(a,:v)"] * 200)
-_SELECTS: Final = ",".join([f'{{"Statement":"SELECT * FROM things WHERE id=\'{number}\'"}}' for number in range(KEYS)])
-_UPDATE: Final = '{"Statement":"UPDATE things SET a=? WHERE id=\'$\'","Parameters":[@]}'
-REQUESTS: Final = (
-    *[("PutItem", f'{{"TableName":"things",{_ITEM},"ReturnValues":"ALL_OLD"}}')] * 4,
+_KEY_TEMPLATE: Final = '"TableName":"things","Key":{"id":{"S":"$"}}'
+_ITEM_TEMPLATE: Final = '"Item":{"id":{"S":"$"},"a":@}'
+_BATCH_KEYS_JSON: Final = ",".join(['{"id":{"S":"%d"}}' % number for number in range(KEYS)])  # noqa: UP031
+_LONG_CONTAINS_FILTER: Final = " OR ".join(["contains(a,:v)"] * 200)
+_SELECT_STATEMENTS: Final = ",".join(
+    [f'{{"Statement":"SELECT * FROM things WHERE id=\'{number}\'"}}' for number in range(KEYS)]
+)
+_UPDATE_STATEMENT: Final = '{"Statement":"UPDATE things SET a=? WHERE id=\'$\'","Parameters":[@]}'
+REQUEST_TEMPLATES: Final = (
+    *[("PutItem", f'{{"TableName":"things",{_ITEM_TEMPLATE},"ReturnValues":"ALL_OLD"}}')] * 4,
     ("PutItem", '{"TableName":"things","Item":{"id":{"S":"$"},<"#":{"N":"1"}>}}'),
-    ("GetItem", f'{{{_KEY},"AttributesToGet":[<"#">]}}'),
+    ("GetItem", f'{{{_KEY_TEMPLATE},"AttributesToGet":[<"#">]}}'),
     ("GetItem", '{"TableName":"things","Key":{"id":@},"Other":@}'),
-    ("UpdateItem", f'{{{_KEY},"UpdateExpression":"SET a=:v","ExpressionAttributeValues":{{":v":@}}}}'),
-    ("UpdateItem", f'{{{_KEY},"AttributeUpdates":{{<"#":{{"Value":{{"N":"1"}}}}>}}}}'),
-    ("DeleteItem", f'{{{_KEY},"Expected":{{"a":{{"Value":@}}}}}}'),
-    ("DeleteItem", f'{{{_KEY},"ConditionExpression":"a=:0","ExpressionAttributeValues":{{<":#":{{"N":"1"}}>}}}}'),
+    ("UpdateItem", f'{{{_KEY_TEMPLATE},"UpdateExpression":"SET a=:v","ExpressionAttributeValues":{{":v":@}}}}'),
+    ("UpdateItem", f'{{{_KEY_TEMPLATE},"AttributeUpdates":{{<"#":{{"Value":{{"N":"1"}}}}>}}}}'),
+    ("DeleteItem", f'{{{_KEY_TEMPLATE},"Expected":{{"a":{{"Value":@}}}}}}'),
+    (
+        "DeleteItem",
+        f'{{{_KEY_TEMPLATE},"ConditionExpression":"a=:0","ExpressionAttributeValues":{{<":#":{{"N":"1"}}>}}}}',
+    ),
     (
         "Scan",
-        f'{{"TableName":"things","FilterExpression":"{_CONTAINS}","ExpressionAttributeValues":{{":v":{{"S":"x"}}}}}}',
+        f'{{"TableName":"things","FilterExpression":"{_LONG_CONTAINS_FILTER}","ExpressionAttributeValues":{{":v":{{"S":"x"}}}}}}',
     ),
     ("Scan", '{"TableName":"things","ScanFilter":{<"#":{"ComparisonOperator":"NULL"}>}}'),
-    ("BatchGetItem", f'{{"RequestItems":{{"things":{{"Keys":[{_KEYS}]}}}}}}'),
+    ("BatchGetItem", f'{{"RequestItems":{{"things":{{"Keys":[{_BATCH_KEYS_JSON}]}}}}}}'),
     ("BatchGetItem", '{"RequestItems":{<"table#":{"Keys":[{}]}>}}'),
-    ("BatchWriteItem", f'{{"RequestItems":{{"things":[{{"PutRequest":{{{_ITEM}}}}},{{"PutRequest":{{{_ITEM}}}}}]}}}}'),
+    (
+        "BatchWriteItem",
+        f'{{"RequestItems":{{"things":[{{"PutRequest":{{{_ITEM_TEMPLATE}}}}},{{"PutRequest":{{{_ITEM_TEMPLATE}}}}}]}}}}',
+    ),
     ("BatchWriteItem", '{"RequestItems":{"things":[<{}>]}}'),
-    ("TransactGetItems", f'{{"TransactItems":[{{"Get":{{{_KEY}}}}},{{"Get":{{{_KEY}}}}}]}}'),
-    ("TransactWriteItems", f'{{"TransactItems":[{{"Put":{{"TableName":"things",{_ITEM}}}}},{{"Delete":{{{_KEY}}}}}]}}'),
+    ("TransactGetItems", f'{{"TransactItems":[{{"Get":{{{_KEY_TEMPLATE}}}}},{{"Get":{{{_KEY_TEMPLATE}}}}}]}}'),
+    (
+        "TransactWriteItems",
+        f'{{"TransactItems":[{{"Put":{{"TableName":"things",{_ITEM_TEMPLATE}}}}},{{"Delete":{{{_KEY_TEMPLATE}}}}}]}}',
+    ),
     ("ExecuteStatement", "{\"Statement\":\"INSERT INTO things VALUE {'id':'$','a':[?,?]}\",\"Parameters\":[@,@]}"),
     ("ExecuteStatement", '{"Statement":"SELECT a,id FROM things WHERE a IN [<#>] OR contains(a,?)","Parameters":[@]}'),
     ("ExecuteStatement", '{"Statement":"SELECT * FROM things WHERE id IN [<?>]","Parameters":[<{"S":"#"}>]}'),
-    ("BatchExecuteStatement", f'{{"Statements":[{_SELECTS}]}}'),
+    ("BatchExecuteStatement", f'{{"Statements":[{_SELECT_STATEMENTS}]}}'),
     ("BatchExecuteStatement", '{"Statements":[<{"Statement":"DELETE FROM things WHERE id=\'#\'"}>]}'),
-    ("ExecuteTransaction", f'{{"TransactStatements":[{_UPDATE},{_UPDATE}]}}'),
+    ("ExecuteTransaction", f'{{"TransactStatements":[{_UPDATE_STATEMENT},{_UPDATE_STATEMENT}]}}'),
     ("CreateTable", '{"TableName":"other","KeySchema":[],"Tags":[<{"Key":"#","Value":""}>]}'),
 )
 CREATE: Final = (
@@ -82,35 +93,35 @@ CREATE: Final = (
 """The body of the CreateTable request."""
 
 
-class DynamoDbBodies:
+class DynamoDbFuzzer:
     """Generates and sends the DynamoDB requests of one seed."""
 
     def __init__(self, seed: int, faults: Findings) -> None:
-        self._faults = faults
+        self._findings = faults
         self._rng = Streams(seed).stream("dynamodb")
         self.world = FuzzCluster(seed, faults, size=1)
         self.world.advance(2_000)
         machine, node = self.world.machines[1], self.world.node(1)
         assert machine.process is not None
-        self._caps = caps = Caps(faults, machine.process, ITERATION_MS, GROWTH_MIB)
+        self._caps = caps = Caps(faults, machine.process, ITERATION_MS_MAX, MEMORY_GROWTH_MIB_MAX)
         self._database, self._catalog = Database(node, machine.clock, caps, lambda: 0.5), Catalog(node)
         self._database.long_steps = LongSteps(caps, caps)
         self.sent = self.refused = 0
 
     def run(self, messages: int) -> None:
         """Send `messages` requests. Each must succeed, or get a 400."""
-        if self._status("CreateTable", CREATE) != 200:
-            self._faults.add("the table was not created")
+        if self._request_status("CreateTable", CREATE) != 200:
+            self._findings.add("the table was not created")
         for _ in range(messages):
             operation, body = self._random_body()
-            self._faults.context = f"{operation} of {len(body)} bytes: {body[:300]!r}"
+            self._findings.context = f"{operation} of {len(body)} bytes: {body[:300]!r}"
             self.sent += 1
-            status = self._status(operation, body)
+            status = self._request_status(operation, body)
             self.refused += status == 400
             if status not in (200, 400):
-                self._faults.add(f"{operation} gets the status {status}")
+                self._findings.add(f"{operation} gets the status {status}")
 
-    def _status(self, operation: str, body: bytes) -> int:
+    def _request_status(self, operation: str, body: bytes) -> int:
         """Send a request and return its HTTP status, or 0 if there was no reply."""
         replies: list[service.Reply] = []
         call = Call(Session(self._database), self._catalog)
@@ -118,7 +129,7 @@ class DynamoDbBodies:
         try:
             steps.run(service.respond(call, f"DynamoDB_20120810.{operation}", body), replies.append)
         except Exception as error:
-            self._faults.record_exception(error)
+            self._findings.record_exception(error)
         for _ in range(REPLY_MS_MAX):
             if replies:
                 encode(replies[0].document)
@@ -130,7 +141,7 @@ class DynamoDbBodies:
 
     def _random_body(self) -> tuple[str, bytes]:
         rng = self._rng
-        operation, text = rng.choice(REQUESTS)
+        operation, text = rng.choice(REQUEST_TEMPLATES)
         is_large = rng.chance(0.001 + 20 / (20 + self.sent))
         for mark, choices in (("@", VALUES), ("$", [str(number) for number in range(KEYS)])):
             while mark in text:

@@ -10,7 +10,7 @@ from contextlib import contextmanager
 import msgspec
 
 EXAMPLES_MAX = 3
-FRAMES_SHOWN = 4
+STACK_FRAMES_SHOWN = 4
 
 
 class Finding(msgspec.Struct):
@@ -43,13 +43,13 @@ class Findings:
         if str(error) in self.expected:
             return
         frames = [frame for frame in traceback.extract_tb(error.__traceback__) if "quorate/" in frame.filename]
-        lines = [f"{frame.filename.rpartition('quorate/')[2]}:{frame.lineno}" for frame in frames[-FRAMES_SHOWN:]]
+        lines = [f"{frame.filename.rpartition('quorate/')[2]}:{frame.lineno}" for frame in frames[-STACK_FRAMES_SHOWN:]]
         self.add(f"{type(error).__name__} at {' > '.join(lines)}: {str(error)[:120]}")
 
     @contextmanager
     def watching_logs(self) -> Iterator[None]:
         """Record each logged exception as a finding, and suppress all other log output."""
-        handler, logger = _Handler(self), logging.getLogger("quorate")
+        handler, logger = _FindingLogHandler(self), logging.getLogger("quorate")
         before = (logger.level, logger.propagate)
         logger.addHandler(handler)
         logger.setLevel(logging.ERROR)
@@ -62,14 +62,14 @@ class Findings:
             logger.propagate = before[1]
 
 
-class _Handler(logging.Handler):
+class _FindingLogHandler(logging.Handler):
     def __init__(self, faults: Findings) -> None:
         super().__init__(logging.ERROR)
-        self._faults = faults
+        self._findings = faults
 
     def emit(self, record: logging.LogRecord) -> None:
         error = record.exc_info[1] if isinstance(record.exc_info, tuple) else None
         if error is not None:
-            self._faults.record_exception(error)
+            self._findings.record_exception(error)
         elif "this is a bug" in record.getMessage():
-            self._faults.add(record.getMessage())
+            self._findings.add(record.getMessage())

@@ -35,7 +35,7 @@ CHECKS_PER_CLUSTER: Final = 4
 """The cluster is replaced after this many checks."""
 RESET_SHARE: Final = 0.02
 """Share of refused messages that close the connection. Production always closes it, but reconnecting is slow."""
-CONTEXT_MESSAGES: Final = 6
+RECENT_MESSAGES_SHOWN: Final = 6
 
 EXPECTED_ERRORS: Final = frozenset({"a record's digest does not match its bytes"})
 """Errors that are not findings. They occur when a fuzzed read reuses the id of a real node's request, so that node
@@ -43,7 +43,7 @@ receives a reply that it did not ask for.
 """
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_plain: Final = msgspec.msgpack.Decoder().decode
+_decode_untyped: Final = msgspec.msgpack.Decoder().decode
 
 
 def message_kinds() -> dict[int, inspect.StructType]:
@@ -58,13 +58,13 @@ class HostilePeer:
 
     def __init__(self, seed: int, faults: Findings) -> None:
         self._seed = seed
-        self._faults = faults
+        self._findings = faults
         faults.expected = EXPECTED_ERRORS
         self._rng = Streams(seed).stream("hostile")
-        self._kinds = message_kinds()
+        self._message_types = message_kinds()
         self._clusters_created = 0
         self.sent = self.refused = 0
-        self._recent: deque[str] = deque(maxlen=CONTEXT_MESSAGES)
+        self._recent_messages: deque[str] = deque(maxlen=RECENT_MESSAGES_SHOWN)
         self._new_cluster()
 
     def _new_cluster(self) -> None:
@@ -72,9 +72,9 @@ class HostilePeer:
         self._clusters_created += 1
         self._checks = 0
         self._seen: deque[list[Any]] = deque(maxlen=REAL_MESSAGES_MAX)
-        self._faults.context = "a new cluster"
-        self.world = FuzzCluster(self._seed * 1_000 + self._clusters_created, self._faults)
-        self.world.network.on_deliver = self._watch
+        self._findings.context = "a new cluster"
+        self.world = FuzzCluster(self._seed * 1_000 + self._clusters_created, self._findings)
+        self.world.network.on_deliver = self._record_real_message
         self._meant = PeerValues(self.world, self._rng)
         self._values = TypedValues(self._rng, self._meant.named, TRUSTED_FIELDS)
         self.world.check([])
@@ -86,19 +86,19 @@ class HostilePeer:
                 self._send_client_request()
             if number % 3 == 0:
                 self.world.advance(self._rng.exponential(0.5))
-            self._send()
+            self._send_fuzzed_message()
             if number % CHECK_INTERVAL == 0 or number == messages:
-                self._check()
+                self._check_cluster()
 
-    def _check(self) -> None:
+    def _check_cluster(self) -> None:
         self.world.advance(5_000)
         self.world.check([1 + self._checks % len(self.world.machines)])
         self._checks += 1
         if self._checks >= CHECKS_PER_CLUSTER:
             self._new_cluster()
 
-    def _watch(self, source: int, target: int, message: PeerMessage) -> None:
-        plain = _plain(_encode(message))
+    def _record_real_message(self, source: int, target: int, message: PeerMessage) -> None:
+        plain = _decode_untyped(_encode(message))
         self._seen.append(plain)
         if message.replies:
             self._meant.request_ids_by_member.setdefault(source, deque(maxlen=16)).append(plain[1])
@@ -111,15 +111,15 @@ class HostilePeer:
         key = b"key-%d" % self._rng.below(40)
         try:
             if self._rng.chance(0.5):
-                node.put(PutRequest(b"b", key, b"value"), _ignore)
+                node.put(PutRequest(b"b", key, b"value"), _ignore_result)
             else:
-                node.get(GetRequest(b"b", key), _ignore)
+                node.get(GetRequest(b"b", key), _ignore_result)
         except Exception as error:
-            self._faults.record_exception(error)
+            self._findings.record_exception(error)
 
     # --- sending ---
 
-    def _send(self) -> None:
+    def _send_fuzzed_message(self) -> None:
         machines, meant = self.world.machines, self._meant
         meant.victim = 1 + self._rng.below(len(machines))
         meant.source = 1 + (meant.victim + self._rng.below(len(machines) - 1)) % len(machines)
@@ -129,8 +129,8 @@ class HostilePeer:
             return
         self.sent += 1
         message = self._mutated_message() if self._seen and self._rng.chance(0.5) else self._random_message()
-        self._recent.append(f"n{meant.source} → n{meant.victim} {message!r}"[:600])
-        self._faults.context = "\n".join(self._recent)
+        self._recent_messages.append(f"n{meant.source} → n{meant.victim} {message!r}"[:600])
+        self._findings.context = "\n".join(self._recent_messages)
         try:
             frame = _encode([message])
         except OverflowError:
@@ -150,15 +150,15 @@ class HostilePeer:
             if self._rng.chance(RESET_SHARE):
                 self.world.network.reset(self._meant.source, self._meant.victim)
         except Exception as error:
-            self._faults.record_exception(error)
+            self._findings.record_exception(error)
 
     def _random_message(self) -> list[Any]:
-        return self._values.message(self._rng.choice(list(self._kinds.values())))
+        return self._values.message(self._rng.choice(list(self._message_types.values())))
 
     def _mutated_message(self) -> list[Any]:
         """Return a real message with one or two fields changed."""
         message = list(self._rng.choice(self._seen))
-        kind = self._kinds[message[0]]
+        kind = self._message_types[message[0]]
         for _ in range(1 + self._rng.below(2)):
             place = self._rng.below(len(message) - 1) if len(message) > 1 else -1
             if place >= 0:
@@ -166,5 +166,5 @@ class HostilePeer:
         return message
 
 
-def _ignore(result: object) -> None:
+def _ignore_result(result: object) -> None:
     pass

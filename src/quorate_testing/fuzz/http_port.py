@@ -16,12 +16,12 @@ from quorate_testing.fuzz.sockets import Socket
 from quorate_testing.sim.base.random_streams import Streams
 
 REQUESTS_PER_CONNECTION: Final = 30
-HEALTH_INTERVAL: Final = 5_000
-TURNS_MAX: Final = 40
+REQUESTS_PER_HEALTH_CHECK: Final = 5_000
+LOOP_ITERATIONS_MAX: Final = 40
 """Maximum iterations of the loop for one request."""
 HOST: Final = b"127.0.0.1:7400"
 
-SEGMENTS: Final = (
+PATH_SEGMENTS: Final = (
     *(
         b"carts",
         b"alice",
@@ -38,7 +38,7 @@ SEGMENTS: Final = (
         b"x" * 70,
     ),
 )
-QUERIES: Final = (
+QUERY_STRINGS: Final = (
     *(
         b"r=1",
         b"r=0",
@@ -62,7 +62,7 @@ QUERIES: Final = (
         b"a" * 3000,
     ),
 )
-FIELDS: Final = (
+HEADER_LINES: Final = (
     *(b"Quorate-Context: AAAA", b"Quorate-Context: " + b"A" * 9000, b"If-Match: *", b"Content-Type: application/json"),
     *(
         b"Content-Type: \xff",
@@ -75,7 +75,7 @@ FIELDS: Final = (
     *(b"X: " + b"y" * 9000, b"no colon", b" folded: x", b"Range: bytes=0-1", b"Upgrade: websocket", b"Accept: */*"),
     *(b"Idempotency-Key: 1", b"X-Request-Id: a b", b"Content-Encoding: gzip", b"Cookie: a=b"),
 )
-BODIES: Final = (
+REQUEST_BODIES: Final = (
     *(b"", b"hello", b"{}", b"[]", b"null", b'{"n": 3}', b'{"n": "x"}', b'{"w": 99999999999999999999}', b"{" * 3000),
     *(
         b"5\r\nhello\r\n0\r\n\r\n",
@@ -88,11 +88,11 @@ BODIES: Final = (
 )
 
 
-class HttpPort:
+class HttpPortFuzzer:
     """Generates and sends the HTTP requests of one seed."""
 
     def __init__(self, seed: int, faults: Findings) -> None:
-        self._faults = faults
+        self._findings = faults
         self._rng = Streams(seed).stream("http")
         self.world = FuzzCluster(seed, faults, size=NODES)
         self.world.advance(2_000)
@@ -117,19 +117,19 @@ class HttpPort:
                 socket.settle()
                 socket = self._connect(server)
             data = self._random_request()
-            self._faults.context = f"{data[:300]!r}"
+            self._findings.context = f"{data[:300]!r}"
             self.sent += 1
             await self._exchange(socket, data)
-            if number % HEALTH_INTERVAL == 0 or number == messages:
+            if number % REQUESTS_PER_HEALTH_CHECK == 0 or number == messages:
                 await self._expect_service(server)
         server.abort()
 
     def _on_loop_error(self, context: dict[str, object]) -> None:
         error = context.get("exception")
         if isinstance(error, BaseException):
-            self._faults.record_exception(error)
+            self._findings.record_exception(error)
         else:
-            self._faults.add(str(context.get("message")))
+            self._findings.add(str(context.get("message")))
 
     def _connect(self, server: HttpServer) -> Socket:
         socket = Socket()
@@ -141,8 +141,8 @@ class HttpPort:
         try:
             socket.feed(data)
         except Exception as error:
-            self._faults.record_exception(error)
-        for turn in range(TURNS_MAX):
+            self._findings.record_exception(error)
+        for turn in range(LOOP_ITERATIONS_MAX):
             await asyncio.sleep(0)
             if socket.written or socket.closed:
                 break
@@ -156,16 +156,18 @@ class HttpPort:
         route = self._rng.choice(ROUTES)
         if "staleness" in route.path and self._rng.chance(0.95):
             route = ROUTES[0]  # Staleness estimates are slow, so usually pick another route.
-        segments = [self._rng.choice(SEGMENTS) if "{" in part else part.encode() for part in route.path.split("/")]
+        segments = [self._rng.choice(PATH_SEGMENTS) if "{" in part else part.encode() for part in route.path.split("/")]
         target = b"/".join(segments)
         if self._rng.chance(0.4):
-            target += b"?" + b"&".join(self._rng.choice(QUERIES) for _ in range(1 + self._rng.below(3)))
+            target += b"?" + b"&".join(self._rng.choice(QUERY_STRINGS) for _ in range(1 + self._rng.below(3)))
         method = (
             route.method.encode() if self._rng.chance(0.9) else self._rng.choice([b"HEAD", b"PATCH", b"TRACE", b"get"])
         )
         lines = [b"%b %b HTTP/1.1" % (method, target), b"Host: " + HOST]
-        lines += [self._rng.choice(FIELDS) for _ in range(self._rng.choice([0, 0, 1, 1, 2, 4]))]
-        body = self._rng.choice(BODIES) if route.method not in ("GET", "DELETE") or self._rng.chance(0.05) else b""
+        lines += [self._rng.choice(HEADER_LINES) for _ in range(self._rng.choice([0, 0, 1, 1, 2, 4]))]
+        body = (
+            self._rng.choice(REQUEST_BODIES) if route.method not in ("GET", "DELETE") or self._rng.chance(0.05) else b""
+        )
         if body and self._rng.chance(0.8):
             lines.append(b"Content-Length: %d" % len(body))
             if self._rng.chance(0.7):
@@ -178,7 +180,7 @@ class HttpPort:
 
     async def _expect_service(self, server: HttpServer) -> None:
         """Check that another client can write and read."""
-        self._faults.context = f"another client, after {self.sent} messages"
+        self._findings.context = f"another client, after {self.sent} messages"
         socket = self._connect(server)
         value = b"%d" % self.sent
         path = b"/v1/buckets/checked/keys/k HTTP/1.1\r\nHost: " + HOST
@@ -186,6 +188,6 @@ class HttpPort:
         stored = await self._exchange(socket, put)
         found = await self._exchange(socket, b"GET %b\r\n\r\n" % path)
         if b" 20" not in stored[:13] or not found.endswith(b"\r\n\r\n" + value):
-            self._faults.add(f"another client gets {stored[:60]!r}, {found[:60]!r}")
+            self._findings.add(f"another client gets {stored[:60]!r}, {found[:60]!r}")
         socket.close()
         socket.settle()

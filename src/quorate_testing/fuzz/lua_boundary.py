@@ -17,9 +17,9 @@ from quorate_testing.fuzz.findings import Findings
 from quorate_testing.sim.base.loop import Process, VirtualLoop
 from quorate_testing.sim.base.random_streams import Streams
 
-ITERATION_MS: Final = 4 * limits.SCRIPT_LOAD_MS_MAX
-GROWTH_MIB: Final = 256
-STATE_KIB: Final = (200, 250, 300, 400, 600, 1_000, 4_000, 2 * limits.SCRIPT_MEMORY_BYTES_MAX // KIB)
+ITERATION_MS_MAX: Final = 4 * limits.SCRIPT_LOAD_MS_MAX
+MEMORY_GROWTH_MIB_MAX: Final = 256
+SANDBOX_MEMORY_SIZES_KIB: Final = (200, 250, 300, 400, 600, 1_000, 4_000, 2 * limits.SCRIPT_MEMORY_BYTES_MAX // KIB)
 VALUES: Final = [
     "nil",
     "true",
@@ -58,7 +58,7 @@ VALUES: Final = [
     "{err='x'}",
     "{map=loop}",
 ]
-FUNCTIONS: Final = [
+LUA_FUNCTIONS: Final = [
     "unpack",
     "select",
     "next",
@@ -103,11 +103,11 @@ FUNCTIONS: Final = [
     "redis.setresp",
     "redis.error_reply",
 ]
-PRELUDE: Final = (
+SCRIPT_PRELUDE: Final = (
     "local held, gaps, loop = {}, {}, {} loop[1] = loop for n = 30, 0, -1 do gaps[2^n] = n end "
     "local function f(a, b, c, ...) return loop, ... end "
 )
-STATEMENTS: Final = (
+STATEMENT_TEMPLATES: Final = (
     "{call}",
     "held[#held + 1] = {{pcall({function}, {value}, {value}, {value})}}",
     "pcall(function() while true do held[#held + 1] = ('x'):rep({size}) .. #held end end) {call}",
@@ -122,7 +122,7 @@ STATEMENTS: Final = (
 )
 
 
-class _Commands:
+class _FakeCommands:
     """A fake command handler, whose reply has as many bytes as the command's last argument specifies."""
 
     def reply_to(self, arguments: list[bytes], resp3: bool) -> bytes:
@@ -149,13 +149,13 @@ class _Commands:
         pass
 
 
-class LuaBoundary:
+class LuaFuzzer:
     """Generates and runs the scripts of one seed."""
 
     def __init__(self, seed: int, faults: Findings) -> None:
-        self._faults = faults
+        self._findings = faults
         self._rng = Streams(seed).stream("lua")
-        self._caps = Caps(faults, Process(VirtualLoop()), ITERATION_MS, GROWTH_MIB)
+        self._caps = Caps(faults, Process(VirtualLoop()), ITERATION_MS_MAX, MEMORY_GROWTH_MIB_MAX)
         self._sandbox = LuaSandbox()
         self._compiled_scripts: list[object] = []
         """Keeps compiled scripts alive in Lua's memory, as a node's script cache does."""
@@ -164,54 +164,56 @@ class LuaBoundary:
     def run(self, messages: int) -> None:
         """Compile and run `messages` scripts."""
         for _ in range(messages):
-            body, arguments = self._script().encode(), self._arguments()
-            self._faults.context = f"{body[len(PRELUDE) :][:400]!r} with {len(arguments)} arguments"
+            body, arguments = self._random_script().encode(), self._random_arguments()
+            self._findings.context = f"{body[len(SCRIPT_PRELUDE) :][:400]!r} with {len(arguments)} arguments"
             self.sent += 1
             self._caps.begin()
             try:
-                self.refused += not self._outcome(body, Invocation([], arguments, self._rng.chance(0.5), 0))[0]
+                self.refused += not self._compile_and_run(body, Invocation([], arguments, self._rng.chance(0.5), 0))[0]
             except CallerError:
                 self.refused += 1
             except Exception as error:
-                self._faults.record_exception(error)
+                self._findings.record_exception(error)
             self._caps.end_iteration()
 
-    def _outcome(self, body: bytes, invocation: Invocation) -> Outcome:
+    def _compile_and_run(self, body: bytes, invocation: Invocation) -> Outcome:
         if self._sandbox.spent or self._rng.chance(0.05):
             self._sandbox, self._compiled_scripts = (
-                LuaSandbox(KIB * self._rng.choice(STATE_KIB) + self._rng.below(64 * KIB)),
+                LuaSandbox(KIB * self._rng.choice(SANDBOX_MEMORY_SIZES_KIB) + self._rng.below(64 * KIB)),
                 [],
             )
-        function, commands = self._sandbox.compile(body), _Commands()
+        function, commands = self._sandbox.compile(body), _FakeCommands()
         self._compiled_scripts.append(function)
         if self._rng.chance(0.2):
             return steps.run_synchronously(self._sandbox.run_in_steps(function, invocation, commands))
         return self._sandbox.run(function, invocation, commands.reply_to)
 
-    def _size(self, bits: int) -> int:
+    def _random_size(self, bits: int) -> int:
         """Return a random size, usually a small one."""
         return int(2 ** (bits * self._rng.uniform(0, 1) ** 2))
 
-    def _script(self) -> str:
+    def _random_script(self) -> str:
         rng = self._rng
-        statements = [self._statement() for _ in range(1 + rng.below(3))]
+        statements = [self._random_statement() for _ in range(1 + rng.below(3))]
         if rng.chance(0.1):
             part = rng.choice(("function() end, ", "'a string of forty bytes, like the ones %d', ", "%d.5, ", "{{}}, "))
-            statements.append("held = {" + "".join([part.replace("%d", str(n)) for n in range(self._size(16))]) + "}")
+            statements.append(
+                "held = {" + "".join([part.replace("%d", str(n)) for n in range(self._random_size(16))]) + "}"
+            )
         if rng.chance(0.05):
-            names = "".join([f"p{number}, " for number in range(self._size(7))])
+            names = "".join([f"p{number}, " for number in range(self._random_size(7))])
             calls = "local function deep(n) if n > 0 then g() deep(n - 1) end end deep(500)"
             statements.insert(0, f"local function g({names}...) return (...) end {calls}")
-        return f"{PRELUDE}{'; '.join(statements)} return {rng.choice(VALUES)}"
+        return f"{SCRIPT_PRELUDE}{'; '.join(statements)} return {rng.choice(VALUES)}"
 
-    def _statement(self) -> str:
-        text = self._rng.choice(STATEMENTS).replace("{call}", "pcall({function}, {value}, {value}, {value})")
-        for mark, choices in (("{function}", FUNCTIONS), ("{value}", VALUES)):
+    def _random_statement(self) -> str:
+        text = self._rng.choice(STATEMENT_TEMPLATES).replace("{call}", "pcall({function}, {value}, {value}, {value})")
+        for mark, choices in (("{function}", LUA_FUNCTIONS), ("{value}", VALUES)):
             while mark in text:
                 text = text.replace(mark, self._rng.choice(choices).replace("{", "{{").replace("}", "}}"), 1)
-        return text.format(size=self._size(21))
+        return text.format(size=self._random_size(21))
 
-    def _arguments(self) -> list[bytes]:
-        count = self._size(14)
-        size = min(self._size(22), limits.SCRIPT_DATA_BYTES_MAX // count)
+    def _random_arguments(self) -> list[bytes]:
+        count = self._random_size(14)
+        size = min(self._random_size(22), limits.SCRIPT_DATA_BYTES_MAX // count)
         return [b"%d" % number + b"a" * size for number in range(count)]

@@ -12,7 +12,7 @@ import msgspec
 from quorate.base.errors import PeerError
 from quorate.base.ports import Space
 from quorate.dynamo.versions.actor import make_actor
-from quorate.metadata.contents import of_value, to_value
+from quorate.metadata.contents import decode_ring_value, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.storage.envelope import digest_of
 from quorate_testing.fuzz.cluster import FuzzCluster
@@ -20,7 +20,7 @@ from quorate_testing.fuzz.typed_values import NO_VALUE
 from quorate_testing.sim.base.random_streams import SeededRng
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_plain: Final = msgspec.msgpack.Decoder().decode
+_decode_untyped: Final = msgspec.msgpack.Decoder().decode
 
 
 TRUSTED_FIELDS: Final = ("stamp", "stamps", "state")
@@ -169,10 +169,10 @@ class PeerValues:
     def of_ring(self) -> list[Any]:
         """Return a ring that either changes nothing or is invalid."""
         value = self.world.node(self.victim).rings.chain.ring
-        plain = _plain(_encode(value))
+        plain = _decode_untyped(_encode(value))
         choice = self.rng.below(20)
         if choice == 0:
-            return _plain(_encode(self._next_ring(value)))  # type: ignore[no-any-return]
+            return _decode_untyped(_encode(self._next_ring(value)))  # type: ignore[no-any-return]
         if choice < 6:
             plain[self.rng.below(5)] = self.rng.choice([0, 1, 2**63 - 1, [], [1], b"", "x"])
         elif choice < 12:
@@ -183,14 +183,14 @@ class PeerValues:
 
     @staticmethod
     def _next_ring(value: RingValue) -> RingValue:
-        metadata = of_value(value)
+        metadata = decode_ring_value(value)
         ring = msgspec.structs.replace(metadata.ring, version=metadata.ring.version + 1)
-        return to_value(msgspec.structs.replace(metadata, ring=ring), value.forced)
+        return encode_metadata(msgspec.structs.replace(metadata, ring=ring), value.forced)
 
     def _corrupt_ring(self, value: RingValue) -> bytes:
         """Return the body of `value` with one error. If the result is a valid ring, return the original body."""
         try:
-            document = _plain(value.body)
+            document = _decode_untyped(value.body)
         except ValueError:
             return value.body  # The current ring is already corrupt, in a part that nodes ignore.
         ring = document["ring"]
@@ -199,7 +199,7 @@ class PeerValues:
         )
         spoilt = _encode(document)
         try:
-            of_value(msgspec.structs.replace(value, body=spoilt))
+            decode_ring_value(msgspec.structs.replace(value, body=spoilt))
         except PeerError:
             return spoilt
         return value.body
@@ -224,7 +224,7 @@ class PeerValues:
         found = []
         for _ in range(self.rng.below(3)):
             state = self.world.node(self.victim).ring_service.gossip._gossip.own
-            plain = _plain(_encode(state))
+            plain = _decode_untyped(_encode(state))
             plain[self.rng.below(5)] = self.rng.choice([1, 2, 3, 2**48 - 1, 2**32 - 1, 0, [], b""])
             found.append(_encode(plain))
         return found

@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Final
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.commands.refused import REASONS
+from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
 from quorate.api.resp.server import RespServer
 from quorate_testing.fuzz.cluster import FuzzCluster
 from quorate_testing.fuzz.findings import Findings
@@ -17,10 +17,10 @@ COMMANDS_PER_CONNECTION: Final = 40
 """A connection is replaced after about this many commands."""
 NODES: Final = 4
 """One more than the number of replicas, so that many commands are forwarded."""
-HEALTH_INTERVAL: Final = 5_000
+COMMANDS_PER_HEALTH_CHECK: Final = 5_000
 """Number of commands between two health checks."""
 
-WORDS: Final = (
+ARGUMENT_CHOICES: Final = (
     *(
         b"",
         b"0",
@@ -66,7 +66,7 @@ WORDS: Final = (
         b"=" * 50,
     ),
 )
-ANY_WORD: Final = b"?"
+ARGUMENT_PLACEHOLDER: Final = b"?"
 COMMAND_TEMPLATES: Final = tuple(
     tuple(shape.split())
     for shape in (
@@ -86,7 +86,7 @@ COMMAND_TEMPLATES: Final = tuple(
     )
 )
 """Templates of commands that reach other nodes."""
-FRAGMENTS: Final = (
+PROTOCOL_FRAGMENTS: Final = (
     *(b"*", b"$", b"\r\n", b"*3\r\n", b"$5\r\n", b"$-1\r\n", b"*-1\r\n", b"*1000000000\r\n", b"$99999999999\r\n"),
     *(
         b"*1\r\n$4\r\nPING",
@@ -105,14 +105,14 @@ def command(arguments: list[bytes]) -> bytes:
     return b"*%d\r\n" % len(arguments) + b"".join(b"$%d\r\n%b\r\n" % (len(part), part) for part in arguments)
 
 
-class RespPort:
+class RespPortFuzzer:
     """Generates and sends the commands of one seed. If `authenticated`, it logs in first."""
 
     def __init__(self, seed: int, faults: Findings, authenticated: bool) -> None:
-        self._faults = faults
+        self._findings = faults
         self._authenticated = authenticated
         self._rng = Streams(seed).stream("resp")
-        self._names = [*ALL_COMMANDS, *REASONS, b"NOSUCH"]
+        self._command_names = [*ALL_COMMANDS, *REASONS_BY_COMMAND, b"NOSUCH"]
         self.world = FuzzCluster(seed, faults, size=NODES)
         self.world.advance(2_000)
         machine = self.world.machines[1]
@@ -129,8 +129,8 @@ class RespPort:
                 self._socket.close()
                 self._socket.settle()
                 self._socket = self._connect()
-            self._send()
-            if number % HEALTH_INTERVAL == 0 or number == messages:
+            self._send_random_command()
+            if number % COMMANDS_PER_HEALTH_CHECK == 0 or number == messages:
                 self._expect_service()
 
     def _connect(self) -> Socket:
@@ -143,39 +143,41 @@ class RespPort:
             socket.take()
         return socket
 
-    def _send(self) -> None:
+    def _send_random_command(self) -> None:
         data = self._random_command()
         if self._rng.chance(0.05):
             at = self._rng.below(len(data))
             data = data[:at] + self._rng.token_bytes(1) + data[at + 1 :]
-        self._faults.context = f"{data[:300]!r}"
+        self._findings.context = f"{data[:300]!r}"
         self.sent += 1
         cut = self._rng.below(len(data) + 1) if self._rng.chance(0.2) else len(data)
         try:
             self._socket.feed(data[:cut])
             self._socket.feed(data[cut:])
         except Exception as error:
-            self._faults.record_exception(error)
+            self._findings.record_exception(error)
         self.world.advance(self._rng.choice([0, 0, 0, 1, 30]))
         self._socket.take()
 
     def _random_command(self) -> bytes:
         if self._rng.chance(0.1):
-            return self._rng.choice(FRAGMENTS)
+            return self._rng.choice(PROTOCOL_FRAGMENTS)
         if self._rng.chance(0.05):
             return self._rng.token_bytes(1 + self._rng.below(60))
         if self._rng.chance(0.4):
             shape = self._rng.choice(COMMAND_TEMPLATES)
-            return command([self._rng.choice(WORDS) if word == ANY_WORD else word for word in shape])
-        words = [self._rng.choice(WORDS) for _ in range(self._rng.choice([0, 1, 1, 2, 2, 3, 4, 5, 9]))]
-        name = self._rng.choice(self._names)
+            return command(
+                [self._rng.choice(ARGUMENT_CHOICES) if word == ARGUMENT_PLACEHOLDER else word for word in shape]
+            )
+        words = [self._rng.choice(ARGUMENT_CHOICES) for _ in range(self._rng.choice([0, 1, 1, 2, 2, 3, 4, 5, 9]))]
+        name = self._rng.choice(self._command_names)
         if b"STALENESS" in name and self._rng.chance(0.95):
             name = b"PING"  # Staleness estimates are slow, so usually send a cheap command instead.
         return command([name, *words])
 
     def _expect_service(self) -> None:
         """Check that another client can log in, write and read."""
-        self._faults.context = f"another client, after {self.sent} messages"
+        self._findings.context = f"another client, after {self.sent} messages"
         socket = Socket()
         socket.connect(self._server.connect())
         socket.feed(command([b"HELLO", b"2", b"AUTH", b"default", PASSWORD.encode()]))
@@ -185,6 +187,6 @@ class RespPort:
         self.world.advance(2_000)
         answer, expected = socket.take(), b"+OK\r\n$%d\r\n%d\r\n" % (len(str(self.sent)), self.sent)
         if answer != expected:
-            self._faults.add(f"another client gets {answer[:100]!r}")
+            self._findings.add(f"another client gets {answer[:100]!r}")
         socket.close()
         socket.settle()

@@ -14,20 +14,20 @@ OUT_OF_RANGE_SHARE: Final = 0.02
 PLAUSIBLE_SHARE: Final = 0.75
 """Share of fields that get a plausible value, if one is available for their name."""
 INT_MIN, INT_MAX = -(2**63), 2**64 - 1
-LENGTH_MAX: Final = 40
+COLLECTION_LENGTH_MAX: Final = 40
 MAX_LENGTH_SHARE: Final = 0.01
 """Share of values that have the maximum length."""
-LONG_MAX: Final = 70_000
+LENGTH_CAP: Final = 70_000
 NO_VALUE: Final = object()
 
-Named = Callable[[str], Any]
+ValueForField = Callable[[str], Any]
 """Returns a plausible value for a field name, or `NO_VALUE`."""
 
 
 class TypedValues:
     """Generates values from types. `named` supplies plausible values for known field names."""
 
-    def __init__(self, rng: SeededRng, named: Named, certain: Container[str] = ()) -> None:
+    def __init__(self, rng: SeededRng, named: ValueForField, certain: Container[str] = ()) -> None:
         """The fields listed in `certain` always get their value from `named`."""
         self._rng = rng
         self._value_for_field = named
@@ -52,21 +52,21 @@ class TypedValues:
             return self._rng.choice([None, -1, 0, INT_MAX, b"", "", [], {}, b"\xff" * 9, [[]], True, 1.5])
         match kind:
             case inspect.IntType():
-                return self._integer(kind)
+                return self._random_integer(kind)
             case inspect.BytesType():
-                return self._rng.token_bytes(self._length(kind.min_length, kind.max_length))
+                return self._rng.token_bytes(self._random_length(kind.min_length, kind.max_length))
             case inspect.StrType():
-                return "é" * self._length(kind.min_length, kind.max_length)
+                return "é" * self._random_length(kind.min_length, kind.max_length)
             case inspect.BoolType():
                 return self._rng.chance(0.5)
             case inspect.ListType() | inspect.VarTupleType():
-                length = self._length(kind.min_length, kind.max_length)
-                return [self.of(kind.item_type) for _ in range(min(length, LENGTH_MAX))]
+                length = self._random_length(kind.min_length, kind.max_length)
+                return [self.of(kind.item_type) for _ in range(min(length, COLLECTION_LENGTH_MAX))]
             case inspect.TupleType():
                 return [self.of(item) for item in kind.item_types]
             case inspect.DictType():
-                length = min(self._length(kind.min_length, kind.max_length), LENGTH_MAX)
-                return {self._key(kind.key_type): self.of(kind.value_type) for _ in range(length)}
+                length = min(self._random_length(kind.min_length, kind.max_length), COLLECTION_LENGTH_MAX)
+                return {self._random_dict_key(kind.key_type): self.of(kind.value_type) for _ in range(length)}
             case inspect.StructType():
                 found = [self.field(kind, place) for place in range(len(kind.fields))]
                 return found if kind.tag is None else [kind.tag, *found]
@@ -77,12 +77,12 @@ class TypedValues:
             case _:
                 return None
 
-    def _key(self, kind: inspect.Type) -> Any:
+    def _random_dict_key(self, kind: inspect.Type) -> Any:
         """Like `of`, but the value is hashable."""
         value = self.of(kind)
         return 0 if isinstance(value, list | dict) else value
 
-    def _integer(self, kind: inspect.IntType) -> int:
+    def _random_integer(self, kind: inspect.IntType) -> int:
         low = INT_MIN if kind.ge is None else kind.ge
         high = INT_MAX if kind.le is None and kind.lt is None else kind.le if kind.lt is None else kind.lt - 1
         assert high is not None
@@ -91,8 +91,8 @@ class TypedValues:
         near = [low, low + 1, high, high - 1, 2, 3, 7, 1000, 2**16, 2**31, 2**47, 2**48 - 1, 2**48, 2**62, 2**63 - 1]
         return min(max(self._rng.choice(near), low), high)
 
-    def _length(self, low: int | None, high: int | None) -> int:
-        low, high = low or 0, LONG_MAX if high is None else min(high, LONG_MAX)
+    def _random_length(self, low: int | None, high: int | None) -> int:
+        low, high = low or 0, LENGTH_CAP if high is None else min(high, LENGTH_CAP)
         if self._rng.chance(MAX_LENGTH_SHARE):
             return high
-        return min(low + self._rng.choice([0, 0, 1, 2, 3, 8, LENGTH_MAX]), high)
+        return min(low + self._rng.choice([0, 0, 1, 2, 3, 8, COLLECTION_LENGTH_MAX]), high)

@@ -74,8 +74,8 @@ REPAIR_LIMIT_MS = 90_000
 """Time limit for replicas to converge without reads, once all hints are delivered."""
 DRAIN_MS = 2_500
 """Time for all requests in flight to end, and for lost writes to other regions to become hints."""
-SWEEPS_MAX = 6
-SWEEP_MS = 1_500
+READ_SWEEPS_MAX = 6
+READ_SWEEP_PAUSE_MS = 1_500
 VIOLATIONS_MAX = 50
 PLAN_LIMIT_MS = 180_000
 """Time limit for the current plan to finish, once the faults have stopped."""
@@ -85,7 +85,7 @@ DEPARTURE_LIMIT_MS = 60_000
 """Time limit for removed nodes to exit, once their plan has finished."""
 CLEAR_LIMIT_MS = 60_000
 """Time limit for nodes to delete the records that they no longer replicate, once replicas have converged."""
-STEP_MS = 50
+POLL_STEP_MS = 50
 COLLECTION_LIMIT_MS = 120_000
 REPAIR_STEP_MS = 500
 
@@ -137,7 +137,7 @@ class Simulation:
         self.workload = self._make_workload(streams, availability)
         self.faults = Faults(self.cluster, self.workload, streams, self.trace, options.faults, options.skipped)
         self.changes = MembershipChanges(self.cluster, self.faults, streams)
-        self.tuning = BucketChanges(self.cluster, self.faults, streams, choices.register_clients > 0)
+        self.bucket_changes = BucketChanges(self.cluster, self.faults, streams, choices.register_clients > 0)
         self.changing = MEMBERSHIP in self.faults.enabled
         """True if the run may have membership changes."""
         self.planning = self.changing or PROPERTIES in self.faults.enabled
@@ -198,7 +198,7 @@ class Simulation:
         if choices.layout.regions:
             cluster.rings.on_newest.append(lambda before, ring: self._note_regions(regions_of(ring)))
         self._check_placement()
-        cluster.on_ending = self._on_ending
+        cluster.on_ending = self._on_process_ending
         self.observer.on_hint_removed = self._on_hint_removed
 
     def _note_regions(self, regions: list[str]) -> None:
@@ -252,7 +252,7 @@ class Simulation:
         """Advance virtual time by `milliseconds`."""
         self.loop.run_until(self.loop.now_us + int(milliseconds * 1000))
 
-    def wait_until(self, condition: Callable[[], bool], limit_ms: int, step_ms: int = STEP_MS) -> bool:
+    def wait_until(self, condition: Callable[[], bool], limit_ms: int, step_ms: int = POLL_STEP_MS) -> bool:
         """Advance time until `condition()` is true. Returns False if the limit passes first."""
         for _ in range(limit_ms // step_ms):
             if condition():
@@ -268,7 +268,7 @@ class Simulation:
         sums["fenced by their disks"] = self.fence_check.fenced
         sums["siblings collected"] = self.cluster.tombstones.collected
         add_counts(sums, self.changes.counts)
-        add_counts(sums, self.tuning.counts)
+        add_counts(sums, self.bucket_changes.counts)
         add_counts(sums, self.judge.counts)
         return dict(sorted(sums.items()))
 
@@ -281,7 +281,7 @@ class Simulation:
         self._set_buckets()
         self._run_load()
         if not self.wait_until(self.changes.is_settled, PLAN_LIMIT_MS, REPAIR_STEP_MS):
-            self._report_violation("plan", f"a plan did not finish: {self._transfers()}")
+            self._report_violation("plan", f"a plan did not finish: {self._pending_transfers()}")
             return
         if not self.wait_until(self.cluster.whole, HEAL_LIMIT_MS):
             self._report_violation("heal", "not all nodes are up and connected after the faults have stopped")
@@ -307,7 +307,7 @@ class Simulation:
         if self.choices.next_day:
             self._let_grace_elapse()
         self._read_registers()
-        self._converge()
+        self._read_until_converged()
         if not self.wait_until(self.judge.trees_ready, TREES_LIMIT_MS):
             self._report_violation(Check.HASH_TREES, "not all hash trees are ready although the cluster is healthy")
         self.judge.judge()
@@ -318,10 +318,10 @@ class Simulation:
         self.faults.start()
         if self.changing:
             self.changes.start()
-        self.tuning.start()
+        self.bucket_changes.start()
         self.advance(max(0.0, self.options.seconds * 1000 - self.choices.calm_ms))
         self.changes.stop()
-        self.tuning.stop()
+        self.bucket_changes.stop()
         self.faults.stop()
         self.advance(self.choices.calm_ms)
         self.workload.stop()
@@ -350,7 +350,7 @@ class Simulation:
             if machine.is_removed and machine.up:
                 cluster.kill(number)
 
-    def _transfers(self) -> object:
+    def _pending_transfers(self) -> object:
         """Return a member's report of the transfers that the current plan is waiting for."""
         found: list[object] = []
         for number in self.cluster.awaited_members():
@@ -391,7 +391,7 @@ class Simulation:
         self.violations += check_placement(metadata.ring, metadata.buckets.properties(DEFAULTS).n)
         self.violations += check_copies(metadata)
 
-    def _on_ending(self, machine: Machine) -> None:
+    def _on_process_ending(self, machine: Machine) -> None:
         if not machine.broken:  # After a failed write, the trees may include records that the disk lacks.
             self.judge.check_trees(machine, "before its process ended")
 
@@ -450,12 +450,12 @@ class Simulation:
                     self._report_violation("heal", f"a read of {name} after healing failed: {answer.message}")
 
             node.get(GetRequest(*name, 0, 1_000), on_read)
-        self.advance(SWEEP_MS if registers.names else 0)
+        self.advance(READ_SWEEP_PAUSE_MS if registers.names else 0)
 
-    def _converge(self) -> None:
+    def _read_until_converged(self) -> None:
         """Read every key from all replicas, through different nodes in each round, until the replicas agree."""
         failures: list[str] = []
-        for turn in range(SWEEPS_MAX):
+        for turn in range(READ_SWEEPS_MAX):
             failures = self._read_all_keys(turn)
             if not failures and self.judge.replicas_agree():
                 return
@@ -475,7 +475,7 @@ class Simulation:
             region = self.cluster.machines[node.ports.number].own.region
             replicas = self.cluster.replicas(self.cluster.locate(bucket, key), region)
             node.get(GetRequest(bucket, key, len(replicas), 1_000), answered.append)
-        self.advance(SWEEP_MS)
+        self.advance(READ_SWEEP_PAUSE_MS)
         failures += [f"{answer.kind}: {answer.message}" for answer in answered if isinstance(answer, Failure)]
         if len(answered) != len(names):
             failures.append(f"{len(names) - len(answered)} reads were not answered at all")

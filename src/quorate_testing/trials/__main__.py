@@ -33,15 +33,15 @@ VIOLATIONS_SHOWN = 10
 
 def main(arguments: Sequence[str] | None = None) -> int:
     """Run the trials named on the command line. Returns the exit code."""
-    options = _parse(arguments)
+    options = _parse_arguments(arguments)
     seed = secrets.randbelow(1 << 32) if options.seed is None else options.seed
     out = Console(highlight=False, soft_wrap=True)
     reports = []
     for trial in TRIALS if options.trial == ALL_TRIALS else [options.trial]:
-        with _progress(trial, options.cycles) as say:
+        with _progress_bar(trial, options.cycles) as say:
             wanted = Options(trial, seed, options.cycles, options.clients)
             report = asyncio.run(run_trial(wanted, say))
-        _show(out, report)
+        _show_report(out, report)
         reports.append(report)
     if options.json is not None:
         documents = [report_as_json(report) for report in reports]
@@ -57,7 +57,7 @@ def report_as_json(report: Report) -> dict[str, object]:
     return document
 
 
-def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+def _parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m quorate_testing.trials",
         description="Break a cluster of five real processes under load, and check the replies to its clients.",
@@ -78,7 +78,7 @@ def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
 
 
 @contextmanager
-def _progress(trial: str, cycles: int) -> Iterator[OnProgress]:
+def _progress_bar(trial: str, cycles: int) -> Iterator[OnProgress]:
     """Show a progress bar if the output is a terminal."""
     console = Console(stderr=True)
     columns = (
@@ -93,7 +93,7 @@ def _progress(trial: str, cycles: int) -> Iterator[OnProgress]:
         yield lambda what, done: progress.update(task, description=what, completed=done)
 
 
-def _show(out: Console, report: Report) -> None:
+def _show_report(out: Console, report: Report) -> None:
     verdict = "FAILED" if not report.ok else "ok" if report.cycles else "skipped"
     out.print(
         f"{report.trial}: {verdict}  seed {report.seed}, {report.cycles} cycles, {report.seconds} s", markup=False

@@ -54,7 +54,7 @@ class RealNode:
         self.data = data
         self.clock_path = clock
         self._command = list(command)
-        self._log = log
+        self._log_path = log
         self._process: asyncio.subprocess.Process | None = None
         self._reader: asyncio.Task[None] | None = None
         self._state_changed = asyncio.Condition()
@@ -81,7 +81,7 @@ class RealNode:
         self.ready = self.paused = False
         self.connected = frozenset()
         environment = {name: value for name, value in os.environ.items() if not name.startswith("QUORATE_")}
-        log = os.open(self._log, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        log = os.open(self._log_path, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         try:
             self._process = await asyncio.create_subprocess_exec(
                 *self._command,
@@ -108,7 +108,7 @@ class RealNode:
 
     async def kill(self) -> None:
         """Send SIGKILL, and wait until the process has exited."""
-        self._signal(signal.SIGKILL)
+        self._send_signal(signal.SIGKILL)
         await self.wait_ended()
 
     async def lose_power(self) -> None:
@@ -118,32 +118,32 @@ class RealNode:
 
     async def terminate(self) -> int:
         """Send SIGTERM, and return the exit code."""
-        self._signal(signal.SIGTERM)
+        self._send_signal(signal.SIGTERM)
         return await self.wait_ended()
 
     def pause(self) -> None:
         """Send SIGSTOP. The node's connections stay open, but it does not respond."""
-        self._signal(signal.SIGSTOP)
+        self._send_signal(signal.SIGSTOP)
         self.paused = True
 
     def resume(self) -> None:
-        self._signal(signal.SIGCONT)
+        self._send_signal(signal.SIGCONT)
         self.paused = False
 
     def signal_clock(self) -> None:
-        self._signal(signal.SIGUSR1)
+        self._send_signal(signal.SIGUSR1)
 
-    def log_end(self) -> str:
-        data = self._log.read_bytes() if self._log.exists() else b""
+    def log_tail(self) -> str:
+        data = self._log_path.read_bytes() if self._log_path.exists() else b""
         return data[-LOG_SHOWN_BYTES:].decode(errors="replace")
 
     async def close(self) -> None:
         """End the process, whatever its state."""
         if self.running:
-            self._signal(signal.SIGKILL)
+            self._send_signal(signal.SIGKILL)
             await self.wait_ended()
 
-    def _signal(self, number: int) -> None:
+    def _send_signal(self, number: int) -> None:
         assert self._process is not None and self.running, f"{self.name} does not run"
         with suppress(ProcessLookupError):
             self._process.send_signal(number)
@@ -156,7 +156,7 @@ class RealNode:
                 code = await self._process.wait()
                 await self._reader
         except TimeoutError:
-            raise TrialError(f"{self.name} did not end within {WAIT_S:g} s:\n{self.log_end()}") from None
+            raise TrialError(f"{self.name} did not end within {WAIT_S:g} s:\n{self.log_tail()}") from None
         return code
 
     async def _read_output(self, process: asyncio.subprocess.Process) -> None:
@@ -187,7 +187,7 @@ class RealNode:
         except TimeoutError:
             raise TrialError(f"{self.name} did not reach the expected state within {WAIT_S:g} s: {what}") from None
         if not condition():
-            raise TrialError(f"{self.name} ended before it {what}:\n{self.log_end()}")
+            raise TrialError(f"{self.name} ended before it {what}:\n{self.log_tail()}")
 
 
 class RealCluster:
@@ -209,18 +209,24 @@ class RealCluster:
         self.record.mkdir(parents=True)
         self._addresses = addresses or _free_addresses()
         self._node_command, self._launcher = node_command, launcher
-        self.cluster = _found_cluster(self._addresses, workers)
+        self.cluster = _make_cluster_file(self._addresses, workers)
         self.ring = self.cluster.ring
-        self._file = folder / "cluster.json"
-        write_cluster_file(self._file, self.cluster)
+        self._cluster_file_path = folder / "cluster.json"
+        write_cluster_file(self._cluster_file_path, self.cluster)
         self.nodes: dict[int, RealNode] = {}
         for member in self.ring.members:
-            self._add(member)
+            self._add_node(member)
         self._preferences = PreferenceLists(self.ring)
 
-    def _add(self, member: Member, *more: str) -> RealNode:
+    def _add_node(self, member: Member, *more: str) -> RealNode:
         data, clock = self.folder / member.name, self.folder / f"{member.name}.clock"
-        options = {"name": member.name, "data": data, "cluster": self._file, "record": self.record, "clock": clock}
+        options = {
+            "name": member.name,
+            "data": data,
+            "cluster": self._cluster_file_path,
+            "record": self.record,
+            "clock": clock,
+        }
         flags = [text for name, value in options.items() for text in (f"--{name}", str(value))]
         command = [*self._launcher(member.number), *self._node_command, *flags, *more]
         self.nodes[member.number] = RealNode(member, data, command, self.folder / f"{member.name}.log", clock)
@@ -232,7 +238,7 @@ class RealCluster:
         """
         new, peers = _make_member(NODES + 1, self._addresses), ",".join(one.peer_address for one in self.ring.members)
         listen = ("--client-listen", new.client_address, "--peer-listen", new.peer_address)
-        return self._add(new, "--join", peers, "--host", new.host, *listen)
+        return self._add_node(new, "--join", peers, "--host", new.host, *listen)
 
     async def wipe(self, node: RealNode) -> None:
         """Kill `node`, and leave it an empty directory and the cluster file of another member."""
@@ -240,7 +246,7 @@ class RealCluster:
         shutil.rmtree(node.data)
         node.data.mkdir()
         other = next(one for one in self.nodes.values() if one is not node)
-        shutil.copy(other.data / self._file.name, self._file)
+        shutil.copy(other.data / self._cluster_file_path.name, self._cluster_file_path)
 
     @property
     def password(self) -> str:
@@ -297,7 +303,7 @@ def _make_member(number: int, addresses: Callable[[int], tuple[str, int]], worke
     return Member(number, new_id(), f"n{number}", f"machine{1 + (number - 1) // workers}", "", 1, peer, client, http)
 
 
-def _found_cluster(addresses: Callable[[int], tuple[str, int]], workers: int) -> ClusterFile:
+def _make_cluster_file(addresses: Callable[[int], tuple[str, int]], workers: int) -> ClusterFile:
     members = [_make_member(number, addresses, workers) for number in range(1, NODES + 1)]
     return found_cluster(
         new_id(), members, NodeConfiguration(partitions=PARTITIONS, engine="rocksdb", password=new_id())

@@ -15,7 +15,7 @@ import hiredis
 from quorate.base.errors import Unavailable
 from quorate.base.limits import KIB
 from quorate.client.wire.protocol import encode
-from quorate_testing.sim.transactions.dialogue import LOST, Dialogue, Words, in_buckets
+from quorate_testing.sim.transactions.dialogue import CONNECTION_LOST, Dialogue, Words, in_buckets
 
 T = TypeVar("T")
 
@@ -64,4 +64,4 @@ async def _exchange(
                     replies += iter(parser.gets, Ellipsis)
     if len(replies) < len(pipeline):
         writer.close()  # A late reply must not be mistaken for that of the next request.
-    return replies + [LOST] * (len(pipeline) - len(replies))
+    return replies + [CONNECTION_LOST] * (len(pipeline) - len(replies))

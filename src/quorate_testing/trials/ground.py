@@ -51,7 +51,7 @@ def require_command(*arguments: str) -> None:
         raise Skipped(str(error)) from None
 
 
-def need_root(what: str) -> None:
+def require_root(what: str) -> None:
     if os.geteuid() != 0:
         raise Skipped(f"{what} needs root")
 
@@ -61,12 +61,12 @@ class SmallDisk:
 
     def __init__(self, path: Path) -> None:
         self.path = path
-        self._filler = path / "filler"
+        self._filler_file = path / "filler"
 
     def fill(self) -> int:
         """Write until the disk is full. Returns the number of bytes written."""
         written = 0
-        file = os.open(self._filler, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
+        file = os.open(self._filler_file, os.O_WRONLY | os.O_CREAT | os.O_APPEND, 0o600)
         try:
             for block in (bytes(_BLOCK_BYTES), b"\0"):
                 try:
@@ -79,13 +79,13 @@ class SmallDisk:
         return written
 
     def free(self) -> None:
-        self._filler.unlink(missing_ok=True)
+        self._filler_file.unlink(missing_ok=True)
 
 
 @contextmanager
 def small_disk(path: Path) -> Iterator[SmallDisk]:
     """Mount a tmpfs on `path` for the duration of the block."""
-    need_root("mounting a small file system")
+    require_root("mounting a small file system")
     path.mkdir()
     require_command("mount", "-t", "tmpfs", "-o", f"size={DISK_BYTES},mode=700", "tmpfs", str(path))
     try:
@@ -94,6 +94,6 @@ def small_disk(path: Path) -> Iterator[SmallDisk]:
         command("umount", "--lazy", str(path))
 
 
-def run_in(namespace: str) -> Sequence[str]:
+def namespace_command_prefix(namespace: str) -> Sequence[str]:
     """Return the prefix that runs a command in a network namespace. The process keeps its id."""
     return ("ip", "netns", "exec", namespace)

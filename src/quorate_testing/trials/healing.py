@@ -19,7 +19,7 @@ HINTS_LIMIT_S: Final = 120.0
 REPAIR_LIMIT_S: Final = 180.0
 REPAIR_ROUNDS_MAX: Final = 5
 STATUS_INTERVAL_S: Final = 0.2
-RUNNING: Final = ("verifying", "comparing")
+RUNNING_REPAIR_STATES: Final = ("verifying", "comparing")
 RECONNECT_LIMIT_S: Final = 30.0
 
 
@@ -78,7 +78,7 @@ async def _repair_pass(node: RealNode, password: str) -> dict[str, Any]:
     deadline = time.monotonic() + REPAIR_LIMIT_S
     # A busy node delays its reply, so this loop does not spin.
     found: dict[str, Any] = await ask(address, password, "KV.REPAIR", "START")
-    while found["state"] in RUNNING:
+    while found["state"] in RUNNING_REPAIR_STATES:
         if time.monotonic() > deadline:
             raise TrialError(f"the repair of {node.name} did not end within {REPAIR_LIMIT_S:g} s: {found}")
         found = await ask(address, password, "KV.REPAIR", "STATUS")

@@ -24,14 +24,20 @@ from collections.abc import Iterator, Sequence
 from contextlib import contextmanager, suppress
 from typing import Final
 
-from quorate_testing.trials.ground import CommandFailed, command, need_root, require_command, run_in
+from quorate_testing.trials.ground import (
+    CommandFailed,
+    command,
+    namespace_command_prefix,
+    require_command,
+    require_root,
+)
 from quorate_testing.trials.switch import Switch
 
 PORT_BASE: Final = 7400
-CLIENT_HOST: Final = 254
+CLIENT_HOST_OCTET: Final = 254
 PREFIX_BITS: Final = 24
 _PACKET_COUNT: Final = re.compile(r"counter packets (\d+)")
-FAULTS_TABLE: Final = """
+NFT_FAULTS_TABLE: Final = """
 table inet quorate {
     chain faults {
         type filter hook input priority 0;
@@ -59,18 +65,18 @@ class Namespaces:
 
     def __init__(self, count: int, *, delays: bool = True) -> None:
         self._wants_delays = delays
-        self._numbers = range(1, count + 1)
+        self._node_numbers = range(1, count + 1)
         self._pid = os.getpid()
         self._bridge = f"qb{self._pid}"
         self.delays = False
         """True if this network can delay packets."""
-        self.no_delay_because = ""
+        self.no_delay_reason = ""
         self._delayed_nodes: list[int] = []
         self._switch: Switch | None = None
 
     def open(self) -> None:
         """Create the network. If this machine or user does not allow it, clean up and raise `Skipped`."""
-        need_root("making network namespaces")
+        require_root("making network namespaces")
         try:
             # These three commands probe the machine. If they succeed, any later failure is a bug.
             require_command("ip", "netns", "add", self.namespace(1))
@@ -85,10 +91,10 @@ class Namespaces:
         """Remove all namespaces and devices. Idempotent."""
         if self._switch is not None:
             self._switch.close()
-        for number in self._numbers:
+        for number in self._node_numbers:
             # Delete the link first, to free its name: lingering sockets can keep a deleted namespace alive for minutes.
             with suppress(CommandFailed):
-                command("ip", "link", "del", self._outer_end(number))
+                command("ip", "link", "del", self._outer_veth_name(number))
             with suppress(CommandFailed):
                 command("ip", "netns", "del", self.namespace(number))
         with suppress(CommandFailed):
@@ -98,32 +104,32 @@ class Namespaces:
         return f"quorate-{self._pid}-n{number}"
 
     def launcher(self, number: int) -> Sequence[str]:
-        return run_in(self.namespace(number))
+        return namespace_command_prefix(self.namespace(number))
 
     def address(self, number: int) -> tuple[str, int]:
         """(host, base port) of a node."""
-        return self._host(number), PORT_BASE
+        return self._ip_address(number), PORT_BASE
 
     async def cut(self, source: int, target: int) -> None:
         """Drop all packets from `source` to `target`."""
-        await self._rule(target, f"ip saddr {self._host(source)} counter drop")
+        await self._add_nft_rule(target, f"ip saddr {self._ip_address(source)} counter drop")
 
     async def split(self, side: Sequence[int]) -> None:
         """Cut these nodes off from the others, in both directions."""
-        others = [number for number in self._numbers if number not in side]
-        for number in self._numbers:
-            hosts = ", ".join(map(self._host, others if number in side else side))
-            await self._rule(number, f"ip saddr {{ {hosts} }} counter drop")
+        others = [number for number in self._node_numbers if number not in side]
+        for number in self._node_numbers:
+            hosts = ", ".join(map(self._ip_address, others if number in side else side))
+            await self._add_nft_rule(number, f"ip saddr {{ {hosts} }} counter drop")
 
     async def lose(self, target: int, percent: int) -> None:
         """Drop `percent` of the packets from other nodes to `target`, at random."""
         assert 0 < percent < 100
-        nodes = ", ".join(self._host(number) for number in self._numbers)
-        await self._rule(target, f"ip saddr {{ {nodes} }} numgen random mod 100 < {percent} counter drop")
+        nodes = ", ".join(self._ip_address(number) for number in self._node_numbers)
+        await self._add_nft_rule(target, f"ip saddr {{ {nodes} }} numgen random mod 100 < {percent} counter drop")
 
     async def delay(self, source: int, delay_ms: int) -> None:
         """Delay every packet from `source` by `delay_ms`."""
-        assert self.delays, self.no_delay_because
+        assert self.delays, self.no_delay_reason
         if self._switch is not None:
             self._switch.delay(source, delay_ms)
         else:
@@ -135,7 +141,7 @@ class Namespaces:
     async def heal(self) -> int:
         """End all network faults. Returns the number of packets that they dropped."""
         dropped = 0
-        for number in self._numbers:
+        for number in self._node_numbers:
             rules = await self._run_in_namespace(number, "nft", "list", "chain", "inet", "quorate", "faults")
             dropped += sum(int(packets) for packets in _PACKET_COUNT.findall(rules))
             await self._run_in_namespace(number, "nft", "flush", "chain", "inet", "quorate", "faults")
@@ -147,34 +153,34 @@ class Namespaces:
         self._delayed_nodes.clear()
         return dropped
 
-    async def _rule(self, number: int, rule: str) -> None:
+    async def _add_nft_rule(self, number: int, rule: str) -> None:
         await self._run_in_namespace(number, "nft", f"add rule inet quorate faults {rule}")
 
     async def _run_in_namespace(self, number: int, *arguments: str) -> str:
         return await asyncio.to_thread(command, *self.launcher(number), *arguments)
 
-    def _host(self, number: int) -> str:
+    def _ip_address(self, number: int) -> str:
         return f"198.{18 + (self._pid >> 8) % 2}.{self._pid % 256}.{number}"
 
     def _make_network(self) -> None:
-        for number in self._numbers[1:]:
+        for number in self._node_numbers[1:]:
             command("ip", "netns", "add", self.namespace(number))
         if not self._wants_delays or self._has_netem() or not self._make_switch():
             self._make_bridge()
-        command("ip", "addr", "add", f"{self._host(CLIENT_HOST)}/{PREFIX_BITS}", "dev", self._bridge)
+        command("ip", "addr", "add", f"{self._ip_address(CLIENT_HOST_OCTET)}/{PREFIX_BITS}", "dev", self._bridge)
         command("ip", "link", "set", self._bridge, "up")
-        for number in self._numbers:
+        for number in self._node_numbers:
             self._set_up(number)
 
     def _make_bridge(self) -> None:
-        for number in self._numbers:
-            self._join(number, self._bridge)
+        for number in self._node_numbers:
+            self._connect_to_bridge(number, self._bridge)
 
-    def _outer_end(self, number: int) -> str:
+    def _outer_veth_name(self, number: int) -> str:
         return f"qv{self._pid}-{number}"
 
-    def _join(self, number: int, bridge: str) -> None:
-        outer = self._outer_end(number)
+    def _connect_to_bridge(self, number: int, bridge: str) -> None:
+        outer = self._outer_veth_name(number)
         peer = ("peer", "name", "eth0", "netns", self.namespace(number))
         command("ip", "link", "add", outer, "type", "veth", *peer)
         command("ip", "link", "set", outer, "master", bridge, "up")
@@ -183,16 +189,16 @@ class Namespaces:
         """Replace the bridge with a user-space switch of the same name. Returns False if that is not possible."""
         switch = Switch()
         try:
-            for number in self._numbers:
+            for number in self._node_numbers:
                 switch.add(number, f"qt{self._pid}-{number}")
             command("ip", "link", "del", self._bridge)
-            switch.add(CLIENT_HOST, self._bridge)
+            switch.add(CLIENT_HOST_OCTET, self._bridge)
         except CommandFailed as error:
             switch.close()
-            self.no_delay_because += f", and there is no switch in user space ({error})"
+            self.no_delay_reason += f", and there is no switch in user space ({error})"
             return False
         self._switch, self.delays = switch, True
-        for number in self._numbers:
+        for number in self._node_numbers:
             inner = ("netns", self.namespace(number), "name", "eth0")
             command("ip", "link", "set", f"qt{self._pid}-{number}", *inner)
         return True
@@ -201,9 +207,9 @@ class Namespaces:
         """Configure a node's `eth0`, whether it belongs to the bridge or the switch."""
         inside = [*self.launcher(number), "ip"]
         command(*inside, "link", "set", "lo", "up")
-        command(*inside, "addr", "add", f"{self._host(number)}/{PREFIX_BITS}", "dev", "eth0")
+        command(*inside, "addr", "add", f"{self._ip_address(number)}/{PREFIX_BITS}", "dev", "eth0")
         command(*inside, "link", "set", "eth0", "up")
-        command(*self.launcher(number), "nft", FAULTS_TABLE)
+        command(*self.launcher(number), "nft", NFT_FAULTS_TABLE)
 
     def _has_netem(self) -> bool:
         device = [*self.launcher(1), "tc", "qdisc"]
@@ -211,7 +217,7 @@ class Namespaces:
             command(*device, "add", "dev", "lo", "root", "netem", "delay", "1ms")
             command(*device, "del", "dev", "lo", "root")
         except CommandFailed as error:
-            self.no_delay_because = f"the kernel has no netem ({error})"
+            self.no_delay_reason = f"the kernel has no netem ({error})"
             return False
         self.delays = True
         return True

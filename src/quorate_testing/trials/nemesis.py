@@ -36,9 +36,9 @@ FENCE_LIMIT_S: Final = 30.0
 WRITES_REQUIRED: Final = 20
 WRITES_RESUME_LIMIT_S: Final = 30.0
 POLL_INTERVAL_S: Final = 0.1
-SLOW_PERIODS: Final = 4
+PAUSES_PER_SLOW_CYCLE: Final = 4
 REBOOT_ABSENCE_MAX_S: Final = 25.0
-JUMP_MS: Final = 30_000
+CLOCK_JUMP_MS: Final = 30_000
 LARGE_JUMP_MS: Final = 3_600_000
 """The largest jump of a clock, far beyond the documented skew of a minute."""
 
@@ -68,7 +68,7 @@ class FaultTarget:
         self.faults: dict[str, int] = {}
         self.skipped: list[str] = []
         self.violations: list[Violation] = []
-        self._advance = advance
+        self._on_cycle_end = advance
 
     def count(self, fault: str) -> None:
         self.faults[fault] = self.faults.get(fault, 0) + 1
@@ -84,7 +84,7 @@ class FaultTarget:
         self.workload.check()
 
     def end_cycle(self) -> None:
-        self._advance()
+        self._on_cycle_end()
 
 
 async def kill(scene: FaultTarget) -> None:
@@ -129,7 +129,7 @@ async def slow(scene: FaultTarget) -> None:
     """In each cycle, let one node run for only a fraction of the time."""
     for _ in range(scene.cycles):
         victim = scene.victims()[0]
-        for _ in range(SLOW_PERIODS):
+        for _ in range(PAUSES_PER_SLOW_CYCLE):
             victim.pause()
             await scene.load(0.6, 1.0)
             victim.resume()
@@ -184,7 +184,7 @@ async def restart(scene: FaultTarget) -> None:
         for victim in victims:
             code = await victim.terminate()
             if code:
-                raise TrialError(f"{victim.name} was asked to stop, and exited with code {code}:\n{victim.log_end()}")
+                raise TrialError(f"{victim.name} was asked to stop, and exited with code {code}:\n{victim.log_tail()}")
         scene.count("restart two" if len(victims) > 1 else "restart")
         await scene.load(0.0, 1.0)
         for victim in victims:
@@ -199,15 +199,15 @@ async def network(scene: FaultTarget) -> None:
     net = scene.network
     assert net is not None, "the trial has namespaces"
     kinds: list[Callable[[], Awaitable[None]]] = [
-        lambda: _partition(scene, net),
-        lambda: _isolate(scene, net),
-        lambda: _cut(scene, net),
+        lambda: _partition_cluster(scene, net),
+        lambda: _isolate_node(scene, net),
+        lambda: _cut_one_way(scene, net),
         lambda: _drop_packets(scene, net),
     ]
     if net.delays:
-        kinds.append(lambda: _delay(scene, net))
+        kinds.append(lambda: _delay_packets(scene, net))
     else:
-        scene.skipped.append(f"delay: {net.no_delay_because}")
+        scene.skipped.append(f"delay: {net.no_delay_reason}")
     dropped = 0
     for cycle in range(scene.cycles):
         await scene.load(0.1, 0.5)
@@ -220,7 +220,7 @@ async def network(scene: FaultTarget) -> None:
         raise TrialError("the network faults dropped no packets, so the nft rules have no effect")
 
 
-async def _partition(scene: FaultTarget, net: Namespaces) -> None:
+async def _partition_cluster(scene: FaultTarget, net: Namespaces) -> None:
     side = scene.rng.sample(list(scene.cluster.nodes), 2)
     for one in side:
         for other in scene.cluster.nodes:
@@ -230,7 +230,7 @@ async def _partition(scene: FaultTarget, net: Namespaces) -> None:
     scene.count("partition")
 
 
-async def _isolate(scene: FaultTarget, net: Namespaces) -> None:
+async def _isolate_node(scene: FaultTarget, net: Namespaces) -> None:
     victim = scene.rng.choice(list(scene.cluster.nodes))
     for other in scene.cluster.nodes:
         if other != victim:
@@ -239,7 +239,7 @@ async def _isolate(scene: FaultTarget, net: Namespaces) -> None:
     scene.count("isolation")
 
 
-async def _cut(scene: FaultTarget, net: Namespaces) -> None:
+async def _cut_one_way(scene: FaultTarget, net: Namespaces) -> None:
     for _ in range(1 + scene.rng.below(3)):
         source, target = scene.rng.sample(list(scene.cluster.nodes), 2)
         await net.cut(source, target)
@@ -254,7 +254,7 @@ async def _drop_packets(scene: FaultTarget, net: Namespaces) -> None:
     scene.count("loss everywhere" if everywhere else "loss")
 
 
-async def _delay(scene: FaultTarget, net: Namespaces) -> None:
+async def _delay_packets(scene: FaultTarget, net: Namespaces) -> None:
     delay_ms = scene.rng.choice((5, 20, 80, 250))
     for victim in scene.rng.sample(list(scene.cluster.nodes), 1 + scene.rng.below(3)):
         await net.delay(victim, delay_ms)
@@ -333,7 +333,7 @@ async def clock(scene: FaultTarget) -> None:
         await scene.load(0.1, 0.8)
         for victim in scene.victims():
             far = scene.rng.chance(0.4)
-            bound_ms = LARGE_JUMP_MS if far else JUMP_MS
+            bound_ms = LARGE_JUMP_MS if far else CLOCK_JUMP_MS
             await _set_clock(victim, int(scene.rng.uniform(-bound_ms, bound_ms)))
             scene.count("clock leaps beyond the skew" if far else "clock jumps")
         scene.end_cycle()

@@ -20,7 +20,7 @@ from quorate.server.process import run_node
 from quorate_testing.trials.clocks import OffsetClock
 from quorate_testing.trials.recording import RecordingEngine
 
-JOINING = ("join", "host", "client_listen", "peer_listen")
+JOIN_SETTINGS = ("join", "host", "client_listen", "peer_listen")
 """The additional settings that a node needs if it is not in the cluster file."""
 
 
@@ -32,13 +32,13 @@ def main(beneath: Callable[[Engine, str], Engine] = lambda engine, name: engine)
     parser = argparse.ArgumentParser(description="One node of a trial; trials start it.")
     for option in ("name", "data", "cluster", "record", "clock"):
         parser.add_argument(f"--{option}", required=True)
-    for option in JOINING:
+    for option in JOIN_SETTINGS:
         parser.add_argument(f"--{option.replace('_', '-')}")
     options = parser.parse_args()
     die_with_parent()
     clock = OffsetClock(Path(options.clock))
     clock.listen()
-    settings = {name: getattr(options, name) for name in ("name", "data", "cluster", *JOINING)}
+    settings = {name: getattr(options, name) for name in ("name", "data", "cluster", *JOIN_SETTINGS)}
     configuration = load_configuration(None, {**settings, "insecure": False})
 
     def watch(engine: Engine) -> Engine:

@@ -31,7 +31,7 @@ from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
 from quorate.base.ports import Engine, OpenReport, Space, WriteOperation
 
-RECORDED: Final = (Space.DATA, Space.HINTS)
+RECORDED_SPACES: Final = (Space.DATA, Space.HINTS)
 ENTRY_BYTES_MAX: Final = 256 * MIB
 _HEADER: Final = struct.Struct(">IBQ")
 """The header of an entry: the length of its body, its kind, and its time in nanoseconds."""
@@ -83,7 +83,10 @@ class RecordingEngine:
         for previous in reversed(earlier):
             incarnation = read_incarnation(folder, name, previous)
             if incarnation.changes:
-                self._append(Kind.VERDICT, msgspec.msgpack.encode((previous, holds(engine, incarnation.changes[-1]))))
+                self._append_entry(
+                    Kind.VERDICT,
+                    msgspec.msgpack.encode((previous, engine_holds_change(engine, incarnation.changes[-1]))),
+                )
                 break
         self.get = engine.get
         self.scan = engine.scan
@@ -101,11 +104,11 @@ class RecordingEngine:
         return self._engine.report
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
-        recorded = [operation for operation in batch if operation[0] in RECORDED]
+        recorded = [operation for operation in batch if operation[0] in RECORDED_SPACES]
         if not recorded:
             self._engine.write(batch)
             return
-        self._append(Kind.BATCH, msgspec.msgpack.encode(recorded))
+        self._append_entry(Kind.BATCH, msgspec.msgpack.encode(recorded))
         self._record_outcome(lambda: self._engine.write(batch))
 
     def close(self) -> None:
@@ -115,17 +118,17 @@ class RecordingEngine:
         try:
             change()
         except StorageError:
-            self._append(Kind.REFUSED)
+            self._append_entry(Kind.REFUSED)
             raise
-        self._append(Kind.DONE)
+        self._append_entry(Kind.DONE)
 
-    def _append(self, kind: Kind, body: bytes = b"") -> None:
+    def _append_entry(self, kind: Kind, body: bytes = b"") -> None:
         entry = _HEADER.pack(len(body), kind, time.monotonic_ns()) + body
         written = os.write(self._file, entry)
         assert written == len(entry), "the trial's own disk is full; what its nodes do cannot be recorded"
 
 
-def holds(engine: Engine, change: Change) -> bool:
+def engine_holds_change(engine: Engine, change: Change) -> bool:
     """True if `engine` holds what `change` wrote. A batch is atomic, so it is stored entirely or not at all."""
     last = {(space, key): value for space, key, value in change.batch}
     return all(engine.get(space, key) == value for (space, key), value in last.items())
@@ -143,7 +146,7 @@ def incarnation_numbers(folder: Path, name: str) -> list[int]:
 def read_incarnation(folder: Path, name: str, number: int) -> Incarnation:
     """Read the side file of one process. Raises `AssertionError` if it is damaged anywhere but at its end."""
     incarnation = Incarnation(number, [], finished=True, torn=False)
-    for kind, time_ns, body in _entries(incarnation_path(folder, name, number).read_bytes(), incarnation):
+    for kind, time_ns, body in _read_entries(incarnation_path(folder, name, number).read_bytes(), incarnation):
         if kind == Kind.VERDICT:
             incarnation.verdict = msgspec.msgpack.decode(body, type=tuple[int, bool])
         elif kind == Kind.BATCH:
@@ -154,7 +157,7 @@ def read_incarnation(folder: Path, name: str, number: int) -> Incarnation:
     return incarnation
 
 
-def _entries(data: bytes, incarnation: Incarnation) -> Iterator[tuple[Kind, int, bytes]]:
+def _read_entries(data: bytes, incarnation: Incarnation) -> Iterator[tuple[Kind, int, bytes]]:
     """Yield (kind, nanoseconds, body) of each complete entry. Marks `incarnation` as torn if the last one is
     incomplete.
     """

@@ -35,7 +35,7 @@ from quorate_testing.trials.namespaces import Namespaces
 from quorate_testing.trials.switch import Switch
 
 DELAY_MS_MAX: Final = 10_000
-_DELAY: Final = re.compile(r"(\w+)-(\w+)=(\d+(?:\.\d+)?)")
+_DELAY_PATTERN: Final = re.compile(r"(\w+)-(\w+)=(\d+(?:\.\d+)?)")
 _CLONE_NEWNET: Final = 0x40000000
 Delays = dict[tuple[str, str], float]
 """One-way latency in milliseconds, by (region, region). Each pair appears once, in the order of the regions."""
@@ -45,7 +45,7 @@ def parse_delays(text: str) -> Delays:
     """Read `eu-us=40,eu-ap=150,us-ap=150`; raises `ValueError` unless each pair of regions has one latency."""
     delays: Delays = {}
     for part in text.split(","):
-        match = _DELAY.fullmatch(part.strip())
+        match = _DELAY_PATTERN.fullmatch(part.strip())
         if match is None or match[1] == match[2] or float(match[3]) > DELAY_MS_MAX:
             raise ValueError(f"`{part}` is not a latency between two regions in milliseconds, such as `eu-us=40`")
         if delays.keys() & {(match[1], match[2]), (match[2], match[1])}:
@@ -79,14 +79,14 @@ class RegionalNetwork(Namespaces):
     def __init__(self, delays: Delays, hosts: int) -> None:
         self.delays_ms = delays
         self.regions = region_names(delays)
-        self._size = hosts + 1
-        super().__init__(self._size * len(self.regions), delays=False)
-        self._line: multiprocessing.process.BaseProcess | None = None
+        self._hosts_per_region = hosts + 1
+        super().__init__(self._hosts_per_region * len(self.regions), delays=False)
+        self._switch_process: multiprocessing.process.BaseProcess | None = None
 
     def hosts(self, region: str) -> range:
         """Return the numbers of a region's hosts, except for the host of its clients."""
-        first = self.regions.index(region) * self._size + 1
-        return range(first, first + self._size - 1)
+        first = self.regions.index(region) * self._hosts_per_region + 1
+        return range(first, first + self._hosts_per_region - 1)
 
     def clients(self, region: str) -> int:
         """Return the number of the host on which a region's clients run."""
@@ -97,13 +97,13 @@ class RegionalNetwork(Namespaces):
 
     def cut_off(self, region: str) -> None:
         """Drop all packets to and from a region, until `reconnect`."""
-        command("ip", "link", "set", self._wire(region), "down")
+        command("ip", "link", "set", self._uplink_device_name(region), "down")
 
     def reconnect(self, region: str) -> None:
-        command("ip", "link", "set", self._wire(region), "up")
+        command("ip", "link", "set", self._uplink_device_name(region), "up")
 
     def traffic(self, region: str) -> Traffic:
-        counters = Path("/sys/class/net", self._wire(region), "statistics")
+        counters = Path("/sys/class/net", self._uplink_device_name(region), "statistics")
         # Frames that the kernel sends to a TAP device are leaving the region.
         return Traffic(*(int((counters / name).read_text()) for name in ("tx_bytes", "rx_bytes")))
 
@@ -115,17 +115,17 @@ class RegionalNetwork(Namespaces):
         home = os.open("/proc/thread-self/ns/net", os.O_RDONLY)
         there = os.open(f"/run/netns/{self.namespace(self.clients(region))}", os.O_RDONLY)
         try:
-            _enter(there)
+            _enter_namespace(there)
             yield
         finally:
-            _enter(home)
+            _enter_namespace(home)
             os.close(home)
             os.close(there)
 
     def close(self) -> None:
-        if self._line is not None:
-            self._line.kill()  # It may have inherited a handler that ignores SIGTERM.
-            self._line.join()
+        if self._switch_process is not None:
+            self._switch_process.kill()  # It may have inherited a handler that ignores SIGTERM.
+            self._switch_process.join()
         super().close()
         for region in self.regions[1:]:
             with suppress(CommandFailed):
@@ -135,16 +135,16 @@ class RegionalNetwork(Namespaces):
         index = self.regions.index(region)
         return f"{self._bridge}-{index + 1}" if index else self._bridge
 
-    def _wire(self, region: str) -> str:
+    def _uplink_device_name(self, region: str) -> str:
         return f"qw{self._bridge[2:]}-{self.regions.index(region) + 1}"
 
     def _make_network(self) -> None:
         super()._make_network()
-        links = {number: self._hardware_address(number) for number in self._numbers}
-        entries = [("neigh", "add", self._host(number), "lladdr", link) for number, link in links.items()]
-        for number in self._numbers:
+        links = {number: self._hardware_address(number) for number in self._node_numbers}
+        entries = [("neigh", "add", self._ip_address(number), "lladdr", link) for number, link in links.items()]
+        for number in self._node_numbers:
             for entry in entries:
-                if entry[2] != self._host(number):
+                if entry[2] != self._ip_address(number):
                     command(*self.launcher(number), "ip", *entry, "dev", "eth0", "nud", "permanent")
 
     def _hardware_address(self, number: int) -> str:
@@ -158,20 +158,20 @@ class RegionalNetwork(Namespaces):
         for region in self.regions:
             bridge = self._bridge_of(region)
             command("ip", "link", "set", bridge, "up")
-            command("ip", "link", "set", self._wire(region), "master", bridge, "up")
+            command("ip", "link", "set", self._uplink_device_name(region), "master", bridge, "up")
             for number in (*self.hosts(region), self.clients(region)):
-                self._join(number, bridge)
+                self._connect_to_bridge(number, bridge)
 
     def _start_switch_process(self) -> None:
         fork = multiprocessing.get_context("fork")
         ours, theirs = fork.Pipe()
-        wires = [self._wire(region) for region in self.regions]
+        wires = [self._uplink_device_name(region) for region in self.regions]
         delays = {
             (self.regions.index(one), self.regions.index(other)): delay_ms
             for (one, other), delay_ms in self.delays_ms.items()
         }
-        self._line = fork.Process(target=_forward_frames, args=(ours, theirs, wires, delays), daemon=True)
-        self._line.start()
+        self._switch_process = fork.Process(target=_forward_frames, args=(ours, theirs, wires, delays), daemon=True)
+        self._switch_process.start()
         theirs.close()
         self._ours = ours  # The switch process runs while this end of the pipe is open.
         if (problem := ours.recv()) is not None:
@@ -200,10 +200,10 @@ async def _run_switch(pipe: Connection, wires: list[str], delays: dict[tuple[int
         pipe.send(str(error))
         return
     pipe.send(None)
-    await _closed(pipe)
+    await _wait_until_closed(pipe)
 
 
-async def _closed(pipe: Connection) -> None:
+async def _wait_until_closed(pipe: Connection) -> None:
     """Wait until the other end of the pipe is closed."""
     loop = asyncio.get_running_loop()
     closed = loop.create_future()
@@ -211,7 +211,7 @@ async def _closed(pipe: Connection) -> None:
     await closed
 
 
-def _enter(namespace: int) -> None:
+def _enter_namespace(namespace: int) -> None:
     """Enter a network namespace. Python 3.12 has `os.setns` for this."""
     if CDLL(None, use_errno=True).setns(namespace, _CLONE_NEWNET):
         raise OSError(get_errno(), "cannot enter a network namespace")

@@ -100,14 +100,14 @@ class RegisterLoad:
             await asyncio.sleep(delay_ms / 1000)
             callback()
 
-        self._run(wait())
+        self._start_task(wait())
 
     def any_node(self, client: int, rng: SeededRng) -> int:
         """Return 0 to let the library choose the node, or 1 for a random node that forwards the request."""
         return rng.below(2)
 
     def send(self, client: RegisterClient, node: int, request: GetRequest | PutRequest, entry: None) -> None:
-        self._run(self._send_request(client, node, request))
+        self._start_task(self._send_request(client, node, request))
 
     async def _send_request(self, client: RegisterClient, node: int, request: GetRequest | PutRequest) -> None:
         command, invoked_us = command_of(request), self.now_us
@@ -125,12 +125,12 @@ class RegisterLoad:
             result = _result_of(request, reply)
         client.on_answer(None, request, None, result, invoked_us)
 
-    def _run(self, work: Coroutine[Any, Any, None]) -> None:
+    def _start_task(self, work: Coroutine[Any, Any, None]) -> None:
         task = asyncio.create_task(work)
         self._tasks.add(task)
-        task.add_done_callback(self._ended)
+        task.add_done_callback(self._on_task_done)
 
-    def _ended(self, task: asyncio.Task[None]) -> None:
+    def _on_task_done(self, task: asyncio.Task[None]) -> None:
         self._tasks.discard(task)
         if not task.cancelled():
             self._failure = self._failure or task.exception()

@@ -32,7 +32,14 @@ from quorate_testing.sim.observers.observer import (
     readable_hint,
     readable_record,
 )
-from quorate_testing.trials.recording import RECORDED, Change, Incarnation, holds, incarnation_numbers, read_incarnation
+from quorate_testing.trials.recording import (
+    RECORDED_SPACES,
+    Change,
+    Incarnation,
+    engine_holds_change,
+    incarnation_numbers,
+    read_incarnation,
+)
 
 CLOCKS_KEPT_MAX: Final = 50_000
 Contents = dict[Space, dict[bytes, bytes]]
@@ -58,8 +65,8 @@ class Replay:
         self._replicas = replicas
         self.observer = Observer()
         self.observer.other_hints = self._other_hints
-        self.observer.on_hint_removed = self._hint_removed
-        self.contents: dict[int, Contents] = {number: {space: {} for space in RECORDED} for number in names}
+        self.observer.on_hint_removed = self._on_hint_removed
+        self.contents: dict[int, Contents] = {number: {space: {} for space in RECORDED_SPACES} for number in names}
         """Each disk's contents, reconstructed from its recorded writes."""
         self.violations: list[Violation] = []
         self.changes = 0
@@ -67,7 +74,7 @@ class Replay:
         """Number of batches that were in flight when their node died."""
         self.dropped = 0
         """Number of the `unfinished` batches that were not stored."""
-        self._clocks: dict[tuple[bytes, bytes], VersionVector] = {}
+        self._clock_cache: dict[tuple[bytes, bytes], VersionVector] = {}
 
     def run(self, writes: Sequence[WriteEntry], engines: Mapping[int, Engine]) -> None:
         """Replay all side files. `engines` are the nodes' final stores."""
@@ -82,7 +89,7 @@ class Replay:
             while turn < len(acks) and acks[turn][0] * 1000 < time_ns:
                 self._check_acknowledgement(writes[acks[turn][1]], acks[turn][2])
                 turn += 1
-            self._apply(number, change, watch[number])
+            self._apply_change(number, change, watch[number])
         for _, index, ack in acks[turn:]:
             self._check_acknowledgement(writes[index], ack)
         self.violations += self.observer.violations
@@ -100,7 +107,7 @@ class Replay:
                 continue
             stored = verdicts.get(incarnation.number)
             if stored is None:
-                stored = holds(engine, incarnation.changes[-1])
+                stored = engine_holds_change(engine, incarnation.changes[-1])
             last_counts = self._last_batch_is_stored(name, incarnation, stored)
             for change in incarnation.changes if last_counts else incarnation.changes[:-1]:
                 position += 1
@@ -118,7 +125,7 @@ class Replay:
         self.dropped += not stored
         return stored
 
-    def _apply(
+    def _apply_change(
         self, number: int, change: Change, watch: Callable[[Space, bytes, bytes | None, bytes | None], None]
     ) -> None:
         self.changes += 1
@@ -168,11 +175,11 @@ class Replay:
         stored = self.contents[number][Space.DATA].get(key)
         if stored is None:
             return {}
-        clock = self._clocks.get((key, stored))
+        clock = self._clock_cache.get((key, stored))
         if clock is None:
-            if len(self._clocks) >= CLOCKS_KEPT_MAX:
-                self._clocks.clear()
-            clock = self._clocks[key, stored] = known_clock(key, stored)
+            if len(self._clock_cache) >= CLOCKS_KEPT_MAX:
+                self._clock_cache.clear()
+            clock = self._clock_cache[key, stored] = known_clock(key, stored)
         return clock
 
     def _hinted_clocks(self, number: int, key: bytes, except_home: int = 0) -> list[VersionVector]:
@@ -188,7 +195,7 @@ class Replay:
             known = join(known, clock)
         return known
 
-    def _hint_removed(self, member: int, home: int, key: bytes, clock: VersionVector) -> None:
+    def _on_hint_removed(self, member: int, home: int, key: bytes, clock: VersionVector) -> None:
         if not descends(self._clock_on_disk(home, key), clock):
             known = self._clock_on_disk(home, key)
             message = f"n{member} removed its hint of {key!r} for n{home}, which knows {known} and not all of {clock}"

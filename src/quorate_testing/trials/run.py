@@ -115,7 +115,7 @@ async def run_trial(options: Options, say: OnProgress = lambda what, cycles: Non
     began = time.monotonic()
     try:
         with environment_for(options.trial, folder) as ground:
-            await (_transactions if options.trial == TRANSACTIONS else _run_in_environment)(
+            await (_run_transaction_trial if options.trial == TRANSACTIONS else _run_in_environment)(
                 ground, folder, options, report, say
             )
     except Skipped as reason:
@@ -189,7 +189,9 @@ async def _run_in_environment(
         await cluster.close()
 
 
-async def _transactions(ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress) -> None:
+async def _run_transaction_trial(
+    ground: Environment, folder: Path, options: Options, report: Report, say: OnProgress
+) -> None:
     network = ground.network
     assert network is not None
     trial = TransactionTrial(folder, lambda path: _new_cluster(path, options, network), options.seed, options.clients)

@@ -20,7 +20,7 @@ from typing import Final
 
 from quorate_testing.trials.ground import CommandFailed
 
-DEVICE: Final = Path("/dev/net/tun")
+TUN_DEVICE: Final = Path("/dev/net/tun")
 DELAYED_FRAMES_MAX: Final = 20_000
 """Maximum number of delayed frames on all ports together."""
 FRAME_BYTES_MAX: Final = 2_048
@@ -38,11 +38,11 @@ class Switch:
 
     def __init__(self) -> None:
         self._loop = asyncio.get_running_loop()
-        self._files: dict[int, int] = {}
-        self._port_of: dict[bytes, int] = {}
+        self._files_by_port: dict[int, int] = {}
+        self._ports_by_address: dict[bytes, int] = {}
         self._delays_s: dict[tuple[int, int], float] = {}
         """The delay for each (source, target)."""
-        self._waiting = 0
+        self._delayed_frame_count = 0
         self._closed = False
 
     def add(self, port: int, name: str) -> None:
@@ -51,60 +51,60 @@ class Switch:
 
     def attach(self, port: int, file: int) -> None:
         """Read frames from `file` from now on, and write frames to it. `close` closes it."""
-        assert port not in self._files
-        self._files[port] = file
+        assert port not in self._files_by_port
+        self._files_by_port[port] = file
         self._loop.add_reader(file, self._on_readable, port)
 
     def delay(self, port: int, delay_ms: float, target: int | None = None) -> None:
         """Delay frames from `port` to `target`, or to all ports, by `delay_ms`. 0 removes the delay."""
-        assert port in self._files
-        for other in self._files if target is None else (target,):
+        assert port in self._files_by_port
+        for other in self._files_by_port if target is None else (target,):
             self._delays_s[port, other] = delay_ms / 1000
 
     def close(self) -> None:
         """Close all devices, which removes them. Idempotent."""
         self._closed = True
-        for file in self._files.values():
+        for file in self._files_by_port.values():
             self._loop.remove_reader(file)
             os.close(file)
-        self._files.clear()
+        self._files_by_port.clear()
 
     def _on_readable(self, port: int) -> None:
         # A device that is down, or gone with its namespace, cannot be read.
         with suppress(OSError):
             for _ in range(FRAMES_PER_TURN):
-                self._on_frame(port, os.read(self._files[port], FRAME_BYTES_MAX))
+                self._on_frame(port, os.read(self._files_by_port[port], FRAME_BYTES_MAX))
 
     def _on_frame(self, source: int, frame: bytes) -> None:
-        self._port_of[frame[_ADDRESS_BYTES : 2 * _ADDRESS_BYTES]] = source
-        known = None if frame[0] & _MULTICAST else self._port_of.get(frame[:_ADDRESS_BYTES])
-        for target in self._files if known is None else (known,):
+        self._ports_by_address[frame[_ADDRESS_BYTES : 2 * _ADDRESS_BYTES]] = source
+        known = None if frame[0] & _MULTICAST else self._ports_by_address.get(frame[:_ADDRESS_BYTES])
+        for target in self._files_by_port if known is None else (known,):
             if target == source:
                 continue
             delay_s = self._delays_s.get((source, target), 0.0)
             if not delay_s:
                 self._forward(target, frame)
-            elif self._waiting < DELAYED_FRAMES_MAX:
-                self._waiting += 1
+            elif self._delayed_frame_count < DELAYED_FRAMES_MAX:
+                self._delayed_frame_count += 1
                 self._loop.call_later(delay_s, self._forward_delayed_frame, target, frame)
 
     def _forward_delayed_frame(self, target: int, frame: bytes) -> None:
-        self._waiting -= 1
+        self._delayed_frame_count -= 1
         if not self._closed:
             self._forward(target, frame)
 
     def _forward(self, target: int, frame: bytes) -> None:
         # A device with a full queue drops frames, as real hardware does.
         with suppress(OSError):
-            os.write(self._files[target], frame)
+            os.write(self._files_by_port[target], frame)
 
 
 def _open_tap(name: str) -> int:
     assert len(name) <= NAME_BYTES_MAX
     try:
-        file = os.open(DEVICE, os.O_RDWR | os.O_NONBLOCK)
+        file = os.open(TUN_DEVICE, os.O_RDWR | os.O_NONBLOCK)
     except OSError as error:
-        raise CommandFailed(f"cannot open {DEVICE}: {error.strerror}") from None
+        raise CommandFailed(f"cannot open {TUN_DEVICE}: {error.strerror}") from None
     try:
         fcntl.ioctl(file, _TUNSETIFF, struct.pack("16sH22x", name.encode(), _TAP_WITHOUT_HEADER))
     except OSError as error:

@@ -31,12 +31,12 @@ from quorate_testing.trials.healing import wait_filled
 from quorate_testing.trials.namespaces import Namespaces
 from quorate_testing.trials.workload import now_us
 
-BACKUPS: Final = 4
+BACKUP_COUNT: Final = 4
 CHANGES: Final = ("wipe", "join", "leave")
 """The membership changes that the trial makes."""
 FAULTS_DURING_CHANGE_MAX: Final = 10
 """After this many faults, the trial waits for the change, which may never finish while nodes keep failing."""
-THINK_MEAN_S: Final = 0.04
+THINK_TIME_MEAN_S: Final = 0.04
 RETRY_S: Final = 0.5
 
 
@@ -53,12 +53,12 @@ class TransactionTrial:
         self._rng = streams.stream("nemesis")
         self._clients = [streams.stream("client", number) for number in range(clients)]
         self.table = Table(lambda: now_us() - began_us)
-        self._turns = all_scenarios(self.table)
-        self._scenarios = list(dict.fromkeys(self._turns))
+        self._weighted_scenarios = all_scenarios(self.table)
+        self._scenarios = list(dict.fromkeys(self._weighted_scenarios))
         self._issuing = True
         self._backups: list[tuple[Path, int]] = []
         """The folder and start time of each backup."""
-        self._leaving: RealNode | None = None
+        self._leaving_node: RealNode | None = None
         self.faults = Counter[str]()
 
     @property
@@ -71,7 +71,7 @@ class TransactionTrial:
             await self._start_and_set_up()
             await self._run_under_faults(network, cycles, say)
             say("reading all keys")
-            await self._audit(self.table)
+            await self._audit_scenarios(self.table)
             say("restoring the backups")
             await self._restore_all()
         finally:
@@ -88,7 +88,7 @@ class TransactionTrial:
                 raise TrialError(f"a healthy cluster failed to write {scenario.keys}")
 
     async def _run_under_faults(self, network: Namespaces, cycles: int, say: Callable[[str], None]) -> None:
-        clients = [asyncio.create_task(self._client(rng)) for rng in self._clients]
+        clients = [asyncio.create_task(self._run_client(rng)) for rng in self._clients]
         backups: list[asyncio.Task[None]] = []
         changes: list[asyncio.Task[None]] = []
         try:
@@ -100,12 +100,14 @@ class TransactionTrial:
                     await asyncio.gather(*changes)
                     await self._cluster.start_all()
                     if kind == "wipe":
-                        await self._wipe()
+                        await self._wipe_node()
                     else:
-                        changes.append(asyncio.create_task(self._join() if kind == "join" else self._leave()))
-                if cycle * BACKUPS // cycles >= len(backups) and all(backup.done() for backup in backups):
+                        changes.append(
+                            asyncio.create_task(self._join_node() if kind == "join" else self._remove_node())
+                        )
+                if cycle * BACKUP_COUNT // cycles >= len(backups) and all(backup.done() for backup in backups):
                     backups.append(asyncio.create_task(self._back_up(self._folder / f"backup{len(backups)}")))
-                await self._fault(network)
+                await self._inject_fault(network)
                 say("under faults")
             await asyncio.gather(*changes)
             await self._cluster.start_all()
@@ -117,21 +119,23 @@ class TransactionTrial:
                 task.cancel()
             await asyncio.gather(*clients, *backups, *changes, return_exceptions=True)
 
-    async def _client(self, rng: SeededRng) -> None:
+    async def _run_client(self, rng: SeededRng) -> None:
         cluster = self._cluster
         while self._issuing:
-            await asyncio.sleep(rng.exponential(THINK_MEAN_S))
+            await asyncio.sleep(rng.exponential(THINK_TIME_MEAN_S))
             with suppress(Unavailable):
                 await run_dialogue(
-                    rng.choice(cluster.addresses()), cluster.password, rng.choice(self._turns).take_turn(rng)
+                    rng.choice(cluster.addresses()),
+                    cluster.password,
+                    rng.choice(self._weighted_scenarios).take_turn(rng),
                 )
 
-    async def _fault(self, network: Namespaces) -> None:
+    async def _inject_fault(self, network: Namespaces) -> None:
         """Inject one fault. A node may still be restarting from the previous one."""
         rng = self._rng
         await asyncio.sleep(rng.uniform(0.05, 0.5))
         # The node that is leaving exits on its own.
-        nodes = [node for node in self._cluster.nodes.values() if node is not self._leaving]
+        nodes = [node for node in self._cluster.nodes.values() if node is not self._leaving_node]
         starting = [node for node in nodes if not node.ready]
         for node in starting[1:]:
             await node.wait_ready()
@@ -154,7 +158,7 @@ class TransactionTrial:
             await network.heal()
         self.faults[kind] += 1
 
-    async def _wipe(self) -> None:
+    async def _wipe_node(self) -> None:
         cluster = self._cluster
         node = self._rng.choice(list(cluster.nodes.values()))
         await cluster.wipe(node)
@@ -162,21 +166,21 @@ class TransactionTrial:
         await wait_filled(cluster, node)
         self.faults["wipe"] += 1
 
-    async def _join(self) -> None:
+    async def _join_node(self) -> None:
         node = self._cluster.add_candidate()
         await node.start()
-        await self._change("join", node, lambda: node.ready)
+        await self._change_membership("join", node, lambda: node.ready)
         self.faults["join"] += 1
 
-    async def _leave(self) -> None:
-        node = self._leaving = self._cluster.nodes[1 + self._rng.below(NODES)]
-        await self._change("leave", node, lambda: not node.running)
+    async def _remove_node(self) -> None:
+        node = self._leaving_node = self._cluster.nodes[1 + self._rng.below(NODES)]
+        await self._change_membership("leave", node, lambda: not node.running)
         if code := await node.wait_ended():
-            raise TrialError(f"{node.name} left the cluster, but exited with code {code}:\n{node.log_end()}")
+            raise TrialError(f"{node.name} left the cluster, but exited with code {code}:\n{node.log_tail()}")
         del self._cluster.nodes[node.number]
         self.faults["leave"] += 1
 
-    async def _change(self, command: str, node: RealNode, took_effect: Callable[[], bool]) -> None:
+    async def _change_membership(self, command: str, node: RealNode, took_effect: Callable[[], bool]) -> None:
         """Repeat a command until it succeeds or `took_effect` is true, because a fault may have lost only its reply."""
         deadline = time.monotonic() + WAIT_S
         while True:
@@ -223,11 +227,11 @@ class TransactionTrial:
 
     async def _audit_backup(self, began_us: int, suffix: str) -> None:
         table = Table(self.table.now_us, began_us)
-        await self._audit(table, suffix)
+        await self._audit_scenarios(table, suffix)
         self.table.violations += table.violations
         self.table.count("backups restored")
 
-    async def _audit(self, table: Table, suffix: str = "") -> None:
+    async def _audit_scenarios(self, table: Table, suffix: str = "") -> None:
         deadline = time.monotonic() + WAIT_S
         for scenario in self._scenarios:
             while not await self._ask_any_node(scenario.audit(table), suffix):

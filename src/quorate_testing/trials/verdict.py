@@ -31,12 +31,12 @@ from quorate_testing.sim.checks.sessions import check_sessions
 from quorate_testing.sim.observers.observer import Observer, readable_record
 from quorate_testing.trials.cluster import RealCluster
 from quorate_testing.trials.replay import Replay
-from quorate_testing.trials.workload import LAST_WRITE_WINS, STRICT, Answer, Workload
+from quorate_testing.trials.workload import LAST_WRITE_WINS_BUCKETS, STRICT, Answer, Workload
 
 REPLICAS: Final = 3
 NEVER_STORED: Final = (0, 1)
 """The dot of a value that never reached a disk, because its coordinator overwrote it first. No clock covers it."""
-_END: Final = b"\xff" * 8
+_END_KEY: Final = b"\xff" * 8
 """Sorts after every storage key and every hint's key."""
 
 
@@ -58,10 +58,10 @@ def check_trial(cluster: RealCluster, workload: Workload) -> tuple[list[Violatio
         engines = open_stores(cluster, stack)
         replay = Replay(cluster.record, cluster.names, cluster.replicas, cluster.hosts)
         replay.run(workload.writes, engines)
-        stores = {number: stored_in(engine, Space.DATA) for number, engine in engines.items()}
+        stores = {number: read_all_stored(engine, Space.DATA) for number, engine in engines.items()}
         violations = replay.violations
         for number, engine in engines.items():
-            hints = stored_in(engine, Space.HINTS)
+            hints = read_all_stored(engine, Space.HINTS)
             if hints:
                 violations.append(Violation(Check.CONVERGENCE, f"n{number} keeps {len(hints)} hints after healing"))
             contents = replay.contents[number]
@@ -73,8 +73,8 @@ def check_trial(cluster: RealCluster, workload: Workload) -> tuple[list[Violatio
     return violations, replay
 
 
-def stored_in(engine: Engine, space: Space) -> dict[bytes, bytes]:
-    return dict(engine.scan(space, b"", _END))
+def read_all_stored(engine: Engine, space: Space) -> dict[bytes, bytes]:
+    return dict(engine.scan(space, b"", _END_KEY))
 
 
 def check_store(number: int, recorded: Mapping[bytes, bytes], stored: Mapping[bytes, bytes]) -> list[Violation]:
@@ -103,16 +103,16 @@ def check_history(
 ) -> list[Violation]:
     """Run the simulator's checks. `names` has the bucket of each storage key, and `stores` each member's records."""
     violations: list[Violation] = []
-    writes = checkers.by_key(history.writes)
+    writes = checkers.group_writes_by_key(history.writes)
     finals: dict[bytes, Record] = {}
     for stored_key, bucket in names.items():
         replicas = cluster.replicas(stored_key)
-        bodies = {number: _body(number, stored_key, held.get(stored_key)) for number, held in stores.items()}
+        bodies = {number: _unpack_body(number, stored_key, held.get(stored_key)) for number, held in stores.items()}
         violations += checkers.check_replicas_equal(stored_key, replicas, bodies)
         final = readable_record(stored_key, stores[replicas[0]].get(stored_key)) or checkers.EMPTY_RECORD
         finals[stored_key] = final
         mine = writes.get(stored_key, [])
-        violations += checkers.check_no_loss(mine, final, observer, bucket in LAST_WRITE_WINS)
+        violations += checkers.check_no_loss(mine, final, observer, bucket in LAST_WRITE_WINS_BUCKETS)
         violations += checkers.check_no_resurrection(mine, final, observer)
     violations += checkers.check_quorum_reads(history, observer, REPLICAS)
     violations += checkers.check_replies(history, writes, observer)
@@ -121,7 +121,7 @@ def check_history(
     return violations
 
 
-def _body(number: int, stored_key: bytes, stored: bytes | None) -> bytes | None:
+def _unpack_body(number: int, stored_key: bytes, stored: bytes | None) -> bytes | None:
     try:
         return None if stored is None else unpack(stored_key, stored)[2]
     except DamagedRecord:
@@ -132,7 +132,7 @@ def make_history(
     cluster: RealCluster, writes: list[WriteEntry], answers: Sequence[Answer], observer: Observer
 ) -> History:
     """Convert the trial's operations to a `History`, with the dots of all returned values."""
-    by_key = checkers.by_key(writes)
+    by_key = checkers.group_writes_by_key(writes)
     by_value: dict[tuple[bytes, bytes], WriteEntry] = {
         (write.storage_key, write.value): write for write in writes if not write.delete
     }

@@ -6,7 +6,8 @@ context, an old one, the empty one, or none (which replaces everything). Every v
 write.
 
 Most requests go to a few hot keys, so clients conflict. The others go to many cold keys, which mostly background repair
-synchronizes. All keys are replaced after `GENERATION_REQUESTS` requests, because checking one key takes quadratic time.
+synchronizes. All keys are replaced after `REQUESTS_PER_KEY_SET` requests, because checking one key takes quadratic
+time.
 
 Replies are stored as received, because their dots are known only from the nodes' recorded disk writes (`verdict.py`).
 """
@@ -41,15 +42,15 @@ BUCKETS: Final = {
 """Each bucket's settings that differ from the defaults (n=3, r=2, w=2, siblings, fallbacks allowed)."""
 STRICT: Final = (b"ledgers",)
 """The buckets that use strict quorums."""
-LAST_WRITE_WINS: Final = (b"profiles",)
+LAST_WRITE_WINS_BUCKETS: Final = (b"profiles",)
 QUORUM: Final = 2
 
 CLIENTS_DEFAULT: Final = 12
-THINK_MEAN_S: Final = 0.04
+THINK_TIME_MEAN_S: Final = 0.04
 HOT_KEYS: Final = 4
 COLD_KEYS: Final = 150
-COLD_SHARE: Final = 0.25
-GENERATION_REQUESTS: Final = 2_500
+COLD_KEY_SHARE: Final = 0.25
+REQUESTS_PER_KEY_SET: Final = 2_500
 CONTEXTS_KEPT: Final = 3
 READ_SHARE: Final = 0.4
 DELETE_SHARE: Final = 0.12
@@ -104,7 +105,7 @@ class Workload:
         self._issuing = True
         for client in self._clients:
             await client.connect()
-        self._tasks = [asyncio.create_task(self._run(client)) for client in self._clients]
+        self._tasks = [asyncio.create_task(self._run_client(client)) for client in self._clients]
 
     async def stop(self) -> None:
         """Send no new requests, and wait for those in flight. Raises any exception that ended a client."""
@@ -134,15 +135,15 @@ class Workload:
 
     @property
     def generation(self) -> int:
-        """The number of the current set of keys, which changes every `GENERATION_REQUESTS` requests."""
-        return self.requests // GENERATION_REQUESTS
+        """The number of the current set of keys, which changes every `REQUESTS_PER_KEY_SET` requests."""
+        return self.requests // REQUESTS_PER_KEY_SET
 
     def check(self) -> None:
         """Raise the exception that ended a client, if any."""
         if self._failure is not None:
             raise self._failure
 
-    async def _run(self, client: Client) -> None:
+    async def _run_client(self, client: Client) -> None:
         try:
             while self._issuing and self.requests < REQUESTS_MAX:
                 await client.send_next()
@@ -162,11 +163,11 @@ class Workload:
                     reply = await calls.execute(command, bucket, None)
                 except Unavailable as error:
                     raise TrialError(f"a read of all replicas failed after healing: {error}") from error
-                self.note_answer(bucket, key, 3, invoked_us, reply)
+                self.record_get_reply(bucket, key, 3, invoked_us, reply)
         finally:
             await calls.close()
 
-    def note_answer(
+    def record_get_reply(
         self, bucket: bytes, key: bytes, r: int, invoked_us: int, reply: list[Any], session: int = 0
     ) -> str:
         """Record the reply to KV.GET for the client `session`, and return its context."""
@@ -199,8 +200,8 @@ class Client:
         self._calls: AsyncCalls | None = None
         self._contexts: dict[tuple[bytes, bytes], list[tuple[str, Source]]] = {}
         self._generation = 0
-        self._written = 0
-        self._operation = commands.OPERATION_ID_MIN + number * 10**12
+        self._write_count = 0
+        self._last_operation_id = commands.OPERATION_ID_MIN + number * 10**12
         """The client's last operation id. Ids count up instead of being random, so no two in a trial are equal."""
 
     async def connect(self) -> None:
@@ -214,13 +215,13 @@ class Client:
 
     async def send_next(self) -> None:
         """Pause, and then send one request."""
-        with_patience = asyncio.wait_for(self.stopped.wait(), self._rng.exponential(THINK_MEAN_S))
+        with_patience = asyncio.wait_for(self.stopped.wait(), self._rng.exponential(THINK_TIME_MEAN_S))
         try:
             await with_patience
             return
         except TimeoutError:
             pass
-        bucket, key = self._pick()
+        bucket, key = self._pick_key()
         self._workload.requests += 1
         self._workload.keys[bucket, key] = None
         if self._rng.chance(READ_SHARE):
@@ -228,13 +229,13 @@ class Client:
         else:
             await self._write(bucket, key)
 
-    def _pick(self) -> tuple[bytes, bytes]:
+    def _pick_key(self) -> tuple[bytes, bytes]:
         generation = self._workload.generation
         if generation != self._generation:
             self._generation = generation
             self._contexts.clear()
         bucket = self._rng.choice(list(BUCKETS))
-        if self._rng.chance(COLD_SHARE):
+        if self._rng.chance(COLD_KEY_SHARE):
             return bucket, b"cold%d-%d" % (generation, self._rng.below(COLD_KEYS))
         return bucket, b"hot%d-%d" % (generation, self._rng.below(HOT_KEYS))
 
@@ -247,8 +248,8 @@ class Client:
             self._workload.count("get unanswered")
             return
         self._workload.count("get ok")
-        context = self._workload.note_answer(bucket, key, r or QUORUM, invoked_us, reply, self._number)
-        self._remember(bucket, key, context, "read")
+        context = self._workload.record_get_reply(bucket, key, r or QUORUM, invoked_us, reply, self._number)
+        self._remember_context(bucket, key, context, "read")
 
     async def _write(self, bucket: bytes, key: bytes) -> None:
         rng, workload = self._rng, self._workload
@@ -256,20 +257,22 @@ class Client:
         context, source = self._choose_context(bucket, key)
         w = rng.choice((None, None, None, None, 1, 2, 3))
         strict = rng.chance(0.1)
-        self._written += 1
-        self._operation += 1
-        value = b"" if delete else b"c%d-%d" % (self._number, self._written)
+        self._write_count += 1
+        self._last_operation_id += 1
+        value = b"" if delete else b"c%d-%d" % (self._number, self._write_count)
         if delete:
-            command = commands.delete_command(bucket, key, self._operation, context, w, strict)
+            command = commands.delete_command(bucket, key, self._last_operation_id, context, w, strict)
         else:
             ttl = 1 + rng.below(TTL_S_MAX) if rng.chance(0.05) else None
-            command = commands.put_command(bucket, key, value, self._operation, context, w, ttl, None, None, strict)
+            command = commands.put_command(
+                bucket, key, value, self._last_operation_id, context, w, ttl, None, None, strict
+            )
         entry = WriteEntry(
             number=len(workload.writes),
             storage_key=workload.cluster.locate(bucket, key),
             value=value,
             delete=delete,
-            operation=stored_operation(self._operation),
+            operation=stored_operation(self._last_operation_id),
             context=None if context is None else without_unread_strings(decode_context(context)).clock,
             w=w or QUORUM,
             strict=strict or bucket in STRICT,
@@ -300,7 +303,7 @@ class Client:
             workload.count(f"{kind} ok")
             entry.acks.append(Ack(entry.invoked_us, now_us(), decode_context(token).clock))
             if self._rng.chance(0.3):
-                self._remember(bucket, key, str(token, "ascii"), "put")
+                self._remember_context(bucket, key, str(token, "ascii"), "put")
         entry.attempts_open = 0
 
     async def _execute(self, command: Command, bucket: bytes) -> Any:
@@ -316,7 +319,7 @@ class Client:
             return ("" if style > 0.9 else None), ""
         return contexts[-1] if style < 0.65 else self._rng.choice(contexts)
 
-    def _remember(self, bucket: bytes, key: bytes, context: str, source: Source) -> None:
+    def _remember_context(self, bucket: bytes, key: bytes, context: str, source: Source) -> None:
         if context:
             contexts = self._contexts.setdefault((bucket, key), [])
             contexts.append((context, source))

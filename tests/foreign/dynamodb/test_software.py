@@ -15,7 +15,7 @@ from typing import Any
 import pytest
 
 from tests.conftest import free_base_port
-from tests.foreign.dynamodb.seeded import DEFINITION, ITEMS, SUBJECT, generate_requests, send
+from tests.foreign.dynamodb.seeded import CHANGED_ITEM, ITEMS, TABLE_DEFINITION, generate_requests, send_request
 from tests.foreign.installing import install_packages
 from tests.local_clusters import three_nodes
 from tests.unit.table_cluster import TABLE
@@ -31,7 +31,7 @@ ENVIRONMENT = {
     **dict.fromkeys(("AWS_REGION", "AWS_DEFAULT_REGION"), "us-east-1"),
     "AWS_EC2_METADATA_DISABLED": "true",
 }
-STRICTER = re.compile(
+STRICTER_REFUSALS = re.compile(
     "when choosing to get|ALL_PROJECTED_ATTRIBUTES can be used only|ConditionalOperator cannot be used"
     "|is not valid for .* AttributeValue type|operator or function: ([<>]=?|BETWEEN), operand type"
     "|ReturnValues can only be|List index is not within|does not project one or more filter attributes"
@@ -45,7 +45,7 @@ def endpoint() -> Iterator[str]:
         yield cluster.dynamodb_endpoint
 
 
-def program(name: str) -> list[Any]:
+def command_for_program(name: str) -> list[Any]:
     if name.endswith(".mjs"):
         return ["node", shutil.copy(HERE / name, install_packages(NODE_PACKAGES, for_node=True))]
     python = install_packages(PYTHON_PACKAGES, for_node=False) / "bin" / "python"
@@ -54,11 +54,11 @@ def program(name: str) -> list[Any]:
 
 @pytest.mark.parametrize("name", ["pynamo.py", "electro.mjs"])
 def test_a_program_that_uses_a_dynamodb_library_passes_its_checks(endpoint: str, name: str) -> None:
-    subprocess.run([*program(name), endpoint], env=ENVIRONMENT, timeout=120, check=True)
+    subprocess.run([*command_for_program(name), endpoint], env=ENVIRONMENT, timeout=120, check=True)
 
 
 @contextmanager
-def serving(*command: Any) -> Iterator[None]:
+def running_server(*command: Any) -> Iterator[None]:
     with subprocess.Popen(list(map(str, command)), env=ENVIRONMENT, stderr=subprocess.DEVNULL) as process:
         try:
             yield
@@ -66,29 +66,32 @@ def serving(*command: Any) -> Iterator[None]:
             process.kill()
 
 
-def fill(port: int) -> None:
+def create_test_table(port: int) -> None:
     """Wait until the server answers, and create the test table on it."""
     for _ in range(600):
         with suppress(ConnectionError):
-            send(port, "CreateTable", DEFINITION)
-            if all(send(port, "PutItem", {"TableName": TABLE, "Item": one})[0] == 200 for one in [*ITEMS, SUBJECT]):
+            send_request(port, "CreateTable", TABLE_DEFINITION)
+            if all(
+                send_request(port, "PutItem", {"TableName": TABLE, "Item": one})[0] == 200
+                for one in [*ITEMS, CHANGED_ITEM]
+            ):
                 return
         time.sleep(0.1)
     raise AssertionError(f"the server on port {port} takes no items")
 
 
-def outcome(port: int, operation: str, request: Any) -> tuple[Any, str]:
+def request_outcome(port: int, operation: str, request: Any) -> tuple[Any, str]:
     """The reply or the kind of error, and the error's message."""
     try:
-        status, reply = send(port, operation, request)
+        status, reply = send_request(port, operation, request)
     except ConnectionError:
-        fill(port)
+        create_test_table(port)
         return None, ""
     if status != 200:
         kind = reply.get("__type", "").rpartition("#")[2]
         return kind.replace("Serialization", "Validation"), reply.get("message", "")
     if operation == "UpdateItem":
-        send(port, "PutItem", {"TableName": TABLE, "Item": SUBJECT})
+        send_request(port, "PutItem", {"TableName": TABLE, "Item": CHANGED_ITEM})
     return {name: member for name, member in reply.items() if member != {}}, ""
 
 
@@ -106,17 +109,17 @@ def is_documented(request: Any, reply: Any) -> bool:
     return fetches or bills_nothing or shifts_list
 
 
-def differences(ours: int, others: list[int], seed: int, count: int) -> list[Any]:
+def find_differing_requests(ours: int, others: list[int], seed: int, count: int) -> list[Any]:
     """Return the requests whose reply matches neither dynalite's nor moto's, except those that dynalite cannot run."""
     found = []
     for port in (ours, *others):
-        fill(port)
+        create_test_table(port)
     for operation, request in generate_requests(seed, count):
-        reply, message = outcome(ours, operation, request)
-        first = outcome(others[0], operation, request)[0]
-        if reply == first or first is None or STRICTER.search(message) or is_documented(request, reply):
+        reply, message = request_outcome(ours, operation, request)
+        first = request_outcome(others[0], operation, request)[0]
+        if reply == first or first is None or STRICTER_REFUSALS.search(message) or is_documented(request, reply):
             continue
-        if reply != outcome(others[1], operation, request)[0]:
+        if reply != request_outcome(others[1], operation, request)[0]:
             found.append((operation, request, reply, message))
     return found
 
@@ -124,6 +127,6 @@ def differences(ours: int, others: list[int], seed: int, count: int) -> list[Any
 def test_each_reply_matches_dynalite_or_moto(endpoint: str) -> None:
     ours, base = int(endpoint.rpartition(":")[2]), free_base_port()
     with ExitStack() as stack:
-        stack.enter_context(serving(*program("dynalite.mjs"), base + 1))
-        stack.enter_context(serving(*program("moto.server"), "-H", "127.0.0.1", "-p", base + 2))
-        assert differences(ours, [base + 1, base + 2], seed=1, count=3_000) == []
+        stack.enter_context(running_server(*command_for_program("dynalite.mjs"), base + 1))
+        stack.enter_context(running_server(*command_for_program("moto.server"), "-H", "127.0.0.1", "-p", base + 2))
+        assert find_differing_requests(ours, [base + 1, base + 2], seed=1, count=3_000) == []

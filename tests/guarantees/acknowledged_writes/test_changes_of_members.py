@@ -24,7 +24,7 @@ from tests.guarantees.support.clusters import read_and_delete
 from tests.guarantees.support.links import strict_cluster
 from tests.guarantees.support.traffic import SlowNetwork, Traffic
 from tests.planted_bugs import caught
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect_tombstones
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import DictEngine, Ports, SmallCluster, messages_of, messages_to, no_messages
 
@@ -479,7 +479,7 @@ def test_removed_members_hand_over_values_that_are_older_than_the_grace_period()
     """No tombstone is collected for `grace` after the removal. Otherwise an old value that is handed over could be
     mistaken for a deleted one."""
     cluster = cluster_after_removing_members()
-    collect(cluster, 1, 2)
+    collect_tombstones(cluster, 1, 2)
     assert not cluster.counter("records_collected")
     reconnect(cluster)
     cluster.run_until(lambda: sorted(cluster.ended) == list(LOST), "they end")
@@ -490,5 +490,5 @@ def test_removed_members_hand_over_values_that_are_older_than_the_grace_period()
 def test_tombstone_collection_resumes_even_if_removed_members_never_return() -> None:
     cluster = cluster_after_removing_members()
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster, 1, 2)
+    collect_tombstones(cluster, 1, 2)
     assert cluster.counter("records_collected")

@@ -21,15 +21,15 @@ from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.stages import next_stage
 from quorate.metadata.plans.plan import Plan, plan_join, plan_leave, plan_replace, start
-from tests.guarantees.support.clusters import add_members, configure, read_and_delete
-from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, lose_hints
+from tests.guarantees.support.clusters import add_members, configure_bucket, read_and_delete
+from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect_tombstones, lose_hints
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 
 # --- The replicas of a partition are on different nodes and hosts. Compare riak_core, PR 913.
 
 
-N = 3
+REPLICA_COUNT = 3
 
 
 def make_member(number: int, members_per_host: int) -> Member:
@@ -39,13 +39,15 @@ def make_member(number: int, members_per_host: int) -> Member:
 
 def assert_placed(owners: list[int], members: list[Member]) -> None:
     ring = Ring("c" * 32, 1, members, owners)
-    check_ring(ring, N)
+    check_ring(ring, REPLICA_COUNT)
     lists = PreferenceLists(ring)
     hosts = len({member.host for member in members})
     for partition in range(ring.partitions):
-        replicas = lists.of(partition, N).replicas
-        assert len(set(replicas)) == min(N, len(members)), f"partition {partition} has a member twice: {replicas}"
-        assert len({ring.member(number).host for number in replicas}) == min(N, hosts)
+        replicas = lists.of(partition, REPLICA_COUNT).replicas
+        assert len(set(replicas)) == min(REPLICA_COUNT, len(members)), (
+            f"partition {partition} has a member twice: {replicas}"
+        )
+        assert len({ring.member(number).host for number in replicas}) == min(REPLICA_COUNT, hosts)
 
 
 @pytest.mark.slow
@@ -54,19 +56,21 @@ def test_no_partition_has_two_replicas_on_one_node_or_host(partitions: int, memb
     pool = [make_member(number, members_per_host) for number in range(1, 51)]
     owners: list[int] | None = None
     for size in range(1, 51):
-        owners = claim(owners, pool[:size], partitions, N)
+        owners = claim(owners, pool[:size], partitions, REPLICA_COUNT)
         assert_placed(owners, pool[:size])
-        assert_placed(create_ring("c" * 32, pool[:size], partitions, N).owners, pool[:size])
+        assert_placed(create_ring("c" * 32, pool[:size], partitions, REPLICA_COUNT).owners, pool[:size])
     for leavers in range(1, 50):
-        owners = claim(owners, pool[leavers:], partitions, N)
+        owners = claim(owners, pool[leavers:], partitions, REPLICA_COUNT)
         assert_placed(owners, pool[leavers:])
 
 
 def test_no_member_appears_twice_in_a_preference_list_that_wraps_around_the_ring() -> None:
     """With 64 tokens and 7 members, round-robin would give member 1 both the last token and the first."""
     members = [make_member(number, 1) for number in range(1, 8)]
-    owners = create_ring("c" * 32, members, 64, N).owners
-    assert all(len({owners[(place + step) % 64] for step in range(N)}) == N for place in range(64))
+    owners = create_ring("c" * 32, members, 64, REPLICA_COUNT).owners
+    assert all(
+        len({owners[(place + step) % 64] for step in range(REPLICA_COUNT)}) == REPLICA_COUNT for place in range(64)
+    )
 
 
 def assert_joint_placed(ring: StagedRing) -> None:
@@ -77,13 +81,13 @@ def assert_joint_placed(ring: StagedRing) -> None:
     sides = (ring.transition.before, ring.transition.after)
     everybody = sorted(member.number for member in ring.members)
     for partition in range(ring.partitions):
-        placement = placements.of(partition, N)
+        placement = placements.of(partition, REPLICA_COUNT)
         for replicas in (placement.read_replicas, *placement.sides):
             assert len(set(replicas)) == len(replicas), f"partition {partition} has a member twice: {replicas}"
         assert placement.read_replicas in placement.sides
         assert sorted((*placement.write_replicas, *placement.fallbacks)) == everybody
         for side, replicas in zip(sides, placement.sides, strict=True) if placement.changing else ():
-            assert len(replicas) == min(N, len(side.members))
+            assert len(replicas) == min(REPLICA_COUNT, len(side.members))
             assert set(replicas) <= {member.number for member in side.members}, "nobody stands for the other side"
 
 
@@ -103,8 +107,8 @@ def run_plan(ring: StagedRing, plan: Plan) -> StagedRing:
 @pytest.mark.slow
 @pytest.mark.parametrize("members_per_host", [2, 1])
 def test_no_partition_has_two_replicas_on_one_node_in_any_stage_of_a_plan(members_per_host: int) -> None:
-    quorums = [Quorum(N, 2, 2)]
-    ring = staged(create_ring("c" * 32, [make_member(1, members_per_host)], 64, N))
+    quorums = [Quorum(REPLICA_COUNT, 2, 2)]
+    ring = staged(create_ring("c" * 32, [make_member(1, members_per_host)], 64, REPLICA_COUNT))
     for number in range(2, 51):
         ring = run_plan(ring, plan_join(ring, [make_member(number, members_per_host)], quorums))
     for number in range(1, 47, 2):
@@ -118,12 +122,12 @@ def test_no_partition_has_two_replicas_on_one_node_in_any_stage_of_a_plan(member
 # --- The default number of copies follows the number of hosts.
 
 
-GROWN_KEYS = [b"k%d" % index for index in range(40)]
-LASTING = b"lasting"
+KEYS_FOR_GROWTH = [b"k%d" % index for index in range(40)]
+BUCKET_WITH_TTL = b"lasting"
 """A bucket that has a `ttl` set, but keeps the default n, r and w."""
 
 
-def quorum(cluster: MembershipCluster, bucket: bytes = b"b") -> tuple[int, int, int]:
+def n_r_w_of_bucket(cluster: MembershipCluster, bucket: bytes = b"b") -> tuple[int, int, int]:
     found = cluster.nodes[1].bucket_properties(bucket)
     return found.n, found.r, found.w
 
@@ -142,18 +146,18 @@ def status_warnings(cluster: MembershipCluster) -> list[str]:
 def grown_to_three_nodes() -> MembershipCluster:
     """Three nodes on three hosts. Half of the keys were written when there was one."""
     cluster = MembershipCluster(1, anti_entropy=True)
-    set_bucket(cluster, LASTING, ttl="100000")
-    for key in GROWN_KEYS[::2]:
-        for bucket in (b"b", LASTING):
+    set_bucket(cluster, BUCKET_WITH_TTL, ttl="100000")
+    for key in KEYS_FOR_GROWTH[::2]:
+        for bucket in (b"b", BUCKET_WITH_TTL):
             assert isinstance(cluster.put(1, key, b"v", bucket=bucket), PutResult)
     assert status_warnings(cluster) == ["a single copy"]
     add_members(cluster, 2)
-    assert (quorum(cluster), quorum(cluster, LASTING)) == ((2, 2, 2), (2, 2, 2))
+    assert (n_r_w_of_bucket(cluster), n_r_w_of_bucket(cluster, BUCKET_WITH_TTL)) == ((2, 2, 2), (2, 2, 2))
     add_members(cluster, 3)
-    assert (quorum(cluster), quorum(cluster, LASTING)) == ((3, 2, 2), (3, 2, 2))
+    assert (n_r_w_of_bucket(cluster), n_r_w_of_bucket(cluster, BUCKET_WITH_TTL)) == ((3, 2, 2), (3, 2, 2))
     assert status_warnings(cluster) == []
-    for key in GROWN_KEYS[1::2]:
-        for bucket in (b"b", LASTING):
+    for key in KEYS_FOR_GROWTH[1::2]:
+        for bucket in (b"b", BUCKET_WITH_TTL):
             assert isinstance(cluster.put(2, key, b"v", bucket=bucket), PutResult)
     return cluster
 
@@ -163,8 +167,8 @@ def test_a_cluster_that_has_grown_to_three_nodes_survives_the_loss_of_any_one(lo
     cluster = grown_to_three_nodes()
     cluster.kill(lost)
     for number in cluster.running():
-        for key in GROWN_KEYS:
-            for bucket in (b"b", LASTING):
+        for key in KEYS_FOR_GROWTH:
+            for bucket in (b"b", BUCKET_WITH_TTL):
                 found = cluster.get(number, key, bucket=bucket)
                 assert isinstance(found, GetResult) and [one.value for one in found.siblings] == [b"v"], (key, number)
 
@@ -172,7 +176,7 @@ def test_a_cluster_that_has_grown_to_three_nodes_survives_the_loss_of_any_one(lo
 def test_adding_a_fourth_host_does_not_raise_the_replica_count() -> None:
     cluster = grown_to_three_nodes()
     add_members(cluster, 4)
-    assert quorum(cluster) == (3, 2, 2)
+    assert n_r_w_of_bucket(cluster) == (3, 2, 2)
 
 
 @pytest.mark.extended
@@ -181,13 +185,13 @@ def test_an_explicit_replica_count_stays_as_hosts_join_until_it_is_reset_to_defa
     set_bucket(cluster, b"cache", n="1")
     add_members(cluster, 2)
     add_members(cluster, 3)
-    assert quorum(cluster, b"cache") == (1, 1, 1)
+    assert n_r_w_of_bucket(cluster, b"cache") == (1, 1, 1)
     assert set_bucket(cluster, DEFAULTS, n="2").document["n"] == 2
     add_members(cluster, 4)
-    assert quorum(cluster) == (2, 2, 2)
+    assert n_r_w_of_bucket(cluster) == (2, 2, 2)
     assert isinstance(set_bucket(cluster, DEFAULTS, n="default"), Admin)
     assert isinstance(set_bucket(cluster, b"cache", n="default"), Admin)
-    assert (quorum(cluster), quorum(cluster, b"cache")) == ((3, 2, 2), (3, 2, 2))
+    assert (n_r_w_of_bucket(cluster), n_r_w_of_bucket(cluster, b"cache")) == ((3, 2, 2), (3, 2, 2))
 
 
 def test_the_number_of_copies_stays_when_a_host_leaves() -> None:
@@ -198,15 +202,15 @@ def test_the_number_of_copies_stays_when_a_host_leaves() -> None:
     cluster.until_steady()
     cluster.begin(1, MembershipChange("leave", "n3"))
     cluster.run_until(lambda: cluster.ended == [3], "it leaves")
-    assert quorum(cluster) == (2, 2, 2) and status_warnings(cluster) == []
-    for key in GROWN_KEYS:
+    assert n_r_w_of_bucket(cluster) == (2, 2, 2) and status_warnings(cluster) == []
+    for key in KEYS_FOR_GROWTH:
         assert cluster.values(2, key) == [b"v"]
 
 
 # --- A node drops its copy only after a replica has confirmed that it holds the same or a newer one.
 
 
-LOWERED_KEYS = [b"k%d" % index for index in range(60)]
+KEYS_FOR_LOWERING_N = [b"k%d" % index for index in range(60)]
 
 
 @pytest.mark.extended
@@ -217,7 +221,7 @@ def test_values_of_any_age_survive_lowering_the_replica_count(absent: str, hours
     cluster = SmallCluster(options=NodeOptions(sweep_interval_ms=10_000, scrub_interval_ms=10_000), anti_entropy=True)
     if absent == "was away":
         cluster.kill(2)
-    for key in LOWERED_KEYS:
+    for key in KEYS_FOR_LOWERING_N:
         assert isinstance(cluster.put(1, key, b"v"), PutResult)
     cluster.wait(hours=hours)
     if absent == "lost its disk":
@@ -227,11 +231,11 @@ def test_values_of_any_age_survive_lowering_the_replica_count(absent: str, hours
             lose_hints(cluster, number)
     cluster.join(2)
     changes = {"n": f"{n}", "r": "1", "w": f"{n}"}
-    configure(cluster, **changes)
+    configure_bucket(cluster, **changes)
     cluster.world.run(120_000)
     for number in cluster.nodes:
-        assert [key for key in LOWERED_KEYS if cluster.values(number, key) != [b"v"]] == []
-    assert all(sum(body is not None for body in cluster.bodies(key)) == n for key in LOWERED_KEYS), (
+        assert [key for key in KEYS_FOR_LOWERING_N if cluster.values(number, key) != [b"v"]] == []
+    assert all(sum(body is not None for body in cluster.bodies(key)) == n for key in KEYS_FOR_LOWERING_N), (
         "and the others forget them"
     )
 
@@ -264,7 +268,7 @@ def test_a_rack_that_returns_after_a_long_outage_keeps_all_its_data(how: str) ->
     for _ in range(3):
         cluster.wait(hours=GRACE_HOURS)
         cluster.world.run(2_000)
-    collect(cluster, *OTHERS)
+    collect_tombstones(cluster, *OTHERS)
     assert cluster.counter("records_collected") == 0, "three members have not given their word"
     assert set(cluster.nodes[4].report()["sweep"]["waits_for"]) <= {"n1", "n2", "n3"}
     if how == "cut off":
@@ -274,21 +278,21 @@ def test_a_rack_that_returns_after_a_long_outage_keeps_all_its_data(how: str) ->
     cluster.world.run(60_000)
     for key in RACK_KEYS:
         assert cluster.values(1, key, r=3) == ([] if key == on_the_others else [b"years old"])
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.bodies(on_the_others) == [None] * 6, "now it may be forgotten"
 
 
 # --- Members that joined later keep their data if a restored founder collects tombstones alone.
 
 
-OLD = [b"session%d" % index for index in range(40)]
+OLD_KEYS = [b"session%d" % index for index in range(40)]
 
 
 def restore_founders(founders: tuple[int, ...], machine_restarts: bool) -> MembershipCluster:
     """Return a cluster whose founders are restored to a snapshot from before the other members joined, and are cut off
     from those members. All nodes hold old tombstones."""
     cluster = MembershipCluster(len(founders), anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
-    for key in OLD:
+    for key in OLD_KEYS:
         assert isinstance(cluster.put(1, key, b"x"), PutResult)
         assert isinstance(cluster.delete(1, key, None), PutResult)
     cluster.world.run(100)
@@ -317,12 +321,12 @@ def restore_founders(founders: tuple[int, ...], machine_restarts: bool) -> Membe
 
 def test_new_members_learn_when_the_founders_last_collected_tombstones() -> None:
     cluster = MembershipCluster(1, anti_entropy=True, options=NodeOptions(collect_quiet_ms=QUIET_MS))
-    for key in OLD:
+    for key in OLD_KEYS:
         assert isinstance(cluster.put(1, key, b"x"), PutResult)
         assert isinstance(cluster.delete(1, key, None), PutResult)
     assert isinstance(cluster.put(1, KEYS[0], b"v"), PutResult)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     stamps = dict(cluster.nodes[1].storage.stamps.stamps)
     add_members(cluster, 2, 3)
     cluster.kill(1)
@@ -341,12 +345,14 @@ def test_later_members_keep_their_data_when_a_restored_founder_removes_tombstone
     cluster = restore_founders(founders, machine_restarts)
     for node in cluster.nodes.values():  # A scrub ends with a sweep, which would collect the repaired tombstones.
         node.ports.tasks["scrub"].stop()
-    collect(cluster, *founders)
-    assert cluster.counter("records_collected") == len(OLD) * len(founders), "without the others"
+    collect_tombstones(cluster, *founders)
+    assert cluster.counter("records_collected") == len(OLD_KEYS) * len(founders), "without the others"
     cluster.heal()
     cluster.world.run(60_000)
     for number in (1, 2, 3):
         assert [cluster.read(number, key) for key in KEYS] == [[b"v"]] * len(KEYS)
-    assert all(None not in cluster.bodies(key) for key in KEYS + OLD), "the founders have got back what they lacked"
-    collect(cluster)
-    assert all(cluster.bodies(key) == [None] * 3 for key in OLD), "now everybody was asked"
+    assert all(None not in cluster.bodies(key) for key in KEYS + OLD_KEYS), (
+        "the founders have got back what they lacked"
+    )
+    collect_tombstones(cluster)
+    assert all(cluster.bodies(key) == [None] * 3 for key in OLD_KEYS), "now everybody was asked"

@@ -14,7 +14,7 @@ from quorate.values.expiry.late_extensions import ALL_BOUNDARIES_MAX
 from quorate.values.versions.algebra import live_siblings
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS
 from tests.guarantees.support.clusters import record_at
-from tests.guarantees.support.commands import MEMBERS, always_writable, call_with_contexts
+from tests.guarantees.support.commands import MEMBERS, call_with_contexts, each_always_writable_kind
 from tests.guarantees.support.links import DELAY_MS, EU, US, between_regions, two_regions
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import MembershipCluster
@@ -22,16 +22,16 @@ from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged
 
 # --- The other side may recreate the key many times before the extension arrives.
 
-AGAIN = "PEXPIRE @ 5; wait 8"
+EXPIRE_AND_WAIT = "PEXPIRE @ 5; wait 8"
 
 
 CASES: list[tuple[str, str, str, Any]] = [
-    ("HSET @ milk 1", f"HSET @ tea 1; {AGAIN}; HSET @ eggs 1", "HKEYS @", [b"eggs", b"milk", b"tea"]),
-    ("INCRBY @ 50", f"INCR @; {AGAIN}; " * 4 + "INCR @", "GET @", b"55"),
-    ("SET @ 50", f"INCR @; {AGAIN}; " * 2 + "INCR @", "GET @", b"53"),
-    ("ZADD @ 50 a", f"ZINCRBY @ 1 a; {AGAIN}; " * 2 + "ZINCRBY @ 1 a", "ZSCORE @ a", b"53"),
-    ("PFADD @ a", f"PFADD @ b; {AGAIN}; PFADD @ c", "PFCOUNT @", 3),
-    (f"SADD @ {MEMBERS}", f"SADD @ a; {AGAIN}; SADD @ b; {AGAIN}; SADD @ c", "SCARD @", 2_003),
+    ("HSET @ milk 1", f"HSET @ tea 1; {EXPIRE_AND_WAIT}; HSET @ eggs 1", "HKEYS @", [b"eggs", b"milk", b"tea"]),
+    ("INCRBY @ 50", f"INCR @; {EXPIRE_AND_WAIT}; " * 4 + "INCR @", "GET @", b"55"),
+    ("SET @ 50", f"INCR @; {EXPIRE_AND_WAIT}; " * 2 + "INCR @", "GET @", b"53"),
+    ("ZADD @ 50 a", f"ZINCRBY @ 1 a; {EXPIRE_AND_WAIT}; " * 2 + "ZINCRBY @ 1 a", "ZSCORE @ a", b"53"),
+    ("PFADD @ a", f"PFADD @ b; {EXPIRE_AND_WAIT}; PFADD @ c", "PFCOUNT @", 3),
+    (f"SADD @ {MEMBERS}", f"SADD @ a; {EXPIRE_AND_WAIT}; SADD @ b; {EXPIRE_AND_WAIT}; SADD @ c", "SCARD @", 2_003),
     # Removing the last element ends the collection too, so the next SADD creates a new one.
     ("SADD @ a", "SADD @ b; SREM @ b; SADD @ c", "SMEMBERS @", [b"a", b"c"]),
     ("SET @ a", "SADD @ b; SREM @ b; SADD @ c; SREM @ c", "GET @", b"a"),
@@ -57,7 +57,7 @@ def test_a_value_with_an_extended_ttl_survives_expiry_and_rewrites_in_another_re
     assert found == [[case[3], -1] * 2 for case in CASES]
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("change", ["PERSIST @", "TTL @"])
 def test_a_string_made_permanent_elsewhere_survives_when_its_recreated_key_is_emptied(
     conflicts: str, change: str
@@ -115,7 +115,7 @@ def test_a_node_remembers_a_partition_even_if_it_wrote_nothing_during_it(restart
     cluster.call(cluster.first, "SADD b:{k} a")
     cluster.part(cluster.first, cluster.fallback)
     peers = cluster.nodes[cluster.first].peers
-    peers._unusable_ms -= EXPIRED_KEPT_MS
+    peers._became_unusable_ms -= EXPIRED_KEPT_MS
     if restarts:
         cluster.kill(cluster.first)
         cluster.boot(cluster.first)
@@ -140,12 +140,12 @@ def test_a_moved_set_member_does_not_return_when_a_ttl_is_extended() -> None:
     } == expected
 
 
-def generations(begin: int, end: int, members: int) -> str:
+def short_lived_set_commands(begin: int, end: int, members: int) -> str:
     lines = ["SADD @ " + " ".join([f"m{number}-{at}" for at in range(members)]) for number in range(begin, end)]
     return "; ".join([f"{line}; PEXPIRE @ 5; wait 700" for line in lines])
 
 
-def interrupt(cluster: RedisCluster) -> None:
+def briefly_isolate_fallback(cluster: RedisCluster) -> None:
     cluster.part(cluster.fallback)
     cluster.heal()
     cluster.world.run(300)
@@ -155,9 +155,9 @@ def interrupt(cluster: RedisCluster) -> None:
 @pytest.mark.parametrize("members", [25, 200])
 def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: int) -> None:
     cluster = tagged_cluster()
-    interrupt(cluster)
-    creation = f"{generations(0, 9, members)}; SADD @ a; EXPIRE @ 2"
-    write_on_both_sides(cluster, [(creation, "PERSIST @", generations(9, 30, members))], 2_500)
+    briefly_isolate_fallback(cluster)
+    creation = f"{short_lived_set_commands(0, 9, members)}; SADD @ a; EXPIRE @ 2"
+    write_on_both_sides(cluster, [(creation, "PERSIST @", short_lived_set_commands(9, 30, members))], 2_500)
     assert cluster.call(cluster.first, on_numbered_key(0, "SISMEMBER @ a")) == 1
 
 
@@ -165,9 +165,9 @@ def test_a_value_with_an_extended_ttl_survives_two_partitions_in_a_row(members: 
 def test_records_of_expiring_keys_do_not_grow_while_a_node_fails_repeatedly() -> None:
     cluster = tagged_cluster()
     for number in range(2 * ALL_BOUNDARIES_MAX):
-        cluster.call(cluster.first, on_numbered_key(0, generations(number, number + 1, 25)))
+        cluster.call(cluster.first, on_numbered_key(0, short_lived_set_commands(number, number + 1, 25)))
         cluster.call(cluster.first, on_numbered_key(1, "APPEND @ a; PEXPIRE @ 5"))
-        interrupt(cluster)
+        briefly_isolate_fallback(cluster)
     records = cluster.nodes[cluster.first].storage.records
     members, string = [records.previous(stored_key(cluster, key))[0] for key in (b"{k}0", b"{k}1")]
     assert len(expiry_elements(members.elements)) < ALL_BOUNDARIES_MAX + 20 and len(string.siblings) < 8
@@ -188,15 +188,15 @@ def test_members_made_permanent_elsewhere_stay_when_their_recreated_key_is_renam
 # --- The other side may edit the key.
 
 
-EDITS = {
+RESULT_BY_EDIT = {
     "APPEND @ b": b"b",
     "SETRANGE @ 0 b": b"b",
     "APPEND @ b; APPEND @ c": b"bc",
-    f"APPEND @ b; {AGAIN}; " * 6 + "APPEND @ c": b"c",
+    f"APPEND @ b; {EXPIRE_AND_WAIT}; " * 6 + "APPEND @ c": b"c",
 }
 
 
-def strings_at(cluster: RedisCluster, node: int, number: int) -> list[bytes]:
+def read_siblings_at(cluster: RedisCluster, node: int, number: int) -> list[bytes]:
     return [row[0] for row in cluster.call(node, on_numbered_key(number, "KV.GET @"))[1]]
 
 
@@ -204,14 +204,14 @@ def strings_at(cluster: RedisCluster, node: int, number: int) -> list[bytes]:
 @pytest.mark.parametrize("change", ["PERSIST @", "EXPIRE @ 100", "EXISTS @"])
 def test_an_edit_keeps_an_expired_string_only_if_its_ttl_was_extended(change: str) -> None:
     cluster = two_regions()
-    for number, (edits, edited) in enumerate(EDITS.items()):
+    for number, (edits, edited) in enumerate(RESULT_BY_EDIT.items()):
         assert cluster.call(EU, on_numbered_key(number, f"SET @ a; wait 1000; PEXPIRE @ 1000; wait 970; {change}")) == 1
         assert cluster.call(US, on_numbered_key(number, "wait 30; EXISTS @")) == 0
         cluster.call(US, on_numbered_key(number, f"{edits}; wait 1000"))
         # The extended TTL also wins over the other region's concurrent PEXPIREs, so those values stay too.
-        between = [b"b"] * edits.count(AGAIN)
+        between = [b"b"] * edits.count(EXPIRE_AND_WAIT)
         expected = [edited] if "EXISTS" in change else [b"a", *between, edited]
-        assert [strings_at(cluster, node, number) for node in (EU, US)] == [expected] * 2, edits
+        assert [read_siblings_at(cluster, node, number) for node in (EU, US)] == [expected] * 2, edits
 
 
 def stored_records(cluster: MembershipCluster) -> list[Record]:
@@ -225,19 +225,19 @@ def test_the_record_of_a_key_that_expires_repeatedly_stays_small() -> None:
     cluster.call(
         US,
         on_numbered_key(
-            0, f"APPEND @ a; {AGAIN}; wait 3000; " * 12 + "APPEND @ b; PEXPIRE @ 900; PERSIST @; wait 1000"
+            0, f"APPEND @ a; {EXPIRE_AND_WAIT}; wait 3000; " * 12 + "APPEND @ b; PEXPIRE @ 900; PERSIST @; wait 1000"
         ),
     )
     sizes = {(len(record.siblings), len(record.clock)) for record in stored_records(cluster)}
     assert sizes == {(4, 4)}
-    assert [strings_at(cluster, node, 0) for node in (EU, US)] == [[b"b"]] * 2
+    assert [read_siblings_at(cluster, node, 0) for node in (EU, US)] == [[b"b"]] * 2
     cluster.call(US, on_numbered_key(0, f"wait {SUPERSEDED_KEPT_MS}; APPEND @ c; wait 1000"))
     assert {len(record.siblings) for record in stored_records(cluster)} == {1}
 
 
 def test_a_healthy_single_region_cluster_retains_no_expired_values() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, on_numbered_key(0, f"APPEND @ a; {AGAIN}; APPEND @ b; wait 100"))
+    cluster.call(cluster.first, on_numbered_key(0, f"APPEND @ a; {EXPIRE_AND_WAIT}; APPEND @ b; wait 100"))
     assert {len(record.siblings) for record in stored_records(cluster)} == {1}
 
 
@@ -252,18 +252,18 @@ def test_a_slower_clock_does_not_revive_a_retained_expired_string() -> None:
 # --- A key that is full of retained expired values refuses writes instead of dropping any of those values.
 
 
-WRITES = ["APPEND @ x", "KV.PUT @ x CTX ?"]
+WRITE_COMMANDS = ["APPEND @ x", "KV.PUT @ x CTX ?"]
 
 
 def is_refused(reply):
-    return isinstance(reply, Exception) and late_extensions._NO_ROOM in str(reply)
+    return isinstance(reply, Exception) and late_extensions._TOO_MANY_EXPIRED_ERROR in str(reply)
 
 
 def persist_at_cut_off_replica(creation):
     """Return a cluster in which a cut-off replica has removed the key's TTL, and the key has expired on the others. The
     key is created after an earlier, brief disconnection."""
     cluster = tagged_cluster()
-    interrupt(cluster)
+    briefly_isolate_fallback(cluster)
     cluster.call(cluster.first, on_numbered_key(0, f"{creation}; EXPIRE @ 2"))
     cluster.part(cluster.first, cluster.fallback)
     assert cluster.call(cluster.first, on_numbered_key(0, "PERSIST @; wait 2500")) == 1
@@ -279,27 +279,27 @@ def interrupt_the_third_replica(cluster):
     cluster.world.run(300)
 
 
-def heal(cluster):
+def heal_and_wait(cluster):
     cluster.heal()
     cluster.world.run(5_000)
 
 
 @pytest.mark.slow
 def test_expired_set_members_are_retained_while_another_replica_keeps_failing():
-    cluster = persist_at_cut_off_replica(f"{generations(0, 9, 25)}; SADD @ a")
+    cluster = persist_at_cut_off_replica(f"{short_lived_set_commands(0, 9, 25)}; SADD @ a")
     for number in range(9, 9 + 2 * late_extensions.ALL_BOUNDARIES_MAX):
-        assert cluster.call(cluster.second, on_numbered_key(0, generations(number, number + 1, 25))) == 1
+        assert cluster.call(cluster.second, on_numbered_key(0, short_lived_set_commands(number, number + 1, 25))) == 1
         interrupt_the_third_replica(cluster)
     assert (
         len(expiry_elements(record_at(cluster, cluster.second, b"{k}0").elements))
         <= late_extensions.ALL_BOUNDARIES_MAX + 3
     )
-    heal(cluster)
+    heal_and_wait(cluster)
     assert cluster.call(cluster.first, on_numbered_key(0, "SISMEMBER @ a")) == 1
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("write", WRITE_COMMANDS)
 def test_an_expired_string_is_retained_while_another_replica_keeps_failing(write):
     cluster = persist_at_cut_off_replica("SET @ a")
     refused = []
@@ -311,8 +311,8 @@ def test_an_expired_string_is_retained_while_another_replica_keeps_failing(write
 
     cluster.nodes[cluster.second].peers.losses._kept_ms -= EXPIRED_KEPT_MS - 100
     assert not is_refused(call_with_contexts(cluster, cluster.second, 0, write))
-    heal(cluster)
-    assert strings_at(cluster, cluster.first, 0) == [b"a", b"x"]
+    heal_and_wait(cluster)
+    assert read_siblings_at(cluster, cluster.first, 0) == [b"a", b"x"]
 
 
 @pytest.mark.sources
@@ -325,7 +325,7 @@ def test_a_counter_at_its_size_limit_refuses_writes_until_it_is_replaced(monkeyp
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("write", [*WRITES, "KV.PUT @ 1 CTX ?; INCR @"])
+@pytest.mark.parametrize("write", [*WRITE_COMMANDS, "KV.PUT @ 1 CTX ?; INCR @"])
 def test_a_late_ttl_extension_revives_its_string_even_after_later_values_have_expired(write):
     cluster = two_regions()
     call_with_contexts(cluster, EU, 0, f"{write}; PEXPIRE @ 900")
@@ -343,7 +343,7 @@ def test_a_late_ttl_extension_revives_its_string_even_after_later_values_have_ex
         cluster.world.run(10)
     assert is_refused(replies[-1]) and not is_refused(replies[0])
     cluster.world.run(4_000)
-    assert b"7" in strings_at(cluster, US, 0)
+    assert b"7" in read_siblings_at(cluster, US, 0)
 
 
 @pytest.mark.slow
@@ -363,8 +363,8 @@ def test_a_deleted_string_does_not_return_when_the_delete_races_with_appends(rep
     cluster = persist_at_cut_off_replica("SET @ old")
     lines = ["APPEND @ x", "APPEND @ x", replacement, "APPEND @ z"]
     race(cluster, *[(0, cluster.second, on_numbered_key(0, line)) for line in lines])
-    heal(cluster)
-    assert strings_at(cluster, cluster.first, 0) in ([b"z"], [b"yz"])
+    heal_and_wait(cluster)
+    assert read_siblings_at(cluster, cluster.first, 0) in ([b"z"], [b"yz"])
 
 
 @pytest.mark.slow
@@ -377,7 +377,7 @@ def test_a_refused_command_does_not_fail_the_others_in_its_batch():
     assert [*map(is_refused, replies[:2]), *replies[2:]] == [True, True, 0, 1]
 
 
-@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("write", WRITE_COMMANDS)
 def test_a_ttl_removed_by_a_returning_replica_keeps_a_value_that_expired_on_a_fallback(write):
     cluster = tagged_cluster()
     cluster.kill(cluster.first)
@@ -386,8 +386,8 @@ def test_a_ttl_removed_by_a_returning_replica_keeps_a_value_that_expired_on_a_fa
     cluster.come_back(cluster.first)
     assert cluster.call(cluster.first, on_numbered_key(0, "wait 2500; PERSIST @; wait 3000")) == 1
     call_with_contexts(cluster, cluster.second, 0, write)
-    heal(cluster)
-    assert strings_at(cluster, cluster.first, 0) == [b"a", b"x"]
+    heal_and_wait(cluster)
+    assert read_siblings_at(cluster, cluster.first, 0) == [b"a", b"x"]
 
 
 @pytest.mark.slow

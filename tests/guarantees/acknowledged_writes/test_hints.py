@@ -64,8 +64,8 @@ def test_a_suspected_replica_that_never_disconnected_still_gets_its_hints() -> N
 # --- Hints never expire.
 
 
-AWAITED_MS = 5_000
-OPTIONS = NodeOptions(hint_home_awaited_ms=AWAITED_MS)
+REPLICA_AWAITED_MS = 5_000
+OPTIONS = NodeOptions(hint_home_awaited_ms=REPLICA_AWAITED_MS)
 
 
 @pytest.mark.extended
@@ -78,7 +78,7 @@ def test_a_write_that_only_fallbacks_stored_outlives_any_outage(w: int) -> None:
     assert isinstance(cluster.put(fallbacks[0], b"k", b"acknowledged", w=w), PutResult)
     for _ in range(5):
         cluster.wait(hours=GRACE_HOURS)
-        cluster.world.run(2 * AWAITED_MS)
+        cluster.world.run(2 * REPLICA_AWAITED_MS)
     cluster.come_back(*write_replicas)
     cluster.world.run(20_000)
     assert cluster.values(write_replicas[0], b"k", r=3) == [b"acknowledged"]
@@ -108,7 +108,7 @@ def test_hints_for_a_briefly_absent_replica_are_kept() -> None:
     write_replicas, (fallback,) = cluster.preference_list(b"k")
     cluster.kill(write_replicas[2])
     assert isinstance(cluster.put(write_replicas[0], b"k", b"v", w=3), PutResult)
-    cluster.world.run(AWAITED_MS - 1_000)
+    cluster.world.run(REPLICA_AWAITED_MS - 1_000)
     assert cluster.hints() == {fallback: {write_replicas[2]: 1}}
     cluster.come_back(write_replicas[2])
     cluster.world.run(1_000)
@@ -122,7 +122,7 @@ def test_hints_are_kept_again_for_a_replica_that_has_returned_after_a_long_absen
     for value, expected in ((b"first", {}), (b"second", {fallback: {write_replicas[2]: 1}})):
         cluster.kill(write_replicas[2])
         assert isinstance(cluster.put(write_replicas[0], b"k", value, w=3), PutResult)
-        cluster.world.run(2 * AWAITED_MS if value == b"first" else AWAITED_MS - 1_000)
+        cluster.world.run(2 * REPLICA_AWAITED_MS if value == b"first" else REPLICA_AWAITED_MS - 1_000)
         assert cluster.hints() == expected
         cluster.come_back(write_replicas[2])
         cluster.world.run(REDIRECT_INTERVAL_MS)
@@ -171,7 +171,7 @@ def restart_with_ring(cluster: SmallCluster, ring: Ring, gone: int) -> None:
         cluster.join(number, newborn=True)
 
 
-def scenario(size: int) -> tuple[SmallCluster, int, list[bytes]]:
+def write_while_last_member_is_down(size: int) -> tuple[SmallCluster, int, list[bytes]]:
     """Write keys while the last member is down. Returns the cluster, that member's number and the keys."""
     cluster = SmallCluster(size=size)
     gone = size
@@ -186,7 +186,7 @@ def scenario(size: int) -> tuple[SmallCluster, int, list[bytes]]:
 
 def test_hints_for_a_member_that_left_reach_the_current_replicas() -> None:
     for size in (4, 5):
-        cluster, gone, keys = scenario(size)
+        cluster, gone, keys = write_while_last_member_is_down(size)
         assert any(gone in by_replica for by_replica in cluster.hints().values())
         restart_with_ring(cluster, ring_without(cluster, gone), gone)
         cluster.world.run(10_000)
@@ -217,7 +217,7 @@ def test_a_fallback_that_becomes_a_replica_keeps_the_writes_in_its_hints() -> No
 
 
 def test_only_hints_that_an_absent_replica_needs_are_kept_after_a_member_leaves() -> None:
-    cluster, gone, keys = scenario(5)
+    cluster, gone, keys = write_while_last_member_is_down(5)
     restart_with_ring(cluster, ring_without(cluster, gone), gone)
     away = 1
     cluster.kill(away)
@@ -238,7 +238,7 @@ def test_only_hints_that_an_absent_replica_needs_are_kept_after_a_member_leaves(
 
 
 LEAVER, AWAY, HOLDER = 5, 2, 1
-CHANGES = {"leave": MembershipChange("leave", "n5"), "replace": MembershipChange("replace", "n5", by="n6")}
+MEMBERSHIP_CHANGES = {"leave": MembershipChange("leave", "n5"), "replace": MembershipChange("replace", "n5", by="n6")}
 
 
 def keys_only_in_a_hint(cluster: MembershipCluster, holder: int, home: int) -> list[bytes]:
@@ -267,7 +267,7 @@ def keys_only_in_a_hint(cluster: MembershipCluster, holder: int, home: int) -> l
     return keys
 
 
-def check_kept(cluster: MembershipCluster, keys: list[bytes]) -> None:
+def assert_keys_survive(cluster: MembershipCluster, keys: list[bytes]) -> None:
     cluster.run_until(lambda: cluster.hints() == {}, "no hint stays", 180_000)
     cluster.check_agreement()
     for key in keys:
@@ -280,15 +280,15 @@ def check_kept(cluster: MembershipCluster, keys: list[bytes]) -> None:
     assert all(len({found[place] for place in members} - {None}) == 1 for found in bodies), "all alike (C)"
 
 
-@pytest.mark.parametrize("change", list(CHANGES))
+@pytest.mark.parametrize("change", list(MEMBERSHIP_CHANGES))
 def test_hints_for_a_stopped_member_survive_its_removal(change: str) -> None:
     cluster = MembershipCluster(5)
     cluster.wait_to_join(6)
     cluster.kill(LEAVER)
     keys = keys_only_in_a_hint(cluster, HOLDER, LEAVER)
-    cluster.begin(3, msgspec.structs.replace(CHANGES[change], stopped=True))
+    cluster.begin(3, msgspec.structs.replace(MEMBERSHIP_CHANGES[change], stopped=True))
     cluster.until_steady()
-    check_kept(cluster, keys)
+    assert_keys_survive(cluster, keys)
 
 
 @pytest.mark.extended
@@ -306,7 +306,7 @@ def test_a_leaving_member_hands_over_the_hints_that_it_holds(change: str, return
     cluster.wait_to_join(6)
     cluster.kill(AWAY)
     keys = keys_only_in_a_hint(cluster, LEAVER, AWAY)
-    cluster.begin(3, CHANGES[change])
+    cluster.begin(3, MEMBERSHIP_CHANGES[change])
     if returns == "during the plan":
         cluster.world.run(300)
         cluster.join(AWAY)
@@ -314,6 +314,6 @@ def test_a_leaving_member_hands_over_the_hints_that_it_holds(change: str, return
     if returns == "after it":
         cluster.join(AWAY)
     if returns != "never":
-        check_kept(cluster, keys)
+        assert_keys_survive(cluster, keys)
     for key in keys:
         assert cluster.values(3, key, r=2) == [b"hint-" + key], "no acknowledged write is lost (D)"

@@ -9,15 +9,15 @@ import pytest
 from quorate.dynamo.quorum.messages import Write
 from quorate.node.common.parts.messages import FarWrite
 from quorate.node.common.requests.get import result_of
-from quorate.values.registers.registers import register_of_peer
+from quorate.values.registers.registers import decode_peer_register
 from tests.unit.redis_cluster import AP, EU, US, Regions, is_refused, send
 
-MOVES = {
+SETUP_AND_MOVE_BY_KIND = {
     "string": ("SET b:from a", "RENAME b:from c:to"),
     "member": ("SADD b:from a", "SMOVE b:from c:to a"),
     "paged": ("SADD b:from " + " ".join(map(str, range(1_500))), "RENAME b:from c:to"),
 }
-NONE = "conflicts=none"
+CONFLICTS_NONE = "conflicts=none"
 
 
 class LossyRegions(Regions):
@@ -43,7 +43,7 @@ class LossyRegions(Regions):
 
     def create(self, kind: str = "string") -> str:
         """Store the source key in every region. Returns the command that moves it."""
-        creation, move = MOVES[kind]
+        creation, move = SETUP_AND_MOVE_BY_KIND[kind]
         self.call(EU[0], f"{creation}; wait 2000; PING")
         return move
 
@@ -53,10 +53,10 @@ class LossyRegions(Regions):
         for node in [self.nodes[number] for number in region if number in self.nodes]:
             key = node.pages(bucket, name).key
             stored = node.storage.records.read(key)
-            found.append(stored is not None and result_of(register_of_peer(stored[2]), key, 0, True).found)
+            found.append(stored is not None and result_of(decode_peer_register(stored[2]), key, 0, True).found)
         return 2 * sum(found) > len(found)
 
-    def with_copy(self) -> list[tuple[int, ...]]:
+    def regions_with_copy(self) -> list[tuple[int, ...]]:
         return [region for region in (EU, US, AP) if self.has_value(region, b"c", b"to")]
 
 
@@ -67,7 +67,7 @@ def keys_after_losing(cluster: LossyRegions, lost: tuple[int, ...], survivor: in
     return [name for name in ("b:from", "c:to") if cluster.call(survivor, f"EXISTS {name}")]
 
 
-@pytest.mark.parametrize("kind", MOVES)
+@pytest.mark.parametrize("kind", SETUP_AND_MOVE_BY_KIND)
 @pytest.mark.parametrize(("mover", "other", "survivor"), [(EU, AP, US), (US, AP, EU), (US, EU, AP)])
 def test_a_moved_value_survives_the_loss_of_all_regions_but_one(
     kind: str, mover: tuple[int, ...], other: tuple[int, ...], survivor: tuple[int, ...]
@@ -81,17 +81,17 @@ def test_a_moved_value_survives_the_loss_of_all_regions_but_one(
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("kind", MOVES)
+@pytest.mark.parametrize("kind", SETUP_AND_MOVE_BY_KIND)
 @pytest.mark.parametrize(
     ("source", "target", "mover", "needed"),
     [
         ("regions=eu,ap", "", US, [EU, AP]),
         ("regions=eu,us", "regions=eu,ap", EU, [EU, AP]),
         ("regions=us", "regions=eu,ap", US, [EU, AP]),
-        (NONE, "", EU, [EU, US, AP]),
-        ("", NONE, EU, [EU, US, AP]),
-        ("", NONE, US, [EU, US, AP]),
-        ("", f"{NONE} regions=eu,us,ap", EU, [EU, US, AP]),
+        (CONFLICTS_NONE, "", EU, [EU, US, AP]),
+        ("", CONFLICTS_NONE, EU, [EU, US, AP]),
+        ("", CONFLICTS_NONE, US, [EU, US, AP]),
+        ("", f"{CONFLICTS_NONE} regions=eu,us,ap", EU, [EU, US, AP]),
     ],
 )
 def test_a_move_copies_the_value_to_other_regions_for_every_kind_of_bucket(
@@ -101,18 +101,18 @@ def test_a_move_copies_the_value_to_other_regions_for_every_kind_of_bucket(
     move = cluster.create(kind)
     cluster.losses = 2
     assert cluster.call(mover[0], move) in (b"OK", 1)
-    assert [region for region in needed if region not in cluster.with_copy()] == []
+    assert [region for region in needed if region not in cluster.regions_with_copy()] == []
     assert cluster.call(mover[0], "EXISTS b:from") == 0
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("kind", MOVES)
+@pytest.mark.parametrize("kind", SETUP_AND_MOVE_BY_KIND)
 def test_a_move_works_if_its_coordinator_has_the_only_copy_in_its_region(kind: str) -> None:
-    cluster = LossyRegions("n=1 r=1 w=1", f"n=1 r=1 w=1 {NONE}", size=1)
+    cluster = LossyRegions("n=1 r=1 w=1", f"n=1 r=1 w=1 {CONFLICTS_NONE}", size=1)
     move = cluster.create(kind)
     cluster.losses, cluster.deaf = 1_000, US
     assert cluster.call(US[0], move) in (b"OK", 1)
-    assert cluster.with_copy() == [EU, US, AP]
+    assert cluster.regions_with_copy() == [EU, US, AP]
 
 
 @pytest.mark.extended
@@ -166,7 +166,7 @@ def test_a_move_keeps_the_source_key_if_the_copy_does_not_arrive(
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("kind", MOVES)
+@pytest.mark.parametrize("kind", SETUP_AND_MOVE_BY_KIND)
 def test_moving_a_key_writes_nothing_while_a_region_is_unreachable(kind: str) -> None:
     cluster = LossyRegions()
     move = cluster.create(kind)
@@ -183,7 +183,9 @@ def test_moving_a_key_writes_nothing_while_a_region_is_unreachable(kind: str) ->
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("source", "target"), [("regions=eu,us", ""), ("", "regions=eu,us"), (NONE, NONE)])
+@pytest.mark.parametrize(
+    ("source", "target"), [("regions=eu,us", ""), ("", "regions=eu,us"), (CONFLICTS_NONE, CONFLICTS_NONE)]
+)
 def test_a_move_succeeds_while_a_region_that_needs_no_copy_is_unreachable(source: str, target: str) -> None:
     cluster = LossyRegions(source, target)
     move = cluster.create()

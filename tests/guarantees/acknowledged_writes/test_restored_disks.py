@@ -311,7 +311,7 @@ def test_a_real_node_keeps_its_next_write_after_its_directory_is_restored(cluste
 Snapshot = dict[tuple[Space, bytes], bytes]
 
 
-def restarted(cluster: SmallCluster, number: int, disk: Snapshot | None = None) -> None:
+def restart_node(cluster: SmallCluster, number: int, disk: Snapshot | None = None) -> None:
     cluster.kill(number)
     if disk is not None:
         cluster.engines[number].data = dict(disk)
@@ -343,7 +343,7 @@ def with_a_copy_of_n2() -> tuple[SmallCluster, Snapshot]:
 def test_a_node_restored_from_an_older_copy_gives_its_next_write_a_new_version() -> None:
     cluster, disk = with_a_copy_of_n2()
     add_sibling(cluster, 2, b"2")
-    restarted(cluster, 2, disk)
+    restart_node(cluster, 2, disk)
     add_sibling(cluster, 2, b"3")
     for number in (1, 2, 3):
         assert cluster.values(number, KEY, r=3) == [b"1", b"2", b"3"]
@@ -355,7 +355,7 @@ def test_a_restart_is_not_mistaken_for_a_restored_disk(restarts: int) -> None:
     """Each restart reserves more epochs. That is no sign of a restored disk, so the node keeps its actor id."""
     cluster, _ = with_a_copy_of_n2()
     for _ in range(restarts):
-        restarted(cluster, 2)
+        restart_node(cluster, 2)
         put(cluster, 2, b"x")
     record = record_at(cluster, 2, KEY)
     assert record is not None
@@ -377,8 +377,8 @@ def test_peers_detect_a_restored_disk_even_after_they_have_restarted() -> None:
     add_sibling(cluster, 2, b"2")
     for peer in (1, 3):
         assert (Space.META, INCARNATIONS_KEY) in cluster.engines[peer].data
-        restarted(cluster, peer)
-    restarted(cluster, 2, disk)
+        restart_node(cluster, peer)
+    restart_node(cluster, 2, disk)
     add_sibling(cluster, 2, b"3")
     assert cluster.values(1, KEY, r=3) == [b"1", b"2", b"3"]
 
@@ -392,7 +392,7 @@ def test_epochs_that_no_peer_has_seen_are_not_issued_again_after_a_restore() -> 
     cluster.world.run(10)
     cluster.muted.clear()
     cluster.world.run(1_000)
-    restarted(cluster, 2, disk)
+    restart_node(cluster, 2, disk)
     fresh = cluster.nodes[2].storage.epochs
     assert min(fresh.mint() for _ in range(100)) > max(used)
 
@@ -400,7 +400,7 @@ def test_epochs_that_no_peer_has_seen_are_not_issued_again_after_a_restore() -> 
 def test_a_restored_disk_is_detected_only_once() -> None:
     """Once the node has recovered, the same evidence from its peers must not trigger another recovery."""
     cluster, disk = with_a_copy_of_n2()
-    restarted(cluster, 2, disk)
+    restart_node(cluster, 2, disk)
     found = cluster.nodes[2].ports.counters["former_incarnations_found"]
     cluster.cut(1, 2)
     cluster.heal()
@@ -422,7 +422,7 @@ class MachineSnapshot(NamedTuple):
     frames: dict[tuple[int, int, str], int]
 
 
-def snapshot_of(cluster: SmallCluster, number: int) -> MachineSnapshot:
+def take_machine_snapshot(cluster: SmallCluster, number: int) -> MachineSnapshot:
     node = cluster.nodes[number]
     epochs = node.storage.epochs
     return MachineSnapshot(
@@ -456,7 +456,7 @@ def restore_snapshot(cluster: SmallCluster, number: int, picture: MachineSnapsho
 def test_a_machine_that_is_restored_with_its_memory_loses_no_write(since: list[bytes]) -> None:
     cluster = SmallCluster(anti_entropy=len(since) > 1)
     add_sibling(cluster, 2, b"1")
-    picture = snapshot_of(cluster, 2)
+    picture = take_machine_snapshot(cluster, 2)
     for value in since:
         add_sibling(cluster, 2, value)
     restore_snapshot(cluster, 2, picture)
@@ -482,7 +482,7 @@ def test_a_node_keeps_its_incarnation_number_when_it_loses_a_connection() -> Non
 def test_a_machine_restored_from_a_snapshot_cannot_undo_a_metadata_change_that_it_voted_for() -> None:
     """The machine's earlier votes count as forgotten, as they do after a disk restore."""
     cluster = SmallCluster()
-    picture = snapshot_of(cluster, 2)
+    picture = take_machine_snapshot(cluster, 2)
     cluster.kill(3)
 
     def set_ttl(node: int, bucket: bytes) -> Any:

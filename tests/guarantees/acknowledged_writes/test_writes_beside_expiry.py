@@ -13,10 +13,10 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.record import Record
 from quorate_testing.sim.observers.record_invariants import check
 from tests.guarantees.support.clusters import record_at
-from tests.guarantees.support.commands import MEMBERS, always_writable, call_with_contexts
+from tests.guarantees.support.commands import MEMBERS, call_with_contexts, each_always_writable_kind
 from tests.guarantees.support.links import EU, US, between_regions, two_regions
 from tests.planted_bugs import caught
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect, gone, put_and_delete
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect_tombstones, is_gone_everywhere, put_and_delete
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
@@ -42,7 +42,7 @@ CASES: list[tuple[str, str, str, Any]] = [
 ]
 
 
-def prolong(cluster: RedisCluster, number: int, creation: str, change: str = "PERSIST @") -> None:
+def extend_ttl_just_before_expiry(cluster: RedisCluster, number: int, creation: str, change: str = "PERSIST @") -> None:
     lines = on_numbered_key(number, f"{creation}; PEXPIRE @ 2000; wait 1950")
     cluster.call(EU, lines.replace("RETRIED", f"TIMEOUT 1000@{cluster.world.now_ms:.0f}:1001"))
     assert cluster.call(US, on_numbered_key(number, f"{change}")) == 1
@@ -50,13 +50,13 @@ def prolong(cluster: RedisCluster, number: int, creation: str, change: str = "PE
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_writes_after_an_expiry_keep_the_values_that_no_client_has_seen(conflicts: str) -> None:
     cluster = two_regions()
     cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
     found = []
     for number, (creation, writes, read, _) in enumerate(CASES):
-        prolong(cluster, number, creation)
+        extend_ttl_just_before_expiry(cluster, number, creation)
         assert not isinstance(call_with_contexts(cluster, EU, number, writes), Exception), writes
         found.append([cluster.call(node, on_numbered_key(number, f"wait 1000; {read}")) for node in (EU, US)])
     assert found == [[case[3]] * 2 for case in CASES]
@@ -67,7 +67,7 @@ def test_an_expired_value_never_returns_unless_its_ttl_was_extended() -> None:
     cluster = two_regions()
     found = []
     for number, (creation, writes, read, _) in enumerate(CASES):
-        prolong(cluster, number, creation, "EXISTS @")
+        extend_ttl_just_before_expiry(cluster, number, creation, "EXISTS @")
         call_with_contexts(cluster, EU, number, writes)
         found.append(cluster.call(US, on_numbered_key(number, f"wait 1000; {read}")))
     assert found == [b"0", b"2", b"0", None, None, None, None, 0, None, None, b"5", b"5", [], 0]
@@ -87,7 +87,7 @@ def test_a_write_with_a_context_keeps_an_expired_string_that_it_did_not_read(
     creation: str, writes: str, values: list[bytes]
 ) -> None:
     cluster = two_regions()
-    prolong(cluster, 0, creation)
+    extend_ttl_just_before_expiry(cluster, 0, creation)
     call_with_contexts(cluster, EU, 0, writes)
     assert [row[0] for row in cluster.call(US, on_numbered_key(0, "wait 1000; KV.GET @"))[1]] == values
 
@@ -108,7 +108,7 @@ def test_a_write_with_a_context_keeps_a_string_whose_ttl_was_extended_across_a_p
 
 
 @pytest.mark.slow
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(("change", "old"), [("PERSIST @", 2_000), ("EXISTS @", 0)])
 def test_a_write_with_a_context_keeps_the_expired_members_of_a_large_collection(
     conflicts: str, change: str, old: int
@@ -116,7 +116,7 @@ def test_a_write_with_a_context_keeps_the_expired_members_of_a_large_collection(
     cluster = two_regions()
     cluster.call(EU, f"KV.BUCKET b conflicts={conflicts}; wait 2000")
     for number, (before, after) in enumerate([("PING", "PING"), ("SADD @ b", "PING"), ("SADD @ b", "SADD @ c")]):
-        prolong(cluster, number, f"SADD @ {MEMBERS}", change)
+        extend_ttl_just_before_expiry(cluster, number, f"SADD @ {MEMBERS}", change)
         context = cluster.call(EU, on_numbered_key(number, f"{before}; KV.GET @"))[0].decode()
         assert not isinstance(cluster.call(EU, on_numbered_key(number, f"{after}; KV.DEL @ CTX {context}")), Exception)
         assert cluster.call(US, on_numbered_key(number, "wait 3000; SCARD @")) == old + (after != "PING")
@@ -126,7 +126,7 @@ def test_a_write_with_a_context_keeps_the_expired_members_of_a_large_collection(
 def test_a_write_with_a_context_keeps_the_expired_counters_of_a_large_collection() -> None:
     cluster = two_regions()
     cluster.call(US, on_numbered_key(0, "ZINCRBY @ 100 a; wait 500"))
-    prolong(cluster, 0, "ZADD @ " + " ".join([f"1 m{number}" for number in range(500)]))
+    extend_ttl_just_before_expiry(cluster, 0, "ZADD @ " + " ".join([f"1 m{number}" for number in range(500)]))
     assert not isinstance(call_with_contexts(cluster, EU, 0, "ZINCRBY @ 1 a; KV.DEL @ CTX ?"), Exception)
     assert [cluster.call(US, on_numbered_key(0, f"wait 1000; {read}")) for read in ("ZSCORE @ a", "ZCARD @")] == [
         b"100",
@@ -137,7 +137,7 @@ def test_a_write_with_a_context_keeps_the_expired_counters_of_a_large_collection
 def test_a_copy_command_keeps_an_expired_string_whose_ttl_may_have_been_extended() -> None:
     cluster = two_regions()
     cluster.call(EU, on_numbered_key(0, "SET @x tea"))
-    prolong(cluster, 0, "SET @ milk")
+    extend_ttl_just_before_expiry(cluster, 0, "SET @ milk")
     assert cluster.call(EU, on_numbered_key(0, "COPY @x @")) == 1
     assert [row[0] for row in cluster.call(US, on_numbered_key(0, "wait 1000; KV.GET @"))[1]] == [b"milk", b"tea"]
 
@@ -162,7 +162,9 @@ def any_record_of(cluster: Any, number: int) -> Record:
 def test_writing_with_the_context_of_a_reply_does_not_revive_expired_elements(change: str) -> None:
     cluster = two_regions()
     for number, node in enumerate((1, 3, 5)):
-        prolong(cluster, number, "GETSET @ 50; INCR @", change)  # One actor writes the string and the element.
+        extend_ttl_just_before_expiry(
+            cluster, number, "GETSET @ 50; INCR @", change
+        )  # One actor writes the string and the element.
         value = call_with_contexts(cluster, node, number, "KV.DEL @ CTX ?; KV.PUT @ 4 CTX !; GET @")
         assert value == b"4"
         assert cluster.call(US, on_numbered_key(number, "wait 1000; GET @")) == (b"4" if change == "EXISTS @" else b"5")
@@ -200,13 +202,13 @@ def test_a_context_is_accepted_after_its_version_was_garbage_collected() -> None
     node = put_and_delete(cluster)[0]
     context = cluster.get(node, b"k").context
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
     assert isinstance(cluster.put(node, b"k", b"v", context=replace(context, since=context.time)), PutResult)
 
 
 @pytest.mark.slow
-@always_writable
+@each_always_writable_kind
 def test_a_key_that_is_put_again_after_each_expiry_does_not_grow(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, on_numbered_key(0, "HSET @ milk 1; EXPIRE @ 2"))
@@ -223,7 +225,7 @@ def test_a_key_that_is_put_again_after_each_expiry_does_not_grow(conflicts: str)
 
 def test_a_context_that_was_just_read_is_accepted_in_the_other_region() -> None:
     cluster = two_regions()
-    prolong(cluster, 0, "INCRBY @ 100", "EXISTS @")
+    extend_ttl_just_before_expiry(cluster, 0, "INCRBY @ 100", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "INCR @; KV.GET @"))[0].decode()
     assert cluster.call(US, on_numbered_key(0, f"KV.PUT @ 5 CTX {context}; wait 1000; GET @")) == b"5"
 
@@ -231,7 +233,7 @@ def test_a_context_that_was_just_read_is_accepted_in_the_other_region() -> None:
 @pytest.mark.extended
 def test_a_put_with_a_context_gets_its_own_ttl_on_a_key_with_retained_expired_elements() -> None:
     cluster = two_regions()
-    prolong(cluster, 0, "SADD @ a", "EXISTS @")
+    extend_ttl_just_before_expiry(cluster, 0, "SADD @ a", "EXISTS @")
     context = cluster.call(EU, on_numbered_key(0, "SADD @ b; KV.GET @"))[0].decode()
     assert cluster.call(EU, on_numbered_key(0, f"EXPIRE @ 900; KV.PUT @ v CTX {context} TTL 100; TTL @")) == 100
 
@@ -256,8 +258,8 @@ def test_retained_expired_values_keep_their_original_ttl(addition: str, write: s
 # --- A drain (a read and reset) of a counter keeps the increments made on the other side of a partition.
 
 
-CREATIONS = ["SET @ 50 EX 3", "INCRBY @ 50; EXPIRE @ 3", "SET @ 49; INCR @; EXPIRE @ 3"]
-LATER = "wait 3500"
+COUNTER_CREATIONS = ["SET @ 50 EX 3", "INCRBY @ 50; EXPIRE @ 3", "SET @ 49; INCR @; EXPIRE @ 3"]
+WAIT_PAST_EXPIRY = "wait 3500"
 
 
 def across_a_partition(
@@ -276,34 +278,38 @@ def across_a_partition(
 
 
 # Each case: the majority's commands, then the total and the TTL after the minority's increment of 7 has arrived.
-DRAINS = [
-    (f"PERSIST @; {LATER}; GETSET @ 0", 7, -1),
-    (f"EXPIRE @ 500; {LATER}; SET @ 0 KEEPTTL GET; INCR @", 8, 500),
-    (f"EXPIRE @ 500; {LATER}; SET @ 0 EX 200 GET", 7, 200),
-    (f"EXPIRE @ 500; {LATER}; GETSET @ 0; INCR @; EXPIRE @ 100; GETSET @ 10; GETSET @ 20; EXPIRE @ 300", 27, 300),
-    (f"GETSET @ 0; {LATER}; GETSET @ 0", 7, -1),
-    (f"GETSET @ 0; INCR @; {LATER}; GETSET @ 0; INCR @", 8, -1),
-    (f"GETSET @ 0; EXPIRE @ 500; {LATER}; GETSET @ 0", 7, -1),
-    (f"EXPIRE @ 500; {LATER}; SET @ 0 KEEPTTL GET; EXPIRE @ 400; INCR @", 8, 400),
-    (f"EXPIRE @ 500; {LATER}; GETSET @ 0; GETEX @ EX 400; GETSET @ 0; PERSIST @; GETSET @ 0", 7, -1),
+COUNTER_RESET_CASES = [
+    (f"PERSIST @; {WAIT_PAST_EXPIRY}; GETSET @ 0", 7, -1),
+    (f"EXPIRE @ 500; {WAIT_PAST_EXPIRY}; SET @ 0 KEEPTTL GET; INCR @", 8, 500),
+    (f"EXPIRE @ 500; {WAIT_PAST_EXPIRY}; SET @ 0 EX 200 GET", 7, 200),
+    (
+        f"EXPIRE @ 500; {WAIT_PAST_EXPIRY}; GETSET @ 0; INCR @; EXPIRE @ 100; GETSET @ 10; GETSET @ 20; EXPIRE @ 300",
+        27,
+        300,
+    ),
+    (f"GETSET @ 0; {WAIT_PAST_EXPIRY}; GETSET @ 0", 7, -1),
+    (f"GETSET @ 0; INCR @; {WAIT_PAST_EXPIRY}; GETSET @ 0; INCR @", 8, -1),
+    (f"GETSET @ 0; EXPIRE @ 500; {WAIT_PAST_EXPIRY}; GETSET @ 0", 7, -1),
+    (f"EXPIRE @ 500; {WAIT_PAST_EXPIRY}; SET @ 0 KEEPTTL GET; EXPIRE @ 400; INCR @", 8, 400),
+    (f"EXPIRE @ 500; {WAIT_PAST_EXPIRY}; GETSET @ 0; GETEX @ EX 400; GETSET @ 0; PERSIST @; GETSET @ 0", 7, -1),
     ("SET @ 0 KEEPTTL GET; GETEX @ PX 2500; wait 1000; " * 6 + "GETEX @ EX 400", 7, 400),
     ("GETSET @ 0; PEXPIRE @ 2500; wait 500; INCR @; PEXPIRE @ 2500; wait 500; " * 6 + "GETSET @ 0", 7, -1),
-    (f"EXPIRE @ 500; {LATER}; APPEND @ 0", 507, 500),
+    (f"EXPIRE @ 500; {WAIT_PAST_EXPIRY}; APPEND @ 0", 507, 500),
 ]
 
 
 @pytest.mark.slow
-@always_writable
-@pytest.mark.parametrize("creation", CREATIONS)
+@each_always_writable_kind
+@pytest.mark.parametrize("creation", COUNTER_CREATIONS)
 def test_a_read_and_reset_of_a_counter_keeps_increments_from_across_a_partition(conflicts: str, creation: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    for key, (writes, total, ttl_s) in enumerate(DRAINS):
+    for key, (writes, total, ttl_s) in enumerate(COUNTER_RESET_CASES):
         assert across_a_partition(cluster, creation, "INCRBY @ 7", writes, key) == b"%d" % total, writes
         assert ttl_s - 15 <= cluster.call(cluster.first, on_numbered_key(key, "TTL @")) <= ttl_s, writes
 
 
-@always_writable
-@pytest.mark.parametrize("creation", CREATIONS)
+@each_always_writable_kind
+@pytest.mark.parametrize("creation", COUNTER_CREATIONS)
 @pytest.mark.parametrize("drain", ["SET @ 0 EX 900 GET", "GETSET @ 0", "APPEND @ 0; EXPIRE @ 900; GETSET @ 0"])
 def test_increments_across_a_partition_survive_a_reset_although_the_key_expired_between(
     conflicts: str, creation: str, drain: str
@@ -363,26 +369,29 @@ def test_a_write_renews_the_bucket_ttl_of_increments_made_across_a_partition(ren
 
 @pytest.mark.slow
 def test_a_counter_reset_counts_no_expired_increments() -> None:
-    own_expiry, drain_twice = "EXPIRE @ 1; INCRBY @ 7", f"{LATER}; GETSET @ 0; GETSET @ 0"
-    new_counter, drain = f"{LATER}; INCR @; EXPIRE @ 500; GETSET @ 0", f"PERSIST @; {LATER}; GETSET @ 0"
+    own_expiry, drain_twice = "EXPIRE @ 1; INCRBY @ 7", f"{WAIT_PAST_EXPIRY}; GETSET @ 0; GETSET @ 0"
+    new_counter, drain = (
+        f"{WAIT_PAST_EXPIRY}; INCR @; EXPIRE @ 500; GETSET @ 0",
+        f"PERSIST @; {WAIT_PAST_EXPIRY}; GETSET @ 0",
+    )
     # Maps the commands (before the partition, on the minority side, on the majority side) to the final value.
     expected = {
         ("SET @ 50", own_expiry, drain_twice): b"0",
         ("INCRBY @ 50", own_expiry, drain_twice): b"0",
         ("INCRBY @ 50; EXPIRE @ 500", own_expiry, drain_twice): b"0",
         # A merge cannot tell this TTL from one that a counter reset has extended, so the longer TTL wins.
-        ("SET @ 50 EX 500", own_expiry, f"{LATER}; GETSET @ 0"): b"7",
-        **{(creation, "INCRBY @ 7", new_counter): b"0" for creation in CREATIONS},
-        (CREATIONS[1], "INCRBY @ 7", f"{drain}; PEXPIRE @ 100"): None,
-        (CREATIONS[1], "INCRBY @ 7", f"{drain}; INCR @; PEXPIRE @ 100"): None,
-        (CREATIONS[1], "INCRBY @ 7", f"{drain}; SET @ 1 PX 100 GET"): None,
+        ("SET @ 50 EX 500", own_expiry, f"{WAIT_PAST_EXPIRY}; GETSET @ 0"): b"7",
+        **{(creation, "INCRBY @ 7", new_counter): b"0" for creation in COUNTER_CREATIONS},
+        (COUNTER_CREATIONS[1], "INCRBY @ 7", f"{drain}; PEXPIRE @ 100"): None,
+        (COUNTER_CREATIONS[1], "INCRBY @ 7", f"{drain}; INCR @; PEXPIRE @ 100"): None,
+        (COUNTER_CREATIONS[1], "INCRBY @ 7", f"{drain}; SET @ 1 PX 100 GET"): None,
     }
     cluster = tagged_cluster()
     assert {case: across_a_partition(cluster, *case, key) for key, case in enumerate(expected)} == expected
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("creation", CREATIONS)
+@pytest.mark.parametrize("creation", COUNTER_CREATIONS)
 def test_a_counter_reset_keeps_the_increments_of_a_healthy_region(creation: str) -> None:
     cluster = two_regions()
     cluster.postpones = between_regions(400)
@@ -396,7 +405,7 @@ def test_a_counter_reset_keeps_the_increments_of_a_healthy_region(creation: str)
 @pytest.mark.sources
 def test_the_tests_catch_a_counter_reset_that_hides_increments() -> None:
     with caught("a-drain-hides-concurrent-increments"):
-        test_a_counter_reset_keeps_the_increments_of_a_healthy_region(CREATIONS[0])
+        test_a_counter_reset_keeps_the_increments_of_a_healthy_region(COUNTER_CREATIONS[0])
 
 
 @pytest.mark.parametrize(

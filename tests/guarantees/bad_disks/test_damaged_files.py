@@ -19,23 +19,23 @@ from quorate.adapters.storage.rocksdb_logs import complete_records_bytes, fix_bl
 from quorate.base.errors import StartupError
 from quorate.base.ports import OpenReport, Space
 from quorate.dynamo.versions.record import decode_record
-from quorate.server.cluster.identity import StartupIdentity, establish, identify
-from quorate.server.cluster.joining import prepare
+from quorate.server.cluster.identity import StartupIdentity, determine_identity, write_identity
+from quorate.server.cluster.joining import prepare_application
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Retirement
-from quorate.storage.documents import opened
+from quorate.storage.documents import strip_checksum
 from quorate.storage.envelope import unpack
 from tests.conftest import QUORATE, NodeProcess, clusters, free_base_port, run_cli
 from tests.guarantees.support.damage import (
-    END,
-    STORE,
+    SCAN_END_KEY,
+    WRITE_STORE_SCRIPT,
     check,
     damaged_variants,
     files_of,
-    offsets,
     open_and_read,
     ram_folder,
     run_and_be_killed,
+    spread_offsets,
     write_store_files,
 )
 
@@ -43,11 +43,11 @@ from tests.guarantees.support.damage import (
 
 
 KEYS = 4
-ROUNDS = 2
+WRITES_PER_KEY = 2
 """The number of writes of each key: each is overwritten once."""
-WRITTEN = {f"{durability}-{key}": [f"value {key}.{turn}".encode() for turn in range(ROUNDS)]
+VALUES_BY_KEY = {f"{durability}-{key}": [f"value {key}.{turn}".encode() for turn in range(WRITES_PER_KEY)]
            for durability in ("os", "fsync") for key in range(KEYS)}  # fmt: skip
-TRIED_MAX = 100
+DAMAGED_OFFSETS_MAX = 100
 """The number of offsets to damage in each file, in a normal run."""
 
 
@@ -59,14 +59,14 @@ def node(tmp_path_factory: pytest.TempPathFactory) -> Iterator[dict[str, bytes]]
         with quorate.connect(cluster.address()) as client:
             for durability in ("os", "fsync"):
                 client.bucket(durability).configure(durability=durability)
-            for turn in range(ROUNDS):
-                for name, values in WRITTEN.items():
-                    client.bucket(name.partition("-")[0]).put(name, values[turn], context=_seen(client, name))
+            for turn in range(WRITES_PER_KEY):
+                for name, values in VALUES_BY_KEY.items():
+                    client.bucket(name.partition("-")[0]).put(name, values[turn], context=_read_context(client, name))
         cluster.node(1).kill()
         yield files_of(cluster.plan.data_path(cluster.members[0]))
 
 
-def _seen(client: quorate.Client, name: str) -> str | None:
+def _read_context(client: quorate.Client, name: str) -> str | None:
     return client.bucket(name.partition("-")[0]).get(name).context
 
 
@@ -79,8 +79,8 @@ def load_identity(path: Path) -> StartupIdentity:
     """Do what a starting node does before it opens the store."""
     directory = DataDirectory.open(path)
     try:
-        standing = identify(NodeConfiguration(), directory)
-        establish(standing, directory)
+        standing = determine_identity(NodeConfiguration(), directory)
+        write_identity(standing, directory)
         return standing
     finally:
         directory.close()
@@ -98,7 +98,7 @@ def test_a_node_with_a_damaged_identity_file_keeps_its_identity_or_reports_the_d
 ) -> None:
     whole = load_identity(write_store_files(folder / "n1", node))
     started = refused = 0
-    for what, content in damaged_variants(node[name], TRIED_MAX):
+    for what, content in damaged_variants(node[name], DAMAGED_OFFSETS_MAX):
         path = write_store_files(folder / "n1", {**node, name: content})
         try:
             standing = load_identity(path)
@@ -142,15 +142,15 @@ def test_a_joining_node_with_a_damaged_file_keeps_its_identity_or_reports_the_da
     directory.save_candidate(Candidate("ca" * 16, "n4"))
     whole = directory.candidate_path.read_bytes()
     started = []
-    for what, content in damaged_variants(whole, TRIED_MAX):
+    for what, content in damaged_variants(whole, DAMAGED_OFFSETS_MAX):
         directory.candidate_path.write_bytes(content)
         try:
-            assert prepare(configuration, directory).candidacy.id == "ca" * 16, what
+            assert prepare_application(configuration, directory).candidacy.id == "ca" * 16, what
             started.append(what)
         except StartupError as error:
             assert str(directory.candidate_path) in str(error) and names_the_next_step(error), what
         with pytest.raises(StartupError):
-            identify(NodeConfiguration(), directory)
+            determine_identity(NodeConfiguration(), directory)
     assert len(started) <= 1, "only a last line end may be missing"
     directory.close()
 
@@ -163,7 +163,7 @@ def test_a_node_that_has_left_cannot_rejoin_even_if_its_marker_is_damaged(node: 
     directory.retire(Retirement("n1", "has left cluster x", "2025-01-01T00:00:00Z"))
     directory.close()
     note = path / "retired.json"
-    for what, content in damaged_variants(note.read_bytes(), TRIED_MAX):
+    for what, content in damaged_variants(note.read_bytes(), DAMAGED_OFFSETS_MAX):
         note.write_bytes(content)
         with pytest.raises(StartupError) as caught:
             load_identity(path)
@@ -174,13 +174,17 @@ def read_store(store: Path) -> tuple[dict[bytes, bytes], bool]:
     """Return the store's contents, and whether writes may be missing. Every record found must have been written."""
     engine = RocksDbEngine(store, lambda callback: None)
     try:
-        for key, stored in engine.scan(Space.DATA, b"", END):
+        for key, stored in engine.scan(Space.DATA, b"", SCAN_END_KEY):
             _, _, body = unpack(key, stored)
             for sibling in decode_record(body).siblings:
-                assert any(key.endswith(name.encode()) and sibling.value in WRITTEN[name] for name in WRITTEN), key
-        for key, stored in engine.scan(Space.META, b"", END):
-            assert opened(stored) is not None or opened(stored, key) is not None, key
-        found = {bytes([space]) + key: stored for space in Space for key, stored in engine.scan(space, b"", END)}
+                assert any(
+                    key.endswith(name.encode()) and sibling.value in VALUES_BY_KEY[name] for name in VALUES_BY_KEY
+                ), key
+        for key, stored in engine.scan(Space.META, b"", SCAN_END_KEY):
+            assert strip_checksum(stored) is not None or strip_checksum(stored, key) is not None, key
+        found = {
+            bytes([space]) + key: stored for space in Space for key, stored in engine.scan(space, b"", SCAN_END_KEY)
+        }
         return found, engine.report.may_have_lost_writes
     finally:
         engine.close()
@@ -192,9 +196,9 @@ def test_any_damage_to_the_write_ahead_log_is_reported(node: dict[str, bytes], f
     log = next(name for name in node if name.endswith(".log"))
     store = {name.removeprefix("store/"): content for name, content in node.items() if name.startswith("store/")}
     whole, suspected = read_store(write_store_files(folder / "store", store))
-    assert not suspected and sum(key[0] == Space.DATA for key in whole) == len(WRITTEN)
+    assert not suspected and sum(key[0] == Space.DATA for key in whole) == len(VALUES_BY_KEY)
     missing = tried = 0
-    for what, content in damaged_variants(node[log], TRIED_MAX):
+    for what, content in damaged_variants(node[log], DAMAGED_OFFSETS_MAX):
         found, suspected = read_store(
             write_store_files(folder / "store", {**store, log.removeprefix("store/"): content})
         )
@@ -206,7 +210,8 @@ def test_any_damage_to_the_write_ahead_log_is_reported(node: dict[str, bytes], f
 
 
 def start_and_read(path: Path) -> tuple[str, dict[str, bytes]]:
-    """Start a node in `path`, read the keys of `WRITTEN`, put a key, and stop. Returns its log and the values read."""
+    """Start a node in `path`, read the keys of `VALUES_BY_KEY`, put a key, and stop. Returns its log and the values
+    read."""
     path.with_suffix(".log").unlink(missing_ok=True)
     process = NodeProcess([*QUORATE, "start", "--data", str(path)], path.with_suffix(".log"))
     process.start()
@@ -214,7 +219,7 @@ def start_and_read(path: Path) -> tuple[str, dict[str, bytes]]:
         address = process.wait_for("ready")["client"]
         # A store that may have been restored waits for its peers to connect first.
         with quorate.connect(address, timeout_ms=10_000) as client:
-            answers = {name: client.bucket(name.partition("-")[0]).get(name).value for name in WRITTEN}
+            answers = {name: client.bucket(name.partition("-")[0]).get(name).value for name in VALUES_BY_KEY}
             new = client.bucket("b")
             new.put("k", b"new", context=new.get("k").context)
             assert new.get("k").value == b"new"
@@ -236,7 +241,7 @@ def test_a_real_node_with_a_damaged_marker_file_starts_and_logs_the_damage(
     file.write_bytes(content[:middle] + b"\xff" + content[middle + 1 :])
     log, answers = start_and_read(path)
     assert "may have lost unsynced writes" in log
-    assert all(value in WRITTEN[name] for name, value in answers.items())
+    assert all(value in VALUES_BY_KEY[name] for name, value in answers.items())
     log, again = start_and_read(path)
     assert again == answers and "warning" not in log, "and once only"
 
@@ -259,7 +264,7 @@ def test_a_real_node_rebuilds_its_list_of_table_files(node: dict[str, bytes], tm
     manifest = next(name for name in node if "MANIFEST" in name)
     flipped = bytes([node[manifest][0] ^ 1]) + node[manifest][1:]
     log, answers = start_and_read(write_store_files(tmp_path / "n1", {**node, manifest: flipped}))
-    assert "rebuilt" in log and answers.keys() == WRITTEN.keys()
+    assert "rebuilt" in log and answers.keys() == VALUES_BY_KEY.keys()
 
 
 @pytest.mark.extended
@@ -280,7 +285,7 @@ def test_damaged_metadata_in_a_table_file_is_refused_with_advice(node: dict[str,
 
 def _tables_of_documents(store: Path) -> list[Path]:
     engine = RocksDbEngine(store, lambda callback: None)
-    keys = {key for key, _ in engine.scan(Space.META, b"", END)}
+    keys = {key for key, _ in engine.scan(Space.META, b"", SCAN_END_KEY)}
     files = [each for each in engine._database.live_files() if each["start_key"] in keys]
     engine.close()
     assert files
@@ -290,15 +295,15 @@ def _tables_of_documents(store: Path) -> list[Path]:
 # --- The files of RocksDB. Compare bitcask#212, riak_kv#1120.
 
 BLOCK_BYTES = 32 * 1024
-REUSED_TYPES = (5, 6, 7, 8, 11)
-CHECKER = """
+RECYCLED_LOG_RECORD_TYPES = (5, 6, 7, 8, 11)
+CHECK_STORES_SCRIPT = """
 import sys
 from pathlib import Path
 from tests.guarantees.support.damage import check
 for path in sys.argv[1:]:
     check(Path(path), path)
 """
-STORE_TRIED_MAX = 40
+STORE_DAMAGED_OFFSETS_MAX = 40
 """The number of offsets to damage in each file, in a normal run."""
 
 
@@ -306,7 +311,7 @@ STORE_TRIED_MAX = 40
 def store(tmp_path_factory: pytest.TempPathFactory) -> dict[str, bytes]:
     """The files of a store whose process was killed."""
     path = tmp_path_factory.mktemp("store")
-    run_and_be_killed(STORE, path)
+    run_and_be_killed(WRITE_STORE_SCRIPT, path)
     return files_of(path)
 
 
@@ -342,7 +347,7 @@ def test_any_damage_to_a_rocksdb_file_is_reported(store: dict[str, bytes], folde
     assert names
     outcomes: dict[str, int] = {}
     for name in names:
-        for what, content in damaged_variants(store[name], STORE_TRIED_MAX):
+        for what, content in damaged_variants(store[name], STORE_DAMAGED_OFFSETS_MAX):
             outcome = check(write_store_files(folder / "n1", {**store, name: content}), f"{name}, {what}")
             outcomes[outcome] = outcomes.get(outcome, 0) + 1
     print(part, {name: len(store[name]) for name in names}, outcomes)  # To see this, run pytest -s.
@@ -368,7 +373,7 @@ def test_a_store_with_a_damaged_marker_file_reports_possibly_lost_writes(
     store: dict[str, bytes], folder: Path, part: str
 ) -> None:
     name = newest_file_with(store, part)
-    for what, content in damaged_variants(store[name], STORE_TRIED_MAX):
+    for what, content in damaged_variants(store[name], STORE_DAMAGED_OFFSETS_MAX):
         _, report, _ = open_and_read(write_store_files(folder / "n1", {**store, name: content}))
         assert report is not None and report.may_have_lost_writes, what
 
@@ -405,13 +410,13 @@ def test_no_damaged_record_header_hangs_the_start_or_hides_later_records(
     paths = []
     for offset in log_record_offsets(store[name]):
         kind, length = offset + 6, offset + 4
-        spoiled = [(kind, value) for value in REUSED_TYPES]
+        spoiled = [(kind, value) for value in RECYCLED_LOG_RECORD_TYPES]
         spoiled += [(at, store[name][at] ^ 1 << bit) for at in (length, length + 1, kind) for bit in range(8)]
         for at, value in spoiled:
             content = store[name][:at] + bytes([value]) + store[name][at + 1 :]
             paths.append(str(write_store_files(folder / f"{at}-{value}", {**others, name: content})))
     ended = subprocess.run(
-        [sys.executable, "-c", CHECKER, *paths], capture_output=True, text=True, timeout=120, check=False
+        [sys.executable, "-c", CHECK_STORES_SCRIPT, *paths], capture_output=True, text=True, timeout=120, check=False
     )
     assert ended.returncode == 0, ended.stderr
 
@@ -422,7 +427,7 @@ def test_an_unfinished_last_write_is_not_reported_as_damage(store: dict[str, byt
     write."""
     log = newest_file_with(store, ".log")
     *_, last = log_record_offsets(store[log])
-    for end in offsets(len(store[log]) - last, STORE_TRIED_MAX):
+    for end in spread_offsets(len(store[log]) - last, STORE_DAMAGED_OFFSETS_MAX):
         cut = {**store, log: store[log][: last + end], "engine.high-water-mark": b""}
         engine = RocksDbEngine(write_store_files(folder / "n1", cut), lambda callback: None)
         engine._flush_log()  # The sync clears the suspicion of lost writes.

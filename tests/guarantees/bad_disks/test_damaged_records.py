@@ -14,8 +14,8 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.epochs import EPOCH_KEY
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.net.waits import run
-from tests.guarantees.support.clusters import configure
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, put_and_delete
+from tests.guarantees.support.clusters import configure_bucket
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect_tombstones, is_gone_everywhere, put_and_delete
 from tests.unit.exchange_cluster import run_exchange
 from tests.unit.small_cluster import SmallCluster
 
@@ -23,18 +23,18 @@ from tests.unit.small_cluster import SmallCluster
 
 
 VALUE = b"the only right value"
-MASKS = (0x01, 0x80, 0xFF)
+BIT_FLIP_MASKS = (0x01, 0x80, 0xFF)
 
 
 def damaged_variants(stored: bytes) -> Iterator[bytes]:
     """Yield `stored` with each byte changed in a few ways, and truncated at every offset."""
     for index in range(len(stored)):
-        for mask in MASKS:
+        for mask in BIT_FLIP_MASKS:
             yield stored[:index] + bytes([stored[index] ^ mask]) + stored[index + 1 :]
         yield stored[:index]
 
 
-def place_of(cluster: SmallCluster, number: int, space: Space) -> tuple[Space, bytes]:
+def first_key_in_space(cluster: SmallCluster, number: int, space: Space) -> tuple[Space, bytes]:
     return next(place for place in cluster.engines[number].data if place[0] == space)
 
 
@@ -43,7 +43,7 @@ def test_a_damaged_record_is_never_returned() -> None:
     cluster.put(1, b"k", VALUE)
     cluster.world.run(100)
     node, data = cluster.nodes[1], cluster.engines[1].data
-    place = place_of(cluster, 1, Space.DATA)
+    place = first_key_in_space(cluster, 1, Space.DATA)
     whole = data[place]
     tried = 0
     for damaged in damaged_variants(whole):
@@ -53,7 +53,7 @@ def test_a_damaged_record_is_never_returned() -> None:
         alone = cluster.get(1, b"k", r=3)
         assert not isinstance(alone, GetResult), "three answers were asked for, and one replica has none"
         assert cluster.values(1, b"k", r=2) == [VALUE]
-    assert tried == (len(MASKS) + 1) * len(whole)
+    assert tried == (len(BIT_FLIP_MASKS) + 1) * len(whole)
     assert node.ports.counters["records_damaged"] >= tried
 
 
@@ -63,7 +63,7 @@ def test_one_repair_exchange_restores_a_damaged_record(offset: int, cut: bool) -
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", VALUE)
     cluster.world.run(100)
-    place = place_of(cluster, 2, Space.DATA)
+    place = first_key_in_space(cluster, 2, Space.DATA)
     data = cluster.engines[2].data
     stored = bytearray(data[place])
     stored[offset] ^= 0x10
@@ -82,7 +82,7 @@ def test_a_damaged_hint_never_delivers_a_wrong_value() -> None:
     cluster.kill(3)
     assert isinstance(cluster.put(1, b"k", VALUE), PutResult)
     data = cluster.engines[1].data
-    place = place_of(cluster, 1, Space.HINTS)
+    place = first_key_in_space(cluster, 1, Space.HINTS)
     whole = data[place]
     hints = cluster.nodes[1].storage.hints
     for damaged in damaged_variants(whole):
@@ -95,7 +95,7 @@ def test_a_damaged_hint_never_delivers_a_wrong_value() -> None:
 @pytest.mark.slow
 def test_a_node_with_damaged_metadata_starts_unchanged_or_explains_why_it_cannot() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    configure(cluster, ttl="777")
+    configure_bucket(cluster, ttl="777")
     ring = cluster.nodes[1].ring()
     assert ring.version == 2
     for index in range(20):
@@ -109,7 +109,7 @@ def test_a_node_with_damaged_metadata_starts_unchanged_or_explains_why_it_cannot
     refused = dict.fromkeys(documents, 0)
     tried = dict.fromkeys(documents, 0)
     for key in documents:
-        for damaged in _sample(kept[Space.META, key]):
+        for damaged in _sample_damaged_variants(kept[Space.META, key]):
             cluster.engines[1].data = {**kept, (Space.META, key): damaged}
             tried[key] += 1
             try:
@@ -122,7 +122,7 @@ def test_a_node_with_damaged_metadata_starts_unchanged_or_explains_why_it_cannot
             node = cluster.nodes[1]
             assert node.bucket_properties(b"b").ttl == 777
             assert node.ring() == ring
-            assert _ceiling(cluster) > _ceiling_of(kept[Space.META, EPOCH_KEY])
+            assert _stored_epoch_ceiling(cluster) > _decode_epoch_ceiling(kept[Space.META, EPOCH_KEY])
             cluster.kill(1)
     for key in (LEDGER_KEY, EPOCH_KEY):
         assert refused[key] == tried[key] > 0, f"no damage to '{key.decode()}' goes unnoticed"
@@ -132,7 +132,7 @@ def test_a_node_with_damaged_metadata_starts_unchanged_or_explains_why_it_cannot
     assert cluster.values(1, b"k7", r=3) == [VALUE]
 
 
-def _sample(stored: bytes) -> Iterator[bytes]:
+def _sample_damaged_variants(stored: bytes) -> Iterator[bytes]:
     """Yield every damaged form of a short document, or a sample for a long one, such as a tree's leaves."""
     if len(stored) <= 300:
         yield from damaged_variants(stored)
@@ -142,11 +142,11 @@ def _sample(stored: bytes) -> Iterator[bytes]:
         yield stored[:index]
 
 
-def _ceiling(cluster: SmallCluster) -> int:
-    return _ceiling_of(cluster.engines[1].data[Space.META, EPOCH_KEY])
+def _stored_epoch_ceiling(cluster: SmallCluster) -> int:
+    return _decode_epoch_ceiling(cluster.engines[1].data[Space.META, EPOCH_KEY])
 
 
-def _ceiling_of(stored: bytes) -> int:
+def _decode_epoch_ceiling(stored: bytes) -> int:
     return msgspec.msgpack.decode(stored[8:], type=list[int])[0]
 
 
@@ -181,8 +181,8 @@ def test_one_damaged_object_among_many_is_skipped_and_repaired(bad: bytes) -> No
     data[place] = bad
     cluster.wait(hours=GRACE_HOURS + 1)
     run(cluster.nodes[1].scrub.scrub_once())
-    collect(cluster)
-    assert all(gone(cluster, key) for key in KEYS)
+    collect_tombstones(cluster)
+    assert all(is_gone_everywhere(cluster, key) for key in KEYS)
     assert cluster.nodes[1].scrub.passes == 1
     cluster.world.run(5_000)
     run_exchange(cluster, 1, 2)
@@ -215,8 +215,8 @@ def test_a_node_killed_during_tombstone_collection_recovers_and_finishes_it(vict
             if one != other:
                 run_exchange(cluster, one, other)
     assert trees_are_exact(cluster)
-    collect(cluster)
-    assert all(gone(cluster, key) for key in KEYS)
+    collect_tombstones(cluster)
+    assert all(is_gone_everywhere(cluster, key) for key in KEYS)
     assert cluster.values(write_replicas[victim], b"kept", r=3) == [b"v"]
     assert all(cluster.values(write_replicas[victim], key, r=3) == [] for key in KEYS)
 

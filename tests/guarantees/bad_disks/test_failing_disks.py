@@ -28,7 +28,7 @@ from quorate.node.node import Node
 from quorate.replica.storage import NodeStorage
 from quorate.server.directory import json_files
 from tests.conftest import Cluster as RealCluster
-from tests.guarantees.support.clusters import configure
+from tests.guarantees.support.clusters import configure_bucket
 from tests.settled import eventually
 from tests.unit.collecting import OPTIONS
 from tests.unit.redis_cluster import on_numbered_key, tagged_cluster
@@ -38,22 +38,22 @@ from tests.unit.small_cluster import DictEngine, SmallCluster, messages_to
 
 
 FENCED_WITHIN_MS = 5_000
-ERRORS = ["EIO: input/output error", "EROFS: read-only file system", "ENOSPC: no space left on device"]
+DISK_ERRORS = ["EIO: input/output error", "EROFS: read-only file system", "ENOSPC: no space left on device"]
 
 
-def report_of(cluster: SmallCluster, number: int, asked: int) -> dict[str, Any]:
+def fetch_node_report(cluster: SmallCluster, number: int, asked: int) -> dict[str, Any]:
     document = cluster.call(cluster.nodes[asked].status).document
     report: dict[str, Any] = document["members"][number - 1]["report"]
     return report
 
 
-@pytest.mark.parametrize("text", ERRORS)
+@pytest.mark.parametrize("text", DISK_ERRORS)
 @pytest.mark.parametrize(("durability", "only_sync"), [("os", False), ("fsync", False), ("fsync", True)])
 def test_a_node_with_a_failed_disk_is_fenced_and_others_take_the_writes(
     text: str, durability: str, only_sync: bool
 ) -> None:
     cluster = SmallCluster(options=OPTIONS)
-    configure(cluster, durability=durability)
+    configure_bucket(cluster, durability=durability)
     cluster.put(1, b"before", b"v")
     cluster.world.run(100)
     engine = cluster.engines[1]
@@ -66,7 +66,7 @@ def test_a_node_with_a_failed_disk_is_fenced_and_others_take_the_writes(
     while not cluster.nodes[1].read_only_mode.reason:
         cluster.world.run(10)
         assert cluster.world.now_ms - begin_ms < FENCED_WITHIN_MS
-    report = report_of(cluster, 1, asked=2)
+    report = fetch_node_report(cluster, 1, asked=2)
     assert report["state"] == "fenced"
     assert text in report["reason"]
     engine.failure = None  # The disk recovers, but it is unknown which writes it lost.
@@ -74,12 +74,12 @@ def test_a_node_with_a_failed_disk_is_fenced_and_others_take_the_writes(
         for node in cluster.nodes:
             assert isinstance(cluster.put(node, b"k%d" % index, b"v"), PutResult), "not one put fails"
     assert cluster.values(1, b"before", r=3) == [b"v"], "reads go on"
-    assert report_of(cluster, 1, asked=1)["state"] == "fenced"
+    assert fetch_node_report(cluster, 1, asked=1)["state"] == "fenced"
 
 
 def test_a_write_that_could_not_be_stored_is_not_acknowledged() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    cluster.engines[1].failure = StorageError(ERRORS[0])
+    cluster.engines[1].failure = StorageError(DISK_ERRORS[0])
     cluster.kill(3)
     result = cluster.put(1, b"k", b"v", w=2)
     assert isinstance(result, Failure)
@@ -88,15 +88,15 @@ def test_a_write_that_could_not_be_stored_is_not_acknowledged() -> None:
 
 def test_a_node_with_a_failed_disk_accepts_writes_again_after_a_restart_on_a_good_disk() -> None:
     cluster = SmallCluster(options=OPTIONS)
-    cluster.engines[1].failure = StorageError(ERRORS[1])
+    cluster.engines[1].failure = StorageError(DISK_ERRORS[1])
     cluster.put(1, b"k", b"v")
     cluster.world.run(100)
-    assert report_of(cluster, 1, asked=2)["state"] == "fenced"
+    assert fetch_node_report(cluster, 1, asked=2)["state"] == "fenced"
     cluster.engines[1].failure = None
     cluster.kill(1)
     cluster.join(1)
     cluster.world.run(1_000)
-    assert report_of(cluster, 1, asked=2)["state"] == "up"
+    assert fetch_node_report(cluster, 1, asked=2)["state"] == "up"
 
 
 @pytest.mark.sources
@@ -115,24 +115,24 @@ def test_a_read_succeeds_even_if_its_read_repair_fails(monkeypatch: pytest.Monke
 # --- A full disk leaves the old ring and the old metadata whole. Compare riak_core#190, #166.
 
 
-FULL = "ENOSPC: no space left on device"
+DISK_FULL_ERROR = "ENOSPC: no space left on device"
 
 
-class BootstrapEngine(DictEngine):
+class LimitedWritesEngine(DictEngine):
     """An engine that accepts `room` more writes, and then reports a full disk."""
 
     room = 1 << 30
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         if self.room <= 0:
-            raise StorageError(FULL)
+            raise StorageError(DISK_FULL_ERROR)
         self.room -= 1
         super().write(batch)
 
 
-def limit_disk_writes(cluster: SmallCluster, number: int, room: int) -> BootstrapEngine:
+def limit_disk_writes(cluster: SmallCluster, number: int, room: int) -> LimitedWritesEngine:
     """Put the node's data on a disk that accepts only this many more writes."""
-    engine = BootstrapEngine(cluster.ports[number])
+    engine = LimitedWritesEngine(cluster.ports[number])
     engine._data = cluster.engines[number].data
     engine.report = cluster.engines[number].report
     engine.room = room
@@ -148,7 +148,7 @@ def test_a_node_whose_disk_fills_up_at_its_first_start_never_forgets_its_cluster
     try:
         cluster.join(1)
     except StorageError as error:
-        assert str(error) == FULL
+        assert str(error) == DISK_FULL_ERROR
     else:
         cluster.world.run(3_000)
         assert cluster.nodes[1].ring() == cluster.ring
@@ -173,8 +173,8 @@ def test_a_property_change_that_does_not_fit_on_disk_is_not_confirmed() -> None:
     cluster.world.run(3_000)
     engine.room = 0
     result = cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"ttl": "8"}, reply))
-    assert isinstance(result, Failure) and FULL in result.message
-    assert FULL in cluster.nodes[1].read_only_mode.reason
+    assert isinstance(result, Failure) and DISK_FULL_ERROR in result.message
+    assert DISK_FULL_ERROR in cluster.nodes[1].read_only_mode.reason
     assert engine.data[Space.META, LEDGER_KEY] == before
     cluster.kill(1)
     engine.room = 1 << 30
@@ -205,7 +205,7 @@ def test_a_metadata_file_is_replaced_as_a_whole_or_not_at_all(
 # --- A node notices that its data directory is gone.
 
 
-def place(path: Path) -> Path:
+def create_store_directory(path: Path) -> Path:
     """Create the minimal files that make `path` look like a store's directory."""
     (path / "rocksdb").mkdir(parents=True)
     (path / "rocksdb" / "CURRENT").write_text("MANIFEST-000005\n")
@@ -214,10 +214,10 @@ def place(path: Path) -> Path:
 
 def replace_directory(path: Path) -> None:
     path.rename(path.with_name("unmounted"))
-    place(path)
+    create_store_directory(path)
 
 
-WAYS: dict[str, tuple[Callable[[Path], object], str]] = {
+WAYS_TO_LOSE_DIRECTORY: dict[str, tuple[Callable[[Path], object], str]] = {
     "deleted": (shutil.rmtree, "is gone"),
     "unmounted": (lambda path: path.parent.rename(path.parent.with_name("elsewhere")), "is gone"),
     "replaced": (replace_directory, "another directory has taken the place"),
@@ -226,12 +226,12 @@ WAYS: dict[str, tuple[Callable[[Path], object], str]] = {
 
 
 @pytest.mark.every_case
-@pytest.mark.parametrize("way", list(WAYS))
+@pytest.mark.parametrize("way", list(WAYS_TO_LOSE_DIRECTORY))
 def test_a_node_detects_that_its_data_directory_has_vanished(tmp_path: Path, way: str) -> None:
-    store = place(tmp_path / "n1" / "store")
+    store = create_store_directory(tmp_path / "n1" / "store")
     presence = DirectoryCheck(store, store / "rocksdb")
     presence.check()
-    vanish, words = WAYS[way]
+    vanish, words = WAYS_TO_LOSE_DIRECTORY[way]
     vanish(store)
     with pytest.raises(StorageError, match=words) as caught:
         presence.check()
@@ -239,7 +239,7 @@ def test_a_node_detects_that_its_data_directory_has_vanished(tmp_path: Path, way
 
 
 def test_a_file_system_that_has_become_read_only_is_noticed(tmp_path: Path, monkeypatch: pytest.MonkeyPatch) -> None:
-    store = place(tmp_path / "store")
+    store = create_store_directory(tmp_path / "store")
     presence = DirectoryCheck(store, store / "rocksdb")
     monkeypatch.setattr(presence_module.os, "statvfs", lambda path: SimpleNamespace(f_flag=os.ST_RDONLY))
     with pytest.raises(StorageError, match=r"has become read-only.*restart the node"):

@@ -33,8 +33,8 @@ from quorate.dynamo.ring.transition import staged
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, unpack_hint
 from quorate.dynamo.versions.actor import EPOCH_GIVEN_MAX, EPOCH_MASK
 from quorate.dynamo.versions.record import Context, Record, Sibling, decode_record, encode_record
-from quorate.metadata.contents import ClusterMetadata, of_value, to_value
-from quorate.metadata.paxos.protocol import RingValue, value_fault
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata
+from quorate.metadata.paxos.protocol import RingValue, why_ring_is_invalid
 from quorate.metadata.placement.create import create_ring
 from quorate.net.address import split_address
 from quorate.net.codec import encode_messages
@@ -46,7 +46,7 @@ from quorate.node.queries.listing.listing import decode_cursor
 from quorate.server.addresses import parse_address
 from quorate.server.cluster.cluster_file import found_cluster, read_cluster_file, write_cluster_file
 from quorate.server.configuration import NodeConfiguration
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.storage.envelope import digest_of, pack, unpack
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from tests.conftest import MakeCluster
@@ -62,7 +62,7 @@ from tests.unit.small_cluster import SmallCluster
 MEMBERS = {number: make_member(number) for number in (1, 2)}
 KEY = b"key"
 RECORD = Record({7: 2, 9: 1}, [Sibling(7, 2, 5 << 16, b"value", "text/plain"), Sibling(9, 1, 6 << 16, b"other")])
-NESTED = 60_000
+NESTING_DEPTH = 60_000
 
 
 class Parser(NamedTuple):
@@ -94,8 +94,8 @@ def read_requests(data: bytes) -> None:
 
 def read_ring(body: bytes) -> None:
     value = RingValue(RING.cluster_id, RING.forced, RING.version, RING.voters, body)
-    assert not value_fault(value)
-    of_value(value)
+    assert not why_ring_is_invalid(value)
+    decode_ring_value(value)
 
 
 def seal_context(payload: bytes) -> bytes:
@@ -114,7 +114,7 @@ def read_rows(make: Callable[[Any, str], Rows]) -> Callable[[bytes], list[Row | 
     return lambda data: list(make(io.BytesIO(data), "id"))
 
 
-RING = to_value(
+RING = encode_metadata(
     ClusterMetadata(staged(create_ring("c" * 32, list(MEMBERS.values()), 8, 2)), BucketTable(2)).at_level(
         FEATURE_LEVEL_MAX
     ),
@@ -132,7 +132,7 @@ PARSERS = {
     "hint": Parser(
         lambda stored: unpack_hint(KEY, stored), (DamagedRecord,), pack_hint(KEY, Hint(0, 7, encode_record(RECORD)))
     ),
-    "document": Parser(opened, (), sealed(b"anything")),
+    "document": Parser(strip_checksum, (), add_checksum(b"anything")),
     "requests": Parser(read_requests, (CallerError,), command("KV.PUT", "b:k", "value", "W", 2) * 2),
     "context": Parser(
         decode_context,
@@ -149,10 +149,18 @@ PARSERS = {
 }
 
 
-OPENINGS = {"list": b"\x91", "map": b"\x81\x01", "[": b"[", "{": b'{"a":', "{[": b'{"id":[', "*": b"*1\r\n", "9": b"9"}
+NESTING_OPENERS = {
+    "list": b"\x91",
+    "map": b"\x81\x01",
+    "[": b"[",
+    "{": b'{"a":',
+    "{[": b'{"id":[',
+    "*": b"*1\r\n",
+    "9": b"9",
+}
 
 
-def parse(name: str, data: bytes) -> None:
+def feed_parser(name: str, data: bytes) -> None:
     """Give `data` to the parser, and ignore only the errors that it is allowed to raise."""
     parser = PARSERS[name]
     with contextlib.suppress(*parser.refuses):
@@ -173,11 +181,11 @@ def test_each_parser_accepts_valid_input(name: str) -> None:
 @given(data=st.data())
 def test_arbitrary_bytes_are_parsed_or_refused_with_a_typed_error(name: str, data: st.DataObject) -> None:
     parser = PARSERS[name]
-    parse(name, data.draw(st.binary(max_size=300) | mutations(parser.valid)))
-    parse(name, parser.seal(data.draw(st.binary(max_size=300) | mutations(parser.plain(parser.valid)))))
+    feed_parser(name, data.draw(st.binary(max_size=300) | mutations(parser.valid)))
+    feed_parser(name, parser.seal(data.draw(st.binary(max_size=300) | mutations(parser.plain(parser.valid)))))
 
 
-CLAIMS = (
+DECLARED_LENGTHS = (
     [struct.pack(">I", size) + bytes(8) for size in (limits.FRAME_BYTES_MAX, 2**31, 2**32 - 1)]
     + [
         prefix + head
@@ -193,29 +201,29 @@ CLAIMS = (
 def test_a_declared_length_allocates_nothing_before_its_data_arrives(name: str) -> None:
     parser = PARSERS[name]
     whole = parser.plain(parser.valid)
-    claims = [claim + bytes(100) for claim in CLAIMS]
+    claims = [claim + bytes(100) for claim in DECLARED_LENGTHS]
     claims += [whole[:at] + b"\xdd\x7f\xff\xff\xff" + whole[at:] for at in range(0, len(whole), 1 + len(whole) // 40)]
-    parse(name, parser.valid)  # Warm up first, so that permanent allocations are not counted.
+    feed_parser(name, parser.valid)  # Warm up first, so that permanent allocations are not counted.
     for claim in claims:
         tracemalloc.start()
         try:
-            parse(name, claim)
-            parse(name, parser.seal(claim))
+            feed_parser(name, claim)
+            feed_parser(name, parser.seal(claim))
             peak_bytes = tracemalloc.get_traced_memory()[1]
         finally:
             tracemalloc.stop()
         assert peak_bytes < 128 * KIB, claim[:20]
 
 
-@pytest.mark.parametrize(("name", "opening"), [(name, opening) for name in PARSERS for opening in OPENINGS])
+@pytest.mark.parametrize(("name", "opening"), [(name, opening) for name in PARSERS for opening in NESTING_OPENERS])
 def test_parsers_refuse_deeply_nested_input_without_crashing(name: str, opening: str) -> None:
     parser = PARSERS[name]
     body = parser.plain(parser.valid)
-    deep = OPENINGS[opening] * NESTED
+    deep = NESTING_OPENERS[opening] * NESTING_DEPTH
     for data in (deep, body[:1] + deep, body + deep, _with_unknown_field(body) + deep):
-        parse(name, data)
-        parse(name, parser.seal(data))
-        parse(name, parser.seal(data[: limits.CONTEXT_TOKEN_BYTES_MAX // 2]))
+        feed_parser(name, data)
+        feed_parser(name, parser.seal(data))
+        feed_parser(name, parser.seal(data[: limits.CONTEXT_TOKEN_BYTES_MAX // 2]))
 
 
 def _with_unknown_field(body: bytes) -> bytes:
@@ -397,15 +405,15 @@ def test_a_real_node_closes_connections_that_send_no_valid_request_in_time(make_
 # --- A malformed hint is refused. One that is already stored holds up no other.
 
 
-GOOD = encode_record(Record({7: 1}, [Sibling(7, 1, 5 << 16, b"v")]))
-NO_RECORD = b"\x92\x80\x90\xff"
+VALID_RECORD = encode_record(Record({7: 1}, [Sibling(7, 1, 5 << 16, b"v")]))
+MALFORMED_RECORD = b"\x92\x80\x90\xff"
 BAD_KEYS = [b"", b"\x00", b"\x00\x01", b"\x00\x01\x01", b"\xff\xff\x01bk", b"\x00\x01\x00k"]
 
 
 def test_a_node_refuses_a_hint_with_a_malformed_key_or_record() -> None:
     cluster = SmallCluster(size=4)
     node = cluster.nodes[1]
-    for key, body in product(BAD_KEYS, [GOOD, NO_RECORD, b""]):
+    for key, body in product(BAD_KEYS, [VALID_RECORD, MALFORMED_RECORD, b""]):
         with pytest.raises(PeerError):
             node.on_message(3, HintedWrite(1, 1_000, node.view.version, 2, key, body, 0), 0.0)
     cluster.world.run(10)
@@ -421,8 +429,8 @@ def test_a_stored_hint_without_a_key_does_not_block_other_hints(key: bytes) -> N
     holders = [holder for holder, write_replicas in cluster.hints().items() if 2 in write_replicas]
     assert holders, "somebody keeps hints for node 2"
     for holder in holders:
-        for body in (GOOD, NO_RECORD):
-            stored_key = hint_key(2, key + bytes(body is GOOD))
+        for body in (VALID_RECORD, MALFORMED_RECORD):
+            stored_key = hint_key(2, key + bytes(body is VALID_RECORD))
             cluster.engines[holder].data[Space.HINTS, stored_key] = pack_hint(stored_key, Hint(0, 0, body))
         cluster.kill(holder)
         cluster.come_back(holder)

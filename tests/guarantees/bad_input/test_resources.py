@@ -26,14 +26,18 @@ from tests.unit.small_cluster import SmallCluster
 # --- Half-sent commands.
 
 
-LIMIT = 100 * KIB
+VALUE_SIZE_LIMIT = 100 * KIB
 
 
 @pytest.mark.parametrize("piece", [64 * KIB, 10 * KIB + 1])
 def test_a_value_above_the_size_limit_is_discarded_as_it_arrives(piece: int) -> None:
-    session = Session(value_bytes_max=LIMIT)
+    session = Session(value_bytes_max=VALUE_SIZE_LIMIT)
     refused = command("SET", "k", b"x" * (4 * MIB))
-    data = refused + command("MSET", "a", 1, "b", b"x" * (LIMIT + 1), "c", 3) + command("SET", "k", b"x" * LIMIT)
+    data = (
+        refused
+        + command("MSET", "a", 1, "b", b"x" * (VALUE_SIZE_LIMIT + 1), "c", 3)
+        + command("SET", "k", b"x" * VALUE_SIZE_LIMIT)
+    )
     tracemalloc.start()
     try:
         for at in range(0, len(data), piece):
@@ -42,31 +46,33 @@ def test_a_value_above_the_size_limit_is_discarded_as_it_arrives(piece: int) -> 
     finally:
         tracemalloc.stop()
     first, second, third = session.replies()
-    assert str(first) == f"ERR a value has at most {LIMIT} bytes; this one has {4 * MIB}"
-    assert str(second) == f"ERR a value has at most {LIMIT} bytes; this one has {LIMIT + 1}"
+    assert str(first) == f"ERR a value has at most {VALUE_SIZE_LIMIT} bytes; this one has {4 * MIB}"
+    assert str(second) == f"ERR a value has at most {VALUE_SIZE_LIMIT} bytes; this one has {VALUE_SIZE_LIMIT + 1}"
     assert third == b"OK"
     assert peak_bytes < 1 * MIB
     assert session.call("GET", "a") is None, "nothing of a refused command is done"
 
 
 def test_a_changed_value_size_limit_applies_to_connected_clients() -> None:
-    session = Session(value_bytes_max=LIMIT)
-    session.server.set_value_bytes_max(2 * LIMIT)
-    assert session.call("SET", "k", b"x" * 2 * LIMIT) == b"OK"
-    session.server.set_value_bytes_max(LIMIT)
-    assert session.error("SET", "k", b"x" * (LIMIT + 1)).startswith(f"ERR a value has at most {LIMIT}")
+    session = Session(value_bytes_max=VALUE_SIZE_LIMIT)
+    session.server.set_value_bytes_max(2 * VALUE_SIZE_LIMIT)
+    assert session.call("SET", "k", b"x" * 2 * VALUE_SIZE_LIMIT) == b"OK"
+    session.server.set_value_bytes_max(VALUE_SIZE_LIMIT)
+    assert session.error("SET", "k", b"x" * (VALUE_SIZE_LIMIT + 1)).startswith(
+        f"ERR a value has at most {VALUE_SIZE_LIMIT}"
+    )
 
 
 def test_partly_received_commands_of_all_clients_share_one_memory_limit() -> None:
     clock = FakeClock()
-    memory = ClientMemory(clock, 10 * LIMIT, 5 * LIMIT)
+    memory = ClientMemory(clock, 10 * VALUE_SIZE_LIMIT, 5 * VALUE_SIZE_LIMIT)
     first = Session(memory=memory)
     clients = [first, *(Session(server=first.server) for _ in range(30))]
-    whole = command("SET", "k", b"x" * LIMIT)
-    half, rest = whole[: -LIMIT // 10], whole[-LIMIT // 10 :]
+    whole = command("SET", "k", b"x" * VALUE_SIZE_LIMIT)
+    half, rest = whole[: -VALUE_SIZE_LIMIT // 10], whole[-VALUE_SIZE_LIMIT // 10 :]
     for client in clients:
         client.receive(half)
-    assert 8 * LIMIT < memory.held_bytes <= 10 * LIMIT
+    assert 8 * VALUE_SIZE_LIMIT < memory.held_bytes <= 10 * VALUE_SIZE_LIMIT
     for client in clients[-20:]:
         client.receive(rest + command("PING"))
         refused, pong = client.replies()
@@ -96,8 +102,8 @@ def test_many_small_arguments_count_towards_the_memory_limit() -> None:
 
 
 VALUE = b"v" * (100 * KIB)
-GETS = 60
-SHARE = 400 * KIB
+PIPELINED_GETS = 60
+CLIENT_SHARE_BYTES = 400 * KIB
 
 
 class Clients:
@@ -106,7 +112,7 @@ class Clients:
     def __init__(self, bytes_max: int, size: int = 3, node: int = 1) -> None:
         self.cluster = SmallCluster(size=size)
         self.ports = self.cluster.ports[node]
-        self.memory = ClientMemory(self.ports, bytes_max, SHARE)
+        self.memory = ClientMemory(self.ports, bytes_max, CLIENT_SHARE_BYTES)
         self.cluster.nodes[node].load.memory = self.memory
         self.server = RespServer(self.cluster.nodes[node], self.ports, self.ports, memory=self.memory)
         self.peak_bytes = 0
@@ -134,37 +140,39 @@ class Clients:
 
 @pytest.mark.parametrize("name", ["GET", "KV.GET", "MGET"])
 def test_a_clients_gets_start_only_while_their_values_fit_in_memory(name: str) -> None:
-    clients = Clients(bytes_max=10 * SHARE)
+    clients = Clients(bytes_max=10 * CLIENT_SHARE_BYTES)
     assert clients.ask("SET", "big", VALUE) == b"OK"
     greedy = clients.connect()
-    greedy.connection.data_received(command(name, "big") * GETS)
-    assert len(greedy.connection.pending) <= SHARE // len(VALUE) + 1
+    greedy.connection.data_received(command(name, "big") * PIPELINED_GETS)
+    assert len(greedy.connection.pending) <= CLIENT_SHARE_BYTES // len(VALUE) + 1
     replies: list[object] = []
 
     def all_there() -> bool:
         replies.extend(greedy.replies())
-        return len(replies) == GETS
+        return len(replies) == PIPELINED_GETS
 
     clients.run_until(all_there)
-    assert clients.peak_bytes <= 2 * (SHARE + len(VALUE)), "each as the record that was read, and as its reply"
+    assert clients.peak_bytes <= 2 * (CLIENT_SHARE_BYTES + len(VALUE)), (
+        "each as the record that was read, and as its reply"
+    )
     assert clients.memory.reading_bytes == clients.memory.held_bytes == 0
 
 
 def test_a_client_that_does_not_read_its_replies_leaves_memory_for_other_clients() -> None:
-    clients = Clients(bytes_max=10 * SHARE)
+    clients = Clients(bytes_max=10 * CLIENT_SHARE_BYTES)
     assert clients.ask("SET", "big", VALUE) == b"OK"
     greedy = clients.connect()
-    greedy.connection.data_received(command("GET", "big") * GETS)
+    greedy.connection.data_received(command("GET", "big") * PIPELINED_GETS)
     greedy.transport.taken = False
     greedy.connection.pause_writing()
     clients.run_until(lambda: not greedy.connection.pending)
-    assert len(VALUE) < clients.memory.held_bytes <= SHARE + 2 * len(VALUE)
+    assert len(VALUE) < clients.memory.held_bytes <= CLIENT_SHARE_BYTES + 2 * len(VALUE)
     assert clients.ask("GET", "big") == VALUE
 
 
 def test_values_fetched_from_another_node_count_towards_the_clients_memory_limit() -> None:
     """The size of the values is not known in advance. Only the client that requested too many is disconnected."""
-    clients = Clients(bytes_max=10 * SHARE, size=5)
+    clients = Clients(bytes_max=10 * CLIENT_SHARE_BYTES, size=5)
     keys = [f"k{i}" for i in range(200)]
     node = clients.cluster.nodes[1]
     far = [
@@ -189,13 +197,13 @@ def test_values_fetched_from_another_node_count_towards_the_clients_memory_limit
 # --- Connections that never authenticate make room for those that do.
 
 
-PLACES = 5
+CONNECTIONS_MAX = 5
 
 
 @pytest.mark.every_case
 @pytest.mark.parametrize("password", [None, "sesame"])
 def test_unauthenticated_connections_are_dropped_to_admit_clients(password: str | None) -> None:
-    first = Session(password=password, connections_max=PLACES)
+    first = Session(password=password, connections_max=CONNECTIONS_MAX)
 
     def enter(client: Session) -> Session:
         if password is not None:
@@ -204,12 +212,12 @@ def test_unauthenticated_connections_are_dropped_to_admit_clients(password: str 
         return client
 
     known = [enter(first)]
-    for _ in range(PLACES - 1):
-        strangers = [Session(server=first.server) for _ in range(3 * PLACES)]
+    for _ in range(CONNECTIONS_MAX - 1):
+        strangers = [Session(server=first.server) for _ in range(3 * CONNECTIONS_MAX)]
         assert strangers[0].transport.aborted
         assert not strangers[-1].transport.closed
         known.append(enter(Session(server=first.server)))
-    assert len(first.server.connections) == PLACES
+    assert len(first.server.connections) == CONNECTIONS_MAX
     assert not any(client.transport.closed for client in known)
     last = Session(server=first.server)
     assert str(last.replies()[0]) == "ERR max number of clients reached"
@@ -225,8 +233,8 @@ def test_unauthenticated_connections_are_dropped_to_admit_http_clients() -> None
     async def story(http: http_session.Session) -> None:
         known, writer = await http.raw(request)
         assert b"404" in await known.readline()
-        strangers = [await http.raw(b"") for _ in range(PLACES + 2)]
-        await http.until(lambda: len(http.server.clients) == PLACES)
+        strangers = [await http.raw(b"") for _ in range(CONNECTIONS_MAX + 2)]
+        await http.until(lambda: len(http.server.clients) == CONNECTIONS_MAX)
         newcomer, _ = await http.raw(request)
         assert b"404" in await newcomer.readline()
         writer.write(request)
@@ -234,7 +242,7 @@ def test_unauthenticated_connections_are_dropped_to_admit_http_clients() -> None
         with pytest.raises((ConnectionError, asyncio.IncompleteReadError)):
             await strangers[0][0].readexactly(1)
 
-    http_session.run(story, password="sesame", connections_max=PLACES)
+    http_session.run(story, password="sesame", connections_max=CONNECTIONS_MAX)
 
 
 # --- Clients get only a part of the file descriptors. Compare scylladb#23186, libuv#690.

@@ -15,8 +15,8 @@ from quorate.base.errors import CallerError, OutcomeUnknown, QuorateError, Unava
 from quorate.client.connections import dns
 from tests.conftest import Cluster as RealCluster
 from tests.free_ports import held_port
-from tests.unit.client_fakes import CLOSE, CLUSTER_ID, HANG, FakeCluster, parse_options
-from tests.unit.client_flavours import connected, repeat_if_stalled
+from tests.unit.client_fakes import CLOSE_CONNECTION, CLUSTER_ID, NEVER_REPLY, FakeCluster, parse_options
+from tests.unit.client_flavours import connected_client, repeat_if_stalled
 
 pytestmark = [pytest.mark.parametrize("flavour", ["sync", "async"]), pytest.mark.usefixtures("steady_clock")]
 
@@ -24,16 +24,16 @@ pytestmark = [pytest.mark.parametrize("flavour", ["sync", "async"]), pytest.mark
 # --- Seeds and retries. Compare node-redis#3252.
 
 
-FULL = b"-ERR max number of clients reached\r\n"
+TOO_MANY_CLIENTS_REPLY = b"-ERR max number of clients reached\r\n"
 UNKNOWN_COMMAND = b"-ERR unknown command 'KV.RING'\r\n"
-WEB_SERVER = b"HTTP/1.1 400 Bad Request\r\n\r\n"
+WEB_SERVER_REPLY = b"HTTP/1.1 400 Bad Request\r\n\r\n"
 
 BAD_SEEDS = {
-    "full": (FULL, "has reached its connection limit"),
+    "full": (TOO_MANY_CLIENTS_REPLY, "has reached its connection limit"),
     "a plain Redis": (UNKNOWN_COMMAND, "not the client port of a Quorate node"),
-    "a web server": (WEB_SERVER, "not the client port of a Quorate node"),
-    "silent": (HANG, "no answer|no connection"),
-    "closes": (CLOSE, "lost|closed"),
+    "a web server": (WEB_SERVER_REPLY, "not the client port of a Quorate node"),
+    "silent": (NEVER_REPLY, "no answer|no connection"),
+    "closes": (CLOSE_CONNECTION, "lost|closed"),
     "not a ring": (b"$2\r\n{}\r\n", "not a ring"),
 }
 
@@ -53,7 +53,7 @@ def bad_seeds() -> Iterator[dict[str, str]]:
 
 def test_a_client_finds_the_one_good_seed_among_all_kinds_of_bad_ones(flavour: str) -> None:
     async def main(good: FakeCluster, seeds: list[str]) -> None:
-        async with connected(flavour, ",".join([*seeds, good.seeds]), timeout_ms=20_000) as db:
+        async with connected_client(flavour, ",".join([*seeds, good.seeds]), timeout_ms=20_000) as db:
             await db.bucket("b").put("k", 1)
             assert good.values
 
@@ -74,10 +74,10 @@ def test_a_name_server_that_never_answers_does_not_hold_up_a_call(
 
     async def main(good: FakeCluster) -> None:
         seeds = f"slow.example:7401,two.example:{good.ports[0]}"
-        async with connected(flavour, seeds, timeout_ms=20_000) as db:
+        async with connected_client(flavour, seeds, timeout_ms=20_000) as db:
             await db.bucket("b").put("k", 1)
         with pytest.raises(Unavailable, match=r"slow\.example"):
-            async with connected(flavour, "slow.example:7401", timeout_ms=100):
+            async with connected_client(flavour, "slow.example:7401", timeout_ms=100):
                 pass
 
     monkeypatch.setattr(dns, "addresses_of", addresses_of)
@@ -91,7 +91,7 @@ def test_a_name_server_that_never_answers_does_not_hold_up_a_call(
 def test_if_all_seeds_are_bad_the_error_names_each_with_its_reason(flavour: str) -> None:
     async def main(bad: dict[str, str]) -> None:
         with pytest.raises(CallerError) as caught:  # One of the seeds asks for a password.
-            async with connected(flavour, ",".join(bad), timeout_ms=2_000):
+            async with connected_client(flavour, ",".join(bad), timeout_ms=2_000):
                 pass
         told = dict(each.split(": ", 1) for each in str(caught.value).split(": ", 1)[1].split("; "))
         assert told.keys() == bad.keys()
@@ -105,7 +105,7 @@ def test_if_all_seeds_are_bad_the_error_names_each_with_its_reason(flavour: str)
 def test_a_permanent_connection_error_is_raised_without_waiting_for_the_timeout(flavour: str) -> None:
     async def main(seeds: list[str]) -> None:
         with pytest.raises(CallerError, match=r"Authentication required.*not the client port"):
-            async with connected(flavour, ",".join(seeds), timeout_ms=60_000):
+            async with connected_client(flavour, ",".join(seeds), timeout_ms=60_000):
                 pass
 
     with FakeCluster(1, password="secret") as locked, FakeCluster(1) as redis:
@@ -115,7 +115,9 @@ def test_a_permanent_connection_error_is_raised_without_waiting_for_the_timeout(
         assert monotonic() - began < 60
 
 
-@pytest.mark.parametrize("trouble", [b"-UNAVAILABLE 1 of 2 replicas answered\r\n", FULL, CLOSE])
+@pytest.mark.parametrize(
+    "trouble", [b"-UNAVAILABLE 1 of 2 replicas answered\r\n", TOO_MANY_CLIENTS_REPLY, CLOSE_CONNECTION]
+)
 def test_a_call_survives_more_failures_than_there_are_nodes(flavour: str, trouble: object) -> None:
     """All attempts belong to one operation, whatever their outcomes."""
     left = 15
@@ -129,7 +131,7 @@ def test_a_call_survives_more_failures_than_there_are_nodes(flavour: str, troubl
 
     async def main(cluster: FakeCluster) -> None:
         nonlocal left
-        async with connected(flavour, cluster.seeds, timeout_ms=60_000) as db:
+        async with connected_client(flavour, cluster.seeds, timeout_ms=60_000) as db:
             for node in cluster.nodes:
                 node.script = script
             await db.bucket("b").put("k", 1)
@@ -143,14 +145,14 @@ def test_a_call_survives_more_failures_than_there_are_nodes(flavour: str, troubl
 
 def test_a_write_with_a_lost_reply_stays_unknown_even_if_its_retries_are_refused(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        replies = [CLOSE]
+        replies = [CLOSE_CONNECTION]
 
         def script(arguments: list[bytes]) -> object:
             if arguments[0] != b"KV.PUT":
                 return None
             return replies.pop() if replies else b"-UNAVAILABLE nobody answers\r\n"
 
-        async with connected(flavour, cluster.seeds, timeout_ms=500) as db:
+        async with connected_client(flavour, cluster.seeds, timeout_ms=500) as db:
             for node in cluster.nodes:
                 node.script = script
             with pytest.raises(OutcomeUnknown, match="lost"):
@@ -166,7 +168,7 @@ def test_a_write_with_a_lost_reply_stays_unknown_even_if_its_retries_are_refused
 @pytest.mark.integration
 def test_client_calls_succeed_across_a_short_outage_of_the_cluster(flavour: str, cluster: RealCluster) -> None:
     async def main() -> None:
-        async with connected(flavour, ",".join(cluster.addresses), timeout_ms=60_000) as db:
+        async with connected_client(flavour, ",".join(cluster.addresses), timeout_ms=60_000) as db:
             bucket = db.bucket("b")
             await bucket.put("k", 0)
             for number in (1, 2, 3):
@@ -184,17 +186,17 @@ def test_client_calls_succeed_across_a_short_outage_of_the_cluster(flavour: str,
 
 
 async def _connect_and_get(flavour: str, cluster: RealCluster) -> None:
-    async with connected(flavour, ",".join(cluster.addresses), timeout_ms=60_000) as db:
+    async with connected_client(flavour, ",".join(cluster.addresses), timeout_ms=60_000) as db:
         assert (await db.bucket("b").get("k")).value == 0
 
 
 # --- Another cluster, or a plain Redis, takes over the addresses. Compare scylladb#14448.
 
 
-ANOTHER_ID = "d" * 32
+OTHER_CLUSTER_ID = "d" * 32
 
 
-def verbs(cluster: FakeCluster) -> set[bytes]:
+def received_command_names(cluster: FakeCluster) -> set[bytes]:
     return {arguments[0] for node in cluster.nodes for arguments in node.commands}
 
 
@@ -214,9 +216,9 @@ async def assert_calls_refused(bucket: Any, words: str, kind: type[QuorateError]
 @pytest.mark.parametrize(
     ("password", "their_password", "words"),
     [
-        (None, None, f"belongs to cluster {ANOTHER_ID}, not to {CLUSTER_ID}"),
-        ("same", "same", f"belongs to cluster {ANOTHER_ID}, not to {CLUSTER_ID}"),
-        ("ours", None, f"belongs to cluster {ANOTHER_ID}, not to {CLUSTER_ID}"),
+        (None, None, f"belongs to cluster {OTHER_CLUSTER_ID}, not to {CLUSTER_ID}"),
+        ("same", "same", f"belongs to cluster {OTHER_CLUSTER_ID}, not to {CLUSTER_ID}"),
+        ("ours", None, f"belongs to cluster {OTHER_CLUSTER_ID}, not to {CLUSTER_ID}"),
         (None, "theirs", "Authentication required"),
         ("ours", "theirs", "wrong password"),
     ],
@@ -225,14 +227,16 @@ def test_no_request_reaches_another_cluster_at_the_same_addresses(
     flavour: str, password: str | None, their_password: str | None, words: str
 ) -> None:
     async def main(ours: FakeCluster) -> None:
-        async with connected(flavour, ours.seeds, password=password) as db:
+        async with connected_client(flavour, ours.seeds, password=password) as db:
             bucket = db.bucket("b")
             await bucket.put("k", 1)
             for index in range(3):
                 ours.kill(index)
-            with FakeCluster(3, password=their_password, cluster_id=ANOTHER_ID, ports=ours.ports) as theirs:
+            with FakeCluster(3, password=their_password, cluster_id=OTHER_CLUSTER_ID, ports=ours.ports) as theirs:
                 await assert_calls_refused(bucket, words, CallerError if their_password == "theirs" else Unavailable)
-                assert verbs(theirs) <= {b"AUTH", b"KV.CLUSTER"}, "nothing was sent but the question who they are"
+                assert received_command_names(theirs) <= {b"AUTH", b"KV.CLUSTER"}, (
+                    "nothing was sent but the question who they are"
+                )
                 assert theirs.sent(b"KV.CLUSTER") and theirs.values == {}
             for index in range(3):
                 ours.revive(index)
@@ -247,14 +251,14 @@ def test_no_request_reaches_another_cluster_at_the_same_addresses(
 
 def test_clients_avoid_an_address_that_another_cluster_has_taken_over(flavour: str) -> None:
     async def main(ours: FakeCluster) -> None:
-        async with connected(flavour, ours.seeds) as db:
+        async with connected_client(flavour, ours.seeds) as db:
             bucket = db.bucket("b")
             ours.kill(1)
-            with FakeCluster(1, password="theirs", cluster_id=ANOTHER_ID, ports=ours.ports[1:2]) as theirs:
+            with FakeCluster(1, password="theirs", cluster_id=OTHER_CLUSTER_ID, ports=ours.ports[1:2]) as theirs:
                 for index in range(30):
                     await bucket.put(f"k{index}", index)
                 assert len(ours.values) == 30
-                assert verbs(theirs) <= {b"KV.CLUSTER"}
+                assert received_command_names(theirs) <= {b"KV.CLUSTER"}
 
     with FakeCluster(3) as ours:
         asyncio.run(main(ours))
@@ -263,7 +267,7 @@ def test_clients_avoid_an_address_that_another_cluster_has_taken_over(flavour: s
 @pytest.mark.extended
 def test_a_client_refuses_a_plain_redis_server_at_its_clusters_addresses(flavour: str) -> None:
     async def main(ours: FakeCluster) -> None:
-        async with connected(flavour, ours.seeds) as db:
+        async with connected_client(flavour, ours.seeds) as db:
             await db.bucket("b").put("k", 1)
             ours.kill(0)
             ours.nodes[0].script = lambda arguments: b"-ERR unknown command '%b'\r\n" % arguments[0]
@@ -272,7 +276,7 @@ def test_a_client_refuses_a_plain_redis_server_at_its_clusters_addresses(flavour
             await assert_calls_refused(
                 db.bucket("b"), "could not confirm that the node belongs to cluster .*: unknown command 'KV.CLUSTER'"
             )
-            assert verbs(ours) == {b"KV.CLUSTER"}
+            assert received_command_names(ours) == {b"KV.CLUSTER"}
 
     with FakeCluster(1) as ours:
         asyncio.run(main(ours))

@@ -129,7 +129,7 @@ def while_calls_are_in_flight(address: str) -> None:
     assert not failures, failures
 
 
-async def _asynchronous(bucket: Any, own: str) -> None:
+async def _write_and_check_async(bucket: Any, own: str) -> None:
     context = (await bucket.get(own)).context
     for number in range(40):
         context = await bucket.put(own, [own, number], context)
@@ -144,17 +144,17 @@ def asynchronous(address: str) -> None:
 
     async def fork_in_the_midst(client: Any, run: Callable[..., Any]) -> None:
         bucket = client.bucket(run.__module__)
-        busy = [asyncio.create_task(_asynchronous(bucket, f"task {number}")) for number in range(4)]
-        await _asynchronous(bucket, "first")
-        children = [run_in_child(run, _asynchronous(bucket, f"child {number}")) for number in range(3)]
-        await asyncio.gather(*busy, _asynchronous(bucket, "second"))
+        busy = [asyncio.create_task(_write_and_check_async(bucket, f"task {number}")) for number in range(4)]
+        await _write_and_check_async(bucket, "first")
+        children = [run_in_child(run, _write_and_check_async(bucket, f"child {number}")) for number in range(3)]
+        await asyncio.gather(*busy, _write_and_check_async(bucket, "second"))
         await asyncio.to_thread(wait_for, children)
 
     for run in (asyncio.run, uvloop.run):
         client = run(connect())
-        wait_for([run_in_child(run, _asynchronous(client.bucket("before"), run.__module__))])
+        wait_for([run_in_child(run, _write_and_check_async(client.bucket("before"), run.__module__))])
         run(fork_in_the_midst(client, run))
-        run(_asynchronous(client.bucket("after"), run.__module__))
+        run(_write_and_check_async(client.bucket("after"), run.__module__))
         run(client.close())
 
 
@@ -208,10 +208,10 @@ def test_forked_processes_generate_different_operation_ids() -> None:
     assert len(set(ids)) == 20_000
     assert {len(str(one)) for one in ids} == {19} and max(ids) < 1 << 63
     state = commands._random.getstate()
-    wait_for([run_in_child(_differs, state)])
+    wait_for([run_in_child(_assert_new_random_state, state)])
 
 
-def _differs(state: object) -> None:
+def _assert_new_random_state(state: object) -> None:
     assert commands._random.getstate() != state
 
 

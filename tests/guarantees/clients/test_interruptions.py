@@ -17,7 +17,7 @@ import uvloop
 
 import quorate
 import quorate.aio
-from tests.unit.client_fakes import HANG, FakeCluster
+from tests.unit.client_fakes import NEVER_REPLY, FakeCluster
 
 
 class Interrupted(BaseException):
@@ -120,7 +120,7 @@ def test_a_signal_handler_may_interrupt_a_waiting_call_and_use_the_client_itself
         if b"b:slow" not in arguments:
             return None
         signal.pthread_kill(main, signal.SIGUSR1)
-        return HANG
+        return NEVER_REPLY
 
     before = signal.signal(signal.SIGUSR1, handler)
     try:

@@ -12,7 +12,7 @@ from msgspec.structs import replace
 
 from quorate.base.failure import Failure
 from quorate.base.limits import PAGES_KEPT_MS, PAGES_STAGED_MS
-from quorate.cli.recovery.restore_checks import Sources
+from quorate.cli.recovery.restore_checks import MergeSources
 from quorate.cli.recovery.write_hold import buckets_to_hold
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.versions.actor import make_actor
@@ -31,9 +31,14 @@ from quorate.values.pages.page_set import children_in
 from quorate.values.registers.registers import CLOCK_ENTRIES_MAX
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import isolate
-from tests.guarantees.support.commands import add_members_command, agreed_reply, convert, to_single_values
+from tests.guarantees.support.commands import (
+    add_members_command,
+    agreed_reply,
+    convert_bucket_and_wait,
+    each_single_value_kind,
+)
 from tests.planted_bugs import caught
-from tests.unit.compat.old_cluster import migrate, undecided_at
+from tests.unit.compat.old_cluster import migrate_members, undecided_at
 from tests.unit.conversion_cluster import add, convert_bucket, converted_cluster
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
@@ -53,23 +58,23 @@ def cluster_after_partition(one_side: str, other_side: str) -> RedisCluster:
 
 
 @pytest.mark.extended
-@to_single_values
+@each_single_value_kind
 @pytest.mark.parametrize("addition", ["INCRBY @ 5", "SADD @ a", "HSET @ f 1"])
 def test_a_bucket_conversion_does_not_revive_expired_elements_beside_a_later_tombstone(
     conflicts: str, addition: str
 ) -> None:
     cluster = cluster_after_partition("SET @ 100 EX 2; wait 50", f"INCR @; DEL @; {addition}")
     assert cluster.call(cluster.first, on_numbered_key(0, "EXISTS @")) == 0
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert [cluster.call(node, on_numbered_key(0, "EXISTS @")) for node in cluster.nodes] == [0] * 4
     assert cluster.call(cluster.first, on_numbered_key(0, "INCR @")) == 1
 
 
-@to_single_values
+@each_single_value_kind
 def test_a_value_written_after_an_expiry_survives_a_conversion(conflicts: str) -> None:
     cluster = cluster_after_partition("SET @ 100 EX 2; wait 50", "INCR @; DEL @; SADD @ a; wait 2500; SADD @ b")
     before = cluster.call(cluster.first, on_numbered_key(0, "SMEMBERS @"))
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert b"b" in before and cluster.call(cluster.first, on_numbered_key(0, "SMEMBERS @")) == before
 
 
@@ -132,22 +137,22 @@ def with_partly_expired_members(
 
 
 @pytest.mark.extended
-@to_single_values
+@each_single_value_kind
 def test_a_bucket_conversion_does_not_revive_expired_increments_beside_a_later_string(conflicts: str) -> None:
     cluster = with_later_string("INCRBY @ 5")
     assert agreed_reply(cluster, "GET @") == b"1000"
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert agreed_reply(cluster, "GET @") == b"1000"
 
 
 @pytest.mark.slow
-@to_single_values
+@each_single_value_kind
 @COLLECTIONS
 def test_a_converted_collection_keeps_exactly_its_live_members(
     conflicts: str, command: str, expired: int, live: int
 ) -> None:
     cluster, before = with_partly_expired_members(command, expired, live)
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert agreed_reply(cluster, READS[command]) == before
     assert cluster.call(cluster.first, on_numbered_key(0, add_members_command(command, "old", 1))) == 1
     cluster.world.run(3 * PAGES_KEPT_MS)
@@ -160,7 +165,7 @@ def stall_conversion_scan(cluster: RedisCluster, node: int) -> None:
 
 
 @pytest.mark.extended
-@to_single_values
+@each_single_value_kind
 @pytest.mark.parametrize(
     "addition", ["INCRBY @ 5", add_members_command("SADD", "old", 200)], ids=["counter", "large set"]
 )
@@ -205,7 +210,7 @@ def test_a_stalled_bucket_conversion_finishes_after_its_pages_were_garbage_colle
 
 
 @pytest.mark.extended
-@to_single_values
+@each_single_value_kind
 @pytest.mark.parametrize("source", [None, Source.WRITABLE])
 def test_a_restore_does_not_revive_expired_increments(conflicts: str, source: Source | None) -> None:
     backup, target = backup_of(with_later_string("INCRBY @ 5")), tagged_cluster(f"conflicts={conflicts}")
@@ -216,7 +221,7 @@ def test_a_restore_does_not_revive_expired_increments(conflicts: str, source: So
 
 
 @pytest.mark.slow
-@to_single_values
+@each_single_value_kind
 @COLLECTIONS
 def test_a_restored_collection_has_exactly_its_live_members(
     conflicts: str, command: str, expired: int, live: int
@@ -230,7 +235,7 @@ def test_a_restored_collection_has_exactly_its_live_members(
         assert agreed_reply(target, READS[command]) == before
 
 
-@to_single_values
+@each_single_value_kind
 @pytest.mark.parametrize("expired", [3, 200])
 def test_a_merging_restore_keeps_members_whose_ttl_changed_after_the_backup(conflicts: str, expired: int) -> None:
     cluster, _ = with_partly_expired_members("SADD", expired, 2)
@@ -238,7 +243,7 @@ def test_a_merging_restore_keeps_members_whose_ttl_changed_after_the_backup(conf
     record = decode_record(backup[-1][2])
     persisted = replace(record, siblings=[with_own_expiry(one, 0, 0) for one in record.siblings])
     restore(cluster, cluster.first, [*backup[:-1], (b"b", b"{k}0", encode_record(persisted))], Source.WRITABLE)
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert agreed_reply(cluster, "SCARD @") == expired + 2
     restore(cluster, cluster.first, backup, Source.WRITABLE)
     assert agreed_reply(cluster, "SCARD @") == expired + 2
@@ -335,20 +340,20 @@ def write_to_isolated_replicas(
     return cluster
 
 
-@to_single_values
+@each_single_value_kind
 @HISTORIES
 def test_a_bucket_conversion_keeps_live_collection_elements(
     conflicts: str, early: str, late: str, read: str, expected: object
 ) -> None:
     cluster = write_to_isolated_replicas(early, late)
     assert agreed_reply(cluster, read) == expected
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert (agreed_reply(cluster, read), agreed_reply(cluster, "TTL @")) == (expected, -1)
     assert cluster.call(cluster.second, on_numbered_key(0, "EXPIRE @ 1; wait 1100; EXISTS @")) == 0
 
 
 @pytest.mark.extended
-@to_single_values
+@each_single_value_kind
 @HISTORIES
 def test_a_restore_keeps_live_collection_elements(
     conflicts: str, early: str, late: str, read: str, expected: object
@@ -360,7 +365,7 @@ def test_a_restore_keeps_live_collection_elements(
         assert agreed_reply(target, read) == expected
 
 
-@to_single_values
+@each_single_value_kind
 @pytest.mark.parametrize("early", ["INCRBY @ 5", "INCRBY @ 5; EXPIRE @ 1", "INCRBY @ 5; EXPIRE @ 60"])
 @pytest.mark.parametrize(("first_ttl_ms", "later_ttl_ms"), [(0, 40_000), (90_000, 40_000), (90_000, 0)])
 def test_a_converted_or_restored_key_keeps_its_ttl(
@@ -368,7 +373,7 @@ def test_a_converted_or_restored_key_keeps_its_ttl(
 ) -> None:
     cluster = write_to_isolated_replicas(early, "", first_ttl_ms, later_ttl_ms)
     before = agreed_reply(cluster, "PEXPIRETIME @")
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert (agreed_reply(cluster, "GET @"), agreed_reply(cluster, "PEXPIRETIME @")) == (b"1005", before)
     assert cluster.call(cluster.second, on_numbered_key(0, "INCR @")) == 1006
     assert agreed_reply(cluster, "PEXPIRETIME @") == before
@@ -389,20 +394,20 @@ def after_isolated_writes(properties: list[str], steps: list[tuple[int, str]]) -
 
 
 @pytest.mark.extended
-@to_single_values
+@each_single_value_kind
 def test_an_overridden_ttl_does_not_return_after_a_conversion_or_restore(conflicts: str) -> None:
     steps = [(0, "SET @ 1 EX 6000; INCR @"), (2, "SET @ 10 EX 80"), (1, "SET @ 100")]
     cluster = after_isolated_writes(["ttl=200"], steps)
     before = agreed_reply(cluster, "PEXPIRETIME @")
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert (agreed_reply(cluster, "GET @"), agreed_reply(cluster, "PEXPIRETIME @")) == (b"101", before)
 
 
 @pytest.mark.extended
-@to_single_values
+@each_single_value_kind
 def test_a_key_made_permanent_ignores_a_later_bucket_ttl(conflicts: str) -> None:
     cluster = after_isolated_writes([], [(2, "SET @ 1 EX 100; PERSIST @"), (1, "INCR @"), (0, "SET @ 100")])
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert cluster.call(cluster.first, on_numbered_key(0, "KV.BUCKET b ttl=50; wait 1000; INCR @; TTL @")) == -1
 
 
@@ -437,7 +442,7 @@ def with_lost_proposal(later: PutRequest) -> tuple[MembershipCluster, bytes]:
     with undecided_at(cluster, first):
         cluster.put(first, b"k", changes=add(1))
     backup = back_up_record(cluster)
-    migrate(cluster, second, third)
+    migrate_members(cluster, second, third)
     assert isinstance(cluster.call(partial(cluster.nodes[second].put, later)), PutResult)
     cluster.come_back(first)
     cluster.world.run(100)
@@ -506,7 +511,7 @@ def test_a_restored_record_with_a_long_version_vector_merges_with_a_new_write() 
     assert agreed_values(cluster) == [b"17"]
 
 
-@to_single_values
+@each_single_value_kind
 @pytest.mark.parametrize("operation", [0, 7])
 def test_a_restore_keeps_a_sibling_whose_ttl_was_removed_after_the_backup(conflicts: str, operation: int) -> None:
     """The sibling has expired in the backup, so a naive restore would keep the other one, which the conversion
@@ -539,7 +544,7 @@ def test_the_restore_command_names_the_source_of_each_bucket() -> None:
     part = Part("id", "", "n1", 1, "", "", ["n1"], msgspec.msgpack.encode(metadata).hex(), [], False, 0, [])
     backup = Backup("id", Path(), {"n1": part}, {})
     state = {"cluster_id": metadata.ring.cluster_id, "compares": True}
-    own, foreign = Sources(backup, [state]), Sources(backup, [{**state, "cluster_id": "another"}])
+    own, foreign = MergeSources(backup, [state]), MergeSources(backup, [{**state, "cluster_id": "another"}])
     assert own.of(b"b", b"b") is Source.OWN_REGISTERS
     assert own.of(b"b", b"copy") is foreign.of(b"b", b"b") is Source.REGISTERS
     assert own.of(b"other", b"b") is Source.WRITABLE

@@ -12,10 +12,18 @@ from quorate.base.ports import Space
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Dot, Record, Sibling, decode_record
 from quorate.interface.store import ExpiryRequest, ExpiryResult, KeysPage, KeysRequest
-from quorate.node.upkeep.tombstones.rules import collectable
+from quorate.node.upkeep.tombstones.rules import is_collectable
 from quorate.values.expiry.strings import change_expiry
-from tests.guarantees.support.commands import every_kind
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, sweep
+from tests.guarantees.support.commands import each_bucket_kind
+from tests.unit.collecting import (
+    GRACE_HOURS,
+    OPTIONS,
+    QUIET_MS,
+    collect_tombstones,
+    is_gone_everywhere,
+    lose_hints,
+    sweep,
+)
 from tests.unit.exchange_cluster import run_exchange, stored_bodies
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
@@ -24,7 +32,7 @@ from tests.unit.small_cluster import SmallCluster
 # basho/riak#981, Swift launchpad 1652323.
 
 
-def dots(cluster: SmallCluster) -> Iterator[Dot]:
+def coordinated_dots(cluster: SmallCluster) -> Iterator[Dot]:
     """Return the dots of all writes that any node has coordinated and still remembers."""
     for number in cluster.nodes:
         for body in stored_bodies(cluster, number).values():
@@ -36,7 +44,7 @@ def stored_epoch_states(cluster: SmallCluster) -> list[bytes]:
     return [engine.data[Space.META, b"epochs"] for engine in cluster.engines.values()]
 
 
-def listed(cluster: SmallCluster, node: int) -> list[bytes]:
+def list_keys(cluster: SmallCluster, node: int) -> list[bytes]:
     page = cluster.call(lambda reply: cluster.nodes[node].keys(KeysRequest(b"b"), reply))
     assert isinstance(page, KeysPage)
     return page.keys
@@ -49,7 +57,7 @@ def test_a_replica_that_missed_tombstone_collection_returns_no_expired_value() -
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.world.run(1_100)
     cluster.wait(hours=GRACE_HOURS + 1)
-    before, ceilings = set(dots(cluster)), stored_epoch_states(cluster)
+    before, ceilings = set(coordinated_dots(cluster)), stored_epoch_states(cluster)
     sweep(cluster)
     for other in write_replicas[:2]:
         cluster.cut(other, write_replicas[2])
@@ -61,11 +69,11 @@ def test_a_replica_that_missed_tombstone_collection_returns_no_expired_value() -
     assert cluster.bodies(b"k")[write_replicas[0] - 1] is not None, "repair copies what there is"
     for number in write_replicas:
         assert cluster.values(number, b"k", r=3) == []
-        assert listed(cluster, number) == []
+        assert list_keys(cluster, number) == []
     run_exchange(cluster, write_replicas[1], write_replicas[2])
-    collect(cluster)
-    assert gone(cluster)
-    assert set(dots(cluster)) <= before
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
+    assert set(coordinated_dots(cluster)) <= before
     assert stored_epoch_states(cluster) == ceilings, "no version was minted"
 
 
@@ -80,15 +88,15 @@ def test_an_overwritten_value_does_not_return_when_its_successor_expires() -> No
     assert isinstance(cluster.put(write_replicas[0], b"k", b"short", context=read.context, ttl_ms=1_000), PutResult)
     lose_hints(cluster, write_replicas[0])
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     cluster.join(write_replicas[2])
     cluster.world.run(15_000)
     assert cluster.bodies(b"k")[write_replicas[2] - 1] != cluster.bodies(b"k")[write_replicas[0] - 1]
     assert cluster.values(write_replicas[0], b"k", r=3) == []
     run_exchange(cluster, write_replicas[2], write_replicas[0])
     run_exchange(cluster, write_replicas[2], write_replicas[1])
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
     for number in write_replicas:
         assert cluster.values(number, b"k", r=3) == []
 
@@ -98,10 +106,10 @@ def test_expiry_follows_the_clock_of_the_node_that_answers() -> None:
     cluster.put(1, b"k", b"short", ttl_ms=1_000)
     cluster.world.run(900)
     assert cluster.values(2, b"k") == [b"short"]
-    assert listed(cluster, 2) == [b"k"]
+    assert list_keys(cluster, 2) == [b"k"]
     cluster.ports[2].skew_ms += 200
     assert cluster.values(2, b"k", r=3) == []
-    assert listed(cluster, 2) == []
+    assert list_keys(cluster, 2) == []
     assert cluster.values(1, b"k") == [b"short"], "by another clock it has not expired yet"
 
 
@@ -112,13 +120,13 @@ def test_a_listing_uses_the_answering_nodes_clock_even_if_that_node_holds_no_rep
     cluster.world.run(500)
     for home in write_replicas:
         cluster.ports[home].skew_ms += 1_000
-    assert listed(cluster, outsider) == [b"k"]
-    assert listed(cluster, write_replicas[0]) == []
+    assert list_keys(cluster, outsider) == [b"k"]
+    assert list_keys(cluster, write_replicas[0]) == []
     for home in write_replicas:
         cluster.ports[home].skew_ms -= 2_000
     cluster.world.run(600)
-    assert listed(cluster, outsider) == []
-    assert listed(cluster, write_replicas[0]) == [b"k"]
+    assert list_keys(cluster, outsider) == []
+    assert list_keys(cluster, write_replicas[0]) == [b"k"]
 
 
 # --- An expiry time in the past removes the key on nodes with slower clocks too.
@@ -130,7 +138,7 @@ def with_a_slow_clock(conflicts: str) -> RedisCluster:
     return cluster
 
 
-@every_kind
+@each_bucket_kind
 def test_a_ttl_change_that_arrives_after_its_own_expiry_time_expires_the_key(conflicts: str) -> None:
     cluster = with_a_slow_clock(conflicts)
     for key, written in enumerate(["SET @ v", "SET @ 1; INCR @", "INCR @", "SADD @ a"]):
@@ -144,7 +152,7 @@ def test_a_ttl_change_that_arrives_after_its_own_expiry_time_expires_the_key(con
 
 
 @pytest.mark.extended
-@every_kind
+@each_bucket_kind
 def test_an_expiry_in_the_past_removes_the_key_immediately(conflicts: str) -> None:
     cluster = with_a_slow_clock(conflicts)
     first, second = cluster.first, cluster.second
@@ -163,5 +171,5 @@ def test_an_expiry_in_the_past_removes_the_key_immediately(conflicts: str) -> No
 def test_an_expiry_time_far_in_the_past_does_not_skip_the_tombstone_grace_period() -> None:
     now_ms = 1_000 * CLOCK_SKEW_MAX_MS
     ended = change_expiry(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")]), 1, now_ms, False)
-    assert not collectable(ended, now_ms - CLOCK_SKEW_MAX_MS)
-    assert collectable(ended, now_ms)
+    assert not is_collectable(ended, now_ms - CLOCK_SKEW_MAX_MS)
+    assert is_collectable(ended, now_ms)

@@ -17,9 +17,9 @@ from quorate.metadata.current_ring import RESTORED_HOST_WAIT_MS
 from quorate.metadata.paxos.protocol import Announcement
 from quorate.net.handshake import NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.net.messages import PeerMessage
-from tests.guarantees.support.clusters import add_members, configure, read_and_delete
+from tests.guarantees.support.clusters import add_members, configure_bucket, read_and_delete
 from tests.peer_cluster import credentials
-from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep
+from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect_tombstones, sweep
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.virtual_machines import Snapshot
@@ -35,7 +35,7 @@ def delete_and_collect(cluster: MembershipCluster) -> None:
     assert isinstance(cluster.delete(2, KEY, None), PutResult)
     cluster.world.run(1_000)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.bodies(KEY) == [None] * 3
 
 
@@ -52,7 +52,7 @@ def cluster_with_restored_founder(machine_restarts: bool) -> MembershipCluster:
     return cluster
 
 
-def check_gone(cluster: MembershipCluster) -> None:
+def assert_key_stays_deleted(cluster: MembershipCluster) -> None:
     cluster.world.run(60_000)
     assert not any(node.storage.stamps.missed for node in cluster.nodes.values())
     assert [cluster.values(number, KEY) for number in (1, 2, 3)] == [[]] * 3
@@ -69,7 +69,7 @@ def test_a_founder_with_an_old_disk_revives_no_deleted_value(machine_restarts: b
     cluster.join(1)
     cluster.world.run(alone_ms)
     cluster.heal()
-    check_gone(cluster)
+    assert_key_stays_deleted(cluster)
 
 
 @pytest.mark.extended
@@ -93,7 +93,7 @@ def test_a_founder_that_crashes_before_it_has_the_newest_ring_revives_no_deleted
     cluster.join(1)
     cluster.world.run(RESTORED_HOST_WAIT_MS / 2)
     cluster.heal()
-    check_gone(cluster)
+    assert_key_stays_deleted(cluster)
 
 
 @pytest.mark.parametrize("alone_ms", [500, QUIET_MS + 1_000])
@@ -108,7 +108,7 @@ def test_a_restored_founder_revives_no_deleted_value_even_after_collecting_other
     snapshot = dict(cluster.engines[1].data)
     assert isinstance(cluster.delete(1, KEY, None), PutResult)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     add_members(cluster, 2, 3)
     assert isinstance(cluster.put(1, b"other", b"v", w=3), PutResult)
     cluster.kill(1)
@@ -119,12 +119,12 @@ def test_a_restored_founder_revives_no_deleted_value_even_after_collecting_other
     cluster.world.run(RESTORED_HOST_WAIT_MS + 100)
     sweep(cluster, 1)
     cluster.world.run(alone_ms)
-    assert place_of(cluster, KEY) in cluster.nodes[1].storage.stamps.stamps
+    assert partition_of_key(cluster, KEY) in cluster.nodes[1].storage.stamps.stamps
     cluster.heal()
-    check_gone(cluster)
+    assert_key_stays_deleted(cluster)
 
 
-def place_of(cluster: MembershipCluster, key: bytes) -> int:
+def partition_of_key(cluster: MembershipCluster, key: bytes) -> int:
     partition: int = cluster.nodes[1].coordinator.place(cluster.bucket_view(), b"b", key)[0]
     return partition
 
@@ -134,7 +134,7 @@ def test_a_snapshot_from_when_the_bucket_had_one_replica_revives_no_deleted_valu
     cluster = MembershipCluster(3, anti_entropy=True, options=QUICK_COLLECTION)
 
     def set_bucket(**properties: Any) -> None:
-        configure(cluster, **properties)
+        configure_bucket(cluster, **properties)
         cluster.until_steady()
         cluster.world.run(30_000)
 
@@ -147,49 +147,51 @@ def test_a_snapshot_from_when_the_bucket_had_one_replica_revives_no_deleted_valu
     cluster.kill(home)
     cluster.engines[home].data = snapshot
     cluster.join(home)
-    check_gone(cluster)
+    assert_key_stays_deleted(cluster)
 
 
 # --- A machine that resumes from a snapshot does not restart, so no startup check can detect the restore.
 
-STOCKED = [b"k%d" % index for index in range(20)]
-COLLECTED = STOCKED[:10]
+STORED_KEYS = [b"k%d" % index for index in range(20)]
+COLLECTED_KEYS = STORED_KEYS[:10]
 
 
 def cluster_with_data(size: int = 3) -> SmallCluster:
     cluster = SmallCluster(size=size, options=QUICK_COLLECTION, anti_entropy=True)
-    for key in STOCKED:
+    for key in STORED_KEYS:
         assert isinstance(cluster.put(1, key, b"v", w=3), PutResult)
     return cluster
 
 
 def delete_half_and_collect(cluster: SmallCluster) -> None:
-    for key in COLLECTED:
+    for key in COLLECTED_KEYS:
         read_and_delete(cluster, 1, key, r=3)
     cluster.wait(hours=GRACE_HOURS + 1)
     cluster.world.run(5_000)
-    collect(cluster)
-    assert all(cluster.bodies(key) == [None] * len(cluster.nodes) for key in COLLECTED), "nothing tells that it is old"
+    collect_tombstones(cluster)
+    assert all(cluster.bodies(key) == [None] * len(cluster.nodes) for key in COLLECTED_KEYS), (
+        "nothing tells that it is old"
+    )
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_machine_resumed_from_a_snapshot_revives_no_deleted_value(size: int) -> None:
     cluster = cluster_with_data(size)
-    number = cluster.preference_list(COLLECTED[0])[0][2]
+    number = cluster.preference_list(COLLECTED_KEYS[0])[0][2]
     snapshot = Snapshot(cluster, number)
     cluster.world.run(20_000)
     delete_half_and_collect(cluster)
     snapshot.restore()
-    assert cluster.bodies(COLLECTED[0])[number - 1] is not None
+    assert cluster.bodies(COLLECTED_KEYS[0])[number - 1] is not None
     for _ in range(60):
         cluster.world.run(1_000)
         for other in cluster.nodes:
-            for key in COLLECTED:
+            for key in COLLECTED_KEYS:
                 read = cluster.get(other, key, r=2)
                 assert isinstance(read, Failure) or read.siblings == []
-    assert all(cluster.bodies(key) == [None] * size for key in COLLECTED)
-    for key in STOCKED[10:]:
+    assert all(cluster.bodies(key) == [None] * size for key in COLLECTED_KEYS)
+    for key in STORED_KEYS[10:]:
         assert cluster.values(number, key, r=3) == [b"v"]
     assert cluster.nodes[number].storage.stamps.missed == {}
 
@@ -199,7 +201,7 @@ def test_a_machine_resumed_from_a_snapshot_revives_no_deleted_value(size: int) -
 def test_a_read_resumed_from_a_machine_snapshot_does_not_spread_a_deleted_value(answer_after_ms: int) -> None:
     """The snapshot holds a read in progress, which has the old local copy and is about to ask another replica."""
     cluster = cluster_with_data()
-    key = COLLECTED[0]
+    key = COLLECTED_KEYS[0]
     cluster.muted = {1, 2}
     cluster.sent.clear()
     answers: list[object] = []
@@ -222,7 +224,7 @@ def test_a_read_resumed_from_a_machine_snapshot_does_not_spread_a_deleted_value(
     cluster.nodes[3].on_disconnected(asked)
     cluster.connect(asked, 3)
     cluster.world.run(60_000)
-    assert all(cluster.bodies(one) == [None] * 3 for one in COLLECTED)
+    assert all(cluster.bodies(one) == [None] * 3 for one in COLLECTED_KEYS)
 
 
 # --- A removed node never becomes a member again, whatever store it returns with. Compare scylladb#14991, #11217,
@@ -230,9 +232,9 @@ def test_a_read_resumed_from_a_machine_snapshot_does_not_spread_a_deleted_value(
 
 
 SECRET = b"a secret that all of them share, the removed one too"
-REMOVED = 2
+REMOVED_MEMBER = 2
 DELETED, REWRITTEN = KEYS[:10], KEYS[10:]
-WAYS = {
+WAYS_TO_REMOVE = {
     "left": MembershipChange("leave", "n2"),
     "stopped": MembershipChange("leave", "n2", stopped=True),
     "replaced": MembershipChange("replace", "n2", by="n6", stopped=True),
@@ -241,23 +243,23 @@ Store = dict[tuple[Space, bytes], bytes]
 
 
 def copy_of_store(cluster: MembershipCluster) -> Store:
-    cluster.nodes[REMOVED].storage.commits.flush()
-    return dict(cluster.engines[REMOVED].data)
+    cluster.nodes[REMOVED_MEMBER].storage.commits.flush()
+    return dict(cluster.engines[REMOVED_MEMBER].data)
 
 
-def removed(way: str) -> tuple[MembershipCluster, dict[str, Store]]:
+def cluster_after_removal(way: str) -> tuple[MembershipCluster, dict[str, Store]]:
     """A cluster that has removed n2 and has since changed all keys, and the stores that n2 may return with."""
     cluster = MembershipCluster(5)
     cluster.stock()
     stores = {"a snapshot": copy_of_store(cluster)}
     cluster.wait_to_join(6)
-    if WAYS[way].stopped:
+    if WAYS_TO_REMOVE[way].stopped:
         stores["its last store"] = copy_of_store(cluster)
-        cluster.kill(REMOVED)
-    cluster.begin(1, WAYS[way])
-    if not WAYS[way].stopped:
-        cluster.run_until(lambda: cluster.ended == [REMOVED], "it ends")
-        stores["its last store"] = dict(cluster.engines[REMOVED].data)
+        cluster.kill(REMOVED_MEMBER)
+    cluster.begin(1, WAYS_TO_REMOVE[way])
+    if not WAYS_TO_REMOVE[way].stopped:
+        cluster.run_until(lambda: cluster.ended == [REMOVED_MEMBER], "it ends")
+        stores["its last store"] = dict(cluster.engines[REMOVED_MEMBER].data)
     cluster.until_steady()
     for key in KEYS:
         read = cluster.get(1, key, 2)
@@ -273,7 +275,7 @@ def removed(way: str) -> tuple[MembershipCluster, dict[str, Store]]:
 def attempt_handshake(cluster: MembershipCluster, host: int) -> HandshakeRefused:
     """Let the removed node dial a member from its stored ring, and return the answer."""
     sides = {}
-    for number, role in ((REMOVED, Role.DIALER), (host, Role.ACCEPTOR)):
+    for number, role in ((REMOVED_MEMBER, Role.DIALER), (host, Role.ACCEPTOR)):
         ring = cluster.nodes[number].ring()
         own = cluster.own[number]
         identity = Identity(ring.cluster_id, number, own.id, own.name)
@@ -281,11 +283,11 @@ def attempt_handshake(cluster: MembershipCluster, host: int) -> HandshakeRefused
         expected = host if role is Role.DIALER else None
         nonce = bytes([number]) * NONCE_BYTES
         sides[number] = Handshake(role, identity, credentials(SECRET), members, nonce, expected, ring.departed)
-    proof = sides[REMOVED].receive(sides[host].receive(sides[REMOVED].start() or b"") or b"")
+    proof = sides[REMOVED_MEMBER].receive(sides[host].receive(sides[REMOVED_MEMBER].start() or b"") or b"")
     with pytest.raises(HandshakeRefused) as refused:
         sides[host].receive(proof or b"")
     with pytest.raises(HandshakeRefused) as told:
-        sides[REMOVED].receive(refused.value.answer or b"")
+        sides[REMOVED_MEMBER].receive(refused.value.answer or b"")
     return told.value
 
 
@@ -296,7 +298,7 @@ def read_all_values(cluster: MembershipCluster) -> list[list[bytes]]:
 @pytest.mark.slow
 @pytest.mark.parametrize("store", ["a snapshot", "its last store"])
 def test_a_node_that_has_left_cannot_rejoin_and_does_not_change_the_ring(store: str) -> None:
-    cluster, stores = removed("left")
+    cluster, stores = cluster_after_removal("left")
     members = cluster.running()
     rings = {number: cluster.nodes[number].ring() for number in members}
     before = read_all_values(cluster)
@@ -305,23 +307,26 @@ def test_a_node_that_has_left_cannot_rejoin_and_does_not_change_the_ring(store: 
         cluster.kill(number)
         cluster.join(number)
         cluster.world.run(100)
-    cluster.engines[REMOVED].data = dict(stores[store])
+    cluster.engines[REMOVED_MEMBER].data = dict(stores[store])
     cluster.sent.clear()
-    cluster.join(REMOVED)
+    cluster.join(REMOVED_MEMBER)
     for number in members:
         told = attempt_handshake(cluster, number)
         assert told.code == RefusalCode.REMOVED and told.proven, "it can be sure of it, and stops"
         assert "n2 (member 2, " in told.reason and "empty data directory" in told.reason
-        assert not cluster.linked(REMOVED, number), "nobody keeps a connection with it"
-        assert REMOVED not in (cluster.wires[number].members or [])
+        assert not cluster.linked(REMOVED_MEMBER, number), "nobody keeps a connection with it"
+        assert REMOVED_MEMBER not in (cluster.wires[number].members or [])
     cluster.world.run(30_000)
-    assert [message for sender, _, message in cluster.sent if sender == REMOVED] == [], "nobody hears it"
-    assert "was removed from the cluster" in cluster.nodes[REMOVED].read_only_mode.reason
+    assert [message for sender, _, message in cluster.sent if sender == REMOVED_MEMBER] == [], "nobody hears it"
+    assert "was removed from the cluster" in cluster.nodes[REMOVED_MEMBER].read_only_mode.reason
     for key in KEYS[::7]:
-        for answer in (cluster.get(REMOVED, key, 1), cluster.put(REMOVED, key, b"late", Context({}), w=1)):
+        for answer in (
+            cluster.get(REMOVED_MEMBER, key, 1),
+            cluster.put(REMOVED_MEMBER, key, b"late", Context({}), w=1),
+        ):
             assert isinstance(answer, Failure) and answer.kind == "unavailable", answer
     assert {number: cluster.nodes[number].ring() for number in members} == rings
-    cluster.kill(REMOVED)
+    cluster.kill(REMOVED_MEMBER)
     assert read_all_values(cluster) == before
     assert before[: len(KEYS)] == [[]] * len(DELETED) + [[b"since-" + key] for key in REWRITTEN], (
         "nothing of old is back"
@@ -331,33 +336,33 @@ def test_a_node_that_has_left_cannot_rejoin_and_does_not_change_the_ring(store: 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("store", ["a snapshot", "its last store"])
-@pytest.mark.parametrize("way", list(WAYS))
+@pytest.mark.parametrize("way", list(WAYS_TO_REMOVE))
 def test_a_removed_node_that_returns_hands_over_its_data_and_exits(way: str, store: str) -> None:
     """A node that left and returns soon may have been killed with hints in its store. One that was removed while it was
     down may hold more, whenever it returns. Its outdated values are recognised as outdated."""
-    cluster, stores = removed(way)
+    cluster, stores = cluster_after_removal(way)
     members = cluster.running()
     ring, before = cluster.ring_now(), read_all_values(cluster)
     cluster.ended.clear()
-    cluster.engines[REMOVED].data = dict(stores[store])
-    cluster.join(REMOVED)
-    cluster.run_until(lambda: cluster.ended == [REMOVED], "it has nothing to do here")
-    assert all(cluster.nodes[number].ring() == ring for number in (*members, REMOVED))
+    cluster.engines[REMOVED_MEMBER].data = dict(stores[store])
+    cluster.join(REMOVED_MEMBER)
+    cluster.run_until(lambda: cluster.ended == [REMOVED_MEMBER], "it has nothing to do here")
+    assert all(cluster.nodes[number].ring() == ring for number in (*members, REMOVED_MEMBER))
     assert read_all_values(cluster) == before
     cluster.check_places()
 
 
 @pytest.mark.extended
 def test_a_removed_node_can_join_only_with_a_new_id() -> None:
-    cluster, _ = removed("left")
+    cluster, _ = cluster_after_removal("left")
     version = cluster.ring_now().version
-    old = cluster.wait_to_join(REMOVED)
+    old = cluster.wait_to_join(REMOVED_MEMBER)
     assert "was removed from this cluster" in cluster.refused[old.id]
     refused: object = cluster.call(lambda reply: cluster.nodes[1].plan(MembershipChange("join", "n2"), reply))
     assert isinstance(refused, Failure) and "no node named 'n2' is waiting to join" in refused.message
     assert cluster.ring_now().version == version
     del cluster.waiting[old.id]
-    new = cluster.wait_to_join(REMOVED, id="ef" * 16)
+    new = cluster.wait_to_join(REMOVED_MEMBER, id="ef" * 16)
     cluster.begin(1, MembershipChange("join", "n2"))
     cluster.until_steady()
     (joined,) = (member for member in cluster.ring_now().members if member.name == "n2")

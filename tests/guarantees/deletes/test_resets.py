@@ -4,15 +4,15 @@ from __future__ import annotations
 
 import pytest
 
-from quorate.base.hyperloglog import REGISTERS, estimate, registers_of
+from quorate.base.hyperloglog import REGISTER_COUNT, estimate, registers_of
 from quorate.dynamo.versions.record import decode_record
 from quorate.values.collections.reset_trees import MANY_TREES, trees_in
 from quorate.values.crdt.sketches import SHORT_LOG_BYTES, SKETCHES_MAX
 from quorate.values.crdt.sums import CONTEXT_SUMS_MAX
 from tests.guarantees.support.clusters import record_at
-from tests.guarantees.support.commands import always_writable
+from tests.guarantees.support.commands import each_always_writable_kind
 from tests.guarantees.support.links import DELAY_MS, EU, US, between_regions, two_regions
-from tests.unit.counted_members import agree, count, do
+from tests.unit.counted_members import heal_and_converge, increment_scores, run_command
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import cluster_of
 from tests.unit.redis_cluster import RedisCluster, race, tagged_cluster
@@ -20,16 +20,16 @@ from tests.unit.redis_cluster import RedisCluster, race, tagged_cluster
 # --- HyperLogLogs.
 
 
-def names(begin: int, end: int) -> list[str]:
+def element_names(begin: int, end: int) -> list[str]:
     return [f"e{number}" for number in range(begin, end)]
 
 
-def add(begin: int, end: int) -> str:
-    return "PFADD b:{k} " + " ".join(names(begin, end))
+def pfadd_command(begin: int, end: int) -> str:
+    return "PFADD b:{k} " + " ".join(element_names(begin, end))
 
 
-def estimate_of(begin: int, end: int) -> int:
-    return estimate(registers_of(name.encode() for name in names(begin, end)))
+def expected_count(begin: int, end: int) -> int:
+    return estimate(registers_of(name.encode() for name in element_names(begin, end)))
 
 
 def sketch_sizes(cluster: RedisCluster) -> list[int]:
@@ -37,10 +37,13 @@ def sketch_sizes(cluster: RedisCluster) -> list[int]:
     return [len(element.value) for element in record.elements if element.name == b"l"]
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     "creation",
-    [f"{add(0, 50)}; {add(50, 99)}", f"{add(0, 99)}; RENAME b:{{k}} b:{{k}}2; RENAME b:{{k}}2 b:{{k}}"],
+    [
+        f"{pfadd_command(0, 50)}; {pfadd_command(50, 99)}",
+        f"{pfadd_command(0, 99)}; RENAME b:{{k}} b:{{k}}2; RENAME b:{{k}}2 b:{{k}}",
+    ],
     ids=["added", "moved"],
 )
 @pytest.mark.parametrize(
@@ -52,27 +55,27 @@ def test_a_hyperloglog_reset_keeps_only_the_elements_that_it_has_not_seen(
     cluster = tagged_cluster(f"conflicts={conflicts}")
     cluster.call(cluster.first, creation)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
-    cluster.on_both_sides(reset.replace("@", context), f"{add(97, 98)}; {add(98, 103)}")
+    cluster.on_both_sides(reset.replace("@", context), f"{pfadd_command(97, 98)}; {pfadd_command(98, 103)}")
     assert [cluster.call(node, "PFCOUNT b:{k}") for node in cluster.nodes] == [6] * 4
-    assert cluster.call(cluster.first, f"{add(0, 1)}; PFCOUNT b:{{k}}") == 7
+    assert cluster.call(cluster.first, f"{pfadd_command(0, 1)}; PFCOUNT b:{{k}}") == 7
 
 
 @pytest.mark.extended
 def test_a_hyperloglog_deleted_during_a_long_partition_counts_only_the_other_sides_additions() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, f"{add(0, 20_000)}; {add(20_000, 40_000)}")
-    adds = [add(begin, begin + 1_500) for begin in range(40_000, 46_000, 1_500)]
+    cluster.call(cluster.first, f"{pfadd_command(0, 20_000)}; {pfadd_command(20_000, 40_000)}")
+    adds = [pfadd_command(begin, begin + 1_500) for begin in range(40_000, 46_000, 1_500)]
     cluster.on_both_sides("DEL b:{k}", "; wait 7000; ".join(adds))
-    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(40_000, 46_000)
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == expected_count(40_000, 46_000)
 
 
 @pytest.mark.extended
 def test_a_hyperloglog_count_stays_exact_after_more_network_partitions_than_it_can_keep_sketches_for() -> None:
     cluster = tagged_cluster()
     for number in range(SKETCHES_MAX + 1):
-        cluster.on_both_sides("PING", add(number, number + 1))
-    cluster.on_both_sides("DEL b:{k}", f"{add(10, 2_000)}; wait 7000; {add(0, 10)}")
-    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(0, 2_000)
+        cluster.on_both_sides("PING", pfadd_command(number, number + 1))
+    cluster.on_both_sides("DEL b:{k}", f"{pfadd_command(10, 2_000)}; wait 7000; {pfadd_command(0, 10)}")
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == expected_count(0, 2_000)
     assert len(sketch_sizes(cluster)) <= SKETCHES_MAX
 
 
@@ -80,42 +83,46 @@ def test_a_hyperloglog_count_stays_exact_after_more_network_partitions_than_it_c
 @pytest.mark.parametrize("reset", ["KV.DEL b:{k}", "RENAME b:{k} b:{k}2"])
 def test_a_hyperloglog_reset_that_races_with_an_add_removes_the_earlier_elements(reset: str, delay_ms: int) -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, add(0, 50))
-    race(cluster, (0, cluster.second, reset), (delay_ms, cluster.first, add(50, 51)))
+    cluster.call(cluster.first, pfadd_command(0, 50))
+    race(cluster, (0, cluster.second, reset), (delay_ms, cluster.first, pfadd_command(50, 51)))
     assert cluster.call(cluster.second, "PFCOUNT b:{k}") in (0, 1)
 
 
 @pytest.mark.parametrize(("end", "first_left"), [(53, 48), (3_000, 0)])
 def test_a_hyperloglog_delete_with_a_context_removes_the_elements_read_or_is_refused(end: int, first_left: int) -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, add(0, 50))
+    cluster.call(cluster.first, pfadd_command(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
-    reply = cluster.call(cluster.first, f"{add(48, end)}; wait 7000; {add(48, 49)}; KV.DEL b:{{k}} CTX {context}")
+    reply = cluster.call(
+        cluster.first, f"{pfadd_command(48, end)}; wait 7000; {pfadd_command(48, 49)}; KV.DEL b:{{k}} CTX {context}"
+    )
     assert isinstance(reply, Exception) == (first_left == 0)
-    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(first_left, end)
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == expected_count(first_left, end)
 
 
 def test_old_hyperloglog_sketches_are_dropped_once_no_reset_can_be_in_flight() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, add(0, 5))
-    cluster.on_both_sides("PING", f"{add(5, 10)}; {add(10, 3_000)}")
+    cluster.call(cluster.first, pfadd_command(0, 5))
+    cluster.on_both_sides("PING", f"{pfadd_command(5, 10)}; {pfadd_command(10, 3_000)}")
     assert len(sketch_sizes(cluster)) == 2
     cluster.pass_time_in_touch()
-    assert cluster.call(cluster.first, f"wait 2000; {add(0, 1)}") == 0
+    assert cluster.call(cluster.first, f"wait 2000; {pfadd_command(0, 1)}") == 0
     (size,) = sketch_sizes(cluster)
-    assert size < REGISTERS + SHORT_LOG_BYTES and cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(0, 3_000)
+    assert size < REGISTER_COUNT + SHORT_LOG_BYTES and cluster.call(cluster.second, "PFCOUNT b:{k}") == expected_count(
+        0, 3_000
+    )
 
 
 @pytest.mark.parametrize("moved", [False, True])
 def test_a_hyperloglog_context_is_refused_if_a_later_sketch_includes_the_one_that_was_read(moved: bool) -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, add(0, 50) + "; RENAME b:{k} b:{k}2; RENAME b:{k}2 b:{k}" * moved)
+    cluster.call(cluster.first, pfadd_command(0, 50) + "; RENAME b:{k} b:{k}2; RENAME b:{k}2 b:{k}" * moved)
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
-    cluster.on_both_sides("PING", add(50, 51))
+    cluster.on_both_sides("PING", pfadd_command(50, 51))
     later = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
     for node in cluster.nodes.values():
-        node.peers._unusable_ms -= 600_000
-    assert isinstance(cluster.call(cluster.first, f"{add(51, 52)}; KV.DEL b:{{k}} CTX {context}"), Exception)
+        node.peers._became_unusable_ms -= 600_000
+    assert isinstance(cluster.call(cluster.first, f"{pfadd_command(51, 52)}; KV.DEL b:{{k}} CTX {context}"), Exception)
     assert len(sketch_sizes(cluster)) == 1
     assert cluster.call(cluster.first, f"KV.DEL b:{{k}} CTX {later}; PFCOUNT b:{{k}}") == 1
 
@@ -123,9 +130,9 @@ def test_a_hyperloglog_context_is_refused_if_a_later_sketch_includes_the_one_tha
 @pytest.mark.slow
 def test_a_write_with_a_context_removes_the_hyperloglog_elements_it_read_although_sketches_expired() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + add(0, 50))
+    cluster.call(cluster.first, "PFADD b:{k} a; PEXPIRE b:{k} 2; wait 4; " * CONTEXT_SUMS_MAX + pfadd_command(0, 50))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
-    assert cluster.call(cluster.first, f"{add(50, 51)}; KV.DEL b:{{k}} CTX {context}; PFCOUNT b:{{k}}") == 1
+    assert cluster.call(cluster.first, f"{pfadd_command(50, 51)}; KV.DEL b:{{k}} CTX {context}; PFCOUNT b:{{k}}") == 1
 
 
 @pytest.mark.slow
@@ -136,32 +143,32 @@ def test_a_hyperloglog_count_is_exact_if_a_region_slows_down_right_after_a_disco
     cluster.cut(3, 5)
     cluster.world.run(50)
     cluster.heal()
-    cluster.call(EU, f"wait 2000; {add(0, 50)}; wait 2000")
+    cluster.call(EU, f"wait 2000; {pfadd_command(0, 50)}; wait 2000")
     cluster.postpones = between_regions(900)
     assert cluster.call(US, "wait 8000; DEL b:{k}") == 1
-    cluster.call(EU, f"{add(50, 3_000)}; wait 21000; {add(3_000, 3_100)}")
+    cluster.call(EU, f"{pfadd_command(50, 3_000)}; wait 21000; {pfadd_command(3_000, 3_100)}")
     assert not cluster.nodes[EU].peers.usable(US) and cluster.nodes[EU].peers.connected(US)
     cluster.postpones = between_regions(DELAY_MS)
     cluster.world.run(20_000)
-    assert [cluster.call(node, "PFCOUNT b:{k}") for node in (EU, US)] == [estimate_of(50, 3_100)] * 2
+    assert [cluster.call(node, "PFCOUNT b:{k}") for node in (EU, US)] == [expected_count(50, 3_100)] * 2
 
 
 @pytest.mark.extended
 def test_a_hyperloglog_count_is_exact_if_a_clock_steps_back_before_a_partition() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, add(0, 50))
+    cluster.call(cluster.first, pfadd_command(0, 50))
     cluster.ports[cluster.first].skew_ms -= 20_000
-    cluster.on_both_sides("DEL b:{k}", f"{add(50, 3_000)}; wait 30000; {add(3_000, 3_050)}")
-    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == estimate_of(50, 3_050)
+    cluster.on_both_sides("DEL b:{k}", f"{pfadd_command(50, 3_000)}; wait 30000; {pfadd_command(3_000, 3_050)}")
+    assert cluster.call(cluster.second, "PFCOUNT b:{k}") == expected_count(50, 3_050)
 
 
 def test_a_hyperloglog_context_is_refused_once_the_log_of_later_additions_is_dropped() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, add(0, 5))
+    cluster.call(cluster.first, pfadd_command(0, 5))
     context = cluster.call(cluster.second, "KV.GET b:{k}")[0].decode()
-    cluster.call(cluster.first, add(5, 10))
+    cluster.call(cluster.first, pfadd_command(5, 10))
     context = cluster.call(cluster.second, f"KV.DEL b:{{k}} CTX {context}; KV.GET b:{{k}}")[0].decode()
-    cluster.call(cluster.first, f"{add(10, 3_000)}; wait 7000; {add(10, 11)}")
+    cluster.call(cluster.first, f"{pfadd_command(10, 3_000)}; wait 7000; {pfadd_command(10, 11)}")
     assert isinstance(cluster.call(cluster.second, f"KV.DEL b:{{k}} CTX {context}"), Exception)
 
 
@@ -185,16 +192,16 @@ def test_replaced_page_trees_are_kept_until_the_other_region_has_caught_up(
         monkeypatch.setattr("quorate.values.collections.reset_trees.ELEMENTS_BYTES_MAX", 100)
     cluster = cluster_of("siblings", 6, regions=("eu", "us"), anti_entropy=True)
     first, second, third = [node for node in cluster.preference_list(b"k")[0] if node in NEAR]
-    count(cluster, FAR[0], range(10), 50)
+    increment_scores(cluster, FAR[0], range(10), 50)
     cluster.world.run(1_000)
     for near in NEAR:
         for far in FAR:
             cluster.cut(near, far)
-    count(cluster, FAR[0], range(1), 3)
-    do(cluster, first, "DEL")
+    increment_scores(cluster, FAR[0], range(1), 3)
+    run_command(cluster, first, "DEL")
     for _ in range(MANY_TREES // 2 + 1 if reason == "many" else 0):
-        count(cluster, second, range(1, 2), 1)
-        do(cluster, first, "DEL")
+        increment_scores(cluster, second, range(1, 2), 1)
+        run_command(cluster, first, "DEL")
     cluster.wait(hours=2)
     cluster.world.run(1_000)
 
@@ -203,12 +210,12 @@ def test_replaced_page_trees_are_kept_until_the_other_region_has_caught_up(
     for near in (first, second):
         for far in FAR:
             cluster.cut(near, far)
-    count(cluster, third, range(1, 2), 1)
-    agree(cluster)
-    assert do(cluster, first, "ZSCORE m0") == b"3"
+    increment_scores(cluster, third, range(1, 2), 1)
+    heal_and_converge(cluster)
+    assert run_command(cluster, first, "ZSCORE m0") == b"3"
 
     before = count_page_trees(cluster, third)
     cluster.wait(hours=2)
     cluster.pass_time_in_touch()
-    count(cluster, third, range(1, 2), 1)
+    increment_scores(cluster, third, range(1, 2), 1)
     assert count_page_trees(cluster, third) < before

@@ -27,7 +27,7 @@ from quorate.replica.tombstones.messages import Collect
 from quorate.storage.envelope import unpack
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import live_siblings
-from tests.guarantees.support.clusters import configure, read_and_delete
+from tests.guarantees.support.clusters import configure_bucket, read_and_delete
 from tests.property.pure_replicas import (
     ActorChoice,
     Disk,
@@ -36,8 +36,17 @@ from tests.property.pure_replicas import (
     actor_without_epochs,
     production_actor_rule,
 )
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, put_and_delete, sweep
-from tests.unit.exchange_cluster import plant, record_of, run_exchange, start_exchange
+from tests.unit.collecting import (
+    GRACE_HOURS,
+    OPTIONS,
+    QUIET_MS,
+    collect_tombstones,
+    is_gone_everywhere,
+    lose_hints,
+    put_and_delete,
+    sweep,
+)
+from tests.unit.exchange_cluster import plant_record, record_of, run_exchange, start_exchange
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 
@@ -71,13 +80,13 @@ def test_no_tombstone_is_collected_until_repair_has_brought_it_to_a_lagging_repl
     write_replicas = delete_missed_by_third(cluster)
     before = cluster.bodies(b"k")
     assert before[write_replicas[0] - 1] == before[write_replicas[1] - 1] != before[write_replicas[2] - 1]
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.bodies(b"k") == before
     assert not any(isinstance(message, Collect) for _, _, message in cluster.sent)
     run_exchange(cluster, write_replicas[2], write_replicas[0])
     assert cluster.values(write_replicas[2], b"k", r=1) == []
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
 
 
 def test_a_delayed_read_repair_does_not_revive_a_value_after_its_tombstone_is_collected() -> None:
@@ -92,17 +101,17 @@ def test_a_delayed_read_repair_does_not_revive_a_value_after_its_tombstone_is_co
     run_exchange(cluster, write_replicas[2], write_replicas[0])
     sweep(cluster)
     cluster.world.run(QUIET_MS + 1_000)
-    assert gone(cluster)
+    assert is_gone_everywhere(cluster)
     # The message was sent before the replicas confirmed the tombstone. Use the age that it would have on a real node,
     # which waits `COLLECT_QUIET_MS` before it collects.
     age_ms = cluster.world.now_ms - sent_ms - QUIET_MS + COLLECT_QUIET_MS
     cluster.nodes[write_replicas[0]].on_message(write_replicas[2], late, age_ms)
     cluster.world.run(100)
-    assert gone(cluster)
+    assert is_gone_everywhere(cluster)
     assert cluster.counter("expired_requests_dropped") == 1
     cluster.nodes[write_replicas[0]].on_message(write_replicas[2], late, 0.0)
     cluster.world.run(100)
-    assert not gone(cluster), "so it was the age, and nothing else, that kept it out"
+    assert not is_gone_everywhere(cluster), "so it was the age, and nothing else, that kept it out"
 
 
 @pytest.mark.sources
@@ -110,7 +119,7 @@ def test_a_delayed_read_repair_does_not_revive_a_value_after_its_tombstone_is_co
 def test_a_long_delayed_repair_reply_is_ignored(held_up_ms: float, taken: bool) -> None:
     """The requesting node is too busy to merge a peer's answer, whose records may be collected in the meantime."""
     cluster = SmallCluster(options=OPTIONS)
-    plant(cluster, 2, b"k", record_of(b"v"))
+    plant_record(cluster, 2, b"k", record_of(b"v"))
     cluster.world.run(100)
     background, transmit = cluster.nodes[1].load.background, cluster.transmit
     take = background.take
@@ -145,14 +154,14 @@ def test_a_delete_with_w_1_is_collected_once_all_replicas_have_it() -> None:
     request = PutRequest(b"b", b"k", context=read.context, delete=True, w=1)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[write_replicas[0]].put(request, reply)), PutResult)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
-    assert not gone(cluster)
+    collect_tombstones(cluster)
+    assert not is_gone_everywhere(cluster)
     cluster.heal()
     cluster.world.run(3_000)
     for other in write_replicas[1:]:
         run_exchange(cluster, write_replicas[0], other)
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
     assert cluster.values(write_replicas[1], b"k", r=3) == []
 
 
@@ -170,7 +179,7 @@ def test_an_item_deleted_while_a_replica_was_away_does_not_come_back_with_it(day
     read_and_delete(cluster, write_replicas[0], b"cart", r=2)
     for _ in range(5):
         cluster.wait(hours=24 * days / 5)
-        collect(cluster)
+        collect_tombstones(cluster)
     assert cluster.bodies(b"cart")[write_replicas[0] - 1] is not None, "the tombstone waits for the third"
     cluster.join(write_replicas[2])
     cluster.world.run(20_000)
@@ -179,8 +188,8 @@ def test_an_item_deleted_while_a_replica_was_away_does_not_come_back_with_it(day
     for number in write_replicas:
         assert cluster.values(number, b"cart", r=3) == []
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
-    assert gone(cluster, b"cart")
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster, b"cart")
     assert cluster.values(write_replicas[2], b"cart", r=3) == []
 
 
@@ -195,14 +204,14 @@ def test_a_replica_from_an_old_snapshot_discards_its_data_and_revives_nothing() 
     snapshot = dict(cluster.engines[write_replicas[2]].data)
     put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
     cluster.kill(write_replicas[2])
     cluster.engines[write_replicas[2]].data = snapshot
     assert any(space == Space.DATA and key.endswith(b"bk") for space, key in snapshot)
     cluster.join(write_replicas[2])
     cluster.world.run(60_000)
-    assert gone(cluster)
+    assert is_gone_everywhere(cluster)
     for number in write_replicas:
         assert cluster.values(number, b"k", r=3) == []
         assert cluster.values(number, b"other", r=3) == [b"kept"], "and it is filled again with the rest"
@@ -224,14 +233,14 @@ def test_a_tombstone_is_not_collected_while_any_node_holds_a_hint_for_its_key() 
     read_and_delete(cluster, write_replicas[0], b"k", r=3)
     cluster.world.run(100)
     cluster.wait(hours=3 * GRACE_HOURS)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert all(cluster.bodies(b"k")[home - 1] is not None for home in write_replicas)
     cluster.heal()
     cluster.world.run(3_000)
     assert cluster.hints() == {}
     assert cluster.values(write_replicas[2], b"k", r=3) == []
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
 
 
 @pytest.mark.parametrize("status", [Status.FENCED, Status.OVERLOADED, None])
@@ -259,45 +268,45 @@ def test_a_failed_hint_delivery_does_not_count_as_delivered(status: Status | Non
 
 
 QUICK_COLLECTION = NodeOptions(collect_quiet_ms=QUIET_MS)
-SECRETS = [b"k%d" % index for index in range(30)]
-ABSENT = 3
+DELETED_KEYS = [b"k%d" % index for index in range(30)]
+ABSENT_NODE = 3
 
 
-def cluster_without_one() -> MembershipCluster:
+def cluster_with_absent_node() -> MembershipCluster:
     cluster = MembershipCluster(3, options=QUICK_COLLECTION, anti_entropy=True)
-    for key in SECRETS:
+    for key in DELETED_KEYS:
         assert isinstance(cluster.put(1, key, b"secret", w=3), PutResult)
     for other in (1, 2):
-        cluster.cut(ABSENT, other)
+        cluster.cut(ABSENT_NODE, other)
     cluster.world.run(3_000)
     return cluster
 
 
 def delete_all_and_wait(cluster: MembershipCluster) -> None:
-    for key in SECRETS:
+    for key in DELETED_KEYS:
         read_and_delete(cluster, 1, key)
     for _ in range(3):
         cluster.wait(hours=GRACE_HOURS)
         cluster.world.run(2_000)
-    collect(cluster)
+    collect_tombstones(cluster)
 
 
 def check_nothing_comes_back(cluster: MembershipCluster) -> None:
     cluster.heal()
     for other in list(cluster.nodes):
-        if other != ABSENT:
-            cluster.connect(other, ABSENT)
+        if other != ABSENT_NODE:
+            cluster.connect(other, ABSENT_NODE)
     cluster.world.run(60_000)
     for number in cluster.running():
-        assert [key for key in SECRETS if cluster.values(number, key, r=2)] == []
+        assert [key for key in DELETED_KEYS if cluster.values(number, key, r=2)] == []
 
 
 @pytest.mark.extended
 def test_a_node_that_is_cut_off_while_n_is_lower_revives_no_deleted_value() -> None:
     """The change waits for the node that is cut off, so the operator eventually aborts it."""
-    cluster = cluster_without_one()
+    cluster = cluster_with_absent_node()
     changes = {"n": "2", "r": "1", "w": "2"}
-    configure(cluster, **changes)
+    configure_bucket(cluster, **changes)
     delete_all_and_wait(cluster)
     assert isinstance(cluster.abort(1), Admin)
     check_nothing_comes_back(cluster)
@@ -305,11 +314,11 @@ def test_a_node_that_is_cut_off_while_n_is_lower_revives_no_deleted_value() -> N
 
 @pytest.mark.extended
 def test_a_cut_off_node_that_was_replaced_revives_no_deleted_value() -> None:
-    cluster = cluster_without_one()
+    cluster = cluster_with_absent_node()
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
     cluster.run_until(lambda: 4 in cluster.nodes, "it enters")
-    cluster.cut(ABSENT, 4)
+    cluster.cut(ABSENT_NODE, 4)
     there = (1, 2, 4)
     cluster.run_until(
         lambda: all(cluster.stage(n) is None and cluster.nodes[n].ring().version > 1 for n in there), "joined", 200_000
@@ -398,8 +407,8 @@ def test_a_tombstone_that_arrives_after_it_was_collected_does_not_delete_the_new
         if place[0] == Space.DATA
     )
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
     assert isinstance(cluster.put(write_replicas[0], b"k", b"again"), PutResult)
     cluster.world.run(100)
     version = cluster.ring.version
@@ -407,7 +416,7 @@ def test_a_tombstone_that_arrives_after_it_was_collected_does_not_delete_the_new
         cluster.nodes[home].on_message(fallback, Write(1, 1_000, version, place[1], tombstone, 0), 0.0)
     cluster.world.run(100)
     assert cluster.values(write_replicas[1], b"k", r=3) == [b"again"]
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.values(write_replicas[2], b"k", r=3) == [b"again"]
     held = [decode_record(body).siblings for body in cluster.bodies(b"k") if body]
     assert [len(siblings) for siblings in held] == [1, 1, 1], "and the tombstone is collected once more"
@@ -443,7 +452,7 @@ class TransferScenario:
         request = PutRequest(b"b", KEY, w=2, context=self.context, delete=True)
         self.cluster.nodes[node].put(request, self.delete_results.append)
 
-    def run_on(self, steps: int) -> int:
+    def run_steps(self, steps: int) -> int:
         """Run until the data has moved, or for this many steps. Returns the number of steps."""
         for count in range(steps):
             if self.has_ended():
@@ -469,7 +478,7 @@ class TransferScenario:
             found = cluster.get(number, KEY, r=2)
             if isinstance(found, GetResult):
                 assert [sibling.value for sibling in found.siblings] == left, "no quorum reads it again"
-        self.run_on(STEPS_MAX)
+        self.run_steps(STEPS_MAX)
         cluster.heal()
         for number, other in combinations(self.write_replicas, 2):
             while cluster.nodes[number].anti_entropy.is_exchanging:
@@ -504,7 +513,7 @@ def hints_being_delivered() -> TransferScenario:
     return moving
 
 
-def _exchanging(initiator: int, peer: int) -> TransferScenario:
+def _start_exchange(initiator: int, peer: int) -> TransferScenario:
     """Start a repair exchange between two positions of the preference list. The second replica has no data yet."""
     moving = TransferScenario(3)
     cluster, write_replicas = moving.cluster, moving.write_replicas
@@ -525,11 +534,11 @@ def _exchanging(initiator: int, peer: int) -> TransferScenario:
 
 
 def exchange_begun_by_receiver() -> TransferScenario:
-    return _exchanging(1, 0)
+    return _start_exchange(1, 0)
 
 
 def exchange_begun_by_holder() -> TransferScenario:
-    return _exchanging(0, 1)
+    return _start_exchange(0, 1)
 
 
 @pytest.mark.extended
@@ -540,12 +549,12 @@ def exchange_begun_by_holder() -> TransferScenario:
     [replica_being_filled, hints_being_delivered, exchange_begun_by_receiver, exchange_begun_by_holder],
 )
 def test_a_delete_is_not_lost_at_any_step_of_a_transfer(begin: Callable[[], TransferScenario], through: int) -> None:
-    steps = begin().run_on(STEPS_MAX)
+    steps = begin().run_steps(STEPS_MAX)
     assert steps > 5
     acknowledged, tried = 0, range(through, steps + 1, 3)  # Every step is tried through one of the three nodes.
     for step in tried:
         moving = begin()
-        moving.run_on(step)
+        moving.run_steps(step)
         moving.delete(moving.write_replicas[through])
         acknowledged += moving.check()
     assert 2 * acknowledged > len(tried), "few of them were refused"
@@ -558,10 +567,10 @@ def test_a_delete_survives_a_data_transfer_to_a_replica_that_missed_the_delete(
     begin: Callable[[], TransferScenario],
 ) -> None:
     """The two other replicas acknowledge the delete. Data that was already on its way to the receiver still arrives."""
-    steps = begin().run_on(STEPS_MAX)
+    steps = begin().run_steps(STEPS_MAX)
     for step in range(steps + 1):
         moving = begin()
-        moving.run_on(step)
+        moving.run_steps(step)
         cluster, target, third = moving.cluster, moving.write_replicas[1], moving.write_replicas[2]
         moving.delete(third)
         # The delete is lost on its way to the target, and the connection then closes.

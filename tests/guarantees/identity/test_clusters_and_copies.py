@@ -9,7 +9,7 @@ import msgspec
 import pytest
 
 from quorate.base.errors import PeerError
-from quorate.metadata.contents import of_value, to_value
+from quorate.metadata.contents import decode_ring_value, encode_metadata
 from quorate.metadata.paxos.protocol import Accept, Announcement, Ballot, Prepare, RingValue
 from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Handshake, HandshakeRefused, Identity, RefusalCode, Role
 from quorate.net.messages import PeerMessage
@@ -25,17 +25,17 @@ from tests.unit.small_cluster import SmallCluster
 
 
 SECRET = b"one secret for both clusters, by mistake"
-OTHERS_ID = "d" * 32
+OTHER_CLUSTER_ID = "d" * 32
 
 
 def another_ring(cluster: MembershipCluster) -> RingValue:
     """Return the ring of another cluster, with the same member numbers as ours and a much higher version."""
-    ours = of_value(cluster.nodes[1].rings.chain.confirmed)
-    ring = msgspec.structs.replace(ours.ring, cluster_id=OTHERS_ID, version=500)
-    return to_value(msgspec.structs.replace(ours, ring=ring), 0)
+    ours = decode_ring_value(cluster.nodes[1].rings.chain.confirmed)
+    ring = msgspec.structs.replace(ours.ring, cluster_id=OTHER_CLUSTER_ID, version=500)
+    return encode_metadata(msgspec.structs.replace(ours, ring=ring), 0)
 
 
-def messages_with(ring: RingValue, cluster: MembershipCluster) -> list[PeerMessage]:
+def messages_with_ring(ring: RingValue, cluster: MembershipCluster) -> list[PeerMessage]:
     ours, ballot = cluster.nodes[1].rings.chain.confirmed, Ballot(7, 2)
     next_of_ours = msgspec.structs.replace(ring, version=ours.version + 1)
     return [
@@ -52,7 +52,7 @@ def test_a_ring_of_another_cluster_is_never_adopted(way: int) -> None:
     cluster.stock()
     before = cluster.nodes[1].ring()
     with pytest.raises(PeerError):
-        cluster.nodes[1].on_message(2, messages_with(another_ring(cluster), cluster)[way], 0.0)
+        cluster.nodes[1].on_message(2, messages_with_ring(another_ring(cluster), cluster)[way], 0.0)
     cluster.world.run(5_000)
     assert cluster.nodes[1].ring() == before
     cluster.check_all()
@@ -78,9 +78,9 @@ def attempt_handshake(cluster: MembershipCluster, stranger: Identity) -> Handsha
 @pytest.mark.parametrize("number", [2, CANDIDATE], ids=["a member", "a candidate that was with the other one before"])
 def test_a_node_that_is_pointed_at_the_wrong_cluster_is_refused_by_its_id(number: int) -> None:
     cluster = MembershipCluster(3)
-    refused = attempt_handshake(cluster, Identity(OTHERS_ID, number, f"{2:032x}", "n2"))
+    refused = attempt_handshake(cluster, Identity(OTHER_CLUSTER_ID, number, f"{2:032x}", "n2"))
     assert refused.code == RefusalCode.WRONG_CLUSTER
-    assert OTHERS_ID in refused.reason and cluster.ring.cluster_id in refused.reason
+    assert OTHER_CLUSTER_ID in refused.reason and cluster.ring.cluster_id in refused.reason
 
 
 # --- Copies of the data directories that have run elsewhere are refused.

@@ -12,9 +12,9 @@ from quorate.base.failure import Failure
 from quorate.base.ports import Witness
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import Admin
-from quorate.metadata.current_ring import AWAITING_RING, RESTORED_HOST_WAIT_MS, WIPED
-from quorate.node.admin.peers.known_incarnations import SETTLED_MS
-from quorate.node.common.ring.voter_recovery import VOTER_WAIT_MS
+from quorate.metadata.current_ring import AWAITING_RING_ERROR, RESTORED_HOST_WAIT_MS, WIPED_STORE_ERROR
+from quorate.node.admin.peers.known_incarnations import VOTE_DELAY_MS
+from quorate.node.common.ring.voter_recovery import ABSENT_VOTER_WAIT_MS
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
     found_cluster,
@@ -22,7 +22,7 @@ from quorate.server.cluster.cluster_file import (
     read_cluster_file,
     write_cluster_file,
 )
-from quorate.server.cluster.identity import establish, identify
+from quorate.server.cluster.identity import determine_identity, write_identity
 from quorate.server.cluster.ring_followers import ClusterFileUpdater
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity
@@ -34,7 +34,7 @@ from tests.unit.small_cluster import SECRET, SmallCluster, member
 # --- A restored member does not vote until the members that could remember its earlier votes have answered.
 
 
-def decide(cluster: SmallCluster, node: int, bucket: bytes, **changes: str) -> Any:
+def change_bucket_and_wait(cluster: SmallCluster, node: int, bucket: bytes, **changes: str) -> Any:
     replies: list[Any] = []
     cluster.nodes[node].set_bucket(bucket, changes, replies.append)
     for _ in range(3_000):
@@ -56,20 +56,20 @@ def test_restoring_a_member_loses_no_decided_change_and_decides_none_twice(copy:
         cluster.join(2)
         cluster.world.run(1_000)
     cluster.kill(3)
-    assert isinstance(decide(cluster, 1, b"sessions", ttl="3600"), Admin), "decided by n1 and n2"
+    assert isinstance(change_bucket_and_wait(cluster, 1, b"sessions", ttl="3600"), Admin), "decided by n1 and n2"
     cluster.kill(1)
     cluster.kill(2)
     cluster.engines[2].data = snapshot
     cluster.join(2)
     cluster.join(3)
     cluster.world.run(10_000)
-    refused = decide(cluster, 3, b"carts", n="2", r="1", w="2")
+    refused = change_bucket_and_wait(cluster, 3, b"carts", n="2", r="1", w="2")
     assert isinstance(refused, Failure) and refused.kind == "unavailable", "n1 alone knows what n2 has voted for"
     assert "nothing was changed: n2 cannot vote" in refused.message
     assert "Start n1" in refused.message and "quorate force --lost n1" in refused.message
     cluster.join(1)
     cluster.world.run(2_000)
-    assert isinstance(decide(cluster, 3, b"carts", n="2", r="1", w="2"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 3, b"carts", n="2", r="1", w="2"), Admin)
     cluster.world.run(2_000)
     tables = [(node.ring().version, node.buckets()) for node in cluster.nodes.values()]
     assert tables[0] == tables[1] == tables[2]
@@ -92,12 +92,12 @@ def test_force_recovers_the_cluster_if_the_only_member_that_remembers_a_vote_is_
     cluster.engines[2].data = snapshot
     cluster.join(2)
     cluster.world.run(10_000)
-    assert isinstance(decide(cluster, 3, b"b", ttl="60"), Failure)
+    assert isinstance(change_bucket_and_wait(cluster, 3, b"b", ttl="60"), Failure)
     forced: list[Any] = []
     cluster.nodes[3].force(["n1"], forced.append)
     cluster.world.run(300_000)
     assert isinstance(forced[0], Admin)
-    assert isinstance(decide(cluster, 3, b"b", ttl="60"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 3, b"b", ttl="60"), Admin)
 
 
 @pytest.mark.extended
@@ -105,20 +105,20 @@ def test_force_recovers_the_cluster_if_most_members_were_restored_from_snapshots
     """Two of three members were restored, so no member knows what those two may have decided."""
     cluster = SmallCluster(anti_entropy=True)
     snapshots = {number: dict(cluster.engines[number].data) for number in (2, 3)}
-    assert isinstance(decide(cluster, 1, b"a", ttl="60"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 1, b"a", ttl="60"), Admin)
     for number in (2, 3):
         cluster.kill(number)
         cluster.engines[number].data = snapshots[number]
     for number in (2, 3):
         cluster.join(number)
     cluster.world.run(10_000)
-    refused = decide(cluster, 1, b"b", ttl="60")
+    refused = change_bucket_and_wait(cluster, 1, b"b", ttl="60")
     assert isinstance(refused, Failure) and "Stop n3, run `quorate force --lost n3`" in refused.message
     cluster.kill(3)
     forced: list[Any] = []
     cluster.nodes[1].force(["n3"], forced.append)
     cluster.world.run(30_000)
-    assert isinstance(decide(cluster, 1, b"b", ttl="60"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 1, b"b", ttl="60"), Admin)
     cluster.join(3)
     cluster.world.run(30_000)
     assert cluster.ended == [3], "it has handed over what it held"
@@ -135,7 +135,7 @@ def test_a_voter_keeps_its_right_to_vote_after_a_crash(dead: int) -> None:
     for number in alive:
         cluster.join(number)
     cluster.world.run(100)
-    assert isinstance(decide(cluster, alive[0], b"b", ttl="60"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, alive[0], b"b", ttl="60"), Admin)
 
 
 @pytest.mark.parametrize("dead", [1, 2, 3])
@@ -148,8 +148,8 @@ def test_a_voter_regains_its_vote_soon_after_a_power_failure(dead: int) -> None:
     alive = [number for number in (1, 2, 3) if number != dead]
     for number in alive:
         cluster.join(number)
-    cluster.world.run(3 * SETTLED_MS)
-    assert isinstance(decide(cluster, alive[0], b"b", ttl="60"), Admin)
+    cluster.world.run(3 * VOTE_DELAY_MS)
+    assert isinstance(change_bucket_and_wait(cluster, alive[0], b"b", ttl="60"), Admin)
 
 
 def test_a_metadata_change_right_after_a_power_failure_waits_until_members_can_vote() -> None:
@@ -161,13 +161,13 @@ def test_a_metadata_change_right_after_a_power_failure_waits_until_members_can_v
         cluster.join(number)
     cluster.world.run(100)
     assert cluster.nodes[1].rings.may_be_restored
-    assert isinstance(decide(cluster, 1, b"b", ttl="60"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 1, b"b", ttl="60"), Admin)
 
 
 @pytest.mark.extended
 def test_a_power_failure_causes_at_most_one_new_ring_version_per_member() -> None:
     cluster = SmallCluster(anti_entropy=True)
-    assert isinstance(decide(cluster, 1, b"b", conflicts="none"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 1, b"b", conflicts="none"), Admin)
     cluster.world.run(10_000)
     before = cluster.nodes[1].view.version
     for number in (1, 2, 3):
@@ -175,7 +175,7 @@ def test_a_power_failure_causes_at_most_one_new_ring_version_per_member() -> Non
         cluster.engines[number].lose_power()
     for number in (1, 2, 3):
         cluster.join(number)
-    cluster.world.run(6 * SETTLED_MS)
+    cluster.world.run(6 * VOTE_DELAY_MS)
     assert 1 <= cluster.nodes[1].view.version - before <= 3
 
 
@@ -192,7 +192,7 @@ def test_a_restored_node_accepts_confirmation_of_its_state_only_from_members_tha
     cluster.world.run(60_000)
     snapshot = dict(cluster.engines[2].data)
     if lost == "its votes":
-        assert isinstance(decide(cluster, 1, b"sessions", ttl="60"), Admin), "decided by n1 and n2"
+        assert isinstance(change_bucket_and_wait(cluster, 1, b"sessions", ttl="60"), Admin), "decided by n1 and n2"
     cluster.kill(1)
     cluster.kill(2)
     cluster.engines[2].data = snapshot
@@ -200,10 +200,10 @@ def test_a_restored_node_accepts_confirmation_of_its_state_only_from_members_tha
     cluster.join(2)
     cluster.join(3)
     cluster.world.run(60_000)
-    assert isinstance(decide(cluster, 3, b"carts", ttl="60"), Failure)
+    assert isinstance(change_bucket_and_wait(cluster, 3, b"carts", ttl="60"), Failure)
     cluster.join(1)
-    cluster.world.run(3 * SETTLED_MS)
-    assert isinstance(decide(cluster, 3, b"carts", ttl="60"), Admin)
+    cluster.world.run(3 * VOTE_DELAY_MS)
+    assert isinstance(change_bucket_and_wait(cluster, 3, b"carts", ttl="60"), Admin)
     assert all((b"sessions" in node.buckets()) == (lost == "its votes") for node in cluster.nodes.values())
 
 
@@ -213,21 +213,21 @@ def test_two_conflicting_rings_of_the_same_version_converge(ahead: str) -> None:
     cluster = SmallCluster()
     snapshot = dict(cluster.engines[2].data)
     cluster.kill(3)
-    assert isinstance(decide(cluster, 1, b"sessions", ttl="3600"), Admin), "decided by n1 and n2"
+    assert isinstance(change_bucket_and_wait(cluster, 1, b"sessions", ttl="3600"), Admin), "decided by n1 and n2"
     version = cluster.nodes[1].ring().version
     if ahead == "the ring of one":
-        assert isinstance(decide(cluster, 1, b"sessions", ttl="60"), Admin)
+        assert isinstance(change_bucket_and_wait(cluster, 1, b"sessions", ttl="60"), Admin)
     cluster.kill(1)
     cluster.kill(2)
     cluster.engines[2].data = snapshot
     cluster.engines[2]._witness = Witness.SILENT
     cluster.join(2)
     cluster.join(3)
-    cluster.world.run(3 * SETTLED_MS)
-    assert isinstance(decide(cluster, 3, b"carts", ttl="60"), Admin), "decided by n2 and n3"
+    cluster.world.run(3 * VOTE_DELAY_MS)
+    assert isinstance(change_bucket_and_wait(cluster, 3, b"carts", ttl="60"), Admin), "decided by n2 and n3"
     assert cluster.nodes[3].ring().version == version, "a second ring of that version"
     if ahead == "the ring of two":
-        assert isinstance(decide(cluster, 3, b"carts", ttl="90"), Admin)
+        assert isinstance(change_bucket_and_wait(cluster, 3, b"carts", ttl="90"), Admin)
     cluster.join(1)
     cluster.world.run(10_000)
     tables = [(node.ring().version, node.buckets()) for node in cluster.nodes.values()]
@@ -238,14 +238,14 @@ def test_two_conflicting_rings_of_the_same_version_converge(ahead: str) -> None:
 def test_the_cluster_can_decide_changes_again_after_all_nodes_are_restored_from_snapshots() -> None:
     cluster = SmallCluster()
     snapshots = {number: dict(cluster.engines[number].data) for number in (1, 2, 3)}
-    assert isinstance(decide(cluster, 1, b"forgotten", ttl="60"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 1, b"forgotten", ttl="60"), Admin)
     for number in (1, 2, 3):
         cluster.kill(number)
         cluster.engines[number].data = snapshots[number]
     for number in (1, 2, 3):
         cluster.join(number)
     cluster.world.run(1_000)
-    assert isinstance(decide(cluster, 2, b"b", ttl="60"), Admin)
+    assert isinstance(change_bucket_and_wait(cluster, 2, b"b", ttl="60"), Admin)
     assert all(list(node.buckets()) == [b"b"] for node in cluster.nodes.values())
 
 
@@ -275,7 +275,7 @@ def test_a_restored_founder_serves_once_the_other_members_have_connected(machine
     cluster = restore_member(machine_restarts)
     cluster.world.run(RESTORED_HOST_WAIT_MS / 2)
     for result in (cluster.get(1, KEY, 1), cluster.put(1, KEY, b"second", w=1)):
-        assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", AWAITING_RING)
+        assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", AWAITING_RING_ERROR)
     cluster.heal()
     cluster.run_until(lambda: cluster.nodes[1].serves, "it has the newest ring", RESTORED_HOST_WAIT_MS / 4)
     assert cluster.nodes[1].ring() == cluster.nodes[2].ring()
@@ -323,14 +323,14 @@ def test_founders_with_new_disks_wait_for_a_member_that_remembers_the_cluster(fo
         if restarted:
             cluster.kill(1)
             cluster.join(1)
-        cluster.world.run(2 * VOTER_WAIT_MS)
+        cluster.world.run(2 * ABSENT_VOTER_WAIT_MS)
         for result in (cluster.get(1, KEYS[0], 1), cluster.put(1, KEYS[0], b"second", w=1)):
-            assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", WIPED)
+            assert isinstance(result, Failure) and (result.kind, result.message) == ("unavailable", WIPED_STORE_ERROR)
         assert not cluster.nodes[1].reachable(1), "/readyz"
         status = cluster.call(cluster.nodes[1].status)
         assert isinstance(status, Admin)
         report = status.document["members"][0]["report"]
-        assert (report["state"], report["reason"], status.document["warnings"]) == ("waiting", WIPED, [])
+        assert (report["state"], report["reason"], status.document["warnings"]) == ("waiting", WIPED_STORE_ERROR, [])
     cluster.come_back(founders + 1, founders + 2)
     cluster.run_until(lambda: cluster.nodes[1].serves, "it is told of the newest ring")
     cluster.world.run(5_000)
@@ -355,7 +355,7 @@ def test_a_founder_with_an_empty_disk_answers_no_read_before_its_peers_connect()
 # --- A cluster file can create a new cluster only until a node has served with it.
 
 
-def file_of(members: int) -> ClusterFile:
+def make_cluster_file(members: int) -> ClusterFile:
     return found_cluster(
         "c" * 32,
         [member(number) for number in range(1, members + 1)],
@@ -365,12 +365,14 @@ def file_of(members: int) -> ClusterFile:
 
 def test_a_cluster_file_can_create_a_new_cluster_only_until_a_node_has_served_with_it(tmp_path: Path) -> None:
     path = tmp_path / "cluster.json"
-    write_cluster_file(path, file_of(1))
+    write_cluster_file(path, make_cluster_file(1))
     directory = DataDirectory.open(tmp_path / "n1")
     configuration = NodeConfiguration(name="n1", cluster=str(path))
-    first = identify(configuration, directory)
-    establish(first, directory)
-    assert first.new_cluster and identify(configuration, directory).new_cluster, "it was killed before it served"
+    first = determine_identity(configuration, directory)
+    write_identity(first, directory)
+    assert first.new_cluster and determine_identity(configuration, directory).new_cluster, (
+        "it was killed before it served"
+    )
 
     async def serve() -> None:
         copy = ClusterFileUpdater(directory, first.cluster, 1)
@@ -378,10 +380,10 @@ def test_a_cluster_file_can_create_a_new_cluster_only_until_a_node_has_served_wi
         await copy.written()
 
     asyncio.run(serve())
-    assert not identify(configuration, directory).new_cluster, "only its store is lost"
+    assert not determine_identity(configuration, directory).new_cluster, "only its store is lost"
     mark_served(path)
     other = DataDirectory.open(tmp_path / "empty")
-    assert not identify(configuration, other).new_cluster
+    assert not determine_identity(configuration, other).new_cluster
     directory.close()
     other.close()
 
@@ -390,7 +392,7 @@ def test_a_node_keeps_its_cluster_file_up_to_date(tmp_path: Path) -> None:
     """A copy of any node's file can then start any other member on an empty disk, including one that joined later."""
     cluster = grown_cluster(1)
     rings = [cluster.founding, cluster.nodes[2].rings.chain.confirmed]
-    kept = file_of(1)
+    kept = make_cluster_file(1)
     directory = DataDirectory.open(tmp_path / "n1")
     write_cluster_file(directory.cluster_path, kept)
 

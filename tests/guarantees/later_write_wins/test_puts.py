@@ -27,8 +27,8 @@ from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import resolve_last_write_wins, sync, update
 from quorate.values.versions.contexts import context_of
 from quorate_testing.sim.observers.record_invariants import check
-from tests.guarantees.support.clusters import Client, configure, read_and_delete
-from tests.guarantees.support.commands import always_writable
+from tests.guarantees.support.clusters import Client, configure_bucket, read_and_delete
+from tests.guarantees.support.commands import each_always_writable_kind
 from tests.planted_bugs import caught
 from tests.unit.redis_cluster import on_numbered_key, race, tagged_cluster
 from tests.unit.small_cluster import SmallCluster
@@ -36,22 +36,22 @@ from tests.unit.small_cluster import SmallCluster
 # --- A put is ordered after every write that was acknowledged before it began.
 
 
-AHEAD_MS = [20, 30_000, 3_600_000]
+CLOCK_LEADS_MS = [20, 30_000, 3_600_000]
 
 
-def last_write_wins() -> SmallCluster:
+def last_write_wins_cluster() -> SmallCluster:
     cluster = SmallCluster()
-    configure(cluster, conflicts="lww", strict="true")
+    configure_bucket(cluster, conflicts="lww", strict="true")
     cluster.world.run(20)
     return cluster
 
 
-@pytest.mark.parametrize("ahead_ms", AHEAD_MS)
+@pytest.mark.parametrize("ahead_ms", CLOCK_LEADS_MS)
 @pytest.mark.parametrize("context", [None, EMPTY_CONTEXT])
 @pytest.mark.parametrize("late_ms", [1, 40])
 def test_the_later_of_two_puts_wins(ahead_ms: int, context: Context | None, late_ms: int) -> None:
     """With `late_ms` 40, the first put has not reached the second coordinator."""
-    cluster = last_write_wins()
+    cluster = last_write_wins_cluster()
     cluster.ports[1].skew_ms = ahead_ms
     cluster.delay_ms[2] = late_ms
     assert isinstance(cluster.put(1, b"k", b"first"), PutResult)
@@ -61,9 +61,9 @@ def test_the_later_of_two_puts_wins(ahead_ms: int, context: Context | None, late
     assert cluster.values(3, b"k", r=3) == [b"second"]
 
 
-@pytest.mark.parametrize("ahead_ms", AHEAD_MS)
+@pytest.mark.parametrize("ahead_ms", CLOCK_LEADS_MS)
 def test_a_key_can_be_created_again_after_a_delete(ahead_ms: int) -> None:
-    cluster = last_write_wins()
+    cluster = last_write_wins_cluster()
     cluster.ports[1].skew_ms = ahead_ms
     cluster.put(1, b"k", b"old", w=3)
     read_and_delete(cluster, 1, b"k")
@@ -116,7 +116,7 @@ HOUR_MS = 3_600_000
 @pytest.mark.parametrize("skews_ms", [(HOUR_MS, 0, -HOUR_MS), (0, -HOUR_MS, HOUR_MS), (-HOUR_MS, HOUR_MS, 0)])
 def test_a_skewed_or_jumping_clock_never_undoes_a_causally_later_write(skews_ms: tuple[int, int, int]) -> None:
     cluster = SmallCluster()
-    configure(cluster, conflicts="lww")
+    configure_bucket(cluster, conflicts="lww")
     cluster.world.run(20)
     context = None
     for index in range(30):
@@ -144,12 +144,12 @@ def test_repeated_puts_without_a_context_from_one_client_are_never_refused() -> 
     assert max(len(body or b"") for body in cluster.bodies(b"thermostat")) < 100, "the record does not grow"
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("ahead_ms", [0, -60_000, 60_000])
 def test_a_put_replaces_values_that_its_coordinator_has_not_seen(conflicts: str, ahead_ms: int) -> None:
     """The first put is on two replicas; the second goes to the third, which the first has not reached yet."""
     cluster = SmallCluster()
-    configure(cluster, conflicts=conflicts, strict="true")
+    configure_bucket(cluster, conflicts=conflicts, strict="true")
     cluster.world.run(20)
     cluster.ports[1].skew_ms = ahead_ms
     cluster.delay_ms[3] = 40
@@ -176,10 +176,10 @@ def test_the_tests_catch_a_put_whose_second_round_creates_no_new_version() -> No
 # --- Pipelined puts take effect in the order in which they were sent. Compare riak_kv#1648.
 
 
-@always_writable
+@each_always_writable_kind
 def test_pipelined_puts_take_effect_in_their_order_through_any_node(conflicts: str) -> None:
     cluster = SmallCluster(size=5)
-    configure(cluster, conflicts=conflicts)
+    configure_bucket(cluster, conflicts=conflicts)
     cluster.world.run(20)
     write_replicas, fallbacks = cluster.preference_list(b"k")
     for index, home in enumerate(write_replicas):
@@ -208,7 +208,7 @@ class RandomDelays(SmallCluster):
 
     def __init__(self, seed: int) -> None:
         self.rng = random.Random(seed)
-        self._last: dict[tuple[int, int], float] = {}
+        self._last_arrival_ms_by_link: dict[tuple[int, int], float] = {}
         self._delays_ms: tuple[int, ...] = (1,)
         super().__init__(defaults=BucketProperties(n=3, r=2, w=2, conflicts="lww"))
         self.ports[1].skew_ms = FAST_MS
@@ -217,7 +217,9 @@ class RandomDelays(SmallCluster):
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         link = (sender, target)
         now_ms = self.world.now_ms
-        self._last[link] = arrives_ms = max(now_ms + self.rng.choice(self._delays_ms), self._last.get(link, 0.0))
+        self._last_arrival_ms_by_link[link] = arrives_ms = max(
+            now_ms + self.rng.choice(self._delays_ms), self._last_arrival_ms_by_link.get(link, 0.0)
+        )
         self.delay_ms = dict.fromkeys(link, arrives_ms - now_ms)
         super().transmit(sender, target, message)
 
@@ -267,7 +269,7 @@ def test_one_of_two_puts_that_race_with_an_increment_survives() -> None:
         assert cluster.call(cluster.second, on_numbered_key(number, "GET @")) in (b"10", b"11", b"20", b"21")
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_delayed_earlier_put_does_not_make_an_old_value_overwrite_a_later_one(conflicts: str) -> None:
     cluster = SmallCluster(defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
     cluster.put(1, b"k", b"before", w=3)
@@ -289,7 +291,7 @@ Merge = Callable[[Record, Record], Record]
 A, B, C = (make_actor(member, 1) for member in (1, 2, 3))
 
 
-def written(record: Record | None, context: Context, actor: int, time: int, kind: int = VALUE) -> Record:
+def record_after_put(record: Record | None, context: Context, actor: int, time: int, kind: int = VALUE) -> Record:
     value = b"" if kind == TOMBSTONE else b"%d" % time
     return update(record, context, actor, time, value, "", kind, 0, 0)
 
@@ -297,11 +299,11 @@ def written(record: Record | None, context: Context, actor: int, time: int, kind
 def sample_records() -> list[Record]:
     """Return five records: a value, a delete and a put that replace it concurrently, a later put that has seen only
     that put, and a put without a context."""
-    base = written(None, EMPTY_CONTEXT, A, 10)
-    deleted = written(base, context_of(base), A, 30, TOMBSTONE)
-    changed = written(base, context_of(base), B, 30)
-    both = written(sync(deleted, changed), context_of(changed), B, 40)
-    blind = written(None, EMPTY_CONTEXT, C, 30)
+    base = record_after_put(None, EMPTY_CONTEXT, A, 10)
+    deleted = record_after_put(base, context_of(base), A, 30, TOMBSTONE)
+    changed = record_after_put(base, context_of(base), B, 30)
+    both = record_after_put(sync(deleted, changed), context_of(changed), B, 40)
+    blind = record_after_put(None, EMPTY_CONTEXT, C, 30)
     return [base, deleted, changed, both, blind]
 
 
@@ -332,9 +334,9 @@ def test_record_merges_are_associative_and_idempotent(merge: Merge) -> None:
 
 def test_two_different_values_with_the_same_dot_merge_identically_everywhere() -> None:
     """The protocol rules this out. But if a disk image is restored unnoticed, the replicas must still agree."""
-    one = written(None, EMPTY_CONTEXT, A, 10)
-    other = written(None, EMPTY_CONTEXT, A, 11)
-    wider = written(other, EMPTY_CONTEXT, B, 12)
+    one = record_after_put(None, EMPTY_CONTEXT, A, 10)
+    other = record_after_put(None, EMPTY_CONTEXT, A, 11)
+    wider = record_after_put(other, EMPTY_CONTEXT, B, 12)
     for left, right in ((one, other), (one, wider)):
         assert sync(left, right) == sync(right, left)
         assert sync(sync(left, right), left) == sync(left, right)

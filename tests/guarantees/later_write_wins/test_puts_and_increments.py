@@ -17,8 +17,8 @@ from quorate.values.crdt.messages import ReadAfterPuts
 from quorate.values.elements.changes import ADD, REMOVE, Change
 from quorate.values.elements.elements import HASH
 from quorate.values.requests import PutRequest
-from tests.guarantees.support.clusters import third_of
-from tests.guarantees.support.commands import add_members_command, agreed_reply, always_writable
+from tests.guarantees.support.clusters import third_replica_of
+from tests.guarantees.support.commands import add_members_command, agreed_reply, each_always_writable_kind
 from tests.guarantees.support.links import SlowLinks
 from tests.guarantees.support.races import RandomRaces
 from tests.planted_bugs import caught
@@ -36,7 +36,7 @@ def begin_command(cluster: SlowLinks, node: int, line: str, wait_ms: float = 5) 
 
 
 @pytest.mark.slow
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("seed", range(1, 5))
 def test_random_races_of_puts_and_increments_are_serializable(conflicts: str, seed: int) -> None:
     races, verdicts = RandomRaces(conflicts, seed), Counter[str]()
@@ -47,7 +47,7 @@ def test_random_races_of_puts_and_increments_are_serializable(conflicts: str, se
     assert verdicts["unknown"] <= 4
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(("put", "left"), [("KV.PUT @ 100 OP 7", b"100"), ("KV.DEL @ OP 7", None)])
 @pytest.mark.parametrize(
     ("before", "write", "reply"),
@@ -62,7 +62,7 @@ def test_a_put_and_an_increment_that_each_see_the_other_are_serialized(
     conflicts: str, put: str, left: bytes | None, before: str, write: str, reply: int
 ) -> None:
     cluster = SlowLinks(conflicts)
-    first, third = cluster.first, third_of(cluster)
+    first, third = cluster.first, third_replica_of(cluster)
     cluster.call(first, on_numbered_key(0, f"{before}; wait 20"))
     cluster.held = {(third, first): []}
     putter, writer = begin_command(cluster, third, put), begin_command(cluster, first, write)
@@ -71,10 +71,10 @@ def test_a_put_and_an_increment_that_each_see_the_other_are_serialized(
     assert agreed_reply(cluster, "GET @") == left
 
 
-@always_writable
+@each_always_writable_kind
 def test_an_increment_builds_on_a_put_that_completes_between_its_read_and_its_write(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     writer = begin_command(cluster, first, "INCR @", 1.5)
     cluster.held = {(first, second): [], (first, third): [], (third, first): []}
     assert not isinstance(begin_command(cluster, third, "SET @ 100").receive(), Exception)
@@ -83,11 +83,11 @@ def test_an_increment_builds_on_a_put_that_completes_between_its_read_and_its_wr
     assert (writer.receive(), agreed_reply(cluster, "GET @")) == (101, b"101")
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("puts", [1, 20])
 def test_an_increment_that_begins_between_the_rounds_of_a_put_builds_on_that_put(conflicts: str, puts: int) -> None:
     cluster = SlowLinks(conflicts)
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (second, third): []}
     cluster.call(first, on_numbered_key(0, "INCRBY @ 5; wait 3"))
     for number in reversed(range(puts)):
@@ -100,11 +100,11 @@ def test_an_increment_that_begins_between_the_rounds_of_a_put_builds_on_that_put
     assert (writer.receive(), agreed_reply(cluster, "GET @")) == (101, b"101")
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("is_silent", [False, True])
 def test_an_increment_builds_on_a_put_that_its_coordinator_has_missed(conflicts: str, is_silent: bool) -> None:
     cluster = SlowLinks(conflicts)
-    first, third = cluster.first, third_of(cluster)
+    first, third = cluster.first, third_replica_of(cluster)
     cluster.call(first, on_numbered_key(0, "INCRBY @ 8; wait 3"))
     cluster.held = {(third, first): [], (cluster.fallback, first): []}
     assert not isinstance(begin_command(cluster, third, "KV.PUT @ 100 OP 7").receive(), Exception)
@@ -113,7 +113,7 @@ def test_an_increment_builds_on_a_put_that_its_coordinator_has_missed(conflicts:
     assert begin_command(cluster, first, "INCR @").receive() == 101
 
 
-@always_writable
+@each_always_writable_kind
 def test_puts_and_increments_that_do_not_race_do_not_wait(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     for number, node in enumerate(cluster.nodes, 1):
@@ -129,7 +129,7 @@ def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[b
     """Return the reply to `write` when puts of `values` replace it, and overtake it on the way to the second
     replica."""
     cluster, answers = SlowLinks(conflicts), []
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): []}
     cluster.call(first, on_numbered_key(0, before))
     cluster.held |= {(first, second): [], (third, second): [], (second, third): []}
@@ -154,7 +154,7 @@ def reply_to_reset_write(conflicts: str, before: str, write: str, values: list[b
     return reply
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     ("before", "write", "value", "reply"),
     [
@@ -170,7 +170,7 @@ def test_a_write_replaced_by_a_concurrent_put_replies_as_if_it_had_run_before_th
     assert reply_to_reset_write(conflicts, before, write, [value]) == reply
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_write_replaced_by_two_concurrent_puts_has_an_unknown_outcome(conflicts: str) -> None:
     reply = reply_to_reset_write(conflicts, "INCRBY @ 8", "INCR @", [b"100", b"200"])
     assert str(reply).startswith("UNKNOWN")
@@ -184,7 +184,7 @@ def test_a_write_has_an_unknown_outcome_if_a_removal_hides_an_acknowledged_write
     fields: int, missed: Change, write: str
 ) -> None:
     cluster, answers = SlowLinks("siblings"), []
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
 
     def at_third(change: Change) -> None:
         """Simulate a failure to forward to the first replica."""
@@ -218,10 +218,10 @@ def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, ske
     """Run a put whose coordinator has missed the write `missed`. The second replica receives the put's value from the
     first replica before it receives the put itself."""
     cluster, answers = SlowLinks(conflicts), []
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (second, third): [], (third, second): []}
     cluster.ports[first].skew_ms = skew_ms
-    cluster.be_impatient(first)
+    cluster.shorten_retry_interval(first)
     cluster.call(first, on_numbered_key(0, f"{missed}; wait 3"))
     cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"" if delete else b"100", delete=delete), answers.append)
     cluster.world.run(3)
@@ -237,7 +237,7 @@ def overtaken_put(conflicts: str, missed: str, meanwhile: str, delete=False, ske
     return cluster, answers[0]
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     "missed", ["INCRBY @ 5", "SADD @ a", add_members_command("SADD", "m", 200)], ids=["sum", "set", "large"]
 )
@@ -256,7 +256,7 @@ def test_the_tests_catch_an_overtaken_put_that_leaves_older_elements() -> None:
         test_an_overtaken_put_still_replaces_the_writes_acknowledged_before_it("siblings", "INCRBY @ 5", False)
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     "missed", ["INCRBY @ 5", "SADD @ a", add_members_command("SADD", "m", 200)], ids=["sum", "set", "large"]
 )
@@ -268,21 +268,21 @@ def test_a_delete_has_an_unknown_outcome_if_it_missed_a_write_from_a_fast_clock(
     assert isinstance(answer, Failure) and answer.kind == "unknown"
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_put_has_an_unknown_outcome_if_a_counter_mixes_older_and_later_increments(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "INCRBY @ 5", "KV.GET @; INCR @")
     assert isinstance(answer, Failure) and answer.kind == "unknown"
     assert agreed_reply(cluster, "GET @") == b"106"
 
 
-@always_writable
+@each_always_writable_kind
 def test_an_increment_of_a_value_survives_while_the_put_of_that_value_is_in_flight(conflicts: str) -> None:
     cluster, answer = overtaken_put(conflicts, "SET @ 5", "INCR @")
     assert isinstance(answer, PutResult) or answer.kind == "unknown"
     assert agreed_reply(cluster, "GET @") == b"101"
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("forgets", FORGETS)
 @pytest.mark.parametrize("delete", [False, True])
 def test_an_increment_that_overtakes_a_put_or_delete_is_kept(conflicts: str, forgets: bool, delete: bool) -> None:
@@ -291,13 +291,13 @@ def test_an_increment_that_overtakes_a_put_or_delete_is_kept(conflicts: str, for
     assert agreed_reply(cluster, "GET @") == (b"1" if delete else b"101")
 
 
-@always_writable
+@each_always_writable_kind
 def test_an_increment_learns_of_a_concurrent_put_in_its_second_round(conflicts: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (second, third): [], (third, first): []}
     cluster.ports[first].skew_ms = 5_000
-    cluster.be_impatient(first)
+    cluster.shorten_retry_interval(first)
     cluster.call(first, on_numbered_key(0, "INCRBY @ 5; wait 3"))
     cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100"), answers.append)
     cluster.world.run(3)
@@ -313,10 +313,10 @@ def test_an_increment_learns_of_a_concurrent_put_in_its_second_round(conflicts: 
     assert agreed_reply(cluster, "GET @") == b"106"
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_fallback_learns_of_a_concurrent_put_from_a_hint(conflicts: str) -> None:
     cluster, answers = SlowLinks(conflicts), []
-    first, third, fallback = cluster.first, third_of(cluster), cluster.fallback
+    first, third, fallback = cluster.first, third_replica_of(cluster), cluster.fallback
     cluster.kill(cluster.second)
     cluster.world.run(3_000)
     cluster.call(first, on_numbered_key(0, "INCRBY @ 0; wait 3"))  # The next increment needs no read.
@@ -337,7 +337,7 @@ def test_a_fallback_learns_of_a_concurrent_put_from_a_hint(conflicts: str) -> No
     assert agreed_reply(cluster, "GET @") == b"106"
 
 
-@always_writable
+@each_always_writable_kind
 def test_an_increment_that_overtakes_a_delete_is_kept_if_the_delete_missed_only_strings(conflicts: str) -> None:
     cluster, _ = overtaken_put(conflicts, "SET @ 5; DEL @", "KV.GET @; INCR @", delete=True)
     assert agreed_reply(cluster, "GET @") == b"1"
@@ -345,7 +345,7 @@ def test_an_increment_that_overtakes_a_delete_is_kept_if_the_delete_missed_only_
 
 def test_an_increment_that_has_read_the_put_survives() -> None:
     cluster, answers = SlowLinks("siblings"), []
-    first, third, fallback = cluster.first, third_of(cluster), cluster.fallback
+    first, third, fallback = cluster.first, third_replica_of(cluster), cluster.fallback
     cluster.kill(cluster.second)
     cluster.world.run(3_000)
     cluster.held = {(third, fallback): [], (first, third): []}
@@ -360,13 +360,13 @@ def test_an_increment_that_has_read_the_put_survives() -> None:
     assert agreed_reply(cluster, "GET @") == b"101"
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("missed", ["INCRBY @ 5", "SADD @ a"])
 def test_a_put_has_an_unknown_outcome_if_it_is_deleted_before_it_replaces_older_elements(
     conflicts: str, missed: str
 ) -> None:
     cluster, answers = SlowLinks(conflicts), []
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {link: [] for other in (first, second) for link in ((other, third), (third, other))}
     cluster.call(first, on_numbered_key(0, f"{missed}; wait 3"))
     cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100"), answers.append)
@@ -382,7 +382,7 @@ def test_a_put_has_an_unknown_outcome_if_it_is_deleted_before_it_replaces_older_
 @pytest.mark.parametrize(("write", "left"), [("KV.DEL @ CTX {}", b"1"), ("SET @ 5", b"6")])
 def test_a_put_that_was_replaced_in_flight_does_not_return(write: str, left: bytes) -> None:
     cluster, answers = SlowLinks("siblings"), []
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (third, second): []}
     cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100"), answers.append)
     context = cluster.call(first, on_numbered_key(0, "wait 3; KV.GET @ R 1"))[0].decode()
@@ -398,7 +398,7 @@ def test_a_put_that_was_replaced_in_flight_does_not_return(write: str, left: byt
 @pytest.mark.parametrize("operation", [0, 7])
 def test_a_put_has_an_unknown_outcome_if_one_replica_reports_that_it_was_already_replaced(operation: int) -> None:
     cluster, answers = SlowLinks("siblings"), []
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     cluster.held = {(first, third): [], (second, third): []}
     cluster.call(first, on_numbered_key(0, "INCR @; wait 3"))
     cluster.nodes[third].put(PutRequest(b"b", b"{k}0", b"100", w=3, operation=operation), answers.append)
@@ -428,7 +428,7 @@ HIDDEN_WRITES = {
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_the_reply_to_a_racing_put_agrees_with_the_stored_value(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for key, (write, hidden, reply, read, value) in enumerate(HIDDEN_WRITES.values()):

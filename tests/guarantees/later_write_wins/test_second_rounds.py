@@ -12,16 +12,16 @@ import pytest
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.versions.record import Record, Sibling
-from quorate.values.crdt.missed_writes import FirstEvent, replies_of
+from quorate.values.crdt.missed_writes import UncorrectedWrite, apply_requests
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.elements.elements import value_elements
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import live_siblings, resolve_last_write_wins, sync
 from quorate.values.versions.attempts import latest_of, name_of_operation
-from quorate.values.versions.write_rules import Rules
-from tests.guarantees.support.clusters import configure, record_at
-from tests.guarantees.support.commands import PUTS, always_writable
+from quorate.values.versions.write_rules import WriteRules
+from tests.guarantees.support.clusters import configure_bucket, record_at
+from tests.guarantees.support.commands import PUT_COMMANDS, each_always_writable_kind
 from tests.guarantees.support.links import SlowLinks
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import Session
@@ -33,7 +33,7 @@ from tests.unit.small_cluster import SmallCluster
 def with_a_missed_put(ahead_ms: float) -> SmallCluster:
     """Return a cluster in which node 1, whose clock is fast, has put `old`, and node 3 has not received it yet."""
     cluster = SmallCluster()
-    configure(cluster, strict="true", durability="fsync")
+    configure_bucket(cluster, strict="true", durability="fsync")
     cluster.ports[1].skew_ms = ahead_ms
     cluster.delay_ms[3] = 40
     assert isinstance(cluster.put(1, b"k", b"old"), PutResult)
@@ -99,17 +99,17 @@ def test_two_simultaneous_puts_through_one_node_leave_one_value() -> None:
 # --- A client reads the value of a put that has no reply yet, and changes it.
 
 
-WRITES = {
+VALUES_AFTER_WRITE = {
     "APPEND b:{k} +": [b"v+"],
     "SETRANGE b:{k} 1 +": [b"v+"],
     "KV.PUT b:{k} new CTX @": [b"new"],
     "KV.DEL b:{k} CTX @": [],
 }
-TAKES = ["GETDEL b:{k}", "GETSET b:{k} new", "RENAME b:{k} b:{k}-moved"]
+READ_AND_REMOVE_COMMANDS = ["GETDEL b:{k}", "GETSET b:{k} new", "RENAME b:{k} b:{k}-moved"]
 SEEDS = 60
 
 
-@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("write", VALUES_AFTER_WRITE)
 def test_an_edit_survives_if_it_reaches_a_replica_before_the_put_that_it_read(write: str) -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
@@ -120,11 +120,11 @@ def test_an_edit_survives_if_it_reaches_a_replica_before_the_put_that_it_read(wr
     cluster.deliver(setter, other)
     cluster.deliver(editor, setter)
     cluster.world.run(3_000)
-    assert [cluster.read(node)[1] for node in cluster.nodes] == [WRITES[write]] * 4
+    assert [cluster.read(node)[1] for node in cluster.nodes] == [VALUES_AFTER_WRITE[write]] * 4
 
 
-@pytest.mark.parametrize("line", PUTS)
-@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("line", PUT_COMMANDS)
+@pytest.mark.parametrize("write", VALUES_AFTER_WRITE)
 def test_a_put_does_not_reappear_when_its_second_round_races_with_an_edit(write: str, line: str) -> None:
     cluster = SlowLinks("siblings")
     (editor, other, setter), _ = cluster.preference_list(b"{k}")
@@ -138,7 +138,7 @@ def test_a_put_does_not_reappear_when_its_second_round_races_with_an_edit(write:
     cluster.deliver(other, setter)
     cluster.deliver(editor, setter)
     cluster.world.run(3_000)
-    expected = [value.replace(b"v", b"u") for value in WRITES[write]]
+    expected = [value.replace(b"v", b"u") for value in VALUES_AFTER_WRITE[write]]
     assert not isinstance(put.replies()[0], Exception)
     assert [cluster.read(node)[1] for node in cluster.nodes] == [expected] * 4
 
@@ -186,8 +186,8 @@ class Race:
 
     def __init__(self, cluster: SlowLinks, seed: int) -> None:
         self.cluster, self.rng, self.key = cluster, random.Random(seed), f"b:{{k}}{seed}"
-        self.editor, self.other, self.setter = replicas = cluster.preference_list(b"{k}")[0]
-        self.speeds = {link: self.rng.choice((1, 5, 25)) for link in permutations(replicas, 2)}
+        self.editor_node, self.rival_node, self.setter_node = replicas = cluster.preference_list(b"{k}")[0]
+        self.speed_by_link = {link: self.rng.choice((1, 5, 25)) for link in permutations(replicas, 2)}
 
     def begin(self, node: int, line: str) -> Session:
         session = self.cluster.begin(node, line.replace("b:{k}", self.key))
@@ -197,11 +197,11 @@ class Race:
 
     def step(self) -> None:
         if links := [link for link, messages in self.cluster.held.items() if messages]:
-            self.pass_on(self.rng.choices(links, [self.speeds[one] for one in links])[0])
+            self.deliver_next_message(self.rng.choices(links, [self.speed_by_link[one] for one in links])[0])
         else:
             self.cluster.world.run(2)
 
-    def pass_on(self, link: tuple[int, int]) -> None:
+    def deliver_next_message(self, link: tuple[int, int]) -> None:
         RedisCluster.transmit(self.cluster, *link, self.cluster.held[link].pop(0))
         self.cluster.world.run(2)
 
@@ -213,29 +213,31 @@ class Race:
     def run(self, put: str, write: str, rival: str = "SET b:{k} uu") -> bool:
         """True if `write` has replaced `v` after reading it."""
         cluster = self.cluster
-        cluster.held = {link: [] for link in self.speeds}
-        sessions = [self.begin(self.setter, put), self.begin(self.other, rival)]
-        for _ in range(len(cluster.held[self.setter, self.editor])):
-            self.pass_on((self.setter, self.editor))
-        context, rows = self.reply(self.begin(self.editor, "KV.GET b:{k} R 1")) or (b"", [])
-        reply = self.reply(self.begin(self.editor, write.replace("@", context.decode()))) if rows else None
+        cluster.held = {link: [] for link in self.speed_by_link}
+        sessions = [self.begin(self.setter_node, put), self.begin(self.rival_node, rival)]
+        for _ in range(len(cluster.held[self.setter_node, self.editor_node])):
+            self.deliver_next_message((self.setter_node, self.editor_node))
+        context, rows = self.reply(self.begin(self.editor_node, "KV.GET b:{k} R 1")) or (b"", [])
+        reply = self.reply(self.begin(self.editor_node, write.replace("@", context.decode()))) if rows else None
         for session in sessions:
             self.reply(session)
-        for link in self.speeds:
+        for link in self.speed_by_link:
             cluster.deliver(*link)
         if reply is None or isinstance(reply, Exception):
             return False
         if "CTX" in write:
             return b"v" in [row[0] for row in rows]
-        return reply in (2, b"v") or cluster.call(self.editor, f"GET {self.key}-moved") == b"v"
+        return reply in (2, b"v") or cluster.call(self.editor_node, f"GET {self.key}-moved") == b"v"
 
     def values(self) -> list[bytes]:
-        return [row[0] for row in (self.cluster.call(self.setter, f"KV.GET {self.key} R 3") or (b"", []))[1]]
+        return [row[0] for row in (self.cluster.call(self.setter_node, f"KV.GET {self.key} R 3") or (b"", []))[1]]
 
 
 @pytest.mark.slow
-@always_writable
-@pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
+@each_always_writable_kind
+@pytest.mark.parametrize(
+    "write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *READ_AND_REMOVE_COMMANDS]
+)
 def test_a_replaced_put_with_an_operation_id_never_returns_in_any_message_order(conflicts: str, write: str) -> None:
     cluster = SlowLinks(conflicts)
     races = [Race(cluster, seed) for seed in range(SEEDS)]
@@ -244,17 +246,19 @@ def test_a_replaced_put_with_an_operation_id_never_returns_in_any_message_order(
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("mark", ["", " MARKED"])
-@pytest.mark.parametrize("write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *TAKES])
+@pytest.mark.parametrize(
+    "write", ["APPEND b:{k} +", "KV.PUT b:{k} new CTX @", "KV.DEL b:{k} CTX @", *READ_AND_REMOVE_COMMANDS]
+)
 def test_retrying_a_put_that_was_overwritten_never_brings_its_value_back(conflicts: str, mark: str, write: str) -> None:
     cluster = SlowLinks(conflicts)
     races = [Race(cluster, seed) for seed in range(SEEDS)]
-    read = [race for race in races if race.run(PUTS[1], write, PUTS[1] + mark)]
+    read = [race for race in races if race.run(PUT_COMMANDS[1], write, PUT_COMMANDS[1] + mark)]
     assert read and [race.key for race in read if b"v" in race.values()] == []
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     ("first", "write", "value"),
     [
@@ -283,7 +287,7 @@ def test_a_retry_across_a_partition_keeps_a_write_that_has_read_its_first_attemp
     assert cluster.read(cluster.second)[1] == [value]
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_write_with_a_context_replaces_a_retried_put_at_a_node_that_never_had_it(conflicts: str) -> None:
     cluster = SlowLinks(conflicts)
     editor, other, setter = cluster.preference_list(b"{k}")[0]
@@ -323,7 +327,7 @@ def final_values(cluster: SlowLinks) -> list[bytes]:
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("write", ["APPEND b:{k} new", "GETSET b:{k} new", "KV.PUT b:{k} new CTX @"])
 def test_a_retried_delete_keeps_a_write_that_has_read_its_first_attempt(conflicts: str, write: str) -> None:
     cluster, (editor, other, deleter) = cluster_with_held_links(conflicts)
@@ -339,7 +343,7 @@ def test_a_retried_delete_keeps_a_write_that_has_read_its_first_attempt(conflict
     assert final_values(cluster) == [b"new"]
 
 
-@always_writable
+@each_always_writable_kind
 def test_the_second_round_of_a_put_keeps_an_increment_made_on_its_retry(conflicts: str) -> None:
     cluster, (editor, other, setter) = cluster_with_held_links(conflicts)
     first = cluster.begin(setter, "KV.PUT b:{k} 100 OP 7")
@@ -411,7 +415,7 @@ def test_the_list_of_replaced_operation_ids_has_room_for_both_retried_writes_and
 
 def test_the_second_round_of_a_put_keeps_an_increment_of_the_puts_value() -> None:
     cluster, (editor, other, setter) = cluster_with_held_links("siblings")
-    cluster.be_impatient(editor)
+    cluster.shorten_retry_interval(editor)
     cluster.begin(other, "SET b:{k} 7")
     put = cluster.begin(setter, "SET b:{k} 100")
     deliver_held(cluster, (other, editor), (setter, editor))
@@ -440,18 +444,18 @@ def test_a_replaced_put_does_not_return_when_its_other_attempt_arrives_after_a_p
 # --- The second round of a write to a collection keeps later assignments.
 
 
-def written(record: Record, actor: int, time: int, *changes: Change) -> tuple[ElementWrite, list, Record]:
+def apply_element_write(record: Record, actor: int, time: int, *changes: Change) -> tuple[ElementWrite, list, Record]:
     write = ElementWrite(record, actor, time, 0)
-    replies = replies_of(write, [changes])
+    replies = apply_requests(write, [changes])
     return write, replies, write.result()
 
 
 def test_the_second_round_of_a_collection_write_rewrites_only_the_surviving_members() -> None:
-    *_, base = written(Record({}, []), 1, 1, Change(ASSIGN, b"hc", b"0"))
-    *_, missed = written(base, 3, 2, Change(ASSIGN, b"hb", b"missed"))
+    *_, base = apply_element_write(Record({}, []), 1, 1, Change(ASSIGN, b"hc", b"0"))
+    *_, missed = apply_element_write(base, 3, 2, Change(ASSIGN, b"hb", b"missed"))
     changes = (Change(ASSIGN, b"ha", b"first"), Change(ASSIGN, b"hb", b"first"))
-    write, replies, sent = written(base, 1, 3, *changes)
-    *_, later = written(sent, 2, 4, Change(ASSIGN, b"ha", b"later"))
+    write, replies, sent = apply_element_write(base, 1, 3, *changes)
+    *_, later = apply_element_write(sent, 2, 4, Change(ASSIGN, b"ha", b"later"))
     second = ElementWrite(sync(later, missed), 1, 5, 0)
-    FirstEvent(write, base, sent, replies).complete(second, [changes], [later, missed], Rules())
+    UncorrectedWrite(write, base, sent, replies).complete(second, [changes], [later, missed], WriteRules())
     assert [element.value for element in value_elements(second.result().elements)] == [b"later", b"first", b"0"]

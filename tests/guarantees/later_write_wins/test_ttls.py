@@ -20,7 +20,7 @@ from quorate.values.expiry.strings import with_own_expiry
 from quorate.values.requests import PutRequest
 from quorate.values.versions.algebra import live_siblings
 from tests.guarantees.support.clusters import record_at
-from tests.guarantees.support.commands import always_writable, every_kind
+from tests.guarantees.support.commands import each_always_writable_kind, each_bucket_kind
 from tests.planted_bugs import caught
 from tests.unit.cluster_client import server_of
 from tests.unit.exchange_cluster import stored_key
@@ -31,11 +31,11 @@ from tests.unit.small_cluster import SmallCluster
 
 
 HOUR_MS = 3_600_000
-MOMENTS_MS = range(8)
+RACE_DELAYS_MS = range(8)
 """Delays that cover every step of a TTL change, which takes 4 ms here, including 2 ms for its read."""
 
 
-def change(cluster: SmallCluster, node: int, expiry_ms: int) -> ExpiryResult:
+def change_expiry(cluster: SmallCluster, node: int, expiry_ms: int) -> ExpiryResult:
     request = ExpiryRequest(b"b", b"k", expiry_ms)
     result = cluster.call(lambda reply: cluster.nodes[node].change_expiry(request, reply))
     assert isinstance(result, ExpiryResult), result
@@ -54,10 +54,10 @@ def in_an_hour(cluster: SmallCluster) -> int:
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("expiring", ["the coordinator", "another replica", "a node without a replica"])
 def test_a_put_that_races_with_a_ttl_change_survives(conflicts: str, expiring: str) -> None:
-    for moment_ms in MOMENTS_MS:
+    for moment_ms in RACE_DELAYS_MS:
         cluster = SmallCluster(5, defaults=BucketProperties(n=3, r=2, w=2, conflicts=conflicts))
         write_replicas, others = cluster.preference_list(b"k")
         through = {"the coordinator": write_replicas[0], "another replica": write_replicas[1]}.get(expiring, others[0])
@@ -78,12 +78,12 @@ def test_the_later_ttl_change_applies_on_all_replicas() -> None:
     cluster = SmallCluster()
     cluster.put(1, b"k", b"v")
     first, second = in_an_hour(cluster), in_an_hour(cluster) - HOUR_MS // 2
-    assert [sibling.expiry_ms for sibling in change(cluster, 1, first).siblings] == [0]
-    assert [sibling.expiry_ms for sibling in change(cluster, 2, second).siblings] == [first]
+    assert [sibling.expiry_ms for sibling in change_expiry(cluster, 1, first).siblings] == [0]
+    assert [sibling.expiry_ms for sibling in change_expiry(cluster, 2, second).siblings] == [first]
     cluster.world.run(100)
     assert len(set(cluster.bodies(b"k"))) == 1
     assert values_and_expiries(cluster, 3) == [(b"v", second)]
-    change(cluster, 3, 0)
+    change_expiry(cluster, 3, 0)
     assert values_and_expiries(cluster, 1) == [(b"v", 0)]
 
 
@@ -96,19 +96,19 @@ def test_a_ttl_change_expires_both_stored_attempts_of_a_retried_write() -> None:
         cluster.call(lambda reply, node=node, request=request: cluster.nodes[node].put(request, reply))
     cluster.heal()
     cluster.world.run(5_000)
-    change(cluster, 1, in_an_hour(cluster))
+    change_expiry(cluster, 1, in_an_hour(cluster))
     cluster.wait(hours=2)
     assert values_and_expiries(cluster, 1) == values_and_expiries(cluster, 3) == []
 
 
 def test_a_key_without_a_value_has_no_ttl() -> None:
     cluster = SmallCluster()
-    assert change(cluster, 1, in_an_hour(cluster)).siblings == []
+    assert change_expiry(cluster, 1, in_an_hour(cluster)).siblings == []
     put = cluster.put(1, b"k", b"v")
     assert isinstance(put, PutResult)
     cluster.delete(1, b"k", put.context)
     before = cluster.bodies(b"k")
-    assert change(cluster, 2, in_an_hour(cluster)).siblings == []
+    assert change_expiry(cluster, 2, in_an_hour(cluster)).siblings == []
     cluster.world.run(100)
     assert cluster.bodies(b"k") == before
 
@@ -128,13 +128,13 @@ def test_an_expired_value_does_not_return_through_another_attempt_of_the_same_wr
 # --- One side changes a string's TTL and replaces the string, while the other side edits it.
 
 
-def encoded_at(cluster: RedisCluster, node: int) -> bytes:
+def encoded_record_at(cluster: RedisCluster, node: int) -> bytes:
     record = record_at(cluster, node, b"k")
     assert record is not None
     return encode_record(record)
 
 
-def deliver(cluster: RedisCluster, body: bytes, node: int, conflicts: str) -> None:
+def merge_record_at(cluster: RedisCluster, body: bytes, node: int, conflicts: str) -> None:
     records = cluster.nodes[node].storage.records
     records.merge(stored_key(cluster, b"k"), body, conflicts == "lww", False, lambda argument, durable: None, None)
 
@@ -152,14 +152,14 @@ def edit_survives(conflicts: str, created: str, earlier: str, replacement: str) 
     if edits_first:
         assert cluster.call(editor, edit) == 2
     cluster.call(replica, f"{earlier}; wait 50; PING")
-    changed = encoded_at(cluster, replica)
+    changed = encoded_record_at(cluster, replica)
     assert not isinstance(cluster.call(replica, replacement), Exception)
     cluster.world.run(100)
     assert edits_first or cluster.call(editor, edit) in (b"OK", 2)
-    edited = encoded_at(cluster, editor)
-    deliver(cluster, changed, editor, conflicts)
+    edited = encoded_record_at(cluster, editor)
+    merge_record_at(cluster, changed, editor, conflicts)
     for node in set(cluster.nodes) - {editor, cluster.fallback}:
-        deliver(cluster, edited, node, conflicts)
+        merge_record_at(cluster, edited, node, conflicts)
     return cluster
 
 
@@ -167,12 +167,12 @@ def final_ttl(cluster: RedisCluster) -> int:
     cluster.heal()
     cluster.world.run(5_000)
     assert cluster.call(cluster.first, "GET b:k").startswith(b"12")
-    assert len({encoded_at(cluster, node) for node in set(cluster.nodes) - {cluster.fallback}}) == 1
+    assert len({encoded_record_at(cluster, node) for node in set(cluster.nodes) - {cluster.fallback}}) == 1
     ttl_s: int = cluster.call(cluster.first, "TTL b:k")
     return round(ttl_s, -2) if ttl_s > 0 else ttl_s
 
 
-def race(
+def race_ttl_changes(
     conflicts: str,
     created: str,
     earlier: str,
@@ -193,10 +193,10 @@ def race(
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("replacement", ["SET b:k new PX 60", "SET b:k x; SET b:k y", "DEL b:k", "RENAME b:k b:{k}"])
 def test_the_later_ttl_change_wins_whichever_command_replaced_the_value(conflicts: str, replacement: str) -> None:
-    assert race(conflicts, "SET b:k 1 EX 300", "PERSIST b:k", replacement, "EXPIRE b:k 600") == 600
+    assert race_ttl_changes(conflicts, "SET b:k 1 EX 300", "PERSIST b:k", replacement, "EXPIRE b:k 600") == 600
 
 
 @pytest.mark.extended
@@ -224,10 +224,10 @@ def test_the_tests_catch_a_merge_that_restores_a_discarded_ttl() -> None:
 def test_the_later_ttl_change_wins_whichever_command_makes_it(
     created: str, earlier: str, later: str, at_replica: bool, ttl_s: int
 ) -> None:
-    assert race("siblings", created, earlier, "DEL b:k", later, at_replica) == ttl_s
+    assert race_ttl_changes("siblings", created, earlier, "DEL b:k", later, at_replica) == ttl_s
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("concurrent", ["EXPIRE b:k 3600", "EXPIRE b:k 3600; SET b:k 123 KEEPTTL"])
 @pytest.mark.parametrize("later", ["EXPIRE b:k 600", "EXPIRE b:k 600; SET b:k 124 KEEPTTL"])
 def test_the_longer_ttl_wins_between_an_edit_and_a_concurrent_ttl_change(
@@ -246,12 +246,12 @@ def test_an_edit_that_survives_a_delete_gets_the_longest_concurrent_ttl() -> Non
     cluster.part(editor)
     cluster.world.run(10_000)
     cluster.call(replica, "EXPIRE b:k 3600")
-    changed = encoded_at(cluster, replica)
+    changed = encoded_record_at(cluster, replica)
     cluster.call(replica, "DEL b:k")
     cluster.call(editor, "APPEND b:k 2; EXPIRE b:k 300")
-    deliver(cluster, encoded_at(cluster, editor), replica, "siblings")
+    merge_record_at(cluster, encoded_record_at(cluster, editor), replica, "siblings")
     cluster.call(editor, "EXPIRE b:k 600")
-    deliver(cluster, changed, editor, "siblings")
+    merge_record_at(cluster, changed, editor, "siblings")
     assert final_ttl(cluster) == 3600
 
 
@@ -282,7 +282,7 @@ def reply_when_interrupted(cluster: RedisCluster, command: str, between: str, ke
 
 
 # Each case: how the key is created, a command, a write between its read and its write, its reply, and the final TTL.
-INTERRUPTIONS = [
+INTERRUPTED_TTL_CHANGES = [
     ("INCRBY @ 5", "GETEX @ EX 100", "SET @ new", b"new", 100),
     ("INCRBY @ 5", "GETEX @ EX 100", "INCR @", b"6", 100),
     ("INCRBY @ 5", "GETEX @ EX 100", "DEL @", None, -2),
@@ -298,10 +298,10 @@ INTERRUPTIONS = [
 
 
 @pytest.mark.sources
-@always_writable
+@each_always_writable_kind
 def test_the_reply_to_a_ttl_change_describes_the_value_that_got_the_ttl(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    for key, (created, command, between, reply, ttl_s) in enumerate(INTERRUPTIONS):
+    for key, (created, command, between, reply, ttl_s) in enumerate(INTERRUPTED_TTL_CHANGES):
         cluster.call(cluster.first, on_numbered_key(key, created))
         assert reply_when_interrupted(cluster, command, between, key) == (reply, ttl_s), (created, command, between)
 
@@ -324,7 +324,7 @@ def test_persist_removes_the_bucket_ttl_from_a_new_value() -> None:
 
 
 @pytest.mark.sources
-@every_kind
+@each_bucket_kind
 def test_a_ttl_set_by_an_increment_does_not_apply_to_the_value_that_replaces_the_counter(conflicts: str) -> None:
     """The increment sets a TTL, as HTTP's `?ttl=` does, on a counter that began as a string."""
     cluster = tagged_cluster(f"conflicts={conflicts}")
@@ -343,7 +343,7 @@ def test_a_ttl_set_by_an_increment_does_not_apply_to_the_value_that_replaces_the
 
 
 @pytest.mark.sources
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(("delay_ms", "reply", "members"), [(10, 1, [b"new", b"old"]), (400, 0, [b"new"])])
 def test_persist_replies_1_only_if_it_has_removed_a_ttl(
     conflicts: str, delay_ms: int, reply: int, members: list[bytes]
@@ -375,7 +375,7 @@ MISSED_CHANGES = [
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_del_reports_whether_the_key_existed_although_its_coordinator_has_missed_a_change(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     transmit, origins = cluster.transmit, (cluster.first, cluster.second, cluster.fallback)

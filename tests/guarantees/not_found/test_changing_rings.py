@@ -16,8 +16,8 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.dynamo.versions.version_vectors import descends, end_of_block
 from quorate.interface.store import Admin, MembershipChange
 from quorate.values.requests import PutRequest
-from tests.guarantees.support.clusters import configure
-from tests.guarantees.support.commands import always_writable
+from tests.guarantees.support.clusters import configure_bucket
+from tests.guarantees.support.commands import each_always_writable_kind
 from tests.guarantees.support.links import ring_messages_of, strict_cluster
 from tests.planted_bugs import caught
 from tests.unit.membership_cluster import KEYS as ALL_KEYS
@@ -30,9 +30,9 @@ from tests.unit.small_cluster import no_messages
 
 GONE, NEWCOMER = 5, 6
 BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER = "before", "connect", "read old", "read new", "after"
-COURSE = [BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER]
-STAGES = {BEFORE: None, READ_OLD: Stage.READ_OLD, READ_NEW: Stage.READ_NEW, AFTER: None}
-PAIRS = list(combinations([BEFORE, READ_OLD, READ_NEW, AFTER], 2))
+PLAN_PHASES = [BEFORE, CONNECT, READ_OLD, READ_NEW, AFTER]
+STAGE_BY_PHASE = {BEFORE: None, READ_OLD: Stage.READ_OLD, READ_NEW: Stage.READ_NEW, AFTER: None}
+PHASE_PAIRS = list(combinations([BEFORE, READ_OLD, READ_NEW, AFTER], 2))
 """Pairs of plan phases. `CONNECT` is left out, because the placement does not change while the joining node
 connects."""
 TIMEOUT_MS = 50_000
@@ -57,7 +57,7 @@ def advance_plan(cluster: MembershipCluster, deaf: tuple[int, ...], begin: str, 
     """Advance all nodes that receive messages to the next stage. Returns False if they do not get there in time."""
     if begin == BEFORE:
         cluster.begin(operator_node(deaf), MembershipChange("replace", f"n{GONE}", by=f"n{NEWCOMER}"))
-    version = 1 + COURSE.index(end)
+    version = 1 + PLAN_PHASES.index(end)
     until_ms = cluster.world.now_ms + limit_ms
     while cluster.world.now_ms < until_ms:
         hearing = [number for number in cluster.running() if number not in deaf]
@@ -67,7 +67,7 @@ def advance_plan(cluster: MembershipCluster, deaf: tuple[int, ...], begin: str, 
     return False
 
 
-def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[MembershipCluster, bool]:
+def cluster_with_mixed_stages(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[MembershipCluster, bool]:
     """Return a cluster in which the `deaf` nodes, which get no ring messages, are at plan stage `older` and the others
     at `newer`. Also returns whether that state was reached."""
     cluster = strict_cluster(5)
@@ -86,7 +86,7 @@ def at_versions(older: str, newer: str, deaf: tuple[int, ...]) -> tuple[Membersh
     cluster.heal()
     cluster.world.run(10)
     for number in deaf:
-        assert cluster.nodes[number].ring().version == 1 + COURSE.index(older)
+        assert cluster.nodes[number].ring().version == 1 + PLAN_PHASES.index(older)
     return cluster, reached
 
 
@@ -120,9 +120,9 @@ def check_read(answers: dict[bytes, Any], prefix: bytes) -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("deaf", [(1,), (3,), (4,), (1, 2), (1, 3), (1, 4), (3, 4), (1, 5), (4, 5)])
-@pytest.mark.parametrize(("older", "newer"), PAIRS)
+@pytest.mark.parametrize(("older", "newer"), PHASE_PAIRS)
 def test_no_read_misses_a_write_made_under_another_ring_version(older: str, newer: str, deaf: tuple[int, ...]) -> None:
-    cluster, reached = at_versions(older, newer, deaf)
+    cluster, reached = cluster_with_mixed_stages(older, newer, deaf)
     if not reached:
         assert is_plan_blocked(cluster, deaf), "only too many replicas that hear nothing hold up a plan"
         return
@@ -172,7 +172,7 @@ def test_the_tests_catch_a_plan_that_advances_without_confirmations() -> None:
 
 
 QUORUM_KEYS = [b"k%d" % index for index in range(24)]
-CHANGES = [
+QUORUM_CHANGES = [
     ("3 1 3", "3 2 2"),
     ("3 3 1", "3 2 2"),
     ("3 1 1", "3 2 2"),
@@ -186,12 +186,12 @@ CHANGES = [
 """Pairs of "n r w" settings: before and after the change."""
 
 
-def properties(text: str) -> dict[str, str]:
+def parse_quorums(text: str) -> dict[str, str]:
     return dict(zip(("n", "r", "w"), text.split(), strict=True))
 
 
 def set_quorums(cluster: MembershipCluster, text: str) -> None:
-    configure(cluster, **properties(text))
+    configure_bucket(cluster, **parse_quorums(text))
 
 
 def write_all(cluster: MembershipCluster, node: int, prefix: bytes) -> dict[bytes, Any]:
@@ -220,7 +220,7 @@ def count_reads(cluster: MembershipCluster, node: int, written: dict[bytes, Any]
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize(("before", "after"), CHANGES)
+@pytest.mark.parametrize(("before", "after"), QUORUM_CHANGES)
 @pytest.mark.parametrize("deaf", [(2,), (), (4,), (3, 5)])
 def test_no_read_misses_a_write_while_quorums_change(before: str, after: str, deaf: tuple[int, ...]) -> None:
     cluster = strict_cluster(5)
@@ -231,7 +231,7 @@ def test_no_read_misses_a_write_while_quorums_change(before: str, after: str, de
     cluster.in_haste = False
     cluster.drops = ring_messages_of(deaf)
     results: list[Admin | Failure] = []
-    cluster.nodes[1].set_bucket(b"b", properties(after), results.append)
+    cluster.nodes[1].set_bucket(b"b", parse_quorums(after), results.append)
     behind = deaf[0] if deaf else 2
     answered, turns = 0, 0
     while not (results and cluster.steady()):
@@ -261,14 +261,14 @@ RAISED_KEYS = [b"k%d" % index for index in range(50)]
 @pytest.mark.parametrize(
     ("before", "after"), [({"n": "1"}, {"n": "3"}), ({"n": "2"}, {"n": "5"}), ({"n": "4"}, {"n": "5"})]
 )
-@always_writable
+@each_always_writable_kind
 def test_every_value_stays_readable_while_the_replica_count_is_raised(
     before: dict[str, str], after: dict[str, str], conflicts: str
 ) -> None:
     cluster = MembershipCluster(5, anti_entropy=True)
 
     def set_bucket(**changes: str) -> None:
-        configure(cluster, **changes)
+        configure_bucket(cluster, **changes)
 
     set_bucket(conflicts=conflicts, **before)
     for key in RAISED_KEYS:
@@ -308,7 +308,7 @@ def test_the_quorums_of_an_empty_bucket_change_quickly() -> None:
 
 def test_changing_a_large_bucket_replies_quickly_with_the_pending_properties() -> None:
     cluster = MembershipCluster(3, anti_entropy=True)
-    configure(cluster, n="1")
+    configure_bucket(cluster, n="1")
     for key in RAISED_KEYS:
         assert isinstance(cluster.put(1, key, b"old"), PutResult)
     cluster.muted.add(3)  # Enough data to make the change take a while.

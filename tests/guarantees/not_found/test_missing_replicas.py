@@ -13,8 +13,8 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.interface.store import Admin, KeysPage, KeysRequest, MembershipChange
 from quorate.server.runtime.watched_node import awaited_peers, wait_for_peers
-from tests.guarantees.support.clusters import configure
-from tests.guarantees.support.commands import always_writable
+from tests.guarantees.support.clusters import configure_bucket
+from tests.guarantees.support.commands import each_always_writable_kind
 from tests.planted_bugs import caught
 from tests.unit.bootstrap_cluster import KEYS, filled, set_bucket, until_filled
 from tests.unit.membership_cluster import MembershipCluster
@@ -124,7 +124,7 @@ def test_a_listing_does_not_omit_keys_whose_replicas_are_down() -> None:
 # --- A replica that has been away is not ready until it has its hints.
 
 
-def _restarted_together(name: bytes = b"k%d") -> tuple[SmallCluster, list[bytes]]:
+def _restart_two_replicas(name: bytes = b"k%d") -> tuple[SmallCluster, list[bytes]]:
     """Restart nodes 2 and 3, whose hints are then in flight. Also returns the keys that they missed."""
     cluster = SmallCluster(size=5, anti_entropy=True)
     cluster.world.run(1000)
@@ -146,7 +146,7 @@ def _restarted_together(name: bytes = b"k%d") -> tuple[SmallCluster, list[bytes]
 
 @pytest.mark.extended
 def test_a_value_written_while_its_replicas_were_down_is_found_and_can_be_deleted() -> None:
-    cluster, keys = _restarted_together()
+    cluster, keys = _restart_two_replicas()
     for key in keys[:30]:
         read = cluster.get(2, key)
         assert isinstance(read, GetResult) and [sibling.value for sibling in read.siblings] == [b"value"]
@@ -162,7 +162,7 @@ def test_a_value_written_while_its_replicas_were_down_is_found_and_can_be_delete
 @pytest.mark.slow
 def test_a_range_includes_writes_that_recently_returned_replicas_have_missed() -> None:
     """Unlike a get, a range cannot ask fallbacks, so it fails until two replicas are ready."""
-    cluster, keys = _restarted_together(b"{k%d}")
+    cluster, keys = _restart_two_replicas(b"{k%d}")
     answers = [cluster.call(partial(cluster.nodes[2].keys, KeysRequest(b"b", key))) for key in keys]
     found = [answer.keys for answer in answers if isinstance(answer, KeysPage)]
     assert found == [[key] for key, answer in zip(keys, answers, strict=True) if isinstance(answer, KeysPage)]
@@ -173,10 +173,10 @@ def test_a_range_includes_writes_that_recently_returned_replicas_have_missed() -
 
 
 @pytest.mark.slow
-@always_writable
+@each_always_writable_kind
 def test_a_bootstrapping_replica_does_not_count_towards_the_quorum_of_a_delete(conflicts: str) -> None:
     cluster = SmallCluster(anti_entropy=True)
-    configure(cluster, conflicts=conflicts)
+    configure_bucket(cluster, conflicts=conflicts)
     cluster.world.run(1000)
     cluster.kill(3)
     cluster.world.run(2000)
@@ -202,7 +202,7 @@ def test_a_bootstrapping_replica_does_not_count_towards_the_quorum_of_a_delete(c
 def test_a_strict_bucket_fails_a_request_if_no_reachable_replica_has_the_acknowledged_value(delete: bool) -> None:
     """Node 2 has lost its disk, and node 1, which holds the value, is out of reach of node 3."""
     cluster = SmallCluster(anti_entropy=True)
-    configure(cluster, strict="true")
+    configure_bucket(cluster, strict="true")
     cluster.world.run(1000)
     cluster.cut(1, 3)
     assert isinstance(cluster.put(1, b"k", b"value"), PutResult)
@@ -219,7 +219,7 @@ def test_a_strict_bucket_fails_a_request_if_no_reachable_replica_has_the_acknowl
 def test_a_returning_sole_replica_does_not_report_a_key_written_in_its_absence_as_not_found() -> None:
     """There is no other replica to read from, so the value is briefly unavailable, and not absent."""
     cluster = SmallCluster(size=5, anti_entropy=True)
-    configure(cluster, n="1")
+    configure_bucket(cluster, n="1")
     cluster.world.run(500)
     keys = [key for key in (b"k%d" % number for number in range(1_000)) if cluster.preference_list(key)[0] == [2]]
     cluster.kill(2)

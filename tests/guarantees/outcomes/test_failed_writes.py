@@ -223,7 +223,7 @@ def test_an_expire_during_a_bucket_conversion_is_unavailable_and_changes_nothing
 # --- Commands that depend on a refused one are not executed.
 
 
-def pipelined(session: Session, *commands: tuple[str, ...]) -> list[str]:
+def send_pipeline(session: Session, *commands: tuple[str, ...]) -> list[str]:
     """Send all commands in one write, and return their replies."""
     session.transport.written.clear()
     session.receive(b"".join(command(*one) for one in commands))
@@ -233,7 +233,7 @@ def pipelined(session: Session, *commands: tuple[str, ...]) -> list[str]:
 def test_no_command_of_a_refused_transaction_is_executed() -> None:
     session = Session()
     session.call("SET", "k", "old")
-    multi, *_, done = pipelined(session, ("MULTI", "now"), ("SET", "k", "new"), ("DEL", "k"), ("EXEC",))
+    multi, *_, done = send_pipeline(session, ("MULTI", "now"), ("SET", "k", "new"), ("DEL", "k"), ("EXEC",))
     assert multi.startswith("ERR MULTI was refused: it takes no arguments")
     assert done.startswith("EXECABORT ")
     assert session.call("GET", "k") == b"old"
@@ -243,7 +243,7 @@ def test_no_command_of_a_refused_transaction_is_executed() -> None:
 @pytest.mark.parametrize("end", ["DISCARD", "RESET"])
 def test_discard_and_reset_end_a_refused_transaction(end: str) -> None:
     session = Session()
-    *_, ended, put = pipelined(session, ("multi", "x"), ("SET", "k", "v"), (end,), ("SET", "other", "v"))
+    *_, ended, put = send_pipeline(session, ("multi", "x"), ("SET", "k", "v"), (end,), ("SET", "other", "v"))
     assert (ended, put) == ({"DISCARD": "OK", "RESET": "RESET"}[end], "OK")
     assert session.call("GET", "k") is None
     assert session.error("EXEC") == "ERR EXEC without MULTI", "there is nothing to end any more"
@@ -251,7 +251,7 @@ def test_discard_and_reset_end_a_refused_transaction(end: str) -> None:
 
 def test_commands_after_a_refused_select_do_not_run_in_the_old_database() -> None:
     session = Session()
-    replies = pipelined(session, ("SELECT", "16"), ("SET", "k", "v"), ("SELECT", "0"), ("GET", "k"))
+    replies = send_pipeline(session, ("SELECT", "16"), ("SET", "k", "v"), ("SELECT", "0"), ("GET", "k"))
     assert replies[0].startswith("ERR DB index is out of range")
     assert replies[1].startswith("ERR 'SET' was not executed")
     assert replies[2:] == ["OK", "None"]
@@ -259,14 +259,14 @@ def test_commands_after_a_refused_select_do_not_run_in_the_old_database() -> Non
 
 def test_replies_stay_in_order_for_a_client_that_does_not_read_them() -> None:
     session = Session()
-    replies = pipelined(session, ("CLIENT", "REPLY", "OFF"), ("SET", "k", "v"), ("CLIENT", "REPLY", "ON"))
+    replies = send_pipeline(session, ("CLIENT", "REPLY", "OFF"), ("SET", "k", "v"), ("CLIENT", "REPLY", "ON"))
     assert replies == ["OK"] and len(session.store.requests) == 1
 
 
 @pytest.mark.slow
 def test_a_client_can_authenticate_after_a_refused_multi() -> None:
     session = Session(password="secret")
-    replies = pipelined(session, ("MULTI",), ("AUTH", "secret"), ("GET", "k"))
+    replies = send_pipeline(session, ("MULTI",), ("AUTH", "secret"), ("GET", "k"))
     assert replies[1:] == ["OK", "None"]
 
 

@@ -113,14 +113,14 @@ def test_a_pop_during_a_change_to_conflicts_none_removes_nothing() -> None:
 # --- A pop waits until the earlier replies of its connection are sent.
 
 
-ANYWHERE = [
+POPS_FOR_ANY_BUCKET = [
     ("SADD b:k job", "SPOP b:k"),
     ("ZADD b:k 1 job", "ZPOPMIN b:k"),
     ("ZADD b:k 1 job", "ZMPOP 2 b:empty b:k MAX"),
     ("SET b:k job", "GETDEL b:k"),
 ]
-POPS = [
-    *[(conflicts, *case) for conflicts in ("none", "siblings") for case in ANYWHERE],
+POP_CASES = [
+    *[(conflicts, *case) for conflicts in ("none", "siblings") for case in POPS_FOR_ANY_BUCKET],
     ("none", "RPUSH b:k job", "LPOP b:k"),
     ("none", "RPUSH b:k job", "LMPOP 2 b:empty b:k LEFT"),
     ("none", "XADD b:k 1-1 name job; XGROUP CREATE b:k g 0", "XREADGROUP GROUP g c NOACK STREAMS b:k >"),
@@ -147,7 +147,7 @@ class Pipeline(Session):
         node.get = get
 
 
-@pytest.mark.parametrize(("conflicts", "creation", "pop"), POPS)
+@pytest.mark.parametrize(("conflicts", "creation", "pop"), POP_CASES)
 def test_a_pop_removes_nothing_if_its_client_disconnects_during_an_earlier_reply(
     conflicts: str, creation: str, pop: str
 ) -> None:
@@ -239,7 +239,7 @@ def stalled_server(cluster: RedisCluster) -> RespServer:
     return server
 
 
-@pytest.mark.parametrize(("conflicts", "creation", "pop"), POPS)
+@pytest.mark.parametrize(("conflicts", "creation", "pop"), POP_CASES)
 @pytest.mark.parametrize("read_after_ms", [0, CLIENT_SWEEP_INTERVAL_MS + 1], ids=["before the sweep", "after it"])
 def test_a_pop_removes_nothing_if_its_client_disconnects_while_the_node_stalls(
     conflicts: str, creation: str, pop: str, read_after_ms: int

@@ -12,18 +12,18 @@ from quorate.base.limits import CLOCK_SKEW_MAX_MS, GRACE_DEFAULT_MS
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.dynamo.requests import PutResult
 from quorate.values.elements.elements import HASH
-from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR
 from quorate.values.requests import PutRequest
-from tests.guarantees.support.commands import EVERY_TYPE, always_writable, collection_json, every_kind
-from tests.unit.counted_members import agree, count, do, forget, intercept
-from tests.unit.long_commands import coordinated
+from tests.guarantees.support.commands import EVERY_TYPE, collection_json, each_always_writable_kind, each_bucket_kind
+from tests.unit.counted_members import erase_key_at, filter_messages, heal_and_converge, increment_scores, run_command
+from tests.unit.long_commands import put_at_coordinator
 from tests.unit.paged_cluster import cluster_of
 from tests.unit.redis_cluster import RedisCluster
 
 # --- Puts of a collection, and of its parts.
 
 
-DOCUMENTS = {
+JSON_BY_TYPE = {
     "hash": '{"f":"100","a":1}',
     "set": '["f","a"]',
     "sorted-set": '{"f":100,"a":1.5}',
@@ -32,10 +32,12 @@ DOCUMENTS = {
 }
 
 
-def attempt(cluster: RedisCluster, kind: str, age_ms: int = 0, options: str = "", document: str = "") -> Any:
+def send_attempt(cluster: RedisCluster, kind: str, age_ms: int = 0, options: str = "", document: str = "") -> Any:
     """Send the first attempt, or a retry with this age."""
     limit = f"TIMEOUT 1000@{cluster.world.now_ms:.0f}:{min(1_000_000, 1001 + age_ms // 100)}" if age_ms else ""
-    line = f"KV.PUT b:k {document or DOCUMENTS[kind]} TYPE application/vnd.quorate.{kind}+json OP 7 {options} {limit}"
+    line = (
+        f"KV.PUT b:k {document or JSON_BY_TYPE[kind]} TYPE application/vnd.quorate.{kind}+json OP 7 {options} {limit}"
+    )
     return cluster.call(cluster.fallback if age_ms else cluster.first, line)
 
 
@@ -64,33 +66,33 @@ def values_and_expiries(cluster: RedisCluster) -> list[tuple[bytes, int]]:
 @pytest.mark.parametrize("age_ms", [3_000, 2 * CLOCK_SKEW_MAX_MS])
 def test_a_retried_collection_write_keeps_later_writes(conflicts: str, kind: str, later: str, age_ms: int) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    assert isinstance(attempt(cluster, kind), bytes)
+    assert isinstance(send_attempt(cluster, kind), bytes)
     cluster.call(cluster.second, f"{later}; wait 3000; PING")
     before = values_and_expiries(cluster)
-    assert FORGOTTEN in str(attempt(cluster, kind, age_ms))
+    assert OUTCOME_FORGOTTEN_ERROR in str(send_attempt(cluster, kind, age_ms))
     assert values_and_expiries(cluster) == before
 
 
-@every_kind
+@each_bucket_kind
 def test_an_immediate_retry_is_not_applied_twice(conflicts: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    attempt(cluster, "set")
+    send_attempt(cluster, "set")
     assert cluster.call(cluster.second, "SREM b:k f") == 1
-    assert FORGOTTEN in str(attempt(cluster, "set", 100))
+    assert OUTCOME_FORGOTTEN_ERROR in str(send_attempt(cluster, "set", 100))
     assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"a"]
 
 
-@pytest.mark.parametrize(("conflicts", "kind"), [("siblings", "hash"), *[("none", kind) for kind in DOCUMENTS]])
+@pytest.mark.parametrize(("conflicts", "kind"), [("siblings", "hash"), *[("none", kind) for kind in JSON_BY_TYPE]])
 @pytest.mark.parametrize("options", ["", "TTL 0", "TTL 100", "PXAT {}"])
 def test_a_retried_collection_put_succeeds_if_the_key_already_holds_its_value(
     conflicts: str, kind: str, options: str
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     options = options.format(cluster.ports[1].wall_ms() + 100_000)
-    attempt(cluster, kind, 0, options)
+    send_attempt(cluster, kind, 0, options)
     cluster.world.run(3_000)
     before = values_and_expiries(cluster)
-    assert isinstance(attempt(cluster, kind, 3_100, options), bytes)
+    assert isinstance(send_attempt(cluster, kind, 3_100, options), bytes)
     assert values_and_expiries(cluster) == before
 
 
@@ -99,8 +101,8 @@ def test_a_retried_collection_put_succeeds_if_the_key_already_holds_its_value(
 def test_a_retry_is_applied_if_the_first_attempt_never_arrived(conflicts: str, earlier: str) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(cluster.second, earlier)
-    assert FORGOTTEN in str(attempt(cluster, "hash", GRACE_DEFAULT_MS + 100_000_000))
-    assert isinstance(attempt(cluster, "hash", 3_000), bytes)
+    assert OUTCOME_FORGOTTEN_ERROR in str(send_attempt(cluster, "hash", GRACE_DEFAULT_MS + 100_000_000))
+    assert isinstance(send_attempt(cluster, "hash", 3_000), bytes)
     assert cluster.call(cluster.second, "HKEYS b:k") == [b"a", b"f"]
 
 
@@ -116,11 +118,11 @@ def test_a_retry_is_applied_if_the_first_attempt_never_arrived(conflicts: str, e
 def test_a_retried_part_of_a_large_put_is_applied_once(kind: str, part: str, size: str, removal: str) -> None:
     cluster = RedisCluster("conflicts=none")
     retry = f"KV.PUTPART b:k 2 application/vnd.quorate.{kind}+json {part} RETRY"
-    attempt(cluster, kind)
+    send_attempt(cluster, kind)
     before = cluster.call(1, size)
     assert cluster.call(1, retry) == b"OK" and cluster.call(1, size) == before + 3
     assert cluster.call(1, f"{removal}; {retry}") == b"OK" and cluster.call(1, size) == before + 2
-    assert FORGOTTEN in str(cluster.call(1, f"DEL b:k; {retry}")) and not cluster.call(1, "EXISTS b:k")
+    assert OUTCOME_FORGOTTEN_ERROR in str(cluster.call(1, f"DEL b:k; {retry}")) and not cluster.call(1, "EXISTS b:k")
 
 
 def putpart_command(kind: str, begin: int, end: int) -> str:
@@ -132,11 +134,11 @@ def putpart_command(kind: str, begin: int, end: int) -> str:
 @pytest.mark.parametrize("members", [100, 1_000])
 def test_retrying_the_first_part_of_a_large_put_keeps_the_later_parts(conflicts: str, kind: str, members: int) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    attempt(cluster, kind, document=collection_json(kind, 0, members))
+    send_attempt(cluster, kind, document=collection_json(kind, 0, members))
     expiry_ms = cluster.call(1, "EXPIRE b:k 100; PEXPIRETIME b:k")
     assert cluster.call(1, putpart_command(kind, members, members + 50)) == b"OK"
     before = values_and_expiries(cluster)
-    assert isinstance(attempt(cluster, kind, 3_000, document=collection_json(kind, 0, members)), bytes)
+    assert isinstance(send_attempt(cluster, kind, 3_000, document=collection_json(kind, 0, members)), bytes)
     assert values_and_expiries(cluster) == before and before[0][1] == expiry_ms
 
 
@@ -156,7 +158,9 @@ def test_a_retried_collection_put_is_not_acknowledged_merely_because_its_members
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     cluster.call(1, f"KV.PUT b:k {collection_json('hash', 0, held)} TYPE {MEDIA_TYPES[HASH]}; {then}")
-    assert FORGOTTEN in str(attempt(cluster, "hash", 100, document=collection_json("hash", 0, members)))
+    assert OUTCOME_FORGOTTEN_ERROR in str(
+        send_attempt(cluster, "hash", 100, document=collection_json("hash", 0, members))
+    )
 
 
 @pytest.mark.parametrize(("conflicts", "kind"), EVERY_TYPE)
@@ -164,7 +168,7 @@ def test_a_retried_collection_put_is_not_acknowledged_merely_because_its_members
 def test_a_part_of_a_large_put_is_not_appended_to_a_different_collection(conflicts: str, kind: str, left: int) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
     if left:
-        attempt(cluster, kind)
+        send_attempt(cluster, kind)
     before = values_and_expiries(cluster)
     assert isinstance(cluster.call(1, putpart_command(kind, 100, 150) + " RETRY" * left), Exception)
     assert values_and_expiries(cluster) == before
@@ -172,84 +176,86 @@ def test_a_part_of_a_large_put_is_not_appended_to_a_different_collection(conflic
 
 def test_a_part_of_a_large_put_extends_a_list_that_workers_are_popping() -> None:
     cluster = RedisCluster("conflicts=none")
-    attempt(cluster, "list", document=collection_json("list", 0, 100))
+    send_attempt(cluster, "list", document=collection_json("list", 0, 100))
     assert cluster.call(1, f"LPOP b:k 60; {putpart_command('list', 100, 150)}; LLEN b:k") == 90
 
 
 # --- Retried puts and deletes without a context, on keys that also get increments.
 
 
-DELETE = PutRequest(b"b", b"k", delete=True, operation=7)
-RETRY = replace(DELETE, repeated=True, age_ms=5_000)
+DELETE_REQUEST = PutRequest(b"b", b"k", delete=True, operation=7)
+RETRIED_DELETE = replace(DELETE_REQUEST, repeated=True, age_ms=5_000)
 small_and_paged = pytest.mark.parametrize("counters", [2, 50])
-marked_or_not = pytest.mark.parametrize("retry", [RETRY, DELETE], ids=["marked", "unmarked"])
+marked_and_unmarked_retry = pytest.mark.parametrize(
+    "retry", [RETRIED_DELETE, DELETE_REQUEST], ids=["marked", "unmarked"]
+)
 
 
 def is_unknown(result):
     return isinstance(result, Failure) and result.kind == "unknown"
 
 
-@always_writable
+@each_always_writable_kind
 @small_and_paged
-@marked_or_not
+@marked_and_unmarked_retry
 def test_a_retried_delete_keeps_members_that_were_added_later(conflicts, counters, retry):
     cluster = cluster_of(conflicts, 3, fanout=4, anti_entropy=True)
     first, _, third = cluster.preference_list(b"k")[0]
-    assert isinstance(coordinated(cluster, third, DELETE), PutResult)
+    assert isinstance(put_at_coordinator(cluster, third, DELETE_REQUEST), PutResult)
     cluster.world.run(50)
-    count(cluster, first, range(counters), 5)
-    do(cluster, first, "ZADD 1 plain")
+    increment_scores(cluster, first, range(counters), 5)
+    run_command(cluster, first, "ZADD 1 plain")
     cluster.world.run(50)
-    assert is_unknown(coordinated(cluster, third, retry))
-    agree(cluster)
-    assert do(cluster, first, "ZCARD") == counters + 1
-    assert do(cluster, third, "ZSCORE m1") == b"5"
+    assert is_unknown(put_at_coordinator(cluster, third, retry))
+    heal_and_converge(cluster)
+    assert run_command(cluster, first, "ZCARD") == counters + 1
+    assert run_command(cluster, third, "ZSCORE m1") == b"5"
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_retried_put_keeps_a_later_increment(conflicts):
     cluster = cluster_of(conflicts, 3, anti_entropy=True)
     first, _, third = cluster.preference_list(b"k")[0]
     put = PutRequest(b"b", b"k", b"10", operation=7)
-    assert isinstance(coordinated(cluster, third, put), PutResult)
-    assert do(cluster, first, "INCR") == 11
+    assert isinstance(put_at_coordinator(cluster, third, put), PutResult)
+    assert run_command(cluster, first, "INCR") == 11
     cluster.world.run(50)
-    coordinated(cluster, third, replace(put, repeated=True, age_ms=100))
-    agree(cluster)
-    assert do(cluster, first, "GET") == b"11"
+    put_at_coordinator(cluster, third, replace(put, repeated=True, age_ms=100))
+    heal_and_converge(cluster)
+    assert run_command(cluster, first, "GET") == b"11"
 
 
-@always_writable
+@each_always_writable_kind
 @small_and_paged
 def test_a_retry_keeps_members_that_arrive_after_its_read(conflicts, counters):
     cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
-    assert isinstance(coordinated(cluster, third, DELETE), PutResult)
+    assert isinstance(put_at_coordinator(cluster, third, DELETE_REQUEST), PutResult)
     cluster.world.run(50)
     cluster.kill(third)
-    count(cluster, first, range(counters), 5)
+    increment_scores(cluster, first, range(counters), 5)
     cluster.come_back(third)
     coordinator = cluster.nodes[third].coordinator
-    assert is_unknown(cluster.call(lambda reply: coordinator.put(RETRY, reply, 2_000, caught_up=True)))
-    agree(cluster)
-    assert do(cluster, first, "ZCARD") == counters
+    assert is_unknown(cluster.call(lambda reply: coordinator.put(RETRIED_DELETE, reply, 2_000, caught_up=True)))
+    heal_and_converge(cluster)
+    assert run_command(cluster, first, "ZCARD") == counters
 
 
-@always_writable
+@each_always_writable_kind
 @small_and_paged
-@marked_or_not
+@marked_and_unmarked_retry
 def test_a_retried_put_is_not_acknowledged_while_older_members_remain(conflicts, counters, retry):
     cluster = cluster_of(conflicts, 3, fanout=4)
     first, _, third = cluster.preference_list(b"k")[0]
-    count(cluster, first, range(counters), 5)
-    do(cluster, first, "ZADD 1 plain")
+    increment_scores(cluster, first, range(counters), 5)
+    run_command(cluster, first, "ZADD 1 plain")
     cluster.world.run(50)
-    forget(cluster, third)
-    intercept(cluster, lambda sender, _: sender == third)
-    assert is_unknown(cluster.call(lambda reply: cluster.nodes[third].coordinator.put(DELETE, reply, 500)))
+    erase_key_at(cluster, third)
+    filter_messages(cluster, lambda sender, _: sender == third)
+    assert is_unknown(cluster.call(lambda reply: cluster.nodes[third].coordinator.put(DELETE_REQUEST, reply, 500)))
     del cluster.transmit
     cluster.world.run(5_000)
-    assert do(cluster, third, "ZCARD") == counters + 1, "the first attempt has missed them"
-    assert is_unknown(coordinated(cluster, third, retry))
-    agree(cluster)
-    assert do(cluster, first, "ZCARD") == counters + 1
+    assert run_command(cluster, third, "ZCARD") == counters + 1, "the first attempt has missed them"
+    assert is_unknown(put_at_coordinator(cluster, third, retry))
+    heal_and_converge(cluster)
+    assert run_command(cluster, first, "ZCARD") == counters + 1

@@ -25,8 +25,13 @@ from quorate.values.versions.algebra import resolve_last_write_wins, sync
 from quorate.values.versions.context_tokens import decode_context
 from tests.conftest import PATIENT_TIMEOUT_MS
 from tests.conftest import Cluster as RealCluster
-from tests.guarantees.support.clusters import Client, configure, isolate, record_at
-from tests.guarantees.support.commands import always_writable, read_token, to_single_values, values_after_healing
+from tests.guarantees.support.clusters import Client, configure_bucket, isolate, record_at
+from tests.guarantees.support.commands import (
+    each_always_writable_kind,
+    each_single_value_kind,
+    read_token,
+    values_after_healing,
+)
 from tests.planted_bugs import caught
 from tests.unit.conversion_cluster import begin_conversion, convert_bucket, converted_cluster, last_value
 from tests.unit.exchange_cluster import stored_key
@@ -183,7 +188,7 @@ def count_listed_operations(cluster: RedisCluster) -> int:
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     ("lines", "left"),
     [
@@ -283,12 +288,12 @@ def put_with_an_id(value: bytes) -> Command:
     ("later", "left"),
     [(delete_command(b"b", "k", operation_id(), None, None, False), []), (put_with_an_id(b"new"), [b"new"])],
 )
-@always_writable
+@each_always_writable_kind
 def test_a_node_does_not_start_an_attempt_that_its_client_has_abandoned(
     conflicts: str, later: Command, left: list[bytes]
 ) -> None:
     cluster = SmallCluster()
-    configure(cluster, conflicts=conflicts)
+    configure_bucket(cluster, conflicts=conflicts)
     clock = cluster.ports[3]
     nodes = [Client(cluster, number).session for number in (1, 2)]
 
@@ -390,7 +395,7 @@ def heal(cluster: MembershipCluster) -> None:
     cluster.world.run(3_000)
 
 
-@to_single_values
+@each_single_value_kind
 @ORDERS
 def test_a_late_attempt_does_not_replace_the_value_that_reads_return(conflicts: str, nodes: tuple[int, ...]) -> None:
     cluster = three_isolated_nodes()
@@ -403,7 +408,7 @@ def test_a_late_attempt_does_not_replace_the_value_that_reads_return(conflicts: 
     assert cluster.values(1, b"k") == [b"latest"]
 
 
-@to_single_values
+@each_single_value_kind
 @ORDERS
 def test_a_late_attempt_does_not_bring_back_a_removed_ttl(conflicts: str, nodes: tuple[int, ...]) -> None:
     cluster = converted_cluster()
@@ -439,7 +444,7 @@ def delay_second_round(cluster: MembershipCluster, late: int) -> None:
     cluster.holds = is_delayed
 
 
-@to_single_values
+@each_single_value_kind
 @ORDERS
 @pytest.mark.parametrize("between", [False, True], ids=["alone", "beside another value"])
 def test_a_retried_put_survives_a_race_between_an_edit_and_its_second_round(

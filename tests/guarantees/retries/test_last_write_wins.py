@@ -10,7 +10,7 @@ from quorate.dynamo.versions.record import Sibling, decode_record
 from quorate.node.upkeep.tombstones.rules import after_collection
 from quorate.values.requests import PutRequest
 from quorate.values.versions.losers import is_loser
-from tests.guarantees.support.clusters import isolate, record_at, third_of
+from tests.guarantees.support.clusters import isolate, record_at, third_replica_of
 from tests.guarantees.support.commands import read_token, values_after_healing
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_cluster
 
@@ -18,7 +18,7 @@ KEY = b"{k}"
 FAST_MS = 40_000
 
 
-def held(cluster: RedisCluster, node: int) -> list[Sibling]:
+def stored_siblings(cluster: RedisCluster, node: int) -> list[Sibling]:
     return record_at(cluster, node, KEY).siblings
 
 
@@ -26,7 +26,7 @@ def after_a_lost_retry() -> RedisCluster:
     """Return a cluster in which the retry of a put has lost to a concurrent put. The first attempt is only on `first`,
     which has a fast clock and is cut off."""
     cluster = tagged_cluster("conflicts=lww")
-    first, second, third = cluster.first, cluster.second, third_of(cluster)
+    first, second, third = cluster.first, cluster.second, third_replica_of(cluster)
     isolate(cluster, first)
     cluster.part(second, cluster.fallback)
     cluster.world.run(2_000)
@@ -59,7 +59,7 @@ def test_a_later_write_also_replaces_the_first_attempt_of_a_retried_write(lines:
     cluster = after_a_lost_retry()
     assert cluster.values(cluster.second, KEY) == [b"7"]
     assert not isinstance(cluster.call(cluster.second, lines.replace("@", read_token(cluster))), Exception)
-    assert not any(map(is_loser, held(cluster, cluster.second)))
+    assert not any(map(is_loser, stored_siblings(cluster, cluster.second)))
     assert values_after_healing(cluster) == {left}
 
 
@@ -76,7 +76,7 @@ def test_a_later_write_also_replaces_the_first_attempt_of_a_retried_write(lines:
 )
 def test_a_write_that_lost_by_last_write_wins_stays_hidden(lines: str, reply: object) -> None:
     cluster = after_a_lost_retry()
-    assert [one.value for one in held(cluster, cluster.second) if is_loser(one)] == [b"lost"]
+    assert [one.value for one in stored_siblings(cluster, cluster.second) if is_loser(one)] == [b"lost"]
     assert cluster.call(cluster.second, lines) == reply
 
 
@@ -116,7 +116,7 @@ def after_a_lost_race() -> RedisCluster:
 
 def test_a_quickly_retried_put_replaces_an_older_value_that_has_a_later_timestamp() -> None:
     cluster = after_a_lost_race()
-    retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=1_500)
+    retried = cluster.put(third_replica_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=1_500)
     assert isinstance(retried, PutResult)
     assert values_after_healing(cluster) == {(b"new",)}
 
@@ -124,7 +124,7 @@ def test_a_quickly_retried_put_replaces_an_older_value_that_has_a_later_timestam
 def test_a_late_retry_of_a_put_that_lost_by_timestamp_is_unknown_and_not_applied() -> None:
     cluster = after_a_lost_race()
     cluster.world.run(30_000)
-    retried = cluster.put(third_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=31_500)
+    retried = cluster.put(third_replica_of(cluster), KEY, b"new", operation=25, repeated=True, age_ms=31_500)
     assert isinstance(retried, Failure) and retried.kind == "unknown"
     assert values_after_healing(cluster) == {(b"old",)}
 
@@ -133,7 +133,7 @@ RACED_KEY = b"{k}0"
 YEAR_MS = 365 * 86_400_000
 
 
-def race(winner: str = "", third_misses_the_loser: bool = False) -> tuple[RedisCluster, int, int]:
+def race_puts(winner: str = "", third_misses_the_loser: bool = False) -> tuple[RedisCluster, int, int]:
     """Let a put at the first replica lose to the commands `winner`, or else to another put. Returns the cluster, the
     first replica and the third."""
     cluster = tagged_cluster("conflicts=lww", "w=1", "r=1")
@@ -159,7 +159,7 @@ def race(winner: str = "", third_misses_the_loser: bool = False) -> tuple[RedisC
 @pytest.mark.parametrize("winner", ["SET @ 7", "SET @ 7; DEL @"])
 @pytest.mark.parametrize("end", ["SREM @ a", "wait 30000"])
 def test_a_write_that_lost_by_timestamp_does_not_return_when_a_set_replaces_the_winner(winner: str, end: str) -> None:
-    cluster, first, third = race(winner, third_misses_the_loser=True)
+    cluster, first, third = race_puts(winner, third_misses_the_loser=True)
     assert cluster.call(third, on_numbered_key(0, "SADD @x a; SUNIONSTORE @ @x; EXPIRE @ 30")) == 1
     cluster.heal()
     cluster.world.run(8_000)
@@ -167,7 +167,7 @@ def test_a_write_that_lost_by_timestamp_does_not_return_when_a_set_replaces_the_
 
 
 def test_retrying_a_put_that_won_by_timestamp_adds_no_sibling_and_keeps_the_ttl() -> None:
-    cluster, first, _ = race()
+    cluster, first, _ = race_puts()
     assert cluster.call(first, on_numbered_key(0, "EXPIRE @ 500")) == 1
     assert cluster.put(first, RACED_KEY, b"7", operation=26, repeated=True, age_ms=8_200).siblings == 1
     assert cluster.call(first, on_numbered_key(0, "TTL @")) > 0
@@ -179,7 +179,7 @@ def test_retrying_a_put_that_won_by_timestamp_adds_no_sibling_and_keeps_the_ttl(
 def test_a_write_that_lost_by_timestamp_is_garbage_collected_from_a_key_with_elements(
     winner: str, addition: str, left: list[bytes]
 ) -> None:
-    cluster, first, _ = race(winner)
+    cluster, first, _ = race_puts(winner)
     cluster.call(first, on_numbered_key(0, addition))
     record = after_collection(
         decode_record(cluster.bodies(RACED_KEY)[first - 1]), cluster.ports[first].wall_ms() + YEAR_MS

@@ -14,11 +14,11 @@ from quorate.base.ports import Space
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.common.parts import late_attempts
-from quorate.replica.retries.deduplication_store import ENTRY_ROWS, IN_DOUBT
+from quorate.replica.retries.deduplication_store import ENTRY_ROW_PREFIX, IN_DOUBT_ROW_PREFIX
 from quorate.replica.retries.messages import DeduplicationAsk
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 from tests.guarantees.support.clusters import isolate
-from tests.guarantees.support.commands import PUTS, always_writable
+from tests.guarantees.support.commands import PUT_COMMANDS, each_always_writable_kind
 from tests.guarantees.support.links import EU, US, SlowLinks, between_regions, two_regions
 from tests.planted_bugs import caught
 from tests.unit.membership_cluster import MembershipCluster
@@ -104,7 +104,7 @@ def partitioned_with_replaced_put(
     return cluster, near, far
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("side", SIDES)
 def test_a_late_retry_does_not_revive_a_replaced_value(conflicts: str, side: str) -> None:
     cluster, _, _ = partitioned_with_replaced_put(conflicts, side)
@@ -118,7 +118,7 @@ def test_the_planted_bug_of_not_storing_replaced_operation_ids_is_caught() -> No
         test_a_late_retry_does_not_revive_a_replaced_value("siblings", "replica")
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     ("line", "reply"),
     [
@@ -139,7 +139,7 @@ def test_a_late_retry_does_not_make_a_replaced_value_visible_to_any_command(
     assert cluster.call(far[0], line) == reply
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_late_retry_does_not_revive_a_deleted_key(conflicts: str) -> None:
     cluster, near, _ = partitioned_with_replaced_put(conflicts)
     assert cluster.call(near[0], "DEL b:{k}") == 1
@@ -157,7 +157,7 @@ def test_a_late_retry_does_not_make_an_expired_key_appear_in_listings() -> None:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("edit", ["APPEND b:{k} +", "GETSET b:{k} +", "GETDEL b:{k}"])
-@always_writable
+@each_always_writable_kind
 def test_edits_and_pops_replace_a_retried_write(conflicts: str, edit: str) -> None:
     cluster, near, far = partitioned(conflicts)
     near, far = far, near
@@ -189,7 +189,7 @@ def test_a_retry_is_kept_if_its_first_attempt_never_arrived(conflicts: str, valu
     cluster.world.run(5_000)
     asked = cluster.count_sent(DeduplicationAsk)
     assert values_shown(cluster) == {values}
-    assert cluster.count_sent(DeduplicationAsk) == asked and not count_rows(cluster, IN_DOUBT)
+    assert cluster.count_sent(DeduplicationAsk) == asked and not count_rows(cluster, IN_DOUBT_ROW_PREFIX)
 
 
 @pytest.mark.parametrize("side", SIDES)
@@ -230,7 +230,7 @@ def test_a_bucket_conversion_keeps_the_value_that_replaced_a_late_retry(before: 
     assert values_shown(cluster) == {(b"new",)}
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_fallback_does_not_apply_a_late_retry_over_later_writes(conflicts: str) -> None:
     cluster, near, _ = partitioned(conflicts, "fallbacks")
     cluster.put(near[0], KEY, b"old", operation=PUT)
@@ -272,7 +272,7 @@ def race_with_second_round(cluster: SlowLinks, line: str, writes: int) -> list[l
     return [cluster.values(node, KEY, r=3) for node in cluster.nodes]
 
 
-@pytest.mark.parametrize("line", PUTS)
+@pytest.mark.parametrize("line", PUT_COMMANDS)
 def test_a_late_second_round_does_not_revive_a_replaced_value(line: str) -> None:
     assert race_with_second_round(SlowLinks("siblings"), line, WRITES) == [[b"new"]] * 4
 
@@ -282,10 +282,10 @@ def test_a_replaced_put_stays_replaced_even_if_the_keys_list_of_operation_ids_is
     for operation in range(1, WRITES):
         cluster.call(cluster.first, f"KV.PUT b:{{k}} x OP {operation}; GETDEL b:{{k}}")
     cluster.world.run(100)
-    assert race_with_second_round(cluster, PUTS[0], 1) == [[b"new"]] * 4
+    assert race_with_second_round(cluster, PUT_COMMANDS[0], 1) == [[b"new"]] * 4
 
 
-@pytest.mark.parametrize("line", PUTS)
+@pytest.mark.parametrize("line", PUT_COMMANDS)
 def test_a_second_round_does_not_overwrite_the_writes_that_replaced_its_value(line: str) -> None:
     cluster = SlowLinks("lww")
     (editor, other, setter), (fallback,) = cluster.preference_list(KEY)
@@ -355,7 +355,7 @@ def test_replaced_operations_are_remembered_through_a_long_partition_and_dropped
     cluster.world.run(2 * EXPIRED_KEPT_MS)
     cluster.heal()
     cluster.world.run(2 * EXPIRED_KEPT_MS + 10_000)
-    assert count_rows(cluster, ENTRY_ROWS) == count_rows(cluster, IN_DOUBT) == 0
+    assert count_rows(cluster, ENTRY_ROW_PREFIX) == count_rows(cluster, IN_DOUBT_ROW_PREFIX) == 0
     assert values_shown(cluster) == {(b"new",)}
 
 
@@ -458,7 +458,7 @@ class RandomHistory:
 @pytest.mark.extended
 @pytest.mark.parametrize("seed", [*range(12), 329])
 @pytest.mark.parametrize("blind", [False, True])
-@always_writable
+@each_always_writable_kind
 def test_no_random_history_revives_or_loses_a_value(conflicts: str, blind: bool, seed: int) -> None:
     history = RandomHistory(seed, conflicts, blind)
     assert not history.faults(7 if seed < 12 else 12), history.log

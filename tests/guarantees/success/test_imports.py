@@ -28,8 +28,8 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, Context
 from quorate.values.elements.elements import HASH, SET
-from tests.guarantees.support.clusters import configure, session_at
-from tests.guarantees.support.commands import always_writable, every_kind
+from tests.guarantees.support.clusters import configure_bucket, session_at
+from tests.guarantees.support.commands import each_always_writable_kind, each_bucket_kind
 from tests.guarantees.support.importing import (
     Calls,
     Killed,
@@ -63,7 +63,7 @@ def fill(cluster: RedisCluster, conflicts: str, then: str) -> dict[str, str]:
 
 
 @pytest.mark.extended
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize("held", ["PING", "SET @ old EX 7000", "SADD @ old; EXPIRE @ 7000", "HSET @ f 1; PERSIST @"])
 def test_writes_to_an_imported_key_renew_the_ttl_of_the_new_bucket(
     tmp_path, monkeypatch, conflicts: str, held: str
@@ -80,7 +80,7 @@ def test_writes_to_an_imported_key_renew_the_ttl_of_the_new_bucket(
 
 
 @pytest.mark.extended
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize(("then", "target_ttl"), [("PERSIST @", 300), ("PEXPIRE @ 50500", 300), ("PING", 0)])
 def test_explicit_ttls_are_imported_exactly(tmp_path, monkeypatch, conflicts: str, then: str, target_ttl: int) -> None:
     cluster = import_cluster(monkeypatch, conflicts, target_ttl)
@@ -145,7 +145,7 @@ def test_all_exported_parts_of_a_collection_get_the_ttl_of_its_first_part() -> N
     assert asyncio.run(values()) == [Value(b'["a"]', "t", 5_000, 0, True), Value(b'["b"]', "t", 5_000, 1, True)]
 
 
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize(
     "put", ["KV.PUT @ v", f'KV.PUT @ ["a"] TYPE {MEDIA_TYPES[SET]}', f'KV.PUTPART @ 0 {MEDIA_TYPES[SET]} ["a"]']
 )
@@ -206,7 +206,7 @@ def import_siblings(folder: Path, calls: Calls) -> Progress:
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("last", range(5))
 def test_an_import_keeps_the_order_of_siblings_within_a_key(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str, last: int
@@ -287,12 +287,12 @@ def import_rows(folder: Path, calls: Calls) -> Progress:
     return import_file(folder, body, sink_of(calls))
 
 
-@always_writable
+@each_always_writable_kind
 def test_client_writes_made_after_an_import_was_interrupted_survive_its_resumption(
     tmp_path: Path, conflicts: str
 ) -> None:
     cluster = SmallCluster()
-    configure(cluster, conflicts=conflicts)
+    configure_bucket(cluster, conflicts=conflicts)
     cluster.world.run(20)
 
     def seen(key: bytes) -> Context:
@@ -323,7 +323,7 @@ def test_client_writes_made_after_an_import_was_interrupted_survive_its_resumpti
 
 
 @pytest.mark.slow
-@every_kind
+@each_bucket_kind
 def test_an_import_row_whose_operation_id_is_forgotten_is_reported_and_not_stored_again(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str
 ) -> None:
@@ -360,7 +360,7 @@ def import_hashes(folder: Path, calls: Calls) -> Progress:
     return import_file(folder, body, sink_of(calls))
 
 
-@every_kind
+@each_bucket_kind
 def test_a_resumed_import_keeps_later_writes_of_collections(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, conflicts: str
 ) -> None:
@@ -378,7 +378,7 @@ def test_a_resumed_import_keeps_later_writes_of_collections(
     assert (progress.imported, progress.rejected) == (5, 2)
 
 
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize(
     ("later", "wanted", "rejected"), [("HINCRBY b:large c 5", b"6", 0), ("HDEL b:large c", None, 2)]
 )

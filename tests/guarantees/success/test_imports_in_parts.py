@@ -7,9 +7,9 @@ from typing import Any
 
 import pytest
 
-from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
-from quorate.values.elements.changes import NOT_CONTINUED
-from tests.guarantees.support.commands import EVERY_TYPE, always_writable, collection_json, every_kind
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
+from quorate.values.elements.changes import NOT_CONTINUED_ERROR
+from tests.guarantees.support.commands import EVERY_TYPE, collection_json, each_always_writable_kind, each_bucket_kind
 from tests.guarantees.support.importing import (
     Calls,
     execute,
@@ -38,7 +38,7 @@ def put_first_part(
 
 
 @pytest.mark.slow
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize("ending", ["DEL @", "PEXPIRE @ 1", "RENAME @ b:{k}"])
 def test_an_import_part_that_races_with_the_removal_of_its_key_does_not_recreate_it(
     conflicts: str, ending: str
@@ -52,18 +52,18 @@ def test_an_import_part_that_races_with_the_removal_of_its_key_does_not_recreate
 
 
 @pytest.mark.slow
-@every_kind
+@each_bucket_kind
 def test_a_delete_at_another_coordinator_removes_all_acknowledged_import_parts(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms, members in product(range(14), (20, 300)):
         key = f"b:{{k}}{delay_ms}-{members}"
         part = put_first_part(cluster, key, members)[1]
         reply, _ = race(cluster, (2, cluster.first, part), (delay_ms, cluster.second, f"KV.DEL {key}"))
-        assert cluster.call(cluster.second, f"SCARD {key}") == 0 or NOT_CONTINUED in str(reply), key
+        assert cluster.call(cluster.second, f"SCARD {key}") == 0 or NOT_CONTINUED_ERROR in str(reply), key
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts: str) -> None:
     cluster, left = tagged_cluster(f"conflicts={conflicts}"), set[int]()
     for delay_ms in range(14):
@@ -72,12 +72,12 @@ def test_an_imported_part_that_races_with_a_delete_reports_the_delete(conflicts:
         # The delete keeps members that it has not seen.
         delete = f"KV.DEL {key} CTX {cluster.call(1, f'KV.GET {key}')[0].decode()}"
         reply = str(race(cluster, (2, cluster.first, part), (delay_ms, cluster.second, delete))[0])
-        if reply.startswith("UNKNOWN") and NOT_CONTINUED in reply:
+        if reply.startswith("UNKNOWN") and NOT_CONTINUED_ERROR in reply:
             left.add(cluster.call(1, f"SCARD {key}"))
     assert left == {20}
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("other_side", ["DEL b:k", *RECREATIONS[::2]])
 def test_no_part_is_imported_after_a_delete_on_the_other_side_of_a_partition(conflicts: str, other_side: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
@@ -89,7 +89,7 @@ def test_no_part_is_imported_after_a_delete_on_the_other_side_of_a_partition(con
 
 
 @pytest.mark.extended
-@every_kind
+@each_bucket_kind
 def test_an_imported_part_does_not_undo_an_expire(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for delay_ms in range(8):
@@ -99,13 +99,15 @@ def test_an_imported_part_does_not_undo_an_expire(conflicts: str) -> None:
         assert cluster.call(cluster.second, f"TTL {key}") > 90, delay_ms
 
 
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize("members", [1, 300])
 def test_an_imported_part_is_not_added_to_a_recreated_collection(conflicts: str, members: int) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     for recreation in RECREATIONS:
         part = put_first_part(cluster, "b:k", members)[1]
-        assert str(cluster.call(cluster.second, f"{recreation.replace('@', 'b:k')}; {part}")).endswith(NOT_CONTINUED)
+        assert str(cluster.call(cluster.second, f"{recreation.replace('@', 'b:k')}; {part}")).endswith(
+            NOT_CONTINUED_ERROR
+        )
         assert str(cluster.call(cluster.second, f"{part} RETRY")).startswith("UNKNOWN")
         assert cluster.call(cluster.second, "SMEMBERS b:k") == [b"new"]
 
@@ -114,7 +116,7 @@ def test_an_imported_part_is_refused_if_its_key_was_recreated_right_after_the_fi
     cluster = tagged_cluster()
     lines = ["SADD b:k busy", f'KV.PUT b:k ["a"] TYPE {SET}', "DEL b:k", "SADD b:k new"]
     context = race(cluster, *[(at / 10, cluster.first, line) for at, line in enumerate(lines)])[1].decode()
-    assert NOT_CONTINUED in str(cluster.call(cluster.first, f'KV.PUTPART b:k 1 {SET} ["b"] CTX {context}'))
+    assert NOT_CONTINUED_ERROR in str(cluster.call(cluster.first, f'KV.PUTPART b:k 1 {SET} ["b"] CTX {context}'))
 
 
 @pytest.mark.extended
@@ -131,7 +133,7 @@ def test_an_imported_part_extends_its_collection_whatever_the_key_held_before(
         assert cluster.call(cluster.second, f"{part} RETRY") == b"OK" and cluster.call(1, "TTL b:k") == 50
 
 
-@every_kind
+@each_bucket_kind
 def test_clients_may_remove_members_of_a_collection_that_is_still_being_imported(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     part = put_first_part(cluster, "b:k")[1]
@@ -142,7 +144,7 @@ def test_an_imported_part_needs_the_context_of_its_own_key() -> None:
     cluster = tagged_cluster()
     absent = cluster.context()
     part, other = put_first_part(cluster, "b:k")[0], put_first_part(cluster, "b:other")[1].split()[-1]
-    for context, error in ((other, FOREIGN_CONTEXT), (absent, "first part"), ("x", "malformed")):
+    for context, error in ((other, FOREIGN_CONTEXT_ERROR), (absent, "first part"), ("x", "malformed")):
         assert error in str(cluster.call(1, f"{part} CTX {context}"))
 
 
@@ -159,7 +161,7 @@ def test_an_imported_part_in_multi_is_reported_as_unchecked_unless_the_leader_ru
     assert f'"{2 * members}-0"'.encode() in cluster.call(1, "KV.GET b:k")[1][0][0]
 
 
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize(("then", "rejected"), [("PING", 0), ("DEL c:k; SADD c:k new", 2)])
 def test_an_import_reports_a_key_that_a_client_has_recreated(tmp_path, monkeypatch, conflicts, then, rejected) -> None:
     cluster = import_cluster(monkeypatch, conflicts)
@@ -175,7 +177,7 @@ def test_an_import_reports_a_key_that_a_client_has_recreated(tmp_path, monkeypat
 
 
 @pytest.mark.slow
-@every_kind
+@each_bucket_kind
 def test_a_resumed_import_does_not_extend_a_collection_that_a_client_has_recreated(
     tmp_path, monkeypatch, conflicts: str
 ) -> None:

@@ -11,7 +11,7 @@ from quorate.cli.import_export.export_format import Value, write_line
 from quorate.cli.import_export.journal import Journal
 from quorate.data.typed.typed_values import MEDIA_TYPES
 from quorate.values.elements.elements import SET
-from tests.guarantees.support.commands import always_writable, to_single_values
+from tests.guarantees.support.commands import each_always_writable_kind, each_single_value_kind
 from tests.guarantees.support.importing import (
     Killed,
     copied_expiries,
@@ -194,7 +194,7 @@ def test_an_import_resumed_with_a_smaller_batch_size_completes_its_collection(tm
     assert execute(cluster, "SCARD c:k") == 100 * MEMBERS
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_resumed_import_rejects_the_row_of_an_incremented_key_and_continues(
     tmp_path, monkeypatch, conflicts: str
 ) -> None:
@@ -237,7 +237,7 @@ def test_parts_exported_by_an_earlier_release_get_the_ttl_of_the_first_part(
     assert execute(cluster, "SCARD c:k") == members
 
 
-@to_single_values
+@each_single_value_kind
 @pytest.mark.parametrize("puts", [1, 2])
 def test_an_import_into_a_bucket_without_siblings_stores_the_newest_sibling(
     tmp_path, monkeypatch, conflicts: str, puts: int

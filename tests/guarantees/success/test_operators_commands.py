@@ -11,7 +11,7 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin, MembershipChange
-from quorate.node.common.ring.obstacles import CONNECTING_MS
+from quorate.node.common.ring.obstacles import MAJORITY_WAIT_MS
 from tests.guarantees.support.clusters import add_members
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
@@ -29,7 +29,7 @@ def with_single_copies() -> MembershipCluster:
     return cluster
 
 
-def transfers(cluster: MembershipCluster, number: int) -> dict[str, Any]:
+def fetch_transfer_report(cluster: MembershipCluster, number: int) -> dict[str, Any]:
     found = cluster.call(cluster.nodes[number].transfers)
     assert isinstance(found, Admin)
     return found.document
@@ -46,7 +46,7 @@ def test_a_plan_blocked_by_a_dead_member_names_it_and_suggests_a_command_that_wo
     begun = cluster.commit(1, change)
     assert isinstance(begun, Admin)
     cluster.world.run(60_000)
-    for document in (begun.document, transfers(cluster, 1), transfers(cluster, 4)):
+    for document in (begun.document, fetch_transfer_report(cluster, 1), fetch_transfer_report(cluster, 4)):
         (blocked,) = document["blocked"]
         assert "n2: not answering" in blocked and "`quorate abort`" in blocked and "--stopped" in blocked
     assert isinstance(cluster.abort(1), Admin)
@@ -83,7 +83,7 @@ def test_a_plan_that_cannot_finish_is_reported_before_it_starts(change: Membersh
     foreseen = cluster.plan(1, change)["blocked"]
     assert isinstance(cluster.commit(1, change), Admin)
     cluster.world.run(90_000)
-    document = transfers(cluster, 1)
+    document = fetch_transfer_report(cluster, 1)
     assert bool(foreseen) == (document["plan"] is not None), "it has ended unless that was foreseen"
 
 
@@ -111,7 +111,7 @@ def test_a_blocked_join_names_the_new_node_that_never_connects() -> None:
     begun = cluster.commit(1, MembershipChange("join", "n4"))
     assert isinstance(begun, Admin) and begun.document["blocked"] == [], "it is about to connect"
     cluster.world.run(15_000)
-    (blocked,) = transfers(cluster, 1)["blocked"]
+    (blocked,) = fetch_transfer_report(cluster, 1)["blocked"]
     assert "n4: not answering" in blocked and "abort" in blocked
     assert isinstance(cluster.abort(1), Admin)
     cluster.until_steady()
@@ -124,7 +124,7 @@ def test_a_membership_plan_reports_that_a_majority_of_members_is_lost() -> None:
     for number in (3, 4):
         cluster.kill(number)
     cluster.world.run(10_000)
-    blocked = transfers(cluster, 1)["blocked"]
+    blocked = fetch_transfer_report(cluster, 1)["blocked"]
     assert "no majority" in blocked[0] and "`quorate force --lost n2 --lost n3 --lost n4`" in blocked[0]
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].force(["n2", "n3", "n4"], reply)), Admin)
     cluster.until_steady()
@@ -137,7 +137,7 @@ def test_a_plan_that_waits_for_a_dead_leaving_member_says_how_long_it_will_wait(
     cluster.kill(2)
     cluster.begin(1, MembershipChange("leave", "n2"))
     cluster.world.run(20_000)
-    (blocked,) = transfers(cluster, 1)["blocked"]
+    (blocked,) = fetch_transfer_report(cluster, 1)["blocked"]
     assert "n2: not answering" in blocked and "a minute" in blocked
     cluster.until_steady()
 
@@ -153,7 +153,7 @@ def test_a_plan_that_cannot_finish_can_still_be_aborted() -> None:
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"one", {"r": "2", "w": "2"}, reply))
     cluster.world.run(60_000)
     assert cluster.stage(1) == Stage.READ_OLD
-    (blocked,) = transfers(cluster, 1)["blocked"]
+    (blocked,) = fetch_transfer_report(cluster, 1)["blocked"]
     assert "n2: not answering" in blocked and "`quorate abort`" in blocked
     assert isinstance(cluster.abort(1), Admin)
     cluster.run_until(lambda: cluster.stage(1) is None, "it is taken back")
@@ -182,7 +182,7 @@ def test_without_a_majority_commands_give_advice_immediately() -> None:
         refused = cluster.call(command)
         assert isinstance(refused, Failure) and refused.kind == "unavailable"
         assert "n2: not answering" in refused.message and "`quorate force --lost n2`" in refused.message
-        assert cluster.world.now_ms - began_ms <= CONNECTING_MS + 100
+        assert cluster.world.now_ms - began_ms <= MAJORITY_WAIT_MS + 100
 
 
 def test_force_and_status_advise_resetting_the_replica_count_while_writes_fail() -> None:

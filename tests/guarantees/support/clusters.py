@@ -15,7 +15,7 @@ from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 
 
-def configure(cluster: SmallCluster, bucket: bytes = b"b", **changes: str) -> Admin:
+def configure_bucket(cluster: SmallCluster, bucket: bytes = b"b", **changes: str) -> Admin:
     """Change properties of a bucket through n1."""
     reply = cluster.call(lambda reply: cluster.nodes[1].set_bucket(bucket, changes, reply))
     assert isinstance(reply, Admin), reply
@@ -37,7 +37,7 @@ def isolate(cluster: SmallCluster, *nodes: int) -> None:
             cluster.cut(node, other)
 
 
-def third_of(cluster: SmallCluster) -> int:
+def third_replica_of(cluster: SmallCluster) -> int:
     """The third replica of the keys with the tag `{k}`."""
     return cluster.preference_list(b"{k}")[0][2]
 

@@ -12,9 +12,9 @@ import pytest
 
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key
 
-always_writable = pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-to_single_values = pytest.mark.parametrize("conflicts", ["lww", "none"])
-every_kind = pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
+each_always_writable_kind = pytest.mark.parametrize("conflicts", ["siblings", "lww"])
+each_single_value_kind = pytest.mark.parametrize("conflicts", ["lww", "none"])
+each_bucket_kind = pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
 
 
 def code_or_value(reply: Any) -> Any:
@@ -24,10 +24,10 @@ def code_or_value(reply: Any) -> Any:
 
 MEMBERS = " ".join(map(str, range(2_000)))
 
-PUTS = ["SET b:{k} v", "KV.PUT b:{k} v OP 7"]
+PUT_COMMANDS = ["SET b:{k} v", "KV.PUT b:{k} v OP 7"]
 
 
-def convert(cluster: RedisCluster, conflicts: str) -> None:
+def convert_bucket_and_wait(cluster: RedisCluster, conflicts: str) -> None:
     assert not isinstance(cluster.call(cluster.first, f"KV.BUCKET b conflicts={conflicts}"), Exception)
     cluster.world.run(5_000)
     assert cluster.nodes[cluster.first].view.bucket(b"b").properties.conflicts == conflicts

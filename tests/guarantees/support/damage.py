@@ -34,14 +34,14 @@ def ram_folder() -> Iterator[Path]:
         yield Path(folder)
 
 
-def offsets(count: int, tried_max: int) -> range:
+def spread_offsets(count: int, tried_max: int) -> range:
     """At most about `tried_max` of the first `count` offsets, evenly spread; all if every offset is wanted."""
     return range(0, count, 1 if EVERY_OFFSET else max(1, -(-count // tried_max)))
 
 
 def damaged_variants(content: bytes, tried_max: int) -> Iterator[tuple[str, bytes]]:
-    """Yield (description, damaged content) for a truncation and a flipped bit at each of `offsets`."""
-    for offset in offsets(len(content), tried_max):
+    """Yield (description, damaged content) for a truncation and a flipped bit at each of `spread_offsets`."""
+    for offset in spread_offsets(len(content), tried_max):
         yield f"cut at {offset}", content[:offset]
         bit = offset % 8
         flipped = content[offset] ^ (1 << bit)
@@ -90,11 +90,11 @@ def write_store_files(folder: Path, files: dict[str, bytes]) -> Path:
     return folder
 
 
-# Programs that are killed with their store open. `STORE` leaves every kind of file: tables from a run that closed the
-# store, a table and the log from a run that did not, and a manifest that covers both runs.
+# Programs that are killed with their store open. `WRITE_STORE_SCRIPT` leaves every kind of file: tables from a run that
+# closed the store, a table and the log from a run that did not, and a manifest that covers both runs.
 
-WRITES = 6
-STORE = f"""
+WRITES_PER_INCARNATION = 6
+WRITE_STORE_SCRIPT = f"""
 import os, signal, sys
 from pathlib import Path
 from quorate.adapters.storage.rocksdb import RocksDbEngine
@@ -102,7 +102,7 @@ from quorate.base.ports import Space
 
 def live(incarnation):
     engine = RocksDbEngine(Path(sys.argv[1]), lambda callback: None)
-    for number in range({WRITES}):
+    for number in range({WRITES_PER_INCARNATION}):
         if incarnation == 2 and number == 2:
             for family in engine._families:
                 family.flush()
@@ -122,9 +122,11 @@ def run_and_be_killed(program: str, path: Path) -> None:
     assert ended.returncode == -signal.SIGKILL, ended.stderr
 
 
-END = b"\xff" * 64
+SCAN_END_KEY = b"\xff" * 64
 INCARNATIONS = (1, 2)
-ONCE_WRITTEN = {b"%d-%d" % (incarnation, number) for incarnation in INCARNATIONS for number in range(WRITES)}
+ONCE_WRITTEN = {
+    b"%d-%d" % (incarnation, number) for incarnation in INCARNATIONS for number in range(WRITES_PER_INCARNATION)
+}
 STORE_KEYS = {*ONCE_WRITTEN, b"k"}
 
 
@@ -149,8 +151,13 @@ def _is_whole(engine: RocksDbEngine, space: Space) -> bool:
     found = {key: engine.get(space, key) for key in STORE_KEYS}
     assert found[b"k"] is None or found[b"k"] in ONCE_WRITTEN
     assert {found[key] for key in ONCE_WRITTEN} <= {None, b"written"}
-    assert dict(engine.scan(space, b"", END)) == {key: value for key, value in found.items() if value is not None}
-    return found == {**dict.fromkeys(ONCE_WRITTEN, b"written"), b"k": b"%d-%d" % (INCARNATIONS[-1], WRITES - 1)}
+    assert dict(engine.scan(space, b"", SCAN_END_KEY)) == {
+        key: value for key, value in found.items() if value is not None
+    }
+    return found == {
+        **dict.fromkeys(ONCE_WRITTEN, b"written"),
+        b"k": b"%d-%d" % (INCARNATIONS[-1], WRITES_PER_INCARNATION - 1),
+    }
 
 
 def check(path: Path, what: str) -> str:

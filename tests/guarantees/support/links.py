@@ -15,7 +15,7 @@ from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import Rule
 
-ABOUT_RINGS = (
+RING_MESSAGE_TYPES = (
     protocol.Prepare,
     protocol.Accept,
     protocol.Promise,
@@ -36,7 +36,9 @@ def strict_cluster(size: int, strict: bool = True) -> MembershipCluster:
 
 def ring_messages_of(members: Container[int]) -> Rule:
     """Select the messages through which these members learn of rings, or vote on them."""
-    return lambda sender, target, message: isinstance(message, ABOUT_RINGS) and (sender in members or target in members)
+    return lambda sender, target, message: (
+        isinstance(message, RING_MESSAGE_TYPES) and (sender in members or target in members)
+    )
 
 
 class SlowLinks(RedisCluster):
@@ -53,7 +55,7 @@ class SlowLinks(RedisCluster):
         else:
             super().transmit(sender, target, message)
 
-    def be_impatient(self, node: int) -> None:
+    def shorten_retry_interval(self, node: int) -> None:
         """Shorten the node's retry interval, so that its increments stop waiting for a held put before that put tries a
         fallback."""
         self.nodes[node].coordinator.ports.options = replace(self.options, retry_ms=10)

@@ -33,17 +33,17 @@ class SlowNetwork(MembershipCluster):
     """
 
     def __init__(self, size: int, seed: int = 1) -> None:
-        self._delays = random.Random(f"delays {seed}")
-        self._arrivals: dict[tuple[int, int], float] = {}
+        self._delay_random = random.Random(f"delays {seed}")
+        self._last_arrival_ms_by_link: dict[tuple[int, int], float] = {}
         self.delays_enabled = False
         super().__init__(size, defaults=msgspec.structs.replace(default_properties(size), strict=True))
         self.delays_enabled = True
 
     def transmit(self, sender: int, target: int, message: PeerMessage) -> None:
         now_ms = self.world.now_ms
-        delay_ms = DELAY_MAX_MS ** self._delays.random() if self.delays_enabled else 1.0
-        arrival_ms = max(now_ms + delay_ms, self._arrivals.get((sender, target), 0.0))
-        self._arrivals[sender, target] = arrival_ms
+        delay_ms = DELAY_MAX_MS ** self._delay_random.random() if self.delays_enabled else 1.0
+        arrival_ms = max(now_ms + delay_ms, self._last_arrival_ms_by_link.get((sender, target), 0.0))
+        self._last_arrival_ms_by_link[sender, target] = arrival_ms
         self.delay_ms = {sender: arrival_ms - now_ms}
         super().transmit(sender, target, message)
 
@@ -61,27 +61,27 @@ class Traffic:
         """The number of requests that were answered."""
         self._replaced_by: dict[bytes, list[bytes]] = {}
         """Maps a value to the values of the writes that had seen it, except refused writes."""
-        self._newest: dict[bytes, dict[bytes, bool]] = {}
+        self._newest_values_by_key: dict[bytes, dict[bytes, bool]] = {}
         """Key → acknowledged values that no acknowledged write is known to have replaced."""
         self._random = random.Random(seed)
-        self._written = 0
+        self._write_count = 0
         self._stopped = False
         self.pending = 0
         """The number of requests that have no reply yet."""
         for _ in range(clients):
-            cluster.world.at(self._random.random() * THINK_MS, self._turn)
+            cluster.world.at(self._random.random() * THINK_MS, self._start_round)
 
     def stop(self) -> None:
         """Start no new requests, and wait for those in progress."""
         self._stopped = True
         self.cluster.run_until(lambda: self.pending == 0, "every request is answered")
 
-    def _turn(self) -> None:
+    def _start_round(self) -> None:
         if self._stopped:
             return
         key = self._random.choice(self.keys)
         request = GetRequest(BUCKET, key, 2, TIMEOUT_MS)
-        before = list(self._newest.get(key, {}))
+        before = list(self._newest_values_by_key.get(key, {}))
         self._send_request(
             lambda node, reply: node.get(request, reply), lambda result: self._on_read(key, before, result)
         )
@@ -90,13 +90,15 @@ class Traffic:
         """Check a read, then write. `before` has the values that were acknowledged, and not replaced, when it began."""
         if not isinstance(result, GetResult):
             self.failures.append(result)
-            self._think()
+            self._schedule_next_round()
             return
         present = {sibling.value: True for sibling in result.siblings}
         for value in before:
-            assert self._incarnations_on(value, present), f"a read of {key!r} missed {value!r}, and got {list(present)}"
-        self._written += 1
-        value = b"%s:%d" % (key, self._written)
+            assert self._is_stored_or_replaced(value, present), (
+                f"a read of {key!r} missed {value!r}, and got {list(present)}"
+            )
+        self._write_count += 1
+        value = b"%s:%d" % (key, self._write_count)
         seen = list(present)
         for replaced in seen:
             self._replaced_by.setdefault(replaced, []).append(value)
@@ -108,7 +110,7 @@ class Traffic:
     def _on_written(self, key: bytes, value: bytes, seen: list[bytes], result: PutResult | Failure) -> None:
         if isinstance(result, PutResult):
             self.acknowledged[value] = key
-            newest = self._newest.setdefault(key, {})
+            newest = self._newest_values_by_key.setdefault(key, {})
             for replaced in seen:
                 newest.pop(replaced, None)
             newest[value] = True
@@ -117,10 +119,10 @@ class Traffic:
         if isinstance(result, Failure) and result.kind != "unknown":
             for replaced in seen:
                 self._replaced_by[replaced].remove(value)
-        self._think()
+        self._schedule_next_round()
 
-    def _think(self) -> None:
-        self.cluster.world.at(THINK_MS * (0.5 + self._random.random()), self._turn)
+    def _schedule_next_round(self) -> None:
+        self.cluster.world.at(THINK_MS * (0.5 + self._random.random()), self._start_round)
 
     def _send_request(self, start: Callable[[Any, Callable[[Any], None]], None], done: Callable[[Any], None]) -> None:
         """Send a request through any running, connected node. If that node dies, the outcome is unknown."""
@@ -161,9 +163,9 @@ class Traffic:
             assert all(answer == answers[0] for answer in answers), (key, answers)
             present.update(dict.fromkeys(answers[0], True))
         for value in self.acknowledged:
-            assert self._incarnations_on(value, present), f"{value!r} was acknowledged and is gone"
+            assert self._is_stored_or_replaced(value, present), f"{value!r} was acknowledged and is gone"
 
-    def _incarnations_on(self, value: bytes, present: dict[bytes, bool]) -> bool:
+    def _is_stored_or_replaced(self, value: bytes, present: dict[bytes, bool]) -> bool:
         reached, left = {value: True}, [value]
         while left:
             one = left.pop()

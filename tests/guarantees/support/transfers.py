@@ -11,7 +11,7 @@ from quorate.interface.store import NO_REMEDY, Remedy
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.register_cluster import cut_off, lose
+from tests.unit.register_cluster import cut_off, kill_and_wait
 from tests.unit.transaction_cluster import Client
 
 EU = (1, 3, 5)
@@ -51,7 +51,7 @@ def tear_transfer(
     transfer(cluster, target)
     for number in lost:
         hints = cluster.nodes[number].storage.hints
-        hints.by_replica.clear()
+        hints.backlog_by_replica.clear()
         data = cluster.engines[number].data
         for key in [key for key in data if key[0] == Space.HINTS]:
             del data[key]
@@ -59,7 +59,7 @@ def tear_transfer(
     cluster.world.run(10)
     assert isinstance(execute(cluster, 1, "INCRBY", arrives, 0), int)
     cluster.world.run(300)
-    lose(cluster, lost)
+    kill_and_wait(cluster, lost)
 
 
 def force_removal(

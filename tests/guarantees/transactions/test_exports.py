@@ -29,14 +29,14 @@ from quorate.interface.store import Admin, MembershipChange
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from quorate.node.consistent.transactions.messages import SnapshotStep
 from quorate.values.transactions.protocol import APPLY, COMMIT
-from tests.unit.compat.old_cluster import migrate, undecided_at
+from tests.unit.compat.old_cluster import migrate_members, undecided_at
 from tests.unit.resp_session import Session
 from tests.unit.transaction_cluster import Client, TransactionCluster
 
 # --- The snapshots that an export reads.
 
 
-ACCOUNTS = [f"b:{number}" for number in range(24)]
+ACCOUNT_KEYS = [f"b:{number}" for number in range(24)]
 
 
 def open_snapshot(cluster: TransactionCluster, node: int, bucket: str = "b") -> int:
@@ -49,7 +49,7 @@ def open_snapshot(cluster: TransactionCluster, node: int, bucket: str = "b") -> 
     raise AssertionError(number)
 
 
-def pages(cluster: TransactionCluster, node: int, number: int, bucket: str = "b") -> Iterator[list[Any]]:
+def read_snapshot_pages(cluster: TransactionCluster, node: int, number: int, bucket: str = "b") -> Iterator[list[Any]]:
     cursor = b""
     while True:
         reply = cluster.client(node).call("KV.SNAPSHOT", bucket, "READ", number, cursor)
@@ -64,13 +64,13 @@ def read_snapshot_values(
     cluster: TransactionCluster, node: int, number: int = 0, bucket: str = "b"
 ) -> dict[bytes, bytes]:
     number = number or open_snapshot(cluster, node, bucket)
-    rows = [row for page in pages(cluster, node, number, bucket) for row in page]
+    rows = [row for page in read_snapshot_pages(cluster, node, number, bucket) for row in page]
     assert cluster.client(node).call("KV.SNAPSHOT", bucket, "CLOSE", number) == b"OK"
     assert len({key for key, _ in rows}) == len(rows)
     return {key: found[0][0] for key, found in rows}
 
 
-def pair(size: int = 3, **more: Any) -> TransactionCluster:
+def cluster_with_accounts(size: int = 3, **more: Any) -> TransactionCluster:
     cluster = TransactionCluster(size, **more)
     assert cluster.client(1).call("MSET", "b:x", 100, "b:y", 100, "c:y", 100) == b"OK"
     cluster.world.run(FORGET_AFTER_MS + 1_000)
@@ -83,20 +83,20 @@ class Bank:
     def __init__(self, cluster: TransactionCluster, nodes: list[int], seed: int) -> None:
         self._cluster = cluster
         self._random = Random(seed)
-        self._moves = 0
+        self._rename_count = 0
         self.commit_count = 0
         self.errors: list[bytes] = []
-        words = [word for name in [*ACCOUNTS, "b:moving0"] for word in (name, 100)]
+        words = [word for name in [*ACCOUNT_KEYS, "b:moving0"] for word in (name, 100)]
         assert cluster.client(nodes[0]).call("MSET", *words) == b"OK"
         for place, node in enumerate([*nodes, *nodes]):
             self._send(cluster.client(node), place == 0)
 
     def _send(self, client: Client, moves: bool) -> None:
         if moves:
-            self._moves += 1
-            client.send(["RENAME", f"b:moving{self._moves - 1}", f"b:moving{self._moves}"])
+            self._rename_count += 1
+            client.send(["RENAME", f"b:moving{self._rename_count - 1}", f"b:moving{self._rename_count}"])
         else:
-            source, target = self._random.sample(ACCOUNTS, 2)
+            source, target = self._random.sample(ACCOUNT_KEYS, 2)
             client.send_multi([("DECRBY", source, 7), ("INCRBY", target, 7)])
         self._wait(client, moves)
 
@@ -142,14 +142,14 @@ def test_an_export_has_the_exact_total_if_one_member_takes_its_snapshot_late() -
 
 def test_an_export_has_the_exact_total_while_a_member_joins() -> None:
     cluster = TransactionCluster()
-    for key in ACCOUNTS:
+    for key in ACCOUNT_KEYS:
         cluster.client(1).call("SET", key, 100)
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
     taken = []
     while cluster.ring_now().transition is not None:
         taken.append(open_snapshot(cluster, 2))
-        cluster.client(3).multi([("DECRBY", ACCOUNTS[len(taken)], 7), ("INCRBY", ACCOUNTS[0], 7)])
+        cluster.client(3).multi([("DECRBY", ACCOUNT_KEYS[len(taken)], 7), ("INCRBY", ACCOUNT_KEYS[0], 7)])
         cluster.world.run(700)
     cluster.world.run(5_000)
     assert len(taken) > 1 and {sum(map(int, read_snapshot_values(cluster, 2, one).values())) for one in taken} == {
@@ -162,7 +162,7 @@ def test_an_export_resolves_a_dead_coordinators_pending_writes_from_the_transact
     action: int, moved: int
 ) -> None:
     """The transaction's primary key is in another bucket than the intent."""
-    cluster = pair()
+    cluster = cluster_with_accounts()
     cluster.interrupt(1, action)
     number = open_snapshot(cluster, 2, "c")
     assert any(pending.intent for pending in cluster.pending())
@@ -172,7 +172,7 @@ def test_an_export_resolves_a_dead_coordinators_pending_writes_from_the_transact
 
 @pytest.mark.extended
 def test_an_export_applies_a_committed_intent_to_a_paged_collection() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     cluster.client(1).call("SADD", "b:paged", *range(3_000))
     cluster.interrupt(1, APPLY, [("SET", "b:a", 1), ("SREM", "b:paged", 7)])
     found = read_snapshot_values(cluster, 2)
@@ -182,7 +182,7 @@ def test_an_export_applies_a_committed_intent_to_a_paged_collection() -> None:
 
 
 def test_an_export_includes_all_writes_of_a_transaction_that_is_half_applied_at_the_snapshot() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     kept = cluster.stop_before(1, APPLY)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
     cluster.run_until(lambda: bool(kept))
@@ -194,7 +194,7 @@ def test_an_export_includes_all_writes_of_a_transaction_that_is_half_applied_at_
 
 
 def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replica_is_lost() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     kept = cluster.stop_before(1, COMMIT)
     cluster.client(1).send_multi([("DECRBY", "b:x", 3), ("INCRBY", "b:y", 3)])
     cluster.run_until(lambda: bool(kept))
@@ -203,15 +203,15 @@ def test_a_transaction_committed_on_one_replica_is_exported_whole_if_that_replic
         cluster.stop_before(1, APPLY)
         kept[0]()
         cluster.world.run(5)
-    migrate(cluster)
+    migrate_members(cluster)
     number = open_snapshot(cluster, node)
-    before = {key: found[0][0] for page in pages(cluster, node, number) for key, found in page}
+    before = {key: found[0][0] for page in read_snapshot_pages(cluster, node, number) for key, found in page}
     cluster.kill(alone)
     assert read_snapshot_values(cluster, node, number) == before == {b"x": b"97", b"y": b"103"}
 
 
 def test_an_export_snapshot_is_refused_if_a_member_can_still_commit_transactions() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     cluster.cut(1, 3)
     cluster.delay_ms[1] = 20
     client = cluster.client(1)
@@ -224,7 +224,7 @@ def test_an_export_snapshot_is_refused_if_a_member_can_still_commit_transactions
 
 
 def test_an_export_snapshot_needs_a_majority_and_works_only_for_its_own_bucket() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     number = open_snapshot(cluster, 1)
     assert "no such snapshot" in str(cluster.client(1).call("KV.SNAPSHOT", "c", "READ", number))
     cluster.kill(2)
@@ -236,7 +236,7 @@ def test_an_export_snapshot_needs_a_majority_and_works_only_for_its_own_bucket()
 
 
 def test_an_emptied_replica_does_not_count_towards_a_snapshot_quorum() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     cluster.wipe(2)
     cluster.kill(3)
     cluster.come_back(2)
@@ -245,7 +245,7 @@ def test_an_emptied_replica_does_not_count_towards_a_snapshot_quorum() -> None:
 
 
 def test_a_transaction_pause_ends_if_the_node_that_began_it_dies() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     cluster.client(1).send(["KV.SNAPSHOT", "b", "OPEN"])
     cluster.run_until(lambda: cluster.nodes[2].backup_pause.holds)
     cluster.kill(1)
@@ -255,12 +255,12 @@ def test_a_transaction_pause_ends_if_the_node_that_began_it_dies() -> None:
 
 @pytest.mark.extended
 def test_export_snapshots_are_limited_in_number_and_expire_when_unread() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     read, *others = [open_snapshot(cluster, 1 + place % 2, "bc"[place % 2]) for place in range(SNAPSHOTS_MAX)]
     cluster.world.run(1_000)
     assert "too many" in str(cluster.client(3).call("KV.SNAPSHOT", "d", "OPEN"))
     for _ in range(3):
-        next(pages(cluster, 1, read))
+        next(read_snapshot_pages(cluster, 1, read))
         cluster.world.run(SNAPSHOT_LEASE_MS / 2)
     assert "no such snapshot" in str(cluster.client(2).call("KV.SNAPSHOT", "c", "READ", others[0]))
     assert read_snapshot_values(cluster, 3) == read_snapshot_values(cluster, 1, read)
@@ -286,7 +286,7 @@ def test_exported_values_equal_those_of_a_get_at_the_snapshot() -> None:
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply)), Admin)
     cluster.world.run(10_000)
     for node, number in numbers.items():
-        found = dict([row for page in pages(cluster, node, number) for row in page])
+        found = dict([row for page in read_snapshot_pages(cluster, node, number) for row in page])
         assert len(found) == len(many) + 4
         assert {key: found[key] for key in expected} == {key: [[*one[:2], one[3]]] for key, one in expected.items()}
     part = cluster.client(2).call("KV.SNAPSHOT", "b", "PART", numbers[2], "paged", "")
@@ -294,7 +294,7 @@ def test_exported_values_equal_those_of_a_get_at_the_snapshot() -> None:
 
 
 def test_an_export_does_not_keep_transactions_paused_for_a_backup_that_has_died() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     for node in cluster.nodes.values():
         cluster.call(node.backup_pause.drain)
         node.backup_pause.freeze()
@@ -305,7 +305,7 @@ def test_an_export_does_not_keep_transactions_paused_for_a_backup_that_has_died(
 
 
 def test_transactions_stay_paused_for_an_export_when_a_concurrent_backup_ends() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     client, pause = cluster.client(1), cluster.nodes[2].backup_pause
     client.send(["KV.SNAPSHOT", "b", "OPEN"])
     cluster.run_until(lambda: pause.holds)
@@ -315,7 +315,7 @@ def test_transactions_stay_paused_for_an_export_when_a_concurrent_backup_ends() 
 
 @pytest.mark.slow
 def test_a_reader_cannot_keep_transactions_paused_by_asking_every_node() -> None:
-    cluster = pair(7)
+    cluster = cluster_with_accounts(7)
     cluster.delay_ms.update(dict.fromkeys(cluster.nodes, 10))
     taken, paused_ms = list[int](), 0
 
@@ -336,7 +336,7 @@ def test_a_reader_cannot_keep_transactions_paused_by_asking_every_node() -> None
 
 
 def test_exports_of_one_bucket_leave_snapshot_slots_for_other_buckets() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     for place in range(SNAPSHOTS_PER_BUCKET_MAX):
         open_snapshot(cluster, 1 + place % 2)
     cluster.world.run(1_000)
@@ -345,7 +345,7 @@ def test_exports_of_one_bucket_leave_snapshot_slots_for_other_buckets() -> None:
 
 
 def test_a_node_with_a_full_disk_releases_old_snapshots_and_still_serves_new_exports() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     number = open_snapshot(cluster, 1)
     for engine in cluster.engines.values():
         engine.free = 0.001
@@ -357,7 +357,7 @@ def test_a_node_with_a_full_disk_releases_old_snapshots_and_still_serves_new_exp
 
 
 def test_a_key_whose_ttl_is_extended_after_the_snapshot_is_exported() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     transmit, client = cluster.transmit, cluster.client(1)
 
     def late(one: int, other: int, message: Any) -> None:
@@ -375,13 +375,13 @@ def test_a_key_whose_ttl_is_extended_after_the_snapshot_is_exported() -> None:
 
 
 def test_all_exported_parts_of_a_collection_come_from_one_version_even_if_a_replica_dies() -> None:
-    cluster = pair()
+    cluster = cluster_with_accounts()
     cluster.client(1).call("SADD", "b:set", "old")
     cluster.world.run(2_000)
     alone, node = 1, 2
     with undecided_at(cluster, alone):
         cluster.client(1).call("SADD", "b:set", "new")
-    migrate(cluster)
+    migrate_members(cluster)
     part = ["KV.SNAPSHOT", "b", "PART", open_snapshot(cluster, node), "set", ""]
     first = cluster.client(node).call(*part)
     cluster.kill(alone)
@@ -391,7 +391,7 @@ def test_all_exported_parts_of_a_collection_come_from_one_version_even_if_a_repl
 # --- The `quorate export` command.
 
 
-def export(monkeypatch: pytest.MonkeyPatch, properties: dict[str, str], *arguments: str) -> Result:
+def export_during_transfers(monkeypatch: pytest.MonkeyPatch, properties: dict[str, str], *arguments: str) -> Result:
     """Run `quorate export`, and commit a transfer before each of its requests."""
     cluster = TransactionCluster()
     cluster.client(1).call("MSET", "b:x", 100, "b:y", 100)
@@ -431,14 +431,14 @@ def export(monkeypatch: pytest.MonkeyPatch, properties: dict[str, str], *argumen
     return CliRunner().invoke(export_command, ["b", *arguments])
 
 
-def balances(lines: str) -> list[int]:
+def parse_balances(lines: str) -> list[int]:
     return [int(json.loads(line)["value"]) for line in lines.splitlines()]
 
 
 def test_an_export_has_the_exact_total_on_stdout_and_in_a_file(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
-    result = export(monkeypatch, {"conflicts": "none"})
-    assert (sum(balances(result.stdout)), result.stderr) == (200, "exported 2 keys\n")
-    to_file = export(monkeypatch, {"conflicts": "none"}, str(tmp_path / "b.jsonl"), "--json")
+    result = export_during_transfers(monkeypatch, {"conflicts": "none"})
+    assert (sum(parse_balances(result.stdout)), result.stderr) == (200, "exported 2 keys\n")
+    to_file = export_during_transfers(monkeypatch, {"conflicts": "none"}, str(tmp_path / "b.jsonl"), "--json")
     assert (json.loads(to_file.stdout), to_file.stderr) == ({"bucket": "b", "keys": 2}, "")
     assert (tmp_path / "b.jsonl").read_text() == result.stdout
 
@@ -448,12 +448,12 @@ def test_an_export_that_accepts_partial_transactions_takes_no_snapshot(monkeypat
     monkeypatch.setattr(
         exporter.SnapshotExport, "_command", lambda *words: commands.append(words[1]) or command(*words)
     )
-    result = export(monkeypatch, {"conflicts": "none"}, "--accept-partial-transactions")
-    assert result.exit_code == 0 and len(balances(result.stdout)) == 2 and "KV.SNAPSHOT" not in commands
-    export(monkeypatch, {"conflicts": "none"})
+    result = export_during_transfers(monkeypatch, {"conflicts": "none"}, "--accept-partial-transactions")
+    assert result.exit_code == 0 and len(parse_balances(result.stdout)) == 2 and "KV.SNAPSHOT" not in commands
+    export_during_transfers(monkeypatch, {"conflicts": "none"})
     assert "KV.SNAPSHOT" in commands
 
 
 @pytest.mark.parametrize("properties", [{"conflicts": "lww"}, {"read_only": "true"}])
 def test_buckets_without_transactions_are_exported(monkeypatch: pytest.MonkeyPatch, properties: dict[str, str]) -> None:
-    assert export(monkeypatch, properties).stderr == "exported 2 keys\n"
+    assert export_during_transfers(monkeypatch, properties).stderr == "exported 2 keys\n"

@@ -13,9 +13,9 @@ from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.transaction_cluster import TransactionCluster
 from tests.unit.user_examples import PASSWORD, user
 
-COUNTERS = ["app-a:n", "app-m:n", "app-z:n"]
+COUNTER_KEYS = ["app-a:n", "app-m:n", "app-z:n"]
 INCR_ALL = "for _, key in ipairs(KEYS) do redis.call('INCR', key) end"
-TRANSACTIONS = {
+TRANSACTION_BUILDERS = {
     "MULTI": lambda keys: [["MULTI"], *[["INCR", key] for key in keys], ["EXEC"]],
     "script": lambda keys: [["EVAL", INCR_ALL, len(keys), *keys]],
     "MSET": lambda keys: [["MSET", *[word for key in keys for word in (key, 1)]]],
@@ -28,21 +28,21 @@ def both_ways(request, monkeypatch):
         monkeypatch.setattr(flush, "_COMMIT_ATTEMPTS", 0)
 
 
-def client_with(cluster, *rights):
+def client_with_rights(cluster, *rights):
     cluster.server(2).logins.renew({"app": user(write=rights)})
     client = cluster.client(2)
     client.call("AUTH", "app", PASSWORD)
     return client
 
 
-def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=COUNTERS, new_key="app:new-{}"):
+def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=COUNTER_KEYS, new_key="app:new-{}"):
     """Run `command` while a client sends transactions. Each also creates a key, which an earlier listing would miss."""
     writer, created = cluster.client(1), []
     writer.call("MSET", *[word for at in range(20) for word in (f"app:{at}", 1)])
 
     def write():
         created.append(new_key.format(len(created)))
-        writer.send(*TRANSACTIONS[kind]([*counters, created[-1]]))
+        writer.send(*TRANSACTION_BUILDERS[kind]([*counters, created[-1]]))
 
     def is_flushed():
         if writer.has_reply():
@@ -65,7 +65,7 @@ def flush_during_transactions(cluster, flusher, command, kind="MULTI", counters=
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("command", ["FLUSHALL", "FLUSHDB", "KV.DROP app"])
-@pytest.mark.parametrize("kind", TRANSACTIONS)
+@pytest.mark.parametrize("kind", TRANSACTION_BUILDERS)
 @pytest.mark.parametrize("road", ["at the leader", "one round", "intents", "five nodes", "a node is down"])
 def test_a_flush_never_leaves_a_transaction_half_applied(command, kind, road):
     cluster = TransactionCluster(5 if road == "five nodes" else 3)
@@ -76,7 +76,7 @@ def test_a_flush_never_leaves_a_transaction_half_applied(command, kind, road):
     elif road == "a node is down":
         cluster.kill(3)
         cluster.world.run(3_000)
-    counters = ["app:a", "app:m", "app:z"] if "DROP" in command else COUNTERS
+    counters = ["app:a", "app:m", "app:z"] if "DROP" in command else COUNTER_KEYS
     flush_during_transactions(cluster, cluster.client(2), command, kind, counters)
 
 
@@ -86,17 +86,17 @@ def test_a_flush_by_a_user_with_limited_rights_leaves_no_transaction_half_applie
     cluster = TransactionCluster()
     other = "redis-db-1:k" if "*" in rights else "other:k"
     cluster.client(1).call("SET", other, "kept")
-    flush_during_transactions(cluster, client_with(cluster, *rights), "FLUSHDB")
+    flush_during_transactions(cluster, client_with_rights(cluster, *rights), "FLUSHDB")
     assert cluster.client(1).call("GET", other) == b"kept"
 
 
 @pytest.mark.sample(3)
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL", "FLUSHDB ASYNC"])
-@pytest.mark.parametrize("kind", TRANSACTIONS)
+@pytest.mark.parametrize("kind", TRANSACTION_BUILDERS)
 @pytest.mark.parametrize("rights", ["app*", "*"])
 def test_a_flush_does_not_half_apply_a_transaction_that_creates_a_bucket(command, kind, rights):
     cluster = TransactionCluster()
-    flush_during_transactions(cluster, client_with(cluster, rights), command, kind, new_key="app-new-{}:k")
+    flush_during_transactions(cluster, client_with_rights(cluster, rights), command, kind, new_key="app-new-{}:k")
 
 
 @pytest.mark.sample(2)
@@ -104,7 +104,7 @@ def test_a_flush_does_not_half_apply_a_transaction_that_creates_a_bucket(command
 @pytest.mark.parametrize("rights", [("app*", "redis-*"), ("*",)])
 def test_a_flush_also_deletes_a_key_that_is_being_renamed_from_bucket_to_bucket(command, rights):
     cluster = TransactionCluster()
-    mover, flusher, names = cluster.client(1), client_with(cluster, *rights), ["app-0:k"]
+    mover, flusher, names = cluster.client(1), client_with_rights(cluster, *rights), ["app-0:k"]
     mover.call("SET", names[0], 1)
     flusher.send([command])
     while not flusher.has_reply():
@@ -116,7 +116,7 @@ def test_a_flush_also_deletes_a_key_that_is_being_renamed_from_bucket_to_bucket(
 @pytest.mark.usefixtures("both_ways")
 def test_a_flush_with_wildcards_spares_what_its_user_may_not_delete():
     cluster = TransactionCluster()
-    admin, flusher = cluster.client(1), client_with(cluster, "app*", "redis-*")
+    admin, flusher = cluster.client(1), client_with_rights(cluster, "app*", "redis-*")
     deleted, kept = ["app:k", "app*:k", "apple:k"], ["ap:k", "app-fixed:k", "redis-db-1:k", "k"]
     admin.call("MSET", *[word for key in deleted + kept for word in (key, 1)])
     admin.call("KV.BUCKET", "app-fixed", "read_only=true")
@@ -130,7 +130,7 @@ def test_a_flush_with_wildcards_spares_what_its_user_may_not_delete():
 @pytest.mark.usefixtures("both_ways")
 def test_a_wildcard_flush_stores_no_wildcard_in_the_ring_while_an_older_release_runs(monkeypatch):
     cluster = TransactionCluster()
-    flusher = client_with(cluster, "app*")
+    flusher = client_with_rights(cluster, "app*")
     monkeypatch.setattr(cluster.nodes[2], "level", lambda: LEVEL_0_12 - 1)
     cluster.client(1).call("MSET", "app:k", 1, "apple:k", 1, "other:k", 1)
     assert flusher.call("FLUSHDB") == b"OK"
@@ -184,12 +184,18 @@ def test_a_flush_without_a_majority_is_refused():
     assert cluster.client(2).call("GET", "b:k") == b"1"
 
 
-WRITES = [["SET", "b:k", 1], ["INCR", "b:n"], ["RPUSH", "b:l", 1], ["LPOP", "b:l"], ["EVAL", INCR_ALL, 2, "b:x", "c:y"]]
+WRITE_COMMANDS = [
+    ["SET", "b:k", 1],
+    ["INCR", "b:n"],
+    ["RPUSH", "b:l", 1],
+    ["LPOP", "b:l"],
+    ["EVAL", INCR_ALL, 2, "b:x", "c:y"],
+]
 
 
 def replies_during_flushes(cluster):
     """Clients of every node keep writing. Returns their replies."""
-    clients = [(cluster.client(node), write) for node in cluster.nodes for write in WRITES]
+    clients = [(cluster.client(node), write) for node in cluster.nodes for write in WRITE_COMMANDS]
     flusher, replies = cluster.client(2), []
 
     def is_flushed():

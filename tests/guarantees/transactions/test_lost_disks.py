@@ -14,7 +14,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import ALL_BUCKETS, canonical_name, slot_of_name
 from quorate.base.ports import Space
 from quorate.cli.inspection.problems import problems_of
-from quorate.cli.recovery.restore_checks import with_trace
+from quorate.cli.recovery.restore_checks import mark_as_transactional
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.store import Admin, BucketEpochStep, MembershipChange
 from quorate.net.messages import PeerMessage
@@ -36,7 +36,7 @@ from tests.guarantees.support.transfers import (
 from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.register_cluster import lose
+from tests.unit.register_cluster import kill_and_wait
 from tests.unit.small_cluster import SmallCluster
 from tests.unit.transaction_cluster import Client
 
@@ -174,7 +174,7 @@ def test_lost_disks_are_detected_even_if_the_cluster_file_claims_a_new_cluster(m
 @pytest.mark.parametrize("restarted, away", [((1,), ()), (EU, ()), (EU, (2, 4, 6)), ((1, 3), (5,))])
 def test_keys_blocked_by_lost_disks_stay_blocked_after_a_restart(restarted: Sequence[int], away: Sequence[int]) -> None:
     cluster = cluster_with_emptied_region()
-    lose(cluster, away)
+    kill_and_wait(cluster, away)
     restart(cluster, restarted)
     for _ in range(20):
         assert read(cluster, "b:y", node=1) == "refused"
@@ -300,7 +300,7 @@ def test_a_bucket_blocked_by_lost_disks_keeps_its_replicas_and_its_kind() -> Non
 @pytest.mark.parametrize("joins", [False, True])
 def test_a_plan_that_started_before_disks_were_lost_waits_for_the_operator(joins: bool) -> None:
     cluster, credited = five_nodes_with_half_transfer()
-    lose(cluster, (1, 3))
+    kill_and_wait(cluster, (1, 3))
     if joins:
         cluster.wait_to_join(6)
         cluster.begin(2, MembershipChange("join", "n6"))
@@ -334,7 +334,7 @@ def test_restored_keys_from_an_old_backup_are_treated_as_having_had_transactions
     old, cluster = bank_cluster(5, ("",)), bank_cluster(5, ("",), anti_entropy=True)
     assert execute(old, 1, "SET", "b:x", 70) == execute(old, 1, "SET", "b:y", 130) == b"OK"
     old.world.run(100)
-    backup = [(b"b", key, with_trace(max(filter(None, old.bodies(key))))) for key in (b"x", b"y")]
+    backup = [(b"b", key, mark_as_transactional(max(filter(None, old.bodies(key))))) for key in (b"x", b"y")]
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].delete_buckets([b"b"], reply)), Admin)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[2].restore(backup, reply)), Admin)
     assert read_balances(cluster, "b:x", "b:y") == [70, 130]
@@ -355,7 +355,7 @@ def test_a_silent_member_of_another_region_is_assumed_to_have_taken_part_in_tran
         leave_credit_on_two_nodes(cluster, "c:y", credited, missed_too=TRACES_KEY)
     traced = [number for number, engine in cluster.engines.items() if (Space.META, TRACES_KEY) in engine.data]
     assert traced == ([1, 3, 7] if transaction else [])
-    lose(cluster, (7,))
+    kill_and_wait(cluster, (7,))
     restart_with_empty_disks(cluster, (1, 3))
     until_filled(cluster, credited)
     cluster.world.run(SETTLED_MS)
@@ -384,7 +384,7 @@ def test_membership_changes_after_lost_disks_need_the_operator_to_choose_a_remed
     for node in (1, 2):
         refusal = cluster.commit(node, MembershipChange("leave", "n3"))
         assert isinstance(refusal, Failure) and "empty disks" in refusal.message
-    lose(cluster, (3,))
+    kill_and_wait(cluster, (3,))
     assert isinstance(force_removal(cluster, (3,)), Failure)
     assert isinstance(force_removal(cluster, (3,), ACCEPT), Admin)
     cluster.until_steady()

@@ -27,7 +27,7 @@ from tests.guarantees.support.transfers import (
 )
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.register_cluster import cut_off, lose
+from tests.unit.register_cluster import cut_off, kill_and_wait
 from tests.unit.transaction_cluster import Client
 
 # --- `force` and `leave --stopped` name the buckets that could be affected.
@@ -84,7 +84,7 @@ def test_a_transaction_that_writes_only_one_key_does_not_block_force() -> None:
     cluster = bank_cluster()
     assert isinstance(Client(cluster, 1).multi([("GET", "c:y"), ("INCRBY", "b:x", 1)]), list)
     cluster.world.run(2_000)
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     assert isinstance(force_removal(cluster), Admin)
     assert read_balances(cluster, "b:x") == [101]
 
@@ -96,7 +96,7 @@ def test_force_names_an_intact_bucket_that_holds_the_other_half_of_a_transaction
     set_bucket(cluster, b"b", regions="eu")
     cluster.until_steady()
     transfer(cluster, "c:y")
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     assert buckets_named_in(force_removal(cluster)) == ["c"]
 
 
@@ -109,7 +109,7 @@ def test_force_is_refused_if_former_replicas_may_hold_half_of_a_transaction() ->
     transfer(cluster)
     set_bucket(cluster, b"b", regions="eu")
     cluster.run_until(lambda: cluster.ring_now().transition is None, "it has moved", step_ms=1)
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     assert buckets_named_in(force_removal(cluster)) == ["b"]
     assert isinstance(force_removal(cluster, remedy=Remedy(("b",))), Admin)
     assert read_balances(cluster, "b:x", "b:y") == [None, None]
@@ -121,7 +121,7 @@ def test_transactions_within_an_intact_bucket_do_not_block_force() -> None:
     set_bucket(cluster, b"b", regions="us")
     cluster.until_steady()
     transfer(cluster)
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     assert isinstance(force_removal(cluster), Admin)
     assert read_balances(cluster, "b:x", "b:y") == [70, 130]
 
@@ -130,7 +130,7 @@ def test_transactions_within_an_intact_bucket_do_not_block_force() -> None:
 def test_force_requires_every_affected_bucket_to_be_deleted() -> None:
     cluster = bank_cluster()
     transfer(cluster, "c:y")
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     assert buckets_named_in(force_removal(cluster)) == ["b", "c"]
     assert buckets_named_in(force_removal(cluster, remedy=Remedy(("b",)))) == ["c"]
     assert cluster.nodes[2].view.bucket_epochs.changed == 0
@@ -180,7 +180,7 @@ def test_replacing_the_only_replica_of_some_keys_is_refused() -> None:
     set_bucket(cluster, b"b", n="1")
     cluster.until_steady()
     assert execute(cluster, 1, "MSET", *[word for index in range(20) for word in (f"b:{index}", 1)]) == b"OK"
-    lose(cluster, (3,))
+    kill_and_wait(cluster, (3,))
     cluster.wait_to_join(4)
     assert buckets_named_in(cluster.commit(2, MembershipChange("replace", "n3", by="n4", stopped=True))) == ["b"]
 
@@ -190,7 +190,7 @@ def test_force_still_refuses_a_bucket_with_past_transactions_after_deletes_and_a
     cluster = bank_cluster(3, ("",))
     transfer(cluster)
     assert execute(cluster, 1, "DEL", "b:x") == execute(cluster, 1, "DEL", "b:y") == 1
-    lose(cluster, (1, 2, 3))
+    kill_and_wait(cluster, (1, 2, 3))
     if damaged:
         cluster.engines[2].data[Space.META, traced_buckets.TRACES_KEY] = b"damaged"
     cluster.come_back(2)
@@ -202,7 +202,7 @@ def test_a_deleted_bucket_starts_without_transaction_markers() -> None:
     cluster = bank_cluster()
     transfer(cluster)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].delete_buckets([b"b"], reply)), Admin)
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     assert isinstance(force_removal(cluster), Admin)
 
 
@@ -215,14 +215,14 @@ def test_restored_records_keep_their_transaction_marker() -> None:
     backup = [(b"copy", key, cluster.bodies(key)[0] or b"") for key in (b"x", b"y")]
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].restore(backup, reply)), Admin)
     cluster.world.run(500)
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     assert buckets_named_in(force_removal(cluster)) == ["b", "copy"]
 
 
 @pytest.mark.extended
 def test_a_silent_member_is_assumed_to_have_a_transaction_marker() -> None:
     cluster = bank_cluster()
-    lose(cluster, (*EU, 4))
+    kill_and_wait(cluster, (*EU, 4))
     refusal = force_removal(cluster)
     assert buckets_named_in(refusal) == ["b", "c", "locks"] and "n4: not answering" in refusal.message
 
@@ -237,7 +237,7 @@ def test_force_refuses_all_buckets_if_too_many_have_had_transactions_to_track_th
     set_bucket(cluster, DEFAULTS, conflicts="none")
     cluster.until_steady()
     transfer(cluster, "other:y")
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     refusal = force_removal(cluster)
     assert buckets_named_in(refusal) == ["b", "c", "locks"] and "buckets with the defaults" in refusal.message
     assert "--delete-bucket" not in refusal.message
@@ -269,7 +269,7 @@ def test_members_with_new_disks_count_as_lost_until_they_vote_again() -> None:
         cluster.wipe(number)
     cluster.come_back(1, 3)
     cluster.run_until(lambda: not any(node.bootstrap.partitions for node in cluster.nodes.values()), "they are filled")
-    lose(cluster, (3,))
+    kill_and_wait(cluster, (3,))
     refusal = force_removal(cluster, (3,))
     assert buckets_named_in(refusal) == ["b"] and "n1: not filled" in refusal.message
 
@@ -278,7 +278,7 @@ def test_members_with_new_disks_count_as_lost_until_they_vote_again() -> None:
 def test_a_restart_of_a_remaining_member_does_not_block_force(clean: bool) -> None:
     cluster = bank_cluster(3, ("",), anti_entropy=True)
     transfer(cluster)
-    lose(cluster, (3,))
+    kill_and_wait(cluster, (3,))
     if clean:
         cluster.nodes[1].stop()
     cluster.kill(1)
@@ -297,7 +297,7 @@ def after_force(lost: Sequence[int] = EU, **more: object) -> MembershipCluster:
     cut_off(cluster, lost)
     transfer(cluster)
     assert execute(cluster, 1, "SET", "locks:a", 7) == execute(cluster, 1, "SET", "carts:a", 8) == b"OK"
-    lose(cluster, lost)
+    kill_and_wait(cluster, lost)
     cluster.heal()
     assert isinstance(force_removal(cluster, lost, remedy=NO_REMEDY), Admin)
     return cluster

@@ -10,7 +10,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.base.keyspace import split_name
-from quorate.node.consistent.groups.leader import CHECKPOINT_MS
+from quorate.node.consistent.groups.leader import CHECKPOINT_INTERVAL_MS
 from quorate.node.consistent.transactions.commit_records import FORGET_AFTER_MS
 from quorate.storage.envelope import unpack
 from quorate.values.intent_types import Pending
@@ -20,7 +20,7 @@ from quorate.values.transactions.protocol import APPLY, COMMIT
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.run import quiet_logs
 from quorate_testing.sim.transactions.dialogue import Answer, Dialogue, Words
-from quorate_testing.sim.transactions.intents import leftovers
+from quorate_testing.sim.transactions.intents import unfinished_transactions
 from quorate_testing.sim.transactions.run import TransactionSimulation
 
 
@@ -43,7 +43,7 @@ class TransferScenario:
         self.transfer_commands: list[Words] = [("DECR", self.primary_key), ("INCR", self.other_key)]
         for key in (self.primary_key, self.other_key):
             self.ask(lambda key=key: self.table.command("SET", key, "0"))
-        simulation.wait(lambda: not leftovers(self.cluster), "the first marks stay")
+        simulation.wait(lambda: not unfinished_transactions(self.cluster), "the first marks stay")
         for machine in self.cluster.machines.values():
             machine.disk.write_back()
 
@@ -93,7 +93,7 @@ class TransferScenario:
         self.simulation.wait(lambda: bool(kept), "the step is never sent")
         return kept[0]
 
-    def black_out(self, losing: Collection[int], keeping: Collection[int] = ()) -> None:
+    def cut_power(self, losing: Collection[int], keeping: Collection[int] = ()) -> None:
         """The disks of `losing` lose all unsynced writes, and those of `keeping` lose none."""
         for number in keeping:
             self.cluster.machines[number].disk.write_back()
@@ -136,7 +136,7 @@ def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: s
         story.stall_syncs(losing)
         send_resolution()
         story.pass_ms(FORGET_AFTER_MS + 2_000)
-    story.black_out(losing, {*story.cluster.machines} - losing)
+    story.cut_power(losing, {*story.cluster.machines} - losing)
     assert story.values() == [-1, 1]
 
 
@@ -154,7 +154,7 @@ def test_the_last_transaction_of_a_series_survives_a_power_failure_completely(th
     elif then != "nothing":
         third = next(key for number in range(500) if not story.replicas(key := f"ledger:c{number}") & losing)
         story.ask(lambda: story.table.multi([("SET", story.primary_key, "-3"), ("INCR", third)]))
-    story.black_out(losing, {*story.cluster.machines} - losing)
+    story.cut_power(losing, {*story.cluster.machines} - losing)
     assert story.values() == [-3, 3]
 
 
@@ -165,7 +165,7 @@ def test_a_late_commit_fails_although_the_abort_was_not_synced_before_a_power_fa
     reader = min(story.replicas(story.other_key))
     story.ask(lambda: story.table.command("SET", story.primary_key, "0"), reader)
     story.ask(lambda: story.table.command("INCRBY", story.other_key, "0"), reader)  # This write discards the intent.
-    story.black_out(story.replicas(story.primary_key))
+    story.cut_power(story.replicas(story.primary_key))
     story.ask(lambda: story.table.command("GET", story.primary_key), reader)
     send_commit()
     story.pass_ms(1_000)
@@ -177,7 +177,7 @@ def test_a_transactions_lock_on_a_key_that_it_only_reads_survives_a_power_failur
     story = TransferScenario()
     story.transfer_commands = [("GET", story.other_key), ("INCR", story.primary_key)]
     send_commit = story.transfer_until(COMMIT)
-    story.black_out(story.replicas(story.other_key))
+    story.cut_power(story.replicas(story.other_key))
     opposite: list[Words] = [("GET", story.primary_key), ("INCR", story.other_key)]
     assert story.ask(lambda: story.table.multi(opposite), min(story.replicas(story.other_key))) == ["0", 1]
     send_commit()
@@ -193,7 +193,7 @@ def test_a_replica_that_missed_a_commit_syncs_it_to_disk_when_it_catches_up() ->
     story.cluster.start(last)
     story.simulation.wait(lambda: story.cluster.machines[first].node.peers.connected(last), "")
     story.ask(lambda: story.table.command("INCRBY", story.primary_key, "0"), first)
-    story.pass_ms(int(2 * CHECKPOINT_MS) + 50)  # One checkpoint syncs the entry, and the next one applies it.
+    story.pass_ms(int(2 * CHECKPOINT_INTERVAL_MS) + 50)  # One checkpoint syncs the entry, and the next one applies it.
     assert (pending_in(story.synced(last, story.primary_key)) or Pending()).commit_records
 
 

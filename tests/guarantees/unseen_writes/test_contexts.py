@@ -17,7 +17,7 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context, Record, Sibling, decode_record, encode_record
-from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
+from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT, end_of_block
 from quorate.interface.store import Admin, KeysRequest, MembershipChange
 from quorate.node.common.requests.get import result_of
 from quorate.storage.element_types import ObservedReset
@@ -28,7 +28,7 @@ from quorate.values.requests import ForwardPut, PutRequest
 from quorate.values.versions.algebra import sync, update
 from quorate.values.versions.context_tokens import decode_context, encode_context
 from quorate.values.versions.contexts import client_context, context_of, without_unseen_rounds
-from tests.guarantees.support.clusters import configure
+from tests.guarantees.support.clusters import configure_bucket
 from tests.guarantees.support.links import strict_cluster
 from tests.guarantees.support.traffic import SlowNetwork
 from tests.property.pure_replicas import PureReplicas
@@ -74,7 +74,7 @@ def test_endless_concurrent_writers_do_not_grow_the_record() -> None:
 # --- A context does not cover the second round of a put whose value its reader has not seen.
 
 
-def _race(source: str) -> tuple[MembershipCluster, Context]:
+def _race_fast_and_slow_put(source: str) -> tuple[MembershipCluster, Context]:
     """Race the puts `fast` and `slow`. Returns the cluster, and the context of a client that saw `fast` before `slow`
     replaced it."""
     cluster = strict_cluster(3)
@@ -105,7 +105,7 @@ def _race(source: str) -> tuple[MembershipCluster, Context]:
 @pytest.mark.parametrize("source", ["get", "put", "range"])
 @pytest.mark.parametrize("node", [1, 2])
 def test_a_write_with_an_old_context_keeps_a_value_that_it_has_not_seen(source: str, node: int) -> None:
-    cluster, context = _race(source)
+    cluster, context = _race_fast_and_slow_put(source)
     assert isinstance(cluster.delete(node, b"k", context), PutResult)
     assert cluster.values(3, b"k", r=3) == [b"slow"]
     for value in (b"new", b"newer"):
@@ -116,7 +116,7 @@ def test_a_write_with_an_old_context_keeps_a_value_that_it_has_not_seen(source: 
 
 
 def test_a_delete_with_the_context_of_a_retried_put_keeps_an_unseen_concurrent_value() -> None:
-    cluster, context = _race("get")
+    cluster, context = _race_fast_and_slow_put("get")
     cluster.put(1, b"k", b"new", context, operation=7)
     again = cluster.put(1, b"k", b"new", context, operation=7, repeated=True)
     assert isinstance(again, PutResult)
@@ -204,7 +204,7 @@ def test_a_single_writer_through_a_forwarding_node_makes_exactly_one_sibling() -
     read = cluster.get(outsider, b"k")
     assert isinstance(read, GetResult)
     assert [sibling.value for sibling in read.siblings] == [b"19"]
-    assert sum(map(end_of_block, read.context.clock.values())) == 20 * BLOCK, "twenty puts are twenty events"
+    assert sum(map(end_of_block, read.context.clock.values())) == 20 * COUNTERS_PER_PUT, "twenty puts are twenty events"
 
 
 def test_a_write_forwarded_to_a_non_replica_is_refused_and_not_forwarded_again() -> None:
@@ -228,12 +228,12 @@ def test_a_write_forwarded_to_a_non_replica_is_refused_and_not_forwarded_again()
 def test_a_single_writer_during_a_transfer_makes_exactly_one_sibling(change: MembershipChange) -> None:
     """Each key is written through all nodes in turn, from before the plan until after it. Nodes learn of the plan at
     different times."""
-    clusters = [_written_during(change, seed) for seed in (1, 2, 3)]
+    clusters = [_write_during_change(change, seed) for seed in (1, 2, 3)]
     for kind in ("requests_begun_again", "requests_parked"):
         assert sum(cluster.counter(kind) for cluster in clusters) > 0
 
 
-def _written_during(change: MembershipChange, seed: int) -> SlowNetwork:
+def _write_during_change(change: MembershipChange, seed: int) -> SlowNetwork:
     cluster = SlowNetwork(5, seed)
     cluster.in_haste = False
     cluster.wait_to_join(6)
@@ -268,7 +268,9 @@ def _written_during(change: MembershipChange, seed: int) -> SlowNetwork:
         read = cluster.get(1, key, 3)
         assert isinstance(read, GetResult)
         assert [sibling.value for sibling in read.siblings] == [b"%d" % (puts - 1)]
-        assert sum(map(end_of_block, read.context.clock.values())) == puts * BLOCK, "so many puts are so many events"
+        assert sum(map(end_of_block, read.context.clock.values())) == puts * COUNTERS_PER_PUT, (
+            "so many puts are so many events"
+        )
     return cluster
 
 
@@ -306,7 +308,7 @@ def test_writers_with_empty_contexts_hit_the_sibling_limit_with_a_helpful_error(
 @pytest.mark.extended
 def test_repair_merges_records_even_above_the_sibling_limit() -> None:
     cluster = SmallCluster()
-    configure(cluster, w="1", r="1")
+    configure_bucket(cluster, w="1", r="1")
     cluster.world.run(20)
     for one, other in ((1, 2), (1, 3), (2, 3)):
         cluster.cut(one, other)

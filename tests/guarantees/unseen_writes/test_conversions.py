@@ -12,8 +12,13 @@ from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
-from tests.guarantees.support.clusters import configure
-from tests.guarantees.support.commands import add_members_command, agreed_reply, always_writable, convert
+from tests.guarantees.support.clusters import configure_bucket
+from tests.guarantees.support.commands import (
+    add_members_command,
+    agreed_reply,
+    convert_bucket_and_wait,
+    each_always_writable_kind,
+)
 from tests.guarantees.support.links import strict_cluster
 from tests.planted_bugs import caught
 from tests.unit.membership_cluster import MembershipCluster
@@ -23,7 +28,7 @@ from tests.unit.redis_cluster import RedisCluster, on_numbered_key, tagged_clust
 
 
 # Each case: the writes before the context is read, the writes after that, and the command that reads the key.
-REWRITES = {
+REWRITES_BY_TYPE = {
     "large hash": (f"{add_members_command('HSET', 'f', 200)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
     "hash without totals": (f"{add_members_command('HSET', 'f', 110)}; HINCRBY @ n 5", "HINCRBY @ n 3", "HGET @ n"),
     "sketch": ("PFADD @ a b", "PFADD @ c", "PFCOUNT @"),
@@ -42,18 +47,18 @@ def run_commands(cluster: RedisCluster, lines: str, node: int = 0, key: int = 0)
     return cluster.call(node or cluster.first, on_numbered_key(key, lines))
 
 
-def context_after(cluster: RedisCluster, lines: str, key: int = 0) -> str:
+def context_after_commands(cluster: RedisCluster, lines: str, key: int = 0) -> str:
     assert not isinstance(run_commands(cluster, lines, key=key), Exception)
     return run_commands(cluster, "KV.GET @", key=key)[0].decode()
 
 
-def context_before_register(cluster: RedisCluster, conflicts: str, before: str, after: str) -> str:
+def context_before_conversion(cluster: RedisCluster, conflicts: str, before: str, after: str) -> str:
     """Return a context read after `before`. Then convert the bucket to `conflicts=none`, run `after`, and convert
     back."""
-    context = context_after(cluster, before)
-    convert(cluster, "none")
+    context = context_after_commands(cluster, before)
+    convert_bucket_and_wait(cluster, "none")
     run_commands(cluster, after)
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     return context
 
 
@@ -67,17 +72,19 @@ def at_lone_fallback(cluster: RedisCluster, write: str):
 
 
 def contexts_of_all_kinds(cluster: RedisCluster) -> list[str]:
-    """Create one key for each of `REWRITES`, and read it."""
-    return [context_after(cluster, before, key) for key, (before, _, _) in enumerate(REWRITES.values())]
+    """Create one key for each of `REWRITES_BY_TYPE`, and read it."""
+    return [
+        context_after_commands(cluster, before, key) for key, (before, _, _) in enumerate(REWRITES_BY_TYPE.values())
+    ]
 
 
 def rewrite_all_kinds(cluster: RedisCluster, only_last_command: bool = False) -> None:
-    for key, (_, after, _) in enumerate(REWRITES.values()):
+    for key, (_, after, _) in enumerate(REWRITES_BY_TYPE.values()):
         run_commands(cluster, after.split("; ")[-1] if only_last_command else after, key=key)
 
 
 def assert_all_refused(cluster: RedisCluster, write: str, contexts: list[str], but: str = "") -> None:
-    for key, (kind, (_, _, read)) in enumerate(REWRITES.items()):
+    for key, (kind, (_, _, read)) in enumerate(REWRITES_BY_TYPE.items()):
         before = agreed_reply(cluster, read, key)
         for node in cluster.nodes if kind != but else ():
             assert str(run_commands(cluster, write.format(contexts[key]), node, key)).startswith("ERR"), kind
@@ -85,16 +92,16 @@ def assert_all_refused(cluster: RedisCluster, write: str, contexts: list[str], b
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_a_context_from_a_conflicts_none_bucket_is_refused_once_the_key_has_changed(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     contexts = contexts_of_all_kinds(cluster)
     rewrite_all_kinds(cluster)
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     for write in ("KV.DEL @ CTX {}", "KV.PUT @ 0 CTX {}"):
         assert_all_refused(cluster, write, contexts)
-    for key, kind in enumerate(REWRITES):
-        fresh = context_after(cluster, "EXISTS @", key)
+    for key, kind in enumerate(REWRITES_BY_TYPE):
+        fresh = context_after_commands(cluster, "EXISTS @", key)
         assert run_commands(cluster, f"KV.DEL @ CTX {fresh}; EXISTS @", key=key) == 0, kind
 
 
@@ -106,34 +113,34 @@ def test_the_tests_catch_a_context_that_stays_valid_after_a_conversion() -> None
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_a_context_from_a_conflicts_none_bucket_still_applies_to_an_unchanged_key(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     contexts = contexts_of_all_kinds(cluster)
-    convert(cluster, conflicts)
-    for key, kind in enumerate(REWRITES):
+    convert_bucket_and_wait(cluster, conflicts)
+    for key, kind in enumerate(REWRITES_BY_TYPE):
         run_commands(cluster, f"KV.DEL @ CTX {contexts[key]}", cluster.fallback, key)
         assert agreed_reply(cluster, "EXISTS @", key) == 0, kind
 
 
-@always_writable
+@each_always_writable_kind
 def test_a_fallback_refuses_a_context_from_a_conflicts_none_bucket(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none w=2")
-    context = context_after(cluster, "INCRBY @ 5")
+    context = context_after_commands(cluster, "INCRBY @ 5")
     run_commands(cluster, "DEL @; INCRBY @ 3")
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert str(at_lone_fallback(cluster, f"KV.PUT @ 0 CTX {context} W 1")).startswith("ERR")
     assert agreed_reply(cluster, "GET @") == b"3"
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_a_context_from_before_a_conversion_to_conflicts_none_is_refused(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
     contexts = contexts_of_all_kinds(cluster)
-    convert(cluster, "none")
+    convert_bucket_and_wait(cluster, "none")
     rewrite_all_kinds(cluster)
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     # HyperLogLogs are the exception: the leader writes a separate sketch, so the one that was read can still be
     # removed.
     assert_all_refused(cluster, "KV.DEL @ CTX {}", contexts, but="sketch")
@@ -141,14 +148,14 @@ def test_a_context_from_before_a_conversion_to_conflicts_none_is_refused(conflic
     assert_all_refused(cluster, "KV.DEL @ CTX {}", contexts, but="sketch")
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("kind", ["counter", "sketch", "rounded score"])
 @pytest.mark.parametrize("fault", ["", "kill", "wipe"])
 def test_a_fallback_refuses_a_context_from_before_a_conversion_to_conflicts_none(
     conflicts: str, kind: str, fault: str
 ) -> None:
-    (before, after, read), cluster = REWRITES[kind], tagged_cluster(f"conflicts={conflicts}")
-    context = context_before_register(cluster, conflicts, before, after)
+    (before, after, read), cluster = REWRITES_BY_TYPE[kind], tagged_cluster(f"conflicts={conflicts}")
+    context = context_before_conversion(cluster, conflicts, before, after)
     value = agreed_reply(cluster, read)
     if fault:
         getattr(cluster, fault)(cluster.fallback)
@@ -159,10 +166,10 @@ def test_a_fallback_refuses_a_context_from_before_a_conversion_to_conflicts_none
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_conversion(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    context = context_before_register(cluster, conflicts, "INCRBY @ 5", "INCRBY @ 3")
+    context = context_before_conversion(cluster, conflicts, "INCRBY @ 5", "INCRBY @ 3")
     cluster.wipe(cluster.second)
     cluster.come_back(cluster.second)
     cluster.run_until(lambda: cluster.nodes[cluster.second].view.serves, "it serves", step_ms=1)
@@ -174,56 +181,56 @@ def test_a_replica_with_a_new_disk_refuses_a_context_from_before_a_conversion(co
 
 def test_converting_another_bucket_to_conflicts_none_does_not_make_a_fallback_refuse_contexts() -> None:
     cluster = tagged_cluster()
-    context = context_after(cluster, "INCRBY @ 5")
+    context = context_after_commands(cluster, "INCRBY @ 5")
     run_commands(cluster, "KV.BUCKET locks conflicts=none; wait 1000; INCRBY @ 3")
     assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
     assert agreed_reply(cluster, "GET @") == b"3"
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_a_fallback_accepts_a_context_that_was_read_long_after_a_bucket_conversion(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
     run_commands(cluster, "INCRBY @ 5")
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     cluster.world.run(CLOCK_SKEW_MAX_MS + 1_000)
-    context = context_after(cluster, "DEL @; INCRBY @ 20")
+    context = context_after_commands(cluster, "DEL @; INCRBY @ 20")
     run_commands(cluster, "INCRBY @ 3")
     assert not isinstance(at_lone_fallback(cluster, f"KV.DEL @ CTX {context} W 1"), Exception)
     assert agreed_reply(cluster, "GET @") == b"3"
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(("add", "read"), [("INCRBY @ {}", "GET @"), ("ZINCRBY @ {} m", "ZSCORE @ m")])
 def test_a_counter_reset_is_exact_after_the_bucket_was_converted_to_conflicts_none(
     conflicts: str, add: str, read: str
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    context = context_after(cluster, add.format(1))
+    context = context_after_commands(cluster, add.format(1))
     run_commands(cluster, f"{add.format(20)}; KV.DEL @ CTX {context}; {add.format(300)}")
-    convert(cluster, "none")
+    convert_bucket_and_wait(cluster, "none")
     run_commands(cluster, f"{add.format(4_000)}; {add.format(50_000)}")
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     assert agreed_reply(cluster, read) == b"54320"
-    context = context_after(cluster, "EXISTS @")
+    context = context_after_commands(cluster, "EXISTS @")
     run_commands(cluster, f"{add.format(600_000)}; KV.DEL @ CTX {context}")
     assert agreed_reply(cluster, read) == b"600000"
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("members", [0, 200])
 @pytest.mark.parametrize("repeats_reset", [False, True])
 def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_see(
     conflicts: str, members: int, repeats_reset: bool
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    first = context_after(cluster, "HINCRBY @ n 1000")
+    first = context_after_commands(cluster, "HINCRBY @ n 1000")
     run_commands(cluster, f"HINCRBY @ n 20; KV.DEL @ CTX {first}")
-    second = context_after(cluster, "EXISTS @")
+    second = context_after_commands(cluster, "EXISTS @")
     run_commands(cluster, add_members_command("HSET", "f", members + 1))
-    convert(cluster, "none")
+    convert_bucket_and_wait(cluster, "none")
     run_commands(cluster, "HSET @ other 1")
-    convert(cluster, conflicts)
+    convert_bucket_and_wait(cluster, conflicts)
     if repeats_reset:
         run_commands(cluster, f"KV.DEL @ CTX {first}")
     else:
@@ -232,19 +239,19 @@ def test_a_converted_counter_keeps_the_increments_that_earlier_contexts_did_not_
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_increments_made_after_a_conversion_survive(conflicts: str) -> None:
     cluster = tagged_cluster("conflicts=none")
-    context = context_after(cluster, "INCRBY @ 5")
-    convert(cluster, conflicts)
+    context = context_after_commands(cluster, "INCRBY @ 5")
+    convert_bucket_and_wait(cluster, conflicts)
     run_commands(cluster, f"INCRBY @ 3; KV.DEL @ CTX {context}")
     assert agreed_reply(cluster, "GET @") == b"3"
 
 
-@always_writable
+@each_always_writable_kind
 def test_an_old_context_does_not_delete_a_hyperloglog_that_was_renamed_onto_its_key(conflicts: str) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    context = context_after(cluster, "PFADD @ a b")
+    context = context_after_commands(cluster, "PFADD @ a b")
     assert not isinstance(run_commands(cluster, f"PFADD @x c; RENAME @x @; KV.DEL @ CTX {context}"), Exception)
     assert agreed_reply(cluster, "PFCOUNT @") == 1
 
@@ -261,7 +268,7 @@ def test_a_conditional_write_forwarded_during_a_conversion_can_be_retried() -> N
 
 
 def set_conflicts(cluster: MembershipCluster, conflicts: str) -> None:
-    configure(cluster, conflicts=conflicts)
+    configure_bucket(cluster, conflicts=conflicts)
 
 
 def put_sibling(cluster: MembershipCluster, node: int, value: bytes, **more: Any) -> None:
@@ -291,7 +298,7 @@ def test_a_hint_from_before_the_conversion_drops_no_sibling(here: bool) -> None:
     put_sibling(cluster, write_replicas[0], b"second", w=3)
     if here:
         changes = {"n": "5", "r": "3", "w": "3"}
-        configure(cluster, **changes)
+        configure_bucket(cluster, **changes)
         cluster.world.run(3_000)
     cluster.heal(introduced=True)
     cluster.world.run(3_000)

@@ -9,12 +9,12 @@ from typing import Any
 
 import pytest
 
-from quorate.api.http.handlers.entries import SetEdit, _apply
+from quorate.api.http.handlers.entries import SetEdit, _apply_edit
 from quorate.data import entries
 from quorate.data.database import Database
 from quorate.data.session import Operation, Session
 from quorate.values.elements.elements import HASH
-from tests.guarantees.support.commands import always_writable, code_or_value, every_kind
+from tests.guarantees.support.commands import code_or_value, each_always_writable_kind, each_bucket_kind
 from tests.guarantees.support.links import two_regions
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster, write_on_both_sides
 
@@ -32,7 +32,7 @@ def hset_command(count: int) -> str:
     return "HSET @a n 10" + "".join(f" f{number} x" for number in range(count - 1))
 
 
-def outcomes(cluster: RedisCluster, creation: str, other: str, read: str) -> set[tuple[Any, ...]]:
+def copy_race_outcomes(cluster: RedisCluster, creation: str, other: str, read: str) -> set[tuple[Any, ...]]:
     """Race `COPY @a @` with `other` at many delays. Returns each distinct triple of their replies and a later
     `read`."""
     found = set()
@@ -49,7 +49,7 @@ def outcomes(cluster: RedisCluster, creation: str, other: str, read: str) -> set
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     ("creation", "read", "first", "second"),
     [
@@ -64,7 +64,7 @@ def outcomes(cluster: RedisCluster, creation: str, other: str, read: str) -> set
 def test_only_one_of_two_concurrent_copy_commands_to_the_same_key_succeeds(
     conflicts: str, creation: str, read: str, first: object, second: object
 ) -> None:
-    assert outcomes(tagged_cluster(f"conflicts={conflicts}"), creation, "COPY @b @", read) == {
+    assert copy_race_outcomes(tagged_cluster(f"conflicts={conflicts}"), creation, "COPY @b @", read) == {
         (1, 0, first),
         (0, 1, second),
     }
@@ -73,26 +73,26 @@ def test_only_one_of_two_concurrent_copy_commands_to_the_same_key_succeeds(
 @pytest.mark.slow
 @pytest.mark.parametrize("count", [1, 300])
 def test_a_copy_command_keeps_a_concurrent_increment(count: int) -> None:
-    assert outcomes(tagged_cluster(), hset_command(count), "HINCRBY @ n 5", "HGET @ n") == {
+    assert copy_race_outcomes(tagged_cluster(), hset_command(count), "HINCRBY @ n 5", "HGET @ n") == {
         (1, 15, b"15"),
         (0, 5, b"5"),
     }
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     "creation",
     ["SET @a x", "SET @a x EX 9; SET @ old; DEL @", hset_command(1), hset_command(300)],
     ids=["string", "after a delete", "hash", "long"],
 )
 def test_a_concurrent_put_at_another_replica_wins_over_a_copy_command(conflicts: str, creation: str) -> None:
-    found = outcomes(with_slow_link(f"conflicts={conflicts}"), creation, "SET @ mine", "GET @")
+    found = copy_race_outcomes(with_slow_link(f"conflicts={conflicts}"), creation, "SET @ mine", "GET @")
     assert found == {(1, b"OK", b"mine"), (0, b"OK", b"mine")}
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 def test_a_concurrent_put_at_another_replica_wins_over_a_large_copy_command(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, hset_command(1_100)))
@@ -104,17 +104,17 @@ def test_a_concurrent_put_at_another_replica_wins_over_a_large_copy_command(conf
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize("creation", ["SET @a x", hset_command(1), hset_command(300)], ids=["string", "hash", "long"])
 def test_a_put_at_a_replica_with_a_slow_clock_wins_over_a_copy_command(conflicts: str, creation: str) -> None:
     cluster = with_slow_link(f"conflicts={conflicts}")
     cluster.ports[cluster.second].skew_ms = -3_000
-    found = outcomes(cluster, creation + "; wait 400", "SET @ mine", "GET @")
+    found = copy_race_outcomes(cluster, creation + "; wait 400", "SET @ mine", "GET @")
     assert found == {(1, b"OK", b"mine"), (0, b"OK", b"mine")}
 
 
 @pytest.mark.slow
-@always_writable
+@each_always_writable_kind
 def test_a_concurrent_put_wins_over_a_large_copy_command_at_a_node_with_a_fast_clock(conflicts: str) -> None:
     cluster, replies = with_slow_link(f"conflicts={conflicts}"), set()
     cluster.call(cluster.first, on_numbered_key(0, hset_command(1_100)))
@@ -146,7 +146,7 @@ def test_concurrent_large_copies_at_two_coordinators_run_one_after_the_other(cou
     assert found <= {(1, 0, 1_100), (0, 1, count)}
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     "creation", ["SET @a x", hset_command(1), hset_command(1_100)], ids=["string", "hash", "large"]
 )
@@ -178,7 +178,7 @@ def test_a_copy_command_succeeds_while_one_replica_does_not_answer() -> None:
     assert cluster.call(cluster.first, on_numbered_key(0, "COPY @a @")) == 1
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     "old", ["SET @ old PX 30", "SADD @ old; PEXPIRE @ 30", "INCR @; PEXPIRE @ 30", "INCR @; DEL @"]
 )
@@ -229,7 +229,9 @@ def test_a_copy_command_keeps_a_string_from_another_region_and_its_ttl() -> None
 # --- The dashboard's editor.
 
 
-def begin(cluster: RedisCluster, node: int, delay_ms: int, edit: Callable[[Session], Operation[bool]]) -> list[Any]:
+def start_edit(
+    cluster: RedisCluster, node: int, delay_ms: int, edit: Callable[[Session], Operation[bool]]
+) -> list[Any]:
     """Start `edit` at `node` after `delay_ms`. Returns a list that will receive its result."""
     ports, results = cluster.ports[node], list[Any]()
     session = Session(Database(cluster.nodes[node], ports, ports, lambda: 0.5))
@@ -237,7 +239,7 @@ def begin(cluster: RedisCluster, node: int, delay_ms: int, edit: Callable[[Sessi
     return results
 
 
-def saving(cluster: RedisCluster, number: int, value: bytes) -> Callable[[Session], Operation[bool]]:
+def save_operation(cluster: RedisCluster, number: int, value: bytes) -> Callable[[Session], Operation[bool]]:
     """Return the console's operation that saves `value`, with a context that is read now."""
     key = b"{k}%d" % number
     seen = cluster.get(cluster.first, key).context
@@ -258,7 +260,7 @@ def test_a_console_save_is_ordered_before_a_racing_write_or_is_refused(
     cluster.ports[cluster.second].skew_ms = skew_ms
     for number in range(32):
         cluster.call(cluster.first, on_numbered_key(number, creation + "; wait 50"))
-        result = begin(cluster, cluster.first, 10, saving(cluster, number, b"7"))
+        result = start_edit(cluster, cluster.first, 10, save_operation(cluster, number, b"7"))
         race(cluster, (number, cluster.second, on_numbered_key(number, write)))
         found.add((*result, cluster.call(cluster.first, on_numbered_key(number, "GET @"))))
     assert found == {(True, saved), (False, refused)}
@@ -268,9 +270,12 @@ def test_one_of_two_concurrent_console_saves_is_written_with_its_type_and_ttl() 
     cluster, found = tagged_cluster("conflicts=lww"), set()
     for number in range(10):
         cluster.call(cluster.first, on_numbered_key(number, "SET @ old EX 500"))
-        edits = saving(cluster, number, b"a"), saving(cluster, number, b"b")
+        edits = save_operation(cluster, number, b"a"), save_operation(cluster, number, b"b")
         cluster.call(cluster.first, on_numbered_key(number, "EXPIRE @ 100"))
-        one, other = begin(cluster, cluster.first, 5, edits[0]), begin(cluster, cluster.second, number, edits[1])
+        one, other = (
+            start_edit(cluster, cluster.first, 5, edits[0]),
+            start_edit(cluster, cluster.second, number, edits[1]),
+        )
         cluster.world.run(100)
         (stored,) = cluster.get(cluster.first, b"{k}%d" % number).siblings
         found.add((*one, *other, stored.value, stored.content_type, cluster.call(1, on_numbered_key(number, "TTL @"))))
@@ -280,9 +285,9 @@ def test_one_of_two_concurrent_console_saves_is_written_with_its_type_and_ttl() 
 def test_the_console_does_not_save_a_string_without_a_majority() -> None:
     cluster = tagged_cluster("conflicts=lww")
     cluster.call(cluster.first, on_numbered_key(0, "SET @ old"))
-    edit = saving(cluster, 0, b"new")
+    edit = save_operation(cluster, 0, b"new")
     cluster.part(cluster.first, cluster.fallback)
-    result = begin(cluster, cluster.first, 0, edit)
+    result = start_edit(cluster, cluster.first, 0, edit)
     cluster.world.run(2_000)
     assert result[0].kind == "unavailable"
 
@@ -301,45 +306,51 @@ def test_a_console_field_edit_is_ordered_before_a_racing_write_or_is_refused(
         cluster.call(cluster.first, on_numbered_key(number, "HSET @ f 1" + "".join(f" {one} x" for one in range(more))))
         key = (b"b", b"{k}%d" % number)
         edit = partial(entries.set_member, key=key, kind=HASH, name=b"f", value=b"7", seen=b"1")
-        result = begin(cluster, cluster.second, 5, edit)
+        result = start_edit(cluster, cluster.second, 5, edit)
         race(cluster, (number, cluster.first, on_numbered_key(number, write)))
         found.add((*result, cluster.call(cluster.first, on_numbered_key(number, "HGET @ f"))))
     assert found == {(True, saved), (False, refused)}
 
 
-ADDITIONS = {"hash": "HSET @ old 1", "set": "SADD @ old", "sorted-set": "ZADD @ 1 old", "hyperloglog": "PFADD @ old"}
-SIZES = {"hash": "HLEN @", "set": "SCARD @", "sorted-set": "ZCARD @", "hyperloglog": "PFCOUNT @"}
+ADD_COMMAND_BY_TYPE = {
+    "hash": "HSET @ old 1",
+    "set": "SADD @ old",
+    "sorted-set": "ZADD @ 1 old",
+    "hyperloglog": "PFADD @ old",
+}
+SIZE_COMMAND_BY_TYPE = {"hash": "HLEN @", "set": "SCARD @", "sorted-set": "ZCARD @", "hyperloglog": "PFCOUNT @"}
 
 
-def adding_member(number: int, kind: Any, name: str, exists: bool) -> Callable[[Session], Operation[bool]]:
-    return partial(_apply, key=(b"b", b"{k}%d" % number), edit=SetEdit(kind, name, "1", exists=exists))
+def add_member_operation(number: int, kind: Any, name: str, exists: bool) -> Callable[[Session], Operation[bool]]:
+    return partial(_apply_edit, key=(b"b", b"{k}%d" % number), edit=SetEdit(kind, name, "1", exists=exists))
 
 
 @pytest.mark.slow
-@every_kind
+@each_bucket_kind
 @pytest.mark.parametrize("removal", ["DEL @", "PEXPIRE @ 1"])
-@pytest.mark.parametrize(("kind", "more"), [*[(kind, 0) for kind in ADDITIONS], ("set", 300)])
+@pytest.mark.parametrize(("kind", "more"), [*[(kind, 0) for kind in ADD_COMMAND_BY_TYPE], ("set", 300)])
 def test_adding_a_member_in_the_console_does_not_revive_a_deleted_key(
     conflicts: str, removal: str, kind: str, more: int
 ) -> None:
     cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
     for number in range(24):
         cluster.call(
-            cluster.first, on_numbered_key(number, ADDITIONS[kind] + "".join(f" {one}" for one in range(more)))
+            cluster.first,
+            on_numbered_key(number, ADD_COMMAND_BY_TYPE[kind] + "".join(f" {one}" for one in range(more))),
         )
-        result = begin(cluster, cluster.second, 10, adding_member(number, kind, "new", exists=True))
+        result = start_edit(cluster, cluster.second, 10, add_member_operation(number, kind, "new", exists=True))
         race(cluster, (number, cluster.first, on_numbered_key(number, removal)))
         found.add((*result, cluster.call(cluster.first, on_numbered_key(number, "EXISTS @"))))
     assert found == {(True, 0), (False, 0)}
 
 
-@every_kind
-@pytest.mark.parametrize("kind", ADDITIONS)
+@each_bucket_kind
+@pytest.mark.parametrize("kind", ADD_COMMAND_BY_TYPE)
 def test_only_one_of_two_console_users_can_create_the_same_key(conflicts: str, kind: str) -> None:
     cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
     for number in range(12):
-        one = begin(cluster, cluster.first, 6, adding_member(number, kind, "a", exists=False))
-        other = begin(cluster, cluster.second, number, adding_member(number, kind, "b", exists=False))
+        one = start_edit(cluster, cluster.first, 6, add_member_operation(number, kind, "a", exists=False))
+        other = start_edit(cluster, cluster.second, number, add_member_operation(number, kind, "b", exists=False))
         cluster.world.run(300)
-        found.add((*one, *other, cluster.call(cluster.first, on_numbered_key(number, SIZES[kind]))))
+        found.add((*one, *other, cluster.call(cluster.first, on_numbered_key(number, SIZE_COMMAND_BY_TYPE[kind]))))
     assert found == {(True, False, 1), (False, True, 1)}

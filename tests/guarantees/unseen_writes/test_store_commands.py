@@ -13,50 +13,50 @@ from quorate.data.session import Session
 from quorate.data.types import in_place
 from quorate.node.available.leases import move_locks
 from quorate.values.elements import rescoring
-from quorate.values.elements.changes import IF_GREATER, RESCORE, Change, are_possible
+from quorate.values.elements.changes import IF_GREATER, RESCORE, Change, are_well_formed
 from quorate.values.pages.adoption import is_builder
 from quorate.values.requests import PutRequest
 from tests.guarantees.support.clusters import session_at
-from tests.guarantees.support.commands import always_writable
+from tests.guarantees.support.commands import each_always_writable_kind
 from tests.guarantees.support.links import two_regions
 from tests.unit import resp_session
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster, write_on_both_sides
 
-SETS = "SADD @ a b c; SADD @d b e"
-SCORES = "ZADD @ 10 m 20 k; ZADD @d 1 m 2 n"
-HALVE = "ZUNIONSTORE @ 2 @ @d WEIGHTS 0.5 1"
-MERGING = [
-    (SETS, "SUNIONSTORE @ @ @d", "SADD @ x", ["a b c e x"]),
-    (SETS, "SUNIONSTORE @ @d @", "SREM @ a", ["b c e"]),
-    (SETS, "SUNIONSTORE @ @ @d", "DEL @", ["", "b e"]),
-    (SETS, "SINTERSTORE @ @ @d", "SREM @ b", [""]),
-    (SETS, "SINTERSTORE @ @ @d", "SADD @ e", ["b e"]),
-    (SETS, "SDIFFSTORE @ @ @d", "SREM @ a", ["c"]),
-    (SETS, "SDIFFSTORE @ @ @d", "SADD @ x", ["a c x"]),
-    (SETS, "SDIFFSTORE @ @d @", "SADD @ x", ["e", "e x"]),
-    (SCORES, "ZUNIONSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["k=20 m=111 n=2"]),
-    (SCORES, "ZUNIONSTORE @ 2 @d @", "ZINCRBY @ 100 n", ["k=20 m=11 n=102"]),
-    (SCORES, "ZUNIONSTORE @ 2 @ @d", "ZREM @ k", ["m=11 n=2"]),
-    (SCORES, "ZUNIONSTORE @ 2 @ @d", "ZADD @ 5 m", ["k=20 m=5 n=2", "k=20 m=6 n=2"]),
-    (SCORES, "ZUNIONSTORE @ 2 @ @d", "ZUNIONSTORE @ 2 @ @d WEIGHTS 1 3", ["k=20 m=14 n=8"]),
-    (SCORES, "ZUNIONSTORE @ 2 @ @d AGGREGATE MAX", "ZINCRBY @ 100 m", ["k=20 m=110 n=2"]),
-    (SCORES, "ZUNIONSTORE @ 2 @ @d AGGREGATE MIN", "ZINCRBY @ 100 k", ["k=120 m=1 n=2"]),
-    (SCORES, "ZINTERSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["m=111"]),
-    (SCORES, "ZDIFFSTORE @ 2 @ @d", "ZINCRBY @ 100 k", ["k=120"]),
-    (SCORES, "ZRANGESTORE @ @ -1 -1", "ZINCRBY @ 100 k", ["k=120"]),
-    (SCORES, "ZRANGESTORE @ @ 10 +inf BYSCORE", "ZREM @ k", ["m=10"]),
-    (SCORES, HALVE, "ZINCRBY @ 100 m", ["k=10 m=56 n=2", "k=10 m=106 n=2"]),
-    ("ZINCRBY @ 10 m; ZADD @d 1 m", HALVE, "ZINCRBY @ 100 m", ["m=56", "m=106"]),
+CREATE_SETS = "SADD @ a b c; SADD @d b e"
+CREATE_SORTED_SETS = "ZADD @ 10 m 20 k; ZADD @d 1 m 2 n"
+UNION_WITH_HALVED_SCORES = "ZUNIONSTORE @ 2 @ @d WEIGHTS 0.5 1"
+MERGING_CASES = [
+    (CREATE_SETS, "SUNIONSTORE @ @ @d", "SADD @ x", ["a b c e x"]),
+    (CREATE_SETS, "SUNIONSTORE @ @d @", "SREM @ a", ["b c e"]),
+    (CREATE_SETS, "SUNIONSTORE @ @ @d", "DEL @", ["", "b e"]),
+    (CREATE_SETS, "SINTERSTORE @ @ @d", "SREM @ b", [""]),
+    (CREATE_SETS, "SINTERSTORE @ @ @d", "SADD @ e", ["b e"]),
+    (CREATE_SETS, "SDIFFSTORE @ @ @d", "SREM @ a", ["c"]),
+    (CREATE_SETS, "SDIFFSTORE @ @ @d", "SADD @ x", ["a c x"]),
+    (CREATE_SETS, "SDIFFSTORE @ @d @", "SADD @ x", ["e", "e x"]),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["k=20 m=111 n=2"]),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 2 @d @", "ZINCRBY @ 100 n", ["k=20 m=11 n=102"]),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 2 @ @d", "ZREM @ k", ["m=11 n=2"]),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 2 @ @d", "ZADD @ 5 m", ["k=20 m=5 n=2", "k=20 m=6 n=2"]),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 2 @ @d", "ZUNIONSTORE @ 2 @ @d WEIGHTS 1 3", ["k=20 m=14 n=8"]),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 2 @ @d AGGREGATE MAX", "ZINCRBY @ 100 m", ["k=20 m=110 n=2"]),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 2 @ @d AGGREGATE MIN", "ZINCRBY @ 100 k", ["k=120 m=1 n=2"]),
+    (CREATE_SORTED_SETS, "ZINTERSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["m=111"]),
+    (CREATE_SORTED_SETS, "ZDIFFSTORE @ 2 @ @d", "ZINCRBY @ 100 k", ["k=120"]),
+    (CREATE_SORTED_SETS, "ZRANGESTORE @ @ -1 -1", "ZINCRBY @ 100 k", ["k=120"]),
+    (CREATE_SORTED_SETS, "ZRANGESTORE @ @ 10 +inf BYSCORE", "ZREM @ k", ["m=10"]),
+    (CREATE_SORTED_SETS, UNION_WITH_HALVED_SCORES, "ZINCRBY @ 100 m", ["k=10 m=56 n=2", "k=10 m=106 n=2"]),
+    ("ZINCRBY @ 10 m; ZADD @d 1 m", UNION_WITH_HALVED_SCORES, "ZINCRBY @ 100 m", ["m=56", "m=106"]),
     ("ZINCRBY @ 10 m; ZADD @d 1 m", "ZUNIONSTORE @ 2 @ @d", "ZINCRBY @ 100 m", ["m=111"]),
 ]
 """Each case: the initial keys, a store command, a concurrent write, and the allowed results, even across a
 partition."""
-ORDERED = [
-    (SCORES, "ZINTERSTORE @ 2 @ @d", "ZREM @ m", [""]),
-    (SCORES, HALVE, "ZREM @ k", ["m=6 n=2"]),
-    (SCORES, HALVE, "ZADD @ 8 k", ["k=4 m=6 n=2", "k=8 m=6 n=2"]),
-    (SCORES, HALVE, HALVE, ["k=5 m=4 n=3"]),
-    (SETS, "ZUNIONSTORE @ 2 @ @d", "SREM @ a", ["b=2 c=1 e=1", "a=1 b=2 c=1 e=1"]),
+ORDERED_CASES = [
+    (CREATE_SORTED_SETS, "ZINTERSTORE @ 2 @ @d", "ZREM @ m", [""]),
+    (CREATE_SORTED_SETS, UNION_WITH_HALVED_SCORES, "ZREM @ k", ["m=6 n=2"]),
+    (CREATE_SORTED_SETS, UNION_WITH_HALVED_SCORES, "ZADD @ 8 k", ["k=4 m=6 n=2", "k=8 m=6 n=2"]),
+    (CREATE_SORTED_SETS, UNION_WITH_HALVED_SCORES, UNION_WITH_HALVED_SCORES, ["k=5 m=4 n=3"]),
+    (CREATE_SETS, "ZUNIONSTORE @ 2 @ @d", "SREM @ a", ["b=2 c=1 e=1", "a=1 b=2 c=1 e=1"]),
 ]
 """More such cases, whose two writes conflict unless one coordinator orders them."""
 
@@ -71,7 +71,7 @@ def short_members(cluster: Any, node: int, number: int) -> str:
     return " ".join(sorted(f"{name}={score}" for name, score in pairs if len(name) == 1))
 
 
-def filled(creation: str, count: int) -> str:
+def with_extra_members(creation: str, count: int) -> str:
     """Extend the commands `creation` to add `count` more members, with score 0, to both keys."""
     score = "0 " if creation.startswith("Z") else ""
     members = " ".join(f"{score}x{number}" for number in range(count))
@@ -85,10 +85,10 @@ def filled(creation: str, count: int) -> str:
 )
 def test_a_store_command_keeps_the_writes_that_race_with_it(conflicts: str, more: int) -> None:
     cluster, number, wrong = tagged_cluster(f"conflicts={conflicts}"), 0, []
-    for creation, store, write, right in MERGING + ORDERED:
+    for creation, store, write, right in MERGING_CASES + ORDERED_CASES:
         for delay_ms in (4, 6) if more else range(1, 9):
             number += 1
-            cluster.call(cluster.first, on_numbered_key(number, filled(creation, more)))
+            cluster.call(cluster.first, on_numbered_key(number, with_extra_members(creation, more)))
             sent = (
                 (3, cluster.second, on_numbered_key(number, store)),
                 (delay_ms, cluster.first, on_numbered_key(number, write)),
@@ -100,7 +100,7 @@ def test_a_store_command_keeps_the_writes_that_race_with_it(conflicts: str, more
 
 
 @pytest.mark.extended
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     ("one", "other", "right"),
     [
@@ -108,7 +108,7 @@ def test_a_store_command_keeps_the_writes_that_race_with_it(conflicts: str, more
         ("ZRANGESTORE @ @ -1 -1", "ZUNIONSTORE @ 1 @ WEIGHTS 0.5", {(1, 1, "k=10"), (1, 2, "k=10")}),
         ("ZDIFFSTORE @ 2 @ @d", "ZUNIONSTORE @ 2 @ @d", {(1, 3, "k=20 m=1 n=2"), (1, 3, "k=20")}),
         ("ZRANGESTORE @ @ 1 -1", "ZRANGESTORE @ @ 1 -1", {(1, 0, ""), (0, 1, "")}),
-        (HALVE, "ZUNIONSTORE @ 1 @ WEIGHTS 3", {(3, 3, "k=30 m=18 n=6"), (3, 2, "k=30 m=16 n=2")}),
+        (UNION_WITH_HALVED_SCORES, "ZUNIONSTORE @ 1 @ WEIGHTS 3", {(3, 3, "k=30 m=18 n=6"), (3, 2, "k=30 m=16 n=2")}),
     ],
 )
 def test_store_commands_on_one_key_run_one_after_the_other(
@@ -116,7 +116,7 @@ def test_store_commands_on_one_key_run_one_after_the_other(
 ) -> None:
     cluster, found = tagged_cluster(f"conflicts={conflicts}"), set()
     for number in range(16):
-        cluster.call(cluster.first, on_numbered_key(number, SCORES))
+        cluster.call(cluster.first, on_numbered_key(number, CREATE_SORTED_SETS))
         sent = (
             (8, cluster.second, on_numbered_key(number, one)),
             (number, cluster.fallback, on_numbered_key(number, other)),
@@ -129,23 +129,23 @@ class StalledStoreCommand:
     """Begin a store command at the node `second`. Its first write waits until `resume`."""
 
     def __init__(self, cluster: RedisCluster, line: str) -> None:
-        self._cluster, self._node, self._held = cluster, cluster.nodes[cluster.second], list[Any]()
+        self._cluster, self._node, self._held_writes = cluster, cluster.nodes[cluster.second], list[Any]()
         ports, store = cluster.ports[cluster.second], cast(Any, self)
         self._session = resp_session.Session(server=RespServer(store, ports, ports))
         self._session.connection.data_received(resp_session.command(*on_numbered_key(0, line).split()))
-        cluster.run_until(lambda: bool(self._held), "the store writes")
+        cluster.run_until(lambda: bool(self._held_writes), "the store writes")
 
     def __getattr__(self, name: str) -> Any:
         return getattr(self._node, name)
 
     def put(self, request: PutRequest, reply: Any) -> None:
-        if self._held or move_locks.is_lock_request(request):
+        if self._held_writes or move_locks.is_lock_request(request):
             self._node.put(request, reply)
         else:
-            self._held += [request, reply]
+            self._held_writes += [request, reply]
 
     def resume(self) -> None:
-        self._node.put(*self._held)
+        self._node.put(*self._held_writes)
 
     def reply(self) -> Any:
         return self._session.replies()[0]
@@ -156,7 +156,7 @@ class StalledStoreCommand:
         return self.reply()
 
 
-@always_writable
+@each_always_writable_kind
 @pytest.mark.parametrize(
     ("slow", "other", "right"),
     [
@@ -169,7 +169,7 @@ def test_a_store_command_runs_again_from_the_start_if_it_loses_its_key_lock(
     conflicts: str, slow: str, other: str, right: object
 ) -> None:
     cluster = tagged_cluster(f"conflicts={conflicts}")
-    cluster.call(cluster.first, on_numbered_key(0, SCORES))
+    cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     store = StalledStoreCommand(cluster, slow)
     reply = cluster.call(cluster.fallback, on_numbered_key(0, other))
     assert (reply, store.finish(), short_members(cluster, cluster.first, 0)) == right
@@ -177,7 +177,7 @@ def test_a_store_command_runs_again_from_the_start_if_it_loses_its_key_lock(
 
 def test_a_delayed_store_command_waits_for_the_one_that_holds_the_keys_lock() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, on_numbered_key(0, SCORES))
+    cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     replacement = StalledStoreCommand(cluster, "ZUNIONSTORE @ 2 @ @")
     removal = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
     cluster.world.at(50, removal.resume)
@@ -186,9 +186,9 @@ def test_a_delayed_store_command_waits_for_the_one_that_holds_the_keys_lock() ->
 
 def test_a_store_command_keeps_its_lock_during_its_write() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, on_numbered_key(0, SCORES))
+    cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
-    cluster.world.run(move_locks.HOLD_MS)
+    cluster.world.run(move_locks.LOCK_HOLD_MS)
     cluster.world.at(1, store.resume)
     (other,) = race(cluster, (3, cluster.first, on_numbered_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5")))
     assert (store.reply(), other, short_members(cluster, cluster.first, 0)) == (1, 1, "k=10")
@@ -196,7 +196,7 @@ def test_a_store_command_keeps_its_lock_during_its_write() -> None:
 
 def test_a_slow_store_command_finishes_despite_other_writes() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, on_numbered_key(0, SCORES))
+    cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
     assert cluster.call(cluster.fallback, on_numbered_key(0, "wait 1500; ZINCRBY @ 1 k; ZREM @ x; EXPIRE @ 100")) == 1
     assert (store.finish(), short_members(cluster, cluster.first, 0)) == (1, "k=21")
@@ -204,7 +204,7 @@ def test_a_slow_store_command_finishes_despite_other_writes() -> None:
 
 def test_a_stalled_store_command_is_unknown_if_another_coordinator_has_rewritten_its_key() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, on_numbered_key(0, SCORES))
+    cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     store = StalledStoreCommand(cluster, "ZDIFFSTORE @ 2 @ @d")
     cluster.part(cluster.first)
     assert cluster.call(cluster.fallback, on_numbered_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5")) == 2
@@ -216,7 +216,7 @@ def test_a_stalled_store_command_is_unknown_if_another_coordinator_has_rewritten
 @pytest.mark.slow
 def test_many_concurrent_store_commands_on_one_key_all_finish() -> None:
     cluster = tagged_cluster()
-    cluster.call(cluster.first, on_numbered_key(0, SCORES))
+    cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     servers = [RespServer(node, cluster.ports[number], cluster.ports[number]) for number, node in cluster.nodes.items()]
     clients = [resp_session.Session(server=server) for server in servers for _ in range(40)]
     for client in clients:
@@ -255,15 +255,17 @@ def test_sunionstore_on_a_missing_key_does_not_remove_the_ttl_of_a_concurrent_se
 @pytest.mark.parametrize("more", [0, 300])
 def test_a_store_command_keeps_the_writes_of_the_other_side_of_a_partition(more: int) -> None:
     cluster = tagged_cluster()
-    write_on_both_sides(cluster, [(filled(creation, more), write, store) for creation, store, write, _ in MERGING])
-    found = [(short_members(cluster, cluster.first, number), case) for number, case in enumerate(MERGING)]
+    write_on_both_sides(
+        cluster, [(with_extra_members(creation, more), write, store) for creation, store, write, _ in MERGING_CASES]
+    )
+    found = [(short_members(cluster, cluster.first, number), case) for number, case in enumerate(MERGING_CASES)]
     assert [(result, case) for result, case in found if result not in case[3]] == []
 
 
 @pytest.mark.extended
 def test_a_store_command_keeps_the_writes_of_another_region() -> None:
     cluster = two_regions(delay_ms=60)
-    for number, (creation, store, write, right) in enumerate(MERGING):
+    for number, (creation, store, write, right) in enumerate(MERGING_CASES):
         cluster.call(1, on_numbered_key(number, creation + "; wait 200"))
         race(cluster, (0, 1, on_numbered_key(number, write)), (20, 2, on_numbered_key(number, store)))
         cluster.world.run(600)
@@ -274,24 +276,32 @@ def test_a_store_command_keeps_the_writes_of_another_region() -> None:
 @pytest.mark.extended
 def test_a_store_command_succeeds_while_the_other_region_is_unreachable() -> None:
     cluster = two_regions(delay_ms=60)
-    for number, (creation, _, _, _) in enumerate(MERGING):
+    for number, (creation, _, _, _) in enumerate(MERGING_CASES):
         cluster.call(1, on_numbered_key(number, creation))
     cluster.world.run(500)
     cluster.part(2, 4, 6)
-    for number, (_, store, _, _) in enumerate(MERGING):
+    for number, (_, store, _, _) in enumerate(MERGING_CASES):
         assert isinstance(cluster.call(2, on_numbered_key(number, store)), int), store
 
 
-STORES = [
-    *dict.fromkeys((creation, store) for creation, store, _, _ in MERGING + ORDERED),
-    *[(SETS, f"{name}STORE @ {keys}") for name in ("SUNION", "SINTER", "SDIFF") for keys in ("@", "@ @", "@ @e")],
-    *[(SCORES, f"{name}STORE @ {keys}") for name in ("ZUNION", "ZINTER", "ZDIFF") for keys in ("2 @ @", "2 @d @")],
-    (SCORES, "ZINTERSTORE @ 2 @ @d WEIGHTS 3 40 AGGREGATE MAX"),
-    (SCORES, "ZUNIONSTORE @ 3 @ @d @ WEIGHTS 3 40 2 AGGREGATE MIN"),
-    (SCORES, "ZUNIONSTORE @ 1 @ WEIGHTS 0"),
-    (SCORES, "ZRANGESTORE @ @ 5 9"),
-    (SCORES, "SUNIONSTORE @ @ @d"),
-    (SETS, "ZINTERSTORE @ 2 @ @e"),
+STORE_COMMAND_CASES = [
+    *dict.fromkeys((creation, store) for creation, store, _, _ in MERGING_CASES + ORDERED_CASES),
+    *[
+        (CREATE_SETS, f"{name}STORE @ {keys}")
+        for name in ("SUNION", "SINTER", "SDIFF")
+        for keys in ("@", "@ @", "@ @e")
+    ],
+    *[
+        (CREATE_SORTED_SETS, f"{name}STORE @ {keys}")
+        for name in ("ZUNION", "ZINTER", "ZDIFF")
+        for keys in ("2 @ @", "2 @d @")
+    ],
+    (CREATE_SORTED_SETS, "ZINTERSTORE @ 2 @ @d WEIGHTS 3 40 AGGREGATE MAX"),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 3 @ @d @ WEIGHTS 3 40 2 AGGREGATE MIN"),
+    (CREATE_SORTED_SETS, "ZUNIONSTORE @ 1 @ WEIGHTS 0"),
+    (CREATE_SORTED_SETS, "ZRANGESTORE @ @ 5 9"),
+    (CREATE_SORTED_SETS, "SUNIONSTORE @ @ @d"),
+    (CREATE_SETS, "ZINTERSTORE @ 2 @ @e"),
     ("SADD @d a", "SUNIONSTORE @ @ @d"),
     ("SADD @d a", "SINTERSTORE @ @ @d"),
     ("SET @ a", "ZUNIONSTORE @ 1 @"),
@@ -307,10 +317,10 @@ def test_a_store_command_gives_the_same_result_whether_or_not_its_target_is_also
     ttl_s: int, lifetime: str
 ) -> None:
     cluster = tagged_cluster(f"ttl={ttl_s}")
-    for number, (creation, _) in enumerate(STORES):
+    for number, (creation, _) in enumerate(STORE_COMMAND_CASES):
         cluster.call(cluster.first, on_numbered_key(number, creation + lifetime))
     cluster.world.run(10_000)
-    for number, (_, store) in enumerate(STORES):
+    for number, (_, store) in enumerate(STORE_COMMAND_CASES):
         results = []
         for target in (1_000 + number, number):
             reply = cluster.call(
@@ -327,7 +337,7 @@ def test_a_store_command_gives_the_same_result_whether_or_not_its_target_is_also
 def test_sunionstore_keeps_the_other_sources_members_if_its_target_expires_meanwhile() -> None:
     cluster, found = tagged_cluster(), set()
     for number in range(1, 20):
-        cluster.call(cluster.first, on_numbered_key(number, f"{SETS}; PEXPIRE @ {number}"))
+        cluster.call(cluster.first, on_numbered_key(number, f"{CREATE_SETS}; PEXPIRE @ {number}"))
         reply = cluster.call(cluster.second, on_numbered_key(number, "SUNIONSTORE @ @ @d; wait 50"))
         found.add((reply, short_members(cluster, cluster.first, number)))
     assert found == {(2, "b e"), (4, "a b c e")}
@@ -355,7 +365,7 @@ def test_a_store_command_too_large_for_one_edit_keeps_a_concurrent_increment(
     monkeypatch.setattr(in_place, "ELEMENTS_MAX", 1)
     cluster = tagged_cluster()
     for number in range(3, 6):
-        cluster.call(cluster.first, on_numbered_key(number, filled(SCORES, 200)))
+        cluster.call(cluster.first, on_numbered_key(number, with_extra_members(CREATE_SORTED_SETS, 200)))
         sent = (
             (3, cluster.second, on_numbered_key(number, store)),
             (number, cluster.first, on_numbered_key(number, "ZINCRBY @ 100 m")),
@@ -407,7 +417,7 @@ def test_a_store_command_can_combine_a_conflicts_none_key_with_an_always_writabl
 
 def test_zunionstore_with_a_weight_completes_on_a_key_that_is_written_continuously() -> None:
     cluster, count = tagged_cluster(), 0
-    cluster.call(cluster.first, on_numbered_key(0, SCORES))
+    cluster.call(cluster.first, on_numbered_key(0, CREATE_SORTED_SETS))
     writer, storer = [session_at(cluster, node) for node in (cluster.first, cluster.second)]
     storer.connection.data_received(resp_session.command(*on_numbered_key(0, "ZUNIONSTORE @ 1 @ WEIGHTS 0.5").split()))
     while not (replies := storer.replies()):
@@ -421,20 +431,24 @@ def test_zunionstore_with_a_weight_completes_on_a_key_that_is_written_continuous
 
 def test_a_node_refuses_a_malformed_score_change_from_a_peer() -> None:
     good = rescoring.encode(0.5, max, 1.0)
-    assert are_possible((Change(RESCORE, b"zm", good),))
+    assert are_well_formed((Change(RESCORE, b"zm", good),))
     bad = [None, 1, good[1:], good[:8] + b"\x04" + good[9:], rescoring.encode(float("nan"))]
     changes = [Change(RESCORE, b"zm", value) for value in bad]
     changes += [Change(RESCORE, b"hm", good), Change(RESCORE, b"zm", good, IF_GREATER)]
-    assert not any(are_possible((change,)) for change in changes)
+    assert not any(are_well_formed((change,)) for change in changes)
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("more", [0, 300])
-@pytest.mark.parametrize("store", ["ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ -2 -1", HALVE])
+@pytest.mark.parametrize("store", ["ZUNIONSTORE @ 2 @ @d", "ZRANGESTORE @ @ -2 -1", UNION_WITH_HALVED_SCORES])
 def test_a_store_command_renews_the_bucket_ttl_of_its_target(store: str, more: int) -> None:
     cluster = tagged_cluster("ttl=300")
-    write_on_both_sides(cluster, [(filled(SCORES, more) + "; EXPIRE @ 20", store, "ZINCRBY @ 100 k")])
+    write_on_both_sides(
+        cluster, [(with_extra_members(CREATE_SORTED_SETS, more) + "; EXPIRE @ 20", store, "ZINCRBY @ 100 k")]
+    )
     cluster.world.run(20_000)
-    assert cluster.call(cluster.first, on_numbered_key(0, "ZSCORE @ k")) == (b"110" if store == HALVE else b"120")
+    assert cluster.call(cluster.first, on_numbered_key(0, "ZSCORE @ k")) == (
+        b"110" if store == UNION_WITH_HALVED_SCORES else b"120"
+    )
     assert 200 < cluster.call(cluster.first, on_numbered_key(0, "TTL @")) < 290
     assert cluster.call(cluster.first, on_numbered_key(0, "ZADD @ 1 x; TTL @")) == 300

@@ -8,7 +8,7 @@ from tests.oracle.comparisons import in_any_order, same_count_and_types
 from tests.oracle.words import one_of
 
 
-def _near(*centers: float, most: float) -> Any:
+def _coordinate_near(*centers: float, most: float) -> Any:
     """Return a placeholder for a coordinate near one of `centers`. Positions differ in their last digits, so that no
     two members are equally far from a third point."""
     return lambda random: b"%.6f" % max(-most, min(most, random.choice(centers) + random.gauss(0, 1) ** 3))
@@ -17,8 +17,8 @@ def _near(*centers: float, most: float) -> Any:
 WORDS = {
     "map": one_of("{M}1", "{M}1", "{M}1", "{M}2", "carts:map"),
     "town": one_of(*"abcdefgh"),
-    "longitude": _near(11, 11, 11, 0, most=179.9),
-    "latitude": _near(48, 48, 48, 0, most=85),
+    "longitude": _coordinate_near(11, 11, 11, 0, most=179.9),
+    "latitude": _coordinate_near(48, 48, 48, 0, most=85),
     "reach": one_of(0, 0.5, 30, 200, 1000, 9000),
     "unit": one_of("km", "km", "KM", "m", "mi", "ft"),
     "order": one_of("ASC", "DESC"),

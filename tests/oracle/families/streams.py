@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from typing import Any
 
-from tests.oracle.comparisons import equal
-from tests.oracle.replies import Typed
+from tests.oracle.comparisons import is_equal_reply
+from tests.oracle.replies import TypedReply
 from tests.oracle.words import one_of
 
 COMMANDS = ""
@@ -63,36 +63,36 @@ XINFO CONSUMERS stream group
 COPY stream key REPLACE
 RENAME stream stream
 """
-_IDS = ("0", "1-0", "1-1", "1-2", "1-3", "2", "2-1", "2-2", "3-0", "3-1")
+_ENTRY_IDS = ("0", "1-0", "1-1", "1-2", "1-3", "2", "2-1", "2-2", "3-0", "3-1")
 WORDS = {
     "stream": one_of("events", "events", "events", "carts:events"),
     "newid": one_of("1-*", "1-*", "2-*", "2-*", "3-*", "3-*", "9-*", "2-1", "0-*", "1-x"),
-    "id": one_of(*_IDS),
+    "id": one_of(*_ENTRY_IDS),
     "position": one_of("$", "0", "1-1", "2"),
-    "end": one_of("-", "-", "+", "+", "(1-1", "(2", *_IDS[:6]),
+    "end": one_of("-", "-", "+", "+", "(1-1", "(2", *_ENTRY_IDS[:6]),
     "size": one_of(0, 1, 2, 5, 20),
     "group": one_of("G1", "G1", "G1", "G2"),
     "consumer": one_of("ann", "bob", ""),
     "idle": one_of(0, 0, 1_000_000),
 }
 _SERVER_SPECIFIC_FIELDS = (b"radix-tree-keys", b"radix-tree-nodes", b"idle", b"inactive", b"seen-time", b"active-time")
-_PROGRESS = (b"entries-read", b"lag")
+_PROGRESS_FIELDS = (b"entries-read", b"lag")
 """Redis 7.0 miscounts these after unread entries were removed. `test_streams.py` compares them in other histories."""
 
 
-def without(names: tuple[bytes, ...], reply: Any) -> Any:
-    if isinstance(reply, Typed) and isinstance(reply.content, list):
-        return Typed(reply.type, without(names, reply.content))
+def without_fields(names: tuple[bytes, ...], reply: Any) -> Any:
+    if isinstance(reply, TypedReply) and isinstance(reply.content, list):
+        return TypedReply(reply.type, without_fields(names, reply.content))
     if not isinstance(reply, list):
         return reply
     if reply and isinstance(reply[0], bytes) and len(reply) in (3, 4) and isinstance(reply[-2], int):
         return [*reply[:-2], reply[-1]]  # A pending entry.
     dropped = {at + step for at, part in enumerate(reply) if part in _SERVER_SPECIFIC_FIELDS + names for step in (0, 1)}
-    return [without(names, part) for at, part in enumerate(reply) if at not in dropped]
+    return [without_fields(names, part) for at, part in enumerate(reply) if at not in dropped]
 
 
 def equal_except_volatile_fields(redis: Any, quorate: Any) -> bool:
-    return equal(without(_PROGRESS, redis), without(_PROGRESS, quorate))
+    return is_equal_reply(without_fields(_PROGRESS_FIELDS, redis), without_fields(_PROGRESS_FIELDS, quorate))
 
 
 COMPARED = {"XINFO": equal_except_volatile_fields, "XPENDING": equal_except_volatile_fields}

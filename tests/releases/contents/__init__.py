@@ -18,7 +18,7 @@ from tests.releases.contents.takes import Edits, Pops
 from tests.releases.deployment import COMMAND_TIMEOUT_S, Deployment
 from tests.releases.installed import CURRENT, Release
 
-SUBJECTS = (
+STORED_FEATURES = (
     Pages,
     ChangedBuckets,
     Index,
@@ -32,10 +32,10 @@ SUBJECTS = (
     PinnedBucket,
 )
 """The parts, in the order in which they are stored."""
-SESSIONS = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
+SESSION_BUCKET_PROPERTIES = {"conflicts": "lww", "ttl": DAY_S, "durability": "fsync", "strict": True}
 USER_PASSWORD = "the-password-of-the-shop"
 
-TYPED = [
+SAMPLES_FOR_BOTH_BUCKETS = [
     # (writes, read, its reply)
     (["HSET {} a 1 b 2 c 3", "HDEL {} b", "HINCRBY {} c 4"], "HMGET {} a b c", [b"1", None, b"7"]),
     (["SADD {} a b", "SREM {} b"], "SMEMBERS {}", {b"a"}),
@@ -46,7 +46,10 @@ TYPED = [
     (["HSET {} a 1", f"EXPIRE {{}} {DAY_S}"], "HLEN {}", 1),
 ]
 """The samples for both kinds of bucket. The last two have a TTL."""
-DECIDED = [(["RPUSH {} a b c", "LPOP {}"], "LRANGE {} 0 -1", [b"b", b"c"]), (["SET {} me NX"], "GET {}", b"me")]
+CONFLICTS_NONE_SAMPLES = [
+    (["RPUSH {} a b c", "LPOP {}"], "LRANGE {} 0 -1", [b"b", b"c"]),
+    (["SET {} me NX"], "GET {}", b"me"),
+]
 """The samples for `conflicts=none` buckets only."""
 
 
@@ -58,8 +61,8 @@ class Contents:
         self.has_types = nodes.attempt(release, "bucket", "set", "locks", "conflicts=none").returncode == 0
         """The first release had only plain values: no types, no users and no backups."""
         self._contexts = run_application(nodes, release, "store")
-        self._values = run_application(nodes, release, "read")
-        assert len(self._values) == 59 and len(self._values["carts/'siblings'"]) == 2
+        self._expected_values = run_application(nodes, release, "read")
+        assert len(self._expected_values) == 59 and len(self._expected_values["carts/'siblings'"]) == 2
         with nodes.redis(1) as db:
             db.set("default:prefixed", "named with its bucket")
         if self.has_types:
@@ -69,28 +72,34 @@ class Contents:
                     for write in writes:
                         db.execute_command(*write.format(key).split())
         level = nodes.level()
-        self._subjects = [subject() for subject in SUBJECTS if level >= subject.level]
-        for subject in self._subjects:
+        self._stored_features = [subject() for subject in STORED_FEATURES if level >= subject.level]
+        for subject in self._stored_features:
             subject.store(nodes, release)
 
     @staticmethod
     def configure(nodes: Deployment, release: Release) -> None:
-        nodes.run(release, "bucket", "set", "sessions", *(f"{k}={str(v).lower()}" for k, v in SESSIONS.items()))
+        nodes.run(
+            release,
+            "bucket",
+            "set",
+            "sessions",
+            *(f"{k}={str(v).lower()}" for k, v in SESSION_BUCKET_PROPERTIES.items()),
+        )
 
     def renew(self, nodes: Deployment) -> None:
         """Rewrite the data that is kept for only a few seconds. Call this just before a stop or a backup."""
-        for subject in self._subjects:
+        for subject in self._stored_features:
             subject.renew(nodes)
 
     def check_plain_values(
         self, nodes: Deployment, client: Release = CURRENT, node: int = 1, own_lifetimes: bool = True
     ) -> None:
         """`own_lifetimes` is false after importing an export of the first release, which has none."""
-        assert run_application(nodes, client, "read", node=node) == self._values
+        assert run_application(nodes, client, "read", node=node) == self._expected_values
         with nodes.redis(node) as db:
-            assert_lives_a_day(db, "sessions:alice")
+            assert_expires_in_a_day(db, "sessions:alice")
             if own_lifetimes:
-                assert_lives_a_day(db, "carts:mortal")
+                assert_expires_in_a_day(db, "carts:mortal")
             else:
                 assert db.ttl("carts:mortal") == -1
             assert db.ttl("carts:text") == -1 and db.get("carts:deleted") is None
@@ -101,20 +110,20 @@ class Contents:
         with nodes.redis(node) as db:
             assert db.get(f"{prefix}prefixed") == b"named with its bucket"
             properties = json.loads(db.execute_command("KV.BUCKET", "sessions"))
-            assert {name: properties[name] for name in SESSIONS} == SESSIONS
+            assert {name: properties[name] for name in SESSION_BUCKET_PROPERTIES} == SESSION_BUCKET_PROPERTIES
             for key, (writes, read, reply) in self._typed().items() if self.has_types else ():
                 assert db.execute_command(*read.format(key).split(), keys=[key]) == reply, writes
                 if any(write.startswith("EXPIRE") for write in writes):
-                    assert_lives_a_day(db, key)
+                    assert_expires_in_a_day(db, key)
                 else:
                     assert db.ttl(key) == -1, writes
-        for subject in self._subjects:
+        for subject in self._stored_features:
             subject.check(nodes, node)
 
     def check_backup(self, nodes: Deployment, folder: Path) -> None:
         """Check the backup in `folder`. `nodes` are a new cluster, which must stay empty."""
         nodes.run(CURRENT, "backup", "verify", folder)
-        for subject in self._subjects:
+        for subject in self._stored_features:
             subject.check_backup(nodes, folder)
 
     def check(self, nodes: Deployment, client: Release = CURRENT, node: int = 1) -> None:
@@ -130,17 +139,19 @@ class Contents:
             with nodes.redis(1) as db:
                 assert [db.incr("types:3"), db.incr("locks:3")] == [43, 43]
                 assert [db.getset("types:3", 0), db.incr("types:3")] == [b"43", 1]
-                assert not db.set(f"locks:{len(TYPED) + 1}", "you", nx=True)
-        for subject in self._subjects:
+                assert not db.set(f"locks:{len(SAMPLES_FOR_BOTH_BUCKETS) + 1}", "you", nx=True)
+        for subject in self._stored_features:
             subject.check_changes(nodes)
 
     @staticmethod
     def _typed():
-        merging = {f"types:{number}": one for number, one in enumerate(TYPED)}
-        return merging | {f"locks:{number}": one for number, one in enumerate(TYPED + DECIDED)}
+        merging = {f"types:{number}": one for number, one in enumerate(SAMPLES_FOR_BOTH_BUCKETS)}
+        return merging | {
+            f"locks:{number}": one for number, one in enumerate(SAMPLES_FOR_BOTH_BUCKETS + CONFLICTS_NONE_SAMPLES)
+        }
 
 
-def assert_lives_a_day(db: redis.Redis, *keys: str) -> None:
+def assert_expires_in_a_day(db: redis.Redis, *keys: str) -> None:
     for key in keys:
         assert DAY_S - 3_600 < db.ttl(key) <= DAY_S, key
 

@@ -7,7 +7,7 @@ from pathlib import Path
 from tests.releases.deployment import Deployment
 from tests.releases.installed import Release
 
-KINDS = ("types", "locks")
+BUCKET_OF_EACH_KIND = ("types", "locks")
 """An always-writable bucket and a `conflicts=none` bucket."""
 
 

@@ -12,7 +12,7 @@ from tests.releases.deployment import Deployment
 
 ITEM = {"id": {"S": "a"}, "day": {"N": "7"}, "total": {"N": "19.9"}, "tags": {"SS": ["new"]}}
 KEY = {name: ITEM[name] for name in ("id", "day")}
-COUNTED = KEY | {"id": {"S": "counted"}}
+COUNTER_ITEM_KEY = KEY | {"id": {"S": "counted"}}
 
 
 class Table(StoredFeature):
@@ -81,7 +81,7 @@ def count_visit(nodes: Deployment, node: int, request_id: str, attempt: int) -> 
         dynamodb.meta.events.register("before-send", number)
         reply = dynamodb.update_item(
             TableName="orders",
-            Key=COUNTED,
+            Key=COUNTER_ITEM_KEY,
             UpdateExpression="ADD visits :one",
             ExpressionAttributeValues={":one": {"N": "1"}},
             ReturnValues="UPDATED_NEW",

@@ -11,18 +11,18 @@ from typing import Any
 import pytest
 from prometheus_client.parser import text_string_to_metric_families
 
-from quorate.adapters.metrics import SERIES, Facts, Metrics
-from quorate.base.measures import BUCKETS, LatencyHistogram, Measures
+from quorate.adapters.metrics import SERIES, Metrics, NodeFacts
+from quorate.base.measures import BUCKETS, LatencyHistogram, RequestStatistics
 
 DEPLOY = Path(__file__).parents[3] / "deploy"
 PROCESS_SERIES = ("process_", "python_gc_")
 
 
-def make_facts(**report: Any) -> Facts:
-    measures = Measures(0.0)
+def make_facts(**report: Any) -> NodeFacts:
+    measures = RequestStatistics(0.0)
     measures.gets["ok"] = 3
     measures.get_latency.record(1.1, 3)
-    return Facts(
+    return NodeFacts(
         report={
             "state": "up",
             "uptime_s": 5.5,
@@ -58,7 +58,7 @@ def make_facts(**report: Any) -> Facts:
     )
 
 
-def samples(given: Facts) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
+def scrape_samples(given: NodeFacts) -> dict[tuple[str, tuple[tuple[str, str], ...]], float]:
     content_type, text = Metrics(lambda: given).scrape()
     assert content_type.startswith("text/plain")
     families = text_string_to_metric_families(text.decode())
@@ -68,7 +68,9 @@ def samples(given: Facts) -> dict[tuple[str, tuple[tuple[str, str], ...]], float
 def test_the_lag_of_each_region_is_exported_as_a_metric() -> None:
     us = {"delay_ms": 81.0, "hints": 0, "hints_s": 0.0}
     ap = {"delay_ms": 150.0, "hints": 7, "hints_s": 90.5}
-    found = samples(make_facts(regions={"us": us, "ap": ap, "sa": {"delay_ms": None, "hints": 0, "hints_s": 0.0}}))
+    found = scrape_samples(
+        make_facts(regions={"us": us, "ap": ap, "sa": {"delay_ms": None, "hints": 0, "hints_s": 0.0}})
+    )
     lags = {labels: value for (name, labels), value in found.items() if name == "quorate_region_lag_seconds"}
     assert lags == {(("region", "us"),): 0.081, (("region", "ap"),): 90.5}
     assert found["quorate_region_hints", (("region", "ap"),)] == 7
@@ -76,7 +78,7 @@ def test_the_lag_of_each_region_is_exported_as_a_metric() -> None:
 
 
 def test_scraped_values_match_the_nodes_state() -> None:
-    found = samples(make_facts())
+    found = scrape_samples(make_facts())
     assert found["quorate_requests_total", (("kind", "get"), ("result", "ok"))] == 3
     assert found["quorate_requests_total", (("kind", "put"), ("result", "unknown"))] == 0
     assert found["quorate_forwards_total", ()] == 9
@@ -92,12 +94,12 @@ def test_scraped_values_match_the_nodes_state() -> None:
 
 
 def test_a_fenced_node_is_reported_as_down_in_the_metrics() -> None:
-    assert samples(make_facts())["quorate_up", ()] == 1
-    assert samples(make_facts(state="fenced"))["quorate_up", ()] == 0
+    assert scrape_samples(make_facts())["quorate_up", ()] == 1
+    assert scrape_samples(make_facts(state="fenced"))["quorate_up", ()] == 0
 
 
 def test_histograms_are_cumulative_and_end_with_the_total() -> None:
-    found = samples(make_facts())
+    found = scrape_samples(make_facts())
     buckets = [
         (float(dict(labels)["le"]), value)
         for (name, labels), value in found.items()

@@ -20,7 +20,7 @@ from quorate.base.ports import Space
 
 ROWS_PER_BATCH = 20
 PAUSE_S = 0.001
-COPIES = 8
+COPY_COUNT = 8
 
 
 @pytest.fixture
@@ -60,7 +60,7 @@ def test_database_copies_made_under_load_include_all_earlier_writes(engine: Rock
     writer.start()
     before = []
     try:
-        for number in range(COPIES):
+        for number in range(COPY_COUNT):
             while before and written == before[-1]:  # The writer may not have been scheduled during a whole copy.
                 assert wrote.wait(60)
                 wrote.clear()
@@ -69,7 +69,7 @@ def test_database_copies_made_under_load_include_all_earlier_writes(engine: Rock
     finally:
         stop.set()
         writer.join()
-    found = [rows_in(tmp_path / f"copy{number}") for number in range(COPIES)]
+    found = [rows_in(tmp_path / f"copy{number}") for number in range(COPY_COUNT)]
     assert all(min(rows.values()) >= least for rows, least in zip(found, before, strict=True))
     assert before == sorted(set(before)), "else this tests nothing"
 
@@ -140,7 +140,7 @@ def test_a_copy_needs_no_folder_for_temporary_files(
     assert rows_in(tmp_path / "copy")[Space.DATA] == 1
 
 
-def files_with(directory: Path, text: bytes) -> list[str]:
+def files_containing(directory: Path, text: bytes) -> list[str]:
     return [file.name for file in directory.rglob("*") if file.is_file() and text in file.read_bytes()]
 
 
@@ -153,10 +153,10 @@ def test_a_backup_copy_contains_no_cluster_secrets(engine: RocksDbEngine, tmp_pa
         engine.write([(Space.META, b"ring", secret), (Space.DATA, number.to_bytes(8, "big"), b"v" * 100)])
         if number < 2:
             engine._families[Space.META].flush()
-    assert all(files_with(tmp_path / "store", secret) for secret in secrets[1:]), "else this tests nothing"
+    assert all(files_containing(tmp_path / "store", secret) for secret in secrets[1:]), "else this tests nothing"
     tables = {file.name for file in (tmp_path / "store" / "rocksdb").glob("*.sst")}
     engine.copy_to(tmp_path / "copy")
-    assert [files_with(tmp_path / "copy", secret) for secret in secrets] == [[], [], []]
+    assert [files_containing(tmp_path / "copy", secret) for secret in secrets] == [[], [], []]
     assert rows_in(tmp_path / "copy")[Space.DATA] == 3
     assert engine.get(Space.META, b"ring") == secrets[-1], "the store itself keeps it"
     assert all((tmp_path / "store" / "rocksdb" / name).exists() for name in tables)
@@ -173,7 +173,7 @@ def test_replaced_values_can_be_purged_from_the_disk(tmp_path: Path) -> None:
         engine = RocksDbEngine(tmp_path / "store", lambda callback: callback())
         engine.write([(Space.META, b"ring", value)])
         if value != secret:
-            assert files_with(tmp_path / "store", secret), "else this tests nothing"
+            assert files_containing(tmp_path / "store", secret), "else this tests nothing"
             engine.purge(Space.META)
         engine.close()
-    assert not files_with(tmp_path / "store", secret)
+    assert not files_containing(tmp_path / "store", secret)

@@ -24,15 +24,15 @@ from quorate.base.errors import StorageError
 from quorate.base.ports import OpenReport, Space, Witness
 from tests.live_copies import copy_at_rest
 
-END = b"\xff" * 64
-BATCHES = 50
-WRITER = f"""
+SCAN_END_KEY = b"\xff" * 64
+BATCH_COUNT = 50
+WRITER_SCRIPT = f"""
 import os, signal, sys
 from pathlib import Path
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.base.ports import Space
 engine = RocksDbEngine(Path(sys.argv[1]), lambda callback: None)
-for number in range({BATCHES}):
+for number in range({BATCH_COUNT}):
     engine.write([(space, b"%03d" % number, b"v" * 100) for space in Space])
 print(engine.report.fresh, flush=True)
 os.kill(os.getpid(), signal.SIGKILL)
@@ -50,25 +50,27 @@ def open_engine(path: Path, loop: asyncio.AbstractEventLoop) -> RocksDbEngine:
     return RocksDbEngine(path, loop.call_soon_threadsafe)
 
 
-def sync(engine: RocksDbEngine, loop: asyncio.AbstractEventLoop) -> None:
+def sync_and_wait(engine: RocksDbEngine, loop: asyncio.AbstractEventLoop) -> None:
     future: asyncio.Future[StorageError | None] = loop.create_future()
     engine.sync(future.set_result)
     assert loop.run_until_complete(asyncio.wait_for(future, 20)) is None
 
 
 def write_and_be_killed(path: Path) -> str:
-    ended = subprocess.run([sys.executable, "-c", WRITER, str(path)], capture_output=True, text=True, check=False)
+    ended = subprocess.run(
+        [sys.executable, "-c", WRITER_SCRIPT, str(path)], capture_output=True, text=True, check=False
+    )
     assert ended.returncode == -signal.SIGKILL, ended.stderr
     return ended.stdout.strip()
 
 
-def abandon(engine: RocksDbEngine) -> None:
+def abandon_engine(engine: RocksDbEngine) -> None:
     """Abandon the engine as a dying process does: no close, and no marker."""
     engine._syncer.stop()
     engine._release()
 
 
-def newest_log(path: Path) -> Path:
+def largest_log(path: Path) -> Path:
     return max((path / "rocksdb").glob("*.log"), key=lambda log: log.stat().st_size)
 
 
@@ -83,7 +85,7 @@ def test_a_killed_process_loses_nothing_that_was_written(tmp_path: Path, loop: a
     engine = open_engine(tmp_path / "n1", loop)
     assert engine.report == OpenReport(fresh=False, clean=False, may_have_lost_writes=False)
     for space in Space:
-        assert len(list(engine.scan(space, b"", END))) == BATCHES
+        assert len(list(engine.scan(space, b"", SCAN_END_KEY))) == BATCH_COUNT
     engine.close()
     again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(fresh=False, clean=True, may_have_lost_writes=False)
@@ -119,7 +121,7 @@ def test_without_shared_memory_an_unclean_stop_is_reported_as_possible_data_loss
     monkeypatch.setitem(sys.modules, "_posixshmem", None)
     engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
-    abandon(engine)
+    abandon_engine(engine)
     again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(False, False, may_have_lost_writes=True, witness=Witness.SILENT)
     again.close()
@@ -134,7 +136,7 @@ def test_posix_shared_memory_distinguishes_a_crash_from_a_restored_disk(
     store, snapshot = tmp_path / "n1", tmp_path / "snapshot"
     engine = open_engine(store, loop)
     engine.write([(Space.DATA, b"k", b"old")])
-    abandon(engine)
+    abandon_engine(engine)
 
     engine = open_engine(store, loop)
     assert engine.report == OpenReport(False, False, may_have_lost_writes=False, witness=Witness.AGREES)
@@ -162,7 +164,7 @@ def test_possible_data_loss_is_reported_at_each_start_until_a_sync_completes(
     open_engine(tmp_path / "n1", loop).close()
     engine = open_engine(tmp_path / "n1", loop)
     assert engine.report == OpenReport(False, True, may_have_lost_writes=True, witness=Witness.SILENT)
-    sync(engine, loop)
+    sync_and_wait(engine, loop)
     engine.close()
     again = open_engine(tmp_path / "n1", loop)
     assert again.report == OpenReport(fresh=False, clean=True, may_have_lost_writes=False)
@@ -177,7 +179,7 @@ def test_recovery_from_a_torn_log_keeps_a_prefix_of_the_writes(
 ) -> None:
     """Whatever the log looks like, the node starts, returns no wrong value, and learns that writes are missing."""
     write_and_be_killed(tmp_path / "n1")
-    log = newest_log(tmp_path / "n1")
+    log = largest_log(tmp_path / "n1")
     content = bytearray(log.read_bytes())
     if damage == "cut":
         del content[len(content) // 2 :]
@@ -187,10 +189,10 @@ def test_recovery_from_a_torn_log_keeps_a_prefix_of_the_writes(
     engine = open_engine(tmp_path / "n1", loop)
     assert not engine.report.clean
     assert engine.report.may_have_lost_writes
-    found = [list(engine.scan(space, b"", END)) for space in Space]
+    found = [list(engine.scan(space, b"", SCAN_END_KEY)) for space in Space]
     expected = [(b"%03d" % number, b"v" * 100) for number in range(len(found[0]))]
     assert found == [expected] * len(Space), "whole batches only, over all spaces, from the first on"
-    assert 0 < len(expected) < BATCHES
+    assert 0 < len(expected) < BATCH_COUNT
     engine.close()
 
 
@@ -253,10 +255,10 @@ def test_a_copy_of_a_running_store_is_reported_as_possibly_missing_writes(
     """The copy must be detected although its files are intact and consistent with each other."""
     engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"1")])
-    sync(engine, loop)
+    sync_and_wait(engine, loop)
     copy = copy_store(tmp_path / "n1")
     engine.write([(Space.DATA, b"k", b"2")])
-    abandon(engine)
+    abandon_engine(engine)
     witness, path = Witness.SILENT, copy
     if how == "put back":
         witness, path = Witness.DISAGREES, tmp_path / "n1"
@@ -292,7 +294,7 @@ def test_a_crash_while_opening_the_store_is_not_reported_as_possible_loss(
 ) -> None:
     write_and_be_killed(tmp_path / "n1")
     with monkeypatch.context() as patched, pytest.raises(KeyboardInterrupt):
-        patched.setattr(high_water_mark.HighWaterMarkFile, "begin", interrupted)
+        patched.setattr(high_water_mark.HighWaterMarkFile, "begin", raise_keyboard_interrupt)
         open_engine(tmp_path / "n1", loop)
     gc.collect()
     engine = open_engine(tmp_path / "n1", loop)
@@ -300,7 +302,7 @@ def test_a_crash_while_opening_the_store_is_not_reported_as_possible_loss(
     engine.close()
 
 
-def interrupted(*_arguments: object) -> None:
+def raise_keyboard_interrupt(*_arguments: object) -> None:
     raise KeyboardInterrupt
 
 

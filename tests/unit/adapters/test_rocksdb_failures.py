@@ -20,7 +20,7 @@ from quorate.adapters.storage.shutdown_marker import MARKER_NAME, read_marker
 from quorate.base.errors import DamagedRecord, StartupError, StorageError
 from quorate.base.ports import OpenReport, Space
 
-END = b"\xff" * 64
+SCAN_END_KEY = b"\xff" * 64
 
 
 @pytest.fixture
@@ -51,7 +51,7 @@ def open_engine(path: Path, loop: asyncio.AbstractEventLoop, **sizes: int) -> Ro
     return RocksDbEngine(path, loop.call_soon_threadsafe, **sizes)
 
 
-def sync(engine: RocksDbEngine, loop: asyncio.AbstractEventLoop) -> StorageError | None:
+def sync_and_wait(engine: RocksDbEngine, loop: asyncio.AbstractEventLoop) -> StorageError | None:
     future: asyncio.Future[StorageError | None] = loop.create_future()
     engine.sync(future.set_result)
     return loop.run_until_complete(asyncio.wait_for(future, 20))
@@ -72,13 +72,13 @@ def test_a_full_disk_stops_writes_and_loses_nothing_acknowledged(
     assert 100 < written < 10_000
     with pytest.raises(StorageError, match="ENOSPC"):
         engine.write([(Space.DATA, b"later", b"v")])
-    assert sync(engine, loop) is caught.value, "a sync would claim what is not known"
+    assert sync_and_wait(engine, loop) is caught.value, "a sync would claim what is not known"
     assert engine.get(Space.DATA, b"00000") is not None, "reads go on"
     engine.close()
     subprocess.run(["mount", "-o", "remount,size=64m", str(small_disk)], check=True)
     again = open_engine(path, loop)
     assert not again.report.clean
-    found = [key for key, _ in again.scan(Space.DATA, b"", END)]
+    found = [key for key, _ in again.scan(Space.DATA, b"", SCAN_END_KEY)]
     assert found[:written] == [b"%05d" % number for number in range(written)]
     again.close()
 
@@ -119,7 +119,7 @@ def test_a_write_failure_is_permanent_even_if_the_disk_recovers(
     for _ in range(2):
         with pytest.raises(StorageError, match="ENOSPC"):
             engine.write([(Space.DATA, b"k", b"v")])
-    assert sync(engine, loop) is not None
+    assert sync_and_wait(engine, loop) is not None
     assert engine.get(Space.DATA, b"k") is None
     engine.close()
     again = open_engine(tmp_path / "n1", loop)
@@ -127,7 +127,7 @@ def test_a_write_failure_is_permanent_even_if_the_disk_recovers(
     again.close()
 
 
-class FailingOnce:
+class FailingOnceDatabase:
     """A database whose first sync of the log fails, and whose later ones claim success."""
 
     def __init__(self, database: Rdict) -> None:
@@ -153,9 +153,9 @@ def test_a_sync_failure_is_permanent_and_is_remembered_after_a_restart(
     """After a failed sync, a later sync of the file may claim success. The engine must still report the failure."""
     engine = open_engine(tmp_path / "n1", loop)
     engine.write([(Space.DATA, b"k", b"v")])
-    disk = FailingOnce(engine._database)
+    disk = FailingOnceDatabase(engine._database)
     monkeypatch.setattr(engine, "_database", disk)
-    first, second = sync(engine, loop), sync(engine, loop)
+    first, second = sync_and_wait(engine, loop), sync_and_wait(engine, loop)
     assert first is not None
     assert first is second
     assert "EIO" in str(first)
@@ -225,7 +225,7 @@ def test_a_damaged_block_is_never_returned(tmp_path: Path, loop: asyncio.Abstrac
             except DamagedRecord:
                 damaged_gets += 1
         try:
-            assert dict(engine.scan(Space.DATA, b"", END)) == expected
+            assert dict(engine.scan(Space.DATA, b"", SCAN_END_KEY)) == expected
         except DamagedRecord:
             damaged_scans += 1
         engine.close()
@@ -252,11 +252,11 @@ def test_a_database_that_lost_a_file_is_not_opened_as_an_empty_one(
 
 def test_the_free_disk_fraction_follows_the_file_system(small_disk: Path, loop: asyncio.AbstractEventLoop) -> None:
     engine = open_engine(small_disk / "n1", loop)
-    engine._free_measured = (float("-inf"), 1.0)
+    engine._cached_free_fraction = (float("-inf"), 1.0)
     before = engine.free_fraction()
     (small_disk / "filler").write_bytes(bytes(4_000_000))
     assert engine.free_fraction() == before, "a measurement is good for a second"
-    engine._free_measured = (float("-inf"), 1.0)
+    engine._cached_free_fraction = (float("-inf"), 1.0)
     assert engine.free_fraction() < before - 0.3
     engine.close()
 

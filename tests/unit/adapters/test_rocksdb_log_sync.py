@@ -12,7 +12,7 @@ from quorate.adapters.storage import log_sync
 from quorate.adapters.storage.log_sync import LogSyncer
 from quorate.base.errors import StorageError
 
-BROKEN = StorageError("EIO")
+IO_ERROR = StorageError("EIO")
 
 
 class BlockingDisk:
@@ -50,10 +50,10 @@ class LogSyncFixture:
         timer = self.loop.call_later(20, self.loop.stop)
         while len(self.sync_results) < count:
             assert timer.when() > self.loop.time(), f"only {self.sync_results} after 20 s"
-            self.loop.run_until_complete(self._turned())
+            self.loop.run_until_complete(self._wait_one_loop_turn())
         timer.cancel()
 
-    async def _turned(self) -> None:
+    async def _wait_one_loop_turn(self) -> None:
         """Wait for one turn of the event loop."""
 
 
@@ -84,27 +84,27 @@ def test_sync_requests_made_during_a_sync_share_the_next_one(bench: LogSyncFixtu
 
 
 def test_after_one_failed_log_sync_all_later_syncs_fail(bench: LogSyncFixture) -> None:
-    bench.disk.failure = BROKEN
+    bench.disk.failure = IO_ERROR
     bench.disk.flush_allowed.release()
     bench.request("a")
     bench.run_until_answered(1)
     bench.disk.failure = None
     bench.request("b")
     bench.run_until_answered(2)
-    assert bench.sync_results == [("a", BROKEN), ("b", BROKEN)]
-    assert bench.failures == [BROKEN], "reported once"
+    assert bench.sync_results == [("a", IO_ERROR), ("b", IO_ERROR)]
+    assert bench.failures == [IO_ERROR], "reported once"
     assert bench.disk.flush_begun._value == 1, "no second try"
 
 
 def test_a_write_failure_fails_the_sync_that_is_in_progress(bench: LogSyncFixture) -> None:
     bench.request("a")
     assert bench.disk.flush_begun.acquire(timeout=20)
-    bench.syncer.fail(BROKEN)
+    bench.syncer.fail(IO_ERROR)
     bench.disk.flush_allowed.release()
     bench.run_until_answered(1)
-    assert bench.sync_results == [("a", BROKEN)]
+    assert bench.sync_results == [("a", IO_ERROR)]
     assert bench.syncer.stop()
-    assert bench.failures == [BROKEN]
+    assert bench.failures == [IO_ERROR]
 
 
 def test_stopping_the_sync_thread_answers_the_waiting_requests(bench: LogSyncFixture) -> None:

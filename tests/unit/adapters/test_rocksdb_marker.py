@@ -11,13 +11,13 @@ import pytest
 from quorate.adapters.storage.shutdown_marker import MARKER_NAME, Marker, read_marker, write_marker
 from quorate.base.ports import Witness
 
-OPEN = Marker("open", incarnation=2, before=1, sequence=7, suspect=False)
-CLOSED = Marker("closed", incarnation=3, before=2, sequence=12, suspect=True, witness=Witness.SILENT)
+OPEN_MARKER = Marker("open", incarnation=2, before=1, sequence=7, suspect=False)
+CLOSED_MARKER = Marker("closed", incarnation=3, before=2, sequence=12, suspect=True, witness=Witness.SILENT)
 
 
 def test_a_shutdown_marker_is_read_back_as_it_was_written(tmp_path: Path) -> None:
     assert read_marker(tmp_path) is None
-    for marker in (OPEN, CLOSED):
+    for marker in (OPEN_MARKER, CLOSED_MARKER):
         write_marker(tmp_path, marker)
         assert read_marker(tmp_path) == marker
     assert [file.name for file in tmp_path.iterdir()] == [MARKER_NAME]
@@ -25,7 +25,7 @@ def test_a_shutdown_marker_is_read_back_as_it_was_written(tmp_path: Path) -> Non
 
 @pytest.mark.extended
 def test_a_marker_with_a_flipped_byte_or_truncation_is_ignored(tmp_path: Path) -> None:
-    write_marker(tmp_path, CLOSED)
+    write_marker(tmp_path, CLOSED_MARKER)
     file = tmp_path / MARKER_NAME
     pristine = file.read_bytes()
     for position in range(len(pristine)):
@@ -47,16 +47,16 @@ def test_a_marker_write_that_fails_on_a_full_disk_leaves_the_old_marker_intact(
     tmp_path: Path, monkeypatch: pytest.MonkeyPatch, call: str
 ) -> None:
     """Each step before the rename fails with ENOSPC in turn."""
-    write_marker(tmp_path, OPEN)
+    write_marker(tmp_path, OPEN_MARKER)
 
     def full(*_arguments: object) -> int:
         raise OSError(errno.ENOSPC, os.strerror(errno.ENOSPC))
 
     monkeypatch.setattr(os, call, full)
     with pytest.raises(OSError, match="No space left"):
-        write_marker(tmp_path, CLOSED)
+        write_marker(tmp_path, CLOSED_MARKER)
     monkeypatch.undo()
-    assert read_marker(tmp_path) == OPEN
+    assert read_marker(tmp_path) == OPEN_MARKER
     assert [file.name for file in tmp_path.iterdir()] == [MARKER_NAME]
 
 
@@ -76,7 +76,7 @@ def test_the_marker_file_is_synced_before_it_is_renamed_into_place(
 
     monkeypatch.setattr(os, "fsync", fsync)
     monkeypatch.setattr(Path, "replace", replace)
-    write_marker(tmp_path, OPEN)
+    write_marker(tmp_path, OPEN_MARKER)
     assert events == [f"sync .{MARKER_NAME}.{os.getpid()}.new", "rename", f"sync {tmp_path.name}"]
 
 
@@ -85,5 +85,5 @@ def test_the_marker_file_is_written_completely_despite_partial_writes(
 ) -> None:
     real_write = os.write
     monkeypatch.setattr(os, "write", lambda descriptor, content: real_write(descriptor, content[:5]))
-    write_marker(tmp_path, CLOSED)
-    assert read_marker(tmp_path) == CLOSED
+    write_marker(tmp_path, CLOSED_MARKER)
+    assert read_marker(tmp_path) == CLOSED_MARKER

@@ -16,10 +16,10 @@ from quorate.base.limits import KIB, MIB
 from quorate.base.ports import Space
 
 KEYS = 100_000
-READS = 200
+READ_COUNT = 200
 
 
-def key(number: int) -> bytes:
+def numbered_key(number: int) -> bytes:
     return b"\0\1%08d" % number
 
 
@@ -36,23 +36,25 @@ def bytes_read() -> int:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.skipif(not Path("/proc/self/io").exists(), reason="the kernel does not count what a process reads")
-@pytest.mark.parametrize("wanted", [key, lambda number: key(number) + b"absent"], ids=["present", "absent"])
+@pytest.mark.parametrize(
+    "wanted", [numbered_key, lambda number: numbered_key(number) + b"absent"], ids=["present", "absent"]
+)
 def test_a_read_does_not_load_the_whole_filter_of_a_file(tmp_path: Path, wanted: Callable[[int], bytes]) -> None:
     """One million small keys in one file have a filter of 1.25 MB, more than a cache shard holds. Reading that filter
     again for each get would make the nodes time out."""
     engine = open_engine(tmp_path)
     for first in range(0, KEYS, 1000):
-        engine.write([(Space.DATA, key(number), b"v" * 32) for number in range(first, first + 1000)])
+        engine.write([(Space.DATA, numbered_key(number), b"v" * 32) for number in range(first, first + 1000)])
     engine._families[Space.DATA].compact_range(None, None)
     engine.close()
     engine = open_engine(tmp_path)
-    numbers = random.Random(1).sample(range(KEYS), READS)
+    numbers = random.Random(1).sample(range(KEYS), READ_COUNT)
     for number in numbers[:10]:
         engine.get(Space.DATA, wanted(number))
     before = bytes_read()
     for number in numbers:
         engine.get(Space.DATA, wanted(number))
-    assert (bytes_read() - before) / READS < 20 * KIB
+    assert (bytes_read() - before) / READ_COUNT < 20 * KIB
     engine.close()
 
 
@@ -62,7 +64,7 @@ def test_several_small_memtables_are_flushed_into_one_table_file(tmp_path: Path)
     engine = RocksDbEngine(tmp_path, lambda call: call(), write_buffer_bytes=8 * MIB)
     noise = random.Random(2)
     for number in range(1_000):
-        engine.write([(Space.DATA, key(number), noise.randbytes(16 * KIB))])
+        engine.write([(Space.DATA, numbered_key(number), noise.randbytes(16 * KIB))])
     engine.close()
     flushes = [event for event in events_of(tmp_path) if event["event"] == "flush_started"]
     assert flushes[0]["flush_reason"] == "Write Buffer Full"

@@ -12,8 +12,8 @@ from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_reads import FAST_READS, SLOW_READS
 from quorate.base.ports import Space
 
-ROWS = [(Space.DATA, b"%03d" % number) for number in range(2 * FAST_READS)]
-BLOCK = b"v" * 5_000
+ROW_KEYS = [(Space.DATA, b"%03d" % number) for number in range(2 * FAST_READS)]
+BLOCK_SIZED_VALUE = b"v" * 5_000
 
 
 @pytest.fixture
@@ -24,17 +24,17 @@ def callbacks():
 @pytest.fixture
 def engine(tmp_path, callbacks):
     with closing(RocksDbEngine(tmp_path, callbacks.put)) as first:
-        first.write([(*row, BLOCK) for row in ROWS])
+        first.write([(*row, BLOCK_SIZED_VALUE) for row in ROW_KEYS])
     with closing(RocksDbEngine(tmp_path, callbacks.put)) as reopened:
         yield reopened
 
 
 def test_a_background_read_fills_the_cache_and_a_bulk_scan_does_not(engine, callbacks):
-    assert list(engine.bulk_scan(Space.DATA, b"0", b"9")) == [(key, BLOCK) for _, key in ROWS]
+    assert list(engine.bulk_scan(Space.DATA, b"0", b"9")) == [(key, BLOCK_SIZED_VALUE) for _, key in ROW_KEYS]
     warmed = []
-    engine.reads.warm(ROWS[7], warmed.append)
+    engine.reads.warm(ROW_KEYS[7], warmed.append)
     callbacks.get(timeout=30)()
-    assert warmed == [row for row in ROWS if not engine.reads.misses_cache(row)] == [ROWS[7]]
+    assert warmed == [row for row in ROW_KEYS if not engine.reads.misses_cache(row)] == [ROW_KEYS[7]]
 
 
 @pytest.mark.sources
@@ -43,9 +43,9 @@ def test_only_slow_reads_of_uncached_rows_mark_the_disk_as_slow(engine, monkeypa
     speeds = []
     engine.reads.watch(speeds.append)
     for _ in range(2 * SLOW_READS):
-        engine.get(*ROWS[-1])
+        engine.get(*ROW_KEYS[-1])
     assert speeds == [False]
-    for row in ROWS[:SLOW_READS]:
+    for row in ROW_KEYS[:SLOW_READS]:
         engine.get(*row)
     assert speeds == [False, True]
     assert engine.reads.waited_ms > 0
@@ -57,5 +57,5 @@ def test_a_disk_counts_as_fast_again_after_its_sampled_reads_are_fast(engine, mo
     speeds = []
     engine.reads.watch(speeds.append)
     speeds.clear()
-    assert not any(map(engine.reads.is_cold, ROWS[:FAST_READS]))
+    assert not any(map(engine.reads.is_cold, ROW_KEYS[:FAST_READS]))
     assert speeds == [False]

@@ -13,7 +13,7 @@ from quorate.adapters.storage.rocksdb_options import NICENESS, lower_background_
 pytestmark = pytest.mark.skipif(not Path("/proc/self/task").exists(), reason="threads are listed by Linux's /proc")
 
 
-def nicenesses() -> dict[str, set[int]]:
+def thread_nicenesses() -> dict[str, set[int]]:
     """The niceness of RocksDB's threads, and of the others."""
     found: dict[str, set[int]] = {"rocksdb": set(), "others": set()}
     for thread in Path("/proc/self/task").iterdir():
@@ -23,11 +23,11 @@ def nicenesses() -> dict[str, set[int]]:
 
 
 def test_background_threads_have_a_lower_priority_than_the_loop(tmp_path: Path) -> None:
-    before = nicenesses()["others"]
+    before = thread_nicenesses()["others"]
     engine = RocksDbEngine(tmp_path, lambda callback: callback())
     try:
         assert lower_background_priority() >= 2, "one flushes, one merges"
-        assert nicenesses() == {"rocksdb": {NICENESS}, "others": before}
+        assert thread_nicenesses() == {"rocksdb": {NICENESS}, "others": before}
     finally:
         engine.close()
 
@@ -35,6 +35,6 @@ def test_background_threads_have_a_lower_priority_than_the_loop(tmp_path: Path) 
 def test_an_engine_lowers_its_threads_priority_when_it_opens(tmp_path: Path) -> None:
     engine = RocksDbEngine(tmp_path, lambda callback: callback())
     try:
-        assert nicenesses()["rocksdb"] == {NICENESS}
+        assert thread_nicenesses()["rocksdb"] == {NICENESS}
     finally:
         engine.close()

@@ -15,7 +15,13 @@ from quorate.adapters.storage import salvage as salvage_module
 from quorate.adapters.storage.directory_check import broken_files, restore_deleted_table
 from quorate.adapters.storage.readable import END
 from quorate.adapters.storage.rocksdb import RocksDbEngine
-from quorate.adapters.storage.salvage import LOST_WRITES_NAME, kept_gaps, prepare, refuse_lossy_log_truncation, salvage
+from quorate.adapters.storage.salvage import (
+    LOST_WRITES_FILE_NAME,
+    finish_interrupted_salvage,
+    kept_gaps,
+    refuse_lossy_log_truncation,
+    salvage,
+)
 from quorate.base.errors import DamagedBlock, DamagedStore, StorageError
 from quorate.base.ports import Space, Witness
 from tests.guarantees.support.damage import ram_folder
@@ -23,27 +29,31 @@ from tests.live_copies import copy_at_rest
 from tests.unit.adapters.damaged_files import damage_file
 
 KEYS = [b"\0\1key %04d" % number for number in range(600)]
-NOISE = random.Random(1)
-LAYERS: list[dict[bytes, bytes | None]] = [
-    {key: NOISE.randbytes(100) for key in KEYS},
-    {**{key: NOISE.randbytes(100) for key in KEYS[::2]}, **dict.fromkeys(KEYS[::10])},
-    {key: NOISE.randbytes(100) for key in KEYS[::7]},
+SEEDED_RANDOM = random.Random(1)
+TABLE_FILE_CONTENTS: list[dict[bytes, bytes | None]] = [
+    {key: SEEDED_RANDOM.randbytes(100) for key in KEYS},
+    {**{key: SEEDED_RANDOM.randbytes(100) for key in KEYS[::2]}, **dict.fromkeys(KEYS[::10])},
+    {key: SEEDED_RANDOM.randbytes(100) for key in KEYS[::7]},
 ]
 """The contents of each table file, oldest first. The second file replaces and deletes keys of the first."""
-LATEST = {key: value for key, value in (LAYERS[0] | LAYERS[1] | LAYERS[2]).items() if value is not None}
+LATEST_VALUES = {
+    key: value
+    for key, value in (TABLE_FILE_CONTENTS[0] | TABLE_FILE_CONTENTS[1] | TABLE_FILE_CONTENTS[2]).items()
+    if value is not None
+}
 
 
 def open_engine(path: Path) -> closing[RocksDbEngine]:
-    prepare(path)
+    finish_interrupted_salvage(path)
     return closing(RocksDbEngine(path, lambda callback: None, on_torn_log=refuse_lossy_log_truncation))
 
 
 @pytest.fixture(scope="module")
 def original() -> Iterator[Path]:
-    """An undamaged store with one table file for each entry of `LAYERS`."""
+    """An undamaged store with one table file for each entry of `TABLE_FILE_CONTENTS`."""
     for folder in ram_folder():
         with open_engine(folder) as engine:
-            for layer in LAYERS:
+            for layer in TABLE_FILE_CONTENTS:
                 engine.write([(Space.DATA, key, value) for key, value in layer.items()])
                 engine._families[Space.DATA].flush()
             engine.write([(Space.META, b"document", b"m"), (Space.HINTS, b"\0\2hint", b"h")])
@@ -57,7 +67,7 @@ def store(original: Path) -> Iterator[Path]:
         yield Path(shutil.copytree(original, folder / "store"))
 
 
-def table(store: Path, layer: int) -> Path:
+def table_file_of_layer(store: Path, layer: int) -> Path:
     return sorted(store.glob("rocksdb/*.sst"))[layer]
 
 
@@ -74,13 +84,13 @@ def read_salvaged_rows(store: Path) -> dict[bytes, bytes]:
 @pytest.mark.parametrize("how", ["flip", "cut", "delete"])
 @pytest.mark.parametrize("layer", [0, 1])
 def test_a_damaged_table_file_loses_only_the_keys_that_it_may_have_held(store: Path, layer: int, how: str) -> None:
-    damage_file(table(store, layer), how)
+    damage_file(table_file_of_layer(store, layer), how)
     _, gaps = salvage(store)
     found = read_salvaged_rows(store)
-    assert found.items() <= LATEST.items(), "no replaced or deleted value returns"
-    lost = LATEST.keys() - found.keys()
+    assert found.items() <= LATEST_VALUES.items(), "no replaced or deleted value returns"
+    lost = LATEST_VALUES.keys() - found.keys()
     assert lost and all(any(gap.start <= key < gap.end for gap in gaps) for key in lost)
-    assert lost.isdisjoint(key for newer in LAYERS[layer + 1 :] for key in newer)
+    assert lost.isdisjoint(key for newer in TABLE_FILE_CONTENTS[layer + 1 :] for key in newer)
     assert how != "flip" or len(lost) < 50
     assert kept_gaps(store) == gaps and any(store.glob("damaged/1/*.sst"))
 
@@ -93,12 +103,12 @@ def test_a_damaged_manifest_loses_no_data(store: Path, name: str, how: str) -> N
     with pytest.raises(DamagedStore), open_engine(store):
         pass
     salvage(store)
-    assert read_salvaged_rows(store) == LATEST
+    assert read_salvaged_rows(store) == LATEST_VALUES
 
 
 @pytest.mark.extended
 def test_writes_after_a_damaged_log_record_are_kept(store: Path) -> None:
-    written = {b"\0\2logged %03d" % number: NOISE.randbytes(1_000) for number in range(200)}
+    written = {b"\0\2logged %03d" % number: SEEDED_RANDOM.randbytes(1_000) for number in range(200)}
     with open_engine(store) as engine:
         for key, value in written.items():
             engine.write([(Space.DATA, key, value)])
@@ -108,13 +118,13 @@ def test_writes_after_a_damaged_log_record_are_kept(store: Path) -> None:
         pass
     salvage(killed)
     found = read_salvaged_rows(killed)
-    assert found.items() <= (LATEST | written).items() and len(found) > len(LATEST) + 150
-    assert written.keys() - found.keys() and (killed / LOST_WRITES_NAME).exists()
+    assert found.items() <= (LATEST_VALUES | written).items() and len(found) > len(LATEST_VALUES) + 150
+    assert written.keys() - found.keys() and (killed / LOST_WRITES_FILE_NAME).exists()
 
 
 def test_without_the_manifest_a_damaged_table_is_refused(store: Path) -> None:
     damage_file(next(store.glob("rocksdb/MANIFEST-*")), "delete")
-    damage_file(table(store, 1), "flip")
+    damage_file(table_file_of_layer(store, 1), "flip")
     before = sorted(store.rglob("*"))
     with pytest.raises(StorageError):
         salvage(store)
@@ -130,12 +140,12 @@ def test_a_start_finishes_an_interrupted_swap_of_a_salvaged_store(
         salvage(store)
     if moved:
         (store / "rocksdb").rename(store / "replaced")
-    assert read_salvaged_rows(store) == LATEST
+    assert read_salvaged_rows(store) == LATEST_VALUES
 
 
 @pytest.mark.parametrize("by", ["get", "scan"])
 def test_the_engine_records_damage_found_by_a_read(store: Path, by: str) -> None:
-    damage_file(table(store, 0), "flip")
+    damage_file(table_file_of_layer(store, 0), "flip")
     with open_engine(store) as engine:
         assert not engine.damage
         with pytest.raises(DamagedBlock):
@@ -144,7 +154,7 @@ def test_the_engine_records_damage_found_by_a_read(store: Path, by: str) -> None
 
 
 def test_the_engine_records_damage_found_by_a_compaction(store: Path) -> None:
-    damage_file(table(store, 0), "flip")
+    damage_file(table_file_of_layer(store, 0), "flip")
     with open_engine(store) as engine:
         with pytest.raises(StorageError):
             engine.purge(Space.DATA)
@@ -156,9 +166,9 @@ def test_the_engine_records_damage_found_by_a_compaction(store: Path) -> None:
 def test_files_deleted_under_a_running_engine_are_detected(store: Path) -> None:
     database = store / "rocksdb"
     with open_engine(store) as engine:
-        assert dict(engine.scan(Space.DATA, b"", END)) == LATEST
+        assert dict(engine.scan(Space.DATA, b"", END)) == LATEST_VALUES
         assert broken_files(database, engine.tables()) == []
-        deleted, cut = table(store, 0), table(store, 1)
+        deleted, cut = table_file_of_layer(store, 0), table_file_of_layer(store, 1)
         content = deleted.read_bytes()
         damage_file(deleted, "delete")
         damage_file(cut, "cut")

@@ -13,12 +13,12 @@ from quorate.base.ports import OpenReport, Space, Witness
 from tests.sampling import examples
 from tests.unreliable_engine import INPUT_OUTPUT_ERROR, NO_SPACE, UnreliableEngine
 
-END = b"\xff" * 64
-FULL = StorageError(NO_SPACE)
-BROKEN = StorageError(INPUT_OUTPUT_ERROR)
+SCAN_END_KEY = b"\xff" * 64
+DISK_FULL_ERROR = StorageError(NO_SPACE)
+IO_ERROR = StorageError(INPUT_OUTPUT_ERROR)
 
 
-class Cancelled:
+class NoOpTimer:
     def cancel(self) -> None:
         raise AssertionError("an engine cancels no timer")
 
@@ -27,19 +27,19 @@ class ManualScheduler:
     """A scheduler that runs due callbacks only when the test asks."""
 
     def __init__(self) -> None:
-        self.due: list[Callable[[], None]] = []
+        self.due_callbacks: list[Callable[[], None]] = []
         self.delays_ms: list[float] = []
 
     def call_soon(self, callback: Callable[[], None]) -> None:
-        self.due.append(callback)
+        self.due_callbacks.append(callback)
 
-    def call_later(self, delay_ms: float, callback: Callable[[], None]) -> Cancelled:
+    def call_later(self, delay_ms: float, callback: Callable[[], None]) -> NoOpTimer:
         self.delays_ms.append(delay_ms)
-        self.due.append(callback)
-        return Cancelled()
+        self.due_callbacks.append(callback)
+        return NoOpTimer()
 
     def run(self) -> None:
-        due, self.due = self.due, []
+        due, self.due_callbacks = self.due_callbacks, []
         for callback in due:
             callback()
 
@@ -63,8 +63,8 @@ def put(engine: UnreliableEngine, key: bytes, value: bytes = b"v") -> None:
     engine.write([(Space.DATA, key, value)])
 
 
-def keys(engine: UnreliableEngine) -> list[bytes]:
-    return [key for key, _ in engine.scan(Space.DATA, b"", END)]
+def stored_keys(engine: UnreliableEngine) -> list[bytes]:
+    return [key for key, _ in engine.scan(Space.DATA, b"", SCAN_END_KEY)]
 
 
 def with_five_batches() -> tuple[UnreliableEngine, ManualScheduler]:
@@ -82,7 +82,7 @@ def with_five_batches() -> tuple[UnreliableEngine, ManualScheduler]:
 def test_a_killed_process_loses_nothing() -> None:
     engine, _ = with_five_batches()
     heir = engine.crash(lose_unsynced=False)
-    assert keys(heir) == [b"0", b"1", b"2", b"3", b"4", b"last"]
+    assert stored_keys(heir) == [b"0", b"1", b"2", b"3", b"4", b"last"]
     assert heir.report == OpenReport(fresh=False, clean=False, may_have_lost_writes=False)
     assert heir.unsynced_batches == 3, "a later loss of power can still take them"
 
@@ -90,7 +90,7 @@ def test_a_killed_process_loses_nothing() -> None:
 def test_a_power_loss_drops_all_unsynced_writes() -> None:
     engine, _ = with_five_batches()
     heir = engine.crash(lose_unsynced=True)
-    assert keys(heir) == [b"0", b"1", b"last"]
+    assert stored_keys(heir) == [b"0", b"1", b"last"]
     assert heir.get(Space.DATA, b"last") == b"1"
     assert heir.report == OpenReport(False, False, may_have_lost_writes=True, witness=Witness.SILENT)
 
@@ -99,7 +99,7 @@ def test_a_power_loss_drops_all_unsynced_writes() -> None:
 def test_a_torn_log_keeps_a_prefix_of_whole_batches(survivors: int) -> None:
     engine, _ = with_five_batches()
     heir = engine.crash(lose_unsynced=True, rng=FixedRng(survivors))
-    assert keys(heir) == [b"%d" % number for number in range(2 + survivors)] + [b"last"]
+    assert stored_keys(heir) == [b"%d" % number for number in range(2 + survivors)] + [b"last"]
     assert heir.get(Space.DATA, b"last") == b"%d" % (1 + survivors)
     assert heir.unsynced_batches == 0, "what was found on the disk stays there"
 
@@ -114,7 +114,7 @@ def test_a_sync_covers_the_writes_made_before_it_was_requested() -> None:
     scheduler.run()
     assert scheduler.delays_ms == [5.0]
     assert engine.unsynced_batches == 1
-    assert keys(engine.crash(lose_unsynced=True)) == [b"before"]
+    assert stored_keys(engine.crash(lose_unsynced=True)) == [b"before"]
 
 
 def test_overlapping_syncs_do_not_make_a_later_write_durable() -> None:
@@ -126,7 +126,7 @@ def test_overlapping_syncs_do_not_make_a_later_write_durable() -> None:
     engine.sync(lambda failure: None)
     put(engine, b"3")
     scheduler.run()
-    assert keys(engine.crash(lose_unsynced=True)) == [b"1", b"2"]
+    assert stored_keys(engine.crash(lose_unsynced=True)) == [b"1", b"2"]
 
 
 def test_a_crashed_engine_calls_no_callbacks() -> None:
@@ -135,20 +135,20 @@ def test_a_crashed_engine_calls_no_callbacks() -> None:
     put(engine, b"k")
     answers: list[StorageError | None] = []
     engine.sync(answers.append)
-    scan = engine.scan(Space.DATA, b"", END)
+    scan = engine.scan(Space.DATA, b"", SCAN_END_KEY)
     heir = engine.crash(lose_unsynced=False)
     scheduler.run()
     assert answers == []
     assert heir.unsynced_batches == 1, "the sync died with its process"
     for use in (
         lambda: put(engine, b"x"),
-        lambda: keys(engine),
+        lambda: stored_keys(engine),
         lambda: engine.get(Space.DATA, b"k"),
         lambda: next(scan),
     ):
         with pytest.raises(StorageError, match="closed"):
             use()
-    assert keys(heir) == [b"k"]
+    assert stored_keys(heir) == [b"k"]
 
 
 def test_a_clean_stop_makes_everything_durable() -> None:
@@ -156,7 +156,7 @@ def test_a_clean_stop_makes_everything_durable() -> None:
     engine.close()
     heir = engine.restart()
     assert heir.report == OpenReport(fresh=False, clean=True, may_have_lost_writes=False)
-    assert len(keys(heir.crash(lose_unsynced=True))) == 6
+    assert len(stored_keys(heir.crash(lose_unsynced=True))) == 6
 
 
 def test_a_crash_after_a_clean_stop_is_reported_as_a_clean_stop() -> None:
@@ -186,7 +186,7 @@ def test_a_failed_write_is_permanent_and_is_either_fully_stored_or_absent(applie
     scheduler = ManualScheduler()
     engine = UnreliableEngine(scheduler)
     put(engine, b"1")
-    engine.fail_with(FULL, apply_failed_writes=applied)
+    engine.fail_with(DISK_FULL_ERROR, apply_failed_writes=applied)
     with pytest.raises(StorageError, match="ENOSPC"):
         put(engine, b"2")
     engine.fail_with(None)
@@ -195,8 +195,8 @@ def test_a_failed_write_is_permanent_and_is_either_fully_stored_or_absent(applie
     answers: list[StorageError | None] = []
     engine.sync(answers.append)
     scheduler.run()
-    assert answers == [FULL]
-    assert keys(engine) == ([b"1", b"2"] if applied else [b"1"])
+    assert answers == [DISK_FULL_ERROR]
+    assert stored_keys(engine) == ([b"1", b"2"] if applied else [b"1"])
     engine.close()
     heir = engine.restart()
     assert heir.report == OpenReport(fresh=False, clean=False, may_have_lost_writes=True)
@@ -207,20 +207,20 @@ def test_a_failed_sync_makes_nothing_durable() -> None:
     scheduler = ManualScheduler()
     engine = UnreliableEngine(scheduler)
     put(engine, b"1")
-    engine.fail_with(BROKEN, ["sync"])
+    engine.fail_with(IO_ERROR, ["sync"])
     answers: list[StorageError | None] = []
     engine.sync(answers.append)
     scheduler.run()
-    assert answers == [BROKEN]
+    assert answers == [IO_ERROR]
     with pytest.raises(StorageError, match="EIO"):
         put(engine, b"2")
-    assert keys(engine.crash(lose_unsynced=True)) == []
+    assert stored_keys(engine.crash(lose_unsynced=True)) == []
 
 
 def test_reads_work_again_after_a_read_failure_ends() -> None:
     engine, _ = with_five_batches()
-    engine.fail_with(BROKEN, ["get"])
-    for read in (lambda: engine.get(Space.DATA, b"0"), lambda: keys(engine)):
+    engine.fail_with(IO_ERROR, ["get"])
+    for read in (lambda: engine.get(Space.DATA, b"0"), lambda: stored_keys(engine)):
         with pytest.raises(StorageError, match="EIO"):
             read()
     put(engine, b"5")
@@ -230,7 +230,7 @@ def test_reads_work_again_after_a_read_failure_ends() -> None:
 
 def test_a_disk_failure_persists_across_a_process_restart() -> None:
     engine, _ = with_five_batches()
-    engine.fail_with(FULL)
+    engine.fail_with(DISK_FULL_ERROR)
     heir = engine.crash(lose_unsynced=False)
     with pytest.raises(StorageError, match="ENOSPC"):
         put(heir, b"5")
@@ -250,7 +250,7 @@ def test_free_fraction_returns_the_configured_value() -> None:
     assert engine.free_fraction() == engine.crash(lose_unsynced=False).free_fraction() == 0.01
 
 
-EVENTS = st.lists(
+EVENT_SEQUENCES = st.lists(
     st.one_of(
         st.tuples(st.just("write"), st.lists(st.tuples(st.integers(0, 5), st.integers(0, 9)), min_size=1, max_size=4)),
         st.tuples(st.just("sync"), st.none()),
@@ -264,7 +264,7 @@ EVENTS = st.lists(
 
 @pytest.mark.extended
 @examples(40)
-@given(events=EVENTS)
+@given(events=EVENT_SEQUENCES)
 def test_crashes_leave_the_states_that_a_model_predicts(events: list[tuple[str, object]]) -> None:
     """The reference model keeps the whole state after every batch, and how many batches are durable."""
     scheduler = ManualScheduler()
@@ -295,5 +295,5 @@ def test_crashes_leave_the_states_that_a_model_predicts(events: list[tuple[str, 
             else:
                 engine = engine.crash(lose_unsynced=False)
             asked = durable
-        assert dict(engine.scan(Space.DATA, b"", END)) == states[-1]
+        assert dict(engine.scan(Space.DATA, b"", SCAN_END_KEY)) == states[-1]
         assert engine.unsynced_batches == len(states) - 1 - durable

@@ -5,7 +5,7 @@ from __future__ import annotations
 import pytest
 
 from quorate.base.admission.background import (
-    RATE_FIRST_PER_S,
+    INITIAL_RATE_PER_S,
     RATE_MAX_PER_S,
     RATE_MIN_PER_S,
     WINDOW_MS,
@@ -92,9 +92,11 @@ def test_the_background_rate_stays_at_its_start_value_while_only_the_baseline_is
     for _ in range(20):
         load.window(2.0, wanted=0)
     assert load.admission.baseline_ms() == 2.0
-    assert load.admission.rate_per_s == RATE_FIRST_PER_S
+    assert load.admission.rate_per_s == INITIAL_RATE_PER_S
     load.window(10.0)
-    assert load.admission.rate_per_s == RATE_FIRST_PER_S / 2, "its first second already is judged by the minute before"
+    assert load.admission.rate_per_s == INITIAL_RATE_PER_S / 2, (
+        "its first second already is judged by the minute before"
+    )
 
 
 def test_latency_noise_does_not_starve_background_work() -> None:
@@ -114,7 +116,7 @@ def test_background_work_speeds_up_quickly_when_client_requests_end() -> None:
         load.window(50.0)
     assert load.admission.rate_per_s == RATE_MIN_PER_S
     load.window(0.0, requests=0)
-    assert load.admission.rate_per_s >= RATE_FIRST_PER_S
+    assert load.admission.rate_per_s >= INITIAL_RATE_PER_S
 
 
 def test_the_throttles_history_and_samples_are_bounded() -> None:
@@ -136,7 +138,9 @@ def test_background_work_gets_no_more_tokens_than_it_requests_or_than_one_burst(
     assert admission.delay_ms() > 0
 
 
-def serve(limit: ConcurrencyLimit, begin_ms: float, latency_ms: float, in_flight: int, requests: int = 50) -> float:
+def serve_window(
+    limit: ConcurrencyLimit, begin_ms: float, latency_ms: float, in_flight: int, requests: int = 50
+) -> float:
     """Serve one window of requests, and return the time at which it ended."""
     end_ms = begin_ms + LIMIT_WINDOW_MS
     for index in range(requests):
@@ -146,20 +150,20 @@ def serve(limit: ConcurrencyLimit, begin_ms: float, latency_ms: float, in_flight
 
 def test_the_admission_limit_shrinks_when_most_requests_are_late_and_then_recovers() -> None:
     limit = ConcurrencyLimit(8_192, 0.0)
-    now_ms = serve(limit, 0.0, 500.0, in_flight=1_000)
+    now_ms = serve_window(limit, 0.0, 500.0, in_flight=1_000)
     assert limit.limit == 800
     for _ in range(40):
-        now_ms = serve(limit, now_ms, 500.0, in_flight=limit.limit)
+        now_ms = serve_window(limit, now_ms, 500.0, in_flight=limit.limit)
     assert limit.limit == LIMIT_MIN
     for _ in range(100):
-        now_ms = serve(limit, now_ms, 5.0, in_flight=10)
+        now_ms = serve_window(limit, now_ms, 5.0, in_flight=10)
     assert limit.limit == 8_192
 
 
 @pytest.mark.parametrize("in_flight", [1, LIMIT_MIN])
 def test_a_few_slow_requests_on_an_idle_node_do_not_shrink_the_admission_limit(in_flight: int) -> None:
     limit = ConcurrencyLimit(8_192, 0.0)
-    serve(limit, 0.0, 900.0, in_flight, requests=1)
+    serve_window(limit, 0.0, 900.0, in_flight, requests=1)
     assert limit.limit == 8_192
 
 

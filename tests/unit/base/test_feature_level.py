@@ -11,20 +11,20 @@ from quorate.base.failure import Failure
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN
 from quorate.cli.inspection.problems import problems_of
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.contents import as_detached_cluster, of_value, to_value
+from quorate.metadata.contents import as_detached_cluster, decode_ring_value, encode_metadata
 from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster_file
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.server.cluster_files import cluster_of
 
 
-def raised(cluster, node=1):
+def raise_level(cluster, node=1):
     result = cluster.call(cluster.nodes[node].raise_feature_level)
     cluster.world.run(50)
     return result
 
 
-def levels(cluster):
+def feature_levels(cluster):
     return {node.view.metadata.level for node in cluster.nodes.values()}
 
 
@@ -40,11 +40,11 @@ def suggests_raising(cluster):
 
 def test_all_members_use_the_raised_level_and_keep_it():
     cluster = MembershipCluster(4, level=FEATURE_LEVEL_MIN)
-    assert levels(cluster) == {FEATURE_LEVEL_MIN} and suggests_raising(cluster)
-    assert raised(cluster).document["feature_level"] == FEATURE_LEVEL_MAX
-    assert levels(cluster) == {FEATURE_LEVEL_MAX} and not suggests_raising(cluster)
+    assert feature_levels(cluster) == {FEATURE_LEVEL_MIN} and suggests_raising(cluster)
+    assert raise_level(cluster).document["feature_level"] == FEATURE_LEVEL_MAX
+    assert feature_levels(cluster) == {FEATURE_LEVEL_MAX} and not suggests_raising(cluster)
     version = cluster.ring_now().version
-    assert isinstance(raised(cluster, node=2), Admin) and cluster.ring_now().version == version
+    assert isinstance(raise_level(cluster, node=2), Admin) and cluster.ring_now().version == version
 
     cluster.begin(1, MembershipChange("leave", "n4"))
     cluster.run_until(lambda: 4 not in cluster.nodes[1].view.names, "n4 has left")
@@ -56,9 +56,9 @@ def test_all_members_use_the_raised_level_and_keep_it():
 def test_a_member_with_an_older_version_blocks_raising_the_level():
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     run_the_previous_release(cluster.nodes[3])
-    refused = raised(cluster)
+    refused = raise_level(cluster)
     assert isinstance(refused, Failure) and refused.kind == "caller" and "n3" in refused.message
-    assert levels(cluster) == {FEATURE_LEVEL_MIN} and not suggests_raising(cluster)
+    assert feature_levels(cluster) == {FEATURE_LEVEL_MIN} and not suggests_raising(cluster)
     shown = cluster.call(cluster.nodes[2].feature_level).document
     assert shown["supported"] == {"n1": FEATURE_LEVEL_MAX, "n2": FEATURE_LEVEL_MAX, "n3": FEATURE_LEVEL_MIN}
 
@@ -67,27 +67,31 @@ def test_a_member_that_is_down_blocks_raising_the_level():
     """The member may come back with an older version."""
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
     cluster.kill(3)
-    refused = raised(cluster)
+    refused = raise_level(cluster)
     assert isinstance(refused, Failure) and refused.kind == "unavailable" and "n3" in refused.message
-    assert levels(cluster) == {FEATURE_LEVEL_MIN}
+    assert feature_levels(cluster) == {FEATURE_LEVEL_MIN}
 
 
 def test_the_feature_level_cannot_be_raised_during_a_membership_change():
     cluster = MembershipCluster(4, level=FEATURE_LEVEL_MIN)
     cluster.begin(1, MembershipChange("leave", "n4"))
-    assert isinstance(raised(cluster), Failure) and levels(cluster) == {FEATURE_LEVEL_MIN}
+    assert isinstance(raise_level(cluster), Failure) and feature_levels(cluster) == {FEATURE_LEVEL_MIN}
 
 
 def test_new_and_detached_clusters_have_the_highest_feature_level(tmp_path: Path):
     write_cluster_file(tmp_path / "cluster.json", cluster_of(3))
     ring = read_cluster_file(tmp_path / "cluster.json").founding()
-    assert of_value(ring).level == of_value(as_detached_cluster(ring, "d" * 32, {})).level == FEATURE_LEVEL_MAX
+    assert (
+        decode_ring_value(ring).level
+        == decode_ring_value(as_detached_cluster(ring, "d" * 32, {})).level
+        == FEATURE_LEVEL_MAX
+    )
 
 
 def test_a_ring_of_a_newer_version_is_refused():
-    newer = of_value(cluster_of(3).founding()).at_level(FEATURE_LEVEL_MAX + 1)
+    newer = decode_ring_value(cluster_of(3).founding()).at_level(FEATURE_LEVEL_MAX + 1)
     with pytest.raises(PeerError, match="newer version"):
-        of_value(to_value(newer, 0))
+        decode_ring_value(encode_metadata(newer, 0))
 
 
 def test_a_data_directory_keeps_its_highest_level_and_refuses_older_versions(tmp_path: Path):

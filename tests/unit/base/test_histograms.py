@@ -16,8 +16,8 @@ from quorate.base.measures import (
     PUT_RESULTS,
     WINDOW_MS,
     LatencyHistogram,
-    Measures,
     RecentLatencies,
+    RequestStatistics,
     quantile_ms,
 )
 from tests.sampling import examples
@@ -80,4 +80,7 @@ def test_recent_statistics_drop_samples_older_than_two_windows() -> None:
 
 
 def test_every_request_result_has_a_counter_from_the_start() -> None:
-    assert Measures(0.0).requests() == {"get": dict.fromkeys(GET_RESULTS, 0), "put": dict.fromkeys(PUT_RESULTS, 0)}
+    assert RequestStatistics(0.0).requests() == {
+        "get": dict.fromkeys(GET_RESULTS, 0),
+        "put": dict.fromkeys(PUT_RESULTS, 0),
+    }

@@ -85,23 +85,23 @@ def test_a_key_name_has_a_bucket_if_a_valid_bucket_name_precedes_the_first_colon
     assert canonical_name(bucket, key) == name
 
 
-parts = st.sampled_from(
+name_parts = st.sampled_from(
     [b"", b"default", b"default:", b"carts", b"a", b"1", b":", b"\x00", b"{", b"}", b"b" * 64, b"b" * 65]
 )
-tricky = st.lists(parts | st.binary(max_size=3), max_size=8).map(b":".join)
+tricky_names = st.lists(name_parts | st.binary(max_size=3), max_size=8).map(b":".join)
 """Random key names made of colons, `default`, and bucket names at their limits."""
-names = tricky | st.binary(max_size=KEY_BYTES_MAX)
+key_names = tricky_names | st.binary(max_size=KEY_BYTES_MAX)
 
 
 @examples(30)
-@given(names)
+@given(key_names)
 def test_each_key_has_exactly_one_redis_name(name: bytes) -> None:
     """The key's slot is then the one that cluster clients compute from the name that they send."""
     assert canonical_name(*split_name(name)) == name
 
 
 @examples(30)
-@given(st.just(b"default") | buckets, names)
+@given(st.just(b"default") | buckets, key_names)
 def test_the_redis_name_of_each_key_round_trips(bucket: bytes, key: bytes) -> None:
     assert split_name(canonical_name(bucket, key)) == (bucket, key)
 

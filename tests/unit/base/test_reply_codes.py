@@ -5,23 +5,23 @@ import pytest
 from quorate.base.errors import CallerError
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.metadata.plans.succession import PLAN_RUNNING_TEXT
-from quorate.metadata.users import NO_ADMIN
-from quorate.values.collections.members import TOO_LARGE_FOR_ONE_VALUE, TOO_MUCH
-from quorate.values.elements.changes import NOT_CONTINUED
-from quorate.values.plain.operations import FORGOTTEN
+from quorate.metadata.users import NOT_ADMIN_SUFFIX
+from quorate.values.collections.members import READ_TOO_LARGE_ERROR, TOO_LARGE_FOR_ONE_VALUE
+from quorate.values.elements.changes import NOT_CONTINUED_ERROR
+from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR
 from tests.unit.resp_session import Session
 
 
 @pytest.mark.parametrize(
     ("message", "code"),
     [
-        (NOT_CONTINUED, ReplyCode.COLLECTION_REPLACED),
-        (FORGOTTEN, ReplyCode.RETRY_UNTRACEABLE),
-        (f"{FORGOTTEN}; n2: {NOT_CONTINUED}", ReplyCode.COLLECTION_REPLACED),
+        (NOT_CONTINUED_ERROR, ReplyCode.COLLECTION_REPLACED),
+        (OUTCOME_FORGOTTEN_ERROR, ReplyCode.RETRY_UNTRACEABLE),
+        (f"{OUTCOME_FORGOTTEN_ERROR}; n2: {NOT_CONTINUED_ERROR}", ReplyCode.COLLECTION_REPLACED),
         (TOO_LARGE_FOR_ONE_VALUE, ReplyCode.COLLECTION_TOO_LARGE),
-        (TOO_MUCH, ReplyCode.READ_TOO_LARGE),
+        (READ_TOO_LARGE_ERROR, ReplyCode.READ_TOO_LARGE),
         (f"{PLAN_RUNNING_TEXT} p1", ReplyCode.PLAN_IN_PROGRESS),
-        (f"user 'ann'{NO_ADMIN}", ReplyCode.NOT_ADMIN),
+        (f"user 'ann'{NOT_ADMIN_SUFFIX}", ReplyCode.NOT_ADMIN),
         ("no such key", None),
     ],
 )

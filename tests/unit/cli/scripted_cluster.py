@@ -13,19 +13,19 @@ from quorate.cli.main import run
 from tests.unit.cli.scripted_node import ScriptedNode
 
 CLUSTER_ID = "abcdef0123456789abcdef0123456789"
-JOIN = {"kind": "join", "node": "n4"}
+JOIN_CHANGE = {"kind": "join", "node": "n4"}
 
 
-def bulk(document: Any) -> bytes:
+def encode_json_reply(document: Any) -> bytes:
     body = json.dumps(document).encode()
     return b"$%d\r\n%b\r\n" % (len(body), body)
 
 
-def steady(version: int) -> dict[str, Any]:
+def report_without_plan(version: int) -> dict[str, Any]:
     return {"ring_version": version, "forced": False, "plan": None}
 
 
-def in_progress(version: int, plan: str, stage: str = "read old", left: int = 100, **more: Any) -> dict[str, Any]:
+def report_with_plan(version: int, plan: str, stage: str = "read old", left: int = 100, **more: Any) -> dict[str, Any]:
     filled = left == 0
     figures = {"filled": filled, "partitions": 200, "partitions_left": left, "received_records": 12}
     figures |= {
@@ -40,7 +40,7 @@ def in_progress(version: int, plan: str, stage: str = "read old", left: int = 10
         {"name": "n4", "confirmed": version - 1, **figures, "waits_for": waits},
     ]
     fields = {"plan": plan, "stage": stage, "began_version": 2, "joining": ["n4"], "leaving": [], "stopped": []}
-    return {**steady(version), **fields, "waiting": ["n4 to be filled"], "members": members, **more}
+    return {**report_without_plan(version), **fields, "waiting": ["n4 to be filled"], "members": members, **more}
 
 
 class ScriptedCluster:
@@ -49,7 +49,7 @@ class ScriptedCluster:
     def __init__(self, nodes: int = 1) -> None:
         self.version = 1
         """The ring version that the nodes report."""
-        self.transfers: list[dict[str, Any]] = [steady(1)]
+        self.transfers: list[dict[str, Any]] = [report_without_plan(1)]
         self.after_commit: list[dict[str, Any]] = []
         """The reports that replace `transfers` once a plan is committed."""
         self.names = ["n1", "n2", "n3"]
@@ -84,7 +84,9 @@ class ScriptedCluster:
         lists = {"flows": [{"from": "n1", "to": "n4", "partitions": 16}], "members": members, "warnings": ["mind this"]}
         lists |= {"joining": [{"name": "n4", "id": f"{3:032x}"}], "leaving": [], "blocked": self.blocked}
         lists |= {"consequences": self.consequences} if self.consequences else {}
-        return bulk({"id": f"p{self.version}", "kind": "join", "ring_version": self.version, **counts, **lists})
+        return encode_json_reply(
+            {"id": f"p{self.version}", "kind": "join", "ring_version": self.version, **counts, **lists}
+        )
 
     def commit(self, command: list[bytes]) -> bytes:
         self.commits.append(command[1])
@@ -92,15 +94,15 @@ class ScriptedCluster:
             return b"-ERR that plan was made for another ring version: plan again\r\n"
         self.transfers = list(self.after_commit)
         self.names = self.names_after
-        return bulk(self.transfers[0])
+        return encode_json_reply(self.transfers[0])
 
     def force(self, command: list[bytes]) -> bytes:
         preview = {"warnings": ["bucket 'b' is lost"], "blocked": self.blocked}
-        return bulk(preview) if b"PREVIEW" in command else self.tell(command)
+        return encode_json_reply(preview) if b"PREVIEW" in command else self.tell(command)
 
     def tell(self, command: list[bytes]) -> bytes:
         """Answer KV.TRANSFERS or KV.ABORT with the next report in `transfers`."""
-        return bulk(self.transfers.pop(0) if len(self.transfers) > 1 else self.transfers[0])
+        return encode_json_reply(self.transfers.pop(0) if len(self.transfers) > 1 else self.transfers[0])
 
     def members(self, command: list[bytes]) -> bytes:
         fields = {"host": "h", "zone": "", "peer_address": "h:1", "http_address": "h:2", "owns": 5, "reason": ""}
@@ -120,10 +122,12 @@ class ScriptedCluster:
         candidate |= {"peer_address": "h9:1", "client_address": "h9:2"}
         departed = [{"number": 7, "id": "7" * 32}]
         version = self.transfers[0]["ring_version"]
-        return bulk({"ring_version": version, "members": members, "candidates": [candidate], "departed": departed})
+        return encode_json_reply(
+            {"ring_version": version, "members": members, "candidates": [candidate], "departed": departed}
+        )
 
     def ring(self, command: list[bytes]) -> bytes:
-        return bulk({"cluster_id": CLUSTER_ID, "version": 1, "members": [], "owners": []})
+        return encode_json_reply({"cluster_id": CLUSTER_ID, "version": 1, "members": [], "owners": []})
 
     def sent(self, verb: bytes) -> list[list[bytes]]:
         return [command for node in self.nodes for command in node.commands if command[0] == verb]

@@ -47,9 +47,9 @@ class ScriptedNode:
             except OSError:
                 return
             with connection:
-                self._converse(connection)
+                self._answer_commands(connection)
 
-    def _converse(self, connection: socket.socket) -> None:
+    def _answer_commands(self, connection: socket.socket) -> None:
         reader = hiredis.Reader()
         while data := connection.recv(65536):
             reader.feed(data)

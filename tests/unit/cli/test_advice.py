@@ -16,14 +16,14 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin, MembershipChange
 from quorate.metadata.plans.removal_advice import removal
 from quorate.node.admin.reports.inspection import POSSIBLY_LOST_MS
-from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, put_and_delete
+from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect_tombstones, put_and_delete
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member
 
-ANY = "force|replace|leave"
+ANY_COMMAND_PATTERN = "force|replace|leave"
 
 
-def without(size: int, *dead: int) -> MembershipCluster:
+def cluster_with_dead_nodes(size: int, *dead: int) -> MembershipCluster:
     cluster = MembershipCluster(size, options=NodeOptions(collect_quiet_ms=QUIET_MS))
     cluster.stock()
     for index in range(10):
@@ -34,7 +34,7 @@ def without(size: int, *dead: int) -> MembershipCluster:
     return cluster
 
 
-def follow(cluster: MembershipCluster, advice: str, kinds: str = ANY) -> None:
+def follow_advice(cluster: MembershipCluster, advice: str, kinds: str = ANY_COMMAND_PATTERN) -> None:
     """Run the commands that `advice` suggests, in order. Stop after the first whose name matches the pattern
     `kinds`."""
     for command in re.findall(r"`quorate ([^`]+)`", advice):
@@ -64,7 +64,7 @@ def follow(cluster: MembershipCluster, advice: str, kinds: str = ANY) -> None:
     cluster.check_data(KEYS, lambda key: b"v-" + key)
 
 
-def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
+def plan_refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
     refused = cluster.call(lambda reply: cluster.nodes[1].plan(change, reply))
     assert isinstance(refused, Failure) and refused.kind == "caller"
     return refused.message
@@ -86,38 +86,38 @@ def awaited_nodes_report(cluster: MembershipCluster) -> dict[str, Any]:
 @pytest.mark.parametrize("stopped", [True, False])
 @pytest.mark.parametrize("kind", ["replace", "force"])
 def test_the_commands_suggested_after_a_refused_leave_succeed(kind: str, stopped: bool) -> None:
-    cluster = without(3, 3)
-    text = refusal(cluster, MembershipChange("leave", "n3", stopped=stopped))
+    cluster = cluster_with_dead_nodes(3, 3)
+    text = plan_refusal(cluster, MembershipChange("leave", "n3", stopped=stopped))
     assert "n=3 needs 3 nodes, and only 2 would remain" in text
     assert ("lower n" in text) == (not stopped), "that would wait for the dead node"
-    follow(cluster, text, kind)
+    follow_advice(cluster, text, kind)
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("kind", ["replace", "force"])
 def test_the_suggested_commands_succeed_if_lowering_n_waits_for_a_dead_node(kind: str) -> None:
-    cluster = without(3, 3)
+    cluster = cluster_with_dead_nodes(3, 3)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].set_bucket(DEFAULTS, {"n": "2"}, reply)), Admin)
-    follow(cluster, wait_for_blocked_message(cluster), kind)
+    follow_advice(cluster, wait_for_blocked_message(cluster), kind)
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("how", ["leave", "force"])
 def test_the_suggested_commands_succeed_if_only_one_of_two_dead_nodes_is_removed(how: str) -> None:
-    cluster = without(5, 4, 5)
+    cluster = cluster_with_dead_nodes(5, 4, 5)
     if how == "leave":
         cluster.begin(1, MembershipChange("leave", "n4", stopped=True))
     else:
         assert isinstance(cluster.call(lambda reply: cluster.nodes[1].force(["n4"], reply)), Admin)
-    follow(cluster, wait_for_blocked_message(cluster))
+    follow_advice(cluster, wait_for_blocked_message(cluster))
 
 
 @pytest.mark.extended
 def test_the_suggested_commands_succeed_if_a_plan_would_wait_for_two_dead_nodes() -> None:
-    cluster = without(5, 4, 5)
+    cluster = cluster_with_dead_nodes(5, 4, 5)
     (warning,) = cluster.plan(1, MembershipChange("leave", "n4"))["warnings"]
-    follow(cluster, warning)
+    follow_advice(cluster, warning)
 
 
 @pytest.mark.slow
@@ -131,24 +131,24 @@ def test_the_suggested_commands_succeed_if_a_plan_can_no_longer_be_aborted() -> 
         cluster.kill(number)
     advice = wait_for_blocked_message(cluster)
     assert "majority" not in advice and "`quorate abort`" not in advice
-    follow(cluster, advice)
+    follow_advice(cluster, advice)
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("size", "dead", "kind"),
-    [(3, [3], "replace"), (3, [3], "force"), (4, [4], "leave"), (5, [4, 5], ANY)],
+    [(3, [3], "replace"), (3, [3], "force"), (4, [4], "leave"), (5, [4, 5], ANY_COMMAND_PATTERN)],
 )
 def test_the_commands_that_status_suggests_succeed_if_tombstones_wait_for_dead_nodes(
     size: int, dead: list[int], kind: str
 ) -> None:
-    cluster = without(size, *dead)
+    cluster = cluster_with_dead_nodes(size, *dead)
     cluster.wait(hours=GRACE_HOURS)
-    collect(cluster, *cluster.running())
+    collect_tombstones(cluster, *cluster.running())
     found = awaited_nodes_report(cluster)
     assert found["members"] == [f"n{number}" for number in dead]
-    follow(cluster, found["remedy"], kind)
+    follow_advice(cluster, found["remedy"], kind)
 
 
 @pytest.mark.extended
@@ -163,23 +163,23 @@ def test_the_commands_that_status_suggests_succeed_if_a_new_disk_waits_for_a_dea
     cluster.world.run(60_000)
     found = awaited_nodes_report(cluster)
     assert found["members"] == ["n3"]
-    follow(cluster, found["remedy"], kind)
+    follow_advice(cluster, found["remedy"], kind)
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(
     ("size", "dead", "kind"),
-    [(3, [3], "replace"), (3, [3], "force"), (4, [4], "leave"), (4, [3, 4], "force"), (5, [4, 5], ANY)],
+    [(3, [3], "replace"), (3, [3], "force"), (4, [4], "leave"), (4, [3, 4], "force"), (5, [4, 5], ANY_COMMAND_PATTERN)],
 )
 def test_the_commands_that_status_suggests_succeed_if_nodes_stay_down(size: int, dead: list[int], kind: str) -> None:
-    cluster = without(size, *dead)
+    cluster = cluster_with_dead_nodes(size, *dead)
     document = cluster.call(cluster.nodes[1].status).document
     assert document["awaited"] is None, "they may just be restarting"
     cluster.world.run(POSSIBLY_LOST_MS)
     found = awaited_nodes_report(cluster)
     assert found["members"] == [f"n{number}" for number in dead]
-    follow(cluster, found["remedy"], kind)
+    follow_advice(cluster, found["remedy"], kind)
 
 
 @pytest.mark.extended
@@ -199,10 +199,10 @@ def test_an_existing_member_cannot_be_named_as_the_replacement_of_another() -> N
     cluster.wait_to_join(4)
     cluster.begin(1, MembershipChange("join", "n4"))
     cluster.until_steady()
-    text = refusal(cluster, MembershipChange("replace", "n3", by="n4", stopped=True))
+    text = plan_refusal(cluster, MembershipChange("replace", "n3", by="n4", stopped=True))
     assert text.startswith("n4 is already a member") and "--join" not in text
-    follow(cluster, text, "leave")
-    assert "n4 is already a member" in refusal(cluster, MembershipChange("join", "n4"))
+    follow_advice(cluster, text, "leave")
+    assert "n4 is already a member" in plan_refusal(cluster, MembershipChange("join", "n4"))
 
 
 def test_advice_names_a_host_instead_of_each_of_its_workers() -> None:
@@ -231,11 +231,11 @@ def test_the_suggested_commands_succeed_if_a_region_or_one_of_its_nodes_is_absen
     assert awaited_nodes_report(cluster)["remedy"].startswith("run `quorate replace n5"), (
         "without it, us has too few nodes"
     )
-    refused = refusal(cluster, MembershipChange("leave", "n5", stopped=True))
+    refused = plan_refusal(cluster, MembershipChange("leave", "n5", stopped=True))
     assert "only 2 would remain in us" in refused
     cluster.kill(2)
     cluster.kill(8)
     cluster.world.run(POSSIBLY_LOST_MS + 1_000)
     assert awaited_nodes_report(cluster)["remedy"] == "run `quorate leave --region us --stopped`"
-    follow(cluster, awaited_nodes_report(cluster)["remedy"])
+    follow_advice(cluster, awaited_nodes_report(cluster)["remedy"])
     assert [member.region for member in cluster.ring_now().members] == ["eu", "ap"] * 3

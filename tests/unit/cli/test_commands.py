@@ -32,25 +32,25 @@ def node() -> Iterator[Callable[..., ScriptedNode]]:
         each.close()
 
 
-FOUND = b"*2\r\n$3\r\nctx\r\n*1\r\n*4\r\n$5\r\nhello\r\n$10\r\ntext/plain\r\n:1500000000000\r\n:0\r\n"
-TWO = b"".join(
+ONE_VALUE_REPLY = b"*2\r\n$3\r\nctx\r\n*1\r\n*4\r\n$5\r\nhello\r\n$10\r\ntext/plain\r\n:1500000000000\r\n:0\r\n"
+TWO_SIBLINGS_REPLY = b"".join(
     (
         b"*2\r\n$3\r\nctx\r\n*2\r\n",
         b"*4\r\n$1\r\na\r\n$0\r\n\r\n:1500000000000\r\n:0\r\n",
         b"*4\r\n$1\r\n\xff\r\n$0\r\n\r\n:1500000000001\r\n:1500000000002\r\n",
     )
 )
-ABSENT = b"*2\r\n$0\r\n\r\n*0\r\n"
+ABSENT_KEY_REPLY = b"*2\r\n$0\r\n\r\n*0\r\n"
 
 
 @pytest.mark.sample(10)
 @pytest.mark.parametrize(
     ("reply", "arguments", "code"),
     [
-        (FOUND, ["get", "b", "k"], 0),
-        (TWO, ["get", "b", "k"], 3),
-        (ABSENT, ["get", "b", "k"], 4),
-        (ABSENT, ["delete", "b", "k"], 4),
+        (ONE_VALUE_REPLY, ["get", "b", "k"], 0),
+        (TWO_SIBLINGS_REPLY, ["get", "b", "k"], 3),
+        (ABSENT_KEY_REPLY, ["get", "b", "k"], 4),
+        (ABSENT_KEY_REPLY, ["delete", "b", "k"], 4),
         (b"-UNAVAILABLE too few (no answer from n2)\r\n", ["get", "b", "k"], 5),
         (b"-OVERLOADED retry-after-ms=50 busy\r\n", ["get", "b", "k"], 5),
         (b"-UNKNOWN may be done\r\n", ["put", "b", "k", "v"], 6),
@@ -59,14 +59,14 @@ ABSENT = b"*2\r\n$0\r\n\r\n*0\r\n"
         (b"", ["get", "b", "k"], 5),
         (b"", ["put", "b", "k", "v"], 6),
         (b"$3\r\nctx\r\n", ["put", "b", "k", "v"], 0),
-        (FOUND, ["put", "b", "k", "v", "--if-absent"], 7),
-        (ABSENT, ["delete", "b", "k", "--if-context", "c"], 7),
+        (ONE_VALUE_REPLY, ["put", "b", "k", "v", "--if-absent"], 7),
+        (ABSENT_KEY_REPLY, ["delete", "b", "k", "--if-context", "c"], 7),
         (b"$3\r\nctx\r\n", ["put", "b", "k", "v", "--if-context", "c"], 0),
-        (FOUND, ["put", "b", "k", "v", "--if-context", "c", "--if-absent"], 2),
+        (ONE_VALUE_REPLY, ["put", "b", "k", "v", "--if-context", "c", "--if-absent"], 2),
         (b"!garbage", ["get", "b", "k"], 5),
-        (FOUND, ["get", "b"], 2),
-        (FOUND, ["get", "b", "k", "--r", "0"], 2),
-        (FOUND, ["put", "b", "k", "v", "--file", "x"], 2),
+        (ONE_VALUE_REPLY, ["get", "b"], 2),
+        (ONE_VALUE_REPLY, ["get", "b", "k", "--r", "0"], 2),
+        (ONE_VALUE_REPLY, ["put", "b", "k", "v", "--file", "x"], 2),
     ],
 )
 def test_each_outcome_has_its_exit_code(
@@ -87,14 +87,14 @@ def test_the_level_command_explains_that_a_node_is_older_than_the_cli(
 
 
 def test_get_prints_only_the_value(node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]) -> None:
-    run(["get", "b", "k", "--node", node(FOUND).address])
+    run(["get", "b", "k", "--node", node(ONE_VALUE_REPLY).address])
     assert capfd.readouterr().out == "hello"
 
 
 def test_the_get_command_prints_every_sibling_in_full(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    run(["get", "b", "k", "--node", node(TWO).address])
+    run(["get", "b", "k", "--node", node(TWO_SIBLINGS_REPLY).address])
     found = json.loads(capfd.readouterr().out)
     assert found["context"] == "ctx"
     assert found["siblings"] == [
@@ -109,7 +109,7 @@ def test_the_get_command_prints_every_sibling_in_full(
 
 
 def test_delete_without_a_context_removes_the_current_value(node: Callable[..., ScriptedNode]) -> None:
-    scripted = node(lambda command: TWO if command[0] == b"KV.GET" else b"$4\r\nctx2\r\n")
+    scripted = node(lambda command: TWO_SIBLINGS_REPLY if command[0] == b"KV.GET" else b"$4\r\nctx2\r\n")
     assert run(["delete", "b", "k", "--node", scripted.address]) == 0
     assert scripted.commands == [[b"KV.GET", b"b:k", b"LIFETIMES"], [b"KV.DEL", b"b:k", b"CTX", b"ctx"]]
 

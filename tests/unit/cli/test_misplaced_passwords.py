@@ -13,7 +13,7 @@ from tests.unit.resp_session import Session
 
 SECRET = "hunter2"
 CLIENT_URL = f"quorate://ann:{SECRET}@{{node}}"  # Valid for the Python client only.
-ADDRESSES = [
+ADDRESSES_WITH_PASSWORD = [
     f"redis://:{SECRET}@{{node}}",
     CLIENT_URL,
     f"quorate://{{node}}?password={SECRET}",
@@ -34,7 +34,7 @@ def closed_port(monkeypatch):
         yield address
 
 
-@pytest.mark.parametrize("address", ADDRESSES)
+@pytest.mark.parametrize("address", ADDRESSES_WITH_PASSWORD)
 def test_a_password_in_an_address_is_not_shown(capsys, closed_port, address):
     error = Unavailable if address == CLIENT_URL else CallerError
     address = address.format(node=closed_port)
@@ -50,9 +50,9 @@ def test_a_password_in_an_address_is_not_shown(capsys, closed_port, address):
         ["status", "--user", SECRET],
         ["user", "set", "ann", SECRET],
         ["user", "password", "ann", SECRET],
-        ["status", ADDRESSES[0]],
-        [ADDRESSES[0]],
-        ["import", "b", ADDRESSES[0]],
+        ["status", ADDRESSES_WITH_PASSWORD[0]],
+        [ADDRESSES_WITH_PASSWORD[0]],
+        ["import", "b", ADDRESSES_WITH_PASSWORD[0]],
         ["import", f"redis://:{SECRET}/x@{{node}}"],
         ["backup", f"s3://key:{SECRET}@bucket"],
         ["put", "b", "k", "--file", f"https://ann:{SECRET}@{{node}}/x"],

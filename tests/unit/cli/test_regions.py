@@ -48,19 +48,19 @@ def region_lag(delay_ms: float | None = None, hints: int = 0, hints_s: float = 0
     return {"delay_ms": delay_ms, "hints": hints, "hints_s": hints_s}
 
 
-REGIONS = [
+REGION_REPORTS = [
     {"region": "eu", "nodes": 3, "up": 3, "behind": {"us": region_lag(81.4)}},
     {"region": "us", "nodes": 3, "up": 2, "behind": {"eu": region_lag(80.0, 3400, 720.0)}},
 ]
 
 
 def test_status_shows_how_far_each_region_is_behind_the_others(capfd: pytest.CaptureFixture[str]) -> None:
-    print_regions({"regions": REGIONS})
+    print_regions({"regions": REGION_REPORTS})
     rows = [line.split() for line in capfd.readouterr().out.splitlines()]
     assert ["region", "nodes", "up", "behind", "eu", "behind", "us"] in rows
     assert ["eu", "3", "of", "3", "–", "81", "ms"] in rows
     assert ["us", "2", "of", "3", "12.0", "min,", "3400", "writes", "–"] in rows
-    assert regions_behind({"regions": REGIONS}) == ["us is 12.0 min behind eu: 3400 writes wait"]
+    assert regions_behind({"regions": REGION_REPORTS}) == ["us is 12.0 min behind eu: 3400 writes wait"]
 
 
 def test_tables_have_no_region_column_with_one_region(capfd: pytest.CaptureFixture[str]) -> None:

@@ -40,7 +40,7 @@ class FakeTransport(asyncio.Transport):
         self.aborted = True
 
 
-def connection_of(traffic: Traffic) -> tuple[Connection, FakeTransport]:
+def make_fake_connection(traffic: Traffic) -> tuple[Connection, FakeTransport]:
     node = StreamNode("127.0.0.1:1")
     connection, transport = Connection(node, traffic), FakeTransport()
     connection.connection_made(transport)
@@ -48,6 +48,6 @@ def connection_of(traffic: Traffic) -> tuple[Connection, FakeTransport]:
     return connection, transport
 
 
-async def admission() -> None:
+async def finish_loop_turn() -> None:
     """Let everything run that is due in this turn of the loop."""
     await asyncio.sleep(0)

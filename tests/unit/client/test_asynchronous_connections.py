@@ -17,16 +17,16 @@ from quorate.client.connections.streams import Connection, StreamNode, Traffic
 from quorate.client.policy.routing import Router
 from quorate.client.wire.commands import ping_command
 from quorate.client.wire.protocol import FailureKind
-from tests.unit.client.examples import FakeTransport, admission, connection_of
-from tests.unit.client_fakes import HANG, FakeCluster
+from tests.unit.client.examples import FakeTransport, finish_loop_turn, make_fake_connection
+from tests.unit.client_fakes import NEVER_REPLY, FakeCluster
 
 
 def test_requests_of_one_loop_turn_share_a_write_and_split_replies_are_matched_to_them() -> None:
     async def main() -> None:
         traffic = Traffic()
-        connection, transport = connection_of(traffic)
+        connection, transport = make_fake_connection(traffic)
         futures = [connection.send(b"<%d>" % n, 1_000.0, streams.now_ms()) for n in range(5)]
-        await admission()
+        await finish_loop_turn()
         assert transport.writes == [b"<0><1><2><3><4>"]
         assert traffic.in_flight == connection.node.in_flight == 5
         for byte in b"".join(b":%d\r\n" % n for n in range(5)):
@@ -40,12 +40,12 @@ def test_requests_of_one_loop_turn_share_a_write_and_split_replies_are_matched_t
 def test_a_node_that_left_may_answer_pending_requests_and_gets_no_new_ones() -> None:
     async def main() -> None:
         traffic = Traffic()
-        connection, transport = connection_of(traffic)
+        connection, transport = make_fake_connection(traffic)
         node = connection.node
         first, second = (connection.send(b"x", 1_000.0, streams.now_ms()) for _ in range(2))
         node.retire()
         assert node.best_connection(streams.now_ms()) is None
-        await admission()
+        await finish_loop_turn()
         assert transport.writes == [b"xx"], "what was on its way still goes"
         connection.data_received(b":1\r\n")
         assert not transport.aborted
@@ -54,7 +54,7 @@ def test_a_node_that_left_may_answer_pending_requests_and_gets_no_new_ones() -> 
         assert transport.aborted
         assert traffic.in_flight == 0 and not traffic.connections
 
-        idle, transport = connection_of(traffic)
+        idle, transport = make_fake_connection(traffic)
         idle.node.retire()
         assert transport.aborted, "and one that owes nothing is closed at once"
 
@@ -64,7 +64,7 @@ def test_a_node_that_left_may_answer_pending_requests_and_gets_no_new_ones() -> 
 def test_a_cancelled_request_keeps_its_place_in_the_reply_order() -> None:
     async def main() -> None:
         traffic = Traffic()
-        connection, _ = connection_of(traffic)
+        connection, _ = make_fake_connection(traffic)
         first, second = (connection.send(b"x", 1_000.0, streams.now_ms()) for _ in range(2))
         first.cancel()
         connection.data_received(b":1\r\n:2\r\n")
@@ -76,7 +76,7 @@ def test_a_cancelled_request_keeps_its_place_in_the_reply_order() -> None:
 
 def test_time_limits_are_kept_and_a_late_reply_is_not_mistaken_for_the_next_one() -> None:
     async def main() -> None:
-        connection, transport = connection_of(Traffic())
+        connection, transport = make_fake_connection(Traffic())
         late = connection.send(b"x", 50.0, 1_000.0)
         patient = connection.send(b"y", 500.0, 1_000.0)
         connection.expire(1_049.0)
@@ -94,7 +94,7 @@ def test_time_limits_are_kept_and_a_late_reply_is_not_mistaken_for_the_next_one(
 def test_a_connection_that_stays_silent_is_closed() -> None:
     async def main() -> None:
         traffic = Traffic()
-        connection, transport = connection_of(traffic)
+        connection, transport = make_fake_connection(traffic)
         now = streams.now_ms()
         connection.send(b"x", 50.0, now)
         other = connection.send(b"y", 60_000.0, now)
@@ -111,7 +111,7 @@ def test_a_connection_that_stays_silent_is_closed() -> None:
 def test_a_node_that_stops_responding_counts_as_silent_until_it_answers() -> None:
     async def main() -> None:
         traffic = Traffic()
-        connection, _ = connection_of(traffic)
+        connection, _ = make_fake_connection(traffic)
         node, now = connection.node, streams.now_ms()
         connection.note_silence(now + 60_000)
         assert node.silent_ms == 0.0, "it owes nothing"
@@ -137,7 +137,7 @@ def test_a_node_that_stops_responding_counts_as_silent_until_it_answers() -> Non
 def test_a_node_that_answers_on_one_connection_is_not_considered_silent_on_another() -> None:
     async def main() -> None:
         traffic = Traffic()
-        held_up, _ = connection_of(traffic)
+        held_up, _ = make_fake_connection(traffic)
         node, now = held_up.node, streams.now_ms()
         other = Connection(node, traffic)
         other.connection_made(FakeTransport())
@@ -163,7 +163,7 @@ def test_while_a_node_is_silent_calls_go_to_others_long_before_the_timeout() -> 
                 return None
             hangs = True  # From now on, the node answers no request and completes no handshake.
             loop.call_soon_threadsafe(arrived.set)
-            return HANG
+            return NEVER_REPLY
 
         silent.script = script
         async with quorate.aio.connect(cluster.seeds, timeout_ms=60_000) as db:
@@ -172,7 +172,7 @@ def test_while_a_node_is_silent_calls_go_to_others_long_before_the_timeout() -> 
             stuck = []
             while not node.in_flight:  # Nodes without a measured latency are tried in turn.
                 stuck.append(asyncio.create_task(bucket.get("k")))
-                await admission()
+                await finish_loop_turn()
             async with asyncio.timeout(10):
                 await arrived.wait()  # The node reads in a thread of its own.
                 # A node's routing score grows while it is silent. If the other nodes are slow, the silence must last
@@ -193,12 +193,12 @@ def test_while_a_node_is_silent_calls_go_to_others_long_before_the_timeout() -> 
 
 def test_requests_still_buffered_when_the_connection_closes_count_as_not_sent() -> None:
     async def main() -> None:
-        connection, transport = connection_of(Traffic())
+        connection, transport = make_fake_connection(Traffic())
         left = connection.send(b"x", 1_000.0, streams.now_ms())
-        await admission()
+        await finish_loop_turn()
         stayed = connection.send(b"y", 1_000.0, streams.now_ms())
         connection.connection_lost(None)
-        await admission()
+        await finish_loop_turn()
         assert left.result().kind is FailureKind.LOST
         assert stayed.result().kind is FailureKind.NOT_SENT
         assert transport.writes == [b"x"]
@@ -210,9 +210,9 @@ def test_requests_still_buffered_when_the_connection_closes_count_as_not_sent() 
 def test_a_malformed_reply_closes_the_connection_and_fails_the_waiting_requests(garbage: bytes) -> None:
     async def main() -> None:
         traffic = Traffic()
-        connection, transport = connection_of(traffic)
+        connection, transport = make_fake_connection(traffic)
         futures = [connection.send(b"x", 1_000.0, streams.now_ms()) for _ in range(2)]
-        await admission()
+        await finish_loop_turn()
         connection.data_received(garbage)
         assert transport.aborted
         assert all(future.done() for future in futures)
@@ -224,9 +224,9 @@ def test_a_malformed_reply_closes_the_connection_and_fails_the_waiting_requests(
 @pytest.mark.sources
 def test_an_endless_reply_is_cut_off_at_the_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     async def main() -> None:
-        connection, transport = connection_of(Traffic())
+        connection, transport = make_fake_connection(Traffic())
         future = connection.send(b"x", 1_000.0, streams.now_ms())
-        await admission()
+        await finish_loop_turn()
         connection.data_received(b"$9999\r\n")
         while not transport.aborted:
             connection.data_received(b"x" * 100)
@@ -238,7 +238,7 @@ def test_an_endless_reply_is_cut_off_at_the_size_limit(monkeypatch: pytest.Monke
 
 def test_a_blocked_connection_accepts_no_more_requests() -> None:
     async def main() -> None:
-        connection, _ = connection_of(Traffic())
+        connection, _ = make_fake_connection(Traffic())
         connection.pause_writing()
         assert connection.node.best_connection(0.0) is None
         connection.resume_writing()
@@ -252,7 +252,7 @@ def test_a_call_that_waits_for_an_in_flight_slot_gets_one_or_times_out() -> None
         traffic = Traffic()
         traffic.in_flight = CALLS_IN_FLIGHT_MAX
         first, cancelled, third = (asyncio.create_task(traffic.wait_for_room(60_000.0, retry=False)) for _ in range(3))
-        await admission()
+        await finish_loop_turn()
         assert "too many calls" in await traffic.wait_for_room(1.0)
         traffic.in_flight -= 1
         traffic.admit()
@@ -307,11 +307,11 @@ def test_calls_in_flight_never_exceed_the_limit(monkeypatch: pytest.MonkeyPatch)
 def test_queued_calls_all_fail_as_not_sent_when_their_connection_is_gone() -> None:
     async def main() -> None:
         session = Session([], None, Router(StreamNode))
-        connection, _ = connection_of(session.traffic)
+        connection, _ = make_fake_connection(session.traffic)
         node = connection.node
         session.traffic.in_flight = CALLS_IN_FLIGHT_MAX
         sends = [asyncio.create_task(session._send(node, ping_command(), 200.0, 60_000.0)) for _ in range(3)]
-        await admission()
+        await finish_loop_turn()
         node.connections.clear()
         session.traffic.in_flight -= 1
         session.traffic.admit()
@@ -370,7 +370,7 @@ def test_a_cancelled_call_does_not_take_the_next_calls_reply() -> None:
             first = asyncio.create_task(db.bucket("b").get("first"))
             await asyncio.to_thread(arrived.wait, 10)
             second = asyncio.create_task(db.bucket("b").get("second"))
-            await admission()
+            await finish_loop_turn()
             first.cancel()
             gate.set()
             assert (await second).value == b"2"
@@ -390,7 +390,7 @@ def test_closing_the_client_ends_running_calls_with_an_accurate_outcome() -> Non
             if arguments[0] not in (b"KV.PUT", b"KV.GET"):
                 return None
             loop.call_soon_threadsafe(arrived.set)
-            return HANG
+            return NEVER_REPLY
 
         cluster.nodes[0].script = script
         db = await quorate.aio.connect(cluster.seeds, timeout_ms=5_000)
@@ -409,10 +409,10 @@ def test_closing_the_client_ends_running_calls_with_an_accurate_outcome() -> Non
 
 def test_a_failed_connect_leaves_no_socket_open() -> None:
     async def main(cluster: FakeCluster) -> None:
-        cluster.nodes[0].script = lambda arguments: HANG
+        cluster.nodes[0].script = lambda arguments: NEVER_REPLY
         with pytest.raises(QuorateError):
             await quorate.aio.connect(cluster.seeds, timeout_ms=60)
-        await admission()
+        await finish_loop_turn()
         assert len(asyncio.all_tasks()) == 1
 
     with FakeCluster(1) as cluster:

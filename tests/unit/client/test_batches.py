@@ -6,8 +6,8 @@ from collections import Counter
 import pytest
 
 from quorate import CallerError, OutcomeUnknown, Unavailable
-from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, parse_options
-from tests.unit.client_flavours import PATIENT_MS, connected
+from tests.unit.client_fakes import CLOSE_CONNECTION, NEVER_REPLY, FakeCluster, parse_options
+from tests.unit.client_flavours import LONG_TIMEOUT_MS, connected_client
 
 VALUES = {f"k{number}": number for number in range(30)}
 
@@ -18,7 +18,7 @@ def play(request):
 
     def run(scenario, nodes):
         async def main(cluster):
-            async with connected(request.param, cluster.seeds, timeout_ms=PATIENT_MS) as db:
+            async with connected_client(request.param, cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:
                 await scenario(db.bucket("b"), cluster, request.param)
 
         with FakeCluster(nodes) as cluster:
@@ -35,7 +35,7 @@ def test_batch_requests_are_sent_before_any_reply_has_arrived(play):
             if arguments[0] != b"KV.GET":
                 return None
             held.append(cluster.answer(arguments))
-            return b"".join(held) if len(held) == len(VALUES) else HANG
+            return b"".join(held) if len(held) == len(VALUES) else NEVER_REPLY
 
         await bucket.put_many(VALUES)
         cluster.nodes[0].script = answer_all_at_the_end
@@ -44,7 +44,9 @@ def test_batch_requests_are_sent_before_any_reply_has_arrived(play):
     play(scenario, 1)
 
 
-@pytest.mark.parametrize("fault", [CLOSE, HANG, b"-UNKNOWN no quorum\r\n", b"-OVERLOADED retry-after-ms=1\r\n"])
+@pytest.mark.parametrize(
+    "fault", [CLOSE_CONNECTION, NEVER_REPLY, b"-UNKNOWN no quorum\r\n", b"-OVERLOADED retry-after-ms=1\r\n"]
+)
 def test_writes_to_a_failed_node_are_retried_elsewhere_with_the_same_ids(play, fault):
     async def scenario(bucket, cluster, _):
         cluster.nodes[1].script = lambda arguments: fault if arguments[0] == b"KV.PUT" else None
@@ -66,7 +68,7 @@ def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
         with pytest.raises(CallerError):
             await bucket.get_many(["k0", "k2"])
         errors.clear()
-        retried = outcomes["k1"].retry(PATIENT_MS)
+        retried = outcomes["k1"].retry(LONG_TIMEOUT_MS)
         assert isinstance(retried if flavour == "sync" else await retried, str)
         assert len({parse_options(put, 3)[b"OP"] for put in cluster.sent(b"KV.PUT") if put[1] == b"b:k1"}) == 1
 
@@ -75,7 +77,7 @@ def test_an_unknown_outcome_is_reported_and_can_be_retried(play):
 
 def test_an_outage_stops_a_large_delete_many_after_its_first_batch(play):
     async def scenario(bucket, cluster, _):
-        cluster.nodes[0].script = lambda arguments: HANG if arguments[0] == b"KV.DEL" else None
+        cluster.nodes[0].script = lambda arguments: NEVER_REPLY if arguments[0] == b"KV.DEL" else None
         outcomes = await bucket.delete_many(map(str, range(1000)), timeout_ms=100)
         assert Counter(map(type, outcomes.values())) == {OutcomeUnknown: 100, Unavailable: 900}
         assert len({delete[1] for delete in cluster.sent(b"KV.DEL")}) <= 100

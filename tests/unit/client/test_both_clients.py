@@ -12,8 +12,17 @@ import pytest
 from quorate.base.errors import CallerError, OutcomeUnknown, Overloaded, PeerError, SiblingsError, Unavailable
 from quorate.base.keyspace import slot_of_name
 from quorate.dynamo.ring.preference import PreferenceLists
-from tests.unit.client_fakes import CLOSE, HANG, FakeCluster, FakeNode, array, bulk, get_reply, parse_options
-from tests.unit.client_flavours import PATIENT_MS, connected, repeat_if_stalled
+from tests.unit.client_fakes import (
+    CLOSE_CONNECTION,
+    NEVER_REPLY,
+    FakeCluster,
+    FakeNode,
+    encode_array,
+    encode_bulk_string,
+    get_reply,
+    parse_options,
+)
+from tests.unit.client_flavours import LONG_TIMEOUT_MS, connected_client, repeat_if_stalled
 
 Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
 
@@ -30,8 +39,8 @@ def play(flavour: str) -> Callable[..., None]:
 
     def run(scenario: Scenario, nodes: int = 3, password: str | None = None, **named: Any) -> None:
         async def main(cluster: FakeCluster) -> None:
-            async with connected(
-                flavour, cluster.seeds, password=password, **{"timeout_ms": PATIENT_MS, **named}
+            async with connected_client(
+                flavour, cluster.seeds, password=password, **{"timeout_ms": LONG_TIMEOUT_MS, **named}
             ) as db:
                 await scenario(db, cluster)
 
@@ -133,7 +142,7 @@ def test_requests_go_directly_to_a_replica(play) -> None:
 
 def test_requests_for_a_bucket_with_one_replica_go_to_that_replica(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds, timeout_ms=PATIENT_MS) as db:
+        async with connected_client(flavour, cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:
             for index in range(30):
                 await db.bucket("single").put(f"k{index}", b"")
         for node in cluster.nodes:
@@ -146,7 +155,8 @@ def test_requests_for_a_bucket_with_one_replica_go_to_that_replica(flavour: str)
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize(
-    "trouble", [CLOSE, HANG, b"-UNAVAILABLE n2 is down\r\n", b"?garbage\r\n", b":5\r\n", b"-UNKNOWN\r\n"]
+    "trouble",
+    [CLOSE_CONNECTION, NEVER_REPLY, b"-UNAVAILABLE n2 is down\r\n", b"?garbage\r\n", b":5\r\n", b"-UNKNOWN\r\n"],
 )
 def test_calls_avoid_one_failing_node(play, trouble: object) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
@@ -170,7 +180,7 @@ def test_calls_avoid_one_failing_node(play, trouble: object) -> None:
 def test_calls_avoid_a_dead_node_and_use_it_again_when_it_returns(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         bucket = db.bucket("b")
-        troubled = script_first_node(cluster, b"KV.GET", CLOSE)
+        troubled = script_first_node(cluster, b"KV.GET", CLOSE_CONNECTION)
         await bucket.get("k")
         (node,) = troubled
         cluster.kill(node.number - 1)
@@ -192,7 +202,7 @@ def test_calls_avoid_a_dead_node_and_use_it_again_when_it_returns(play) -> None:
 def test_if_all_nodes_are_silent_a_write_is_unknown_and_a_read_is_unavailable(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         for node in cluster.nodes:
-            node.script = lambda arguments: HANG if arguments[0] in (b"KV.PUT", b"KV.GET", b"KV.DEL") else None
+            node.script = lambda arguments: NEVER_REPLY if arguments[0] in (b"KV.PUT", b"KV.GET", b"KV.DEL") else None
         with pytest.raises(OutcomeUnknown, match="may or may not"):
             await db.bucket("b").put("k", b"", timeout_ms=250)
         with pytest.raises(OutcomeUnknown):
@@ -306,7 +316,7 @@ def test_the_client_authenticates_with_its_password(play) -> None:
 def test_wrong_credentials_raise_an_error(flavour: str, password: str | None, words: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         with pytest.raises(CallerError, match=words):
-            async with connected(flavour, cluster.seeds, password=password):
+            async with connected_client(flavour, cluster.seeds, password=password):
                 pass
 
     with FakeCluster(1, password="secret") as cluster:
@@ -316,16 +326,16 @@ def test_wrong_credentials_raise_an_error(flavour: str, password: str | None, wo
 def test_the_client_connects_through_any_working_seed(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.kill(0)
-        async with connected(flavour, cluster.seeds, timeout_ms=2_000) as db:
+        async with connected_client(flavour, cluster.seeds, timeout_ms=2_000) as db:
             await db.bucket("b").put("k", b"")
         cluster.kill(1)
         cluster.kill(2)
         with pytest.raises(Unavailable, match="cannot connect to the cluster"):
-            async with connected(flavour, cluster.seeds):
+            async with connected_client(flavour, cluster.seeds):
                 pass
         for seeds in ("", "nohost", "host:", "host:0", "host:99999", ":7401", [f"h:{n}" for n in range(1, 66)]):
             with pytest.raises(CallerError):
-                async with connected(flavour, seeds):
+                async with connected_client(flavour, seeds):
                     pass
 
     with FakeCluster(3) as cluster:
@@ -367,9 +377,9 @@ def test_a_leaving_node_answers_the_requests_in_flight(flavour: str) -> None:
             if arguments[0] != b"KV.PUT":
                 return None
             asked.set()
-            return HANG
+            return NEVER_REPLY
 
-        async with connected(flavour, cluster.seeds, timeout_ms=PATIENT_MS) as db:
+        async with connected_client(flavour, cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:
             for node in cluster.nodes:
                 node.script = slow
             put = asyncio.ensure_future(db.bucket("b").put("k", b""))
@@ -386,7 +396,7 @@ def test_a_leaving_node_answers_the_requests_in_flight(flavour: str) -> None:
                 await asyncio.to_thread(session.learn_ring, 1_000)
             assert leaver.address not in session.router.nodes
             assert not put.done(), "its connection is not cut"
-            cluster.loop.call_soon_threadsafe(leaver.sessions[0].write, bulk("late but true"))
+            cluster.loop.call_soon_threadsafe(leaver.sessions[0].write, encode_bulk_string("late but true"))
             assert await put == "late but true"
             assert await db.bucket("b").put("k2", b"")
             assert not leaver.sent(b"KV.PUT")[1:]
@@ -452,7 +462,7 @@ def test_update_calls_its_function_once_within_the_timeout_and_refuses_none_as_a
         assert len(seen) == 1
         with pytest.raises(CallerError, match="returned None"):
             await db.bucket("b").update("k", lambda value: None)
-        node.script = scripted_replies(b"KV.PUT", HANG)
+        node.script = scripted_replies(b"KV.PUT", NEVER_REPLY)
         with pytest.raises(OutcomeUnknown):
             await db.bucket("b").update("k", lambda value: seen.append(value) or 1, timeout_ms=1_000)
         assert len(seen) == 2
@@ -474,7 +484,7 @@ def test_an_update_that_was_not_applied_is_restarted_if_attempts_remain(play) ->
         node.script = scripted_replies(b"KV.PUT", b"-OVERLOADED retry-after-ms=301 shed\r\n", b"$2\r\nok\r\n")
         assert await bucket.update("k", lambda value: 1, timeout_ms=300, attempts=4) == 1
         seen.clear()
-        node.script = scripted_replies(b"KV.PUT", HANG)
+        node.script = scripted_replies(b"KV.PUT", NEVER_REPLY)
         with pytest.raises(OutcomeUnknown):
             await bucket.update("k", lambda value: seen.append(value) or 1, timeout_ms=300, attempts=9)
         assert len(seen) == 1
@@ -494,11 +504,11 @@ def test_the_client_reads_admin_documents(play) -> None:
         assert (await db.bucket("b").properties())["r"] == 1
         assert "b" in await db.buckets()
         for node in cluster.nodes:
-            node.script = scripted_replies(b"KV.STATUS", bulk("not json"))
+            node.script = scripted_replies(b"KV.STATUS", encode_bulk_string("not json"))
         with pytest.raises(PeerError, match="not a JSON object"):
             await db.status()
         for node in cluster.nodes:
-            node.script = scripted_replies(b"KV.KEYS", array(b":1\r\n"))
+            node.script = scripted_replies(b"KV.KEYS", encode_array(b":1\r\n"))
         with pytest.raises(PeerError):
             await db.bucket("b").keys_page()
 
@@ -519,7 +529,7 @@ def test_the_client_detects_a_plain_redis_server(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         cluster.nodes[0].script = scripted_replies(b"KV.RING", b"-ERR unknown command 'KV.RING'\r\n")
         with pytest.raises(CallerError, match="not the client port of a Quorate node"):
-            async with connected(flavour, cluster.seeds):
+            async with connected_client(flavour, cluster.seeds):
                 pass
 
     with FakeCluster(1) as cluster:

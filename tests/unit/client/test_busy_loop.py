@@ -10,7 +10,7 @@ from quorate.base.limits import ATTEMPT_TIMEOUT_MIN_MS, CALLS_IN_FLIGHT_MAX
 from quorate.client.connections import streams
 from quorate.client.connections.streams import Traffic
 from quorate.client.wire.commands import ping_command, put_command
-from tests.unit.client.examples import admission, connection_of
+from tests.unit.client.examples import finish_loop_turn, make_fake_connection
 from tests.unit.client_fakes import FakeCluster, parse_options
 
 TIMEOUT_MS = 4_000
@@ -34,7 +34,7 @@ def test_a_busy_event_loop_does_not_use_up_the_timeout_of_calls() -> None:
                         node.renew()
                 bucket = db.bucket(f"b{connected:d}")
                 calls = [asyncio.create_task(bucket.put(f"k{n}", n)) for n in range(2 * CALLS_IN_FLIGHT_MAX)]
-                await admission()
+                await finish_loop_turn()
                 keep_busy()
                 await asyncio.gather(*calls)
 
@@ -46,7 +46,7 @@ def test_a_busy_event_loop_does_not_use_up_the_timeout_of_calls() -> None:
 @pytest.mark.parametrize("repeated", [False, True])
 def test_a_delayed_request_gets_its_timestamp_when_it_is_sent(repeated: bool) -> None:
     async def main() -> None:
-        connection, transport = connection_of(Traffic())
+        connection, transport = make_fake_connection(Traffic())
         now = streams.now_ms()
         made_ms = now - 5_000.0
         put = put_command(b"b", "k", b"v", 10**18, None, None, None, None, None, False)
@@ -72,7 +72,7 @@ def test_an_update_that_waited_in_the_queue_still_has_time_for_its_write() -> No
         async with quorate.aio.connect(cluster.seeds, timeout_ms=TIMEOUT_MS) as db:
             bucket = db.bucket("b")
             updates = [asyncio.create_task(bucket.update(f"k{n}", lambda _: 1)) for n in range(CALLS_IN_FLIGHT_MAX + 1)]
-            await admission()
+            await finish_loop_turn()
             keep_busy()
             await updates[-1]
             await asyncio.gather(*updates)

@@ -18,7 +18,9 @@ def loop():
     loop.close()
 
 
-def joined(loop: asyncio.AbstractEventLoop, queue: CallQueue, now_ms: float, patience_ms: float, retry: bool = False):
+def join_queue(
+    loop: asyncio.AbstractEventLoop, queue: CallQueue, now_ms: float, patience_ms: float, retry: bool = False
+):
     admission = loop.create_future()
     queue.join(admission, now_ms, patience_ms, retry)
     return admission
@@ -26,8 +28,8 @@ def joined(loop: asyncio.AbstractEventLoop, queue: CallQueue, now_ms: float, pat
 
 def test_queued_calls_are_served_in_order_but_retries_come_first(loop) -> None:
     queue = CallQueue()
-    first, second = joined(loop, queue, 0, 100), joined(loop, queue, 0, 100)
-    retry = joined(loop, queue, 0, 100, retry=True)
+    first, second = join_queue(loop, queue, 0, 100), join_queue(loop, queue, 0, 100)
+    retry = join_queue(loop, queue, 0, 100, retry=True)
     queue.admit_waiting(2, 1)
     assert retry.result() == first.result() == ""
     assert not second.done()
@@ -35,13 +37,13 @@ def test_queued_calls_are_served_in_order_but_retries_come_first(loop) -> None:
 
 def test_a_queued_call_times_out_only_if_the_queue_stalls_but_a_retry_keeps_its_deadline(loop) -> None:
     queue = CallQueue()
-    others = [joined(loop, queue, 0, 100) for _ in range(5)]
-    last = joined(loop, queue, 0, 100)
+    others = [join_queue(loop, queue, 0, 100) for _ in range(5)]
+    last = join_queue(loop, queue, 0, 100)
     for now_ms in range(90, 540, 90):
-        retry = joined(loop, queue, now_ms, 50, retry=True)
+        retry = join_queue(loop, queue, now_ms, 50, retry=True)
         queue.admit_waiting(2, now_ms)
         assert retry.done()
-        late = joined(loop, queue, now_ms, 50, retry=True)
+        late = join_queue(loop, queue, now_ms, 50, retry=True)
         queue.fail_overdue(now_ms + 51)
         assert "too many calls" in late.result()
     assert all(other.result() == "" for other in others)
@@ -53,7 +55,7 @@ def test_a_queued_call_times_out_only_if_the_queue_stalls_but_a_retry_keeps_its_
 
 def test_no_queued_call_waits_forever(loop) -> None:
     queue = CallQueue()
-    last = joined(loop, queue, 0, 1_000)
+    last = join_queue(loop, queue, 0, 1_000)
     for now_ms in range(0, CALL_WAITING_MAX_MS, 500):
         queue.moved_ms = now_ms
         queue.fail_overdue(now_ms)
@@ -66,7 +68,7 @@ def test_no_queued_call_waits_forever(loop) -> None:
 
 def test_cancelled_calls_do_not_occupy_the_queue(loop) -> None:
     queue = CallQueue()
-    cancelled, other = joined(loop, queue, 0, 10), joined(loop, queue, 0, 100)
+    cancelled, other = join_queue(loop, queue, 0, 10), join_queue(loop, queue, 0, 100)
     cancelled.cancel()
     queue.fail_overdue(10)
     assert len(queue.calls) == 1
@@ -78,7 +80,7 @@ def test_cancelled_calls_do_not_occupy_the_queue(loop) -> None:
 def test_a_full_or_closed_queue_refuses_calls(loop, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(module, "CALLS_WAITING_MAX", 2)
     queue = CallQueue()
-    turns = [joined(loop, queue, 0, 100) for _ in range(3)]
+    turns = [join_queue(loop, queue, 0, 100) for _ in range(3)]
     assert turns[2].result() == FULL
     queue.close()
     assert turns[0].result() == turns[1].result() == CLOSED

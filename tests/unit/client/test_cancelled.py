@@ -7,7 +7,7 @@ import pytest
 
 import quorate.aio
 from tests.unit.client_fakes import FakeCluster
-from tests.unit.client_flavours import PATIENT_MS
+from tests.unit.client_flavours import LONG_TIMEOUT_MS
 
 # Applications may turn warnings into errors, and must still get the cancellation. See `throw_one_argument` in setup.py.
 pytestmark = pytest.mark.filterwarnings("error::DeprecationWarning")
@@ -23,7 +23,7 @@ def set_latencies(db: Any, address: str, own_ms: float, others_ms: float) -> Non
 def test_a_put_after_a_cancelled_put_goes_to_the_same_node_unless_that_node_is_silent(silent_ms: float) -> None:
     async def main(cluster: FakeCluster) -> None:
         first = cluster.nodes[1]
-        async with quorate.aio.connect(cluster.seeds, timeout_ms=PATIENT_MS) as db:
+        async with quorate.aio.connect(cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:
             bucket = db.bucket("b")
             set_latencies(db, first.address, 0.1, 1_000)
             await bucket.put("k", b"connected")

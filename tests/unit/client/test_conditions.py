@@ -7,8 +7,8 @@ from typing import Any
 import pytest
 
 from quorate.base.errors import ConditionNotMet, OutcomeUnknown
-from tests.unit.client_fakes import CLOSE, FakeCluster, get_reply, parse_options
-from tests.unit.client_flavours import connected
+from tests.unit.client_fakes import CLOSE_CONNECTION, FakeCluster, get_reply, parse_options
+from tests.unit.client_flavours import connected_client
 
 NOW_MS = 1_700_000_000_000
 
@@ -19,7 +19,7 @@ def play(request: pytest.FixtureRequest) -> Callable[[Callable[[Any, FakeCluster
 
     def run(scenario: Callable[[Any, FakeCluster], Awaitable[None]]) -> None:
         async def main(cluster: FakeCluster) -> None:
-            async with connected(request.param, cluster.seeds, timeout_ms=1_000) as db:
+            async with connected_client(request.param, cluster.seeds, timeout_ms=1_000) as db:
                 await scenario(db, cluster)
 
         with FakeCluster(1) as cluster:
@@ -44,7 +44,7 @@ def test_the_client_sends_write_conditions_to_the_node(play) -> None:
 def test_a_retried_conditional_write_fails_if_another_client_was_faster(play) -> None:
     async def scenario(db: Any, cluster: FakeCluster) -> None:
         (node,) = cluster.nodes
-        node.script = lambda arguments: CLOSE if arguments[0] == b"KV.PUT" else None
+        node.script = lambda arguments: CLOSE_CONNECTION if arguments[0] == b"KV.PUT" else None
         with pytest.raises(OutcomeUnknown) as unknown:
             await db.bucket("names").put("k", 1, if_absent=True)
         taken_by = get_reply("c9", (b"2", "application/json", NOW_MS))

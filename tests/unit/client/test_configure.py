@@ -16,10 +16,10 @@ from quorate.client.wire.protocol import Command
 from quorate.node.admin.buckets.bucket_changes import CONFIRMATION_MS_MIN, CONVERSION_WAIT_MS, PLAN_WAIT_MS
 from tests.unit.client.examples import ring_of, router_of
 
-CHANGING = {"conflicts": "siblings", "becomes": {"conflicts": "none"}}
+PENDING_CONVERSION = {"conflicts": "siblings", "becomes": {"conflicts": "none"}}
 
 
-def bucket_with(reply: Callable[[Command, float], bytes]) -> synchronous.Bucket:
+def bucket_with_reply_function(reply: Callable[[Command, float], bytes]) -> synchronous.Bucket:
     async def execute(command: Command, bucket: bytes, timeout_ms: float) -> bytes:
         return reply(command, timeout_ms)
 
@@ -31,15 +31,17 @@ def bucket_with(reply: Callable[[Command, float], bytes]) -> synchronous.Bucket:
 
 
 def bucket_with_replies(documents: list[dict[str, Any]]) -> synchronous.Bucket:
-    return bucket_with(lambda *_: json.dumps(documents.pop(0)).encode())
+    return bucket_with_reply_function(lambda *_: json.dumps(documents.pop(0)).encode())
 
 
-def status_of(*ring_versions):
+def status_with_ring_versions(*ring_versions):
     return {"members": [{"report": {"ring_version": version} if version else {}} for version in ring_versions]}
 
 
 def test_configure_waits_for_a_long_change() -> None:
-    bucket = bucket_with_replies([CHANGING, CHANGING, {"conflicts": "none"}, status_of(7, 7)])
+    bucket = bucket_with_replies(
+        [PENDING_CONVERSION, PENDING_CONVERSION, {"conflicts": "none"}, status_with_ring_versions(7, 7)]
+    )
     assert bucket.configure(conflicts="none") == {"conflicts": "none"}
 
 
@@ -55,11 +57,11 @@ def test_configure_waits_until_every_reachable_node_has_the_change(before, chang
     changing = {**before, "becomes": change}
     documents = [
         changing | {"bucket": "b"},
-        status_of(6, 6),
+        status_with_ring_versions(6, 6),
         changing,
         after,
-        status_of(7, 6, None),
-        status_of(7, 7, None),
+        status_with_ring_versions(7, 6, None),
+        status_with_ring_versions(7, 7, None),
     ]
     assert bucket_with_replies(documents).configure(**change) == after | {"bucket": "b"}
     assert not documents
@@ -67,11 +69,11 @@ def test_configure_waits_until_every_reachable_node_has_the_change(before, chang
 
 def test_configure_does_not_wait_for_a_node_that_is_down() -> None:
     changing = {"w": 2, "becomes": {"w": 1}}
-    assert bucket_with_replies([changing, status_of(7, None)]).configure(w=1) == changing
+    assert bucket_with_replies([changing, status_with_ring_versions(7, None)]).configure(w=1) == changing
 
 
 def test_configure_does_not_wait_for_the_change_of_another_call() -> None:
-    assert bucket_with_replies([CHANGING]).configure(ttl=60) == CHANGING
+    assert bucket_with_replies([PENDING_CONVERSION]).configure(ttl=60) == PENDING_CONVERSION
 
 
 def test_the_timeout_of_configure_exceeds_the_time_that_the_node_waits_for_the_change() -> None:
@@ -81,11 +83,11 @@ def test_the_timeout_of_configure_exceeds_the_time_that_the_node_waits_for_the_c
         attempts_ms.append(router.attempt_ms(router.all_nodes()[0], command, timeout_ms, timeout_ms, 0))
         return b'{"conflicts": "none"}'
 
-    bucket_with(execute).configure(conflicts="none")
+    bucket_with_reply_function(execute).configure(conflicts="none")
     assert attempts_ms[0] > PLAN_WAIT_MS + CONVERSION_WAIT_MS + CONFIRMATION_MS_MIN
 
 
 def test_configure_reports_an_aborted_change() -> None:
-    bucket = bucket_with_replies([CHANGING, {"conflicts": "siblings"}])
+    bucket = bucket_with_replies([PENDING_CONVERSION, {"conflicts": "siblings"}])
     with pytest.raises(Unavailable):
         bucket.configure(conflicts="none")

@@ -13,12 +13,12 @@ from quorate.client.policy.routing import FAR_MS, Node, Router
 from quorate.client.wire.commands import put_command
 from tests.delayed_links import DelayedLinks
 from tests.unit.client.examples import ring_of, router_of
-from tests.unit.client_fakes import HANG, FakeCluster, FakeNode, Script, parse_options
-from tests.unit.client_flavours import connected
+from tests.unit.client_fakes import NEVER_REPLY, FakeCluster, FakeNode, Script, parse_options
+from tests.unit.client_flavours import connected_client
 
 ONE_WAY_MS = 100
 ROUND_TRIP_MS = 2 * ONE_WAY_MS
-both = pytest.mark.parametrize("flavour", ["sync", "async"])
+both_clients = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 
 def move_away(cluster: FakeCluster, lines: DelayedLinks) -> list[str]:
@@ -47,7 +47,7 @@ def fall_silent_at_a_put(cluster: FakeCluster) -> list[FakeNode]:
         def script(arguments: list[bytes]) -> object:
             if not silent and arguments[0] == b"KV.PUT":
                 silent.append(node)
-            return HANG if node in silent else None
+            return NEVER_REPLY if node in silent else None
 
         return script
 
@@ -56,10 +56,10 @@ def fall_silent_at_a_put(cluster: FakeCluster) -> list[FakeNode]:
     return silent
 
 
-@both
+@both_clients
 def test_a_client_far_from_all_nodes_works_with_default_settings(flavour: str) -> None:
     async def main(cluster: FakeCluster, addresses: list[str]) -> None:
-        async with connected(flavour, ",".join(addresses)) as db:
+        async with connected_client(flavour, ",".join(addresses)) as db:
             bucket = db.bucket("b")
             await in_one_attempt(cluster, bucket, range(3))
             silent = fall_silent_at_a_put(cluster)
@@ -78,7 +78,7 @@ def test_a_call_retries_at_another_node_in_time_although_its_first_request_is_un
     """The silent node's answer is outstanding for much longer than the call's timeout."""
 
     async def main(cluster: FakeCluster) -> None:
-        async with connected("async", cluster.seeds, timeout_ms=1_500) as db:
+        async with connected_client("async", cluster.seeds, timeout_ms=1_500) as db:
             silent = fall_silent_at_a_put(cluster)
             await db.bucket("b").put("k", 1)
             assert len(silent) == 1
@@ -89,12 +89,12 @@ def test_a_call_retries_at_another_node_in_time_although_its_first_request_is_un
         asyncio.run(main(cluster))
 
 
-@both
+@both_clients
 def test_the_timeout_sent_to_a_distant_node_is_reduced_by_the_round_trip_time(flavour: str) -> None:
     """Otherwise the node might begin a write that the client has given up, and whose retry another node has done."""
 
     async def main(cluster: FakeCluster, addresses: list[str]) -> None:
-        async with connected(flavour, addresses[0]) as db:
+        async with connected_client(flavour, addresses[0]) as db:
             await db.bucket("b").put("k", 1, timeout_ms=1_000)
             (arguments,) = cluster.sent(b"KV.PUT")
             limit_ms = int(parse_options(arguments, 3)[b"TIMEOUT"].partition(b"@")[0])
@@ -104,7 +104,7 @@ def test_the_timeout_sent_to_a_distant_node_is_reduced_by_the_round_trip_time(fl
         asyncio.run(main(cluster, move_away(cluster, lines)))
 
 
-def far_router(distance_ms: float = ROUND_TRIP_MS) -> Router[Node]:
+def router_with_distant_nodes(distance_ms: float = ROUND_TRIP_MS) -> Router[Node]:
     source = Node("127.0.0.1:7401")
     source.distance_ms = distance_ms
     router: Router[Node] = Router(Node)
@@ -113,16 +113,16 @@ def far_router(distance_ms: float = ROUND_TRIP_MS) -> Router[Node]:
 
 
 def test_members_learned_from_a_distant_node_are_suspected_until_they_answer() -> None:
-    first, *others = far_router().nodes.values()
+    first, *others = router_with_distant_nodes().nodes.values()
     assert not first.suspected and all(node.suspected for node in others)
     assert {node.distance_ms for node in others} == {ROUND_TRIP_MS}, "they are presumed to be as far away"
-    assert not any(node.suspected for node in far_router(FAR_MS - 1).nodes.values())
+    assert not any(node.suspected for node in router_with_distant_nodes(FAR_MS - 1).nodes.values())
 
 
 def test_a_call_still_has_time_for_a_third_node_after_two_silent_ones_at_any_distance() -> None:
     command = put_command(b"b", "k", b"", 10**18, None, None, None, None, None, False)
     for distance_ms in (0.0, 1.0, 50.0, 150.0, 300.0):
-        router = far_router(distance_ms)
+        router = router_with_distant_nodes(distance_ms)
         remaining_ms: float = REQUEST_TIMEOUT_DEFAULT_MS
         useful = 0
         for attempts, node in enumerate(router.nodes.values()):
@@ -158,7 +158,7 @@ def test_the_probe_timeout_grows_while_a_node_stays_suspected() -> None:
 
 
 def test_measured_distances_carry_over_to_another_event_loop_or_process() -> None:
-    router = far_router()
+    router = router_with_distant_nodes()
     next(iter(router.nodes.values())).distance_ms = 7.0
     assert [node.distance_ms for node in router.unconnected_copy().nodes.values()] == [
         7.0,

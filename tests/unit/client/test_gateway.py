@@ -13,10 +13,10 @@ from quorate.base.limits import RECONNECT_DELAY_MAX_MS
 from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
 from tests.unit.client.examples import ring_of
-from tests.unit.client_fakes import HANG, FakeCluster
-from tests.unit.client_flavours import PATIENT_MS, connected
+from tests.unit.client_fakes import NEVER_REPLY, FakeCluster
+from tests.unit.client_flavours import LONG_TIMEOUT_MS, connected_client
 
-REFUSED = AttemptFailure(FailureKind.NOT_SENT, "refused")
+CONNECTION_REFUSED = AttemptFailure(FailureKind.NOT_SENT, "refused")
 
 
 @pytest.fixture(params=["sync", "async"])
@@ -51,7 +51,7 @@ def test_a_briefly_unreachable_member_does_not_switch_the_client_to_the_gateway(
     for node in router.nodes.values():
         node.on_probe_reply()
     first, *others = replicas = router.replicas(b"b", 0)
-    router.failed(first, REFUSED, 1.0, 0.0)
+    router.failed(first, CONNECTION_REFUSED, 1.0, 0.0)
     assert router.pick(replicas) in others
 
 
@@ -88,14 +88,14 @@ def run_scenario(
     async def main(cluster: FakeCluster) -> None:
         cluster.ring = cluster.ring_of(cluster.nodes[1:])
         unreachable(cluster)
-        async with connected(flavour, cluster.nodes[0].address, timeout_ms=PATIENT_MS) as db:
+        async with connected_client(flavour, cluster.nodes[0].address, timeout_ms=LONG_TIMEOUT_MS) as db:
             await scenario(db, cluster)
 
     with FakeCluster(3) as cluster:
         asyncio.run(main(cluster))
 
 
-def refuse(cluster: FakeCluster) -> None:
+def refuse_connections(cluster: FakeCluster) -> None:
     cluster.kill(1)
     cluster.kill(2)
 
@@ -103,11 +103,11 @@ def refuse(cluster: FakeCluster) -> None:
 def never_answer(cluster: FakeCluster) -> None:
     """Never answer, like an address whose packets are dropped."""
     for node in cluster.nodes[1:]:
-        node.script = lambda _: HANG
+        node.script = lambda _: NEVER_REPLY
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize("unreachable", [refuse, never_answer])
+@pytest.mark.parametrize("unreachable", [refuse_connections, never_answer])
 def test_calls_continue_through_the_seed_when_members_are_unreachable(
     flavour: str, unreachable: Callable[[FakeCluster], None]
 ) -> None:
@@ -143,4 +143,4 @@ def test_members_that_can_be_reached_again_are_used_directly(flavour: str) -> No
         await bucket.get("k")
         assert len(seed.sent(b"KV.GET")) == asked
 
-    run_scenario(flavour, scenario, refuse)
+    run_scenario(flavour, scenario, refuse_connections)

@@ -12,14 +12,14 @@ from quorate.base.errors import Unavailable
 from quorate.client.connections import opening, sockets
 from quorate.client.connections.handshake import Handshake
 from quorate.client.wire.protocol import AttemptFailure, FailureKind
-from tests.unit.client_fakes import CLUSTER_ID, HANG, FakeCluster, FakeNode
-from tests.unit.client_flavours import PATIENT_MS, connected
+from tests.unit.client_fakes import CLUSTER_ID, NEVER_REPLY, FakeCluster, FakeNode
+from tests.unit.client_flavours import LONG_TIMEOUT_MS, connected_client
 
 NOT_SENT, REFUSED, MALFORMED = FailureKind.NOT_SENT, FailureKind.REFUSED, FailureKind.MALFORMED
 OURS, THEIRS = CLUSTER_ID.encode(), b"d" * 32
-WRONG = hiredis.ReplyError("WRONGPASS wrong password")
-LOST = AttemptFailure(FailureKind.LOST, "the connection was lost")
-both = pytest.mark.parametrize("flavour", ["sync", "async"])
+WRONG_PASSWORD_REPLY = hiredis.ReplyError("WRONGPASS wrong password")
+CONNECTION_LOST = AttemptFailure(FailureKind.LOST, "the connection was lost")
+both_clients = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 
 def test_the_handshake_commands_depend_on_what_the_client_already_knows() -> None:
@@ -45,28 +45,28 @@ def test_valid_replies_complete_the_client_handshake(
 ) -> None:
     handshake = Handshake(password, cluster_id)
     assert handshake.check_replies(replies) is None
-    surplus = handshake.check_replies([*replies, LOST])
+    surplus = handshake.check_replies([*replies, CONNECTION_LOST])
     assert surplus is not None and surplus.kind is NOT_SENT
 
 
 @pytest.mark.parametrize(
     ("password", "cluster_id", "replies", "kind", "words"),
     [
-        ("x", None, [WRONG], FailureKind.DENIED, "wrong password"),
-        ("x", None, [LOST], NOT_SENT, "lost"),
+        ("x", None, [WRONG_PASSWORD_REPLY], FailureKind.DENIED, "wrong password"),
+        ("x", None, [CONNECTION_LOST], NOT_SENT, "lost"),
         ("x", None, [7], MALFORMED, "AUTH"),
         (None, None, [hiredis.ReplyError("ERR unknown command 'KV.CLUSTER'")], REFUSED, "unknown command"),
         (None, CLUSTER_ID, [THEIRS], NOT_SENT, f"cluster {THEIRS.decode()}, not to {CLUSTER_ID}"),
         (None, CLUSTER_ID, [b""], NOT_SENT, "belongs to cluster"),
         (None, CLUSTER_ID, [b"\xff" * 9_999], NOT_SENT, "xff, not to"),
         (None, CLUSTER_ID, [None], NOT_SENT, "KV.CLUSTER"),
-        (None, CLUSTER_ID, [LOST], NOT_SENT, "lost"),
+        (None, CLUSTER_ID, [CONNECTION_LOST], NOT_SENT, "lost"),
         (None, CLUSTER_ID, [hiredis.ReplyError("ERR unknown command 'KV.CLUSTER'")], NOT_SENT, "could not confirm"),
         (None, CLUSTER_ID, [hiredis.ReplyError("OVERLOADED retry-after-ms=5")], NOT_SENT, "overloaded"),
         ("x", CLUSTER_ID, [b"OK", THEIRS], NOT_SENT, THEIRS.decode()),
-        ("x", CLUSTER_ID, [b"OK", LOST], NOT_SENT, "lost"),
-        ("x", CLUSTER_ID, [LOST], NOT_SENT, "lost"),
-        ("x", CLUSTER_ID, [WRONG, hiredis.ReplyError("NOAUTH")], FailureKind.DENIED, "wrong password"),
+        ("x", CLUSTER_ID, [b"OK", CONNECTION_LOST], NOT_SENT, "lost"),
+        ("x", CLUSTER_ID, [CONNECTION_LOST], NOT_SENT, "lost"),
+        ("x", CLUSTER_ID, [WRONG_PASSWORD_REPLY, hiredis.ReplyError("NOAUTH")], FailureKind.DENIED, "wrong password"),
         ("x", CLUSTER_ID, [hiredis.ReplyError("ERR no password"), THEIRS], NOT_SENT, THEIRS.decode()),
         ("x", CLUSTER_ID, [hiredis.ReplyError("ERR no password"), OURS], NOT_SENT, "no password"),
     ],
@@ -81,10 +81,10 @@ def test_invalid_handshake_replies_close_the_connection(
     assert len(objection.message) < 500, "whatever the other side says, the message is readable"
 
 
-@both
+@both_clients
 def test_every_connection_starts_with_a_handshake(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds, timeout_ms=PATIENT_MS) as db:
+        async with connected_client(flavour, cluster.seeds, timeout_ms=LONG_TIMEOUT_MS) as db:
             (source,) = [node for node in cluster.nodes if node.commands]
             assert [arguments[0] for arguments in source.commands if arguments[0] != b"KV.CLUSTER"] == [
                 b"KV.RING",
@@ -100,7 +100,7 @@ def test_every_connection_starts_with_a_handshake(flavour: str) -> None:
         asyncio.run(main(cluster))
 
 
-@both
+@both_clients
 @pytest.mark.sources
 def test_a_node_that_was_slow_to_answer_the_handshake_is_asked_once_more(
     flavour: str, monkeypatch: pytest.MonkeyPatch
@@ -108,7 +108,7 @@ def test_a_node_that_was_slow_to_answer_the_handshake_is_asked_once_more(
     """The node may have been paused all that time, and would then consider the client's clock slow."""
 
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds) as db:
+        async with connected_client(flavour, cluster.seeds) as db:
             await db.bucket("b").put("k", b"")
             assert len(cluster.sent(b"KV.CLUSTER")) == 2 * cluster.nodes[0].connections_made
 
@@ -127,16 +127,16 @@ def answer_after_both_commands(node: FakeNode) -> Callable[..., object]:
         reply = usual(session, arguments)
         if arguments[0] == b"AUTH":
             kept[session] = reply
-            return HANG
+            return NEVER_REPLY
         return kept.pop(session, b"") + reply
 
     return answer
 
 
-@both
+@both_clients
 def test_both_handshake_commands_share_one_round_trip(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds, password="secret") as db:
+        async with connected_client(flavour, cluster.seeds, password="secret") as db:
             await db.bucket("b").put("k", b"")
             cluster.kill(0)
             (node,) = cluster.nodes
@@ -149,13 +149,13 @@ def test_both_handshake_commands_share_one_round_trip(flavour: str) -> None:
         asyncio.run(main(cluster))
 
 
-@both
+@both_clients
 def test_a_node_that_never_reports_its_cluster_id_gets_no_write(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds) as db:
+        async with connected_client(flavour, cluster.seeds) as db:
             cluster.kill(0)
             (node,) = cluster.nodes
-            node.script = lambda arguments: HANG if arguments[0] == b"KV.CLUSTER" else None
+            node.script = lambda arguments: NEVER_REPLY if arguments[0] == b"KV.CLUSTER" else None
             cluster.revive(0)
             with pytest.raises(Unavailable):
                 await db.bucket("b").get("k", timeout_ms=200)

@@ -14,7 +14,7 @@ from quorate.dynamo.versions.record import Context
 from quorate.values.versions.context_tokens import encode_context
 
 
-class OneKey:
+class OneKeyBucket:
     """A bucket with one key. The next `replies_to_lose` writes are applied but not answered."""
 
     def __init__(self) -> None:
@@ -47,7 +47,7 @@ class OneKey:
         return self.context
 
 
-def lock_in(bucket: OneKey, timeout: float) -> Lock:
+def make_lock(bucket: OneKeyBucket, timeout: float) -> Lock:
     async def no_pause(seconds: float) -> None:
         pass
 
@@ -55,8 +55,8 @@ def lock_in(bucket: OneKey, timeout: float) -> Lock:
 
 
 def test_a_lock_recognises_its_own_write_when_it_retries_after_a_lost_reply() -> None:
-    bucket = OneKey()
-    lock = lock_in(bucket, timeout=5)
+    bucket = OneKeyBucket()
+    lock = make_lock(bucket, timeout=5)
     bucket.replies_to_lose = 1
     with lock:
         assert [list(condition) for condition in bucket.received_conditions] == [
@@ -71,17 +71,17 @@ def test_a_lock_recognises_its_own_write_when_it_retries_after_a_lost_reply() ->
     assert bucket.value is None
     bucket.replies_to_lose = 1
     with pytest.raises(OutcomeUnknown):
-        lock_in(bucket, timeout=0).acquire()
+        make_lock(bucket, timeout=0).acquire()
     with pytest.raises(LockNotHeld):
-        lock_in(bucket, timeout=0).acquire()
+        make_lock(bucket, timeout=0).acquire()
 
 
 def test_a_lock_that_cannot_be_released_expires() -> None:
-    class Away(OneKey):
+    class Away(OneKeyBucket):
         async def delete(self, name: str, **condition: Any) -> str:
             raise Unavailable("no majority")
 
-    lock = lock_in(Away(), timeout=0)
+    lock = make_lock(Away(), timeout=0)
     with lock:
         with pytest.raises(Unavailable):
             lock.release()
@@ -94,6 +94,6 @@ def test_a_lock_whose_acquisition_took_longer_than_its_ttl_is_acquired_again(mon
     monkeypatch.setattr(
         "quorate.client.asynchronous_locks.monotonic", lambda: now_s.pop(0) if len(now_s) > 1 else now_s[0]
     )
-    bucket = OneKey()
-    assert lock_in(bucket, timeout=30).acquire() == 2
+    bucket = OneKeyBucket()
+    assert make_lock(bucket, timeout=30).acquire() == 2
     assert list(bucket.received_conditions[1]) == ["if_context"]

@@ -11,7 +11,7 @@ from quorate.client.connections.handshake import Handshake
 from quorate.client.options import SEEDS_DEFAULT, connection_options
 from quorate.client.wire.credentials import login_arguments
 from tests.unit.client_fakes import FakeCluster
-from tests.unit.client_flavours import PATIENT_MS, connected
+from tests.unit.client_flavours import LONG_TIMEOUT_MS, connected_client
 
 
 @pytest.fixture(autouse=True)
@@ -78,7 +78,7 @@ def test_the_error_for_a_bad_url_shows_no_password(url):
 
 def test_the_traceback_variables_of_a_failed_connect_do_not_show_the_password():
     with FakeCluster(1, password="other") as cluster, pytest.raises(quorate.CallerError) as raised:
-        quorate.connect(f"quorate://:sesame@{cluster.seeds}", timeout_ms=PATIENT_MS)
+        quorate.connect(f"quorate://:sesame@{cluster.seeds}", timeout_ms=LONG_TIMEOUT_MS)
     assert "sesame" not in repr([entry.locals for entry in raised.traceback[1:]])
     assert "sesame" not in repr(Handshake(connection_options("h:1", None, "sesame", None)[1]))
 
@@ -87,7 +87,7 @@ def test_the_traceback_variables_of_a_failed_connect_do_not_show_the_password():
 @pytest.mark.parametrize("host", ["127.0.0.1", "localhost"])
 def test_a_direct_client_uses_only_its_seed(flavour, host):
     async def main(url):
-        async with connected(flavour, url, direct=True, timeout_ms=PATIENT_MS) as db:
+        async with connected_client(flavour, url, direct=True, timeout_ms=LONG_TIMEOUT_MS) as db:
             for number in range(20):
                 await db.bucket("b").put(f"k{number}", number)
 

@@ -20,7 +20,7 @@ from tests.unit.client_fakes import FakeCluster
 Scenario = Callable[[Any, FakeCluster], Awaitable[None]]
 
 
-def methods_of(kind: type) -> set[str]:
+def public_methods_of(kind: type) -> set[str]:
     return {name for name, member in vars(kind).items() if inspect.isfunction(member) and not name.startswith("_")}
 
 
@@ -29,8 +29,8 @@ def test_both_clients_have_the_same_names_and_arguments() -> None:
     for one in Blocking.__subclasses__():
         (other,) = typing.get_args(one.__orig_bases__[0])
         assert one.__doc__ and one.__doc__ == other.__doc__
-        public = methods_of(one)
-        assert public == methods_of(other)
+        public = public_methods_of(one)
+        assert public == public_methods_of(other)
         for method in public:
             first, second = inspect.signature(getattr(one, method)), inspect.signature(getattr(other, method))
             assert list(first.parameters.values()) == list(second.parameters.values()), method

@@ -17,18 +17,18 @@ from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.ring import Ring
 from quorate.metadata.placement.create import claim_regions
 from tests.delayed_links import DelayedLinks
-from tests.unit.client_fakes import HANG, FakeCluster, FakeNode
-from tests.unit.client_flavours import connected
+from tests.unit.client_fakes import NEVER_REPLY, FakeCluster, FakeNode
+from tests.unit.client_flavours import connected_client
 
-NAMES = ("eu", "us", "ap")
+REGION_NAMES = ("eu", "us", "ap")
 DISTANCES_MS = {"eu": 1.0, "us": 80.0, "ap": 300.0}
-both = pytest.mark.parametrize("flavour", ["sync", "async"])
+both_clients = pytest.mark.parametrize("flavour", ["sync", "async"])
 
 
 def regional_ring(addresses: list[str], cluster_id: str = "c" * 32, per_region: int = 3) -> Ring:
     """The first nodes are in eu, the next in us, the last in ap."""
     members = [
-        Member(n, f"{n:032x}", f"n{n}", f"h{n}", "", 1, "", address, "", NAMES[(n - 1) // per_region])
+        Member(n, f"{n:032x}", f"n{n}", f"h{n}", "", 1, "", address, "", REGION_NAMES[(n - 1) // per_region])
         for n, address in enumerate(addresses, 1)
     ]
     side = claim_regions(None, members, 16, 3)
@@ -128,7 +128,7 @@ def test_requests_for_a_bucket_stored_in_another_region_go_to_that_region() -> N
     }
     router.set_buckets(placement)
     found = {name: {region_of(router, node) for node in router.replicas(name, 0)} for name in placement}
-    assert found == {b"american": {"us"}, b"decided": {"ap"}, b"together": {*NAMES}, b"each": {"eu"}}
+    assert found == {b"american": {"us"}, b"decided": {"ap"}, b"together": {*REGION_NAMES}, b"each": {"eu"}}
     chosen = router.choose(b"together", sample_put())
     assert chosen is not None and region_of(router, chosen) == "eu"
     read = get_command(b"each", "k", None)
@@ -158,25 +158,25 @@ def test_different_clients_measure_latency_to_different_nodes() -> None:
     assert len(measured) == 3 and all(len(addresses) == 4 for addresses in measured)
 
 
-def gets(nodes: list[FakeNode]) -> int:
+def count_gets(nodes: list[FakeNode]) -> int:
     return sum(len(node.sent(b"KV.GET")) for node in nodes)
 
 
 @pytest.mark.sample(2)
-@both
+@both_clients
 @pytest.mark.parametrize("region", [None, "eu"])
 def test_requests_go_to_the_clients_own_region_whichever_seed_answers(flavour: str, region: str | None) -> None:
     """The seeds are on another continent."""
 
     async def main(cluster: FakeCluster, seeds: list[str]) -> None:
         near, far = cluster.nodes[:3], cluster.nodes[3:]
-        async with connected(flavour, ",".join(seeds), region=region) as db:
+        async with connected_client(flavour, ",".join(seeds), region=region) as db:
             bucket = db.bucket("b")
             for number in range(9):
                 await bucket.put(f"k{number}", number)
             assert not any(node.sent(b"KV.PUT") for node in far)
             for node in near:
-                node.script = lambda arguments: HANG
+                node.script = lambda arguments: NEVER_REPLY
             await bucket.put("k", "while the region is silent")
             for index, node in enumerate(near):
                 cluster.kill(index)
@@ -186,9 +186,9 @@ def test_requests_go_to_the_clients_own_region_whichever_seed_answers(flavour: s
             while not any(node.sent(b"KV.GET") for node in near):
                 assert monotonic() < deadline
                 await bucket.get("k")
-            before = gets(far)
+            before = count_gets(far)
             await bucket.get("k")
-            assert gets(far) == before, "the own region is back"
+            assert count_gets(far) == before, "the own region is back"
 
     with DelayedLinks() as lines, FakeCluster(9) as cluster:
         far = [lines.to(node.address, 40) for node in cluster.nodes[3:]]

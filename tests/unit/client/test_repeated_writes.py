@@ -8,25 +8,25 @@ import pytest
 
 from quorate.base.errors import CallerError, OutcomeUnknown
 from tests.unit.client_fakes import FakeCluster
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import connected_client
 
-LOST = b"-UNKNOWN 1 of 2 replicas answered\r\n"
-WRITES = (b"KV.PUT", b"KV.DEL")
+UNKNOWN_OUTCOME_REPLY = b"-UNKNOWN 1 of 2 replicas answered\r\n"
+WRITE_COMMANDS = (b"KV.PUT", b"KV.DEL")
 
 
-def answer(cluster: FakeCluster, reply: bytes | None) -> None:
+def answer_writes_with(cluster: FakeCluster, reply: bytes | None) -> None:
     """Make all nodes answer writes with `reply`, or normally if it is None."""
     for node in cluster.nodes:
-        node.script = lambda arguments: reply if arguments[0] in WRITES else None
+        node.script = lambda arguments: reply if arguments[0] in WRITE_COMMANDS else None
 
 
-async def unknown(call: Any) -> OutcomeUnknown:
+async def expect_unknown_outcome(call: Any) -> OutcomeUnknown:
     with pytest.raises(OutcomeUnknown) as caught:
         await call
     return caught.value
 
 
-async def retried(error: OutcomeUnknown, flavour: str, **named: Any) -> Any:
+async def retry_write(error: OutcomeUnknown, flavour: str, **named: Any) -> Any:
     """Return the result of `retry`, which blocks in the synchronous client."""
     return await (error.retry(**named) if flavour == "async" else asyncio.to_thread(error.retry, **named))
 
@@ -34,7 +34,7 @@ async def retried(error: OutcomeUnknown, flavour: str, **named: Any) -> Any:
 @pytest.mark.parametrize("flavour", ["sync", "async"])
 def test_a_write_is_retried_with_the_same_request(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds, timeout_ms=5_000) as db:
+        async with connected_client(flavour, cluster.seeds, timeout_ms=5_000) as db:
             carts = db.bucket("carts")
             for verb, write in (
                 (b"KV.PUT", lambda: carts.put("alice", {"milk": 1}, "seen", ttl=60, timeout_ms=250)),
@@ -43,10 +43,10 @@ def test_a_write_is_retried_with_the_same_request(flavour: str) -> None:
             ):
                 for node in cluster.nodes:
                     node.commands.clear()
-                answer(cluster, LOST)
-                error = await unknown(write())
-                answer(cluster, None)
-                assert await retried(error, flavour) == f"c{cluster.context}"
+                answer_writes_with(cluster, UNKNOWN_OUTCOME_REPLY)
+                error = await expect_unknown_outcome(write())
+                answer_writes_with(cluster, None)
+                assert await retry_write(error, flavour) == f"c{cluster.context}"
                 sent = [arguments[: arguments.index(b"TIMEOUT")] for arguments in cluster.sent(verb)]
                 assert len(sent) > 1
                 assert all(arguments == sent[0] for arguments in sent), "with the same operation id"
@@ -56,16 +56,18 @@ def test_a_write_is_retried_with_the_same_request(flavour: str) -> None:
 
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])
-@pytest.mark.parametrize("reply", [b"-UNAVAILABLE n2 is down\r\n", b"-ERR too many siblings\r\n", LOST])
+@pytest.mark.parametrize(
+    "reply", [b"-UNAVAILABLE n2 is down\r\n", b"-ERR too many siblings\r\n", UNKNOWN_OUTCOME_REPLY]
+)
 def test_a_refused_retry_leaves_the_outcome_of_the_first_attempt_unknown(flavour: str, reply: bytes) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds) as db:
-            answer(cluster, LOST)
-            error = await unknown(db.bucket("b").put("k", b"v", timeout_ms=250))
-            answer(cluster, reply)
-            again = await unknown(retried(error, flavour, timeout_ms=250))
-            answer(cluster, None)
-            assert await retried(again, flavour)
+        async with connected_client(flavour, cluster.seeds) as db:
+            answer_writes_with(cluster, UNKNOWN_OUTCOME_REPLY)
+            error = await expect_unknown_outcome(db.bucket("b").put("k", b"v", timeout_ms=250))
+            answer_writes_with(cluster, reply)
+            again = await expect_unknown_outcome(retry_write(error, flavour, timeout_ms=250))
+            answer_writes_with(cluster, None)
+            assert await retry_write(again, flavour)
 
     with FakeCluster() as cluster:
         asyncio.run(main(cluster))
@@ -75,9 +77,9 @@ def test_a_pickled_error_keeps_its_message_but_cannot_be_retried() -> None:
     """Task queues and process pools pickle errors to pass them on."""
 
     async def main(cluster: FakeCluster) -> OutcomeUnknown:
-        async with connected("async", cluster.seeds) as db:
-            answer(cluster, LOST)
-            return await unknown(db.bucket("b").put("k", b"v", timeout_ms=250))
+        async with connected_client("async", cluster.seeds) as db:
+            answer_writes_with(cluster, UNKNOWN_OUTCOME_REPLY)
+            return await expect_unknown_outcome(db.bucket("b").put("k", b"v", timeout_ms=250))
 
     with FakeCluster() as cluster:
         error = asyncio.run(main(cluster))

@@ -47,12 +47,14 @@ def sample_get() -> Command:
     return get_command(b"carts", "alice", None)
 
 
-def start(command: Command, nodes: int = 3, budget: RetryBudget | None = None) -> tuple[Router[Node], Operation[Node]]:
+def start_operation(
+    command: Command, nodes: int = 3, budget: RetryBudget | None = None
+) -> tuple[Router[Node], Operation[Node]]:
     router = router_of(nodes)
     return router, Operation(router, budget or RetryBudget(), command, b"carts", TIMEOUT_MS, 0.0)
 
 
-def failure(kind: FailureKind, retry_after_ms: int = 0) -> AttemptFailure:
+def make_failure(kind: FailureKind, retry_after_ms: int = 0) -> AttemptFailure:
     return AttemptFailure(kind, f"it was {kind.value}", retry_after_ms)
 
 
@@ -72,22 +74,22 @@ def final_error(operation: Operation[Node], kinds: list[FailureKind], now: float
             if node is None:
                 now += limit_ms
             else:
-                operation.failed(node, failure(kinds[min(index, len(kinds) - 1)]), limit_ms, now)
+                operation.failed(node, make_failure(kinds[min(index, len(kinds) - 1)]), limit_ms, now)
     return caught.value
 
 
 def test_a_lost_read_is_retried_on_another_node() -> None:
-    _, operation = start(sample_get())
+    _, operation = start_operation(sample_get())
     first, attempt_ms = next_attempt(operation)
-    operation.failed(first, failure(FailureKind.LOST), attempt_ms, 1.0)
+    operation.failed(first, make_failure(FailureKind.LOST), attempt_ms, 1.0)
     assert next_attempt(operation, 1.0)[0] is not first, "at once"
 
 
 def test_a_lost_write_is_retried_unchanged_and_then_reported_as_unknown() -> None:
     command = sample_put()
-    _, operation = start(command)
+    _, operation = start_operation(command)
     first, attempt_ms = next_attempt(operation)
-    operation.failed(first, failure(FailureKind.LOST), attempt_ms, 1.0)
+    operation.failed(first, make_failure(FailureKind.LOST), attempt_ms, 1.0)
     assert command.payload(100, 0).count(b"%d" % 10**18) == 1
     error = final_error(operation, [FailureKind.UNAVAILABLE])
     assert isinstance(error, OutcomeUnknown), "a later 'not done' is no answer to the attempt that was lost"
@@ -95,17 +97,17 @@ def test_a_lost_write_is_retried_unchanged_and_then_reported_as_unknown() -> Non
 
 
 def test_a_write_that_was_never_sent_is_reported_as_unavailable() -> None:
-    _, operation = start(sample_put())
+    _, operation = start_operation(sample_put())
     error = final_error(operation, [FailureKind.NOT_SENT])
     assert type(error) is Unavailable
     assert [str(error).count(f"127.0.0.1:740{n}") for n in (1, 2, 3)] == [1, 1, 1], "each reason is told once"
 
 
 def test_a_write_without_an_operation_id_is_not_retried_once_it_was_sent() -> None:
-    _, operation = start(bucket_command(b"carts", {"n": 1}))
+    _, operation = start_operation(bucket_command(b"carts", {"n": 1}))
     node, attempt_ms = next_attempt(operation)
     with pytest.raises(OutcomeUnknown):
-        operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)
+        operation.failed(node, make_failure(FailureKind.LOST), attempt_ms, 1.0)
 
 
 def test_the_error_for_an_unknown_outcome_tells_the_caller_what_to_do_next() -> None:
@@ -119,33 +121,33 @@ def test_the_error_for_an_unknown_outcome_tells_the_caller_what_to_do_next() -> 
     finish(Set(calls, b"b", "k").add("x"))
     finish(Counter(calls, b"b", "k").increment(1))
     for command, words in zip(sent, (r"retry\(\) to repeat it", "read the key before you repeat it"), strict=True):
-        _, operation = start(command)
+        _, operation = start_operation(command)
         node, attempt_ms = next_attempt(operation)
         with pytest.raises(OutcomeUnknown, match=words):
-            operation.failed(node, failure(FailureKind.LOST), attempt_ms, 1.0)
+            operation.failed(node, make_failure(FailureKind.LOST), attempt_ms, 1.0)
 
 
 def test_a_write_without_an_operation_id_is_retried_if_it_was_never_sent() -> None:
-    _, operation = start(bucket_command(b"carts", {"n": 1}))
+    _, operation = start_operation(bucket_command(b"carts", {"n": 1}))
     node, attempt_ms = next_attempt(operation)
-    operation.failed(node, failure(FailureKind.NOT_SENT), attempt_ms, 1.0)
+    operation.failed(node, make_failure(FailureKind.NOT_SENT), attempt_ms, 1.0)
     assert next_attempt(operation, 1.0)[0] is not node
 
 
 def test_a_refusal_ends_a_call_immediately_with_the_nodes_message() -> None:
-    _, operation = start(sample_put())
+    _, operation = start_operation(sample_put())
     node, attempt_ms = next_attempt(operation)
     with pytest.raises(CallerError, match="w=9 is above n=3"):
         operation.failed(node, hiredis.ReplyError("ERR w=9 is above n=3"), attempt_ms, 1.0)
 
 
 def test_a_refusal_after_a_lost_attempt_is_reported_as_an_unknown_outcome() -> None:
-    _, operation = start(sample_put())
+    _, operation = start_operation(sample_put())
     assert isinstance(final_error(operation, [FailureKind.TIMED_OUT, FailureKind.REFUSED]), OutcomeUnknown)
 
 
 def test_an_overloaded_node_is_avoided_for_the_time_that_it_requests() -> None:
-    _, operation = start(sample_put())
+    _, operation = start_operation(sample_put())
     node, attempt_ms = next_attempt(operation)
     reply = hiredis.ReplyError("OVERLOADED retry-after-ms=70 too many requests")
     operation.failed(node, reply, attempt_ms, 1.0)
@@ -154,13 +156,13 @@ def test_an_overloaded_node_is_avoided_for_the_time_that_it_requests() -> None:
 
 
 def test_overload_that_lasts_until_the_deadline_is_reported_as_overload() -> None:
-    _, operation = start(sample_put())
+    _, operation = start_operation(sample_put())
     error = final_error(operation, [FailureKind.OVERLOADED])
     assert isinstance(error, Overloaded)
 
 
 def test_overload_is_reported_immediately_if_the_retry_time_is_past_the_deadline() -> None:
-    _, operation = start(sample_put())
+    _, operation = start_operation(sample_put())
     node, attempt_ms = next_attempt(operation)
     operation.failed(node, hiredis.ReplyError("OVERLOADED retry-after-ms=5000"), attempt_ms, 1.0)
     with pytest.raises(Overloaded) as caught:
@@ -171,7 +173,7 @@ def test_overload_is_reported_immediately_if_the_retry_time_is_past_the_deadline
 @pytest.mark.parametrize("reply", [7, None, [], "status", hiredis.ReplyError("STRANGE what")])
 def test_a_malformed_reply_to_a_write_is_never_reported_as_not_done(reply: object) -> None:
     command = sample_put()
-    _, operation = start(command, nodes=1)
+    _, operation = start_operation(command, nodes=1)
     node, attempt_ms = next_attempt(operation)
     operation.failed(node, reply, attempt_ms, 1.0)
     with pytest.raises(OutcomeUnknown):
@@ -179,7 +181,7 @@ def test_a_malformed_reply_to_a_write_is_never_reported_as_not_done(reply: objec
 
 
 def test_a_call_retries_in_rounds_with_growing_pauses_until_its_deadline() -> None:
-    _, operation = start(sample_get(), nodes=2)
+    _, operation = start_operation(sample_get(), nodes=2)
     pauses, asked_at = [], []
     now = 0.9
     with pytest.raises(Unavailable, match="within 1000 ms"):
@@ -190,7 +192,7 @@ def test_a_call_retries_in_rounds_with_growing_pauses_until_its_deadline() -> No
                 now += limit_ms
             else:
                 asked_at.append(now)
-                operation.failed(node, failure(FailureKind.NOT_SENT), limit_ms, now)
+                operation.failed(node, make_failure(FailureKind.NOT_SENT), limit_ms, now)
     assert len(asked_at) == 2 * (len(pauses) + 1), "both nodes in each round"
     assert pauses[:4] == sorted(pauses[:4]) and pauses[0] >= 25
     assert 0.9 * TIMEOUT_MS < asked_at[-1] < TIMEOUT_MS, "the last round begins just before the deadline"
@@ -204,33 +206,33 @@ def test_retry_pauses_are_bounded_and_jittered() -> None:
 
 
 def test_a_call_pauses_after_a_bounded_number_of_attempts_in_a_large_cluster() -> None:
-    _, operation = start(sample_get(), nodes=100)
+    _, operation = start_operation(sample_get(), nodes=100)
     for _ in range(ATTEMPTS_PER_ROUND_MAX):
         node, limit_ms = next_attempt(operation)
-        operation.failed(node, failure(FailureKind.NOT_SENT), limit_ms, 0.0)
+        operation.failed(node, make_failure(FailureKind.NOT_SENT), limit_ms, 0.0)
     assert operation.next(0.0)[0] is None
 
 
 def test_a_write_that_got_unavailable_is_not_retried_on_suspected_nodes() -> None:
-    router, operation = start(sample_put())
+    router, operation = start_operation(sample_put())
     healthy, *others = router.nodes.values()
     for other in others:
         other.suspect(0.0)
     for _ in range(3):
         node, attempt_ms = next_attempt(operation)
         assert node is healthy, "a stopped node might do the write hours later"
-        operation.failed(node, failure(FailureKind.UNAVAILABLE), attempt_ms, 1.0)
+        operation.failed(node, make_failure(FailureKind.UNAVAILABLE), attempt_ms, 1.0)
         assert operation.next(1.0)[0] is None
 
 
 def test_no_attempt_begins_after_the_deadline() -> None:
-    _, operation = start(sample_put())
+    _, operation = start_operation(sample_put())
     with pytest.raises(Unavailable):
         operation.next(TIMEOUT_MS + 1.0)
 
 
 def test_one_silent_node_leaves_enough_time_to_try_another() -> None:
-    router, operation = start(sample_put())
+    router, operation = start_operation(sample_put())
     for node in router.nodes.values():
         for _ in range(100):
             node.observe(5_000.0)
@@ -239,12 +241,12 @@ def test_one_silent_node_leaves_enough_time_to_try_another() -> None:
 
 
 def test_an_attempt_gets_the_whole_timeout_if_there_is_only_one_node() -> None:
-    _, operation = start(sample_put(), nodes=1)
+    _, operation = start_operation(sample_put(), nodes=1)
     assert next_attempt(operation)[1] == TIMEOUT_MS
 
 
 def test_a_cluster_wide_request_gets_half_the_timeout_per_attempt() -> None:
-    _, operation = start(read_command("KV.STATUS"))
+    _, operation = start_operation(read_command("KV.STATUS"))
     assert next_attempt(operation)[1] == TIMEOUT_MS / 2
 
 
@@ -261,13 +263,13 @@ def test_a_retry_waits_for_a_budget_token_and_a_successful_call_returns_its_toke
     budget = RetryBudget()
     while budget.spend(0.0):
         pass
-    _, waits = start(sample_get(), budget=budget)
-    _, first = start(sample_get(), budget=budget)
+    _, waits = start_operation(sample_get(), budget=budget)
+    _, first = start_operation(sample_get(), budget=budget)
     for operation in (waits, first):
         node, attempt_ms = next_attempt(operation)
-        operation.failed(node, failure(FailureKind.NOT_SENT), attempt_ms, 0.0)
+        operation.failed(node, make_failure(FailureKind.NOT_SENT), attempt_ms, 0.0)
         node, attempt_ms = next_attempt(operation)
-        operation.failed(node, failure(FailureKind.LOST), attempt_ms, 0.0)
+        operation.failed(node, make_failure(FailureKind.LOST), attempt_ms, 0.0)
         assert operation.next(0.0)[0] is None, "only what was not sent is retried for nothing"
     later = 1_000 / RETRY_TOKENS_PER_S
     node, _ = next_attempt(first, later)
@@ -287,7 +289,7 @@ def test_the_reported_outcome_matches_what_the_nodes_did(
 ) -> None:
     """Tries all sequences of failures. The outcome is "not done" exactly if no attempt may have been done."""
     command = {"read": sample_get(), "put": sample_put(), "once": bucket_command(b"carts", {"n": 1})}[kind_of_call]
-    _, operation = start(command, nodes=nodes)
+    _, operation = start_operation(command, nodes=nodes)
     made: list[FailureKind] = []
     now = 0.0
     with pytest.raises(QuorateError) as caught:
@@ -299,7 +301,7 @@ def test_the_reported_outcome_matches_what_the_nodes_did(
             else:
                 made.append(kinds[len(made) % len(kinds)])
                 now += 1
-                operation.failed(node, failure(made[-1]), limit_ms, now)
+                operation.failed(node, make_failure(made[-1]), limit_ms, now)
     may_be_done = command.safety is not Safety.READ and any(kind in MAY_BE_DONE for kind in made)
     assert isinstance(caught.value, OutcomeUnknown) == may_be_done
     if command.safety is Safety.ONCE:
@@ -307,7 +309,7 @@ def test_the_reported_outcome_matches_what_the_nodes_did(
 
 
 def test_a_call_that_times_out_reports_the_earlier_failure_instead_of_its_last_attempt() -> None:
-    _, operation = start(sample_put(), nodes=1)
+    _, operation = start_operation(sample_put(), nodes=1)
     node, limit_ms = next_attempt(operation)
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "it belongs to another cluster"), limit_ms, 1.0)
     operation.failed(node, AttemptFailure(FailureKind.NOT_SENT, "no connection within 3 ms"), 3.0, TIMEOUT_MS)

@@ -19,7 +19,7 @@ from tests.sampling import examples
 from tests.unit.client.examples import ring_of, router_of
 
 
-def addresses(nodes: tuple[Node, ...]) -> list[str]:
+def addresses_of(nodes: tuple[Node, ...]) -> list[str]:
     return [node.address for node in nodes]
 
 
@@ -35,7 +35,7 @@ def test_the_client_routes_to_the_replicas_in_the_keys_preference_list(
     router = router_of(ring)
     router.set_buckets({b"carts": Placement(n)})
     expected = PreferenceLists(ring).of(ring.partition_of_slot(slot), n).replicas
-    assert addresses(router.replicas(b"carts", slot)) == [f"127.0.0.1:{7400 + number}" for number in expected]
+    assert addresses_of(router.replicas(b"carts", slot)) == [f"127.0.0.1:{7400 + number}" for number in expected]
     assert len(router.replicas(b"other", slot)) == min(3, members)
 
 
@@ -169,7 +169,7 @@ def test_a_newer_ring_keeps_known_nodes_and_releases_departed_ones() -> None:
     router = router_of(ring_of([1, 2, 3]))
     before = dict(router.nodes)
     departed = router.install(ring_of([2, 3, 4], version=2))
-    assert addresses(tuple(departed)) == ["127.0.0.1:7401"]
+    assert addresses_of(tuple(departed)) == ["127.0.0.1:7401"]
     assert router.nodes["127.0.0.1:7402"] is before["127.0.0.1:7402"]
     assert "127.0.0.1:7404" in router.nodes
     assert all(node in router.nodes.values() for slot in range(0, SLOTS, 512) for node in router.replicas(b"b", slot))

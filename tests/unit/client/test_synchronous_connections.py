@@ -17,7 +17,7 @@ from quorate.client.connections.sockets import SocketNode
 from quorate.client.wire.commands import get_command, ping_command
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply
 from tests.settled import eventually
-from tests.unit.client_fakes import HANG, FakeCluster
+from tests.unit.client_fakes import NEVER_REPLY, FakeCluster
 
 
 @pytest.mark.extended
@@ -52,7 +52,7 @@ def test_a_late_reply_is_never_mistaken_for_the_next_one() -> None:
 
 def test_a_connection_with_a_reply_outstanding_is_not_used_again() -> None:
     with FakeCluster(1) as cluster:
-        cluster.nodes[0].script = lambda arguments: HANG if b"b:first" in arguments else None
+        cluster.nodes[0].script = lambda arguments: NEVER_REPLY if b"b:first" in arguments else None
         node = SocketNode(cluster.nodes[0].address)
         assert node.exchange(ping_command(), 2_000.0, Handshake) == b"PONG"  # Connecting may take more than 30 ms.
         assert node.exchange(get_command(b"b", "first", None), 30.0, Handshake).kind is FailureKind.TIMED_OUT
@@ -66,7 +66,9 @@ def test_the_number_of_sockets_to_a_node_is_bounded(monkeypatch: pytest.MonkeyPa
     monkeypatch.setattr(sockets, "SOCKETS_PER_NODE_MAX", 1)
     with FakeCluster(1) as cluster:
         arrived = threading.Event()
-        cluster.nodes[0].script = lambda arguments: (arrived.set(), HANG)[1] if arguments[0] == b"KV.GET" else None
+        cluster.nodes[0].script = lambda arguments: (
+            (arrived.set(), NEVER_REPLY)[1] if arguments[0] == b"KV.GET" else None
+        )
         node = SocketNode(cluster.nodes[0].address)
         holder = threading.Thread(target=node.exchange, args=(get_command(b"b", "k", None), 2_000.0, Handshake))
         holder.start()

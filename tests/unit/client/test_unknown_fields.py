@@ -50,38 +50,53 @@ class Stamped(pydantic.BaseModel):
     @pydantic.field_validator("reads")
     @classmethod
     def stamp(cls, _):
-        return next(STAMPS)
+        return next(STAMP_COUNTER)
 
 
-STAMPS = itertools.count()
-EMPTY = {"first": None, "lines": [], "named": {}}
+STAMP_COUNTER = itertools.count()
+EMPTY_ORDER = {"first": None, "lines": [], "named": {}}
 
 
-def line(sku, count=1, **more):
+def order_line(sku, count=1, **more):
     return {"sku": sku, "count": count, **more}
 
 
-def updated(kind, value, *siblings):
+def encode_update(kind, value, *siblings):
     return json.loads(TypedCodec(kind).encode_over(value, [json.dumps(one).encode() for one in siblings]))
 
 
 @pytest.mark.parametrize(
     ("kind", "stored", "value", "expected"),
     [
-        (Line, line("a", gift={"to": 10**30}), Line("a", 2), line("a", 2, gift={"to": 10**30})),
-        (Line, {"sku": "a"}, Line("b"), line("b")),
-        (Order, {"first": line("a", gift=1)}, Order(Line("a", 2)), EMPTY | {"first": line("a", 2, gift=1)}),
-        (Order, {"first": line("a", gift=1)}, Order(), EMPTY),
+        (Line, order_line("a", gift={"to": 10**30}), Line("a", 2), order_line("a", 2, gift={"to": 10**30})),
+        (Line, {"sku": "a"}, Line("b"), order_line("b")),
         (
             Order,
-            {"named": {"x": line("a", gift=1), "y": line("b", gift=2)}},
-            Order(named={"y": Line("b", 3)}),
-            EMPTY | {"named": {"y": line("b", 3, gift=2)}},
+            {"first": order_line("a", gift=1)},
+            Order(Line("a", 2)),
+            EMPTY_ORDER | {"first": order_line("a", 2, gift=1)},
         ),
-        (list[Line], [line("a", gift=1)], [Line("b"), Line("a")], [line("b"), line("a", gift=1)]),
-        (list[Line], [line("a", gift=1), line("b", gift=2)], [Line("b")], [line("b", gift=2)]),
-        (list[Line], [line("a"), line("b", gift=2)], [Line("a", 5), Line("b")], [line("a", 5), line("b", gift=2)]),
-        (list[Line], [line("a", gift=1), line("a", gift=2)], [Line("a")] * 2, [line("a", gift=1), line("a", gift=2)]),
+        (Order, {"first": order_line("a", gift=1)}, Order(), EMPTY_ORDER),
+        (
+            Order,
+            {"named": {"x": order_line("a", gift=1), "y": order_line("b", gift=2)}},
+            Order(named={"y": Line("b", 3)}),
+            EMPTY_ORDER | {"named": {"y": order_line("b", 3, gift=2)}},
+        ),
+        (list[Line], [order_line("a", gift=1)], [Line("b"), Line("a")], [order_line("b"), order_line("a", gift=1)]),
+        (list[Line], [order_line("a", gift=1), order_line("b", gift=2)], [Line("b")], [order_line("b", gift=2)]),
+        (
+            list[Line],
+            [order_line("a"), order_line("b", gift=2)],
+            [Line("a", 5), Line("b")],
+            [order_line("a", 5), order_line("b", gift=2)],
+        ),
+        (
+            list[Line],
+            [order_line("a", gift=1), order_line("a", gift=2)],
+            [Line("a")] * 2,
+            [order_line("a", gift=1), order_line("a", gift=2)],
+        ),
         (set[int], [3, 3, 1], {7}, [7]),
         (list[datetime], ["2026-01-01T00:00:00+00:00"], [], []),
         (
@@ -97,28 +112,30 @@ def updated(kind, value, *siblings):
     ],
 )
 def test_an_unknown_field_stays_with_its_object_after_an_update(kind, stored, value, expected):
-    assert updated(kind, value, stored) == expected
+    assert encode_update(kind, value, stored) == expected
 
 
 def test_the_members_of_a_set_keep_their_unknown_fields():
-    stored = [line(sku, gift=sku) for sku in "abcdefgh"]
-    found = updated(set[Line], {Line(sku) for sku in "abcdefghi"}, stored)
-    assert sorted(found, key=lambda one: one["sku"]) == [*stored, line("i")]
+    stored = [order_line(sku, gift=sku) for sku in "abcdefgh"]
+    found = encode_update(set[Line], {Line(sku) for sku in "abcdefghi"}, stored)
+    assert sorted(found, key=lambda one: one["sku"]) == [*stored, order_line("i")]
 
 
 def test_the_unknown_fields_of_all_siblings_are_kept():
-    assert updated(Line, Line("c"), line("a", x=1, y=2), line("b", y=2, z=3)) == line("c", x=1, y=2, z=3)
+    assert encode_update(Line, Line("c"), order_line("a", x=1, y=2), order_line("b", y=2, z=3)) == order_line(
+        "c", x=1, y=2, z=3
+    )
 
 
 @pytest.mark.parametrize(
     ("kind", "value", "siblings", "named"),
     [
-        (Line, Line("a"), [line("a", gift=1), line("a", gift=2)], "gift"),
-        (Order, Order(lines=[Line("a", 2)]), [{"lines": [line("a", gift=1)]}], r"lines\[\].gift"),
+        (Line, Line("a"), [order_line("a", gift=1), order_line("a", gift=2)], "gift"),
+        (Order, Order(lines=[Line("a", 2)]), [{"lines": [order_line("a", gift=1)]}], r"lines\[\].gift"),
         (Row, Row(2), [[1, "more"]], r"\$\[\]"),
         (Stamped, Stamped(), [{"reads": 1, "gift": 1}], "gift"),
     ],
 )
 def test_an_update_that_cannot_keep_a_field_is_refused(kind, value, siblings, named):
     with pytest.raises(WrongType, match=named):
-        updated(kind, value, *siblings)
+        encode_update(kind, value, *siblings)

@@ -7,19 +7,21 @@ import pytest
 
 from quorate.base.errors import Unavailable
 from tests.unit.client_fakes import FakeCluster
-from tests.unit.client_flavours import connected
+from tests.unit.client_flavours import connected_client
 
-SIBLINGS = {"conflicts": "siblings", "strict": False}
-UNCONFIRMED = b"-UNAVAILABLE 1 of 2 replicas answered the read\r\n"
+SIBLINGS_PROPERTIES = {"conflicts": "siblings", "strict": False}
+UNAVAILABLE_READ_REPLY = b"-UNAVAILABLE 1 of 2 replicas answered the read\r\n"
 
 
-def update(flavour: str, properties: dict | None, merge, read_reply: bytes = UNCONFIRMED) -> tuple[object, list]:
+def update_with_failing_read(
+    flavour: str, properties: dict | None, merge, read_reply: bytes = UNAVAILABLE_READ_REPLY
+) -> tuple[object, list]:
     """The result of an update whose read fails, or its error, and the puts that it has sent."""
     document = json.dumps(properties).encode()
     bucket = b"$%d\r\n%b\r\n" % (len(document), document) if properties else b"-UNAVAILABLE not serving\r\n"
 
     async def main(cluster: FakeCluster) -> object:
-        async with connected(flavour, cluster.seeds, timeout_ms=500) as db:
+        async with connected_client(flavour, cluster.seeds, timeout_ms=500) as db:
             try:
                 return await db.bucket("carts").update("ann", lambda old: [*(old or ()), "eggs"], merge, timeout_ms=200)
             except Unavailable as error:
@@ -33,7 +35,7 @@ def update(flavour: str, properties: dict | None, merge, read_reply: bytes = UNC
 
 @pytest.mark.parametrize("flavour", ["sync", "async"])
 def test_an_update_that_cannot_read_in_a_partition_writes_a_sibling(flavour: str) -> None:
-    result, (put,) = update(flavour, SIBLINGS, list.__add__)
+    result, (put,) = update_with_failing_read(flavour, SIBLINGS_PROPERTIES, list.__add__)
     assert result == ["eggs"]
     assert put[put.index(b"CTX") + 1] == b""
 
@@ -42,18 +44,18 @@ def test_an_update_that_cannot_read_in_a_partition_writes_a_sibling(flavour: str
 @pytest.mark.parametrize(
     ("properties", "merge", "read_reply"),
     [
-        (SIBLINGS, None, UNCONFIRMED),
-        (SIBLINGS, list.__add__, b"-OVERLOADED retry-after-ms=1000 too many requests\r\n"),
-        (SIBLINGS | {"conflicts": "lww"}, list.__add__, UNCONFIRMED),
-        (SIBLINGS | {"conflicts": "none"}, list.__add__, UNCONFIRMED),
-        (SIBLINGS | {"strict": True}, list.__add__, UNCONFIRMED),
-        (SIBLINGS | {"becomes": {"conflicts": "lww"}}, list.__add__, UNCONFIRMED),
-        (None, list.__add__, UNCONFIRMED),
+        (SIBLINGS_PROPERTIES, None, UNAVAILABLE_READ_REPLY),
+        (SIBLINGS_PROPERTIES, list.__add__, b"-OVERLOADED retry-after-ms=1000 too many requests\r\n"),
+        (SIBLINGS_PROPERTIES | {"conflicts": "lww"}, list.__add__, UNAVAILABLE_READ_REPLY),
+        (SIBLINGS_PROPERTIES | {"conflicts": "none"}, list.__add__, UNAVAILABLE_READ_REPLY),
+        (SIBLINGS_PROPERTIES | {"strict": True}, list.__add__, UNAVAILABLE_READ_REPLY),
+        (SIBLINGS_PROPERTIES | {"becomes": {"conflicts": "lww"}}, list.__add__, UNAVAILABLE_READ_REPLY),
+        (None, list.__add__, UNAVAILABLE_READ_REPLY),
     ],
     ids=["no merge", "overloaded", "lww", "none", "strict", "converting", "unknown bucket"],
 )
 def test_an_update_whose_read_fails_writes_nothing_unless_its_put_can_only_add_a_sibling(
     properties: dict | None, merge, read_reply: bytes
 ) -> None:
-    result, puts = update("async", properties, merge, read_reply)
+    result, puts = update_with_failing_read("async", properties, merge, read_reply)
     assert isinstance(result, Unavailable) and not puts

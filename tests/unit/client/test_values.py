@@ -90,7 +90,7 @@ def test_bytes_that_do_not_match_their_content_type_are_reported(data: bytes, co
         decode_value(data, content_type, None)
 
 
-class Pickled:
+class PickleCodec:
     def encode(self, value: Any) -> tuple[bytes, str]:
         return pickle.dumps(value), "application/x-pickle"
 
@@ -100,16 +100,18 @@ class Pickled:
 
 
 def test_a_custom_codec_replaces_the_default() -> None:
-    data, kind = encode_value({1, 2}, None, Pickled())
-    assert decode_value(data, kind, Pickled()) == {1, 2}
+    data, kind = encode_value({1, 2}, None, PickleCodec())
+    assert decode_value(data, kind, PickleCodec()) == {1, 2}
 
 
-def rows(*values: bytes) -> list[Any]:
+def sibling_rows(*values: bytes) -> list[Any]:
     return [[value, b"application/json", 1_700_000_000_123, 0] for value in values]
 
 
 def test_a_get_result_can_hold_zero_one_or_several_values() -> None:
-    nothing, one, two = (got_of_reply([b"ctx", rows(*values)], None) for values in ([], [b"0"], [b"[1]", b"[2]"]))
+    nothing, one, two = (
+        got_of_reply([b"ctx", sibling_rows(*values)], None) for values in ([], [b"0"], [b"[1]", b"[2]"])
+    )
     assert not nothing and nothing.value is None and nothing.siblings == [] and nothing.context == "ctx"
     assert one and one.value == 0, "a falsy value is a value"
     assert two and len(two) == 2
@@ -121,17 +123,17 @@ def test_a_get_result_can_hold_zero_one_or_several_values() -> None:
 
 
 def test_a_result_can_be_passed_to_another_process() -> None:
-    two = pickle.loads(pickle.dumps(got_of_reply([b"ctx", rows(b"[1]", b"[2]")], None)))
+    two = pickle.loads(pickle.dumps(got_of_reply([b"ctx", sibling_rows(b"[1]", b"[2]")], None)))
     assert (two.context, [sibling.value for sibling in two.siblings]) == ("ctx", [[1], [2]])
     assert pickle.loads(pickle.dumps(two.siblings[1])).value == [2]
 
 
 def test_a_get_result_can_merge_its_siblings() -> None:
-    two: Got = got_of_reply([b"ctx", rows(b"[1]", b"[2]")], None)
+    two: Got = got_of_reply([b"ctx", sibling_rows(b"[1]", b"[2]")], None)
     assert merged_value(two, lambda a, b: a + b) == [1, 2]
     with pytest.raises(SiblingsError):
         merged_value(two, None)
-    assert merged_value(got_of_reply([b"ctx", rows(b"7")], None), None) == 7
+    assert merged_value(got_of_reply([b"ctx", sibling_rows(b"7")], None), None) == 7
     assert merged_value(got_of_reply([b"ctx", []], None), None) is None
 
 

@@ -15,14 +15,14 @@ from quorate.base.limits import LOGIN_PATIENCE_MS
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Link, PasswordRefused
 from quorate.client.connections.sockets import Connection
-from tests.unit.client_fakes import HANG, FakeCluster, FakeNode, bulk
-from tests.unit.client_flavours import connected
+from tests.unit.client_fakes import NEVER_REPLY, FakeCluster, FakeNode, encode_bulk_string
+from tests.unit.client_flavours import connected_client
 
-both = pytest.mark.parametrize("flavour", ["sync", "async"])
-TOO_MANY = b"-OVERLOADED retry-after-ms=5000 too many wrong passwords from this address\r\n"
+both_clients = pytest.mark.parametrize("flavour", ["sync", "async"])
+TOO_MANY_GUESSES_REPLY = b"-OVERLOADED retry-after-ms=5000 too many wrong passwords from this address\r\n"
 
 
-def refuse(node: FakeNode, reply: bytes = b"-WRONGPASS wrong password\r\n", delay_s: float = 0.0) -> None:
+def refuse_passwords(node: FakeNode, reply: bytes = b"-WRONGPASS wrong password\r\n", delay_s: float = 0.0) -> None:
     """Make `node` refuse every password from now on."""
 
     def answer(session: Any, arguments: list[bytes]) -> object:
@@ -31,7 +31,7 @@ def refuse(node: FakeNode, reply: bytes = b"-WRONGPASS wrong password\r\n", dela
         if not delay_s or arguments[0] == b"PING":
             return said
         asyncio.get_running_loop().call_later(delay_s, session.transport.write, said)
-        return HANG
+        return NEVER_REPLY
 
     node.answer = answer  # type: ignore[method-assign]
 
@@ -40,7 +40,7 @@ def count_logins_per_node(cluster: FakeCluster) -> list[int]:
     return [len(node.sent(b"AUTH")) for node in cluster.nodes]
 
 
-def restart(cluster: FakeCluster, change: Callable[[FakeNode], None]) -> None:
+def restart_all_nodes(cluster: FakeCluster, change: Callable[[FakeNode], None]) -> None:
     for index, node in enumerate(cluster.nodes):
         cluster.kill(index)
         node.commands.clear()
@@ -49,13 +49,13 @@ def restart(cluster: FakeCluster, change: Callable[[FakeNode], None]) -> None:
 
 
 @pytest.mark.slow
-@both
+@both_clients
 def test_a_wrong_password_is_tried_once_per_node_and_gives_a_short_error(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         for node in cluster.nodes:
-            refuse(node, delay_s=0.6)
+            refuse_passwords(node, delay_s=0.6)
         with pytest.raises(CallerError) as caught:
-            async with connected(flavour, cluster.seeds, password="wrong"):
+            async with connected_client(flavour, cluster.seeds, password="wrong"):
                 pass
         assert str(caught.value) == "wrong password, or no such user"
         assert count_logins_per_node(cluster) == [1, 1, 1]
@@ -64,11 +64,11 @@ def test_a_wrong_password_is_tried_once_per_node_and_gives_a_short_error(flavour
         asyncio.run(main(cluster))
 
 
-@both
+@both_clients
 def test_a_node_that_lacks_the_new_password_does_not_stop_the_client(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        refuse(cluster.nodes[0])
-        async with connected(flavour, cluster.seeds, password="secret") as db:
+        refuse_passwords(cluster.nodes[0])
+        async with connected_client(flavour, cluster.seeds, password="secret") as db:
             for index in range(40):
                 await db.bucket("b").put(f"k{index}", b"")
         assert count_logins_per_node(cluster)[0] <= 2, "one of the seed, and one of the member"
@@ -77,24 +77,24 @@ def test_a_node_that_lacks_the_new_password_does_not_stop_the_client(flavour: st
         asyncio.run(main(cluster))
 
 
-@both
+@both_clients
 def test_a_dead_node_does_not_use_up_the_time_of_a_login(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        cluster.nodes[0].answer = lambda *_: HANG  # type: ignore[method-assign]
+        cluster.nodes[0].answer = lambda *_: NEVER_REPLY  # type: ignore[method-assign]
         began = monotonic()
-        async with connected(flavour, cluster.seeds, password="secret"):
+        async with connected_client(flavour, cluster.seeds, password="secret"):
             assert monotonic() - began < LOGIN_PATIENCE_MS / 1000
 
     with FakeCluster(3, password="secret") as cluster:
         asyncio.run(main(cluster))
 
 
-@both
+@both_clients
 def test_a_password_that_is_refused_later_is_reported_at_once(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
-        async with connected(flavour, cluster.seeds, password="secret", timeout_ms=10_000) as db:
+        async with connected_client(flavour, cluster.seeds, password="secret", timeout_ms=10_000) as db:
             await db.bucket("b").put("k", b"")
-            restart(cluster, refuse)
+            restart_all_nodes(cluster, refuse_passwords)
             began = monotonic()
             for _ in range(20):
                 with pytest.raises(CallerError, match=r"^wrong password, or no such user$"):
@@ -106,13 +106,13 @@ def test_a_password_that_is_refused_later_is_reported_at_once(flavour: str) -> N
         asyncio.run(main(cluster))
 
 
-@both
+@both_clients
 def test_the_rate_limit_on_password_guesses_is_reported_to_the_caller(flavour: str) -> None:
     async def main(cluster: FakeCluster) -> None:
         for node in cluster.nodes:
-            refuse(node, TOO_MANY)
+            refuse_passwords(node, TOO_MANY_GUESSES_REPLY)
         with pytest.raises(Overloaded, match=r"^too many wrong passwords .*; retry in 5000 ms$") as caught:
-            async with connected(flavour, cluster.seeds, password="wrong"):
+            async with connected_client(flavour, cluster.seeds, password="wrong"):
                 pass
         assert caught.value.retry_after_ms == 5_000
         assert count_logins_per_node(cluster) == [1, 1, 1]
@@ -125,7 +125,7 @@ def test_the_rate_limit_on_password_guesses_is_reported_to_the_caller(flavour: s
     ("reply", "error", "words"),
     [
         (b"-WRONGPASS wrong\r\n", CallerError, "the password is wrong, or there is no such user"),
-        (TOO_MANY, Overloaded, "too many wrong passwords from this address; retry in 5000 ms"),
+        (TOO_MANY_GUESSES_REPLY, Overloaded, "too many wrong passwords from this address; retry in 5000 ms"),
     ],
 )
 def test_a_cli_command_tries_a_wrong_password_once_per_node(
@@ -135,7 +135,7 @@ def test_a_cli_command_tries_a_wrong_password_once_per_node(
     monkeypatch.setattr(Connection, "usable", lambda _: False)
     with FakeCluster(3, password="secret") as cluster:
         for node in cluster.nodes:
-            refuse(node, reply)
+            refuse_passwords(node, reply)
         with pytest.raises(error) as caught:
             Link(cluster.seeds, "wrong", patience_ms=1_000)
         assert str(caught.value) == words
@@ -144,7 +144,7 @@ def test_a_cli_command_tries_a_wrong_password_once_per_node(
 
 def test_a_cli_command_uses_the_node_that_accepts_its_password() -> None:
     with FakeCluster(3, password="secret") as cluster:
-        refuse(cluster.nodes[0])
+        refuse_passwords(cluster.nodes[0])
         with Link(cluster.seeds, "secret") as link:
             assert link.command("PING") == b"PONG"
         assert count_logins_per_node(cluster) == [1, 1, 0]
@@ -154,11 +154,11 @@ def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password(
     with FakeCluster(3, password="secret") as cluster:
         members = json.dumps({"members": [{"client_address": node.address} for node in cluster.nodes]})
         for node in cluster.nodes:
-            node.script = lambda arguments: bulk(members) if arguments[0] == b"KV.MEMBERS" else None
+            node.script = lambda arguments: encode_bulk_string(members) if arguments[0] == b"KV.MEMBERS" else None
         with ClusterLink(cluster.nodes[0].address, "secret") as link:
             link.learn_members()
             cluster.kill(0)
-            refuse(cluster.nodes[0])
+            refuse_passwords(cluster.nodes[0])
             cluster.nodes[0].commands.clear()
             cluster.revive(0)
             for _ in range(5):
@@ -166,7 +166,7 @@ def test_a_cli_command_that_follows_a_plan_skips_nodes_that_refuse_its_password(
             assert count_logins_per_node(cluster)[0] == 1
             for index in (1, 2):
                 cluster.kill(index)
-                refuse(cluster.nodes[index])
+                refuse_passwords(cluster.nodes[index])
                 cluster.revive(index)
             with pytest.raises(PasswordRefused):
                 for _ in range(2):

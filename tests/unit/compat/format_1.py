@@ -15,7 +15,7 @@ from quorate.base.keyspace import slot_of_name, storage_key
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import hint_key
 from quorate.server.directory.json_files import write_document
-from quorate.storage.documents import sealed
+from quorate.storage.documents import add_checksum
 from quorate.storage.envelope import digest_of, pack
 
 encode = msgspec.msgpack.encode
@@ -26,7 +26,7 @@ PARTITIONS = 16
 EPOCH = 220_000_000 << 17
 """An epoch from December 2026."""
 A, B = 1 << 48 | EPOCH, 2 << 48 | EPOCH
-DEFAULTS = {"n": 3, "r": 2, "w": 2, "conflicts": "siblings", "ttl": 0, "durability": "os", "strict": False}
+DEFAULT_PROPERTIES = {"n": 3, "r": 2, "w": 2, "conflicts": "siblings", "ttl": 0, "durability": "os", "strict": False}
 
 
 def sibling(actor, counter, value, kind=0, expiry_ms=0):
@@ -37,12 +37,12 @@ def record(clock, *siblings):
     return encode([clock, siblings])
 
 
-def context(clock):
+def context_token(clock):
     payload = b"\x01" + encode([clock, max(clock.values()) << 16])
     return base64.urlsafe_b64encode(payload + xxhash.xxh32_digest(payload)).rstrip(b"=").decode()
 
 
-def key_of(bucket, key):
+def storage_key_of(bucket, key):
     name = key if bucket == b"default" and b":" not in key else bucket + b":" + key
     return storage_key(slot_of_name(name) * PARTITIONS // 16384, bucket, key)
 
@@ -64,21 +64,21 @@ def plain_ring(members=3, version=1):
 
 def ring(members=3, version=1, buckets=None, copies=3):
     staged = {**plain_ring(members, version), "transition": None, "departed": [], "last_number": members}
-    defaults = {**DEFAULTS, "n": copies, "r": copies // 2 + 1, "w": copies // 2 + 1}
+    defaults = {**DEFAULT_PROPERTIES, "n": copies, "r": copies // 2 + 1, "w": copies // 2 + 1}
     table = {name: {**defaults, **changes} for name, changes in (buckets or {}).items()}
     body = encode({"ring": staged, "defaults": defaults, "buckets": table})
     return [CLUSTER_ID, 0, version, list(range(1, members + 1)), body]
 
 
 def ledger_row(value, accepted=None):
-    return Space.META, b"ring", sealed(encode([value, 0, [1, 1], accepted and [[1, 1], accepted], 0]))
+    return Space.META, b"ring", add_checksum(encode([value, 0, [1, 1], accepted and [[1, 1], accepted], 0]))
 
 
 def record_row(key, body):
     return Space.DATA, key, pack(digest_of(key, body), A, body)
 
 
-def hint(replica, key, body):
+def hint_row(replica, key, body):
     at, encoded = hint_key(replica, key), encode([1_000, 0, A, body])
     return Space.HINTS, at, xxhash.xxh3_64_digest(encoded, xxhash.xxh3_64_intdigest(at)) + encoded
 
@@ -88,7 +88,7 @@ def write_marker(store: Path, **fields):
     (store / "engine.state").write_bytes(body + b"\n" + xxhash.xxh3_64_hexdigest(body).encode() + b"\n")
 
 
-def directory(path: Path, operations, number=1, state="closed") -> Path:
+def write_data_directory(path: Path, operations, number=1, state="closed") -> Path:
     """The data directory of a founder of a cluster of three, whose store holds `operations`."""
     path.mkdir(parents=True)
     own = member(number)

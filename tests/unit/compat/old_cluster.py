@@ -11,31 +11,31 @@ from quorate.base.feature_level import FEATURE_LEVEL_MIN, MIGRATING_LEVEL
 from quorate.base.ports import Space
 from quorate.compat.rings import migrate_ledger, migrated_ring
 from quorate.dynamo.versions.actor import make_actor
-from quorate.metadata.contents import of_value, to_value
+from quorate.metadata.contents import decode_ring_value, encode_metadata
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState
 from quorate.node.consistent.groups.key_writes import is_group_ballot
 from quorate.replica.registers.tail_store import PREFIX as TAILS_PREFIX
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.storage.envelope import digest_of, pack, unpack
 from quorate.values.registers.registers import decode_register, encode_register
 
-LEDGER = (Space.META, LEDGER_KEY)
+LEDGER_ROW = (Space.META, LEDGER_KEY)
 
 
 def ring_at_level(value, level):
     """The ring `value` as a cluster of this level would have it."""
-    metadata = replace(of_value(value), raised_level=msgspec.UNSET if level == 1 else level)
+    metadata = replace(decode_ring_value(value), raised_level=msgspec.UNSET if level == 1 else level)
     past = [] if level == MIGRATING_LEVEL else [digest ^ 1 for digest in metadata.past]
-    return to_value(replace(metadata, past=past), value.forced)
+    return encode_metadata(replace(metadata, past=past), value.forced)
 
 
 def ledger_of(cluster, number):
-    return msgspec.msgpack.decode(opened(cluster.engines[number].data[LEDGER]), type=LedgerState)
+    return msgspec.msgpack.decode(strip_checksum(cluster.engines[number].data[LEDGER_ROW]), type=LedgerState)
 
 
 def store_ledger(cluster, number, state):
-    cluster.engines[number].data[LEDGER] = sealed(msgspec.msgpack.encode(state))
+    cluster.engines[number].data[LEDGER_ROW] = add_checksum(msgspec.msgpack.encode(state))
 
 
 def stop_all(cluster):
@@ -72,15 +72,15 @@ def with_per_key_ballot(key, stored):
     return pack(digest_of(key, body), 0, body)
 
 
-def boot(cluster, *numbers):
+def boot_migrated(cluster, *numbers):
     for number in numbers:
         migrate_ledger(cluster.engines[number])
     cluster.come_back(*numbers)
 
 
-def migrate(cluster, *numbers):
+def migrate_members(cluster, *numbers):
     """Start these members, or all, and wait for the end of the migration."""
-    boot(cluster, *(numbers or cluster.nodes))
+    boot_migrated(cluster, *(numbers or cluster.nodes))
     cluster.run_until(lambda: all(cluster.nodes[one].level() >= FEATURE_LEVEL_MIN for one in cluster.running()))
 
 

@@ -20,7 +20,7 @@ from quorate.compat.format_1.ring import converted_ring, founding_ring
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.versions.actor import epoch_of, first_epoch, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, decode_record, encode_record
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.server.configuration import decode_secret
 from quorate.server.directory.json_files import write_document
@@ -31,13 +31,13 @@ from quorate.values.versions.context_tokens import decode_context, encode_contex
 from quorate.values.versions.contexts import context_after, context_of
 from quorate_testing.sim.observers.record_invariants import check
 from tests.unit.compat import format_1
-from tests.unit.compat.format_1 import A, B, context, record, sibling
+from tests.unit.compat.format_1 import A, B, context_token, record, sibling
 
 SECRET = bytes.fromhex(format_1.SECRET)
 NEW_ACTOR = 3 << 48 | 1
 LEFT, MIDDLE, RIGHT = (sibling(A, counter, value) for counter, value in ((2, b"left"), (3, b"middle"), (4, b"right")))
-THREE = record({A: 4}, LEFT, MIDDLE, RIGHT)
-HISTORY = [
+THREE_SIBLINGS = record({A: 4}, LEFT, MIDDLE, RIGHT)
+REPLICA_STATES = [
     ({A: 1}, [sibling(A, 1, b"base")]),
     ({A: 2}, [LEFT]),
     ({A: 3}, [LEFT, MIDDLE]),
@@ -49,7 +49,7 @@ HISTORY = [
 """States that replicas of one key can be in."""
 
 
-def converted(body):
+def convert_and_decode(body):
     return decode_record(converted_record(body))
 
 
@@ -61,7 +61,7 @@ def put_with_context(found, seen):
     return update(found, seen, NEW_ACTOR, seen.time + 1, b"new", "", VALUE, 0, 0)
 
 
-@pytest.mark.parametrize("states", [*combinations(HISTORY, 2), *combinations(HISTORY, 3)])
+@pytest.mark.parametrize("states", [*combinations(REPLICA_STATES, 2), *combinations(REPLICA_STATES, 3)])
 def test_replicas_converted_from_different_states_merge_as_they_would_have_before(states):
     survivors = {
         one[3]
@@ -69,7 +69,7 @@ def test_replicas_converted_from_different_states_merge_as_they_would_have_befor
         for one in siblings
         if all(one in others or clock.get(one[0], 0) < one[1] for clock, others in states)
     }
-    records = [converted(record(clock, *siblings)) for clock, siblings in states]
+    records = [convert_and_decode(record(clock, *siblings)) for clock, siblings in states]
     merged = reduce(lambda left, right: decode_record(encode_record(sync(left, right))), records)
     check(merged)
     assert sibling_values(merged) == sorted(survivors)
@@ -78,27 +78,27 @@ def test_replicas_converted_from_different_states_merge_as_they_would_have_befor
 
 @pytest.mark.parametrize(("seen", "left"), [(1, 3), (2, 2), (3, 1), (4, 0)])
 def test_an_old_context_replaces_only_what_it_covered(seen, left):
-    after = put_with_context(converted(THREE), decode_context(context({A: seen})))
+    after = put_with_context(convert_and_decode(THREE_SIBLINGS), decode_context(context_token({A: seen})))
     assert sibling_values(decode_record(encode_record(after))) == sorted(
         [b"new", *[b"right", b"middle", b"left"][:left]]
     )
 
 
 def test_a_context_made_from_a_converted_record_round_trips_and_replaces_its_values():
-    found = converted(THREE)
+    found = convert_and_decode(THREE_SIBLINGS)
     assert sibling_values(put_with_context(found, decode_context(encode_context(context_of(found))))) == [b"new"]
     assert decode_context(encode_context(context_of(found))) == context_of(found)
 
 
 def test_a_converted_context_does_not_cover_old_siblings_that_its_writer_has_not_seen():
-    seen = decode_context(context({A: 1}))
-    first = put_with_context(converted(THREE), seen)
+    seen = decode_context(context_token({A: 1}))
+    first = put_with_context(convert_and_decode(THREE_SIBLINGS), seen)
     second = put_with_context(first, context_after(first, seen.clock, first.siblings[-1], 0))
     assert sibling_values(second) == [b"left", b"middle", b"new", b"right"]
 
 
 def test_format_1_siblings_of_one_writer_get_different_actor_ids_when_converted():
-    found = converted(THREE)
+    found = convert_and_decode(THREE_SIBLINGS)
     for body in (encode_record(found), encode_register(found, NO_BALLOT)):
         raw = msgspec.msgpack.decode(body, type=Record)
         assert len({one.actor for one in raw.siblings}) == 3
@@ -106,33 +106,37 @@ def test_format_1_siblings_of_one_writer_get_different_actor_ids_when_converted(
 
 
 def test_the_conversion_keeps_ttls_and_tombstones():
-    found = converted(record({A: 1, B: 1}, sibling(A, 1, b"v", expiry_ms=77), sibling(B, 1, b"", TOMBSTONE)))
+    found = convert_and_decode(record({A: 1, B: 1}, sibling(A, 1, b"v", expiry_ms=77), sibling(B, 1, b"", TOMBSTONE)))
     assert [(member_of(one.actor), one.kind, one.expiry_ms) for one in found.siblings] == [(1, 0, 77), (2, 1, 0)]
 
 
 def test_a_member_that_loses_its_disk_starts_above_its_old_epochs():
     minted_ms = 1_577_836_800_000 + (format_1.EPOCH >> 17) * 1000
-    assert max(map(epoch_of, [one.actor for one in converted(THREE).siblings])) < first_epoch(minted_ms, 0)
+    assert max(map(epoch_of, [one.actor for one in convert_and_decode(THREE_SIBLINGS).siblings])) < first_epoch(
+        minted_ms, 0
+    )
 
 
-@pytest.mark.parametrize("body", [b"", b"\x92", b"\x92\x01\x02", record({A: 1}, LEFT), converted_record(THREE)])
+@pytest.mark.parametrize(
+    "body", [b"", b"\x92", b"\x92\x01\x02", record({A: 1}, LEFT), converted_record(THREE_SIBLINGS)]
+)
 def test_only_records_of_format_1_are_converted(body):
     assert converted_record(body) is None
 
 
-def ring_of(*arguments, secret=SECRET, **more):
+def make_converted_ring(*arguments, secret=SECRET, **more):
     return converted_ring(msgspec.convert(format_1.ring(*arguments, **more), RingValue), secret)
 
 
 @pytest.mark.parametrize("members", [1, 2, 3, 5])
 def test_the_cluster_file_and_the_store_give_the_same_first_ring(members):
     from_file = founding_ring(msgspec.convert(format_1.plain_ring(members), Ring), SECRET)
-    assert from_file == ring_of(members, copies=min(3, members))
+    assert from_file == make_converted_ring(members, copies=min(3, members))
 
 
 def test_the_converted_ring_is_byte_for_byte_stable_across_releases():
     """Nodes may be upgraded by different releases, and identify the ring by this digest."""
-    value = ring_of(buckets={b"b": {"ttl": 5}})
+    value = make_converted_ring(buckets={b"b": {"ttl": 5}})
     assert value.id.digest == 15906824671575166261
     assert converted_ring(value, b"another secret") == value
 
@@ -148,17 +152,17 @@ def test_the_converted_ring_is_byte_for_byte_stable_across_releases():
     ],
 )
 def test_the_conversion_keeps_bucket_properties(copies, changes):
-    table = of_value(ring_of(buckets={b"b": changes}, copies=copies)).buckets
-    defaults = {**format_1.DEFAULTS, "n": copies, "r": copies // 2 + 1, "w": copies // 2 + 1}
+    table = decode_ring_value(make_converted_ring(buckets={b"b": changes}, copies=copies)).buckets
+    defaults = {**format_1.DEFAULT_PROPERTIES, "n": copies, "r": copies // 2 + 1, "w": copies // 2 + 1}
     assert msgspec.to_builtins(table.properties(b"other")) == defaults
     assert msgspec.to_builtins(table.properties(b"b")) == {**defaults, **changes}
 
 
 @pytest.mark.parametrize("text", ["AB" * 16, "a text of sixteen bytes", (b"ab" * 16).hex()])
 def test_the_conversion_keeps_the_secret_and_derives_the_membership_key_from_it(text):
-    (pair,) = of_value(ring_of(secret=decode_secret(text))).secrets
+    (pair,) = decode_ring_value(make_converted_ring(secret=decode_secret(text))).secrets
     assert decode_secret(pair.secret) == decode_secret(text)
-    assert pair.membership_key != of_value(ring_of()).secrets[0].membership_key
+    assert pair.membership_key != decode_ring_value(make_converted_ring()).secrets[0].membership_key
 
 
 OLD_LINE = b'{"key":"a","content_type":"text/plain","value":"x"}\n'

@@ -12,9 +12,9 @@ from quorate.dynamo.requests import PutResult
 from quorate.interface.store import KeysRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.compat.old_cluster import (
-    boot,
+    boot_migrated,
     ledger_of,
-    migrate,
+    migrate_members,
     ring_at_level,
     stop_all,
     stop_at,
@@ -30,7 +30,7 @@ def write_all(cluster, value):
     assert all(isinstance(cluster.put(1, key, value), PutResult) for key in KEYS)
 
 
-def stopped(level=9, size=3):
+def stopped_old_cluster(level=9, size=3):
     cluster = TransactionCluster(size)
     write_all(cluster, b"old")
     stop_at(cluster, level)
@@ -45,44 +45,44 @@ def values_after_overwrites(cluster):
 
 @pytest.mark.parametrize(("level", "size"), [(1, 3), (2, 3), (9, 1), (9, 3), (9, 5)])
 def test_overwrites_survive_the_migration(level, size):
-    cluster = stopped(level, size)
-    migrate(cluster)
+    cluster = stopped_old_cluster(level, size)
+    migrate_members(cluster)
     assert values_after_overwrites(cluster) == {b"new"}
 
 
 def test_overwrites_are_lost_if_the_migration_does_not_raise_the_ring_version():
-    cluster = stopped()
+    cluster = stopped_old_cluster()
     for number in cluster.nodes:
         state = ledger_of(cluster, number)
         store_ledger(cluster, number, replace(state, ring=ring_at_level(state.ring, FEATURE_LEVEL_MIN)))
-    migrate(cluster)
+    migrate_members(cluster)
     assert values_after_overwrites(cluster) == {b"old"}
 
 
 def test_a_migrated_bucket_serves_nothing_until_a_majority_of_members_runs():
-    cluster = stopped(size=5)
+    cluster = stopped_old_cluster(size=5)
     first, second, third = cluster.preference_list(KEYS[0])[0]
-    boot(cluster, first, second)
+    boot_migrated(cluster, first, second)
     cluster.world.run(6_000)
     listing = cluster.call(lambda reply: cluster.nodes[first].keys(KeysRequest(b"b"), reply))
     for result in (cluster.put(first, KEYS[0], b"early"), cluster.get(first, KEYS[0]), listing):
         assert isinstance(result, Failure) and result.kind == "unavailable"
     assert "migration" in cluster.nodes[first].readiness.lacking()
-    migrate(cluster, third)
+    migrate_members(cluster, third)
     assert cluster.values(first, KEYS[0]) == [b"old"]
 
 
 @pytest.mark.parametrize("after_ms", range(94, 108))
 def test_a_migration_resumes_after_its_node_is_killed(after_ms):
     """The members propose the new ring 100 ms after their start."""
-    cluster = stopped()
-    boot(cluster, 1, 2, 3)
+    cluster = stopped_old_cluster()
+    boot_migrated(cluster, 1, 2, 3)
     cluster.world.run(after_ms)
     stop_all(cluster)
-    migrate(cluster, 1, 2)
+    migrate_members(cluster, 1, 2)
     assert values_after_overwrites(cluster) == {b"new"}
     cluster.kill(1)
-    migrate(cluster, 3)
+    migrate_members(cluster, 3)
     assert all(cluster.values(3, key) == [b"new"] for key in KEYS)
 
 
@@ -93,7 +93,7 @@ def test_a_lock_has_one_holder_across_the_migration():
     cluster = TransactionCluster()
     assert acquire(1) == b"OK"
     stop_at(cluster, 9)
-    migrate(cluster)
+    migrate_members(cluster)
     assert acquire(2) is None
     assert cluster.client(1).call("DEL", "b:lock") == 1 and acquire(2) == b"OK"
     cluster.apply_tails()
@@ -107,11 +107,11 @@ def test_an_undecided_proposal_does_not_replace_a_later_write(holder):
     cluster.client(1).call("SET", "b:x", 1)
     with undecided_at(cluster, holder):
         cluster.client(1).call("SET", "b:x", 100)
-    migrate(cluster, *others)
+    migrate_members(cluster, *others)
     assert cluster.client(others[0]).call("INCR", "b:x") == 2
     cluster.apply_tails()
     cluster.kill(others[0])
-    migrate(cluster, holder)
+    migrate_members(cluster, holder)
     assert cluster.client(holder).call("INCR", "b:x") == 3
 
 
@@ -123,13 +123,13 @@ def test_a_transaction_interrupted_by_the_migration_stays_atomic(step, values):
     cluster.run_until(lambda: bool(kept))
     assert cluster.pending()
     stop_at(cluster, 9)
-    migrate(cluster)
+    migrate_members(cluster)
     cluster.world.run(5_000)
     assert cluster.client(2).call("MGET", "b:x", "b:y") == values
 
 
 def test_the_migration_deletes_the_paxos_promises_of_single_keys():
-    cluster, place = stopped(), (Space.META, b"promise key")
+    cluster, place = stopped_old_cluster(), (Space.META, b"promise key")
     cluster.engines[1].data[place] = b"ballot"
-    migrate(cluster)
+    migrate_members(cluster)
     assert place not in cluster.engines[1].data

@@ -14,33 +14,40 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.transition import Stage, side_of, staged
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.contents import ClusterMetadata, encode_successor, of_value, to_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata, encode_successor
 from quorate.metadata.current_ring import BOOTSTRAPPED_KEY
 from quorate.metadata.paxos.protocol import Accepted, Ballot, RingValue
 from quorate.metadata.placement.create import create_ring
-from quorate.metadata.placement.stages import begin, next_stage
-from quorate.storage.documents import sealed
+from quorate.metadata.placement.stages import begin_plan, next_stage
+from quorate.storage.documents import add_checksum
 from quorate.values.transactions.traces import ANY, Traces
 from tests.unit.compat import format_1
-from tests.unit.compat.old_cluster import boot, ledger_of, migrate, ring_at_level, stop_at, store_ledger
+from tests.unit.compat.old_cluster import (
+    boot_migrated,
+    ledger_of,
+    migrate_members,
+    ring_at_level,
+    stop_at,
+    store_ledger,
+)
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 from tests.unit.small_cluster import member
 
 
-def start(cluster):
-    migrate(cluster)
+def migrate_and_wait(cluster):
+    migrate_members(cluster)
     cluster.world.run(5_000)
 
 
-def configure(cluster, bucket, **changes):
+def configure_bucket(cluster, bucket, **changes):
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].set_bucket(bucket, changes, reply)), Admin)
     cluster.until_steady()
 
 
 def common_ring(cluster):
     (ring,) = {ledger_of(cluster, number).ring for number in cluster.running()}
-    assert of_value(ring).level == FEATURE_LEVEL_MIN
-    return of_value(ring)
+    assert decode_ring_value(ring).level == FEATURE_LEVEL_MIN
+    return decode_ring_value(ring)
 
 
 @pytest.mark.parametrize(
@@ -54,26 +61,26 @@ def test_the_migrated_ring_is_byte_for_byte_stable_across_releases(level, digest
     body = {"ring": ring, "buckets": buckets, "past": [1, 2, 3], **({"raised_level": level} if level > 1 else {})}
     old = RingValue(format_1.CLUSTER_ID, 0, 4, (1, 2, 3), msgspec.msgpack.encode(body))
     with pytest.raises(PeerError, match="feature level"):
-        of_value(old)
+        decode_ring_value(old)
     migrated = migrated_ring(old)
     assert migrated.id.digest == digest and migrated_ring(migrated) == migrated
 
 
 def test_a_ring_at_feature_level_1_is_encoded_without_a_level_field():
     """The cluster file must give the bytes that the founders have stored."""
-    first = first_ring(of_value(MembershipCluster(1).founding), 1)
+    first = first_ring(decode_ring_value(MembershipCluster(1).founding), 1)
     assert list(msgspec.msgpack.decode(first.body)) == ["ring", "buckets", "former", "past", "secrets", "users"]
 
 
 @pytest.mark.parametrize("level", [1, 2, 5])
 def test_a_member_with_an_older_ring_learns_the_newer_one_and_sees_no_fork(level):
     cluster = MembershipCluster()
-    configure(cluster, b"b", ttl="5")
+    configure_bucket(cluster, b"b", ttl="5")
     cluster.kill(3)
-    configure(cluster, b"b", ttl="default")
+    configure_bucket(cluster, b"b", ttl="default")
     version = cluster.ring_now().version
     stop_at(cluster, level)
-    start(cluster)
+    migrate_and_wait(cluster)
     metadata = common_ring(cluster)
     assert (metadata.ring.version, metadata.buckets.properties(b"b").ttl) == (version + 1, 0)
 
@@ -81,11 +88,11 @@ def test_a_member_with_an_older_ring_learns_the_newer_one_and_sees_no_fork(level
 def test_a_member_that_missed_the_feature_level_raise_rejoins_without_a_ring_fork():
     """The other members' ring refers to this member's old ring by its digest from before the migration."""
     cluster = MembershipCluster(level=FEATURE_LEVEL_MIN)
-    configure(cluster, b"b", ttl="5")
+    configure_bucket(cluster, b"b", ttl="5")
     cluster.kill(3)
     store_ledger(cluster, 3, replace(ledger_of(cluster, 3), ring=ring_at_level(ledger_of(cluster, 3).ring, 2)))
-    configure(cluster, b"b", ttl="default")
-    boot(cluster, 3)
+    configure_bucket(cluster, b"b", ttl="default")
+    boot_migrated(cluster, 3)
     cluster.world.run(5_000)
     assert common_ring(cluster).buckets.properties(b"b").ttl == 0
 
@@ -93,7 +100,7 @@ def test_a_member_that_missed_the_feature_level_raise_rejoins_without_a_ring_for
 def test_a_ring_that_a_majority_had_accepted_before_the_migration_is_decided():
     cluster = MembershipCluster()
     base = ledger_of(cluster, 1).ring
-    metadata = of_value(base)
+    metadata = decode_ring_value(base)
     buckets = metadata.buckets.changed(b"b", {"ttl": "5"})
     proposed = encode_successor(base, replace(metadata, ring=replace(metadata.ring, version=2), buckets=buckets), 0)
     for number in (2, 3):
@@ -101,8 +108,8 @@ def test_a_ring_that_a_majority_had_accepted_before_the_migration_is_decided():
         vote = Accepted(Ballot(1, 2), proposed)
         store_ledger(cluster, number, replace(ledger_of(cluster, number), promised=vote.ballot, accepted=vote))
     stop_at(cluster, 1)
-    start(cluster)
-    configure(cluster, b"other", ttl="7")
+    migrate_and_wait(cluster)
+    configure_bucket(cluster, b"other", ttl="7")
     table = common_ring(cluster).buckets
     assert (table.properties(b"b").ttl, table.properties(b"other").ttl) == (5, 7)
 
@@ -113,7 +120,7 @@ def test_a_ring_that_a_majority_had_accepted_before_the_migration_is_decided():
 @pytest.mark.parametrize("level", [1, 9])
 def test_a_plan_in_progress_finishes_and_keeps_every_write(regions, stage, level):
     cluster = MembershipCluster(4 * len(regions), regions=regions)
-    configure(cluster, b"locks", conflicts="none")
+    configure_bucket(cluster, b"locks", conflicts="none")
     written = [(bucket, key) for bucket in (b"b", b"locks") for key in KEYS[:10]]
     for bucket, key in written:
         assert isinstance(cluster.put(1, key, key, bucket=bucket), PutResult)
@@ -121,7 +128,7 @@ def test_a_plan_in_progress_finishes_and_keeps_every_write(regions, stage, level
     cluster.begin(1, MembershipChange("leave", "n3"))
     cluster.until_stage(stage)
     stop_at(cluster, level)
-    migrate(cluster)
+    migrate_members(cluster)
     assert cluster.stage(1) == stage
     values = {name: name[1] for name in written}
     for bucket, key in written[::2]:
@@ -139,8 +146,8 @@ def test_a_plan_in_progress_finishes_and_keeps_every_write(regions, stage, level
 def test_a_level_1_member_of_a_multi_region_cluster_bootstraps_again_after_the_migration(level, stays_filled):
     cluster = MembershipCluster(2, regions=("east", "west"))
     stop_at(cluster, level)
-    cluster.engines[1].data[Space.META, BOOTSTRAPPED_KEY] = sealed(msgspec.msgpack.encode((0, 1)))
-    boot(cluster, 1)
+    cluster.engines[1].data[Space.META, BOOTSTRAPPED_KEY] = add_checksum(msgspec.msgpack.encode((0, 1)))
+    boot_migrated(cluster, 1)
     assert ((Space.META, BOOTSTRAPPED_KEY) in cluster.engines[1].data) == stays_filled
 
 
@@ -151,20 +158,22 @@ def test_a_level_1_member_of_a_multi_region_cluster_bootstraps_again_after_the_m
 def test_the_migration_records_buckets_that_may_hold_unmarked_transactions(level, bucket, traces):
     """n3 has stopped before the bucket could have transactions, and gets its records later."""
     cluster = MembershipCluster()
-    configure(cluster, bucket, conflicts="none")
+    configure_bucket(cluster, bucket, conflicts="none")
     stop_at(cluster, level)
     store_ledger(cluster, 3, replace(ledger_of(cluster, 3), ring=cluster.founding))
     traces = traces or Traces({}, ledger_of(cluster, 1).ring.version + 1)
-    start(cluster)
+    migrate_and_wait(cluster)
     assert [node.storage.registers.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
 
     for number in cluster.nodes:  # Quorate 0.10 proposes rings without the `migration` field.
         cluster.kill(number)
         state = ledger_of(cluster, number)
         store_ledger(
-            cluster, number, replace(state, ring=to_value(replace(of_value(state.ring), migration=msgspec.UNSET), 0))
+            cluster,
+            number,
+            replace(state, ring=encode_metadata(replace(decode_ring_value(state.ring), migration=msgspec.UNSET), 0)),
         )
-    start(cluster)
+    migrate_and_wait(cluster)
     assert [node.storage.registers.traced.traces() for node in cluster.nodes.values()] == [traces] * 3
 
 
@@ -182,9 +191,9 @@ def test_the_migration_flags_a_level_1_plan_only_if_reads_would_move_to_another_
     regions = [region for region, size in sizes.items() for _ in range(size)]
     members = [member(number, region) for number, region in enumerate(regions, 1)]
     before, after = (create_ring("ab" * 16, found, 16) for found in (members, members[sizes["a"] :]))
-    ring = begin(staged(before), "plan", side_of(after), [])
+    ring = begin_plan(staged(before), "plan", side_of(after), [])
     metadata = ClusterMetadata(
         next_stage(ring) if stage == Stage.READ_NEW else ring, BucketTable(3).changed(b"locks", {"conflicts": "none"})
     )
-    assert misread_buckets(to_value(metadata, 0)) == misread
-    assert misread_buckets(to_value(metadata.at_level(2), 0)) == []
+    assert misread_buckets(encode_metadata(metadata, 0)) == misread
+    assert misread_buckets(encode_metadata(metadata.at_level(2), 0)) == []

@@ -35,18 +35,18 @@ ROUND_MS = 5_000
 TOLERANCE_MS = 1_000
 """The interfaces run one after the other, so their clocks differ a little."""
 
-EVERYWHERE = [
+COMMANDS_IN_ALL_INTERFACES = [
     "SET {k} 5", "SET {k} text", "SET {k} 7 EX {s}", "DEL {k}", "INCRBY {k} 3", "INCRBYFLOAT {k} 0.5",
     "HSET {k} {m} 1", "HDEL {k} {m}", "HINCRBY {k} {m} 2", "SADD {k} {m}", "SREM {k} {m}",
     "ZADD {k} 2 {m}", "ZINCRBY {k} 1.5 {m}", "ZREM {k} {m}", "EXPIRE {k} {s}", "PERSIST {k}",
 ]  # fmt: skip
-REDIS_ONLY = [
+REDIS_ONLY_COMMANDS = [
     "APPEND {k} 1", "SETRANGE {k} 1 2", "SET {k} 9 KEEPTTL", "GETSET {k} 4", "GETDEL {k}", "GETEX {k} EX {s}",
     "SET {k} 8 NX", "SET {k} 6 XX GET", "EXPIRE {k} {s} NX", "EXPIRE {k} 0", "RPUSH {k} {m}", "LPOP {k}",
     "LMOVE {k} {o} LEFT RIGHT", "ZPOPMIN {k}", "PFADD {k} {m}", "RENAME {k} {o}", "COPY {k} {o} REPLACE",
     "SMOVE {k} {o} {m}", "SUNIONSTORE {k} {k} {o}", "ZUNIONSTORE {k} 1 {o}", "HSETNX {k} {m} 3",
 ]  # fmt: skip
-RUN_ALL = "for _, line in ipairs(ARGV) do redis.pcall(unpack(cjson.decode(line))) end"
+RUN_ALL_SCRIPT = "for _, line in ipairs(ARGV) do redis.pcall(unpack(cjson.decode(line))) end"
 KEYS = ("x", "y")
 
 
@@ -73,7 +73,7 @@ class Node:
         self.cluster.world.run(ROUND_MS)
 
 
-def draw(random: Random, templates: list[str]) -> list[Words]:
+def draw_commands(random: Random, templates: list[str]) -> list[Words]:
     """Return one round of random commands, with a placeholder for the bucket of each key."""
     keys = [f"%:{key}" for key in KEYS]
     return [
@@ -96,7 +96,7 @@ def test_commands_give_the_same_result_alone_in_a_transaction_and_in_a_script(se
     random, node, history = Random(seed), Node(ttl), []
     call = node.redis.call
     for _ in range(20):
-        commands = draw(random, random.sample(EVERYWHERE + REDIS_ONLY, 12))
+        commands = draw_commands(random, random.sample(COMMANDS_IN_ALL_INTERFACES + REDIS_ONLY_COMMANDS, 12))
         history.append(commands)
         if random.random() < 0.15:
             for bucket in ("alone", "multi", "lua"):
@@ -107,11 +107,11 @@ def test_commands_give_the_same_result_alone_in_a_transaction_and_in_a_script(se
             call(*words)
         assert list(map(str, node.redis.call("EXEC"))) == list(map(str, alone)), commands
         lines = [str(words).replace("'", '"') for words in in_bucket("lua", commands)]
-        assert call("EVAL", RUN_ALL, 2, "lua:x", "lua:y", *lines) is None
+        assert call("EVAL", RUN_ALL_SCRIPT, 2, "lua:x", "lua:y", *lines) is None
         node.check(["multi", "lua"], history)
 
 
-async def over_http(client: aiohttp.ClientSession, words: Words) -> None:
+async def run_over_http(client: aiohttp.ClientSession, words: Words) -> None:
     name, key, *rest = words
     path = f"/v1/buckets/http/keys/{key[2:]}"
     kind = {"H": "hash", "S": "set", "Z": "sorted-set"}.get(name[0])
@@ -130,7 +130,7 @@ async def over_http(client: aiohttp.ClientSession, words: Words) -> None:
         assert response.status in (200, 204, 400, 409)
 
 
-async def in_python(bucket: Any, words: Words) -> None:
+async def run_in_python_client(bucket: Any, words: Words) -> None:
     name, key, *rest = words[0], words[1][2:], *words[2:]
     calls: dict[str, Callable[[], Awaitable[Any]]] = {
         "SET": lambda: bucket.put(key, rest[0].encode(), ttl=int(rest[-1]) if "EX" in rest else None, content_type=""),
@@ -169,17 +169,17 @@ async def compare_with_clients(node: Node, redis_socket: socket.socket, random: 
     try:
         async with aiohttp.ClientSession(url, skip_auto_headers=["Content-Type"]) as client:
             for _ in range(40):
-                commands = draw(random, EVERYWHERE)
+                commands = draw_commands(random, COMMANDS_IN_ALL_INTERFACES)
                 history.append(commands)
                 # A new connection for each round: the jump of the node's clock would make the commands seem late.
                 async with aio.connect(f"127.0.0.1:{redis_socket.getsockname()[1]}") as python:
                     for words in commands:
                         node.redis.call(*in_bucket("alone", [words])[0])
-                        await in_python(python.bucket("python"), words)
+                        await run_in_python_client(python.bucket("python"), words)
                         if words[0] in ("EXPIRE", "PERSIST"):  # HTTP changes a TTL only together with a write.
                             node.redis.call(*in_bucket("http", [words])[0])
                         else:
-                            await over_http(client, words)
+                            await run_over_http(client, words)
                 node.check(["python", "http"], history)
     finally:
         running.cancel()

@@ -20,14 +20,14 @@ def cluster(request: pytest.FixtureRequest) -> RedisCluster:
     return RedisCluster(f"conflicts={request.param}")
 
 
-def race(cluster: RedisCluster, *lines: str, gap_ms: int = 0) -> list[Any]:
+def race_commands(cluster: RedisCluster, *lines: str, gap_ms: int = 0) -> list[Any]:
     """Send the first command to node 1, the second to node 2 and so on, `gap_ms` apart. Returns the replies."""
     sessions = []
     for node, line in enumerate(lines, 1):
         sessions.append(session_of(cluster, node))
         sessions[-1].connection.data_received(command(*line.split()))
         cluster.world.run(gap_ms)
-    cluster.world.run(move_locks.HOLD_MS // 2)
+    cluster.world.run(move_locks.LOCK_HOLD_MS // 2)
     return [session.replies()[0] for session in sessions]
 
 
@@ -61,7 +61,9 @@ def test_racing_moves_leave_the_value_in_exactly_one_key(cluster: RedisCluster, 
     for gap_ms in range(8):
         a, b, c = [f"b:{name}{gap_ms}" for name in "abc"]
         cluster.call(1, write.format(a))
-        race(cluster, move.format(a, b), move.format(b, a), move.format(a, c), move.format(a, b), gap_ms=gap_ms)
+        race_commands(
+            cluster, move.format(a, b), move.format(b, a), move.format(a, c), move.format(a, b), gap_ms=gap_ms
+        )
         assert cluster.call(1, f"EXISTS {a} {b} {c}") == 1
 
 
@@ -69,7 +71,7 @@ def test_racing_moves_leave_the_value_in_exactly_one_key(cluster: RedisCluster, 
 def test_racing_renames_of_a_counter_move_each_increment_once(cluster: RedisCluster) -> None:
     for gap_ms in range(8):
         cluster.call(1, "DEL b:k b:x b:y; INCRBY b:k 5")
-        replies = race(cluster, "RENAME b:k b:x", "INCR b:k", "GETSET b:k 0", "RENAME b:k b:y", gap_ms=gap_ms)
+        replies = race_commands(cluster, "RENAME b:k b:x", "INCR b:k", "GETSET b:k 0", "RENAME b:k b:y", gap_ms=gap_ms)
         counts = [int(value or 0) for value in [replies[2], *cluster.call(1, "MGET b:k b:x b:y")]]
         assert sum(counts) == 6 and min(counts) == 0
 
@@ -102,7 +104,7 @@ def test_a_move_that_stalls_until_its_lock_expires_has_an_unknown_outcome_and_lo
     cluster: RedisCluster, before: int
 ) -> None:
     cluster.call(1, "SADD b:k m")
-    meanwhile = f"wait {move_locks.HOLD_MS}; SMOVE b:new b:k m"
+    meanwhile = f"wait {move_locks.LOCK_HOLD_MS}; SMOVE b:new b:k m"
     assert str(reply_when_interrupted(cluster, "SMOVE b:k b:new m", before, meanwhile)).startswith("UNKNOWN")
     assert cluster.call(3, "SMEMBERS b:k") == [b"m"]
 

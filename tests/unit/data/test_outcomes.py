@@ -18,8 +18,8 @@ from quorate.values.requests import PutRequest
 from tests.unit.fake_store import FakeClock, FakeScheduler, FakeStore
 from tests.unit.isolated_sessions import Client, Clients
 
-SETUP = [("SET", "a", 1), ("SET", "b", 2), ("SADD", "s", "m"), ("SADD", "t", "n"), ("RPUSH", "l", "e")]
-NAMES = ("a", "b", "c", "s", "t", "l", "k")
+SETUP_COMMANDS = [("SET", "a", 1), ("SET", "b", 2), ("SADD", "s", "m"), ("SADD", "t", "n"), ("RPUSH", "l", "e")]
+KEY_NAMES = ("a", "b", "c", "s", "t", "l", "k")
 COMMANDS = [
     [("FLUSHALL",)],
     [("FLUSHDB",)],
@@ -38,7 +38,7 @@ COMMANDS = [
 
 
 def read_all_siblings(client: Client) -> list[Any]:
-    return [client.call("KV.GET", name)[1] for name in NAMES]
+    return [client.call("KV.GET", name)[1] for name in KEY_NAMES]
 
 
 @pytest.mark.sample(2)
@@ -53,7 +53,7 @@ def test_a_failed_command_reports_not_done_only_if_it_has_changed_nothing(
         # Speculative reads cannot be made to fail.
         clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None
         client, node, requests = clients.client(), clients.cluster.nodes[1], count()
-        client.together(*SETUP)
+        client.together(*SETUP_COMMANDS)
         before = read_all_siblings(client)
         client.together(*commands[:-1])
 
@@ -91,14 +91,14 @@ def test_a_command_that_fails_in_a_transaction_changes_nothing() -> None:
     assert replies[0].startswith("WRONGTYPE") and replies[1] == 2
 
 
-def database() -> tuple[Database, FakeStore, FakeClock]:
+def make_database() -> tuple[Database, FakeStore, FakeClock]:
     clock = FakeClock()
     store = FakeStore(clock)
     return Database(store, clock, FakeScheduler(), lambda: 0.0), store, clock
 
 
 def test_a_data_session_checks_rights_even_if_its_front_end_has_not() -> None:
-    data, store, _ = database()
+    data, store, _ = make_database()
     results: list[Any] = []
     session = Session(data, Account("shop", User(write=("carts",))))
     session.run(strings.get(session, (b"staff", b"k")), results.append)
@@ -107,7 +107,7 @@ def test_a_data_session_checks_rights_even_if_its_front_end_has_not() -> None:
 
 
 def test_each_request_of_a_command_gets_the_remaining_time() -> None:
-    data, store, clock = database()
+    data, store, clock = make_database()
     session = Session(data, options=Options(timeout_ms=100))
     clock.monotonic += 30
     session.run(session.put(PutRequest(b"b", b"k", b"v")), lambda _: None)

@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.redis_cluster import RedisCluster
 
-LARGE = 2**60
+LARGE_INTEGER = 2**60
 
 
 @pytest.mark.sample(2)
@@ -16,14 +16,14 @@ def test_large_integer_increments_stay_exact_after_fractional_increments(
     conflicts: str, add: str, element: str, read: str
 ) -> None:
     cluster = RedisCluster(f"conflicts={conflicts}")
-    cluster.call(cluster.first, f"{add}FLOAT {element} 0.5; {add}FLOAT {element} 0.5; {add} {element} {LARGE}")
-    assert cluster.call(cluster.first, f"{add} {element} 1") == LARGE + 2
-    assert cluster.call(cluster.second, f"{read} {element}") == b"%d" % (LARGE + 2)
+    cluster.call(cluster.first, f"{add}FLOAT {element} 0.5; {add}FLOAT {element} 0.5; {add} {element} {LARGE_INTEGER}")
+    assert cluster.call(cluster.first, f"{add} {element} 1") == LARGE_INTEGER + 2
+    assert cluster.call(cluster.second, f"{read} {element}") == b"%d" % (LARGE_INTEGER + 2)
 
 
 def test_an_increment_that_would_lose_precision_in_a_float_counter_is_refused() -> None:
     cluster = RedisCluster()
-    reply = cluster.call(cluster.first, f"SET b:k 0.5; INCRBYFLOAT b:k 0.5; INCRBY b:k {LARGE + 1}")
+    reply = cluster.call(cluster.first, f"SET b:k 0.5; INCRBYFLOAT b:k 0.5; INCRBY b:k {LARGE_INTEGER + 1}")
     assert "overflow" in str(reply)
     assert cluster.call(cluster.second, "GET b:k") == b"1"
 

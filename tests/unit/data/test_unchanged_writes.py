@@ -8,8 +8,8 @@ from tests.unit.cluster_client import session_of
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.resp_session import command
 
-MERGING = ["SADD @ a", "HSET @ a 1", "ZADD @ 1 a", "INCRBY @ 0", "SETRANGE @ 0 a", "PFADD @ a", "PFMERGE @"]
-BITS = ["SETBIT @ 3 1", "BITFIELD @ SET u4 0 5"]
+MERGING_COMMANDS = ["SADD @ a", "HSET @ a 1", "ZADD @ 1 a", "INCRBY @ 0", "SETRANGE @ 0 a", "PFADD @ a", "PFMERGE @"]
+BITMAP_COMMANDS = ["SETBIT @ 3 1", "BITFIELD @ SET u4 0 5"]
 
 
 @pytest.mark.extended
@@ -18,9 +18,13 @@ BITS = ["SETBIT @ 3 1", "BITFIELD @ SET u4 0 5"]
 @pytest.mark.parametrize(("before", "after"), [(100, 100), (0, 100), (100, 0)])
 def test_rewriting_the_same_value_renews_the_buckets_ttl(conflicts: str, before: int, after: int) -> None:
     cluster = RedisCluster(f"conflicts={conflicts} ttl={before}")
-    lines = MERGING
+    lines = MERGING_COMMANDS
     if conflicts == "none":
-        lines = [*MERGING, *BITS, *[f"MULTI; {line}; EXEC" for line in MERGING + BITS]]
+        lines = [
+            *MERGING_COMMANDS,
+            *BITMAP_COMMANDS,
+            *[f"MULTI; {line}; EXEC" for line in MERGING_COMMANDS + BITMAP_COMMANDS],
+        ]
     for number, line in enumerate(lines):
         cluster.call(cluster.first, line.replace("@", f"b:{number}"))
         cluster.call(cluster.first, f"{line}; EXPIRE @ 500".replace("@", f"b:own{number}"))

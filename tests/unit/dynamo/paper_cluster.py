@@ -22,7 +22,7 @@ from quorate.dynamo.ring.view import fixed_view
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from tests.unit.small_machine import DictEngine, Ports, World
 
-NUMBERS = range(1, 6)
+NODE_NUMBERS = range(1, 6)
 
 
 class Wire:
@@ -52,21 +52,23 @@ class PaperCluster:
     def __init__(self):
         self.world, self.down_nodes, self.nodes = World(), set(), {}
         self.sent_kinds = set()
-        members = [Member(n, f"{n:032x}", f"n{n}", f"h{n}", "z", 1, f"h{n}:1", f"h{n}:2", f"h{n}:3") for n in NUMBERS]
+        members = [
+            Member(n, f"{n:032x}", f"n{n}", f"h{n}", "z", 1, f"h{n}:1", f"h{n}:2", f"h{n}:3") for n in NODE_NUMBERS
+        ]
         ring = staged(Ring("ab" * 16, 1, members, claim(None, members, 16, 3)))
-        for number in NUMBERS:
+        for number in NODE_NUMBERS:
             machine = Ports(self.world)
             engine, wire = DictEngine(machine), Wire(self, number)
             ports = node_ports.Ports(number, engine, wire, machine, machine, machine, NodeOptions())
             self.nodes[number] = DynamoNode(ports, fixed_view(number, ring, BucketTable()))
             self.nodes[number].start(lambda: None)
-        for one, other in permutations(NUMBERS, 2):
+        for one, other in permutations(NODE_NUMBERS, 2):
             self.nodes[one].on_connected(other)
         self.world.run(100)
 
     def set_down(self, number, is_down):
         self.down_nodes = self.down_nodes | {number} if is_down else self.down_nodes - {number}
-        for other in set(NUMBERS) - self.down_nodes - {number}:
+        for other in set(NODE_NUMBERS) - self.down_nodes - {number}:
             for one, peer in ((number, other), (other, number)):
                 (self.nodes[one].on_disconnected if is_down else self.nodes[one].on_connected)(peer)
 
@@ -87,7 +89,7 @@ class PaperCluster:
         """The key's replicas, and the other members."""
         bucket = self.nodes[1].parts.view.bucket(b"b")
         replicas = bucket.placements[partition_of(bucket, b"b", key)].write_replicas
-        return list(replicas), [number for number in NUMBERS if number not in replicas]
+        return list(replicas), [number for number in NODE_NUMBERS if number not in replicas]
 
     def stored(self, number, key):
         parts = self.nodes[number].parts
@@ -98,7 +100,9 @@ class PaperCluster:
 
     def hints(self):
         return sum(
-            count.hints for node in self.nodes.values() for count in node.parts.storage.hints.by_replica.values()
+            count.hints
+            for node in self.nodes.values()
+            for count in node.parts.storage.hints.backlog_by_replica.values()
         )
 
 
@@ -156,7 +160,7 @@ def simultaneous_requests_travel_in_batches(cluster):
 
 
 def gossip_reaches_every_member(cluster):
-    assert all(node.gossip.facts_of(other) is not None for node in cluster.nodes.values() for other in NUMBERS)
+    assert all(node.gossip.facts_of(other) is not None for node in cluster.nodes.values() for other in NODE_NUMBERS)
 
 
 if __name__ == "__main__":

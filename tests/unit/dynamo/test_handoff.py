@@ -12,7 +12,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import HINTS_BYTES_IN_FLIGHT_MAX, HINTS_IN_FLIGHT_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.handoff import HINT_TIMEOUT_MS, SLICE_HINTS
+from quorate.dynamo.handoff import HINT_TIMEOUT_MS, HINTS_PER_STEP_MAX
 from quorate.dynamo.quorum.messages import Write, WriteReply
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.store import hints as store
@@ -32,7 +32,7 @@ def with_hints(count: int, size: int = 3, home: int = 3) -> SmallCluster:
     return cluster
 
 
-def same_everywhere(cluster: SmallCluster, count: int) -> bool:
+def replicas_agree(cluster: SmallCluster, count: int) -> bool:
     return all(len(set(cluster.bodies(b"k%04d" % index))) == 1 for index in range(count))
 
 
@@ -43,7 +43,7 @@ def test_hints_are_delivered_when_the_replica_returns_and_only_then_deleted() ->
     cluster.join(3)
     cluster.world.run(100)
     assert cluster.hints() == {}
-    assert same_everywhere(cluster, 20)
+    assert replicas_agree(cluster, 20)
     assert cluster.counter("hints_delivered") == 20
     assert not any(place[0] == Space.HINTS for place in cluster.engines[1].data)
 
@@ -87,7 +87,7 @@ def test_hints_are_paced_by_the_budget_for_background_work() -> None:
         delivered = cluster.counter("hints_delivered")
         assert delivered <= (cluster.world.now_ms - begin_ms) * 0.05
         assert cluster.world.now_ms - begin_ms < 6_000, "and what is admitted is used"
-    assert same_everywhere(cluster, 200)
+    assert replicas_agree(cluster, 200)
 
 
 @pytest.mark.sources
@@ -102,7 +102,7 @@ def test_a_timer_from_a_finished_handoff_pass_does_not_affect_the_next() -> None
     cluster.join(3)
     cluster.world.run(3_000)
     assert cluster.hints() == {}
-    assert same_everywhere(cluster, 8)
+    assert replicas_agree(cluster, 8)
 
 
 @pytest.mark.sample(2)
@@ -135,7 +135,7 @@ def test_an_unanswered_hint_is_sent_again() -> None:
     cluster.muted = set()
     cluster.world.run(10_000)
     assert cluster.hints() == {}
-    assert same_everywhere(cluster, 5)
+    assert replicas_agree(cluster, 5)
 
 
 @pytest.mark.extended
@@ -149,7 +149,7 @@ def test_a_replica_that_dies_during_delivery_gets_the_rest_after_its_return() ->
     cluster.join(3)
     cluster.world.run(3_000)
     assert cluster.hints() == {}
-    assert same_everywhere(cluster, 100)
+    assert replicas_agree(cluster, 100)
 
 
 def test_a_hint_that_was_updated_in_flight_is_kept_and_sent_again() -> None:
@@ -183,7 +183,7 @@ def test_hints_survive_a_restart_of_the_fallback_and_of_the_replica() -> None:
     assert cluster.hints() == {}
     cluster.kill(3)
     cluster.boot(3)
-    assert same_everywhere(cluster, 30)
+    assert replicas_agree(cluster, 30)
 
 
 def test_a_damaged_hint_is_reported_and_does_not_hold_up_the_others() -> None:
@@ -238,7 +238,7 @@ def test_a_hint_that_its_replica_never_accepts_does_not_block_others() -> None:
     cluster.transmit = transmit  # type: ignore[method-assign]
     cluster.world.run(2 * HINT_TIMEOUT_MS)
     assert cluster.hints() == {}
-    assert same_everywhere(cluster, 2 * HINTS_IN_FLIGHT_MAX)
+    assert replicas_agree(cluster, 2 * HINTS_IN_FLIGHT_MAX)
 
 
 @pytest.mark.slow
@@ -257,7 +257,7 @@ def test_large_hints_are_sent_a_few_at_a_time() -> None:
         answers = sum(isinstance(message, WriteReply) and sender == 3 for sender, _, message in cluster.sent)
         in_flight.append(writes - answers)
     assert 0 < max(in_flight) <= 8, "another page is read when less than the bound is on its way"
-    assert same_everywhere(cluster, 12)
+    assert replicas_agree(cluster, 12)
 
 
 @pytest.mark.sources
@@ -274,7 +274,7 @@ def test_a_hint_too_large_to_deliver_is_never_stored(monkeypatch: pytest.MonkeyP
 
 
 def test_handoff_sends_one_slice_per_iteration_and_then_yields_to_clients() -> None:
-    cluster = with_hints(4 * SLICE_HINTS)
+    cluster = with_hints(4 * HINTS_PER_STEP_MAX)
     cluster.world.run(1_000)
     node, transmit = cluster.nodes[1], cluster.transmit
     sent_ms: list[float] = []
@@ -294,5 +294,5 @@ def test_handoff_sends_one_slice_per_iteration_and_then_yields_to_clients() -> N
     cluster.come_back(3)
     cluster.run_until(lambda: not cluster.hints(), "the hints are delivered")
     slices = Counter(sent_ms)
-    assert list(slices.values()) == [SLICE_HINTS] * 4
+    assert list(slices.values()) == [HINTS_PER_STEP_MAX] * 4
     assert all(later - earlier > 8 for earlier, later in pairwise(slices))

@@ -21,9 +21,13 @@ from quorate.metadata.users import (
     without_passwords,
     without_user,
 )
-from tests.unit.user_examples import PASSWORD, SHOP, hashed
+from tests.unit.user_examples import PASSWORD, SHOP_USER, make_password_hash
 
-OLD, NEW, NEWER = hashed(), hashed("another password", 2), hashed("a third password", 3)
+OLD, NEW, NEWER = (
+    make_password_hash(),
+    make_password_hash("another password", 2),
+    make_password_hash("a third password", 3),
+)
 
 
 @pytest.mark.parametrize(
@@ -39,7 +43,7 @@ OLD, NEW, NEWER = hashed(), hashed("another password", 2), hashed("a third passw
     ],
 )
 def test_a_right_can_cover_one_bucket_or_a_name_prefix(bucket: bytes, reads: bool, writes: bool) -> None:
-    account = Account("shop", SHOP)
+    account = Account("shop", SHOP_USER)
     for _ in range(2):  # The first answer is cached.
         assert (account.reads(bucket), account.writes(bucket)) == (reads, writes)
 
@@ -50,7 +54,7 @@ def test_an_admin_has_every_right() -> None:
 
 
 def test_the_cache_of_checked_buckets_is_bounded() -> None:
-    account = Account("shop", SHOP)
+    account = Account("shop", SHOP_USER)
     for number in range(3 * BUCKETS_REMEMBERED_MAX):
         assert not account.reads(b"b%d" % number)
     assert not account.reads(b"x" * 1_000_000)
@@ -71,8 +75,8 @@ def test_a_password_can_be_changed_in_two_steps_without_downtime() -> None:
 
 
 def test_only_the_named_fields_of_a_user_change() -> None:
-    users = changed_users({"shop": SHOP}, "shop", UserChange(read=[]), None)
-    assert users["shop"] == User([], SHOP.write, False, SHOP.passwords)
+    users = changed_users({"shop": SHOP_USER}, "shop", UserChange(read=[]), None)
+    assert users["shop"] == User([], SHOP_USER.write, False, SHOP_USER.passwords)
     assert changed_users(users, "shop", UserChange(admin=True), None)["shop"].admin
 
 
@@ -100,7 +104,7 @@ def test_an_unknown_user_cannot_be_changed_or_deleted() -> None:
         changed_users({}, "shop", UserChange(), None)
     with pytest.raises(CallerError, match="there is no user 'shop'"):
         without_user({}, "shop")
-    assert without_user({"shop": SHOP}, "shop") == {}
+    assert without_user({"shop": SHOP_USER}, "shop") == {}
 
 
 def test_a_users_passwords_can_be_looked_up_by_their_hashes() -> None:
@@ -113,10 +117,10 @@ def test_a_users_passwords_can_be_looked_up_by_their_hashes() -> None:
 
 
 def test_no_document_contains_a_password_hash() -> None:
-    assert users_document({"shop": SHOP})["shop"] == {
+    assert users_document({"shop": SHOP_USER})["shop"] == {
         "admin": False, "read": ["catalog"], "write": ["carts*"], "passwords": 1,
     }  # fmt: skip
-    assert without_passwords({"shop": SHOP})["shop"].passwords == []
+    assert without_passwords({"shop": SHOP_USER})["shop"].passwords == []
 
 
 def test_a_password_that_is_too_short_or_too_long_is_refused() -> None:

@@ -18,7 +18,7 @@ def with_waiting_host(name: str, *indices: int, host: str = "h9") -> MembershipC
     return cluster
 
 
-def names(cluster: MembershipCluster) -> list[str]:
+def member_names(cluster: MembershipCluster) -> list[str]:
     return [member.name for member in cluster.ring_now().members]
 
 
@@ -30,14 +30,14 @@ def test_all_workers_of_a_host_join_in_one_plan_and_leave_in_one_plan() -> None:
     assert [one["name"] for one in plan["joining"]] == ["n9.1", "n9.2"] and plan["leaving"] == []
     cluster.begin(1, MembershipChange("join", "n9"))
     cluster.check_all()
-    assert names(cluster) == ["n1", "n2", "n3", "n9.1", "n9.2"]
+    assert member_names(cluster) == ["n1", "n2", "n3", "n9.1", "n9.2"]
     assert cluster.ring_now().version == before + 4, "one plan"
     assert cluster.held(4) and cluster.held(5)
     plan = cluster.plan(2, MembershipChange("leave", "n9"))
     assert [one["name"] for one in plan["leaving"]] == ["n9.1", "n9.2"]
     cluster.begin(2, MembershipChange("leave", "n9"))
     cluster.until_steady()
-    assert names(cluster) == ["n1", "n2", "n3"]
+    assert member_names(cluster) == ["n1", "n2", "n3"]
 
 
 @pytest.mark.extended
@@ -45,7 +45,7 @@ def test_a_host_can_replace_a_node() -> None:
     cluster = with_waiting_host("n9", 4, 5)
     cluster.begin(1, MembershipChange("replace", "n2", by="n9"))
     cluster.check_all()
-    assert names(cluster) == ["n1", "n9.1", "n3", "n9.2"]
+    assert member_names(cluster) == ["n1", "n9.1", "n3", "n9.2"]
 
 
 def test_a_membership_change_can_name_a_single_worker() -> None:
@@ -78,4 +78,4 @@ def test_lost_workers_can_be_named_by_their_host() -> None:
     result = cluster.call(lambda reply: cluster.nodes[1].force(["n9"], reply))
     assert not isinstance(result, Failure), result
     cluster.until_steady()
-    assert names(cluster) == ["n1", "n2", "n3"]
+    assert member_names(cluster) == ["n1", "n2", "n3"]

@@ -19,7 +19,7 @@ DEPARTED = [Departed(2, member_id(2))]
 encode = msgspec.msgpack.encode
 
 
-def nonce(seed: int) -> bytes:
+def make_nonce(seed: int) -> bytes:
     return bytes([seed]) * NONCE_BYTES
 
 
@@ -30,7 +30,9 @@ def dialer(
     members: Mapping[int, Member] = MEMBERS,
     seed: int = 7,
 ) -> Handshake:
-    return Handshake(Role.DIALER, identity or make_identity(2), credentials(secret), members, nonce(seed), expected)
+    return Handshake(
+        Role.DIALER, identity or make_identity(2), credentials(secret), members, make_nonce(seed), expected
+    )
 
 
 def acceptor(
@@ -41,7 +43,7 @@ def acceptor(
     departed: Sequence[Departed] = (),
 ) -> Handshake:
     return Handshake(
-        Role.ACCEPTOR, identity or make_identity(1), credentials(secret), members, nonce(seed), None, departed
+        Role.ACCEPTOR, identity or make_identity(1), credentials(secret), members, make_nonce(seed), None, departed
     )
 
 
@@ -56,7 +58,7 @@ def run_handshake(first: Handshake, second: Handshake) -> list[bytes]:
     return wire
 
 
-def refusal(first: Handshake, second: Handshake) -> tuple[str, HandshakeRefused, HandshakeRefused]:
+def run_until_refused(first: Handshake, second: Handshake) -> tuple[str, HandshakeRefused, HandshakeRefused]:
     """Run both sides until one refuses: ("dialer" or "acceptor", its error, the error that the other side gets)."""
     sides, turn, body = (second, first), 0, first.start()
     while body is not None:

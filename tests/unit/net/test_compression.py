@@ -10,7 +10,7 @@ import pytest
 from quorate.base.errors import PeerError
 from quorate.dynamo.gossip.messages import Probe
 from quorate.net.codec import encode_messages
-from quorate.net.compression import COMPRESSED, Compressor, decompress
+from quorate.net.compression import COMPRESSED_MARKER, Compressor, decompress
 from quorate.net.framing import BODY_BYTES_MAX
 from quorate.node.messages import CODEC
 
@@ -18,16 +18,16 @@ from quorate.node.messages import CODEC
 def test_compressible_frames_are_compressed_and_restored() -> None:
     body = encode_messages([Probe(number) for number in range(1_000)])
     small = Compressor().shrink(body)
-    assert small[0] == COMPRESSED and len(small) < len(body) / 2
+    assert small[0] == COMPRESSED_MARKER and len(small) < len(body) / 2
     assert decompress(small) == body
     assert decompress(memoryview(small)) == body
 
 
 def test_a_plain_message_list_is_never_mistaken_for_a_compressed_frame() -> None:
     for count in (0, 1, 15, 16, 70_000):
-        assert encode_messages([Probe(1)] * count)[0] != COMPRESSED
+        assert encode_messages([Probe(1)] * count)[0] != COMPRESSED_MARKER
     with pytest.raises(PeerError):
-        CODEC.decode(bytes([COMPRESSED]))
+        CODEC.decode(bytes([COMPRESSED_MARKER]))
 
 
 def test_small_and_random_bodies_are_sent_uncompressed() -> None:

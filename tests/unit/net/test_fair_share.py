@@ -11,11 +11,11 @@ from quorate.net import fair_share
 from quorate.net.fair_share import FairShare
 
 
-class Loop:
+class FakeLoop:
     """A fake event loop that runs one iteration at a time. Handling a message takes a millisecond."""
 
     def __init__(self):
-        self.now_ms, self.due_callbacks, self.handled = 0.0, [], []
+        self.now_ms, self.due_callbacks, self.handled_messages = 0.0, [], []
         self.tasks = Tasks(self, self)
         self.share = FairShare(SimpleNamespace(tasks=self.tasks, clock=self, scheduler=self, count=lambda event: None))
 
@@ -33,18 +33,18 @@ class Loop:
         self.now_ms += 1
         if isinstance(message, Exception):
             raise message
-        self.handled.append((message, age_ms))
+        self.handled_messages.append((message, age_ms))
 
     def turn(self, other_work_ms=0):
         self.now_ms += other_work_ms
-        due, self.due_callbacks, self.handled = self.due_callbacks, [], []
+        due, self.due_callbacks, self.handled_messages = self.due_callbacks, [], []
         for callback in due:
             callback()
-        return self.handled
+        return self.handled_messages
 
 
 def test_queued_requests_get_a_fair_share_of_time_and_their_wait_counts_as_age():
-    loop = Loop()
+    loop = FakeLoop()
     loop.receive(1, 2, 3, 4, 5)
     assert loop.turn() == [(1, 0)]
     assert loop.turn(other_work_ms=3) == [(2, 4), (3, 5), (4, 6)]
@@ -53,7 +53,7 @@ def test_queued_requests_get_a_fair_share_of_time_and_their_wait_counts_as_age()
 
 
 def test_an_error_in_one_request_does_not_stop_the_others():
-    loop = Loop()
+    loop = FakeLoop()
     loop.receive(KeyError(), 1)
     with pytest.raises(KeyError):
         loop.turn()
@@ -62,7 +62,7 @@ def test_an_error_in_one_request_does_not_stop_the_others():
 
 def test_the_background_request_queue_is_bounded_and_stops_with_the_node(monkeypatch):
     monkeypatch.setattr(fair_share, "WAITING_MAX", 2)
-    loop = Loop()
+    loop = FakeLoop()
     loop.receive(1, 2, 3)
     assert len(loop.turn(other_work_ms=10)) == 2
     loop.receive(4)

@@ -16,7 +16,7 @@ from quorate.base.limits import FRAME_BYTES_MAX, KEY_BYTES_MAX, KIB, MIB, SLOTS
 from quorate.dynamo.gossip import messages as gossip_messages
 from quorate.dynamo.quorum.messages import ForwardReply, Read, ReadReply, Write, WriteReply
 from quorate.net.address import join_address, split_address
-from quorate.net.age import DRIFT, FrameAge
+from quorate.net.age import CLOCK_DRIFT_RATE, FrameAge
 from quorate.net.codec import PING, Codec, encode_messages
 from quorate.net.framing import HEADER_BYTES, FrameReader, frame_header
 from quorate.net.messages import LIGHT_BYTES, PeerMessage
@@ -26,7 +26,7 @@ from quorate.node.queries.listing.messages import ScannedKey, ScannedPartition, 
 from tests.sampling import examples
 
 
-def frame(body: bytes, sent_ms: float = 1.0) -> bytes:
+def encode_frame(body: bytes, sent_ms: float = 1.0) -> bytes:
     return frame_header(len(body), sent_ms) + body
 
 
@@ -38,8 +38,8 @@ def read_all(reader: FrameReader, chunk: bytes) -> list[tuple[float, bytes]]:
 
 
 def test_a_frame_consists_of_length_time_and_body() -> None:
-    assert frame(b"abc", 1.5) == b"\x00\x00\x00\x0b" + struct.pack(">d", 1.5) + b"abc"
-    assert read_all(FrameReader(100), frame(b"abc", 1.5)) == [(1.5, b"abc")]
+    assert encode_frame(b"abc", 1.5) == b"\x00\x00\x00\x0b" + struct.pack(">d", 1.5) + b"abc"
+    assert read_all(FrameReader(100), encode_frame(b"abc", 1.5)) == [(1.5, b"abc")]
 
 
 @examples(25)
@@ -50,8 +50,8 @@ def test_a_frame_consists_of_length_time_and_body() -> None:
 )
 def test_frames_are_parsed_the_same_however_the_stream_is_split(sizes: list[int], cuts: list[int], factor: int) -> None:
     bodies = [bytes([index + 1]) * size for index, size in enumerate(sizes)]
-    stream = b"".join(frame(body, float(index)) for index, body in enumerate(bodies))
-    ends = _frame_ends(bodies)
+    stream = b"".join(encode_frame(body, float(index)) for index, body in enumerate(bodies))
+    ends = _frame_end_offsets(bodies)
     reader, got, at, turn = FrameReader(MIB), [], 0, 0
     while at < len(stream):
         # Split the stream into short pieces near the beginning of each frame, and long pieces elsewhere.
@@ -64,7 +64,7 @@ def test_frames_are_parsed_the_same_however_the_stream_is_split(sizes: list[int]
     assert len(reader._partial_frame) == 0
 
 
-def _frame_ends(bodies: list[bytes]) -> list[int]:
+def _frame_end_offsets(bodies: list[bytes]) -> list[int]:
     ends, at = [], 0
     for body in bodies:
         at += HEADER_BYTES + len(body)
@@ -82,20 +82,20 @@ def test_an_invalid_frame_length_is_refused_as_soon_as_it_is_read(length: int) -
 
 
 def test_the_frame_size_limit_counts_the_bytes_after_the_length_field() -> None:
-    assert read_all(FrameReader(100), frame(b"x" * 92)) == [(1.0, b"x" * 92)]
+    assert read_all(FrameReader(100), encode_frame(b"x" * 92)) == [(1.0, b"x" * 92)]
     with pytest.raises(PeerError, match="declares 101 bytes"):
-        read_all(FrameReader(100), frame(b"x" * 93))
+        read_all(FrameReader(100), encode_frame(b"x" * 93))
 
 
 @pytest.mark.parametrize("sent_ms", [math.nan, math.inf, -math.inf, -1.0, 1e300])
 def test_an_impossible_send_time_is_refused(sent_ms: float) -> None:
     with pytest.raises(PeerError, match="invalid send time"):
-        read_all(FrameReader(100), frame(b"abc", sent_ms))
+        read_all(FrameReader(100), encode_frame(b"abc", sent_ms))
 
 
 def test_the_frame_size_limit_may_rise_between_two_frames_of_one_chunk() -> None:
     reader, got = FrameReader(20), []
-    for _, body in reader.frames(frame(b"hello") + frame(b"x" * 1000)):
+    for _, body in reader.frames(encode_frame(b"hello") + encode_frame(b"x" * 1000)):
         got.append(len(body))
         reader.limit_bytes = 2000
     assert got == [5, 1000]
@@ -104,7 +104,7 @@ def test_the_frame_size_limit_may_rise_between_two_frames_of_one_chunk() -> None
 def test_frames_before_a_bad_one_are_delivered() -> None:
     got = []
     with pytest.raises(PeerError):
-        for _, body in FrameReader(100).frames(frame(b"good") + b"\xff" * 20):
+        for _, body in FrameReader(100).frames(encode_frame(b"good") + b"\xff" * 20):
             got.append(bytes(body))
     assert got == [b"good"]
 
@@ -112,7 +112,7 @@ def test_frames_before_a_bad_one_are_delivered() -> None:
 def test_holding_on_to_a_frame_body_does_not_block_the_stream() -> None:
     """A logged traceback may keep a view of a buffer alive; the buffer must not be resized then."""
     reader, kept = FrameReader(MIB), []
-    stream = frame(b"a" * 20_000) + frame(b"b" * 20_000) + frame(b"c" * 20_000)
+    stream = encode_frame(b"a" * 20_000) + encode_frame(b"b" * 20_000) + encode_frame(b"c" * 20_000)
     for at in range(0, len(stream), 15_000):
         kept += [body for _, body in reader.frames(stream[at : at + 15_000])]
     assert [bytes(body[:1]) for body in kept] == [b"a", b"b", b"c"]
@@ -121,7 +121,7 @@ def test_holding_on_to_a_frame_body_does_not_block_the_stream() -> None:
 @pytest.mark.extended
 def test_a_frame_that_arrives_byte_by_byte_is_buffered_once() -> None:
     body = b"x" * (8 * KIB)
-    stream = frame(body)
+    stream = encode_frame(body)
     reader = FrameReader(MIB)
     tracemalloc.start()
     try:
@@ -136,7 +136,7 @@ def test_a_frame_that_arrives_byte_by_byte_is_buffered_once() -> None:
 
 def test_a_large_frame_is_not_copied_repeatedly_while_it_arrives() -> None:
     body = bytes(8 * MIB)
-    stream, reader = frame(body), FrameReader(FRAME_BYTES_MAX)
+    stream, reader = encode_frame(body), FrameReader(FRAME_BYTES_MAX)
     tracemalloc.start()
     try:
         frames = 0
@@ -177,7 +177,7 @@ def test_the_computed_frame_age_matches_a_reference_model(steps: list[tuple[floa
     for pause_ms, sent_ms in steps:
         now_ms += pause_ms
         seen.append((now_ms, now_ms - sent_ms))
-        smallest_ms = min(difference + (now_ms - at) * DRIFT for at, difference in seen)
+        smallest_ms = min(difference + (now_ms - at) * CLOCK_DRIFT_RATE for at, difference in seen)
         got = age.of(sent_ms, now_ms)
         assert got >= 0.0
         assert got == pytest.approx(now_ms - sent_ms - smallest_ms, abs=1e-6)
@@ -185,25 +185,29 @@ def test_the_computed_frame_age_matches_a_reference_model(steps: list[tuple[floa
 
 # Messages.
 
-count = st.integers(0, 2**63 - 1)
-small = st.integers(0, 60_000)
-key = st.binary(min_size=3, max_size=KEY_BYTES_MAX)
+large_integers = st.integers(0, 2**63 - 1)
+small_integers = st.integers(0, 60_000)
+storage_keys = st.binary(min_size=3, max_size=KEY_BYTES_MAX)
 peer_messages = st.one_of(
-    st.builds(Write, count, small, count, key, st.binary(max_size=5000), small),
-    st.builds(WriteReply, count, small),
-    st.builds(Read, count, small, count, key, st.booleans()),
-    st.builds(ReadReply, count, small, count, st.binary(max_size=5000)),
-    st.builds(ForwardReply, small, st.builds(Failure, st.sampled_from(["caller", "unknown"]), st.text())),
-    st.builds(StatusReply, small, st.binary(max_size=5000)),
+    st.builds(
+        Write, large_integers, small_integers, large_integers, storage_keys, st.binary(max_size=5000), small_integers
+    ),
+    st.builds(WriteReply, large_integers, small_integers),
+    st.builds(Read, large_integers, small_integers, large_integers, storage_keys, st.booleans()),
+    st.builds(ReadReply, large_integers, small_integers, large_integers, st.binary(max_size=5000)),
+    st.builds(ForwardReply, small_integers, st.builds(Failure, st.sampled_from(["caller", "unknown"]), st.text())),
+    st.builds(StatusReply, small_integers, st.binary(max_size=5000)),
     st.builds(
         ScanReply,
-        count,
-        small,
+        large_integers,
+        small_integers,
         st.lists(
             st.builds(
                 ScannedPartition,
                 st.integers(0, SLOTS - 1),
-                st.lists(st.builds(ScannedKey, st.binary(min_size=1, max_size=9), count, st.booleans()), max_size=9),
+                st.lists(
+                    st.builds(ScannedKey, st.binary(min_size=1, max_size=9), large_integers, st.booleans()), max_size=9
+                ),
                 st.booleans(),
             ),
             max_size=3,

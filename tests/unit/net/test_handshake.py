@@ -26,7 +26,16 @@ from quorate.net.handshake import (
 )
 from tests.peer_cluster import CLUSTER_ID, SECRET, credentials, make_identity, make_member, member_id
 from tests.sampling import examples
-from tests.unit.net.handshakes import DEPARTED, MEMBERS, acceptor, dialer, encode, nonce, refusal, run_handshake
+from tests.unit.net.handshakes import (
+    DEPARTED,
+    MEMBERS,
+    acceptor,
+    dialer,
+    encode,
+    make_nonce,
+    run_handshake,
+    run_until_refused,
+)
 
 
 def test_two_members_identify_each_other_in_the_handshake() -> None:
@@ -62,19 +71,19 @@ def test_the_accepting_side_identifies_its_peer_before_the_dialling_side_does() 
 def test_another_cluster_is_refused_by_its_id() -> None:
     """Separate clusters never merge, even if they share a secret."""
     stranger = msgspec.structs.replace(make_identity(2), cluster_id="d2" * 16)
-    who, error, told = refusal(dialer(identity=stranger), acceptor())
+    who, error, told = run_until_refused(dialer(identity=stranger), acceptor())
     assert who == "acceptor"
     assert error.code == told.code == RefusalCode.WRONG_CLUSTER
     assert "d2" * 16 in told.reason and CLUSTER_ID in told.reason
     assert error.answer is not None and told.answer is None
 
 
-REMAINING = {1: MEMBERS[1], 3: MEMBERS[3]}
+REMAINING_MEMBERS = {1: MEMBERS[1], 3: MEMBERS[3]}
 
 
 def test_a_member_that_the_ring_does_not_know_is_refused() -> None:
     """An example is a node whose join was aborted: its number is not in the ring, and will never be reused."""
-    who, error, told = refusal(dialer(), acceptor(members=REMAINING))
+    who, error, told = run_until_refused(dialer(), acceptor(members=REMAINING_MEMBERS))
     assert who == "acceptor" and error.code == told.code == RefusalCode.UNKNOWN_MEMBER
     assert error.number == 2 and member_id(2) in told.reason and "cannot rejoin" in told.reason
     assert not told.proven
@@ -93,14 +102,16 @@ def test_a_removed_node_is_refused_as_removed_and_can_verify_that(claim: Identit
     """The node returns from a snapshot with the right secret. It is refused whether its number, its id or both
     match."""
     expected = None if claim.number == CANDIDATE else 1
-    who, error, told = refusal(dialer(expected, identity=claim), acceptor(members=REMAINING, departed=DEPARTED))
+    who, error, told = run_until_refused(
+        dialer(expected, identity=claim), acceptor(members=REMAINING_MEMBERS, departed=DEPARTED)
+    )
     assert who == "acceptor" and error.code == told.code == RefusalCode.REMOVED
     assert told.proven and claim.name in told.reason and claim.id in told.reason
     assert told.reason.endswith("start it with an empty data directory, and join it as a new node")
 
 
 def test_a_node_without_the_secret_is_not_told_about_removals() -> None:
-    _, error, told = refusal(dialer(secret=b"wrong"), acceptor(members=REMAINING, departed=DEPARTED))
+    _, error, told = run_until_refused(dialer(secret=b"wrong"), acceptor(members=REMAINING_MEMBERS, departed=DEPARTED))
     assert error.code == told.code == RefusalCode.WRONG_SECRET and not told.proven
 
 
@@ -121,7 +132,7 @@ def test_a_removal_notice_without_proof_is_ignored() -> None:
 def test_a_removal_proof_is_valid_only_in_its_own_handshake() -> None:
     proofs = []
     for seed in (9, 10):
-        theirs, ours = acceptor(members=REMAINING, departed=DEPARTED, seed=seed), dialer()
+        theirs, ours = acceptor(members=REMAINING_MEMBERS, departed=DEPARTED, seed=seed), dialer()
         proof = ours.receive(theirs.receive(ours.start() or b"") or b"")
         with pytest.raises(HandshakeRefused) as error:
             theirs.receive(proof or b"")
@@ -140,8 +151,8 @@ def test_a_removal_proof_is_valid_only_in_its_own_handshake() -> None:
 def test_a_removed_member_that_answers_at_the_address_of_another_is_refused_by_the_dialer() -> None:
     """The removed node has been restarted at the address that its successor now has in the ring."""
     others = {3: MEMBERS[3], 4: make_member(4)}
-    ours = Handshake(Role.DIALER, make_identity(3), credentials(), others, nonce(7), 4, DEPARTED)
-    who, error, told = refusal(ours, acceptor(identity=make_identity(2)))
+    ours = Handshake(Role.DIALER, make_identity(3), credentials(), others, make_nonce(7), 4, DEPARTED)
+    who, error, told = run_until_refused(ours, acceptor(identity=make_identity(2)))
     assert who == "dialer" and error.code == told.code == RefusalCode.REMOVED and not told.proven
 
 
@@ -157,7 +168,7 @@ def test_a_peer_with_a_higher_member_number_than_any_known_one_is_accepted() -> 
 @pytest.mark.parametrize("number", [-1, 4])
 def test_an_unused_member_number_below_existing_ones_is_refused_as_unknown(number: int) -> None:
     departed = [Departed(5, member_id(5))]
-    who, error, _ = refusal(
+    who, error, _ = run_until_refused(
         dialer(identity=msgspec.structs.replace(make_identity(7), number=number)), acceptor(departed=departed)
     )
     assert who == "acceptor" and error.code == RefusalCode.UNKNOWN_MEMBER
@@ -166,19 +177,19 @@ def test_an_unused_member_number_below_existing_ones_is_refused_as_unknown(numbe
 def test_an_unknown_peer_with_a_lower_member_number_than_the_acceptor_is_refused() -> None:
     others = {2: MEMBERS[2], 3: MEMBERS[3]}
     ours = dialer(expected=9, identity=make_identity(8))
-    who, error, _ = refusal(ours, acceptor(identity=make_identity(9), members=others))
+    who, error, _ = run_until_refused(ours, acceptor(identity=make_identity(9), members=others))
     assert who == "acceptor" and error.code == RefusalCode.UNKNOWN_MEMBER
 
 
 def test_a_joining_node_has_to_prove_the_cluster_secret() -> None:
-    who, error, _ = refusal(dialer(identity=make_identity(5), secret=b"wrong"), acceptor())
+    who, error, _ = run_until_refused(dialer(identity=make_identity(5), secret=b"wrong"), acceptor())
     assert who == "acceptor" and error.code == RefusalCode.WRONG_SECRET
 
 
 def test_a_member_under_another_id_is_refused() -> None:
     """Member 2 was replaced, and the old machine still considers itself member 2."""
     impostor = msgspec.structs.replace(make_identity(2), id="ab" * 16)
-    who, error, _ = refusal(dialer(identity=impostor), acceptor())
+    who, error, _ = run_until_refused(dialer(identity=impostor), acceptor())
     assert who == "acceptor" and error.code == RefusalCode.WRONG_IDENTITY
     assert "ab" * 16 in error.reason and member_id(2) in error.reason
 
@@ -187,23 +198,23 @@ def test_a_peer_with_this_nodes_number_and_another_id_is_refused() -> None:
     impostor = msgspec.structs.replace(make_identity(1), id="ab" * 16)
     others = {2: MEMBERS[2], 3: MEMBERS[3]}
     for members in (MEMBERS, others):
-        who, error, _ = refusal(dialer(3, identity=impostor), acceptor(members=members))
+        who, error, _ = run_until_refused(dialer(3, identity=impostor), acceptor(members=members))
         assert who == "acceptor" and error.code == RefusalCode.WRONG_IDENTITY
 
 
 def test_a_node_refuses_a_connection_to_itself() -> None:
-    who, error, told = refusal(dialer(1, identity=make_identity(1)), acceptor())
+    who, error, told = run_until_refused(dialer(1, identity=make_identity(1)), acceptor())
     assert who == "acceptor" and error.code == told.code == RefusalCode.SELF
 
 
 def test_the_dialer_refuses_a_member_other_than_the_one_that_it_dialled() -> None:
-    who, error, _ = refusal(dialer(expected=3), acceptor())
+    who, error, _ = run_until_refused(dialer(expected=3), acceptor())
     assert who == "dialer" and error.code == RefusalCode.WRONG_IDENTITY
     assert "the address of member 3" in error.reason and "member 1" in error.reason
 
 
 def test_a_dialer_with_the_wrong_secret_is_refused_by_the_acceptor() -> None:
-    who, error, told = refusal(dialer(secret=b"wrong"), acceptor())
+    who, error, told = run_until_refused(dialer(secret=b"wrong"), acceptor())
     assert who == "acceptor" and error.code == told.code == RefusalCode.WRONG_SECRET
     assert error.number == 2
 
@@ -254,7 +265,7 @@ def test_both_sides_agree_on_the_highest_common_version(
 
 def test_a_handshake_is_refused_if_the_protocol_versions_are_too_far_apart() -> None:
     first = dialer(identity=with_versions(make_identity(2), 11, 12))
-    who, error, told = refusal(first, acceptor(identity=with_versions(make_identity(1), 9, 10)))
+    who, error, told = run_until_refused(first, acceptor(identity=with_versions(make_identity(1), 9, 10)))
     assert who == "acceptor" and error.code == told.code == RefusalCode.WIRE_VERSION
     assert "level 11" in told.reason and "Upgrade n1" in told.reason
 
@@ -283,7 +294,7 @@ def test_a_peer_below_the_minimum_feature_level_is_refused_unless_it_missed_one_
         run_handshake(first, second)
         assert first.done and second.done
     else:
-        who, _, told = refusal(first, second)
+        who, _, told = run_until_refused(first, second)
         assert (who, told.code) == ("acceptor", RefusalCode.WIRE_VERSION)
         assert admits_lower_levels or told.reason.endswith(UPGRADE_ADVICE)
 
@@ -402,7 +413,7 @@ def test_a_nonce_of_the_wrong_length_is_refused(size: int) -> None:
 
 def test_an_unauthenticated_peers_name_is_sanitised_in_the_log() -> None:
     hostile = msgspec.structs.replace(make_identity(2), name="\x1b[2J\n" * 300, id="x\r\n" * 300)
-    _, error, told = refusal(dialer(identity=hostile), acceptor())
+    _, error, told = run_until_refused(dialer(identity=hostile), acceptor())
     for text in (error.reason, told.reason):
         assert text.isprintable() and len(text) <= 400
 
@@ -414,9 +425,9 @@ def test_the_secret_alone_does_not_make_a_node_a_member() -> None:
     """The cluster secret admits a node neither under a known member number nor as a newcomer."""
     for identity in (make_identity(2), make_identity(99)):
         ours = Handshake(
-            Role.DIALER, identity, Credentials((SECRET,), (b"no key of theirs",)), MEMBERS, nonce(7), expected=1
+            Role.DIALER, identity, Credentials((SECRET,), (b"no key of theirs",)), MEMBERS, make_nonce(7), expected=1
         )
-        who, error, told = refusal(ours, acceptor())
+        who, error, told = run_until_refused(ours, acceptor())
         assert who == "acceptor" and error.code == RefusalCode.WRONG_SECRET and not told.proven
         assert "--cluster FILE" in told.reason
 
@@ -424,25 +435,25 @@ def test_the_secret_alone_does_not_make_a_node_a_member() -> None:
 def test_members_connect_at_any_stage_of_a_secret_rotation() -> None:
     old, both, new = (b"old",), (b"old", b"new"), (b"new",)
     for one, other in ((old, both), (both, old), (both, both), (both, new), (new, both)):
-        ours = Handshake(Role.DIALER, make_identity(2), credentials(*one), MEMBERS, nonce(7), 1)
-        theirs = Handshake(Role.ACCEPTOR, make_identity(1), credentials(*other), MEMBERS, nonce(9))
+        ours = Handshake(Role.DIALER, make_identity(2), credentials(*one), MEMBERS, make_nonce(7), 1)
+        theirs = Handshake(Role.ACCEPTOR, make_identity(1), credentials(*other), MEMBERS, make_nonce(9))
         run_handshake(ours, theirs)
         assert ours.done and theirs.done, (one, other)
 
 
 def test_a_member_that_has_missed_a_secret_rotation_is_refused_with_advice() -> None:
     for one, other in ((b"old", b"new"), (b"new", b"old")):
-        _, error, told = refusal(dialer(secret=one), acceptor(secret=other))
+        _, error, told = run_until_refused(dialer(secret=one), acceptor(secret=other))
         assert error.code == told.code == RefusalCode.WRONG_SECRET
         assert "no common secret" in told.reason and "--cluster FILE" in told.reason
 
 
 def test_a_removal_can_be_proven_with_any_key_that_both_sides_have() -> None:
-    ours = Handshake(Role.DIALER, make_identity(2), credentials(b"old"), MEMBERS, nonce(7), 1)
+    ours = Handshake(Role.DIALER, make_identity(2), credentials(b"old"), MEMBERS, make_nonce(7), 1)
     theirs = Handshake(
-        Role.ACCEPTOR, make_identity(1), credentials(b"old", b"new"), REMAINING, nonce(9), None, DEPARTED
+        Role.ACCEPTOR, make_identity(1), credentials(b"old", b"new"), REMAINING_MEMBERS, make_nonce(9), None, DEPARTED
     )
-    assert refusal(ours, theirs)[2].proven
+    assert run_until_refused(ours, theirs)[2].proven
 
 
 def test_a_man_in_the_middle_between_two_members_is_detected() -> None:
@@ -459,6 +470,6 @@ def test_a_welcome_message_forged_for_another_channel_is_refused() -> None:
     hello = theirs.receive(ours.start(b"relay") or b"")
     proof = ours.receive(hello or b"")
     assert proof is not None
-    forged = Welcome(theirs._mac(theirs._keys[0], Role.ACCEPTOR))
+    forged = Welcome(theirs._transcript_mac(theirs._keys[0], Role.ACCEPTOR))
     with pytest.raises(HandshakeRefused, match="wrong secret"):
         ours.receive(encode(forged))

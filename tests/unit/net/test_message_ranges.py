@@ -32,10 +32,10 @@ LIMITED_BY_THE_FRAME = [
 ]
 """Fields without a range, because it must always be possible to send a record that was once accepted."""
 VALIDATED_ELSEWHERE = ["BucketTable", "BucketSettings"]
-"""`metadata.contents.of_value` validates these."""
+"""`metadata.contents.decode_ring_value` validates these."""
 
 
-def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:
+def find_unbounded_fields(kind: inspect.Type, where: str) -> Iterator[str]:
     """Return the places in a type that allow a number or text of any size, or any number of elements."""
     match kind:
         case inspect.IntType() | inspect.FloatType():
@@ -50,22 +50,22 @@ def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:
         case inspect.ListType() | inspect.VarTupleType():
             if kind.max_length is None:
                 yield where
-            yield from unbounded(kind.item_type, f"{where}[]")
+            yield from find_unbounded_fields(kind.item_type, f"{where}[]")
         case inspect.TupleType():
             for item in kind.item_types:
-                yield from unbounded(item, f"{where}[]")
+                yield from find_unbounded_fields(item, f"{where}[]")
         case inspect.DictType():
             if kind.max_length is None:
                 yield where
-            yield from unbounded(kind.key_type, f"{where}[key]")
-            yield from unbounded(kind.value_type, f"{where}[value]")
+            yield from find_unbounded_fields(kind.key_type, f"{where}[key]")
+            yield from find_unbounded_fields(kind.value_type, f"{where}[value]")
         case inspect.UnionType():
             for one in kind.types:
-                yield from unbounded(one, where)
+                yield from find_unbounded_fields(one, where)
         case inspect.StructType():
             if kind.cls.__name__ not in VALIDATED_ELSEWHERE:
                 for field in kind.fields:
-                    yield from unbounded(field.type, f"{kind.cls.__name__}.{field.name}")
+                    yield from find_unbounded_fields(field.type, f"{kind.cls.__name__}.{field.name}")
         case inspect.BoolType() | inspect.NoneType() | inspect.LiteralType() | inspect.EnumType():
             pass
         case _:
@@ -74,7 +74,7 @@ def unbounded(kind: inspect.Type, where: str) -> Iterator[str]:
 
 @pytest.mark.parametrize("kind", [CODEC.union, Record, Context, Greeting, MemberState, ClusterMetadata])
 def test_every_message_field_declares_a_valid_range(kind: Any) -> None:
-    found = dict.fromkeys(unbounded(inspect.type_info(kind), "it"))
+    found = dict.fromkeys(find_unbounded_fields(inspect.type_info(kind), "it"))
     assert [place for place in found if place not in LIMITED_BY_THE_FRAME] == []
 
 
@@ -83,7 +83,7 @@ def test_a_message_field_without_a_range_is_detected() -> None:
         number: int
         texts: list[str]
 
-    assert list(unbounded(inspect.type_info(Bad), "it")) == ["Bad.number", "Bad.texts", "Bad.texts[]"]
+    assert list(find_unbounded_fields(inspect.type_info(Bad), "it")) == ["Bad.number", "Bad.texts", "Bad.texts[]"]
 
 
 @pytest.mark.parametrize(

@@ -10,15 +10,15 @@ from pathlib import Path
 import pytest
 
 from quorate import _compiled
-from tests.small_package import EXTENSION, Package
+from tests.small_package import EXTENSION_FILE, Package
 
-SOURCES = _compiled.PACKAGE_PATH.parent
-MODULES = _compiled.MODULES
+SOURCE_FOLDER = _compiled.PACKAGE_PATH.parent
+COMPILED_MODULES = _compiled.MODULES
 
 
 @cache
 def parse_source(file: str) -> ast.Module:
-    return ast.parse((SOURCES / file).read_text())
+    return ast.parse((SOURCE_FOLDER / file).read_text())
 
 
 @cache
@@ -32,13 +32,15 @@ def classes_and_imports(file: str) -> list[ast.AST]:
 @pytest.mark.extended
 def test_compiled_modules_define_no_msgspec_structs() -> None:
     """mypyc drops the keyword arguments of a class definition, which would silently change a struct's encoding."""
-    classes = [node for file in MODULES for node in classes_and_imports(file) if isinstance(node, ast.ClassDef)]
+    classes = [
+        node for file in COMPILED_MODULES for node in classes_and_imports(file) if isinstance(node, ast.ClassDef)
+    ]
     assert [one.name for one in classes if one.keywords or "Struct" in ast.unparse(ast.List(one.bases))] == []
 
 
 def test_pip_builds_with_every_package_that_compiled_modules_import() -> None:
     imported = set()
-    for node in (node for file in MODULES for node in classes_and_imports(file)):
+    for node in (node for file in COMPILED_MODULES for node in classes_and_imports(file)):
         if isinstance(node, ast.Import):
             imported.update(alias.name for alias in node.names)
         elif isinstance(node, ast.ImportFrom):
@@ -51,31 +53,33 @@ def test_pip_builds_with_every_package_that_compiled_modules_import() -> None:
 
 def test_modules_with_the_same_base_name_load_from_different_extensions() -> None:
     symbols = {(extension, name.rpartition(".")[2]) for name, extension in _compiled.ENTRY_POINTS.items()}
-    assert len(symbols) == len(MODULES)
+    assert len(symbols) == len(COMPILED_MODULES)
 
 
 def test_a_build_is_outdated_by_changes_to_any_constant_that_it_inlines() -> None:
     """mypyc writes the value of an imported `Final` constant into the machine code. After a change of the constant
     alone, the old value would go on running."""
     copied = set()
-    for name in MODULES:
-        text = (SOURCES / name).read_text()
+    for name in COMPILED_MODULES:
+        text = (SOURCE_FOLDER / name).read_text()
         for node in classes_and_imports(name):
             if isinstance(node, ast.ImportFrom) and (node.module or "").startswith("quorate"):
                 origin = str(node.module).replace(".", "/")
                 for alias in node.names:
-                    if alias.name in _constants(f"{origin}.py"):
+                    if alias.name in _final_constant_names(f"{origin}.py"):
                         copied.add(f"{origin}.py")
                     module = f"{origin}/{alias.name}.py"
-                    if any(f"{alias.asname or alias.name}.{constant}" in text for constant in _constants(module)):
+                    if any(
+                        f"{alias.asname or alias.name}.{constant}" in text for constant in _final_constant_names(module)
+                    ):
                         copied.add(module)
     assert copied == set(_compiled.CONSTANTS), "correct the list CONSTANTS in quorate/_compiled.py"
 
 
 @cache
-def _constants(file: str) -> set[str]:
+def _final_constant_names(file: str) -> set[str]:
     """Names of the `Final` constants of a module that is not compiled."""
-    if file in MODULES or not (SOURCES / file).exists():
+    if file in COMPILED_MODULES or not (SOURCE_FOLDER / file).exists():
         return set()
     return {
         node.target.id
@@ -99,7 +103,7 @@ def test_an_up_to_date_compiled_build_is_loaded(package: Package) -> None:
     package.build()
     done = package.ask()
     assert done.stdout.splitlines()[0] == "compiled"
-    assert "ImportError" in done.stderr and EXTENSION in done.stderr, "it is no extension, and was loaded as one"
+    assert "ImportError" in done.stderr and EXTENSION_FILE in done.stderr, "it is no extension, and was loaded as one"
 
 
 def test_the_plain_sources_can_be_selected_by_a_variable(package: Package) -> None:
@@ -123,7 +127,7 @@ def test_a_process_that_started_without_a_compiled_build_does_not_load_one_later
     """A build that appears while a node runs must not be mixed with the sources that it has loaded."""
     program = (
         "from quorate import _compiled; build = _compiled.build_path(); "
-        f"build.mkdir(parents=True); (build / '{EXTENSION}').write_text(''); "
+        f"build.mkdir(parents=True); (build / '{EXTENSION_FILE}').write_text(''); "
         "import quorate.one; print(quorate.one.__file__)"
     )
     assert package.run(program).stdout.splitlines() == [str(package.path / "one.py")]
@@ -133,7 +137,10 @@ def test_a_process_that_started_without_a_compiled_build_does_not_load_one_later
 def test_no_compiled_coroutine_waits_while_it_handles_an_exception() -> None:
     """mypyc corrupts the thread's exception state if such a coroutine is closed."""
     handlers = [
-        (file, node) for file in MODULES for node in ast.walk(parse_source(file)) if type(node) is ast.ExceptHandler
+        (file, node)
+        for file in COMPILED_MODULES
+        for node in ast.walk(parse_source(file))
+        if type(node) is ast.ExceptHandler
     ]
     waits = (ast.Await, ast.Yield, ast.YieldFrom)
     assert [(file, one.lineno) for file, node in handlers for one in ast.walk(node) if isinstance(one, waits)] == []

@@ -5,7 +5,7 @@ from __future__ import annotations
 import subprocess
 import sys
 
-PROGRAM = """
+ALLOCATOR_SCRIPT = """
 import ctypes, sys
 from quorate._process import settle_allocator
 
@@ -26,7 +26,9 @@ print(mallinfo2().hblks - before)
 
 def count_fresh_mappings(argument: str) -> int:
     """Return how many of the 256 KiB buffers the C library maps fresh pages for."""
-    done = subprocess.run([sys.executable, "-c", PROGRAM, argument], capture_output=True, check=True, text=True)
+    done = subprocess.run(
+        [sys.executable, "-c", ALLOCATOR_SCRIPT, argument], capture_output=True, check=True, text=True
+    )
     return int(done.stdout)
 
 

@@ -8,7 +8,7 @@ from quorate.base.limits import MIB
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.reports.compaction import DiskRoom
-from quorate.replica.disk_space import keep_reserve
+from quorate.replica.disk_space import enforce_disk_reserve
 from tests.unit.isolated_sessions import Clients
 
 GIB = 1024 * MIB
@@ -28,24 +28,24 @@ NEARLY_FULL = DiskRoom(GIB, 500 * MIB, 400 * MIB)
 )
 def test_the_disk_reserve_depends_on_the_stores_size_not_the_disks(room: DiskRoom, takes: str) -> None:
     read_only_mode = ReadOnlyMode()
-    assert (keep_reserve(read_only_mode, room, 0.02) > 0) == (takes == "all")
-    assert ("nothing" if read_only_mode.reason else "deletes" if read_only_mode.no_growth else "all") == takes
+    assert (enforce_disk_reserve(read_only_mode, room, 0.02) > 0) == (takes == "all")
+    assert ("nothing" if read_only_mode.reason else "deletes" if read_only_mode.no_growth_reason else "all") == takes
     assert not read_only_mode.broken
-    keep_reserve(read_only_mode, DiskRoom(room.disk_bytes, room.disk_bytes, 0), 0.02)
-    assert not read_only_mode.no_growth
+    enforce_disk_reserve(read_only_mode, DiskRoom(room.disk_bytes, room.disk_bytes, 0), 0.02)
+    assert not read_only_mode.no_growth_reason
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_nodes_with_full_disks_refuse_only_writes_that_add_data(conflicts: str) -> None:
     clients = Clients(3, BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
     client, nodes = clients.client(), clients.cluster.nodes
-    keep_reserve(nodes[1].read_only_mode, NEARLY_FULL, 0.02)
+    enforce_disk_reserve(nodes[1].read_only_mode, NEARLY_FULL, 0.02)
     for key in "abcdef":
         assert client.call("SET", key, "v") == b"OK", "the other nodes have room"
     assert client.call("SADD", "set", "x", "y", "z") == 3
 
     for node in nodes.values():
-        keep_reserve(node.read_only_mode, NEARLY_FULL, 0.02)
+        enforce_disk_reserve(node.read_only_mode, NEARLY_FULL, 0.02)
     for write in [("SET", "new", "v"), ("SET", "new", ""), ("APPEND", "a", "v"), ("SADD", "set", "w"), ("INCR", "n")]:
         assert client.call(*write).startswith("UNAVAILABLE"), write
     removals = [("DEL", "a"), ("DEL", "b", "c"), ("GETDEL", "d"), ("EXPIRE", "e", 9), ("SREM", "set", "x")]
@@ -61,7 +61,7 @@ def test_nodes_with_full_disks_put_back_an_element_whose_client_has_left(pop: tu
     client, leaving = clients.client(), clients.client()
     client.call("RPUSH", "queue", "a", "b")
     for node in clients.cluster.nodes.values():
-        keep_reserve(node.read_only_mode, NEARLY_FULL, 0.02)
+        enforce_disk_reserve(node.read_only_mode, NEARLY_FULL, 0.02)
     leaving.send(pop)
     clients.cluster.world.run(after_ms)
     has_element = bool(leaving.transport.written)
@@ -75,5 +75,5 @@ def test_a_store_command_into_its_own_source_works_while_one_nodes_disk_is_full(
     clients = Clients(3, BucketProperties())
     client = clients.client()
     assert client.together(("SADD", "all", "a"), ("SADD", "more", "b")) == [1, 1]
-    keep_reserve(clients.cluster.nodes[full].read_only_mode, NEARLY_FULL, 0.02)
+    enforce_disk_reserve(clients.cluster.nodes[full].read_only_mode, NEARLY_FULL, 0.02)
     assert client.call("SUNIONSTORE", "all", "all", "more") == 2

@@ -3,7 +3,7 @@
 from quorate.base.options import NodeOptions
 from quorate.net.waits import run
 from quorate.replica.streamer import CHUNK_RECORDS, RangeStreamer, partition_range, range_of
-from tests.unit.exchange_cluster import damage_record, names, plant, record_of, stored_key
+from tests.unit.exchange_cluster import damage_record, numbered_keys, plant_record, record_of, stored_key
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -11,11 +11,11 @@ def node_with(keys):
     """A cluster whose node 1 has queued a record for each key, a streamer of that node, and the range of all keys."""
     cluster = SmallCluster(options=NodeOptions(anti_entropy_interval_ms=0))
     for key in keys:
-        plant(cluster, 1, key, record_of(b"v"))
+        plant_record(cluster, 1, key, record_of(b"v"))
     return cluster, RangeStreamer(cluster.nodes[1].coordinator.parts), partition_range(0, cluster.ring.partitions)
 
 
-def consume(cluster, scan, on_chunk=lambda chunk: None):
+def consume_scan(cluster, scan, on_chunk=lambda chunk: None):
     """The chunks of a scan, and whether it has ended."""
     chunks, ended = [], []
 
@@ -34,9 +34,9 @@ def keys_in(chunks):
 
 
 def test_streamed_chunks_are_bounded_and_contain_each_record_once_and_in_order():
-    keys = names(2 * CHUNK_RECORDS + 1)
+    keys = numbered_keys(2 * CHUNK_RECORDS + 1)
     cluster, streamer, everything = node_with(keys)
-    chunks, ended = consume(cluster, streamer.records([everything]))
+    chunks, ended = consume_scan(cluster, streamer.records([everything]))
     assert ended and keys_in(chunks) == sorted(stored_key(cluster, key) for key in keys)
     assert max(chunk.count for chunk in chunks) <= CHUNK_RECORDS
 
@@ -44,29 +44,31 @@ def test_streamed_chunks_are_bounded_and_contain_each_record_once_and_in_order()
 def test_the_streamer_combines_small_key_ranges_into_one_chunk():
     cluster, streamer, _ = node_with([b"a", b"b", b"c"])
     wanted = sorted(stored_key(cluster, key) for key in (b"a", b"c"))
-    chunks, ended = consume(cluster, streamer.records(map(range_of, wanted)))
+    chunks, ended = consume_scan(cluster, streamer.records(map(range_of, wanted)))
     assert ended and len(chunks) == 1 and keys_in(chunks) == wanted
 
 
 def test_a_damaged_record_is_reported_and_does_not_count_as_a_copy():
     cluster, streamer, everything = node_with([b"good", b"bad"])
     damage_record(cluster, 1, b"bad")
-    chunks, _ = consume(cluster, streamer.records([everything]))
+    chunks, _ = consume_scan(cluster, streamer.records([everything]))
     assert keys_in(chunks) == [stored_key(cluster, b"good")]
     assert [key for chunk in chunks for key in chunk.damaged] == [stored_key(cluster, b"bad")]
     assert cluster.nodes[1].storage.trees.counts_as_absent(stored_key(cluster, b"bad"))
 
 
 def test_a_stopped_scan_reads_no_more_and_does_not_report_completion():
-    cluster, streamer, everything = node_with(names(CHUNK_RECORDS + 1))
-    chunks, ended = consume(cluster, streamer.records([everything]), lambda chunk: cluster.nodes[1].ports.tasks.stop())
+    cluster, streamer, everything = node_with(numbered_keys(CHUNK_RECORDS + 1))
+    chunks, ended = consume_scan(
+        cluster, streamer.records([everything]), lambda chunk: cluster.nodes[1].ports.tasks.stop()
+    )
     assert len(chunks) == 1 and not ended
 
 
 def test_a_transferred_copy_is_removed_only_if_it_is_unchanged():
     cluster, streamer, everything = node_with([b"same", b"changed"])
-    chunks, _ = consume(cluster, streamer.records([everything]))
-    plant(cluster, 1, b"changed", record_of(b"newer", counter=2))
+    chunks, _ = consume_scan(cluster, streamer.records([everything]))
+    plant_record(cluster, 1, b"changed", record_of(b"newer", counter=2))
     removed = [copy.key for chunk in chunks for copy in chunk.copies if streamer.remove(copy)]
     assert removed == [stored_key(cluster, b"same")]
-    assert keys_in(consume(cluster, streamer.records([everything]))[0]) == [stored_key(cluster, b"changed")]
+    assert keys_in(consume_scan(cluster, streamer.records([everything]))[0]) == [stored_key(cluster, b"changed")]

@@ -15,7 +15,7 @@ import yaml
 from quorate.cli.nodes.start import configuration_of, start_command
 from quorate.server.configuration import NodeConfiguration
 
-CHART: Final = Path(__file__).parents[3] / "deploy" / "helm"
+CHART_FOLDER: Final = Path(__file__).parents[3] / "deploy" / "helm"
 NAMESPACE: Final = "shop"
 SECRETS: Final = {"quorate": {"QUORATE_SECRET": "f" * 32, "QUORATE_PASSWORD": "password"}}
 ALL_FEATURES: Final = {
@@ -36,11 +36,11 @@ ALL_FEATURES: Final = {
 
 
 def run_helm(*arguments: str, **values: Any) -> subprocess.CompletedProcess[str]:
-    command = ["helm", *arguments, str(CHART), f"--namespace={NAMESPACE}", "--values=-"]
+    command = ["helm", *arguments, str(CHART_FOLDER), f"--namespace={NAMESPACE}", "--values=-"]
     return subprocess.run(command, input=json.dumps(values), capture_output=True, text=True, check=False)
 
 
-def configured(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> NodeConfiguration:
+def configuration_from_arguments(arguments: list[str], monkeypatch: pytest.MonkeyPatch) -> NodeConfiguration:
     """Return the configuration that `quorate start` would use with these arguments."""
     monkeypatch.setenv("QUORATE_SECRET", "f" * 32)
     monkeypatch.setenv("QUORATE_PASSWORD", "password")

@@ -16,22 +16,22 @@ from tests.unit.http_session import Session, run
 from tests.unit.source_tree import ROOT
 
 ASSETS = load_assets()
-NAMES = sorted(name for name in ASSETS if name)
-FORBIDDEN = (
+ASSET_NAMES = sorted(name for name in ASSETS if name)
+FORBIDDEN_JS_CALLS = (
     "innerHTML", "outerHTML", "insertAdjacentHTML", "document.write", "eval(", "new Function", "srcdoc",
     "setTimeout(\"", "DOMParser", "createContextualFragment", "javascript:",
 )  # fmt: skip
 SVG_NAMESPACE = "http://www.w3.org/2000/svg"
 
 
-def text_of(name: str) -> str:
+def asset_text(name: str) -> str:
     return ASSETS[name].body.decode()
 
 
-@pytest.mark.parametrize("name", NAMES)
+@pytest.mark.parametrize("name", ASSET_NAMES)
 def test_dashboard_scripts_never_insert_text_as_markup_or_load_external_resources(name: str) -> None:
-    text = text_of(name).removeprefix("/*! https://github.com/leeoniya/uPlot")
-    for word in FORBIDDEN:
+    text = asset_text(name).removeprefix("/*! https://github.com/leeoniya/uPlot")
+    for word in FORBIDDEN_JS_CALLS:
         assert word not in text, word
     assert not re.findall(r"(?:https?:)?//[a-z0-9.-]+\.[a-z]{2,}", text.replace(SVG_NAMESPACE, ""))
     assert not re.findall(r"<[^>]+\s(?:on\w+|style)=", text), "the policy forbids them"
@@ -47,15 +47,15 @@ def test_the_scripts_pass_the_formatter_and_the_linter() -> None:
 
 
 def test_every_file_that_the_dashboard_references_exists() -> None:
-    page = text_of("index.html")
+    page = asset_text("index.html")
     named = set(re.findall(r'(?:src|href)="([^"#]+)"', page))
-    for name in NAMES:
-        named |= set(re.findall(r'from "\./([^"]+)"', text_of(name)))
-    assert named | {"index.html"} == set(NAMES)
+    for name in ASSET_NAMES:
+        named |= set(re.findall(r'from "\./([^"]+)"', asset_text(name)))
+    assert named | {"index.html"} == set(ASSET_NAMES)
     ids = set(re.findall(r'\bid="([^"]+)"', page))
-    for name in NAMES:
+    for name in ASSET_NAMES:
         if name.endswith(".js"):
-            used = set(re.findall(r'byId\("([^"]+)"\)', text_of(name)))
+            used = set(re.findall(r'byId\("([^"]+)"\)', asset_text(name)))
             assert used <= ids, name
 
 
@@ -64,7 +64,7 @@ def test_the_chart_library_comes_with_its_licence() -> None:
 
 
 def test_every_dashboard_form_field_has_a_label() -> None:
-    page = text_of("index.html")
+    page = asset_text("index.html")
     for field in re.findall(r"<(?:input|textarea|select)\b[^>]*>", page):
         assert re.search(r"<label[^>]*>[^<]*" + re.escape(field), page), field
 
@@ -72,7 +72,7 @@ def test_every_dashboard_form_field_has_a_label() -> None:
 @pytest.mark.parametrize(("name", "values"), [("conflicts", Conflicts), ("durability", Durability)])
 def test_the_bucket_form_offers_every_property_value(name: str, values: object) -> None:
     """A browser selects the first choice in place of one that is missing, and the form would save that."""
-    choices = re.search(name + r': \["\w+", (\[.*?\])\]', text_of("buckets.js"))
+    choices = re.search(name + r': \["\w+", (\[.*?\])\]', asset_text("buckets.js"))
     assert choices is not None
     assert tuple(json.loads(choices[1])) == get_args(values)
 

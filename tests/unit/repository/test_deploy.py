@@ -16,35 +16,35 @@ import yaml
 
 from quorate.cli.recovery.backup import create_command
 from quorate.server.addresses import parse_address
-from quorate.server.process import FILES_WANTED
-from tests.unit.repository.manifests import Manifests, configured
+from quorate.server.process import OPEN_FILES_WANTED
+from tests.unit.repository.manifests import Manifests, configuration_from_arguments
 
 ROOT: Final = Path(__file__).parents[3]
 DEPLOY: Final = ROOT / "deploy"
-UNIT: Final = DEPLOY / "quorate.service"
-COMPOSE: Final = DEPLOY / "compose.yaml"
-KUBERNETES: Final = DEPLOY / "kubernetes.yaml"
-ENGINES: Final = (["docker", "compose"], ["docker-compose"])
+SYSTEMD_UNIT_FILE: Final = DEPLOY / "quorate.service"
+COMPOSE_FILE: Final = DEPLOY / "compose.yaml"
+KUBERNETES_FILE: Final = DEPLOY / "kubernetes.yaml"
+COMPOSE_COMMANDS: Final = (["docker", "compose"], ["docker-compose"])
 
 
 def unit_setting(name: str) -> str:
-    (value,) = re.findall(rf"^{name}=(.*)$", UNIT.read_text(), re.MULTILINE)
+    (value,) = re.findall(rf"^{name}=(.*)$", SYSTEMD_UNIT_FILE.read_text(), re.MULTILINE)
     return str(value)
 
 
-def by_systemd() -> list[str]:
+def systemd_start_arguments() -> list[str]:
     return [argument.replace("/etc/quorate", str(DEPLOY)) for argument in shlex.split(unit_setting("ExecStart"))[1:]]
 
 
-def by_compose() -> list[str]:
-    services = yaml.safe_load(COMPOSE.read_text())["services"]
+def compose_start_arguments() -> list[str]:
+    services = yaml.safe_load(COMPOSE_FILE.read_text())["services"]
     commands = [service["command"] for name, service in services.items() if name != "backup"]
     assert all(command == commands[0] for command in commands)
     return list(commands[0])
 
 
-def by_kubernetes() -> list[str]:
-    arguments = Manifests(KUBERNETES.read_text()).node(0).arguments
+def kubernetes_start_arguments() -> list[str]:
+    arguments = Manifests(KUBERNETES_FILE.read_text()).node(0).arguments
     return [argument.replace("/etc/quorate", str(DEPLOY)) for argument in arguments]
 
 
@@ -55,23 +55,25 @@ def by_install_page() -> list[str]:
     return words[words.index("start") :]
 
 
-@pytest.mark.parametrize("started", [by_systemd, by_compose, by_kubernetes, by_install_page])
+@pytest.mark.parametrize(
+    "started", [systemd_start_arguments, compose_start_arguments, kubernetes_start_arguments, by_install_page]
+)
 def test_a_node_accepts_the_start_command_of_each_deployment_file(
     started: Any, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    configuration = configured(started(), monkeypatch)
+    configuration = configuration_from_arguments(started(), monkeypatch)
     assert configuration.data == "/var/lib/quorate"
     assert configuration.secret and configuration.password
-    if started is by_kubernetes:
+    if started is kubernetes_start_arguments:
         assert configuration.peers == [f"quorate-{pod}.quorate:7601" for pod in range(3)]
         assert configuration.client_advertise == "quorate-0.quorate.shop.svc:7401"
-    elif started is not by_systemd:
+    elif started is not systemd_start_arguments:
         assert len(configuration.peers) == 3
 
 
 def test_service_files_allow_as_many_open_files_as_a_node_needs() -> None:
-    limits = [service["ulimits"]["nofile"] for service in yaml.safe_load(COMPOSE.read_text())["services"].values()]
-    assert min(*limits, int(unit_setting("LimitNOFILE"))) >= FILES_WANTED
+    limits = [service["ulimits"]["nofile"] for service in yaml.safe_load(COMPOSE_FILE.read_text())["services"].values()]
+    assert min(*limits, int(unit_setting("LimitNOFILE"))) >= OPEN_FILES_WANTED
 
 
 @pytest.mark.skipif(not shutil.which("systemd-analyze"), reason="systemd-analyze is not installed")
@@ -99,7 +101,7 @@ def test_the_backup_timer_works_through_any_address_of_its_host(node: str, hosts
 
 @pytest.mark.parametrize(("code", "pause_s"), [(0, 86_400), (5, 86_400), (8, 86_400), (1, 600)])
 def test_the_compose_file_retries_a_failed_backup_sooner(code: int, pause_s: int) -> None:
-    (script,) = yaml.safe_load(COMPOSE.read_text())["services"]["backup"]["command"]
+    (script,) = yaml.safe_load(COMPOSE_FILE.read_text())["services"]["backup"]["command"]
     stand_ins = f'quorate() {{ echo "$@"; return {code}; }}; sleep() {{ echo "$@"; exit; }}\n'
     done = run_command("sh", "-c", stand_ins + script.replace("$$", "$"), BACKUP_TO="s3://bucket/x", BACKUP_KEEP="7")
     assert done.stdout.splitlines() == ["backup s3://bucket/x --keep 7", str(pause_s)]
@@ -112,10 +114,12 @@ def run_command(*command: str, **environment: str) -> subprocess.CompletedProces
 
 def test_docker_compose_accepts_the_compose_file() -> None:
     engines = [
-        engine for engine in ENGINES if shutil.which(engine[0]) and not run_command(*engine, "version").returncode
+        engine
+        for engine in COMPOSE_COMMANDS
+        if shutil.which(engine[0]) and not run_command(*engine, "version").returncode
     ]
     if not engines:
         pytest.skip("docker compose is not installed")
-    command = [*engines[0], "-f", str(COMPOSE), "config", "--quiet"]
+    command = [*engines[0], "-f", str(COMPOSE_FILE), "config", "--quiet"]
     assert run_command(*command, QUORATE_SECRET="s", QUORATE_PASSWORD="p").returncode == 0
     assert "set it in deploy/.env" in run_command(*command).stderr, "without a password, nothing may start"

@@ -12,7 +12,7 @@ from collections.abc import Iterator
 
 import pytest
 
-from tests.unit.source_tree import PACKAGE, SourceFile, calls, imported_modules, source_files
+from tests.unit.source_tree import PACKAGE, SourceFile, find_calls, imported_modules, source_files
 
 PURE_MODULES = frozenset(
     {
@@ -61,7 +61,7 @@ PURE_LAYERS = {
 UNSTABLE_CALLS = frozenset({"id", "hash", "open", "input", "print", "eval", "exec", "__import__"})
 """Calls whose results differ between two runs of one seed, or that bypass the ports."""
 
-ORDER_FREE = frozenset({"sorted", "set", "frozenset", "any", "all", "len", "sum", "min", "max"})
+ORDER_INDEPENDENT_CALLS = frozenset({"sorted", "set", "frozenset", "any", "all", "len", "sum", "min", "max"})
 """Functions that may consume a generator over a set, because their result does not depend on the order."""
 
 
@@ -79,27 +79,27 @@ def order_violations(file: SourceFile) -> list[str]:
     tree = file.tree()
     breaches = [
         f"{file.path}:{line}: {name}() is not the same in every run"
-        for line, name, _ in calls(tree)
+        for line, name, _ in find_calls(tree)
         if name in UNSTABLE_CALLS
     ]
     known = set(_names_of_sets(tree))
     order_free = {
         id(argument)
         for node in ast.walk(tree)
-        if isinstance(node, ast.Call) and ast.unparse(node.func) in ORDER_FREE
+        if isinstance(node, ast.Call) and ast.unparse(node.func) in ORDER_INDEPENDENT_CALLS
         for argument in node.args
     }
     for node in ast.walk(tree):
         if id(node) not in order_free:
             breaches += [
                 f"{file.path}:{walked.lineno}: walks over the set {ast.unparse(walked)} in no certain order; sort it"
-                for walked in _walked(node)
+                for walked in _iterated_expressions(node)
                 if _is_set(walked, known)
             ]
     return breaches
 
 
-def _walked(node: ast.AST) -> list[ast.expr]:
+def _iterated_expressions(node: ast.AST) -> list[ast.expr]:
     """Return the expressions that `node` iterates over, where the order matters."""
     if isinstance(node, ast.For):
         return [node.iter]

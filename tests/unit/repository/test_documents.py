@@ -14,33 +14,33 @@ import pytest
 from quorate.cli.main import cli
 
 ROOT: Final = Path(__file__).parents[3]
-PAGES: Final = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
-CODE: Final = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
+MARKDOWN_PAGES: Final = sorted([*ROOT.glob("*.md"), *(ROOT / "docs").rglob("*.md")])
+CODE_BLOCK_PATTERN: Final = re.compile(r"^```.*?^```$", re.MULTILINE | re.DOTALL)
 
 
 @cache
 def text_of(path: Path) -> str:
     """Return the text of a page without its transcripts and programs."""
-    return CODE.sub("", path.read_text(encoding="utf-8"))
+    return CODE_BLOCK_PATTERN.sub("", path.read_text(encoding="utf-8"))
 
 
 @cache
-def anchors(path: Path) -> set[str]:
+def heading_anchors(path: Path) -> set[str]:
     """The names by which links reach the headings of a page, as GitHub makes them."""
     headings = re.findall(r"^#+ (.*)$", text_of(path), re.MULTILINE)
     return {re.sub(r"[^\w\- ]", "", heading.lower()).replace(" ", "-") for heading in headings}
 
 
-def links(page: Path) -> list[str]:
+def link_targets(page: Path) -> list[str]:
     return re.findall(r"\]\(([^)\s]+)\)", text_of(page))
 
 
 def test_every_page_is_within_two_clicks_of_the_readme() -> None:
     reached = {ROOT / "README.md"}
     for _ in range(2):
-        targets = {(page.parent / link.partition("#")[0]).resolve() for page in reached for link in links(page)}
-        reached |= targets & set(PAGES)
-    assert set(PAGES) - reached == set()
+        targets = {(page.parent / link.partition("#")[0]).resolve() for page in reached for link in link_targets(page)}
+        reached |= targets & set(MARKDOWN_PAGES)
+    assert set(MARKDOWN_PAGES) - reached == set()
 
 
 def test_pages_that_the_code_names_exist() -> None:
@@ -54,23 +54,23 @@ def test_pages_that_the_code_names_exist() -> None:
     assert {name for name in named if not (ROOT / name.decode()).exists()} == set()
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize("page", MARKDOWN_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_every_link_in_the_documents_has_an_existing_target(page: Path) -> None:
     lost = []
-    for link in links(page):
+    for link in link_targets(page):
         name, _, anchor = link.partition("#")
         target = page.parent / name if name else page
-        if "://" not in link and not (target.exists() and (not anchor or anchor in anchors(target))):
+        if "://" not in link and not (target.exists() and (not anchor or anchor in heading_anchors(target))):
             lost.append(link)
     assert lost == []
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize("page", MARKDOWN_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_the_commands_and_options_that_the_documents_name_exist(page: Path) -> None:
     """Covers programs, transcripts and sentences, where arguments may be missing or be placeholders."""
     text = page.read_text(encoding="utf-8").replace("\\\n", " ")
     named = re.findall(r"^ *(?:\$ )?quorate ([^|;<>&#\n]+)", text, re.MULTILINE)
-    named += re.findall(r"`quorate ([^`]+)`", CODE.sub("", text))
+    named += re.findall(r"`quorate ([^`]+)`", CODE_BLOCK_PATTERN.sub("", text))
     wrong = []
     for words in map(shlex.split, named):
         command = cli.get_command(click.Context(cli), words[0])
@@ -87,7 +87,7 @@ def test_the_commands_and_options_that_the_documents_name_exist(page: Path) -> N
     assert wrong == []
 
 
-@pytest.mark.parametrize("page", PAGES, ids=lambda page: str(page.relative_to(ROOT)))
+@pytest.mark.parametrize("page", MARKDOWN_PAGES, ids=lambda page: str(page.relative_to(ROOT)))
 def test_the_source_files_that_the_documents_name_exist(page: Path) -> None:
     roots = [ROOT / "src" / "quorate", ROOT / "src" / "quorate_testing", ROOT, page.parent]
     named = re.findall(r"`(\w[\w/*]*\.(?:py|md))`", text_of(page))

@@ -11,7 +11,7 @@ from tests.unit.small_cluster import SmallCluster
 WAIT_MS = 6_000
 
 
-def reply_of(cluster: SmallCluster, node: int, line: str) -> object:
+def run_command(cluster: SmallCluster, node: int, line: str) -> object:
     ports = cluster.ports[node]
     session = Session(server=RespServer(cluster.nodes[node], ports, ports))
     session.connection.data_received(command(*line.split()))
@@ -45,13 +45,13 @@ def test_a_command_in_a_network_partition_needs_as_many_replicas_as_the_manual_s
         first = cluster.nodes[1]
         replicas = list(first.coordinator.place(first.view.bucket(b"b"), b"b", b"k")[1].read_replicas)
         side = [*replicas[3 - count :], *(node for node in cluster.nodes if node not in replicas)][:2]
-        reply_of(cluster, replicas[0], before)
+        run_command(cluster, replicas[0], before)
         cluster.world.run(50)
         for one in side:
             for other in cluster.nodes.keys() - side:
                 cluster.cut(one, other)
         cluster.world.run(WAIT_MS)
-        return reply_of(cluster, side[0], line)
+        return run_command(cluster, side[0], line)
 
     assert on_a_side_with(replicas_needed) == reply
     if replicas_needed:

@@ -4,19 +4,19 @@ import importlib
 
 import pytest
 
-from tests.unit.source_tree import PACKAGE, TESTING, source_files
+from tests.unit.source_tree import PACKAGE, TESTING_PACKAGE, source_files
 
 ANCESTORS_MAX = 2
 
 
 def is_ours(kind):
-    return str(kind.__module__).partition(".")[0] in (PACKAGE, TESTING)
+    return str(kind.__module__).partition(".")[0] in (PACKAGE, TESTING_PACKAGE)
 
 
-def descendants(kind):
+def walk_subclasses(kind):
     for child in type.__subclasses__(kind):
         yield child
-        yield from descendants(child)
+        yield from walk_subclasses(child)
 
 
 @pytest.mark.extended
@@ -27,7 +27,7 @@ def test_no_class_has_more_than_two_ancestors_from_this_project():
             importlib.import_module(name)
     ancestors = {
         kind: list(filter(is_ours, kind.__mro__[1:]))
-        for kind in descendants(object)
+        for kind in walk_subclasses(object)
         if is_ours(kind) and not issubclass(kind, BaseException)
     }
     assert len(ancestors) > 500, "the classes were found"

@@ -8,9 +8,9 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-from tests.unit.source_tree import PACKAGE, ROOT, TESTING, imported_modules, source_files
+from tests.unit.source_tree import PACKAGE, ROOT, TESTING_PACKAGE, imported_modules, source_files
 
-ASSEMBLIES = ("src/quorate/node/node.py", "src/quorate/server/process.py")
+EXEMPT_FROM_IMPORT_LIMIT = ("src/quorate/node/node.py", "src/quorate/server/process.py")
 IMPORTS_MAX = 30
 FILES_MAX = 25
 
@@ -30,7 +30,9 @@ def test_no_module_or_folder_exceeds_the_size_limit() -> None:
     files = source_files("src/quorate")
     for file in files:
         ours = {module_of(name) for _, name in imported_modules(file) if name.startswith(f"{PACKAGE}.")}
-        assert len(ours) <= IMPORTS_MAX or file.path in ASSEMBLIES, f"{file.path} imports {len(ours)} modules"
+        assert len(ours) <= IMPORTS_MAX or file.path in EXEMPT_FROM_IMPORT_LIMIT, (
+            f"{file.path} imports {len(ours)} modules"
+        )
     folders = Counter(str(Path(file.path).parent) for file in files)
     assert {folder: count for folder, count in folders.items() if count > FILES_MAX} == {}
 
@@ -48,4 +50,4 @@ def test_protocol_front_ends_leave_all_writes_to_the_data_layer() -> None:
 def test_the_store_does_not_import_its_testing_package() -> None:
     """The store names the package neither in an import nor in a string. The command line finds it through entry
     points."""
-    assert [file.path for file in source_files("src/quorate") if TESTING in file.text] == []
+    assert [file.path for file in source_files("src/quorate") if TESTING_PACKAGE in file.text] == []

@@ -6,7 +6,7 @@ import subprocess
 from tests.unit.source_tree import ROOT
 
 SOURCE_PATH = re.compile(r"(?<![\w/.-])(?:benchmarks|deploy|docs|examples|requirements|src|tests|tools)/[\w./*-]+")
-BUILT = ("src/quorate/compiled", "src/*.egg-info")
+GENERATED_PATHS = ("src/quorate/compiled", "src/*.egg-info")
 
 
 def test_every_path_in_the_makefile_exists():
@@ -15,4 +15,4 @@ def test_every_path_in_the_makefile_exists():
     dry_run = ["make", "--dry-run", "--always-make", "ARGS=", "COMPILED=yes", "PYTHON=python3", *targets]
     paths = set(SOURCE_PATH.findall(subprocess.check_output(dry_run, cwd=ROOT, text=True)))
     assert {"tests/unit/client", "tests/guarantees/bad_input", "requirements/dev.txt"} <= paths
-    assert sorted(path for path in paths if not path.startswith(BUILT) and not any(ROOT.glob(path))) == []
+    assert sorted(path for path in paths if not path.startswith(GENERATED_PATHS) and not any(ROOT.glob(path))) == []

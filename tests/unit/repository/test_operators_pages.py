@@ -17,9 +17,9 @@ from quorate.adapters.metrics import SERIES
 from quorate.base.limits import GRACE_DEFAULT_MS, PARTITIONS_DEFAULT
 from quorate.server.configuration import NodeConfiguration, load_configuration
 
-OPERATE: Final = ROOT / "docs" / "operate"
-ALERTS: Final = ROOT / "deploy" / "alerts.yaml"
-RUNBOOK: Final = OPERATE / "runbook.md"
+OPERATE_DOCS: Final = ROOT / "docs" / "operate"
+ALERTS_FILE: Final = ROOT / "deploy" / "alerts.yaml"
+RUNBOOK_FILE: Final = OPERATE_DOCS / "runbook.md"
 
 
 @pytest.mark.parametrize("name", FILES)
@@ -39,7 +39,7 @@ def test_the_sample_configuration_has_every_setting_with_its_default(tmp_path: P
 
 
 def test_the_configurations_in_the_manual_are_accepted(tmp_path: Path) -> None:
-    pages = "".join(page.read_text(encoding="utf-8") for page in OPERATE.glob("*.md")) + configuration.page()
+    pages = "".join(page.read_text(encoding="utf-8") for page in OPERATE_DOCS.glob("*.md")) + configuration.page()
     examples = re.findall(r"^```toml\n(.*?)^```$", pages, re.MULTILINE | re.DOTALL)
     assert examples
     for example in examples:
@@ -47,7 +47,7 @@ def test_the_configurations_in_the_manual_are_accepted(tmp_path: Path) -> None:
         assert load_configuration(tmp_path / "quorate.toml", {}) != NodeConfiguration()
 
 
-@pytest.mark.parametrize("path", [ALERTS, *OPERATE.glob("*.md")], ids=lambda path: path.name)
+@pytest.mark.parametrize("path", [ALERTS_FILE, *OPERATE_DOCS.glob("*.md")], ids=lambda path: path.name)
 def test_every_metric_that_the_manual_names_exists(path: Path) -> None:
     processes = CollectorRegistry()
     ProcessCollector(registry=processes)
@@ -60,15 +60,15 @@ def test_every_metric_that_the_manual_names_exists(path: Path) -> None:
 
 
 def test_the_runbook_explains_every_alert() -> None:
-    alerts = re.findall(r"^ +- alert: (\w+)$", ALERTS.read_text(encoding="utf-8"), re.MULTILINE)
-    explained = re.findall(r"^## (Quorate\w+)$", RUNBOOK.read_text(encoding="utf-8"), re.MULTILINE)
+    alerts = re.findall(r"^ +- alert: (\w+)$", ALERTS_FILE.read_text(encoding="utf-8"), re.MULTILINE)
+    explained = re.findall(r"^## (Quorate\w+)$", RUNBOOK_FILE.read_text(encoding="utf-8"), re.MULTILINE)
     assert len(alerts) > 10
     assert explained == alerts
 
 
 @pytest.mark.needs("promtool")
 @pytest.mark.parametrize(
-    "check", [["check", "rules", str(ALERTS)], ["test", "rules", "alerts_test.yaml"]], ids=" ".join
+    "check", [["check", "rules", str(ALERTS_FILE)], ["test", "rules", "alerts_test.yaml"]], ids=" ".join
 )
 @pytest.mark.extended
 def test_prometheus_accepts_the_alert_rules(check: list[str]) -> None:

@@ -9,7 +9,7 @@ import pytest
 
 from tests.unit.source_tree import SourceFile, imported_modules, source_files
 
-ALLOWED = frozenset(
+EXEMPT_FILES = frozenset(
     {
         "src/quorate/_platform.py",
         # These build Linux network namespaces, to inject network faults.
@@ -17,7 +17,7 @@ ALLOWED = frozenset(
         "src/quorate_testing/trials/switch.py",
     }
 )
-NAMES = re.compile(
+NON_PORTABLE_NAMES = re.compile(
     r"""os\.( fsync | fdatasync | memfd_create | MFD_\w+ | posix_f\w+ | POSIX_FADV_\w+ | sched_\w+ | pidfd_\w+ | pipe2
             | eventfd\w* | timerfd_\w+ | splice | sendfile | copy_file_range | \w+xattr | setns | unshare | getrandom
             | [gs]etpriority | sysconf | waitid | [gs]etres[ug]id | preadv | pwritev | fork
@@ -30,31 +30,31 @@ NAMES = re.compile(
       | (ctypes|mmap)(\.\w+)?""",
     re.VERBOSE,
 )
-LOOKUPS = ("getattr", "hasattr")
-TEXTS = re.compile(r"/(proc|sys|run|dev/shm|dev/fd)(/|$)|127\.0\.0\.([2-9]|1\d)")
+ATTRIBUTE_LOOKUPS = ("getattr", "hasattr")
+NON_PORTABLE_STRINGS = re.compile(r"/(proc|sys|run|dev/shm|dev/fd)(/|$)|127\.0\.0\.([2-9]|1\d)")
 """Matches Linux-only paths, and loopback addresses other than 127.0.0.1, which macOS lacks."""
 
 
-def violations(file: SourceFile) -> list[str]:
-    found = [(line, name) for line, name in imported_modules(file) if NAMES.fullmatch(name)]
+def find_violations(file: SourceFile) -> list[str]:
+    found = [(line, name) for line, name in imported_modules(file) if NON_PORTABLE_NAMES.fullmatch(name)]
     for node in ast.walk(file.tree()):
         if isinstance(node, ast.Attribute) and isinstance(node.value, ast.Name):
-            if NAMES.fullmatch(name := f"{node.value.id}.{node.attr}"):
+            if NON_PORTABLE_NAMES.fullmatch(name := f"{node.value.id}.{node.attr}"):
                 found.append((node.lineno, name))
-        elif isinstance(node, ast.Call) and len(node.args) > 1 and getattr(node.func, "id", "") in LOOKUPS:
+        elif isinstance(node, ast.Call) and len(node.args) > 1 and getattr(node.func, "id", "") in ATTRIBUTE_LOOKUPS:
             owner, attribute = node.args[:2]
-            if NAMES.fullmatch(name := f"{ast.unparse(owner)}.{getattr(attribute, 'value', '')}"):
+            if NON_PORTABLE_NAMES.fullmatch(name := f"{ast.unparse(owner)}.{getattr(attribute, 'value', '')}"):
                 found.append((node.lineno, name))
-        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and TEXTS.match(node.value):
+        elif isinstance(node, ast.Constant) and isinstance(node.value, str) and NON_PORTABLE_STRINGS.match(node.value):
             found.append((node.lineno, node.value))
     return [f"{file.path}:{line}: {name} is not portable; use quorate._platform" for line, name in found]
 
 
 @pytest.mark.extended
 def test_only_the_platform_module_depends_on_the_system() -> None:
-    found = {file.path: violations(file) for file in source_files("src") + source_files("tools")}
-    assert [breach for path in found.keys() - ALLOWED for breach in found[path]] == []
-    assert [path for path in ALLOWED if not found[path]] == [], "these need no exception"
+    found = {file.path: find_violations(file) for file in source_files("src") + source_files("tools")}
+    assert [breach for path in found.keys() - EXEMPT_FILES for breach in found[path]] == []
+    assert [path for path in EXEMPT_FILES if not found[path]] == [], "these need no exception"
 
 
 @pytest.mark.parametrize(
@@ -74,9 +74,9 @@ def test_only_the_platform_module_depends_on_the_system() -> None:
     ],
 )
 def test_a_call_that_is_not_portable_is_detected(text: str) -> None:
-    assert len(violations(SourceFile("src/quorate/server/x.py", text))) == 1
+    assert len(find_violations(SourceFile("src/quorate/server/x.py", text))) == 1
 
 
 def test_portable_calls_are_allowed() -> None:
     text = "os.open('/process', os.O_DIRECTORY)\nsocket.TCP_NODELAY\nfcntl.flock(3, fcntl.LOCK_EX)\n'127.0.0.1'"
-    assert violations(SourceFile("src/quorate/server/x.py", text)) == []
+    assert find_violations(SourceFile("src/quorate/server/x.py", text)) == []

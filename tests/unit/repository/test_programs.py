@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.programs import PACKAGES, need
+from tests.programs import DEBIAN_PACKAGES, require_programs
 
-STOPS = (pytest.fail.Exception, pytest.skip.Exception)
+FAIL_AND_SKIP_EXCEPTIONS = (pytest.fail.Exception, pytest.skip.Exception)
 
 
 @pytest.fixture(autouse=True)
@@ -17,25 +17,25 @@ def empty_path(monkeypatch: pytest.MonkeyPatch, tmp_path: Path) -> None:
     monkeypatch.setenv("CI", "true")
 
 
-def outcome(*programs: str) -> str:
+def outcome_of_need(*programs: str) -> str:
     try:
-        need(*programs)
-    except STOPS as stop:
+        require_programs(*programs)
+    except FAIL_AND_SKIP_EXCEPTIONS as stop:
         return type(stop).__name__
     return "Ran"
 
 
-@pytest.mark.parametrize("program", PACKAGES)
+@pytest.mark.parametrize("program", DEBIAN_PACKAGES)
 def test_a_missing_external_program_fails_a_test_only_in_ci(program: str, monkeypatch: pytest.MonkeyPatch) -> None:
-    assert outcome("etcd", program) == "Failed"
+    assert outcome_of_need("etcd", program) == "Failed"
     monkeypatch.delenv("CI")
-    assert outcome(program) == "Skipped"
+    assert outcome_of_need(program) == "Skipped"
 
 
 def test_tests_that_need_a_program_that_ci_does_not_install_are_skipped_in_ci() -> None:
-    assert outcome("etcd") == "Skipped"
+    assert outcome_of_need("etcd") == "Skipped"
 
 
 def test_an_external_program_is_found_under_its_alternative_name(tmp_path: Path) -> None:
     (tmp_path / "redis-check-rdb").touch(mode=0o755)
-    assert outcome("redis-server") == "Ran"
+    assert outcome_of_need("redis-server") == "Ran"

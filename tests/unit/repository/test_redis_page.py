@@ -10,7 +10,7 @@ from tools.reference.kv_commands import SYNTAX
 from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.api.resp.commands.native import kv, queries
 from tests.documents import DOCS
-from tests.foreign.software import SOFTWARE
+from tests.foreign.software import TESTED_SOFTWARE
 
 
 def test_the_redis_commands_that_the_manual_describes_exist() -> None:
@@ -36,5 +36,5 @@ def test_the_manual_lists_the_tested_libraries_with_their_failing_features() -> 
     lines = (DOCS / "build" / "redis-libraries.md").read_text(encoding="utf-8").splitlines()
     rows = [[cell.strip() for cell in line.split("|")[1:-1]] for line in lines if line.startswith("|")]
     assert {title: bool(fails) for title, _, fails in rows[2:]} == {
-        software.title: bool(software.refused) for software in SOFTWARE
+        software.title: bool(software.refused) for software in TESTED_SOFTWARE
     }

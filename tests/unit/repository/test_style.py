@@ -10,13 +10,13 @@ import ast
 
 import pytest
 
-from tests.unit.source_tree import ROOT, SourceFile, calls, imported_modules, source_files
+from tests.unit.source_tree import ROOT, SourceFile, find_calls, imported_modules, source_files
 
 FUNCTION_LINES_MAX = 50
 
 LONG_FUNCTIONS: frozenset[str] = frozenset()
 """Functions that are exempt from the length limit, as `path::function`."""
-PATIENT_FILES = frozenset(
+FILES_ALLOWED_TO_SLEEP = frozenset(
     {
         "src/quorate/client/calls/synchronous.py",
         "src/quorate/cli/data/feeds.py",
@@ -33,7 +33,7 @@ membership change, a backfill or a change feed. Closing a store polls for the en
 wait can hang. The synchronous client pauses between retries."""
 
 BANNED_CALLS = frozenset({"asyncio.as_completed", "asyncio.get_event_loop"})
-SLEEPS = frozenset({"time.sleep", "asyncio.sleep"})
+SLEEP_CALLS = frozenset({"time.sleep", "asyncio.sleep"})
 CLOCKLESS_TESTS = tuple(f"tests/{kind}/" for kind in ("unit", "property", "conformance", "simulation", "guarantees"))
 
 
@@ -50,8 +50,8 @@ def style_violations(file: SourceFile) -> list[str]:
     ]
     breaches += [
         f"{file.path}:{line}: {name}() is banned"
-        for line, name, arguments in calls(tree)
-        if _banned(file, name, arguments)
+        for line, name, arguments in find_calls(tree)
+        if _is_banned_call(file, name, arguments)
     ]
     if "tests." in file.text:
         breaches += [
@@ -74,14 +74,14 @@ def function_lengths(tree: ast.Module) -> list[tuple[int, str, int]]:
     return found
 
 
-def _banned(file: SourceFile, name: str, arguments: str) -> bool:
+def _is_banned_call(file: SourceFile, name: str, arguments: str) -> bool:
     if name in BANNED_CALLS:
         return True
     if arguments == "0":
         return False  # A sleep of zero waits for the loop's next turn, not for the clock.
     if file.path.startswith(CLOCKLESS_TESTS):
-        return name in SLEEPS
-    return name == "time.sleep" and file.path.startswith("src/") and file.path not in PATIENT_FILES
+        return name in SLEEP_CALLS
+    return name == "time.sleep" and file.path.startswith("src/") and file.path not in FILES_ALLOWED_TO_SLEEP
 
 
 @pytest.mark.extended
@@ -102,7 +102,7 @@ def test_the_list_of_style_exemptions_has_no_unused_entry() -> None:
         path, _, function = entry.partition("::")
         lengths = [length for _, name, length in function_lengths(files[path].tree()) if name == function]
         assert max(lengths) > FUNCTION_LINES_MAX, f"{entry} needs no exception any more"
-    for path in PATIENT_FILES:
+    for path in FILES_ALLOWED_TO_SLEEP:
         assert "time.sleep(" in files[path].text, f"{path} needs no exception any more"
 
 

@@ -13,10 +13,10 @@ from tests.documents import DOCS
 from tests.unit.resp_session import Session, command
 from tests.unit.small_cluster import SmallCluster
 
-PAGE: Final = (DOCS / "build" / "types.md").read_text(encoding="utf-8")
-SECTION: Final = PAGE.partition("\n## How changes merge\n")[2].partition("\n## ")[0]
-TABLE: Final = [line.strip("|").split("|") for line in SECTION.splitlines() if line.startswith("|")]
-ROWS: Final = [cells[1:] for cells in TABLE[2:]]
+PAGE_TEXT: Final = (DOCS / "build" / "types.md").read_text(encoding="utf-8")
+MERGE_SECTION: Final = PAGE_TEXT.partition("\n## How changes merge\n")[2].partition("\n## ")[0]
+TABLE_CELLS: Final = [line.strip("|").split("|") for line in MERGE_SECTION.splitlines() if line.startswith("|")]
+ROWS: Final = [cells[1:] for cells in TABLE_CELLS[2:]]
 """The table's rows without their explanations: the initial value, each side's commands, and the result."""
 assert ROWS, "the table was not found"
 HEAL_MS: Final = 5_000
@@ -29,7 +29,7 @@ def text_of(reply: Any) -> str:
     return reply.decode() if isinstance(reply, bytes) else str(reply)
 
 
-class Partitioned:
+class PartitionedCluster:
     """Four nodes, of which three are replicas of `name`. The partition leaves one of them on one side."""
 
     def __init__(self, name: str) -> None:
@@ -81,7 +81,7 @@ def test_every_row_of_the_documented_types_table_matches_the_behaviour_of_a_clus
     row: list[str], smaller_side_first: bool
 ) -> None:
     before, one, other, result = row
-    partitioned = Partitioned(result.split()[1].rstrip("`"))
+    partitioned = PartitionedCluster(result.split()[1].rstrip("`"))
     first, second = partitioned.sides if smaller_side_first else reversed(partitioned.sides)
     partitioned.example(before, second)
     partitioned.part()
@@ -96,7 +96,7 @@ def test_every_row_of_the_documented_types_table_matches_the_behaviour_of_a_clus
     ("removal", "left"), [("SREM milk fresh", "hash"), ("DEL milk", "none"), ("SET milk 1", "string")]
 )
 def test_after_concurrent_writes_of_two_types_the_later_type_hides_the_earlier_one(removal: str, left: str) -> None:
-    partitioned = Partitioned("milk")
+    partitioned = PartitionedCluster("milk")
     first, second = partitioned.sides
     partitioned.part()
     partitioned.call(first, "HSET milk price 2")

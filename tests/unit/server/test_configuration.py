@@ -20,13 +20,13 @@ from quorate.server.configuration import (
 )
 
 
-def write(path: Path, text: str) -> Path:
+def write_file(path: Path, text: str) -> Path:
     path.write_text(text, encoding="utf-8")
     return path
 
 
 def test_command_line_flags_override_the_config_file(tmp_path: Path) -> None:
-    path = write(tmp_path / "n.toml", 'name = "n4"\nweight = 2\nengine = "memory"\n')
+    path = write_file(tmp_path / "n.toml", 'name = "n4"\nweight = 2\nengine = "memory"\n')
     configuration = load_configuration(path, {"weight": 3, "zone": None})
     assert (configuration.name, configuration.weight, configuration.engine) == ("n4", 3, "memory")
 
@@ -59,21 +59,21 @@ def test_command_line_flags_override_the_config_file(tmp_path: Path) -> None:
 )
 def test_configuration_mistakes_are_named_in_the_error(tmp_path: Path, text: str, message: str) -> None:
     with pytest.raises(StartupError, match=message):
-        load_configuration(write(tmp_path / "n.toml", text), {})
+        load_configuration(write_file(tmp_path / "n.toml", text), {})
 
 
 def test_settings_with_a_fixed_set_of_values_are_case_insensitive(tmp_path: Path) -> None:
-    found = load_configuration(write(tmp_path / "n.toml", "log_level = 'INFO'\nengine = 'RocksDB'"), {})
+    found = load_configuration(write_file(tmp_path / "n.toml", "log_level = 'INFO'\nengine = 'RocksDB'"), {})
     assert (found.log_level, found.engine) == ("info", "rocksdb")
 
 
 @pytest.mark.parametrize("name", ["join", "peers"])
 def test_peers_can_be_listed_in_the_config_file_and_on_the_command_line(tmp_path: Path, name: str) -> None:
-    path = write(tmp_path / "n.toml", f'{name} = "10.0.0.1:7601"\n')
+    path = write_file(tmp_path / "n.toml", f'{name} = "10.0.0.1:7601"\n')
     both = ["10.0.0.1:7601", "10.0.0.2:7601"]
     assert getattr(load_configuration(path, {}), name) == both[:1]
     assert getattr(load_configuration(path, {name: "10.0.0.1:7601, 10.0.0.2:7601"}), name) == both
-    path = write(tmp_path / "n.toml", f"{name} = {both}\n")
+    path = write_file(tmp_path / "n.toml", f"{name} = {both}\n")
     assert getattr(load_configuration(path, {}), name) == both
 
 
@@ -81,7 +81,7 @@ def test_the_secret_may_come_from_the_environment(tmp_path: Path, monkeypatch: p
     """A flag would expose the secret to anyone who lists processes."""
     seen: list[NodeConfiguration] = []
     monkeypatch.setattr("quorate.server.process.run_node", lambda settings, *more, **others: seen.append(settings))
-    path = write(tmp_path / "n.toml", 'secret = "from the file, long"\n')
+    path = write_file(tmp_path / "n.toml", 'secret = "from the file, long"\n')
     assert start_command.callback is not None
     monkeypatch.delenv("QUORATE_SECRET", raising=False)
     start_command.callback(path, attached=False, supervised=False, as_json=False)

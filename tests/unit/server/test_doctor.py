@@ -13,7 +13,7 @@ from quorate.server import doctor
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.doctor import (
     Finding,
-    Peer,
+    PeerProbe,
     check_clock,
     check_disk,
     check_memory,
@@ -23,16 +23,19 @@ from quorate.server.doctor import (
 )
 from tests.certificates import DAY_S, Authority
 
-LISTEN = {"client": "n4:7401", "http": "n4:7501", "peer": "n4:7601"}
-LOOPBACK = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "127.0.0.1:7601"}
-OTHER = "n1:7601"
+LISTEN_ADDRESSES = {"client": "n4:7401", "http": "n4:7501", "peer": "n4:7601"}
+LOOPBACK_ADDRESSES = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "127.0.0.1:7601"}
+PEER_ADDRESS = "n1:7601"
 
 
-def resolved(own: str, other: str = "10.0.0.1") -> dict[str, str]:
-    return {address: address.replace("n4", own).replace("n1", other) for address in (*LISTEN.values(), OTHER)}
+def resolved_addresses(own: str, other: str = "10.0.0.1") -> dict[str, str]:
+    return {
+        address: address.replace("n4", own).replace("n1", other)
+        for address in (*LISTEN_ADDRESSES.values(), PEER_ADDRESS)
+    }
 
 
-def finding(configuration: NodeConfiguration, check: str) -> Finding:
+def run_one_check(configuration: NodeConfiguration, check: str) -> Finding:
     (found,) = [one for one in run_checks(configuration) if one.check == check]
     return found
 
@@ -55,18 +58,30 @@ def test_the_doctor_checks_that_the_caches_fit_in_memory() -> None:
 
 
 def test_the_doctor_reports_a_name_that_resolves_only_to_loopback() -> None:
-    assert check_names(LISTEN, LISTEN, [OTHER], resolved("10.0.0.4")).state == "ok"
-    found = check_names(LISTEN, LISTEN, [OTHER], resolved("127.0.1.1"))
+    assert check_names(LISTEN_ADDRESSES, LISTEN_ADDRESSES, [PEER_ADDRESS], resolved_addresses("10.0.0.4")).state == "ok"
+    found = check_names(LISTEN_ADDRESSES, LISTEN_ADDRESSES, [PEER_ADDRESS], resolved_addresses("127.0.1.1"))
     assert found.state == "problem" and "127.0.1.1" in found.text
 
 
 def test_the_doctor_reports_a_loopback_address_that_other_machines_cannot_reach() -> None:
-    found = {address: address for address in LOOPBACK.values()}
-    assert check_names(LOOPBACK, LOOPBACK, [OTHER], found | {OTHER: "127.0.0.1:7602"}).state == "ok"
-    assert check_names(LOOPBACK, LOOPBACK, [OTHER], found | {OTHER: "10.0.0.1:7601"}).state == "problem"
+    found = {address: address for address in LOOPBACK_ADDRESSES.values()}
+    assert (
+        check_names(
+            LOOPBACK_ADDRESSES, LOOPBACK_ADDRESSES, [PEER_ADDRESS], found | {PEER_ADDRESS: "127.0.0.1:7602"}
+        ).state
+        == "ok"
+    )
+    assert (
+        check_names(
+            LOOPBACK_ADDRESSES, LOOPBACK_ADDRESSES, [PEER_ADDRESS], found | {PEER_ADDRESS: "10.0.0.1:7601"}
+        ).state
+        == "problem"
+    )
     everywhere = {"client": "0.0.0.0:7401", "http": "0.0.0.0:7501", "peer": "0.0.0.0:7601"}
-    found = {address: address for address in everywhere.values()} | resolved("127.0.1.1")
-    assert check_names(everywhere, LISTEN, [OTHER], found).state == "ok", "others resolve n4 to its address"
+    found = {address: address for address in everywhere.values()} | resolved_addresses("127.0.1.1")
+    assert check_names(everywhere, LISTEN_ADDRESSES, [PEER_ADDRESS], found).state == "ok", (
+        "others resolve n4 to its address"
+    )
 
 
 def test_the_doctor_waits_only_a_limited_time_for_a_name_server(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -84,13 +99,13 @@ def test_the_doctor_waits_only_a_limited_time_for_a_name_server(monkeypatch: pyt
 
 
 def test_the_doctor_lists_names_that_cannot_be_resolved() -> None:
-    found = check_names(LISTEN, LISTEN, [OTHER, "n2:7601", "n3:7601", "n5:7601"], {})
+    found = check_names(LISTEN_ADDRESSES, LISTEN_ADDRESSES, [PEER_ADDRESS, "n2:7601", "n3:7601", "n5:7601"], {})
     assert found.state == "problem"
     assert found.text.startswith("cannot resolve n1, n2, n3 and 2 more.")
 
 
 def test_the_doctor_names_silent_peers() -> None:
-    up, down = Peer("n1:7601", "", "c"), Peer("n2:7601", "connection refused")
+    up, down = PeerProbe("n1:7601", "", "c"), PeerProbe("n2:7601", "connection refused")
     assert check_peers([up], "c").state == "ok"
     assert check_peers([up, down], "c").state == "warning"
     assert check_peers([down], "").state == "problem"
@@ -99,10 +114,12 @@ def test_the_doctor_names_silent_peers() -> None:
 
 
 def test_the_doctor_reports_a_peer_of_another_cluster() -> None:
-    assert check_peers([Peer("n1:7601", "", "other")], "").state == "ok"
-    assert check_peers([Peer("n1:7601", "", "other")], "ours").state == "problem"
-    assert check_peers([Peer("n1:7601", ""), Peer("n2:7601", "", "other")], "").state == "ok", "n1 is no member yet"
-    assert check_peers([Peer("n1:7601", "", "one"), Peer("n2:7601", "", "other")], "").state == "problem"
+    assert check_peers([PeerProbe("n1:7601", "", "other")], "").state == "ok"
+    assert check_peers([PeerProbe("n1:7601", "", "other")], "ours").state == "problem"
+    assert check_peers([PeerProbe("n1:7601", ""), PeerProbe("n2:7601", "", "other")], "").state == "ok", (
+        "n1 is no member yet"
+    )
+    assert check_peers([PeerProbe("n1:7601", "", "one"), PeerProbe("n2:7601", "", "other")], "").state == "problem"
 
 
 @pytest.mark.parametrize(
@@ -110,7 +127,7 @@ def test_the_doctor_reports_a_peer_of_another_cluster() -> None:
     [(70_000, "problem", "70.0 s behind n2:7601"), (-2_000, "warning", "2.0 s ahead of n2:7601")],
 )
 def test_the_doctor_compares_the_clock_with_those_of_the_peers(offset_ms: float, state: str, text: str) -> None:
-    found = check_clock([Peer("n1:7601", "", "c", 3), Peer("n2:7601", "", "c", offset_ms)], 60_000)
+    found = check_clock([PeerProbe("n1:7601", "", "c", 3), PeerProbe("n2:7601", "", "c", offset_ms)], 60_000)
     assert found.state == state and text in found.text
 
 
@@ -118,14 +135,14 @@ def test_the_doctor_names_a_port_in_use(tmp_path: Path) -> None:
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
         configuration = NodeConfiguration(data=str(tmp_path / "n1"), client_listen=address)
-        found = finding(configuration, "ports")
+        found = run_one_check(configuration, "ports")
     assert found.state == "problem" and address in found.text
 
 
 def test_the_doctor_checks_the_certificates(tmp_path: Path) -> None:
     authority, path = Authority(tmp_path / "ca.pem"), tmp_path / "n1.pem"
     configuration = NodeConfiguration(data=str(tmp_path / "n1"), tls_certificate=str(path))
-    assert finding(configuration, "certificate").state == "problem"
+    assert run_one_check(configuration, "certificate").state == "problem"
     for hosts, expires_in_s, state, text in (
         (["127.0.0.1"], 30 * DAY_S, "ok", "expires on"),
         (["127.0.0.1"], 3 * DAY_S, "warning", "Renew it"),
@@ -133,13 +150,13 @@ def test_the_doctor_checks_the_certificates(tmp_path: Path) -> None:
         (["n1"], 30 * DAY_S, "problem", "clients connect to 127.0.0.1"),
     ):
         authority.issue(path, *hosts, expires_in_s=expires_in_s)
-        found = finding(configuration, "certificate")
+        found = run_one_check(configuration, "certificate")
         assert (found.state, text in found.text) == (state, True), found
 
 
 def test_the_doctor_reports_settings_that_a_start_would_refuse(tmp_path: Path) -> None:
-    found = finding(NodeConfiguration(data=str(tmp_path)), "node")
+    found = run_one_check(NodeConfiguration(data=str(tmp_path)), "node")
     assert found.state == "problem" and "check that its volume is mounted" in found.text
-    assert finding(NodeConfiguration(data=str(tmp_path), new_cluster=True), "node").state == "ok"
-    assert finding(NodeConfiguration(data=str(tmp_path / "n1")), "node").state == "ok"
+    assert run_one_check(NodeConfiguration(data=str(tmp_path), new_cluster=True), "node").state == "ok"
+    assert run_one_check(NodeConfiguration(data=str(tmp_path / "n1")), "node").state == "ok"
     assert list(tmp_path.iterdir()) == []

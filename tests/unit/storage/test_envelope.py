@@ -15,21 +15,21 @@ from tests.sampling import examples
 
 KEY = b"\x01\x02\x07defaultalice"
 ACTOR = make_actor(2, 23_000_000_000_000)
-BODY = encode_record(update(None, EMPTY_CONTEXT, ACTOR, 1_750_000_000_000 << 16, b'{"milk":1}', "", VALUE, 0, 0))
+RECORD_BODY = encode_record(update(None, EMPTY_CONTEXT, ACTOR, 1_750_000_000_000 << 16, b'{"milk":1}', "", VALUE, 0, 0))
 
 keys = st.binary(min_size=1, max_size=40)
-markers = st.just(0) | st.integers(0, (1 << 64) - 1)
-bodies = st.binary(min_size=1, max_size=400)
+epoch_markers = st.just(0) | st.integers(0, (1 << 64) - 1)
+record_bodies = st.binary(min_size=1, max_size=400)
 
 
 @examples(30)
-@given(keys, markers, bodies)
+@given(keys, epoch_markers, record_bodies)
 def test_a_packed_record_unpacks_unchanged(key: bytes, marker: int, body: bytes) -> None:
     assert unpack(key, pack(digest_of(key, body), marker, body)) == (digest_of(key, body), marker, body)
 
 
 @examples(30)
-@given(keys, markers, markers, bodies)
+@given(keys, epoch_markers, epoch_markers, record_bodies)
 def test_a_records_digest_does_not_depend_on_its_epoch_marker(key: bytes, one: int, other: int, body: bytes) -> None:
     assert (
         unpack(key, pack(digest_of(key, body), one, body))[0] == unpack(key, pack(digest_of(key, body), other, body))[0]
@@ -37,7 +37,7 @@ def test_a_records_digest_does_not_depend_on_its_epoch_marker(key: bytes, one: i
 
 
 def test_equal_bodies_under_different_keys_have_different_digests() -> None:
-    assert digest_of(b"a", BODY) != digest_of(b"b", BODY)
+    assert digest_of(b"a", RECORD_BODY) != digest_of(b"b", RECORD_BODY)
 
 
 def test_the_record_layout_on_disk_is_unchanged() -> None:
@@ -49,7 +49,7 @@ def test_the_record_layout_on_disk_is_unchanged() -> None:
 
 @pytest.mark.parametrize("marker", [0, ACTOR])
 def test_every_flipped_bit_in_a_record_is_detected(marker: int) -> None:
-    stored = pack(digest_of(KEY, BODY), marker, BODY)
+    stored = pack(digest_of(KEY, RECORD_BODY), marker, RECORD_BODY)
     for bit in range(len(stored) * 8):
         changed = bytearray(stored)
         changed[bit // 8] ^= 1 << bit % 8
@@ -59,7 +59,7 @@ def test_every_flipped_bit_in_a_record_is_detected(marker: int) -> None:
 
 @pytest.mark.parametrize("marker", [0, ACTOR])
 def test_every_truncation_of_a_record_is_detected(marker: int) -> None:
-    stored = pack(digest_of(KEY, BODY), marker, BODY)
+    stored = pack(digest_of(KEY, RECORD_BODY), marker, RECORD_BODY)
     for length in range(len(stored)):
         with pytest.raises(DamagedRecord):
             unpack(KEY, stored[:length])
@@ -78,7 +78,7 @@ def test_every_pair_of_bit_flips_in_marker_and_checksum_is_detected() -> None:
 
 
 @examples(30)
-@given(keys, markers, bodies, st.data())
+@given(keys, epoch_markers, record_bodies, st.data())
 def test_arbitrary_damage_to_a_record_is_detected(key: bytes, marker: int, body: bytes, data: st.DataObject) -> None:
     stored = pack(digest_of(key, body), marker, body)
     start = data.draw(st.integers(0, len(stored) - 1))
@@ -90,7 +90,7 @@ def test_arbitrary_damage_to_a_record_is_detected(key: bytes, marker: int, body:
 
 
 @examples(30)
-@given(keys, keys, markers, bodies)
+@given(keys, keys, epoch_markers, record_bodies)
 def test_a_record_stored_under_the_wrong_key_is_detected(key: bytes, other: bytes, marker: int, body: bytes) -> None:
     if key != other:
         with pytest.raises(DamagedRecord):
@@ -101,4 +101,4 @@ def test_the_error_for_a_damaged_record_names_the_key_the_cause_and_the_next_ste
     with pytest.raises(DamagedRecord, match=r"alice.*too short.*repair"):
         unpack(KEY, b"")
     with pytest.raises(DamagedRecord, match="format is 9"):
-        unpack(KEY, b"\x09" + pack(digest_of(KEY, BODY), 0, BODY)[1:])
+        unpack(KEY, b"\x09" + pack(digest_of(KEY, RECORD_BODY), 0, RECORD_BODY)[1:])

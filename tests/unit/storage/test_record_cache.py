@@ -46,13 +46,14 @@ def test_the_cache_acts_like_a_lossy_dictionary_and_stays_within_its_limit(
         else:
             cache.clear()
             twin.clear()
-        held = {**cache._old, **cache._young}
+        held = {**cache._old_generation, **cache._young_generation}
         assert all(twin[key] == astuple(found) for key, found in held.items())
         total = sum(
-            len(f.body) + len(k) + ENTRY_OVERHEAD_BYTES for k, f in [*cache._old.items(), *cache._young.items()]
+            len(f.body) + len(k) + ENTRY_OVERHEAD_BYTES
+            for k, f in [*cache._old_generation.items(), *cache._young_generation.items()]
         )
         assert total == cache._bytes <= BYTES_MAX
-        assert not cache._old.keys() & cache._young.keys()
+        assert not cache._old_generation.keys() & cache._young_generation.keys()
 
 
 def test_a_cache_insert_evicts_no_more_than_it_needs() -> None:
@@ -61,7 +62,7 @@ def test_a_cache_insert_evicts_no_more_than_it_needs() -> None:
     most = held = 0
     for number in range(10_000):
         cache.put(b"key%05d" % number, (number, 0, bytes(100)))
-        held, before = len(cache._old) + len(cache._young), held
+        held, before = len(cache._old_generation) + len(cache._young_generation), held
         assert before - held <= 1
         most = max(most, held)
     assert held == most, "it is full, and stays so"
@@ -70,7 +71,7 @@ def test_a_cache_insert_evicts_no_more_than_it_needs() -> None:
 def test_cache_entries_are_not_tracked_by_the_garbage_collector() -> None:
     cache = RecordCache(20_000)
     cache.put(b"key", (1, 0, bytes(100)))
-    assert [gc.is_tracked(entry) for entry in cache._young.values()] == [False]
+    assert [gc.is_tracked(entry) for entry in cache._young_generation.values()] == [False]
 
 
 def test_recently_used_cache_entries_outlive_unused_ones() -> None:

@@ -22,7 +22,7 @@ from heapq import heapify, heappop, heappush
 from time import monotonic, time_ns
 from typing import Final
 
-_RESOLUTION_SECONDS: Final = 0.001
+_TIMER_RESOLUTION_S: Final = 0.001
 _CANCELLED_MIN_TO_SWEEP: Final = 64
 _time_ns: Final = time_ns
 _monotonic: Final = monotonic
@@ -79,16 +79,18 @@ class LoopScheduler:
 
     def __init__(self, loop: asyncio.AbstractEventLoop) -> None:
         self._loop = loop
-        self._soon: list[Callable[[], None]] = []
+        self._soon_callbacks: list[Callable[[], None]] = []
         """The callbacks to run in the next iteration of the event loop."""
-        self._last: list[Callable[[], None]] = []
-        """The callbacks to run after all of `_soon`. They flush output, which is then sent in the same iteration."""
+        self._last_callbacks: list[Callable[[], None]] = []
+        """The callbacks to run after all of `_soon_callbacks`. They flush output, which is then sent in the same
+        iteration."""
         self._is_scheduled = self._flushes_next = False
-        """Whether `_run_soon` is already scheduled, and whether `_last` will run right after the current callbacks."""
+        """Whether `_run_soon` is already scheduled, and whether `_last_callbacks` will run right after the current
+        callbacks."""
         self._timers: list[_Timer] = []
-        self._cancelled = 0
+        self._cancelled_count = 0
         self._timers_created = 0
-        self._wake_up: asyncio.TimerHandle | None = None
+        self._wake_up_timer: asyncio.TimerHandle | None = None
         self._wake_up_at = 0.0
         self._closed = False
 
@@ -97,10 +99,10 @@ class LoopScheduler:
         self._closed = True
         for timer in self._timers:
             timer.callback = None
-        self._soon, self._last, self._timers, self._cancelled = [], [], [], 0
-        if self._wake_up is not None:
-            self._wake_up.cancel()
-            self._wake_up = None
+        self._soon_callbacks, self._last_callbacks, self._timers, self._cancelled_count = [], [], [], 0
+        if self._wake_up_timer is not None:
+            self._wake_up_timer.cancel()
+            self._wake_up_timer = None
 
     def deliver(self, callback: Callable[[], None]) -> None:
         """Run `callback` on the loop's thread; may be called from any thread. Raises `RuntimeError` if the loop is
@@ -114,14 +116,14 @@ class LoopScheduler:
         if self._closed:
             return
         self._schedule_soon()
-        self._soon.append(callback)
+        self._soon_callbacks.append(callback)
 
     def call_last(self, callback: Callable[[], None]) -> None:
         if self._closed:
             return
         if not self._flushes_next:
             self._schedule_soon()
-        self._last.append(callback)
+        self._last_callbacks.append(callback)
 
     def _schedule_soon(self) -> None:
         # All callbacks of an iteration share one asyncio handle, because a handle costs as much as a typical callback.
@@ -130,7 +132,7 @@ class LoopScheduler:
             self._loop.call_soon(self._run_soon)
 
     def _run_soon(self) -> None:
-        soon, self._soon, self._is_scheduled = self._soon, [], False
+        soon, self._soon_callbacks, self._is_scheduled = self._soon_callbacks, [], False
         self._run_and_flush(soon)
 
     def _run_and_flush(self, callbacks: list[Callable[[], None]]) -> None:
@@ -139,7 +141,7 @@ class LoopScheduler:
             self._run_all(callbacks)
         finally:
             self._flushes_next = False
-        last, self._last = self._last, []
+        last, self._last_callbacks = self._last_callbacks, []
         self._run_all(last)
 
     def _run_all(self, callbacks: list[Callable[[], None]]) -> None:
@@ -149,7 +151,7 @@ class LoopScheduler:
             try:
                 callback()
             except Exception as error:
-                self._report(callback, error)
+                self._report_callback_error(callback, error)
 
     def call_later(self, delay_ms: float, callback: Callable[[], None]) -> _Timer:
         deadline = monotonic() + max(delay_ms, 0.0) / 1000.0
@@ -160,37 +162,37 @@ class LoopScheduler:
             return timer
         heappush(self._timers, timer)
         if self._timers[0] is timer:
-            self._arm()
+            self._arm_loop_timer()
         return timer
 
     def pending(self) -> int:
         """Return the number of timers that have neither run nor been cancelled."""
-        return len(self._timers) - self._cancelled
+        return len(self._timers) - self._cancelled_count
 
     def count_cancelled(self) -> None:
         """Count a cancelled timer, and remove all cancelled timers from the heap once they are the majority."""
-        self._cancelled += 1
-        if self._cancelled >= _CANCELLED_MIN_TO_SWEEP and self._cancelled * 2 > len(self._timers):
+        self._cancelled_count += 1
+        if self._cancelled_count >= _CANCELLED_MIN_TO_SWEEP and self._cancelled_count * 2 > len(self._timers):
             self._timers = [timer for timer in self._timers if timer.callback is not None]
             heapify(self._timers)
-            self._cancelled = 0
+            self._cancelled_count = 0
 
-    def _arm(self) -> None:
+    def _arm_loop_timer(self) -> None:
         """Set the event loop's timer to the earliest deadline in the heap."""
         if not self._timers:
             return
         deadline = self._timers[0].deadline
-        if self._wake_up is not None:
+        if self._wake_up_timer is not None:
             if self._wake_up_at <= deadline:
                 return
-            self._wake_up.cancel()
+            self._wake_up_timer.cancel()
         # Round the delay up, or the loop would spin until the millisecond has passed.
-        delay_seconds = max(deadline - monotonic() + _RESOLUTION_SECONDS / 2, _RESOLUTION_SECONDS)
+        delay_seconds = max(deadline - monotonic() + _TIMER_RESOLUTION_S / 2, _TIMER_RESOLUTION_S)
         self._wake_up_at = deadline
-        self._wake_up = self._loop.call_later(delay_seconds, self._on_wake_up)
+        self._wake_up_timer = self._loop.call_later(delay_seconds, self._on_wake_up)
 
     def _on_wake_up(self) -> None:
-        self._wake_up = None
+        self._wake_up_timer = None
         now, made_before = monotonic(), self._timers_created
         try:
             while self._timers:
@@ -198,19 +200,19 @@ class LoopScheduler:
                 if timer.callback is not None and (timer.deadline > now or timer.order >= made_before):
                     break
                 heappop(self._timers)
-                self._run(timer)
+                self._run_timer(timer)
         finally:
-            self._arm()
+            self._arm_loop_timer()
 
-    def _run(self, timer: _Timer) -> None:
+    def _run_timer(self, timer: _Timer) -> None:
         callback, timer.callback = timer.callback, None
         if callback is None:
-            self._cancelled -= 1
+            self._cancelled_count -= 1
             return
         try:
             callback()
         except Exception as error:
-            self._report(callback, error)
+            self._report_callback_error(callback, error)
 
-    def _report(self, callback: Callable[[], None], error: Exception) -> None:
+    def _report_callback_error(self, callback: Callable[[], None], error: Exception) -> None:
         self._loop.call_exception_handler({"message": f"a callback failed: {callback!r}", "exception": error})

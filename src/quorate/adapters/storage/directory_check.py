@@ -19,7 +19,7 @@ from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.adapters.storage.rocksdb_space import size_or_zero
 from quorate.base.errors import StorageError
 
-_REMEDY: Final = (
+_LOST_DIRECTORY_ADVICE: Final = (
     "bring it back and restart the node. If it is lost, start the node with an empty directory, and its peers fill it"
 )
 
@@ -29,7 +29,7 @@ class DirectoryCheck:
 
     def __init__(self, directory: Path, database: Path) -> None:
         self._directory = directory
-        self._current = database / "CURRENT"
+        self._current_file = database / "CURRENT"
         self._inodes = {path: _inode_of(path) for path in (directory, database)}
 
     def check(self, files: bool = True) -> None:
@@ -38,15 +38,15 @@ class DirectoryCheck:
         try:
             replaced = any(_inode_of(path) != place for path, place in self._inodes.items())
             if files:
-                self._current.stat()
+                self._current_file.stat()
             writable = not os.statvfs(self._directory).f_flag & os.ST_RDONLY
         except OSError as error:
             raise StorageError(
                 f"the data directory {self._directory} is gone ({(error.strerror or str(error)).lower()}): it was"
-                f" deleted, or its volume was unmounted; {_REMEDY}"
+                f" deleted, or its volume was unmounted; {_LOST_DIRECTORY_ADVICE}"
             ) from error
         if replaced:
-            raise StorageError(f"another directory has taken the place of {self._directory}; {_REMEDY}")
+            raise StorageError(f"another directory has taken the place of {self._directory}; {_LOST_DIRECTORY_ADVICE}")
         if not (writable and os.access(self._directory, os.W_OK | os.X_OK)):
             raise StorageError(
                 f"the data directory {self._directory} has become read-only: check the kernel's log and the "

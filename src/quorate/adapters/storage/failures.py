@@ -14,7 +14,7 @@ from typing import Final
 
 from quorate.base.errors import DamagedBlock, DamagedStore, StartupError, StorageError
 
-_ADVICE: Final = {
+_ADVICE_BY_ERRNO: Final = {
     errno.ENOSPC: "free some space, then restart the node",
     errno.EDQUOT: "raise the quota or free some space, then restart the node",
     errno.EIO: "the disk is failing: replace it, then start the node with an empty data directory",
@@ -26,8 +26,8 @@ _ADVICE: Final = {
     errno.ENOENT: "restore the directory, or move it away and start the node with an empty one: its peers will fill it",
     errno.ENOTDIR: "the path is a file, not a directory: choose another data directory",
 }
-_ADVICE_BY_TEXT: Final = {os.strerror(number): (number, advice) for number, advice in _ADVICE.items()}
-_NAMES_A_FILE: Final = re.compile(r"\d\.sst\b|MANIFEST-\d")
+_ADVICE_BY_TEXT: Final = {os.strerror(number): (number, advice) for number, advice in _ADVICE_BY_ERRNO.items()}
+_DATABASE_FILE_PATTERN: Final = re.compile(r"\d\.sst\b|MANIFEST-\d")
 
 
 def is_corruption(error: Exception) -> bool:
@@ -38,7 +38,9 @@ def is_corruption(error: Exception) -> bool:
 def is_damage(error: Exception) -> bool:
     """True if a file of the database is corrupt, cut off or missing."""
     text = str(error)
-    return is_corruption(error) or (os.strerror(errno.ENOENT) in text and _NAMES_A_FILE.search(text) is not None)
+    return is_corruption(error) or (
+        os.strerror(errno.ENOENT) in text and _DATABASE_FILE_PATTERN.search(text) is not None
+    )
 
 
 def is_lock_error(error: Exception) -> bool:
@@ -72,7 +74,7 @@ def sync_error(path: Path, error: Exception) -> StorageError:
     return StorageError(f"cannot sync the log of {path} to disk: {explain_error(error)}")
 
 
-def damaged_store(path: Path, reason: str) -> DamagedStore:
+def damaged_store_error(path: Path, reason: str) -> DamagedStore:
     reason = " ".join(reason.split())  # RocksDB's message may have several lines.
     return DamagedStore(
         f"the store in {path} is damaged: {reason}. Move the directory away and start the node with an empty one:"
@@ -88,5 +90,5 @@ def open_error(path: Path, error: Exception) -> StartupError:
             "directory"
         )
     if is_damage(error):
-        return damaged_store(path, str(error))
+        return damaged_store_error(path, str(error))
     return StartupError(f"cannot open the store in {path}: {explain_error(error)}")

@@ -37,9 +37,9 @@ STALE_FILES_MAX: Final = 1_024
 RECENT_FILES_KEPT: Final = 256
 """This many of the newest high-water mark files are kept even if their stores are missing, because a missing store may
 be in the middle of being replaced."""
-_BODY: Final = struct.Struct("<QQQQ")
-_CHECK: Final = struct.Struct("<Q")
-_NUMBERS_BYTES: Final = _BODY.size + _CHECK.size
+_MARK_STRUCT: Final = struct.Struct("<QQQQ")
+_CHECKSUM_STRUCT: Final = struct.Struct("<Q")
+_NUMBERS_BYTES: Final = _MARK_STRUCT.size + _CHECKSUM_STRUCT.size
 """The size of the numbers at the start of the file. The store's path follows them."""
 
 
@@ -60,11 +60,11 @@ class HighWaterMarkFile:
         self._directory = directory
         self._file: MemoryFile | None = None
         self._manifest_descriptor = -1
-        self._incarnation = self._manifest = 0
+        self._incarnation = self._manifest_number = 0
 
     def begin(self, incarnation: int, sequence: int, manifest: Path) -> None:
         """Start recording, and write the store's current position. Raises `OSError` if `manifest` is unreadable."""
-        self._incarnation, self._manifest = incarnation, manifest_number(manifest.name)
+        self._incarnation, self._manifest_number = incarnation, manifest_number(manifest.name)
         self._manifest_descriptor = os.open(manifest, os.O_RDONLY | os.O_CLOEXEC)
         file = high_water_mark_file(self._directory)
         if not file.exists():
@@ -82,8 +82,8 @@ class HighWaterMarkFile:
             return
         try:
             manifest_bytes = os.lseek(self._manifest_descriptor, 0, os.SEEK_END)
-            body = _BODY.pack(self._incarnation, sequence, self._manifest, manifest_bytes)
-            self._file.write(body + _CHECK.pack(xxh3_64_intdigest(body)), 0)
+            body = _MARK_STRUCT.pack(self._incarnation, sequence, self._manifest_number, manifest_bytes)
+            self._file.write(body + _CHECKSUM_STRUCT.pack(xxh3_64_intdigest(body)), 0)
         except OSError:
             self._remove_after_failure()
 
@@ -105,15 +105,17 @@ class HighWaterMarkFile:
 def high_water_mark_file(directory: Path) -> Path:
     """Return the path of the store's high-water mark file. The path depends only on `directory`, so a store that
     replaces another there is compared with the old store's mark."""
-    return MEMORY / f"{_prefix()}{xxh3_64_hexdigest(os.fsencode(directory.resolve()))}"
+    return MEMORY / f"{_mark_file_prefix()}{xxh3_64_hexdigest(os.fsencode(directory.resolve()))}"
 
 
 def read_high_water_mark(directory: Path) -> HighWaterMark | None:
     content = read_memory_file(high_water_mark_file(directory))
-    body = content[: _BODY.size]
-    if len(content) < _NUMBERS_BYTES or content[_BODY.size : _NUMBERS_BYTES] != _CHECK.pack(xxh3_64_intdigest(body)):
+    body = content[: _MARK_STRUCT.size]
+    if len(content) < _NUMBERS_BYTES or content[_MARK_STRUCT.size : _NUMBERS_BYTES] != _CHECKSUM_STRUCT.pack(
+        xxh3_64_intdigest(body)
+    ):
         return None
-    return HighWaterMark(*_BODY.unpack(body))
+    return HighWaterMark(*_MARK_STRUCT.unpack(body))
 
 
 def manifest_number(name: str) -> int:
@@ -121,21 +123,21 @@ def manifest_number(name: str) -> int:
     return int(digits) if digits.isdigit() and len(digits) < 20 else 0
 
 
-def _prefix() -> str:
+def _mark_file_prefix() -> str:
     return f"quorate-{os.getuid()}-"
 
 
 def _remove_marks_of_deleted_stores() -> None:
     """Remove the high-water marks of deleted stores, which would otherwise use memory until the next reboot."""
     with contextlib.suppress(OSError):
-        files = list(MEMORY.glob(f"{_prefix()}*"))
-        for file in sorted(files, key=_written_ns)[:-RECENT_FILES_KEPT][:STALE_FILES_MAX]:
+        files = list(MEMORY.glob(f"{_mark_file_prefix()}*"))
+        for file in sorted(files, key=_modified_time_ns)[:-RECENT_FILES_KEPT][:STALE_FILES_MAX]:
             path = os.fsdecode(read_memory_file(file)[_NUMBERS_BYTES:])
             if not path or not Path(path).exists():
                 file.unlink(missing_ok=True)
 
 
-def _written_ns(file: Path) -> int:
+def _modified_time_ns(file: Path) -> int:
     try:
         return file.stat().st_mtime_ns
     except OSError:

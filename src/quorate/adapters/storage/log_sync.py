@@ -20,7 +20,7 @@ from queue import Empty, SimpleQueue
 from quorate.base.errors import StorageError
 from quorate.base.limits import IN_FLIGHT_REQUESTS_MAX
 
-Done = Callable[[StorageError | None], None]
+SyncCallback = Callable[[StorageError | None], None]
 Deliver = Callable[[Callable[[], None]], object]
 """A function that any thread can call to run a callback on the event loop, such as `loop.call_soon_threadsafe`."""
 
@@ -42,15 +42,15 @@ class LogSyncer:
         self._flush = flush
         self._on_failure = on_failure
         self._deliver = deliver
-        self._requests: SimpleQueue[Done | None] = SimpleQueue()
+        self._requests: SimpleQueue[SyncCallback | None] = SimpleQueue()
         self._pending_syncs = 0
         self._failure: StorageError | None = None
         self.syncs = 0
         """The number of syncs so far. One sync can serve many requests."""
-        self._thread = threading.Thread(target=self._run, name="quorate-log-sync", daemon=True)
+        self._thread = threading.Thread(target=self._run_sync_thread, name="quorate-log-sync", daemon=True)
         self._thread.start()
 
-    def request(self, done: Done) -> None:
+    def request(self, done: SyncCallback) -> None:
         """Call `done` on the event loop when all earlier writes are on the disk, or the sync has failed.
 
         Raises `StorageError` if too many requests are waiting, which means that the disk hangs.
@@ -75,7 +75,7 @@ class LogSyncer:
         self._thread.join(STOP_TIMEOUT_SECONDS)
         return not self._thread.is_alive()
 
-    def _run(self) -> None:
+    def _run_sync_thread(self) -> None:
         told = False
         while True:
             group, last = self._take_group()
@@ -91,9 +91,9 @@ class LogSyncer:
             if last:
                 return
 
-    def _take_group(self) -> tuple[list[Done], bool]:
+    def _take_group(self) -> tuple[list[SyncCallback], bool]:
         """Wait for a request. Return all queued requests, and whether the thread should stop afterwards."""
-        group: list[Done] = []
+        group: list[SyncCallback] = []
         request = self._requests.get()
         try:
             while request is not None:
@@ -112,7 +112,7 @@ class LogSyncer:
                 self._failure = error
         return self._failure
 
-    def _complete_requests(self, group: list[Done], failure: StorageError | None) -> None:
+    def _complete_requests(self, group: list[SyncCallback], failure: StorageError | None) -> None:
         self._pending_syncs -= len(group)
         for done in group:
             done(failure)

@@ -14,7 +14,7 @@ from sortedcontainers import SortedDict
 from quorate.base.errors import StorageError
 from quorate.base.ports import OpenReport, Row, Scheduler, Space, WriteOperation
 
-FRESH = OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
+FRESH_STORE_REPORT = OpenReport(fresh=True, clean=True, may_have_lost_writes=False)
 
 
 class CopiedPin:
@@ -52,7 +52,7 @@ class MemoryEngine:
         self._scheduler = scheduler
         self._values: list[SortedDict] = [SortedDict() for _ in Space]
         self._open = True
-        self._report = FRESH
+        self._report = FRESH_STORE_REPORT
         self.reads = NoDiskReads()
 
     @property
@@ -61,7 +61,7 @@ class MemoryEngine:
 
     def get(self, space: Space, key: bytes) -> bytes | None:
         if not self._open:
-            self._refuse()
+            self._raise_closed()
         value: bytes | None = self._values[space].get(key)
         return value
 
@@ -70,9 +70,9 @@ class MemoryEngine:
 
     def scan(self, space: Space, start: bytes, end: bytes, reverse: bool = False) -> Iterator[tuple[bytes, bytes]]:
         if not self._open:
-            self._refuse()
+            self._raise_closed()
         values = self._values[space]
-        return self._pairs([(key, values[key]) for key in values.irange(start, end, (True, False), reverse)])
+        return self._yield_while_open([(key, values[key]) for key in values.irange(start, end, (True, False), reverse)])
 
     def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self.scan(space, start, end)
@@ -82,16 +82,16 @@ class MemoryEngine:
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         if not self._open:
-            self._refuse()
+            self._raise_closed()
         for space, key, value in batch:
-            self._set(space, key, value)
+            self._put_or_delete(space, key, value)
 
     def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
         self.write([(space, key, None) for key, _ in self.scan(space, start, end)])
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         if not self._open:
-            self._refuse()
+            self._raise_closed()
         self._scheduler.call_soon(lambda: done(None))
 
     def data_bytes(self) -> int:
@@ -100,24 +100,24 @@ class MemoryEngine:
     def free_fraction(self) -> float:
         """Return 1.0, because this engine has no disk that could fill."""
         if not self._open:
-            self._refuse()
+            self._raise_closed()
         return 1.0
 
     def close(self) -> None:
         self._open = False
 
-    def _set(self, space: Space, key: bytes, value: bytes | None) -> None:
+    def _put_or_delete(self, space: Space, key: bytes, value: bytes | None) -> None:
         if value is None:
             self._values[space].pop(key, None)
         else:
             self._values[space][key] = value
 
-    def _pairs(self, pairs: list[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
+    def _yield_while_open(self, pairs: list[tuple[bytes, bytes]]) -> Iterator[tuple[bytes, bytes]]:
         """Yield `pairs` for as long as the engine is open, as a scan of a real store does."""
         for pair in pairs:
             if not self._open:
-                self._refuse()
+                self._raise_closed()
             yield pair
 
-    def _refuse(self) -> None:
+    def _raise_closed(self) -> None:
         raise StorageError("the memory engine is closed; open a new one")

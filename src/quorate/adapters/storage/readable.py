@@ -20,7 +20,7 @@ from quorate.base.ports import Space
 
 END: Final = b"\xff\xff\xff\xff"
 """A key that sorts after every stored key."""
-_EXTRA_BYTES: Final = 16
+_EXTRA_SEARCH_BYTES: Final = 16
 
 
 class Gap(NamedTuple):
@@ -44,7 +44,7 @@ def readable_pairs(
             return
         except DamagedBlock:
             start = start if key is None else key + b"\0"
-        gap = Gap(space, start, _end_of_gap(snapshot, space, start, end))
+        gap = Gap(space, start, _find_end_of_gap(snapshot, space, start, end))
         on_gap(gap)
         for key in snapshot.keys_in_intact_tables(*gap):
             with suppress(DamagedBlock):
@@ -53,7 +53,7 @@ def readable_pairs(
         start = gap.end
 
 
-def _end_of_gap(snapshot: Snapshot, space: Space, start: bytes, end: bytes) -> bytes:
+def _find_end_of_gap(snapshot: Snapshot, space: Space, start: bytes, end: bytes) -> bytes:
     def first_key(position: bytes) -> bytes | None:
         """Return the first key from `position` on, or None if the scan fails."""
         try:
@@ -61,14 +61,14 @@ def _end_of_gap(snapshot: Snapshot, space: Space, start: bytes, end: bytes) -> b
         except DamagedBlock:
             return None
 
-    found = _first_position(start, len(start) + _EXTRA_BYTES, first_key)
+    found = _find_readable_position(start, len(start) + _EXTRA_SEARCH_BYTES, first_key)
     following = first_key(found) or b""
     if len(following) > len(start):  # The next key may be longer than the positions tried, so search with longer ones.
-        found = _first_position(start, len(following) + _EXTRA_BYTES, first_key)
+        found = _find_readable_position(start, len(following) + _EXTRA_SEARCH_BYTES, first_key)
     return min(found, end)
 
 
-def _first_position(start: bytes, width: int, first_key: Callable[[bytes], bytes | None]) -> bytes:
+def _find_readable_position(start: bytes, width: int, first_key: Callable[[bytes], bytes | None]) -> bytes:
     """Return the first byte string of length `width` after `start` from which a scan (`first_key`) succeeds.
 
     The steps double from `start`, so that readable keys between two damaged blocks are not skipped.

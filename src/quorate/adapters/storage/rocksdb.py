@@ -54,8 +54,8 @@ from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
 log: Final = logging.getLogger("quorate.storage")
 
 _now_s: Final[Callable[[], float]] = time.monotonic
-_LIVE_BYTES: Final = "rocksdb.estimate-live-data-size"
-_MEMTABLES_BYTES: Final = "rocksdb.size-all-mem-tables"
+_LIVE_BYTES_PROPERTY: Final = "rocksdb.estimate-live-data-size"
+_MEMTABLES_BYTES_PROPERTY: Final = "rocksdb.size-all-mem-tables"
 _FREE_FRACTION_AGE_MAX_SECONDS: Final = 1.0
 
 _FLUSH_BEFORE_COPY_S: Final = 5.0
@@ -71,10 +71,10 @@ class RocksDbEngine:
     """
 
     _families: list[Rdict]
-    _handles: list[ColumnFamily]
-    _getters: list[Callable[[bytes], bytes | None]]
+    _family_handles: list[ColumnFamily]
+    _getters_by_space: list[Callable[[bytes], bytes | None]]
     _commit: Callable[[WriteBatch], None]
-    _sequence: Callable[[], int]
+    _latest_sequence_number: Callable[[], int]
 
     def __init__(
         self,
@@ -91,8 +91,8 @@ class RocksDbEngine:
         self._failure: StorageError | None = None
         self.damage = ""
         """A description of the first damage that a read or a compaction has found, or empty."""
-        self._scans: WeakSet[RocksDbScan | RocksDbPin] = WeakSet()
-        self._free_measured = (float("-inf"), 1.0)
+        self._open_scans: WeakSet[RocksDbScan | RocksDbPin] = WeakSet()
+        self._cached_free_fraction = (float("-inf"), 1.0)
         self._directory_descriptor = -1
         self._high_water_mark = HighWaterMarkFile(path)
         mark = read_high_water_mark(path)
@@ -101,9 +101,9 @@ class RocksDbEngine:
         try:
             self._cache_handles(self._database)
             self._directory_descriptor = os.open(path, os.O_RDONLY)
-            sequence = self._sequence()
+            sequence = self._latest_sequence_number()
             self._report, self._marker = _begin_incarnation(path, sequence, damaged, mark)
-            self._presence = DirectoryCheck(path, path / DATABASE_NAME)
+            self._directory_check = DirectoryCheck(path, path / DATABASE_NAME)
             manifest = manifest_of(path / DATABASE_NAME)
             assert manifest is not None, "RocksDB has just opened it"
             self._high_water_mark.begin(self._marker.incarnation, sequence, manifest)
@@ -126,11 +126,11 @@ class RocksDbEngine:
             is_cold = reads.misses_cache((space, key))
         began_s = _now_s()
         try:
-            value = self._getters[space](key)
+            value = self._getters_by_space[space](key)
         except StorageError:
             raise
         except Exception as error:
-            raise self._read_failed(error) from error
+            raise self._handle_read_error(error) from error
         took_s = _now_s() - began_s
         if took_s > WAIT_MIN_S:
             reads.on_slow_get(took_s, is_cold)
@@ -138,7 +138,7 @@ class RocksDbEngine:
 
     def get_many(self, space: Space, keys: list[bytes]) -> list[bytes | None]:
         if self._closed:
-            self._refuse()
+            self._raise_closed()
         began_s = _now_s()
         try:
             found: list[bytes | None] = self._families[space].get(list(keys)) or []
@@ -160,35 +160,35 @@ class RocksDbEngine:
         self, space: Space, start: bytes, end: bytes, reverse: bool, options: ReadOptions
     ) -> Iterator[tuple[bytes, bytes]]:
         if self._closed:
-            self._refuse()
+            self._raise_closed()
         if start >= end:
             return iter(())
         try:
             scan = RocksDbScan(
-                self._families[space], self._path, start, end, reverse, self._read_failed, options, self.reads
+                self._families[space], self._path, start, end, reverse, self._handle_read_error, options, self.reads
             )
         except Exception as error:
-            raise self._read_failed(error) from error
-        self._scans.add(scan)
+            raise self._handle_read_error(error) from error
+        self._open_scans.add(scan)
         return scan
 
     def pin(self) -> RocksDbPin:
         if self._closed:
-            self._refuse()
-        if (self._families[Space.DATA].property_int_value(_MEMTABLES_BYTES) or 0) >= self._pinned_bytes_max:
+            self._raise_closed()
+        if (self._families[Space.DATA].property_int_value(_MEMTABLES_BYTES_PROPERTY) or 0) >= self._pinned_bytes_max:
             raise Overloaded("open snapshots are using too much memory; retry when the running exports have finished")
         try:
-            pin = RocksDbPin(self._families[Space.DATA], self._read_failed, self.reads)
+            pin = RocksDbPin(self._families[Space.DATA], self._handle_read_error, self.reads)
         except Exception as error:
-            raise self._read_failed(error) from error
-        self._scans.add(pin)
+            raise self._handle_read_error(error) from error
+        self._open_scans.add(pin)
         return pin
 
     def write(self, batch: Sequence[WriteOperation]) -> None:
         if self._closed:
-            self._refuse()
+            self._raise_closed()
         joined = WriteBatch(raw_mode=True)
-        put, handles = joined.put, self._handles
+        put, handles = joined.put, self._family_handles
         for space, key, value in batch:
             if value is None:
                 joined.delete(key, handles[space])
@@ -198,48 +198,48 @@ class RocksDbEngine:
 
     def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
         if self._closed:
-            self._refuse()
+            self._raise_closed()
         if start < end:
             joined = WriteBatch(raw_mode=True)
-            joined.delete_range(start, end, self._handles[space])
+            joined.delete_range(start, end, self._family_handles[space])
             self._write(joined)
 
     def _write(self, joined: WriteBatch) -> None:
         try:
             self._commit(joined)
-            self._high_water_mark.advance(self._sequence())
+            self._high_water_mark.advance(self._latest_sequence_number())
         except StorageError:
             raise
         except Exception as error:
-            raise self._write_failed(error) from error
+            raise self._handle_write_error(error) from error
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
         if self._closed:
-            self._refuse()
+            self._raise_closed()
         self._syncer.request(done)
 
     def data_bytes(self) -> int:
         if self._closed:
-            self._refuse()
+            self._raise_closed()
         measure = self._families[Space.DATA].property_int_value
         # The estimate covers only table files, and a small store has none. Empty memtables take some space too.
         has_unflushed = measure("rocksdb.num-entries-active-mem-table") or measure("rocksdb.num-immutable-mem-table")
         unflushed_bytes = measure("rocksdb.cur-size-all-mem-tables") if has_unflushed else 0
-        return (measure(_LIVE_BYTES) or 0) + (unflushed_bytes or 0)
+        return (measure(_LIVE_BYTES_PROPERTY) or 0) + (unflushed_bytes or 0)
 
     def free_fraction(self) -> float:
         if self._closed:
-            self._refuse()
-        measured_at, fraction = self._free_measured
+            self._raise_closed()
+        measured_at, fraction = self._cached_free_fraction
         now = time.monotonic()
         if now - measured_at >= _FREE_FRACTION_AGE_MAX_SECONDS:
-            self._presence.check()
+            self._directory_check.check()
             try:
                 status = os.statvfs(self._path)
             except OSError as error:
-                raise self._read_failed(error) from error
+                raise self._handle_read_error(error) from error
             fraction = status.f_bavail / status.f_blocks if status.f_blocks else 1.0
-            self._free_measured = (now, fraction)
+            self._cached_free_fraction = (now, fraction)
         return fraction
 
     def space(self) -> RocksDbSpace:
@@ -248,7 +248,7 @@ class RocksDbEngine:
 
     def check_directory(self) -> None:
         """Raise `StorageError` if the store's directory is missing, replaced or read-only."""
-        self._presence.check(files=False)
+        self._directory_check.check(files=False)
 
     def tables(self) -> dict[str, int]:
         """Return the size in bytes of each live table file, by name."""
@@ -296,13 +296,13 @@ class RocksDbEngine:
         if self._closed:
             return
         self._closed = True
-        self._getters = [_closed_getter(self._path)] * len(Space)
+        self._getters_by_space = [_make_failing_getter(self._path)] * len(Space)
         if not (self._syncer.stop() and self.reads.stop()):
             raise StorageError(
                 f"the disk under {self._path} does not respond, so the store was not closed cleanly. The next start "
                 "recovers it as after a crash"
             )
-        reported, sequence = self._failure, self._sequence()
+        reported, sequence = self._failure, self._latest_sequence_number()
         failure = reported or self._flush_all()
         self._release()
         suspect = self._marker.suspect or failure is not None
@@ -318,10 +318,10 @@ class RocksDbEngine:
     def _cache_handles(self, database: Rdict) -> None:
         """Cache the column family handles and methods that every request needs."""
         self._families = [database.get_column_family(FAMILY_NAMES[space]) for space in Space]
-        self._handles = [database.get_column_family_handle(FAMILY_NAMES[space]) for space in Space]
-        self._getters = [family.get for family in self._families]
+        self._family_handles = [database.get_column_family_handle(FAMILY_NAMES[space]) for space in Space]
+        self._getters_by_space = [family.get for family in self._families]
         self._commit = database.write
-        self._sequence = database.latest_sequence_number
+        self._latest_sequence_number = database.latest_sequence_number
 
     def _flush_log(self) -> None:
         """Sync the write-ahead log, in the sync thread. The first sync also removes any suspected loss of writes from
@@ -341,7 +341,7 @@ class RocksDbEngine:
     def _mark_failed(self, failure: StorageError) -> None:
         """Record the failure in the shutdown marker for the next start, if the disk allows. Runs in the sync thread."""
         self._failure = self._failure or failure
-        self._commit = _failed_commit(self._failure)
+        self._commit = _make_failing_commit(self._failure)
         self._marker = replace(self._marker, state="failed", suspect=True)
         with suppress(OSError):  # The marker still says "open", so the next start at least assumes an unclean shutdown.
             write_marker(self._path, self._marker)
@@ -358,22 +358,23 @@ class RocksDbEngine:
 
     def _release(self) -> None:
         """Drop every reference to RocksDB; the last one closes it and unlocks the directory."""
-        for scan in list(self._scans):
+        for scan in list(self._open_scans):
             scan.close()
-        self._commit = _failed_commit(StorageError(f"the store in {self._path} is closed; open it again"))
-        self._sequence = lambda: 0
+        self._commit = _make_failing_commit(StorageError(f"the store in {self._path} is closed; open it again"))
+        self._latest_sequence_number = lambda: 0
         self._high_water_mark.close()
         if self._directory_descriptor >= 0:
             os.close(self._directory_descriptor)
             self._directory_descriptor = -1
-        self._getters = [_closed_getter(self._path)] * len(Space)
-        self._handles.clear()  # Clear the list in place, because the traceback of a failed write may still refer to it.
+        self._getters_by_space = [_make_failing_getter(self._path)] * len(Space)
+        # Clear the list in place, because the traceback of a failed write may still refer to it.
+        self._family_handles.clear()
         for handle in (*self._families, self._database):
             with suppress(Exception):  # The handle is closed anyway, and `_flush_all` has reported the failed flush.
                 handle.close()
         self._families.clear()
 
-    def _read_failed(self, error: Exception) -> StorageError:
+    def _handle_read_error(self, error: Exception) -> StorageError:
         self._note_damage(error)
         return read_error(self._path, error)
 
@@ -381,15 +382,15 @@ class RocksDbEngine:
         if not self.damage and is_damage(error):
             self.damage = " ".join(str(error).split())
 
-    def _write_failed(self, error: Exception) -> StorageError:
+    def _handle_write_error(self, error: Exception) -> StorageError:
         # After a compaction has found a damaged block, RocksDB fails all writes with that error.
         self._note_damage(error)
         self._failure = failure = write_error(self._path, error)
-        self._commit = _failed_commit(failure)
+        self._commit = _make_failing_commit(failure)
         self._syncer.fail(failure)
         return failure
 
-    def _refuse(self) -> NoReturn:
+    def _raise_closed(self) -> NoReturn:
         raise StorageError(f"the store in {self._path} is closed; open it again")
 
 
@@ -428,14 +429,14 @@ def _compare_with_mark(last: Marker, sequence: int, mark: HighWaterMark | None) 
     return Witness.AGREES if known and sequence >= mark.sequence else Witness.DISAGREES
 
 
-def _closed_getter(path: Path) -> Callable[[bytes], bytes | None]:
+def _make_failing_getter(path: Path) -> Callable[[bytes], bytes | None]:
     def refuse(_key: bytes) -> bytes | None:
         raise StorageError(f"the store in {path} is closed; open it again")
 
     return refuse
 
 
-def _failed_commit(failure: StorageError) -> Callable[[WriteBatch], None]:
+def _make_failing_commit(failure: StorageError) -> Callable[[WriteBatch], None]:
     def refuse(_batch: WriteBatch) -> None:
         raise failure
 

@@ -25,7 +25,7 @@ from rocksdict import Rdict
 
 from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, STRICT_RECOVERY, options_for, purge_options
-from quorate.adapters.storage.snapshot import SETTINGS_NAME, Snapshot
+from quorate.adapters.storage.snapshot import SETTINGS_FILE_NAME, Snapshot
 from quorate.base.errors import StorageError
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
@@ -77,7 +77,7 @@ def _copy_files(database: Path, copy: Path) -> None:
         for name, log in logs.items():
             with (copy / name).open("xb") as out:
                 shutil.copyfileobj(log, out)
-        shutil.copyfile(database / SETTINGS_NAME, copy / SETTINGS_NAME)
+        shutil.copyfile(database / SETTINGS_FILE_NAME, copy / SETTINGS_FILE_NAME)
 
 
 def _prune_and_check(copy: Path) -> str:

@@ -16,30 +16,30 @@ from typing import Final
 
 _BLOCK_BYTES: Final = 32 * 1024
 _HEADER_BYTES: Final = 7
-_TYPE_AT: Final = 6
+_RECORD_TYPE_OFFSET: Final = 6
 _RECYCLED_TYPES: Final = frozenset({5, 6, 7, 8, 11, 131})
 """The record types that RocksDB writes only in recycled log files."""
 _ORDINARY_TYPE: Final = b"\x01"
 
 
-def blocking_records(log: Path) -> list[int]:
+def find_blocking_records(log: Path) -> list[int]:
     """The offsets of the records in `log` at which RocksDB's reader would hang. Raises `OSError`."""
     found = []
     with log.open("rb") as file:
         start = 0
         while block := file.read(_BLOCK_BYTES):
-            found += [start + at for at in _headers(block) if block[at + _TYPE_AT] in _RECYCLED_TYPES]
+            found += [start + at for at in _record_offsets(block) if block[at + _RECORD_TYPE_OFFSET] in _RECYCLED_TYPES]
             start += len(block)
     return found
 
 
 def fix_blocking_records(log: Path) -> list[int]:
     """Overwrite the record types in `log` that would make RocksDB hang, and return their offsets. Raises `OSError`."""
-    found = blocking_records(log)
+    found = find_blocking_records(log)
     if found:
         with log.open("r+b") as file:
             for at in found:
-                file.seek(at + _TYPE_AT)
+                file.seek(at + _RECORD_TYPE_OFFSET)
                 file.write(_ORDINARY_TYPE)
     return found
 
@@ -52,8 +52,8 @@ def complete_records_bytes(log: Path) -> int:
     start = whole = 0
     with log.open("rb") as file:
         while block := file.read(_BLOCK_BYTES):
-            for at in _headers(block):
-                end = at + _HEADER_BYTES + _length(block, at)
+            for at in _record_offsets(block):
+                end = at + _HEADER_BYTES + _record_length(block, at)
                 if end > len(block):
                     return start + at
                 whole = start + end
@@ -61,13 +61,13 @@ def complete_records_bytes(log: Path) -> int:
     return whole
 
 
-def _headers(block: bytes) -> Iterator[int]:
+def _record_offsets(block: bytes) -> Iterator[int]:
     """Yield the offset of each record in `block`, until a record's length is implausible."""
     at = 0
     while at + _HEADER_BYTES <= len(block):
         yield at
-        at += _HEADER_BYTES + _length(block, at)
+        at += _HEADER_BYTES + _record_length(block, at)
 
 
-def _length(block: bytes, at: int) -> int:
-    return int.from_bytes(block[at + 4 : at + _TYPE_AT], "little")
+def _record_length(block: bytes, at: int) -> int:
+    return int.from_bytes(block[at + 4 : at + _RECORD_TYPE_OFFSET], "little")

@@ -18,7 +18,7 @@ from rocksdict import DBRecoveryMode, Options, Rdict
 
 from quorate.adapters.storage.failures import is_corruption, is_lock_error, open_error
 from quorate.adapters.storage.high_water_mark import HighWaterMark, manifest_number
-from quorate.adapters.storage.rocksdb_logs import blocking_records, complete_records_bytes, fix_blocking_records
+from quorate.adapters.storage.rocksdb_logs import complete_records_bytes, find_blocking_records, fix_blocking_records
 from quorate.adapters.storage.rocksdb_options import FAMILY_NAMES, SALVAGING_RECOVERY, STRICT_RECOVERY, options_for
 from quorate.base.errors import DamagedStore, NewerFormat
 
@@ -115,7 +115,7 @@ def refuse_unknown_families(database: Path) -> None:
     """Raise `NewerFormat` if `database` has an unknown column family. It only reads, and ignores a damaged database."""
     try:
         manifest = manifest_of(database)
-        if manifest is None or blocking_records(manifest):
+        if manifest is None or find_blocking_records(manifest):
             return
         names = Rdict.list_cf(str(database), Options(raw_mode=True))
     except Exception:

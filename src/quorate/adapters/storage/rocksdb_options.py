@@ -50,7 +50,7 @@ _READAHEAD_BYTES: Final = 256 * KIB
 BACKGROUND_BYTES_PER_S_MAX: Final = 256 * MIB
 """The rate limit of flushes and compactions. It exceeds what one core can compact, so it only smooths bursts."""
 _RATE_LIMIT_REFILL_US: Final = 2_000
-_FAIRNESS: Final = 10
+_RATE_LIMITER_FAIRNESS: Final = 10
 """The rate limiter normally serves flushes first, but gives compactions priority once in this many refills. This is
 RocksDB's default."""
 _MEMTABLES_IN_BUDGET: Final = 8
@@ -108,7 +108,7 @@ def options_for(
     options.set_max_background_jobs(2)
     options.set_max_subcompactions(1)
     options.set_bytes_per_sync(1 * MIB)
-    options.set_ratelimiter(BACKGROUND_BYTES_PER_S_MAX, _RATE_LIMIT_REFILL_US, _FAIRNESS)
+    options.set_ratelimiter(BACKGROUND_BYTES_PER_S_MAX, _RATE_LIMIT_REFILL_US, _RATE_LIMITER_FAIRNESS)
     # Otherwise, closing an iterator may delete table files on the event loop.
     options.set_avoid_unnecessary_blocking_io(True)
     options.set_keep_log_file_num(2)

@@ -47,7 +47,7 @@ class RocksDbReads:
         self._families = families
         self._deliver = deliver
         self._is_slow_at_first = is_slow
-        self._on_speed: Callable[[bool], None] = lambda is_slow: None
+        self._on_speed_change: Callable[[bool], None] = lambda is_slow: None
         self.waited_ms = 0.0
         self.gets_to_check = 0
         """How many of the next gets the engine checks with `misses_cache`. Each slow get restarts this countdown."""
@@ -62,7 +62,7 @@ class RocksDbReads:
     # --- The speed of the disk ---
 
     def watch(self, on_speed: Callable[[bool], None]) -> None:
-        self._on_speed = on_speed
+        self._on_speed_change = on_speed
         on_speed(self._is_slow_at_first)
 
     def misses_cache(self, row: Row) -> bool:
@@ -77,17 +77,17 @@ class RocksDbReads:
         self._slow_gets = self._slow_gets + was_cold if self.gets_to_check else 0
         self.gets_to_check = FAST_READS
         if was_cold and self._slow_gets >= SLOW_READS:
-            self._on_speed(True)
+            self._on_speed_change(True)
 
     def is_cold(self, row: Row) -> bool:
         if not self.misses_cache(row):
             return False
         if monotonic() < self._next_sample_s:
             return True
-        self._sample(row)
+        self._sample_read_speed(row)
         return False
 
-    def _sample(self, row: Row) -> None:
+    def _sample_read_speed(self, row: Row) -> None:
         began_s = monotonic()
         with suppress(Exception):  # The caller's own read reports the failure.
             self._families[row[0]].get(row[1])
@@ -98,13 +98,13 @@ class RocksDbReads:
             self._fast_samples, self._next_sample_s = 0, began_s + took_s / _SAMPLING_SHARE
         elif self._fast_samples >= FAST_READS:
             self._fast_samples = self._slow_gets = 0
-            self._on_speed(False)
+            self._on_speed_change(False)
 
     # --- Threads ---
 
     def warm(self, row: Row, done: Callable[[Row], None]) -> None:
         self._prefetches_in_flight += 1
-        self._submit(partial(self._warm, row, done))
+        self._submit(partial(self._prefetch_row, row, done))
 
     def open_tables(self, keys: list[bytes]) -> None:
         """Open the table files in the background by reading one key of each. At startup, RocksDB opens only a few."""
@@ -141,15 +141,15 @@ class RocksDbReads:
             with suppress(Exception):  # The read on the event loop reports the failure.
                 self._families[space].get(list(keys))
 
-    def _warm(self, row: Row, done: Callable[[Row], None]) -> None:
+    def _prefetch_row(self, row: Row, done: Callable[[Row], None]) -> None:
         self._read_into_cache(row[0], [row[1]])
         self._prefetched_rows.append((row, done))
         if not self._is_report_due:
             self._is_report_due = True
             with suppress(RuntimeError):  # The event loop is closed, so no request is waiting.
-                self._deliver(self._report)
+                self._deliver(self._report_prefetched_rows)
 
-    def _report(self) -> None:
+    def _report_prefetched_rows(self) -> None:
         self._is_report_due = False
         while self._prefetched_rows and not self._has_stopped:
             row, done = self._prefetched_rows.popleft()

@@ -25,15 +25,15 @@ from quorate.interface.reports.compaction import DiskRoom, Usage
 SLICE_FREE_BYTES: Final = 512 * MIB
 """The free space that compacting one slice needs. RocksDB stops all writes if a compaction runs out of space."""
 FLUSH_TIMEOUT_S: Final = 15.0
-_ERRORS: Final = "rocksdb.background-errors"
+_BACKGROUND_ERRORS_PROPERTY: Final = "rocksdb.background-errors"
 
 Slice = tuple[int, bytes | None, bytes | None]
 """A range to compact: column family, first key and last key. None means that the range is open at that end."""
 IDLE_FLUSH_TIMEOUT_S: Final = 600.0
-_INTERVAL_S: Final = 0.005
-_QUIET_S: Final = 0.1
+_FLUSH_POLL_INTERVAL_S: Final = 0.005
+_FLUSH_QUIET_S: Final = 0.1
 """If no flush has run for this long, a flush request has been either completed or dropped."""
-_REQUESTS_MAX: Final = 3
+_FLUSH_REQUESTS_MAX: Final = 3
 
 
 class RocksDbSpace:
@@ -66,9 +66,11 @@ class RocksDbSpace:
         with self._as_storage_errors():
             disk = shutil.disk_usage(self._path)
             memory_bytes = self._sum_property("rocksdb.cur-size-all-mem-tables")
-            return DiskRoom(disk.total, disk.free, memory_bytes + self._merged_bytes(MERGE_BYTES_MAX, memory_bytes))
+            return DiskRoom(
+                disk.total, disk.free, memory_bytes + self._compaction_bytes_max(MERGE_BYTES_MAX, memory_bytes)
+            )
 
-    def _merged_bytes(self, deeper_bytes: int, memory_bytes: int = 0) -> int:
+    def _compaction_bytes_max(self, deeper_bytes: int, memory_bytes: int = 0) -> int:
         """Return the most bytes that a compaction can write if it merges all level-0 tables with `deeper_bytes` of
         deeper tables."""
         flushed_bytes = self._sum_property("rocksdb.num-files-at-level0") * TABLE_FILE_BYTES
@@ -103,7 +105,7 @@ class RocksDbSpace:
         # Otherwise RocksDB may move a table to the last level without rewriting it, and keep its deleted values.
         options.set_bottommost_level_compaction(BottommostLevelCompaction.force_optimized())
         with self._as_storage_errors():
-            needed_bytes = self._merged_bytes(SLICE_FREE_BYTES)
+            needed_bytes = self._compaction_bytes_max(SLICE_FREE_BYTES)
             if shutil.disk_usage(self._path).free < needed_bytes:
                 raise StorageError(
                     f"a compaction needs {needed_bytes // MIB + 1} MiB of free space in {self._path}. Free some "
@@ -129,9 +131,9 @@ def compact_range(
     families: list[Rdict], space: int, first: bytes | None, last: bytes | None, options: CompactOptions
 ) -> None:
     """Compact a key range. Raises `OSError` if RocksDB counts a new background error, which the binding would hide."""
-    errors = families[Space.DATA].property_int_value(_ERRORS)
+    errors = families[Space.DATA].property_int_value(_BACKGROUND_ERRORS_PROPERTY)
     families[space].compact_range(first, last, options)
-    if families[Space.DATA].property_int_value(_ERRORS) != errors:
+    if families[Space.DATA].property_int_value(_BACKGROUND_ERRORS_PROPERTY) != errors:
         # A flush raises the failed compaction's own error, unless RocksDB has already recovered from it.
         families[space].flush(False)
         raise OSError("a compaction has failed; the cause is in the file LOG in the store's directory")
@@ -152,13 +154,13 @@ def flush_busy(family: Rdict, timeout_s: float) -> None:
     repeated only if it seems to have been dropped.
     """
     deadline = time.monotonic() + timeout_s
-    for _ in range(_REQUESTS_MAX):
+    for _ in range(_FLUSH_REQUESTS_MAX):
         family.flush(False)
         running_s = time.monotonic()
-        while time.monotonic() < running_s + _QUIET_S:
+        while time.monotonic() < running_s + _FLUSH_QUIET_S:
             if not family.property_int_value("rocksdb.num-immutable-mem-table") or time.monotonic() > deadline:
                 return
-            time.sleep(_INTERVAL_S)
+            time.sleep(_FLUSH_POLL_INTERVAL_S)
             if family.property_int_value("rocksdb.num-running-flushes"):
                 running_s = time.monotonic()
 
@@ -173,7 +175,7 @@ def flush_idle(family: Rdict) -> None:
             raise TimeoutError(
                 f"writing the memtables to disk took longer than {IDLE_FLUSH_TIMEOUT_S:.0f} s. Check the disk"
             )
-        time.sleep(_INTERVAL_S)
+        time.sleep(_FLUSH_POLL_INTERVAL_S)
         family.flush(False)
     # The memtables are empty by now, so this call only raises the error of the last flush, if there was one.
     family.flush()

@@ -27,7 +27,7 @@ import msgspec
 from rocksdict import Rdict, WriteBatch
 
 from quorate.adapters.storage.atomic_files import replace_file, sync_directory
-from quorate.adapters.storage.failures import damaged_store, explain_error
+from quorate.adapters.storage.failures import damaged_store_error, explain_error
 from quorate.adapters.storage.high_water_mark import high_water_mark_file, read_high_water_mark
 from quorate.adapters.storage.readable import END, Gap, readable_pairs
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME, manifest_is_truncated, manifest_of
@@ -43,27 +43,29 @@ from quorate.base.errors import DamagedBlock, StorageError
 from quorate.base.limits import MIB
 from quorate.base.ports import Space, Witness
 
-DAMAGED_NAME: Final = "damaged"
-GAPS_NAME: Final = "gaps.json"
-_NEW_NAME: Final = "rebuilding"
-_READY_NAME: Final = "rebuilt"
-_OLD_NAME: Final = "replaced"
+DAMAGED_FOLDER_NAME: Final = "damaged"
+GAPS_FILE_NAME: Final = "gaps.json"
+_REBUILDING_FOLDER_NAME: Final = "rebuilding"
+_REBUILT_FOLDER_NAME: Final = "rebuilt"
+_REPLACED_FOLDER_NAME: Final = "replaced"
 _BATCH_BYTES: Final = MIB
-_MEMORY_BYTES: Final = 64 * MIB
+_WRITE_BUFFER_BYTES: Final = 64 * MIB
 _FREE_FRACTION_MIN: Final = 0.03
 """The share of the disk that must remain free after the copy, because a node with less refuses writes."""
-LOST_WRITES_NAME: Final = "LOST_WRITES"
-_TEXT: Final = b"This store's log was damaged, and acknowledged writes are lost. Delete this file to accept that.\n"
+LOST_WRITES_FILE_NAME: Final = "LOST_WRITES"
+_LOST_WRITES_TEXT: Final = (
+    b"This store's log was damaged, and acknowledged writes are lost. Delete this file to accept that.\n"
+)
 
 
-def prepare(store: Path) -> None:
+def finish_interrupted_salvage(store: Path) -> None:
     """Finish an interrupted salvage, before the store is opened. Raises `OSError`.
 
     Raises `DamagedStore` if the manifest is truncated, because RocksDB would delete the tables that it no longer lists.
     """
     _swap_in_rebuilt(store)
     if _manifest_lacks_tables(store):
-        raise damaged_store(store, "the end of its manifest is missing")
+        raise damaged_store_error(store, "the end of its manifest is missing")
     if log_was_changed(store):
         note_if_log_is_short(store)
 
@@ -71,7 +73,7 @@ def prepare(store: Path) -> None:
 def refuse_lossy_log_truncation(store: Path) -> None:
     """Raise `DamagedStore` if intact writes follow the damage in the log. RocksDB would discard them."""
     if _log_has_hole(store):
-        raise damaged_store(store, "there is a damaged record in the middle of its log")
+        raise damaged_store_error(store, "there is a damaged record in the middle of its log")
     note_if_log_is_short(store)
 
 
@@ -92,7 +94,7 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
     `check` may refuse by raising `StorageError`. After any `StorageError` or `OSError`, no file has been lost.
     """
     _check_free_space(store)
-    new = store / _NEW_NAME
+    new = store / _REBUILDING_FOLDER_NAME
     shutil.rmtree(new, ignore_errors=True)
     if _log_has_hole(store):
         note_lost_writes(store)
@@ -101,11 +103,11 @@ def salvage(store: Path, check: Callable[[Snapshot], None] = lambda snapshot: No
         with closing(_open_snapshot(store)) as snapshot:
             check(snapshot)
             count = _copy_readable_pairs(snapshot, new, gaps.append)
-        _set_aside(store, gaps)
+        _keep_damaged_files(store, gaps)
         last = read_marker(store)
         incarnation, before = (0, 0) if last is None else (last.incarnation, last.before)
         write_marker(store, Marker("failed", incarnation, before, 0, True, Witness.DISAGREES))
-        new.rename(store / _READY_NAME)
+        new.rename(store / _REBUILT_FOLDER_NAME)
     finally:
         shutil.rmtree(new, ignore_errors=True)
     _swap_in_rebuilt(store)
@@ -118,9 +120,9 @@ def kept_gaps(store: Path) -> list[Gap]:
     If such a list is itself unreadable, it counts as one range over all keys.
     """
     found: list[Gap] = []
-    for folder in sorted((store / DAMAGED_NAME).glob("[0-9]*")):
+    for folder in sorted((store / DAMAGED_FOLDER_NAME).glob("[0-9]*")):
         try:
-            found += msgspec.json.decode((folder / GAPS_NAME).read_bytes(), type=list[Gap])
+            found += msgspec.json.decode((folder / GAPS_FILE_NAME).read_bytes(), type=list[Gap])
         except (OSError, msgspec.DecodeError):
             found.append(Gap(Space.DATA, b"", END))
     return found
@@ -170,7 +172,7 @@ def _check_free_space(store: Path) -> None:
 
 def _copy_readable_pairs(snapshot: Snapshot, new: Path, on_gap: Callable[[Gap], None]) -> int:
     try:
-        with closing(Rdict(str(new), *options_for(_BATCH_BYTES, _MEMORY_BYTES, STRICT_RECOVERY))) as database:
+        with closing(Rdict(str(new), *options_for(_BATCH_BYTES, _WRITE_BUFFER_BYTES, STRICT_RECOVERY))) as database:
             count = sum(
                 _write_pairs(database, space, readable_pairs(snapshot, space, b"", END, on_gap)) for space in Space
             )
@@ -197,31 +199,31 @@ def _write_pairs(database: Rdict, space: Space, pairs: Iterator[tuple[bytes, byt
     return count
 
 
-def _set_aside(store: Path, gaps: list[Gap]) -> None:
-    kept = store / DAMAGED_NAME
+def _keep_damaged_files(store: Path, gaps: list[Gap]) -> None:
+    kept = store / DAMAGED_FOLDER_NAME
     folder = kept / str(1 + max((int(one.name) for one in kept.glob("*") if one.name.isdecimal()), default=0))
     folder.mkdir(parents=True)
     for file in (store / DATABASE_NAME).iterdir():
         if file.is_file():
             os.link(file, folder / file.name)
-    replace_file(folder / GAPS_NAME, msgspec.json.encode(gaps))
+    replace_file(folder / GAPS_FILE_NAME, msgspec.json.encode(gaps))
     sync_directory(kept)
 
 
 def _swap_in_rebuilt(store: Path) -> None:
     """Replace the damaged database with the rebuilt one, if a rebuild has finished."""
-    if (store / _READY_NAME).is_dir():
+    if (store / _REBUILT_FOLDER_NAME).is_dir():
         with suppress(FileNotFoundError):  # An interrupted earlier attempt has already moved the damaged database.
-            (store / DATABASE_NAME).rename(store / _OLD_NAME)
-        (store / _READY_NAME).rename(store / DATABASE_NAME)
+            (store / DATABASE_NAME).rename(store / _REPLACED_FOLDER_NAME)
+        (store / _REBUILT_FOLDER_NAME).rename(store / DATABASE_NAME)
         sync_directory(store)
-    shutil.rmtree(store / _OLD_NAME, ignore_errors=True)
+    shutil.rmtree(store / _REPLACED_FOLDER_NAME, ignore_errors=True)
 
 
 def note_lost_writes(store: Path) -> None:
     """Create the flag file that records a loss of acknowledged writes. Call this before the damaged log is replaced.
     Raises `OSError`."""
-    replace_file(store / LOST_WRITES_NAME, _TEXT)
+    replace_file(store / LOST_WRITES_FILE_NAME, _LOST_WRITES_TEXT)
 
 
 def note_if_log_is_short(store: Path) -> None:

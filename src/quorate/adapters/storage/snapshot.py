@@ -18,7 +18,7 @@ from rocksdict import AccessType, Options, Rdict
 
 from quorate.adapters.storage.failures import read_error
 from quorate.adapters.storage.high_water_mark import manifest_number
-from quorate.adapters.storage.rocksdb_logs import blocking_records, fix_blocking_records
+from quorate.adapters.storage.rocksdb_logs import find_blocking_records, fix_blocking_records
 from quorate.adapters.storage.rocksdb_open import manifest_of
 from quorate.adapters.storage.rocksdb_options import (
     FAMILY_NAMES,
@@ -36,7 +36,7 @@ _CACHE_BYTES: Final = 8 * MIB
 """The block cache can be small, because each block is read only once."""
 _OPEN_FILES_MAX: Final = 32
 """The limit of open files for one copy. It is low because a restore opens the copies of all nodes together."""
-SETTINGS_NAME: Final = "rocksdict-config.json"
+SETTINGS_FILE_NAME: Final = "rocksdict-config.json"
 """The settings file of `rocksdict`, which it rewrites whenever it opens a database."""
 
 
@@ -56,26 +56,26 @@ class Snapshot:
         self._directory = directory
         self.dropped_tables: list[str] = []
         """The names of the damaged tables that were left out, if the store was opened `without_manifest`."""
-        self._whole_tables: Snapshot | None = None
+        self._intact_tables_snapshot: Snapshot | None = None
         try:
-            self._links = tempfile.TemporaryDirectory(prefix="quorate-")
+            self._links_directory = tempfile.TemporaryDirectory(prefix="quorate-")
         except FileNotFoundError:  # In a container, the data volume may be the only place for temporary files.
-            self._links = tempfile.TemporaryDirectory(prefix="quorate-", dir=directory.parent)
+            self._links_directory = tempfile.TemporaryDirectory(prefix="quorate-", dir=directory.parent)
         of_torn_log = SKIPPING_RECOVERY if damaged or without_manifest else SALVAGING_RECOVERY
         options, families = options_for(_CACHE_BYTES, _CACHE_BYTES, of_torn_log if of_node else STRICT_RECOVERY)
         options.set_max_open_files(_OPEN_FILES_MAX)
         options.set_paranoid_checks(not damaged)
         try:
-            _link(directory, Path(self._links.name))
+            _link_store_files(directory, Path(self._links_directory.name))
             if without_manifest:
-                _declare_families(directory, Path(self._links.name))
-                self.dropped_tables = _make_manifest(Path(self._links.name))
+                _declare_families(directory, Path(self._links_directory.name))
+                self.dropped_tables = _make_manifest(Path(self._links_directory.name))
             elif damaged:
-                _recreate_current_file(Path(self._links.name))
-            self._database = Rdict(self._links.name, options, families, AccessType.read_only(False))
+                _recreate_current_file(Path(self._links_directory.name))
+            self._database = Rdict(self._links_directory.name, options, families, AccessType.read_only(False))
             self._families = [self._database.get_column_family(FAMILY_NAMES[space]) for space in Space]
         except Exception as error:
-            self._links.cleanup()
+            self._links_directory.cleanup()
             raise read_error(directory, error) from error
 
     def scan(self, space: Space, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
@@ -93,9 +93,9 @@ class Snapshot:
     def keys_in_intact_tables(self, space: Space, start: bytes, end: bytes) -> Iterator[bytes]:
         """Yield the keys in the log and the intact tables. A damaged table may have replaced or deleted any of them."""
         with suppress(DamagedBlock):
-            if self._whole_tables is None:
-                self._whole_tables = Snapshot(self._directory, of_node=True, without_manifest=True)
-            for key, _ in self._whole_tables.scan(space, start, end):
+            if self._intact_tables_snapshot is None:
+                self._intact_tables_snapshot = Snapshot(self._directory, of_node=True, without_manifest=True)
+            for key, _ in self._intact_tables_snapshot.scan(space, start, end):
                 yield key
 
     def sequence(self) -> int:
@@ -107,14 +107,14 @@ class Snapshot:
 
     def close(self) -> None:
         """Close the store. Drop all unfinished scans first. Safe to call twice."""
-        if self._whole_tables is not None:
-            self._whole_tables.close()
-            self._whole_tables = None
+        if self._intact_tables_snapshot is not None:
+            self._intact_tables_snapshot.close()
+            self._intact_tables_snapshot = None
         for family in self._families:
             family.close()
         self._families.clear()
         self._database.close()
-        self._links.cleanup()
+        self._links_directory.cleanup()
 
 
 def _recreate_current_file(links: Path) -> None:
@@ -160,11 +160,11 @@ def _make_manifest(links: Path) -> list[str]:
     return sorted(table.name for table in links.glob("lost/*.sst") if table.is_symlink())
 
 
-def _link(directory: Path, links: Path) -> None:
+def _link_store_files(directory: Path, links: Path) -> None:
     for file in directory.iterdir():
-        if file.name in (SETTINGS_NAME, "LOCK", "IDENTITY") or file.name.startswith(("LOG", "OPTIONS-")):
+        if file.name in (SETTINGS_FILE_NAME, "LOCK", "IDENTITY") or file.name.startswith(("LOG", "OPTIONS-")):
             continue  # RocksDB or its binding would overwrite this file through the link.
-        if (file.suffix == ".log" or file.name.startswith("MANIFEST-")) and blocking_records(file):
+        if (file.suffix == ".log" or file.name.startswith("MANIFEST-")) and find_blocking_records(file):
             fix_blocking_records(shutil.copyfile(file, links / file.name))
         else:
             (links / file.name).symlink_to(file.absolute())

@@ -37,7 +37,7 @@ from quorate.net.codec import Codec, encode_messages
 from quorate.net.framing import FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, NONCE_BYTES, Credentials, Handshake, HandshakeRefused, Identity, Role
 
-_CHUNK_BYTES = 256 * KIB
+_READ_CHUNK_BYTES = 256 * KIB
 _CODEC = Codec(messages)
 
 
@@ -57,7 +57,7 @@ async def ask(address: str, candidacy: Candidacy, secret: bytes, cluster_id: str
     # Offer the lowest feature level, so that even an old release answers, and can be refused with advice on upgrading.
     identity = Identity(cluster_id, CANDIDATE, candidacy.id, candidacy.name, wire_version_min=FIRST_LEVEL)
     handshake = Handshake(Role.DIALER, identity, Credentials((secret,)), {}, token_bytes(NONCE_BYTES))
-    async with asyncio.timeout(CANDIDACY_TIMEOUT_MS / 1000), _connected(address, tls) as link:
+    async with asyncio.timeout(CANDIDACY_TIMEOUT_MS / 1000), _open_connection(address, tls) as link:
         body = handshake.start(link.channel)
         while body is not None:
             link.write(body)
@@ -85,7 +85,7 @@ async def answer_candidates(
     answers: dict[asyncio.Task[None], None] = {}
     candidacy = replace(candidacy, key="")
 
-    async def converse(link: _Link) -> None:
+    async def converse(link: _FramedConnection) -> None:
         identity = Identity("", CANDIDATE, candidacy.id, candidacy.name, wall_ms=int(time.time() * 1000))
         handshake = Handshake(Role.ACCEPTOR, identity, Credentials((secret,)), {}, token_bytes(NONCE_BYTES))
         handshake.start(tls.channel)
@@ -98,7 +98,7 @@ async def answer_candidates(
                 link.write(encode_messages([candidacy]))
 
     async def answer(reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
-        link = _Link(reader, writer)
+        link = _FramedConnection(reader, writer)
         try:
             async with asyncio.timeout(CANDIDACY_TIMEOUT_MS / 1000):
                 await converse(link)
@@ -139,14 +139,14 @@ class Hello(NamedTuple):
     """The feature level of the node's ring, if it is a member."""
 
 
-async def cluster_at(address: str, node_id: str, secrets: tuple[bytes, ...], tls: PeerTls) -> tuple[str, bool]:
+async def fetch_cluster_id(address: str, node_id: str, secrets: tuple[bytes, ...], tls: PeerTls) -> tuple[str, bool]:
     """Return the cluster id that the member at `address` reports, and whether it has proved one of `secrets`.
 
     Raises `PeerError` if there is no member, and `OSError` on a network error or timeout.
     """
     identity = Identity("", CANDIDATE, node_id, "a member that starts")
     handshake = Handshake(Role.DIALER, identity, Credentials(secrets), {}, token_bytes(NONCE_BYTES))
-    async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _connected(address, tls) as link:
+    async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _open_connection(address, tls) as link:
         link.write(handshake.start(link.channel) or b"")
         proof = handshake.receive(await link.read_frame())
         if not handshake.peer_cluster_id:
@@ -161,7 +161,7 @@ async def cluster_at(address: str, node_id: str, secrets: tuple[bytes, ...], tls
         return handshake.peer_cluster_id, handshake.done
 
 
-async def hello_of(address: str, node_id: str, tls: PeerTls) -> Hello:
+async def fetch_hello(address: str, node_id: str, tls: PeerTls) -> Hello:
     """Return the first handshake message of the node at `address`, whatever its feature level. Neither side
     authenticates.
 
@@ -172,7 +172,7 @@ async def hello_of(address: str, node_id: str, tls: PeerTls) -> Hello:
         "", CANDIDATE, node_id, "a member that starts", wire_version_min=FIRST_LEVEL, admits_lower_levels=True
     )
     handshake = Handshake(Role.DIALER, identity, _PLACEHOLDER_CREDENTIALS, {}, token_bytes(NONCE_BYTES))
-    async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _connected(address, tls) as link:
+    async with asyncio.timeout(CLUSTER_ASK_TIMEOUT_MS / 1000), _open_connection(address, tls) as link:
         link.write(handshake.start() or b"")
         handshake.receive(await link.read_frame())
         return Hello(handshake.peer_cluster_id, handshake.peer_wall_ms, handshake.peer_level)
@@ -181,12 +181,12 @@ async def hello_of(address: str, node_id: str, tls: PeerTls) -> Hello:
 _PLACEHOLDER_CREDENTIALS = Credentials((b"no secret",))
 
 
-class _Link:
+class _FramedConnection:
     def __init__(self, reader: asyncio.StreamReader, writer: asyncio.StreamWriter) -> None:
         self.channel = channel_of(writer.transport)
         self._reader = reader
         self._writer = writer
-        self._frames = FrameReader(HANDSHAKE_FRAME_BYTES_MAX)
+        self._frame_reader = FrameReader(HANDSHAKE_FRAME_BYTES_MAX)
         self._received_frames: list[bytes] = []
 
     def write(self, body: bytes) -> None:
@@ -194,19 +194,19 @@ class _Link:
 
     def allow_full_frames(self) -> None:
         """Allow frames of full size, once the peer is authenticated."""
-        self._frames.limit_bytes = FRAME_BYTES_MAX
+        self._frame_reader.limit_bytes = FRAME_BYTES_MAX
 
     async def read_frame(self) -> bytes:
         while not self._received_frames:
-            chunk = await self._reader.read(_CHUNK_BYTES)
+            chunk = await self._reader.read(_READ_CHUNK_BYTES)
             if not chunk:
                 raise ConnectionResetError("the member closed the connection")
-            self._received_frames.extend(bytes(body) for _, body in self._frames.frames(chunk))
+            self._received_frames.extend(bytes(body) for _, body in self._frame_reader.frames(chunk))
         return self._received_frames.pop(0)
 
 
 @asynccontextmanager
-async def _connected(address: str, tls: PeerTls) -> AsyncIterator[_Link]:
+async def _open_connection(address: str, tls: PeerTls) -> AsyncIterator[_FramedConnection]:
     reader = asyncio.StreamReader()
     protocol = asyncio.StreamReaderProtocol(reader)
     try:
@@ -217,6 +217,6 @@ async def _connected(address: str, tls: PeerTls) -> AsyncIterator[_Link]:
         ) from None
     writer = asyncio.StreamWriter(transport, protocol, reader, asyncio.get_running_loop())
     try:
-        yield _Link(reader, writer)
+        yield _FramedConnection(reader, writer)
     finally:
         writer.close()

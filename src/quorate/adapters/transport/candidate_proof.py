@@ -19,13 +19,13 @@ from cryptography.exceptions import InvalidSignature
 from cryptography.hazmat.primitives.asymmetric.ed25519 import Ed25519PrivateKey, Ed25519PublicKey
 from msgspec.structs import replace
 
-from quorate.base.plain_text import shell_word
-from quorate.metadata.contents import of_value, without_secrets
+from quorate.base.plain_text import quote_shell_word
+from quorate.metadata.contents import decode_ring_value, without_secrets
 from quorate.metadata.messages import CandidacyReply
 from quorate.net.address import split_address
 
-_PURPOSE: Final = b"quorate candidate "
-_PUBLIC_DIGITS: Final = 64
+_SIGNATURE_PREFIX: Final = b"quorate candidate "
+_PUBLIC_KEY_DIGITS: Final = 64
 
 
 def public_key(private: str) -> str:
@@ -35,16 +35,16 @@ def public_key(private: str) -> str:
 
 def proof_of(private: str, channel: bytes) -> str:
     """Return the public key and the signature that prove possession of `private` on the connection `channel`."""
-    signature = Ed25519PrivateKey.from_private_bytes(bytes.fromhex(private)).sign(_PURPOSE + channel)
+    signature = Ed25519PrivateKey.from_private_bytes(bytes.fromhex(private)).sign(_SIGNATURE_PREFIX + channel)
     return public_key(private) + signature.hex()
 
 
 def proven_key(proof: str, channel: bytes) -> str:
     """Return the public key in `proof` if its signature is valid for the connection `channel`, or else ""."""
-    public = proof[:_PUBLIC_DIGITS]
+    public = proof[:_PUBLIC_KEY_DIGITS]
     try:
-        signature = bytes.fromhex(proof[_PUBLIC_DIGITS:])
-        Ed25519PublicKey.from_public_bytes(bytes.fromhex(public)).verify(signature, _PURPOSE + channel)
+        signature = bytes.fromhex(proof[_PUBLIC_KEY_DIGITS:])
+        Ed25519PublicKey.from_public_bytes(bytes.fromhex(public)).verify(signature, _SIGNATURE_PREFIX + channel)
     except (ValueError, InvalidSignature):
         return ""
     return public
@@ -55,25 +55,25 @@ async def check_identity_reply(reply: CandidacyReply, remote: str) -> CandidacyR
 
     Otherwise return a reply that withholds the identity and tells the operator what to do.
     """
-    member = next(member for member in of_value(reply.ring).ring.members if member.id == reply.returns_as)
+    member = next(member for member in decode_ring_value(reply.ring).ring.members if member.id == reply.returns_as)
     host, port = split_address(member.peer_address)
     asking = split_address(remote)[0]
     try:
         found = await asyncio.get_running_loop().getaddrinfo(host, port, type=socket.SOCK_STREAM)
     except OSError:
         found = []
-    if any(_is_same(asking, str(address[0])) for *_, address in found):
+    if any(_is_same_address(asking, str(address[0])) for *_, address in found):
         return reply
     text = (
         f"{member.name} is a member at {member.peer_address}, and this node connects from {asking}. Start it there, or"
         " start it with --cluster FILE, a copy of a running member's cluster.json. To use another machine instead,"
         " start a new node there with another --name, and run"
-        f" `quorate replace {shell_word(member.name)} --by NAME --stopped`"
+        f" `quorate replace {quote_shell_word(member.name)} --by NAME --stopped`"
     )
     return replace(reply, ring=without_secrets(reply.ring), returns_as="", waits_for=text)
 
 
-def _is_same(asking: str, address: str) -> bool:
+def _is_same_address(asking: str, address: str) -> bool:
     """True if the addresses are equal, or are both loopback addresses. A host's name may resolve to one loopback
     address while its connections come from another."""
     one, other = ipaddress.ip_address(asking.partition("%")[0]), ipaddress.ip_address(address.partition("%")[0])

@@ -46,7 +46,7 @@ from quorate.metadata.messages import Candidacy, CandidacyReply
 from quorate.net.address import join_address
 from quorate.net.age import FrameAge
 from quorate.net.codec import LARGE_BODY_BYTES, MESSAGE_BYTES_MAX, PING, Codec, encode_messages
-from quorate.net.compression import COMPRESSED, Compressor, decompress
+from quorate.net.compression import COMPRESSED_MARKER, Compressor, decompress
 from quorate.net.framing import BODY_BYTES_MAX, Body, FrameReader, frame_header
 from quorate.net.handshake import CANDIDATE, Handshake, HandshakeRefused, RefusalCode
 from quorate.net.messages import PeerMessage
@@ -127,14 +127,14 @@ class PeerConnection:
         self._monotonic_ms = clock.monotonic_ms
         self._scheduler = scheduler
         self._transport: asyncio.Transport | None = None
-        self._timeout: Cancellable | None = None
-        self._reader = FrameReader(HANDSHAKE_FRAME_BYTES_MAX)
+        self._handshake_timer: Cancellable | None = None
+        self._frame_reader = FrameReader(HANDSHAKE_FRAME_BYTES_MAX)
         self._on_frame: Callable[[float, Body], None] = self._on_handshake_frame
-        self._welcome: bytes | None = None
+        self._welcome_frame: bytes | None = None
         """The last frame of the handshake, which is sent when the peer is admitted."""
         self._address_check: asyncio.Task[None] | None = None
         """The task that checks a candidate's address before it is given a member's identity."""
-        self._age = FrameAge()
+        self._frame_age = FrameAge()
         self._messages_to_deliver: list[PeerMessage] = []
         self._silent_ticks = 0
         self._frames_out_at_tick = 0
@@ -143,8 +143,8 @@ class PeerConnection:
         """True while the socket's buffer is full."""
         self._unsent_pieces: deque[bytes | memoryview] = deque()
         """The pieces of frames that wait for room in the socket's buffer."""
-        self._held_bytes = 0
-        self._queue: list[PeerMessage] = []
+        self._unsent_bytes = 0
+        self._queued_messages: list[PeerMessage] = []
         self._queued_bytes = 0
         self._room_bytes = MESSAGE_BYTES_MAX
         """`send` can queue this many bytes without further checks: they fit in both the output buffer and one frame."""
@@ -163,16 +163,16 @@ class PeerConnection:
         if not self._owner.connection_opened(self):
             self.end(None)
             return
-        self._timeout = self._scheduler.call_later(HANDSHAKE_TIMEOUT_MS, self._on_handshake_timeout)
+        self._handshake_timer = self._scheduler.call_later(HANDSHAKE_TIMEOUT_MS, self._on_handshake_timeout)
         first = self._handshake.start(self._channel or channel_of(transport))
         if first is not None:
-            self._write(first)
+            self._write_frame(first)
 
     def data_received(self, data: bytes) -> None:
         self._silent_ticks = 0
         self.received_ms = self._monotonic_ms()
         try:
-            for sent_ms, body in self._reader.frames(data):
+            for sent_ms, body in self._frame_reader.frames(data):
                 self._on_frame(sent_ms, body)
         except PeerError as error:
             self._end_with_error(error)
@@ -212,19 +212,19 @@ class PeerConnection:
 
     def admit(self, number: int, counters: PeerCounters, far: bool = False) -> None:
         """Admit the peer as member `number`. If it is `far`, in another region, frames are compressed."""
-        welcome, self._welcome = self._welcome, None
+        welcome, self._welcome_frame = self._welcome_frame, None
         if welcome is not None:
-            self._write(welcome)
+            self._write_frame(welcome)
         self._compressor = Compressor() if far else None  # The handshake itself is never compressed.
         self.member, self.counters = number, counters
         self._frames_out_at_tick = counters.frames_out
-        if self._timeout is not None:
-            self._timeout.cancel()
+        if self._handshake_timer is not None:
+            self._handshake_timer.cancel()
         if number == CANDIDATE:
             self.candidate = True
             self._on_frame = self._on_candidate_frame
             return
-        self._reader.limit_bytes = FRAME_BYTES_MAX
+        self._frame_reader.limit_bytes = FRAME_BYTES_MAX
         self._on_frame = self._on_messages_frame
         self._owner.connection_ready(self)
 
@@ -242,7 +242,7 @@ class PeerConnection:
         if queued_bytes > self._room_bytes and not self._make_room(queued_bytes, weight):
             return False
         self._queued_bytes = queued_bytes
-        queue = self._queue
+        queue = self._queued_messages
         if not queue:
             self._scheduler.call_last(self.flush)
         queue.append(message)
@@ -250,16 +250,16 @@ class PeerConnection:
 
     def flush(self) -> None:
         """Send the queued messages, as one frame if they fit."""
-        queue = self._queue
+        queue = self._queued_messages
         if not queue:
             return
-        self._queue = []
+        self._queued_messages = []
         self._queued_bytes = 0
         body = encode_messages(queue)
         if len(body) > BODY_BYTES_MAX:
             self._write_split(queue)
         else:
-            self._write(body)
+            self._write_frame(body)
 
     def tick(self) -> None:
         """Runs once per ping interval. Closes the connection if the peer has been silent too long, and sends a ping if
@@ -269,7 +269,7 @@ class PeerConnection:
             return
         self._silent_ticks += 1
         if self.counters.frames_out == self._frames_out_at_tick:
-            self._write(PING)
+            self._write_frame(PING)
         self._frames_out_at_tick = self.counters.frames_out
 
     def end(self, cause: Exception | None, gracefully: bool = False) -> None:
@@ -279,9 +279,9 @@ class PeerConnection:
         self.ended = True
         self._on_frame = self._on_late_frame
         self._messages_to_deliver.clear()
-        self._queue.clear()
-        if self._timeout is not None:
-            self._timeout.cancel()
+        self._queued_messages.clear()
+        if self._handshake_timer is not None:
+            self._handshake_timer.cancel()
         if self._transport is not None:
             if gracefully:
                 while self._unsent_pieces:
@@ -303,15 +303,15 @@ class PeerConnection:
     # Receiving.
 
     def _on_handshake_frame(self, sent_ms: float, body: Body) -> None:
-        self._age.of(sent_ms, self.received_ms)
+        self._frame_age.of(sent_ms, self.received_ms)
         answer = self._handshake.receive(body)
         peer = self._handshake.peer
         if peer is not None:
-            self._welcome = answer
+            self._welcome_frame = answer
             self._on_frame = self._on_early_frame
             self._owner.connection_authenticated(self, peer)
         elif answer is not None:
-            self._write(answer)
+            self._write_frame(answer)
 
     def _on_early_frame(self, sent_ms: float, body: Body) -> None:
         """Reject a frame from a peer that is authenticated but not admitted yet."""
@@ -347,9 +347,9 @@ class PeerConnection:
             self.send(reply)
 
     def _on_messages_frame(self, sent_ms: float, body: Body) -> None:
-        age_ms = self._age.of(sent_ms, self.received_ms)
+        age_ms = self._frame_age.of(sent_ms, self.received_ms)
         self.counters.frames_in += 1
-        if body[0] == COMPRESSED:
+        if body[0] == COMPRESSED_MARKER:
             body = decompress(body)
         if len(body) < LARGE_BODY_BYTES:
             self._deliver(self._codec.decode(body), age_ms)
@@ -376,7 +376,7 @@ class PeerConnection:
 
     # Sending.
 
-    def _write(self, body: bytes) -> None:
+    def _write_frame(self, body: bytes) -> None:
         assert self._transport is not None
         if self._compressor is not None:
             body = self._compressor.shrink(body)
@@ -394,20 +394,20 @@ class PeerConnection:
         view = memoryview(body)
         self._unsent_pieces.append(header)
         self._unsent_pieces.extend([view[at : at + _PIECE_BYTES] for at in range(0, len(body), _PIECE_BYTES)])
-        self._held_bytes += len(header) + len(body)
+        self._unsent_bytes += len(header) + len(body)
         while self._unsent_pieces and not self._paused:
             self._write_unsent()
 
     def _write_unsent(self) -> None:
         assert self._transport is not None
         piece = self._unsent_pieces.popleft()
-        self._held_bytes -= len(piece)
+        self._unsent_bytes -= len(piece)
         self._transport.write(piece)
 
     def _buffered_frame_bytes(self) -> int:
         """Return the size of the encoded frames that still wait in buffers to be sent."""
         assert self._transport is not None
-        return self._held_bytes + self._transport.get_write_buffer_size()
+        return self._unsent_bytes + self._transport.get_write_buffer_size()
 
     def _write_split(self, messages: list[PeerMessage]) -> None:
         """Send `messages`, which do not fit in one frame, as several."""
@@ -422,7 +422,7 @@ class PeerConnection:
             if len(body) > BODY_BYTES_MAX:
                 self._write_split(part)
             else:
-                self._write(body)
+                self._write_frame(body)
 
     def _make_room(self, queued_bytes: int, weight: int) -> bool:
         """True if a message of `weight` bytes fits in a frame, and the output buffer has room for `queued_bytes`."""
@@ -441,5 +441,5 @@ class PeerConnection:
     def _end_with_error(self, error: PeerError) -> None:
         answer = error.answer if isinstance(error, HandshakeRefused) else None
         if answer is not None and not self.ended:
-            self._write(answer)
+            self._write_frame(answer)
         self.end(error, gracefully=answer is not None)

@@ -25,12 +25,12 @@ from quorate.base.members import Member
 from quorate.base.ports import Cancellable, Rng, Scheduler
 from quorate.net.address import split_address
 
-_DOUBLINGS_MAX = (RECONNECT_DELAY_MAX_MS // RECONNECT_DELAY_MIN_MS).bit_length()
+_BACKOFF_DOUBLINGS_MAX = (RECONNECT_DELAY_MAX_MS // RECONNECT_DELAY_MIN_MS).bit_length()
 
 
 def reconnect_delay_ms(failures: int, random: float) -> float:
     """Return the delay after this many consecutive `failures`. `random` is in [0, 1)."""
-    ceiling_ms = min(RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS << min(failures, _DOUBLINGS_MAX))
+    ceiling_ms = min(RECONNECT_DELAY_MAX_MS, RECONNECT_DELAY_MIN_MS << min(failures, _BACKOFF_DOUBLINGS_MAX))
     return max(RECONNECT_DELAY_MIN_MS, ceiling_ms * (0.5 + random / 2))
 
 
@@ -60,7 +60,7 @@ class Dialer:
         if self.eager:
             self._start_attempt()
         else:
-            self._retry()
+            self._schedule_attempt()
 
     def set_eager(self, eager: bool) -> None:
         """Set whether to redial promptly, or only occasionally because the peer is expected to dial."""
@@ -84,9 +84,9 @@ class Dialer:
     def connection_ended(self, lasted_ms: float) -> None:
         """Schedule a new attempt after the connection has ended, whichever side had opened it."""
         self._failures = 0 if lasted_ms > RECONNECT_DELAY_MAX_MS else self._failures + 1
-        self._retry()
+        self._schedule_attempt()
 
-    def _retry(self) -> None:
+    def _schedule_attempt(self) -> None:
         if self._stopped or self._timer is not None:
             return
         random = self.rng.random()
@@ -119,16 +119,16 @@ class Dialer:
             host, port = split_address(elsewhere or member.peer_address)
             await self.connect(member, host, port)
         except (OSError, CallerError) as error:
-            self._failed(member, error)
+            self._on_attempt_failed(member, error)
         except asyncio.CancelledError:
             if not timed_out:
                 raise
-            self._failed(member, TimeoutError(f"no connection within {HANDSHAKE_TIMEOUT_MS} ms"))
+            self._on_attempt_failed(member, TimeoutError(f"no connection within {HANDSHAKE_TIMEOUT_MS} ms"))
         finally:
             deadline.cancel()
 
-    def _failed(self, member: Member, error: Exception) -> None:
+    def _on_attempt_failed(self, member: Member, error: Exception) -> None:
         self._failures += 1
         if not self._stopped:
             self.on_failure(member, error)
-        self._retry()
+        self._schedule_attempt()

@@ -26,7 +26,7 @@ ACCEPT_PAUSE_S: Final = 0.1
 log: Final = logging.getLogger("quorate.peer")
 
 
-def bind_failure(address: str, error: OSError) -> StartupError:
+def bind_error(address: str, error: OSError) -> StartupError:
     if error.errno == errno.EADDRINUSE:
         return StartupError(
             f"the peer port {address} is in use: another node may be running here; stop it, or choose another port"
@@ -40,7 +40,7 @@ class TlsListener:
     def __init__(self, tls: PeerTls, make: Callable[[], asyncio.Protocol]) -> None:
         self.tls = tls
         """The TLS configuration for new connections. It may be replaced at any time."""
-        self._make = make
+        self._make_protocol = make
         self._accept_tasks: list[asyncio.Task[None]] = []
         self._tls_handshakes: dict[asyncio.Task[None], None] = {}
         """TLS handshakes in progress, the oldest first."""
@@ -59,7 +59,7 @@ class TlsListener:
             for listener in listeners:
                 listener.close()
             raise
-        self._accept_tasks = [loop.create_task(self._accept(listener)) for listener in listeners]
+        self._accept_tasks = [loop.create_task(self._accept_connections(listener)) for listener in listeners]
 
     async def close(self) -> None:
         """Stop accepting, and cancel the TLS handshakes that are in progress. Idempotent."""
@@ -68,7 +68,7 @@ class TlsListener:
             task.cancel()
         await asyncio.gather(*tasks, return_exceptions=True)
 
-    async def _accept(self, listener: socket.socket) -> None:
+    async def _accept_connections(self, listener: socket.socket) -> None:
         loop = asyncio.get_running_loop()
         with listener:
             while True:
@@ -88,7 +88,7 @@ class TlsListener:
     async def _run_tls_handshake(self, accepted: socket.socket, remote: str) -> None:
         try:
             await asyncio.get_running_loop().connect_accepted_socket(
-                self._make,
+                self._make_protocol,
                 accepted,
                 ssl=self.tls.server,
                 ssl_handshake_timeout=HANDSHAKE_TIMEOUT_S,

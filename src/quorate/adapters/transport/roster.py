@@ -31,7 +31,7 @@ class Roster:
         """The admitted peers that have joined in a newer ring than this node's, by member number."""
         self._recently_removed: dict[int, Member] = {}
         self._departed_ids: set[str] = set()
-        self._highest = own_number
+        self._highest_member_number = own_number
 
     def change(self, members: Sequence[Member], departed: Sequence[Departed], lingering: Sequence[int]) -> list[int]:
         """Apply the arguments of `Transport.set_members`, and return the numbers of the peers that are no longer
@@ -42,7 +42,7 @@ class Roster:
         self.own = next((member for member in members if member.number == self._own_number), None)
         self.members = {member.number: member for member in members if member.number != self._own_number}
         self.departed, self._departed_ids = tuple(departed), {gone.id for gone in departed}
-        self._highest = max(self._own_number, 0, *self.members, *(gone.number for gone in departed))
+        self._highest_member_number = max(self._own_number, 0, *self.members, *(gone.number for gone in departed))
         self._guests = {}
         self._recently_removed = {
             gone.number: known
@@ -96,7 +96,7 @@ class Roster:
         return member is not None and self.own is not None and member.region != self.own.region
 
     def _is_newcomer(self, peer: Member) -> bool:
-        return self._highest < peer.number <= NUMBER_MAX and peer.id not in self._departed_ids
+        return self._highest_member_number < peer.number <= NUMBER_MAX and peer.id not in self._departed_ids
 
 
 def _departed_placeholder(gone: Departed) -> Member:

@@ -28,7 +28,7 @@ from msgspec.structs import replace
 
 from quorate.adapters.transport.connection import PeerConnection, PeerCounters
 from quorate.adapters.transport.dialer import Dialer
-from quorate.adapters.transport.listener import OnceLog, TlsListener, bind_failure
+from quorate.adapters.transport.listener import OnceLog, TlsListener, bind_error
 from quorate.adapters.transport.roster import Roster, SeedAddresses
 from quorate.adapters.transport.tls import PeerTls, connect
 from quorate.base.errors import CallerError, PeerError, StartupError
@@ -96,7 +96,7 @@ class TcpTransport:
         )
         self._handler = handler
         self._roster = Roster(identity.number)
-        self._counters: dict[int, PeerCounters] = {}
+        self._counters_by_member: dict[int, PeerCounters] = {}
         self._ready: dict[int, PeerConnection] = {}
         """The connection that carries messages to each connected member, by member number."""
         self._dialers: dict[int, Dialer] = {}
@@ -104,13 +104,13 @@ class TcpTransport:
         self._candidate_connections: dict[PeerConnection, None] = {}
         self._open: dict[PeerConnection, None] = {}
         """All connections whose sockets are open."""
-        self._refusals = OnceLog()
-        self._listener = TlsListener(tls, self._accept)
-        self._ticker: Cancellable | None = None
+        self._refusal_log = OnceLog()
+        self._listener = TlsListener(tls, self._make_incoming_connection)
+        self._tick_timer: Cancellable | None = None
         self._all_released: asyncio.Event | None = None
         self._running = False
         self._is_cut_off = False
-        self._cut_from: Sequence[int] = ()
+        self._partitioned_members: Sequence[int] = ()
         self._removal_reported = False
         self._displaced_since_ms = inf
         self.set_members(members)
@@ -149,7 +149,7 @@ class TcpTransport:
         await self._listen()
         self._running = True
         self._all_released = asyncio.Event()
-        self._ticker = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick)
+        self._tick_timer = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick_connections)
         for member in self._roster.members.values():
             self._start_dialing(member)
 
@@ -157,9 +157,9 @@ class TcpTransport:
         """Close all connections, allowing `PEER_CLOSE_TIMEOUT_MS` for queued messages to leave. Idempotent."""
         if not self._running:
             return
-        assert self._ticker is not None and self._all_released is not None
+        assert self._tick_timer is not None and self._all_released is not None
         self._running = False
-        self._ticker.cancel()
+        self._tick_timer.cancel()
         await self._listener.close()
         for dialer in self._dialers.values():
             dialer.stop()
@@ -182,7 +182,7 @@ class TcpTransport:
 
     def cut_from(self, members: Sequence[int]) -> None:
         """Simulate a network partition that separates this node from exactly these members."""
-        self._cut_from = members
+        self._partitioned_members = members
         for member in members:
             if member in self._ready:
                 self._ready[member].end(None)
@@ -199,7 +199,7 @@ class TcpTransport:
         return -inf if connection is None else connection.received_ms
 
     def exchanged(self, member: int) -> tuple[int, int]:
-        counters = self._counters.get(member)
+        counters = self._counters_by_member.get(member)
         return (0, 0) if counters is None else (counters.frames_out, counters.frames_in)
 
     def waiting_bytes(self, member: int) -> int:
@@ -219,7 +219,7 @@ class TcpTransport:
             if roster.changes != changes:
                 return  # `on_disconnected` has made a nested call with newer members.
         for number, member in roster.members.items():
-            self._counters.setdefault(number, PeerCounters())
+            self._counters_by_member.setdefault(number, PeerCounters())
             dialer = self._dialers.get(number)
             if dialer is not None:
                 dialer.member = member
@@ -234,7 +234,7 @@ class TcpTransport:
         if not self._running or self._is_cut_off:
             return False
         if connection.dialled is None and len(self._unauthenticated) >= PEER_CONNECTIONS_MAX:
-            if self._refusals.is_first("", "crowd"):
+            if self._refusal_log.is_first("", "crowd"):
                 log.warning(
                     "%d connections are waiting for their handshake; closing the oldest", len(self._unauthenticated)
                 )
@@ -263,7 +263,7 @@ class TcpTransport:
         number = connection.member
         peer = self._roster.peer(number)
         assert peer is not None and number not in self._ready
-        self._refusals.forget(_subject(number))
+        self._refusal_log.forget(_log_subject(number))
         self._ready[number] = connection
         self._displaced_since_ms = inf
         if connection.dialled is None and number in self._dialers:
@@ -282,9 +282,9 @@ class TcpTransport:
         if was_ready:
             del self._ready[number]
         if self._running:
-            self._explain_end(connection, cause, was_ready)
+            self._log_connection_end(connection, cause, was_ready)
         if was_ready:
-            # Keep `_counters`: the next handshake compares this node's frame counts with the peer's.
+            # Keep `_counters_by_member`: the next handshake compares this node's frame counts with the peer's.
             self._roster.forget_guest(number)
         led_to = connection.dialled.number if connection.dialled is not None else number
         if (was_ready or connection.dialled is not None) and led_to in self._dialers:
@@ -330,7 +330,7 @@ class TcpTransport:
         if not self._roster.admits(peer):
             connection.end(PeerError(f"{peer.name} is no longer a member"))
             return
-        if number in self._cut_from or self._loses_simultaneous_dial(connection, number):
+        if number in self._partitioned_members or self._loses_simultaneous_dial(connection, number):
             connection.end(None)
             return
         refused = self._handler.on_greeting(number, connection.incarnation, connection.greeting)
@@ -346,7 +346,9 @@ class TcpTransport:
                 connection.end(PeerError(f"{peer.name} is no longer a member"))
                 return
         self._roster.add_guest(peer)
-        connection.admit(number, self._counters.setdefault(number, PeerCounters()), self._roster.is_far(number))
+        connection.admit(
+            number, self._counters_by_member.setdefault(number, PeerCounters()), self._roster.is_far(number)
+        )
 
     def _loses_simultaneous_dial(self, newer: PeerConnection, number: int) -> bool:
         """True if both sides dialled at the same time, and `newer` must be closed in favour of the other connection."""
@@ -370,9 +372,9 @@ class TcpTransport:
         except CallerError as error:
             raise StartupError(f"invalid peer address: {error}") from error
         except OSError as error:
-            raise bind_failure(self._bind_address, error) from error
+            raise bind_error(self._bind_address, error) from error
 
-    def _accept(self) -> asyncio.Protocol:
+    def _make_incoming_connection(self) -> asyncio.Protocol:
         return self._connection(Role.ACCEPTOR, None)
 
     def _connection(self, role: Role, dialled: Member | None) -> asyncio.Protocol:
@@ -423,12 +425,12 @@ class TcpTransport:
     async def _connect(self, member: Member, host: str, port: int) -> None:
         if member.number in self._ready:
             return
-        if self._is_cut_off or member.number in self._cut_from:
+        if self._is_cut_off or member.number in self._partitioned_members:
             raise ConnectionError("this node is cut off")
         await connect(self._tls, partial(self._connection, Role.DIALER, member), host, port)
 
     def _on_dial_failure(self, member: Member, cause: Exception) -> None:
-        if self._refusals.is_first(_subject(member.number), "unreachable"):
+        if self._refusal_log.is_first(_log_subject(member.number), "unreachable"):
             log.warning("%s at %s is unreachable: %s; retrying", member.name, member.peer_address, cause)
 
     # Closing connections.
@@ -438,8 +440,8 @@ class TcpTransport:
         dialer = self._dialers.pop(number, None)
         if dialer is not None:
             dialer.stop()
-        self._counters.pop(number, None)
-        self._refusals.forget(_subject(number))
+        self._counters_by_member.pop(number, None)
+        self._refusal_log.forget(_log_subject(number))
         connection = self._ready.get(number)
         if connection is not None:
             connection.end(None)
@@ -448,8 +450,8 @@ class TcpTransport:
         for connection in list(self._open):
             connection.abort()
 
-    def _tick(self) -> None:
-        self._ticker = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick)
+    def _tick_connections(self) -> None:
+        self._tick_timer = self._scheduler.call_later(PEER_PING_INTERVAL_MS, self._tick_connections)
         for connection in [*self._ready.values(), *self._candidate_connections]:
             if not connection.ended:
                 connection.tick()
@@ -483,7 +485,7 @@ class TcpTransport:
 
     # Logging.
 
-    def _explain_end(self, connection: PeerConnection, cause: Exception | None, was_ready: bool) -> None:
+    def _log_connection_end(self, connection: PeerConnection, cause: Exception | None, was_ready: bool) -> None:
         """Log once why a connection ended.
 
         Refusals are deduplicated by code, not by text, so that a stranger cannot flood the log by varying its claims.
@@ -508,10 +510,10 @@ class TcpTransport:
             return
         refused_by_peer = refusal is not None and refusal.answer is None
         kind = refusal.code if refusal is not None and not refused_by_peer else type(cause).__name__
-        subject = _subject(number) if member is not None else connection.remote.rpartition(":")[0]
-        if self._refusals.is_first(subject, kind):
+        subject = _log_subject(number) if member is not None else connection.remote.rpartition(":")[0]
+        if self._refusal_log.is_first(subject, kind):
             log.warning("%s %s: %s", "refused by" if refused_by_peer else "no handshake with", peer, reason)
 
 
-def _subject(number: int) -> str:
+def _log_subject(number: int) -> str:
     return f"member {number}"

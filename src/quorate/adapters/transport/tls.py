@@ -61,10 +61,10 @@ class PeerTls(NamedTuple):
 def make_tls(files: CertificateFiles | None = None) -> PeerTls:
     """Return the configuration for `files`, or for a new self-signed certificate. Raises `StartupError`."""
     if files is not None:
-        return _tls_of_files(files)
+        return _load_tls_from_files(files)
     password = os.urandom(32).hex().encode()  # The key may pass through a temporary file.
-    certificate, certificate_pem, key_pem = _fresh_certificate(password)
-    server, client = _contexts()
+    certificate, certificate_pem, key_pem = _generate_certificate(password)
+    server, client = _make_ssl_contexts()
     client.check_hostname, client.verify_mode = False, ssl.CERT_NONE
     try:
         pass_as_files((certificate_pem, key_pem), partial(server.load_cert_chain, password=password))
@@ -96,7 +96,7 @@ async def connect(tls: PeerTls, make: Callable[[], asyncio.Protocol], host: str,
     return transport
 
 
-def _contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
+def _make_ssl_contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     server, client = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER), ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
     for context in (server, client):
         context.minimum_version = ssl.TLSVersion.TLSv1_3
@@ -104,7 +104,7 @@ def _contexts() -> tuple[ssl.SSLContext, ssl.SSLContext]:
     return server, client
 
 
-def _fresh_certificate(password: bytes) -> tuple[bytes, bytes, bytes]:
+def _generate_certificate(password: bytes) -> tuple[bytes, bytes, bytes]:
     """Return a new certificate as DER and as PEM, and its key as PEM encrypted with `password`."""
     key = Ed25519PrivateKey.generate()
     name = x509.Name([x509.NameAttribute(x509.NameOID.COMMON_NAME, SERVER_NAME)])
@@ -126,14 +126,14 @@ def _fresh_certificate(password: bytes) -> tuple[bytes, bytes, bytes]:
     return certificate.public_bytes(encoding.DER), certificate.public_bytes(encoding.PEM), private
 
 
-def _tls_of_files(files: CertificateFiles) -> PeerTls:
-    server, client = _contexts()
+def _load_tls_from_files(files: CertificateFiles) -> PeerTls:
+    server, client = _make_ssl_contexts()
     client.check_hostname = False
     try:
         certificate = x509.load_pem_x509_certificate(files.certificate.read_bytes())
         for context in (server, client):
             context.verify_mode = ssl.CERT_REQUIRED
-            context.load_cert_chain(files.certificate, files.key, password=_no_password(files.key))
+            context.load_cert_chain(files.certificate, files.key, password=_refuse_password_prompt(files.key))
             context.load_verify_locations(files.authority)
     except (OSError, ValueError) as error:
         names = ", ".join(map(str, files))
@@ -145,7 +145,7 @@ def _tls_of_files(files: CertificateFiles) -> PeerTls:
     return PeerTls(server, client, _fingerprint(certificate.public_bytes(serialization.Encoding.DER)), valid_s)
 
 
-def _no_password(key: Path) -> Callable[[], str]:
+def _refuse_password_prompt(key: Path) -> Callable[[], str]:
     """Return a password callback that fails. Without one, OpenSSL would prompt at the terminal."""
 
     def refuse() -> str:

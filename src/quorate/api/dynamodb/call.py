@@ -18,12 +18,12 @@ Document = dict[str, Any]
 
 NO_BODY: Final[Document] = {}
 """An operation returns this object to send a reply without a body."""
-ACCOUNT: Final = "000000000000"
+PLACEHOLDER_AWS_ACCOUNT: Final = "000000000000"
 TEXT: Final = Shape(str)
 """The shape of a string parameter."""
 FLAG: Final = Shape(bool)
 """The shape of a boolean parameter."""
-POSITIVE: Final = Shape(int, 1)
+POSITIVE_INTEGER: Final = Shape(int, 1)
 NAME: Final = Shape(str, 3, 255, is_name=True)
 """The shape of a table's or an index's name."""
 TABLE_NAME: Final = Shape(str, 3, 255, is_name=True, may_be_arn=True)
@@ -58,7 +58,7 @@ class Call(NamedTuple):
         return self.catalog.table(self.session, name, Need.WRITE)
 
     def arn(self, table: Table) -> str:
-        return f"arn:aws:dynamodb:{self.region}:{ACCOUNT}:table/{table.name}"
+        return f"arn:aws:dynamodb:{self.region}:{PLACEHOLDER_AWS_ACCOUNT}:table/{table.name}"
 
 
 class Operation(NamedTuple):

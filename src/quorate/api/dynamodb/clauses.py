@@ -11,20 +11,24 @@ from quorate.api.dynamodb.shapes import map_of
 from quorate.data.tables.errors import invalid
 from quorate.data.tables.expressions.binding import Bindings
 from quorate.data.tables.expressions.syntax import Action, Node, Path
-from quorate.data.tables.key_ranges import KeyCondition, key_conditions
+from quorate.data.tables.key_ranges import KeyCondition, split_key_conditions
 
-NAMES: Final = {"ExpressionAttributeNames": map_of(TEXT)}
-PLACEHOLDERS: Final = {**NAMES, "ExpressionAttributeValues": ATTRIBUTES}
-PROJECTION: Final = {"ProjectionExpression": TEXT, "AttributesToGet": legacy.ATTRIBUTES_TO_GET, **NAMES}
+NAMES_PARAMETER: Final = {"ExpressionAttributeNames": map_of(TEXT)}
+PLACEHOLDER_PARAMETERS: Final = {**NAMES_PARAMETER, "ExpressionAttributeValues": ATTRIBUTES}
+PROJECTION_PARAMETERS: Final = {
+    "ProjectionExpression": TEXT,
+    "AttributesToGet": legacy.ATTRIBUTES_TO_GET,
+    **NAMES_PARAMETER,
+}
 
-_EXPRESSIONS: Final = (
+_EXPRESSION_PARAMETERS: Final = (
     "ProjectionExpression",
     "UpdateExpression",
     "ConditionExpression",
     "FilterExpression",
     "KeyConditionExpression",
 )
-_LEGACY: Final = (
+_LEGACY_PARAMETERS: Final = (
     "AttributesToGet",
     "AttributeUpdates",
     "Expected",
@@ -33,7 +37,7 @@ _LEGACY: Final = (
     "ConditionalOperator",
     "KeyConditions",
 )
-_ALL: Final = frozenset((*_EXPRESSIONS, *_LEGACY, *PLACEHOLDERS))
+_CLAUSE_PARAMETERS: Final = frozenset((*_EXPRESSION_PARAMETERS, *_LEGACY_PARAMETERS, *PLACEHOLDER_PARAMETERS))
 
 
 class Clauses(NamedTuple):
@@ -51,17 +55,21 @@ class Clauses(NamedTuple):
     """True if nested paths are returned as top-level attributes, as in PartiQL."""
 
 
-_NONE: Final = Clauses()
+_NO_CLAUSES: Final = Clauses()
 
 
-def clauses_of(request: Document, *with_values: str) -> Clauses:
+def parse_clauses(request: Document, *with_values: str) -> Clauses:
     """Parse the request's clauses, or raise `TableError`. `with_values` names the operation's expressions that can use
     `ExpressionAttributeValues`."""
-    if _ALL.isdisjoint(request):
-        return _NONE
-    expressions = [name for name in _EXPRESSIONS if name in request]
+    if _CLAUSE_PARAMETERS.isdisjoint(request):
+        return _NO_CLAUSES
+    expressions = [name for name in _EXPRESSION_PARAMETERS if name in request]
     # DynamoDB allows the legacy `KeyConditions` together with any expression except `KeyConditionExpression`.
-    old = [name for name in _LEGACY if name in request and (name != "KeyConditions" or _EXPRESSIONS[-1] in request)]
+    old = [
+        name
+        for name in _LEGACY_PARAMETERS
+        if name in request and (name != "KeyConditions" or _EXPRESSION_PARAMETERS[-1] in request)
+    ]
     if expressions and old:
         both = f"Non-expression parameters: {{{', '.join(old)}}} Expression parameters: {{{', '.join(expressions)}}}"
         raise invalid(f"Can not use both expression and non-expression parameters in the same request: {both}")
@@ -71,13 +79,13 @@ def clauses_of(request: Document, *with_values: str) -> Clauses:
         absent = f"{' and '.join(with_values)} {'are' if len(with_values) > 1 else 'is'} null"
         message = "ExpressionAttributeValues can only be specified when using expressions"
         raise invalid(message).formerly(f"{message}: {absent}")
-    clauses = _from_expressions(request) if expressions else _from_legacy(request)
+    clauses = _parse_expressions(request) if expressions else _parse_legacy_parameters(request)
     if "KeyConditions" in request:
         return clauses._replace(keys=legacy.key_conditions_of(request["KeyConditions"]))
     return clauses
 
 
-def _from_expressions(request: Document) -> Clauses:
+def _parse_expressions(request: Document) -> Clauses:
     bindings = Bindings(request.get("ExpressionAttributeNames"), request.get("ExpressionAttributeValues"))
     actions = bindings.update(request["UpdateExpression"]) if "UpdateExpression" in request else ()
     keys, condition, filtered = [
@@ -86,10 +94,10 @@ def _from_expressions(request: Document) -> Clauses:
     ]
     projection = bindings.projection(request["ProjectionExpression"]) if "ProjectionExpression" in request else ()
     bindings.check_all_used()
-    return Clauses(condition or filtered, actions, projection, None if keys is None else key_conditions(keys))
+    return Clauses(condition or filtered, actions, projection, None if keys is None else split_key_conditions(keys))
 
 
-def _from_legacy(request: Document) -> Clauses:
+def _parse_legacy_parameters(request: Document) -> Clauses:
     actions = legacy.actions_of(request.get("AttributeUpdates", {}))
     parameter = next((name for name in ("QueryFilter", "ScanFilter") if name in request), "Expected")
     projection = legacy.projection_of(request.get("AttributesToGet", []))

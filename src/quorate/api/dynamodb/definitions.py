@@ -10,10 +10,10 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.api.dynamodb.call import Document
-from quorate.api.dynamodb.shapes import violation_text, violations
+from quorate.api.dynamodb.shapes import validation_error, violation_text
 from quorate.data.tables import limits
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
-from quorate.data.tables.table import CREATING_UNTIL, Attribute, Index, KeySchema, Stream, Table
+from quorate.data.tables.table import CREATING_UNTIL_SETTING, Attribute, Index, KeySchema, Stream, Table
 
 ON_DEMAND: Final = "PAY_PER_REQUEST"
 ON_DEMAND_SINCE: Final = "OnDemandSinceMs"
@@ -21,45 +21,45 @@ ON_DEMAND_SINCE: Final = "OnDemandSinceMs"
 THROUGHPUT: Final = "ProvisionedThroughput"
 _ON_DEMAND_UNITS: Final = {"ReadCapacityUnits": 12_000, "WriteCapacityUnits": 4_000}
 """The warm throughput of a new on-demand table."""
-_REGIONS: Final = "Give the cluster several regions instead. Every table is then stored in all of them"
-UNSUPPORTED: Final = {
+_REGIONS_ADVICE: Final = "Give the cluster several regions instead. Every table is then stored in all of them"
+UNSUPPORTED_PARAMETERS: Final = {
     "ResourcePolicy": "Give users rights to the table's bucket with `quorate user set` instead",
-    **dict.fromkeys(("ReplicaUpdates", "MultiRegionConsistency", "GlobalTableWitnessUpdates"), _REGIONS),
-    **dict.fromkeys(("GlobalTableSourceArn", "GlobalTableSettingsReplicationMode"), _REGIONS),
+    **dict.fromkeys(("ReplicaUpdates", "MultiRegionConsistency", "GlobalTableWitnessUpdates"), _REGIONS_ADVICE),
+    **dict.fromkeys(("GlobalTableSourceArn", "GlobalTableSettingsReplicationMode"), _REGIONS_ADVICE),
     **dict.fromkeys(("VectorIndexes", "VectorIndexUpdates"), ""),
 }
 """The parameters for features that Quorate lacks, each with the advice that its refusal gives."""
-ALTERNATIVES: Final = {
+ADVICE_BY_OPERATION: Final = {
     "Backup": "Use `quorate backup` and `quorate restore` instead",
     "PointInTime": "Use `quorate backup` with `quorate restore`, or `quorate export`, instead",
     "Export": "Use `quorate export` instead",
     "Import": "Use `quorate import` instead, which reads DynamoDB's exports",
-    "GlobalTable": _REGIONS,
-    "Replica": _REGIONS,
+    "GlobalTable": _REGIONS_ADVICE,
+    "Replica": _REGIONS_ADVICE,
     "Kinesis": "Enable the table's stream instead",
-    "ResourcePolicy": UNSUPPORTED["ResourcePolicy"],
+    "ResourcePolicy": UNSUPPORTED_PARAMETERS["ResourcePolicy"],
 }
 """Maps a substring of an unsupported operation's name to the advice in its error message."""
-_SETTINGS: Final = ("BillingMode", THROUGHPUT, "OnDemandThroughput", "WarmThroughput", "TableClass")
-_UNITS_MAX: Final = 10**12
+_SETTING_PARAMETERS: Final = ("BillingMode", THROUGHPUT, "OnDemandThroughput", "WarmThroughput", "TableClass")
+_CAPACITY_UNITS_MAX: Final = 10**12
 _UNITS_PER_SHARD: Final = 1_000
 _KEY_PARTS_MAX: Final = 4
-_TAG_TEXT: Final = re.compile(r"[\w\s.:/=+@-]*")
-_SAME_NAME: Final = "Both the Hash Key and the Range Key element in the KeySchema have the same name"
+_VALID_TAG_PATTERN: Final = re.compile(r"[\w\s.:/=+@-]*")
+_SAME_KEY_NAME_MESSAGE: Final = "Both the Hash Key and the Range Key element in the KeySchema have the same name"
 
 
 def new_table(request: Document, table_id: str, now_ms: int) -> Table:
     """The table that a CreateTable request describes. Raises `TableError`."""
     _check_supported(request)
-    settings = _settings({"BillingMode": "PROVISIONED"}, request)
+    settings = _merge_settings({"BillingMode": "PROVISIONED"}, request)
     if settings["BillingMode"] != ON_DEMAND and THROUGHPUT not in request:
         both = "ReadCapacityUnits and WriteCapacityUnits must both be specified"
         raise invalid_parameter(f"{both} when BillingMode is PROVISIONED")
     _check_warm_throughput("table", request, settings)
-    kinds = _definitions(request["AttributeDefinitions"])
+    kinds = _parse_attribute_types(request["AttributeDefinitions"])
     if len(request["KeySchema"]) > len(kinds):
         raise invalid("Invalid KeySchema: Some index key attribute have no definition")
-    schema, protected = _schema(request["KeySchema"], kinds), request.get("DeletionProtectionEnabled", False)
+    schema, protected = _parse_key_schema(request["KeySchema"], kinds), request.get("DeletionProtectionEnabled", False)
     table = Table(request["TableName"], table_id, now_ms, schema, protected=protected, settings=settings)
     for parameter in ("LocalSecondaryIndexes", "GlobalSecondaryIndexes"):
         if request.get(parameter) == []:
@@ -86,7 +86,7 @@ def new_table(request: Document, table_id: str, now_ms: int) -> Table:
 def changed_table(table: Table, request: Document, now_ms: int) -> Table:
     """The table after an UpdateTable request. Raises `TableError`."""
     _check_supported(request)
-    settings, updates = _settings(table.settings, request), request.get("GlobalSecondaryIndexUpdates", [])
+    settings, updates = _merge_settings(table.settings, request), request.get("GlobalSecondaryIndexUpdates", [])
     if settings["BillingMode"] != ON_DEMAND and THROUGHPUT not in settings:
         raise invalid_parameter(f"{THROUGHPUT} must be specified when BillingMode is PROVISIONED")
     sets_only_throughput = request.keys() - {"BillingMode", "AttributeDefinitions"} == {"TableName", THROUGHPUT}
@@ -99,7 +99,9 @@ def changed_table(table: Table, request: Document, now_ms: int) -> Table:
     table = replace(table, settings=settings, protected=request.get("DeletionProtectionEnabled", table.protected))
     _check_index_updates(updates)
     for update in updates:
-        table = _with_index_update(table, update, _definitions(request.get("AttributeDefinitions", ())), now_ms)
+        table = _with_index_update(
+            table, update, _parse_attribute_types(request.get("AttributeDefinitions", ())), now_ms
+        )
     if settings["BillingMode"] == ON_DEMAND:
         indexes = [replace(one, settings=_without_setting(one.settings, THROUGHPUT)) for one in table.indexes]
         table = replace(table, indexes=tuple(indexes))
@@ -124,7 +126,7 @@ def with_tags(table: Table, tags: Sequence[Document]) -> Table:
     for key, value in added.items():
         if key.lower().startswith("aws:"):
             raise invalid_parameter(f"Tag Key cannot be prefixed with aws:, Key: {key}")
-        if not _TAG_TEXT.fullmatch(key + value):
+        if not _VALID_TAG_PATTERN.fullmatch(key + value):
             raise invalid_parameter(f"The Tag Key or Value provided is invalid, Key: {key}")
     if len(table.tags | added) > limits.TAGS_MAX:
         raise invalid_parameter(
@@ -134,7 +136,7 @@ def with_tags(table: Table, tags: Sequence[Document]) -> Table:
 
 
 def _check_supported(request: Document) -> None:
-    for parameter, advice in UNSUPPORTED.items():
+    for parameter, advice in UNSUPPORTED_PARAMETERS.items():
         if parameter in request:
             raise unsupported(parameter, advice)
     encryption = request.get("SSESpecification", {})
@@ -149,14 +151,14 @@ def _without_setting(settings: Document, name: str) -> Document:
     return {key: value for key, value in settings.items() if key != name}
 
 
-def _settings(before: Document, request: Document) -> Document:
+def _merge_settings(before: Document, request: Document) -> Document:
     settings = dict(before)
-    for name in _SETTINGS:
+    for name in _SETTING_PARAMETERS:
         if name in request:
             given = request[name]
             settings[name] = before.get(name, {}) | given if isinstance(given, dict) else given
     for name, units in request.get(THROUGHPUT, {}).items():
-        if units > _UNITS_MAX:
+        if units > _CAPACITY_UNITS_MAX:
             raise invalid(f"Given value {units} for {name} is out of bounds")
     for name, units in request.get("OnDemandThroughput", {}).items():
         if units < 1 and units != -1:
@@ -208,7 +210,7 @@ def _unchanged_throughput_message(what: str, throughput: Document) -> str:
     )
 
 
-def _definitions(given: Sequence[Document]) -> dict[str, str]:
+def _parse_attribute_types(given: Sequence[Document]) -> dict[str, str]:
     kinds = {one["AttributeName"]: one["AttributeType"] for one in given}
     if len(kinds) < len(given):
         name, _ = Counter([one["AttributeName"] for one in given]).most_common(1)[0]
@@ -216,20 +218,20 @@ def _definitions(given: Sequence[Document]) -> dict[str, str]:
     return kinds
 
 
-def _schema(elements: Sequence[Document], kinds: Mapping[str, str], parts_max: int = 1) -> KeySchema:
+def _parse_key_schema(elements: Sequence[Document], kinds: Mapping[str, str], parts_max: int = 1) -> KeySchema:
     names, types = [one["AttributeName"] for one in elements], [one["KeyType"] for one in elements]
     if any(name not in kinds for name in names):
         both = f"Keys: [{', '.join(names)}], AttributeDefinitions: [{', '.join(kinds)}]"
         raise invalid_parameter(f"Some index key attributes are not defined in AttributeDefinitions. {both}")
     if len(set(names)) < len(names):
-        raise invalid(_SAME_NAME)
+        raise invalid(_SAME_KEY_NAME_MESSAGE)
     if types[0] != "HASH":
         raise invalid("Invalid KeySchema: The first KeySchemaElement is not a HASH key type")
     hashes = types.count("HASH")
     if types != sorted(types) or (hashes > 1 and parts_max == 1):
         raise invalid("Invalid KeySchema: The second KeySchemaElement is not a RANGE key type")
     if max(hashes, len(types) - hashes) > parts_max:
-        raise violations(
+        raise validation_error(
             violation_text(names, "keySchema", f"have at most {parts_max} HASH and {parts_max} RANGE elements")
         )
     attributes = tuple([Attribute(name, kinds[name]) for name in names])
@@ -241,7 +243,7 @@ def _with_index(table: Table, given: Document, kinds: Mapping[str, str], local: 
         raise invalid_parameter(
             "Table KeySchema does not have a range key, which is required when specifying a LocalSecondaryIndex"
         )
-    name, schema = given["IndexName"], _schema(given["KeySchema"], kinds, 1 if local else _KEY_PARTS_MAX)
+    name, schema = given["IndexName"], _parse_key_schema(given["KeySchema"], kinds, 1 if local else _KEY_PARTS_MAX)
     if local and not schema.sort:
         raise invalid_parameter(f"Index KeySchema does not have a range key for index: {name}")
     if local and schema.partition != table.schema.partition:
@@ -256,7 +258,7 @@ def _with_index(table: Table, given: Document, kinds: Mapping[str, str], local: 
         raise invalid_parameter(
             f"ProjectionType is {projection}, but NonKeyAttributes is {'' if included else 'not '}specified"
         )
-    index = Index(name, schema, local, projection, tuple(included), _settings({}, given))
+    index = Index(name, schema, local, projection, tuple(included), _merge_settings({}, given))
     _check_index_throughput(table, index)
     _check_warm_throughput(f"index {name}", given, index.settings)
     if table.index(name):
@@ -316,11 +318,11 @@ def _with_index_update(table: Table, update: Document, kinds: Mapping[str, str],
             if key in known and kinds.get(key, known[key]) != known[key]:
                 raise invalid_parameter(f"Attributes cannot be redefined. The type of {key} is {known[key]}")
         *others, added = _with_index(table, given, kinds, local=False).indexes
-        added = replace(added, settings={**added.settings, CREATING_UNTIL: now_ms + limits.SETTLING_MS})
+        added = replace(added, settings={**added.settings, CREATING_UNTIL_SETTING: now_ms + limits.SETTLING_MS})
         return replace(table, indexes=(*others, added))
     if index is None or index.local:
         raise not_found(f"Index {name} for table {table.name}")
-    changed = replace(index, settings=_settings(index.settings, given))
+    changed = replace(index, settings=_merge_settings(index.settings, given))
     _check_index_throughput(table, changed)
     _check_warm_throughput(f"index {name}", given, changed.settings, index.settings)
     if verb == "Update" and changed == index and THROUGHPUT in given:

@@ -9,7 +9,7 @@ from quorate.api.dynamodb.definitions import ON_DEMAND, ON_DEMAND_SINCE, THROUGH
 from quorate.data.tables.table import Index, KeySchema, Stream, Table
 
 
-def key_schema(schema: KeySchema) -> list[Document]:
+def describe_key_schema(schema: KeySchema) -> list[Document]:
     parts = (("HASH", schema.partition), ("RANGE", schema.sort))
     return [{"AttributeName": name, "KeyType": kind} for kind, attributes in parts for name, _ in attributes]
 
@@ -32,7 +32,7 @@ def stream_arn(call: Call, table: Table, stream: Stream) -> str:
     return f"{call.arn(table)}/stream/{stream_label(stream)}"
 
 
-def describe(call: Call, table: Table, status: str = "") -> Document:
+def describe_table_state(call: Call, table: Table, status: str = "") -> Document:
     is_settled = call.session.now_ms() >= table.settles_ms
     status = status or ("DELETING" if table.deleting else "ACTIVE" if is_settled else "UPDATING")
     count, size = table.counts.get("", (0, 0))
@@ -45,11 +45,11 @@ def describe(call: Call, table: Table, status: str = "") -> Document:
         "AttributeDefinitions": [
             {"AttributeName": name, "AttributeType": kind} for name, kind in sorted(attribute_types(table).items())
         ],
-        "KeySchema": key_schema(table.schema),
+        "KeySchema": describe_key_schema(table.schema),
         "ItemCount": count,
         "TableSizeBytes": size,
         "DeletionProtectionEnabled": table.protected,
-        **_throughput(table.settings),
+        **_describe_throughput(table.settings),
     }
     if (mode := table.settings["BillingMode"]) == ON_DEMAND or ON_DEMAND_SINCE in table.settings:
         since_s = table.settings.get(ON_DEMAND_SINCE, table.created_ms) / 1000
@@ -71,7 +71,7 @@ def describe_index(call: Call, table: Table, index: Index, status: str) -> Docum
     found = {
         "IndexName": index.name,
         "IndexArn": f"{call.arn(table)}/index/{index.name}",
-        "KeySchema": key_schema(index.schema),
+        "KeySchema": describe_key_schema(index.schema),
         "Projection": {
             "ProjectionType": index.projection,
             **({"NonKeyAttributes": index.included} if index.included else {}),
@@ -79,10 +79,10 @@ def describe_index(call: Call, table: Table, index: Index, status: str) -> Docum
         "ItemCount": count,
         "IndexSizeBytes": size,
     }
-    return found if index.local else {**found, "IndexStatus": status, **_throughput(index.settings)}
+    return found if index.local else {**found, "IndexStatus": status, **_describe_throughput(index.settings)}
 
 
-def _throughput(settings: Document) -> Document:
+def _describe_throughput(settings: Document) -> Document:
     provisioned = settings.get(THROUGHPUT, {"ReadCapacityUnits": 0, "WriteCapacityUnits": 0})
     found = {
         THROUGHPUT: {**provisioned, "NumberOfDecreasesToday": 0},

@@ -22,11 +22,11 @@ from multidict import CIMultiDict, MultiMapping
 
 from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import NO_BODY, Call, ReadResult
-from quorate.api.dynamodb.decoding import NOT_DECOMPRESSED, decompressed
-from quorate.api.dynamodb.retries import Retries
+from quorate.api.dynamodb.decoding import DECOMPRESSION_ERROR_TYPE, decompress_body
+from quorate.api.dynamodb.retries import RetryDeduplicator
 from quorate.api.dynamodb.service import Reply, error_reply
 from quorate.api.dynamodb.session import ClientSession
-from quorate.api.dynamodb.signature import Signature, signature_in, verify
+from quorate.api.dynamodb.signature import Signature, parse_signature, verify
 from quorate.api.http import call as http
 from quorate.api.http.bodies import read_body, send_in_pieces
 from quorate.api.http.connection import HttpConnection, ServerState
@@ -43,21 +43,23 @@ from quorate.data.tables.completions import Attempt
 from quorate.data.tables.errors import TableError
 from quorate.data.tables.limits import REQUEST_BYTES_MAX, REQUEST_MEMORY_BYTES_MAX, RESERVED_BYTES_MAX
 from quorate.data.tables.storage import encode
-from quorate.data.tables.upkeep import Upkeep
+from quorate.data.tables.upkeep import TableUpkeep
 from quorate.metadata.access_keys import access_key
 from quorate.metadata.secrets import ClusterSecret
 from quorate.metadata.users import User
 
 _CONTENT_TYPE: Final = "application/x-amz-json-1.0"
-_PROBLEMS: Final = {400: "SerializationException", 413: "RequestEntityTooLarge", 503: "ServiceUnavailable"}
+_ERROR_TYPES_BY_STATUS: Final = {400: "SerializationException", 413: "RequestEntityTooLarge", 503: "ServiceUnavailable"}
 """The DynamoDB error for the status of an HTTP problem. Any other status becomes `AccessDeniedException`."""
-_READS: Final = ("GetItem", "GetItems", "Query", "Scan", "GetRecords")
+_READ_OPERATION_SUFFIXES: Final = ("GetItem", "GetItems", "Query", "Scan", "GetRecords")
 """Suffixes of the operations that only read, and can have large replies."""
-_UNSIGNED: Final = Signature("", "", "us-east-1", "", "")
-_THROTTLED: Final = error_reply(TableError("ThrottlingException", http.NO_ROOM))
+_EMPTY_SIGNATURE: Final = Signature("", "", "us-east-1", "", "")
+_THROTTLED_REPLY: Final = error_reply(TableError("ThrottlingException", http.OUT_OF_MEMORY_MESSAGE))
 log = logging.getLogger("quorate.dynamodb")
-_NO_ROOM: Final = Failure("overloaded", http.NO_ROOM, [], http.NO_ROOM_RETRY_MS)
-_TOO_LARGE: Final = Failure("overloaded", "the request's items need too much memory; send fewer in each request")
+_OUT_OF_MEMORY_FAILURE: Final = Failure("overloaded", http.OUT_OF_MEMORY_MESSAGE, [], http.OUT_OF_MEMORY_RETRY_MS)
+_TOO_LARGE_FAILURE: Final = Failure(
+    "overloaded", "the request's items need too much memory; send fewer in each request"
+)
 
 
 class _Caller(NamedTuple):
@@ -73,9 +75,9 @@ class Endpoint:
     def __init__(self, server: ServerState) -> None:
         self._server = server
         self._catalog = Catalog(server.store)
-        upkeep = Upkeep(server.store, server.database, self._catalog)
+        upkeep = TableUpkeep(server.store, server.database, self._catalog)
         self.keep_up, self.upkeep_progress = upkeep.round, upkeep.progress
-        self._retries = Retries()
+        self._retries = RetryDeduplicator()
         self._users: Mapping[str, User] | None = None
         self._cluster_secrets: list[ClusterSecret] = []
         self._access_keys: dict[str, tuple[str, bytes, str]] = {}
@@ -90,12 +92,12 @@ class Endpoint:
         """
         server, headers = self._server, request.headers
         try:
-            caller = self._caller(connection, headers, login)
+            caller = self._identify_caller(connection, headers, login)
             call = http.Call(server, connection, request, request_id, {}, Need.NOTHING, caller.login)
             status, body = await self._reply_to(call, caller)
         except (TableError, Problem) as error:
             connection.release()
-            status, body = self._encoded(_reply_for_error(error))
+            status, body = self._count_and_encode(_reply_for_error(error))
             response = web.Response(status=status, body=body, headers=_response_headers(request_id, body))
             response.force_close()  # The body may be unread.
             return response
@@ -109,15 +111,15 @@ class Endpoint:
         connection, headers = call.connection, call.request.headers
         body = await read_body(call, REQUEST_BYTES_MAX, may_be_compressed=True)
         caller = caller._replace(login=call.login)
-        self._verify(connection, caller, call.request.raw_path, headers, body)
+        self._verify_signature(connection, caller, call.request.raw_path, headers, body)
         if "Content-Encoding" in headers:
-            await http.answer_of(steps.run, self._server.database.long_steps.wait())
-            body = decompressed(headers["Content-Encoding"], body)
+            await http.await_callback(steps.run, self._server.database.long_steps.wait())
+            body = decompress_body(headers["Content-Encoding"], body)
             call.hold(len(body))
-        reply: Reply = await http.answer_of(
+        reply: Reply = await http.await_callback(
             steps.run, self._run_request(connection, caller, headers, body, call.request_id)
         )
-        self._audit(connection, caller, headers["X-Amz-Target"], reply)
+        self._write_audit_log(connection, caller, headers["X-Amz-Target"], reply)
         return self._encode_and_reserve(connection, headers["X-Amz-Target"], reply)
 
     def answer_directly(self, connection: HttpConnection, headers: MultiMapping[str], body: bytes) -> None:
@@ -127,7 +129,7 @@ class Endpoint:
 
         def send(reply: Reply, is_refused: bool = False) -> None:
             if not is_refused:
-                self._audit(connection, caller, target, reply)
+                self._write_audit_log(connection, caller, target, reply)
             if server.command_log.is_slow(duration_ms := server.clock.monotonic_ms() - began_ms):
                 server.log_slow("POST", target, connection.address, duration_ms)
             status, encoded = self._encode_and_reserve(connection, target, reply)
@@ -138,29 +140,31 @@ class Endpoint:
             connection.send_directly(status, fields, encoded, closes=is_refused)
 
         try:
-            caller = self._caller(connection, headers)
-            self._verify(connection, caller, "/", headers, body)
+            caller = self._identify_caller(connection, headers)
+            self._verify_signature(connection, caller, "/", headers, body)
             operation = self._run_request(connection, caller, headers, body, request_id)
         except (TableError, Problem) as error:
             send(_reply_for_error(error), is_refused=True)
         else:
             steps.run(operation, send)
 
-    def _caller(self, connection: HttpConnection, headers: MultiMapping[str], login: Login | None = None) -> _Caller:
+    def _identify_caller(
+        self, connection: HttpConnection, headers: MultiMapping[str], login: Login | None = None
+    ) -> _Caller:
         """Identify the caller from the headers, before the body is read. Raises `TableError` or `Problem`."""
         server, host = self._server, headers.get("Host", "")
         server.check_certificate(connection)
         server.guard.check_origin(headers.get("Origin"), host)
         if login is not None:
-            return _Caller(login, _UNSIGNED, "")
-        signature, login, secret = signature_in(headers.get("Authorization", "")), server.logins.initial, ""
+            return _Caller(login, _EMPTY_SIGNATURE, "")
+        signature, login, secret = parse_signature(headers.get("Authorization", "")), server.logins.initial, ""
         if login is None:
-            login, secret = self._login(signature, connection)
+            login, secret = self._look_up_access_key(signature, connection)
         elif not host or "Origin" in headers:
             server.guard.check_host(host)
         return _Caller(login, signature, secret)
 
-    def _verify(
+    def _verify_signature(
         self, connection: HttpConnection, caller: _Caller, path: str, headers: MultiMapping[str], body: bytes
     ) -> None:
         """Verify the request's signature. Raises `TableError` if it is wrong."""
@@ -192,22 +196,22 @@ class Endpoint:
         If no memory is left, a read gets a throttling error. A write may already be done, so its connection is closed
         instead.
         """
-        status, body = self._encoded(reply)
+        status, body = self._count_and_encode(reply)
         connection.release()
         if len(body) <= CLIENT_UNCOUNTED_BYTES or connection.hold(len(body)):
             return status, body
-        if not target.endswith(_READS) and type(reply.document) is not ReadResult:
+        if not target.endswith(_READ_OPERATION_SUFFIXES) and type(reply.document) is not ReadResult:
             connection.give_way()
         self._server.store.count("dynamodb_refusals")
-        return _THROTTLED.status, encode(_THROTTLED.document)
+        return _THROTTLED_REPLY.status, encode(_THROTTLED_REPLY.document)
 
-    def _encoded(self, reply: Reply) -> tuple[int, bytes]:
+    def _count_and_encode(self, reply: Reply) -> tuple[int, bytes]:
         self._server.store.count("dynamodb_requests")
         if reply.error:
             self._server.store.count("dynamodb_refusals" if reply.status < 500 else "dynamodb_failures")
         return reply.status, b"" if reply.document is NO_BODY else encode(reply.document)
 
-    def _login(self, signature: Signature, connection: HttpConnection) -> tuple[Login, str]:
+    def _look_up_access_key(self, signature: Signature, connection: HttpConnection) -> tuple[Login, str]:
         """The user and the secret of the access key that the signature names. Raises `TableError`."""
         logins = self._server.logins
         if logins.users is not self._users or logins.cluster_secrets != self._cluster_secrets:
@@ -226,7 +230,7 @@ class Endpoint:
             )
         return login, secret
 
-    def _audit(self, connection: HttpConnection, caller: _Caller, target: str, reply: Reply) -> None:
+    def _write_audit_log(self, connection: HttpConnection, caller: _Caller, target: str, reply: Reply) -> None:
         operation, audit, user = service.OPERATIONS.get(target), self._server.logins.audit, caller.login.account.name
         if reply.error == service.ACCESS_DENIED:
             audit.denied(user, connection.address, f"{target} {reply.table}")
@@ -241,8 +245,10 @@ def _response_headers(request_id: str, body: bytes) -> CIMultiDict[str]:
 
 def _reply_for_error(error: TableError | Problem) -> Reply:
     if isinstance(error, TableError):
-        return error_reply(error, 500 if error.kind == NOT_DECOMPRESSED else 400)
-    return error_reply(TableError(_PROBLEMS.get(error.status, service.ACCESS_DENIED), error.detail), error.status)
+        return error_reply(error, 500 if error.kind == DECOMPRESSION_ERROR_TYPE else 400)
+    return error_reply(
+        TableError(_ERROR_TYPES_BY_STATUS.get(error.status, service.ACCESS_DENIED), error.detail), error.status
+    )
 
 
 async def _run_catching_bugs(call: Call, reservation: Reservation, target: str, body: bytes, request_id: str) -> Reply:
@@ -274,7 +280,7 @@ class Reservation:
             return
         total = self._reserved_bytes + size
         if total > REQUEST_MEMORY_BYTES_MAX:
-            raise Failed(_TOO_LARGE)
+            raise Failed(_TOO_LARGE_FAILURE)
         if not self._connection.hold(min(total, RESERVED_BYTES_MAX) - min(self._reserved_bytes, RESERVED_BYTES_MAX)):
-            raise Failed(_NO_ROOM)
+            raise Failed(_OUT_OF_MEMORY_FAILURE)
         self._reserved_bytes = total

@@ -9,23 +9,23 @@ import msgspec
 
 from quorate.api.dynamodb import legacy
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, TABLE_NAME, TEXT, Call, Document, Operation
-from quorate.api.dynamodb.capacity import CAPACITY, METRICS, CapacityMeter, collection_metrics
-from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
-from quorate.api.dynamodb.shapes import Shape, one_of, structure, violations
+from quorate.api.dynamodb.capacity import CAPACITY_PARAMETER, METRICS_PARAMETER, CapacityMeter, collection_metrics
+from quorate.api.dynamodb.clauses import PLACEHOLDER_PARAMETERS, PROJECTION_PARAMETERS, Clauses, parse_clauses
+from quorate.api.dynamodb.shapes import Shape, one_of, structure, validation_error
 from quorate.data.session import Session
 from quorate.data.tables import completions, writes
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter
-from quorate.data.tables.expressions.evaluation import holds_in_steps, project, project_flat
+from quorate.data.tables.expressions.evaluation import evaluate_in_steps, project, project_flat
 from quorate.data.tables.expressions.syntax import Constant
 from quorate.data.tables.expressions.updates import WrongOperandType
 from quorate.data.tables.limits import LONG_JSON_BYTES
-from quorate.data.tables.storage import ITEMS, decoded, encode, json_bytes, load, wait_to_decode
+from quorate.data.tables.storage import ITEM_DECODER, decoded, encode, json_bytes, load, wait_to_decode
 from quorate.data.tables.table import check_size
 from quorate.data.tables.values import Item, checked_item, item_size
 from quorate.data.tables.writes import CHECK, DELETE_ITEM, PUT, UPDATE, Write, Written
 from quorate.dynamo.requests import GetResult
 
-_REPORTS: Final = frozenset(("ReturnValues", *CAPACITY, *METRICS))
+_RETURN_PARAMETERS: Final = frozenset(("ReturnValues", *CAPACITY_PARAMETER, *METRICS_PARAMETER))
 
 
 def apply_projection(item: Item, clauses: Clauses) -> Item:
@@ -45,10 +45,10 @@ async def read_item(session: Session, found: GetResult, clauses: Clauses) -> Ite
     is_large = json_bytes(found) > LONG_JSON_BYTES
     if is_large:
         await wait_to_decode(session, found)
-    item = decoded(found, ITEMS)
+    item = decoded(found, ITEM_DECODER)
     if item is None:
         return ItemRead(None, 0)
-    if clauses.condition and not await session.database.long_steps.run(holds_in_steps(clauses.condition, item)):
+    if clauses.condition and not await session.database.long_steps.run(evaluate_in_steps(clauses.condition, item)):
         return ItemRead(None, item_size(item))
     shown = encode(apply_projection(item, clauses))
     if is_large:
@@ -57,10 +57,10 @@ async def read_item(session: Session, found: GetResult, clauses: Clauses) -> Ite
 
 
 async def get_item(call: Call, request: Document) -> Document:
-    key, clauses = checked_item(request["Key"]), clauses_of(request)
+    key, clauses = checked_item(request["Key"]), parse_clauses(request)
     table = await call.readable(request["TableName"])
     table.check_key(key)
-    item = await load(call.session, table.key_of(key), ITEMS)
+    item = await load(call.session, table.key_of(key), ITEM_DECODER)
     reply = {} if item is None else {"Item": apply_projection(item, clauses)}
     if "ReturnConsumedCapacity" in request:
         meter = CapacityMeter(request)
@@ -81,15 +81,15 @@ class ParsedWrite(NamedTuple):
     is_insert: bool = False
 
 
-def parsed_write(kind: int, request: Document) -> ParsedWrite:
+def parse_write(kind: int, request: Document) -> ParsedWrite:
     """Validate the item or key of a write, and parse its clauses. Raises `TableError`."""
     if kind == PUT:
-        return ParsedWrite(kind, request, checked_item(request["Item"]), clauses_of(request, "ConditionExpression"))
-    clauses = clauses_of(request, *(["UpdateExpression"] if kind == UPDATE else []), "ConditionExpression")
+        return ParsedWrite(kind, request, checked_item(request["Item"]), parse_clauses(request, "ConditionExpression"))
+    clauses = parse_clauses(request, *(["UpdateExpression"] if kind == UPDATE else []), "ConditionExpression")
     return ParsedWrite(kind, request, checked_item(request["Key"]), clauses)
 
 
-async def checked_write(call: Call, parsed: ParsedWrite) -> Write:
+async def validate_write(call: Call, parsed: ParsedWrite) -> Write:
     """Validate a write against its table's schema and the user's rights. Raises `TableError`."""
     kind, request, item, clauses, is_insert = parsed
     if kind == PUT:
@@ -124,9 +124,9 @@ async def write_item(kind: int, call: Call, request: Document) -> Document:
     try:
         if kind != UPDATE and wanted not in ("NONE", "ALL_OLD"):
             raise invalid("ReturnValues can only be ALL_OLD or NONE")
-        parsed = parsed_write(kind, request)
+        parsed = parse_write(kind, request)
     except TableError as error:
-        raise violations(str(error)) if error.kind == "ValidationException" else error from None
+        raise validation_error(str(error)) if error.kind == "ValidationException" else error from None
     try:
         return await apply_write(call, parsed)
     except WrongOperandType:
@@ -137,7 +137,7 @@ async def write_item(kind: int, call: Call, request: Document) -> Document:
 
 async def apply_write(call: Call, parsed: ParsedWrite) -> Document:
     """Validate and apply one write, and return a reply like that of UpdateItem."""
-    write, request, session, catalog = await checked_write(call, parsed), parsed.request, call.session, call.catalog
+    write, request, session, catalog = await validate_write(call, parsed), parsed.request, call.session, call.catalog
     if call.attempt is not None and write.actions and completions.are_needed(write):
         return await completions.update_once(
             session, catalog, write, call.attempt, partial(_build_write_reply, request, write)
@@ -147,7 +147,7 @@ async def apply_write(call: Call, parsed: ParsedWrite) -> Document:
 
 
 def _build_write_reply(request: Document, write: Write, written: Written) -> Document:
-    if _REPORTS.isdisjoint(request):
+    if _RETURN_PARAMETERS.isdisjoint(request):
         return {}
     meter, wanted = CapacityMeter(request), request.get("ReturnValues", "NONE")
     meter.write(write.table, written)
@@ -168,33 +168,50 @@ def _returned_attributes(wanted: str, write: Write, written: Written) -> Item | 
     return project(item, [action.path for action in write.actions])
 
 
-_CONDITION: Final = {
+_CONDITION_PARAMETERS: Final = {
     "ConditionExpression": TEXT,
     "ReturnValuesOnConditionCheckFailure": one_of("ALL_OLD", "NONE"),
-    **PLACEHOLDERS,
+    **PLACEHOLDER_PARAMETERS,
 }
-CONDITION: Final = {"TableName": TABLE_NAME, **_CONDITION}
+TABLE_AND_CONDITION: Final = {"TableName": TABLE_NAME, **_CONDITION_PARAMETERS}
 # An error lists the invalid parameters in the order of the shape, so these shapes follow DynamoDB's order.
-_FIRST: Final[dict[str, Shape]] = {
+_LEADING_WRITE_PARAMETERS: Final[dict[str, Shape]] = {
     "TableName": ITEM_TABLE_NAME,
     "ReturnValues": one_of("ALL_NEW", "UPDATED_OLD", "ALL_OLD", "NONE", "UPDATED_NEW"),
     "ConditionalOperator": legacy.CONDITIONAL_OPERATOR,
 }
-_LAST: Final = {**_CONDITION, **CAPACITY, **METRICS, "Expected": legacy.EXPECTED}
-_UPDATE: Final = {
-    **CAPACITY,
-    **_FIRST,
-    **_LAST,
+_TRAILING_WRITE_PARAMETERS: Final = {
+    **_CONDITION_PARAMETERS,
+    **CAPACITY_PARAMETER,
+    **METRICS_PARAMETER,
+    "Expected": legacy.EXPECTED_SHAPE,
+}
+_UPDATE_ITEM_PARAMETERS: Final = {
+    **CAPACITY_PARAMETER,
+    **_LEADING_WRITE_PARAMETERS,
+    **_TRAILING_WRITE_PARAMETERS,
     "TableName": TABLE_NAME,
     "UpdateExpression": TEXT,
     "AttributeUpdates": legacy.ATTRIBUTE_UPDATES,
 }
-_GET: Final = {**CAPACITY, "TableName": ITEM_TABLE_NAME, "Key": ATTRIBUTES, "ConsistentRead": FLAG, **PROJECTION}
+_GET_ITEM_PARAMETERS: Final = {
+    **CAPACITY_PARAMETER,
+    "TableName": ITEM_TABLE_NAME,
+    "Key": ATTRIBUTES,
+    "ConsistentRead": FLAG,
+    **PROJECTION_PARAMETERS,
+}
 OPERATIONS: Final = {
-    "GetItem": Operation(get_item, structure("TableName", "Key", **_GET)),
-    "PutItem": Operation(partial(write_item, PUT), structure("TableName", "Item", **_FIRST, Item=ATTRIBUTES, **_LAST)),
-    "DeleteItem": Operation(
-        partial(write_item, DELETE_ITEM), structure("TableName", "Key", **_FIRST, **_LAST, Key=ATTRIBUTES)
+    "GetItem": Operation(get_item, structure("TableName", "Key", **_GET_ITEM_PARAMETERS)),
+    "PutItem": Operation(
+        partial(write_item, PUT),
+        structure("TableName", "Item", **_LEADING_WRITE_PARAMETERS, Item=ATTRIBUTES, **_TRAILING_WRITE_PARAMETERS),
     ),
-    "UpdateItem": Operation(partial(write_item, UPDATE), structure("TableName", "Key", **_UPDATE, Key=ATTRIBUTES)),
+    "DeleteItem": Operation(
+        partial(write_item, DELETE_ITEM),
+        structure("TableName", "Key", **_LEADING_WRITE_PARAMETERS, **_TRAILING_WRITE_PARAMETERS, Key=ATTRIBUTES),
+    ),
+    "UpdateItem": Operation(
+        partial(write_item, UPDATE), structure("TableName", "Key", **_UPDATE_ITEM_PARAMETERS, Key=ATTRIBUTES)
+    ),
 }

@@ -11,28 +11,37 @@ from quorate.api.dynamodb.shapes import list_of, map_of, one_of, structure
 from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
 from quorate.data.tables.key_ranges import KeyCondition
-from quorate.data.tables.values import SCALARS, SETS, TYPES, Value, canonical_value, check_name, comparable, kind_of
+from quorate.data.tables.values import (
+    SCALAR_TYPES,
+    SET_TYPES,
+    TYPES,
+    Value,
+    canonical_value,
+    check_name,
+    comparable_bytes,
+    kind_of,
+)
 
 _OPERATORS: Final[dict[str, tuple[str, tuple[str, ...]]]] = {
-    "IN": ("IN", SCALARS),
+    "IN": ("IN", SCALAR_TYPES),
     "NULL": ("attribute_not_exists", ()),
-    "BETWEEN": ("BETWEEN", SCALARS),
-    "LT": ("<", SCALARS),
-    "NOT_CONTAINS": ("contains", SCALARS + ("BOOL", "NULL")),  # noqa: RUF005
+    "BETWEEN": ("BETWEEN", SCALAR_TYPES),
+    "LT": ("<", SCALAR_TYPES),
+    "NOT_CONTAINS": ("contains", SCALAR_TYPES + ("BOOL", "NULL")),  # noqa: RUF005
     "EQ": ("=", TYPES),
-    "GT": (">", SCALARS),
+    "GT": (">", SCALAR_TYPES),
     "NOT_NULL": ("attribute_exists", ()),
     "NE": ("<>", TYPES),
-    "LE": ("<=", SCALARS),
+    "LE": ("<=", SCALAR_TYPES),
     "BEGINS_WITH": ("begins_with", ("S", "B")),
-    "GE": (">=", SCALARS),
-    "CONTAINS": ("contains", SCALARS + ("BOOL", "NULL")),  # noqa: RUF005
+    "GE": (">=", SCALAR_TYPES),
+    "CONTAINS": ("contains", SCALAR_TYPES + ("BOOL", "NULL")),  # noqa: RUF005
 }
 """Legacy operator → (the same operator in expressions, the types of values that it accepts)."""
 
-_COMPARISON: Final = {"AttributeValueList": list_of(ATTRIBUTES), "ComparisonOperator": one_of(*_OPERATORS)}
-CONDITIONS: Final = map_of(structure("ComparisonOperator", **_COMPARISON))
-EXPECTED: Final = map_of(structure(Value=ATTRIBUTES, Exists=FLAG, **_COMPARISON))
+_COMPARISON_PARAMETERS: Final = {"AttributeValueList": list_of(ATTRIBUTES), "ComparisonOperator": one_of(*_OPERATORS)}
+CONDITIONS_SHAPE: Final = map_of(structure("ComparisonOperator", **_COMPARISON_PARAMETERS))
+EXPECTED_SHAPE: Final = map_of(structure(Value=ATTRIBUTES, Exists=FLAG, **_COMPARISON_PARAMETERS))
 CONDITIONAL_OPERATOR: Final = one_of("OR", "AND")
 ATTRIBUTE_UPDATES: Final = map_of(structure(Value=ATTRIBUTES, Action=one_of("ADD", "PUT", "DELETE")))
 ATTRIBUTES_TO_GET: Final = list_of(TEXT, 1)
@@ -45,7 +54,7 @@ def condition_of(request: Document, parameter: str) -> Node | None:
         raise invalid("ConditionalOperator cannot be used without Filter or Expected")
     conditions = []
     for name, one in given.items():
-        operator, values = _comparison(_expectation(name, one) if parameter == "Expected" else one)
+        operator, values = _parse_comparison(_normalise_expected(name, one) if parameter == "Expected" else one)
         call = Call(_OPERATORS[operator][0], (Path((name,)), *map(Constant, values)))
         if operator == "NOT_CONTAINS":  # Unlike `NOT contains(…)`, it is false for a missing attribute.
             call = Call("AND", (Call("attribute_exists", call.operands[:1]), Call("NOT", (call,))))
@@ -54,7 +63,7 @@ def condition_of(request: Document, parameter: str) -> Node | None:
 
 
 def key_conditions_of(given: Mapping[str, Document]) -> dict[str, KeyCondition]:
-    comparisons = {name: _comparison(one) for name, one in given.items()}
+    comparisons = {name: _parse_comparison(one) for name, one in given.items()}
     if not comparisons:
         raise invalid("Conditions can be of length 1 or 2 only")
     if any(operator in ("NE", "IN") or operator.endswith(("NULL", "CONTAINS")) for operator, _ in comparisons.values()):
@@ -62,7 +71,7 @@ def key_conditions_of(given: Mapping[str, Document]) -> dict[str, KeyCondition]:
     return {name: KeyCondition(_OPERATORS[operator][0], values) for name, (operator, values) in comparisons.items()}
 
 
-def _expectation(name: str, given: Document) -> Document:
+def _normalise_expected(name: str, given: Document) -> Document:
     """Normalise an entry of `Expected` to a `ComparisonOperator` with an `AttributeValueList`."""
     operator, has_value, has_list = given.get("ComparisonOperator"), "Value" in given, "AttributeValueList" in given
     problem = ""
@@ -84,7 +93,7 @@ def _expectation(name: str, given: Document) -> Document:
     return {"ComparisonOperator": operator or ("EQ" if has_value else "NULL"), "AttributeValueList": values}
 
 
-def _comparison(given: Document) -> tuple[str, list[Value]]:
+def _parse_comparison(given: Document) -> tuple[str, list[Value]]:
     operator, values = (
         given["ComparisonOperator"],
         [canonical_value(value) for value in given.get("AttributeValueList", ())],
@@ -96,7 +105,7 @@ def _comparison(given: Document) -> tuple[str, list[Value]]:
         raise invalid_parameter("AttributeValues inside AttributeValueList must be of same type")
     if values and (kind := kind_of(values[0])) not in _OPERATORS[operator][1]:
         raise invalid_parameter(f"ComparisonOperator {operator} is not valid for {kind} AttributeValue type")
-    if operator == "BETWEEN" and comparable(values[0]) > comparable(values[1]):
+    if operator == "BETWEEN" and comparable_bytes(values[0]) > comparable_bytes(values[1]):
         raise invalid(
             "The BETWEEN condition was provided a range where the lower bound is greater than the upper bound"
         )
@@ -116,9 +125,9 @@ def actions_of(given: Mapping[str, Document]) -> list[Action]:
             continue
         value = canonical_value(update["Value"])
         kind = kind_of(value)
-        if verb == "DELETE" and kind not in SETS:
+        if verb == "DELETE" and kind not in SET_TYPES:
             raise invalid_parameter(f"DELETE action with value is not supported for the type {kind}")
-        if verb == "ADD" and kind not in (*SETS, "N", "L"):
+        if verb == "ADD" and kind not in (*SET_TYPES, "N", "L"):
             raise invalid_parameter(f"ADD action is not supported for the type {kind}")
         actions.append(Action("SET" if verb == "PUT" else verb, path, Constant(value)))
     return actions

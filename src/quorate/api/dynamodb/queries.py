@@ -7,24 +7,24 @@ from typing import Final
 
 from quorate.api.dynamodb import legacy
 from quorate.api.dynamodb.call import ATTRIBUTES, FLAG, ITEM_TABLE_NAME, NAME, TEXT, Call, Document, Operation
-from quorate.api.dynamodb.capacity import CAPACITY, CapacityMeter
-from quorate.api.dynamodb.clauses import PLACEHOLDERS, PROJECTION, Clauses, clauses_of
+from quorate.api.dynamodb.capacity import CAPACITY_PARAMETER, CapacityMeter
+from quorate.api.dynamodb.clauses import PLACEHOLDER_PARAMETERS, PROJECTION_PARAMETERS, Clauses, parse_clauses
 from quorate.api.dynamodb.items import apply_projection
-from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, violations
+from quorate.api.dynamodb.shapes import Shape, one_of, structure, unquoted_violation, validation_error
 from quorate.base.failure import Code, Failure
 from quorate.base.keyspace import check_tag
 from quorate.base.steps import Divided
 from quorate.data.session import Failed
 from quorate.data.tables import indexes, limits, reads
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter
-from quorate.data.tables.expressions.evaluation import holds, holds_in_steps, is_long, paths_in
+from quorate.data.tables.expressions.evaluation import evaluate_in_steps, is_condition_met, is_long, paths_in
 from quorate.data.tables.expressions.syntax import Path
 from quorate.data.tables.key_ranges import KeyRange, range_of
-from quorate.data.tables.table import KEY_MISMATCH, Index, Table
+from quorate.data.tables.table import KEY_MISMATCH_ERROR, Index, Table
 from quorate.data.tables.values import Item, Value, checked_item
 from quorate.interface.store import OTHER_SEGMENT, partitions_of_segment
 
-_BAD_START: Final = "The provided starting key is invalid"
+_BAD_START_KEY_MESSAGE: Final = "The provided starting key is invalid"
 _SEGMENTS_MAX: Final = 1_000_000
 _INDEX_SEGMENTS_MAX: Final = 32
 """A parallel scan of an index with more segments than this reads the table instead. That may cost less, because each
@@ -33,13 +33,13 @@ segment would otherwise read all entries of the index.
 
 
 async def query(call: Call, request: Document) -> Document:
-    _check_lowest(request, "Limit", 1)
+    _check_minimum(request, "Limit", 1)
     if "KeyConditions" not in request and "KeyConditionExpression" not in request:
         raise invalid("Either the KeyConditions or KeyConditionExpression parameter must be specified in the request.")
-    clauses, start = clauses_of(request, "FilterExpression", "KeyConditionExpression"), _start_of(request)
+    clauses, start = parse_clauses(request, "FilterExpression", "KeyConditionExpression"), _parse_start_key(request)
     assert clauses.keys is not None, "one of the two parameters is there"
     _check_select(request, clauses)
-    table, index = await target_of(call, request, clauses, start)
+    table, index = await find_table_and_index(call, request, clauses, start)
     schema, reverse = (index or table).schema, not request.get("ScanIndexForward", True)
     places = range_of(table, index, clauses.keys)
     for path in paths_in(clauses.condition) if clauses.condition else ():
@@ -48,7 +48,7 @@ async def query(call: Call, request: Document) -> Document:
             raise invalid(f"{what} can only contain non-primary key attributes: Primary key attribute: {name}")
     check_filter(table, index, clauses)
     if start is not None:
-        places = _after(places, indexes.place_of(table, index, start), reverse)
+        places = _range_after_start_key(places, indexes.sort_position_of(table, index, start), reverse)
     partition_key = clauses.keys[schema.partition[0].name].values[0]
     page = await query_page(call, table, index, partition_key, places, reverse, limit_of(request))
     return await _build_page_reply(call, request, clauses, page, table, index)
@@ -62,7 +62,11 @@ def limit_of(request: Document) -> int:
 
 def check_filter(table: Table, index: Index | None, clauses: Clauses) -> None:
     """Raise `TableError` if the filter of a query uses attributes that its index does not project."""
-    if index and clauses.condition and (lacking := _not_projected(table, index, list(paths_in(clauses.condition)))):
+    if (
+        index
+        and clauses.condition
+        and (lacking := _unprojected_attributes(table, index, list(paths_in(clauses.condition))))
+    ):
         raise invalid_parameter(
             f"Secondary index {index.name} does not project one or more filter attributes: [{lacking}]"
         )
@@ -88,16 +92,18 @@ async def scan_page(
         partition = node.ring().partition_of_slot(check_tag(table.bucket, table.key_of(start)[1]))
         if partition not in partitions_of_segment(segment, node.ring().partitions):
             raise Failed(Failure("caller", OTHER_SEGMENT))
-    places = KeyRange(b"") if start is None else KeyRange(b"").after(indexes.place_of(table, index, start), False)
+    places = (
+        KeyRange(b"") if start is None else KeyRange(b"").after(indexes.sort_position_of(table, index, start), False)
+    )
     return await indexes.read_page(session, node, table, index, None, places, False, limit, segment)
 
 
-def _check_lowest(request: Document, name: str, lowest: int) -> None:
+def _check_minimum(request: Document, name: str, lowest: int) -> None:
     if request.get(name, lowest) < lowest:
         raise unquoted_violation(name, f"have value greater than or equal to {lowest}")
 
 
-def _after(places: KeyRange, start: bytes, reverse: bool) -> KeyRange:
+def _range_after_start_key(places: KeyRange, start: bytes, reverse: bool) -> KeyRange:
     if not start.startswith(places.prefix):
         raise invalid("The provided starting key is outside query boundaries based on provided conditions")
     if not places.contains(start):
@@ -106,23 +112,23 @@ def _after(places: KeyRange, start: bytes, reverse: bool) -> KeyRange:
 
 
 async def scan(call: Call, request: Document) -> Document:
-    _check_lowest(request, "Limit", 1)
-    _check_lowest(request, "Segment", 0)
-    clauses, start = clauses_of(request, "FilterExpression"), _start_of(request)
-    segment, total = _segment_of(request)
+    _check_minimum(request, "Limit", 1)
+    _check_minimum(request, "Segment", 0)
+    clauses, start = parse_clauses(request, "FilterExpression"), _parse_start_key(request)
+    segment, total = _parse_segment(request)
     _check_select(request, clauses)
-    table, index = await target_of(call, request, clauses, start)
+    table, index = await find_table_and_index(call, request, clauses, start)
     try:
         page = await scan_page(call, table, index, start, limit_of(request), (segment, total))
     except Failed as error:
         if error.failure.code is not Code.OTHER_SEGMENT:
             raise
         advice = f"Please use ExclusiveStartKey with correct Segment. TotalSegments: {total} Segment: {segment}"
-        raise invalid(f"{_BAD_START}: Invalid ExclusiveStartKey. {advice}") from None
+        raise invalid(f"{_BAD_START_KEY_MESSAGE}: Invalid ExclusiveStartKey. {advice}") from None
     return await _build_page_reply(call, request, clauses, page, table, index)
 
 
-def _segment_of(request: Document) -> tuple[int, int]:
+def _parse_segment(request: Document) -> tuple[int, int]:
     missing = "parameter is required but was not present in the request when"
     if "Segment" in request and "TotalSegments" not in request:
         raise invalid(f"The TotalSegments {missing} Segment parameter is present")
@@ -134,15 +140,17 @@ def _segment_of(request: Document) -> tuple[int, int]:
     return segment, total
 
 
-def _start_of(request: Document) -> Item | None:
+def _parse_start_key(request: Document) -> Item | None:
     try:
         return checked_item(request["ExclusiveStartKey"]) if "ExclusiveStartKey" in request else None
     except TableError as error:
-        error.formerly(f"{_BAD_START}: {error.older_wording}")
+        error.formerly(f"{_BAD_START_KEY_MESSAGE}: {error.older_wording}")
         raise
 
 
-async def target_of(call: Call, request: Document, clauses: Clauses, start: Item | None) -> tuple[Table, Index | None]:
+async def find_table_and_index(
+    call: Call, request: Document, clauses: Clauses, start: Item | None
+) -> tuple[Table, Index | None]:
     """Find the table and index that a request reads, and validate the request against them."""
     table, index = await call.readable(request["TableName"]), None
     if "IndexName" in request and table.index(request["IndexName"]) is None:
@@ -150,13 +158,13 @@ async def target_of(call: Call, request: Document, clauses: Clauses, start: Item
     if "IndexName" in request and (index := table.index(request["IndexName"])) is None:
         raise invalid(f"The table does not have the specified index: {request['IndexName']}")
     if index is not None and not index.local:
-        _check_global(request, clauses, table, index)
+        _check_global_index_read(request, clauses, table, index)
     if start is not None:
         attributes = dict(table.schema.attributes + (index.schema.attributes if index else ()))
         if attributes.keys() != start.keys():
-            raise invalid(_BAD_START)
+            raise invalid(_BAD_START_KEY_MESSAGE)
         if not all(start.get(name, {}).get(kind) for name, kind in attributes.items()):
-            raise invalid(f"{_BAD_START}: {KEY_MISMATCH}")
+            raise invalid(f"{_BAD_START_KEY_MESSAGE}: {KEY_MISMATCH_ERROR}")
         table.check_key(table.key_attributes(start))
     return table, index
 
@@ -164,16 +172,18 @@ async def target_of(call: Call, request: Document, clauses: Clauses, start: Item
 def _check_select(request: Document, clauses: Clauses) -> None:
     select = request.get("Select")
     if select == "SPECIFIC_ATTRIBUTES" and not clauses.projection:
-        raise violations(f"Must specify the AttributesToGet or ProjectionExpression when choosing to get {select}")
+        raise validation_error(
+            f"Must specify the AttributesToGet or ProjectionExpression when choosing to get {select}"
+        )
     if clauses.projection and select not in (None, "SPECIFIC_ATTRIBUTES"):
         parameter = "AttributesToGet" if "AttributesToGet" in request else "ProjectionExpression"
         chosen = "only the Count" if select == "COUNT" else select
-        raise violations(f"Cannot specify the {parameter} when choosing to get {chosen}")
+        raise validation_error(f"Cannot specify the {parameter} when choosing to get {chosen}")
     if select == "ALL_PROJECTED_ATTRIBUTES" and "IndexName" not in request:
-        raise violations("ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName")
+        raise validation_error("ALL_PROJECTED_ATTRIBUTES can be used only when Querying using an IndexName")
 
 
-def _check_global(request: Document, clauses: Clauses, table: Table, index: Index) -> None:
+def _check_global_index_read(request: Document, clauses: Clauses, table: Table, index: Index) -> None:
     if request.get("ConsistentRead"):
         raise invalid("Consistent reads are not supported on global secondary indexes")
     if index.projection == "ALL":
@@ -181,11 +191,11 @@ def _check_global(request: Document, clauses: Clauses, table: Table, index: Inde
     if request.get("Select") == "ALL_ATTRIBUTES":
         refusal = f"Select type ALL_ATTRIBUTES is not supported for global secondary index {index.name}"
         raise invalid_parameter(f"{refusal} because its projection type is not ALL")
-    if lacking := _not_projected(table, index, clauses.projection):
+    if lacking := _unprojected_attributes(table, index, clauses.projection):
         raise invalid_parameter(f"Global secondary index {index.name} does not project [{lacking}]")
 
 
-def _not_projected(table: Table, index: Index, paths: Sequence[Path]) -> str:
+def _unprojected_attributes(table: Table, index: Index, paths: Sequence[Path]) -> str:
     """The attributes in these paths that the index does not project, separated by commas."""
     held = {*index.included, *dict(table.schema.attributes + index.schema.attributes)}
     names = dict.fromkeys([str(path.parts[0]) for path in paths if index.projection != "ALL"])
@@ -214,9 +224,9 @@ async def filter_and_project(
             entry = (index and table.entry(item, index)) or item
             judged = item if index and index.local else entry
             if condition is not None and is_stepped:
-                is_met = yield from holds_in_steps(condition, judged)
+                is_met = yield from evaluate_in_steps(condition, judged)
             else:
-                is_met = condition is None or holds(condition, judged)
+                is_met = condition is None or is_condition_met(condition, judged)
             if is_met:
                 items.append(apply_projection(item if fetches else entry, clauses))
                 if fetches and not items[-1].keys() <= entry.keys():
@@ -240,32 +250,35 @@ async def _build_page_reply(
     return reply
 
 
-_READ: Final = {
+_READ_PARAMETERS: Final = {
     "Select": one_of("SPECIFIC_ATTRIBUTES", "COUNT", "ALL_ATTRIBUTES", "ALL_PROJECTED_ATTRIBUTES"),
     "IndexName": NAME,
-    **CAPACITY,
+    **CAPACITY_PARAMETER,
     "TableName": ITEM_TABLE_NAME,
     "ConditionalOperator": legacy.CONDITIONAL_OPERATOR,
-    **PROJECTION,
-    **PLACEHOLDERS,
+    **PROJECTION_PARAMETERS,
+    **PLACEHOLDER_PARAMETERS,
     "ConsistentRead": FLAG,
     "ExclusiveStartKey": ATTRIBUTES,
     "FilterExpression": TEXT,
     "Limit": Shape(int),
 }
-_QUERY: Final = structure(
+_QUERY_SHAPE: Final = structure(
     "TableName",
-    **_READ,
-    QueryFilter=legacy.CONDITIONS,
-    KeyConditions=legacy.CONDITIONS,
+    **_READ_PARAMETERS,
+    QueryFilter=legacy.CONDITIONS_SHAPE,
+    KeyConditions=legacy.CONDITIONS_SHAPE,
     KeyConditionExpression=TEXT,
     ScanIndexForward=FLAG,
 )
-_SCAN: Final = structure(
+_SCAN_SHAPE: Final = structure(
     "TableName",
-    **_READ,
-    ScanFilter=legacy.CONDITIONS,
+    **_READ_PARAMETERS,
+    ScanFilter=legacy.CONDITIONS_SHAPE,
     TotalSegments=Shape(int, 1, _SEGMENTS_MAX),
     Segment=Shape(int, high=_SEGMENTS_MAX - 1),
 )
-OPERATIONS: Final = {"Query": Operation(query, _QUERY), "Scan": Operation(scan, _SCAN, has_older_wording=True)}
+OPERATIONS: Final = {
+    "Query": Operation(query, _QUERY_SHAPE),
+    "Scan": Operation(scan, _SCAN_SHAPE, has_older_wording=True),
+}

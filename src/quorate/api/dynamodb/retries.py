@@ -28,7 +28,7 @@ _ENTRY_BYTES: Final = 500
 """The memory of a cache entry, without its reply."""
 _DECODED_FACTOR: Final = 8
 """A decoded reply takes about this many times the memory of its JSON."""
-_WRITES: Final = (
+_WRITE_OPERATION_SUFFIXES: Final = (
     ".CreateTable",
     ".UpdateTable",
     ".DeleteTable",
@@ -41,13 +41,13 @@ _WRITES: Final = (
     ".BatchExecuteStatement",
     ".ExecuteTransaction",
 )
-_TEMPORARY: Final = ("ThrottlingException", "ServiceUnavailable")
+_TEMPORARY_ERRORS: Final = ("ThrottlingException", "ServiceUnavailable")
 _ID_BYTES: Final = 8
 """The length of the request id that is derived from a cache key."""
-_NUMBER: Final = re.compile(r"attempt=([0-9]{1,9})")
+_ATTEMPT_NUMBER_PATTERN: Final = re.compile(r"attempt=([0-9]{1,9})")
 
 
-class _Entry:
+class _LatestAttempt:
     """The latest attempt at one request: its number, its reply, and the retries that wait for that reply."""
 
     __slots__ = ("number", "reply", "size", "waiting")
@@ -60,10 +60,10 @@ class _Entry:
         self.waiting: list[Callable[[Reply], None]] = []
 
 
-class Retries:
+class RetryDeduplicator:
     def __init__(self) -> None:
-        self._running: dict[bytes, _Entry] = {}
-        self._finished_requests: OrderedDict[bytes, _Entry] = OrderedDict()
+        self._running_requests: dict[bytes, _LatestAttempt] = {}
+        self._finished_requests: OrderedDict[bytes, _LatestAttempt] = OrderedDict()
         self._bytes = 0
 
     async def run_once(
@@ -71,23 +71,23 @@ class Retries:
     ) -> Reply:
         """Return the reply of an earlier attempt at this request, or else call `run`, which must not raise."""
         target, invocation = headers["X-Amz-Target"], headers.get("amz-sdk-invocation-id")
-        if not invocation or not target.endswith(_WRITES):
+        if not invocation or not target.endswith(_WRITE_OPERATION_SUFFIXES):
             return await run(None)
         key = xxh3_128_digest(ascii((user, target, invocation)).encode() + xxh3_128_digest(body))
-        numbered = _NUMBER.search(headers.get("amz-sdk-request", ""))
-        entry = _Entry(int(numbered[1]) if numbered else 1)
+        numbered = _ATTEMPT_NUMBER_PATTERN.search(headers.get("amz-sdk-request", ""))
+        entry = _LatestAttempt(int(numbered[1]) if numbered else 1)
         attempt = Attempt(key[:_ID_BYTES].hex(), is_retry=entry.number > 1)
-        earlier = self._running.get(key) or self._finished_requests.get(key)
+        earlier = self._running_requests.get(key) or self._finished_requests.get(key)
         if earlier is not None:
             if entry.number <= 1 and earlier.number <= 1:
                 return await run(attempt)  # Both requests are first attempts, so this client reuses its invocation ids.
-            if earlier.reply is not None or key in self._running:
+            if earlier.reply is not None or key in self._running_requests:
                 return earlier.reply or await steps.Wait[Reply](earlier.waiting.append)
             attempt.is_retry = entry.number != earlier.number + 1
             self._bytes -= self._finished_requests.pop(key).size
-        self._running[key] = entry
+        self._running_requests[key] = entry
         reply = await run(attempt)
-        del self._running[key]
+        del self._running_requests[key]
         # An update with an unknown outcome and no completion record must not run again, so retries get the same 500.
         is_in_doubt = reply.status == 500 and target.endswith(".UpdateItem") and not attempt.has_completion
         if is_in_doubt or (reply.status == 200 and type(reply.document) is not ReadResult):
@@ -95,13 +95,13 @@ class Retries:
             entry.size += _DECODED_FACTOR * len(encode(reply.document))
             self._store_reply(key, entry)
         # Creating, updating or deleting a table takes several steps, so it may be partly done after any error.
-        elif reply.error in _TEMPORARY and not attempt.is_retry and not target.endswith("Table"):
+        elif reply.error in _TEMPORARY_ERRORS and not attempt.is_retry and not target.endswith("Table"):
             self._store_reply(key, entry)
         while entry.waiting:
             entry.waiting.pop()(reply)
         return reply
 
-    def _store_reply(self, key: bytes, entry: _Entry) -> None:
+    def _store_reply(self, key: bytes, entry: _LatestAttempt) -> None:
         self._finished_requests[key] = entry
         self._bytes += entry.size
         while self._bytes > KEPT_BYTES_MAX:

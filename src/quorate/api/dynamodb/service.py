@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 from quorate.api.dynamodb import batches, items, queries, statements, streams, tables, transactions
 from quorate.api.dynamodb.call import Call, Document, Operation
 from quorate.api.dynamodb.decoding import decode_large_request, decode_small_request
-from quorate.api.dynamodb.definitions import ALTERNATIVES
+from quorate.api.dynamodb.definitions import ADVICE_BY_OPERATION
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
 from quorate.data.tables.errors import TableError
@@ -24,7 +24,7 @@ OPERATIONS: Final[dict[str, Operation]] = {
 """All operations, by the value of the `X-Amz-Target` header."""
 ACCESS_DENIED: Final = "AccessDeniedException"
 
-_NAMESPACES: Final = {
+_NAMESPACES_BY_ERROR: Final = {
     "ValidationException": "com.amazon.coral.validate",
     **dict.fromkeys(
         (
@@ -44,7 +44,7 @@ _ERRORS_WITH_CAPITALIZED_MESSAGE: Final = (
     "IdempotentParameterMismatchException",
     "SerializationException",
 )
-_FAILURES: Final = {
+_ERRORS_BY_FAILURE_KIND: Final = {
     "unknown": (500, "InternalServerError"),
     "overloaded": (400, "ThrottlingException"),
     "caller": (400, "ValidationException"),
@@ -64,24 +64,24 @@ class Reply(NamedTuple):
 
 
 def error_reply(error: TableError, status: int = 400) -> Reply:
-    kind = f"{_NAMESPACES.get(error.kind, 'com.amazonaws.dynamodb.v20120810')}#{error.kind}"
+    kind = f"{_NAMESPACES_BY_ERROR.get(error.kind, 'com.amazonaws.dynamodb.v20120810')}#{error.kind}"
     message = "Message" if error.kind in _ERRORS_WITH_CAPITALIZED_MESSAGE else "message"
     return Reply(status, {"__type": kind, message: str(error), **error.fields}, error.kind)
 
 
 async def respond(call: Call, target: str, body: bytes) -> Reply:
     """Run the operation named `target`, and turn a failure of the store into a DynamoDB error."""
-    outcome = await call.session.outcome(_respond(call, target, body))
+    outcome = await call.session.outcome(_decode_and_run(call, target, body))
     if isinstance(outcome, Failure):
-        status, kind = _FAILURES.get(outcome.kind, (503, "ServiceUnavailable"))
+        status, kind = _ERRORS_BY_FAILURE_KIND.get(outcome.kind, (503, "ServiceUnavailable"))
         return error_reply(TableError(kind, outcome.message), status)
     return outcome
 
 
-async def _respond(call: Call, target: str, body: bytes) -> Reply:
+async def _decode_and_run(call: Call, target: str, body: bytes) -> Reply:
     request: Document = {}
     try:
-        operation = _operation(target)
+        operation = _find_operation(target)
         if len(body) <= LONG_JSON_BYTES:
             request = decode_small_request(operation.shape, target, body)
         else:
@@ -95,10 +95,10 @@ async def _respond(call: Call, target: str, body: bytes) -> Reply:
     return Reply(reply.status, reply.document, reply.error, request.get("TableName", ""))
 
 
-def _operation(target: str) -> Operation:
+def _find_operation(target: str) -> Operation:
     operation = OPERATIONS.get(target)
     if operation is None:
-        advice = next((f". {advice}" for part, advice in ALTERNATIVES.items() if part in target), "")
+        advice = next((f". {advice}" for part, advice in ADVICE_BY_OPERATION.items() if part in target), "")
         raise TableError(
             "UnknownOperationException", f"The operation {target[:128]} is not supported by Quorate{advice}"
         )

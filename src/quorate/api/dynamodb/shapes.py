@@ -19,13 +19,13 @@ from quorate.data.tables.limits import REQUEST_ELEMENTS_MAX
 from quorate.data.tables.values import wrong_json_type
 
 _ERRORS_MAX: Final = 10
-_SHOWN_MAX: Final = 2_048
+_QUOTED_CHARACTERS_MAX: Final = 2_048
 """The most characters of a value that an error message quotes."""
 _SHOWN_ELEMENTS_MAX: Final = 9
-_NAME: Final = re.compile(r"[a-zA-Z0-9_.-]+")
+_VALID_NAME_PATTERN: Final = re.compile(r"[a-zA-Z0-9_.-]+")
 TABLE_ARN: Final = re.compile(r"arn:aws[a-z-]*:dynamodb:[^:]*:[^:]*:table/([^/]+)")
 ARNS: Final = "ARNs"
-"""A member that `checked_request` adds if a request asks for consumed capacity. It maps table names to the ARNs that
+"""A member that `validate_shape` adds if a request asks for consumed capacity. It maps table names to the ARNs that
 the request used for them."""
 
 
@@ -91,27 +91,27 @@ def map_of(element: Shape) -> Shape:
     return Shape(dict, element=element)
 
 
-def checked_request(shape: Shape, given: Any) -> dict[str, Any]:
+def validate_shape(shape: Shape, given: Any) -> dict[str, Any]:
     """The request without null and unknown members, and with names in place of table ARNs. Raises `TableError`."""
     errors = _Errors()
     request: dict[str, Any] = _check_value(shape, given, "", errors)
     if errors and given.get("TableName") == "" and None not in request.values():
-        raise violations(next((error for error in errors if " at 'tableName' " in error), errors[0]))
+        raise validation_error(next((error for error in errors if " at 'tableName' " in error), errors[0]))
     if errors:
-        raise violations(*errors[:_ERRORS_MAX])
+        raise validation_error(*errors[:_ERRORS_MAX])
     if errors.arns and "ReturnConsumedCapacity" in request:
         request[ARNS] = errors.arns
     return request
 
 
-def too_many_elements() -> TableError:
+def too_many_elements_error() -> TableError:
     return invalid(
         f"A request can have at most {REQUEST_ELEMENTS_MAX} keys, names, placeholders, conditions and updates. Split "
         "it into several"
     )
 
 
-def violations(*errors: str) -> TableError:
+def validation_error(*errors: str) -> TableError:
     return invalid(f"{len(errors)} validation error{'s' * (len(errors) > 1)} detected: {'; '.join(errors)}")
 
 
@@ -122,7 +122,7 @@ def violation_text(value: Any, place: str, rule: str) -> str:
 
 def unquoted_violation(place: str, rule: str) -> TableError:
     """A violated constraint, worded as in DynamoDB's newer checks, which do not quote the value."""
-    return violations(f"Value at '{place}' failed to satisfy constraint: Member must {rule}")
+    return validation_error(f"Value at '{place}' failed to satisfy constraint: Member must {rule}")
 
 
 def quote_value(value: Any, shape: Shape | None = None) -> str:
@@ -139,14 +139,18 @@ def quote_value(value: Any, shape: Shape | None = None) -> str:
         if shape.kind is dict and isinstance(value, dict):
             first = islice(value.items(), _SHOWN_ELEMENTS_MAX)
             return f"{{{_join_for_error([f'{key}={quote_value(one, shape.element)}' for key, one in first])}}}"
-    return (value if isinstance(value, str) else msgspec.json.encode(value).decode())[:_SHOWN_MAX]
+    return (value if isinstance(value, str) else msgspec.json.encode(value).decode())[:_QUOTED_CHARACTERS_MAX]
 
 
 def _join_for_error(elements: list[str]) -> str:
     if len(elements) == _SHOWN_ELEMENTS_MAX:
         elements[-1] = "..."
     text = ", ".join(elements)
-    return text if len(text) <= _SHOWN_MAX else f"{text[: _SHOWN_MAX // 2]} ... {text[-_SHOWN_MAX // 4 :]}"
+    return (
+        text
+        if len(text) <= _QUOTED_CHARACTERS_MAX
+        else f"{text[: _QUOTED_CHARACTERS_MAX // 2]} ... {text[-_QUOTED_CHARACTERS_MAX // 4 :]}"
+    )
 
 
 def _lower_first_letter(name: str) -> str:
@@ -162,7 +166,7 @@ def _check_value(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
             raise wrong_json_type(value, shape.kind)
         value = int(value)
     if shape.members is not None:
-        return _checked_members(shape, value, place and f"{place}.", errors)
+        return _validate_members(shape, value, place and f"{place}.", errors)
     if shape.may_be_arn and (arn := TABLE_ARN.fullmatch(value)):
         value, errors.arns = arn[1], {**errors.arns, arn[1]: value}
     if len(errors) < _ERRORS_MAX:
@@ -173,13 +177,16 @@ def _check_value(shape: Shape, value: Any, place: str, errors: _Errors) -> Any:
         return value
     errors.elements += len(value)
     if errors.elements > REQUEST_ELEMENTS_MAX:
-        raise too_many_elements()
+        raise too_many_elements_error()
     if shape.kind is list:
         return [_check_value(element, one, f"{place}.{at}.member", errors) for at, one in enumerate(value, start=1)]
-    return {key: _check_value(element, one, f"{place}.{key[:_SHOWN_MAX]}.member", errors) for key, one in value.items()}
+    return {
+        key: _check_value(element, one, f"{place}.{key[:_QUOTED_CHARACTERS_MAX]}.member", errors)
+        for key, one in value.items()
+    }
 
 
-def _checked_members(shape: Shape, given: dict[str, Any], prefix: str, errors: _Errors) -> dict[str, Any]:
+def _validate_members(shape: Shape, given: dict[str, Any], prefix: str, errors: _Errors) -> dict[str, Any]:
     found = {}
     for name, member in (shape.members or {}).items():
         value = given.get(name)
@@ -192,7 +199,7 @@ def _checked_members(shape: Shape, given: dict[str, Any], prefix: str, errors: _
 def _passes_fast_check(shape: Shape, value: Any) -> bool:
     """A fast check for the usual parameters. If it returns False, the value needs the full check."""
     if shape.is_name:
-        return (shape.low or 0) <= len(value) <= (shape.high or 0) and _NAME.fullmatch(value) is not None
+        return (shape.low or 0) <= len(value) <= (shape.high or 0) and _VALID_NAME_PATTERN.fullmatch(value) is not None
     if shape.choices:
         return value in shape.choices
     return shape.members is None and shape.element is None and shape.low is None and shape.high is None
@@ -203,9 +210,9 @@ def _broken_rules(shape: Shape, value: Any) -> list[str]:
         return [] if value in shape.choices else [f"satisfy enum value set: [{', '.join(shape.choices)}]"]
     if shape.may_be_arn and not value:
         return ["have length greater than or equal to 1"]
-    if not shape.is_name or _NAME.fullmatch(value):
+    if not shape.is_name or _VALID_NAME_PATTERN.fullmatch(value):
         return _broken_bounds(shape, value)
-    pattern = f"satisfy regular expression pattern: {_NAME.pattern}"
+    pattern = f"satisfy regular expression pattern: {_VALID_NAME_PATTERN.pattern}"
     if shape.name_check == "utf-16":
         return [*_broken_bounds(shape, value.encode("utf-16-le")[::2]), pattern]
     bounds = _broken_bounds(shape, value)

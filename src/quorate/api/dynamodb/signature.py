@@ -13,14 +13,14 @@ from typing import Final, NamedTuple
 from quorate.data.tables.errors import TableError
 
 ALGORITHM: Final = "AWS4-HMAC-SHA256"
-SKEW_MS_MAX: Final = 15 * 60_000
-_AUTHORIZATION: Final = re.compile(
+CLOCK_SKEW_MS_MAX: Final = 15 * 60_000
+_AUTHORIZATION_PATTERN: Final = re.compile(
     ALGORITHM + r" +Credential=([^/,]*)/([0-9]{8}/([^/,]{0,64})/[^/,]*/aws4_request) *, *"
     r"SignedHeaders=([^, ]+) *, *Signature=([^, ]+) *"
 )
-_REGION: Final = re.compile(r"[A-Za-z0-9_.-]+")
-_MUST_BE_SIGNED: Final = ("host", "x-amz-target")
-_MISMATCH: Final = (
+_VALID_REGION_PATTERN: Final = re.compile(r"[A-Za-z0-9_.-]+")
+_HEADERS_TO_SIGN: Final = ("host", "x-amz-target")
+_MISMATCH_MESSAGE: Final = (
     "The request signature we calculated does not match the signature you provided. Check your AWS Secret Access Key "
     "and signing method. Consult the service documentation for details."
 )
@@ -37,16 +37,18 @@ class Signature(NamedTuple):
     digest: str
 
 
-def signature_in(authorization: str) -> Signature:
+def parse_signature(authorization: str) -> Signature:
     """Parse the `Authorization` header, without verifying it. Raises `TableError`."""
     if not authorization:
         raise TableError("MissingAuthenticationTokenException", "Request is missing Authentication Token")
-    match = _AUTHORIZATION.fullmatch(authorization) if authorization.isascii() else None
+    match = _AUTHORIZATION_PATTERN.fullmatch(authorization) if authorization.isascii() else None
     if match is None:
         needed = "'Credential', 'SignedHeaders' and 'Signature' parameters"
         raise TableError("IncompleteSignatureException", f"Authorization header requires {ALGORITHM} with {needed}.")
     key_id, scope, region, signed_headers, digest = match.groups()
-    return Signature(key_id, scope, region if _REGION.fullmatch(region) else "us-east-1", signed_headers, digest)
+    return Signature(
+        key_id, scope, region if _VALID_REGION_PATTERN.fullmatch(region) else "us-east-1", signed_headers, digest
+    )
 
 
 def verify(
@@ -54,8 +56,8 @@ def verify(
 ) -> None:
     """Raise `TableError` unless this POST was signed recently with `secret`. `header` returns a header's values."""
     names, signed_at = signature.signed_headers.split(";"), "".join(header("x-amz-date"))
-    if not all(name in names for name in _MUST_BE_SIGNED):
-        raise _invalid("'Host' and 'X-Amz-Target' must be 'SignedHeaders' in the AWS Authorization.")
+    if not all(name in names for name in _HEADERS_TO_SIGN):
+        raise _invalid_signature_error("'Host' and 'X-Amz-Target' must be 'SignedHeaders' in the AWS Authorization.")
     _check_time(signature, signed_at, now_ms)
     headers = "".join([f"{name}:{','.join([' '.join(value.split()) for value in header(name)])}\n" for name in names])
     request = f"POST\n{path}\n\n{headers}\n{signature.signed_headers}\n{hashlib.sha256(body).hexdigest()}"
@@ -63,7 +65,7 @@ def verify(
     text = f"{ALGORITHM}\n{signed_at}\n{signature.scope}\n{request_digest}"
     expected = hmac.digest(_derive_signing_key(secret, signature.scope), text.encode(), "sha256").hex()
     if not hmac.compare_digest(expected, signature.digest):
-        raise _invalid(_MISMATCH)
+        raise _invalid_signature_error(_MISMATCH_MESSAGE)
 
 
 def _check_time(signature: Signature, signed_at: str, now_ms: int) -> None:
@@ -74,10 +76,14 @@ def _check_time(signature: Signature, signed_at: str, now_ms: int) -> None:
         raise TableError("IncompleteSignatureException", message) from None
     day, _, service, _ = signature.scope.split("/")
     if day != signed_at[:8] or service != "dynamodb":
-        raise _invalid("Credential should be scoped to the date of the request, and to correct service: 'dynamodb'.")
-    if abs(signed_ms - now_ms) > SKEW_MS_MAX:
+        raise _invalid_signature_error(
+            "Credential should be scoped to the date of the request, and to correct service: 'dynamodb'."
+        )
+    if abs(signed_ms - now_ms) > CLOCK_SKEW_MS_MAX:
         verdict = "expired" if signed_ms < now_ms else "not yet current"
-        raise _invalid(f"Signature {verdict}: {signed_at} is more than 15 min. from the time of the node")
+        raise _invalid_signature_error(
+            f"Signature {verdict}: {signed_at} is more than 15 min. from the time of the node"
+        )
 
 
 @lru_cache(maxsize=1_024)
@@ -88,5 +94,5 @@ def _derive_signing_key(secret: str, scope: str) -> bytes:
     return key
 
 
-def _invalid(message: str) -> TableError:
+def _invalid_signature_error(message: str) -> TableError:
     return TableError("InvalidSignatureException", message)

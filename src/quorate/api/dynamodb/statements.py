@@ -18,34 +18,34 @@ from quorate.api.dynamodb.call import (
     ATTRIBUTES,
     FLAG,
     NAME,
-    POSITIVE,
+    POSITIVE_INTEGER,
     TABLE_NAME,
     Call,
     Document,
     Operation,
     ReadResult,
 )
-from quorate.api.dynamodb.capacity import CAPACITY, CapacityMeter, sum_capacity
+from quorate.api.dynamodb.capacity import CAPACITY_PARAMETER, CapacityMeter, sum_capacity
 from quorate.api.dynamodb.clauses import Clauses
-from quorate.api.dynamodb.shapes import Shape, checked_request, list_of, one_of, structure
+from quorate.api.dynamodb.shapes import Shape, list_of, one_of, structure, validate_shape
 from quorate.base.errors import CallerError, Forbidden
 from quorate.base.failure import Failure
 from quorate.data.session import Failed, Session
 from quorate.data.tables import indexes, limits, statement_keys, writes
-from quorate.data.tables.errors import Mismatch, TableError, invalid
+from quorate.data.tables.errors import KeyMismatch, TableError, invalid
 from quorate.data.tables.expressions import syntax
 from quorate.data.tables.expressions.partiql import Statement, parse_statement
 from quorate.data.tables.storage import encode
 from quorate.data.tables.table import Index, Table, check_size
-from quorate.data.tables.values import TOO_DEEP, Item, checked_item, depth_of
+from quorate.data.tables.values import TOO_DEEP_ERROR, Item, checked_item, depth_of
 
-_KINDS: Final = {"UPDATE": writes.UPDATE, "DELETE": writes.DELETE_ITEM, "EXISTS": writes.CHECK}
-_NO_KEY: Final = "Where clause does not contain a mandatory equality on all key attributes"
+_WRITE_KINDS_BY_VERB: Final = {"UPDATE": writes.UPDATE, "DELETE": writes.DELETE_ITEM, "EXISTS": writes.CHECK}
+_MISSING_KEY_MESSAGE: Final = "Where clause does not contain a mandatory equality on all key attributes"
 _MIXED_STATEMENTS: Final = "Read and write statements cannot be mixed in one request. Send them separately"
 _BAD_TOKEN: Final = "Given NextToken is not valid. Send it unchanged, with the same statement and parameters"
-_NAMES: Final = structure(TableName=TABLE_NAME, IndexName=NAME)
-_DIGEST_BYTES: Final = 8
-_FAILURE_CODES: Final = {"overloaded": "ThrottlingError", "caller": "ValidationError"}
+_TABLE_AND_INDEX_SHAPE: Final = structure(TableName=TABLE_NAME, IndexName=NAME)
+_TOKEN_DIGEST_BYTES: Final = 8
+_CODES_BY_FAILURE_KIND: Final = {"overloaded": "ThrottlingError", "caller": "ValidationError"}
 
 
 class _SingleItemStatement(NamedTuple):
@@ -61,12 +61,12 @@ async def execute_statement(call: Call, request: Document) -> Document:
     statement = _parse_request(request)
     request["TableName"] = statement.table  # The audit log takes the table's name from the request.
     if statement.verb == "SELECT":
-        return ReadResult(await _select(call, request, statement))
+        return ReadResult(await _run_select(call, request, statement))
     single = await _single_item_statement(call, request, statement)
     assert single.write is not None, "only a SELECT has none"
     reply = await items.apply_write(call, single.write)
     attributes = reply.get("Attributes")
-    return {"Items": [attributes] if attributes else [], **_capacity_in(reply)}
+    return {"Items": [attributes] if attributes else [], **_extract_capacity(reply)}
 
 
 def _parse_request(request: Document, in_transaction: bool = False) -> Statement:
@@ -75,11 +75,11 @@ def _parse_request(request: Document, in_transaction: bool = False) -> Statement
         raise invalid("EXISTS can only be used in ExecuteTransaction write requests.")
     if statement.returning != "NONE" and in_transaction:
         raise invalid("RETURNING clause is not supported in ExecuteTransaction.")
-    names = checked_request(_NAMES, {"TableName": statement.table, "IndexName": statement.index_name})
+    names = validate_shape(_TABLE_AND_INDEX_SHAPE, {"TableName": statement.table, "IndexName": statement.index_name})
     return statement._replace(table=names["TableName"])
 
 
-def _capacity_in(reply: Document) -> Document:
+def _extract_capacity(reply: Document) -> Document:
     return {name: value for name, value in reply.items() if name == "ConsumedCapacity"}
 
 
@@ -97,9 +97,9 @@ async def _single_item_statement(call: Call, request: Document, statement: State
         return _SingleItemStatement(
             table, item, clauses, items.ParsedWrite(writes.PUT, options, item, clauses, is_insert=True)
         )
-    found = statement_keys.single_key(table, statement.where)
+    found = statement_keys.split_off_primary_key(table, statement.where)
     if found is None:
-        raise invalid(_NO_KEY)
+        raise invalid(_MISSING_KEY_MESSAGE)
     key, rest = found
     if verb == "SELECT":
         return _SingleItemStatement(table, key, Clauses(rest, projection=statement.projection, is_flat=True))
@@ -107,7 +107,9 @@ async def _single_item_statement(call: Call, request: Document, statement: State
         clauses = Clauses(rest and syntax.Call("OR", (absent, rest)))
     else:
         clauses = Clauses(exists if rest is None else syntax.Call("AND", (exists, rest)), statement.actions)
-    return _SingleItemStatement(table, key, clauses, items.ParsedWrite(_KINDS[verb], options, key, clauses))
+    return _SingleItemStatement(
+        table, key, clauses, items.ParsedWrite(_WRITE_KINDS_BY_VERB[verb], options, key, clauses)
+    )
 
 
 def _inserted_item(table: Table, statement: Statement) -> Item:
@@ -117,12 +119,12 @@ def _inserted_item(table: Table, statement: Statement) -> Item:
     item: Item = value["M"]
     check_size(item)
     if depth_of(value) - 1 > limits.NESTING_MAX:
-        raise invalid(TOO_DEEP)
+        raise invalid(TOO_DEEP_ERROR)
     table.check_item(item)
     return item
 
 
-async def _read_single(session: Session, request: Document, single: _SingleItemStatement) -> Document:
+async def _read_single_item(session: Session, request: Document, single: _SingleItemStatement) -> Document:
     """Read one item, and return a reply like that of GetItem."""
     read = await items.read_item(session, await session.get(single.table.key_of(single.key)), single.clauses)
     meter = CapacityMeter(request)
@@ -130,18 +132,22 @@ async def _read_single(session: Session, request: Document, single: _SingleItemS
     return ({} if read.shown is None else {"Item": read.shown}) | meter.for_one_table()
 
 
-async def _select(call: Call, request: Document, statement: Statement) -> Document:
-    clauses, start = Clauses(statement.where, projection=statement.projection, is_flat=True), _start_of(request)
+async def _run_select(call: Call, request: Document, statement: Statement) -> Document:
+    clauses, start = Clauses(statement.where, projection=statement.projection, is_flat=True), _parse_next_token(request)
     named = request if statement.index_name is None else {**request, "IndexName": statement.index_name}
-    table, index = await queries.target_of(call, named, clauses, start)
-    descending, reverse = statement_keys.directions((index or table).schema, statement.where, statement.order)
-    if index is None and start is None and statement_keys.single_key(table, statement.where):
-        reply = await _read_single(call.session, request, await _single_item_statement(call, request, statement))
-        return {"Items": [reply["Item"]] if "Item" in reply else [], **_capacity_in(reply)}
+    table, index = await queries.find_table_and_index(call, named, clauses, start)
+    descending, reverse = statement_keys.sort_directions((index or table).schema, statement.where, statement.order)
+    if index is None and start is None and statement_keys.split_off_primary_key(table, statement.where):
+        reply = await _read_single_item(call.session, request, await _single_item_statement(call, request, statement))
+        return {"Items": [reply["Item"]] if "Item" in reply else [], **_extract_capacity(reply)}
     parts = statement_keys.queries_of(table, index, statement.where, descending)
     if parts is not None:
         queries.check_filter(table, index, clauses)
-        parts = parts if start is None else _remaining_queries(parts, indexes.place_of(table, index, start), reverse)
+        parts = (
+            parts
+            if start is None
+            else _remaining_queries(parts, indexes.sort_position_of(table, index, start), reverse)
+        )
     meter, found, size, limit = CapacityMeter(request), list[Item](), 0, queries.limit_of(request)
     meter.include(table)
     for part in (
@@ -178,21 +184,21 @@ def _token_digest(request: Document, packed_key: bytes) -> bytes:
     return xxh3_64_digest(encode([request["Statement"], request.get("Parameters")]) + packed_key)
 
 
-def _start_of(request: Document) -> Item | None:
+def _parse_next_token(request: Document) -> Item | None:
     """The key in `NextToken`. A client can forge one, so the caller validates it like an `ExclusiveStartKey`."""
     if "NextToken" not in request:
         return None
     try:
         raw = b64decode(request["NextToken"])
-        if raw[:_DIGEST_BYTES] == _token_digest(request, raw[_DIGEST_BYTES:]):
-            return checked_item(msgspec.msgpack.decode(raw[_DIGEST_BYTES:], type=dict[str, dict[str, str]]))
+        if raw[:_TOKEN_DIGEST_BYTES] == _token_digest(request, raw[_TOKEN_DIGEST_BYTES:]):
+            return checked_item(msgspec.msgpack.decode(raw[_TOKEN_DIGEST_BYTES:], type=dict[str, dict[str, str]]))
     except ValueError:
         pass
     raise invalid(_BAD_TOKEN)
 
 
 async def batch_execute_statement(call: Call, request: Document) -> Document:
-    options = {name: value for name, value in request.items() if name in CAPACITY}
+    options = {name: value for name, value in request.items() if name in CAPACITY_PARAMETER}
     entries = [{**entry, **options} for entry in request["Statements"]]
     responses: list[Document] = [{} for _ in entries]
     singles: dict[int, _SingleItemStatement] = {}
@@ -206,14 +212,14 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
             singles[at] = await _single_item_statement(call, entry, statement)
         except CallerError as error:
             responses[at]["Error"] = _batch_error(error)
-    is_read = _only_reads(verbs)
+    is_read = _are_all_reads(verbs)
     if len({single.table.key_of(single.key) for single in singles.values()}) < len(singles):
-        raise invalid(batches.DUPLICATES)
+        raise invalid(batches.DUPLICATE_KEYS_MESSAGE)
 
     async def run(session: Session, at: int) -> Document:
         write = singles[at].write
         if write is None:
-            return await _read_single(session, entries[at], singles[at])
+            return await _read_single_item(session, entries[at], singles[at])
         return await items.apply_write(call._replace(session=session), write)
 
     consumed: list[Document] = []
@@ -225,7 +231,7 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
         if isinstance(result, Exception):
             responses[at]["Error"] = _batch_error(result)
             continue
-        consumed += _capacity_in(result).values()
+        consumed += _extract_capacity(result).values()
         if (item := result.get("Item", result.get("Attributes"))) is not None:
             responses[at]["Item"] = item
     reply = {"Responses": responses, **({"ConsumedCapacity": sum_capacity(consumed)} if consumed else {})}
@@ -237,11 +243,14 @@ def _batch_error(error: Exception) -> Document:
     if isinstance(error, TableError):
         return writes.reason_of(error)
     if isinstance(error, Failed):
-        return {"Code": _FAILURE_CODES.get(error.failure.kind, "InternalServerError"), "Message": error.failure.message}
+        return {
+            "Code": _CODES_BY_FAILURE_KIND.get(error.failure.kind, "InternalServerError"),
+            "Message": error.failure.message,
+        }
     return {"Code": "AccessDenied" if isinstance(error, Forbidden) else "ValidationError", "Message": str(error)}
 
 
-def _only_reads(verbs: Sequence[str]) -> bool:
+def _are_all_reads(verbs: Sequence[str]) -> bool:
     """True if all statements are reads, and False if none is. Raises `TableError` if they are mixed."""
     if 0 < verbs.count("SELECT") < len(verbs):
         raise invalid(_MIXED_STATEMENTS)
@@ -249,7 +258,7 @@ def _only_reads(verbs: Sequence[str]) -> bool:
 
 
 async def execute_transaction(call: Call, request: Document) -> Document:
-    entries, results, verbs = request["TransactStatements"], list[_SingleItemStatement | Mismatch](), []
+    entries, results, verbs = request["TransactStatements"], list[_SingleItemStatement | KeyMismatch](), []
     for entry in entries:
         await call.session.database.long_steps.wait()
         statement = _parse_request(entry, in_transaction=True)
@@ -257,32 +266,41 @@ async def execute_transaction(call: Call, request: Document) -> Document:
         request["TableName"] = statement.table
         try:
             results.append(await _single_item_statement(call, entry, statement))
-        except Mismatch as error:
+        except KeyMismatch as error:
             results.append(error)
-    is_read, singles = _only_reads(verbs), transactions.without_mismatches(results)
+    is_read, singles = _are_all_reads(verbs), transactions.without_mismatches(results)
     if is_read:
         return ReadResult(await transactions.run_read_transaction(call, request, [single[:3] for single in singles]))
     parsed = [single.write for single in singles if single.write is not None]
     return {"Responses": [], **await transactions.run_write_transaction(call, request, entries, parsed)}
 
 
-_STATEMENT: Final = {
+_STATEMENT_PARAMETERS: Final = {
     "Statement": Shape(str, 1, limits.STATEMENT_CHARACTERS_MAX),
     "Parameters": list_of(ATTRIBUTES, 1),
     "ReturnValuesOnConditionCheckFailure": one_of("ALL_OLD", "NONE"),
 }
-_SINGLE: Final = structure(
-    "Statement", **_STATEMENT, **CAPACITY, ConsistentRead=FLAG, NextToken=Shape(str, 1, 32_768), Limit=POSITIVE
+_EXECUTE_STATEMENT_SHAPE: Final = structure(
+    "Statement",
+    **_STATEMENT_PARAMETERS,
+    **CAPACITY_PARAMETER,
+    ConsistentRead=FLAG,
+    NextToken=Shape(str, 1, 32_768),
+    Limit=POSITIVE_INTEGER,
 )
-_BATCH: Final = list_of(structure("Statement", **_STATEMENT, ConsistentRead=FLAG), 1, limits.BATCH_WRITES_MAX)
-_TRANSACTION: Final = structure(
+_STATEMENT_BATCH_SHAPE: Final = list_of(
+    structure("Statement", **_STATEMENT_PARAMETERS, ConsistentRead=FLAG), 1, limits.BATCH_WRITES_MAX
+)
+_TRANSACTION_SHAPE: Final = structure(
     "TransactStatements",
-    TransactStatements=list_of(structure("Statement", **_STATEMENT), 1, limits.TRANSACTION_ITEMS_MAX),
+    TransactStatements=list_of(structure("Statement", **_STATEMENT_PARAMETERS), 1, limits.TRANSACTION_ITEMS_MAX),
     ClientRequestToken=Shape(str, 1, 36),
-    **CAPACITY,
+    **CAPACITY_PARAMETER,
 )
 OPERATIONS: Final = {
-    "ExecuteStatement": Operation(execute_statement, _SINGLE),
-    "BatchExecuteStatement": Operation(batch_execute_statement, structure("Statements", Statements=_BATCH, **CAPACITY)),
-    "ExecuteTransaction": Operation(execute_transaction, _TRANSACTION),
+    "ExecuteStatement": Operation(execute_statement, _EXECUTE_STATEMENT_SHAPE),
+    "BatchExecuteStatement": Operation(
+        batch_execute_statement, structure("Statements", Statements=_STATEMENT_BATCH_SHAPE, **CAPACITY_PARAMETER)
+    ),
+    "ExecuteTransaction": Operation(execute_transaction, _TRANSACTION_SHAPE),
 }

@@ -9,7 +9,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.api.dynamodb.call import NAME, Call, Document, Operation
-from quorate.api.dynamodb.descriptions import created_ms_of, key_schema, stream_arn, stream_label
+from quorate.api.dynamodb.descriptions import created_ms_of, describe_key_schema, stream_arn, stream_label
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, one_of, structure
 from quorate.base.failure import Failure
 from quorate.data import session as sessions
@@ -21,14 +21,14 @@ from quorate.data.tables.storage import privileged_session
 from quorate.data.tables.table import Stream, Table, bucket_of
 
 _STREAM_ARN: Final = re.compile(TABLE_ARN.pattern + r"/stream/([^/|]+)")
-_ITERATOR: Final = re.compile(r"([^|]+)\|([0-9]{1,2})\|([0-9]{1,20})\|([0-9]{1,15})")
-_FIRST_NUMBER: Final = 10**20
+_SHARD_ITERATOR_PATTERN: Final = re.compile(r"([^|]+)\|([0-9]{1,2})\|([0-9]{1,20})\|([0-9]{1,15})")
+_FIRST_SEQUENCE_NUMBER: Final = 10**20
 """The sequence number of position 0. Sequence numbers have at least 21 digits."""
-_LISTED_MAX: Final = 100
-_ATTEMPTS: Final = 2
+_PAGE_ENTRIES_MAX: Final = 100
+_STREAM_READ_ATTEMPTS: Final = 2
 _CLOSING_MS: Final = 15_000
 """How long the shards of a disabled stream stay open, so that writes that began earlier can add their records."""
-_EXPIRY: Final = {"PrincipalId": "dynamodb.amazonaws.com", "Type": "Service"}
+_TTL_USER_IDENTITY: Final = {"PrincipalId": "dynamodb.amazonaws.com", "Type": "Service"}
 
 
 class _LocatedStream(NamedTuple):
@@ -57,7 +57,7 @@ class _LocatedStream(NamedTuple):
 
 
 async def list_streams(call: Call, request: Document) -> Document:
-    name, limit = request.get("TableName", ""), request.get("Limit", _LISTED_MAX)
+    name, limit = request.get("TableName", ""), request.get("Limit", _PAGE_ENTRIES_MAX)
     start = _STREAM_ARN.fullmatch(request.get("ExclusiveStartStreamArn", ""))
     if start is None and "ExclusiveStartStreamArn" in request:
         raise invalid("Invalid ExclusiveStartStreamArn")
@@ -88,10 +88,10 @@ async def _with_stream(
     if match is None:
         raise invalid("Invalid StreamArn")
     bucket = bucket_of(match[1])
-    for _ in range(_ATTEMPTS):
+    for _ in range(_STREAM_READ_ATTEMPTS):
         epoch = node.bucket_epoch(bucket)
         try:
-            reply = await read(await _find(call, arn, match[1], match[2]))
+            reply = await read(await _locate_stream(call, arn, match[1], match[2]))
             if epoch == node.bucket_epoch(bucket):
                 return reply
         except TableError:
@@ -100,7 +100,7 @@ async def _with_stream(
     raise Failed(Failure("unavailable", "the table was deleted or replaced during the request; try again"))
 
 
-async def _find(call: Call, arn: str, name: str, label: str) -> _LocatedStream:
+async def _locate_stream(call: Call, arn: str, name: str, label: str) -> _LocatedStream:
     session = call.session
     for is_copy in (False, True):
         if is_copy:
@@ -118,19 +118,25 @@ def _shard_ids(stream: Stream) -> list[str]:
 
 
 async def describe_stream(call: Call, request: Document) -> Document:
-    return await _with_stream(call, request["StreamArn"], partial(_description, request))
+    return await _with_stream(call, request["StreamArn"], partial(_describe_located_stream, request))
 
 
-async def _description(request: Document, found: _LocatedStream) -> Document:
+async def _describe_located_stream(request: Document, found: _LocatedStream) -> Document:
     table, stream, session, _ = found
-    after, limit = request.get("ExclusiveStartShardId", ""), request.get("Limit", _LISTED_MAX)
+    after, limit = request.get("ExclusiveStartShardId", ""), request.get("Limit", _PAGE_ENTRIES_MAX)
     # Shards never split, so none has children.
     listed = [pair for pair in enumerate(_shard_ids(stream)) if pair[1] > after and "ShardFilter" not in request]
     shards = []
     for shard, shard_id in listed[:limit]:
-        numbers = {"StartingSequenceNumber": str(_FIRST_NUMBER + await streams.position_at(session, found.head(shard)))}
+        numbers = {
+            "StartingSequenceNumber": str(
+                _FIRST_SEQUENCE_NUMBER + await streams.find_position_at(session, found.head(shard))
+            )
+        }
         if found.is_closed:
-            numbers["EndingSequenceNumber"] = str(_FIRST_NUMBER + await streams.end_of(session, found.head(shard)))
+            numbers["EndingSequenceNumber"] = str(
+                _FIRST_SEQUENCE_NUMBER + await streams.read_end_position(session, found.head(shard))
+            )
         shards.append({"ShardId": shard_id, "SequenceNumberRange": numbers})
     description = {
         "StreamArn": request["StreamArn"],
@@ -139,7 +145,7 @@ async def _description(request: Document, found: _LocatedStream) -> Document:
         "StreamViewType": stream.view,
         "CreationRequestDateTime": stream.created_ms / 1000,
         "TableName": table.name,
-        "KeySchema": key_schema(table.schema),
+        "KeySchema": describe_key_schema(table.schema),
         "Shards": shards,
     }
     more = {"LastEvaluatedShardId": listed[limit - 1][1]} if len(listed) > limit else {}
@@ -153,30 +159,30 @@ async def get_shard_iterator(call: Call, request: Document) -> Document:
             raise invalid(
                 f"{parameter} must {'not ' * (parameter in request)}be specified with ShardIteratorType {kind}"
             )
-    return await _with_stream(call, request["StreamArn"], partial(_new_iterator, request))
+    return await _with_stream(call, request["StreamArn"], partial(_create_shard_iterator, request))
 
 
-async def _new_iterator(request: Document, found: _LocatedStream) -> Document:
+async def _create_shard_iterator(request: Document, found: _LocatedStream) -> Document:
     kind, stream, session = request["ShardIteratorType"], found.stream, found.session
     if request["ShardId"] not in _shard_ids(stream):
         raise not_found(f"Shard: {request['ShardId']} in Stream: {request['StreamArn']} not found")
     shard = _shard_ids(stream).index(request["ShardId"])
     head = found.head(shard)
     if kind in ("TRIM_HORIZON", "AT_TIMESTAMP"):
-        position = await streams.position_at(session, head, 1000 * request.get("Timestamp", 0))
+        position = await streams.find_position_at(session, head, 1000 * request.get("Timestamp", 0))
     else:
-        position = await streams.end_of(session, head)
+        position = await streams.read_end_position(session, head)
     if "SequenceNumber" in request:
         number = request["SequenceNumber"]
-        if not (number.isascii() and number.isdigit() and 0 <= int(number) - _FIRST_NUMBER <= position):
+        if not (number.isascii() and number.isdigit() and 0 <= int(number) - _FIRST_SEQUENCE_NUMBER <= position):
             raise invalid(f"Invalid SequenceNumber for ShardId {request['ShardId']}: {number}")
-        position = min(position, int(number) - _FIRST_NUMBER + kind.startswith("AFTER"))
+        position = min(position, int(number) - _FIRST_SEQUENCE_NUMBER + kind.startswith("AFTER"))
         await streams.read(session, head, position, 1)  # This raises if the position has expired.
     return {"ShardIterator": f"{request['StreamArn']}|{shard}|{position}|{session.now_ms()}"}
 
 
 async def get_records(call: Call, request: Document) -> Document:
-    match, now_ms = _ITERATOR.fullmatch(request["ShardIterator"]), call.session.now_ms()
+    match, now_ms = _SHARD_ITERATOR_PATTERN.fullmatch(request["ShardIterator"]), call.session.now_ms()
     if match is None:
         raise invalid("Invalid ShardIterator")
     arn, (shard, position, issued_ms) = match[1], map(int, match.groups()[1:])
@@ -189,7 +195,7 @@ async def get_records(call: Call, request: Document) -> Document:
             raise invalid("Invalid ShardIterator")
         is_closed, name = found.is_closed, f"{table.id} {streams.head_key(table, stream, shard)[1]!r}"
         page, end = await streams.read(session, found.head(shard), position, request.get("Limit", limits.RECORDS_MAX))
-        records = [_record(call, stream, f"{name} {at}", at, record) for at, record in page]
+        records = [_format_stream_record(call, stream, f"{name} {at}", at, record) for at, record in page]
         if is_closed and not records:
             return {"Records": []}
         return {"Records": records, "NextShardIterator": f"{arn}|{shard}|{end}|{now_ms}"}
@@ -197,12 +203,12 @@ async def get_records(call: Call, request: Document) -> Document:
     return await _with_stream(call, arn, read)
 
 
-def _record(call: Call, stream: Stream, name: str, position: int, record: streams.Record) -> Document:
+def _format_stream_record(call: Call, stream: Stream, name: str, position: int, record: streams.Record) -> Document:
     change = {
         "ApproximateCreationDateTime": record.at_ms // 1000,
         "Keys": record.keys,
         **{member: image for member, image in (("NewImage", record.new), ("OldImage", record.old)) if image},
-        "SequenceNumber": str(_FIRST_NUMBER + position),
+        "SequenceNumber": str(_FIRST_SEQUENCE_NUMBER + position),
         "SizeBytes": record.size,
         "StreamViewType": stream.view,
     }
@@ -213,31 +219,39 @@ def _record(call: Call, stream: Stream, name: str, position: int, record: stream
         "eventSource": "aws:dynamodb",
         "awsRegion": call.region,
         "dynamodb": change,
-        **({"userIdentity": _EXPIRY} if record.expired else {}),
+        **({"userIdentity": _TTL_USER_IDENTITY} if record.expired else {}),
     }
 
 
-_ARN: Final = Shape(str, 37, 1_024)
-_SHARD: Final = Shape(str, 28, 65)
-_LIMIT: Final = Shape(int, 1, _LISTED_MAX)
-_FILTER: Final = structure(Type=one_of("CHILD_SHARDS"), ShardId=_SHARD)
-_NEW_ITERATOR: Final = structure(
+_STREAM_ARN_SHAPE: Final = Shape(str, 37, 1_024)
+_SHARD_ID_SHAPE: Final = Shape(str, 28, 65)
+_LIMIT_SHAPE: Final = Shape(int, 1, _PAGE_ENTRIES_MAX)
+_SHARD_FILTER_SHAPE: Final = structure(Type=one_of("CHILD_SHARDS"), ShardId=_SHARD_ID_SHAPE)
+_GET_ITERATOR_SHAPE: Final = structure(
     "StreamArn",
     "ShardId",
     "ShardIteratorType",
-    StreamArn=_ARN,
-    ShardId=_SHARD,
+    StreamArn=_STREAM_ARN_SHAPE,
+    ShardId=_SHARD_ID_SHAPE,
     ShardIteratorType=one_of("TRIM_HORIZON", "LATEST", "AT_SEQUENCE_NUMBER", "AFTER_SEQUENCE_NUMBER", "AT_TIMESTAMP"),
     SequenceNumber=Shape(str, 21, 40),
     Timestamp=Shape(float),
 )
 OPERATIONS: Final = {
-    "ListStreams": Operation(list_streams, structure(TableName=NAME, Limit=_LIMIT, ExclusiveStartStreamArn=_ARN)),
+    "ListStreams": Operation(
+        list_streams, structure(TableName=NAME, Limit=_LIMIT_SHAPE, ExclusiveStartStreamArn=_STREAM_ARN_SHAPE)
+    ),
     "DescribeStream": Operation(
         describe_stream,
-        structure("StreamArn", StreamArn=_ARN, Limit=_LIMIT, ExclusiveStartShardId=_SHARD, ShardFilter=_FILTER),
+        structure(
+            "StreamArn",
+            StreamArn=_STREAM_ARN_SHAPE,
+            Limit=_LIMIT_SHAPE,
+            ExclusiveStartShardId=_SHARD_ID_SHAPE,
+            ShardFilter=_SHARD_FILTER_SHAPE,
+        ),
     ),
-    "GetShardIterator": Operation(get_shard_iterator, _NEW_ITERATOR),
+    "GetShardIterator": Operation(get_shard_iterator, _GET_ITERATOR_SHAPE),
     "GetRecords": Operation(
         get_records,
         structure("ShardIterator", ShardIterator=Shape(str, 1, 2_048), Limit=Shape(int, 1, limits.RECORDS_MAX)),

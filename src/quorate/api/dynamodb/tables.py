@@ -9,17 +9,17 @@ from msgspec.structs import replace
 from xxhash import xxh3_128_digest
 
 from quorate.api.dynamodb import definitions
-from quorate.api.dynamodb.call import FLAG, NAME, NO_BODY, POSITIVE, TABLE_NAME, TEXT, Call, Document, Operation
-from quorate.api.dynamodb.descriptions import describe, describe_index
+from quorate.api.dynamodb.call import FLAG, NAME, NO_BODY, POSITIVE_INTEGER, TABLE_NAME, TEXT, Call, Document, Operation
+from quorate.api.dynamodb.descriptions import describe_index, describe_table_state
 from quorate.api.dynamodb.shapes import TABLE_ARN, Shape, list_of, named, one_of, required, structure
 from quorate.data.tables import completions, indexes, limits
 from quorate.data.tables.errors import TableError, invalid, invalid_parameter, not_found, unsupported
 from quorate.data.tables.table import Table
 
-_LISTED_MAX: Final = 100
+_LISTED_TABLES_MAX: Final = 100
 _REQUESTS_KEPT: Final = 16
 """How many recent request ids a table's description keeps, so that retries can be recognised."""
-_ENDPOINT_MINUTES: Final = 1_440
+_ENDPOINT_CACHE_MINUTES: Final = 1_440
 _QUOTAS: Final = {"Account": 80_000, "Table": 40_000}
 """DynamoDB's default quotas in capacity units, which DescribeLimits reports."""
 
@@ -40,12 +40,12 @@ async def create_table(call: Call, request: Document) -> Document:
     origin = f"{request['TableName']} {call.catalog.node.self_number()} {now_ms} {call.session.database.random()}"
     table = definitions.new_table(request, str(uuid.UUID(bytes=xxh3_128_digest(origin.encode()), version=4)), now_ms)
     table = await call.catalog.create(call.session, _with_request_id(call, table), _is_retry(call))
-    return {"TableDescription": describe(call, table, "CREATING")}
+    return {"TableDescription": describe_table_state(call, table, "CREATING")}
 
 
 async def describe_table(call: Call, request: Document) -> Document:
     table = await call.catalog.describe(call.session, request["TableName"])
-    description = describe(call, table)
+    description = describe_table_state(call, table)
     creating = [] if table.deleting else await indexes.indexes_being_created(call.session, call.catalog.node, table)
     for described in description.get("GlobalSecondaryIndexes", ()):
         if described["IndexName"] in creating:
@@ -79,7 +79,7 @@ async def update_table(call: Call, request: Document) -> Document:
         # Wait until all nodes have seen the new stream, so that it records every write after this reply.
         await call.session.pause(limits.SETTLING_MS)
     only_protects = request.keys() == {"TableName", "DeletionProtectionEnabled"}
-    description = describe(call, table, "" if only_protects else "UPDATING")
+    description = describe_table_state(call, table, "" if only_protects else "UPDATING")
     creating = await indexes.indexes_being_created(call.session, call.catalog.node, table)
     for described in description.get("GlobalSecondaryIndexes", ()):
         if before[0].index(name := described["IndexName"]) is None or name in creating:
@@ -94,7 +94,7 @@ async def delete_table(call: Call, request: Document) -> Document:
     name = request["TableName"]
     table_id = await completions.table_to_delete(call.session, call.catalog, name, call.attempt)
     try:
-        return {"TableDescription": describe(call, await call.catalog.delete(call.session, name, table_id))}
+        return {"TableDescription": describe_table_state(call, await call.catalog.delete(call.session, name, table_id))}
     except TableError as error:
         if error.kind != "ResourceNotFoundException" or not _is_retry(call):
             raise
@@ -103,7 +103,7 @@ async def delete_table(call: Call, request: Document) -> Document:
 
 
 async def list_tables(call: Call, request: Document) -> Document:
-    after, limit = request.get("ExclusiveStartTableName", ""), request.get("Limit", _LISTED_MAX)
+    after, limit = request.get("ExclusiveStartTableName", ""), request.get("Limit", _LISTED_TABLES_MAX)
     names = [table.name for table in await call.catalog.all(call.session, after, limit + 1)]
     return {"TableNames": names[:limit], **({"LastEvaluatedTableName": names[limit - 1]} if len(names) > limit else {})}
 
@@ -172,7 +172,7 @@ async def describe_time_to_live(call: Call, request: Document) -> Document:
     return {"TimeToLiveDescription": enabled if attribute else {"TimeToLiveStatus": "DISABLED"}}
 
 
-async def continuous_backups(call: Call, request: Document) -> Document:
+async def handle_continuous_backups(call: Call, request: Document) -> Document:
     if await call.catalog.find(call.session, request["TableName"]) is None:
         raise TableError("TableNotFoundException", f"Table not found: {request['TableName']}")
     if request.get("PointInTimeRecoverySpecification", {}).get("PointInTimeRecoveryEnabled"):
@@ -212,7 +212,7 @@ async def describe_limits(call: Call, request: Document) -> Document:
 
 
 async def describe_endpoints(call: Call, request: Document) -> Document:
-    return {"Endpoints": [{"Address": call.host, "CachePeriodInMinutes": _ENDPOINT_MINUTES}]}
+    return {"Endpoints": [{"Address": call.host, "CachePeriodInMinutes": _ENDPOINT_CACHE_MINUTES}]}
 
 
 def _empty_list_operation(member: str, **parameters: Shape) -> Operation:
@@ -224,89 +224,107 @@ def _empty_list_operation(member: str, **parameters: Shape) -> Operation:
     return Operation(run, structure(**parameters))
 
 
-_TABLE_NAME: Final = replace(TABLE_NAME, name_check="utf-16")
-_ATTRIBUTE: Final = Shape(str, 1, 255)
-_NUMBER: Final = Shape(int, high=2**63 - 1)
-_KEY_ELEMENT: Final = named("KeySchemaElement", required(AttributeName=_ATTRIBUTE, KeyType=one_of("HASH", "RANGE")))
-_THROUGHPUTS: Final = {
-    "ProvisionedThroughput": required(WriteCapacityUnits=POSITIVE, ReadCapacityUnits=POSITIVE),
-    "OnDemandThroughput": structure(MaxReadRequestUnits=_NUMBER, MaxWriteRequestUnits=_NUMBER),
-    "WarmThroughput": structure(ReadUnitsPerSecond=_NUMBER, WriteUnitsPerSecond=_NUMBER),
+_TABLE_NAME_SHAPE: Final = replace(TABLE_NAME, name_check="utf-16")
+_ATTRIBUTE_NAME_SHAPE: Final = Shape(str, 1, 255)
+_INT64_SHAPE: Final = Shape(int, high=2**63 - 1)
+_KEY_ELEMENT: Final = named(
+    "KeySchemaElement", required(AttributeName=_ATTRIBUTE_NAME_SHAPE, KeyType=one_of("HASH", "RANGE"))
+)
+_THROUGHPUT_PARAMETERS: Final = {
+    "ProvisionedThroughput": required(WriteCapacityUnits=POSITIVE_INTEGER, ReadCapacityUnits=POSITIVE_INTEGER),
+    "OnDemandThroughput": structure(MaxReadRequestUnits=_INT64_SHAPE, MaxWriteRequestUnits=_INT64_SHAPE),
+    "WarmThroughput": structure(ReadUnitsPerSecond=_INT64_SHAPE, WriteUnitsPerSecond=_INT64_SHAPE),
 }
-_PROJECTION: Final = structure(
-    ProjectionType=one_of("ALL", "INCLUDE", "KEYS_ONLY"), NonKeyAttributes=list_of(_ATTRIBUTE, 1, 20)
+_PROJECTION_SHAPE: Final = structure(
+    ProjectionType=one_of("ALL", "INCLUDE", "KEYS_ONLY"), NonKeyAttributes=list_of(_ATTRIBUTE_NAME_SHAPE, 1, 20)
 )
-_INDEX: Final = ("IndexName", "KeySchema", "Projection")
-_LOCAL_INDEX: Final = required(IndexName=NAME, KeySchema=list_of(_KEY_ELEMENT, 1, 2), Projection=_PROJECTION)
-_GLOBAL_INDEX: Final = structure(
-    *_INDEX, IndexName=NAME, KeySchema=list_of(_KEY_ELEMENT, 1, 8), Projection=_PROJECTION, **_THROUGHPUTS
+_REQUIRED_INDEX_PARAMETERS: Final = ("IndexName", "KeySchema", "Projection")
+_LOCAL_INDEX_SHAPE: Final = required(
+    IndexName=NAME, KeySchema=list_of(_KEY_ELEMENT, 1, 2), Projection=_PROJECTION_SHAPE
 )
-_INDEX_UPDATE: Final = structure(
-    Update=structure("IndexName", IndexName=NAME, **_THROUGHPUTS),
-    Create=_GLOBAL_INDEX,
+_GLOBAL_INDEX_SHAPE: Final = structure(
+    *_REQUIRED_INDEX_PARAMETERS,
+    IndexName=NAME,
+    KeySchema=list_of(_KEY_ELEMENT, 1, 8),
+    Projection=_PROJECTION_SHAPE,
+    **_THROUGHPUT_PARAMETERS,
+)
+_INDEX_UPDATE_SHAPE: Final = structure(
+    Update=structure("IndexName", IndexName=NAME, **_THROUGHPUT_PARAMETERS),
+    Create=_GLOBAL_INDEX_SHAPE,
     Delete=required(IndexName=NAME),
 )
-_TAG_KEY: Final = Shape(str, 1, 128)
-_TAGS: Final = list_of(required(Key=_TAG_KEY, Value=Shape(str, 0, 256)))
-_VIEWS: Final = one_of("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY")
-_DEFINITION: Final = {
-    "AttributeDefinitions": list_of(required(AttributeName=_ATTRIBUTE, AttributeType=one_of("B", "N", "S"))),
-    "TableName": _TABLE_NAME,
+_TAG_KEY_SHAPE: Final = Shape(str, 1, 128)
+_TAGS_SHAPE: Final = list_of(required(Key=_TAG_KEY_SHAPE, Value=Shape(str, 0, 256)))
+_STREAM_VIEW_TYPES: Final = one_of("NEW_IMAGE", "OLD_IMAGE", "NEW_AND_OLD_IMAGES", "KEYS_ONLY")
+_DEFINITION_PARAMETERS: Final = {
+    "AttributeDefinitions": list_of(required(AttributeName=_ATTRIBUTE_NAME_SHAPE, AttributeType=one_of("B", "N", "S"))),
+    "TableName": _TABLE_NAME_SHAPE,
     "BillingMode": one_of("PROVISIONED", "PAY_PER_REQUEST"),
-    **_THROUGHPUTS,
-    "StreamSpecification": structure("StreamEnabled", StreamEnabled=FLAG, StreamViewType=_VIEWS),
+    **_THROUGHPUT_PARAMETERS,
+    "StreamSpecification": structure("StreamEnabled", StreamEnabled=FLAG, StreamViewType=_STREAM_VIEW_TYPES),
     "SSESpecification": structure(Enabled=FLAG, SSEType=one_of("AES256", "KMS"), KMSMasterKeyId=TEXT),
     "TableClass": one_of("STANDARD", "STANDARD_INFREQUENT_ACCESS"),
     "DeletionProtectionEnabled": FLAG,
-    **{name: Shape(list) if name.endswith("s") else TEXT for name in definitions.UNSUPPORTED},
+    **{name: Shape(list) if name.endswith("s") else TEXT for name in definitions.UNSUPPORTED_PARAMETERS},
 }
-_CREATE: Final = structure(
+_CREATE_TABLE_SHAPE: Final = structure(
     "TableName",
     "AttributeDefinitions",
     "KeySchema",
-    **_DEFINITION,
+    **_DEFINITION_PARAMETERS,
     KeySchema=list_of(_KEY_ELEMENT, 1, 2),
-    GlobalSecondaryIndexes=list_of(_GLOBAL_INDEX),
-    LocalSecondaryIndexes=list_of(_LOCAL_INDEX),
-    Tags=_TAGS,
+    GlobalSecondaryIndexes=list_of(_GLOBAL_INDEX_SHAPE),
+    LocalSecondaryIndexes=list_of(_LOCAL_INDEX_SHAPE),
+    Tags=_TAGS_SHAPE,
 )
-_UPDATE: Final = structure("TableName", **_DEFINITION, GlobalSecondaryIndexUpdates=list_of(_INDEX_UPDATE))
-_TABLE_NAME_REQUEST: Final = required(TableName=_TABLE_NAME)
-_ARN: Final = Shape(str, 1, 1_283)
-_TIME_TO_LIVE: Final = required(
-    TableName=TABLE_NAME, TimeToLiveSpecification=required(Enabled=FLAG, AttributeName=_ATTRIBUTE)
+_UPDATE_TABLE_SHAPE: Final = structure(
+    "TableName", **_DEFINITION_PARAMETERS, GlobalSecondaryIndexUpdates=list_of(_INDEX_UPDATE_SHAPE)
 )
-_RECOVERY: Final = structure(
+_TABLE_NAME_REQUEST: Final = required(TableName=_TABLE_NAME_SHAPE)
+_RESOURCE_ARN_SHAPE: Final = Shape(str, 1, 1_283)
+_UPDATE_TTL_SHAPE: Final = required(
+    TableName=TABLE_NAME, TimeToLiveSpecification=required(Enabled=FLAG, AttributeName=_ATTRIBUTE_NAME_SHAPE)
+)
+_RECOVERY_SHAPE: Final = structure(
     "PointInTimeRecoveryEnabled", PointInTimeRecoveryEnabled=FLAG, RecoveryPeriodInDays=Shape(int, 1, 35)
 )
-_BACKUPS: Final = required(TableName=TABLE_NAME, PointInTimeRecoverySpecification=_RECOVERY)
+_UPDATE_BACKUPS_SHAPE: Final = required(TableName=TABLE_NAME, PointInTimeRecoverySpecification=_RECOVERY_SHAPE)
 OPERATIONS: Final = {
-    "CreateTable": Operation(create_table, _CREATE, is_audited=True),
-    "UpdateTable": Operation(update_table, _UPDATE, is_audited=True),
+    "CreateTable": Operation(create_table, _CREATE_TABLE_SHAPE, is_audited=True),
+    "UpdateTable": Operation(update_table, _UPDATE_TABLE_SHAPE, is_audited=True),
     "DeleteTable": Operation(delete_table, _TABLE_NAME_REQUEST, is_audited=True),
     "DescribeTable": Operation(describe_table, _TABLE_NAME_REQUEST),
-    "ListTables": Operation(list_tables, structure(Limit=Shape(int, 1, _LISTED_MAX), ExclusiveStartTableName=NAME)),
-    "TagResource": Operation(tag_resource, required(ResourceArn=_ARN, Tags=_TAGS)),
-    "UntagResource": Operation(untag_resource, required(ResourceArn=_ARN, TagKeys=list_of(_TAG_KEY))),
-    "ListTagsOfResource": Operation(list_tags_of_resource, required(ResourceArn=_ARN)),
-    "UpdateTimeToLive": Operation(update_time_to_live, _TIME_TO_LIVE, is_audited=True),
+    "ListTables": Operation(
+        list_tables, structure(Limit=Shape(int, 1, _LISTED_TABLES_MAX), ExclusiveStartTableName=NAME)
+    ),
+    "TagResource": Operation(tag_resource, required(ResourceArn=_RESOURCE_ARN_SHAPE, Tags=_TAGS_SHAPE)),
+    "UntagResource": Operation(
+        untag_resource, required(ResourceArn=_RESOURCE_ARN_SHAPE, TagKeys=list_of(_TAG_KEY_SHAPE))
+    ),
+    "ListTagsOfResource": Operation(list_tags_of_resource, required(ResourceArn=_RESOURCE_ARN_SHAPE)),
+    "UpdateTimeToLive": Operation(update_time_to_live, _UPDATE_TTL_SHAPE, is_audited=True),
     "DescribeTimeToLive": Operation(describe_time_to_live, _TABLE_NAME_REQUEST),
-    "DescribeContinuousBackups": Operation(continuous_backups, _TABLE_NAME_REQUEST),
-    "UpdateContinuousBackups": Operation(continuous_backups, _BACKUPS),
+    "DescribeContinuousBackups": Operation(handle_continuous_backups, _TABLE_NAME_REQUEST),
+    "UpdateContinuousBackups": Operation(handle_continuous_backups, _UPDATE_BACKUPS_SHAPE),
     "DescribeKinesisStreamingDestination": Operation(describe_kinesis_streaming_destination, _TABLE_NAME_REQUEST),
     "DescribeContributorInsights": Operation(
         describe_contributor_insights, structure("TableName", TableName=TABLE_NAME, IndexName=NAME)
     ),
-    "GetResourcePolicy": Operation(get_resource_policy, required(ResourceArn=_ARN)),
+    "GetResourcePolicy": Operation(get_resource_policy, required(ResourceArn=_RESOURCE_ARN_SHAPE)),
     "DescribeLimits": Operation(describe_limits, structure()),
     "DescribeEndpoints": Operation(describe_endpoints, structure()),
     "ListBackups": _empty_list_operation(
-        "BackupSummaries", Limit=Shape(int, 1, _LISTED_MAX), BackupType=one_of("USER", "SYSTEM", "AWS_BACKUP", "ALL")
+        "BackupSummaries",
+        Limit=Shape(int, 1, _LISTED_TABLES_MAX),
+        BackupType=one_of("USER", "SYSTEM", "AWS_BACKUP", "ALL"),
     ),
     "ListExports": _empty_list_operation("ExportSummaries", MaxResults=Shape(int, 1, 25)),
     "ListImports": _empty_list_operation("ImportSummaryList", PageSize=Shape(int, 1, 25)),
-    "ListGlobalTables": _empty_list_operation("GlobalTables", Limit=POSITIVE, ExclusiveStartGlobalTableName=NAME),
+    "ListGlobalTables": _empty_list_operation(
+        "GlobalTables", Limit=POSITIVE_INTEGER, ExclusiveStartGlobalTableName=NAME
+    ),
     "ListContributorInsights": Operation(
-        list_contributor_insights, structure(TableName=TABLE_NAME, MaxResults=Shape(int, high=_LISTED_MAX))
+        list_contributor_insights, structure(TableName=TABLE_NAME, MaxResults=Shape(int, high=_LISTED_TABLES_MAX))
     ),
 }

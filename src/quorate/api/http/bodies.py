@@ -37,7 +37,7 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
         )
     length = request.content_length
     if length is not None and length > bytes_max:
-        raise _too_large(bytes_max, f"this one has {length}")
+        raise _body_too_large_problem(bytes_max, f"this one has {length}")
     content = request.content
     if content.at_eof() or not request.body_exists:
         return b""
@@ -51,14 +51,14 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
             piece = await content.readany()
             size += len(piece)
             if size > bytes_max:
-                raise _too_large(bytes_max, "this one is longer")
+                raise _body_too_large_problem(bytes_max, "this one is longer")
             call.hold(len(piece))
             pieces.append(piece)
     except HttpProcessingError as error:
         raise Problem("bad-request", f"the body is malformed: {error.message}", close=True) from None
     finally:
         call.connection.stop_body_timeout()
-    call.check_again()
+    call.recheck_rights()
     return pieces[0] if len(pieces) == 1 else b"".join(pieces)
 
 
@@ -75,7 +75,7 @@ async def read_document(call: Call, kind: type[Document], bytes_max: int = HTTP_
         raise Problem("bad-request", f"invalid JSON document: {error}") from None
 
 
-def _too_large(bytes_max: int, what: str) -> Problem:
+def _body_too_large_problem(bytes_max: int, what: str) -> Problem:
     return Problem(
         "too-large", f"the request body can have at most {bytes_max} bytes; {what}", close=True, outcome="not done"
     )

@@ -17,7 +17,7 @@ from aiohttp import web
 from quorate.api.http.connection import HttpConnection, ServerState
 from quorate.api.http.guard import login_problem
 from quorate.api.http.problems import PROBLEM_TYPE, Problem, overloaded, problem_of_failure
-from quorate.api.logins import WRONG, Login
+from quorate.api.logins import WRONG_PASSWORD, Login
 from quorate.base.errors import Forbidden
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
@@ -30,8 +30,8 @@ Result = TypeVar("Result")
 Arguments = TypeVarTuple("Arguments")
 
 JSON_TYPE = "application/json"
-NO_ROOM = "other clients are using all of this node's memory for large values; retry later"
-NO_ROOM_RETRY_MS = 1_000
+OUT_OF_MEMORY_MESSAGE = "other clients are using all of this node's memory for large values; retry later"
+OUT_OF_MEMORY_RETRY_MS = 1_000
 
 
 @dataclass(slots=True, eq=False)
@@ -81,12 +81,12 @@ class Call:
             self.server.logins.audit.denied(self.account.name, self.connection.address, action)
             raise Problem("forbidden", str(error)) from None
 
-    def check_again(self) -> None:
+    def recheck_rights(self) -> None:
         """Raise `Problem` if the user was deleted, or has lost the right to this request, since it began."""
         login = self.server.logins.renewed(self.login)
         if login is None:
-            self.server.logins.audit.login(self.account.name, self.connection.address, WRONG.message)
-            raise login_problem(WRONG)
+            self.server.logins.audit.login(self.account.name, self.connection.address, WRONG_PASSWORD.message)
+            raise login_problem(WRONG_PASSWORD)
         self.login = login
         self.check_right(self.need, self.path.get("bucket", b""))
 
@@ -95,7 +95,7 @@ class Call:
         given = self.options
         options = Options(given.get("r", 0), given.get("w", 0), given.get("strict", False), given.get("timeout_ms", 0))
         session = Session(self.server.database, self.account, options)
-        result: Result | Failure = await answer_of(lambda reply: session.run(operation(session), reply))
+        result: Result | Failure = await await_callback(lambda reply: session.run(operation(session), reply))
         if isinstance(result, Failure):
             raise problem_of_failure(result)
         return result
@@ -104,13 +104,13 @@ class Call:
         """Charge `size` more bytes to the clients' memory budget until the request ends. Raises `Problem` if the budget
         is exhausted."""
         if not self.connection.hold(size):
-            raise overloaded(NO_ROOM, NO_ROOM_RETRY_MS)
+            raise overloaded(OUT_OF_MEMORY_MESSAGE, OUT_OF_MEMORY_RETRY_MS)
 
 
 Handler = Callable[[Call], Awaitable[web.StreamResponse]]
 
 
-async def answer_of(
+async def await_callback(
     operation: Callable[[*Arguments, Callable[[Result], None]], None], *arguments: *Arguments
 ) -> Result:
     """Call `operation` with a callback as its last argument, and return the result that the callback receives."""
@@ -130,15 +130,15 @@ async def await_or_raise(
     *arguments: *Arguments,
     refused: str = "bad-request",
 ) -> Result:
-    """Like `answer_of`, but a `Failure` is raised as a `Problem`. `refused` is the problem's kind if the caller is at
-    fault."""
-    result = await answer_of(operation, *arguments)
+    """Like `await_callback`, but a `Failure` is raised as a `Problem`. `refused` is the problem's kind if the caller is
+    at fault."""
+    result = await await_callback(operation, *arguments)
     if isinstance(result, Failure):
         raise problem_of_failure(result, refused)
     return result
 
 
-def problem_answer(problem: Problem, request_id: str) -> web.Response:
+def problem_response(problem: Problem, request_id: str) -> web.Response:
     headers = {"Content-Type": PROBLEM_TYPE, "Cache-Control": "no-store", **problem.headers}
     response = web.Response(status=problem.status, body=problem.body(request_id), headers=headers)
     if problem.close:
@@ -146,6 +146,6 @@ def problem_answer(problem: Problem, request_id: str) -> web.Response:
     return response
 
 
-def json_answer(document: Any, status: int = 200) -> web.Response:
+def json_response(document: Any, status: int = 200) -> web.Response:
     headers = {"Content-Type": JSON_TYPE, "Cache-Control": "no-store", "X-Content-Type-Options": "nosniff"}
     return web.Response(body=msgspec.json.encode(document), status=status, headers=headers)

@@ -31,8 +31,8 @@ from multidict import MultiMapping
 
 from quorate.api.audit import Audit
 from quorate.api.http import direct
-from quorate.api.http.guard import Guard
-from quorate.api.http.problems import PROBLEM_TYPE, Problem, raw_answer
+from quorate.api.http.guard import HostGuard
+from quorate.api.http.problems import PROBLEM_TYPE, Problem, encode_raw_response
 from quorate.api.logins import Login, Logins
 from quorate.api.resp.server import RespServer
 from quorate.api.sockets import Timeouts, enlarge_receive_buffer, lacks_certificate
@@ -46,11 +46,11 @@ from quorate.interface.reports.command_log import CommandLog
 from quorate.interface.store import Store
 
 _END_OF_HEAD = b"\r\n\r\n"
-_CONTINUE = b"HTTP/1.1 100 Continue\r\n\r\n"
+_CONTINUE_RESPONSE = b"HTTP/1.1 100 Continue\r\n\r\n"
 log = logging.getLogger("quorate.http")
 
 
-def head_too_large() -> Problem:
+def head_too_large_problem() -> Problem:
     return Problem(
         "head-too-large",
         f"the request's headers are too large. The limits are {limits.HTTP_LINE_BYTES_MAX} bytes for the request "
@@ -71,12 +71,12 @@ class HttpConnection(web.RequestHandler):
         self.address = ""
         self.head_bytes = 0
         """How many bytes have arrived of a request head that is still incomplete."""
-        self._head_tail = b""
+        self._last_head_bytes = b""
         self._connected_ms = self._received_ms = server.now_ms
         self._head_since_ms = 0.0
         self._body_since_ms: float | None = None
         self._writing_since_ms: float | None = None
-        self._progress_bytes = 0
+        self._recently_received_bytes = 0
         self._unhandled_bytes: bytes | None = b""
         """Input that is buffered while this connection bypasses aiohttp. It is None once aiohttp has taken over the
         connection."""
@@ -114,7 +114,7 @@ class HttpConnection(web.RequestHandler):
 
     def data_received(self, data: bytes) -> None:
         self._received_ms = self._server.now_ms
-        self._progress_bytes += len(data)
+        self._recently_received_bytes += len(data)
         if self._unhandled_bytes is None:
             self._hand_to_aiohttp(data)
             return
@@ -126,14 +126,14 @@ class HttpConnection(web.RequestHandler):
 
     def _handle_request_bytes(self, data: bytes) -> None:
         """Answer the request in `data` directly, or wait for its body, or hand the connection over to aiohttp."""
-        head = self._direct_head or direct.head_of(data)
+        head = self._direct_head or direct.parse_head(data)
         endpoint = head and self._server.dynamodb()
         if head is None or endpoint is None or len(data) > head.total_size or self._writing_since_ms is not None:
             self._unhandled_bytes = self._direct_head = self._body_since_ms = None
             self._hand_to_aiohttp(data)
         elif len(data) < head.total_size:
             if self._direct_head is None:
-                self._direct_head, self._body_since_ms, self._progress_bytes = head, self._received_ms, 0
+                self._direct_head, self._body_since_ms, self._recently_received_bytes = head, self._received_ms, 0
         else:
             self._unhandled_bytes, self._direct_head, self._body_since_ms, self._is_answering = b"", None, None, True
             endpoint.answer_directly(self, head.headers, data[head.size :])
@@ -166,19 +166,19 @@ class HttpConnection(web.RequestHandler):
             return
         if not self.head_bytes:
             self._head_since_ms = self._received_ms
-            self._progress_bytes = len(data)
+            self._recently_received_bytes = len(data)
         room = limits.HTTP_HEAD_BYTES_MAX - self.head_bytes
         self.head_bytes += len(data)
         # Refuse an oversized head without parsing it. The empty line that ends a head may be split between two reads.
-        if len(data) > room and _END_OF_HEAD not in self._head_tail + data[: max(room, 0)]:
-            self._close_with_problem(head_too_large())
+        if len(data) > room and _END_OF_HEAD not in self._last_head_bytes + data[: max(room, 0)]:
+            self._close_with_problem(head_too_large_problem())
             return
-        self._head_tail = (self._head_tail + data[-3:])[-3:]
+        self._last_head_bytes = (self._last_head_bytes + data[-3:])[-3:]
         super().data_received(data)
         if self._messages:
             self._has_had_request = True
             self.head_bytes = 0
-            self._head_tail = b""
+            self._last_head_bytes = b""
 
     def pause_writing(self) -> None:
         super().pause_writing()
@@ -204,7 +204,7 @@ class HttpConnection(web.RequestHandler):
             # The client has disconnected, so this response is never read.
             problem = Problem("bad-request", "the connection was lost")
         elif isinstance(exc, LineTooLong) or (message or "").startswith("Too many headers"):
-            problem = head_too_large()
+            problem = head_too_large_problem()
         elif status == 400:
             reason = (message or "").partition("\n")[0].rstrip(":")
             problem = Problem("bad-request", f"not a valid HTTP request: {reason[:200]}")
@@ -252,7 +252,7 @@ class HttpConnection(web.RequestHandler):
     def write_continue(self) -> None:
         """Send `100 Continue` to a client that waits for it before sending its body."""
         if self.transport is not None:
-            self.transport.write(_CONTINUE)
+            self.transport.write(_CONTINUE_RESPONSE)
 
     def start_body_timeout(self) -> None:
         self._body_since_ms = self._server.now_ms
@@ -268,9 +268,9 @@ class HttpConnection(web.RequestHandler):
         if self._body_since_ms is not None:
             if now_ms - self._body_since_ms <= timeouts.request_ms:
                 return False
-            stopped = self._progress_bytes < limits.COMMAND_PROGRESS_BYTES_MIN
+            stopped = self._recently_received_bytes < limits.COMMAND_PROGRESS_BYTES_MIN
             self._body_since_ms = now_ms
-            self._progress_bytes = 0
+            self._recently_received_bytes = 0
             return stopped
         if not self.between_requests():
             return False
@@ -294,7 +294,7 @@ class HttpConnection(web.RequestHandler):
 
     def _close_with_problem(self, problem: Problem) -> None:
         if self.transport is not None:
-            self.transport.write(raw_answer(problem, self._server.next_request_id()))
+            self.transport.write(encode_raw_response(problem, self._server.next_request_id()))
         self.force_close()
 
 
@@ -328,8 +328,8 @@ class DynamoDbEndpoint(Protocol):
 class ServerState:
     """The state that all connections and handlers of a node share. `HttpServer` adds the handling of requests.
 
-    `addresses` and `names` are as for `Guard`. If `logins` is None, clients authenticate with `password`. If both are
-    None, they need no password.
+    `addresses` and `names` are as for `HostGuard`. If `logins` is None, clients authenticate with `password`. If both
+    are None, they need no password.
     """
 
     def __init__(
@@ -352,7 +352,7 @@ class ServerState:
         self.store = store
         self.clock = clock
         self.logins = logins or Logins(clock, scheduler, password, Audit(scheduler, store.count))
-        self.guard = Guard(addresses, names, protected=self.logins.initial is None)
+        self.guard = HostGuard(addresses, names, protected=self.logins.initial is None)
         self.value_bytes_max = value_bytes_max
         self.timeouts = timeouts or Timeouts()
         self.assets = assets
@@ -373,7 +373,7 @@ class ServerState:
         self.redis: RespServer | None = None
         self._connections_max = connections_max
         self._id_prefix = secrets.token_hex(4)
-        self._requests = 0
+        self._request_counter = 0
 
     def dynamodb(self) -> DynamoDbEndpoint | None:
         """The endpoint for DynamoDB's requests, or None while the node is joining."""
@@ -422,5 +422,5 @@ class ServerState:
 
     def next_request_id(self) -> str:
         """A new request id: a random 32-bit prefix for this process, and a counter."""
-        self._requests += 1
-        return f"{self._id_prefix}-{self._requests:x}"
+        self._request_counter += 1
+        return f"{self._id_prefix}-{self._request_counter:x}"

@@ -22,10 +22,12 @@ BODY_BYTES_MAX: Final = 12 * KIB
 """The largest body that is handled without aiohttp. Head and body together fit into the memory that a client may use
 before it has authenticated."""
 
-_LINE: Final = "POST / HTTP/1.1\r\n"
-_HEAD: Final = re.compile(rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n){1,%d}+\r\n" % (HTTP_FIELDS_MAX // 2))
-_FIELD: Final = re.compile(r"([^:]++): ++([^\r]*+)\r\n")
-_LENGTH: Final = re.compile(r"[1-9][0-9]{0,5}")
+_REQUEST_LINE: Final = "POST / HTTP/1.1\r\n"
+_REQUEST_HEAD_PATTERN: Final = re.compile(
+    rb"POST / HTTP/1\.1\r\n(?:[A-Za-z0-9-]++: [ -~]*+\r\n){1,%d}+\r\n" % (HTTP_FIELDS_MAX // 2)
+)
+_HEADER_FIELD_PATTERN: Final = re.compile(r"([^:]++): ++([^\r]*+)\r\n")
+_CONTENT_LENGTH_PATTERN: Final = re.compile(r"[1-9][0-9]{0,5}")
 _REQUIRED_HEADERS: Final = frozenset(("host", "x-amz-target", "content-length"))
 _UNUSUAL_HEADERS: Final = frozenset(
     ("transfer-encoding", "content-encoding", "expect", "upgrade", "x-request-id", "origin")
@@ -42,18 +44,18 @@ class Head(NamedTuple):
     """The size of the head and the body together."""
 
 
-def head_of(data: bytes) -> Head | None:
+def parse_head(data: bytes) -> Head | None:
     """Parse the head at the beginning of `data`. Returns None if aiohttp must handle the request."""
-    match = _HEAD.match(data, 0, HEAD_BYTES_MAX)
+    match = _REQUEST_HEAD_PATTERN.match(data, 0, HEAD_BYTES_MAX)
     if match is None:
         return None
     size = match.end()
-    text = data[len(_LINE) : size - 2].decode()
-    headers = CIMultiDict(_FIELD.findall(text))
+    text = data[len(_REQUEST_LINE) : size - 2].decode()
+    headers = CIMultiDict(_HEADER_FIELD_PATTERN.findall(text))
     if " \r" in text or not _are_usual_headers(tuple(headers), len(headers)):
         return None
     length = headers["Content-Length"]
-    if not _LENGTH.fullmatch(length) or int(length) > BODY_BYTES_MAX:
+    if not _CONTENT_LENGTH_PATTERN.fullmatch(length) or int(length) > BODY_BYTES_MAX:
         return None
     return Head(headers, size, size + int(length)) if headers.get("Connection", "keep-alive") == "keep-alive" else None
 

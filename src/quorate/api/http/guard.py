@@ -27,10 +27,10 @@ from quorate.base.errors import CallerError
 from quorate.metadata.users import DEFAULT_USER
 from quorate.net.address import split_address
 
-CHALLENGE = {"WWW-Authenticate": 'Basic realm="quorate", charset="UTF-8", Bearer realm="quorate"'}
+AUTHENTICATE_HEADERS = {"WWW-Authenticate": 'Basic realm="quorate", charset="UTF-8", Bearer realm="quorate"'}
 
 
-class Guard:
+class HostGuard:
     """Checks the host names and origins of one node's requests.
 
     `addresses` are those that the node listens on and advertises, as host:port. `names` are its further host names.
@@ -38,34 +38,34 @@ class Guard:
     """
 
     def __init__(self, addresses: Iterable[str], names: Iterable[str], protected: bool) -> None:
-        self._protected = protected
-        self._hosts = [split_address(address)[0] for address in addresses]
-        self._any_address = any(_is_unspecified(host) for host in self._hosts)
+        self._has_password = protected
+        self._own_hosts = [split_address(address)[0] for address in addresses]
+        self._has_wildcard_address = any(_is_wildcard_address(host) for host in self._own_hosts)
         self.set_names(names)
 
     def set_names(self, names: Iterable[str]) -> None:
         """Accept these host names, in addition to the node's addresses."""
-        self._names = frozenset(host.lower().rstrip(".") for host in (*self._hosts, *names, "localhost"))
+        self._names = frozenset(host.lower().rstrip(".") for host in (*self._own_hosts, *names, "localhost"))
 
     def check_host(self, host: str | None) -> None:
         """Raise a `Problem` unless `host`, the Host header, names this node."""
         if not host:
             raise Problem("bad-request", "the Host header is missing, and HTTP/1.1 requires it", close=True)
-        name = _name_of(host)
-        if not self._is_known(name):
+        name = _host_name_of(host)
+        if not self._is_known_host(name):
             way_out = "use its address, or add the name to http_hosts"
-            if self._protected:
+            if self._has_password:
                 way_out = f"send the right password, {way_out}"
             raise Problem("misdirected", f"unknown host name '{name[:64]}'; {way_out}", close=True)
 
-    def _is_known(self, name: str) -> bool:
+    def _is_known_host(self, name: str) -> bool:
         if name in self._names:
             return True
         try:
             address = ipaddress.ip_address(name)
         except ValueError:
             return False
-        return self._any_address or address.is_loopback or str(address) in self._names
+        return self._has_wildcard_address or address.is_loopback or str(address) in self._names
 
     def check_origin(self, origin: str | None, host: str) -> None:
         """Raise `Problem` if the request comes from a web page of another origin. Only browsers send `Origin`."""
@@ -80,7 +80,7 @@ class Guard:
             )
 
 
-def _name_of(host: str) -> str:
+def _host_name_of(host: str) -> str:
     """The host in a Host header, in lower case and without port and brackets."""
     try:
         name = split_address(host)[0]
@@ -89,14 +89,14 @@ def _name_of(host: str) -> str:
     return name.lower().rstrip(".")
 
 
-def _is_unspecified(host: str) -> bool:
+def _is_wildcard_address(host: str) -> bool:
     try:
         return ipaddress.ip_address(host).is_unspecified
     except ValueError:
         return False
 
 
-def credentials_in(authorization: str, users: Container[str]) -> tuple[bytes, bytes] | None:
+def parse_credentials(authorization: str, users: Container[str]) -> tuple[bytes, bytes] | None:
     """The user and password in an `Authorization` header, or None if it is missing or malformed."""
     scheme, _, credentials = authorization.partition(" ")
     credentials = credentials.strip()
@@ -120,4 +120,4 @@ def login_problem(refusal: Refusal) -> Problem:
         headers = {"Retry-After": str(math.ceil(refusal.retry_after_ms / 1000))}
         return Problem("too-many-logins", f"{refusal.message}; try again later", headers, close=True)
     advice = "send Authorization: Basic, or Bearer PASSWORD for the user default"
-    return Problem("authentication-required", f"{refusal.message}; {advice}", CHALLENGE, close=True)
+    return Problem("authentication-required", f"{refusal.message}; {advice}", AUTHENTICATE_HEADERS, close=True)

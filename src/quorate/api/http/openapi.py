@@ -17,12 +17,12 @@ from quorate.api.http.routing import Answer, Route
 
 Document = dict[str, Any]
 
-_DESCRIPTION = """A distributed key-value store. A write replaces the key's value, or with a context, only
+_API_DESCRIPTION = """A distributed key-value store. A write replaces the key's value, or with a context, only
 the values that the context covers.
 Every error is `application/problem+json`; 503 means that nothing was done and never will be, 504 that it may have been.
 A bucket and a key are bytes, percent-encoded in paths."""
 
-_HEADERS: dict[str, tuple[str, Document]] = {
+_RESPONSE_HEADERS: dict[str, tuple[str, Document]] = {
     "Quorate-Context": ("The versions in this response. Send it with a write to replace them.", {"type": "string"}),
     "ETag": ("Changes whenever the response does.", {"type": "string"}),
     "Last-Modified": ("When the value was put, by its coordinator's clock.", {"type": "string"}),
@@ -32,7 +32,7 @@ _HEADERS: dict[str, tuple[str, Document]] = {
     "Location": ("The target of the redirect.", {"type": "string"}),
     "Allow": ("The allowed methods.", {"type": "string"}),
 }
-_REQUEST_ID = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
+_REQUEST_ID_HEADER = {"description": "The request's id.", "schema": {"type": "string"}, "required": True}
 
 
 def openapi_document(
@@ -40,19 +40,19 @@ def openapi_document(
 ) -> Document:
     """Build the OpenAPI document for `routes`. `common` are the responses that any route can give, and
     `common_of_changes` are the further responses of all routes except GETs."""
-    schemas, components = _schemas(routes)
+    schemas, components = _build_schemas(routes)
     paths: dict[str, Document] = {}
     for route in routes:
         shared = () if route.open else common + (common_of_changes if route.changes else ())
         own = {answer.status for answer in route.answers}
         answers = (*route.answers, *(answer for answer in shared if answer.status not in own))
-        operation = _operation(route, sorted(answers, key=lambda answer: answer.status), schemas)
+        operation = _describe_operation(route, sorted(answers, key=lambda answer: answer.status), schemas)
         paths.setdefault(route.path, {})[route.method.lower()] = operation
         if route.method == "GET":
-            paths[route.path]["head"] = _head(operation)
+            paths[route.path]["head"] = _describe_head_operation(operation)
     return {
         "openapi": "3.1.0",
-        "info": {"title": "Quorate", "version": __version__, "description": _DESCRIPTION},
+        "info": {"title": "Quorate", "version": __version__, "description": _API_DESCRIPTION},
         "paths": paths,
         "components": {
             "schemas": components,
@@ -65,7 +65,7 @@ def openapi_document(
     }
 
 
-def _schemas(routes: tuple[Route, ...]) -> tuple[dict[Any, Document], Document]:
+def _build_schemas(routes: tuple[Route, ...]) -> tuple[dict[Any, Document], Document]:
     """The JSON schema of each document type in `routes`, and the components that these schemas refer to."""
     kinds: list[Any] = [ProblemDocument]
     for route in routes:
@@ -77,12 +77,12 @@ def _schemas(routes: tuple[Route, ...]) -> tuple[dict[Any, Document], Document]:
     return dict(zip(kinds, schemas, strict=True)), dict(components)
 
 
-def _operation(route: Route, answers: list[Answer], schemas: dict[Any, Document]) -> Document:
+def _describe_operation(route: Route, answers: list[Answer], schemas: dict[Any, Document]) -> Document:
     operation: Document = {
         "operationId": route.name,
         "summary": route.summary,
         "tags": [route.group],
-        "parameters": [_parameter(parameter) for parameter in (*route.in_path, *route.parameters)],
+        "parameters": [_describe_parameter(parameter) for parameter in (*route.in_path, *route.parameters)],
         "responses": {str(answer.status): _describe_response(answer, schemas) for answer in answers},
     }
     if route.open:
@@ -97,7 +97,7 @@ def _operation(route: Route, answers: list[Answer], schemas: dict[Any, Document]
     return operation
 
 
-def _head(operation: Document) -> Document:
+def _describe_head_operation(operation: Document) -> Document:
     """Describe HEAD as the GET `operation` without bodies."""
     responses = {
         status: {name: value for name, value in answer.items() if name != "content"}
@@ -106,7 +106,7 @@ def _head(operation: Document) -> Document:
     return {**operation, "operationId": f"{operation['operationId']}Head", "responses": responses}
 
 
-def _parameter(parameter: Parameter) -> Document:
+def _describe_parameter(parameter: Parameter) -> Document:
     found: Document = {
         "name": parameter.name,
         "in": parameter.place,
@@ -120,9 +120,9 @@ def _parameter(parameter: Parameter) -> Document:
 
 
 def _describe_response(answer: Answer, schemas: dict[Any, Document]) -> Document:
-    headers: Document = {"Quorate-Request-Id": _REQUEST_ID}
+    headers: Document = {"Quorate-Request-Id": _REQUEST_ID_HEADER}
     for name in answer.headers:
-        description, schema = _HEADERS[name]
+        description, schema = _RESPONSE_HEADERS[name]
         headers[name] = {"description": description, "schema": schema, "required": True}
     found: Document = {"description": answer.description, "headers": headers}
     content: Document = {media: {} for media in answer.media}

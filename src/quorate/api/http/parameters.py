@@ -19,8 +19,8 @@ from urllib.parse import unquote_to_bytes
 import msgspec
 from msgspec.structs import replace
 
-from quorate.api.arguments import integer_option, operation_id, parse_cursor, parse_prefix
-from quorate.api.http.preconditions import tags_of_read, tags_of_write, unix_seconds
+from quorate.api.arguments import hash_operation_id, integer_option, parse_cursor, parse_prefix
+from quorate.api.http.preconditions import parse_http_date, parse_read_etags, parse_write_etags
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name, check_key
 from quorate.base.limits import (
@@ -100,7 +100,9 @@ def _validate_text(check: Callable[[bytes], None], text: bytes) -> bytes:
     return text
 
 
-def _choice(name: str, place: Place, description: str, choices: Sequence[str], example: str = "") -> Parameter:
+def _choice_parameter(
+    name: str, place: Place, description: str, choices: Sequence[str], example: str = ""
+) -> Parameter:
     expected = f"{', '.join(choices[:-1])} or {choices[-1]}" if len(choices) > 1 else choices[0]
 
     def convert(raw: bytes) -> str:
@@ -112,19 +114,19 @@ def _choice(name: str, place: Place, description: str, choices: Sequence[str], e
     return Parameter(name, place, description, convert, {"type": "string", "enum": list(choices)}, example)
 
 
-def _flag(name: str, description: str) -> Parameter:
-    choice = _choice(name, "query", description, ("true", "false"))
+def _flag_parameter(name: str, description: str) -> Parameter:
+    choice = _choice_parameter(name, "query", description, ("true", "false"))
     return replace(choice, convert=lambda text: choice.convert(text) == "true", schema={"type": "boolean"})
 
 
-def _number(name: str, description: str, least: int, most: int, place: Place = "query") -> Parameter:
+def _integer_parameter(name: str, description: str, least: int, most: int, place: Place = "query") -> Parameter:
     schema = {"type": "integer", "minimum": least, "maximum": most}
     return Parameter(name, place, description, integer_option(name, least, most, wording=""), schema)
 
 
-def _ttl(description: str) -> Parameter:
+def _ttl_parameter(description: str) -> Parameter:
     """A TTL, which is given in seconds and converted to milliseconds."""
-    seconds = _number("ttl", description, 0, TTL_S_MAX)
+    seconds = _integer_parameter("ttl", description, 0, TTL_S_MAX)
     return replace(seconds, convert=lambda text: 1000 * seconds.convert(text))
 
 
@@ -159,33 +161,43 @@ ELEMENT = Parameter(
     partial(_validate_text, lambda name: check_element_name(len(name))),
     {"type": "string", "maxLength": ELEMENT_NAME_BYTES_MAX}, "milk",
 )  # fmt: skip
-ELEMENT_TYPE = _choice(
+ELEMENT_TYPE = _choice_parameter(
     "type", "query", "The type of the key's collection; `hash` by default.", ("hash", "set", "sorted-set")
 )
 EXPECTED_TYPE = replace(ELEMENT_TYPE, description="The type of the key's collection. A key of another type is refused.")
 _NODE = _name_in_path("node", "The name of a node.", "n2")
-_ACTION = _choice("action", "path", "The action.", ACTIONS, "pause")
+_ACTION = _choice_parameter("action", "path", "The action.", ACTIONS, "pause")
 _FILE = _name_in_path("file", "The name of a file of the dashboard.", "app.js")
 _INDEX = _name_in_path("index", "The name of an index.", "by_city", NAME_CHARACTERS_MAX)
 PATH_PARAMETERS = {parameter.name: parameter for parameter in (BUCKET, KEY, ELEMENT, _NODE, _ACTION, _FILE, _INDEX)}
-R = _number("r", "How many replicas must answer; the default is the bucket's.", 1, REPLICAS_MAX)
-W = _number("w", "How many replicas must acknowledge; the default is the bucket's.", 1, REPLICAS_MAX)
-TIMEOUT_MS = _number("timeout_ms", "Time limit in milliseconds.", 1, REQUEST_TIMEOUT_MAX_MS)
-SINCE_MS = _number("since_ms", "Only figures and events from this Unix time on, in milliseconds.", 0, 1 << 53)
-TTL = _ttl("Seconds until the value expires; 0: never. The default is the bucket's.")
-COLLECTION_TTL = _ttl("Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays.")
-STRICT = _flag("strict", "`true`: no fallback may replace an unreachable replica.")
-RETURN = _choice("return", "query", "`value`: reply with the key's contents after the write, as GET does.", ("value",))
+R = _integer_parameter("r", "How many replicas must answer; the default is the bucket's.", 1, REPLICAS_MAX)
+W = _integer_parameter("w", "How many replicas must acknowledge; the default is the bucket's.", 1, REPLICAS_MAX)
+TIMEOUT_MS = _integer_parameter("timeout_ms", "Time limit in milliseconds.", 1, REQUEST_TIMEOUT_MAX_MS)
+SINCE_MS = _integer_parameter(
+    "since_ms", "Only figures and events from this Unix time on, in milliseconds.", 0, 1 << 53
+)
+TTL = _ttl_parameter("Seconds until the value expires; 0: never. The default is the bucket's.")
+COLLECTION_TTL = _ttl_parameter(
+    "Seconds until the key expires, with all that it holds; 0: never. Without it, the TTL stays."
+)
+STRICT = _flag_parameter("strict", "`true`: no fallback may replace an unreachable replica.")
+RETURN = _choice_parameter(
+    "return", "query", "`value`: reply with the key's contents after the write, as GET does.", ("value",)
+)
 PREFIX = key_part_parameter("prefix", "Only keys that begin with these bytes.")
 TAGGED_PREFIX = key_part_parameter("prefix", "The keys' prefix, including their `{tag}`.", "{alice}")
 FROM = key_part_parameter("from", "Lower bound, inclusive, for the part of the key after the prefix.", "2026-12-01")
 TO = key_part_parameter("to", "Upper bound, exclusive, for the part of the key after the prefix.", "2027")
-REVERSE = _flag("reverse", "`true`: the last key first.")
-CONFIGURED = _flag("configured", "`true`: only the buckets whose properties were set, without sizes.")
-FORCE = _flag("force", "`true`: go ahead even if unreachable members could acknowledge writes, which may be lost.")
-PARTIAL = _flag("partial", "`true`: if too few replicas answer, return what they have, marked as `incomplete`.")
-WITH_VALUES = _flag("values", "`true`: include the values.")
-LIMIT = _number("limit", "Maximum number of keys in a page; 100 by default.", 1, LIST_PAGE_KEYS_MAX)
+REVERSE = _flag_parameter("reverse", "`true`: the last key first.")
+CONFIGURED = _flag_parameter("configured", "`true`: only the buckets whose properties were set, without sizes.")
+FORCE = _flag_parameter(
+    "force", "`true`: go ahead even if unreachable members could acknowledge writes, which may be lost."
+)
+PARTIAL = _flag_parameter(
+    "partial", "`true`: if too few replicas answer, return what they have, marked as `incomplete`."
+)
+WITH_VALUES = _flag_parameter("values", "`true`: include the values.")
+LIMIT = _integer_parameter("limit", "Maximum number of keys in a page; 100 by default.", 1, LIST_PAGE_KEYS_MAX)
 CURSOR = cursor_parameter("The `cursor` of the previous page.")
 CONTEXT = Parameter(
     "Quorate-Context", "header",
@@ -196,10 +208,10 @@ CONTEXT = Parameter(
 OPERATION = Parameter(
     "Quorate-Operation", "header",
     "A unique id for this write. Requests with the same id count as one write.",
-    partial(operation_id, name="Quorate-Operation"),
+    partial(hash_operation_id, name="Quorate-Operation"),
     {"type": "string", "minLength": 1, "maxLength": OPERATION_ID_BYTES_MAX},
 )  # fmt: skip
-RETRY_AGE = _number(
+RETRY_AGE = _integer_parameter(
     "Quorate-Retry-Age",
     "Marks a retry of the write with this `Quorate-Operation`: the milliseconds since its first attempt was sent.",
     0, AGE_MAX_MS, "header",
@@ -208,19 +220,19 @@ IF_MATCH = Parameter(
     "If-Match", "header",
     "Write only if the key's value has one of these `ETag`s, or with `*`: if it has any value. Needs a "
     "`conflicts=none` bucket, as all conditions of writes do.",
-    tags_of_write,
+    parse_write_etags,
 )  # fmt: skip
 IF_ABSENT_ONLY = Parameter(
     "If-None-Match", "header", "Write only if the key's value has none of these `ETag`s, or with `*`: if it is absent.",
-    tags_of_write,
+    parse_write_etags,
 )  # fmt: skip
 IF_UNMODIFIED_SINCE = Parameter(
     "If-Unmodified-Since", "header", "Answer 412 if the value was written after this second. `If-Match` overrides it.",
-    unix_seconds,
+    parse_http_date,
 )  # fmt: skip
 READ_CONDITIONS = (
-    Parameter("If-Match", "header", "Answer 412 unless the value has this `ETag`.", tags_of_read),
-    Parameter("If-None-Match", "header", "Answer 304 if the value has this `ETag`.", tags_of_read),
+    Parameter("If-Match", "header", "Answer 412 unless the value has this `ETag`.", parse_read_etags),
+    Parameter("If-None-Match", "header", "Answer 304 if the value has this `ETag`.", parse_read_etags),
     IF_UNMODIFIED_SINCE,
     Parameter("Range", "header", "Send one range of the value, such as `bytes=0-99`."),
     Parameter("If-Range", "header", "Ignore `Range` unless the value has this `ETag`."),

@@ -9,10 +9,10 @@ from typing import Final, NamedTuple
 
 from quorate.base.errors import CallerError
 
-TAGS_MAX: Final = 64
-_TAG: Final = r'(W/)?"([^"\x00-\x20\x7f]*)"'
-_TAG_LIST: Final = re.compile(rf"[ \t,]*(?:{_TAG}[ \t]*(?:,[ \t,]*|$))*")
-_RANGE: Final = re.compile(r"bytes=[ \t]*([0-9]{0,30})-([0-9]{0,30})[ \t]*", re.IGNORECASE)
+ETAGS_MAX: Final = 64
+_ETAG_PATTERN: Final = r'(W/)?"([^"\x00-\x20\x7f]*)"'
+_ETAG_LIST_PATTERN: Final = re.compile(rf"[ \t,]*(?:{_ETAG_PATTERN}[ \t]*(?:,[ \t,]*|$))*")
+_BYTE_RANGE_PATTERN: Final = re.compile(r"bytes=[ \t]*([0-9]{0,30})-([0-9]{0,30})[ \t]*", re.IGNORECASE)
 
 
 class Tags(NamedTuple):
@@ -30,24 +30,24 @@ class Tags(NamedTuple):
         return self.match_strongly(tag) or tag in self.weak
 
 
-def tags_of_read(field: bytes) -> Tags:
+def parse_read_etags(field: bytes) -> Tags:
     """Parse the entity tags in a read's header. Malformed tags are skipped."""
     text = field.decode("latin-1").strip()
-    found = re.findall(_TAG, text)[:TAGS_MAX]
+    found = re.findall(_ETAG_PATTERN, text)[:ETAGS_MAX]
     strong, weak = [tag for prefix, tag in found if not prefix], [tag for prefix, tag in found if prefix]
     return Tags(tuple(strong), tuple(weak), text == "*")
 
 
-def tags_of_write(field: bytes) -> Tags:
+def parse_write_etags(field: bytes) -> Tags:
     """Parse the entity tags in a write's header. Raises `CallerError` if one is malformed, since skipping it could let
     the write pass."""
-    tags, text = tags_of_read(field), field.decode("latin-1")
-    if not tags.wildcard and not (0 < text.count('"') <= 2 * TAGS_MAX and _TAG_LIST.fullmatch(text)):
-        raise CallerError(f'If-Match and If-None-Match take * or up to {TAGS_MAX} ETags in quotes, such as "AZKB…"')
+    tags, text = parse_read_etags(field), field.decode("latin-1")
+    if not tags.wildcard and not (0 < text.count('"') <= 2 * ETAGS_MAX and _ETAG_LIST_PATTERN.fullmatch(text)):
+        raise CallerError(f'If-Match and If-None-Match take * or up to {ETAGS_MAX} ETags in quotes, such as "AZKB…"')
     return tags
 
 
-def unix_seconds(field: bytes) -> int | None:
+def parse_http_date(field: bytes) -> int | None:
     """Parse an HTTP date. Returns None if it is invalid, in which case the header must be ignored."""
     try:
         date = parsedate_to_datetime(field.decode("latin-1"))
@@ -63,10 +63,10 @@ def is_unchanged(match: Tags | None, since_s: int | None, tag: str | None, modif
     return since_s is None or tag is None or modified_ms // 1000 <= since_s
 
 
-def byte_range(field: bytes, length: int) -> range | None:
+def parse_byte_range(field: bytes, length: int) -> range | None:
     """The bytes that a Range header selects, possibly none. Returns None if the header is to be ignored, as with
     several ranges."""
-    found = _RANGE.fullmatch(field.decode("latin-1"))
+    found = _BYTE_RANGE_PATTERN.fullmatch(field.decode("latin-1"))
     if found is None or not any(found.groups()):
         return None
     first, last = found.groups()

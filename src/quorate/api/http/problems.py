@@ -136,7 +136,7 @@ def overloaded(message: str, retry_after_ms: int, missing: list[str] | None = No
     )
 
 
-def raw_answer(problem: Problem, request_id: str) -> bytes:
+def encode_raw_response(problem: Problem, request_id: str) -> bytes:
     """Encode a whole HTTP response, for a connection that is refused before aiohttp has parsed a request."""
     body = problem.body(request_id)
     fields = {

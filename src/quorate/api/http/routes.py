@@ -12,7 +12,7 @@ from aiohttp import web
 
 from quorate.api.http import openapi
 from quorate.api.http import parameters as p
-from quorate.api.http.call import Call, Handler, json_answer
+from quorate.api.http.call import Call, Handler, json_response
 from quorate.api.http.documents import SiblingsDocument
 from quorate.api.http.handlers import (
     buckets,
@@ -160,7 +160,7 @@ def _action_route(
 
 
 async def _get_openapi(call: Call) -> web.StreamResponse:
-    return json_answer(_openapi_document())
+    return json_response(_openapi_document())
 
 
 @cache

@@ -81,11 +81,11 @@ class Router:
     """Finds the route for a request's method and path."""
 
     def __init__(self, routes: tuple[Route, ...]) -> None:
-        self._paths: dict[str, dict[str, Route]] = {}
+        self._routes_by_path: dict[str, dict[str, Route]] = {}
         """The routes by the regular expression of their path, and then by method."""
         for route in routes:
             segments = ["([^/]*)" if one.startswith("{") else re.escape(one) for one in route.path.split("/")]
-            methods = self._paths.setdefault("/".join(segments), {})
+            methods = self._routes_by_path.setdefault("/".join(segments), {})
             assert route.method not in methods, "one route for each method of a path"
             methods[route.method] = route
             if route.method == "GET":
@@ -94,7 +94,7 @@ class Router:
     def find(self, method: str, path: str) -> tuple[Route, tuple[str, ...]]:
         """The route for an undecoded `path` without its query, and the segments that are its parameters. Raises
         `Problem`."""
-        for pattern, methods in self._paths.items():
+        for pattern, methods in self._routes_by_path.items():
             if match := re.fullmatch(pattern, path):
                 if method in methods:
                     return methods[method], match.groups()

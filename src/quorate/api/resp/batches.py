@@ -18,7 +18,7 @@ from functools import partial
 from typing import Final, NamedTuple
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, encoded, execute, handler_of
+from quorate.api.resp.call import Call, encode_result, execute, handler_of
 from quorate.api.resp.command import BLOCKING, WRITE, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader import programs
@@ -33,7 +33,7 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
 from quorate.base.steps import Divided, finished
 from quorate.data import slices
-from quorate.data.failures import CHANGING_KIND, NOT_SERVING
+from quorate.data.failures import BECOMING_CONFLICTS_NONE, NOT_SERVING
 from quorate.data.keys import Key
 from quorate.data.transactions.runner import WatchedKeyChanged
 from quorate.dynamo.versions.record import Context
@@ -48,7 +48,7 @@ _CANNOT_JOIN_TRANSACTION: Final = (
     "commands, commands on all keys, and commands that also use a key of an always-writable bucket. Send it before "
     "MULTI or after EXEC"
 )
-_TOO_MANY_REPLIES: Final = (
+_REPLIES_TOO_LARGE: Final = (
     f"nothing was done: the replies of this transaction exceed the limit of {limits.TRANSACTION_REPLIES_BYTES_MAX} "
     "bytes. Split it"
 )
@@ -69,39 +69,41 @@ class _KeyUsage(NamedTuple):
     """True for a SORT with patterns, which may read any key besides `keys`."""
 
 
-class _Plan(NamedTuple):
-    transaction: _Transaction | None
+class _ExecPlan(NamedTuple):
+    transaction: _TransactionPart | None
     first: int
     """How many commands run before the transaction."""
     again: list[list[bytes]]
     """The commands to feed back into the connection, which runs them normally. Empty if the transaction starts
     immediately."""
-    again_bytes: int
+    replay_bytes: int
 
 
 class _KeyUsages:
     """The keys that some commands read and write."""
 
     def __init__(self) -> None:
-        self._written: dict[Key | None, bool] = {}
+        self._is_written_by_key: dict[Key | None, bool] = {}
         """Whether each key is written. The key None stands for all keys."""
-        self._writes = False
+        self._has_writes = False
 
     def add(self, use: _KeyUsage) -> None:
         for key in [None] if use.keys is None else use.keys:
-            self._written[key] = use.writes or self._written.get(key, False)
+            self._is_written_by_key[key] = use.writes or self._is_written_by_key.get(key, False)
         if use.reads_any:
-            self._written.setdefault(None, False)
-        self._writes = self._writes or use.writes
+            self._is_written_by_key.setdefault(None, False)
+        self._has_writes = self._has_writes or use.writes
 
-    def depend_on(self, use: _KeyUsage) -> bool:
+    def conflict_with(self, use: _KeyUsage) -> bool:
         """True if the order between these commands and `use` matters."""
         if use.keys is None or use.reads_any:
-            return self._writes or (use.writes and bool(self._written))
-        return any(key in self._written and (use.writes or self._written[key]) for key in [*use.keys, None])
+            return self._has_writes or (use.writes and bool(self._is_written_by_key))
+        return any(
+            key in self._is_written_by_key and (use.writes or self._is_written_by_key[key]) for key in [*use.keys, None]
+        )
 
 
-class _Transaction(NamedTuple):
+class _TransactionPart(NamedTuple):
     keys: dict[Key, None]
     places: list[int]
     """The positions in the batch of the commands that form the transaction."""
@@ -119,20 +121,20 @@ def run_batch(connection: RespConnection, commands: list[list[bytes]], watched: 
         return
 
     async def prepare(call: Call, arguments: list[bytes]) -> bytes:
-        call.hold(await slices.stepped(call, _held_bytes(commands)))
-        plan = await slices.stepped(call, _plan_exec(connection, commands, watched))
+        call.hold(await slices.run_in_steps(call, _measure_commands(commands)))
+        plan = await slices.run_in_steps(call, _plan_exec(connection, commands, watched))
         connection.prepared = deque([partial(_start_exec_plan, commands, plan, watched)])
-        connection.run_again([[EXEC]], held_bytes_of([EXEC]))
+        connection.replay_commands([[EXEC]], held_bytes_of([EXEC]))
         return b""
 
     connection.run_in_order(Command("exec", handler_of(prepare), 1, 1, "", WRITE), [EXEC])
 
 
-def _ends_step(count: int) -> bool:
+def _is_end_of_step(count: int) -> bool:
     return count > 0 and not count % _COMMANDS_PER_STEP
 
 
-def _held_bytes(commands: list[list[bytes]]) -> Divided[int]:
+def _measure_commands(commands: list[list[bytes]]) -> Divided[int]:
     held_bytes = 0
     for begin in range(0, len(commands), _COMMANDS_PER_STEP):
         if begin:
@@ -143,7 +145,7 @@ def _held_bytes(commands: list[list[bytes]]) -> Divided[int]:
 
 def _plan_exec(
     connection: RespConnection, commands: list[list[bytes]], watched: Mapping[Key, Context]
-) -> Divided[_Plan | None]:
+) -> Divided[_ExecPlan | None]:
     """Decide which commands form the transaction. Returns None while a bucket that they name is changing to
     `conflicts=none`. Raises `CallerError`."""
     uses = yield from _key_usages_of(connection, commands)
@@ -157,7 +159,7 @@ def _plan_exec(
             raise
         transaction, first = None, 0
     again = commands if transaction is None else [*commands[:first], [EXEC]] if first else []
-    return _Plan(transaction, first, again, (yield from _held_bytes(again)))
+    return _ExecPlan(transaction, first, again, (yield from _measure_commands(again)))
 
 
 def _key_usages_of(connection: RespConnection, commands: list[list[bytes]]) -> Divided[dict[int, _KeyUsage] | None]:
@@ -169,14 +171,14 @@ def _key_usages_of(connection: RespConnection, commands: list[list[bytes]]) -> D
     transactional: set[bytes] = set()
     names_left = _ARGUMENTS_PER_STEP
     for place, arguments in enumerate(commands):
-        if _ends_step(place):
+        if _is_end_of_step(place):
             yield
         command = table.get(arguments[0]) or table.get(arguments[0].upper())
         if command is None:
             continue
         keys: list[Key] = []
         try:
-            patterns = _patterns_of(connection, arguments) if command.name in ("sort", "sort_ro") else []
+            patterns = _sort_patterns_of(connection, arguments) if command.name in ("sort", "sort_ro") else []
             for name in connection.key_names(command, arguments) + patterns:
                 if not (names_left := names_left - 1):
                     names_left = _ARGUMENTS_PER_STEP
@@ -197,22 +199,22 @@ def _key_usages_of(connection: RespConnection, commands: list[list[bytes]]) -> D
 
 
 def _start_exec_plan(
-    commands: list[list[bytes]], plan: _Plan | None, watched: Mapping[Key, Context], connection: RespConnection
+    commands: list[list[bytes]], plan: _ExecPlan | None, watched: Mapping[Key, Context], connection: RespConnection
 ) -> None:
     if plan is None:
-        connection.reply(replies.failure(CHANGING_KIND))
+        connection.reply(replies.failure(BECOMING_CONFLICTS_NONE))
         return
     header = b"*%d\r\n" % len(commands)
     if plan.transaction and not plan.first:
-        _Batch(commands, 0, plan.transaction, watched, header).start(connection)
+        _ExecRunner(commands, 0, plan.transaction, watched, header).start(connection)
         return
     connection.reply(header)
     if plan.transaction:
-        connection.prepared = deque([_Batch(commands, plan.first, plan.transaction, watched, b"").start])
-    connection.run_again(plan.again, plan.again_bytes)
+        connection.prepared = deque([_ExecRunner(commands, plan.first, plan.transaction, watched, b"").start])
+    connection.replay_commands(plan.again, plan.replay_bytes)
 
 
-def _patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[bytes]:
+def _sort_patterns_of(connection: RespConnection, arguments: list[bytes]) -> list[bytes]:
     """Return the patterns by which a SORT reads other keys, as canonical names."""
     given = [values[0] for option, values in sort_clauses(arguments) if option in (b"BY", b"GET")]
     return [connection.present_name(pattern) for pattern in given if b"*" in pattern]
@@ -238,11 +240,11 @@ def _key_usage_of(command: Command, keys: list[Key], patterns: int, transactiona
     return _KeyUsage(command.name, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
 
 
-def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -> Divided[_Transaction | None]:
+def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -> Divided[_TransactionPart | None]:
     """Select the commands that form the transaction. Returns None if no transaction is needed."""
-    found, blocks = _Transaction({}, [], []), False
+    found, blocks = _TransactionPart({}, [], []), False
     for count, (place, use) in enumerate(uses.items()):
-        if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
+        if _is_end_of_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
             yield
         if use.can_join_transaction:
             blocks = blocks or use.blocks
@@ -257,7 +259,7 @@ def _transaction_of(uses: dict[int, _KeyUsage], watching: bool, keys_max: int) -
 
 
 def _count_before_transaction(
-    uses: dict[int, _KeyUsage], transaction: _Transaction | None, watched: Mapping[Key, Context]
+    uses: dict[int, _KeyUsage], transaction: _TransactionPart | None, watched: Mapping[Key, Context]
 ) -> Divided[int]:
     """How many commands run before the transaction. Raises `CallerError` if one needs to run in its middle."""
     if transaction is None or len(transaction.places) == len(uses):
@@ -265,13 +267,13 @@ def _count_before_transaction(
     inside, later, first = set(transaction.places), _KeyUsages(), 0
     for count, place in enumerate(reversed(uses)):
         use = uses[place]
-        if _ends_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
+        if _is_end_of_step(count) or len(use.keys or ()) > _ARGUMENTS_PER_STEP:
             yield
         if place in inside:
             later.add(use)
         elif watched and use.writes and (use.keys is None or any(key in watched for key in use.keys)):
             raise CallerError(_CANNOT_JOIN_TRANSACTION.format(use.name))
-        elif not first and later.depend_on(use):
+        elif not first and later.conflict_with(use):
             if watched or place > min(inside):
                 raise CallerError(_CANNOT_JOIN_TRANSACTION.format(use.name))
             first = place + 1
@@ -281,12 +283,12 @@ def _count_before_transaction(
 
 
 @dataclass
-class _Batch:
+class _ExecRunner:
     """Runs the commands from position `first` on, some or all of which form a transaction."""
 
     _commands: list[list[bytes]]
     _first: int
-    _transaction: _Transaction
+    _transaction: _TransactionPart
     _watched: Mapping[Key, Context]
     _header: bytes
     """The array header of EXEC's reply. Empty if it has been sent already."""
@@ -295,10 +297,10 @@ class _Batch:
     _bodies_bytes: int = 0
 
     def start(self, connection: RespConnection) -> None:
-        connection.run_in_order(Command("exec", handler_of(self._run), 1, 1, "", WRITE), [EXEC])
+        connection.run_in_order(Command("exec", handler_of(self._run_and_encode_reply), 1, 1, "", WRITE), [EXEC])
 
-    async def _run(self, call: Call, arguments: list[bytes]) -> bytes:
-        call.hold(await slices.stepped(call, _held_bytes(self._commands)))
+    async def _run_and_encode_reply(self, call: Call, arguments: list[bytes]) -> bytes:
+        call.hold(await slices.run_in_steps(call, _measure_commands(self._commands)))
         try:
             failure = await self._run_transaction(call.fork())
         except WatchedKeyChanged:
@@ -306,8 +308,8 @@ class _Batch:
         places = range(self._first, len(self._commands))
         is_whole = len(self._replies) == len(places)
         if self._header and failure is not None and (self._watched or is_whole):
-            return encoded(failure)
-        return await slices.stepped(call, self._assemble_reply(call.connection, places))
+            return encode_result(failure)
+        return await slices.run_in_steps(call, self._assemble_reply(call.connection, places))
 
     def _assemble_reply(self, connection: RespConnection, places: range) -> Divided[bytes]:
         """Return EXEC's whole reply if all commands were in the transaction. Otherwise queue the rest for replay."""
@@ -327,9 +329,9 @@ class _Batch:
             self._commands[some.start : some.stop] = [instead] * len(some)
         if is_complete:
             return b"".join([self._header, *known])
-        again_bytes = yield from _held_bytes(again)
+        again_bytes = yield from _measure_commands(again)
         connection.prepared = deque(known)
-        connection.run_again(again, again_bytes)
+        connection.replay_commands(again, again_bytes)
         return self._header
 
     async def _run_transaction(self, call: Call) -> Failure | None:
@@ -346,7 +348,7 @@ class _Batch:
                 # SETRANGE, SETBIT and COPY make large values from short commands.
                 inside.database.check_transaction_bytes(workspace.string_bytes, "writes")
                 if self._bodies_bytes > limits.TRANSACTION_REPLIES_BYTES_MAX:
-                    raise CallerError(_TOO_MANY_REPLIES)
+                    raise CallerError(_REPLIES_TOO_LARGE)
                 if self._bodies_bytes > limits.CLIENT_UNCOUNTED_BYTES and not call.connected:
                     raise CallerError(
                         "the connection is closed, possibly because the node ran out of memory for clients"
@@ -361,7 +363,7 @@ class _Batch:
             run_until_outcome_known(call, self._transaction.keys, body, self._watched, there)
         )
         if failure is not None:
-            reply = encoded(failure)
+            reply = encode_result(failure)
             for place in [*places, *(one for one in self._transaction.publishing if one >= self._first)]:
                 self._store_reply(call, place, reply)
         return failure

@@ -29,7 +29,7 @@ from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader import programs
 from quorate.api.resp.leader.messages import Ran
 from quorate.api.resp.leader.programs import Declined
-from quorate.api.resp.pops import IN_DOUBT, Pop, taking
+from quorate.api.resp.pops import POP_IN_DOUBT, Pop, run_nonblocking_pop
 from quorate.api.sockets import keep_alive
 from quorate.base import limits
 from quorate.base.failure import Failure
@@ -39,18 +39,18 @@ from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Operation, Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues
-from quorate.data.waiting import POLL_MS, Line, Timer
+from quorate.data.waiting import POLL_MS, Timer, WaitQueue
 from quorate.dynamo.versions.record_types import Context
 
-_ENDED: Final = Failure("caller", "the client has disconnected")
-_AGAIN: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
+_CLIENT_DISCONNECTED: Final = Failure("caller", "the client has disconnected")
+_REPEAT_ATTEMPT: Final = Failure("overloaded", "the attempt has taken nothing, and is repeated", [], 10)
 """An internal failure that makes the attempt start again. The client never sees it."""
 _PREFERRED_KEY_WAIT_MS: Final = 50
 """A pop on several keys must prefer the first key that has elements. If a client is woken for a later key, it waits
 this long for its turn on the earlier one, which the clients ahead of it may empty first."""
 _LINES_PER_STEP: Final = 256
 """The most wait queues that a client joins or leaves in one iteration of the event loop."""
-_BACKLOG: Final = replies.error(
+_INPUT_FULL_ERROR: Final = replies.error(
     "ERR", "too many commands were sent behind a blocked command; the connection closes. Use another one for them"
 )
 """The reply to a blocked client that has filled the input buffer with further commands."""
@@ -84,11 +84,13 @@ class Request(NamedTuple):
     """Encodes the reply inside a transaction, if there is nothing to pop."""
     offers: Callable[[Session, Key], Operation[bool]] | None = None
     """Tests whether a key has something to pop. It is set if earlier keys have priority over later ones."""
-    pop: tuple[queues.Take, Callable[[Any], Taken]] | None = None
+    pop: tuple[queues.PopRequest, Callable[[Any], Taken]] | None = None
     """A description of the pop that can be sent to the leader, and the function that encodes its result."""
 
 
-def popping(take: queues.Take, reply_of: Callable[[Any], bytes], timeout_ms: float | None = None) -> Request:
+def make_pop_request(
+    take: queues.PopRequest, reply_of: Callable[[Any], bytes], timeout_ms: float | None = None
+) -> Request:
     """Build the request of a pop or move. `reply_of` encodes what it has taken."""
 
     def encode(taken: queues.Popped | queues.Moved) -> Taken:
@@ -98,7 +100,7 @@ def popping(take: queues.Take, reply_of: Callable[[Any], bytes], timeout_ms: flo
         taken = await take._replace(keys=list(keys), skips_other_types=waited).run(inside)
         return None if taken is None else encode(taken)
 
-    offers = partial(queues.holds, kind=take.kind)
+    offers = partial(queues.holds_collection, kind=take.kind)
     if take.target is None:
         return Request(take.keys, take_here, timeout_ms, take.kind, offers=offers, pop=(take, encode))
     return Request(take.keys, take_here, timeout_ms, take.kind, (take.target,), replies.null, pop=(take, encode))
@@ -121,38 +123,38 @@ class BlockedClient:
         self._command = command
         self._arguments = arguments
         self._request = request
-        self._null = replies.null_array(call.resp3)
+        self._null_reply = replies.null_array(call.resp3)
         self.since_ms = 0 if request.wanted is None else server.clock.wall_ms()
-        self._ends_ms = server.clock.monotonic_ms() + request.timeout_ms if request.timeout_ms else None
-        self._deadline: Timer | None = None
-        self._retry: Timer | None = None
-        self._lines: list[Line] = []
-        self._joining: deque[tuple[Key, Context]] = deque()
+        self._deadline_ms = server.clock.monotonic_ms() + request.timeout_ms if request.timeout_ms else None
+        self._deadline_timer: Timer | None = None
+        self._retry_timer: Timer | None = None
+        self._wait_queues: list[WaitQueue] = []
+        self._queues_to_join: deque[tuple[Key, Context]] = deque()
         """The keys whose wait queues the client has yet to join, each with the version that the client last read."""
-        self._leaving: dict[Key, tuple[Line, bool]] = {}
+        self._queues_to_leave: dict[Key, tuple[WaitQueue, bool]] = {}
         """The wait queues that the client has yet to leave, each with a flag that is true if it is the client's
         turn."""
         self._step_is_due = False
-        self._serving: deque[Line] = deque()
+        self._queues_with_turn: deque[WaitQueue] = deque()
         """The wait queues in which it is this client's turn. The next attempt uses the first of them."""
         self._pop: Pop[Taken] | None = None
         """The current attempt to pop. It stays set until its elements are delivered or requeued."""
-        self._waited = False
-        self._preferred: Key | None = None
+        self._has_waited = False
+        self._preferred_key: Key | None = None
         """A non-empty key that comes earlier in the command than the key that woke the client, and so has priority. The
         client waits for its turn on this key, but only once."""
-        self._yields_until_ms = 0.0
+        self._preferred_key_until_ms = 0.0
         self._timed_out = False
         self._failing_since_ms: float | None = None
         self._refusal = b""
         """The reply to send instead of elements, once the client has disconnected or lost its rights."""
-        self._seen: dict[Key, Context] = {}
+        self._versions_by_key: dict[Key, Context] = {}
         self._reply = b""
         """The reply with the popped elements, until `hand_over` delivers it."""
         connection.block(call.pending, self)
 
     def is_waiting(self) -> bool:
-        return self._waited or self._pop is None
+        return self._has_waited or self._pop is None
 
     def advance(self) -> None:
         """Take the next step of the state machine, unless an attempt is in flight."""
@@ -162,26 +164,26 @@ class BlockedClient:
         # Pop only if this command is the next to reply. Otherwise the element could be stuck behind a blocked command.
         ready = next(iter(connection.blocked)) is self._call.pending and not connection.writing_paused
         ready = ready and not self._server.is_stopping
-        if (self._waited or not ready) and not self._may_take():
+        if (self._has_waited or not ready) and not self._may_take():
             self._finish_with_reply(self._refusal)
         elif self._timed_out:
-            self._finish_with_reply(self._refusal or self._null)
+            self._finish_with_reply(self._refusal or self._null_reply)
         elif not ready:
-            self._leave_lines()
+            self._leave_all_queues()
             self._advance_later(POLL_MS)
-        elif self._serving:
-            self._attempt_in_line()
-        elif not self._lines:
+        elif self._queues_with_turn:
+            self._attempt_next_queue()
+        elif not self._wait_queues:
             self._attempt(self._request.keys)
 
-    def serve(self, line: Line) -> None:
+    def serve(self, line: WaitQueue) -> None:
         """Called when it is this client's turn in the wait queue `line`."""
-        if line.key in self._leaving:
-            self._leaving[line.key] = (line, True)
-            self._leave(line.key)
+        if line.key in self._queues_to_leave:
+            self._queues_to_leave[line.key] = (line, True)
+            self._leave_queue(line.key)
         else:
-            self._serving.append(line)
-            self._proceed()
+            self._queues_with_turn.append(line)
+            self._advance_or_defer()
 
     def wake(self) -> None:
         """Schedule the next step of the state machine."""
@@ -197,7 +199,7 @@ class BlockedClient:
             self._end_attempt()
             self._finish_with_reply(reply)
         else:
-            self._requeue()
+            self._requeue_elements()
 
     def _may_deliver(self) -> bool:
         connection = self._connection
@@ -205,42 +207,42 @@ class BlockedClient:
             account = self._server.logins.rights_of(self._login)
             self._refusal = connection.denial(self._command, self._arguments, account)
         if not self._refusal and connection.hung_up():
-            self._refusal = self._null
-        if not self._refusal and self._waited and connection.backlogged:
-            self._refusal = _BACKLOG  # With the input buffer full, a disconnect would go unnoticed.
+            self._refusal = self._null_reply
+        if not self._refusal and self._has_waited and connection.backlogged:
+            self._refusal = _INPUT_FULL_ERROR  # With the input buffer full, a disconnect would go unnoticed.
         return not self._refusal
 
     def _may_take(self) -> bool:
         """True if the client may pop. A node that is shutting down delivers what it has popped, but pops no more."""
         if self._may_deliver() and self._connection.closing:
-            self._refusal = self._null
+            self._refusal = self._null_reply
         return not self._refusal
 
-    def _dismiss(self) -> None:
+    def _finish_in_doubt(self) -> None:
         if self._may_deliver():
-            self._refusal = replies.failure(IN_DOUBT)
+            self._refusal = replies.failure(POP_IN_DOUBT)
         self._finish_with_reply(self._refusal)
 
-    def _attempt_in_line(self) -> None:
-        left_ms = self._yields_until_ms - self._server.clock.monotonic_ms()
+    def _attempt_next_queue(self) -> None:
+        left_ms = self._preferred_key_until_ms - self._server.clock.monotonic_ms()
         if left_ms > 0:
-            places = [place for place, line in enumerate(self._serving) if line.key == self._preferred]
+            places = [place for place, line in enumerate(self._queues_with_turn) if line.key == self._preferred_key]
             if not places:
                 self._advance_later(left_ms)
                 return
-            self._serving.rotate(-places[0])
-            self._yields_until_ms = 0.0
-        self._attempt([self._serving[0].key])
+            self._queues_with_turn.rotate(-places[0])
+            self._preferred_key_until_ms = 0.0
+        self._attempt([self._queues_with_turn[0].key])
 
     def _attempt(self, keys: list[Key]) -> None:
         """Start an attempt to pop from `keys`."""
-        self._pop = Pop(self._call, [*keys, *self._request.other_keys], self._dismiss)
-        self._pop.start(partial(self._take, keys), partial(self._take_at_leader, keys), self._on_attempt)
+        self._pop = Pop(self._call, [*keys, *self._request.other_keys], self._finish_in_doubt)
+        self._pop.start(partial(self._take_in_transaction, keys), partial(self._take_at_leader, keys), self._on_attempt)
 
     async def _take_at_leader(self, keys: list[Key], call: Call) -> Taken | None:
         """Try the pop at the leader, or raise `Declined` to run it on this node. Periodic polls are declined, because
         they usually only read. So are pops from any key but the first, because they must check the earlier keys."""
-        request, is_check = self._request, bool(self._serving) and not self._serving[0].is_woken
+        request, is_check = self._request, bool(self._queues_with_turn) and not self._queues_with_turn[0].is_woken
         if request.wanted is None or is_check or not self._may_take():
             raise Declined
         if request.pop is None:
@@ -250,33 +252,36 @@ class BlockedClient:
             raise Declined
         else:
             take, encode = request.pop
-            if self._waited:
+            if self._has_waited:
                 take = take._replace(keys=keys, skips_other_types=True)
             ran = await programs.run_take(call, take, self._may_wait_at_leader())
             taken = None if (found := ran.taken()) is None else encode(found)
         if taken is None:
-            self._seen = dict(zip(keys, ran.seen, strict=True))
+            self._versions_by_key = dict(zip(keys, ran.seen, strict=True))
         return taken
 
     def _may_wait_at_leader(self) -> bool:
-        server, ends_ms = self._server, self._ends_ms
+        server, ends_ms = self._server, self._deadline_ms
         has_time = ends_ms is None or ends_ms - server.clock.monotonic_ms() > limits.POP_WAIT_MS
-        return has_time and not self._waited and server.pops_in_flight <= limits.WAITING_POPS_MAX
+        return has_time and not self._has_waited and server.pops_in_flight <= limits.WAITING_POPS_MAX
 
-    async def _take(self, keys: list[Key], call: Call) -> Taken | None:
+    async def _take_in_transaction(self, keys: list[Key], call: Call) -> Taken | None:
         workspace = call.workspace
         assert workspace is not None, "this is the body of a transaction"
-        taken = await self._request.take(call, keys, self._waited)
+        taken = await self._request.take(call, keys, self._has_waited)
         for key in keys if call.pushed else ():
             # XREADGROUP and a list rotation write the key that they block on. The client must not wait for itself.
             call.pushed.pop(key, None)
         if taken is None:
-            self._seen = {key: workspace.reads[key].context for key in keys}
+            self._versions_by_key = {key: workspace.reads[key].context for key in keys}
         elif not self._may_take():
-            raise Failed(_ENDED)
-        elif self._preferred is None and (earlier := await self._first_nonempty_key_before(keys[0])):
-            self._preferred, self._yields_until_ms = earlier, self._server.clock.monotonic_ms() + _PREFERRED_KEY_WAIT_MS
-            raise Failed(_AGAIN)
+            raise Failed(_CLIENT_DISCONNECTED)
+        elif self._preferred_key is None and (earlier := await self._first_nonempty_key_before(keys[0])):
+            self._preferred_key, self._preferred_key_until_ms = (
+                earlier,
+                self._server.clock.monotonic_ms() + _PREFERRED_KEY_WAIT_MS,
+            )
+            raise Failed(_REPEAT_ATTEMPT)
         return taken
 
     async def _first_nonempty_key_before(self, key: Key) -> Key | None:
@@ -294,14 +299,14 @@ class BlockedClient:
 
     def _on_attempt(self, result: Taken | Failure | None) -> None:
         if isinstance(result, Taken) and self._refusal:
-            self._leave_lines()
-            self._requeue()
+            self._leave_all_queues()
+            self._requeue_elements()
         elif isinstance(result, Taken):
             self._reply = result.reply
             self._call.hold(len(result.reply))
             if self._connection.open:
                 self._connection.flush_soon()  # Send the reply before unsubscribing from changes of the keys.
-            self._leave_lines()
+            self._leave_all_queues()
             if not self._connection.open:
                 self.hand_over()
         elif result is not None:
@@ -320,70 +325,70 @@ class BlockedClient:
         may_pass = failure.kind in ("unavailable", "overloaded") or (failure.kind == "unknown" and not has_taken)
         if self._refusal or (has_taken and failure.kind == "unknown" and not self._may_deliver()):
             self._finish_with_reply(self._refusal)
-        elif failure == _AGAIN:
+        elif failure == _REPEAT_ATTEMPT:
             self._advance_later(0)
-        elif not (may_pass and self._waited) or now_ms - self._failing_since_ms > limits.ISOLATED_MS_MAX:
+        elif not (may_pass and self._has_waited) or now_ms - self._failing_since_ms > limits.ISOLATED_MS_MAX:
             self._finish_with_reply(replies.failure(failure))
         else:
-            if self._serving:
-                self._serving.popleft().on_failed()
-            self._advance_later(0 if self._lines else POLL_MS)
+            if self._queues_with_turn:
+                self._queues_with_turn.popleft().on_failed()
+            self._advance_later(0 if self._wait_queues else POLL_MS)
 
     def _start_waiting(self) -> None:
         """Start or resume waiting, after an attempt has found nothing."""
         server = self._server
         self._failing_since_ms = None
-        if not self._waited:
-            self._waited = True
+        if not self._has_waited:
+            self._has_waited = True
             keep_alive(self._connection.transport)
-            if self._ends_ms is not None:
-                left_ms = max(0.0, self._ends_ms - server.clock.monotonic_ms())
-                self._deadline = Timer(server.scheduler, left_ms, self._on_timeout)
-        if self._serving:
-            line = self._serving.popleft()
-            line.on_nothing(self._seen[line.key])
-        elif not self._lines:
-            self._joining.extend(self._seen.items())
-            self._join_next_lines()
-        self._proceed()
+            if self._deadline_ms is not None:
+                left_ms = max(0.0, self._deadline_ms - server.clock.monotonic_ms())
+                self._deadline_timer = Timer(server.scheduler, left_ms, self._on_timeout)
+        if self._queues_with_turn:
+            line = self._queues_with_turn.popleft()
+            line.on_nothing_found(self._versions_by_key[line.key])
+        elif not self._wait_queues:
+            self._queues_to_join.extend(self._versions_by_key.items())
+            self._join_next_queues()
+        self._advance_or_defer()
 
-    def _proceed(self) -> None:
+    def _advance_or_defer(self) -> None:
         """Call `advance`. With many keys, defer it to the next iteration, because attempts on local keys never
         yield."""
         if len(self._request.keys) <= _LINES_PER_STEP:
             self.advance()
         elif not self._step_is_due:
             self._step_is_due = True
-            self._server.scheduler.call_soon(self._step)
+            self._server.scheduler.call_soon(self._run_deferred_step)
 
-    def _step(self) -> None:
+    def _run_deferred_step(self) -> None:
         self._step_is_due = False
-        self._leave_next_lines()
-        self._join_next_lines()
+        self._leave_next_queues()
+        self._join_next_queues()
         self.advance()
 
-    def _join_next_lines(self) -> None:
+    def _join_next_queues(self) -> None:
         """Join the wait queues of the next few keys. No write is missed, because each key is watched from the version
         that the client last read."""
         wanted = self if self._request.wanted is None else self._request.wanted
-        for _ in range(min(len(self._joining), _LINES_PER_STEP)):
-            key, seen = self._joining.popleft()
-            if key in self._leaving:
-                self._leave(key)
-            self._lines.append(self._server.database.lines.join(self, key, wanted, seen))
-        if self._joining:
-            self._proceed()
+        for _ in range(min(len(self._queues_to_join), _LINES_PER_STEP)):
+            key, seen = self._queues_to_join.popleft()
+            if key in self._queues_to_leave:
+                self._leave_queue(key)
+            self._wait_queues.append(self._server.database.lines.join(self, key, wanted, seen))
+        if self._queues_to_join:
+            self._advance_or_defer()
 
     def unblock(self, reply: bytes | None) -> None:
         """Unlike a timeout, this also requeues what a running attempt takes, since CLIENT UNBLOCK has replied."""
-        self._refusal = self._refusal or reply or self._null
+        self._refusal = self._refusal or reply or self._null_reply
         self._on_timeout()
 
     def _on_timeout(self) -> None:
         self._timed_out = True
         self.advance()
 
-    def _requeue(self) -> None:
+    def _requeue_elements(self) -> None:
         assert self._pop is not None, "it has taken something"
         self._pop.requeue(self._on_requeued)
 
@@ -396,36 +401,38 @@ class BlockedClient:
         self._pop.end()
         self._pop = None
 
-    def _leave_lines(self) -> None:
-        serving = {line.key: (line, True) for line in self._serving}
-        self._leaving.update({line.key: (line, False) for line in self._lines if line.key not in serving} | serving)
-        self._lines.clear()
-        self._serving.clear()
-        self._joining.clear()
-        self._leave_next_lines()
+    def _leave_all_queues(self) -> None:
+        serving = {line.key: (line, True) for line in self._queues_with_turn}
+        self._queues_to_leave.update(
+            {line.key: (line, False) for line in self._wait_queues if line.key not in serving} | serving
+        )
+        self._wait_queues.clear()
+        self._queues_with_turn.clear()
+        self._queues_to_join.clear()
+        self._leave_next_queues()
 
-    def _leave_next_lines(self) -> None:
-        for key in list(islice(self._leaving, _LINES_PER_STEP)):
-            self._leave(key)
-        if self._leaving:
-            self._proceed()
+    def _leave_next_queues(self) -> None:
+        for key in list(islice(self._queues_to_leave, _LINES_PER_STEP)):
+            self._leave_queue(key)
+        if self._queues_to_leave:
+            self._advance_or_defer()
 
-    def _leave(self, key: Key) -> None:
-        line, is_served = self._leaving.pop(key)
+    def _leave_queue(self, key: Key) -> None:
+        line, is_served = self._queues_to_leave.pop(key)
         line.remove(self)
         if is_served:
-            line.on_left()
+            line.on_client_left()
 
     def _finish_with_reply(self, reply: bytes) -> None:
         connection = self._connection
         if self._call.pending not in connection.blocked:
             return
-        self._leave_lines()
-        for timer in (self._deadline, self._retry):
+        self._leave_all_queues()
+        for timer in (self._deadline_timer, self._retry_timer):
             if timer is not None:
                 timer.cancel()
         del connection.blocked[self._call.pending]
-        if reply is _BACKLOG or (self._waited and self._refusal and connection.hung_up()):
+        if reply is _INPUT_FULL_ERROR or (self._has_waited and self._refusal and connection.hung_up()):
             connection.close_after_replies()
         self._call.pending.fill(reply)
         following = next(iter(connection.blocked.values()), None)
@@ -433,9 +440,9 @@ class BlockedClient:
             following.wake()
 
     def _advance_later(self, delay_ms: float) -> None:
-        if self._retry is not None:
-            self._retry.cancel()
-        self._retry = Timer(self._server.scheduler, delay_ms, self.advance)
+        if self._retry_timer is not None:
+            self._retry_timer.cancel()
+        self._retry_timer = Timer(self._server.scheduler, delay_ms, self.advance)
 
 
 async def yield_between_keys(call: Call, place: int) -> None:
@@ -472,7 +479,9 @@ def blocking_command(
         async def there(sending: Call) -> Taken | None:
             return _taken_by_command(await programs.run_without_blocking(sending, keys))
 
-        taken = await (atomically(call, keys, here) if request.wanted is None else taking(call, keys, here, there))
+        taken = await (
+            atomically(call, keys, here) if request.wanted is None else run_nonblocking_pop(call, keys, here, there)
+        )
         return request.null(call.resp3) if taken is None else taken.reply
 
     async def run(call: Call, given: list[bytes]) -> bytes:

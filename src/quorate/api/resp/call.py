@@ -56,9 +56,9 @@ class Call(Session):
         """Return a new session for the same command, which shares its reply."""
         twin = Call(self.connection, self.pending)
         twin._login = self._login
-        return self.copied_to(twin)
+        return self.copy_state_to(twin)
 
-    def copied_to(self, twin: Call) -> Call:
+    def copy_state_to(self, twin: Call) -> Call:
         twin.resp3, twin.on_pop, twin.scanned_min = self.resp3, self.on_pop, self.scanned_min
         twin.selected, twin.taken, twin.library = self.selected, self.taken, self.library
         return twin
@@ -75,7 +75,7 @@ class Call(Session):
         return self.connection.open
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
-        self._announce()  # The events of a script's earlier writes come first.
+        self._announce_writes()  # The events of a script's earlier writes come first.
         self.connection.server.publish(channel, message, sharded)
 
     def key(self, name: bytes) -> Key:
@@ -86,17 +86,17 @@ class Call(Session):
 
     async def many_keys(self, names: list[bytes]) -> list[Key]:
         """Convert many names to keys, with pauses for other requests."""
-        return await slices.mapped(self, names, partial(map, self.key))
+        return await slices.map_in_steps(self, names, partial(map, self.key))
 
     def reply(self, result: bytes | Failure) -> None:
-        self.pending.fill(encoded(result))
+        self.pending.fill(encode_result(result))
 
 
 DataCommand = Callable[[Call, list[bytes]], Operation[bytes]]
 """Runs a command and returns its reply. It gets all arguments, starting with the name, after their count is checked."""
 
 
-def encoded(result: bytes | Failure) -> bytes:
+def encode_result(result: bytes | Failure) -> bytes:
     return result if isinstance(result, bytes) else replies.failure(result)
 
 
@@ -200,7 +200,7 @@ async def execute(call: Call, command: Command, arguments: list[bytes]) -> bytes
         usage.rejected += 1
         return denied
     call.command, started_ms = arguments, clock.monotonic_ms()
-    reply = encoded(await call.outcome(command.run(call, arguments)))
+    reply = encode_result(await call.outcome(command.run(call, arguments)))
     usage.calls += 1
     usage.failed += reply.startswith(b"-")
     usage.total_ms += clock.monotonic_ms() - started_ms

@@ -24,7 +24,7 @@ Handler = Callable[[Any, list[bytes]], None]
 It must create exactly one pending reply, or raise `CallerError`."""
 
 
-_MEMBERS: Final = {
+_MEMBER_CHANGES_BY_COMMAND: Final = {
     "sadd": (MEMBERS, slice(2, None)),
     "srem": (MEMBERS + 1, slice(2, None)),
     "hset": (MEMBERS + 2, slice(2, None, 2)),
@@ -48,12 +48,12 @@ _MEMBERS: Final = {
 `pipeline`), and the slice of its arguments that names members."""
 
 
-def _kind_of(name: str, flags: tuple[str, ...]) -> tuple[int, slice]:
+def _ordering_kind_of(name: str, flags: tuple[str, ...]) -> tuple[int, slice]:
     if "readonly" in flags or "pubsub" in flags:
         return READS, slice(0)
     if "write" not in flags:
         return NO_KEYS, slice(0)
-    return _MEMBERS.get(name, (SETS if name == "set" else CHANGES, slice(0)))
+    return _MEMBER_CHANGES_BY_COMMAND.get(name, (SETS if name == "set" else CHANGES, slice(0)))
 
 
 class Command:
@@ -126,7 +126,7 @@ class Command:
         """Extracts the keys if they have no fixed positions, as in XREAD."""
         self.target_database: Callable[[list[bytes]], int | None] | None = None
         """Extracts the database of the last key if the arguments name one, as in COPY."""
-        self.kind, self.members = _kind_of(name, flags)
+        self.kind, self.members = _ordering_kind_of(name, flags)
         """The command's kind, which decides what it must wait for (see `pipeline`), and the slice of its arguments that
         names the members it changes."""
 
@@ -135,7 +135,7 @@ class Command:
         """Redis's arity: the number of arguments, or the negated minimum if the number varies."""
         return self.arguments_min if self.arguments_min == self.arguments_max else -self.arguments_min
 
-    def wrong_number(self, count: int) -> bytes:
+    def wrong_arity_error(self, count: int) -> bytes:
         limit = f": it takes at most {self.arguments_max}" if count > self.arguments_max >= ANY_NUMBER else ""
         return replies.error("ERR", f"wrong number of arguments for '{self.name}' command{limit}")
 

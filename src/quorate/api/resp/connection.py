@@ -22,9 +22,9 @@ from quorate.api.resp import first_release, replies
 from quorate.api.resp.bucket_refusals import check_queued
 from quorate.api.resp.command import BLOCKING, Command
 from quorate.api.resp.listener import Client, RespListener
-from quorate.api.resp.options import LATE_REPLY, TOO_LATE, Late, TimeLimit, time_left
+from quorate.api.resp.options import LATE_REPLY, QUEUE_TIMEOUT_MESSAGE, TimeLimit, TimeoutPassed, time_left
 from quorate.api.resp.overload_retries import RetryingStore
-from quorate.api.resp.parser import CommandDropped, NoRoom, ProtocolError, RequestParser
+from quorate.api.resp.parser import CommandDropped, DroppedForMemory, ProtocolError, RequestParser
 from quorate.api.resp.pipeline import (
     ALL_KEYS,
     CHANGES,
@@ -39,7 +39,7 @@ from quorate.api.resp.pipeline import (
 from quorate.api.resp.rights import check_rights, is_known_allowed
 from quorate.api.resp.subscriptions import Subscriber
 from quorate.api.resp.tracking import Tracker
-from quorate.api.sockets import enlarge_receive_buffer, lacks_certificate, peer_closed
+from quorate.api.sockets import enlarge_receive_buffer, has_peer_closed, lacks_certificate
 from quorate.base import databases, limits
 from quorate.base.errors import CallerError, Overloaded
 from quorate.base.failure import Failure
@@ -53,13 +53,13 @@ from quorate.interface.store import Store
 from quorate.metadata.users import NOTHING, Account
 from quorate.net.age import FrameAge
 
-NO_ROOM: Final = "other clients are using all of this node's memory for large values; retry later"
+OUT_OF_MEMORY_MESSAGE: Final = "other clients are using all of this node's memory for large values; retry later"
 _ERROR_PREFIX: Final = 45  # "-"
 _ORDERED_KEYS_MAX: Final = 8_192
 """A command with more keys than this runs alone, because queuing it separately on each key would stall the node."""
 _ORDERED_WITHOUT_KEYS: Final = frozenset(("script", "function", "kv.drop", "kv.swap", "kv.bucket", "kv.feed"))
 """Commands that name no key but must still keep their place in a pipeline, because they affect other commands."""
-_QUEUED_MAX: Final = 64
+_HELD_QUEUED_REPLIES_MAX: Final = 64
 """The most replies of a MULTI that are held back to be sent together with the reply to EXEC."""
 _HALF_CLOSED_MS: Final = 500.0
 """A client that has half-closed its connection may still read. But if a reply has taken this long, the client is
@@ -94,8 +94,8 @@ class RespConnection(Client):
         self.held_because = ""  # Why only `commands` are allowed (see `hold`), or empty.
         self.subscriber: Subscriber | None = None
         self.tracker: Tracker | None = None  # Set while CLIENT TRACKING is on.
-        self._late: list[bytes] = []  # Push messages held back until EXEC's reply is complete.
-        self._late_bytes = 0
+        self._held_messages: list[bytes] = []  # Push messages held back until EXEC's reply is complete.
+        self._held_message_bytes = 0
         self.transaction: Transaction | None = None  # The commands queued since MULTI.
         self.watched: dict[Key, Context] = {}  # The versions that WATCH has read.
         self.prepared: deque[bytes | Callable[[RespConnection], None]] = deque()
@@ -112,16 +112,16 @@ class RespConnection(Client):
         self.client_release, self.has_former_names = server.presumed_release, server.first_release_names
         self.name, self.address = b"", ""
         self.library: dict[bytes, str] = {}  # The fields of CLIENT SETINFO.
-        self.muting: replies.Muting | None = None  # Set by the first CLIENT REPLY.
+        self.muting: replies.ReplyFilter | None = None  # Set by the first CLIENT REPLY.
         self.blocked: dict[PendingReply, Blocked] = {}  # Blocking commands without a reply, oldest first.
         # Callbacks that wait until a reply is the next to be sent.
         self.deferred: dict[PendingReply, Callable[[None], None]] = {}
         self.unordered = False  # True if the client has turned off the ordering of commands on the same key.
         self.waited_ms = 0  # How long the command that is starting has waited for earlier ones.
-        self.moved_up_ms = 0.0  # When a command that had waited for its keys last started.
+        self.waiter_started_ms = 0.0  # When a command that had waited for its keys last started.
         self._counted_bytes = 0  # The bytes that this connection has registered in `server.memory`.
         self.connected_ms = self.received_ms = self._clock_ms = server.now_ms
-        self._age = FrameAge()  # Estimates the age of commands that carry the client's clock.
+        self._command_age = FrameAge()  # Estimates the age of commands that carry the client's clock.
         self._parser = RequestParser(value_bytes_max=server.value_bytes_max)
         self._transport: asyncio.Transport | None = None
         self._abort_timer: Cancellable | None = None  # Set by `kill`.
@@ -131,8 +131,8 @@ class RespConnection(Client):
         self._reading_paused = False  # Parsing is paused. So is the socket, unless a command is blocked.
         self._socket_paused = False
         self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
-        self._partial_since_ms: float | None = None
-        self._partial_bytes = 0
+        self._partial_command_since_ms: float | None = None
+        self._recently_received_bytes = 0
         self._writing_paused_since_ms: float | None = None
 
     # Callbacks of the event loop.
@@ -174,7 +174,7 @@ class RespConnection(Client):
 
     def data_received(self, data: bytes) -> None:
         self.received_ms = self.server.now_ms
-        self._partial_bytes += len(data)
+        self._recently_received_bytes += len(data)
         if not self.pending:
             self.is_ordered, self.sequence.refusal = not self.unordered and self.server.keeps_order(), None
         if self._reading_paused:
@@ -204,7 +204,7 @@ class RespConnection(Client):
         self.sequence.set_paused(False)
         if self.deferred:
             self.flush_soon()
-        self._go_on()
+        self._resume_if_drained()
 
     # Methods for command handlers.
 
@@ -221,14 +221,14 @@ class RespConnection(Client):
 
     def push(self, body: bytes) -> bool:
         """Send a message that answers no command. If the client is too far behind, disconnect it, and return False."""
-        if self.waiting_bytes() + self._late_bytes > limits.SUBSCRIBER_BYTES_MAX:
+        if self.waiting_bytes() + self._held_message_bytes > limits.SUBSCRIBER_BYTES_MAX:
             self.pending.clear()
             self.end_tracking()
             self.drop("subscribers_dropped")
             return False
-        if self._late or self._is_inside_exec_reply():
-            self._late.append(body)
-            self._late_bytes += len(body)
+        if self._held_messages or self._is_inside_exec_reply():
+            self._held_messages.append(body)
+            self._held_message_bytes += len(body)
         else:
             self.reply(body)
         return True
@@ -252,7 +252,7 @@ class RespConnection(Client):
         self.runs_alone = True
         self.flush_soon()
 
-    def when_next(self, own: PendingReply, resume: Callable[[None], None]) -> None:
+    def when_reply_is_next(self, own: PendingReply, resume: Callable[[None], None]) -> None:
         """Call `resume` when this reply would be written without delay, or the connection is lost."""
         ticket = own.ticket
         place = own if ticket is None or ticket.place is None else ticket.place
@@ -266,13 +266,13 @@ class RespConnection(Client):
         """Return the canonical name of the key that this client calls `name`."""
         if self.database:
             return databases.PREFIXES[self.database] + name
-        return first_release.present_name(name) if self.has_former_names else name
+        return first_release.to_canonical_name(name) if self.has_former_names else name
 
     def name_in(self, database: int, name: bytes) -> bytes:
         """Return the canonical name of the key `name` in `database`, which a script may have selected."""
         if database:
             return databases.PREFIXES[database] + name
-        return first_release.present_name(name) if self.has_former_names else name
+        return first_release.to_canonical_name(name) if self.has_former_names else name
 
     def key(self, name: bytes) -> Key:
         """Return the bucket and key that this client calls `name`. Raises `CallerError`."""
@@ -294,11 +294,11 @@ class RespConnection(Client):
         """Convert canonical names to the names that this client uses in `database`."""
         if database:
             return [name.removeprefix(databases.PREFIXES[database]) for name in names]
-        return [first_release.former_name(name) for name in names] if self.has_former_names else names
+        return [first_release.to_first_release_name(name) for name in names] if self.has_former_names else names
 
     def time_left(self, limit: TimeLimit) -> int:
         """Return the milliseconds left of the current command's TIMEOUT, or 0 if it has none."""
-        return time_left(limit, self.waited_ms, self._age, self.server.clock)
+        return time_left(limit, self.waited_ms, self._command_age, self.server.clock)
 
     def log_in(self, login: Login | None) -> None:
         """Give this client the rights of `login`, or none if it is None."""
@@ -386,7 +386,7 @@ class RespConnection(Client):
 
     def hung_up(self) -> bool:
         """True if the client has closed at least its side of the connection. Costs a system call."""
-        return self._transport is None or self._input_ended or peer_closed(self._transport)
+        return self._transport is None or self._input_ended or has_peer_closed(self._transport)
 
     def has_timed_out(self, duration_ms: float) -> bool:
         """True if the client has half-closed its connection during a slow command, and so has probably timed out.
@@ -448,7 +448,7 @@ class RespConnection(Client):
             self.subscriber = None
             self.release()
 
-    def run_again(self, commands: list[list[bytes]], held_bytes: int) -> None:
+    def replay_commands(self, commands: list[list[bytes]], held_bytes: int) -> None:
         """Replay queued commands, ahead of any input that arrived after them."""
         self._parser.replay(commands, held_bytes)
 
@@ -476,7 +476,7 @@ class RespConnection(Client):
     def flush(self) -> None:
         """Write all replies up to the first unfinished one, in a single write."""
         self.flush_due = False
-        if self._late_bytes and not self._is_inside_exec_reply():
+        if self._held_message_bytes and not self._is_inside_exec_reply():
             self._send_held_messages()
         pending = self.pending
         bodies = []
@@ -512,7 +512,7 @@ class RespConnection(Client):
         if self.deferred and pending and pending[0] in self.deferred and not self.writing_paused:
             self.deferred.pop(pending[0])(None)
         if self._reading_paused:
-            self._go_on()
+            self._resume_if_drained()
 
     def overdue(self, now_ms: float) -> bool:
         """True if this client has exceeded one of its time limits. `now_ms` is monotonic."""
@@ -525,11 +525,11 @@ class RespConnection(Client):
             return True
         if self.pending:
             return False
-        if self._partial_since_ms is not None and now_ms - self._partial_since_ms > timeouts.request_ms:
-            if self._partial_bytes < limits.COMMAND_PROGRESS_BYTES_MIN:
+        if self._partial_command_since_ms is not None and now_ms - self._partial_command_since_ms > timeouts.request_ms:
+            if self._recently_received_bytes < limits.COMMAND_PROGRESS_BYTES_MIN:
                 return True
-            self._partial_since_ms = now_ms
-            self._partial_bytes = 0
+            self._partial_command_since_ms = now_ms
+            self._recently_received_bytes = 0
         if self.subscriber is not None and not self._closing:
             return False
         patience_ms = timeouts.request_ms if self._closing else timeouts.idle_ms
@@ -556,7 +556,7 @@ class RespConnection(Client):
         with unread replies is disconnected."""
         self._parser.drop_command()
         if self.transaction is not None and self.transaction.held_bytes:
-            self.transaction.refuse(NO_ROOM)
+            self.transaction.refuse(OUT_OF_MEMORY_MESSAGE)
         elif self.pending or self._unread_bytes() > limits.CLIENT_UNCOUNTED_BYTES:
             self.drop("clients_closed_for_memory")
 
@@ -588,12 +588,16 @@ class RespConnection(Client):
         """True if the pending replies are the OK and QUEUEDs of a short MULTI whose EXEC is still running. They are
         held back, to be sent in one write with EXEC's reply."""
         pending = self.pending
-        if not 2 < len(pending) <= _QUEUED_MAX or pending[0].body is not replies.OK or pending[-1].body is not None:
+        if (
+            not 2 < len(pending) <= _HELD_QUEUED_REPLIES_MAX
+            or pending[0].body is not replies.OK
+            or pending[-1].body is not None
+        ):
             return False
         return sum([one.body is replies.QUEUED for one in pending]) == len(pending) - 2 and self._barrier is None
 
     def _send_held_messages(self) -> None:
-        late, self._late, self._late_bytes = self._late, [], 0
+        late, self._held_messages, self._held_message_bytes = self._held_messages, [], 0
         for body in late:
             self.reply(body)
 
@@ -636,14 +640,16 @@ class RespConnection(Client):
                     self.close_after_replies()
                     return False
                 commands_run += 1
-                self._run(arguments)
+                self._dispatch_command(arguments)
         except CommandDropped as error:
-            self._partial_since_ms = None
+            self._partial_command_since_ms = None
             if self.transaction is not None:
                 self.transaction.refuse()
-            no_room = isinstance(error, NoRoom)
+            no_room = isinstance(error, DroppedForMemory)
             self.reply(
-                replies.failure(Failure("overloaded", NO_ROOM, [], 1_000)) if no_room else replies.caller_error(error)
+                replies.failure(Failure("overloaded", OUT_OF_MEMORY_MESSAGE, [], 1_000))
+                if no_room
+                else replies.caller_error(error)
             )
             return True
         self._pause_reading()
@@ -656,18 +662,18 @@ class RespConnection(Client):
         waits = self.transaction is None and arguments[0][:1].upper() == b"B"
         return not waits and self.server.may_pop(arguments)
 
-    def _run(self, arguments: list[bytes]) -> None:
+    def _dispatch_command(self, arguments: list[bytes]) -> None:
         name = arguments[0]
         commands = self.commands
         command = commands.get(name) or commands.get(name.upper())
         if self.tracker is not None and command is not None:
             self._track_arrival(self.tracker, command, arguments)
         if command is None:
-            self.reply(self._refuse(arguments))
+            self.reply(self._refuse_or_queue(arguments))
         elif not command.arguments_min <= len(arguments) <= command.arguments_max:
             if self.transaction is not None:
                 self.transaction.refuse()
-            self.reply(command.wrong_number(len(arguments)))
+            self.reply(command.wrong_arity_error(len(arguments)))
         elif self.is_ordered:
             self._run_ordered(command, arguments)
         elif command.kind == NO_KEYS or self.unordered:
@@ -720,28 +726,30 @@ class RespConnection(Client):
         elif command.name != "multi" and command.arguments_min <= len(arguments) <= command.arguments_max:
             tracking.on_command(tracker, [(command, arguments)])
 
-    def _refuse(self, arguments: list[bytes]) -> bytes:
+    def _refuse_or_queue(self, arguments: list[bytes]) -> bytes:
         """Return the reply to a command that the client cannot run in its current state. After MULTI, queue it."""
         table, name = self.server.commands, arguments[0]
         command = table.find(name)
         if self.transaction is not None:
-            return self._queue(self.transaction, command, arguments)
+            return self._queue_for_exec(self.transaction, command, arguments)
         if self.held_because:
             denied = b""
             if command is not None and command.arguments_min <= len(arguments) <= command.arguments_max:
                 denied = self.denial(command, arguments)
-            return denied or replies.error("ERR", f"'{replies.shown(name)}' was not executed: {self.held_because}")
+            return denied or replies.error(
+                "ERR", f"'{replies.quotable_text(name)}' was not executed: {self.held_because}"
+            )
         if command is not None and not self.authenticated:
             return replies.error("NOAUTH", "Authentication required.")
         return table.refusal(name)
 
-    def _queue(self, transaction: Transaction, command: Command | None, arguments: list[bytes]) -> bytes:
+    def _queue_for_exec(self, transaction: Transaction, command: Command | None, arguments: list[bytes]) -> bytes:
         """Queue a command, and return the reply. A command that is certain to fail aborts the transaction."""
         try:
             if command is None:
                 error = self.server.commands.refusal(arguments[0])
             elif not command.arguments_min <= len(arguments) <= command.arguments_max:
-                error = command.wrong_number(len(arguments))
+                error = command.wrong_arity_error(len(arguments))
             else:
                 error = self.denial(command, arguments)
                 if not error:
@@ -762,7 +770,7 @@ class RespConnection(Client):
         A request's time limit begins when it starts. So large commands count as several requests, and the connection
         starts only as much work as the node can finish in time.
         """
-        ticket = Ticket(shared_kind, [ALL_KEYS]) if shared_kind else self._ticket(command, arguments)
+        ticket = Ticket(shared_kind, [ALL_KEYS]) if shared_kind else self._make_ticket(command, arguments)
         ticket.account = self.account
         self.runs_alone = ticket.runs_alone
         if len(ticket.names) > 1:
@@ -771,16 +779,16 @@ class RespConnection(Client):
         elif not ticket.runs_alone:
             ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
             if ticket.members:  # Such commands start together, but their coordinator applies them one by one.
-                ticket.more_requests += _size_of(arguments) // limits.PIPELINE_REQUEST_BYTES
+                ticket.more_requests += _total_argument_bytes(arguments) // limits.PIPELINE_REQUEST_BYTES
         if shared_kind:
-            ticket.held_bytes += _size_of(arguments)
+            ticket.held_bytes += _total_argument_bytes(arguments)
         elif self.is_ordered:
             ticket.kind, ticket.names = CHANGES, [ALL_KEYS]
         self.held_bytes += ticket.held_bytes
         self.in_flight += ticket.more_requests
         if self.key_order.enter(ticket):
             self._start_unless_refused(command, arguments)
-            self._started(ticket, self.pending[-1])
+            self._on_command_started(ticket, self.pending[-1])
         else:
             self._hold_back(ticket, command, arguments)
 
@@ -793,7 +801,7 @@ class RespConnection(Client):
         else:
             self.reply(replies.failure(refusal))
 
-    def _ticket(self, command: Command, arguments: list[bytes]) -> Ticket:
+    def _make_ticket(self, command: Command, arguments: list[bytes]) -> Ticket:
         kind = command.kind
         if command.on_one_key:
             if kind == SETS and (len(arguments) > 3 or len(arguments[2]) > self.server.value_bytes_max):
@@ -808,7 +816,7 @@ class RespConnection(Client):
         ticket.held_bytes = limits.KEY_IN_USE_BYTES * len(arguments) if is_huge else 0
         return ticket
 
-    def _started(self, ticket: Ticket, pending: PendingReply) -> None:
+    def _on_command_started(self, ticket: Ticket, pending: PendingReply) -> None:
         if pending.body is None:
             ticket.answered = None if pending.ticket is None else pending.ticket.answered  # For the audit log.
             pending.ticket = ticket
@@ -822,7 +830,7 @@ class RespConnection(Client):
         clock = self.server.clock
         arrived_ms = clock.monotonic_ms()
         sender = self.login
-        size = _size_of(arguments)
+        size = _total_argument_bytes(arguments)
         ticket.held_bytes += size
         self.held_bytes += size
         place = ticket.place = self.pending_reply()
@@ -834,18 +842,18 @@ class RespConnection(Client):
             resp3, self.resp3 = self.resp3, place.resp3
             login, account = self.login, self.account
             self.login, self.account = sender, self.server.logins.rights_of(sender)
-            if now_ms - max(arrived_ms, self.moved_up_ms) < limits.REQUEST_TIMEOUT_MAX_MS:
-                self.moved_up_ms = now_ms  # A long queue does not time out as long as it advances.
+            if now_ms - max(arrived_ms, self.waiter_started_ms) < limits.REQUEST_TIMEOUT_MAX_MS:
+                self.waiter_started_ms = now_ms  # A long queue does not time out as long as it advances.
                 self._start_unless_refused(command, arguments)
             else:
-                self.reply(replies.failure(Failure("overloaded", TOO_LATE)))
+                self.reply(replies.failure(Failure("overloaded", QUEUE_TIMEOUT_MESSAGE)))
             self.resp3 = resp3
             self.login, self.account = login, account
             self.waited_ms = 0
             own = self.pending.pop()
             if own in self.deferred:
                 self.deferred[place] = self.deferred.pop(own)
-            self._started(ticket, own)
+            self._on_command_started(ticket, own)
 
         ticket.start = start
 
@@ -876,7 +884,7 @@ class RespConnection(Client):
                 self.pending[-1].fill(replies.caller_error(error))
             else:
                 self.reply(replies.caller_error(error))
-        except Late:
+        except TimeoutPassed:
             self.reply(LATE_REPLY)
         except Overloaded as error:
             self.reply(replies.failure(Failure("overloaded", str(error), [], error.retry_after_ms)))
@@ -924,10 +932,10 @@ class RespConnection(Client):
         if in_command or self._counted_bytes or self.transaction is not None:
             self.count_memory()
         if not in_command:
-            self._partial_since_ms = None
-        elif commands_run or self._partial_since_ms is None:
-            self._partial_since_ms = self.server.now_ms
-            self._partial_bytes = 0
+            self._partial_command_since_ms = None
+        elif commands_run or self._partial_command_since_ms is None:
+            self._partial_command_since_ms = self.server.now_ms
+            self._recently_received_bytes = 0
 
     def _unread_bytes(self) -> int:
         """Return the size of the replies that wait in the transport's buffer."""
@@ -949,7 +957,7 @@ class RespConnection(Client):
         if not fits:
             self.give_way()
 
-    def _go_on(self) -> None:
+    def _resume_if_drained(self) -> None:
         """Resume parsing and reading once the connection's usage has fallen to half of each limit."""
         closing = self._closing and not self._parser.repeats
         if (
@@ -985,7 +993,7 @@ class RespConnection(Client):
     def _pause_reading(self) -> None:
         if not self._reading_paused:
             self._reading_paused = True
-            self._partial_since_ms = None
+            self._partial_command_since_ms = None
         self._adjust_socket()
 
     def _adjust_socket(self) -> None:
@@ -1015,7 +1023,7 @@ class RespConnection(Client):
             self._transport.close()
 
 
-def _size_of(arguments: list[bytes]) -> int:
+def _total_argument_bytes(arguments: list[bytes]) -> int:
     size = 0
     for argument in arguments:
         size += len(argument)

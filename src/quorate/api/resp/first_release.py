@@ -26,17 +26,17 @@ LATER_RELEASE: Final = 1
 """The client has sent something that the client of the first release never sends."""
 POSSIBLY_FIRST: Final = 2
 """The client's handshake is one that the client of the first release would send."""
-FIRST: Final = 3
+FIRST_RELEASE: Final = 3
 PRESUMED_FIRST: Final = 4
 """The initial guess for every client if the setting `kv_get_elements` is 3. Otherwise that guess is `UNKNOWN`."""
 
 
-def after_handshake(client: int) -> int:
+def guess_after_handshake(client: int) -> int:
     """Update the guess of a client's release after a plain `KV.RING` or `KV.CLUSTER`."""
     return POSSIBLY_FIRST if client == UNKNOWN else client
 
 
-def after_get(client: int, limit: TimeLimit) -> int:
+def guess_after_get(client: int, limit: TimeLimit) -> int:
     """Update the guess of a client's release after a KV.GET with this TIMEOUT."""
     limit_ms, sent_ms, _ = limit
     if client == PRESUMED_FIRST and sent_ms == NOT_GIVEN:
@@ -44,14 +44,14 @@ def after_get(client: int, limit: TimeLimit) -> int:
     if not limit_ms or sent_ms != NOT_GIVEN:
         return LATER_RELEASE
     chosen_by_hand = limit_ms % 50 == 0 and limit_ms % 9 != 0
-    return client if chosen_by_hand else FIRST
+    return client if chosen_by_hand else FIRST_RELEASE
 
 
-def present_name(name: bytes) -> bytes:
+def to_canonical_name(name: bytes) -> bytes:
     """Convert a key's name from the first release's form to the canonical one."""
     return canonical_name(DEFAULT_BUCKET, name[len(_DEFAULT_PREFIX) :]) if name.startswith(_DEFAULT_PREFIX) else name
 
 
-def former_name(name: bytes) -> bytes:
+def to_first_release_name(name: bytes) -> bytes:
     """Convert a key's canonical name to the first release's form."""
     return _DEFAULT_PREFIX + split_name(name)[1] if name.startswith(_DEFAULT_PREFIX) else name

@@ -16,8 +16,8 @@ from quorate.base.steps import Wait, run
 from quorate.interface.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
 from quorate.interface.store import ClusterAdmin
 
-VALID_MS: Final = 1_000
-VALID_MS_MAX: Final = 600_000
+CACHE_VALID_MS_MIN: Final = 1_000
+CACHE_VALID_MS_MAX: Final = 600_000
 RETRY_MS_MAX: Final = 60_000
 VALIDITY_FACTOR: Final = 100
 """A count stays valid for this multiple of the time that it took."""
@@ -36,22 +36,22 @@ class KeyCounts:
         """The result of the last successful count."""
         self._next_count_ms = 0.0
         self._is_counting = False
-        self._waiting: dict[Callable[[], None], None] = {}
+        self._waiters: dict[Callable[[], None], None] = {}
 
     def refresh(self, patience_ms: float, done: Callable[[], None]) -> None:
         """Call `done` when `sizes` is up to date, or after `patience_ms`."""
         if not self._is_counting and self._clock.monotonic_ms() >= self._next_count_ms:
             self._is_counting = True
             run(self._count_keys(), lambda _: None)
-        if not self._is_counting or len(self._waiting) >= WAITERS_MAX:
+        if not self._is_counting or len(self._waiters) >= WAITERS_MAX:
             done()
             return
-        self._waiting[done] = None
-        self._scheduler.call_later(patience_ms, partial(self._release, done))
+        self._waiters[done] = None
+        self._scheduler.call_later(patience_ms, partial(self._release_waiter, done))
 
-    def _release(self, done: Callable[[], None]) -> None:
-        if done in self._waiting:
-            del self._waiting[done]
+    def _release_waiter(self, done: Callable[[], None]) -> None:
+        if done in self._waiters:
+            del self._waiters[done]
             done()
 
     async def _count_keys(self) -> None:
@@ -65,9 +65,9 @@ class KeyCounts:
             sizes += page.buckets
             cursor = page.cursor
             if not cursor:
-                self.sizes, valid_ms_max = sizes, VALID_MS_MAX
+                self.sizes, valid_ms_max = sizes, CACHE_VALID_MS_MAX
                 break
         now_ms, self._is_counting = self._clock.monotonic_ms(), False
-        self._next_count_ms = now_ms + min(valid_ms_max, max(VALID_MS, VALIDITY_FACTOR * (now_ms - begun_ms)))
-        for done in list(self._waiting):
-            self._release(done)
+        self._next_count_ms = now_ms + min(valid_ms_max, max(CACHE_VALID_MS_MIN, VALIDITY_FACTOR * (now_ms - begun_ms)))
+        for done in list(self._waiters):
+            self._release_waiter(done)

@@ -23,14 +23,14 @@ from quorate.api.resp.peers.topology import Topology
 from quorate.api.resp.pipeline import Pipeline
 from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from quorate.api.resp.scripting.libraries import Libraries
-from quorate.api.resp.scripting.scripts import CHANNEL, Scripts
+from quorate.api.resp.scripting.scripts import SCRIPT_CHANNEL, Scripts
 from quorate.api.resp.subscriptions import Subscriptions
 from quorate.api.resp.tracking import Tracking
 from quorate.api.sockets import Timeouts
 from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.failure import Failure
-from quorate.base.measures import Measures
+from quorate.base.measures import RequestStatistics
 from quorate.base.ports import Clock, Scheduler
 from quorate.base.tasks import Tasks
 from quorate.data.database import Database
@@ -43,7 +43,7 @@ from quorate.interface.reports.command_log import CommandLog
 from quorate.interface.reports.compaction import Compactions
 from quorate.interface.store import Store
 
-_POPS: Final = re.compile(rb"pop(min|max|lpush)?\b|lmove|getdel|xreadgroup", re.IGNORECASE)
+_POP_COMMAND_PATTERN: Final = re.compile(rb"pop(min|max|lpush)?\b|lmove|getdel|xreadgroup", re.IGNORECASE)
 _STALL_MS: Final = 150.0
 """If the periodic check of time limits runs this much too late, the event loop counts as stalled."""
 
@@ -132,17 +132,17 @@ class RespListener:
         self.counts_at_reset: dict[str, float] = {}  # INFO subtracts these after CONFIG RESETSTAT.
         self.key_counts = KeyCounts(store, clock, scheduler)
         self.activity: Activity | None = None  # The sources of KV.TOP and INFO. Both are None in tests.
-        self.measures: Measures | None = None
+        self.measures: RequestStatistics | None = None
         self.relay: Relay | None = None
-        self.connections_made = self.connections_rejected = self.commands_per_s = self._commands_before = 0
-        self._flush_due: list[Client] = []
+        self.connections_made = self.connections_rejected = self.commands_per_s = self._commands_at_last_sweep = 0
+        self._clients_to_flush: list[Client] = []
         self._closed = self._sweep_was_late = False
         self.tasks = self._start_tasks()
         self.attach()
 
     def _start_tasks(self) -> Tasks:
         tasks = Tasks(self.clock, self.scheduler)
-        tasks.add("redis-timeouts", self._sweep, self.timeouts.sweep_ms)
+        tasks.add("redis-timeouts", self._run_periodic_checks, self.timeouts.sweep_ms)
         tasks.start()
         return tasks
 
@@ -195,12 +195,12 @@ class RespListener:
 
     def interest(self) -> int:
         """Return the flags that say why this node needs reports of changed keys."""
-        return TRACKS * bool(self.tracking.trackers) + SUBSCRIBES * bool(self.subscriptions.to_keyspace)
+        return TRACKS * bool(self.tracking.trackers) + SUBSCRIBES * bool(self.subscriptions.keyspace_count)
 
     def on_changes(self, changes: list[Changed]) -> None:
         self.tracking.on_changes(changes)
         for change in changes:
-            if change.event and self.subscriptions.to_keyspace:
+            if change.event and self.subscriptions.keyspace_count:
                 self.subscriptions.notify(change.bucket, change.key, change.event, change.channels)
 
     def on_lost(self) -> None:
@@ -229,7 +229,7 @@ class RespListener:
             text = self.scripts.body_of(script.lower()) or b""
         elif name == b"fcall":
             text = self.libraries.cached_code(script)
-        return text is None or _POPS.search(text) is not None
+        return text is None or _POP_COMMAND_PATTERN.search(text) is not None
 
     def admit(self, connection: Client) -> bool:
         """Register a new connection, or return False. At the limit, the oldest unauthenticated one is evicted."""
@@ -285,7 +285,7 @@ class RespListener:
         )
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
-        if channel == CHANNEL and sharded:  # Subscribers must not see the scripts of other users.
+        if channel == SCRIPT_CHANNEL and sharded:  # Subscribers must not see the scripts of other users.
             self.scripts.receive(message)
         elif channel == CURSOR_CHANNEL and sharded:
             self.scan_cursors.on_message(message)
@@ -294,31 +294,31 @@ class RespListener:
 
     def flush_soon(self, connection: Client) -> None:
         """Flush `connection` at the end of this iteration of the event loop."""
-        due = self._flush_due
+        due = self._clients_to_flush
         due.append(connection)
         if len(due) == 1:
-            self.scheduler.call_last(self._flush)
+            self.scheduler.call_last(self._flush_clients)
 
     def has_stalled(self) -> bool:
         """True if the event loop has recently stalled, so that commands may have waited in their sockets. It stays True
-        until `_sweep` runs on time again."""
+        until `_run_periodic_checks` runs on time again."""
         return self._sweep_was_late or self._sweep_is_late(self.clock.monotonic_ms())
 
     def _sweep_is_late(self, now_ms: float) -> bool:
         return now_ms - self.now_ms > self.timeouts.sweep_ms + _STALL_MS
 
-    def _flush(self) -> None:
-        due, self._flush_due = self._flush_due, []
+    def _flush_clients(self) -> None:
+        due, self._clients_to_flush = self._clients_to_flush, []
         for connection in due:
             connection.flush()
 
-    def _sweep(self) -> float:
+    def _run_periodic_checks(self) -> float:
         now_ms = self.clock.monotonic_ms()
         commands = sum([usage.calls for usage in self.command_log.usages.values()])
-        self.commands_per_s = int(1000 * (commands - self._commands_before) / max(1.0, now_ms - self.now_ms))
+        self.commands_per_s = int(1000 * (commands - self._commands_at_last_sweep) / max(1.0, now_ms - self.now_ms))
         self._sweep_was_late = self._sweep_is_late(now_ms)
         self.now_ms = now_ms
-        self._commands_before = commands
+        self._commands_at_last_sweep = commands
         for connection in list(self.connections.values()):
             if connection.overdue(now_ms):
                 connection.abort()

@@ -22,8 +22,8 @@ _AT_SIGN: Final = ord("@")
 
 TimeLimit = tuple[int, int, int | None]
 """A parsed TIMEOUT: the limit in milliseconds, the client's clock at sending, and the age of a retry or None."""
-_CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
-TOO_LATE: Final = "not done: timed out behind earlier commands for the same key on this connection"
+_TRANSACT_CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
+QUEUE_TIMEOUT_MESSAGE: Final = "not done: timed out behind earlier commands for the same key on this connection"
 LATE_REPLY: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")
 NOT_GIVEN: Final = -1
 NO_LIMIT: Final = (0, NOT_GIVEN, None)
@@ -34,7 +34,7 @@ def flag(_: bytes) -> bool:
     return True
 
 
-def integer_amount(text: bytes, problem: str = NOT_AN_INTEGER) -> int:
+def parse_int64(text: bytes, problem: str = NOT_AN_INTEGER) -> int:
     """Parse a 64-bit integer as strictly as Redis does. Raises `CallerError`."""
     number = number_of(text)
     if not isinstance(number, int):
@@ -42,7 +42,7 @@ def integer_amount(text: bytes, problem: str = NOT_AN_INTEGER) -> int:
     return number
 
 
-def float_amount(text: bytes, infinite: str = "value is NaN or Infinity") -> float:
+def parse_finite_float(text: bytes, infinite: str = "value is NaN or Infinity") -> float:
     """Parse a finite number. Raises `CallerError`, with the message `infinite` for an infinity."""
     number = number_of(text)
     if number is None:
@@ -51,11 +51,11 @@ def float_amount(text: bytes, infinite: str = "value is NaN or Infinity") -> flo
     return float(number)
 
 
-def database_number(text: bytes) -> int:
+def parse_database_number(text: bytes) -> int:
     return parse_integer(text, "a database", 0, DATABASES - 1, beyond="DB index is out of range")
 
 
-def time_limit(text: bytes) -> TimeLimit:
+def parse_time_limit(text: bytes) -> TimeLimit:
     """Parse TIMEOUT: `ms`, `ms@clock` or `ms@clock:attempt`. `clock` is the client's monotonic time in milliseconds,
     and `attempt` counts from 1."""
     at = index_of(text, _AT_SIGN, DIGITS_MAX)
@@ -67,11 +67,15 @@ def time_limit(text: bytes) -> TimeLimit:
     if not dated:
         return limit, NOT_GIVEN, None
     clock_ms, counted, attempt = sent.partition(b":")
-    age_ms = _age_ms(parse_integer(attempt, "the attempt number in TIMEOUT", 1, ATTEMPT_MAX)) if counted else None
+    age_ms = (
+        _decode_retry_age_ms(parse_integer(attempt, "the attempt number in TIMEOUT", 1, ATTEMPT_MAX))
+        if counted
+        else None
+    )
     return limit, parse_integer(clock_ms, "the clock in TIMEOUT", 0, CLOCK_MAX_MS), age_ms
 
 
-def _age_ms(attempt: int) -> int | None:
+def _decode_retry_age_ms(attempt: int) -> int | None:
     """Decode the attempt number in TIMEOUT into `PutRequest.age_ms`, or None if the request is not a retry. Numbers
     above `ATTEMPT_FIRST` encode the time since the first attempt."""
     if attempt < ATTEMPT_FIRST:
@@ -92,7 +96,7 @@ def parse_options(arguments: list[bytes], start: int, known: dict[bytes, Convert
             name = name.upper()
             convert = known.get(name)
             if convert is None:
-                raise CallerError(_unknown(arguments[at], known))
+                raise CallerError(_unknown_option_message(arguments[at], known))
         at += 1
         if name in options:
             raise CallerError(f"syntax error: option {name.decode()} is given twice")
@@ -106,14 +110,14 @@ def parse_options(arguments: list[bytes], start: int, known: dict[bytes, Convert
     return options
 
 
-def clauses(arguments: list[bytes], start: int, known: dict[bytes, int]) -> list[tuple[bytes, list[bytes]]]:
+def split_clauses(arguments: list[bytes], start: int, known: dict[bytes, int]) -> list[tuple[bytes, list[bytes]]]:
     """Split `arguments[start:]` into options, which may repeat. `known` has the number of values of each."""
     found = []
     at = start
     while at < len(arguments):
         name = arguments[at].upper()
         if name not in known:
-            raise CallerError(_unknown(arguments[at], known))
+            raise CallerError(_unknown_option_message(arguments[at], known))
         end = at + 1 + known[name]
         if end > len(arguments):
             raise CallerError(f"syntax error: option {name.decode()} needs a value")
@@ -143,7 +147,7 @@ def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[by
     at = 1
     while at < len(arguments):
         verb = arguments[at].upper()
-        end = at + _CLAUSE_LENGTHS.get(verb, len(arguments))
+        end = at + _TRANSACT_CLAUSE_LENGTHS.get(verb, len(arguments))
         if end > len(arguments):
             raise CallerError("expected one of these clauses: IF key context, PUT key value content-type ttl, DEL key")
         found.append((verb, arguments[at + 1], arguments[at + 2 : end]))
@@ -151,7 +155,7 @@ def transact_clauses(arguments: list[bytes]) -> list[tuple[bytes, bytes, list[by
     return found
 
 
-def _unknown(name: bytes, known: Mapping[bytes, object]) -> str:
+def _unknown_option_message(name: bytes, known: Mapping[bytes, object]) -> str:
     shown = name[:32].decode("latin-1")
     if not known:
         return f"syntax error: unknown option '{shown}'; this command has no options"
@@ -167,7 +171,7 @@ SCAN_OPTIONS: Final[dict[bytes, Convert]] = {
 }
 
 
-class Late(Exception):
+class TimeoutPassed(Exception):
     """The command's TIMEOUT passed before it could start."""
 
 
@@ -181,16 +185,16 @@ def time_left(limit: TimeLimit, waited_ms: int, age: FrameAge, clock: Clock) -> 
     if sent_ms != NOT_GIVEN:
         limit_ms -= int(age.of(sent_ms, clock.monotonic_ms()))
         if limit_ms <= 0:
-            raise Late
+            raise TimeoutPassed
         return limit_ms
     if not limit_ms or not waited_ms:
         return limit_ms
     if limit_ms <= waited_ms:
-        raise Overloaded(TOO_LATE)
+        raise Overloaded(QUEUE_TIMEOUT_MESSAGE)
     return limit_ms - waited_ms
 
 
 def sort_clauses(arguments: list[bytes]) -> list[tuple[bytes, list[bytes]]]:
     """Return the options of SORT or SORT_RO, each with its values. Raises `CallerError`."""
     counts = {b"BY": 1, b"GET": 1, b"LIMIT": 2, b"ASC": 0, b"DESC": 0, b"ALPHA": 0}
-    return clauses(arguments, 2, {**counts, b"STORE": 1} if arguments[0].upper() == b"SORT" else counts)
+    return split_clauses(arguments, 2, {**counts, b"STORE": 1} if arguments[0].upper() == b"SORT" else counts)

@@ -22,7 +22,7 @@ from quorate.interface.store import ExpiryRequest
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import Transactions
 
-Ask = Callable[[Any, Callable[[Any], None]], None]
+StoreMethod = Callable[[Any, Callable[[Any], None]], None]
 _RETRY_AFTER_MIN_MS: Final = 10
 
 
@@ -64,7 +64,9 @@ class RetryingStore:
             reply = self._reply_with_retries(self._store.change_expiry, request, reply)
         self._store.change_expiry(request, reply)
 
-    def _reply_with_retries(self, ask: Ask, request: Any, reply: Callable[[Any], None]) -> Callable[[Any], None]:
+    def _reply_with_retries(
+        self, ask: StoreMethod, request: Any, reply: Callable[[Any], None]
+    ) -> Callable[[Any], None]:
         return reply if request.timeout_ms else _Retry(self._connection, self._server, ask, request, reply).on_result
 
 
@@ -74,7 +76,7 @@ class _Retry:
     __slots__ = ("_connection", "_first_refusal_ms", "_reply", "_request", "_server", "_store_method")
 
     def __init__(
-        self, connection: Pipeline, server: RespListener, ask: Ask, request: Any, reply: Callable[[Any], None]
+        self, connection: Pipeline, server: RespListener, ask: StoreMethod, request: Any, reply: Callable[[Any], None]
     ) -> None:
         self._connection = connection
         self._server = server

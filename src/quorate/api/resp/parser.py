@@ -32,8 +32,8 @@ if TYPE_CHECKING:
 _HEADER_BYTES_MAX: Final = 16
 """Maximum length of a header line: a `*` or `$`, a size, and the line end."""
 _BULK_BYTES_MIN: Final = len(b"$0\r\n\r\n")
-_ARRAY: Final = ord("*")
-_BULK: Final = ord("$")
+_ARRAY_MARKER: Final = ord("*")
+_BULK_MARKER: Final = ord("$")
 _CR: Final = ord("\r")
 _LF: Final = ord("\n")
 _ZERO: Final = ord("0")
@@ -46,9 +46,9 @@ _ARGUMENT_OVERHEAD_BYTES: Final = 48
 """The memory that Python needs for an argument, beyond its bytes."""
 _TLS_HANDSHAKE: Final = 0x16
 _CONTROL_CHARACTERS: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
-_TAKES_RECORDS: Final = b"KV.RESTORE"
+_RECORD_COMMAND: Final = b"KV.RESTORE"
 """This command's arguments are whole records, which may exceed the limit for values."""
-_TAKE_TYPED_VALUES: Final = (b"KV.PUT", b"KV.PUTPART")
+_TYPED_VALUE_COMMANDS: Final = (b"KV.PUT", b"KV.PUTPART")
 """These commands may carry a collection as JSON, whose size can be checked only once the content type has arrived."""
 
 
@@ -64,7 +64,7 @@ class ValueTooLarge(CommandDropped):
     """The command had a value above the size limit."""
 
 
-class NoRoom(CommandDropped):
+class DroppedForMemory(CommandDropped):
     """The command was discarded because the node needed its memory."""
 
 
@@ -75,11 +75,11 @@ def held_bytes_of(arguments: list[bytes]) -> int:
 
 def _is_typed_put_within(arguments: list[bytes], value_bytes_max: int) -> bool:
     """True if the command stores a collection as JSON, and the collection is within the size limit for values."""
-    if arguments[0].upper() not in _TAKE_TYPED_VALUES:
+    if arguments[0].upper() not in _TYPED_VALUE_COMMANDS:
         return False
     large = [one for one in arguments if len(one) > max(value_bytes_max, CONTEXT_TOKEN_BYTES_MAX)]
     is_typed = any(typed_values.is_typed(one.decode("latin-1")) for one in arguments[3:] if len(one) < KIB)
-    return len(large) == 1 and is_typed and typed_values.fits(large[0], value_bytes_max)
+    return len(large) == 1 and is_typed and typed_values.is_within_size_limit(large[0], value_bytes_max)
 
 
 class RequestParser:
@@ -187,15 +187,15 @@ class RequestParser:
         self._replay_bytes = held_bytes
 
     def drop_command(self) -> None:
-        """Discard the commands to replay, and the partly received command. `next` raises `NoRoom` once the rest of that
-        command has arrived."""
+        """Discard the commands to replay, and the partly received command. `next` raises `DroppedForMemory` once the
+        rest of that command has arrived."""
         self._commands_to_replay = []
         self._replay_bytes = 0
         if not self._missing_arguments:
             return
-        if self._arguments and self._arguments[0].upper() in _TAKE_TYPED_VALUES:
+        if self._arguments and self._arguments[0].upper() in _TYPED_VALUE_COMMANDS:
             self._refusal = None  # The value's size has not been checked yet.
-        self._refusal = self._refusal or NoRoom("this node has no memory left for the command; try again")
+        self._refusal = self._refusal or DroppedForMemory("this node has no memory left for the command; try again")
         self._arguments = [b""] * len(self._arguments)
         self._command_bytes = 0
         size = self._bulk_bytes
@@ -219,7 +219,7 @@ class RequestParser:
         while (at := self._position) < len(data):
             if self._missing_arguments:
                 return self._next_arguments()
-            if data[at] != _ARRAY:
+            if data[at] != _ARRAY_MARKER:
                 line = self._next_inline()
                 if line or line is None:
                     return line
@@ -260,19 +260,19 @@ class RequestParser:
                 while stop < available and stop - at < _HEADER_BYTES_MAX and _ZERO <= data[stop] <= _NINE:
                     size = size * 10 + data[stop] - _ZERO
                     stop += 1
-                if stop + 1 >= available or data[stop] != _CR or data[stop + 1] != _LF or data[at] != _BULK:
+                if stop + 1 >= available or data[stop] != _CR or data[stop + 1] != _LF or data[at] != _BULK_MARKER:
                     stop = data.find(b"\r\n", at, at + _HEADER_BYTES_MAX)
                     if stop < 0:
                         self._save_position(at, missing, _HEADER_NOT_READ, total)
                         self._wait_for_header("bulk")
                         return None
-                    size = self._size(data[at:stop])
+                    size = self._parse_bulk_size(data[at:stop])
                 elif stop == at + 1:
-                    size = self._size(data[at:stop])
+                    size = self._parse_bulk_size(data[at:stop])
                 at = stop + 2
                 total += size
                 if total > self.bytes_max or size > self.value_bytes_max:
-                    skipped = self._skip(size, total, available - at)
+                    skipped = self._skip_argument(size, total, available - at)
                     if skipped >= 0:
                         at, total, size = at + skipped, total - size, 0
             end = at + size
@@ -296,7 +296,7 @@ class RequestParser:
                 raise refusal
         return arguments
 
-    def _skip(self, size: int, total: int, arrived: int) -> int:
+    def _skip_argument(self, size: int, total: int, arrived: int) -> int:
         """Start discarding an oversized argument, which will then parse as empty. Returns how many of the `arrived`
         bytes to skip, or -1 if the argument is allowed. Raises `ProtocolError` if the whole command is too large."""
         if total > self.bytes_max:
@@ -305,10 +305,10 @@ class RequestParser:
             )
         arguments = self._arguments
         # Always allow an argument as large as a context, because the limit for values may be lower than that.
-        if size <= CONTEXT_TOKEN_BYTES_MAX or (arguments and arguments[0].upper() == _TAKES_RECORDS):
+        if size <= CONTEXT_TOKEN_BYTES_MAX or (arguments and arguments[0].upper() == _RECORD_COMMAND):
             return -1
         self._refusal = ValueTooLarge(f"a value has at most {self.value_bytes_max} bytes; this one has {size}")
-        if arguments and arguments[0].upper() in _TAKE_TYPED_VALUES:
+        if arguments and arguments[0].upper() in _TYPED_VALUE_COMMANDS:
             return -1
         self._unwanted_bytes = max(0, size - arrived)
         return min(arrived, size)
@@ -331,10 +331,10 @@ class RequestParser:
             raise ProtocolError(f"Protocol error: invalid multibulk length: {count} arguments are too many")
         return count
 
-    def _size(self, header: bytes) -> int:
+    def _parse_bulk_size(self, header: bytes) -> int:
         """Parse the size in the header of a bulk string."""
         digits = header[1:]
-        if not header or header[0] != _BULK:
+        if not header or header[0] != _BULK_MARKER:
             raise ProtocolError(f"Protocol error: expected '$', got {header[:1].decode('latin-1')!a}")
         if not digits.isdigit():
             raise ProtocolError("Protocol error: invalid bulk length")

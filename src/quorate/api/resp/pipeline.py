@@ -46,7 +46,7 @@ IN_SEQUENCE: Final = 100
 """The kind of commands that may start together, because they reach the leader in order (see `sequences`)."""
 ALL_KEYS: Final = b""
 """A placeholder key that every command queues on if its connection keeps all commands in order."""
-_UNKNOWN: Final = b"-UNKNOWN "
+_UNKNOWN_ERROR_PREFIX: Final = b"-UNKNOWN "
 _BEHIND_UNKNOWN: Final = Failure(
     "unavailable",
     "not done: an earlier command of this pipeline has an unknown outcome. Check that one, and then send this again",
@@ -174,7 +174,7 @@ class KeyOrder:
             if lane.waiting_tickets is None:
                 del lanes[name]
             else:
-                self._move_up(lane, lane.waiting_tickets)
+                self._advance_lane(lane, lane.waiting_tickets)
         if self._ready_tickets and not self._is_starting_commands:
             self._start_ready()
 
@@ -192,19 +192,19 @@ class KeyOrder:
         # The command's members were not recorded, so it counts as a general write.
         self._lanes_by_key[name] = Lane(min(pending.kind, CHANGES))
 
-    def _move_up(self, lane: Lane, behind: deque[Ticket]) -> None:
+    def _advance_lane(self, lane: Lane, behind: deque[Ticket]) -> None:
         ticket = behind.popleft()
         kind = lane.kind = ticket.kind
         while behind and kind == SETS and behind[0].kind == SETS and behind[0].account is ticket.account:
             behind[0].replaced = ticket
             ticket = behind.popleft()
-        self._admit(lane, ticket)
+        self._admit_to_lane(lane, ticket)
         while behind and lane.can_admit(behind[0]):
-            self._admit(lane, behind.popleft())
+            self._admit_to_lane(lane, behind.popleft())
         if not behind:
             lane.waiting_tickets = None
 
-    def _admit(self, lane: Lane, ticket: Ticket) -> None:
+    def _admit_to_lane(self, lane: Lane, ticket: Ticket) -> None:
         lane.running_count += 1
         lane.members |= ticket.members
         ticket.blocked_key_count -= 1
@@ -332,7 +332,7 @@ class Pipeline:
             replaced.place.fill(body)
             replaced = replaced.replaced
         # A write with an unknown outcome could still take effect after later commands, so refuse those.
-        if self.is_ordered and body.startswith(_UNKNOWN):
+        if self.is_ordered and body.startswith(_UNKNOWN_ERROR_PREFIX):
             self.sequence.refusal = _BEHIND_UNKNOWN
         if ticket.kind == IN_SEQUENCE:
             self.sequence.on_answered()

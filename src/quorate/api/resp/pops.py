@@ -31,21 +31,21 @@ from quorate.data.transactions.runner import atomically
 from quorate.data.types import queues, strings
 from quorate.dynamo.versions.record_types import Context
 
-IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it removed an element, the node will put it back")
+POP_IN_DOUBT: Final = Failure("unknown", "the write got no answer; if it removed an element, the node will put it back")
 _LOCKED_IN_DOUBT_MS: Final = 500
 """How long other transactions on the same keys must wait while a write's outcome is unknown."""
 
 log = logging.getLogger("quorate.server")
 
 
-class Returnable(Protocol):
+class Requeueable(Protocol):
     async def requeue(self, session: Session) -> Failure | None: ...
 
 
 T = TypeVar("T")
 S = TypeVar("S", bound=Session)
-R = TypeVar("R", bound=Returnable)
-Taking = Callable[[Call], Operation[R | None]]
+R = TypeVar("R", bound=Requeueable)
+PopFunction = Callable[[Call], Operation[R | None]]
 
 
 class Pop(Generic[R]):
@@ -59,7 +59,7 @@ class Pop(Generic[R]):
         self._call = call
         self._server = call.connection.server
         self._keys = keys
-        self._dismiss = dismiss
+        self._dismiss_client = dismiss
         self._began_ms = self._server.clock.monotonic_ms()
         self.taken: R | None = None
         """What the latest run of the transaction has popped. Its commit may still fail."""
@@ -69,7 +69,9 @@ class Pop(Generic[R]):
     def may_have_taken(self) -> bool:
         return self._is_at_leader or self.taken is not None
 
-    def start(self, take: Taking[R], there: Taking[R] | None, then: Callable[[R | Failure | None], None]) -> None:
+    def start(
+        self, take: PopFunction[R], there: PopFunction[R] | None, then: Callable[[R | Failure | None], None]
+    ) -> None:
         """Pop, and pass the result to `then`. `there`, if given, pops at the leader. If it is missing or declined,
         `take` runs as a transaction on this node."""
 
@@ -96,7 +98,7 @@ class Pop(Generic[R]):
             then(result)
 
         self._server.pops_in_flight += 1
-        call = self._resolving(self._call.fork())
+        call = self._enable_resolving(self._call.fork())
         call.run(attempt(), on_result)
 
     def requeue(self, then: Callable[[], None]) -> None:
@@ -107,17 +109,17 @@ class Pop(Generic[R]):
 
         assert self.taken is not None, "the pop is done"
         # Use a new session, because the command may have ended, or its user may have lost its rights.
-        session = self._resolving(Session(self._server.database))
+        session = self._enable_resolving(Session(self._server.database))
         session.run(self.taken.requeue(session), on_result)
 
     def end(self) -> None:
         self._server.pops_in_flight -= 1
 
-    def _resolving(self, session: S) -> S:
-        session.resolve_ms, session.keeps_resolving = _LOCKED_IN_DOUBT_MS, self._keeps_resolving
+    def _enable_resolving(self, session: S) -> S:
+        session.resolve_ms, session.keeps_resolving = _LOCKED_IN_DOUBT_MS, self._should_keep_resolving
         return session
 
-    def _keeps_resolving(self) -> bool:
+    def _should_keep_resolving(self) -> bool:
         """True while the node should keep asking for the outcome. It continues after the client has had its reply,
         because no other node can save the element."""
         age_ms = self._server.clock.monotonic_ms() - self._began_ms
@@ -125,38 +127,38 @@ class Pop(Generic[R]):
             return True
         if not self.may_have_taken or not _may_continue_without_client(self._call, self._began_ms):
             return False
-        self._dismiss()
+        self._dismiss_client()
         return True
 
 
-class _PlainPop(Generic[R]):
+class _NonBlockingPop(Generic[R]):
     """A pop that does not block. Unless it is slow, it still serves a client that has half-closed its connection."""
 
     def __init__(self, call: Call, keys: Sequence[Key], reply: Callable[[R | Failure | None], None]) -> None:
         self._call = call
         self._reply = reply
         self._has_replied = False
-        self._pop: Pop[R] = Pop(call, keys, lambda: self._reply_once(IN_DOUBT))
+        self._pop: Pop[R] = Pop(call, keys, lambda: self._reply_once(POP_IN_DOUBT))
 
-    def start(self, take: Taking[R], there: Taking[R] | None) -> None:
+    def start(self, take: PopFunction[R], there: PopFunction[R] | None) -> None:
         async def unless_left(inside: Call) -> R | None:
             taken = await take(inside)
-            if taken is not None and self._has_left():
+            if taken is not None and self._has_client_left():
                 raise Failed(LEFT)
             return taken
 
         self._pop.start(unless_left, there, self._on_result)
 
-    def _has_left(self) -> bool:
+    def _has_client_left(self) -> bool:
         return self._has_replied or self._call.has_left()
 
     def _on_result(self, result: R | Failure | None) -> None:
-        if result is None or isinstance(result, Failure) or not self._has_left():
-            self._end(result)
+        if result is None or isinstance(result, Failure) or not self._has_client_left():
+            self._end_and_reply(result)
         else:
-            self._pop.requeue(lambda: self._end(IN_DOUBT))
+            self._pop.requeue(lambda: self._end_and_reply(POP_IN_DOUBT))
 
-    def _end(self, result: R | Failure | None) -> None:
+    def _end_and_reply(self, result: R | Failure | None) -> None:
         self._pop.end()
         self._reply_once(result)
 
@@ -183,10 +185,10 @@ async def _take_without_undo(call: Call, take: Callable[[Call], Operation[T | No
     return taken
 
 
-async def _take_always_writable(call: Call, keys: Sequence[Key], take: Taking[R]) -> R | None:
+async def _take_always_writable(call: Call, keys: Sequence[Key], take: PopFunction[R]) -> R | None:
     """Pop from an always-writable bucket, and requeue the elements if the client has given up by then."""
     began_ms = call.database.clock.monotonic_ms()
-    with _in_flight(call):
+    with _counted_in_flight(call):
         taken = await take(call)
         if taken is None or not call.has_left():
             return taken
@@ -194,11 +196,11 @@ async def _take_always_writable(call: Call, keys: Sequence[Key], take: Taking[R]
         session.keeps_resolving = partial(_may_continue_without_client, call, began_ms)
         if failure := await taken.requeue(session):
             _report_loss(call, keys, failure)
-        raise Failed(IN_DOUBT)
+        raise Failed(POP_IN_DOUBT)
 
 
 @contextmanager
-def _in_flight(call: Call) -> Iterator[None]:
+def _counted_in_flight(call: Call) -> Iterator[None]:
     """Count a pop as in flight. A node waits for such pops before it stops."""
     server = call.connection.server
     server.pops_in_flight += 1
@@ -215,7 +217,7 @@ def _may_continue_without_client(call: Call, began_ms: float) -> bool:
     return not is_full and server.clock.monotonic_ms() - began_ms < limits.ABANDONED_POP_MS_MAX
 
 
-def _has_left(connection: RespConnection, began_ms: float) -> bool:
+def _has_client_given_up(connection: RespConnection, began_ms: float) -> bool:
     return not connection.open or connection.has_timed_out(connection.server.clock.monotonic_ms() - began_ms)
 
 
@@ -232,21 +234,23 @@ async def _wait_until_reply_is_next(call: Call) -> None:
     """Wait until this command's reply is the next to be sent."""
     if call.workspace is not None or call.in_script:
         return
-    call.has_left = partial(_has_left, call.connection, call.database.clock.monotonic_ms())
-    await steps.Wait[None](partial(call.connection.when_next, call.pending))
+    call.has_left = partial(_has_client_given_up, call.connection, call.database.clock.monotonic_ms())
+    await steps.Wait[None](partial(call.connection.when_reply_is_next, call.pending))
     if call.has_left():
         raise Failed(LEFT)
     call.renew_rights()
 
 
-async def taking(call: Call, keys: Sequence[Key], take: Taking[R], there: Taking[R] | None = None) -> R | None:
+async def run_nonblocking_pop(
+    call: Call, keys: Sequence[Key], take: PopFunction[R], there: PopFunction[R] | None = None
+) -> R | None:
     """Run a pop that does not block. Returns None if there is nothing to pop."""
     await _wait_until_reply_is_next(call)
     if call.workspace is None and all(map(call.coordinates_edits, keys)):
         return await _take_always_writable(call, keys, take)
     if not can_requeue(call, keys):
         return await _take_without_undo(call, take)
-    result: R | Failure | None = await steps.Wait(lambda resume: _PlainPop(call, keys, resume).start(take, there))
+    result: R | Failure | None = await steps.Wait(lambda resume: _NonBlockingPop(call, keys, resume).start(take, there))
     if isinstance(result, Failure):
         raise Failed(result)
     call.has_written = call.has_written or result is not None
@@ -257,10 +261,10 @@ async def pop_from_first_nonempty(
     call: Call, keys: Sequence[Key], kind: bytes, last: bool, count: int
 ) -> queues.Popped | None:
     """Pop from the first of these keys that has elements."""
-    return cast(queues.Popped | None, await run_take(call, queues.Take(list(keys), kind, last, count)))
+    return cast(queues.Popped | None, await run_take(call, queues.PopRequest(list(keys), kind, last, count)))
 
 
-async def run_take(call: Call, take: queues.Take) -> queues.Popped | queues.Moved | None:
+async def run_take(call: Call, take: queues.PopRequest) -> queues.Popped | queues.Moved | None:
     """Run a pop or move that does not block."""
     keys = take.all_keys
 
@@ -269,7 +273,7 @@ async def run_take(call: Call, take: queues.Take) -> queues.Popped | queues.Move
         return ran.popped or ran.moved
 
     here = partial(take.run, will_undo=will_undo(call, keys))
-    taken = cast("queues.Popped | queues.Moved | None", await taking(call, keys, here, there))
+    taken = cast("queues.Popped | queues.Moved | None", await run_nonblocking_pop(call, keys, here, there))
     if taken is not None and call.taken is not None:
         call.taken.append(taken)
     return taken
@@ -279,16 +283,18 @@ async def pop_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes
     """Run a pop at the leader, in pipeline order (see `sequences`), and return its reply. Raises `Declined`."""
     replies: list[bytes] = []
 
-    async def there(sending: Call) -> Returnable | None:
+    async def there(sending: Call) -> Requeueable | None:
         with suppress(Declined):
             ran = await programs.run_in_sequence(sending, keys, arguments, False)
             replies.extend(ran.replies)
             return ran.taken()
         return None
 
-    call.has_left = partial(_has_left, call.connection, call.database.clock.monotonic_ms())
+    call.has_left = partial(_has_client_given_up, call.connection, call.database.clock.monotonic_ms())
     keys = () if call.connection.writing_paused else keys
-    result: object = await steps.Wait(lambda resume: _PlainPop[Returnable](call, keys, resume).start(there, there))
+    result: object = await steps.Wait(
+        lambda resume: _NonBlockingPop[Requeueable](call, keys, resume).start(there, there)
+    )
     if isinstance(result, Failure):
         raise Failed(result)
     if not replies:
@@ -311,7 +317,7 @@ async def take_value(call: Call, key: Key) -> bytes | None:
     await _wait_until_reply_is_next(call)
     if can_requeue(call, [key]):
         return await run_until_outcome_known(call, [key], unless_left)
-    with _in_flight(call):
+    with _counted_in_flight(call):
         return await take(call)
 
 
@@ -328,7 +334,7 @@ async def run_until_outcome_known(
     """
     if call.workspace is not None:
         return await body(call)
-    with resolving(call):
+    with resolving_outcome(call):
         if there is not None:
             with suppress(Declined):
                 return await there(call)
@@ -336,7 +342,7 @@ async def run_until_outcome_known(
 
 
 @contextmanager
-def resolving(call: Call) -> Iterator[Call]:
+def resolving_outcome(call: Call) -> Iterator[Call]:
     """Make `call` keep trying to learn an unknown outcome while its client waits: for a few seconds, or longer if the
     call pops elements."""
     connection, server = call.connection, call.connection.server

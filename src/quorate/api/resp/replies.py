@@ -25,14 +25,16 @@ REPLY_ON: Final = b"\0on"
 _REPLY_OFF: Final = b"\0off"
 _REPLY_SKIP: Final = b"\0skip"
 REPLY_MODES: Final = {b"ON": REPLY_ON + OK, b"OFF": _REPLY_OFF, b"SKIP": _REPLY_SKIP}
-_MESSAGE: Final = re.compile(rb"[*>][2-4]\r\n\$\d+\r\n([ps]?(message|(un)?subscribe)\r\n|invalidate\r\n|tracking-)")
+_PUSH_MESSAGE_PATTERN: Final = re.compile(
+    rb"[*>][2-4]\r\n\$\d+\r\n([ps]?(message|(un)?subscribe)\r\n|invalidate\r\n|tracking-)"
+)
 _NULL_RESP2: Final = b"$-1\r\n"
 _NULL_RESP3: Final = b"_\r\n"
 _NULL_ARRAY_RESP2: Final = b"*-1\r\n"
 _NAME_BYTES_SHOWN: Final = 64
-_WHOLE_MAX: Final = 1e17
+_INTEGER_FORMAT_MAX: Final = 1e17
 _LINE_BREAKS_TO_SPACES: Final = bytes.maketrans(b"\r\n\0", b"   ")
-_json: Final = msgspec.json.Encoder()
+_json_encoder: Final = msgspec.json.Encoder()
 _BULK_HEADERS: Final = tuple([b"$%d\r\n" % size for size in range(1_024)])
 """Precomputed headers of short bulk strings. A lookup is cheaper than formatting."""
 
@@ -76,10 +78,10 @@ def time(unix_ms: int) -> bytes:
 
 def check_size(parts: Sequence[bytes | None]) -> None:
     """Raise `CallerError` if a reply with these parts would be too large, as when it repeats one large value."""
-    check_total(sum([len(part) for part in parts if part is not None]))
+    check_total_size(sum([len(part) for part in parts if part is not None]))
 
 
-def check_total(size: int) -> None:
+def check_total_size(size: int) -> None:
     """Raise `CallerError` if a reply of this many bytes would be too large."""
     if size > COMMAND_BYTES_MAX:
         raise CallerError(
@@ -98,7 +100,7 @@ def null_array(resp3: bool) -> bytes:
 
 def number_text(number: float) -> bytes:
     """Format a number in its shortest form, without a fraction if it is whole."""
-    if number.is_integer() and abs(number) < _WHOLE_MAX:
+    if number.is_integer() and abs(number) < _INTEGER_FORMAT_MAX:
         return b"%d" % number
     return repr(number).encode()
 
@@ -152,7 +154,7 @@ def encode(value: Any, resp3: bool) -> bytes:
 
 def json(document: Any) -> bytes:
     """Encode `document` as JSON in a bulk string."""
-    return bulk(_json.encode(document))
+    return bulk(_json_encoder.encode(document))
 
 
 def error(code: str, message: str) -> bytes:
@@ -161,7 +163,7 @@ def error(code: str, message: str) -> bytes:
     return b"-%b\r\n" % line[:ERROR_REPLY_BYTES_MAX]
 
 
-def shown(name: bytes) -> str:
+def quotable_text(name: bytes) -> str:
     """Shorten and decode a client's argument, for quoting in an error."""
     return name[:_NAME_BYTES_SHOWN].decode("latin-1")
 
@@ -171,7 +173,7 @@ def caller_error(problem: Exception) -> bytes:
     return error("ERR", str(problem))
 
 
-_WRONG_TYPE: Final = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
+_WRONG_TYPE_REPLY: Final = b"-WRONGTYPE Operation against a key holding the wrong kind of value\r\n"
 """This must be Redis's exact text, because some clients compare it."""
 
 
@@ -184,16 +186,16 @@ def failure(result: Failure) -> bytes:
         case "caller":
             return error("ERR", message)
         case "wrong type":
-            return _WRONG_TYPE
+            return _WRONG_TYPE_REPLY
         case "unavailable" | "stale":
             return error("UNAVAILABLE", message)
         case "overloaded":
             return error("OVERLOADED", f"retry-after-ms={result.retry_after_ms} {message}")
         case "unknown":
-            return _with_taken(error("UNKNOWN", message), result.taken)
+            return _append_taken_elements(error("UNKNOWN", message), result.taken)
 
 
-def _with_taken(line: bytes, taken: tuple[bytes, ...]) -> bytes:
+def _append_taken_elements(line: bytes, taken: tuple[bytes, ...]) -> bytes:
     """Append the elements that a pop may have removed to its error line. They are never truncated, since this may be
     their only copy."""
     if not taken:
@@ -201,7 +203,7 @@ def _with_taken(line: bytes, taken: tuple[bytes, ...]) -> bytes:
     return b"%b; taken=%b\r\n" % (line[:-2], ",".join([quote_from_bytes(one, "") for one in taken]).encode())
 
 
-class Muting:
+class ReplyFilter:
     """Drops the replies that CLIENT REPLY has turned off.
 
     CLIENT REPLY queues a marker from `REPLY_MODES` as its reply, so the mode changes at exactly that point.
@@ -219,7 +221,9 @@ class Muting:
                 kept.append(body[len(REPLY_ON) :])
             elif body in (_REPLY_OFF, _REPLY_SKIP):
                 self._mode = _REPLY_OFF if self._mode == _REPLY_OFF else body
-            elif self._mode == REPLY_ON or (_MESSAGE.match(body) and (is_subscribed or body.startswith(b">"))):
+            elif self._mode == REPLY_ON or (
+                _PUSH_MESSAGE_PATTERN.match(body) and (is_subscribed or body.startswith(b">"))
+            ):
                 kept.append(body)
             elif self._mode == _REPLY_SKIP:
                 self._mode = REPLY_ON

@@ -3,9 +3,9 @@
 `RespConnection.start` checks the rights before it calls any handler. Code that acts on a command earlier (queuing it,
 reading its keys for a script) or much later (a blocked pop) checks them again.
 
-A command on keys needs the right to read or write the bucket of each key, according to its flags. `SOURCES` lists the
-keys that a write command only reads. All other commands are listed in `NEEDS`. A command that is missing there is for
-admins only, and a test reports it.
+A command on keys needs the right to read or write the bucket of each key, according to its flags.
+`SOURCE_KEYS_BY_COMMAND` lists the keys that a write command only reads. All other commands are listed in
+`NEEDS_BY_COMMAND`. A command that is missing there is for admins only, and a test reports it.
 
 A command is denied before it does anything, so the reply reveals nothing about the data.
 """
@@ -24,7 +24,7 @@ from quorate.base.errors import CallerError, Forbidden
 from quorate.base.keyspace import split_name
 from quorate.data.key_patterns import KeyPattern
 from quorate.data.rights import Need, require
-from quorate.metadata.users import NO_ADMIN, Account
+from quorate.metadata.users import NOT_ADMIN_SUFFIX, Account
 
 ARGUMENT_BYTES_SHOWN: Final = 128
 MANY_KEYS: Final = 1_024
@@ -66,14 +66,14 @@ def _need_for_function(arguments: list[bytes]) -> Need | Buckets:
     action = arguments[1].upper()
     if action in (b"STATS", b"KILL"):
         return Need.NOTHING
-    return Need.READ if action in (b"LIST", b"DUMP") else Need.WRITE, [databases.FUNCTIONS]
+    return Need.READ if action in (b"LIST", b"DUMP") else Need.WRITE, [databases.FUNCTIONS_BUCKET]
 
 
 def _need_to_scan(arguments: list[bytes]) -> Need | bytes:
     return KeyPattern(parse_options(arguments, 2, SCAN_OPTIONS).get(b"MATCH", b"*")).bucket or Need.NOTHING
 
 
-NEEDS: Final[dict[str, Need | NeedOf]] = {
+NEEDS_BY_COMMAND: Final[dict[str, Need | NeedOf]] = {
     # Commands on the connection, and those that cluster clients need for routing.
     **dict.fromkeys(("hello", "auth", "quit", "reset", "ping", "echo", "select", "acl", "http"), Need.NOTHING),
     # Each queued command is checked separately.
@@ -121,13 +121,13 @@ NEEDS: Final[dict[str, Need | NeedOf]] = {
     ),
 }
 """The rights that each command without key arguments needs."""
-SOURCES: Final[dict[str, slice]] = {
+SOURCE_KEYS_BY_COMMAND: Final[dict[str, slice]] = {
     **dict.fromkeys(("copy", "sort", "georadius", "georadiusbymember"), slice(0, 1)),
     **dict.fromkeys(("sinterstore", "sunionstore", "sdiffstore", "pfmerge", "bitop"), slice(1, None)),
     **dict.fromkeys(("zinterstore", "zunionstore", "zdiffstore", "zrangestore", "geosearchstore"), slice(1, None)),
 }
 """The keys that a write command only reads. RENAME, SMOVE and LMOVE change their source, so they are not listed."""
-_ON_DATABASE: Final = {
+_DATABASE_NEEDS_BY_COMMAND: Final = {
     **dict.fromkeys(("scan", "keys", "dbsize", "randomkey", "kv.transact"), Need.READ),
     "flushdb": Need.WRITE,
 }
@@ -154,9 +154,9 @@ def check_rights(
     if command.group == "scripting" and not account.rights(False):  # All users share the node's cache of scripts.
         text = f"user '{account.name}' has no right to any bucket, and scripts need one. An admin can grant it with "
         return f"{text}`quorate user set`", command.name
-    for need, buckets in _needs(command, arguments, database, names):
+    for need, buckets in _required_rights(command, arguments, database, names):
         if need is Need.ADMIN or need is Need.ACTION:
-            text = f"user '{account.name}'{NO_ADMIN}, and '{command.name}' with these arguments is for admins"
+            text = f"user '{account.name}'{NOT_ADMIN_SUFFIX}, and '{command.name}' with these arguments is for admins"
             return text, command.name
         for bucket in dict.fromkeys(buckets):
             try:
@@ -180,20 +180,20 @@ def one_per_bucket(command: Command, names: list[bytes]) -> list[bytes]:
     return list(by_prefix.values())
 
 
-def _needs(command: Command, arguments: list[bytes], database: int, names: list[bytes]) -> list[Buckets]:
-    if database and command.name in _ON_DATABASE:
-        return [(_ON_DATABASE[command.name], [databases.BUCKETS[database]])]
+def _required_rights(command: Command, arguments: list[bytes], database: int, names: list[bytes]) -> list[Buckets]:
+    if database and command.name in _DATABASE_NEEDS_BY_COMMAND:
+        return [(_DATABASE_NEEDS_BY_COMMAND[command.name], [databases.BUCKETS[database]])]
     if command.first_key:
         if len(names) > MANY_KEYS:
             names = one_per_bucket(command, names)
         buckets = [split_name(name)[0] for name in names]
         if command.kind == READS:
             return [(Need.READ, buckets)]
-        sources = SOURCES.get(command.name, slice(0))
+        sources = SOURCE_KEYS_BY_COMMAND.get(command.name, slice(0))
         read = buckets[sources]
         del buckets[sources]
         return [(Need.READ, read), (Need.WRITE, buckets)]
-    need = NEEDS.get(command.name, Need.ADMIN)
+    need = NEEDS_BY_COMMAND.get(command.name, Need.ADMIN)
     found = need if isinstance(need, Need) else need(arguments)
     if isinstance(found, bytes):
         return [(Need.READ, [found])]

@@ -20,11 +20,11 @@ from quorate.base.limits import MIB, SHORT_NAME_BYTES_MAX
 from quorate.data.session import Session
 from quorate.interface.store import Store
 
-_NUMBER_BITS: Final = 53
+_CURSOR_BITS: Final = 53
 """JavaScript clients cannot represent larger integers exactly."""
 _WAITS_MS: Final = (1, 1, 2, 4, 8, 16, 32, 64, 128, 256, 512)
 """The pauses between checks for a position that was requested from other nodes."""
-_TEXT_MAX: Final = 64 * MIB
+_POSITIONS_LENGTH_MAX: Final = 64 * MIB
 """The limit on the total length of stored positions, which can be very long members. Beyond it, the oldest are
 evicted.
 """
@@ -59,29 +59,29 @@ class ScanCursors:
         number = 0
         if not text:
             return number
-        while not number or self._find(number):
-            number = secrets.randbits(_NUMBER_BITS)
+        while not number or self._find_position(number):
+            number = secrets.randbits(_CURSOR_BITS)
         position = _Position(number, text, before, session.account.name, subject)
         self._store_position(self._local_positions, position)
-        self._send(position)
+        self._publish_position(position)
         return number
 
     async def position_of(self, session: Session, subject: bytes, number: int) -> str:
         """Return the position of a cursor. It stays stored, since a client may repeat a page. Raises `CallerError`."""
         if number == 0:
             return ""
-        found = self._find(number)
-        if found is None and self._send(_Position(number)):
+        found = self._find_position(number)
+        if found is None and self._publish_position(_Position(number)):
             for wait_ms in _WAITS_MS:
                 await session.pause(wait_ms)
-                if found := self._find(number):
+                if found := self._find_position(number):
                     break
         if found is None or (found.user, found.subject) != (session.account.name, subject):
             raise CallerError(
                 f"invalid cursor: this scan has no cursor {number}, or it has expired. Start again with 0"
             )
-        self._drop(number)
-        self._drop(found.before)
+        self._drop_position(number)
+        self._drop_position(found.before)
         self._store_position(self._local_positions, found)
         return found.text
 
@@ -91,18 +91,18 @@ class ScanCursors:
             position = msgspec.msgpack.decode(message, type=_Position)
         except (msgspec.DecodeError, UnicodeDecodeError):
             return
-        known = self._find(position.number)
+        known = self._find_position(position.number)
         if known is not None and not position.text:
-            self._send(known)
+            self._publish_position(known)
         elif known is None and position.text:
-            if before := self._find(position.before):
-                self._drop(before.before)
+            if before := self._find_position(position.before):
+                self._drop_position(before.before)
             self._store_position(self._peer_positions, position)
 
-    def _find(self, number: int) -> _Position | None:
+    def _find_position(self, number: int) -> _Position | None:
         return self._local_positions.get(number) or self._peer_positions.get(number)
 
-    def _drop(self, number: int) -> None:
+    def _drop_position(self, number: int) -> None:
         self._local_positions.pop(number, None)
         self._peer_positions.pop(number, None)
 
@@ -111,10 +111,10 @@ class ScanCursors:
         if len(positions) > self._cursors_max:
             del positions[next(iter(positions))]
         is_long = len(position.text) > SHORT_NAME_BYTES_MAX
-        while is_long and sum([len(one.text) for one in positions.values()]) > _TEXT_MAX:
+        while is_long and sum([len(one.text) for one in positions.values()]) > _POSITIONS_LENGTH_MAX:
             del positions[next(iter(positions))]
 
-    def _send(self, position: _Position) -> bool:
+    def _publish_position(self, position: _Position) -> bool:
         """Publish a position or a request to the other nodes. Returns False if there are none."""
         store = self._store
         shares = len(store.ring().members) > 1

@@ -33,7 +33,7 @@ def handler_in_sequence(command: Command) -> Handler:
             if is_pop:
                 return await pops.pop_in_sequence(call, keys, arguments)
             if command.group == "scripting":
-                with pops.resolving(call.fork()) as sending:
+                with pops.resolving_outcome(call.fork()) as sending:
                     return (await programs.run_in_sequence(sending, keys, arguments, only_reads)).replies[0]
             call.resolve_ms = ISOLATED_MS_MAX
             return (await programs.run_in_sequence(call, keys, arguments, only_reads)).replies[0]

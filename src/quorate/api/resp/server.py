@@ -13,18 +13,18 @@ from quorate.api.resp.leader.runner import ProgramRunner
 from quorate.api.resp.listener import RespListener
 from quorate.api.resp.peers import sentinel, subscriber_counts
 from quorate.api.resp.pipeline import NO_KEYS, Ticket
-from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS
+from quorate.api.resp.rights import ARGUMENT_BYTES_SHOWN, NEEDS_BY_COMMAND
 from quorate.api.resp.tracking import IDS_PER_NODE
 from quorate.base.errors import CallerError
 from quorate.data.rights import Need
 from quorate.data.transactions.outbox import Outbox
 
-ARGUMENTS_SHOWN: Final = 8
+AUDITED_ARGUMENTS_MAX: Final = 8
 
 
 def _with_audit_log(command: Command) -> Command:
     """Wrap the handler of an operator's action, so that it writes to the audit log."""
-    need = NEEDS.get(command.name, Need.ADMIN)
+    need = NEEDS_BY_COMMAND.get(command.name, Need.ADMIN)
     if command.first_key or need in (Need.NOTHING, Need.ADMIN) or "pubsub" in command.flags:
         return command
 
@@ -66,16 +66,16 @@ def _audited_argument_count(command: Command, connection: RespConnection, argume
     if command.name == "kv.user":  # Hide the password: it follows the JSON argument, or may be sent in its place.
         return 4 if b"".join(arguments[3:4]).startswith(b"{") else 3
     if command.name != "config":
-        return ARGUMENTS_SHOWN
+        return AUDITED_ARGUMENTS_MAX
     known = connection.server.settings()
-    for at in range(2, min(len(arguments), ARGUMENTS_SHOWN), 2):
+    for at in range(2, min(len(arguments), AUDITED_ARGUMENTS_MAX), 2):
         if arguments[at].decode(errors="replace").lower() not in known:
             return at + 1
-    return ARGUMENTS_SHOWN
+    return AUDITED_ARGUMENTS_MAX
 
 
 _AUDITED_COMMANDS: Final = {name: _with_audit_log(command) for name, command in ALL_COMMANDS.items()}
-_COMMANDS: Final = CommandTable(_AUDITED_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, unsupported_command_error)
+_COMMAND_TABLE: Final = CommandTable(_AUDITED_COMMANDS, COMMANDS_BEFORE_AUTHENTICATION, unsupported_command_error)
 
 
 class RespServer(RespListener):
@@ -88,16 +88,16 @@ class RespServer(RespListener):
         self.store.transactions().serve_programs(ProgramRunner(RespConnection(self, self._outbox, 0, {})).run)
 
     def command_table(self) -> CommandTable:
-        return _COMMANDS
+        return _COMMAND_TABLE
 
     def answer(self, question: list[bytes]) -> list[bytes]:
         """Answer another node's query about this node's readiness, clients or subscribers."""
-        if question == sentinel.PROBE:
+        if question == sentinel.PROBE_QUESTION:
             return self.sentinel.answer_probe()
         try:
             if question[:1] == [subscriber_counts.UPDATE_COMMAND]:
                 return self.subscriber_counts.on_update(question[1:])
-            return pubsub.answer(self, question) or clients.answer_client_query(self, question)
+            return pubsub.answer_pubsub_query(self, question) or clients.answer_client_query(self, question)
         except (CallerError, ValueError):
             return []  # The asking node has already checked its client's arguments.
 

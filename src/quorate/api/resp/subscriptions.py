@@ -17,7 +17,7 @@ from quorate.base import databases, limits
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data.glob import Glob, compile_glob, literal_prefix, matches
-from quorate.metadata.users import ANY, Account
+from quorate.metadata.users import WILDCARD, Account
 
 CHANNEL: Final = 0
 """The kind of a subscription to one channel (SUBSCRIBE)."""
@@ -31,11 +31,11 @@ SENTINEL_CHANNELS: Final = frozenset(
 )
 """The channels and patterns of Sentinel clients. Every user may subscribe. Only admins may publish, because a message
 can send clients, with their passwords, to any address."""
-_KEYSPACE: Final = b"__key"
-_MESSAGES: Final = (b"message", b"pmessage", b"smessage")
+_KEYSPACE_PREFIX: Final = b"__key"
+_MESSAGE_TYPES_BY_KIND: Final = (b"message", b"pmessage", b"smessage")
 
 
-def readable(account: Account, kind: int, name: bytes) -> bool:
+def may_read_channel(account: Account, kind: int, name: bytes) -> bool:
     """True if the user may receive the messages of a channel, or of all channels that match a pattern."""
     return account.everything or name in SENTINEL_CHANNELS or account.reads(bucket_of(kind, name))
 
@@ -45,7 +45,7 @@ def bucket_of(kind: int, name: bytes) -> bytes:
     if kind == PATTERN:
         prefix = literal_prefix(name)
         if prefix != name and b":" not in prefix:
-            return ANY.encode()
+            return WILDCARD.encode()
         name = prefix  # The prefix has its escapes removed, like the channels that match it.
     return split_name(name)[0]
 
@@ -80,7 +80,7 @@ class Subscriber:
 
     def has_rights_to_subscriptions(self, account: Account) -> bool:
         """True if `account` has the right to all of this client's subscriptions."""
-        return all(readable(account, kind, name) for kind, names in enumerate(self.names) for name in names)
+        return all(may_read_channel(account, kind, name) for kind, names in enumerate(self.names) for name in names)
 
 
 class Patterns:
@@ -116,7 +116,7 @@ class Subscriptions:
         self.on_change: Callable[[int, bytes], None] = lambda kind, name: None
         """Called when a channel or pattern gains or loses a subscriber."""
         self._held_bytes = 0
-        self.to_keyspace = 0
+        self.keyspace_count = 0
         """How many subscriptions are to keyspace notifications."""
 
     def check_room(self, subscriber: Subscriber, kind: int, names: list[bytes]) -> None:
@@ -126,15 +126,15 @@ class Subscriptions:
             check_channel(name)
         if subscriber.subscriptions + len(new) > limits.SUBSCRIPTIONS_MAX:
             raise CallerError(f"a client can have at most {limits.SUBSCRIPTIONS_MAX} subscriptions; use a pattern")
-        if self._held_bytes + sum(map(_held_bytes, new)) > limits.SUBSCRIPTIONS_BYTES_MAX:
+        if self._held_bytes + sum(map(_subscription_bytes, new)) > limits.SUBSCRIPTIONS_BYTES_MAX:
             raise CallerError("this node has no room for more subscriptions; use another node, or patterns")
 
     def add(self, subscriber: Subscriber, kind: int, name: bytes) -> None:
         if name in subscriber.names[kind]:
             return
         subscriber.names[kind][name] = None
-        self._held_bytes += _held_bytes(name)
-        self.to_keyspace += _may_get_events(kind, name)
+        self._held_bytes += _subscription_bytes(name)
+        self.keyspace_count += _may_get_events(kind, name)
         self.subscribers[kind].setdefault(name, {})[subscriber] = None
         if kind == PATTERN:
             self._patterns.add(name)
@@ -144,8 +144,8 @@ class Subscriptions:
         if name not in subscriber.names[kind]:
             return
         del subscriber.names[kind][name]
-        self._held_bytes -= _held_bytes(name)
-        self.to_keyspace -= _may_get_events(kind, name)
+        self._held_bytes -= _subscription_bytes(name)
+        self.keyspace_count -= _may_get_events(kind, name)
         others = self.subscribers[kind][name]
         del others[subscriber]
         if not others:
@@ -164,10 +164,10 @@ class Subscriptions:
         """Send a message to the subscribers on this node, and return their number. If `about` names a bucket, only
         subscribers that may read that bucket get the message."""
         kind = SHARDED if sharded else CHANNEL
-        received = self._push(kind, channel, [channel, message], about)
+        received = self._push_to_subscribers(kind, channel, [channel, message], about)
         if not sharded:
             for pattern in self._patterns.matching_patterns(channel):
-                received += self._push(PATTERN, pattern, [pattern, channel, message], about)
+                received += self._push_to_subscribers(PATTERN, pattern, [pattern, channel, message], about)
         return received
 
     def notify(self, bucket: bytes, key: bytes, event: bytes, channels: bytes) -> None:
@@ -184,21 +184,21 @@ class Subscriptions:
         patterns = [] if sharded else self._patterns.matching_patterns(channel)
         return count + sum([len(self.subscribers[PATTERN][pattern]) for pattern in patterns])
 
-    def _push(self, kind: int, name: bytes, parts: list[bytes], about: bytes) -> int:
+    def _push_to_subscribers(self, kind: int, name: bytes, parts: list[bytes], about: bytes) -> int:
         subscribers = self.subscribers[kind].get(name)
         if subscribers is None:
             return 0
-        encoded = replies.array([replies.bulk(part) for part in (_MESSAGES[kind], *parts)])
+        encoded = replies.array([replies.bulk(part) for part in (_MESSAGE_TYPES_BY_KIND[kind], *parts)])
         pushed = replies.push(encoded)
         allowed = [one for one in subscribers if not about or one.connection.account.reads(about)]
         return sum([one.connection.push(pushed if one.connection.resp3 else encoded) for one in allowed])
 
 
 def _may_get_events(kind: int, name: bytes) -> bool:
-    return name.startswith(_KEYSPACE) or (kind == PATTERN and _KEYSPACE.startswith(literal_prefix(name)))
+    return name.startswith(_KEYSPACE_PREFIX) or (kind == PATTERN and _KEYSPACE_PREFIX.startswith(literal_prefix(name)))
 
 
-def _held_bytes(name: bytes) -> int:
+def _subscription_bytes(name: bytes) -> int:
     return len(name) + limits.KEY_IN_USE_BYTES
 
 

@@ -61,7 +61,7 @@ class Tracker:
         """The id of the client that receives this client's invalidations, or 0."""
         self.caching = False
         """True from CLIENT CACHING until the end of the next command or transaction."""
-        self.is_ready = self.is_broken = self.needs_flush = False
+        self.is_ready = self.is_redirect_broken = self.needs_flush = False
 
 
 class Tracking:
@@ -88,7 +88,7 @@ class Tracking:
         """Record the keys that a command, or the commands of a transaction, will read."""
         caching, tracker.caching = tracker.caching, False
         if len(commands) > _KEYS_PER_COMMAND_MAX:
-            self._scheduler.call_soon(lambda: self._send(tracker, None))
+            self._scheduler.call_soon(lambda: self._send_invalidation(tracker, None))
             return
         for command, arguments in commands:
             if command.name == "client":
@@ -101,7 +101,7 @@ class Tracking:
         if b"BCAST" in tracker.options or not ("readonly" in command.flags or command.group == "scripting"):
             return
         if len(arguments) > _KEYS_PER_COMMAND_MAX:
-            self._scheduler.call_soon(lambda: self._send(tracker, None))
+            self._scheduler.call_soon(lambda: self._send_invalidation(tracker, None))
             return
         connection, had_room = tracker.connection, self._held_bytes <= limits.TRACKED_BYTES_MAX
         with suppress(CallerError):  # The command itself fails with the same error.
@@ -110,11 +110,11 @@ class Tracking:
                 readers = self.readers.setdefault(split_name(name), {})
                 if connection.number not in readers:
                     readers[connection.number] = given
-                    self._held_bytes += _size_of(given)
+                    self._held_bytes += _tracked_key_bytes(given)
         if had_room and self._held_bytes > limits.TRACKED_BYTES_MAX:
-            self._scheduler.call_soon(self._evict)  # The command's reply must be queued first.
+            self._scheduler.call_soon(self._evict_oldest_keys)  # The command's reply must be queued first.
 
-    def _evict(self) -> None:
+    def _evict_oldest_keys(self) -> None:
         while self._held_bytes > limits.TRACKED_BYTES_MAX:
             self._invalidate(Changed(*next(iter(self.readers))))
 
@@ -126,31 +126,31 @@ class Tracking:
             names = dict.fromkeys([name for change, name in named if _should_notify(tracker, change)])
             for prefix in tracker.prefixes:
                 if matching := [name for name in names if name.startswith(prefix)]:
-                    self._send(tracker, matching)
+                    self._send_invalidation(tracker, matching)
 
     def _invalidate(self, change: Changed) -> None:
         for number, name in self.readers.pop((change.bucket, change.key), {}).items():
             tracker = None if number in self.broadcasts else self.trackers.get(number)
-            if tracker is not None and _is_own(tracker, change):
+            if tracker is not None and _is_own_change(tracker, change):
                 # The client gets no invalidation of its own write, so it still caches the key. Keep tracking it.
                 self.readers[change.bucket, change.key] = {number: name}
                 continue
-            self._held_bytes -= _size_of(name)
+            self._held_bytes -= _tracked_key_bytes(name)
             if tracker is not None and _should_notify(tracker, change):
-                self._send(tracker, [name])
+                self._send_invalidation(tracker, [name])
 
     def flush(self) -> None:
         """Tell all clients to empty their caches. The keys stay tracked, because reads may be in flight."""
         for tracker in [tracker for tracker in self.trackers.values() if tracker.is_ready]:
-            self._send(tracker, None)
+            self._send_invalidation(tracker, None)
 
-    def _send(self, tracker: Tracker, names: list[bytes] | None) -> None:
+    def _send_invalidation(self, tracker: Tracker, names: list[bytes] | None) -> None:
         """Invalidate these keys, or all if `names` is None."""
-        connection, member = tracker.connection, member_of(tracker.redirect)
+        connection, member = tracker.connection, member_of_client(tracker.redirect)
 
         def on_answer(answer: list[bytes] | Failure) -> None:
             if not isinstance(answer, Failure):
-                tracker.is_broken = not answer
+                tracker.is_redirect_broken = not answer
                 if not answer and connection.resp3:
                     connection.push(replies.push(replies.encode([b"tracking-redir-broken", tracker.redirect], True)))
             elif not tracker.needs_flush:
@@ -159,12 +159,12 @@ class Tracking:
 
         def flush() -> None:
             tracker.needs_flush = False
-            self._send(tracker, None)
+            self._send_invalidation(tracker, None)
 
         if self.trackers.get(connection.number) is not tracker or tracker.needs_flush:
             return
         if not tracker.redirect:
-            _push(connection, names)
+            _push_invalidation(connection, names)
         elif member == self._store.self_number():
             on_answer(self.deliver(tracker.redirect, names))
         else:
@@ -174,27 +174,27 @@ class Tracking:
         """Send a redirected invalidation to a client of this node. Returns an empty list if that client is gone."""
         if number not in self._connections:
             return []
-        _push(self._connections[number], names, redirected=True)
+        _push_invalidation(self._connections[number], names, redirected=True)
         return [b"OK"]
 
 
-def member_of(client: int) -> int:
+def member_of_client(client: int) -> int:
     return client // IDS_PER_NODE + 1
 
 
-def _size_of(name: bytes) -> int:
+def _tracked_key_bytes(name: bytes) -> int:
     return 2 * (len(name) + limits.KEY_IN_USE_BYTES)
 
 
-def _is_own(tracker: Tracker, change: Changed) -> bool:
+def _is_own_change(tracker: Tracker, change: Changed) -> bool:
     return change.client == tracker.connection.number and b"NOLOOP" in tracker.options
 
 
 def _should_notify(tracker: Tracker, change: Changed) -> bool:
-    return not _is_own(tracker, change) and tracker.connection.account.reads(change.bucket)
+    return not _is_own_change(tracker, change) and tracker.connection.account.reads(change.bucket)
 
 
-def _push(connection: TrackedConnection, names: list[bytes] | None, redirected: bool = False) -> None:
+def _push_invalidation(connection: TrackedConnection, names: list[bytes] | None, redirected: bool = False) -> None:
     if connection.resp3:
         connection.push(replies.push(replies.encode([b"invalidate", names], True)))
     elif redirected and connection.subscriber is not None:

@@ -10,8 +10,8 @@ from __future__ import annotations
 from typing import Final
 
 QUANTILE: Final = 0.95
-STEP: Final = 0.02
-FLOOR_MS: Final = 0.1
+ESTIMATE_STEP_FRACTION: Final = 0.02
+ESTIMATE_MIN_MS: Final = 0.1
 
 
 class LatencyQuantile:
@@ -27,9 +27,9 @@ class LatencyQuantile:
 
     def observe(self, latency_ms: float) -> None:
         if latency_ms > self.estimate_ms:
-            self.estimate_ms *= 1.0 + STEP * QUANTILE
-        elif self.estimate_ms > FLOOR_MS:
-            self.estimate_ms *= 1.0 - STEP * (1.0 - QUANTILE)
+            self.estimate_ms *= 1.0 + ESTIMATE_STEP_FRACTION * QUANTILE
+        elif self.estimate_ms > ESTIMATE_MIN_MS:
+            self.estimate_ms *= 1.0 - ESTIMATE_STEP_FRACTION * (1.0 - QUANTILE)
 
 
 class TokenBudget:
@@ -37,12 +37,12 @@ class TokenBudget:
 
     def __init__(self, fraction: float, tokens_max: float) -> None:
         assert 0 < fraction <= 1 <= tokens_max
-        self._fraction = fraction
+        self._tokens_per_request = fraction
         self._tokens_max = tokens_max
         self.tokens = tokens_max
 
     def earn(self, requests: int = 1) -> None:
-        tokens = self.tokens + self._fraction * requests
+        tokens = self.tokens + self._tokens_per_request * requests
         self.tokens = tokens if tokens < self._tokens_max else self._tokens_max
 
     def take(self) -> bool:

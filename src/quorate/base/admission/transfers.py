@@ -31,7 +31,7 @@ class Transfers:
         self.share = TransferShare()
         self._waiting: deque[Callable[[None], None]] = deque()
         self._is_scheduled = False
-        self._size_bytes = 0
+        self._step_bytes = 0
 
     def step(self) -> Wait[None]:
         """Wait for a turn to run one step. The step is everything that the coroutine does until its next `await`."""
@@ -39,31 +39,31 @@ class Transfers:
 
     def count_bytes(self, size_bytes: int) -> None:
         """Charge the current step for a block of `size_bytes` that was sent or received."""
-        self._size_bytes += size_bytes
+        self._step_bytes += size_bytes
 
     def _enqueue(self, resume: Callable[[None], None]) -> None:
         self._waiting.append(resume)
         if not self._is_scheduled:
-            self._schedule()
+            self._schedule_next_step()
 
-    def _schedule(self) -> None:
+    def _schedule_next_step(self) -> None:
         self._is_scheduled = True
         rest_ms = self.share.rest_ms(self._ports.clock.monotonic_ms())
         if rest_ms:
-            self._ports.scheduler.call_later(rest_ms, self._run)
+            self._ports.scheduler.call_later(rest_ms, self._run_next_step)
         else:
-            self._ports.scheduler.call_soon(self._run)
+            self._ports.scheduler.call_soon(self._run_next_step)
 
-    def _run(self) -> None:
+    def _run_next_step(self) -> None:
         now_ms = self._ports.clock.monotonic_ms
         began_ms = now_ms()
         try:
             self._waiting.popleft()(None)
         finally:
-            self.share.on_step(began_ms, now_ms(), self._size_bytes, self._ports.options.transfer_percent)
-            self._size_bytes, self._is_scheduled = 0, False
+            self.share.on_step(began_ms, now_ms(), self._step_bytes, self._ports.options.transfer_percent)
+            self._step_bytes, self._is_scheduled = 0, False
             if self._waiting:
-                self._schedule()
+                self._schedule_next_step()
 
 
 class TransferShare:

@@ -19,7 +19,7 @@ from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import show_document, show_line
 
-REMOVED = "a removed node that may still have writes to hand over"
+REMOVED_NODE_TEXT = "a removed node that may still have writes to hand over"
 _UNDO_ADVICE = (
     " To bring it back, copy cluster.json from the data directory of a running node to its host, and start it once "
     "with `quorate start --data DIR --cluster cluster.json`."
@@ -88,9 +88,9 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
         link.learn_members()
         document = link.ask_any_member("KV.SECRET", "BEGIN", write=True)
         document = _wait_for_acceptance(link, document, 0 if now else timeout_s)
-        needed = needed_by(document)
+        needed = nodes_needing_old_secret(document)
         if needed and not now:
-            show_document(document, as_json, _print)
+            show_document(document, as_json, _print_rotation)
             return UNAVAILABLE
         if needed and not yes and not click.confirm(f"Cut off {', '.join(needed)}?", err=True):
             click.echo("both secrets stay valid", err=True)
@@ -98,7 +98,7 @@ def rotate_command(now: bool, timeout_s: int, yes: bool, cluster: Cluster, as_js
         if document["rotating"]:
             document = link.ask_any_member("KV.SECRET", "FINISH", *(["NOW"] if now else []), write=True)
             document["cut_off"] = needed
-    show_document(document, as_json, _print)
+    show_document(document, as_json, _print_rotation)
     return OK
 
 
@@ -106,7 +106,7 @@ def _wait_for_acceptance(link: ClusterLink, document: dict[str, Any], timeout_s:
     """Wait until all members accept the new secret, for at most `timeout_s`."""
     ends_at = time.monotonic() + max(timeout_s, 2 * POLL_INTERVAL_S)
     said: list[str] = []
-    while document["rotating"] and (needed := needed_by(document)):
+    while document["rotating"] and (needed := nodes_needing_old_secret(document)):
         if time.monotonic() > ends_at:
             break
         if needed != said and timeout_s:
@@ -117,15 +117,16 @@ def _wait_for_acceptance(link: ClusterLink, document: dict[str, Any], timeout_s:
     return document
 
 
-def needed_by(document: dict[str, Any]) -> list[str]:
+def nodes_needing_old_secret(document: dict[str, Any]) -> list[str]:
     """The nodes that would be disconnected if the old secret were dropped now."""
-    return [*document.get("missing", []), *([REMOVED] if document.get("owes") else [])]
+    return [*document.get("missing", []), *([REMOVED_NODE_TEXT] if document.get("owes") else [])]
 
 
-def _print(document: dict[str, Any]) -> None:
+def _print_rotation(document: dict[str, Any]) -> None:
     if document["rotating"]:
         show_line(
-            f"Both secrets are valid, because the old one is still needed by {', '.join(needed_by(document))}. "
+            "Both secrets are valid, because the old one is still needed by "
+            f"{', '.join(nodes_needing_old_secret(document))}. "
             "Run the command again to continue, or add --now to cut them off."
         )
     else:
@@ -133,4 +134,4 @@ def _print(document: dict[str, Any]) -> None:
             "The cluster accepts only its new secret. `quorate secret show --data DIR` prints it on a member's host."
         )
         for name in document.get("cut_off", []):
-            show_line(f"Cut off: {name}.{'' if name == REMOVED else _UNDO_ADVICE}")
+            show_line(f"Cut off: {name}.{'' if name == REMOVED_NODE_TEXT else _UNDO_ADVICE}")

@@ -17,7 +17,7 @@ import msgspec
 
 from quorate.base.errors import CallerError
 from quorate.base.plain_text import printable
-from quorate.base.saved_text import saved_text
+from quorate.base.saved_text import decode_saved_text
 from quorate.cli.common.options import LocalPath, stack_decorators
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.tables import show_document
@@ -31,8 +31,8 @@ from quorate.metadata.users import (
 )
 from quorate.server.directory.json_files import reason
 
-GENERATED_BYTES: Final = 32
-NEW_PASSWORD: Final = "QUORATE_NEW_PASSWORD"
+GENERATED_PASSWORD_BYTES: Final = 32
+NEW_PASSWORD_VARIABLE: Final = "QUORATE_NEW_PASSWORD"
 
 
 new_password_options = stack_decorators(
@@ -56,7 +56,7 @@ def user_command() -> None:
 @node_options
 def list_command(cluster: Cluster, as_json: bool) -> None:
     """List users and their rights."""
-    show_document(cluster.document("KV.USERS"), as_json, _print_all)
+    show_document(cluster.document("KV.USERS"), as_json, _print_users)
 
 
 @user_command.command(
@@ -89,7 +89,7 @@ def set_command(
     may write. An option that you leave out changes nothing; --write '' removes its buckets. Changes apply immediately,
     also for open connections.
     """
-    change = UserChange(_buckets(read), _buckets(write), admin)
+    change = UserChange(_parse_bucket_option(read), _parse_bucket_option(write), admin)
     with cluster.link() as link:
         if name in link.document("KV.USERS"):
             if ask or password_file:
@@ -98,7 +98,7 @@ def set_command(
                 )
             set_user(link, name, change)
             return
-        _set_password(link, name, change, _new_password(name, password_file, ask), as_json)
+        _set_password(link, name, change, _read_new_password(name, password_file, ask), as_json)
     if cluster.password is None:
         click.echo(
             "warning: this cluster has no password, so clients that do not log in have every right. Set `password` in"
@@ -134,7 +134,7 @@ def password_command(
             return
         if name not in link.document("KV.USERS"):
             raise CallerError(f"there is no user '{name}'. `quorate user list` lists the users")
-        _set_password(link, name, UserChange(), _new_password(name, password_file, ask), as_json)
+        _set_password(link, name, UserChange(), _read_new_password(name, password_file, ask), as_json)
     click.echo(
         "The old password stays valid. When all clients use the new one, run "
         f"`quorate user password {name} --drop-old`.",
@@ -163,27 +163,27 @@ def delete_command(name: str, cluster: Cluster, as_json: bool) -> None:
     cluster.document("KV.USER", "DELETE", name, write=True)
 
 
-def _buckets(given: tuple[str, ...]) -> list[str] | None:
+def _parse_bucket_option(given: tuple[str, ...]) -> list[str] | None:
     """Return the buckets of --read or --write, or None if the option was not given."""
     return [bucket for bucket in given if bucket] if given else None
 
 
-def _new_password(name: str, file: Path | None, ask: bool) -> str:
+def _read_new_password(name: str, file: Path | None, ask: bool) -> str:
     """Return the password that the user supplied, or an empty string if one should be generated. Raises
     `CallerError`."""
     if ask:
         if not sys.stdin.isatty():
-            raise CallerError(f"--ask needs a terminal. Use --password-file, or {NEW_PASSWORD}")
+            raise CallerError(f"--ask needs a terminal. Use --password-file, or {NEW_PASSWORD_VARIABLE}")
         chosen: str = click.prompt(f"New password of {name}", hide_input=True, confirmation_prompt=True, err=True)
     elif file is not None:
         try:
-            chosen = saved_text(file.read_bytes()).partition("\n")[0]
+            chosen = decode_saved_text(file.read_bytes()).partition("\n")[0]
         except (OSError, UnicodeDecodeError) as error:
             cause = reason(error) if isinstance(error, OSError) else "it is not UTF-8 text"
             # The error omits the file name, because the user may have passed the password itself by mistake.
             raise CallerError(f"cannot read --password-file: {cause}") from None
     else:
-        chosen = os.environ.get(NEW_PASSWORD, "")
+        chosen = os.environ.get(NEW_PASSWORD_VARIABLE, "")
         if not chosen:
             return ""
     check_password(chosen)
@@ -196,7 +196,7 @@ def set_user(link: Link, name: str, change: UserChange, new: PasswordHash | None
 
 
 def _set_password(link: Link, name: str, change: UserChange, chosen: str, as_json: bool) -> None:
-    password = chosen or secrets.token_urlsafe(GENERATED_BYTES)
+    password = chosen or secrets.token_urlsafe(GENERATED_PASSWORD_BYTES)
     hashed = (hash_with_scrypt if chosen else hash_generated_password)(
         password.encode(), secrets.token_bytes(SALT_BYTES)
     )
@@ -206,7 +206,7 @@ def _set_password(link: Link, name: str, change: UserChange, chosen: str, as_jso
         show_document({"user": name, "password": password}, as_json, lambda document: click.echo(document["password"]))
 
 
-def _print_all(document: dict[str, Any]) -> None:
+def _print_users(document: dict[str, Any]) -> None:
     if not document:
         click.echo("there is no user but 'default', which has every right")
     for name, user in document.items():

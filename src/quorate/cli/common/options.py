@@ -20,10 +20,10 @@ from quorate.cli.exit_codes import ERROR
 from quorate.metadata.users import DEFAULT_USER
 
 F = TypeVar("F", bound=Callable[..., Any])
-_REMOTE = re.compile(r"[A-Za-z0-9][\w+.:-]+:/|[\w.-]+@[\w.-]+:")
+_REMOTE_PATH_PATTERN = re.compile(r"[A-Za-z0-9][\w+.:-]+:/|[\w.-]+@[\w.-]+:")
 """Matches URLs, and the remote paths of scp, rsync and rclone: s3://bucket, host:/path, user@host:path."""
 _UNIT_SECONDS: Final = {"s": 1, "m": 60, "h": 3_600, "d": 86_400, "w": 604_800}
-_TERM: Final = r"([0-9]{1,12}(?:\.[0-9]{1,6})?)([smhdw])"
+_DURATION_TERM_PATTERN: Final = r"([0-9]{1,12}(?:\.[0-9]{1,6})?)([smhdw])"
 
 
 json_option = click.option("--json", "as_json", is_flag=True, help="Print JSON, for scripts.")
@@ -74,7 +74,7 @@ timeout_option = click.option(
 partial_option = click.option("--partial", is_flag=True, help="If too few replicas answer, print what they have.")
 
 
-def warn_of_gaps() -> None:
+def warn_of_partial_result() -> None:
     click.echo("warning: too few replicas answer, so keys may be missing or outdated", err=True)
 
 
@@ -113,7 +113,7 @@ class LocalPath(click.Path):
         super().__init__(**{"path_type": Path, **options})
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
-        if isinstance(value, str) and _REMOTE.match(value):
+        if isinstance(value, str) and _REMOTE_PATH_PATTERN.match(value):
             # The value is not shown, because a URL can contain a password.
             self.fail(
                 f"{self.refusal}. Name a path on a local or mounted file system, and copy the files with another "
@@ -134,11 +134,13 @@ def is_same_file(first: Path, second: Path) -> bool:
         return os.path.realpath(first) == os.path.realpath(second)
 
 
-def in_seconds(text: str) -> str:
+def duration_in_seconds(text: str) -> str:
     """Convert a duration with units to a number of seconds. Return any other text unchanged."""
-    if not re.fullmatch(f"(?:{_TERM})+", text):
+    if not re.fullmatch(f"(?:{_DURATION_TERM_PATTERN})+", text):
         return text
-    seconds = sum((Decimal(number) * _UNIT_SECONDS[unit] for number, unit in re.findall(_TERM, text)), Decimal())
+    seconds = sum(
+        (Decimal(number) * _UNIT_SECONDS[unit] for number, unit in re.findall(_DURATION_TERM_PATTERN, text)), Decimal()
+    )
     return f"{seconds.normalize():f}"
 
 
@@ -152,7 +154,7 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # Older versions of 
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         try:
-            return self._seconds.convert(in_seconds(value) if isinstance(value, str) else value, param, ctx)
+            return self._seconds.convert(duration_in_seconds(value) if isinstance(value, str) else value, param, ctx)
         except click.BadParameter as error:
             self.fail(f"{error.message} Give seconds, or a duration such as 90s, 15m, 1h30m or 7d.", param, ctx)
 

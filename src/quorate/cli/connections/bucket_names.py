@@ -24,7 +24,7 @@ def may_hold_keys(link: Link, bucket: bytes) -> bool:
     return bool(cursor or keys)
 
 
-def unknown_bucket(bucket: bytes) -> str:
+def unknown_bucket_message(bucket: bytes) -> str:
     return f"bucket '{printable(bucket)}' has no keys and no properties. Check its name with `quorate bucket list`"
 
 
@@ -32,4 +32,4 @@ def warn_if_unknown(link: Link, bucket: bytes) -> None:
     """Warn if `bucket` does not exist. It is only a warning, so that scripts can repeat a command on an empty
     bucket."""
     if not (has_properties(link, bucket) or may_hold_keys(link, bucket)):
-        click.echo(f"warning: {unknown_bucket(bucket)}", err=True)
+        click.echo(f"warning: {unknown_bucket_message(bucket)}", err=True)

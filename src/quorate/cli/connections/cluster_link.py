@@ -27,7 +27,7 @@ class ClusterLink(Link):
 
     def __init__(self, node: str, password: str | None) -> None:
         super().__init__(node, password, ANSWER_TIMEOUT_S)
-        self._route = [node]
+        self._addresses_to_try = [node]
         """The addresses in the order in which they are tried, beginning with the current one."""
 
     def ask_any_member(self, *arguments: bytes | str | int, write: bool = False) -> Any:
@@ -36,14 +36,14 @@ class ClusterLink(Link):
         A `write` is sent to the next member only if the previous member certainly did not execute it.
         """
         problem: QuorateError | None = None
-        for _ in range(len(self._route)):
+        for _ in range(len(self._addresses_to_try)):
             try:
                 return self.document(*arguments, write=write)
             except Unavailable as error:
                 problem = problem or error
                 self._try_next_node()
             except PasswordRefused:
-                others = [address for address in self._route if address != self._route[0]]
+                others = [address for address in self._addresses_to_try if address != self._addresses_to_try[0]]
                 if not others:
                     raise
                 self._try_next_node(others)
@@ -56,9 +56,9 @@ class ClusterLink(Link):
         The current node is retried after each other member, because behind port forwarding only that node is reachable.
         """
         document: dict[str, Any] = self.ask_any_member("KV.MEMBERS")
-        here = self._route[0]
+        here = self._addresses_to_try[0]
         others = dict.fromkeys(one["client_address"] for one in document["members"] if one["client_address"] != here)
-        self._route = [address for other in others for address in (here, other)] or [here]
+        self._addresses_to_try = [address for other in others for address in (here, other)] or [here]
         return document
 
     def until(self, done: Callable[[dict[str, Any]], bool], command: str, version: int) -> dict[str, Any]:
@@ -87,8 +87,8 @@ class ClusterLink(Link):
     def _try_next_node(self, route: list[str] | None = None) -> None:
         """Switch to the next member, or to the first of a new `route`, for the following request."""
         self.close()
-        self._route = route or [*self._route[1:], self._route[0]]
-        self._choose(self._route[0])
+        self._addresses_to_try = route or [*self._addresses_to_try[1:], self._addresses_to_try[0]]
+        self._set_addresses(self._addresses_to_try[0])
 
 
 def sleep_poll_interval() -> None:

@@ -36,7 +36,7 @@ CONNECT_TIMEOUT_S = 5.0
 REPLY_TIMEOUT_S = REQUEST_TIMEOUT_MAX_MS / 1000 + 5.0
 """How long to wait for a reply. It exceeds every deadline of a node, so it only expires if the node hangs."""
 
-_ERRORS: dict[FailureKind, type[QuorateError]] = {
+_ERRORS_BY_FAILURE_KIND: dict[FailureKind, type[QuorateError]] = {
     FailureKind.REFUSED: CallerError,
     FailureKind.WRONG_TYPE: CallerError,
     FailureKind.FORBIDDEN: Forbidden,
@@ -65,8 +65,8 @@ class Link:
         patience_ms: float | None = None,
         prefix: tuple[str, ...] = (),
     ) -> None:
-        self._prefix = prefix
-        self._choose(addresses)
+        self._command_prefix = prefix
+        self._set_addresses(addresses)
         self._password = password
         self._reply_timeout_s = reply_timeout_s
         self._retry_window_ms = patience_ms
@@ -75,7 +75,7 @@ class Link:
         """True once a listing with the PARTIAL option has returned a page for which too few replicas answered."""
         self._with_retries(self._connect)
 
-    def _choose(self, addresses: str) -> None:
+    def _set_addresses(self, addresses: str) -> None:
         self._addresses = {each.strip(): parse_address(each.strip(), "--node") for each in addresses.split(",")}
         self._address = next(iter(self._addresses))
         """The address of the current or most recent connection."""
@@ -85,7 +85,7 @@ class Link:
 
         If the connection is lost first, it raises `OutcomeUnknown` for a `write`, and `Unavailable` otherwise.
         """
-        return self._with_retries(lambda: self._exchange((*self._prefix, *arguments), write))
+        return self._with_retries(lambda: self._connect_and_send((*self._command_prefix, *arguments), write))
 
     def _with_retries(self, attempt: Callable[[], Any]) -> Any:
         """Return the result of `attempt`, and retry it within the time limit while it raises `Unavailable`."""
@@ -100,7 +100,7 @@ class Link:
                     raise
                 time.sleep(pause_ms / 1000)
 
-    def _exchange(self, arguments: tuple[bytes | str | int, ...], write: bool = False) -> Any:
+    def _connect_and_send(self, arguments: tuple[bytes | str | int, ...], write: bool = False) -> Any:
         if self._connection is not None and not self._connection.usable():
             self.close()
         connection = self._connection or self._connect()
@@ -154,9 +154,11 @@ class Link:
             # On macOS, this call fails if the connection was already reset.
             connected.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
         except OSError as error:
-            from quorate.cli.connections.missing_node import advice  # noqa: PLC0415 - needed only on failure
+            from quorate.cli.connections.missing_node import explain_missing_node  # noqa: PLC0415 - needed only on failure
 
-            raise Unavailable(f"no node answers at {address} ({reason(error)}). {advice(address)}") from None
+            raise Unavailable(
+                f"no node answers at {address} ({reason(error)}). {explain_missing_node(address)}"
+            ) from None
         connection = self._connection = Connection(wrap_in_tls(connected, self._addresses[address][0], address))
         if self._password:
             self._ask(connection, ("AUTH", *login_arguments(self._password)))
@@ -301,4 +303,4 @@ def reply_error(text: str) -> QuorateError:
     if failure.kind is FailureKind.OVERLOADED:
         message = f"{failure.message}; retry in {failure.retry_after_ms} ms"
         return Overloaded(message, failure.retry_after_ms)
-    return _ERRORS[failure.kind](failure.message)
+    return _ERRORS_BY_FAILURE_KIND[failure.kind](failure.message)

@@ -13,14 +13,14 @@ from typing import Any, Final
 from quorate.base.errors import QuorateError
 from quorate.cli.connections.link import Cluster, MemberRoute
 
-_PROBES_AT_ONCE: Final = 64
+_CONCURRENT_PROBES_MAX: Final = 64
 _PROBE_TIMEOUT_S: Final = 2.0
 
 
 def routed_members(cluster: Cluster) -> list[dict[str, Any]]:
     """Return the members, each with a field `relayed` that is true if it must be reached through --node."""
     ring = cluster.document("KV.RING")
-    with ThreadPoolExecutor(_PROBES_AT_ONCE) as pool:
+    with ThreadPoolExecutor(_CONCURRENT_PROBES_MAX) as pool:
         relayed = pool.map(partial(_needs_relay, cluster, ring), ring["members"])
         return [{**member, "relayed": needs} for member, needs in zip(ring["members"], relayed, strict=True)]
 

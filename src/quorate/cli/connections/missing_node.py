@@ -16,15 +16,15 @@ from quorate.server.addresses import LOOPBACK, parse_address
 from quorate.server.cluster.identity import http_default
 from quorate.server.settings.own_addresses import is_this_machine
 
-_TIMEOUT_S: Final = 0.5
-_BYTES_MAX: Final = 16 * 1024
+_PROBE_TIMEOUT_S: Final = 0.5
+_RESPONSE_BYTES_MAX: Final = 16 * 1024
 
 
-def advice(address: str) -> str:
+def explain_missing_node(address: str) -> str:
     host = parse_address(address)[0]
     port = parse_address(http_default(address))[1]
     health_address = join_address(LOOPBACK if is_this_machine(host) else host, port)
-    state = _readiness(health_address)
+    state = _why_not_ready(health_address)
     if state is None:
         return (
             "Start the node, or name the client address of a running one with --node. If this one is running, its log "
@@ -35,10 +35,10 @@ def advice(address: str) -> str:
     return f"The node at {health_address} is running, so its client port has another address. Name that with --node"
 
 
-def _readiness(address: str) -> str | None:
+def _why_not_ready(address: str) -> str | None:
     """Return why the node with the HTTP port `address` is not ready: empty if it is ready, None if no node answers."""
     try:
-        document = json.loads(http_get(address, "/readyz", _TIMEOUT_S, _BYTES_MAX))
+        document = json.loads(http_get(address, "/readyz", _PROBE_TIMEOUT_S, _RESPONSE_BYTES_MAX))
     except ValueError:
         return None
     if not isinstance(document, dict):

@@ -19,31 +19,33 @@ from quorate.cli.common.options import LocalPath, stack_decorators
 if TYPE_CHECKING:
     from ssl import SSLContext  # Importing `ssl` would double the time of `quorate get`.
 
-_options: dict[str, Any] = {}
+_tls_option_values: dict[str, Any] = {}
 
 
 def _store_option(_context: click.Context, parameter: click.Parameter, value: Any) -> None:
-    _options[str(parameter.name)] = value
+    _tls_option_values[str(parameter.name)] = value
 
 
-def _option(name: str, text: str, **kind: Any) -> Any:
+def _tls_option(name: str, text: str, **kind: Any) -> Any:
     variable = f"QUORATE_{name.upper()}"
     text = f"{text}  [env: {variable}]"
     return click.option(f"--{name}", envvar=variable, expose_value=False, callback=_store_option, help=text, **kind)
 
 
-_FILE = {"type": LocalPath(exists=True, dir_okay=False), "metavar": "FILE"}
+_FILE_OPTION_SETTINGS = {"type": LocalPath(exists=True, dir_okay=False), "metavar": "FILE"}
 tls_options = stack_decorators(
-    _option("tls", "Use TLS, and accept certificates from the CAs of this machine.", is_flag=True),
-    _option("ca", "Use TLS, and accept certificates from this CA only.", **_FILE),
-    _option("certificate", "Client certificate with its key, if the cluster asks for one.", **_FILE),
+    _tls_option("tls", "Use TLS, and accept certificates from the CAs of this machine.", is_flag=True),
+    _tls_option("ca", "Use TLS, and accept certificates from this CA only.", **_FILE_OPTION_SETTINGS),
+    _tls_option(
+        "certificate", "Client certificate with its key, if the cluster asks for one.", **_FILE_OPTION_SETTINGS
+    ),
 )
 
 
 def tls_context() -> SSLContext | None:
     """Return the TLS context for the options, or None without TLS. Raises `CallerError` if a file cannot be used."""
-    authority, certificate = _options.get("ca"), _options.get("certificate")
-    return client_context(authority, certificate) if _options.get("tls") or authority or certificate else None
+    authority, certificate = _tls_option_values.get("ca"), _tls_option_values.get("certificate")
+    return client_context(authority, certificate) if _tls_option_values.get("tls") or authority or certificate else None
 
 
 @cache

@@ -15,7 +15,7 @@ import click
 
 from quorate.base.errors import CallerError, OutcomeUnknown, Unavailable
 from quorate.base.reply_codes import ReplyCode, code_of
-from quorate.cli.common.options import bucket_bytes, confirm, in_seconds, yes_option
+from quorate.cli.common.options import bucket_bytes, confirm, duration_in_seconds, yes_option
 from quorate.cli.connections.bucket_names import may_hold_keys
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link, node_options
@@ -24,7 +24,7 @@ from quorate.cli.data.bucket_load import load_command
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.membership.transfers import plan_text, quorum_text, watch_plan
 from quorate.cli.output.tables import printable_document, show_document, size_text
-from quorate.dynamo.ring.buckets import ALL_REGIONS, EACH, USE_DEFAULT, BucketSettings
+from quorate.dynamo.ring.buckets import ALL_REGIONS, USE_DEFAULT, W_EACH_REGION, BucketSettings
 
 PLANS_MAX = 20
 """A command gives up after waiting for this many changes that other operators have started."""
@@ -32,8 +32,8 @@ CONFIRMATION_S = 10.0
 """How long the command waits for all members to adopt `conflicts=none` after the change has ended."""
 _HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
 """Default values of properties. A node omits a property from its reply if it has this value."""
-_PROPERTIES = BucketSettings.__struct_fields__
-NOTES = {
+_PROPERTY_NAMES = BucketSettings.__struct_fields__
+NOTES_BY_CONFLICTS = {
     "lww": "Keys that have several siblings keep only the latest one.",
     "siblings": "Concurrent values are kept from now on. Values that lww has already dropped are not restored.",
     "none": "Conditions, locks and scripts work now. Keys that have several siblings keep only the latest one.",
@@ -76,16 +76,16 @@ def list_command(cluster: Cluster, as_json: bool) -> None:
     """
     with cluster.link() as link:
         configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
-        sizes = _sizes(link)
+        sizes = _fetch_bucket_sizes(link)
     defaults.pop("becomes", None)
     document = {
         name: {**configured.get(name, defaults), **sizes.get(name, {"keys": 0, "bytes": 0})}
         for name in sorted({*configured, *sizes})
     }
-    show_document(document, as_json, lambda shown: _print_all(shown, printable_document(configured)))
+    show_document(document, as_json, lambda shown: _print_buckets(shown, printable_document(configured)))
 
 
-def _sizes(link: Link) -> dict[str, dict[str, int]]:
+def _fetch_bucket_sizes(link: Link) -> dict[str, dict[str, int]]:
     sizes: dict[str, dict[str, int]] = {}
     more: list[str] = []
     while True:
@@ -108,7 +108,7 @@ def _sizes(link: Link) -> dict[str, dict[str, int]]:
 @node_options
 def show_command(bucket: str | None, defaults: bool, cluster: Cluster, as_json: bool) -> None:
     """Show the properties of BUCKET."""
-    show_document(cluster.document(*_properties_request(bucket, defaults)), as_json, _print)
+    show_document(cluster.document(*_properties_request(bucket, defaults)), as_json, _print_properties)
 
 
 @bucket_command.command(
@@ -160,7 +160,7 @@ def set_command(
             before, document = document, link.ask_any_member(*asked)
             if before["conflicts"] != "none" and document["conflicts"] == "none":
                 _wait_for_every_member(link, ended["ring_version"])
-    show_document(document, as_json, _print)
+    show_document(document, as_json, _print_properties)
     if wanted is not None and not no_wait and not wanted.items() <= (_HIDDEN_PROPERTIES | document).items():
         click.echo(
             "the change was aborted by an operator, or because a member did not answer. Check `quorate status`, and "
@@ -170,7 +170,11 @@ def set_command(
         return ERROR
     if "becomes" in document:
         return OK
-    for note in [NOTES[value] for name, _, value in (text.partition("=") for text in properties) if value in NOTES]:
+    for note in [
+        NOTES_BY_CONFLICTS[value]
+        for name, _, value in (text.partition("=") for text in properties)
+        if value in NOTES_BY_CONFLICTS
+    ]:
         click.echo(note, err=True)
     return OK
 
@@ -180,9 +184,11 @@ def _parse_arguments(arguments: tuple[str, ...], defaults: bool) -> tuple[str | 
     for text in properties:
         if "=" not in text:
             raise click.UsageError(f"expected NAME=VALUE, such as r=2; got '{text}'")
-    if not properties or (bucket and "=" in bucket and bucket.partition("=")[0] in _PROPERTIES):
+    if not properties or (bucket and "=" in bucket and bucket.partition("=")[0] in _PROPERTY_NAMES):
         raise click.UsageError("name a bucket and what to change, such as: carts r=2")
-    return bucket, tuple(f"ttl={in_seconds(text[4:])}" if text.startswith("ttl=") else text for text in properties)
+    return bucket, tuple(
+        f"ttl={duration_in_seconds(text[4:])}" if text.startswith("ttl=") else text for text in properties
+    )
 
 
 def _wait_for_every_member(link: ClusterLink, version: int) -> None:
@@ -242,7 +248,7 @@ def send_bucket_change(link: ClusterLink, command: list[bytes | str], patient: b
     )
 
 
-def _print_all(document: dict[str, Any], configured: Mapping[str, Any]) -> None:
+def _print_buckets(document: dict[str, Any], configured: Mapping[str, Any]) -> None:
     lines = []
     for name, found in document.items():
         properties = " ".join(property_texts(configured[name])) if name in configured else "defaults"
@@ -250,7 +256,7 @@ def _print_all(document: dict[str, Any], configured: Mapping[str, Any]) -> None:
     click.echo("\n".join(lines) or "no bucket holds keys or has properties; all have the cluster's defaults")
 
 
-def _print(document: dict[str, Any]) -> None:
+def _print_properties(document: dict[str, Any]) -> None:
     click.echo("\n".join(property_texts(document)))
     if "becomes" in document:
         becomes = quorum_text(document["becomes"])
@@ -259,8 +265,8 @@ def _print(document: dict[str, Any]) -> None:
 
 def property_texts(document: Mapping[str, Any]) -> list[str]:
     """Format the properties in `document` as `bucket set` takes them: ["n=3", "w=each"]."""
-    found = {name: value for name, value in document.items() if name in _PROPERTIES}
+    found = {name: value for name, value in document.items() if name in _PROPERTY_NAMES}
     found |= {name: str(value).lower() for name, value in found.items() if isinstance(value, bool)}
     if document.get("every_region"):
-        found["w"] = EACH
+        found["w"] = W_EACH_REGION
     return [f"{name}={text}" for name, text in found.items() if text is not None]

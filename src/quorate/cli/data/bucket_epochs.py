@@ -71,8 +71,8 @@ def delete_command(bucket: str, force: bool, yes: bool, cluster: Cluster, as_jso
     its properties. Nodes free the disk space in the background. An empty bucket gives a warning, and exit code 0.
     """
     name = bucket_bytes(bucket)
-    _confirm(f"Delete all keys of bucket '{bucket}'?", name, cluster, yes, as_json)
-    _decide(["KV.DROP", name, *["FORCE"] * force], f"deleted all keys of {bucket}", cluster, as_json)
+    _confirm_for_bucket(f"Delete all keys of bucket '{bucket}'?", name, cluster, yes, as_json)
+    _send_and_report(["KV.DROP", name, *["FORCE"] * force], f"deleted all keys of {bucket}", cluster, as_json)
 
 
 @click.command("rollback", epilog="\b\nExamples:\n  quorate bucket rollback prices\n  quorate bucket rollback --all")
@@ -86,7 +86,7 @@ def rollback_command(bucket: str | None, every: bool, force: bool, cluster: Clus
     `bucket load` and `restore --replace` swap. The keys that are live now are kept, so a second rollback undoes this.
     """
     command: list[bytes | str] = ["KV.SWAP", "ROLLBACK", _chosen_bucket(bucket, every), *["FORCE"] * force]
-    _decide(command, f"rolled back {bucket or 'all buckets'}", cluster, as_json)
+    _send_and_report(command, f"rolled back {bucket or 'all buckets'}", cluster, as_json)
 
 
 @click.command("prune", epilog="\b\nExample:\n  quorate bucket prune prices --yes")
@@ -98,8 +98,8 @@ def prune_command(bucket: str | None, every: bool, yes: bool, cluster: Cluster, 
     """Free the space of the keys that BUCKET keeps for a rollback."""
     name = _chosen_bucket(bucket, every)
     command: list[bytes | str] = ["KV.SWAP", "PRUNE", name]
-    _confirm("A rollback will no longer be possible. Continue?", name, cluster, yes, as_json)
-    _decide(command, f"deleted the previous keys of {bucket or 'all buckets'}", cluster, as_json)
+    _confirm_for_bucket("A rollback will no longer be possible. Continue?", name, cluster, yes, as_json)
+    _send_and_report(command, f"deleted the previous keys of {bucket or 'all buckets'}", cluster, as_json)
 
 
 def _chosen_bucket(bucket: str | None, every: bool) -> bytes:
@@ -108,7 +108,7 @@ def _chosen_bucket(bucket: str | None, every: bool) -> bytes:
     return ALL_BUCKETS if bucket is None else bucket_bytes(bucket)
 
 
-def _confirm(question: str, bucket: bytes, cluster: Cluster, yes: bool, as_json: bool) -> None:
+def _confirm_for_bucket(question: str, bucket: bytes, cluster: Cluster, yes: bool, as_json: bool) -> None:
     check_can_confirm(yes, as_json)
     if bucket != ALL_BUCKETS:
         with cluster.link() as link:
@@ -117,7 +117,7 @@ def _confirm(question: str, bucket: bytes, cluster: Cluster, yes: bool, as_json:
         confirm(question)
 
 
-def _decide(command: list[bytes | str], text: str, cluster: Cluster, as_json: bool) -> None:
+def _send_and_report(command: list[bytes | str], text: str, cluster: Cluster, as_json: bool) -> None:
     decision = cluster.document(*command, write=True)
     if command[1] != "PRUNE":
         warn_of_unreached(decision)

@@ -29,7 +29,7 @@ from quorate.cli.data.bucket_epochs import force_option, staged_replacement
 from quorate.cli.import_export.bulk_client import BucketSink, ClusterAccess
 from quorate.cli.import_export.commands import announce_trimming, concurrency_option, open_any_rows, patience_option
 from quorate.cli.import_export.csv_header import Layout
-from quorate.cli.import_export.export_format import COLLECTION_TYPES
+from quorate.cli.import_export.export_format import COLLECTION_TYPE_PREFIX
 from quorate.cli.import_export.importer import BATCH_BYTES_MAX, Importer
 from quorate.cli.import_export.journal import Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
@@ -41,11 +41,11 @@ from quorate.dynamo.versions.actor import EPOCH_BITS
 from quorate.metadata.table_names import BUCKET_PREFIX
 
 VERIFY_BATCH_ROWS = 2_048
-UNCHANGED = "The bucket is unchanged"
+UNCHANGED_MESSAGE = "The bucket is unchanged"
 _SUMMARY_TEXT = "loaded {rows} rows into {bucket} in {seconds} s"
-VALUE_BYTES_MAX: Final = 64 * KIB
-PUT_KEYS_MAX: Final = 100_000
-BLOCKS_AT_ONCE: Final = 8
+BLOCK_VALUE_BYTES_MAX: Final = 64 * KIB
+SINGLE_PUT_KEYS_MAX: Final = 100_000
+CONCURRENT_BLOCKS_MAX: Final = 8
 
 
 @click.command(
@@ -92,11 +92,11 @@ def load_command(
     async def load(staged: int, opener: _FileOpener) -> int:
         patience = RetryWindow(patience_s)
         async with ClusterAccess(*cluster, patience.attempt_ms) as access:
-            sink, blocks = BucketSink(access, name, staged), LoadBlocks(access, name, staged, patience)
-            loader = _Loader(sink, blocks, patience, concurrency, opener)
+            sink, blocks = BucketSink(access, name, staged), BlockLoader(access, name, staged, patience)
+            loader = _BucketLoader(sink, blocks, patience, concurrency, opener)
             count = sum([await loader.store(file) for file in files])
             if not (count or allow_empty):
-                raise CallerError(f"the files have no rows. {UNCHANGED}. To empty it, add --allow-empty")
+                raise CallerError(f"the files have no rows. {UNCHANGED_MESSAGE}. To empty it, add --allow-empty")
             await loader.verify(files)
             return count
 
@@ -116,7 +116,7 @@ class _FileOpener:
     key_field: str | None
     layout: Layout
     pipes: ExitStack
-    _copies: dict[Path, BinaryIO] = field(default_factory=dict)
+    _copies_of_pipes: dict[Path, BinaryIO] = field(default_factory=dict)
 
     @contextmanager
     def rows(self, file: Path) -> Iterator[tuple[Rows, int]]:
@@ -125,24 +125,24 @@ class _FileOpener:
             try:
                 if file != STDIN and file.is_file():
                     source = stack.enter_context(open_import_file(file, self.layout))
-                elif file in self._copies:
-                    source = self._copies[file]
+                elif file in self._copies_of_pipes:
+                    source = self._copies_of_pipes[file]
                 else:
-                    source = self._copies[file] = self.pipes.enter_context(open_import_file(file, self.layout))
+                    source = self._copies_of_pipes[file] = self.pipes.enter_context(open_import_file(file, self.layout))
                 if self.table is None:
                     rows = open_any_rows(file, source, self.key_field, self.layout)
                 else:
                     rows = self.table.rows_to_load(file, source, self.key_field)
                 announce_trimming(rows)
             except CallerError as error:
-                raise CallerError(f"{error}. {UNCHANGED}") from None
+                raise CallerError(f"{error}. {UNCHANGED_MESSAGE}") from None
             yield rows, size_of(source)
 
 
 @dataclass
-class _Loader:
+class _BucketLoader:
     sink: BucketSink
-    blocks: LoadBlocks
+    blocks: BlockLoader
     patience: RetryWindow
     concurrency: int
     opener: _FileOpener
@@ -160,7 +160,7 @@ class _Loader:
             def on_progress(progress: Progress) -> None:
                 if progress.rejected:
                     first = json.loads(journal.rejects_path.read_bytes().splitlines()[0])
-                    raise CallerError(f"{file}, line {first['line']}: {first['reason']}. {UNCHANGED}")
+                    raise CallerError(f"{file}, line {first['line']}: {first['reason']}. {UNCHANGED_MESSAGE}")
                 bar(progress.offset, f"{file.name}: {progress.imported} rows")
 
             in_bulk = self.blocks.store
@@ -172,7 +172,7 @@ class _Loader:
         differing: dict[bytes, str] = {}
         for file in files:
             with self.opener.rows(file) as (rows, size), progress_bar(size) as bar:
-                for batch in _batches(rows):
+                for batch in _batches_to_verify(rows):
                     lines = await self._differing_lines(batch)
                     for row in batch:
                         differing.pop(row.key, None)
@@ -181,7 +181,9 @@ class _Loader:
                     bar(rows.offset, f"{file.name}: verifying")
         if differing:
             first = next(iter(differing.values()))
-            raise CallerError(f"{len(differing)} rows could not be verified, beginning with {first}. {UNCHANGED}")
+            raise CallerError(
+                f"{len(differing)} rows could not be verified, beginning with {first}. {UNCHANGED_MESSAGE}"
+            )
 
     async def _differing_lines(self, batch: list[Row]) -> set[int]:
         remaining, lines = iter(await self.blocks.unconfirmed_rows(batch)), set[int]()
@@ -197,11 +199,11 @@ class _Loader:
         # One matching sibling is enough, because some buckets keep only one. A collection only has to exist, because
         # the cluster may encode it differently.
         return not live or any(
-            value.data in found or (found and value.content_type.startswith(COLLECTION_TYPES)) for value in live
+            value.data in found or (found and value.content_type.startswith(COLLECTION_TYPE_PREFIX)) for value in live
         )
 
 
-def _batches(rows: Rows) -> Iterator[list[Row]]:
+def _batches_to_verify(rows: Rows) -> Iterator[list[Row]]:
     batch: list[Row] = []
     begin = rows.offset
     for row in rows:
@@ -213,7 +215,7 @@ def _batches(rows: Rows) -> Iterator[list[Row]]:
     yield batch
 
 
-class LoadBlocks:
+class BlockLoader:
     """Writes and verifies rows with one small value in blocks of many rows, which is faster than single puts.
 
     Collections, siblings and large values are written with single puts. A block cannot overwrite such a put, so later
@@ -224,33 +226,33 @@ class LoadBlocks:
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int, patience: RetryWindow) -> None:
         self._calls = access.calls
         self._bucket = bucket
-        self._staged = b"%d" % staged
+        self._staged_epoch = b"%d" % staged
         self._retry_window = patience
         self._load_id = b"%d" % secrets.randbits(EPOCH_BITS)
-        self._requests = count(1)
-        self._room = asyncio.Semaphore(BLOCKS_AT_ONCE)
-        self._put_keys: set[bytes] = set()
-        self._stores = self._checks = True
+        self._request_numbers = count(1)
+        self._concurrency_limit = asyncio.Semaphore(CONCURRENT_BLOCKS_MAX)
+        self._single_put_keys: set[bytes] = set()
+        self._stores_in_blocks = self._checks_in_blocks = True
         """Whether blocks are still used for storing and for checking rows, instead of single puts and gets."""
 
     async def store(self, batch: list[Row | Rejected]) -> list[Row | Rejected]:
         """Store the eligible rows of `batch` in blocks, and return the other rows. Raises `QuorateError`."""
-        if not self._stores:
+        if not self._stores_in_blocks:
             return batch
         rows, now_ms = [row for row in batch if isinstance(row, Row)], time.time() * 1000
-        self._put_keys.update([row.key for row in rows if not _is_plain(row, now_ms)])
-        last = {row.key: row for row in rows if row.key not in self._put_keys}
-        if not all(await asyncio.gather(*map(self._store_block, self._blocks(list(last.values()))))):
-            self._stores = False
+        self._single_put_keys.update([row.key for row in rows if not _fits_in_block(row, now_ms)])
+        last = {row.key: row for row in rows if row.key not in self._single_put_keys}
+        if not all(await asyncio.gather(*map(self._store_block, self._split_into_blocks(list(last.values()))))):
+            self._stores_in_blocks = False
             return batch
-        self._stores = len(self._put_keys) <= PUT_KEYS_MAX
+        self._stores_in_blocks = len(self._single_put_keys) <= SINGLE_PUT_KEYS_MAX
         return [row for row in batch if isinstance(row, Rejected) or row.key not in last]
 
     async def unconfirmed_rows(self, rows: list[Row]) -> list[Row]:
         """Read `rows` back in blocks, and return those that must be checked one by one. Raises `QuorateError`."""
         now_ms = time.time() * 1000
-        plain = [row for row in rows if self._checks and _is_plain(row, now_ms)]
-        found = await asyncio.gather(*map(self._verify_block, self._blocks(plain)))
+        plain = [row for row in rows if self._checks_in_blocks and _fits_in_block(row, now_ms)]
+        found = await asyncio.gather(*map(self._verify_block, self._split_into_blocks(plain)))
         confirmed = {row.line for block in found for row in block}
         return [row for row in rows if row.line not in confirmed]
 
@@ -259,14 +261,16 @@ class LoadBlocks:
             [(row.key, one.data, one.content_type.encode(), one.expires_ms) for row in block for one in row.values]
         )
         # Each attempt gets a new request number, because the node gives its records new timestamps.
-        reply = await self._send_block(b"ROWS", block, lambda: [self._load_id, b"%d" % next(self._requests), packed])
+        reply = await self._send_block(
+            b"ROWS", block, lambda: [self._load_id, b"%d" % next(self._request_numbers), packed]
+        )
         return reply is not None and not reply.get("missed")
 
     async def _verify_block(self, block: list[Row]) -> list[Row]:
         packed = msgspec.msgpack.encode([(row.key, xxh3_64_intdigest(row.values[0].data)) for row in block])
         reply = await self._send_block(b"CHECK", block, lambda: [packed])
         if reply is None:
-            self._checks = False
+            self._checks_in_blocks = False
             return []
         differing = set(reply["differing"])
         return [row for place, row in enumerate(block) if place not in differing]
@@ -275,24 +279,24 @@ class LoadBlocks:
         """Send `block` to a replica of its first key. Return the reply, or None if the node refused the block."""
 
         async def attempt() -> Any:
-            payload = encode(b"KV.RESTORE", action, self._bucket, self._staged, *arguments())
-            command = Command("KV.RESTORE", payload, bytes, Safety.ONCE, self._slot(block[0]))
+            payload = encode(b"KV.RESTORE", action, self._bucket, self._staged_epoch, *arguments())
+            command = Command("KV.RESTORE", payload, bytes, Safety.ONCE, self._slot_of(block[0]))
             try:
                 return json.loads(await self._calls.execute(command, self._bucket, None))
             except CallerError:
                 return None
 
-        async with self._room:
+        async with self._concurrency_limit:
             return await self._retry_window.call(attempt)
 
-    def _slot(self, row: Row) -> int:
+    def _slot_of(self, row: Row) -> int:
         return slot_of_name(canonical_name(self._bucket, row.key))
 
-    def _blocks(self, rows: Sequence[Row]) -> Iterator[list[Row]]:
+    def _split_into_blocks(self, rows: Sequence[Row]) -> Iterator[list[Row]]:
         """Split `rows` into blocks, sorted by slot, because neighbouring slots have the same replicas."""
         block: list[Row] = []
         size_bytes = 0
-        for row in sorted(rows, key=self._slot):
+        for row in sorted(rows, key=self._slot_of):
             block.append(row)
             size_bytes += len(row.key) + len(row.values[0].data)
             if len(block) == BLOCK_RECORDS_MAX or size_bytes >= BLOCK_BYTES_MAX:
@@ -302,8 +306,8 @@ class LoadBlocks:
             yield block
 
 
-def _is_plain(row: Row, now_ms: float) -> bool:
+def _fits_in_block(row: Row, now_ms: float) -> bool:
     value = row.values[0]
-    is_small = len(row.values) == 1 and len(value.data) <= VALUE_BYTES_MAX
+    is_small = len(row.values) == 1 and len(value.data) <= BLOCK_VALUE_BYTES_MAX
     lives = not value.expires_ms or value.expires_ms > now_ms
-    return is_small and lives and not value.members_before and not value.content_type.startswith(COLLECTION_TYPES)
+    return is_small and lives and not value.members_before and not value.content_type.startswith(COLLECTION_TYPE_PREFIX)

@@ -10,13 +10,13 @@ import click
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import LIST_PAGE_KEYS_MAX
-from quorate.cli.common.options import LocalPath, bucket_bytes, partial_option, warn_of_gaps, write_bytes
+from quorate.cli.common.options import LocalPath, bucket_bytes, partial_option, warn_of_partial_result, write_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import show_document
 from quorate.client.asynchronous_indexes import unrepeated
-from quorate.interface.feeds import NOW, POLL_MS, WAIT_MS_MAX, Repeats
+from quorate.interface.feeds import NOW, POLL_MS, WAIT_MS_MAX, DuplicateFilter
 from quorate.server.directory.json_files import raise_os_errors_as
 
 RETRY_WINDOW_MS = 10_000
@@ -67,7 +67,7 @@ def watch_command(
     """
     command: list[bytes | str | int] = ["KV.CHANGES", bucket_bytes(bucket), "LIMIT", LIST_PAGE_KEYS_MAX]
     command += ["PARTIAL", "CURSOR"] if partial else ["CURSOR"]
-    cursor, repeats, more = _read_cursor_file(cursor_file) or (b"" if every else NOW.encode()), Repeats(), True
+    cursor, repeats, more = _read_cursor_file(cursor_file) or (b"" if every else NOW.encode()), DuplicateFilter(), True
     wait: list[str | int] = [] if once else ["WAIT", WAIT_MS_MAX]
     with cluster.link(patience_ms=RETRY_WINDOW_MS) as link:
         while more or not once:
@@ -80,14 +80,14 @@ def watch_command(
                 wait = []  # Quorate 0.10 does not know WAIT.
                 continue
             if mark[:1] == [1] and not link.incomplete:
-                warn_of_gaps()
+                warn_of_partial_result()
             link.incomplete = mark[:1] == [1]
-            write_bytes(b"".join([_line(row, as_json) for row in unrepeated(rows, repeats)]))
+            write_bytes(b"".join([_format_change(row, as_json) for row in unrepeated(rows, repeats)]))
             if cursor_file is not None:
                 _write_cursor_file(cursor_file, cursor)
 
 
-def _line(row: list[Any], as_json: bool) -> bytes:
+def _format_change(row: list[Any], as_json: bool) -> bytes:
     key, event, got, *_ = row
     return json_line(entry_fields(key, got, event=event.decode())) if as_json else b"%b %b" % (event, key_line(key))
 

@@ -8,13 +8,13 @@ from typing import Any
 import click
 
 from quorate.base.errors import CallerError, Unavailable
-from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_gaps, write_bytes
+from quorate.cli.common.options import bucket_bytes, partial_option, warn_of_partial_result, write_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.output.json_values import entry_fields, json_line, key_line
 from quorate.cli.output.tables import progress_bar, show_document, show_line, show_table
 
-POLL_S = 0.2
+POLL_INTERVAL_S = 0.2
 COUNTED_MAX = 10_000
 """`index list` stops counting at this many entries, because counting reads every entry's key with a quorum."""
 
@@ -57,9 +57,9 @@ def create_command(
             with progress_bar(1, time_left=True) as show:
                 while (index := _find_index(document, name))["state"] != "ready":
                     show(index["progress"], f"building {name}")
-                    time.sleep(POLL_S)
+                    time.sleep(POLL_INTERVAL_S)
                     document = link.document("KV.INDEX", "LIST", stored)
-    show_document(document, as_json, _print)
+    show_document(document, as_json, _print_indexes)
 
 
 @index_command.command("drop", epilog="\b\nExample:\n  quorate index drop users by_city")
@@ -71,7 +71,7 @@ def drop_command(bucket: str, name: str, cluster: Cluster, as_json: bool) -> Non
     stored = bucket_bytes(bucket)
     with cluster.link() as link:
         _find_index(link.document("KV.INDEX", "LIST", stored), name)
-        show_document(link.document("KV.INDEX", "DROP", stored, name, write=True), as_json, _print)
+        show_document(link.document("KV.INDEX", "DROP", stored, name, write=True), as_json, _print_indexes)
 
 
 @index_command.command("list", epilog="\b\nExample:\n  quorate index list users")
@@ -85,7 +85,7 @@ def list_command(bucket: str, count_all: bool, cluster: Cluster, as_json: bool) 
         document = link.document("KV.INDEX", "LIST", stored)
         for index in document["indexes"]:
             index["entries"], index["more_entries"] = _count_entries(link, stored, index["name"], count_all)
-    show_document(document, as_json, _print)
+    show_document(document, as_json, _print_indexes)
 
 
 def _count_entries(link: Link, bucket: bytes, name: str, count_all: bool) -> tuple[int | None, bool]:
@@ -139,7 +139,7 @@ def query_command(
                 b"".join([json_line(entry_fields(*entry)) if as_json else key_line(entry) for entry in entries])
             )
         if link.incomplete:
-            warn_of_gaps()
+            warn_of_partial_result()
 
 
 def _find_index(document: dict[str, Any], name: str) -> dict[str, Any]:
@@ -149,7 +149,7 @@ def _find_index(document: dict[str, Any], name: str) -> dict[str, Any]:
     raise CallerError(f"the bucket has no index '{name}'. `quorate index list` lists its indexes")
 
 
-def _print(document: dict[str, Any]) -> None:
+def _print_indexes(document: dict[str, Any]) -> None:
     if not document["indexes"]:
         show_line("The bucket has no indexes.")
         return

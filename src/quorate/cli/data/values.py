@@ -17,7 +17,7 @@ import click
 from quorate.base.errors import CallerError, ConditionNotMet
 from quorate.base.keyspace import canonical_name, check_tag, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX
-from quorate.base.plain_text import operands, printable
+from quorate.base.plain_text import printable, quote_operands
 from quorate.cli.common.options import Duration, bucket_bytes, key_bytes, timeout_option, write_bytes
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import OK, SIBLINGS, NotFound
@@ -93,7 +93,7 @@ def put_command(
         raise click.UsageError("give either a VALUE or --file")
     body = _read_value(source) if source is not None else (value or "").encode("utf-8", "surrogateescape")
     name, condition = _canonical_key_name(bucket, key), "ABSENT" if if_absent else if_context
-    content_type = content_type or _guess_type(body, source)
+    content_type = content_type or _guess_content_type(body, source)
     options = _option_arguments(CTX=context, IF=condition, W=w, TTL=ttl, TYPE=content_type, TIMEOUT=timeout_ms)
     with cluster.link(patience_ms=timeout_ms) as link:
         reply = link.command("KV.PUT", name, body, *options, *["STRICT"] * strict, write=True)
@@ -124,7 +124,7 @@ def get_command(
     if len(rows) > 1:
         siblings = [sibling_fields(row) for row in rows]
         _print_json({"bucket": bucket, "key": key, "context": context, "siblings": siblings})
-        words = operands(bucket, key, "MERGED")
+        words = quote_operands(bucket, key, "MERGED")
         words = f"--context CONTEXT {words}" if words.startswith("-- ") else f"{words} --context CONTEXT"
         click.echo(f"{len(rows)} concurrent values; resolve them with: quorate put {words}", err=True)
         return SIBLINGS
@@ -205,14 +205,16 @@ def keys_command(
 
     They are in no particular order, unless --prefix contains a {tag}.
     """
-    listing = _listing(bucket_bytes(bucket), prefix, start, stop, reverse) + _option_arguments(TIMEOUT=timeout_ms)
+    listing = _listing_command(bucket_bytes(bucket), prefix, start, stop, reverse) + _option_arguments(
+        TIMEOUT=timeout_ms
+    )
     with cluster.link(patience_ms=timeout_ms) as link:
         for page, _ in link.pages(listing, limit):
             keys = [split_name(key)[1] for key in page] if listing[0] == "KV.RANGE" else page
             write_bytes(b"".join(json_line(key_fields(key)) if as_json else key_line(key) for key in keys))
 
 
-def _listing(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:
+def _listing_command(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:
     begin, first, last = [text.encode("utf-8", "surrogateescape") for text in (prefix, start, stop)]
     if not (first or last or reverse):
         return ["KV.KEYS", bucket, *_option_arguments(PREFIX=begin or None)]
@@ -258,7 +260,7 @@ def _read_value(source: IO[bytes]) -> bytes:
     return body
 
 
-def _guess_type(body: bytes, source: IO[bytes] | None) -> str:
+def _guess_content_type(body: bytes, source: IO[bytes] | None) -> str:
     if source is not None:
         guessed, _ = mimetypes.guess_type(Path(source.name).name)
         if guessed:

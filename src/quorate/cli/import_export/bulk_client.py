@@ -19,7 +19,13 @@ from quorate.client.calls.asynchronous import AsyncCalls
 from quorate.client.wire import commands
 from quorate.client.wire.protocol import Command, Safety, encode
 
-_COUNTS = {"hash": b"HLEN", "list": b"LLEN", "set": b"SCARD", "sorted-set": b"ZCARD", "stream": b"XLEN"}
+_LENGTH_COMMANDS_BY_TYPE = {
+    "hash": b"HLEN",
+    "list": b"LLEN",
+    "set": b"SCARD",
+    "sorted-set": b"ZCARD",
+    "stream": b"XLEN",
+}
 _MEMBERS_MISSING_TEXT = (
     "the key has fewer members than were imported: it has expired, or clients have removed members or replaced it. "
     "Import the whole collection again to replace it"
@@ -32,7 +38,7 @@ _UNKNOWN_TO_OLD_NODES = (
 )
 
 
-class OldNode(QuorateError):
+class NodeTooOld(QuorateError):
     """A node is too old for this command.
 
     This is not a `CallerError`, because an import would then reject the current row and continue, instead of stopping.
@@ -41,13 +47,13 @@ class OldNode(QuorateError):
 
 @contextmanager
 def old_nodes_refused() -> Iterator[None]:
-    """Raise `OldNode` if a node does not understand a request. Continuing without it would give keys wrong TTLs."""
+    """Raise `NodeTooOld` if a node does not understand a request. Continuing without it would give keys wrong TTLs."""
     try:
         yield
     except CallerError as error:
         if code_of(error) not in _UNKNOWN_TO_OLD_NODES:
             raise
-        raise OldNode(
+        raise NodeTooOld(
             f"a node is older than Quorate 0.10 ({error}). Upgrade the cluster, or use the `quorate` of its release"
         ) from None
 
@@ -107,7 +113,7 @@ class BucketSource:
             with old_nodes_refused():
                 following, rows, *_ = await self.access.calls.execute(command, self.bucket, None)
         # Fall back to listing only the keys, which is faster and works with every release.
-        except (OldNode, Unavailable):
+        except (NodeTooOld, Unavailable):
             keys, cursor = await self.access.bucket(self.bucket).keys_page("", LIST_PAGE_KEYS_MAX, cursor)
             return [(key, []) for key in keys], cursor
         self._last_key = rows[-1][0] if rows else self._last_key
@@ -133,7 +139,7 @@ class BucketSink:
     """Writes imported rows to a bucket, or to the `staged` epoch that will later replace the bucket's keys."""
 
     def __init__(self, access: ClusterAccess, bucket: bytes, staged: int = 0) -> None:
-        self._staged = staged
+        self._staged_epoch = staged
         self._calls = access.calls
         self._bucket = bucket
 
@@ -145,11 +151,11 @@ class BucketSink:
         """
         with old_nodes_refused():
             if not value.members_before:
-                return await self._put(key, value, operation, context, age_ms)
+                return await self._send_put(key, value, operation, context, age_ms)
             await self._put_part(key, value, context, is_retry=bool(age_ms))
             return ""
 
-    async def _put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
+    async def _send_put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
         command = commands.put_command(
             self._bucket, key, value.data, operation, context, None, None, value.content_type, None, False
         )
@@ -164,27 +170,29 @@ class BucketSink:
         """Add `part` to the collection at `key`. `context` is that of the first part, or empty if that part was in
         another file."""
         words = [b"%d" % part.members_before, part.content_type.encode(), part.data, *_expiry_option(part.expires_ms)]
-        if is_retry and not self._staged:  # A staged bucket needs no check, because clients cannot write to it.
+        if is_retry and not self._staged_epoch:  # A staged bucket needs no check, because clients cannot write to it.
             words.append(b"RETRY")
         if context:
             words += [b"CTX", context.encode()]
         command = _key_command(b"KV.PUTPART", self._bucket, key, bytes, *words)
         command.safety = Safety.ONCE  # The importer retries this write itself, with the checks that a retry needs.
         reply = await self._calls.execute(self._with_staged_epoch(command), self._bucket, None)
-        if not (context and reply == b"OK") and not self._staged:
+        if not (context and reply == b"OK") and not self._staged_epoch:
             await self._require_members(key, part)
 
     async def _require_members(self, key: bytes, part: Value) -> None:
         """Raise `CallerError` if the collection has fewer members than `part` and the earlier parts together."""
         kind = part.content_type.removeprefix("application/vnd.quorate.").removesuffix("+json")
-        if kind not in _COUNTS:
+        if kind not in _LENGTH_COMMANDS_BY_TYPE:
             return
         document = json.loads(part.data)
         # Each part of a stream repeats the stream's header, which counts as one member.
         added = len(document.get("entries", ()) if kind == "stream" else document)
         wanted = added + part.members_before // (2 if kind == "stream" else 1)
         try:
-            size = await self._calls.execute(_key_command(_COUNTS[kind], self._bucket, key, int), self._bucket, None)
+            size = await self._calls.execute(
+                _key_command(_LENGTH_COMMANDS_BY_TYPE[kind], self._bucket, key, int), self._bucket, None
+            )
         except Unavailable as error:
             raise OutcomeUnknown(
                 f"this part of the collection is stored, but the key cannot be read back: {error}"
@@ -196,7 +204,7 @@ class BucketSink:
         return 1000 * int((await Bucket(self._calls, self._bucket, None).properties())["ttl"])
 
     async def exists(self, key: bytes) -> bool:
-        if self._staged:
+        if self._staged_epoch:
             return bool(await self.values(key))
         return bool(await self._calls.execute(_key_command(b"EXISTS", self._bucket, key, int), self._bucket, None))
 
@@ -212,7 +220,7 @@ class BucketSink:
         return [sibling[0] for sibling in siblings]
 
     def _with_staged_epoch(self, command: Command) -> Command:
-        return _with_arguments(command, b"STAGED", b"%d" % self._staged) if self._staged else command
+        return _with_arguments(command, b"STAGED", b"%d" % self._staged_epoch) if self._staged_epoch else command
 
 
 def _expiry_option(expires_ms: int | None) -> list[bytes]:

@@ -20,7 +20,7 @@ from quorate.base.errors import CallerError, Unavailable
 from quorate.base.plain_text import printable, printable_json
 from quorate.cli.common.options import Duration, LocalPath, bucket_bytes
 from quorate.cli.common.retry import RETRY_S_DEFAULT, RetryWindow
-from quorate.cli.connections.bucket_names import has_properties, unknown_bucket
+from quorate.cli.connections.bucket_names import has_properties, unknown_bucket_message
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import ERROR, OK, NotFound
 from quorate.cli.import_export.bulk_client import BucketSink, BucketSource, ClusterAccess
@@ -38,23 +38,23 @@ from quorate.cli.import_export.exporter import (
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT, CONCURRENCY_MAX, Importer
 from quorate.cli.import_export.journal import (
     REJECTS_SHOWN_MAX,
+    ImportSettings,
     Journal,
     Progress,
     RedisTls,
-    Settings,
     check_output_paths,
     fingerprint,
 )
 from quorate.cli.import_export.rows import CsvRows, ExportRows, Rows, open_rows
 from quorate.cli.import_export.s3 import PathOrS3, download_temporarily, size_or_none, upload_on_exit
-from quorate.cli.import_export.saved_files import STDIN, files_read, layout_options, open_import_file, size_of
+from quorate.cli.import_export.saved_files import STDIN, input_files_of, layout_options, open_import_file, size_of
 from quorate.cli.import_export.table_rows import TableTarget, renew_streams
 from quorate.cli.output.tables import progress_bar
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.server.backups.object_store import ObjectStore
 
 REDIS_SCHEMES = ("redis://", "rediss://", "valkey://", "valkeys://")
-_NO_TTL = (
+_NO_TTL_WARNING = (
     "The bucket has no ttl, so values that had their bucket's ttl keep their expiry, and writes will not renew it. To "
     "avoid that, set the ttl and import again"
 )
@@ -124,7 +124,7 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
     """
     key_field, layout, bucket_ttl = [options.pop(name) for name in ("key_field", "layout", "bucket_ttl")]
     tls = RedisTls(*[options.pop(f"redis_{name}") for name in RedisTls._fields])
-    settings = Settings(**options)
+    settings = ImportSettings(**options)
     if tls.key and not tls.certificate:
         raise click.UsageError("--redis-key needs --redis-certificate. Add it")
     if bucket.lower().startswith(REDIS_SCHEMES):
@@ -168,12 +168,12 @@ def _import_rows(
     bucket: str,
     key_field: str | None,
     bucket_ttl: bool | None,
-    settings: Settings,
+    settings: ImportSettings,
     as_json: bool,
 ) -> int:
     cluster, concurrency, patience_s, restart, *_ = settings
     journal_path, rejects_path = settings.journal_and_report_paths(_journal_base_path(file))
-    check_output_paths(journal_path, rejects_path, files_read(file))
+    check_output_paths(journal_path, rejects_path, input_files_of(file))
     name, patience, began = bucket_bytes(bucket), RetryWindow(patience_s), time.monotonic()
 
     async def run() -> Progress:
@@ -187,18 +187,18 @@ def _import_rows(
                 await _announce_ttl(access, name, file)
             if journal.progress is not wanted:
                 click.echo(f"resuming after line {journal.progress.line} ({journal_path})", err=True)
-            with _bar(size_of(source)) as on_progress, _report_progress_on_error(journal):
+            with _import_progress_bar(size_of(source)) as on_progress, _report_progress_on_error(journal):
                 importer = Importer(rows, BucketSink(access, name), journal, patience, concurrency, on_progress)
                 await importer.run()
             if importer.lacks_ttl:
-                click.echo(_NO_TTL, err=True)
+                click.echo(_NO_TTL_WARNING, err=True)
         return journal.progress
 
     progress = asyncio.run(run())
     if isinstance(rows, ExportRows):
         renew_streams([name], cluster)
     journal_path.unlink(missing_ok=True)
-    _summarise(progress, time.monotonic() - began, patience.retries, rejects_path, as_json)
+    _print_import_summary(progress, time.monotonic() - began, patience.retries, rejects_path, as_json)
     return ERROR if progress.rejected else OK
 
 
@@ -272,7 +272,7 @@ def export_command(
     file = None if isinstance(file, Path) and names_stdout(file) else file
     local = upload_on_exit(file) if isinstance(file, ObjectStore) else contextlib.nullcontext(file)
     with local as path, open_output(path) as out:
-        count = asyncio.run(_export(cluster, name, out, is_stream(path), accepts_partial, concurrency, patience))
+        count = asyncio.run(_export_bucket(cluster, name, out, is_stream(path), accepts_partial, concurrency, patience))
         if not (count or allow_empty):
             with cluster.link() as link:
                 _check_empty_export(link, name, file)
@@ -290,7 +290,7 @@ def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | No
     if bucket.startswith(BUCKET_PREFIX):  # Even an empty DynamoDB table has one key, which holds its description.
         raise NotFound("nothing was exported: the table does not exist. Check its name")
     if not has_properties(link, bucket):
-        raise NotFound(f"nothing was exported: {unknown_bucket(bucket)}, or add --allow-empty")
+        raise NotFound(f"nothing was exported: {unknown_bucket_message(bucket)}, or add --allow-empty")
     problem = f"bucket '{printable(bucket)}' has no keys"
     if isinstance(file, ObjectStore):
         replaces = bool(size_or_none(file, ""))
@@ -301,7 +301,7 @@ def _check_empty_export(link: Link, bucket: bytes, file: Path | ObjectStore | No
     click.echo(f"warning: {problem}", err=True)
 
 
-async def _export(
+async def _export_bucket(
     cluster: Cluster,
     name: bytes,
     out: BinaryIO,
@@ -342,7 +342,7 @@ async def _export(
 
 
 @contextlib.contextmanager
-def _bar(total_bytes: int) -> Iterator[Callable[[Progress], None]]:
+def _import_progress_bar(total_bytes: int) -> Iterator[Callable[[Progress], None]]:
     began: list[Any] = []
     with progress_bar(total_bytes, time_left=True) as show_bar:
 
@@ -356,7 +356,7 @@ def _bar(total_bytes: int) -> Iterator[Callable[[Progress], None]]:
         yield show
 
 
-def _summarise(progress: Progress, seconds: float, retries: int, rejects_path: Path, as_json: bool) -> None:
+def _print_import_summary(progress: Progress, seconds: float, retries: int, rejects_path: Path, as_json: bool) -> None:
     if as_json:
         document = {
             "imported": progress.imported,

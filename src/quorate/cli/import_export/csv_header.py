@@ -16,7 +16,7 @@ from quorate.base.errors import CallerError
 HEAD_BYTES_MAX = 1024 * 1024
 TITLE_ROWS_MAX = 30
 DELIMITERS = ",;\t|"
-_SEP_LINE = re.compile(rb'"?sep=([^\r\n"\x80-\xff])"?[,;\t]*\s*', re.IGNORECASE)
+_SEPARATOR_LINE_PATTERN = re.compile(rb'"?sep=([^\r\n"\x80-\xff])"?[,;\t]*\s*', re.IGNORECASE)
 
 
 class Layout(NamedTuple):
@@ -46,7 +46,7 @@ class Header(NamedTuple):
 def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     """Find the header in `head`, the beginning of a file. Raises `CallerError` unless there is exactly one."""
     lines = head.splitlines(keepends=True)
-    declared = _SEP_LINE.fullmatch(lines[0]) if lines else None
+    declared = _SEPARATOR_LINE_PATTERN.fullmatch(lines[0]) if lines else None
     delimiters = layout.delimiter or (declared[1].decode() if declared else DELIMITERS)
     skipped = layout.header_line - 1 if layout.header_line else int(declared is not None)
     count = 1 if layout.header_line else TITLE_ROWS_MAX
@@ -55,7 +55,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
         raise CallerError("the file has no header line with column names. Add one, or choose it with --header-line")
     first = readings[0][0]
     if key_field in first.columns and first.delimiter == "," and not skipped:
-        return _finished(first, key_field, layout)
+        return _normalise_header(first, key_field, layout)
     found = [header for rows in readings if (header := _choose_header(rows, key_field))]
     if not found:
         names = max((rows[0].columns for rows in readings if rows), key=len)
@@ -67,7 +67,7 @@ def find_header(head: bytes, key_field: str, layout: Layout) -> Header:
     if len(found) > 1:
         choices = " or ".join(repr(header.delimiter) for header in found)
         raise CallerError(f"the delimiter may be {choices}. Choose one with --delimiter")
-    return _finished(found[0], key_field, layout)
+    return _normalise_header(found[0], key_field, layout)
 
 
 def _header_candidates(lines: list[bytes], skipped: int, delimiter: str) -> Iterator[Header]:
@@ -106,7 +106,7 @@ def _normalise_name(name: str) -> str:
     return re.sub(r"[\s_-]+", " ", _trim_name(name)).casefold()
 
 
-def _finished(header: Header, key_field: str, layout: Layout) -> Header:
+def _normalise_header(header: Header, key_field: str, layout: Layout) -> Header:
     """Return `header` with trimmed column names, and with the key column's name spelled as in `key_field`."""
     names = list(header.columns)
     if layout.trim and key_field == key_field.strip():

@@ -26,10 +26,10 @@ from quorate.base.keyspace import check_key
 from quorate.base.limits import MIB
 from quorate.cli.import_export.export_format import JSON_TYPE, Value
 from quorate.cli.import_export.rows import BYTE_ORDER_MARK, ROW_BYTES_MAX, LineRows, Rows
-from quorate.data.tables.values import SCALARS, SETS, Item, checked_item, kind_of
+from quorate.data.tables.values import SCALAR_TYPES, SET_TYPES, Item, checked_item, kind_of
 
-SUMMARY: Final = "manifest-summary.json"
-FILES: Final = "manifest-files.json"
+SUMMARY_MANIFEST: Final = "manifest-summary.json"
+FILES_MANIFEST: Final = "manifest-files.json"
 _DEPTH_MAX: Final = 4
 """How many levels of subfolders are searched for an export."""
 _DOWNLOAD_ADVICE: Final = "Download the whole export again, such as with `aws s3 sync`"
@@ -49,45 +49,51 @@ class _DataFile(msgspec.Struct, rename="camel"):
 
 def is_export(path: Path) -> bool:
     """True if `path` is a folder or a manifest, and so can only mean a whole DynamoDB export."""
-    return path.is_dir() or path.name in (SUMMARY, FILES)
+    return path.is_dir() or path.name in (SUMMARY_MANIFEST, FILES_MANIFEST)
 
 
 def files_of(path: Path) -> list[Path]:
     """The manifests and data files of the export at `path`. Raises `CallerError`, `OSError`."""
-    folder = _folder_of(path)
-    return [folder / SUMMARY, folder / FILES, *[_path_of(folder, one) for one in _manifests(folder)[1]]]
+    folder = _find_export_folder(path)
+    return [
+        folder / SUMMARY_MANIFEST,
+        folder / FILES_MANIFEST,
+        *[_data_file_path(folder, one) for one in _read_manifests(folder)[1]],
+    ]
 
 
 def write_items(path: Path, out: BinaryIO) -> None:
     """Write all items of the export at `path`, one to a line. Raises `CallerError`, `OSError`."""
-    folder = _folder_of(path)
-    summary, files = _manifests(folder)
-    count = sum(_copy_data_file(_path_of(folder, one), one, out) for one in files)
+    folder = _find_export_folder(path)
+    summary, files = _read_manifests(folder)
+    count = sum(_copy_data_file(_data_file_path(folder, one), one, out) for one in files)
     if summary.item_count not in (None, count):
-        raise CallerError(f"its files have {count} items, but {SUMMARY} lists {summary.item_count}. {_DOWNLOAD_ADVICE}")
+        raise CallerError(
+            f"its files have {count} items, but {SUMMARY_MANIFEST} lists {summary.item_count}. {_DOWNLOAD_ADVICE}"
+        )
 
 
-def _folder_of(path: Path) -> Path:
+def _find_export_folder(path: Path) -> Path:
     if not path.is_dir():
         return path.parent
     for depth in range(_DEPTH_MAX + 1):
-        found = sorted(one.parent for one in path.glob("*/" * depth + SUMMARY))
+        found = sorted(one.parent for one in path.glob("*/" * depth + SUMMARY_MANIFEST))
         if len(found) > 1:
             raise CallerError(f"it contains {len(found)} DynamoDB exports. Name one, such as {found[-1]}")
         if found:
             return found[0]
-    if path.resolve().name == "data" and (path.resolve().parent / SUMMARY).is_file():
+    if path.resolve().name == "data" and (path.resolve().parent / SUMMARY_MANIFEST).is_file():
         return path.resolve().parent
     raise CallerError(
-        f"it is a folder, and contains no DynamoDB export ({SUMMARY}). Name a file. To load a backup, use `quorate "
-        "restore`"
+        f"it is a folder, and contains no DynamoDB export ({SUMMARY_MANIFEST}). Name a file. To load a backup, use "
+        "`quorate restore`"
     )
 
 
-def _manifests(folder: Path) -> tuple[_Summary, list[_DataFile]]:
+def _read_manifests(folder: Path) -> tuple[_Summary, list[_DataFile]]:
     try:
-        summary = msgspec.json.decode(_require_file(folder / SUMMARY).read_bytes(), type=_Summary)
-        files = msgspec.json.Decoder(_DataFile).decode_lines(_require_file(folder / FILES).read_bytes())
+        summary = msgspec.json.decode(_require_file(folder / SUMMARY_MANIFEST).read_bytes(), type=_Summary)
+        files = msgspec.json.Decoder(_DataFile).decode_lines(_require_file(folder / FILES_MANIFEST).read_bytes())
     except msgspec.DecodeError as error:
         raise CallerError(f"a manifest is damaged ({error}). {_DOWNLOAD_ADVICE}") from None
     if summary.output_format != "DYNAMODB_JSON":
@@ -97,7 +103,7 @@ def _manifests(folder: Path) -> tuple[_Summary, list[_DataFile]]:
     return summary, files
 
 
-def _path_of(folder: Path, file: _DataFile) -> Path:
+def _data_file_path(folder: Path, file: _DataFile) -> Path:
     return folder / "data" / PurePosixPath(file.key).name
 
 
@@ -113,7 +119,7 @@ def _copy_data_file(path: Path, listed: _DataFile, out: BinaryIO) -> int:
     with _require_file(path).open("rb") as file:
         digest = hashlib.file_digest(file, lambda: hashlib.md5(usedforsecurity=False)).digest()
         if listed.md5_checksum not in ("", b64encode(digest).decode()):
-            raise CallerError(f"{path} does not match its checksum in {FILES}. {_DOWNLOAD_ADVICE}")
+            raise CallerError(f"{path} does not match its checksum in {FILES_MANIFEST}. {_DOWNLOAD_ADVICE}")
         file.seek(0)
         try:
             with gzip.open(file) as items:
@@ -126,7 +132,9 @@ def _copy_data_file(path: Path, listed: _DataFile, out: BinaryIO) -> int:
         out.write(b"\n")
         count += 1
     if listed.item_count not in (None, count):
-        raise CallerError(f"{path} has {count} items, but {FILES} lists {listed.item_count}. {_DOWNLOAD_ADVICE}")
+        raise CallerError(
+            f"{path} has {count} items, but {FILES_MANIFEST} lists {listed.item_count}. {_DOWNLOAD_ADVICE}"
+        )
     return count
 
 
@@ -134,8 +142,8 @@ class _ItemLine(msgspec.Struct, forbid_unknown_fields=True):
     item: dict[str, Any] = msgspec.field(name="Item")
 
 
-_decode: Final = msgspec.json.Decoder(_ItemLine).decode
-_encode: Final = msgspec.json.Encoder(decimal_format="number").encode
+_decode_item_line: Final = msgspec.json.Decoder(_ItemLine).decode
+_encode_json: Final = msgspec.json.Encoder(decimal_format="number").encode
 
 
 def begins_with_item(file: BinaryIO) -> bool:
@@ -161,7 +169,7 @@ def open_items(file: BinaryIO, key_field: str | None) -> Rows | None:
 
 def _parse_item_line(line: bytes) -> Item:
     try:
-        return checked_item(_decode(line).item)
+        return checked_item(_decode_item_line(line).item)
     except (ValueError, RecursionError) as error:
         raise CallerError(f"the row is not a valid DynamoDB item: {error}") from None
 
@@ -176,17 +184,17 @@ class PlainRows(LineRows):
     def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
         item = _parse_item_line(text)
         value = item.get(self._key_field)
-        if value is None or kind_of(value) not in SCALARS:
+        if value is None or kind_of(value) not in SCALAR_TYPES:
             raise CallerError(f"the item has no string, number or binary in '{self._key_field}'")
         key = value[kind_of(value)].encode()
         check_key(key)
-        return key, [Value(_encode(_plain({"M": item})), JSON_TYPE)]
+        return key, [Value(_encode_json(_to_plain_json({"M": item})), JSON_TYPE)]
 
 
-def _plain(value: dict[str, Any]) -> Any:
+def _to_plain_json(value: dict[str, Any]) -> Any:
     ((kind, content),) = value.items()
     if kind == "M":
-        return {name: _plain(one) for name, one in content.items()}
-    if kind == "L" or kind in SETS:
-        return [_plain(one if kind == "L" else {kind[0]: one}) for one in content]
+        return {name: _to_plain_json(one) for name, one in content.items()}
+    if kind == "L" or kind in SET_TYPES:
+        return [_to_plain_json(one if kind == "L" else {kind[0]: one}) for one in content]
     return Decimal(content) if kind == "N" else None if kind == "NULL" else content

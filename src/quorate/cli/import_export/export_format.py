@@ -33,12 +33,12 @@ from quorate.base.errors import CallerError, NewerFormat
 from quorate.base.keyspace import check_key
 
 JSON_TYPE = "application/json"
-COLLECTION_TYPES = "application/vnd.quorate."
+COLLECTION_TYPE_PREFIX = "application/vnd.quorate."
 """The content types of all collections begin with this."""
 EXPORT_FORMAT = 3
-_MARKER = b" "
-_STREAM = "application/vnd.quorate.stream+json"
-_HYPERLOGLOG = "application/vnd.quorate.hyperloglog+json"
+_FORMAT_MARKER = b" "
+_STREAM_TYPE = "application/vnd.quorate.stream+json"
+_HYPERLOGLOG_TYPE = "application/vnd.quorate.hyperloglog+json"
 
 
 class Value(msgspec.Struct, frozen=True, gc=False):
@@ -59,7 +59,7 @@ def read_value(data: bytes, content_type: bytes, expires_ms: int, follows_bucket
     return Value(data, content_type.decode("utf-8", "replace"), expires_ms, 0, bool(expires_ms and follows_bucket))
 
 
-class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
+class _ExportLine(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     """The JSON fields of an export line. Its siblings have the same fields, without the key."""
 
     key: str | None = None
@@ -69,22 +69,22 @@ class _Line(msgspec.Struct, omit_defaults=True, forbid_unknown_fields=True):
     value_base64: bytes | None = None
     expires: datetime | None = None
     bucket_ttl: bool = False
-    siblings: list[_Line] = []
+    siblings: list[_ExportLine] = []
     export_format: int | None = None
     members_before: Annotated[int, msgspec.Meta(ge=0)] = 0
 
 
-class _Head(msgspec.Struct):
+class _FormatField(msgspec.Struct):
     export_format: int = EXPORT_FORMAT
 
 
-_decode = msgspec.json.Decoder(_Line).decode
+_decode_line = msgspec.json.Decoder(_ExportLine).decode
 
 
 def write_line(key: bytes, values: list[Value]) -> bytes:
     """Encode a key and its values as one line of an export."""
-    fields = [_fields_of(value) for value in values]
-    line = fields[0] if len(fields) == 1 else _Line(siblings=fields)
+    fields = [_value_to_line(value) for value in values]
+    line = fields[0] if len(fields) == 1 else _ExportLine(siblings=fields)
     try:
         line.key = key.decode("utf-8")
     except UnicodeDecodeError:
@@ -95,11 +95,11 @@ def write_line(key: bytes, values: list[Value]) -> bytes:
 def read_line(line: bytes) -> tuple[bytes, list[Value]]:
     """Decode a line of an export into its key and values. Raises `CallerError` if the line is invalid."""
     try:
-        found = _decode(line)
+        found = _decode_line(line)
         key = found.key.encode() if found.key is not None else found.key_base64
         if key is None:
             raise CallerError("no key")
-        values = [_value_of(each) for each in found.siblings or [found]]
+        values = [_line_to_value(each) for each in found.siblings or [found]]
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         raise CallerError(f"this line is not in the format of `quorate export`: {error}") from None
     check_key(key)
@@ -111,19 +111,19 @@ def with_format_marker(line: bytes, names_format: bool = False) -> bytes:
     `export_format`."""
     if names_format:
         line = b'%b,"export_format":%d}\n' % (line[:-2], EXPORT_FORMAT)
-    return line[:-1] + _MARKER + b"\n"
+    return line[:-1] + _FORMAT_MARKER + b"\n"
 
 
 def shows_expiries(line: bytes) -> bool:
     """True if `line` proves that its export has format 2 or later, and therefore includes all expiry times."""
     try:
-        found = _decode(line)
-        return line.rstrip(b"\r\n").endswith(_MARKER) or any(map(_is_after_format_1, found.siblings or [found]))
+        found = _decode_line(line)
+        return line.rstrip(b"\r\n").endswith(_FORMAT_MARKER) or any(map(_is_after_format_1, found.siblings or [found]))
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return False
 
 
-def _is_after_format_1(line: _Line) -> bool:
+def _is_after_format_1(line: _ExportLine) -> bool:
     """True if `line` has something that format 1 never wrote: no content type, two forms of a value, or spaces in
     JSON."""
     value = bytes(line.value)
@@ -134,16 +134,16 @@ def _is_after_format_1(line: _Line) -> bool:
 
 def refuse_newer_export(path: object, first_line: bytes) -> None:
     try:
-        found = msgspec.json.decode(first_line, type=_Head).export_format
+        found = msgspec.json.decode(first_line, type=_FormatField).export_format
     except (msgspec.DecodeError, UnicodeError, RecursionError):
         return
     if found > EXPORT_FORMAT:
         raise NewerFormat(path, f"it has export format {found}, and this version reads formats up to {EXPORT_FORMAT}")
 
 
-def _fields_of(value: Value) -> _Line:
+def _value_to_line(value: Value) -> _ExportLine:
     data = value.data
-    line = _Line(content_type=value.content_type, members_before=value.members_before)
+    line = _ExportLine(content_type=value.content_type, members_before=value.members_before)
     if value.expires_ms:
         line.expires = datetime.fromtimestamp(value.expires_ms / 1000, UTC)
         line.bucket_ttl = value.by_bucket
@@ -164,7 +164,7 @@ def _fields_of(value: Value) -> _Line:
     return line
 
 
-def _value_of(line: _Line) -> Value:
+def _line_to_value(line: _ExportLine) -> Value:
     if line.content_type is None:
         raise CallerError("no content_type")
     data = line.value_base64
@@ -183,11 +183,11 @@ def split_in_two(value: Value) -> tuple[Value, Value] | None:
 
     A collection's JSON can be six times as large as its members, and so be too large for one put.
     """
-    if value.content_type == _HYPERLOGLOG:
+    if value.content_type == _HYPERLOGLOG_TYPE:
         return None
     try:
         document = json.loads(value.data)
-        divided = _split_stream(document) if value.content_type == _STREAM else _of_members(document)
+        divided = _split_stream(document) if value.content_type == _STREAM_TYPE else _split_members(document)
     # Leave an invalid value whole, so that the node reports what is wrong with it.
     except (ValueError, RecursionError, LookupError, TypeError, AttributeError):
         return None
@@ -195,12 +195,12 @@ def split_in_two(value: Value) -> tuple[Value, Value] | None:
         return None
     first, second, count = divided
     return (
-        replace(value, data=_encoded(first)),
-        replace(value, data=_encoded(second), members_before=value.members_before + count),
+        replace(value, data=_encode_json(first)),
+        replace(value, data=_encode_json(second), members_before=value.members_before + count),
     )
 
 
-def _of_members(document: list[Any] | dict[str, Any]) -> tuple[Any, Any, int] | None:
+def _split_members(document: list[Any] | dict[str, Any]) -> tuple[Any, Any, int] | None:
     """Split a collection's members. Return both halves, and the number of members in the first."""
     middle = len(document) // 2
     if not middle:
@@ -221,7 +221,7 @@ def _split_stream(document: Any) -> tuple[Any, Any, int] | None:
             {**document, "entries": entries[middle:]},
             middle,
         )
-    divided = _split_consumer_group(groups[0]) if len(groups) == 1 else _of_members(groups)
+    divided = _split_consumer_group(groups[0]) if len(groups) == 1 else _split_members(groups)
     if divided is None:
         return None
     # The first half has no entries, but the stream's header counts as one member.
@@ -230,7 +230,7 @@ def _split_stream(document: Any) -> tuple[Any, Any, int] | None:
 
 def _split_consumer_group(group: dict[str, Any]) -> tuple[Any, Any, int] | None:
     """Split a consumer group's pending entries. The second half repeats only the consumers that its entries need."""
-    divided = _of_members(group["pending"])
+    divided = _split_members(group["pending"])
     if divided is None:
         return None
     first, second, count = divided
@@ -239,6 +239,6 @@ def _split_consumer_group(group: dict[str, Any]) -> tuple[Any, Any, int] | None:
     return [{**group, "pending": first}], [{**group, "pending": second, "consumers": consumers}], count
 
 
-def _encoded(document: Any) -> bytes:
+def _encode_json(document: Any) -> bytes:
     """Encode `document` as JSON. Bytes that are not UTF-8 are lone surrogates in it, and are written as escapes."""
     return json.dumps(document, ensure_ascii=False, separators=(",", ":")).encode("utf-8", "backslashreplace")

@@ -31,13 +31,13 @@ from quorate.cli.import_export.export_format import Value, read_value, with_form
 from quorate.cli.import_export.importer import CONCURRENCY_DEFAULT
 from quorate.server.directory.json_files import reason
 
-ACCEPT: Final = "add --accept-partial-transactions"
-_SNAPSHOTS_MAX: Final = 10
+ACCEPT_PARTIAL_ADVICE: Final = "add --accept-partial-transactions"
+_SNAPSHOT_ATTEMPTS_MAX: Final = 10
 _REPLY_TIMEOUT_S: Final = 20.0
-_NO_SNAPSHOTS: Final = (
+_NO_SNAPSHOTS_MESSAGE: Final = (
     "the bucket has no snapshots, so the export could contain a part of a transaction. If its `conflicts` is being "
     "changed, wait for the end. If the cluster is below feature level 9, upgrade it and run `quorate level raise`. "
-    f"Or {ACCEPT}"
+    f"Or {ACCEPT_PARTIAL_ADVICE}"
 )
 
 
@@ -82,12 +82,12 @@ class Exporter:
         unavailable."""
         reading: deque[tuple[str, asyncio.Task[bytes | None]]] = deque()
         try:
-            async for key, values in self._rows():
+            async for key, values in self._read_rows():
                 if values:
                     self.keys += 1
                     yield write_line(key.encode("utf-8", "surrogateescape"), values)
                     continue
-                reading.append((key, asyncio.create_task(self._line(key))))
+                reading.append((key, asyncio.create_task(self._read_line(key))))
                 if len(reading) == self.concurrency:
                     async for line in self._lines_of(*reading.popleft()):
                         yield line
@@ -110,7 +110,7 @@ class Exporter:
         async for part in lines_in_parts(name, lambda cursor: self.patience.call(partial(read_part, name, cursor))):
             yield part
 
-    async def _rows(self) -> AsyncIterator[tuple[str, list[Value]]]:
+    async def _read_rows(self) -> AsyncIterator[tuple[str, list[Value]]]:
         cursor, count = "", 0
         while True:
             page, cursor = await self.patience.call(partial(self.source.page, cursor))
@@ -121,7 +121,7 @@ class Exporter:
             if not cursor:
                 return
 
-    async def _line(self, key: str) -> bytes | None:
+    async def _read_line(self, key: str) -> bytes | None:
         """Return the export line of `key`, or None if its collection is so large that it must be read in parts."""
         try:
             values = await self.patience.call(partial(self.source.get, key))
@@ -152,12 +152,12 @@ class SnapshotExport:
     async def run(self) -> int:
         """Run the export, and return the number of keys. Raises `Unavailable` if no snapshot lasts long enough."""
         try:
-            for left in reversed(range(_SNAPSHOTS_MAX)):
+            for left in reversed(range(_SNAPSHOT_ATTEMPTS_MAX)):
                 number = await self.patience.call(partial(self._send_snapshot_command, "OPEN"))
                 if not number:
                     break
                 try:
-                    return await self._snapshot(number)
+                    return await self._export_snapshot(number)
                 except Unavailable:
                     if not left:
                         raise
@@ -165,12 +165,14 @@ class SnapshotExport:
                     with suppress(QuorateError):  # If this request fails, the snapshot ends when its lease expires.
                         await self._send_snapshot_command("CLOSE", number)
         except Unavailable as error:
-            raise Unavailable(f"no snapshot could be read: {error}. To export without one, {ACCEPT}") from None
+            raise Unavailable(
+                f"no snapshot could be read: {error}. To export without one, {ACCEPT_PARTIAL_ADVICE}"
+            ) from None
         finally:
             self._disconnect()
-        raise Unavailable(_NO_SNAPSHOTS)
+        raise Unavailable(_NO_SNAPSHOTS_MESSAGE)
 
-    async def _snapshot(self, number: int) -> int:
+    async def _export_snapshot(self, number: int) -> int:
         self.out.seek(0)
         self.out.truncate()
         cursor, keys = b"", 0

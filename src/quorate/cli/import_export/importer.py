@@ -29,11 +29,11 @@ from quorate.base.limits import MIB, VALUE_BYTES_MAX_DEFAULT
 from quorate.base.reply_codes import ReplyCode, code_of
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.import_export.bulk_client import BucketSink
-from quorate.cli.import_export.export_format import COLLECTION_TYPES, Value, split_in_two
+from quorate.cli.import_export.export_format import COLLECTION_TYPE_PREFIX, Value, split_in_two
 from quorate.cli.import_export.journal import FirstPart, Journal, Progress
 from quorate.cli.import_export.rows import Rejected, Row, Rows
 from quorate.dynamo.versions.record import Context
-from quorate.values.elements.changes import NOT_CONTINUED
+from quorate.values.elements.changes import NOT_CONTINUED_ERROR
 from quorate.values.versions.context_tokens import decode_context, encode_context
 
 CONCURRENCY_DEFAULT = 64
@@ -41,7 +41,7 @@ CONCURRENCY_MAX = 1024
 BATCH_ROWS_PER_REQUEST = 32
 """A batch has this many rows for each concurrent request. A resumed import repeats at most one batch."""
 BATCH_BYTES_MAX = 32 * MIB
-IN_DOUBT = (
+ROW_IN_DOUBT_REASON = (
     "this row may have been stored before an interruption, and clients may have changed its key since; the key was "
     "left as it is"
 )
@@ -51,11 +51,11 @@ _EARLIER_PART_REJECTED = (
     "an earlier part of this collection was rejected. Fix that part, and import the whole collection again"
 )
 
-InBulk = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
+BulkStore = Callable[[list[Row | Rejected]], Awaitable[list[Row | Rejected]]]
 """A function that stores some rows of a batch by a faster method, and returns the remaining rows."""
 
 
-class _InDoubt(Exception):
+class _RowInDoubt(Exception):
     """Raised if the cluster cannot determine whether a row was stored."""
 
 
@@ -69,7 +69,7 @@ class Importer:
     patience: RetryWindow
     concurrency: int = CONCURRENCY_DEFAULT
     on_progress: Callable[[Progress], None] = lambda progress: None
-    in_bulk: InBulk | None = None
+    in_bulk: BulkStore | None = None
 
     def __post_init__(self) -> None:
         self._sent_line, self._sent_ms = self.journal.progress.sent_line, self.journal.progress.sent_ms
@@ -169,13 +169,13 @@ class Importer:
                 if row.values[0].members_before:
                     parts.insert(0, row)
                     continue
-                result = await _put_or_reject(self._put_first, row, rejected)
+                result = await _put_or_reject(self._put_first_row, row, rejected)
                 begun = self._first_part_of(row, result)
                 last_begun = last_begun or begun
                 if not isinstance(result, CallerError):
                     first = begun
                     break
-                rejected += [_rejected(part, _EARLIER_PART_REJECTED) for part in parts]
+                rejected += [_make_rejection(part, _EARLIER_PART_REJECTED) for part in parts]
                 parts = []
             # If the collection's first part was in another file, append the later parts to the key's current value.
             self._first_parts[key] = first or self._first_part_of(rows[0])
@@ -193,12 +193,12 @@ class Importer:
         is_rejected, context = (False, result) if isinstance(result, str) else (True, "")
         return FirstPart(row.key, row.values[0].expires_ms, is_rejected, self.journal.progress.sent_ms, context)
 
-    async def _put_first(self, row: Row) -> str:
-        if len(row.values) == 1 and row.values[0].content_type.startswith(COLLECTION_TYPES):
+    async def _put_first_row(self, row: Row) -> str:
+        if len(row.values) == 1 and row.values[0].content_type.startswith(COLLECTION_TYPE_PREFIX):
             context = await self._put_part(row, self._first_part_of(row))
             has_ended = b'"expires_at_ms"' in row.values[0].data and await self._is_absent(row.key)
             return _FIELDS_EXPIRED if has_ended else context
-        await self._put(row)
+        await self._put_row(row)
         return ""
 
     async def _put_later_part(self, row: Row) -> str:
@@ -208,7 +208,7 @@ class Importer:
         if first.context != _FIELDS_EXPIRED:
             return await self._put_part(row, first)
         value = replace(row.values[0], members_before=0, expires_ms=first.expires_ms)
-        context = await self._put_first(replace(row, values=[value]))
+        context = await self._put_first_row(replace(row, values=[value]))
         self._first_parts[row.key] = replace(first, context=context)
         return context
 
@@ -240,7 +240,7 @@ class Importer:
         await self._put_in_halves(row, divided[1], after if context is None else context)
         return after
 
-    async def _put(self, row: Row) -> None:
+    async def _put_row(self, row: Row) -> None:
         now_ms, progress = time.time() * 1000, self.journal.progress
         context = "" if len(row.values) > 1 else None
         may_have_ended = False
@@ -251,7 +251,7 @@ class Importer:
                 continue
             after = await self._put_value(row, value, operation_id(progress.run, row.line, index), context)
             if context is not None:
-                context = time_after(after)
+                context = context_timed_after(after)
             if value.expires_ms is None and self._ttl_ms:
                 may_have_ended = time.time() * 1000 >= progress.sent_ms + self._ttl_ms
 
@@ -272,7 +272,7 @@ class Importer:
             except OutcomeUnknown as error:
                 self._may_have_stored = True
                 if code_of(error) is ReplyCode.COLLECTION_REPLACED:
-                    raise CallerError(NOT_CONTINUED) from None
+                    raise CallerError(NOT_CONTINUED_ERROR) from None
                 if code_of(error) is ReplyCode.RETRY_UNTRACEABLE:
                     return None
                 sent_ms = sent_ms or now_ms
@@ -281,7 +281,7 @@ class Importer:
         after = await self.patience.call(attempt)
         self._may_have_stored = True
         if after is None:
-            raise _InDoubt(IN_DOUBT)
+            raise _RowInDoubt(ROW_IN_DOUBT_REASON)
         return after
 
 
@@ -290,8 +290,8 @@ async def _put_or_reject(put: Callable[[Row], Awaitable[str]], row: Row, rejecte
         return await put(row)
     except Forbidden:
         raise  # This error would apply to every row, so it ends the import.
-    except (CallerError, _InDoubt) as error:
-        rejected.append(_rejected(row, str(error)))
+    except (CallerError, _RowInDoubt) as error:
+        rejected.append(_make_rejection(row, str(error)))
         return error
 
 
@@ -301,11 +301,11 @@ def _depends_on_ttl(row: Row | Rejected) -> bool:
     return any(one.by_bucket or (len(row.values) > 1 and one.expires_ms is None) for one in row.values)
 
 
-def _rejected(row: Row, reason: str) -> Rejected:
+def _make_rejection(row: Row, reason: str) -> Rejected:
     return Rejected(row.line, reason, row.values[0].data[:200].decode("utf-8", "replace"))
 
 
-def time_after(context: str) -> str:
+def context_timed_after(context: str) -> str:
     """Return a context for a put that replaces nothing, but gets a later timestamp than every value in `context`."""
     seen = decode_context(context)
     return encode_context(Context({}, seen.time, seen.key_hash))

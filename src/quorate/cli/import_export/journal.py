@@ -26,7 +26,7 @@ from quorate.cli.import_export.rows import Rejected
 from quorate.server.directory.json_files import Kind, raise_os_errors_as, read_as, write_document
 
 _FINGERPRINT_BYTES = 64 * 1024
-RESTART = "start over with --restart"
+RESTART_ADVICE = "start over with --restart"
 REJECTS_SHOWN_MAX = 10
 
 
@@ -96,9 +96,11 @@ class Journal:
             # Journals of the first release began at offset 0, even if a CSV header came first.
             if found.offset < wanted.offset:
                 found.offset, found.line = wanted.offset, wanted.line
-        for name, what in _IDENTITY.items():
+        for name, what in _MISMATCH_TEXTS_BY_FIELD.items():
             if getattr(found, name) != getattr(wanted, name):
-                raise CallerError(f"{path} records an interrupted import {what}. Finish that import, or {RESTART}")
+                raise CallerError(
+                    f"{path} records an interrupted import {what}. Finish that import, or {RESTART_ADVICE}"
+                )
         if rejects_path.exists():
             # Truncate the report, because rows after the journal's position will be read and reported again.
             os.truncate(rejects_path, min(found.rejects_bytes, rejects_path.stat().st_size))
@@ -125,7 +127,7 @@ class Journal:
 
 def read_journal(path: Path, kind: type[Kind]) -> Kind | None:
     try:
-        return read_as(path, kind, "the import journal", RESTART)
+        return read_as(path, kind, "the import journal", RESTART_ADVICE)
     except StartupError as error:
         raise CallerError(str(error)) from None
 
@@ -147,7 +149,7 @@ def append_durably(path: Path, data: bytes) -> int:
         return file.tell()
 
 
-_IDENTITY = {
+_MISMATCH_TEXTS_BY_FIELD = {
     "cluster_id": "into another cluster",
     "bucket": "into another bucket",
     "key_field": "with another --key",
@@ -165,7 +167,7 @@ def fingerprint(source: BinaryIO, format_1: bool = False) -> str:
     return hashlib.blake2b(head if format_1 else b"%d:%b" % (length, head), digest_size=16).hexdigest()
 
 
-class Settings(NamedTuple):
+class ImportSettings(NamedTuple):
     cluster: Cluster
     concurrency: int
     patience_s: float

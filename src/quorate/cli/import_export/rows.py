@@ -36,7 +36,7 @@ EXPORT_ROW_BYTES_MAX = 7 * max(RECORD_BYTES_MAX, 5 * ELEMENTS_BYTES_MAX)
 EXCERPT_CHARACTERS = 200
 BYTE_ORDER_MARK = b"\xef\xbb\xbf"
 DETECT_LAYOUT = Layout()
-_PIECE_BYTES = 1024
+_READ_PIECE_BYTES = 1024
 _LINE_END = re.compile(rb"\r\n?|\n")
 
 csv.field_size_limit(ROW_BYTES_MAX)
@@ -198,12 +198,12 @@ class JsonRows(LineRows):
         super().__init__(file)
         self._key_field = key_field
         # `Raw` checks only the syntax of values, so no number is too large, and no objects are built.
-        self._decode = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+        self._decode_fields = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
 
     def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
         try:
             text.decode("utf-8")
-            named = self._decode(text).get(self._key_field)
+            named = self._decode_fields(text).get(self._key_field)
             document = {} if named is None else {self._key_field: msgspec.json.decode(named)}
         except UnicodeDecodeError:
             raise CallerError("not UTF-8 text") from None
@@ -223,25 +223,27 @@ class CsvRows(Rows):
     def __init__(self, file: BinaryIO, key_field: str, layout: Layout = DETECT_LAYOUT) -> None:
         super().__init__(file)
         self._key_field = key_field
-        self._after_first_line = (0, 0)
+        self._position_after_first_line = (0, 0)
         self._first_line = b""
         start, head = self.offset, file.read(HEAD_BYTES_MAX)
         self.header = find_header(head, key_field, layout)
         self._columns = self.header.columns
         text = head[: self.header.size].strip().splitlines()[-1]
-        self._headers = (text, BYTE_ORDER_MARK + text) if len(self._columns) > 1 else ()
-        self._width = max(index for index, name in enumerate(self._columns) if name or name == key_field) + 1
+        self._header_lines = (text, BYTE_ORDER_MARK + text) if len(self._columns) > 1 else ()
+        self._required_field_count = (
+            max(index for index, name in enumerate(self._columns) if name or name == key_field) + 1
+        )
         self.seek(start + self.header.size, self.header.line)
-        self._empty = self._empty_columns()
+        self._empty_column_indexes = self._find_empty_columns()
         self.seek(start + self.header.size, self.header.line)
 
     def __iter__(self) -> Iterator[Row | Rejected]:
-        for line, fields in self._records():
+        for line, fields in self._read_records():
             if isinstance(fields, Rejected):
                 yield fields
                 continue
             try:
-                yield Row(line, *self._parse(self._document(fields)))
+                yield Row(line, *self._parse(self._fields_by_column(fields)))
             except CallerError as error:
                 yield Rejected(line, str(error), excerpt(self.header.delimiter.join(fields).encode()))
 
@@ -249,21 +251,21 @@ class CsvRows(Rows):
         """Convert one CSV row into its key and values. Raises `CallerError` to reject the row."""
         return key_of(document, self._key_field), [Value(msgspec.json.encode(document), JSON_TYPE)]
 
-    def _document(self, fields: list[str]) -> dict[str, str]:
-        if len(fields) < self._width or any(fields[len(self._columns) :]):
+    def _fields_by_column(self, fields: list[str]) -> dict[str, str]:
+        if len(fields) < self._required_field_count or any(fields[len(self._columns) :]):
             raise CallerError(f"the row has {len(fields)} fields, but the header has {len(self._columns)} columns")
         for index in self.header.padded:
             fields[index] = fields[index].rstrip(" ")
         document: dict[str, str] = {}
         for index, (name, field) in enumerate(zip(self._columns, fields, strict=False)):
-            if index not in self._empty:
+            if index not in self._empty_column_indexes:
                 document[f"column {index + 1}" if name in document else name] = field
         return document
 
-    def _empty_columns(self) -> set[int]:
+    def _find_empty_columns(self) -> set[int]:
         """The columns that have neither a name nor a value in any row."""
         empty = {index for index, name in enumerate(self._columns) if not name}
-        records = self._records()
+        records = self._read_records()
         while empty and (record := next(records, None)):
             if not isinstance(fields := record[1], Rejected):
                 empty -= {index for index in empty if index < len(fields) and fields[index]}
@@ -272,7 +274,7 @@ class CsvRows(Rows):
     def _next_line(self) -> bytes:
         """Read the next line, as `Rows` does, except that a lone carriage return also ends a line."""
         line = bytearray()
-        while piece := self._file.readline(_PIECE_BYTES):
+        while piece := self._file.readline(_READ_PIECE_BYTES):
             if piece.endswith(b"\r"):
                 piece += self._file.read(1)
             end = _LINE_END.search(piece)
@@ -284,7 +286,7 @@ class CsvRows(Rows):
         self.line += bool(line)
         return bytes(line)
 
-    def _records(self) -> Iterator[tuple[int, list[str] | Rejected]]:
+    def _read_records(self) -> Iterator[tuple[int, list[str] | Rejected]]:
         """Yield each CSV record's first line number with its fields, or with a `Rejected` if it is unreadable."""
         while True:
             line = self.line + 1
@@ -293,12 +295,12 @@ class CsvRows(Rows):
                 reader = csv.reader(lines, delimiter=header.delimiter, skipinitialspace=header.spaced, strict=True)
                 fields = next(reader, None)
             except (csv.Error, CallerError) as error:
-                self.seek(*self._after_first_line)
+                self.seek(*self._position_after_first_line)
                 yield line, Rejected(line, str(error), excerpt(self._first_line))
                 continue
             if fields is None:
                 return
-            if any(field.strip(" \t\x1a") for field in fields) and self._first_line.strip() not in self._headers:
+            if any(field.strip(" \t\x1a") for field in fields) and self._first_line.strip() not in self._header_lines:
                 yield line, fields
 
     def _lines_of_record(self) -> Iterator[str]:
@@ -306,7 +308,7 @@ class CsvRows(Rows):
         length = 0
         while body := self._next_line():
             if not length:
-                self._first_line, self._after_first_line = body, (self.offset, self.line)
+                self._first_line, self._position_after_first_line = body, (self.offset, self.line)
             length += len(body)
             self._check_length(length, "; is a closing quote missing?")
             try:

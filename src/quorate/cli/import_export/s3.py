@@ -16,10 +16,10 @@ import click
 from quorate.base.errors import CallerError
 from quorate.cli.common.options import LocalPath
 from quorate.cli.exit_codes import NotFound
-from quorate.cli.import_export.dynamodb_export import FILES, SUMMARY
+from quorate.cli.import_export.dynamodb_export import FILES_MANIFEST, SUMMARY_MANIFEST
 from quorate.cli.output.tables import progress_bar, size_text
 from quorate.server.backups.object_store import SCHEME, ObjectStore
-from quorate.server.backups.parts import pieces
+from quorate.server.backups.parts import read_pieces
 from quorate.server.directory.json_files import raise_os_errors_as
 
 
@@ -70,7 +70,7 @@ def upload_on_exit(store: ObjectStore) -> Iterator[Path]:
         path = folder / "export"
         yield path
         with transfer_bar(path.stat().st_size, "uploaded") as on_bytes:
-            store.upload("", _count_bytes(pieces(path), on_bytes), path.stat().st_size)
+            store.upload("", _count_bytes(read_pieces(path), on_bytes), path.stat().st_size)
 
 
 def _count_bytes(content: Iterator[bytes], on_bytes: Callable[[int], None]) -> Iterator[bytes]:
@@ -82,9 +82,9 @@ def _count_bytes(content: Iterator[bytes], on_bytes: Callable[[int], None]) -> I
 @contextmanager
 def download_temporarily(store: ObjectStore) -> Iterator[Path]:
     """Yield a temporary copy, with the same name, of the object or the whole DynamoDB export that `store` names."""
-    if PurePosixPath(store.prefix).name in (SUMMARY, FILES):
+    if PurePosixPath(store.prefix).name in (SUMMARY_MANIFEST, FILES_MANIFEST):
         store = ObjectStore(str(store).rpartition("/")[0])
-    sizes = _objects(store)
+    sizes = _list_objects(store)
     with temporary_folder() as folder:
         path = folder / (PurePosixPath(store.prefix).name or "export")
         with (
@@ -96,16 +96,20 @@ def download_temporarily(store: ObjectStore) -> Iterator[Path]:
         yield path
 
 
-def _objects(store: ObjectStore) -> dict[str, int]:
+def _list_objects(store: ObjectStore) -> dict[str, int]:
     """Return the sizes of the objects to import, by their names relative to `store`."""
     size = size_or_none(store, "") if store.prefix else None
-    if not size and size_or_none(store, SUMMARY) is not None:  # Some services show a folder as an empty object.
+    if (
+        not size and size_or_none(store, SUMMARY_MANIFEST) is not None
+    ):  # Some services show a folder as an empty object.
         data = {f"data/{name}": size for name, size in store.sizes("data") if "/" not in name and name.strip(".")}
-        return {SUMMARY: 0, FILES: 0, **data}
+        return {SUMMARY_MANIFEST: 0, FILES_MANIFEST: 0, **data}
     if size is not None:
         return {"": size}
     next(store.sizes(""), None)  # A listing distinguishes a missing bucket from a missing object.
-    raise NotFound(f"there is no object {store}. Name a file, or the folder of a DynamoDB export that has {SUMMARY}")
+    raise NotFound(
+        f"there is no object {store}. Name a file, or the folder of a DynamoDB export that has {SUMMARY_MANIFEST}"
+    )
 
 
 def size_or_none(store: ObjectStore, name: str) -> int | None:

@@ -37,12 +37,12 @@ from quorate.server.directory.json_files import reason
 STDIN = Path("-")
 _CHUNK_BYTES = 1024 * 1024
 _SAMPLE_CHARACTERS = 1_000
-_ARCHIVES: dict[bytes, tuple[str, Callable[[BinaryIO], Any]]] = {
+_DECOMPRESSORS_BY_SIGNATURE: dict[bytes, tuple[str, Callable[[BinaryIO], Any]]] = {
     rb"\x1f\x8b": ("gzip", gzip.open),
     rb"BZh[1-9]1AY&SY": ("bzip2", bz2.open),
     rb"\xfd7zXZ\0": ("xz", lzma.open),
 }
-_UNREADABLE = {
+_ADVICE_BY_SIGNATURE = {
     rb"REDIS\d{4}|VALKEY\d{3}": (
         "it is an RDB file of Redis. Start a Redis on it (`redis-server --dir FOLDER --dbfilename FILE`), and run "
         "`quorate import redis://127.0.0.1:6379`"
@@ -52,10 +52,10 @@ _UNREADABLE = {
     rb"(?s).{257}ustar(\x0000|  \0)": "it is a tar archive. Unpack it, or pipe one file of it with `tar -xOf`",
     rb"PAR1\x15": "it is a Parquet file. Convert it to CSV or JSON Lines",
 }
-_DELIMITER_NAMES = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
+_DELIMITERS_BY_NAME = {"tab": "\t", "\\t": "\t", "comma": ",", "semicolon": ";"}
 _READ_BYTES = 256 * 1024
-_SPACE = re.compile("[ \t\r\n\x1e\ufeff]*")
-_decode = json.JSONDecoder(parse_int=str, parse_float=str).raw_decode
+_WHITESPACE_PATTERN = re.compile("[ \t\r\n\x1e\ufeff]*")
+_decode_json_value = json.JSONDecoder(parse_int=str, parse_float=str).raw_decode
 
 
 def layout_options(function: F) -> F:
@@ -66,8 +66,8 @@ def layout_options(function: F) -> F:
         return function(*arguments, layout=Layout(*[options.pop(name) for name in Layout._fields]), **options)
 
     options = stack_decorators(
-        click.option("--encoding", callback=_encoding, help="Such as windows-1252.  [default: UTF-8 or UTF-16]"),
-        click.option("--delimiter", callback=_delimiter, help="CSV delimiter, or `tab`.  [default: detected]"),
+        click.option("--encoding", callback=_parse_encoding, help="Such as windows-1252.  [default: UTF-8 or UTF-16]"),
+        click.option("--delimiter", callback=_parse_delimiter, help="CSV delimiter, or `tab`.  [default: detected]"),
         click.option("--header-line", type=click.IntRange(min=1), help="Line of the CSV header.  [default: detected]"),
         click.option(
             "--trim/--no-trim",
@@ -78,14 +78,14 @@ def layout_options(function: F) -> F:
     return cast(F, options(command))
 
 
-def _delimiter(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
-    delimiter = None if text is None else _DELIMITER_NAMES.get(text, text)
+def _parse_delimiter(_context: click.Context, _parameter: click.Parameter, text: str | None) -> str | None:
+    delimiter = None if text is None else _DELIMITERS_BY_NAME.get(text, text)
     if delimiter is not None and (len(delimiter) != 1 or delimiter in '"\r\n'):
         raise click.BadParameter("give one character, or `tab`")
     return delimiter
 
 
-def _encoding(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
+def _parse_encoding(_context: click.Context, _parameter: click.Parameter, name: str | None) -> str | None:
     if name is None:
         return None
     try:
@@ -115,7 +115,7 @@ def open_import_file(path: Path, layout: Layout) -> Iterator[BinaryIO]:
         yield file
 
 
-def files_read(path: Path) -> list[Path]:
+def input_files_of(path: Path) -> list[Path]:
     if path == STDIN:
         return [Path("/dev/stdin")]
     return dynamodb_export.files_of(path) if dynamodb_export.is_export(path) else [path]
@@ -136,33 +136,33 @@ def _convert_file(path: Path, file: BinaryIO, layout: Layout, stack: ExitStack) 
 
     if not file.seekable():
         file = through(shutil.copyfileobj)
-    for signature, (name, opener) in _ARCHIVES.items():
-        if re.match(signature, _head(file)):
-            file = through(partial(_unpack, name, opener))
-    for signature, advice in _UNREADABLE.items():
-        if re.match(signature, _head(file)):
+    for signature, (name, opener) in _DECOMPRESSORS_BY_SIGNATURE.items():
+        if re.match(signature, _read_first_bytes(file)):
+            file = through(partial(_decompress, name, opener))
+    for signature, advice in _ADVICE_BY_SIGNATURE.items():
+        if re.match(signature, _read_first_bytes(file)):
             raise CallerError(advice)
-    encoding = layout.encoding or encoding_of(_head(file))
+    encoding = layout.encoding or encoding_of(_read_first_bytes(file))
     if encoding != "utf-8":
-        file = through(partial(_transcode, encoding))
+        file = through(partial(_transcode_to_utf_8, encoding))
     elif layout.encoding is None:
         _check_utf_8(file)
     if is_csv(path, file, layout) or not (mark := _json_start(file)):
         return file
     try:
-        return through(write_lines)
+        return through(convert_to_json_lines)
     except CallerError:
         if mark == b"[" and not _continues_as_lines(file):
             raise
         return file  # The file is JSON Lines whose first row is invalid, so it needs no conversion.
 
 
-def _head(file: BinaryIO) -> bytes:
+def _read_first_bytes(file: BinaryIO) -> bytes:
     file.seek(0)
     return file.read(512)
 
 
-def _unpack(name: str, opener: Callable[[BinaryIO], Any], source: BinaryIO, out: BinaryIO) -> None:
+def _decompress(name: str, opener: Callable[[BinaryIO], Any], source: BinaryIO, out: BinaryIO) -> None:
     try:
         with opener(source) as unpacked:
             shutil.copyfileobj(unpacked, out)
@@ -170,7 +170,7 @@ def _unpack(name: str, opener: Callable[[BinaryIO], Any], source: BinaryIO, out:
         raise CallerError(f"the {name} data is truncated or damaged ({error})") from None
 
 
-def _transcode(encoding: str, source: BinaryIO, out: BinaryIO) -> None:
+def _transcode_to_utf_8(encoding: str, source: BinaryIO, out: BinaryIO) -> None:
     try:
         for text in codecs.iterdecode(iter(partial(source.read, _CHUNK_BYTES), b""), encoding):
             out.write(text.encode())
@@ -207,11 +207,11 @@ def _json_start(file: BinaryIO) -> bytes:
         if text := line.lstrip(BYTE_ORDER_MARK).strip():
             if text[:1] == b"{" and not line.endswith(b"\n") and b"\r" not in text:
                 text = line.lstrip(BYTE_ORDER_MARK) + file.readline(EXPORT_ROW_BYTES_MAX)
-            return b"" if _is_object(text) or text[:1] not in b"[{\x1e" else text[:1]
+            return b"" if _is_json_object(text) or text[:1] not in b"[{\x1e" else text[:1]
     return b""
 
 
-def _is_object(line: bytes) -> bool:
+def _is_json_object(line: bytes) -> bool:
     try:
         msgspec.json.decode(line, type=dict[str, msgspec.Raw])
     except (ValueError, RecursionError):
@@ -222,15 +222,15 @@ def _is_object(line: bytes) -> bool:
 def _continues_as_lines(file: BinaryIO) -> bool:
     """True if the second and third lines are each a JSON object, as in JSON Lines. An array has commas between them."""
     file.seek(0)
-    return all([_is_object(file.readline(_CHUNK_BYTES)) for _ in range(3)][1:])
+    return all([_is_json_object(file.readline(_CHUNK_BYTES)) for _ in range(3)][1:])
 
 
-def write_lines(source: BinaryIO, out: BinaryIO) -> None:
+def convert_to_json_lines(source: BinaryIO, out: BinaryIO) -> None:
     """Write a JSON array, or objects that span lines, as JSON Lines. Raises `CallerError` if `source` is not JSON.
 
     Numbers keep their digits. Each row keeps its line number where possible, for reports of rejected rows.
     """
-    text, written = _Text(source), 0
+    text, written = _JsonBuffer(source), 0
 
     def copy_row() -> None:
         nonlocal written
@@ -252,7 +252,7 @@ def write_lines(source: BinaryIO, out: BinaryIO) -> None:
         text.skip(1)
 
 
-class _Text:
+class _JsonBuffer:
     """A text buffer over a file, which grows until it holds one whole JSON value."""
 
     def __init__(self, source: BinaryIO) -> None:
@@ -268,7 +268,7 @@ class _Text:
     def peek(self) -> str:
         """Skip white space, and return the next character without consuming it. Return "" at the end of the file."""
         while True:
-            space = _SPACE.match(self._text, self._position)
+            space = _WHITESPACE_PATTERN.match(self._text, self._position)
             self.skip(len(space[0]) if space else 0)
             if self._position < len(self._text) or not self._read_more():
                 return self._text[self._position : self._position + 1]
@@ -276,7 +276,7 @@ class _Text:
     def take_value(self) -> bytes:
         while True:
             try:
-                size = _decode(self._text, self._position)[1] - self._position
+                size = _decode_json_value(self._text, self._position)[1] - self._position
                 # A value that ends exactly at the buffer's end may be a number with more digits, so read on.
                 if self._position + size < len(self._text) or not self._read_more():
                     break

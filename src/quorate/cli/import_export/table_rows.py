@@ -29,15 +29,15 @@ from quorate.cli.import_export.dynamodb_export import begins_with_item
 from quorate.cli.import_export.export_format import JSON_TYPE, Value
 from quorate.cli.import_export.rows import CsvRows, ExportRows, LineRows, Row, Rows, is_csv, open_export
 from quorate.data.tables import limits
-from quorate.data.tables.numbers import canonical
+from quorate.data.tables.numbers import canonical_number
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, check_size
 from quorate.data.tables.values import checked_item
 from quorate.metadata.table_names import BUCKET_PREFIX
 
-_decode: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
+_decode_json_row: Final = msgspec.json.Decoder(dict[str, Any], float_hook=Decimal).decode
 _KEY_OF_A_TABLE: Final = re.compile(rb"[ir][0-9a-f]{4}\{|s\d+\.")
 """Matches the start of the keys in a table's bucket: those of items, idempotency records and stream records."""
-_ATTEMPTS: Final = 20
+_STREAM_RENEWAL_ATTEMPTS: Final = 20
 
 
 class TableTarget:
@@ -45,31 +45,32 @@ class TableTarget:
 
     def __init__(self, bucket: bytes, cluster: Cluster) -> None:
         self._bucket = bucket.decode(errors="replace")
-        self._name = bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace")
+        self._table_name = bucket.removeprefix(BUCKET_PREFIX).decode(errors="replace")
         with cluster.link() as link:
             self._can_hold_table = link.document("KV.BUCKET", bucket)["conflicts"] == "none"
             name = canonical_name(bucket, DESCRIPTION_KEY)
             _, siblings, *_ = link.command("KV.GET", name, "TIMEOUT", REQUEST_TIMEOUT_MAX_MS)
-        self._table = _table_description(siblings[-1][0]) if siblings and self._can_hold_table else None
+        self._table = _decode_live_table(siblings[-1][0]) if siblings and self._can_hold_table else None
 
     def rows_to_add(self, path: Path, file: BinaryIO, key_field: str | None, layout: Layout) -> Rows:
         """Return a reader for `quorate import`. Raises `CallerError` if the rows of `file` cannot become items of the
         table."""
         if (export := open_export(path, file, key_field)) and export.first_line():
-            self._check_added(export)
+            self._check_export_to_add(export)
             return export
         table = self._table
         if table is None:
             raise CallerError(
-                f"there is no table '{self._name}'. Create it first, such as with `aws dynamodb create-table`"
+                f"there is no table '{self._table_name}'. Create it first, such as with `aws dynamodb create-table`"
             )
         if table.stream is not None:
             raise CallerError(
-                f"the stream of '{self._name}' would lack the imported items. Disable it, import, and enable it again"
+                f"the stream of '{self._table_name}' would lack the imported items. Disable it, import, and enable it "
+                "again"
             )
         keys = [name for name, _ in table.key_schema]
         if key_field is not None and key_field.casefold() not in map(str.casefold, keys):
-            raise CallerError(f"the key of table '{self._name}' is {' and '.join(keys)}. Leave out --key")
+            raise CallerError(f"the key of table '{self._table_name}' is {' and '.join(keys)}. Leave out --key")
         if not begins_with_item(file) and is_csv(path, file, layout):
             return _CsvItems(file, table, layout)
         return _JsonItems(file, table)
@@ -85,43 +86,43 @@ class TableTarget:
         self._exported_table(export)
         return export
 
-    def _check_added(self, export: ExportRows) -> None:
+    def _check_export_to_add(self, export: ExportRows) -> None:
         exported = self._exported_table(export)
         if exported and self._table and exported.key_schema != self._table.key_schema:
             raise CallerError(
-                f"the exported table has a different key schema from table '{self._name}', whose items would become "
-                "unreadable. Import it under another name, or replace the table with `quorate bucket load`"
+                f"the exported table has a different key schema from table '{self._table_name}', whose items would "
+                "become unreadable. Import it under another name, or replace the table with `quorate bucket load`"
             )
 
     def _exported_table(self, export: ExportRows) -> Table | None:
         """Return the table description in `export`, or None if it has none, as in a later part of a split file. Raises
         `CallerError`."""
         values = export.values_of(DESCRIPTION_KEY)
-        exported = _table_description(values[-1].data) if values else None
+        exported = _decode_live_table(values[-1].data) if values else None
         if exported and not self._can_hold_table:
             raise CallerError(f"a table needs conflicts=none. Run `quorate bucket set {self._bucket} conflicts=none`")
         first = next(iter(export), None)
         export.seek(0, 0)
         if self._table and not exported and isinstance(first, Row) and not _KEY_OF_A_TABLE.match(first.key):
             raise CallerError(
-                f"this is the export of a bucket, so table '{self._name}' would not show its keys. To store its JSON "
-                "values as items, import the output of `jq -c .value`"
+                f"this is the export of a bucket, so table '{self._table_name}' would not show its keys. To store its "
+                "JSON values as items, import the output of `jq -c .value`"
             )
         return exported
 
 
-def _decoded(data: bytes) -> Table | None:
+def _decode_table(data: bytes) -> Table | None:
     try:
         return msgspec.json.decode(data, type=Table)
     except ValueError:  # The value is not a table description: an ordinary bucket may be named like a table's bucket.
         return None
 
 
-def _table_description(data: bytes) -> Table | None:
-    return table if (table := _decoded(data)) and not table.deleting else None
+def _decode_live_table(data: bytes) -> Table | None:
+    return table if (table := _decode_table(data)) and not table.deleting else None
 
 
-class _Items:
+class _ItemConverter:
     """Converts rows into the keys and values that store a table's items."""
 
     def __init__(self, table: Table) -> None:
@@ -130,22 +131,22 @@ class _Items:
         self.kinds = {name: kind for schema in schemas for name, kind in schema.attributes}
         """The declared type of each key attribute."""
 
-    def of_texts(self, fields: dict[str, str]) -> tuple[bytes, list[Value]]:
+    def convert_csv_row(self, fields: dict[str, str]) -> tuple[bytes, list[Value]]:
         typed = {name: self._typed_value(name, text) for name, text in fields.items() if text}
         if (ttl := self._table.ttl_attribute) in typed and ttl not in self.kinds:
             # The TTL attribute may hold any value, so keep it as text if it is not a number.
             with suppress(CallerError):
-                typed[ttl] = {"N": canonical(fields[ttl])}
-        return self._stored(typed)
+                typed[ttl] = {"N": canonical_number(fields[ttl])}
+        return self._to_key_and_values(typed)
 
-    def of_json(self, row: dict[str, Any]) -> tuple[bytes, list[Value]]:
+    def convert_json_row(self, row: dict[str, Any]) -> tuple[bytes, list[Value]]:
         partition_key = self._table.key_schema[0].name
         if partition_key not in row and isinstance(row.get("Item"), dict):
             row = row["Item"]
         # A plain key is never an object, so this row must be DynamoDB JSON.
         if isinstance(row.get(partition_key), dict):
-            return self._stored(row)
-        return self._stored(
+            return self._to_key_and_values(row)
+        return self._to_key_and_values(
             {name: self._typed_value(name, value) for name, value in row.items() if self._keeps_attribute(name, value)}
         )
 
@@ -154,16 +155,18 @@ class _Items:
         return value is not None or name not in self.kinds
 
     def _typed_value(self, name: str, value: Any) -> dict[str, Any]:
-        return {self.kinds[name]: value} if name in self.kinds and isinstance(value, str) else _with_type(value)
+        return (
+            {self.kinds[name]: value} if name in self.kinds and isinstance(value, str) else _to_attribute_value(value)
+        )
 
-    def _stored(self, given: dict[str, Any]) -> tuple[bytes, list[Value]]:
+    def _to_key_and_values(self, given: dict[str, Any]) -> tuple[bytes, list[Value]]:
         item = checked_item(given)
         check_size(item)
         self._table.check_item(item)
         return self._table.key_of(item)[1], [Value(msgspec.json.encode(item), JSON_TYPE, 0)]
 
 
-def _with_type(value: Any) -> dict[str, Any]:
+def _to_attribute_value(value: Any) -> dict[str, Any]:
     match value:
         case None:
             return {"NULL": True}
@@ -172,9 +175,9 @@ def _with_type(value: Any) -> dict[str, Any]:
         case str():
             return {"S": value}
         case list():
-            return {"L": [_with_type(one) for one in value]}
+            return {"L": [_to_attribute_value(one) for one in value]}
         case dict():
-            return {"M": {name: _with_type(one) for name, one in value.items()}}
+            return {"M": {name: _to_attribute_value(one) for name, one in value.items()}}
         case _:
             return {"N": str(value)}
 
@@ -182,11 +185,11 @@ def _with_type(value: Any) -> dict[str, Any]:
 class _JsonItems(LineRows):
     def __init__(self, file: BinaryIO, table: Table) -> None:
         super().__init__(file)
-        self._items = _Items(table)
+        self._converter = _ItemConverter(table)
 
     def _parse(self, text: bytes) -> tuple[bytes, list[Value]]:
         try:
-            return self._items.of_json(_decode(text))
+            return self._converter.convert_json_row(_decode_json_row(text))
         except (ValueError, ArithmeticError, RecursionError) as error:
             raise CallerError(f"the row is not a valid item of this table: {error}") from None
 
@@ -194,9 +197,9 @@ class _JsonItems(LineRows):
 class _CsvItems(CsvRows):
     def __init__(self, file: BinaryIO, table: Table, layout: Layout) -> None:
         super().__init__(file, table.key_schema[0].name, layout)
-        self._items = _Items(table)
+        self._converter = _ItemConverter(table)
         columns = {name.casefold(): name for name in self.header.columns}
-        for name in self._items.kinds:
+        for name in self._converter.kinds:
             if name not in self.header.columns and name.casefold() in columns:
                 raise CallerError(
                     f"the column '{columns[name.casefold()]}' differs in case from the table's key '{name}'. Rename "
@@ -206,7 +209,7 @@ class _CsvItems(CsvRows):
             raise CallerError(f"no column is named '{missing[0]}', which is the table's sort key")
 
     def _parse(self, document: dict[str, str]) -> tuple[bytes, list[Value]]:
-        return self._items.of_texts(document)
+        return self._converter.convert_csv_row(document)
 
 
 def renew_streams(buckets: Iterable[bytes], cluster: Cluster, staged: int = 0) -> None:
@@ -218,7 +221,7 @@ def renew_streams(buckets: Iterable[bytes], cluster: Cluster, staged: int = 0) -
     for bucket in buckets:
         if bucket.startswith(BUCKET_PREFIX):
             with cluster.link(patience_ms=REQUEST_TIMEOUT_MAX_MS) as link:
-                if not any(_renew_stream(link, bucket, staged) for _ in range(_ATTEMPTS)):
+                if not any(_renew_stream(link, bucket, staged) for _ in range(_STREAM_RENEWAL_ATTEMPTS)):
                     raise Unavailable(
                         "the table was loaded, but its stream could not be replaced, because clients keep changing "
                         "the table. Try again"
@@ -233,7 +236,7 @@ def _renew_stream(link: Link, bucket: bytes, staged: int) -> bool:
     if staged:
         options += ["STAGED", staged]
     context, siblings, *_ = link.command("KV.GET", name, *options)
-    table = _decoded(siblings[-1][0]) if siblings else None
+    table = _decode_table(siblings[-1][0]) if siblings else None
     if table is None or table.stream is None:
         return True
     if not staged and link.document("KV.BUCKET", bucket)["conflicts"] == "none":

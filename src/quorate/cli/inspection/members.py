@@ -16,9 +16,9 @@ from quorate.cli.output.tables import coloured_state, duration_text, show_docume
 _MEMBER_COLUMNS = ("side", "owns", "weight", "ring", "software", "zone", "host", "clients", "peers", "number")
 _CANDIDATE_COLUMNS = ("host", "zone", "weight", "clients", "peers")
 _RING_COLUMNS = ("zone", "host", "number", "id")
-_FIELDS = {"ring": "confirmed", "clients": "client_address", "peers": "peer_address"}
+_FIELDS_BY_COLUMN = {"ring": "confirmed", "clients": "client_address", "peers": "peer_address"}
 """Maps a column's title to the member field that it shows, for the columns in which the two names differ."""
-_STAGES = {
+_STAGE_DESCRIPTIONS = {
     0: "waiting for the new members to connect; nothing has changed yet",
     1: "writes go to the old and new replicas, reads to the old",
     2: "writes go to the old and new replicas, reads to the new",
@@ -32,10 +32,10 @@ def members_command(cluster: Cluster, as_json: bool) -> None:
 
     "state" is the member's state as the node that answers sees it; "ring" is the ring version that the member uses.
     """
-    show_document(cluster.document("KV.MEMBERS"), as_json, _print)
+    show_document(cluster.document("KV.MEMBERS"), as_json, _print_members)
 
 
-def _print(document: dict[str, Any]) -> None:
+def _print_members(document: dict[str, Any]) -> None:
     click.echo(f"ring version {document['ring_version']}")
     region = regions.column([*document["members"], *document["candidates"]])
     members = sorted(document["members"], key=lambda member: member["state"] == "up")
@@ -46,14 +46,24 @@ def _print(document: dict[str, Any]) -> None:
     for line in state_lines(reasons):
         show_line(line)
     rows = [
-        (one["name"], coloured_state(one["state"]), *regions.region_cell(one, region), *_cells(one, _MEMBER_COLUMNS))
+        (
+            one["name"],
+            coloured_state(one["state"]),
+            *regions.region_cell(one, region),
+            *_node_cells(one, _MEMBER_COLUMNS),
+        )
         for one in members
     ]
     show_table(("node", "state", *region, *_MEMBER_COLUMNS), rows, by_importance=True)
     if document["candidates"]:
         click.echo("waiting for `quorate join NODE`:")
         rows = [
-            (one["name"], *regions.region_cell(one, region), *_cells(one, _CANDIDATE_COLUMNS), _ago(one["heard_s_ago"]))
+            (
+                one["name"],
+                *regions.region_cell(one, region),
+                *_node_cells(one, _CANDIDATE_COLUMNS),
+                _format_time_ago(one["heard_s_ago"]),
+            )
             for one in document["candidates"]
         ]
         show_table(("node", *region, *_CANDIDATE_COLUMNS, "heard of"), rows, by_importance=True)
@@ -61,11 +71,11 @@ def _print(document: dict[str, Any]) -> None:
         click.echo(f"{len(document['departed'])} members have left; --json lists their ids")
 
 
-def _cells(node: dict[str, Any], columns: tuple[str, ...]) -> list[object]:
-    return [None if (value := node[_FIELDS.get(title, title)]) == "" else value for title in columns]
+def _node_cells(node: dict[str, Any], columns: tuple[str, ...]) -> list[object]:
+    return [None if (value := node[_FIELDS_BY_COLUMN.get(title, title)]) == "" else value for title in columns]
 
 
-def _ago(seconds: float) -> str:
+def _format_time_ago(seconds: float) -> str:
     return f"{duration_text(seconds)} ago"
 
 
@@ -91,7 +101,10 @@ def print_ring(ring: dict[str, Any]) -> None:
     after = transition["after"] if transition else ring
     show_line(f"cluster {ring['cluster_id']}, ring version {ring['version']}, {len(ring['owners'])} partitions")
     if transition:
-        show_line(f"plan {transition['plan']} is in progress: {_STAGES.get(transition['stage'], 'an unknown stage')}")
+        show_line(
+            f"plan {transition['plan']} is in progress: "
+            f"{_STAGE_DESCRIPTIONS.get(transition['stage'], 'an unknown stage')}"
+        )
     members = ring["members"]
     region = regions.column(members)
     owned = [
@@ -111,7 +124,7 @@ def print_ring(ring: dict[str, Any]) -> None:
         shares = _before_and_after(owned[0][number], tokens), f"{tokens / partitions:.1%}", of_fair
         weight = _before_and_after(weights[0].get(number), weights[1].get(number))
         rows.append(
-            (member["name"], *regions.region_cell(member, region), *shares, weight, *_cells(member, _RING_COLUMNS))
+            (member["name"], *regions.region_cell(member, region), *shares, weight, *_node_cells(member, _RING_COLUMNS))
         )
     titles = ("node", *region, "partitions", "share", "of its fair share", "weight", *_RING_COLUMNS)
     show_table(titles, rows, by_importance=True)

@@ -5,7 +5,7 @@ from __future__ import annotations
 import time
 from typing import Any
 
-from quorate.cli.output.regions import regions_behind, small_regions
+from quorate.cli.output.regions import regions_behind, small_region_warnings
 from quorate.cli.output.tables import duration_text, names_text
 
 BACKLOG_SHOWN_MIN = 1_000
@@ -39,7 +39,7 @@ def problems_of(document: Document) -> list[str]:
             others.append(_bootstrap_text(name, report))
         if report.get("ring_version", newest) < newest:
             others.append(f"{name} uses ring version {report['ring_version']}; the newest is {newest}")
-        if apart := _not_connected(name, reports):
+        if apart := _unconnected_peers(name, reports):
             others.append(f"{name} is not connected to {names_text(apart)}")
     lines = state_lines(states)
     if document.get("secret_rotating"):
@@ -50,8 +50,15 @@ def problems_of(document: Document) -> list[str]:
     if (age_s := backup_age_s(document) or 0) > BACKUP_OVERDUE_S:
         lines.append(f"The last good backup is {duration_text(age_s)} old. Check the job that runs `quorate backup`.")
     lines += [f"{seen_by} sees {names_text(names)} as {state}: {reason}" for (state, reason), names in seen.items()]
-    regions = small_regions(document) + regions_behind(document)
-    return lines + others + _failing_tasks(reports) + regions + _backlog(reports) + _tombstone_delay_lines(document)
+    regions = small_region_warnings(document) + regions_behind(document)
+    return (
+        lines
+        + others
+        + _failing_task_lines(reports)
+        + regions
+        + _tombstone_backlog_lines(reports)
+        + _tombstone_delay_lines(document)
+    )
 
 
 def backup_age_s(document: Document) -> float | None:
@@ -93,7 +100,7 @@ def _store_problems(name: str, report: Document) -> list[str]:
     return lines
 
 
-def _failing_tasks(reports: dict[str, Document]) -> list[str]:
+def _failing_task_lines(reports: dict[str, Document]) -> list[str]:
     return [
         f"{name} has failing background tasks: {names_text(failing)}. `quorate tasks` shows the errors."
         for name, report in reports.items()
@@ -101,7 +108,7 @@ def _failing_tasks(reports: dict[str, Document]) -> list[str]:
     ]
 
 
-def _backlog(reports: dict[str, Document]) -> list[str]:
+def _tombstone_backlog_lines(reports: dict[str, Document]) -> list[str]:
     backlogs = {name: count for name, report in reports.items() if (count := report.get("sweep", {}).get("backlog"))}
     total = sum(backlogs.values())
     if total < BACKLOG_SHOWN_MIN:
@@ -129,7 +136,7 @@ def _bootstrap_text(name: str, report: Document) -> str:
     return f"{text}, waiting for {names_text(awaited)}. Until then, reads of keys that do not exist may be unavailable."
 
 
-def _not_connected(name: str, reports: dict[str, Document]) -> list[str]:
+def _unconnected_peers(name: str, reports: dict[str, Document]) -> list[str]:
     """Return the running nodes to which the node `name` reports no connection."""
     connected = reports[name].get("connected_to")
     if connected is None:

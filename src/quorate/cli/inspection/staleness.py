@@ -15,10 +15,10 @@ from quorate.cli.common.options import bucket_bytes
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.regions import arrivals_text
 from quorate.cli.output.tables import show_document, show_table
-from quorate.metadata.placement.regions import shown_region
+from quorate.metadata.placement.regions import format_region
 
-SHOWN_MS = (0.0, 1.0, 10.0, 100.0)
-_CERTAIN = "every read sees every acknowledged write, unless a fallback replaces a replica"
+SHOWN_DELAYS_MS = (0.0, 1.0, 10.0, 100.0)
+_ALWAYS_FRESH_TEXT = "every read sees every acknowledged write, unless a fallback replaces a replica"
 
 
 @click.command(
@@ -42,17 +42,17 @@ def staleness_text(document: dict[str, Any]) -> str:
     """Summarise in one line how soon reads see writes with the bucket's current r and w."""
     quorums = f"n={document['n']} r={document['r']} w={document['w']}"
     if document["r"] + document["w"] > document["n"]:
-        return f"{quorums}: {_CERTAIN}"
+        return f"{quorums}: {_ALWAYS_FRESH_TEXT}"
     if not document["ready"]:
         return f"{quorums}: {document['reason']}"
     found = next((cell for cell in document["configurations"] if cell["current"]), None)
     if found is None:
         return f"{quorums}: there are only {document['replicas']} replicas"
-    at_once, soon, later = (_share_at(document, found, after_ms) for after_ms in (0.0, 1.0, 10.0))
+    at_once, soon, later = (_fresh_share_text(document, found, after_ms) for after_ms in (0.0, 1.0, 10.0))
     return f"{quorums}: {at_once} of reads fresh immediately after the ack, {soon} within 1 ms, {later} within 10 ms"
 
 
-def _share_at(document: dict[str, Any], cell: dict[str, Any], after_ms: float) -> str:
+def _fresh_share_text(document: dict[str, Any], cell: dict[str, Any], after_ms: float) -> str:
     return share_text(cell["fresh"][document["times_ms"].index(after_ms)], document["resolution"])
 
 
@@ -61,11 +61,11 @@ def share_text(share: float, resolution: float) -> str:
     measurement can resolve, the text begins with ">"."""
     known = 1.0 - resolution
     if share > known:
-        return f">{_cut(known)}"
-    return _cut(share)
+        return f">{_truncated_percentage(known)}"
+    return _truncated_percentage(share)
 
 
-def _cut(share: float) -> str:
+def _truncated_percentage(share: float) -> str:
     digits = 0 if share < 0.9 else 1 if share < 0.999 else 2
     scale: int = 10**digits
     return f"{floor(share * 100 * scale + 1e-6) / scale:.{digits}f}%"
@@ -79,27 +79,33 @@ def print_staleness(document: dict[str, Any]) -> None:
     )
     click.echo(staleness_text(document))
     if document.get("regions"):
-        click.echo(f"This holds within {shown_region(document['region'])}. {arrivals_text(document['regions'])}")
+        click.echo(f"This holds within {format_region(document['region'])}. {arrivals_text(document['regions'])}")
     if not document["ready"]:
         if document["r"] + document["w"] > document["n"]:
             click.echo(f"no estimates for other values of r and w: {document['reason']}")
         return
-    times = [f"{after_ms:g} ms" if after_ms else "at once" for after_ms in SHOWN_MS]
-    rows = [_row(document, cell) for cell in document["configurations"]]
+    times = [f"{after_ms:g} ms" if after_ms else "at once" for after_ms in SHOWN_DELAYS_MS]
+    rows = [_quorum_row(document, cell) for cell in document["configurations"]]
     show_table(("r", "w", *times, "99.9% within", "gets wait", "puts wait"), rows)
     click.echo("* current setting; certain: r + w > n, as long as no fallback replaces a replica")
     click.echo("time that gets and puts wait for other replicas: p50 / p99 / p99.9 in ms")
 
 
-def _row(document: dict[str, Any], cell: dict[str, Any]) -> list[str]:
+def _quorum_row(document: dict[str, Any], cell: dict[str, Any]) -> list[str]:
     mark = "*" if cell["current"] else ""
     if cell["certain"]:
-        fresh = ["certain", *["–"] * len(SHOWN_MS)]
+        fresh = ["certain", *["–"] * len(SHOWN_DELAYS_MS)]
     else:
-        fresh = [_share_at(document, cell, after_ms) for after_ms in SHOWN_MS]
+        fresh = [_fresh_share_text(document, cell, after_ms) for after_ms in SHOWN_DELAYS_MS]
         fresh.append(f"{cell['fresh_within_ms']['p999']:.3g} ms")
-    return [f"{cell['r']}{mark}", cell["w"], *fresh, _waits(cell["read_wait_ms"]), _waits(cell["write_wait_ms"])]
+    return [
+        f"{cell['r']}{mark}",
+        cell["w"],
+        *fresh,
+        _format_latencies(cell["read_wait_ms"]),
+        _format_latencies(cell["write_wait_ms"]),
+    ]
 
 
-def _waits(found: dict[str, float] | None) -> str:
+def _format_latencies(found: dict[str, float] | None) -> str:
     return "not measured" if found is None else " / ".join(f"{found[name]:.2g}" for name in ("p50", "p99", "p999"))

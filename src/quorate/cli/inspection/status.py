@@ -120,7 +120,7 @@ def _print_status(document: dict[str, Any], each: bool) -> None:
         show_line(line, mark="warning: ")
     reports = {member["name"]: member["report"] for member in members}
     opinions = reports[seen_by].get("peers", {})
-    hosts = sorted(hosts_of(members, each), key=lambda host: is_healthy(host[1], opinions))
+    hosts = sorted(group_by_host(members, each), key=lambda host: is_healthy(host[1], opinions))
     show_table(COLUMNS, [status_row(*host, opinions, document["partitions"]) for host in hosts], by_importance=True)
     if led := {
         name: len(one["groups"]["leading"]) for name, one in reports.items() if one.get("groups", {}).get("leading")
@@ -152,25 +152,30 @@ def _versions_in_use(document: dict[str, Any]) -> str:
 def _replica_rows(replica: dict[str, Any], region: tuple[str, ...]) -> list[tuple[object, ...]]:
     clock = ", ".join(f"{actor}:{counter}" for actor, counter in replica.get("clock", {}).items())
     first = (replica["node"], *region_cell(replica, region), replica["state"], replica.get("digest", "–"))
-    held = [*map(_sibling_cells, replica.get("siblings", [])), *map(_typed_cells, replica.get("cells", []))]
+    held = [*map(_sibling_cells, replica.get("siblings", [])), *map(_collection_cells, replica.get("cells", []))]
     one, *others = held or [("–",) * 4]
     return [(*first, *one, clock or "–"), *((*[""] * len(first), *other, "") for other in others)]
 
 
 def _sibling_cells(sibling: dict[str, Any]) -> tuple[str, str, str, str]:
     value = "tombstone" if sibling["tombstone"] else f"{sibling['value_bytes']} bytes"
-    return sibling["dot"], value + _expiry(sibling), sibling["content_type"] or "bytes", iso_time(sibling["unix_ms"])
+    return (
+        sibling["dot"],
+        value + _expiry_text(sibling),
+        sibling["content_type"] or "bytes",
+        iso_time(sibling["unix_ms"]),
+    )
 
 
-def _typed_cells(cells: dict[str, Any]) -> tuple[str, str, str, str]:
-    return "–", f"{cells['count']} cells{_expiry(cells)}", cells["type"], iso_time(cells["unix_ms"])
+def _collection_cells(cells: dict[str, Any]) -> tuple[str, str, str, str]:
+    return "–", f"{cells['count']} cells{_expiry_text(cells)}", cells["type"], iso_time(cells["unix_ms"])
 
 
-def _expiry(held: dict[str, Any]) -> str:
+def _expiry_text(held: dict[str, Any]) -> str:
     return f", expires {iso_time(held['expiry_ms'])}" if held["expiry_ms"] else ""
 
 
-def hosts_of(members: list[Document], each: bool) -> list[tuple[str, list[Document]]]:
+def group_by_host(members: list[Document], each: bool) -> list[tuple[str, list[Document]]]:
     """Group `members` into (row name, nodes) pairs. A host's workers share a row, unless `each` is set."""
     if each:
         return [(member["name"], [member]) for member in members]
@@ -196,10 +201,10 @@ def status_row(
     hints = [sum(replica["hints"] for replica in kept["homes"].values()) for kept in _reported_values(reports, "hints")]
     free = _reported_values(reports, "disk_free_fraction")
     uptimes = _reported_values(reports, "uptime_s")
-    gets, puts = (_requests(reports, kind) for kind in ("get", "put"))
+    gets, puts = (_request_counts(reports, kind) for kind in ("get", "put"))
     return [
         name,
-        _state(reports),
+        _reported_state_text(reports),
         _worst_state_text([opinions.get(member["name"]) for member in members]),
         f"{min(free):.0%}" if free else "–",
         str(sum(hints)) if hints else "–",
@@ -209,7 +214,7 @@ def status_row(
         f"{sum(member['tokens'] for member in members) / partitions:.1%}",
         "–" if gets is None else str(gets[0]),
         "–" if puts is None else str(puts[0]),
-        _in_flight(reports),
+        _in_flight_text(reports),
         _anti_entropy_text(_reported_values(reports, "anti_entropy")),
         duration_text(min(uptimes)) if uptimes else "–",
         f"{sum(rates)}/s" if rates else "–",
@@ -217,7 +222,7 @@ def status_row(
     ]
 
 
-def _requests(reports: list[Document], kind: str) -> tuple[int, int] | None:
+def _request_counts(reports: list[Document], kind: str) -> tuple[int, int] | None:
     """Return how many requests of this `kind` succeeded and failed in `reports`, or None if there are no figures."""
     results = [found[kind] for found in _reported_values(reports, "requests")]
     if not results:
@@ -236,7 +241,7 @@ def _reported_values(reports: list[Document], field: str) -> list[Any]:
     return [report[field] for report in reports if report.get(field) is not None]
 
 
-def _state(reports: list[Document]) -> Text:
+def _reported_state_text(reports: list[Document]) -> Text:
     if len(reports) == 1:
         return coloured_state(reports[0]["state"])
     other = [report["state"] for report in reports if report["state"] != "up"]
@@ -258,7 +263,7 @@ def _worst_state_text(opinions: list[Document | None]) -> Text:
     return Text(", ").join([*map(Text, itself), coloured_state(state), *map(Text, latency)])
 
 
-def _in_flight(reports: list[Document]) -> str:
+def _in_flight_text(reports: list[Document]) -> str:
     running, limits = (
         _reported_values(reports, "in_flight_requests"),
         _reported_values(reports, "requests_in_flight_max"),

@@ -22,11 +22,11 @@ def tasks_command(cluster: Cluster, as_json: bool, with_idle: bool) -> int:
     if a task is failing.
     """
     document = tasks_document(cluster.document("KV.STATUS"))
-    show_document(document, as_json, lambda found: _print(found, with_idle))
+    show_document(document, as_json, lambda found: _print_tasks(found, with_idle))
     return ERROR if any(task["state"] == "failing" for tasks in document["nodes"].values() for task in tasks) else OK
 
 
-def _print(document: dict[str, Any], with_idle: bool) -> None:
+def _print_tasks(document: dict[str, Any], with_idle: bool) -> None:
     """Print a table in which nodes with the same state and progress share a line, and then the errors."""
     alike: dict[tuple[str, str, str], list[str]] = {}
     notes = [f"{node} is not shown: {reason}" for node, reason in document["missing"].items()]

@@ -12,15 +12,19 @@ from quorate.cli.common.options import Duration
 from quorate.cli.connections.cluster_link import sleep_poll_interval
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text
-from quorate.interface.reports.activity import TOP_MAX
+from quorate.interface.reports.activity import TOP_ENTRIES_MAX
 
 COMMAND_CHARACTERS_MAX: Final = 100
-_LISTS: Final = ("hot_keys", "large_keys", "slow_commands")
+_RANKING_FIELDS: Final = ("hot_keys", "large_keys", "slow_commands")
 
 
 @click.command("top", epilog="\b\nExamples:\n  quorate top\n  quorate top --json | jq '.large_keys[0]'")
 @click.option(
-    "--limit", type=click.IntRange(1, TOP_MAX), default=10, show_default=True, help="Number of rows in each list."
+    "--limit",
+    type=click.IntRange(1, TOP_ENTRIES_MAX),
+    default=10,
+    show_default=True,
+    help="Number of rows in each list.",
 )
 @click.option(
     "--wait",
@@ -42,10 +46,10 @@ def top_command(limit: int, wait: int, cluster: Cluster, as_json: bool) -> None:
         while document["searched"] < 1 and time.monotonic() < ends_s:
             sleep_poll_interval()
             document = link.document("KV.TOP")
-    show_document(document | {name: document[name][:limit] for name in _LISTS}, as_json, _print)
+    show_document(document | {name: document[name][:limit] for name in _RANKING_FIELDS}, as_json, _print_rankings)
 
 
-def _print(document: dict[str, Any]) -> None:
+def _print_rankings(document: dict[str, Any]) -> None:
     hot = [
         (one["bucket"], one["key"], f"{one['reads_per_s']:,.1f}", f"{one['writes_per_s']:,.1f}")
         for one in document["hot_keys"]
@@ -61,16 +65,16 @@ def _print(document: dict[str, Any]) -> None:
         )
         for one in document["slow_commands"]
     ]
-    _list("Hot keys in the last minute", ("bucket", "key", "reads/s", "writes/s"), hot)
-    _list("Large keys", ("bucket", "key", "type", "size"), large)
-    _list("Slow commands in the last hour", ("duration", "at (UTC)", "node", "client", "command"), slow)
+    _print_ranking("Hot keys in the last minute", ("bucket", "key", "reads/s", "writes/s"), hot)
+    _print_ranking("Large keys", ("bucket", "key", "type", "size"), large)
+    _print_ranking("Slow commands in the last hour", ("duration", "at (UTC)", "node", "client", "command"), slow)
     if document["searched"] < 1:
         show_line(f"The search for large keys has covered {document['searched']:.0%} of the data. Ask again later.")
     if document["missing"]:
         show_line(f"These nodes did not answer, and are not included: {', '.join(document['missing'])}.", "! ")
 
 
-def _list(title: str, columns: tuple[str, ...], rows: list[Any]) -> None:
+def _print_ranking(title: str, columns: tuple[str, ...], rows: list[Any]) -> None:
     click.secho(title if rows else f"{title}: none\n", bold=True)
     if rows:
         show_table(columns, [list(map(printable_line, row)) for row in rows])

@@ -32,7 +32,7 @@ from quorate.cli.connections import cluster_link
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, node_options
 from quorate.cli.exit_codes import ERROR, OK
-from quorate.cli.membership.transfers import is_granted, plan_text, print_transfers, summary_text, watch_plan
+from quorate.cli.membership.transfers import has_taken_effect, plan_text, print_transfers, summary_text, watch_plan
 from quorate.cli.output.tables import show_document, show_line, show_table, size_text
 from quorate.interface.store import FIXED_REGION, NO_REMEDY, Remedy
 
@@ -92,7 +92,7 @@ def join_command(names: tuple[str, ...], region: str | None, **how: Any) -> int:
     To add all workers of a host, use the host's name: n4 for n4.1 and n4.2. `leave`, `replace`, `weight` and `force`
     accept it too.
     """
-    return _for_each_node(names, lambda name: _change({"kind": "join", **_target_argument(name, region)}, **how))
+    return _for_each_node(names, lambda name: _run_change({"kind": "join", **_target_argument(name, region)}, **how))
 
 
 @click.command("leave", epilog="\b\nExamples:\n  quorate leave n4\n  quorate leave n4 --stopped")
@@ -109,7 +109,7 @@ def leave_command(names: tuple[str, ...], region: str | None, **how: Any) -> int
 
     A node that has left cannot rejoin. To use the machine again, join a new node with an empty data directory.
     """
-    return _for_each_node(names, lambda name: _removal({"kind": "leave", **_target_argument(name, region)}, **how))
+    return _for_each_node(names, lambda name: _run_removal({"kind": "leave", **_target_argument(name, region)}, **how))
 
 
 @click.command("replace", epilog="\b\nExamples:\n  quorate replace n2 --by n7\n  quorate replace n2 --by n7 --stopped")
@@ -122,7 +122,7 @@ def replace_command(name: str, by: str, **how: Any) -> int:
 
     If NODE is down and will not come back, add --stopped.
     """
-    return _removal({"kind": "replace", "node": name, "by": by}, **how)
+    return _run_removal({"kind": "replace", "node": name, "by": by}, **how)
 
 
 @click.command("weight", epilog="\b\nExample:\n  quorate weight n2 2")
@@ -131,7 +131,7 @@ def replace_command(name: str, by: str, **how: Any) -> int:
 @_change_options
 def weight_command(name: str, weight: int, **how: Any) -> int:
     """Give NODE a share of the data that is WEIGHT times that of a node with weight 1."""
-    return _change({"kind": "weight", "node": name, "weight": weight}, **how)
+    return _run_change({"kind": "weight", "node": name, "weight": weight}, **how)
 
 
 @click.command("relocate", epilog="\b\nExamples:\n  quorate relocate n2 --zone b\n  quorate relocate --region eu")
@@ -148,14 +148,14 @@ def relocate_command(name: str | None, host: str, zone: str, region: str | None,
     """
     if region is not None and name is None and not host and not zone:
         # With only --region, assign that region to all nodes that have none yet.
-        return _change({"kind": "rename", "region": "", "by": region}, **how)
+        return _run_change({"kind": "rename", "region": "", "by": region}, **how)
     if region is not None:
         raise click.UsageError(FIXED_REGION)
     if name is None:
         raise click.UsageError("name the node")
     if not host and not zone:
         raise click.UsageError("add --host, --zone or both")
-    return _change({"kind": "relocate", "node": name, "host": host, "zone": zone}, **how)
+    return _run_change({"kind": "relocate", "node": name, "host": host, "zone": zone}, **how)
 
 
 @click.command("abort", epilog="\b\nExample:\n  quorate abort")
@@ -177,7 +177,7 @@ def abort_command(cluster: Cluster, as_json: bool) -> None:
     print_transfers(document)
 
 
-def _change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, plan_only: bool) -> int:
+def _run_change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, plan_only: bool) -> int:
     """Plan, confirm, commit and follow a change; returns the exit code."""
     if not plan_only:
         check_can_confirm(yes, as_json)
@@ -188,15 +188,15 @@ def _change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, 
             return OK
         link.learn_members()
         for _ in range(PLANS_MAX):
-            _wait_for_others(link)
-            plan, begun = _begin(link, change, yes, as_json)
+            _wait_for_other_changes(link)
+            plan, begun = _plan_and_commit(link, change, yes, as_json)
             if begun is not None:
                 return _wait_for_plan(link, change, plan, begun, as_json)
             click.echo("the cluster has changed in the meantime: planning again", err=True)
     raise Unavailable(f"the cluster changed {PLANS_MAX} times before the plan could start; try again")
 
 
-def _removal(
+def _run_removal(
     change: dict[str, Any],
     stopped: bool,
     even_if_running: bool,
@@ -210,16 +210,16 @@ def _removal(
     change = {**change, "stopped": stopped, **({"even_if_running": True} if even_if_running else {})}
     if (remedy := Remedy(delete_buckets, accept_partial_transactions)) != NO_REMEDY:
         change["remedy"] = msgspec.to_builtins(remedy)
-    return _change(change, **how)
+    return _run_change(change, **how)
 
 
-def _wait_for_others(link: ClusterLink) -> None:
+def _wait_for_other_changes(link: ClusterLink) -> None:
     while (document := link.ask_any_member("KV.TRANSFERS"))["plan"] is not None:
         click.echo(f"{plan_text(document)}; waiting for it to finish", err=True)
         watch_plan(link, document)
 
 
-def _begin(
+def _plan_and_commit(
     link: ClusterLink, change: dict[str, Any], yes: bool, as_json: bool
 ) -> tuple[dict[str, Any], dict[str, Any] | None]:
     """Plan a change, ask for confirmation, and commit it. Raises `Abort` if the operator declines.
@@ -238,7 +238,7 @@ def _begin(
             confirm("Begin it?")
         return plan, link.ask_any_member("KV.COMMIT", plan["id"], json.dumps(change), write=True)
     except CallerError:
-        now = _change_since(link, plan)
+        now = _find_concurrent_change(link, plan)
         if now is None:
             raise
         # The plan may be running despite the error: another operator committed the same plan, or our reply was lost.
@@ -255,7 +255,7 @@ def _begin(
         return plan, now
 
 
-def _change_since(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | None:
+def _find_concurrent_change(link: ClusterLink, plan: dict[str, Any]) -> dict[str, Any] | None:
     """Return the KV.TRANSFERS document if a concurrent change explains why a node refused `plan`, or None if the
     request itself was wrong.
 
@@ -279,7 +279,7 @@ def _wait_for_plan(
     if begun["plan"] == plan["id"]:
         ended = watch_plan(link, begun)
     members = link.until(lambda _: True, "KV.MEMBERS", ended["ring_version"])
-    granted = is_granted(change, plan, members)
+    granted = has_taken_effect(change, plan, members)
     if as_json:
         click.echo(json.dumps(ended, indent=1))
     elif granted:

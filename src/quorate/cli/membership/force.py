@@ -28,7 +28,7 @@ from quorate.cli.membership.transfers import print_transfers
 from quorate.interface.store import NO_REMEDY, Remedy
 from quorate.metadata.workers import nodes_named
 
-CONFIRMATION = "lost"
+CONFIRMATION_WORD = "lost"
 ID_DIGITS_MIN = 6
 
 
@@ -70,7 +70,7 @@ def force_command(
         ring = link.document("KV.RING")
         staying = _remaining_members(members, lost)
         if not yes:
-            _ask(ring["cluster_id"], lost, staying, _preview(link, lost, chosen))
+            _ask(ring["cluster_id"], lost, staying, _preview_force(link, lost, chosen))
         insisting = ("RUNNING",) if even_if_running else ()
         document = link.document("KV.FORCE", json.dumps(list(lost)), *insisting, *chosen, write=True)
     if as_json:
@@ -98,7 +98,7 @@ def _remaining_members(members: list[dict[str, Any]], lost: tuple[str, ...]) -> 
     return staying
 
 
-def _preview(link: ClusterLink, lost: tuple[str, ...], remedy: tuple[str, ...]) -> list[str]:
+def _preview_force(link: ClusterLink, lost: tuple[str, ...], remedy: tuple[str, ...]) -> list[str]:
     """Return the warnings that forcing would cause, without forcing. Raises `CallerError` if it is not possible."""
     cost = link.document("KV.FORCE", json.dumps(list(lost)), "PREVIEW", *remedy)
     if cost.get("blocked"):
@@ -120,10 +120,11 @@ def _ask(cluster_id: str, lost: tuple[str, ...], staying: list[str], warnings: l
     for warning in warnings:
         click.echo(f"{click.style('warning:', fg='yellow', bold=True)} {warning}", err=True)
     typed = click.prompt(
-        f"Type '{CONFIRMATION}', or the beginning of the cluster's id ({cluster_id[:ID_DIGITS_MIN]}…), to continue",
+        f"Type '{CONFIRMATION_WORD}', or the beginning of the cluster's id ({cluster_id[:ID_DIGITS_MIN]}…), to "
+        "continue",
         default="",
         show_default=False,
         err=True,
     ).strip()
-    if typed != CONFIRMATION and not (len(typed) >= ID_DIGITS_MIN and cluster_id.startswith(typed)):
+    if typed != CONFIRMATION_WORD and not (len(typed) >= ID_DIGITS_MIN and cluster_id.startswith(typed)):
         exit_without_changes()

@@ -23,7 +23,7 @@ def level_command() -> None:
 @node_options
 def show_command(cluster: Cluster, as_json: bool) -> None:
     """Show the feature level, and the highest level that each member supports."""
-    show_document(_send_level_command(cluster, "SHOW"), as_json, _print)
+    show_document(_send_level_command(cluster, "SHOW"), as_json, _print_levels)
 
 
 @level_command.command("raise")
@@ -38,7 +38,7 @@ def raise_command(yes: bool, cluster: Cluster, as_json: bool) -> None:
     check_can_confirm(yes, as_json)
     if not yes:
         confirm("Nodes cannot go back to an older version afterwards. Continue?")
-    show_document(_send_level_command(cluster, "RAISE"), as_json, _print)
+    show_document(_send_level_command(cluster, "RAISE"), as_json, _print_levels)
 
 
 def _send_level_command(cluster: Cluster, action: str) -> Any:
@@ -53,7 +53,7 @@ def _send_level_command(cluster: Cluster, action: str) -> Any:
         ) from None
 
 
-def _print(document: dict[str, Any]) -> None:
+def _print_levels(document: dict[str, Any]) -> None:
     show_line(f"feature level {document['feature_level']}")
     members: dict[int | None, list[str]] = {}
     for name, level in document["supported"].items():

@@ -21,7 +21,7 @@ from quorate.metadata.workers import split_worker_name
 WAITS_SHOWN_MAX = 20
 RANGES_LENGTH_MAX = 40
 BUCKETS_SHOWN_MAX = 3
-_STAGES = {
+_STAGE_DESCRIPTIONS = {
     "connect": "new members connect; reads and writes still use the old replicas",
     "read old": "stage 1 of 2: writes go to the old and new replicas, reads to the old; new replicas are filled",
     "read new": "stage 2 of 2: writes go to the old and new replicas, reads to the new",
@@ -91,15 +91,15 @@ def print_transfers(document: dict[str, Any]) -> None:
         show_line(obstacle)
     members = sorted(document["members"], key=lambda member: member["filled"] is not False)
     titles = ("node", "filled", "partitions left", "time left", "rate", "received", "ring version")
-    show_table(titles, map(_row, members), by_importance=True)
-    waits = waits_of(document)
+    show_table(titles, map(_member_progress_row, members), by_importance=True)
+    waits = describe_waits(document)
     for wait in waits[:WAITS_SHOWN_MAX]:
         show_line(f"waiting: {wait}" if wait in document["waiting"] else wait)
     if len(waits) > WAITS_SHOWN_MAX:
         click.echo(f"and {len(waits) - WAITS_SHOWN_MAX} more; --json shows all")
 
 
-def _row(member: dict[str, Any]) -> list[object]:
+def _member_progress_row(member: dict[str, Any]) -> list[object]:
     name, version = member["name"], member["confirmed"]
     if member["filled"] is None:
         return [name, "need not be", *("–",) * 4, version]
@@ -143,7 +143,7 @@ def plan_text(document: dict[str, Any]) -> str:
 
 
 def stage_text(document: dict[str, Any]) -> str:
-    return _STAGES.get(document["stage"], f"stage: {document['stage']}")
+    return _STAGE_DESCRIPTIONS.get(document["stage"], f"stage: {document['stage']}")
 
 
 class PlanProgress:
@@ -154,50 +154,52 @@ class PlanProgress:
     """
 
     def __init__(self) -> None:
-        self._wanted: dict[str, int] = {}
-        self._first: tuple[float, int] | None = None
+        self._partitions_by_member: dict[str, int] = {}
+        self._first_sample: tuple[float, int] | None = None
 
     def update(self, document: dict[str, Any], now_s: float) -> tuple[float, str]:
         """Record a new document. Return the fraction of partitions that have been copied, and a line that describes the
         progress."""
         members = document["members"]
         if document["stage"] != "read old":
-            return 1.0, _stage_and_wait(document)
+            return 1.0, _stage_and_wait_text(document)
         for member in members:
             name = member["name"]
-            self._wanted[name] = max(self._wanted.get(name, 0), member.get("partitions") or 0)
-        wanted = sum(self._wanted.values())
+            self._partitions_by_member[name] = max(
+                self._partitions_by_member.get(name, 0), member.get("partitions") or 0
+            )
+        wanted = sum(self._partitions_by_member.values())
         bootstrap = [member for member in members if member.get("filled") is False]
         left = sum(member.get("partitions_left") or 0 for member in bootstrap)
-        if self._first is None:
-            self._first = (now_s, left)
+        if self._first_sample is None:
+            self._first_sample = (now_s, left)
         fraction = max(0.0, (wanted - left) / wanted) if wanted else 1.0
         if left == 0:
-            return fraction, _stage_and_wait(document)
+            return fraction, _stage_and_wait_text(document)
         names = ", ".join(member["name"] for member in bootstrap if member.get("partitions_left"))
         rate = rate_text(sum(member.get("bytes_per_s") or 0 for member in bootstrap))
-        return fraction, f"{names}: {left} partitions left, {rate}, {self._time_left(bootstrap, left, now_s)}"
+        return fraction, f"{names}: {left} partitions left, {rate}, {self._estimate_time_left(bootstrap, left, now_s)}"
 
-    def _time_left(self, bootstrap: list[dict[str, Any]], left: int, now_s: float) -> str:
+    def _estimate_time_left(self, bootstrap: list[dict[str, Any]], left: int, now_s: float) -> str:
         """Estimate the remaining time. Members bootstrap in parallel, so the slowest one decides."""
         told = [member.get("seconds_left") for member in bootstrap]
         known = [seconds for seconds in told if seconds is not None]
         if len(known) < len(told):
-            assert self._first is not None, "there is a first document"
-            since_s, gone = now_s - self._first[0], self._first[1] - left
+            assert self._first_sample is not None, "there is a first document"
+            since_s, gone = now_s - self._first_sample[0], self._first_sample[1] - left
             known = [left * since_s / gone] if gone > 0 and since_s > 0 else []
         return f"about {duration_text(max(known))} left" if known else "time left unknown"
 
 
-def _stage_and_wait(document: dict[str, Any]) -> str:
-    return ", ".join([stage_text(document).split(":", maxsplit=1)[0], *waits_of(document)[:1]])
+def _stage_and_wait_text(document: dict[str, Any]) -> str:
+    return ", ".join([stage_text(document).split(":", maxsplit=1)[0], *describe_waits(document)[:1]])
 
 
 def rate_text(bytes_per_s: float) -> str:
     return f"{size_text(int(bytes_per_s))}/s"
 
 
-def waits_of(document: dict[str, Any]) -> list[str]:
+def describe_waits(document: dict[str, Any]) -> list[str]:
     """Return one line for each thing that the plan in `document` is waiting for."""
     found: list[str] = list(document.get("waiting", []))
     for member in document["members"]:
@@ -215,14 +217,14 @@ def _shorten_ranges(ranges: str) -> str:
     return ranges[:RANGES_LENGTH_MAX].rsplit(" ", 1)[0] + " …"
 
 
-def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str, Any]) -> bool:
+def has_taken_effect(change: dict[str, Any], plan: dict[str, Any], document: dict[str, Any]) -> bool:
     """True if `change` has taken effect, according to `document`, a KV.MEMBERS reply from after `plan` has ended.
 
     A node that is joining through a later plan does not count as a member.
     """
     there = [member for member in document["members"] if member["side"] != "joins"]
     if change["kind"] in ("weight", "relocate"):
-        named = [member for member in there if _is_called(member, change["node"])]
+        named = [member for member in there if _has_name(member, change["node"])]
         wanted = {label: change[label] for label in ("weight", "host", "zone") if change.get(label)}
         return bool(named) and all(member[label] == wanted[label] for member in named for label in wanted)
     ids = {member["id"] for member in there}
@@ -231,7 +233,7 @@ def is_granted(change: dict[str, Any], plan: dict[str, Any], document: dict[str,
     return not any(member["id"] in ids for member in plan["leaving"])
 
 
-def _is_called(member: dict[str, Any], name: str) -> bool:
+def _has_name(member: dict[str, Any], name: str) -> bool:
     """True if `name` refers to `member`: as its full name, id or short name, or as the host whose worker it is."""
     host_name, _ = split_worker_name(member["name"]) or (member["name"], 0)
     return name in (member["name"], member["id"], host_name) or host_name.startswith(f"{name}.")
@@ -248,12 +250,12 @@ def summary_text(change: dict[str, Any], plan: dict[str, Any]) -> str:
         return f"region {change['region']} {what}{gone}: {names}"
     match change["kind"]:
         case "join":
-            return f"{_with_workers(change['node'], plan, 'joining')} joins"
+            return f"{_name_with_workers(change['node'], plan, 'joining')} joins"
         case "leave":
-            return f"{_with_workers(change['node'], plan, 'leaving')} leaves{gone}"
+            return f"{_name_with_workers(change['node'], plan, 'leaving')} leaves{gone}"
         case "replace":
-            by = _with_workers(change["by"], plan, "joining")
-            return f"{by} takes the place of {_with_workers(change['node'], plan, 'leaving')}{gone}"
+            by = _name_with_workers(change["by"], plan, "joining")
+            return f"{by} takes the place of {_name_with_workers(change['node'], plan, 'leaving')}{gone}"
         case "relocate":
             places = [f"{label} {change[label]}" for label in ("host", "zone") if change[label]]
             return f"{change['node']} is now in {' and '.join(places)}"
@@ -261,7 +263,7 @@ def summary_text(change: dict[str, Any], plan: dict[str, Any]) -> str:
             return f"{change['node']} gets the weight {change['weight']}"
 
 
-def _with_workers(name: str, plan: dict[str, Any], side: str) -> str:
+def _name_with_workers(name: str, plan: dict[str, Any], side: str) -> str:
     names = [member["name"] for member in plan[side]]
     parts = [split_worker_name(each) for each in names]
     is_host = bool(parts) and all(part is not None and part[0] == name for part in parts)

@@ -27,20 +27,20 @@ import msgspec
 
 from quorate.base.errors import CallerError, QuorateError, StartupError, Unavailable
 from quorate.cli.nodes.forked_node import ForkedNode, prepare_forks
-from quorate.cli.nodes.local_cluster import NODES_MAX, PEER_OFFSET, LocalCluster, plan_cluster
+from quorate.cli.nodes.local_cluster import NODES_MAX, PEER_PORT_OFFSET, LocalCluster, plan_cluster
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, describe_exit, send_to_child, state_of
 from quorate.interface.local_control import ORDER_TIMEOUT_S, LocalAddresses, Order, Reply
 from quorate.net.address import split_address
 from quorate.server.addresses import LOOPBACK
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
-from quorate.server.cluster.identity import HTTP_OFFSET
+from quorate.server.cluster.identity import HTTP_PORT_OFFSET
 from quorate.server.directory.data_directory import erase_node, restrict_to_owner, set_private_umask
 
 BASE_PORTS: Final = range(31_100, 32_500)
 """A cluster's base port is chosen from these. They are below the ephemeral range, so no outgoing connection takes a
 killed node's port."""
-_PARENT_CHECK_S: Final = 0.5
-_POLL_S: Final = 0.02
+_PARENT_CHECK_INTERVAL_S: Final = 0.5
+_POLL_INTERVAL_S: Final = 0.02
 _CHANGE_WAIT_S: Final = 20
 
 
@@ -52,7 +52,7 @@ class AttachedCluster(Supervisor):
         self._plan = plan
         self._is_temporary = is_temporary
         self._members = {member.name: member for member in plan.cluster.ring.members}
-        self._cut_off: frozenset[str] = frozenset()
+        self._partitioned_nodes: frozenset[str] = frozenset()
         """The nodes on one side of the simulated network partition. Empty if there is no partition."""
 
     async def serve(self, channel: socket.socket, first: Order) -> None:
@@ -66,10 +66,10 @@ class AttachedCluster(Supervisor):
             # Also poll the parent's id, because a fork of the parent can keep the channel open after the parent exits.
             while not ended.is_set() and os.getppid() == first.parent:
                 with suppress(TimeoutError):
-                    await asyncio.wait_for(ended.wait(), _PARENT_CHECK_S)
+                    await asyncio.wait_for(ended.wait(), _PARENT_CHECK_INTERVAL_S)
             obeying.cancel()
             self._stop_requests = 1
-            await (self._kill_nodes(self._children) if self._is_temporary else self._stop())
+            await (self._kill_nodes(self._children) if self._is_temporary else self._stop_nodes())
 
     async def _read_orders(self, channel: socket.socket, order: Order) -> None:
         reader, writer = await asyncio.open_connection(sock=channel)
@@ -84,7 +84,7 @@ class AttachedCluster(Supervisor):
         try:
             async with asyncio.timeout(ORDER_TIMEOUT_S):
                 await self._run_order(order)
-                await self._settle()
+                await self._wait_until_settled()
         except TimeoutError:
             states = ", ".join(f"{name} is {state_of(child)}" for name, child in self._children.items())
             return _error_reply(order, Unavailable(f"{order.do} did not finish within {ORDER_TIMEOUT_S} s: {states}"))
@@ -99,7 +99,7 @@ class AttachedCluster(Supervisor):
             # Let pending bucket changes reach all nodes first. After the fault they could not finish, and the old r and
             # w would stay in force.
             with suppress(TimeoutError):
-                await asyncio.wait_for(self._poll(self._has_no_change_pending), _CHANGE_WAIT_S)
+                await asyncio.wait_for(self._poll_until(self._has_no_change_pending), _CHANGE_WAIT_S)
         match order.do:
             case "start":
                 await self._start_nodes(spec.name for spec in self.nodes_to_start())
@@ -112,17 +112,17 @@ class AttachedCluster(Supervisor):
                 await self._kill_nodes(names)
                 await self._start_nodes(names)
             case "partition" | "heal":
-                self._cut_off = frozenset(order.names)
+                self._partitioned_nodes = frozenset(order.names)
                 for child in self._running_children():
                     self._send_partition(child)
             case "reset":
-                await self._reset()
+                await self._erase_and_restart()
 
-    async def _reset(self) -> None:
+    async def _erase_and_restart(self) -> None:
         if not self._is_temporary:
             raise CallerError(f"reset would erase {self._plan.path}. Leave out `data` to get a temporary cluster")
         await self._kill_nodes(self._members)
-        self._cut_off = frozenset()
+        self._partitioned_nodes = frozenset()
         erase_nodes(self._plan)
         write_cluster_file(self._plan.cluster_path, self._plan.cluster)
         await self._run_order(Order(0, "start"))
@@ -167,14 +167,14 @@ class AttachedCluster(Supervisor):
             send_to_child(child, {"do": "heal"})
 
     def _are_partitioned(self, one: str, other: str) -> bool:
-        return (one in self._cut_off) != (other in self._cut_off)
+        return (one in self._partitioned_nodes) != (other in self._partitioned_nodes)
 
-    def _running(self) -> dict[str, Child]:
+    def _running_by_name(self) -> dict[str, Child]:
         return {name: child for name, child in self._children.items() if state_of(child) == "running"}
 
     def _is_connected(self) -> bool:
         """True if each running node is connected to exactly the running nodes on its side of the partition."""
-        running = self._running()
+        running = self._running_by_name()
         return all(
             child.peers & self._members.keys()
             == {other for other in running if other != name and not self._are_partitioned(name, other)}
@@ -186,15 +186,15 @@ class AttachedCluster(Supervisor):
             await self._changed.wait()
             self._changed.clear()
 
-    async def _settle(self) -> None:
+    async def _wait_until_settled(self) -> None:
         """Wait until the nodes are connected. If none is down or cut off, also wait until all have the writes that they
         missed."""
         await self._wait_until(self._is_connected)
-        await self._poll(self._has_caught_up)
+        await self._poll_until(self._has_caught_up)
 
-    async def _poll(self, condition: Callable[[], Awaitable[bool]]) -> None:
+    async def _poll_until(self, condition: Callable[[], Awaitable[bool]]) -> None:
         """Poll the nodes until `condition` holds. Returns without waiting if a node is down or cut off."""
-        while not self._cut_off and len(self._running()) == len(self._members):
+        while not self._partitioned_nodes and len(self._running_by_name()) == len(self._members):
             try:
                 if await condition():
                     return
@@ -202,7 +202,7 @@ class AttachedCluster(Supervisor):
                 return
             except (OSError, ValueError):
                 pass
-            await asyncio.sleep(_POLL_S)
+            await asyncio.sleep(_POLL_INTERVAL_S)
 
     async def _has_caught_up(self) -> bool:
         addresses = [member.http_address for member in self._members.values()]
@@ -241,7 +241,7 @@ def _error_reply(order: Order, error: QuorateError) -> Reply:
     return Reply(order.id, error=str(error), error_type=type(error).__name__)
 
 
-def _reserve(ports: Iterable[int], held: ExitStack) -> bool:
+def _reserve_ports(ports: Iterable[int], held: ExitStack) -> bool:
     """Reserve these TCP ports against other local clusters, even while a node is down. Return False if one is taken.
 
     The lock is the UDP port with the same number, which is released when this process exits.
@@ -254,13 +254,17 @@ def _reserve(ports: Iterable[int], held: ExitStack) -> bool:
     return False
 
 
-def _create(path: Path, nodes: int, as_redis: bool, held: ExitStack) -> LocalCluster:
+def _create_cluster(path: Path, nodes: int, as_redis: bool, held: ExitStack) -> LocalCluster:
     if not 1 <= nodes <= NODES_MAX:
         raise CallerError(f"nodes must be between 1 and {NODES_MAX}, not {nodes}")
     for base in random.sample(BASE_PORTS, len(BASE_PORTS)):
-        ports = [base + offset + number for offset in (0, HTTP_OFFSET, PEER_OFFSET) for number in range(1, nodes + 1)]
+        ports = [
+            base + offset + number
+            for offset in (0, HTTP_PORT_OFFSET, PEER_PORT_OFFSET)
+            for number in range(1, nodes + 1)
+        ]
         with ExitStack() as locks, suppress(OSError):
-            if _reserve(ports, locks):
+            if _reserve_ports(ports, locks):
                 for port in ports:
                     socket.create_server((LOOPBACK, port)).close()
                 held.push(locks.pop_all())
@@ -277,13 +281,13 @@ def _open_cluster(order: Order, held: ExitStack) -> LocalCluster:
         raise CallerError(f"`data` must be a folder, but {path} or one of its parents is a file")
     known = read_cluster_file(path / "cluster.json")
     if known is None:
-        return _create(path, 1 if order.nodes is None else order.nodes, order.as_redis, held)
+        return _create_cluster(path, 1 if order.nodes is None else order.nodes, order.as_redis, held)
     members = known.ring.members
     if order.nodes not in (None, len(members)) or (order.as_redis and not known.as_redis):
         has = f"nodes={len(members)}, as_redis={bool(known.as_redis)}"
         raise CallerError(f"the cluster in {path} was created with {has}. Pass the same values, or another folder")
     addresses = [address for one in members for address in (one.client_address, one.http_address, one.peer_address)]
-    if not _reserve([split_address(address)[1] for address in addresses], held):
+    if not _reserve_ports([split_address(address)[1] for address in addresses], held):
         raise StartupError(
             f"the cluster in {path} is already running, or another cluster uses its ports. Close the running cluster "
             "first"

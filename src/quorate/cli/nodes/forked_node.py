@@ -60,7 +60,7 @@ class ForkedNode:
 
         ours, theirs = zip(*(socket.socketpair() for _ in range(3)), strict=True)
         context: Any = multiprocessing.get_context(start_method())
-        process = context.Process(target=_run, args=(arguments, theirs), daemon=True)
+        process = context.Process(target=_run_node_in_child, args=(arguments, theirs), daemon=True)
         process.start()
         for end in theirs:
             end.close()
@@ -86,7 +86,7 @@ class ForkedNode:
         return code
 
 
-def _run(arguments: list[str], standard_streams: Sequence[socket.socket]) -> None:
+def _run_node_in_child(arguments: list[str], standard_streams: Sequence[socket.socket]) -> None:
     """Run in the child: drop the parent's signal handlers and descriptors, and start the node."""
     # Inherited objects must never be collected: they would close descriptors whose numbers the node has reused.
     gc.freeze()

@@ -24,7 +24,7 @@ import msgspec
 from quorate.base.errors import StartupError
 from quorate.base.limits import WORKERS_MAX
 from quorate.base.members import Member
-from quorate.base.plain_text import shell_word
+from quorate.base.plain_text import quote_shell_word
 from quorate.cli.common.options import Duration, LocalPath, cluster_password_option, new_cluster_options
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
@@ -40,7 +40,7 @@ from quorate.server.cluster.cluster_file import (
     read_cluster_file,
     write_cluster_file,
 )
-from quorate.server.cluster.identity import HTTP_OFFSET
+from quorate.server.cluster.identity import HTTP_PORT_OFFSET
 from quorate.server.configuration import EngineName, NodeConfiguration, check_grace, check_partitions
 from quorate.server.directory.data_directory import (
     WORKERS_FILE,
@@ -49,15 +49,15 @@ from quorate.server.directory.data_directory import (
     restrict_to_owner,
     set_private_umask,
 )
-from quorate.server.network.client_ports import check_free
+from quorate.server.network.client_ports import check_addresses_free
 
 NODES_DEFAULT = 3
 NODES_MAX = 50
 PORT_DEFAULT = 7400
-PEER_OFFSET = 200
+PEER_PORT_OFFSET = 200
 PROCESSES_MAX = 99
 """The most processes in a local cluster. The three blocks of ports are 100 apart, and must not overlap."""
-assert PROCESSES_MAX < HTTP_OFFSET <= PEER_OFFSET - HTTP_OFFSET
+assert PROCESSES_MAX < HTTP_PORT_OFFSET <= PEER_PORT_OFFSET - HTTP_PORT_OFFSET
 _VARIABLES_NOT_INHERITED = frozenset({"QUORATE_PASSWORD", "QUORATE_SECRET"})
 """Environment variables that the nodes do not inherit, because they read both values from the cluster file."""
 
@@ -91,7 +91,7 @@ class LocalCluster(msgspec.Struct, frozen=True):
     def restart_command(self, member: Member) -> str:
         """Return the shell command that restarts one node, even if its directory is lost."""
         membership = f"--name {member.name} --cluster {self.cluster_path}"
-        return f"{program_name()} start --data {shell_word(self.data_path(member))} {membership}"
+        return f"{program_name()} start --data {quote_shell_word(self.data_path(member))} {membership}"
 
 
 def plan_cluster(
@@ -111,7 +111,7 @@ def plan_cluster(
     Raises `StartupError` if the options contradict the existing cluster, or the ports of a new one are in use.
     """
     refuse_newer(path)
-    start = f"quorate start --data {shell_word(path)}"
+    start = f"quorate start --data {quote_shell_word(path)}"
     if (path / "identity.json").exists():
         raise StartupError(f"{path} is the data directory of one node; start it with: {start}")
     if (path / WORKERS_FILE).exists():
@@ -119,10 +119,10 @@ def plan_cluster(
     cluster_path = path / "cluster.json"
     known = read_cluster_file(cluster_path)
     if known is None:
-        _refuse_orphans(path)
-        members = _members(nodes or NODES_DEFAULT, workers or 1, port or PORT_DEFAULT)
+        _refuse_orphaned_data(path)
+        members = _make_members(nodes or NODES_DEFAULT, workers or 1, port or PORT_DEFAULT)
         kind = {"engine": engine, "conflicts": conflicts, "as_redis": as_redis}
-        cluster = _create(members, partitions=partitions, password=password, grace_s=grace_s, **kind)
+        cluster = _make_cluster_file(members, partitions=partitions, password=password, grace_s=grace_s, **kind)
         write_cluster_file(cluster_path, cluster)
         return LocalCluster(path, cluster, created=True)
     hosts = [len(workers_there) for _, workers_there in by_host(known.ring.members, lambda one: (one.name, one.host))]
@@ -153,18 +153,20 @@ def base_port(cluster: ClusterFile) -> int:
     return split_address(cluster.ring.members[0].client_address)[1] - 1
 
 
-def _create(members: list[Member], **options: Any) -> ClusterFile:
+def _make_cluster_file(members: list[Member], **options: Any) -> ClusterFile:
     """Return the file of a new cluster. `options` are fields of `NodeConfiguration`, and None means the default."""
     if options["partitions"] is not None:
         check_partitions(options["partitions"])
     if options["grace_s"] is not None:
         check_grace(options["grace_s"])
     for member in members:
-        check_free({"client": member.client_address, "http": member.http_address, "peer": member.peer_address})
+        check_addresses_free(
+            {"client": member.client_address, "http": member.http_address, "peer": member.peer_address}
+        )
     return found_cluster(new_id(), members, NodeConfiguration(**{name: one for name, one in options.items() if one}))
 
 
-def _members(nodes: int, workers: int, port: int) -> list[Member]:
+def _make_members(nodes: int, workers: int, port: int) -> list[Member]:
     """Return the members of a new local cluster. Raises `StartupError` if there are too many."""
     if nodes * workers > PROCESSES_MAX:
         raise StartupError(
@@ -180,27 +182,27 @@ def _members(nodes: int, workers: int, port: int) -> list[Member]:
             host=socket.gethostname() if workers == 1 else host,
             zone="",
             weight=1,
-            peer_address=join_address(LOOPBACK, port + PEER_OFFSET + number),
+            peer_address=join_address(LOOPBACK, port + PEER_PORT_OFFSET + number),
             client_address=join_address(LOOPBACK, port + number),
-            http_address=join_address(LOOPBACK, port + HTTP_OFFSET + number),
+            http_address=join_address(LOOPBACK, port + HTTP_PORT_OFFSET + number),
         )
         for number, host in enumerate(hosts, 1)
     ]
 
 
-def _refuse_orphans(path: Path) -> None:
+def _refuse_orphaned_data(path: Path) -> None:
     """Refuse to create a cluster in a folder that has nodes' directories but no cluster file."""
     if path.is_dir():
         orphans = sorted(entry.name for entry in path.iterdir() if (entry / "identity.json").exists())
         if orphans:
-            newest = max((path / name / "cluster.json" for name in orphans), key=_ring_version)
+            newest = max((path / name / "cluster.json" for name in orphans), key=_read_ring_version)
             raise StartupError(
                 f"{path} holds the data of {', '.join(orphans)} but no cluster.json; "
                 f"copy it back from {newest}, or give another --data"
             )
 
 
-def _ring_version(cluster_path: Path) -> int:
+def _read_ring_version(cluster_path: Path) -> int:
     try:
         cluster = read_cluster_file(cluster_path)
     except StartupError:
@@ -252,12 +254,12 @@ def up_command(data: Path, as_json: bool, **layout: Any) -> int:
     def serves(children: list[Child]) -> None:
         mark_served(plan.cluster_path)
         if not as_json:
-            _announce(plan, children)
+            _print_cluster_ready(plan, children)
 
     return asyncio.run(Supervisor(plan.specs(), "node", environment, serves, as_events=as_json, controlled=True).run())
 
 
-def _announce(plan: LocalCluster, children: list[Child]) -> None:
+def _print_cluster_ready(plan: LocalCluster, children: list[Child]) -> None:
     verb = "created" if plan.created else "resumed"
     members = {member.name: member for member in plan.cluster.ring.members}
     hosts = by_host(children, lambda child: (child.spec.name, members[child.spec.name].host))
@@ -271,13 +273,13 @@ def _announce(plan: LocalCluster, children: list[Child]) -> None:
         password = " (they need the password too)" if plan.cluster.password else ""
         lines += ["", "Redis clients switch nodes with these Sentinel settings:"]
         lines += [f"  master name: {SENTINEL_NAME}", f"  sentinels:   {sentinels}{password}"]
-    suggestions = _suggestions(children[0].listen["client"], bool(plan.cluster.password))
+    suggestions = _example_commands(children[0].listen["client"], bool(plan.cluster.password))
     lines += ["", "Try in another terminal:", *(f"  {line}" for line in suggestions)]
     lines += ["", "Ctrl-C stops the cluster; the same command resumes it.", ""]
     click.echo("\n".join(lines))
 
 
-def _suggestions(client_address: str, has_password: bool) -> list[str]:
+def _example_commands(client_address: str, has_password: bool) -> list[str]:
     node = "" if client_address == "127.0.0.1:7401" else f" --node {client_address}"
     password = " --password …" if has_password else ""
     port = client_address.rpartition(":")[2]

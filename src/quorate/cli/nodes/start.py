@@ -17,7 +17,7 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from quorate.server.directory.data_directory import WORKERS_FILE
 
-_COLOURS = {"ok": "green", "warning": "yellow", "problem": "red"}
+_COLOURS_BY_STATE = {"ok": "green", "warning": "yellow", "problem": "red"}
 
 
 @click.command(
@@ -154,18 +154,18 @@ def doctor_command(config: Path | None, as_json: bool, **flags: Any) -> int:
     for finding in run_checks(configuration_of(config, flags)):
         found.append(finding)
         if not as_json:
-            _print(*finding)
+            _print_check(*finding)
     if as_json:
         click.echo(json.dumps([finding._asdict() for finding in found]))
     return ERROR if any(finding.state == "problem" for finding in found) else OK
 
 
-def _print(check: str, state: str, text: str) -> None:
+def _print_check(check: str, state: str, text: str) -> None:
     label = f"{state:8} {check:11} "
     if sys.stdout.isatty():
         indent = " " * len(label)
         text = click.wrap_text(text, shutil.get_terminal_size().columns, indent, indent).lstrip()
-    click.echo(click.style(label[:8], _COLOURS[state]) + label[8:] + text)
+    click.echo(click.style(label[:8], _COLOURS_BY_STATE[state]) + label[8:] + text)
 
 
 doctor_command.params += [option for option in start_command.params if not getattr(option, "hidden", False)]

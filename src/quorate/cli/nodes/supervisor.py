@@ -28,7 +28,14 @@ import msgspec
 
 from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.nodes.forked_node import ForkedNode
-from quorate.interface.local_control import ACTIONS, MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal, LocalState
+from quorate.interface.local_control import (
+    ACTIONS,
+    ALLOWED_ACTIONS_BY_STATE,
+    LocalNode,
+    LocalNodes,
+    LocalRefusal,
+    LocalState,
+)
 from quorate.server.directory.data_directory import read_retirement
 from quorate.server.runtime.output import STDERR, STDOUT, LineWriter
 from quorate.server.runtime.stopping import watch_terminal
@@ -36,9 +43,9 @@ from quorate.server.runtime.stopping import watch_terminal
 STOP_TIMEOUT_S = 28.0
 """How long a node has to stop before it is killed. It may drain its clients for 24 s, and then closes its store."""
 LINE_BYTES_MAX = 1024 * 1024
-_COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "bright_cyan", "bright_magenta", "bright_green")
+_PREFIX_COLOURS = ("cyan", "magenta", "green", "yellow", "blue", "bright_cyan", "bright_magenta", "bright_green")
 PROGRAM = "quorate"
-END_TIMEOUT_S = 5.0
+KILL_TIMEOUT_S = 5.0
 """How long to wait for a killed process to exit."""
 
 
@@ -63,7 +70,7 @@ class Child:
         self.ready = False
         self.listen: dict[str, str] = {}
         """The address of each of the node's ports (`client`, `http`, `peer`), once it is ready."""
-        self.waits_at = ""
+        self.join_address = ""
         """While the node is waiting to join, the client address of a member that can accept it."""
         self.peers: set[str] = set()
         self.ended = asyncio.Event()
@@ -100,7 +107,9 @@ class Supervisor:
         self._changed = asyncio.Event()
         self._stop_requests = 0
         self._group: asyncio.TaskGroup
-        self._control = Control(self._children, self._restart_child, lambda text: self._print_notice(text, "yellow"))
+        self._control = FaultControl(
+            self._children, self._restart_child, lambda text: self._print_notice(text, "yellow")
+        )
 
     async def run(self) -> int:
         """Returns the exit code: 0 if the nodes ran until they were stopped, or all have left their cluster."""
@@ -117,16 +126,16 @@ class Supervisor:
             while not self._stop_requests and self._running_children():
                 await self._changed.wait()
                 self._changed.clear()
-                if not announced and self._connected():
+                if not announced and self._are_all_connected():
                     announced = True
-                    self._event(
+                    self._print_event(
                         "ready", nodes={child.spec.name: child.listen["client"] for child in self._running_children()}
                     )
                     self.announce(self._running_children())
-                if not announced_waiting and self._waiting():
+                if not announced_waiting and self._nodes_waiting_to_join():
                     announced_waiting = True
-                    self.announce_waiting(self._waiting())
-            return await self._stop()
+                    self.announce_waiting(self._nodes_waiting_to_join())
+            return await self._stop_nodes()
 
     def nodes_to_start(self) -> list[NodeSpec]:
         staying = []
@@ -135,29 +144,29 @@ class Supervisor:
             if retired is None:
                 staying.append(spec)
             else:
-                self._event("retired", name=spec.name, reason=retired.reason)
+                self._print_event("retired", name=spec.name, reason=retired.reason)
                 self._print_notice(f"{spec.name} {retired.reason} ({retired.at}) and is not started.", "yellow")
         return staying
 
     def _running_children(self) -> list[Child]:
         return [child for child in self._children.values() if not child.ended.is_set()]
 
-    def _connected(self) -> bool:
+    def _are_all_connected(self) -> bool:
         """True if every running node is ready, and connected to all other running nodes."""
         living = self._running_children()
         names = {child.spec.name for child in living}
         return bool(living) and all(child.ready and names <= child.peers | {child.spec.name} for child in living)
 
-    def _waiting(self) -> list[Child]:
+    def _nodes_waiting_to_join(self) -> list[Child]:
         """The nodes that are waiting to join, once all others are ready; empty before that."""
         living = self._running_children()
-        if not all(child.ready or child.waits_at for child in living):
+        if not all(child.ready or child.join_address for child in living):
             return []
         return [child for child in living if not child.ready]
 
     async def _start(self, spec: NodeSpec) -> None:
         process = await self._spawn([*spec.command, *(["--supervised"] if self.controlled else [])])
-        child = self._children[spec.name] = Child(spec, process, self._prefix(spec))
+        child = self._children[spec.name] = Child(spec, process, self._log_prefix(spec))
         self._group.create_task(self._relay_output(child))
 
     async def _spawn(self, command: list[str]) -> asyncio.subprocess.Process | ForkedNode:
@@ -171,10 +180,10 @@ class Supervisor:
             env=self.environment,
         )
 
-    def _prefix(self, spec: NodeSpec) -> str:
+    def _log_prefix(self, spec: NodeSpec) -> str:
         if self.log_format == "json":
             return ""
-        colour = _COLOURS[self.specs.index(spec) % len(_COLOURS)]
+        colour = _PREFIX_COLOURS[self.specs.index(spec) % len(_PREFIX_COLOURS)]
         return (click.style(f"{spec.name} │", fg=colour) if _uses_colour() else f"{spec.name} │") + " "
 
     async def _restart_child(self, name: str) -> None:
@@ -192,10 +201,10 @@ class Supervisor:
         if self._stop_requests == 0:
             self._report_end(child, code)
         else:
-            self._event("exited", name=child.spec.name, exit_code=code)
+            self._print_event("exited", name=child.spec.name, exit_code=code)
 
     async def _read_events(self, child: Child, stream: asyncio.StreamReader) -> None:
-        async for line in _lines(stream):
+        async for line in _read_lines(stream):
             try:
                 event: dict[str, Any] = json.loads(line)
             except ValueError:
@@ -204,10 +213,10 @@ class Supervisor:
                 case "ready":
                     child.ready = True
                     child.listen = {what: event[what] for what in ("client", "http", "peer")}
-                    self._event("node", **event)
+                    self._print_event("node", **event)
                 case "waiting":
-                    child.waits_at = event["member"]
-                    self._event("waiting", **event)
+                    child.join_address = event["member"]
+                    self._print_event("waiting", **event)
                 case "control":
                     self._group.create_task(self._control.answer(child, event))
                 case "peers":
@@ -216,14 +225,14 @@ class Supervisor:
 
     def _report_end(self, child: Child, code: int) -> None:
         name = child.spec.name
-        self._event("exited", name=name, exit_code=code)
+        self._print_event("exited", name=name, exit_code=code)
         retired = read_retirement(child.spec.data_path)
         if retired is not None:
             self._print_notice(
                 f"{name} {retired.reason} and has stopped for good; its directory may be removed.", "yellow"
             )
             return
-        if not child.ready and not child.waits_at:
+        if not child.ready and not child.join_address:
             self._print_notice(f"{name} did not start ({describe_exit(code)}); see its error above.", "red")
             return
         if child.killed:
@@ -238,17 +247,17 @@ class Supervisor:
         self._changed.set()
         if self._stop_requests == 2:
             self._print_notice(f"Killing the {self.what}s. Nothing that was acknowledged is lost.", "red")
-            self._kill()
+            self._kill_all()
 
     def _on_hangup(self, terminal_closed: bool) -> None:
         if terminal_closed:
             self._on_stop_signal()
             return
         for child in self._running_children():
-            if child.ready or child.waits_at:  # Skip a node that is still starting, because SIGHUP would end it.
+            if child.ready or child.join_address:  # Skip a node that is still starting, because SIGHUP would end it.
                 child.process.send_signal(signal.SIGHUP)
 
-    async def _stop(self) -> int:
+    async def _stop_nodes(self) -> int:
         """Stop the nodes that are still running, and return the exit code."""
         if not self._stop_requests:
             left_cluster = [child for child in self._children.values() if read_retirement(child.spec.data_path)]
@@ -269,7 +278,7 @@ class Supervisor:
         except TimeoutError:
             late = ", ".join(child.spec.name for child in self._running_children())
             self._print_notice(f"{late} did not stop within {STOP_TIMEOUT_S:.0f} s and is killed.", "red")
-            self._kill()
+            self._kill_all()
         for child in self._children.values():
             await child.process.wait()
         failed = [child for child in self._children.values() if child.process.returncode]
@@ -277,10 +286,10 @@ class Supervisor:
             self._print_notice(f"{child.spec.name}: {describe_exit(child.process.returncode or 0)}", "red")
         if not failed:
             self._print_notice("Stopped cleanly.", "green")
-        self._event("stopped", clean=not failed)
+        self._print_event("stopped", clean=not failed)
         return OK
 
-    def _kill(self) -> None:
+    def _kill_all(self) -> None:
         for child in self._running_children():
             child.process.kill()
 
@@ -293,17 +302,17 @@ class Supervisor:
             text = click.style(text, fg=colour)
         _write_without_blocking(STDERR, text)
 
-    def _event(self, event: str, **fields: Any) -> None:
+    def _print_event(self, event: str, **fields: Any) -> None:
         if self.as_events:
             _write_without_blocking(STDOUT, json.dumps({"event": event, **fields}))
 
 
-_writer = cache(LineWriter)
+_writer_for = cache(LineWriter)
 
 
 def _write_without_blocking(descriptor: int, text: str) -> None:
     """Write `text` without blocking, so that a paused terminal or a full pipe cannot stall the supervisor."""
-    _writer(descriptor).write(text.encode(errors="backslashreplace"))
+    _writer_for(descriptor).write(text.encode(errors="backslashreplace"))
 
 
 def describe_exit(code: int) -> str:
@@ -317,11 +326,11 @@ def describe_exit(code: int) -> str:
 
 
 async def _copy_log(child: Child, stream: asyncio.StreamReader) -> None:
-    async for line in _lines(stream):
+    async for line in _read_lines(stream):
         _write_without_blocking(STDERR, child.prefix + line.decode(errors="replace").rstrip())
 
 
-async def _lines(stream: asyncio.StreamReader) -> Any:
+async def _read_lines(stream: asyncio.StreamReader) -> Any:
     """Yield the lines of `stream`. A line over the stream's limit is dropped, wholly or in part."""
     while True:
         try:
@@ -356,16 +365,16 @@ def program_name() -> str:
 
 
 @dataclass
-class Control:
+class FaultControl:
     """Injects the faults that clients request through a node of `quorate up` (`interface.local_control`).
 
-    `start` restarts one of `children`, and `say` prints a line. A node cuts its own connections, because doing so from
-    outside would need special privileges.
+    `start` restarts one of `children`, and `print_notice` prints a line. A node cuts its own connections, because doing
+    so from outside would need special privileges.
     """
 
     children: dict[str, Child]
     start: Callable[[str], Awaitable[None]]
-    say: Callable[[str], None]
+    print_notice: Callable[[str], None]
 
     async def answer(self, asker: Child, question: dict[str, Any]) -> None:
         """Carry out `question`, and reply to the node that sent it."""
@@ -385,10 +394,10 @@ class Control:
             known = ", ".join(self.children)
             return LocalRefusal("unknown", f"no node named '{name[:64]}' runs here. Nodes: {known}")
         state = state_of(child)
-        if action not in MAY_FOLLOW[state]:
-            possible = ", ".join(MAY_FOLLOW[state])
+        if action not in ALLOWED_ACTIONS_BY_STATE[state]:
+            possible = ", ".join(ALLOWED_ACTIONS_BY_STATE[state])
             return LocalRefusal("refused", f"{name} is {state}: it cannot {action}, only {possible}")
-        self.say(f"{name}: {action}, as requested over HTTP.")
+        self.print_notice(f"{name}: {action}, as requested over HTTP.")
         match action:
             case "pause":
                 child.process.send_signal(signal.SIGSTOP)
@@ -400,7 +409,7 @@ class Control:
                 child.killed = True
                 child.process.kill()
                 try:
-                    await asyncio.wait_for(child.ended.wait(), END_TIMEOUT_S)
+                    await asyncio.wait_for(child.ended.wait(), KILL_TIMEOUT_S)
                 except TimeoutError:
                     return LocalRefusal(
                         "unavailable", f"{name} was killed but is still running; see the output of `quorate up`"

@@ -30,7 +30,7 @@ from typing import Any
 import click
 
 from quorate.base.errors import StartupError
-from quorate.base.plain_text import shell_word
+from quorate.base.plain_text import quote_shell_word
 from quorate.cli.nodes.supervisor import Child, NodeSpec, Supervisor, program_name
 from quorate.cli.output.hosts import host_lines
 from quorate.metadata.workers import worker_name
@@ -57,10 +57,10 @@ from quorate.server.directory.data_directory import (
 from quorate.server.network.client_ports import bind
 from quorate.server.settings.own_addresses import with_derived_addresses
 
-KINDS = ("client", "http", "peer")
-_OWN_FLAGS = frozenset(
+PORT_KINDS = ("client", "http", "peer")
+_UNINHERITED_SETTINGS = frozenset(
     {"name", "data", "workers", "cluster", "join", "peers", "new_cluster", "password", "secret"}
-    | {f"{kind}_{what}" for kind in KINDS for what in ("listen", "advertise")}
+    | {f"{kind}_{what}" for kind in PORT_KINDS for what in ("listen", "advertise")}
 )
 """Settings that are not copied to a worker's command line, because they differ for each worker or are secret."""
 
@@ -106,9 +106,9 @@ class WorkerHost:
         """Determine the workers, and record them if the host is new. Raises `StartupError`."""
         known = read_host_file(self._path)
         if known is None:
-            self._begin()
+            self._set_up_new_host()
         else:
-            self._resume(known)
+            self._resume_known_host(known)
         founds = self._must_found_cluster()
         if founds and not (self.configuration.new_cluster or self.directory.made):
             raise empty_directory_error(self._path)
@@ -117,7 +117,7 @@ class WorkerHost:
         if known is None:
             write_host_file(self._path, self.name, self.workers)
         if founds:
-            self._found_cluster()
+            self._write_new_cluster_file()
 
     def specs(self) -> list[NodeSpec]:
         """Return a description of each worker's process for the supervisor."""
@@ -126,18 +126,18 @@ class WorkerHost:
             options = self.options(index)
             command = [sys.executable, "-m", "quorate.cli.main", "start", *options, "--attached"]
             restart = shlex.join([program_name(), "start", *options])
-            specs.append(NodeSpec(worker_name(self.name, index), command, self._path_of(index), restart))
+            specs.append(NodeSpec(worker_name(self.name, index), command, self._worker_path(index), restart))
         return specs
 
     def options(self, index: int) -> list[str]:
         """Return the options of `quorate start` for the worker `index`."""
-        options = ["--name", worker_name(self.name, index), "--data", str(self._path_of(index)), "--workers", "1"]
+        options = ["--name", worker_name(self.name, index), "--data", str(self._worker_path(index)), "--workers", "1"]
         if self.config_path is not None:
             options += ["--config", str(self.config_path)]
         for name, setting in self.flags.items():
-            if name not in _OWN_FLAGS and setting is not None:
+            if name not in _UNINHERITED_SETTINGS and setting is not None:
                 options += _as_option(name, setting)
-        for name, text in {**self._addresses(index), **self._membership(index)}.items():
+        for name, text in {**self._worker_addresses(index), **self._membership_options(index)}.items():
             options += _as_option(name, text)
         return options
 
@@ -149,14 +149,14 @@ class WorkerHost:
 
     def announce_waiting(self, children: list[Child]) -> None:
         names = ", ".join(child.spec.name for child in children)
-        command = f"{program_name()} join {shell_word(self.name)} --node {children[0].waits_at}"
+        command = f"{program_name()} join {quote_shell_word(self.name)} --node {children[0].join_address}"
         self._print_notice(f"{names}: to add them all to the cluster in one step, run: {command}", "waiting")
 
     def _print_notice(self, text: str, what: str) -> None:
         if self.configuration.log_format == "text":
             click.echo(click.style(f"{what}: ", bold=True) + text, err=True)
 
-    def _begin(self) -> None:
+    def _set_up_new_host(self) -> None:
         """Set up a new directory for this host's workers, after checking that it can be used for that."""
         if self.directory.identity() is not None or self.directory.candidate() is not None:
             raise StartupError(
@@ -181,7 +181,7 @@ class WorkerHost:
             )
         self._check_ports()
 
-    def _resume(self, known: HostFile) -> None:
+    def _resume_known_host(self, known: HostFile) -> None:
         if self.workers not in (0, known.workers):
             raise _worker_count_error(self._path, known.name, known.workers)
         if self.name not in ("", known.name):
@@ -197,23 +197,23 @@ class WorkerHost:
         if configuration.join or configuration.peers or configuration.cluster or self.directory.cluster_path.exists():
             return False
         names = ("identity.json", "candidate.json", "cluster.json")
-        paths = [self._path_of(index) / name for index in range(1, self.workers + 1) for name in names]
+        paths = [self._worker_path(index) / name for index in range(1, self.workers + 1) for name in names]
         return not any(path.exists() for path in paths)
 
-    def _found_cluster(self) -> None:
-        _, told = self._addresses_of_first()
+    def _write_new_cluster_file(self) -> None:
+        _, told = self._first_worker_addresses()
         nodes = [
-            (worker_name(self.name, index), {kind: _worker_address(told[kind], index, kind) for kind in KINDS})
+            (worker_name(self.name, index), {kind: _worker_address(told[kind], index, kind) for kind in PORT_KINDS})
             for index in range(1, self.workers + 1)
         ]
         write_cluster_file(self.directory.cluster_path, make_cluster(self.configuration, nodes))
 
     def _check_ports(self) -> None:
         """Raise `StartupError` unless the ports of all workers are distinct and free."""
-        listen, _ = self._addresses_of_first()
+        listen, _ = self._first_worker_addresses()
         taken: dict[str, str] = {}
         for index in range(1, self.workers + 1):
-            for kind in KINDS:
+            for kind in PORT_KINDS:
                 address = _worker_address(listen[kind], index, kind)
                 if address in taken:
                     raise StartupError(
@@ -225,29 +225,29 @@ class WorkerHost:
                 if not self.configuration.cluster or self.configuration.join:
                     bind(address, kind).close()
 
-    def _addresses_of_first(self) -> tuple[dict[str, str], dict[str, str]]:
+    def _first_worker_addresses(self) -> tuple[dict[str, str], dict[str, str]]:
         """Return the addresses on which a new host's first worker listens, and those that it advertises."""
         cluster = given_cluster(self.configuration)
         return addresses_of_new_node(
             self.configuration, self.configuration.password or (cluster.password if cluster else "")
         )
 
-    def _addresses(self, index: int) -> dict[str, str]:
+    def _worker_addresses(self, index: int) -> dict[str, str]:
         configuration = self.configuration
         given = {
             f"{kind}_{what}": getattr(configuration, f"{kind}_{what}")
-            for kind in KINDS
+            for kind in PORT_KINDS
             for what in ("listen", "advertise")
         }
-        if self._membership(index).get("join") and not self._is_member(index):
-            listen, _ = self._addresses_of_first()
-            given |= {f"{kind}_listen": listen[kind] for kind in KINDS}
+        if self._membership_options(index).get("join") and not self._is_member(index):
+            listen, _ = self._first_worker_addresses()
+            given |= {f"{kind}_listen": listen[kind] for kind in PORT_KINDS}
         return {name: _worker_address(text, index, name) for name, text in given.items() if text}
 
-    def _membership(self, index: int) -> dict[str, str]:
+    def _membership_options(self, index: int) -> dict[str, str]:
         """Return the options by which the worker `index` becomes a member, following the table at the top of this
         module."""
-        path, configuration = self._path_of(index), self.configuration
+        path, configuration = self._worker_path(index), self.configuration
         joins = {"join": ",".join(configuration.join)} if configuration.join else {}
         if configuration.peers:
             workers = range(1, self.workers + 1)
@@ -275,7 +275,7 @@ class WorkerHost:
     def _member_cluster_file(self, name: str) -> Path | None:
         """Return the host's newest cluster file that lists the member `name`. Older ones may have outdated secrets."""
         paths = [self.directory.cluster_path]
-        paths += [self._path_of(index) / "cluster.json" for index in range(1, self.workers + 1)]
+        paths += [self._worker_path(index) / "cluster.json" for index in range(1, self.workers + 1)]
         versions = {
             path: cluster.ring.version
             for path in paths
@@ -284,9 +284,9 @@ class WorkerHost:
         return max(versions, key=versions.__getitem__, default=None)
 
     def _is_member(self, index: int) -> bool:
-        return (self._path_of(index) / "identity.json").exists()
+        return (self._worker_path(index) / "identity.json").exists()
 
-    def _path_of(self, index: int) -> Path:
+    def _worker_path(self, index: int) -> Path:
         return self._path / worker_name(self.name, index)
 
 
@@ -315,5 +315,5 @@ def _worker_count_error(path: Path, name: str, workers: int) -> StartupError:
     return StartupError(
         f"{path} holds the {workers} workers of {name}, and their number cannot be changed in place: leave --workers "
         "out to resume them. To change the number, start a host with another name and an empty --data, and then run "
-        f"`quorate replace {shell_word(name)} --by NAME`"
+        f"`quorate replace {quote_shell_word(name)} --by NAME`"
     )

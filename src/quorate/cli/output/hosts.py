@@ -14,7 +14,7 @@ from typing import Any
 from quorate.base.errors import CallerError
 from quorate.net.address import join_address, split_address
 
-_FIELDS = ("name", "host", "client_address", "peer_address")
+_HOST_NAME_FIELDS = ("name", "host", "client_address", "peer_address")
 
 
 def host_lines(hosts: Sequence[tuple[str, Sequence[Mapping[str, str]]]]) -> list[str]:
@@ -41,8 +41,8 @@ def addresses_text(addresses: Sequence[str]) -> str:
 
 def strip_common_domain(document: Any) -> tuple[Any, list[str]]:
     """Return `document` with the common domain removed from its names, hosts and addresses, and the removed domains."""
-    found: dict[str, set[str]] = {field: set() for field in _FIELDS}
-    for field, text in _texts(document):
+    found: dict[str, set[str]] = {field: set() for field in _HOST_NAME_FIELDS}
+    for field, text in _walk_host_fields(document):
         found[field].add(text.rpartition(":")[0] if field.endswith("_address") else text)
     ends = sorted({end for names in found.values() if (end := common_domain(names))}, key=len, reverse=True)
     if not ends:
@@ -64,13 +64,13 @@ def common_domain(names: Iterable[str]) -> str:
     return "." + ".".join(labels[0][-shared:])
 
 
-def _texts(document: Any) -> Iterator[tuple[str, str]]:
+def _walk_host_fields(document: Any) -> Iterator[tuple[str, str]]:
     """Yield the name and value of every field in `document` that contains a host name."""
     for value in document.values() if isinstance(document, dict) else document:
         if isinstance(value, dict | list):
-            yield from _texts(value)
+            yield from _walk_host_fields(value)
     if isinstance(document, dict):
-        for field in _FIELDS:
+        for field in _HOST_NAME_FIELDS:
             if isinstance(document.get(field), str):
                 yield field, document[field]
 

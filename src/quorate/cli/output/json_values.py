@@ -23,7 +23,7 @@ def key_line(key: bytes) -> bytes:
 
 
 def key_fields(key: bytes) -> dict[str, str]:
-    return _field("key", key)
+    return _text_or_base64_field("key", key)
 
 
 def entry_fields(key: bytes, got: list[Any], **more: str) -> dict[str, Any]:
@@ -34,7 +34,7 @@ def entry_fields(key: bytes, got: list[Any], **more: str) -> dict[str, Any]:
 def sibling_fields(row: list[Any]) -> dict[str, Any]:
     value, content_type, time_ms, expires_ms, *_ = row
     kind = content_type.decode("ascii", "replace") or "application/octet-stream"
-    fields = {"content_type": kind, **_field("value", value), "last_modified": iso_time(time_ms)}
+    fields = {"content_type": kind, **_text_or_base64_field("value", value), "last_modified": iso_time(time_ms)}
     return {**fields, "expires": iso_time(expires_ms)} if expires_ms else fields
 
 
@@ -46,7 +46,7 @@ def iso_time(unix_ms: int) -> str:
         return f"{unix_ms} ms"
 
 
-def _field(name: str, body: bytes) -> dict[str, str]:
+def _text_or_base64_field(name: str, body: bytes) -> dict[str, str]:
     try:
         return {name: body.decode("utf-8")}
     except UnicodeDecodeError:

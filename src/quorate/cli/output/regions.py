@@ -6,10 +6,10 @@ from collections.abc import Iterable
 from typing import Any
 
 from quorate.cli.output.tables import duration_text, show_table
-from quorate.metadata.placement.regions import shown_region
+from quorate.metadata.placement.regions import format_region
 
 Document = dict[str, Any]
-BEHIND_SHOWN_S = 5.0
+LAG_WARNING_S = 5.0
 """Replication lag is reported as a problem once writes for a region have been queued for this many seconds."""
 
 
@@ -27,7 +27,7 @@ def print_regions(document: Document) -> None:
     if regions := document.get("regions"):
         names = [one["region"] for one in regions]
         rows = [
-            (name or None, f"{one['up']} of {one['nodes']}", *map(_behind_text, map(one["behind"].get, names)))
+            (name or None, f"{one['up']} of {one['nodes']}", *map(_lag_text, map(one["behind"].get, names)))
             for name, one in zip(names, regions, strict=True)
         ]
         show_table(("region", "nodes up", *(f"behind {name or '–'}" for name in names)), rows)
@@ -36,18 +36,18 @@ def print_regions(document: Document) -> None:
 def regions_behind(document: Document) -> list[str]:
     """Return a warning line for each region that lags behind another one."""
     return [
-        f"{shown_region(region['region'])} is {duration_text(behind['hints_s'])} behind {shown_region(other)}:"
+        f"{format_region(region['region'])} is {duration_text(behind['hints_s'])} behind {format_region(other)}:"
         f" {behind['hints']} writes wait"
         for region in document.get("regions", [])
         for other, behind in region["behind"].items()
-        if behind["hints"] and behind["hints_s"] >= BEHIND_SHOWN_S
+        if behind["hints"] and behind["hints_s"] >= LAG_WARNING_S
     ]
 
 
-def small_regions(document: Document) -> list[str]:
+def small_region_warnings(document: Document) -> list[str]:
     """Return a warning line for each region that has too few nodes to store the data."""
     return [
-        f"{shown_region(one['region'])} stores no bucket with the defaults: it has {one['nodes']} of the"
+        f"{format_region(one['region'])} stores no bucket with the defaults: it has {one['nodes']} of the"
         f" {one['nodes_needed']} nodes that this needs. Add nodes there."
         for one in document.get("regions", [])
         if "nodes_needed" in one
@@ -63,16 +63,16 @@ def delay_text(delay_ms: float) -> str:
 def arrivals_text(regions: dict[str, Document]) -> str:
     """Describe how long a write takes to reach the other regions: "us 81 ms, ap 150 ms"."""
     known = [
-        f"{shown_region(region)} {delay_text(one['delay_ms'])}" for region, one in regions.items() if one["delay_ms"]
+        f"{format_region(region)} {delay_text(one['delay_ms'])}" for region, one in regions.items() if one["delay_ms"]
     ]
-    unknown = [shown_region(region) for region, one in regions.items() if not one["delay_ms"]]
+    unknown = [format_region(region) for region, one in regions.items() if not one["delay_ms"]]
     text = f"Time until a write reaches other regions: {', '.join(known)}." if known else ""
     return " ".join(filter(None, [text, f"Not measured yet: {', '.join(unknown)}." if unknown else ""]))
 
 
-def _behind_text(behind: Document | None) -> str:
+def _lag_text(behind: Document | None) -> str:
     if behind is None:
         return "–"
-    if behind["hints"] and behind["hints_s"] >= BEHIND_SHOWN_S:
+    if behind["hints"] and behind["hints_s"] >= LAG_WARNING_S:
         return f"{duration_text(behind['hints_s'])}, {behind['hints']} writes"
     return "–" if behind["delay_ms"] is None else delay_text(behind["delay_ms"])

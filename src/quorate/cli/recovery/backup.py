@@ -31,16 +31,24 @@ from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import ERROR, NOT_PRUNED, OK, UNAVAILABLE, NotFound
 from quorate.cli.import_export.s3 import PathOrS3, temporary_folder, transfer_bar
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
-from quorate.interface.backups.backups import ID_FORMAT, KEEP_MAX
+from quorate.interface.backups.backups import ID_FORMAT, KEPT_BACKUPS_MAX
 from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
-from quorate.metadata.plans.region_changes import buckets_elsewhere
+from quorate.metadata.plans.region_changes import buckets_not_in_region
 from quorate.server.backups.in_s3 import S3Archive, drop_redundant_parts
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Archive, Backup, Folder, chosen_backup, decode_metadata, read_existing, verify
+from quorate.server.backups.parts import (
+    Archive,
+    Backup,
+    BackupFolder,
+    chosen_backup,
+    decode_metadata,
+    read_existing,
+    verify,
+)
 
-NODES_AT_ONCE: Final = 1_024
+CONCURRENT_NODES_MAX: Final = 1_024
 """Up to this many nodes are contacted concurrently, so that their copies are from nearly the same time."""
-_RESTARTED: Final = {"state": "failed", "reason": "the node was restarted"}
+_RESTARTED_STATUS: Final = {"state": "failed", "reason": "the node was restarted"}
 _SYNONYMS: Final = {"ls": "backup list", "check": "backup verify", "help": "backup --help", "restore": "restore"}
 
 folder_argument = click.argument("folder", metavar="DEST", type=PathOrS3())
@@ -106,7 +114,7 @@ def backup_command() -> None:
 @folder_argument
 @click.option(
     "--keep",
-    type=click.IntRange(1, KEEP_MAX),
+    type=click.IntRange(1, KEPT_BACKUPS_MAX),
     metavar="N",
     help="Afterwards, remove the backups before the latest N good ones.",
 )
@@ -145,16 +153,21 @@ def create_command(
     document = {
         "id": backup_id,
         "folder": path,
-        **_summary(parts, region),
+        **_summarise_parts(parts, region),
         "seconds": round(time.monotonic() - began, 1),
     }
     if document["covered"] and "not_in_region" not in document:
-        with ThreadPoolExecutor(NODES_AT_ONCE) as pool:
-            list(pool.map(partial(_record, cluster, backup_id), [one for one in everyone if one["name"] not in silent]))
+        with ThreadPoolExecutor(CONCURRENT_NODES_MAX) as pool:
+            list(
+                pool.map(
+                    partial(_record_good_backup, cluster, backup_id),
+                    [one for one in everyone if one["name"] not in silent],
+                )
+            )
     if keep is not None and document["covered"]:
         done = [member for member in members if parts[member["name"]]["state"] == "done"]
-        document |= _prune(done, cluster, path, keep, backup_id)
-    show_document(document, as_json, _print)
+        document |= _prune_old_backups(done, cluster, path, keep, backup_id)
+    show_document(document, as_json, _print_backup_result)
     # Take at least a second: backup ids are times in whole seconds, and the next backup needs a different id.
     while time.monotonic() - began < 1:
         sleep_poll_interval()
@@ -170,7 +183,7 @@ def _write_parts(
         name: {"state": "failed", "reason": "the node did not answer"} for name in silent
     }
     names = [member["name"] for member in members]
-    with progress_bar(1) as show_bar, ThreadPoolExecutor(min(len(members), NODES_AT_ONCE)) as pool:
+    with progress_bar(1) as show_bar, ThreadPoolExecutor(min(len(members), CONCURRENT_NODES_MAX)) as pool:
 
         def on_progress(name: str, document: dict[str, Any]) -> None:
             found[name] = document
@@ -185,7 +198,7 @@ def _write_parts(
         def follow(member: dict[str, Any]) -> None:
             try:
                 for state in cluster.at(member).job(["KV.BACKUP", *start], ["writing"]):
-                    on_progress(member["name"], state if state.get("id") == start[2] else _RESTARTED)
+                    on_progress(member["name"], state if state.get("id") == start[2] else _RESTARTED_STATUS)
             except Forbidden:
                 raise
             except QuorateError as error:
@@ -195,7 +208,7 @@ def _write_parts(
     return {name: found[name] for name in names}
 
 
-def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, Any]:
+def _summarise_parts(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, Any]:
     """Summarise the nodes' results, and check that they cover all acknowledged writes, or those of one `region`."""
     done = [part for part in parts.values() if part["state"] == "done"]
     uncovered = partitions = 1
@@ -213,7 +226,7 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
             )
             uncovered = partitions
         if region is not None:
-            elsewhere = buckets_elsewhere(metadata.ring, metadata.buckets, region)
+            elsewhere = buckets_not_in_region(metadata.ring, metadata.buckets, region)
     for part in parts.values():
         part.pop("metadata", None)
         part.pop("pinned", None)
@@ -229,13 +242,15 @@ def _summary(parts: dict[str, dict[str, Any]], region: str | None) -> dict[str, 
     }
 
 
-def _record(cluster: Cluster, backup_id: str, member: dict[str, Any]) -> None:
+def _record_good_backup(cluster: Cluster, backup_id: str, member: dict[str, Any]) -> None:
     """Have `member` store the time of this good backup. Monitoring uses the latest time that any member has."""
     with suppress(QuorateError):  # Ignore a node that is down, or that runs Quorate 0.10.
         cluster.at(member).document("KV.BACKUP", "DONE", backup_id)
 
 
-def _prune(members: list[dict[str, Any]], cluster: Cluster, path: str, keep: int, good_id: str) -> dict[str, Any]:
+def _prune_old_backups(
+    members: list[dict[str, Any]], cluster: Cluster, path: str, keep: int, good_id: str
+) -> dict[str, Any]:
     """Have the members remove old backups. Return the ids of the removed ones, and the error of each that failed."""
     removed: set[str] = set()
     errors: dict[str, str] = {}
@@ -260,7 +275,7 @@ def _exit_code(complete: bool, covered: bool) -> int:
     return ERROR if not covered else OK if complete else UNAVAILABLE
 
 
-def _print(document: dict[str, Any]) -> None:
+def _print_backup_result(document: dict[str, Any]) -> None:
     rows = []
     for name, part in document["nodes"].items():
         sizes = [size_text(part.get(field)) for field in ("total_bytes", "copied_bytes")]
@@ -299,8 +314,8 @@ def list_command(folder: Path | ObjectStore, as_json: bool) -> None:
     """List the backups in DEST: a folder on this machine, or s3://BUCKET/PREFIX."""
     if isinstance(folder, Path) and not folder.exists():
         raise NotFound(f"there is no folder {folder} on this machine. Nodes write their backups to their own disks")
-    archive = Folder(folder) if isinstance(folder, Path) else S3Archive(folder)
-    documents = [_document(_read_for_list(archive, backup_id)) for backup_id in archive.ids()]
+    archive = BackupFolder(folder) if isinstance(folder, Path) else S3Archive(folder)
+    documents = [_describe_backup(_read_for_list(archive, backup_id)) for backup_id in archive.ids()]
     show_document(documents, as_json, _print_list)
 
 
@@ -330,7 +345,11 @@ def verify_command(folder: Path | ObjectStore, backup_id: str | None, as_json: b
     A backup in S3 is first downloaded to the temporary folder (TMPDIR).
     """
     with verified_backup(folder, backup_id) as backup:
-        document = {**_document(backup), "records": backup.records, "too_large": list(map(printable, backup.too_large))}
+        document = {
+            **_describe_backup(backup),
+            "records": backup.records,
+            "too_large": list(map(printable, backup.too_large)),
+        }
     show_document(document, as_json, _print_verified)
     return ERROR if backup.too_large else _exit_code(document["complete"], document["covered"])
 
@@ -343,7 +362,7 @@ def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all:
     """
     if isinstance(place, Path):
         backup = chosen_backup(place, backup_id)
-        _verify(backup)
+        _verify_files_and_records(backup)
         yield backup
         return
     archive = S3Archive(place)
@@ -353,12 +372,12 @@ def verified_backup(place: Path | ObjectStore, backup_id: str | None, needs_all:
             drop_redundant_parts(backup, shutil.disk_usage(folder).free)
         with transfer_bar(backup.size_bytes, "downloaded") as on_bytes:
             archive.download(backup, folder, on_bytes)
-        _verify(backup)
+        _verify_files_and_records(backup)
         backup.problems = {node: text.replace(f"{folder}/", "") for node, text in backup.problems.items()}
         yield backup
 
 
-def _verify(backup: Backup) -> None:
+def _verify_files_and_records(backup: Backup) -> None:
     from quorate.server.backups.reader import read_records  # noqa: PLC0415 - loads RocksDB
 
     with transfer_bar(backup.size_bytes, "verified") as on_bytes:
@@ -368,7 +387,7 @@ def _verify(backup: Backup) -> None:
         read_records(backup, lambda partition: show_bar(partition, "reading records"))
 
 
-def _document(backup: Backup) -> dict[str, Any]:
+def _describe_backup(backup: Backup) -> dict[str, Any]:
     uncovered, partitions = backup.uncovered()
     return {
         "id": backup.id,

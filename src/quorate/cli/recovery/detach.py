@@ -42,7 +42,7 @@ def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_
     Never run it on the data directory of a node that should stay in its cluster.
     """
     check_can_confirm(yes, as_json)
-    addresses = _addresses(peers)
+    addresses = _parse_peer_addresses(peers)
     if not yes:
         confirm(f"Is {data} a copy, and will the original cluster never need it?")
     from quorate.server.cluster.detaching import detach  # noqa: PLC0415 - `--help` loads no engine
@@ -54,7 +54,7 @@ def detach_command(data: Path, name: str, peers: tuple[str, ...], yes: bool, as_
         click.echo(f"{identity.name} in {data} belongs to cluster {identity.cluster_id} now")
 
 
-def _addresses(peers: tuple[str, ...]) -> dict[str, str]:
+def _parse_peer_addresses(peers: tuple[str, ...]) -> dict[str, str]:
     """Parse the NAME=HOST:PORT values of --peer. Raises `UsageError` or `CallerError`."""
     found: dict[str, str] = {}
     for peer in peers:

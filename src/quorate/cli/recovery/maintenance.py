@@ -21,7 +21,7 @@ from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
 
-RUNNING = ("verifying", "comparing")
+REPAIR_RUNNING_STATES = ("verifying", "comparing")
 
 
 @click.command("repair", epilog="\b\nExamples:\n  quorate repair\n  quorate repair carts --json | jq .complete")
@@ -40,15 +40,15 @@ def repair_command(bucket: str | None, cluster: Cluster, as_json: bool) -> int:
         for finished, member in enumerate(members):
             name = member["name"]
             try:
-                for found in cluster.at(member).job(["KV.REPAIR", "START", *arguments], RUNNING):
+                for found in cluster.at(member).job(["KV.REPAIR", "START", *arguments], REPAIR_RUNNING_STATES):
                     passes[name], moved = found, found["received"] + found["sent"]
                     text = f"{name} is {found['state']}, {moved} records repaired, {found['damaged']} damaged"
-                    show_bar(finished + progress_of(found), text)
+                    show_bar(finished + repair_progress(found), text)
             except Forbidden:
                 raise
             except QuorateError as error:
                 passes[name] = {"state": "unreachable", "reason": str(error), "complete": False}
-    document = summary(passes, time.monotonic() - began)
+    document = summarise_passes(passes, time.monotonic() - began)
     show_document(document, as_json, _print_passes)
     if document["complete"]:
         if arguments and not document["repaired"]:
@@ -58,7 +58,7 @@ def repair_command(bucket: str | None, cluster: Cluster, as_json: bool) -> int:
     return ERROR if any(found["state"] == "failed" for found in passes.values()) else UNAVAILABLE
 
 
-def summary(passes: dict[str, dict[str, Any]], seconds: float) -> dict[str, Any]:
+def summarise_passes(passes: dict[str, dict[str, Any]], seconds: float) -> dict[str, Any]:
     """Add up the results of all nodes' passes. `repaired` counts a record once for each replica that received it."""
     received = sum(found.get("received", 0) for found in passes.values())
     sent = sum(found.get("sent", 0) for found in passes.values())
@@ -76,11 +76,11 @@ def _print_passes(document: dict[str, Any]) -> None:
     for name, found in document["nodes"].items():
         if found.get("reason"):
             notes.append(f"{name}: {found['reason']}")
-        verified = _share(found["verified"], found["partitions"]) if "verified" in found else "–"
+        verified = _done_of_total_text(found["verified"], found["partitions"]) if "verified" in found else "–"
         first = [name, found["state"], verified, found.get("damaged")]
         for other, peer in found.get("peers", {}).items() or [("–", {})]:
             counts = [peer.get(field) for field in ("differed", "received", "sent")]
-            compared = _share(peer.get("compared", 0), peer["shared"]) if "shared" in peer else "–"
+            compared = _done_of_total_text(peer.get("compared", 0), peer["shared"]) if "shared" in peer else "–"
             rows.append((*first, other, compared, *counts))
             first = [""] * len(first)
             if peer.get("reason"):
@@ -92,11 +92,11 @@ def _print_passes(document: dict[str, Any]) -> None:
     click.echo(text if document["complete"] else f"{text}; not everything was compared")
 
 
-def _share(done: int, total: int) -> str:
+def _done_of_total_text(done: int, total: int) -> str:
     return f"all {total}" if done == total else f"{done} of {total}"
 
 
-def progress_of(found: dict[str, Any]) -> float:
+def repair_progress(found: dict[str, Any]) -> float:
     """Return the progress of a node's repair, from 0 to 1. Verifying checksums counts as one half, and comparing with
     peers as the other."""
     verified: float = found["verified"] / max(1, found["partitions"])
@@ -126,7 +126,7 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
     nodes: dict[str, dict[str, Any]] = {}
     with progress_bar(len(chosen)) as show_bar:
         for finished, name in enumerate(chosen):
-            for found in _compaction(cluster.at(members[name])):
+            for found in _run_compaction(cluster.at(members[name])):
                 nodes[name] = found
                 share = found.get("done", 0) / found.get("total", 1)
                 show_bar(finished + share, f"{name}: {found['state']}, {size_text(found.get('bytes'))}")
@@ -137,7 +137,7 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
     return OK if states == {"done"} else ERROR if "failed" in states else UNAVAILABLE
 
 
-def _compaction(node: MemberRoute) -> Iterator[dict[str, Any]]:
+def _run_compaction(node: MemberRoute) -> Iterator[dict[str, Any]]:
     try:
         yield from node.job(["KV.COMPACT", "START"], ["compacting"])
     except Forbidden:

@@ -45,12 +45,12 @@ from quorate.cli.output.tables import progress_bar, show_document, show_line
 from quorate.cli.recovery.backup import verified_backup
 from quorate.cli.recovery.restore_checks import (
     NAMES_SHOWN_MAX,
+    MergeSources,
     PartialTransactionChecks,
     SkippedBuckets,
-    Sources,
     check_no_bucket_is_revived,
     check_tombstones_are_kept,
-    with_trace,
+    mark_as_transactional,
 )
 from quorate.cli.recovery.restored_properties import (
     restore_indexes,
@@ -60,7 +60,7 @@ from quorate.cli.recovery.restored_properties import (
     set_after_swap,
 )
 from quorate.cli.recovery.restored_settings import restore_settings
-from quorate.cli.recovery.write_hold import buckets_to_hold, present_conflicts, writes_held
+from quorate.cli.recovery.write_hold import buckets_to_hold, fetch_conflict_modes, writes_held
 from quorate.client.wire.protocol import Command, Safety, encode
 from quorate.data.tables.table import DESCRIPTION_KEY
 from quorate.dynamo.ring.buckets import BucketSettings
@@ -71,7 +71,7 @@ from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX, BackupReader
 from quorate.values.pages.layout import roots_in
 
-CONCURRENCY: Final = 8
+CONCURRENT_BATCHES: Final = 8
 """The number of batches that are in flight at the same time."""
 
 
@@ -182,7 +182,7 @@ class _Restore:
                 click.echo(printable(f"users not restored: {skipped}. --users adds them"), err=True)
         result = {"id": backup.id, **loader.document(), "users": added, "has_users": bool(present_users)}
         result["seconds"] = round(time.monotonic() - began, 1)
-        show_document(result, self.as_json, partial(_print, not source))
+        show_document(result, self.as_json, partial(_print_restore_result, not source))
         loader.check_sizes("so they are missing")
 
     def _check_backup(self) -> None:
@@ -201,7 +201,7 @@ class _Restore:
             )
         if self.source and self.source not in backup.buckets and len(backup.buckets) < BUCKETS_LISTED_MAX:
             # Fail early, before the target gets the properties of a bucket that does not exist.
-            raise self._no_keys()
+            raise self._no_keys_error()
 
     def _read_members(self) -> list[dict[str, Any]]:
         """Return the cluster's members. Raises `CallerError` if its feature level is too low for this backup."""
@@ -219,7 +219,7 @@ class _Restore:
                 )
             return list(link.document("KV.RING")["members"])
 
-    def _begin(self, bucket: bytes) -> list[Any]:
+    def _prepare_members(self, bucket: bytes) -> list[Any]:
         """Prepare every member for the restore, and return their replies. Raises `Unavailable` if one is down."""
         epoch = max(part.epochs for part in self.backup.readable.values())
         named = [bucket] if bucket else []
@@ -233,7 +233,7 @@ class _Restore:
         return states
 
     def _is_empty(self, bucket: bytes) -> bool:
-        return all(state["empty"] for state in self._begin(bucket))
+        return all(state["empty"] for state in self._prepare_members(bucket))
 
     def _check_target(self, empty: bool) -> None:
         """Decide which buckets to load and how. Refuse if that could revive deleted keys, or tear transactions."""
@@ -245,10 +245,10 @@ class _Restore:
                 "in only what is missing, add --merge. To return to the backup, or to finish an interrupted restore, "
                 "add --replace"
             )
-        states = self._begin(target) if self.merge else []
+        states = self._prepare_members(target) if self.merge else []
         self.left_out = SkippedBuckets(backup.newest.cluster(), states[0] if states else {}, resumes)
         self.whole = PartialTransactionChecks(backup, source, target, self.left_out, self.accept_partial_transactions)
-        self.sources = Sources(backup, [] if empty and resumes else states)
+        self.sources = MergeSources(backup, [] if empty and resumes else states)
         self.whole.check_backup()
         if self.merge and not (empty or self.accept_revived_keys):
             check_tombstones_are_kept(backup, states, source == target, time.time(), self._target_has_keys)
@@ -273,10 +273,10 @@ class _Restore:
 
     def _buckets_to_hold(self) -> list[bytes]:
         with self.cluster.link() as link:
-            conflicts = present_conflicts(self.backup, self.target, link)
+            conflicts = fetch_conflict_modes(self.backup, self.target, link)
         return buckets_to_hold(conflicts, lambda name: self.sources.had_registers(self.source or name))
 
-    def _load_and_swap(self) -> _Loader:
+    def _load_and_swap(self) -> _RecordLoader:
         """Load the backup into a staged epoch, and make that epoch live if the load is complete."""
         with staged_replacement(self.target, self.cluster) as staged:
             loader = self._load(staged)
@@ -284,10 +284,10 @@ class _Restore:
             renew_streams(loader.tables, self.cluster, staged)
         return loader
 
-    def _load(self, staged: int = 0) -> _Loader:
+    def _load(self, staged: int = 0) -> _RecordLoader:
         """Send the records. If that stops halfway, print how to continue."""
         with closing(BackupReader(self.backup, self.source)) as reader:
-            loader = _Loader(reader, self, staged)
+            loader = _RecordLoader(reader, self, staged)
             try:
                 asyncio.run(loader.run(self.cluster))
             except (Unavailable, KeyboardInterrupt):
@@ -295,10 +295,10 @@ class _Restore:
                 click.echo("nothing was replaced" if staged else progress, err=True)
                 raise
         if self.source and not (loader.count or loader.too_large or self.left_out.keys):
-            raise self._no_keys()
+            raise self._no_keys_error()
         return loader
 
-    def _no_keys(self) -> NotFound:
+    def _no_keys_error(self) -> NotFound:
         return NotFound(f"backup {self.backup.id} has no keys in bucket {self.source.decode(errors='replace')}")
 
     def _resume_advice(self) -> str:
@@ -307,13 +307,13 @@ class _Restore:
         return "To finish the restore, run the same command with --replace"
 
 
-class _Loader:
+class _RecordLoader:
     def __init__(self, reader: BackupReader, job: _Restore, staged: int) -> None:
         self._job = job
-        self._kind_of = lru_cache(BUCKETS_LISTED_MAX)(
+        self._restore_mode_of = lru_cache(BUCKETS_LISTED_MAX)(
             lambda bucket: (job.sources.of(bucket, job.target or bucket), job.whole.must_be_whole(bucket))
         )
-        self._staged = staged
+        self._staged_epoch = staged
         self.reader = reader
         self.count = 0
         """The number of records that the cluster has stored."""
@@ -325,8 +325,8 @@ class _Loader:
         self.tables: list[bytes] = []
         """The loaded buckets that may hold a DynamoDB table."""
         self._retry_window = RetryWindow()
-        self._began = time.monotonic()
-        self._partition = 0
+        self._started_at = time.monotonic()
+        self._current_partition = 0
 
     def document(self) -> dict[str, int]:
         """Return the restore's totals for the output."""
@@ -359,24 +359,26 @@ class _Loader:
                         self.outcomes.update(outcomes)
                         self.displaced += outcomes.get("written_since", 0) if must_be_whole else 0
                     self.count += count
-                    rate = self.count / max(0.001, time.monotonic() - self._began)
-                    show_bar(self._partition, f"{self.count} keys, {rate:.0f}/s")
+                    rate = self.count / max(0.001, time.monotonic() - self._started_at)
+                    show_bar(self._current_partition, f"{self.count} keys, {rate:.0f}/s")
 
             async with ClusterAccess(*cluster, self._retry_window.attempt_ms) as access:
-                await asyncio.gather(*(work() for _ in range(CONCURRENCY)))
+                await asyncio.gather(*(work() for _ in range(CONCURRENT_BATCHES)))
 
     def _batches(self) -> Iterator[tuple[Iterable[tuple[Command, bytes]], int, bool]]:
         """Yield each batch: its commands with their buckets, its number of records, and whether its bucket is
         transactional."""
-        batches = {(one, whole): _Batch(self._action(one)) for one in (None, *Source) for whole in (False, True)}
+        batches = {
+            (one, whole): _Batch(self._restore_subcommand(one)) for one in (None, *Source) for whole in (False, True)
+        }
         for stored_key, stored in self.reader.records():
-            self._partition, bucket, key = split_storage_key(stored_key)
+            self._current_partition, bucket, key = split_storage_key(stored_key)
             target = self._job.target or bucket
             if self._job.left_out.skips(bucket, target):
                 continue
             name = canonical_name(target, key)
-            body = with_trace(stored) if bucket in self._job.backup.untraced else stored
-            source, whole = kind = self._kind_of(bucket)
+            body = mark_as_transactional(stored) if bucket in self._job.backup.untraced else stored
+            source, whole = kind = self._restore_mode_of(bucket)
             if key == DESCRIPTION_KEY:
                 self.tables.append(target)
             if len(body) > RESTORE_RECORD_BYTES_MAX:
@@ -384,18 +386,22 @@ class _Loader:
                 if self.too_large <= NAMES_SHOWN_MAX:
                     click.echo(f"key {printable(name)} is too large to be restored: {len(body)} bytes", err=True)
             elif roots_in(body):
-                yield _with_pages(self._action(source), name, self.reader.pages(body), body), 1, whole
+                yield (
+                    _paged_record_commands(self._restore_subcommand(source), name, self.reader.pages(body), body),
+                    1,
+                    whole,
+                )
             else:
                 batch = batches[kind]
                 if not batch.has_room(body):
                     yield [batch.command()], batch.count, whole
-                    batch = batches[kind] = _Batch(self._action(source))
+                    batch = batches[kind] = _Batch(self._restore_subcommand(source))
                 batch.add(name, body)
         yield from (([batch.command()], batch.count, whole) for (_, whole), batch in batches.items() if batch.count)
 
-    def _action(self, source: Source | None) -> list[bytes]:
-        if self._staged:
-            return [b"STAGED", b"%d" % self._staged]
+    def _restore_subcommand(self, source: Source | None) -> list[bytes]:
+        if self._staged_epoch:
+            return [b"STAGED", b"%d" % self._staged_epoch]
         return [b"RECORDS"] if source is None else [b"MERGE", source.value]
 
 
@@ -403,28 +409,28 @@ class _Batch:
     """Collects the records or pages for one KV.RESTORE command."""
 
     def __init__(self, action: list[bytes]) -> None:
-        self._action = action
+        self._subcommand = action
         self.count = 0
         self._arguments: list[bytes] = []
-        self._size = 0
+        self._size_bytes = 0
 
     def has_room(self, body: bytes) -> bool:
-        fits = self._size + len(body) <= RESTORE_BATCH_BYTES_MAX and self.count < RESTORE_BATCH_RECORDS_MAX
+        fits = self._size_bytes + len(body) <= RESTORE_BATCH_BYTES_MAX and self.count < RESTORE_BATCH_RECORDS_MAX
         return fits or not self.count
 
     def add(self, name: bytes, body: bytes) -> None:
         self._arguments += [name, body]
-        self._size += len(body)
+        self._size_bytes += len(body)
         self.count += 1
 
     def command(self, safety: Safety = Safety.READ) -> tuple[Command, bytes]:
         """Return the command and its bucket. The command goes to a replica of its first key, since most keys in the
         batch have the same replicas."""
-        first, payload = self._arguments[0], encode(b"KV.RESTORE", *self._action, *self._arguments)
+        first, payload = self._arguments[0], encode(b"KV.RESTORE", *self._subcommand, *self._arguments)
         return Command("KV.RESTORE", payload, bytes, safety, slot_of_name(first)), split_name(first)[0]
 
 
-def _with_pages(
+def _paged_record_commands(
     action: list[bytes], name: bytes, pages: Iterator[bytes], body: bytes
 ) -> Iterator[tuple[Command, bytes]]:
     """Yield the commands that send a large collection's pages and then its record.
@@ -440,7 +446,7 @@ def _with_pages(
     yield batch.command(Safety.ONCE)
 
 
-def _print(is_whole: bool, document: dict[str, Any]) -> None:
+def _print_restore_result(is_whole: bool, document: dict[str, Any]) -> None:
     click.echo(f"restored {document['keys']} keys of backup {document['id']} in {document['seconds']} s")
     if document["deleted_since"]:
         click.echo(f"{document['deleted_since']} keys were deleted after the backup, and stay deleted")

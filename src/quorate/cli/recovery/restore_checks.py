@@ -21,8 +21,8 @@ from quorate.base.plain_text import printable
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.backups.backups import ID_FORMAT
 from quorate.interface.merged_backups import Source
-from quorate.interface.partial_transactions import bucket_list
-from quorate.metadata.bucket_epochs import inherited, prefix_lengths
+from quorate.interface.partial_transactions import format_bucket_list
+from quorate.metadata.bucket_epochs import inherited_value, prefix_lengths
 from quorate.metadata.contents import ClusterMetadata
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
@@ -40,18 +40,20 @@ class SkippedBuckets:
     """
 
     def __init__(self, backed_up: ClusterMetadata, state: dict[str, Any], resumes: bool) -> None:
-        self._table = backed_up.bucket_epochs
-        self._read_only = set(state.get("read_only", ()))
+        self._backed_up_epochs = backed_up.bucket_epochs
+        self._read_only_buckets = set(state.get("read_only", ()))
         compares = state.get("cluster_id") == backed_up.ring.cluster_id and not resumes
-        self._live = {bytes.fromhex(name): live for name, live in state["live"].items()} if compares else {}
-        self._prefix_lengths = prefix_lengths(self._live)
+        self._live_epochs_by_bucket = (
+            {bytes.fromhex(name): live for name, live in state["live"].items()} if compares else {}
+        )
+        self._prefix_lengths = prefix_lengths(self._live_epochs_by_bucket)
         self.keys = 0
         self.reasons: dict[bytes, str] = {}
 
     def reason(self, source: bytes, target: bytes) -> str:
         """Return why the bucket `source` cannot be merged into `target`, or an empty string if it can."""
         name = target.hex()
-        if name in self._read_only:
+        if name in self._read_only_buckets:
             return "it is read-only"
         if source == target and self.is_replaced(source):
             return "it was deleted or replaced after the backup"
@@ -62,10 +64,12 @@ class SkippedBuckets:
 
         The empty name stands for all buckets that have no entry of their own in the ring.
         """
-        if not self._live:
+        if not self._live_epochs_by_bucket:
             return False
-        shared = inherited(self._live, self._prefix_lengths, bucket, self._live[b""])
-        return bool(self._live.get(bucket, shared) != self._table.entry(bucket).live)
+        shared = inherited_value(
+            self._live_epochs_by_bucket, self._prefix_lengths, bucket, self._live_epochs_by_bucket[b""]
+        )
+        return bool(self._live_epochs_by_bucket.get(bucket, shared) != self._backed_up_epochs.entry(bucket).live)
 
     def skips(self, source: bytes, target: bytes) -> bool:
         """True if a record of `source` must not be loaded into `target`. Call it once for each record, as it counts
@@ -100,7 +104,8 @@ def check_no_bucket_is_revived(backup: Backup, state: dict[str, Any], bucket: by
     read_only = state.get("read_only", ())
     if found := [name or b"*" for name in sorted(names) if left_out.is_replaced(name) and name.hex() not in read_only]:
         raise CallerError(
-            f"nothing was restored: deleted keys would return to {bucket_list(found)}, deleted or replaced after the "
+            f"nothing was restored: deleted keys would return to {format_bucket_list(found)}, deleted or replaced "
+            "after the "
             "backup. To resume a restore, add --accept-revived-keys. To skip such buckets, leave out --hold-writes"
         )
 
@@ -128,26 +133,28 @@ def check_tombstones_are_kept(
     click.echo(risk, err=True)
 
 
-class Sources:
+class MergeSources:
     """Tells the nodes how to merge a bucket's records, by whether they come from a `conflicts=none` bucket and from
     this cluster. `states` are the nodes' replies to `KV.RESTORE BEGIN`."""
 
     def __init__(self, backup: Backup, states: Sequence[dict[str, Any]]) -> None:
-        self._backed_up = backup.newest.cluster()
-        self._tables = [part.cluster().read_table() for part in backup.readable.values()]
-        self._is_own = any(state.get("cluster_id") == self._backed_up.ring.cluster_id for state in states)
-        self._compares = bool(states)
+        self._backed_up_metadata = backup.newest.cluster()
+        self._bucket_tables = [part.cluster().read_table() for part in backup.readable.values()]
+        self._is_same_cluster = any(
+            state.get("cluster_id") == self._backed_up_metadata.ring.cluster_id for state in states
+        )
+        self._needs_merge_checks = bool(states)
 
     def had_registers(self, bucket: bytes) -> bool:
-        return any(table.properties(bucket).serialised for table in self._tables)
+        return any(table.properties(bucket).serialised for table in self._bucket_tables)
 
     def of(self, source: bytes, target: bytes) -> Source | None:
         """Return the origin of the records of `source` when merged into `target`, or None if they need no checks."""
-        if not self._compares:
+        if not self._needs_merge_checks:
             return None
         if not self.had_registers(source):
             return Source.WRITABLE
-        return Source.OWN_REGISTERS if self._is_own and source == target else Source.REGISTERS
+        return Source.OWN_REGISTERS if self._is_same_cluster and source == target else Source.REGISTERS
 
 
 class PartialTransactionChecks:
@@ -161,21 +168,23 @@ class PartialTransactionChecks:
         self._backup = backup
         self._target = target
         traced = [] if accepted else sorted(backup.traces)
-        self._loaded = [one for one in traced if source in (b"", one) and not left_out.reason(one, target or one)]
+        self._transactional_buckets = [
+            one for one in traced if source in (b"", one) and not left_out.reason(one, target or one)
+        ]
 
     def check_backup(self) -> None:
-        backup, loaded = self._backup, self._loaded
+        backup, loaded = self._backup, self._transactional_buckets
         if loaded and backup.uncovered()[0]:
             raise _half_applied_error(loaded, "The backup may lack some of their writes", "choose a complete backup")
         sharing = [one for one, trace in sorted(backup.traces.items()) if trace & ACROSS_BUCKETS]
         others = sorted(set(sharing) - set(loaded))
         if others and (torn := sorted(set(sharing) & set(loaded))):
-            reason = f"They may also have written {bucket_list(others)}, which this command does not load"
+            reason = f"They may also have written {format_bucket_list(others)}, which this command does not load"
             raise _half_applied_error(torn, reason, "restore all buckets, without --bucket and --merge")
 
     def must_be_whole(self, bucket: bytes) -> bool:
         """True if `bucket` has had transactions, so that each of its keys must get the backup's value."""
-        return bucket in self._loaded
+        return bucket in self._transactional_buckets
 
     def check_result(self, displaced: int) -> None:
         """Check after the load that no key of a transactional bucket kept another value. `displaced` counts such keys.
@@ -185,12 +194,13 @@ class PartialTransactionChecks:
         if displaced:
             raise CallerError(
                 f"clients wrote {displaced} keys before they were restored, so transactions may be half-applied in "
-                f"{bucket_list([self._target or one for one in self._loaded])}. Run the command again with --replace"
+                f"{format_bucket_list([self._target or one for one in self._transactional_buckets])}. Run the command "
+                "again with --replace"
             )
 
     def check_merge(self, is_empty: Callable[[bytes], bool], holds_writes: bool) -> None:
         """Check that a merge cannot restore some keys of a transaction while others keep the cluster's values."""
-        targets = [self._target or one for one in self._loaded]
+        targets = [self._target or one for one in self._transactional_buckets]
         if targets and not holds_writes:
             raise _half_applied_error(
                 targets, "Keys that clients write keep their values", "leave out --no-hold-writes"
@@ -201,13 +211,13 @@ class PartialTransactionChecks:
             )
 
 
-def with_trace(body: bytes) -> bytes:
+def mark_as_transactional(body: bytes) -> bytes:
     """Flag the record `body` as written by a transaction, so the cluster treats its bucket as transactional."""
     return body if trace_in(body) == ANY else encode_register(decode_record(body), NO_BALLOT, trace=ANY)
 
 
 def _half_applied_error(buckets: Sequence[bytes], reason: str, way_out: str) -> CallerError:
     return CallerError(
-        f"nothing was restored: transactions could be half-applied in {bucket_list(buckets)}. {reason}."
+        f"nothing was restored: transactions could be half-applied in {format_bucket_list(buckets)}. {reason}."
         f" Either {way_out}, or add --accept-partial-transactions"
     )

@@ -18,21 +18,21 @@ import click
 from msgspec.structs import asdict, replace
 
 from quorate.base.errors import CallerError
-from quorate.base.plain_text import operands, printable
+from quorate.base.plain_text import printable, quote_operands
 from quorate.cli.access.user import set_user
 from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster, Link
 from quorate.cli.data.bucket import property_texts, send_bucket_change
 from quorate.cli.membership.transfers import watch_plan
-from quorate.dynamo.ring.buckets import DEFAULTS, NOTHING_SET, BucketSettings, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, EMPTY_SETTINGS, BucketSettings, BucketTable
 from quorate.metadata.users import DIGEST_BYTES, SALT_BYTES, PasswordHash, UserChange, Users
 from quorate.values.indexes.declarations import IndexTable
 
-_QUORUM: Final = ("n", "r", "w")
+_QUORUM_PROPERTIES: Final = ("n", "r", "w")
 _OTHER_PROPERTIES: Final = ("conflicts", "ttl", "durability", "strict")
-_REGIONS: Final = ("regions",)
+_REGION_PROPERTIES: Final = ("regions",)
 """Properties that are set in a separate request, which fails if the target cluster has other regions."""
-_PLACEMENT: Final = ("placement",)
+_PLACEMENT_PROPERTIES: Final = ("placement",)
 """`placement` is restored only if the bucket had set it explicitly. Buckets that inherit it share their replicas, and
 setting it on each would separate them."""
 
@@ -60,7 +60,7 @@ def restore_properties(
         wanted = {target: _effective_settings(table, source, defaults) if empty else table.settings(source)}
     elif empty:
         wanted[DEFAULTS] = _effective_settings(table, DEFAULTS, defaults)
-    elif _effective_settings(replace(table, buckets={}), b"any", defaults) != NOTHING_SET:
+    elif _effective_settings(replace(table, buckets={}), b"any", defaults) != EMPTY_SETTINGS:
         wanted.update({bucket: _effective_settings(table, bucket, defaults) for bucket in new})
     present = link.ask_any_member("KV.BUCKETS")
     if not empty:
@@ -71,11 +71,11 @@ def restore_properties(
     for bucket, settings in wanted.items():
         name = bucket.decode(errors="replace")
         if name in present:
-            _report_kept(name, present[name], settings)
+            _report_kept_properties(name, present[name], settings)
         elif bucket in in_use and not replaces:
-            _report_kept(name, defaults, settings)
+            _report_kept_properties(name, defaults, settings)
         else:
-            _set(bucket, replace(settings, ttl=None) if bucket in later else settings, not empty, link)
+            _set_properties(bucket, replace(settings, ttl=None) if bucket in later else settings, not empty, link)
     return later
 
 
@@ -92,7 +92,7 @@ def _defer_properties(
             raise CallerError(
                 f"nothing was restored: bucket {printable(name)} has keys with conflicts={present['conflicts']}, and a "
                 "rollback could not undo their conversion. Convert them first, or set the present value to keep it: "
-                + printable(f"quorate bucket set {operands(name)} conflicts={settings.conflicts}")
+                + printable(f"quorate bucket set {quote_operands(name)} conflicts={settings.conflicts}")
             )
     ends_s = present["ttl"] or math.inf
     return {bucket: BucketSettings(ttl=one.ttl) for bucket, one in in_use.items() if one.ttl and one.ttl < ends_s}
@@ -102,7 +102,7 @@ def set_after_swap(later: Mapping[bytes, BucketSettings], cluster: Cluster) -> N
     """Apply the settings that `restore_properties` has postponed until after the swap."""
     for bucket, settings in later.items():
         with ClusterLink(*cluster) as link:
-            _set(bucket, settings, True, link)
+            _set_properties(bucket, settings, True, link)
 
 
 def restore_read_only(table: BucketTable, source: bytes, target: bytes, cluster: Cluster, applies: bool) -> None:
@@ -132,28 +132,29 @@ def _effective_settings(table: BucketTable, bucket: bytes, defaults: Mapping[str
         names = [name for name in names if name != "strict"] + ["strict"] * (had.strict and not had.serialised)
     changes = {name: getattr(had, name) for name in names}
     # A quorum that followed the number of hosts in the old cluster should follow it in the new one too.
-    inherited = [] if settings.n is not None else ["n"] if had.serialised else _QUORUM
+    inherited = [] if settings.n is not None else ["n"] if had.serialised else _QUORUM_PROPERTIES
     chosen = {name: getattr(table.defaults, name) for name in inherited if getattr(settings, name) is None}
     if any(value not in (None, defaults[name]) for name, value in chosen.items()):
         changes.update(chosen)
     return replace(settings, **changes)
 
 
-def _report_kept(name: str, present: Mapping[str, Any], settings: BucketSettings) -> None:
+def _report_kept_properties(name: str, present: Mapping[str, Any], settings: BucketSettings) -> None:
     here = property_texts({"placement": "spread", **present})
-    others = " ".join(text for text in _texts(asdict(settings)) if text not in here)
+    others = " ".join(text for text in _format_properties(asdict(settings)) if text not in here)
     if others:
-        command = f"quorate bucket set {operands(name) if name else '--defaults'} {others}"
+        command = f"quorate bucket set {quote_operands(name) if name else '--defaults'} {others}"
         click.echo(
-            f"{printable(_title(name))}: not changed. The backup has other properties. To set them: {command}", err=True
+            f"{printable(_bucket_title(name))}: not changed. The backup has other properties. To set them: {command}",
+            err=True,
         )
 
 
-def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLink) -> None:
+def _set_properties(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLink) -> None:
     command: list[bytes | str] = ["KV.BUCKET", bucket] if bucket else ["KV.DEFAULTS"]
-    title = _title(bucket.decode(errors="replace"))
-    for names in (_OTHER_PROPERTIES, _QUORUM, _REGIONS, _PLACEMENT):
-        texts = _texts(asdict(settings), names)
+    title = _bucket_title(bucket.decode(errors="replace"))
+    for names in (_OTHER_PROPERTIES, _QUORUM_PROPERTIES, _REGION_PROPERTIES, _PLACEMENT_PROPERTIES):
+        texts = _format_properties(asdict(settings), names)
         if not texts:
             continue
         try:
@@ -166,12 +167,13 @@ def _set(bucket: bytes, settings: BucketSettings, report: bool, link: ClusterLin
             click.echo(f"{printable(title)}: {' '.join(texts)} was not set: {error}", err=True)
 
 
-def _title(name: str) -> str:
+def _bucket_title(name: str) -> str:
     return f"bucket {name}" if name else "the defaults"
 
 
-def _texts(
-    values: Mapping[str, Any], names: tuple[str, ...] = _QUORUM + _OTHER_PROPERTIES + _REGIONS + _PLACEMENT
+def _format_properties(
+    values: Mapping[str, Any],
+    names: tuple[str, ...] = _QUORUM_PROPERTIES + _OTHER_PROPERTIES + _REGION_PROPERTIES + _PLACEMENT_PROPERTIES,
 ) -> list[str]:
     return property_texts({name: values[name] for name in names})
 

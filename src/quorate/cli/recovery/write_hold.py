@@ -15,14 +15,14 @@ from quorate.cli.connections.link import Cluster, Link
 from quorate.server.backups.parts import Backup
 from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 
-_HOLD_MS: Final = 30_000
+_WRITE_HOLD_MS: Final = 30_000
 _RENEW_INTERVAL_S: Final = 1.0
 """How often the nodes are told again to refuse writes. It is short, because a node that restarts accepts them again."""
-_BUCKETS_MAX: Final = 32
+_HELD_BUCKETS_MAX: Final = 32
 """If a restore needs to hold more buckets than this, it holds all buckets instead."""
 
 
-def present_conflicts(backup: Backup, target: bytes, link: Link) -> dict[bytes, str]:
+def fetch_conflict_modes(backup: Backup, target: bytes, link: Link) -> dict[bytes, str]:
     """Return the current `conflicts` of each bucket that a merge loads. The empty name stands for all other buckets."""
     configured, defaults = link.document("KV.BUCKETS"), link.document("KV.DEFAULTS")
     names = [target] if target else sorted(backup.buckets)
@@ -38,7 +38,7 @@ def buckets_to_hold(conflicts: dict[bytes, str], had_registers: Callable[[bytes]
     A merge cannot combine two values there: an INCR of a key that is not restored yet would replace the backup's count.
     """
     found = [name for name, present in conflicts.items() if present == "none" or had_registers(name)]
-    return found if len(found) <= _BUCKETS_MAX else [b""]
+    return found if len(found) <= _HELD_BUCKETS_MAX else [b""]
 
 
 @contextmanager
@@ -54,7 +54,7 @@ def writes_held(members: list[dict[str, Any]], cluster: Cluster, buckets: Sequen
     def renew(member: dict[str, Any]) -> None:
         while not done.wait(_RENEW_INTERVAL_S):
             with suppress(QuorateError):
-                hold(member, _HOLD_MS)
+                hold(member, _WRITE_HOLD_MS)
         with suppress(QuorateError):  # If this request fails, the hold expires automatically.
             hold(member, 0)
 
@@ -62,7 +62,7 @@ def writes_held(members: list[dict[str, Any]], cluster: Cluster, buckets: Sequen
         try:
             for member in members:
                 try:
-                    hold(member, _HOLD_MS)
+                    hold(member, _WRITE_HOLD_MS)
                 except CallerError:
                     click.echo(
                         f"{member['name']} cannot hold back writes. Do not let clients write to it during the restore",

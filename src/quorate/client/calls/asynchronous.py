@@ -47,7 +47,7 @@ class Session:
         self._seeds = seeds
         self._password = password
         self._tls = tls
-        self._budget = RetryBudget()
+        self._retry_budget = RetryBudget()
         self._housekeeping_wake_up = asyncio.Event()
         self._schedule = HousekeepingSchedule(now_ms())
         self._housekeeper: asyncio.Task[None] | None = None
@@ -81,13 +81,13 @@ class Session:
     async def execute(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
         if self.closed:
             raise CallerError("the client is closed; connect again")
-        self._budget.calls += 1
+        self._retry_budget.calls += 1
         traffic = self.traffic
         waited = len(traffic.queue.calls) > 0 or traffic.in_flight >= CALLS_IN_FLIGHT_MAX
         if waited:
             await self._wait_in_queue(command, bucket, total_ms)
         started_ms = monotonic() * 1000.0
-        node = self._first_choice(command, bucket)
+        node = self._choose_first_node(command, bucket)
         if node is None:
             return await self._run_with_retries(None, command, bucket, None, 0.0, total_ms, started_ms)
         if not (node.connections or waited):
@@ -117,7 +117,7 @@ class Session:
             return reply
         return await self._run_with_retries(node, command, bucket, reply, attempt_ms, total_ms, started_ms)
 
-    def _first_choice(self, command: Command, bucket: bytes) -> StreamNode | None:
+    def _choose_first_node(self, command: Command, bucket: bytes) -> StreamNode | None:
         node = self.router.choose(bucket, command)
         if self._cancelled_write_nodes and command.safety is not Safety.READ:
             before = self._cancelled_write_nodes.pop(command.slot, None)
@@ -135,7 +135,7 @@ class Session:
         now = now_ms()
         command.waited_ms += now - joined_ms
         if reason or self.closed:
-            operation = Operation(self.router, self._budget, command, bucket, total_ms, now)
+            operation = Operation(self.router, self._retry_budget, command, bucket, total_ms, now)
             raise operation.abandonment_error(reason or CLOSED)
 
     async def _run_with_retries(
@@ -149,7 +149,7 @@ class Session:
         started_ms: float,
     ) -> Reply:
         """Retry `command` according to the retry policy, after its first attempt at `node` failed with `reply`."""
-        operation = Operation(self.router, self._budget, command, bucket, total_ms, started_ms)
+        operation = Operation(self.router, self._retry_budget, command, bucket, total_ms, started_ms)
         while True:
             if node is None:
                 await asyncio.sleep(attempt_ms / 1000)
@@ -186,7 +186,7 @@ class Session:
                 if not may_connect:
                     return AttemptFailure(FailureKind.NOT_SENT, "the connection was lost immediately after it opened")
                 may_connect = False
-                failure = await self._connected(node, min(node.connect_ms(attempt_ms), deadline_ms - now))
+                failure = await self._wait_until_connected(node, min(node.connect_ms(attempt_ms), deadline_ms - now))
                 if failure is not None:
                     self.traffic.admit()
                     return failure
@@ -216,7 +216,7 @@ class Session:
             node.opening.add_done_callback(lambda _: setattr(node, "opening", None))
         return node.opening
 
-    async def _connected(self, node: StreamNode, timeout_ms: float) -> AttemptFailure | None:
+    async def _wait_until_connected(self, node: StreamNode, timeout_ms: float) -> AttemptFailure | None:
         """Wait until `node` has a connection. Return None on success, or the failure."""
         opening = self._start_opening(node, timeout_ms)
         began_ms = now_ms()
@@ -408,9 +408,9 @@ class AsyncCalls:
 
     async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
         total_ms = self.timeout_ms if timeout_ms is None else commands.check_timeout(timeout_ms)
-        return list(await asyncio.gather(*[self._outcome(command, bucket, total_ms) for command in batch]))
+        return list(await asyncio.gather(*[self._reply_or_error(command, bucket, total_ms) for command in batch]))
 
-    async def _outcome(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
+    async def _reply_or_error(self, command: Command, bucket: bytes, total_ms: float) -> Reply:
         try:
             return await self.execute(command, bucket, total_ms)
         except QuorateError as error:

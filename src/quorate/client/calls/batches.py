@@ -20,7 +20,7 @@ read."""
 async def read_all(calls: Calls, commands: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
     """Return the reply to each command, or raise the first error."""
     replies: list[Reply] = []
-    for batch in _batches(commands):
+    for batch in _split_into_batches(commands):
         for reply in await calls.execute_many(batch, bucket, timeout_ms):
             if isinstance(reply, QuorateError):
                 raise reply
@@ -36,7 +36,7 @@ async def write_all(calls: Calls, commands: Sequence[Command], bucket: bytes, ti
     """
     outcomes: list[Reply] = []
     failures = 0
-    for batch in _batches(commands):
+    for batch in _split_into_batches(commands):
         if failures >= _BATCH_COMMANDS_MAX:
             reason = f"{batch[0].verb} was not sent, because the {failures} keys before it failed: {outcomes[-1]}"
             return outcomes + [Unavailable(reason) for _ in commands[len(outcomes) :]]
@@ -46,7 +46,7 @@ async def write_all(calls: Calls, commands: Sequence[Command], bucket: bytes, ti
     return outcomes
 
 
-def _batches(commands: Sequence[Command]) -> Iterator[list[Command]]:
+def _split_into_batches(commands: Sequence[Command]) -> Iterator[list[Command]]:
     batch: list[Command] = []
     size = 0
     for command in commands:

@@ -49,7 +49,7 @@ class Call:
 
 def run_round(calls: Sequence[Call], new_handshake: Callable[[], Handshake]) -> None:
     """Make one attempt for each of `calls`, except those that are waiting out a backoff."""
-    by_node = _due_by_node(calls)
+    by_node = _group_due_calls_by_node(calls)
     with ExitStack() as cleanup:
         sent: list[tuple[SocketNode, Connection, float, float]] = []
         # Threads take connections in the same order, which prevents deadlocks.
@@ -76,7 +76,7 @@ def run_round(calls: Sequence[Call], new_handshake: Callable[[], Handshake]) -> 
             _collect_replies(node, connection, by_node[node], sent_ms, limit_ms)
 
 
-def _due_by_node(calls: Sequence[Call]) -> dict[SocketNode, list[Call]]:
+def _group_due_calls_by_node(calls: Sequence[Call]) -> dict[SocketNode, list[Call]]:
     now = now_ms()
     by_node: dict[SocketNode, list[Call]] = {}
     for call in calls:

@@ -85,11 +85,11 @@ class Session:
             command = commands.ping_command()
             if command.accepts(self._send_attempt(node, command, node.probe_ms())):
                 node.on_probe_reply()
-            self._poll(now_ms())
-        self._poll(now)
+            self._poll_ring_if_due(now_ms())
+        self._poll_ring_if_due(now)
         return self._schedule.wait_ms(self.router, now_ms()) / 1000
 
-    def _poll(self, now: float) -> None:
+    def _poll_ring_if_due(self, now: float) -> None:
         if self._schedule.poll_is_due(self.router, now):
             with contextlib.suppress(QuorateError):
                 self.learn_ring(PROBE_TIMEOUT_MS)

@@ -39,23 +39,23 @@ class TracedCalls:
         return self._calls.__reduce__()
 
     def run(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
-        with self._span([command], bucket):
+        with self._start_span([command], bucket):
             return self._calls.run(command, bucket, timeout_ms)
 
     async def execute(self, command: Command, bucket: bytes, timeout_ms: float | None) -> Reply:
-        with self._span([command], bucket):
+        with self._start_span([command], bucket):
             return await self._calls.execute(command, bucket, timeout_ms)
 
     async def execute_many(self, batch: Sequence[Command], bucket: bytes, timeout_ms: float | None) -> list[Reply]:
-        with self._span(batch, bucket) as span:
+        with self._start_span(batch, bucket) as span:
             outcomes: list[Reply] = await self._calls.execute_many(batch, bucket, timeout_ms)
             if error := next((one for one in outcomes if isinstance(one, QuorateError)), None):
                 _mark_failed(span, error)
             return outcomes
 
     @contextmanager
-    def _span(self, commands: Sequence[Command], bucket: bytes) -> Iterator[trace.Span]:
-        verb, name = _argument(commands[0], 0).decode(), bucket.decode("utf-8", "replace")
+    def _start_span(self, commands: Sequence[Command], bucket: bytes) -> Iterator[trace.Span]:
+        verb, name = _argument_at(commands[0], 0).decode(), bucket.decode("utf-8", "replace")
         attributes: dict[str, Any] = {"db.system.name": "quorate", "db.operation.name": verb}
         if name:
             attributes["db.collection.name"] = name
@@ -63,7 +63,7 @@ class TracedCalls:
             attributes["db.operation.batch.size"] = len(commands)
         if self._with_keys and commands[0].slot != NO_SLOT and verb != "KV.TRANSACT":
             attributes["quorate.keys"] = [
-                split_name(_argument(one, 1))[1].decode("utf-8", "replace") for one in commands
+                split_name(_argument_at(one, 1))[1].decode("utf-8", "replace") for one in commands
             ]
         span = self._tracer.start_span(f"{verb} {name}".strip(), kind=trace.SpanKind.CLIENT, attributes=attributes)
         try:
@@ -80,7 +80,7 @@ def _mark_failed(span: trace.Span, error: Exception) -> None:
     span.set_status(trace.StatusCode.ERROR)
 
 
-def _argument(command: Command, number: int) -> bytes:
+def _argument_at(command: Command, number: int) -> bytes:
     """Return one argument of an encoded command. Argument 0 is the command's name."""
     head = command.head
     start = end = head.index(b"\r\n")

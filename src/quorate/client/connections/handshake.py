@@ -76,12 +76,12 @@ class Handshake(msgspec.Struct, frozen=True):
             told = replies[len(commands) - 1]
             if isinstance(told, bytes) and told != self.cluster_id.encode():
                 shown = told[:_ID_BYTES_SHOWN].decode("ascii", "backslashreplace")
-                return _not_sent(f"the node belongs to cluster {shown}, not to {self.cluster_id}")
+                return _not_sent_failure(f"the node belongs to cluster {shown}, not to {self.cluster_id}")
         for command, reply in zip(commands, replies, strict=False):
             if not command.accepts(reply):
                 return self._classify_refusal(failure_of(command, reply))
         if replies and isinstance(replies[-1], AttemptFailure):
-            return _not_sent(replies[-1].message)
+            return _not_sent_failure(replies[-1].message)
         return None
 
     def not_connected(self, error: OSError | UnicodeError) -> AttemptFailure:
@@ -90,7 +90,9 @@ class Handshake(msgspec.Struct, frozen=True):
             from quorate.client.connections.tls import handshake_fault  # noqa: PLC0415 - see above
 
             if fault := handshake_fault(error):
-                return AttemptFailure(FailureKind.REFUSED, fault) if self.cluster_id is None else _not_sent(fault)
+                return (
+                    AttemptFailure(FailureKind.REFUSED, fault) if self.cluster_id is None else _not_sent_failure(fault)
+                )
         return not_connected(error)
 
     def _classify_refusal(self, failure: AttemptFailure) -> AttemptFailure:
@@ -99,11 +101,13 @@ class Handshake(msgspec.Struct, frozen=True):
         if self.cluster_id is None and failure.kind in _IMMEDIATE_FAILURES:
             return failure
         if failure.kind is FailureKind.OVERLOADED:
-            return _not_sent(f"{failure.message}; retry in {failure.retry_after_ms} ms")
+            return _not_sent_failure(f"{failure.message}; retry in {failure.retry_after_ms} ms")
         if failure.kind is not FailureKind.REFUSED:
-            return _not_sent(failure.message)
-        return _not_sent(f"could not confirm that the node belongs to cluster {self.cluster_id}: {failure.message}")
+            return _not_sent_failure(failure.message)
+        return _not_sent_failure(
+            f"could not confirm that the node belongs to cluster {self.cluster_id}: {failure.message}"
+        )
 
 
-def _not_sent(message: str) -> AttemptFailure:
+def _not_sent_failure(message: str) -> AttemptFailure:
     return AttemptFailure(FailureKind.NOT_SENT, message)

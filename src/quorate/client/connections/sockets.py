@@ -42,8 +42,8 @@ if TYPE_CHECKING:
     from ssl import SSLContext, SSLSocket
 
 _RECEIVE_BYTES = 65_536
-_READ_MS_MIN = 10
-_FAULTS = (OSError, hiredis.ProtocolError, MemoryError)
+_READ_TIMEOUT_MIN_MS = 10
+_CONNECTION_ERRORS = (OSError, hiredis.ProtocolError, MemoryError)
 
 
 def _unpatched_select() -> Any:
@@ -108,7 +108,7 @@ class Connection:
                 replies.append(self._receive(deadline_ms))
             if self._reader.has_data():
                 raise hiredis.ProtocolError("the node sent unexpected data after its reply")
-        except _FAULTS as error:
+        except _CONNECTION_ERRORS as error:
             replies.append(_failure_of(error, timeout_ms))
         return replies
 
@@ -127,7 +127,7 @@ class Connection:
             return [self._failure] * count
         replies: list[Reply] = []
         # The replies may have arrived while the client was waiting for another node.
-        deadline_ms = max(sent_ms + timeout_ms, now_ms() + _READ_MS_MIN)
+        deadline_ms = max(sent_ms + timeout_ms, now_ms() + _READ_TIMEOUT_MIN_MS)
         try:
             while len(replies) < count:
                 replies.append(self._receive(deadline_ms))
@@ -136,7 +136,7 @@ class Connection:
                 replies.clear()
                 raise hiredis.ProtocolError("the node sent unexpected data after its replies")
             self.reusable = True
-        except _FAULTS as error:
+        except _CONNECTION_ERRORS as error:
             replies += [_failure_of(error, timeout_ms)] * (count - len(replies))
         return replies
 
@@ -163,7 +163,7 @@ class SocketNode(Node):
 
     def __init__(self, address: str) -> None:
         super().__init__(address)
-        self._idle: SimpleQueue[Connection | None] = queue.SimpleQueue()
+        self._idle_connections: SimpleQueue[Connection | None] = queue.SimpleQueue()
         """The idle connections. A None in the queue wakes a waiting thread, because it may now open a new
         connection."""
         self._sockets: WeakSet[socket.socket] = WeakSet()
@@ -191,19 +191,19 @@ class SocketNode(Node):
         now = now_ms()
         remaining_ms = deadline_ms - now
         if remaining_ms <= 0:
-            self._put_back(connection)
+            self._return_to_pool(connection)
             return AttemptFailure(FailureKind.NOT_SENT, f"connecting used up the time limit of {attempt_ms:.0f} ms")
         try:
             reply = connection.exchange(command.payload(remaining_ms, now, self.distance_ms), remaining_ms)
         except BaseException:
-            self._drop(connection.socket)
+            self._close_socket(connection.socket)
             raise
         if isinstance(reply, AttemptFailure) or refused_as_late(reply):
-            self._drop(connection.socket)
+            self._close_socket(connection.socket)
         else:
             self.heard_ms = now_ms()
             self.observe(self.heard_ms - started_ms)
-            self._put_back(connection)
+            self._return_to_pool(connection)
         return reply
 
     def take(
@@ -214,9 +214,9 @@ class SocketNode(Node):
         try:
             idle = self._idle_connection(asked_ms + attempt_ms)
         except Empty:
-            self._note_wait(command, asked_ms)
+            self._exclude_pool_wait(command, asked_ms)
             return AttemptFailure(FailureKind.NO_ROOM, f"all {SOCKETS_PER_NODE_MAX} connections were in use")
-        self._note_wait(command, asked_ms)
+        self._exclude_pool_wait(command, asked_ms)
         started_ms = now_ms()
         deadline_ms = started_ms + attempt_ms
         if idle is None:
@@ -238,11 +238,11 @@ class SocketNode(Node):
     def give_back(self, connection: Connection) -> None:
         """Release a connection that was taken for a batch."""
         if connection.reusable:
-            self._put_back(connection)
+            self._return_to_pool(connection)
         else:
-            self._drop(connection.socket)
+            self._close_socket(connection.socket)
 
-    def _note_wait(self, command: Command, since_ms: float) -> None:
+    def _exclude_pool_wait(self, command: Command, since_ms: float) -> None:
         """Exclude the wait for a free connection from the call's time limit, provided that the node is answering
         others."""
         if self.heard_ms > since_ms and command.waited_ms < CALL_WAITING_MAX_MS:
@@ -251,12 +251,12 @@ class SocketNode(Node):
     def close(self) -> None:
         """Close the idle connections. Those in use are closed when their calls end."""
         self._closed = True
-        while not self._idle.empty():
-            connection = self._idle.get()
+        while not self._idle_connections.empty():
+            connection = self._idle_connections.get()
             if connection is not None:
-                self._drop(connection.socket)
+                self._close_socket(connection.socket)
         while not self._unfinished_handshakes.empty():
-            self._drop(self._unfinished_handshakes.get())
+            self._close_socket(self._unfinished_handshakes.get())
 
     def close_inherited(self) -> None:
         """Close the sockets that a forked child has inherited. The parent's copies keep the connections open."""
@@ -264,19 +264,19 @@ class SocketNode(Node):
             inherited.close()
 
     def _update_in_flight(self) -> None:
-        self.in_flight = max(0, len(self._sockets) - self._idle.qsize())
+        self.in_flight = max(0, len(self._sockets) - self._idle_connections.qsize())
 
-    def _put_back(self, connection: Connection) -> None:
+    def _return_to_pool(self, connection: Connection) -> None:
         if self._closed:
-            self._drop(connection.socket)
+            self._close_socket(connection.socket)
         else:
-            self._idle.put(connection)
+            self._idle_connections.put(connection)
             self._update_in_flight()
 
-    def _drop(self, ended: socket.socket) -> None:
+    def _close_socket(self, ended: socket.socket) -> None:
         ended.close()
         self._sockets.discard(ended)
-        self._idle.put(None)
+        self._idle_connections.put(None)
         self._update_in_flight()
 
     def _idle_connection(self, deadline_ms: float) -> Connection | None:
@@ -286,25 +286,27 @@ class SocketNode(Node):
         """
         while True:
             try:
-                connection = self._idle.get_nowait()
+                connection = self._idle_connections.get_nowait()
             except Empty:
                 if len(self._sockets) < SOCKETS_PER_NODE_MAX or not self._unfinished_handshakes.empty():
                     return None
-                connection = self._idle.get(timeout=max(0.0, deadline_ms - now_ms()) / 1000)
+                connection = self._idle_connections.get(timeout=max(0.0, deadline_ms - now_ms()) / 1000)
             if connection is not None:
                 if connection.usable():
                     return connection
-                self._drop(connection.socket)
+                self._close_socket(connection.socket)
 
     def _open(self, deadline_ms: float, last_ms: float, handshake: Handshake) -> Connection | AttemptFailure:
         """Open a connection, and run the handshake. For a distant node, the deadline is extended up to `last_ms`."""
         deadline_ms = min(deadline_ms, last_ms)
         if (denial := self.recent_denial(now_ms())) is not None:
-            self._idle.put(None)  # No connection was opened, so wake another thread that may be waiting to open one.
+            self._idle_connections.put(
+                None
+            )  # No connection was opened, so wake another thread that may be waiting to open one.
             return denial
         try:
             tls = handshake.tls
-            connected = self._connect(deadline_ms) if tls is None else self._encrypt(deadline_ms, tls)
+            connected = self._connect(deadline_ms) if tls is None else self._connect_with_tls(deadline_ms, tls)
         except (TimeoutError, Empty):
             return AttemptFailure(FailureKind.NOT_SENT, "no connection in time")
         except (OSError, UnicodeError) as error:
@@ -314,10 +316,10 @@ class SocketNode(Node):
         try:
             objection = self._run_handshake(connection, handshake, deadline_ms)
         except BaseException:
-            self._drop(connected)
+            self._close_socket(connected)
             raise
         if objection is not None:
-            self._drop(connected)
+            self._close_socket(connected)
             return objection
         self.measured = True
         return connection
@@ -350,7 +352,7 @@ class SocketNode(Node):
             self.record_distance(took_ms, len(self._sockets) == 1)
         return None
 
-    def _encrypt(self, deadline_ms: float, tls: SSLContext) -> socket.socket:
+    def _connect_with_tls(self, deadline_ms: float, tls: SSLContext) -> socket.socket:
         """Connect a socket, and complete its TLS handshake.
 
         If the handshake times out, the next call resumes it. If each call started a new handshake, an overloaded node
@@ -374,10 +376,10 @@ class SocketNode(Node):
                 return encrypted
             except TimeoutError:
                 self._unfinished_handshakes.put(encrypted)
-                self._idle.put(None)
+                self._idle_connections.put(None)
                 raise
             except BaseException as error:
-                self._drop(encrypted)
+                self._close_socket(encrypted)
                 # If a resumed handshake fails, the node may have closed it for taking too long, so try a new
                 # connection.
                 if begun is None or not isinstance(error, OSError):
@@ -405,7 +407,7 @@ class SocketNode(Node):
                 connecting.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
                 return connecting
             except BaseException as error:
-                self._drop(connecting)
+                self._close_socket(connecting)
                 if number == len(addresses) or not isinstance(error, OSError):
                     raise
         raise OSError("the host name does not resolve to any address")

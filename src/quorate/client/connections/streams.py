@@ -38,7 +38,7 @@ from quorate.client.policy.routing import Node
 from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, sent_at
 
 _SWEEP_INTERVAL_S: Final = 0.01
-_SWEEP_MISSED_MS: Final = 1_000
+_SWEEP_OVERDUE_MS: Final = 1_000
 LONG_ITERATION_MS: Final = 30
 """If the periodic timeout check or a socket write is delayed by more than this, the event loop was busy, and the node
 is not to blame."""
@@ -146,16 +146,16 @@ class Traffic:
         self.queue = CallQueue()
         """The calls that wait because too many requests are in flight."""
         self.sweep_planned = False
-        self._planned_ms = 0.0
+        self._sweep_scheduled_at_ms = 0.0
         self._sweep_was_delayed = False
         """True if the last sweep ran late because the event loop was busy, and therefore skipped the timeout checks."""
         self.plain = isinstance(self.loop, asyncio.BaseEventLoop)
         """True for asyncio's own event loops, which need `check_run`. uvloop does not."""
-        self._run: object = None
-        for other in list(_traffics):
+        self._loop_run_marker: object = None
+        for other in list(_all_traffic):
             if other.loop.is_closed():
                 other.abandon()
-        _traffics[self] = None
+        _all_traffic[self] = None
 
     def abandon(self) -> None:
         """Close the sockets without using their transports, whose event loop is closed or belongs to the parent
@@ -173,7 +173,7 @@ class Traffic:
 
     def forget(self) -> None:
         """Unregister this object, after all its connections have been closed."""
-        _traffics.pop(self, None)
+        _all_traffic.pop(self, None)
 
     async def wait_for_room(self, timeout_ms: float, retry: bool = True) -> str:
         """Wait in the queue until another request may be sent. Return "" then, or the reason why the wait has
@@ -204,8 +204,8 @@ class Traffic:
         """
         # asyncio installs a new hook each time that the loop is run, so the hook identifies the run.
         run = sys.get_asyncgen_hooks().firstiter
-        if run is not self._run:
-            self._run = run
+        if run is not self._loop_run_marker:
+            self._loop_run_marker = run
             for connection in list(self.connections):
                 if connection.pending:
                     connection.abort(FailureKind.LOST, "the event loop was stopped")
@@ -214,8 +214,8 @@ class Traffic:
         """Schedule sweeps, which enforce time limits, for as long as any request is in flight or queued."""
         if not self.sweep_planned:
             self.sweep_planned = True
-            self._planned_ms = now_ms()
-            self.loop.call_later(_SWEEP_INTERVAL_S, self._sweep, self._planned_ms)
+            self._sweep_scheduled_at_ms = now_ms()
+            self.loop.call_later(_SWEEP_INTERVAL_S, self._sweep_timeouts, self._sweep_scheduled_at_ms)
 
     def count(self) -> None:
         """Recount the requests in flight."""
@@ -231,11 +231,11 @@ class Traffic:
         """Recount the requests and reschedule the sweep, in case an exception from a signal handler has skipped
         either."""
         self.count()
-        if (self.in_flight or self.queue.calls) and now - self._planned_ms > _SWEEP_MISSED_MS:
+        if (self.in_flight or self.queue.calls) and now - self._sweep_scheduled_at_ms > _SWEEP_OVERDUE_MS:
             self.sweep_planned = False
             self.watch()
 
-    def _sweep(self, planned_ms: float) -> None:
+    def _sweep_timeouts(self, planned_ms: float) -> None:
         self.sweep_planned = False
         now = now_ms()
         late = now - planned_ms > LONG_ITERATION_MS
@@ -255,12 +255,12 @@ class Traffic:
             self.watch()
 
 
-_traffics: Final[dict[Traffic, None]] = {}
+_all_traffic: Final[dict[Traffic, None]] = {}
 """All `Traffic` objects of this process, so that a forked child can abandon their sockets."""
 
 
 def _on_fork() -> None:
-    for traffic in list(_traffics):
+    for traffic in list(_all_traffic):
         traffic.inherited = True
         traffic.abandon()
 
@@ -325,11 +325,11 @@ class Connection:
         """True if the connection takes no new requests, and will close after its last pending reply."""
         self._traffic = traffic
         self._loop = traffic.loop
-        self._out: list[bytes] = []
-        self._out_since_ms = 0.0
+        self._unsent_payloads: list[bytes] = []
+        self._unsent_since_ms = 0.0
         self._reader = hiredis.Reader()
         self._transport: asyncio.Transport | None = None
-        self._unfinished_bytes = 0
+        self._partial_reply_bytes = 0
 
     def connection_made(self, transport: asyncio.BaseTransport) -> None:
         self._transport = cast(asyncio.Transport, transport)
@@ -356,10 +356,10 @@ class Connection:
             traffic.in_flight += 1
             if not traffic.sweep_planned:
                 traffic.watch()
-            if not self._out:
-                self._out_since_ms = now
+            if not self._unsent_payloads:
+                self._unsent_since_ms = now
                 self._loop.call_soon(self.flush)
-            self._out.append(payload)
+            self._unsent_payloads.append(payload)
             return future
         except BaseException:
             self._on_interrupt()
@@ -372,9 +372,9 @@ class Connection:
     def flush(self) -> None:
         """Write all queued requests to the socket."""
         try:
-            if self._out and now_ms() - self._out_since_ms > LONG_ITERATION_MS:
+            if self._unsent_payloads and now_ms() - self._unsent_since_ms > LONG_ITERATION_MS:
                 self._restart_time_limits()
-            out, self._out = self._out, []
+            out, self._unsent_payloads = self._unsent_payloads, []
             if self._transport is not None and out:
                 self._transport.write(b"".join(out) if len(out) > 1 else out[0])
         except BaseException:
@@ -384,10 +384,10 @@ class Connection:
     def _restart_time_limits(self) -> None:
         """Restart the time limits of the queued requests, because a busy event loop has delayed their sending."""
         now, pending = now_ms(), self.pending
-        for index in range(len(pending) - len(self._out), len(pending)):
+        for index in range(len(pending) - len(self._unsent_payloads), len(pending)):
             future, sent, given_up = pending[index]
             pending[index] = (future, now, now + given_up - sent)
-        self._out = [sent_at(payload, now) for payload in self._out]
+        self._unsent_payloads = [sent_at(payload, now) for payload in self._unsent_payloads]
 
     def data_received(self, data: bytes) -> None:
         node, pending, next_reply = self.node, self.pending, self._reader.gets
@@ -407,13 +407,13 @@ class Connection:
                 answered += 1
                 node.observe(now - sent)
             if answered:
-                self._unfinished_bytes = 0
+                self._partial_reply_bytes = 0
                 self._count_answered(answered)
                 if self.ending and not pending:
                     self.end()
             else:
-                self._unfinished_bytes += len(data)
-                if self._unfinished_bytes > REPLY_BYTES_MAX:
+                self._partial_reply_bytes += len(data)
+                if self._partial_reply_bytes > REPLY_BYTES_MAX:
                     self.abort(FailureKind.MALFORMED, f"the reply exceeds the limit of {REPLY_BYTES_MAX} bytes")
         except (hiredis.ProtocolError, MemoryError, IndexError) as error:
             self._count_answered(answered)
@@ -490,8 +490,8 @@ class Connection:
         if self in self.node.connections:
             self.node.connections.remove(self)
         pending, self.pending = self.pending, deque()
-        unsent = len(self._out)
-        self._out = []
+        unsent = len(self._unsent_payloads)
+        self._unsent_payloads = []
         for index, (future, _, _) in enumerate(pending):
             if not future.done():
                 left = index < len(pending) - unsent

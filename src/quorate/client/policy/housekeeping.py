@@ -23,21 +23,21 @@ from quorate.client.wire.ring_reply import Placement
 
 _REFRESH_INTERVAL_MIN_MS: Final = 500
 """The shortest interval between two requests for the ring, however many failures suggest that it has changed."""
-_FADE_CHECK_INTERVAL_MS: Final = 1_000
-_NOT_QUORATE = re.compile("unknown command", re.IGNORECASE)
+_DECAY_CHECK_INTERVAL_MS: Final = 1_000
+_UNKNOWN_COMMAND_PATTERN = re.compile("unknown command", re.IGNORECASE)
 
 
 class HousekeepingSchedule:
     """Schedules the next ring poll, probe and decay of latencies. Times are monotonic milliseconds."""
 
     def __init__(self, now_ms: float) -> None:
-        self._polled_ms = now_ms
+        self._last_poll_ms = now_ms
 
     def wait_ms(self, router: Router[NodeT], now_ms: float) -> float:
         """Return the time until the next housekeeping is due, unless a failure makes it due earlier."""
-        due = [self._polled_ms + RING_POLL_INTERVAL_MS, now_ms + _FADE_CHECK_INTERVAL_MS]
+        due = [self._last_poll_ms + RING_POLL_INTERVAL_MS, now_ms + _DECAY_CHECK_INTERVAL_MS]
         if router.ring_wanted and not router.denied_everywhere():
-            due.append(self._polled_ms + _REFRESH_INTERVAL_MIN_MS)
+            due.append(self._last_poll_ms + _REFRESH_INTERVAL_MIN_MS)
         probe_ms = router.next_probe_ms()
         if probe_ms is not None:
             due.append(probe_ms)
@@ -47,9 +47,9 @@ class HousekeepingSchedule:
         """True if the client should ask for the ring now. In that case, the next poll is scheduled too."""
         wanted = router.ring_wanted and not router.denied_everywhere()
         interval_ms = _REFRESH_INTERVAL_MIN_MS if wanted else RING_POLL_INTERVAL_MS
-        if now_ms - self._polled_ms < interval_ms:
+        if now_ms - self._last_poll_ms < interval_ms:
             return False
-        self._polled_ms = now_ms
+        self._last_poll_ms = now_ms
         router.ring_wanted = False
         return True
 
@@ -66,7 +66,7 @@ def learn_ring(
     refuse the password, these last two errors list each node with its failure.
     """
     failures: list[tuple[str, AttemptFailure]] = []
-    for node in _sources(router, seeds, to_close):
+    for node in _ring_sources(router, seeds, to_close):
         stranger = node in to_close
         known = router.ring.version if router.ring is not None and not stranger else None
         command = ring_command(known)
@@ -105,7 +105,7 @@ def _no_ring_error(failures: list[tuple[str, AttemptFailure]]) -> QuorateError:
     return (Unavailable if may_pass else CallerError)(f"cannot connect to the cluster: {reasons}")
 
 
-def _sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]) -> list[NodeT]:
+def _ring_sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT]) -> list[NodeT]:
     """List the nodes to ask for the ring: healthy members, the gateway, other seeds, and then suspected members.
 
     Nodes that are created for seeds are added to `to_close`.
@@ -124,7 +124,7 @@ def _sources(router: Router[NodeT], seeds: Sequence[str], to_close: list[NodeT])
 
 
 def _describe_failure(failure: AttemptFailure) -> str:
-    if failure.kind is FailureKind.MALFORMED or _NOT_QUORATE.search(failure.message):
+    if failure.kind is FailureKind.MALFORMED or _UNKNOWN_COMMAND_PATTERN.search(failure.message):
         return f"this is not the client port of a Quorate node ({failure.message})"
     return failure.message
 

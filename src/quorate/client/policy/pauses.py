@@ -76,12 +76,12 @@ class _ContentionEstimate:
 
     def __init__(self, now_ms: float) -> None:
         self._began_ms = now_ms
-        self._conflicts = 0
+        self._conflict_count = 0
 
     def pause_ms(self, now_ms: float, least_ms: float) -> float:
-        longest_ms = (now_ms - self._began_ms) * min(self._conflicts, _CONTENDED_PAUSE_ATTEMPTS_MAX)
+        longest_ms = (now_ms - self._began_ms) * min(self._conflict_count, _CONTENDED_PAUSE_ATTEMPTS_MAX)
         pause_ms = max(least_ms, min(longest_ms, CONTENDED_PAUSE_MAX_MS) * (now_ms % 1))
-        self._conflicts += 1
+        self._conflict_count += 1
         self._began_ms = now_ms + pause_ms
         return pause_ms
 
@@ -95,7 +95,7 @@ class UpdateTime:
     def __init__(self, now_ms: float, total_ms: float, renews: bool) -> None:
         self.renews = renews
         """True if the time limit is extended while other clients keep changing the key."""
-        self._total_ms = total_ms
+        self._time_limit_ms = total_ms
         self._began_ms = now_ms
         self._renews_until_ms = now_ms + CONTENTION_TIMEOUT_MS if renews else now_ms
         self._pauses = contention_pauses(now_ms + total_ms * UPDATE_ATTEMPTS_SHARE)
@@ -126,8 +126,8 @@ class UpdateTime:
 
     def left_ms(self, now_ms: float) -> float:
         if self._context is not None and now_ms < self._renews_until_ms:
-            return max(self._total_ms, CONTENDED_REQUEST_MS)
-        return min(self._total_ms, max(ATTEMPT_TIMEOUT_MIN_MS, self._began_ms + self._total_ms - now_ms))
+            return max(self._time_limit_ms, CONTENDED_REQUEST_MS)
+        return min(self._time_limit_ms, max(ATTEMPT_TIMEOUT_MIN_MS, self._began_ms + self._time_limit_ms - now_ms))
 
     def extend_deadline(self, waited_ms: float) -> None:
         """Extend the deadline by `waited_ms`, the time that a request has spent in the client's own queue."""
@@ -142,7 +142,7 @@ class UpdateTime:
         if context == self._context or now_ms >= self._renews_until_ms:
             return self._pauses.next_ms(now_ms)
         self._context, self._began_ms = context, now_ms
-        self._pauses.deadline_ms = now_ms + self._total_ms * UPDATE_ATTEMPTS_SHARE
+        self._pauses.deadline_ms = now_ms + self._time_limit_ms * UPDATE_ATTEMPTS_SHARE
         return self._contention.pause_ms(now_ms, self._pauses.next_ms(now_ms) or CONTENTION_DELAY_MIN_MS)
 
 
@@ -154,17 +154,17 @@ class TransactionTime:
     """The time limit and backoff of one transaction, including its repeats after conflicts."""
 
     def __init__(self, now_ms: float, timeout_ms: float | None) -> None:
-        self._ends_ms = None if timeout_ms is None else now_ms + timeout_ms
+        self._deadline_ms = None if timeout_ms is None else now_ms + timeout_ms
         runs_ms = CONTENTION_TIMEOUT_MS if timeout_ms is None else timeout_ms * UPDATE_ATTEMPTS_SHARE
         self._pauses = contention_pauses(now_ms + runs_ms)
         self._contention = _ContentionEstimate(now_ms)
-        self._conflicts = 0
+        self._conflict_count = 0
 
     def request_ms(self, now_ms: float) -> float:
         """Return the time limit for the transaction's next request."""
-        if self._ends_ms is None:
+        if self._deadline_ms is None:
             return CONTENDED_REQUEST_MS
-        return max(ATTEMPT_TIMEOUT_MIN_MS, self._ends_ms - now_ms)
+        return max(ATTEMPT_TIMEOUT_MIN_MS, self._deadline_ms - now_ms)
 
     def pause_ms(self, now_ms: float, writes: bool) -> float:
         """How long to wait after a conflict. Raises `ConditionNotMet` if no time is left for another run.
@@ -172,13 +172,13 @@ class TransactionTime:
         A transaction that writes skips the pause after every second conflict. It is most likely to succeed then,
         because the values that the failed commit returned are still fresh.
         """
-        self._conflicts += 1
+        self._conflict_count += 1
         pause_ms = self._pauses.next_ms(now_ms)
         if not pause_ms:
             raise ConditionNotMet(
                 "the transaction was not done: other clients changed its keys before each commit. Repeat it, or allow "
                 "more time with timeout_ms"
             )
-        if not writes or self._conflicts % 2:
+        if not writes or self._conflict_count % 2:
             return 0.0
         return min(self._contention.pause_ms(now_ms, pause_ms), self._pauses.deadline_ms - now_ms)

@@ -23,7 +23,7 @@ from quorate.client.wire.protocol import Command, Safety
 from quorate.client.wire.ring_reply import Placement
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.ring.schemes import TOGETHER
-from quorate.metadata.placement.regions import bits_of
+from quorate.metadata.placement.regions import region_bits_of
 
 
 class Measured(Protocol):
@@ -37,16 +37,16 @@ class Measured(Protocol):
 
 
 NodeT = TypeVar("NodeT", bound=Measured)
-_MEASURED_PER_REGION: Final = 2
-_MUCH_NEARER: Final = 0.5
+_NODES_MEASURED_PER_REGION: Final = 2
+_SWITCH_DISTANCE_RATIO: Final = 0.5
 """A client switches to another region only if its distance is below this fraction of the current region's."""
 _NEARER_MS: Final = 2
 """A region must be at least this much nearer before a client prefers it to the region of its seeds."""
 _CONNECT_ROUND_TRIPS: Final = 3
 """How many round trips it takes to connect to a node and get its first reply."""
-_FARTHEST_MS: Final = 300.0
+_UNMEASURED_DISTANCE_MS: Final = 300.0
 """The distance that is assumed for a region until it has been measured."""
-_BITS_SHIFT: Final = 8
+_REGION_BITS_SHIFT: Final = 8
 _PIN_SHIFT: Final = 16
 
 
@@ -78,7 +78,9 @@ class Regions(Generic[NodeT]):
         nearest = min(distances, key=distances.__getitem__)
         if self.wanted is not None and self.wanted in distances:
             self.own = self.wanted
-        elif self.own not in distances or distances[nearest] < distances[self.own] * _MUCH_NEARER - _NEARER_MS:
+        elif (
+            self.own not in distances or distances[nearest] < distances[self.own] * _SWITCH_DISTANCE_RATIO - _NEARER_MS
+        ):
             self.own = nearest
         others = sorted((region for region in distances if region != self.own), key=distances.__getitem__)
         for rank, region in enumerate([self.own, *others]):
@@ -88,7 +90,7 @@ class Regions(Generic[NodeT]):
                     node.estimate_distance(distances[region])
         known_ms = [distances[region] for region in others if distances[region] < inf]
         self.next_ms = min(known_ms, default=0.0)
-        self.farthest_ms = max(known_ms if len(known_ms) == len(others) else [*known_ms, _FARTHEST_MS])
+        self.farthest_ms = max(known_ms if len(known_ms) == len(others) else [*known_ms, _UNMEASURED_DISTANCE_MS])
 
     def to_measure(self, number: int) -> list[NodeT]:
         """Return two nodes of each region whose distance is unknown. `number` varies the choice between clients.
@@ -104,7 +106,7 @@ class Regions(Generic[NodeT]):
         for region, nodes in self.nodes.items():
             if nodes and self.distance_ms(region) == inf:
                 first = number % len(nodes)
-                found += [*nodes[first:], *nodes[:first]][:_MEASURED_PER_REGION]
+                found += [*nodes[first:], *nodes[:first]][:_NODES_MEASURED_PER_REGION]
         return found
 
     def patience_ms(self, passed_ms: float) -> float:
@@ -128,36 +130,36 @@ class Schemes:
     def __init__(
         self, placement: Mapping[bytes, Placement], default_n: int, defaults: Placement, regions: Sequence[str]
     ) -> None:
-        self.of_bucket = {name: _scheme(one.n, one, regions) for name, one in placement.items()}
-        self.default = _scheme(default_n, defaults, regions)
-        self._trips = {name: _trips(one, regions) for name, one in placement.items()}
+        self.of_bucket = {name: _encode_scheme(one.n, one, regions) for name, one in placement.items()}
+        self.default = _encode_scheme(default_n, defaults, regions)
+        self._region_trips_by_bucket = {name: _count_region_trips(one, regions) for name, one in placement.items()}
         """For each bucket, the number of round trips between regions that a write takes."""
-        self._default_trips = _trips(defaults, regions)
+        self._default_region_trips = _count_region_trips(defaults, regions)
 
     def trips(self, bucket: bytes, command: Command) -> int:
         """Return how many round trips between regions the coordinator of `command` has to wait for."""
         # A command without a time limit changes a bucket, which needs consensus among the members of all regions.
         if not command.timed:
             return int(command.safety is Safety.ONCE)
-        trips = self._trips.get(bucket, self._default_trips)
+        trips = self._region_trips_by_bucket.get(bucket, self._default_region_trips)
         return 0 if trips == 1 and command.safety is Safety.READ else trips
 
 
-def _scheme(n: int, placement: Placement, regions: Sequence[str]) -> int:
+def _encode_scheme(n: int, placement: Placement, regions: Sequence[str]) -> int:
     pin = 0 if placement.pinned_to is None else placement.pinned_to + 1
-    return n | _bits(placement, regions) << _BITS_SHIFT | pin << _PIN_SHIFT
+    return n | _region_bits(placement, regions) << _REGION_BITS_SHIFT | pin << _PIN_SHIFT
 
 
 def decode_scheme(scheme: int) -> tuple[int, int, int | None]:
     """Return a scheme's n, the bit mask of its regions, and the partition to which it is pinned."""
     pin, rest = divmod(scheme, 1 << _PIN_SHIFT)
-    return rest % (1 << _BITS_SHIFT), rest >> _BITS_SHIFT, pin - 1 if pin else None
+    return rest % (1 << _REGION_BITS_SHIFT), rest >> _REGION_BITS_SHIFT, pin - 1 if pin else None
 
 
-def _bits(placement: Placement, regions: Sequence[str]) -> int:
+def _region_bits(placement: Placement, regions: Sequence[str]) -> int:
     properties = BucketProperties(conflicts="none" if placement.conflicts == "none" else "siblings")
-    return bits_of(replace(properties, regions=placement.regions), regions)
+    return region_bits_of(replace(properties, regions=placement.regions), regions)
 
 
-def _trips(placement: Placement, regions: Sequence[str]) -> int:
-    return 2 if _bits(placement, regions) & TOGETHER else int(placement.every_region)
+def _count_region_trips(placement: Placement, regions: Sequence[str]) -> int:
+    return 2 if _region_bits(placement, regions) & TOGETHER else int(placement.every_region)

@@ -33,7 +33,7 @@ from quorate.client.wire.protocol import MAY_BE_DONE, AttemptFailure, Command, F
 
 _REASONS_SHOWN: Final = 12
 """The most failure reasons that the message of an error lists."""
-_PERMANENT: Final = {
+_ERRORS_BY_PERMANENT_FAILURE: Final = {
     FailureKind.REFUSED: CallerError,
     FailureKind.WRONG_TYPE: WrongType,
     FailureKind.FORBIDDEN: Forbidden,
@@ -177,7 +177,7 @@ class Operation(Generic[NodeT]):
         if self.remaining_ms(now_ms) > _TIMER_ERROR_MS or (node.address, failure.kind) not in self._reasons:
             self._reasons[node.address, failure.kind] = f"{node.address}: {failure.message}"
         self._last_failure = failure
-        if failure.kind in _PERMANENT:
+        if failure.kind in _ERRORS_BY_PERMANENT_FAILURE:
             raise self._final_error()
         self._router.failed(node, failure, attempt_ms, now_ms)
         if failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
@@ -207,8 +207,8 @@ class Operation(Generic[NodeT]):
             once = self._command.safety is Safety.ONCE
             advice = "read the key before you repeat it" if once else "call this error's retry() to repeat it safely"
             return OutcomeUnknown(f"{verb} may or may not have been done; {advice}. {trail}")
-        if failure is not None and failure.kind in _PERMANENT:
-            return _PERMANENT[failure.kind](failure.message)
+        if failure is not None and failure.kind in _ERRORS_BY_PERMANENT_FAILURE:
+            return _ERRORS_BY_PERMANENT_FAILURE[failure.kind](failure.message)
         if failure is not None and failure.kind is FailureKind.DENIED and self._router.denied_everywhere():
             return CallerError(failure.message)
         if failure is not None and failure.kind is FailureKind.OVERLOADED:

@@ -52,9 +52,9 @@ FAR_MS: Final = 100
 """The client connects in advance to nodes whose round trip exceeds this, so that no call waits for the connection."""
 _PROBE_TIMEOUT_DOUBLINGS: Final = 2
 """The time limit of a probe doubles for this many consecutive failures."""
-_FADE_INTERVAL_MS: Final = 1_000
+_DECAY_INTERVAL_MS: Final = 1_000
 """How often the latency estimate of an unused node is halved."""
-_WEIGHT: Final = 1 / 16
+_LATENCY_SAMPLE_WEIGHT: Final = 1 / 16
 """The weight of a new sample in the moving average of a node's latency."""
 
 
@@ -104,8 +104,8 @@ class Node:
             self.latency_ms = sample_ms
         self.distance_ms = min(self.distance_ms, sample_ms)
         error = sample_ms - self.latency_ms
-        self.latency_ms += error * _WEIGHT
-        self.deviation_ms += ((error if error > 0 else -error) - self.deviation_ms) * _WEIGHT
+        self.latency_ms += error * _LATENCY_SAMPLE_WEIGHT
+        self.deviation_ms += ((error if error > 0 else -error) - self.deviation_ms) * _LATENCY_SAMPLE_WEIGHT
         self.samples += 1
 
     def record_distance(self, took_ms: float, only: bool) -> None:
@@ -155,7 +155,7 @@ class Node:
 NodeT = TypeVar("NodeT", bound=Node)
 
 
-class _View(Generic[NodeT]):
+class _RoutingTables(Generic[NodeT]):
     """The routing tables for one ring. The view is replaced as a whole, so threads never see a mix of two rings."""
 
     def __init__(self, ring: Ring, by_number: Mapping[int, NodeT], schemes: Schemes, region: str) -> None:
@@ -164,19 +164,19 @@ class _View(Generic[NodeT]):
         self.region = region
         """The name of the client's own region."""
         self.schemes = schemes
-        self._of_bucket = schemes.of_bucket
-        self._default = schemes.default
+        self._schemes_by_bucket = schemes.of_bucket
+        self._default_scheme = schemes.default
         self._preference_lists = RegionalLists(ring, regions_of(ring))
         self._slots_per_partition = SLOTS // ring.partitions
-        self._tables: dict[int, list[tuple[NodeT, ...] | None]] = {}
+        self._replicas_by_scheme: dict[int, list[tuple[NodeT, ...] | None]] = {}
         """For each placement scheme (see `Schemes`), the replicas of each partition. Entries are computed on first
         use."""
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
-        scheme = self._of_bucket.get(bucket, self._default)
-        table = self._tables.get(scheme)
+        scheme = self._schemes_by_bucket.get(bucket, self._default_scheme)
+        table = self._replicas_by_scheme.get(scheme)
         if table is None:
-            table = self._tables[scheme] = [None] * self.ring.partitions
+            table = self._replicas_by_scheme[scheme] = [None] * self.ring.partitions
         partition = slot // self._slots_per_partition
         found = table[partition]
         if found is None:
@@ -207,23 +207,23 @@ class Router(Generic[NodeT]):
         self.gateway: NodeT | None = None
         """A seed whose address belongs to no member, such as a forwarded port. It gets all requests while no member is
         reachable."""
-        self._view: _View[NodeT] | None = None
+        self._view: _RoutingTables[NodeT] | None = None
         self._default_n = 0
-        self._placement: Mapping[bytes, Placement] = {}
-        self._defaults = Placement()
+        self._placements_by_bucket: Mapping[bytes, Placement] = {}
+        self._default_placement = Placement()
         self._reserve_ms = 0.0
         """The time that a call reserves for trying another region if its own does not answer."""
         self._farthest_ms = 0.0
         """The distance of the farthest region, or 0 if there is only one."""
-        self._faded_at_ms = 0.0
+        self._last_decay_ms = 0.0
 
     def unconnected_copy(self) -> Router[NodeT]:
         """Return a router with the same ring and unconnected nodes, for another process or event loop."""
         router = Router(self.make_node, self.regions.wanted, self._allowed_addresses)
         view = self._view
         if view is not None:
-            router.set_buckets(self._placement)
-            router.install(view.ring, None, self._default_n, self._defaults)
+            router.set_buckets(self._placements_by_bucket)
+            router.install(view.ring, None, self._default_n, self._default_placement)
             for address, node in router.nodes.items():
                 if (known := self.nodes.get(address)) is not None:
                     node.suspected, node.distance_ms, node.measured = known.suspected, known.distance_ms, known.measured
@@ -305,7 +305,7 @@ class Router(Generic[NodeT]):
         departed = [node for address, node in self.nodes.items() if address not in nodes]
         self.nodes = nodes
         self._default_n = default_n or default_properties(largest_region_size(ring.members)).n
-        self._defaults = defaults or Placement()
+        self._default_placement = defaults or Placement()
         self.regions.nodes = by_region
         self._build_tables(ring, by_number)
         return departed
@@ -313,8 +313,8 @@ class Router(Generic[NodeT]):
     def set_buckets(self, placement: Mapping[bytes, Placement]) -> None:
         """Record where these buckets are stored (their n, regions and pinned partition). Other buckets use the
         defaults."""
-        if self._placement != placement:
-            self._placement = placement
+        if self._placements_by_bucket != placement:
+            self._placements_by_bucket = placement
             if self._view is not None:
                 self._build_tables(self._view.ring, self._view.by_number)
 
@@ -330,8 +330,8 @@ class Router(Generic[NodeT]):
         """Build the routing tables for `ring`, as seen from the client's own region."""
         self.regions.settle()
         self._reserve_ms, self._farthest_ms = self.regions.next_ms, self.regions.farthest_ms
-        schemes = Schemes(self._placement, self._default_n, self._defaults, regions_of(ring))
-        self._view = _View(ring, by_number, schemes, self.regions.own)
+        schemes = Schemes(self._placements_by_bucket, self._default_n, self._default_placement, regions_of(ring))
+        self._view = _RoutingTables(ring, by_number, schemes, self.regions.own)
 
     def replicas(self, bucket: bytes, slot: int) -> tuple[NodeT, ...]:
         """Return the replicas of `slot` in `bucket`. For a command without a slot, return all nodes of the region."""
@@ -378,7 +378,7 @@ class Router(Generic[NodeT]):
             preferred = replicas[0].abroad if replicas else -1
             ranks = [(node.abroad == preferred, node.abroad, not node.measured) for node in others]
             others = [node for node, rank in zip(others, ranks, strict=True) if rank == min(ranks)]
-        return min(others, key=_score, default=None)
+        return min(others, key=_load_score, default=None)
 
     def far_ms(self, bucket: bytes, command: Command) -> float:
         """Return how long the coordinator of `command` is expected to wait for other regions."""
@@ -446,9 +446,9 @@ class Router(Generic[NodeT]):
     def decay_latencies(self, now_ms: float) -> None:
         """Halve the latency of nodes that were not used recently, so that they are tried again. Call it
         periodically."""
-        if now_ms - self._faded_at_ms < _FADE_INTERVAL_MS:
+        if now_ms - self._last_decay_ms < _DECAY_INTERVAL_MS:
             return
-        self._faded_at_ms = now_ms
+        self._last_decay_ms = now_ms
         for node in self.nodes.values():
             if node.samples == 0:
                 far = node.abroad or node.distance_ms >= FAR_MS
@@ -460,5 +460,5 @@ class Router(Generic[NodeT]):
         return min((node.probe_at_ms for node in self.nodes.values() if node.suspected), default=None)
 
 
-def _score(node: Node) -> float:
+def _load_score(node: Node) -> float:
     return (node.latency_ms + node.silent_ms) * (node.in_flight + _IN_FLIGHT_OFFSET)

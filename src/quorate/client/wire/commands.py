@@ -44,21 +44,21 @@ UPDATE_ATTEMPTS_MAX: Final = 100
 NOT_PICKLED: Final = "a client or bucket cannot be pickled: connect in the process that uses it"
 """The error for pickling a client. A pickle would expose the password, and open connections when it is loaded."""
 
-_PUT: Final = b"*%d\r\n$6\r\nKV.PUT\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
-_PUT_WITH_CONTEXT: Final = (
+_PUT_TEMPLATE: Final = b"*%d\r\n$6\r\nKV.PUT\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
+_PUT_WITH_CONTEXT_TEMPLATE: Final = (
     b"*9\r\n$6\r\nKV.PUT\r\n$%d\r\n%b\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n$3\r\nCTX\r\n$%d\r\n%b\r\n"
 )
 """A precomputed format for the most common put, so that encoding it takes one operation."""
-_DELETE: Final = b"*%d\r\n$6\r\nKV.DEL\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
-_EMPTY_TIMEOUT: Final = option(b"TIMEOUT", b"")
+_DELETE_TEMPLATE: Final = b"*%d\r\n$6\r\nKV.DEL\r\n$%d\r\n%b\r\n$2\r\nOP\r\n$19\r\n%d\r\n%b"
+_EMPTY_TIMEOUT_OPTION: Final = option(b"TIMEOUT", b"")
 _UNORDERED: Final = b"UNORDERED"
 """The option that lets a node run a connection's requests in any order. That is safe, because they come from
 independent calls."""
-_STRICT: Final = b"$6\r\nSTRICT\r\n"
-_GET: Final = b"*%d\r\n$6\r\nKV.GET\r\n$%d\r\n%b\r\n%b"
+_STRICT_OPTION: Final = b"$6\r\nSTRICT\r\n"
+_GET_TEMPLATE: Final = b"*%d\r\n$6\r\nKV.GET\r\n$%d\r\n%b\r\n%b"
 
 OPERATION_ID_MIN: Final = 10**18
-_OPERATION_IDS: Final = 8 * 10**18
+_OPERATION_ID_COUNT: Final = 8 * 10**18
 """Operation ids have 19 digits and fit in 63 bits."""
 _random: Final = Random()
 """A private generator, seeded by the operating system, so that an application's `random.seed` cannot repeat ids."""
@@ -98,9 +98,9 @@ def get_command(bucket: bytes, key: object, r: object) -> Command:
     options = b""
     count = 4
     if r is not None:
-        options = _quorum(b"R", r)
+        options = _encode_quorum_option(b"R", r)
         count = 6
-    head = _GET % (count, len(name), name, options)
+    head = _GET_TEMPLATE % (count, len(name), name, options)
     return Command("KV.GET", head, list, Safety.READ, slot_of_name(name), True)
 
 
@@ -124,8 +124,8 @@ def put_command(
     else:
         data, content_type = encode_value(value, content_type, codec)
     if context is not None and not content_type and w is None and ttl is None and not strict and condition is None:
-        token = _token(context)
-        head = _PUT_WITH_CONTEXT % (len(name), name, len(data), data, operation, len(token), token)
+        token = _encode_context(context)
+        head = _PUT_WITH_CONTEXT_TEMPLATE % (len(name), name, len(data), data, operation, len(token), token)
         return Command("KV.PUT", head, bytes, Safety.REPLAYABLE, slot_of_name(name), True, list, True)
     count = 7
     options = b""
@@ -133,18 +133,18 @@ def put_command(
         options = option(b"TYPE", content_type.encode())
         count += 2
     if context is not None or w is not None:
-        options += _write_options(context, w)
+        options += _encode_write_options(context, w)
         count += 2 * ((context is not None) + (w is not None))
     if ttl is not None:
         options += option(b"TTL", seconds_of(ttl))
         count += 2
     if strict:
-        options += _STRICT
+        options += _STRICT_OPTION
         count += 1
     if condition is not None:
         options += option(b"IF", condition)
         count += 2
-    head = _PUT % (count, len(name), name, len(data), data, operation, options)
+    head = _PUT_TEMPLATE % (count, len(name), name, len(data), data, operation, options)
     also = None if context is None and condition is None else list
     return Command("KV.PUT", head, bytes, Safety.REPLAYABLE, slot_of_name(name), True, also, True)
 
@@ -160,10 +160,10 @@ def delete_command(
 ) -> Command:
     name = name_of(bucket, key)
     count = 6 + 2 * ((context is not None) + (w is not None) + (condition is not None)) + strict
-    options = _write_options(context, w) + (_STRICT if strict else b"")
+    options = _encode_write_options(context, w) + (_STRICT_OPTION if strict else b"")
     if condition is not None:
         options += option(b"IF", condition)
-    head = _DELETE % (count, len(name), name, operation, options)
+    head = _DELETE_TEMPLATE % (count, len(name), name, operation, options)
     also = None if context is None and condition is None else list
     return Command("KV.DEL", head, bytes, Safety.REPLAYABLE, slot_of_name(name), True, also, True)
 
@@ -174,37 +174,42 @@ def condition_of(context: object, if_absent: bool, if_present: bool, if_context:
     if given > 1:
         raise CallerError("give only one of context, if_absent, if_present and if_context")
     if if_context is not None:
-        return _token(if_context)
+        return _encode_context(if_context)
     if if_absent:
         return b"ABSENT"
     return b"PRESENT" if if_present else None
 
 
 def keys_command(bucket: bytes, prefix: Key, limit: int, cursor: str) -> Command:
-    return listing_command("KV.KEYS", [bucket, *_bound(b"PREFIX", prefix)], limit, cursor)
+    return listing_command("KV.KEYS", [bucket, *_encode_range_bound(b"PREFIX", prefix)], limit, cursor)
 
 
 def range_command(bucket: bytes, prefix: Key, start: Key, stop: Key, limit: int, reverse: bool, cursor: str) -> Command:
     """Read keys that share a tag. Raises `CallerError` if `prefix` has none."""
-    begin = _part(prefix)
+    begin = _encode_key_part(prefix)
     slot = check_tag(bucket, begin)
-    options = [b"VALUES", *([b"REV"] if reverse else []), *_bound(b"FROM", start), *_bound(b"TO", stop)]
+    options = [
+        b"VALUES",
+        *([b"REV"] if reverse else []),
+        *_encode_range_bound(b"FROM", start),
+        *_encode_range_bound(b"TO", stop),
+    ]
     return listing_command("KV.RANGE", [canonical_name(bucket, begin), *options], limit, cursor, slot)
 
 
-def _part(text: Key) -> bytes:
+def _encode_key_part(text: Key) -> bytes:
     """Convert a prefix or a bound of a key range to bytes."""
     return text.encode("utf-8", "surrogateescape") if isinstance(text, str) else text
 
 
-def _bound(name: bytes, text: Key) -> list[bytes]:
-    return [name, _part(text)] if text else []
+def _encode_range_bound(name: bytes, text: Key) -> list[bytes]:
+    return [name, _encode_key_part(text)] if text else []
 
 
 def listing_command(verb: str, arguments: list[bytes], limit: int, cursor: str, slot: int = NO_SLOT) -> Command:
     """Build a command that reads one page. Each attempt appends its TIMEOUT."""
-    options = [b"LIMIT", b"%d" % limit, *_bound(b"CURSOR", cursor), b"TIMEOUT", b""]
-    head = encode(verb.encode(), *arguments, *options)[: -len(_EMPTY_TIMEOUT)]
+    options = [b"LIMIT", b"%d" % limit, *_encode_range_bound(b"CURSOR", cursor), b"TIMEOUT", b""]
+    head = encode(verb.encode(), *arguments, *options)[: -len(_EMPTY_TIMEOUT_OPTION)]
     return Command(verb, head, list, Safety.READ, slot, timed=True)
 
 
@@ -272,7 +277,7 @@ def ping_command() -> Command:
 
 def cluster_command() -> Command:
     """Build the command that asks a node for its cluster's id, and sends it this client's clock reading."""
-    head = encode(b"KV.CLUSTER", _UNORDERED, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT)]
+    head = encode(b"KV.CLUSTER", _UNORDERED, b"TIMEOUT", b"")[: -len(_EMPTY_TIMEOUT_OPTION)]
     return Command("KV.CLUSTER", head, bytes, Safety.READ, timed=True, dated=True)
 
 
@@ -313,7 +318,7 @@ def operation_id() -> int:
 
     It includes the time, because processes started from one snapshot of a virtual machine have equal random numbers.
     """
-    return OPERATION_ID_MIN + (_random.getrandbits(63) ^ time_ns()) % _OPERATION_IDS
+    return OPERATION_ID_MIN + (_random.getrandbits(63) ^ time_ns()) % _OPERATION_ID_COUNT
 
 
 def renew_operation_ids() -> None:
@@ -345,12 +350,12 @@ def seed_addresses(seeds: str | Sequence[str]) -> list[str]:
     return addresses
 
 
-def _write_options(context: object, w: object) -> bytes:
-    options = b"" if context is None else option(b"CTX", _token(context))
-    return options if w is None else options + _quorum(b"W", w)
+def _encode_write_options(context: object, w: object) -> bytes:
+    options = b"" if context is None else option(b"CTX", _encode_context(context))
+    return options if w is None else options + _encode_quorum_option(b"W", w)
 
 
-def _token(context: object) -> bytes:
+def _encode_context(context: object) -> bytes:
     token = context.encode("ascii", "replace") if isinstance(context, str) else context
     if not isinstance(token, bytes):
         raise CallerError(
@@ -361,7 +366,7 @@ def _token(context: object) -> bytes:
     return token
 
 
-def _quorum(name: bytes, count: object) -> bytes:
+def _encode_quorum_option(name: bytes, count: object) -> bytes:
     if not isinstance(count, int) or not 1 <= count <= REPLICAS_MAX:
         raise CallerError(f"{name.decode().lower()} must be from 1 to {REPLICAS_MAX}; got {count!r}")
     return option(name, b"%d" % count)

@@ -159,11 +159,11 @@ class Command:
             if self.may_be_done or self.age_ms:
                 self.first_sent_ms = self.first_sent_ms or now_ms
                 steps = int(max(0.0, now_ms - self.first_sent_ms) + self.age_ms) // ATTEMPT_STEP_MS + 1
-                return self.head + _REPEATED_LIMIT % (limit, now_ms, min(ATTEMPT_FIRST + steps, ATTEMPT_MAX))
+                return self.head + _REPEATED_TIMEOUT_TEMPLATE % (limit, now_ms, min(ATTEMPT_FIRST + steps, ATTEMPT_MAX))
             self.first_sent_ms = now_ms
             if self.repeated:
-                return self.head + _REPEATED_LIMIT % (limit, now_ms, ATTEMPT_FIRST)
-            return self.head + _DATED_LIMIT % (limit, now_ms)
+                return self.head + _REPEATED_TIMEOUT_TEMPLATE % (limit, now_ms, ATTEMPT_FIRST)
+            return self.head + _DATED_TIMEOUT_TEMPLATE % (limit, now_ms)
         return self.head + time_limit(attempt_ms - distance_ms) if self.timed else self.head
 
     def accepts(self, reply: Reply) -> bool:
@@ -182,19 +182,19 @@ def option(name: bytes, value: bytes) -> bytes:
     return b"$%d\r\n%b\r\n$%d\r\n%b\r\n" % (len(name), name, len(value), value)
 
 
-_DATED_LIMIT: Final = b"$7\r\nTIMEOUT\r\n$18\r\n%05d@%012d\r\n"
+_DATED_TIMEOUT_TEMPLATE: Final = b"$7\r\nTIMEOUT\r\n$18\r\n%05d@%012d\r\n"
 """The format of the TIMEOUT option for a dated command: the time limit, and the client's clock."""
-_REPEATED_LIMIT: Final = b"$7\r\nTIMEOUT\r\n$26\r\n%05d@%012d:%07d\r\n"
+_REPEATED_TIMEOUT_TEMPLATE: Final = b"$7\r\nTIMEOUT\r\n$26\r\n%05d@%012d:%07d\r\n"
 """The format of the TIMEOUT option for a write that may be repeated. Its last number encodes the write's age."""
-_DATE: Final = re.compile(rb"\r\nTIMEOUT\r\n\$\d\d\r\n\d{5}@(\d{12})(?::(\d{7}))?\r\n\Z")
-_DATE_BYTES_MAX: Final = 64
+_DATED_TIMEOUT_PATTERN: Final = re.compile(rb"\r\nTIMEOUT\r\n\$\d\d\r\n\d{5}@(\d{12})(?::(\d{7}))?\r\n\Z")
+_DATED_TIMEOUT_BYTES_MAX: Final = 64
 _TIME_LIMITS_KEPT_MAX: Final = 4_096
-_time_limits: Final[dict[int, bytes]] = {}
+_encoded_timeout_cache: Final[dict[int, bytes]] = {}
 
 
 def sent_at(payload: bytes, now_ms: float) -> bytes:
     """Return `payload` with its send time changed to `now_ms`, because its sending was delayed."""
-    found = _DATE.search(payload, max(0, len(payload) - _DATE_BYTES_MAX))
+    found = _DATED_TIMEOUT_PATTERN.search(payload, max(0, len(payload) - _DATED_TIMEOUT_BYTES_MAX))
     if found is None:
         return payload
     head = payload[: found.start(1)]
@@ -218,18 +218,18 @@ def limit_ms(attempt_ms: float) -> int:
 def time_limit(attempt_ms: float) -> bytes:
     """Encode the TIMEOUT option for an attempt that the client gives up after `attempt_ms`."""
     allowed_ms = limit_ms(attempt_ms)
-    encoded = _time_limits.get(allowed_ms)
+    encoded = _encoded_timeout_cache.get(allowed_ms)
     if encoded is None:
         encoded = option(b"TIMEOUT", b"%d" % allowed_ms)
-        if len(_time_limits) < _TIME_LIMITS_KEPT_MAX:
-            _time_limits[allowed_ms] = encoded
+        if len(_encoded_timeout_cache) < _TIME_LIMITS_KEPT_MAX:
+            _encoded_timeout_cache[allowed_ms] = encoded
     return encoded
 
 
-_RETRY_AFTER: Final = re.compile(r"retry-after-ms=(\d{1,9})\s*")
+_RETRY_AFTER_PATTERN: Final = re.compile(r"retry-after-ms=(\d{1,9})\s*")
 FULL: Final = "ERR max number of clients reached"
 """A node's reply to a connection that it refuses without reading from it."""
-_PREFIXES: Final = {
+_FAILURE_KINDS_BY_PREFIX: Final = {
     "ERR": FailureKind.REFUSED,
     "WRONGTYPE": FailureKind.WRONG_TYPE,
     "UNAVAILABLE": FailureKind.UNAVAILABLE,
@@ -269,7 +269,7 @@ def failure_of_error(text: str) -> AttemptFailure:
     if text == FULL:
         return AttemptFailure(FailureKind.NOT_SENT, "the node has reached its connection limit")
     prefix, _, message = text.partition(" ")
-    kind = _PREFIXES.get(prefix)
+    kind = _FAILURE_KINDS_BY_PREFIX.get(prefix)
     if kind is None:
         return AttemptFailure(FailureKind.MALFORMED, f"unexpected error '{text}'")
     if prefix == "NOAUTH":
@@ -279,7 +279,7 @@ def failure_of_error(text: str) -> AttemptFailure:
     if prefix == "NOTLS":
         message = f"{message} (connect to quorates://…, or pass ssl=…)"
     if kind is FailureKind.OVERLOADED:
-        found = _RETRY_AFTER.search(message)
+        found = _RETRY_AFTER_PATTERN.search(message)
         retry_after_ms = int(found[1]) if found else 100
-        return AttemptFailure(kind, _RETRY_AFTER.sub("", message) or "overloaded", retry_after_ms)
+        return AttemptFailure(kind, _RETRY_AFTER_PATTERN.sub("", message) or "overloaded", retry_after_ms)
     return AttemptFailure(kind, message)

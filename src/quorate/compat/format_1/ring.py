@@ -21,7 +21,7 @@ from quorate.compat.levels import FORMAT_1_LEVEL
 from quorate.compat.rings import migrated_ring, with_rings
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.ring import Ring
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.paxos.ledger import LedgerState
 from quorate.metadata.paxos.protocol import RingValue
 
@@ -85,7 +85,7 @@ def converted_ledger(state: LedgerState, secret: bytes) -> LedgerState:
 def has_derived_key(value: RingValue, secret: bytes) -> bool:
     """True if the ring's only membership key is the one derived from `secret`, which means that it was never
     rotated."""
-    return [pair.membership_key for pair in of_value(value).secrets] == [_key(value.cluster_id, secret)]
+    return [pair.membership_key for pair in decode_ring_value(value).secrets] == [_key(value.cluster_id, secret)]
 
 
 def with_secret(value: RingValue, secret: bytes) -> RingValue:

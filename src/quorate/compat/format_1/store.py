@@ -23,7 +23,7 @@ from quorate.compat.rings import migrated_ledger, with_rings
 from quorate.dynamo.ring.schemes import scheme_of
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import decode_record, encode_record
-from quorate.metadata.contents import ClusterMetadata, of_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value
 from quorate.metadata.paxos.ledger import LedgerState
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.joint import JointPlacements
@@ -61,7 +61,7 @@ def convert_store(
         return  # The store is empty, because a node writes its ring before anything else.
     old = _decoded_ledger(stored)
     ledger = converted_ledger(old, secret)
-    metadata = of_value(ledger.ring)
+    metadata = decode_ring_value(ledger.ring)
     if is_format_1(old.ring):
         engine.write(list(_documents(engine, ledger, metadata, grace_ms)))
     _DataConverter(engine, number, metadata, on_batch).convert()

@@ -23,10 +23,10 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data.failures import NOT_SERVING
 from quorate.data.fan_out import for_each
 from quorate.data.rights import Need, require
-from quorate.data.session import Failed, Session, checked
+from quorate.data.session import Failed, Session, raise_if_failure
 from quorate.data.tables import deleted_streams, indexes, limits
 from quorate.data.tables.errors import TableError, invalid, not_found
-from quorate.data.tables.storage import TABLES, load, store, transact
+from quorate.data.tables.storage import TABLE_DECODER, load, store, transact
 from quorate.data.tables.stream_search import StreamSearch
 from quorate.data.tables.table import DESCRIPTION_KEY, Table, bucket_of
 from quorate.data.tables.values import Item
@@ -35,14 +35,14 @@ from quorate.interface.store import Admin, Store
 from quorate.metadata.placement.regions import largest_region_size
 from quorate.metadata.table_names import BUCKET_PREFIX, TOKEN_BUCKET
 
-_LEASES_MAX: Final = 2_500
-_BUCKET_ATTEMPTS: Final = 20
-_BUCKET_PAUSE_MS: Final = 200
+_CACHED_TABLES_MAX: Final = 2_500
+_BUCKET_CHANGE_ATTEMPTS: Final = 20
+_BUCKET_RETRY_PAUSE_MS: Final = 200
 _COPY_MS: Final = 2_000
 """The longest time that DeleteTable spends archiving a table's streams. The background task `upkeep` does the rest."""
 
 
-class _Lease(NamedTuple):
+class _CachedDescription(NamedTuple):
     table: Table
     read_ms: float
     epoch: int
@@ -53,8 +53,8 @@ class Catalog:
 
     def __init__(self, node: Store) -> None:
         self.node = node
-        self._leases: dict[str, _Lease] = {}
-        self._buckets: tuple[int, list[bytes]] = (-1, [])
+        self._cached_by_name: dict[str, _CachedDescription] = {}
+        self._cached_buckets: tuple[int, list[bytes]] = (-1, [])
         """The cached result of `buckets`, with the ring version for which it is valid."""
         self.in_doubt: deque[tuple[Table, Item]] = deque()
         """The table and key of each write by this node whose outcome is unknown. `late_writes` resolves them."""
@@ -62,8 +62,8 @@ class Catalog:
 
     async def table(self, session: Session, name: str, need: Need) -> Table:
         """A table's description, possibly cached. Raises `TableError`, or `Forbidden` without the right `need`."""
-        lease = self._leases.get(name)
-        if lease is not None and self._holds(session, lease):
+        lease = self._cached_by_name.get(name)
+        if lease is not None and self._is_cache_current(session, lease):
             table: Table | None = lease.table
         else:
             require(session.account, need, bucket_of(name))
@@ -77,13 +77,13 @@ class Catalog:
         """Return the monotonic time until which `table.stream` is certain to be current. Before that time, no request
         to enable a different stream can have completed. The time is in the past if the table was deleted, or if this
         node already knows of another stream."""
-        lease = self._leases.get(table.name)
+        lease = self._cached_by_name.get(table.name)
         if lease is None or lease.epoch != self.node.bucket_epoch(table.bucket):
             return -inf
         is_same = lease.table is table or (lease.table.id == table.id and lease.table.stream == table.stream)
         return lease.read_ms + limits.SETTLING_MS if is_same else -inf
 
-    def _holds(self, session: Session, lease: _Lease) -> bool:
+    def _is_cache_current(self, session: Session, lease: _CachedDescription) -> bool:
         is_recent = session.database.clock.monotonic_ms() - lease.read_ms < limits.DESCRIPTION_LEASE_MS
         return is_recent and lease.epoch == self.node.bucket_epoch(lease.table.bucket)
 
@@ -91,10 +91,10 @@ class Catalog:
         """Read a table's current description from its replicas, and cache it. Returns None if the table is absent."""
         read_ms, epoch = session.database.clock.monotonic_ms(), self.node.bucket_epoch(bucket_of(name))
         table = await self.read(session, bucket_of(name))
-        if table is None or len(self._leases) > _LEASES_MAX:
-            self._leases.pop(name if table is None else next(iter(self._leases)), None)
-        if table is not None and (name not in self._leases or self._leases[name].read_ms <= read_ms):
-            self._leases[name] = _Lease(table, read_ms, epoch)
+        if table is None or len(self._cached_by_name) > _CACHED_TABLES_MAX:
+            self._cached_by_name.pop(name if table is None else next(iter(self._cached_by_name)), None)
+        if table is not None and (name not in self._cached_by_name or self._cached_by_name[name].read_ms <= read_ms):
+            self._cached_by_name[name] = _CachedDescription(table, read_ms, epoch)
         return table
 
     async def describe(self, session: Session, name: str) -> Table:
@@ -108,7 +108,7 @@ class Catalog:
             await self._confirm_ring()
         if not self._may_hold_table(bucket):
             return None
-        table = await load(session, (bucket, DESCRIPTION_KEY), TABLES)
+        table = await load(session, (bucket, DESCRIPTION_KEY), TABLE_DECODER)
         if table is None or table.bucket == bucket:
             return table
         # The bucket was imported or restored under another name.
@@ -118,14 +118,17 @@ class Catalog:
         return self.node.bucket_properties(bucket).serialised
 
     async def _confirm_ring(self) -> None:
-        checked(await steps.Wait[Failure | None](self.node.confirm_ring))
+        raise_if_failure(await steps.Wait[Failure | None](self.node.confirm_ring))
 
     def buckets(self) -> list[bytes]:
         """Return the buckets that are named like tables. Their tables may have been deleted, or not created yet."""
         version = self.node.ring().version
-        if self._buckets[0] != version:
-            self._buckets = version, sorted([one for one in self.node.buckets() if one.startswith(BUCKET_PREFIX)])
-        return self._buckets[1]
+        if self._cached_buckets[0] != version:
+            self._cached_buckets = (
+                version,
+                sorted([one for one in self.node.buckets() if one.startswith(BUCKET_PREFIX)]),
+            )
+        return self._cached_buckets[1]
 
     async def all(self, session: Session, after: str = "", count: int = COUNT_MAX) -> list[Table]:
         """List the first `count` tables after the name `after` that the user may read, sorted by name."""
@@ -156,7 +159,7 @@ class Catalog:
             return table
 
         created = await transact(session, [(table.bucket, DESCRIPTION_KEY)], body)
-        await indexes.declare(self.node, table.bucket, created)
+        await indexes.declare_indexes(self.node, table.bucket, created)
         return created
 
     def _should_pin(self, table: Table) -> bool:
@@ -177,7 +180,7 @@ class Catalog:
         """Set `conflicts=none` on the bucket itself, so that a change of the cluster's defaults cannot remove it. With
         `pins`, also try once to set `placement=together`."""
         changes = {"conflicts": "none", "placement": "together"} if pins else {"conflicts": "none"}
-        for attempts_left in reversed(range(_BUCKET_ATTEMPTS)):
+        for attempts_left in reversed(range(_BUCKET_CHANGE_ATTEMPTS)):
             if self._is_prepared(bucket):
                 return
             result = await steps.Wait[Admin | Failure](partial(self.node.set_bucket, bucket, changes))
@@ -189,7 +192,7 @@ class Catalog:
             if isinstance(result, Failure) and (result.missing or not attempts_left):
                 raise Failed(Failure("unavailable", result.message))
             if isinstance(result, Failure) or "becomes" in result.document:
-                await session.pause(_BUCKET_PAUSE_MS * session.database.random())
+                await session.pause(_BUCKET_RETRY_PAUSE_MS * session.database.random())
         raise Failed(
             Failure("unavailable", "the bucket is still being converted; `quorate transfers` shows the progress")
         )
@@ -209,8 +212,8 @@ class Catalog:
             return table
 
         table = await transact(session, [key], body)
-        self._leases.pop(name, None)
-        await indexes.declare(self.node, table.bucket, None if table.deleting else table)
+        self._cached_by_name.pop(name, None)
+        await indexes.declare_indexes(self.node, table.bucket, None if table.deleting else table)
         return table
 
     async def delete(self, session: Session, name: str, table_id: str) -> Table:
@@ -235,7 +238,7 @@ class Catalog:
         continues.
         """
         until_ms = session.database.clock.monotonic_ms() + copy_ms
-        for _ in range(_BUCKET_ATTEMPTS):
+        for _ in range(_BUCKET_CHANGE_ATTEMPTS):
             # Read the epoch before the description. If a new table is created in between, the delete is then refused.
             delete = partial(self.node.delete_buckets, [bucket], if_live=self.node.bucket_epoch(bucket))
             table = await self.read(session, bucket)
@@ -250,7 +253,7 @@ class Catalog:
                 return True
             if result.missing:
                 break
-            await session.pause(_BUCKET_PAUSE_MS * session.database.random())
+            await session.pause(_BUCKET_RETRY_PAUSE_MS * session.database.random())
         assert isinstance(result, Failure), "otherwise the loop has returned"
         raise Failed(result)
 

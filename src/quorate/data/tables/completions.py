@@ -27,7 +27,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import KIB
 from quorate.data.keys import Key
 from quorate.data.rights import Need, require
-from quorate.data.session import Session, checked
+from quorate.data.session import Session, raise_if_failure
 from quorate.data.tables import writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
@@ -35,19 +35,19 @@ from quorate.data.tables.expressions.syntax import Action, Call, Constant
 from quorate.data.tables.limits import TOKEN_TTL_MS
 from quorate.data.tables.storage import encode, load, privileged_session, store
 from quorate.data.tables.table import bucket_of
-from quorate.data.tables.values import SETS, kind_of
+from quorate.data.tables.values import SET_TYPES, kind_of
 from quorate.data.tables.writes import Write, Written
 from quorate.metadata.table_names import TOKEN_BUCKET
 
 COMPLETIONS_BYTES_MAX: Final = 16 * KIB
 """The size limit for all completion records of one item. About 350 records with empty replies fit."""
-_LATEST_KEPT: Final = 32
-KEY_TTL_MS: Final = 24 * 3_600_000
+_LATEST_COMPLETIONS_KEPT: Final = 32
+COMPLETION_TTL_MS: Final = 24 * 3_600_000
 REPLY_BYTES_MAX: Final = KIB
 """The largest reply that a completion record stores."""
 _COMPLETION_BYTES: Final = 44
 """The size of a completion record without its reply."""
-_FORGOTTEN: Final = Failure(
+_OUTCOME_FORGOTTEN: Final = Failure(
     "unknown", "an earlier attempt may have been done, and the item has changed too often since to tell; read the item"
 )
 _REPLY_LOST: Final = Failure("unknown", "an earlier attempt was done, but its reply was too large to keep")
@@ -82,7 +82,7 @@ class _Completions(msgspec.Struct):
     kept: list[_Completion] = []
 
 
-_COMPLETIONS: Final = msgspec.json.Decoder(_Completions)
+_COMPLETIONS_DECODER: Final = msgspec.json.Decoder(_Completions)
 
 
 def are_needed(write: Write) -> bool:
@@ -96,7 +96,7 @@ def _is_repeatable(action: Action) -> bool:
         return False  # Running it again could hit another element, because the list may have grown or shrunk.
     if isinstance(operand, Call) and operand.name == "if_not_exists" and operand.operands[0] == path:
         operand = operand.operands[1]
-    return operand is None or (isinstance(operand, Constant) and (verb != "ADD" or kind_of(operand.value) in SETS))
+    return operand is None or (isinstance(operand, Constant) and (verb != "ADD" or kind_of(operand.value) in SET_TYPES))
 
 
 async def update_once(
@@ -104,38 +104,38 @@ async def update_once(
 ) -> Reply:
     """Apply the update and return its reply. If an earlier attempt has applied it, return that attempt's reply.
     `reply_of` may run several times."""
-    guard, attempt.has_completion = _Guard(write, attempt, reply_of), True
+    guard, attempt.has_completion = _UpdateOnceGuard(write, attempt, reply_of), True
     await writes.write_guarded(session, catalog, write, guard)
-    return checked(guard.outcome)
+    return raise_if_failure(guard.outcome)
 
 
-class _Guard:
+class _UpdateOnceGuard:
     """Keeps an update from running twice: it looks for the request's completion record before the write, and stores one
-    with the write. It implements `writes.Guard`."""
+    with the write. It implements `writes.RepeatGuard`."""
 
     def __init__(self, write: Write, attempt: Attempt, reply_of: Callable[[Written], Reply]) -> None:
         bucket, item_key = write.key
         self.key = bucket, b"r" + item_key[1:]
-        self.outcome: Reply | Failure = _FORGOTTEN
+        self.outcome: Reply | Failure = _OUTCOME_FORGOTTEN
         """The result of the transaction's latest run."""
         self._attempt = attempt
-        self._reply_of = reply_of
+        self._build_reply = reply_of
         self._completions = _Completions()
 
     async def prevents_writes(self, inside: Session) -> bool:
         request_id, is_retry = self._attempt.request_id, self._attempt.is_retry
-        self._completions = completions = await load(inside, self.key, _COMPLETIONS) or _Completions()
+        self._completions = completions = await load(inside, self.key, _COMPLETIONS_DECODER) or _Completions()
         for completion in completions.kept:
             # Two first attempts with the same id are different requests, from a client that reuses its ids.
             if completion.request_id == request_id and (is_retry or completion.by_retry):
                 reply: Reply | None = msgspec.json.decode(completion.reply)
                 self.outcome = _REPLY_LOST if reply is None else reply
                 return True
-        self.outcome = _FORGOTTEN
+        self.outcome = _OUTCOME_FORGOTTEN
         return is_retry and inside.now_ms() - completions.lost_ms < TOKEN_TTL_MS
 
     async def note(self, inside: Session, results: Sequence[Written]) -> None:
-        self.outcome, now_ms = self._reply_of(results[0]), inside.now_ms()
+        self.outcome, now_ms = self._build_reply(results[0]), inside.now_ms()
         reply = encode(self.outcome)
         new = _Completion(
             self._attempt.request_id,
@@ -143,14 +143,14 @@ class _Guard:
             self._attempt.is_retry,
             msgspec.Raw(reply if len(reply) <= REPLY_BYTES_MAX else b"null"),
         )
-        await store(inside, self.key, _add_and_evict(self._completions, new), KEY_TTL_MS)
+        await store(inside, self.key, _add_and_evict(self._completions, new), COMPLETION_TTL_MS)
 
 
 def _add_and_evict(completions: _Completions, new: _Completion) -> _Completions:
     """Add a completion record, and evict old ones. A recent record written by a retry is never evicted, because the
     request's first attempt may still arrive. `prevents_writes` bounds the number of such records."""
-    recent = [one for one in completions.kept[:-_LATEST_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
-    recent += [*completions.kept[-_LATEST_KEPT:], new]
+    recent = [one for one in completions.kept[:-_LATEST_COMPLETIONS_KEPT] if new.at_ms - one.at_ms < TOKEN_TTL_MS]
+    recent += [*completions.kept[-_LATEST_COMPLETIONS_KEPT:], new]
     excess = sum([_COMPLETION_BYTES + len(one.reply) for one in recent]) - COMPLETIONS_BYTES_MAX
     lost_ms, kept = completions.lost_ms, []
     for completion in recent:
@@ -172,12 +172,12 @@ class _TokenUse(msgspec.Struct, array_like=True):
     """True if a retry used the token, and not the first attempt."""
 
 
-_TOKEN_USES: Final[msgspec.json.Decoder[str | _TokenUse]] = msgspec.json.Decoder(str | _TokenUse)
-_TABLE_IDS: Final = msgspec.json.Decoder(str)
+_TOKEN_USE_DECODER: Final[msgspec.json.Decoder[str | _TokenUse]] = msgspec.json.Decoder(str | _TokenUse)
+_TABLE_ID_DECODER: Final = msgspec.json.Decoder(str)
 
 
 class Token(NamedTuple):
-    """A `writes.Guard` that stops a transaction if its token was used. `TOKEN_BUCKET` must be prepared first."""
+    """A `writes.RepeatGuard` that stops a transaction if its token was used. `TOKEN_BUCKET` must be prepared first."""
 
     name: bytes
     digest: str
@@ -189,7 +189,7 @@ class Token(NamedTuple):
         return TOKEN_BUCKET, self.name
 
     async def prevents_writes(self, inside: Session) -> bool:
-        used, attempt = await load(inside, self.key, _TOKEN_USES), self.attempt
+        used, attempt = await load(inside, self.key, _TOKEN_USE_DECODER), self.attempt
         if isinstance(used, _TokenUse):
             if attempt is not None and used.request_id == attempt.request_id and (attempt.is_retry or used.by_retry):
                 return True
@@ -204,7 +204,7 @@ class Token(NamedTuple):
             await store(inside, self.key, self.digest, TOKEN_TTL_MS)
         else:
             use = _TokenUse(self.digest, self.attempt.request_id, inside.now_ms(), self.attempt.is_retry)
-            await store(inside, self.key, use, KEY_TTL_MS)
+            await store(inside, self.key, use, COMPLETION_TTL_MS)
 
 
 async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt: Attempt | None) -> str:
@@ -216,9 +216,9 @@ async def table_to_delete(session: Session, catalog: Catalog, name: str, attempt
     if attempt is None:
         return (await catalog.describe(session, name)).id
     key = TOKEN_BUCKET, attempt.request_id.encode()
-    if attempt.is_retry and (table_id := await load(privileged_session(session), key, _TABLE_IDS)):
+    if attempt.is_retry and (table_id := await load(privileged_session(session), key, _TABLE_ID_DECODER)):
         return table_id
     table = await catalog.describe(session, name)
     await catalog.prepare_bucket(session, TOKEN_BUCKET)
-    await store(privileged_session(session), key, table.id, KEY_TTL_MS)
+    await store(privileged_session(session), key, table.id, COMPLETION_TTL_MS)
     return table.id

@@ -23,7 +23,7 @@ from quorate.data.keys import Key
 from quorate.data.rights import Need, require
 from quorate.data.session import Session
 from quorate.data.tables import limits, streams
-from quorate.data.tables.storage import TABLES, decoded, load, privileged_session, store, transact
+from quorate.data.tables.storage import TABLE_DECODER, decoded, load, privileged_session, store, transact
 from quorate.data.tables.table import DESCRIPTION_KEY, Stream, Table, bucket_of
 from quorate.interface.store import KeysRequest
 from quorate.metadata.table_names import BUCKET_PREFIX
@@ -31,10 +31,10 @@ from quorate.metadata.table_names import BUCKET_PREFIX
 BUCKET: Final = BUCKET_PREFIX
 """The bucket that holds the copied streams. Its name is the bare prefix of all table buckets, so it belongs to no
 table, and a wildcard right that covers it also covers every table."""
-_PREFIX: Final = b"{deleted}"
-_TTL_MS: Final = limits.STREAM_RETENTION_MS
+_DESCRIPTION_KEY_PREFIX: Final = b"{deleted}"
+_ARCHIVE_TTL_MS: Final = limits.STREAM_RETENTION_MS
 _PAGES_PER_STEP: Final = 16
-_NUMBERS: Final = msgspec.json.Decoder(int)
+_PAGE_NUMBER_DECODER: Final = msgspec.json.Decoder(int)
 
 
 def head_key(table: Table, stream: Stream, shard: int) -> Key:
@@ -65,7 +65,12 @@ async def archive_streams(session: Session, table: Table, until_ms: float) -> bo
                 return False
         closed = replace(stream, disabled_ms=stream.disabled_ms or session.now_ms())
         remains = Table(table.name, table.id, table.created_ms, table.schema, streams=(closed,))
-        await store(session, (BUCKET, _PREFIX + _archive_name(table.name, stream.created_ms)), remains, _TTL_MS)
+        await store(
+            session,
+            (BUCKET, _DESCRIPTION_KEY_PREFIX + _archive_name(table.name, stream.created_ms)),
+            remains,
+            _ARCHIVE_TTL_MS,
+        )
     return True
 
 
@@ -73,7 +78,7 @@ async def _copy_shard(session: Session, table: Table, stream: Stream, shard: int
     head, copy = streams.head_key(table, stream, shard), head_key(table, stream, shard)
 
     async def close(inside: Session) -> streams.Page | None:
-        present = await load(inside, (table.bucket, DESCRIPTION_KEY), TABLES)
+        present = await load(inside, (table.bucket, DESCRIPTION_KEY), TABLE_DECODER)
         is_same = present is not None and present.id == table.id and present.deleting
         return await streams.close(inside, head) if is_same else None
 
@@ -82,25 +87,26 @@ async def _copy_shard(session: Session, table: Table, stream: Stream, shard: int
         return False
     progress = BUCKET, copy[1] + b"+"
     first = (
-        await load(session, progress, _NUMBERS) or await streams.position_at(session, head) // streams.PAGE_POSITIONS
+        await load(session, progress, _PAGE_NUMBER_DECODER)
+        or await streams.find_position_at(session, head) // streams.PAGE_POSITIONS
     )
     for begin in range(first, latest.number, _PAGES_PER_STEP):
         numbers = range(begin, min(begin + _PAGES_PER_STEP, latest.number))
         await for_each(session, numbers, partial(streams.copy_page, session, head, copy))
-        await store(session, progress, numbers.stop, _TTL_MS)
+        await store(session, progress, numbers.stop, _ARCHIVE_TTL_MS)
         if numbers.stop < latest.number and session.database.clock.monotonic_ms() >= until_ms:
             return False
-    await store(session, copy, latest, _TTL_MS)
+    await store(session, copy, latest, _ARCHIVE_TTL_MS)
     return True
 
 
 async def find(session: Session, table_name: str, created_ms: int) -> Table | None:
     """Return the description of the deleted table that had this stream. It lists no other streams."""
     require(session.account, Need.READ, bucket_of(table_name))
-    key = BUCKET, _PREFIX + _archive_name(table_name, created_ms)
+    key = BUCKET, _DESCRIPTION_KEY_PREFIX + _archive_name(table_name, created_ms)
     if not session.is_register(key):
         return None
-    return await load(privileged_session(session), key, TABLES)
+    return await load(privileged_session(session), key, TABLE_DECODER)
 
 
 async def list_streams(session: Session, table_name: str, after: tuple[str, int], count: int) -> list[Table]:
@@ -111,12 +117,12 @@ async def list_streams(session: Session, table_name: str, after: tuple[str, int]
     """
     found: list[Table] = []
     start = _archive_name(*after) + b"\0"
-    request = KeysRequest(BUCKET, _PREFIX, limits.LISTED_ITEMS_MAX, start=start, values=True)
+    request = KeysRequest(BUCKET, _DESCRIPTION_KEY_PREFIX, limits.LISTED_ITEMS_MAX, start=start, values=True)
     if table_name:
         request = replace(request, start=max(start, f"{table_name} ".encode()), stop=f"{table_name}!".encode())
-    while len(found) < count and session.is_register((BUCKET, _PREFIX)):
+    while len(found) < count and session.is_register((BUCKET, _DESCRIPTION_KEY_PREFIX)):
         page = await privileged_session(session).keys(request)
-        tables = [decoded(result, TABLES) for result in page.results]
+        tables = [decoded(result, TABLE_DECODER) for result in page.results]
         found += [table for table in tables if table is not None and session.account.reads(table.bucket)]
         if not page.cursor:
             break

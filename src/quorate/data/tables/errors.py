@@ -26,14 +26,14 @@ class TableError(CallerError):
         return self
 
 
-class Mismatch(TableError):
+class KeyMismatch(TableError):
     """A key is missing, or has the wrong type. A transaction reports this among its cancellation reasons."""
 
     def __init__(self, message: str) -> None:
         super().__init__("ValidationException", message)
 
 
-class IndexMismatch(Mismatch):
+class IndexMismatch(KeyMismatch):
     """An attribute that is the key of an index has the wrong type."""
 
 

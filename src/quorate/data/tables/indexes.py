@@ -13,33 +13,33 @@ from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import prefix_end, slot_of_tag
-from quorate.data.indexes import Walk
+from quorate.data.indexes import IndexWalk
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits, reads
 from quorate.data.tables.key_ranges import KeyRange
 from quorate.data.tables.storage import UndecodedItems
-from quorate.data.tables.table import CREATING_UNTIL, Index, Table
-from quorate.data.tables.values import Item, Value, comparable, item_size
+from quorate.data.tables.table import CREATING_UNTIL_SETTING, Index, Table
+from quorate.data.tables.values import Item, Value, comparable_bytes, item_size
 from quorate.interface.index_queries import IndexesDocument, IndexRange
 from quorate.interface.store import Store
 from quorate.values.indexes import declarations
 from quorate.values.indexes.item_keys import term_of
 
 
-def _ttl_declaration(table: Table) -> declarations.Index:
-    return declarations.Index(declarations.TTL_NAME, attributes=((table.ttl_attribute, "N"),))
+def _ttl_index_declaration(table: Table) -> declarations.Index:
+    return declarations.Index(declarations.TTL_INDEX_NAME, attributes=((table.ttl_attribute, "N"),))
 
 
-def _declaration(index: Index) -> declarations.Index:
+def _index_declaration(index: Index) -> declarations.Index:
     return declarations.Index(index.name, attributes=tuple([(name, kind) for name, kind in index.schema.attributes]))
 
 
-async def declare(node: Store, bucket: bytes, table: Table | None) -> None:
+async def declare_indexes(node: Store, bucket: bytes, table: Table | None) -> None:
     """Create and drop the replicas' indexes so that they match the table's description. If that fails, `upkeep` tries
     again."""
-    wanted = [_declaration(index) for index in (table.indexes if table else ())]
+    wanted = [_index_declaration(index) for index in (table.indexes if table else ())]
     if table is not None and table.ttl_attribute and node.level() >= LEVEL_0_12:  # Older nodes would drop the index.
-        wanted.append(_ttl_declaration(table))
+        wanted.append(_ttl_index_declaration(table))
     declared = [index for index in node.indexes.declared(bucket) if index.attributes]
     create = [index for index in wanted if not any(map(index.is_like, declared))]
     drop = [index.name for index in declared if not any(map(index.is_like, wanted))]
@@ -49,8 +49,8 @@ async def declare(node: Store, bucket: bytes, table: Table | None) -> None:
 
 async def indexes_being_created(session: Session, node: Store, table: Table) -> list[str]:
     """The names of the added indexes that some node does not know yet, or is still building."""
-    added = [index for index in table.indexes if CREATING_UNTIL in index.settings]
-    known = [index.name for index in added if index.settings[CREATING_UNTIL] <= session.now_ms()]
+    added = [index for index in table.indexes if CREATING_UNTIL_SETTING in index.settings]
+    known = [index.name for index in added if index.settings[CREATING_UNTIL_SETTING] <= session.now_ms()]
     built = []
     if known:
         progress = await steps.Wait[IndexesDocument | Failure](partial(node.indexes.progress, table.bucket))
@@ -58,7 +58,7 @@ async def indexes_being_created(session: Session, node: Store, table: Table) -> 
     return [index.name for index in added if index.name not in known or index.name not in built]
 
 
-def place_of(table: Table, index: Index | None, item: Item) -> bytes:
+def sort_position_of(table: Table, index: Index | None, item: Item) -> bytes:
     """The bytes that order an item in its table, or in an index that holds it (see `KeyRange`)."""
     return ((index and term_of(item, index.schema.attributes)) or b"") + table.key_of(item)[1]
 
@@ -75,11 +75,13 @@ async def read_page(
     segment: tuple[int, int] = (0, 1),
 ) -> reads.Page:
     """Read the first items in a range of an index, in its order. `partition_key` is None for a scan."""
-    collection = table.collection_prefix(comparable(partition_key)) if index.local and partition_key else b""
-    for declared in filter(_declaration(index).is_like, node.indexes.declared(table.bucket)):
+    collection = table.collection_prefix(comparable_bytes(partition_key)) if index.local and partition_key else b""
+    for declared in filter(_index_declaration(index).is_like, node.indexes.declared(table.bucket)):
         end = places.prefix + places.stop if places.stop else places.prefix and prefix_end(places.prefix)
         span = IndexRange(places.prefix + places.start, end, reverse)
-        walk = Walk(session, node, table.bucket, declared, span, slot_of_tag(table.bucket, collection), False, segment)
+        walk = IndexWalk(
+            session, node, table.bucket, declared, span, slot_of_tag(table.bucket, collection), False, segment
+        )
         try:
             return await ListedItems(session, table, walk).page(index, reverse, limit)
         except Failed as error:
@@ -91,12 +93,12 @@ async def read_page(
 
 def expiring_items(session: Session, node: Store, table: Table, first_s: int, last_s: int) -> ListedItems | None:
     """List the items whose TTL attribute is between these Unix times. None if the attribute has no index."""
-    for declared in filter(_ttl_declaration(table).is_like, node.indexes.declared(table.bucket)):
+    for declared in filter(_ttl_index_declaration(table).is_like, node.indexes.declared(table.bucket)):
         begin, last = [
             term_of({table.ttl_attribute: {"N": str(one)}}, declared.attributes) for one in (first_s, last_s)
         ]
         assert begin and last, "every number has a term"
-        walk = Walk(session, node, table.bucket, declared, IndexRange(begin, prefix_end(last)), is_partial=True)
+        walk = IndexWalk(session, node, table.bucket, declared, IndexRange(begin, prefix_end(last)), is_partial=True)
         return ListedItems(session, table, walk)
     return None
 
@@ -104,13 +106,13 @@ def expiring_items(session: Session, node: Store, table: Table, first_s: int, la
 class ListedItems:
     """A `reads.Source` of the items that the replicas' index finds."""
 
-    def __init__(self, session: Session, table: Table, walk: Walk) -> None:
+    def __init__(self, session: Session, table: Table, walk: IndexWalk) -> None:
         self._session = session
         self._table = table
         self._walk = walk
         self._undecoded = UndecodedItems(session)
         self._step_places: list[bytes] = []
-        """The sort positions (`place_of`) of the hits from the walk's latest step, in order."""
+        """The sort positions (`sort_position_of`) of the hits from the walk's latest step, in order."""
 
     @property
     def holds_items(self) -> bool:
@@ -119,7 +121,7 @@ class ListedItems:
     async def page(self, index: Index, reverse: bool, limit: int) -> reads.Page:
         """Read a page and sort it, because an item that moves during the walk can be found out of order."""
         page = await reads.read_page(self._session, self, self._table, index, limit)
-        placed = {place_of(self._table, index, item): item for item in page.items}
+        placed = {sort_position_of(self._table, index, item): item for item in page.items}
         order = sorted(placed, reverse=reverse)
         if page.full:
             # The next page starts after this page's last item. So drop the items that sort after a hit that did not
@@ -149,29 +151,29 @@ class _SortedSource:
         self._source: reads.Source | None = source
         self._table = table
         self._index = index
-        self._places = places
+        self._key_range = places
         self._reverse = reverse
 
     async def more(self, count: int) -> list[Item] | None:
         source, self._source = self._source, None
         if source is None:
             return None
-        table, index, places = self._table, self._index, self._places
+        table, index, places = self._table, self._index, self._key_range
         first: list[tuple[bytes, int, Item]] = []
         while (items := await source.more(limits.LISTED_ITEMS_MAX)) is not None:
             for item in items:
                 entry = table.entry(item, index)
-                if entry is not None and places.contains(place := place_of(table, index, item)):
+                if entry is not None and places.contains(place := sort_position_of(table, index, item)):
                     first.append((place, reads.weight(item_size(item), item_size(entry)), item))
             first.sort(reverse=self._reverse)
-            if _truncate(first, count):
+            if _truncate_to_page(first, count):
                 # The page is full, so narrow the range: items beyond the last kept one cannot be part of it.
                 last = first[-1][0][len(places.prefix) :]
                 places = places._replace(start=last) if self._reverse else places._replace(stop=last)
         return [item for _, _, item in first]
 
 
-def _truncate(entries: list[tuple[bytes, int, Item]], count: int) -> bool:
+def _truncate_to_page(entries: list[tuple[bytes, int, Item]], count: int) -> bool:
     """Truncate `entries` to `count` entries, or to the size of a page if that is less. Returns True if any were cut."""
     total = 0
     for kept, (_, size, _) in enumerate(entries[:-1], start=1):

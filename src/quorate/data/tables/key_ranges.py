@@ -8,12 +8,12 @@ from typing import Final, NamedTuple
 from quorate.data.tables.errors import invalid, invalid_parameter
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
 from quorate.data.tables.table import SORT_SEPARATOR, Index, KeySchema, Table, check_key_value
-from quorate.data.tables.values import Value, comparable
+from quorate.data.tables.values import Value, comparable_bytes
 from quorate.values.indexes.item_keys import PART_END, escape_part
 
 _MIRRORED_OPERATORS: Final = {"=": "=", "<": ">", "<=": ">=", ">": "<", ">=": "<="}
-_INVALID: Final = "Invalid condition in KeyConditionExpression: "
-UNSUPPORTED: Final = "Query key condition not supported"
+_INVALID_CONDITION_ERROR: Final = "Invalid condition in KeyConditionExpression: "
+UNSUPPORTED_CONDITION_ERROR: Final = "Query key condition not supported"
 
 
 class KeyCondition(NamedTuple):
@@ -43,7 +43,7 @@ class KeyRange(NamedTuple):
         return self._replace(stop=rest) if reverse else self._replace(start=rest + b"\x00")
 
 
-def key_conditions(expression: Node) -> dict[str, KeyCondition]:
+def split_key_conditions(expression: Node) -> dict[str, KeyCondition]:
     """Split a key condition into one condition for each attribute. Raises `TableError` unless AND joins them."""
     found: dict[str, KeyCondition] = {}
     waiting = [expression]
@@ -53,7 +53,7 @@ def key_conditions(expression: Node) -> dict[str, KeyCondition]:
         if call.name == "AND":
             waiting += reversed(call.operands)
             continue
-        name, condition = key_condition(call)
+        name, condition = parse_key_condition(call)
         if found.setdefault(name, condition) is not condition:
             raise invalid(
                 "Invalid KeyConditionExpression: KeyConditionExpressions must only contain one condition per key"
@@ -61,7 +61,7 @@ def key_conditions(expression: Node) -> dict[str, KeyCondition]:
     return found
 
 
-def key_condition(call: Call) -> tuple[str, KeyCondition]:
+def parse_key_condition(call: Call) -> tuple[str, KeyCondition]:
     """Return the attribute that a comparison restricts, and the restriction. Raises `TableError` if `call` is not a
     valid key condition."""
     operator, operands = call.name, call.operands
@@ -74,9 +74,11 @@ def key_condition(call: Call) -> tuple[str, KeyCondition]:
     path, values = operands[0], [operand.value for operand in operands[1:] if isinstance(operand, Constant)]
     if not isinstance(path, Path):
         first = f"{operator} operator must have the key attribute as its first operand"
-        raise invalid(_INVALID + ("No key attribute specified" if operator in _MIRRORED_OPERATORS else first))
+        raise invalid(
+            _INVALID_CONDITION_ERROR + ("No key attribute specified" if operator in _MIRRORED_OPERATORS else first)
+        )
     if len(values) < len(operands) - 1:
-        raise invalid(f"{_INVALID}Multiple attribute names used in one condition")
+        raise invalid(f"{_INVALID_CONDITION_ERROR}Multiple attribute names used in one condition")
     if len(path.parts) > 1:
         raise invalid("KeyConditionExpressions cannot have conditions on nested attributes")
     return str(path.parts[0]), KeyCondition(operator, values)
@@ -85,9 +87,9 @@ def key_condition(call: Call) -> tuple[str, KeyCondition]:
 def range_of(table: Table, index: Index | None, conditions: dict[str, KeyCondition]) -> KeyRange:
     """The range of a table or index that the key conditions select. Raises `TableError` unless they fit its schema."""
     schema = (index or table).schema
-    used = _in_order(schema, conditions)
+    used = _conditions_in_key_order(schema, conditions)
     sorts = len(used) > len(schema.partition)
-    equal = [comparable(condition.values[0]) for condition in (used[:-1] if sorts else used)]
+    equal = [comparable_bytes(condition.values[0]) for condition in (used[:-1] if sorts else used)]
     if index is None:
         prefix, separator = table.collection_prefix(equal[0]), SORT_SEPARATOR
     else:
@@ -95,7 +97,7 @@ def range_of(table: Table, index: Index | None, conditions: dict[str, KeyConditi
     if not sorts:
         return KeyRange(prefix)
     operator, values = used[-1]
-    parts = [separator + (escape_part(part) if index else part) for part in map(comparable, values)]
+    parts = [separator + (escape_part(part) if index else part) for part in map(comparable_bytes, values)]
     if operator == "begins_with":
         stem = parts[0].rstrip(b"\xff")
         return KeyRange(prefix, parts[0], stem and stem[:-1] + bytes([stem[-1] + 1]))
@@ -117,7 +119,7 @@ def _check_sort_prefix(schema: KeySchema, conditions: dict[str, KeyCondition]) -
             loose.append(name)
 
 
-def _in_order(schema: KeySchema, conditions: dict[str, KeyCondition]) -> list[KeyCondition]:
+def _conditions_in_key_order(schema: KeySchema, conditions: dict[str, KeyCondition]) -> list[KeyCondition]:
     if len(conditions) > max(2, len(schema.attributes)):
         given, defined = f"The number of query conditions ({len(conditions)})", len(schema.attributes)
         raise invalid(f"{given} exceeds the number of key attributes defined in the schema ({defined})")
@@ -134,7 +136,7 @@ def _in_order(schema: KeySchema, conditions: dict[str, KeyCondition]) -> list[Ke
             check_key_value(attribute, value, is_partition_key)
         used.append(condition)
         if condition.operator != "=" and (is_partition_key or len(used) < len(conditions)):
-            raise invalid(UNSUPPORTED)
+            raise invalid(UNSUPPORTED_CONDITION_ERROR)
     if len(used) < len(conditions):
-        raise invalid(UNSUPPORTED)
+        raise invalid(UNSUPPORTED_CONDITION_ERROR)
     return used

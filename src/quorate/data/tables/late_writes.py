@@ -26,13 +26,13 @@ from quorate.data.keys import Key
 from quorate.data.session import Failed, Session
 from quorate.data.tables import limits, streams
 from quorate.data.tables.catalog import Catalog
-from quorate.data.tables.storage import ITEMS, load, transact
+from quorate.data.tables.storage import ITEM_DECODER, load, transact
 from quorate.data.tables.table import Table
 from quorate.data.tables.values import Item
 from quorate.values.elements.changes import IF_ABSENT
 from quorate.values.requests import PutRequest
 
-IN_DOUBT_MAX: Final = 10_000
+IN_DOUBT_WRITES_MAX: Final = 10_000
 """The most writes with an unknown outcome that a node remembers. Further writes get their stream records only if their
 clients retry."""
 _SEARCHES_MAX: Final = 4
@@ -47,7 +47,7 @@ _OUTCOME_UNKNOWN: Final = Failure(
 
 def note_in_doubt(catalog: Catalog, table: Table, item: Item) -> None:
     """Remember a write whose outcome is unknown, so that the next round of upkeep resolves it."""
-    if len(catalog.in_doubt) < IN_DOUBT_MAX:
+    if len(catalog.in_doubt) < IN_DOUBT_WRITES_MAX:
         catalog.in_doubt.append((table, table.key_attributes(item)))
 
 
@@ -76,7 +76,7 @@ async def record_if_missed(
     """Add a stream record for `item` if a stream was enabled after its writer read the table description `used`."""
     table = await _current_table(session, catalog, used)
     if table is not None and table.stream not in (None, used.stream):
-        await _record(session, catalog, table, item, change)
+        await _record_current_state(session, catalog, table, item, change)
 
 
 async def _current_table(session: Session, catalog: Catalog, used: Table) -> Table | None:
@@ -89,10 +89,10 @@ async def record_retry(session: Session, catalog: Catalog, table: Table, item: I
     nor a tombstone, because then it was never written."""
     tombstones_last = session.store.transactions().completion_records_last_ms() >= limits.TOKEN_TTL_MS
     if not tombstones_last or (await session.get(table.key_of(item))).context.clock:
-        await _record(session, catalog, table, item, may_have_record=True)
+        await _record_current_state(session, catalog, table, item, may_have_record=True)
 
 
-async def _record(
+async def _record_current_state(
     session: Session,
     catalog: Catalog,
     table: Table,
@@ -106,14 +106,14 @@ async def _record(
     `may_have_record` means that an earlier attempt may have added a record. If the stream does not reveal whether it
     did, this fails with an unknown outcome.
     """
-    key, head = table.key_of(item), streams.head_for(table, item)
+    key, head = table.key_of(item), streams.head_key_for_item(table, item)
     assert head is not None, "the table has a stream"
     # Full pages never change, so the transaction need not read them.
-    earlier, searched = await _search(session, catalog, table, head, key)
+    earlier, searched = await _find_latest_record(session, catalog, table, head, key)
 
     async def body(inside: Session) -> None:
-        new = await load(inside, key, ITEMS)
-        number, records = await streams.head_records(inside, head)
+        new = await load(inside, key, ITEM_DECODER)
+        number, records = await streams.read_head_records(inside, head)
         filled = [one for page in range(searched, number) for one in await streams.page_records(inside, head, page)]
         latest = streams.latest_of(table, key, filled + records) or earlier
         if latest is not None and latest.leads_to(new):
@@ -123,12 +123,14 @@ async def _record(
         old = change[0] if change is not None and change[1] == new else new
         if old is None and new is None:
             old = table.key_attributes(item)
-        await streams.append(inside, head, [streams.record_of(table, old, new, inside.now_ms(), expired=False)])
+        await streams.append(
+            inside, head, [streams.make_change_record(table, old, new, inside.now_ms(), expired=False)]
+        )
 
     await transact(session, [key, head], body)
 
 
-async def _search(
+async def _find_latest_record(
     session: Session, catalog: Catalog, table: Table, head: Key, key: Key
 ) -> tuple[streams.Record | None, int]:
     """Find the item's latest record. Also returns the number of the first page that could hold a later one."""

@@ -10,7 +10,7 @@ from collections.abc import Iterable, Mapping
 from quorate.base.errors import CallerError
 from quorate.data.fan_out import for_each
 from quorate.data.session import Session
-from quorate.data.tables.storage import TABLES, privileged_session
+from quorate.data.tables.storage import TABLE_DECODER, privileged_session
 from quorate.data.tables.table import DESCRIPTION_KEY, Table
 from quorate.metadata.table_names import BUCKET_PREFIX
 
@@ -18,24 +18,26 @@ from quorate.metadata.table_names import BUCKET_PREFIX
 async def check_deletion(session: Session, buckets: Iterable[bytes]) -> None:
     """Raise `CallerError` if one of these buckets holds a table with deletion protection."""
     candidates = [bucket for bucket in buckets if bucket.startswith(BUCKET_PREFIX)]
-    tables = await for_each(session, candidates, lambda bucket: _table_in(session, bucket))
+    tables = await for_each(session, candidates, lambda bucket: _read_table_in(session, bucket))
     for bucket, table in zip(candidates, tables, strict=True):
         if table is not None and table.protected:
-            raise CallerError(f"{_holds(bucket)} with deletion protection. Disable that with UpdateTable first")
+            raise CallerError(
+                f"{_describe_table_bucket(bucket)} with deletion protection. Disable that with UpdateTable first"
+            )
 
 
 async def check_properties(session: Session, bucket: bytes, changes: Mapping[str, str]) -> None:
     """Raise `CallerError` if the changes would remove `conflicts=none` from a table's bucket."""
     hides = bucket.startswith(BUCKET_PREFIX) and changes.get("conflicts", "none").lower() != "none"
-    if hides and await _table_in(session, bucket) is not None:
-        raise CallerError(f"{_holds(bucket)}, which needs conflicts=none. Delete the table first")
+    if hides and await _read_table_in(session, bucket) is not None:
+        raise CallerError(f"{_describe_table_bucket(bucket)}, which needs conflicts=none. Delete the table first")
 
 
-def _holds(bucket: bytes) -> str:
+def _describe_table_bucket(bucket: bytes) -> str:
     return f"bucket '{bucket.decode(errors='replace')}' holds a DynamoDB table"
 
 
-async def _table_in(session: Session, bucket: bytes) -> Table | None:
+async def _read_table_in(session: Session, bucket: bytes) -> Table | None:
     key = (bucket, DESCRIPTION_KEY)
     if not session.is_register(key):
         return None
@@ -43,6 +45,6 @@ async def _table_in(session: Session, bucket: bytes) -> Table | None:
         key
     )  # The protection also applies to users who may not read the table.
     try:
-        return TABLES.decode(found.siblings[-1].value)
+        return TABLE_DECODER.decode(found.siblings[-1].value)
     except (IndexError, ValueError, RecursionError):
         return None  # A value that is not a table description must not prevent deleting the bucket.

@@ -8,17 +8,17 @@ from itertools import product
 from math import prod
 from typing import Final, NamedTuple
 
-from quorate.data.tables.errors import Mismatch, TableError, invalid
+from quorate.data.tables.errors import KeyMismatch, TableError, invalid
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
-from quorate.data.tables.key_ranges import KeyCondition, KeyRange, key_condition, range_of
+from quorate.data.tables.key_ranges import KeyCondition, KeyRange, parse_key_condition, range_of
 from quorate.data.tables.table import Index, KeySchema, Table
-from quorate.data.tables.values import Item, Value, comparable
+from quorate.data.tables.values import Item, Value, comparable_bytes
 
 PARTITION_KEYS_MAX: Final = 50
 """DynamoDB's limit on the partition keys that one `SELECT` names."""
 _LISTED_KEYS_MAX: Final = 500
 """The most sort keys that a statement looks up one by one. With more, it reads the whole range that they span."""
-_WRONG_TYPE: Final = "Key attribute's data type should match its data type in table's schema"
+_WRONG_KEY_TYPE_ERROR: Final = "Key attribute's data type should match its data type in table's schema"
 
 
 class Query(NamedTuple):
@@ -30,7 +30,7 @@ class Query(NamedTuple):
     """The values of the partition key, and of the first attributes of the sort key if the clause fixes them."""
 
 
-def single_key(table: Table, where: Node | None) -> tuple[Item, Node | None] | None:
+def split_off_primary_key(table: Table, where: Node | None) -> tuple[Item, Node | None] | None:
     """Split a clause into a whole primary key and the remaining condition. Returns None if it names no such key."""
     key: Item = {}
     others: list[Node] = []
@@ -43,7 +43,7 @@ def single_key(table: Table, where: Node | None) -> tuple[Item, Node | None] | N
     if len(key) < len(table.key_schema):
         return None
     for name, kind in table.key_schema:
-        _check_type(name, kind, [key[name]])
+        _check_key_type(name, kind, [key[name]])
     table.check_key(key)
     return key, Call("AND", tuple(others)) if others else None
 
@@ -58,8 +58,8 @@ def queries_of(table: Table, index: Index | None, where: Node | None, descending
         values = None if where is None else _possible_values(where, name)
         if values is None:
             return None
-        _check_type(name, kind, values)
-        choices.append([value for _, value in sorted({comparable(one): one for one in values}.items())])
+        _check_key_type(name, kind, values)
+        choices.append([value for _, value in sorted({comparable_bytes(one): one for one in values}.items())])
     if prod(map(len, choices)) > PARTITION_KEYS_MAX:
         raise invalid(f"A statement can name at most {PARTITION_KEYS_MAX} partition keys. Split it into several")
     fixed, bounds = _sort_conditions(schema, where)
@@ -67,7 +67,7 @@ def queries_of(table: Table, index: Index | None, where: Node | None, descending
     for chosen in product(*choices):
         keys = {name: KeyCondition("=", [value]) for (name, _), value in zip(schema.partition, chosen, strict=True)}
         ranges = [range_of(table, index, keys | fixed | bound) for bound in bounds or [{}]]
-        if places := _intersection(ranges):
+        if places := _intersect_ranges(ranges):
             found.append(Query(chosen[0], places, keys | fixed))
     return found[::-1] if descending else found
 
@@ -84,7 +84,7 @@ def split_by_sort_key(
         if len(ranges) * len(queries) > _LISTED_KEYS_MAX:
             ranges = [KeyRange(ranges[0].prefix, ranges[0].start, ranges[-1].stop)]
         for listed in reversed(ranges) if reverse else ranges:
-            if places := _intersection([query.places, listed]):
+            if places := _intersect_ranges([query.places, listed]):
                 yield query._replace(places=places)
 
 
@@ -102,12 +102,12 @@ def _listed_ranges(
     return sorted(ranges)
 
 
-def _intersection(ranges: list[KeyRange]) -> KeyRange | None:
+def _intersect_ranges(ranges: list[KeyRange]) -> KeyRange | None:
     start, stop = max([one.start for one in ranges]), min([one.stop for one in ranges if one.stop], default=b"")
     return KeyRange(ranges[0].prefix, start, stop) if not stop or start < stop else None
 
 
-def directions(schema: KeySchema, where: Node | None, order: Sequence[tuple[str, bool]]) -> tuple[bool, bool]:
+def sort_directions(schema: KeySchema, where: Node | None, order: Sequence[tuple[str, bool]]) -> tuple[bool, bool]:
     """Return whether `ORDER BY` makes the partition keys descend, and whether it makes the sort keys descend.
 
     Raises `TableError` unless reading the keys in those directions gives the requested order.
@@ -140,7 +140,7 @@ def _sort_conditions(
     fixed: dict[str, KeyCondition] = {}
     for name, kind in schema.sort:
         own = [condition for attribute, condition in conditions if attribute == name]
-        _check_type(name, kind, [value for condition in own for value in condition.values])
+        _check_key_type(name, kind, [value for condition in own for value in condition.values])
         equality = next((condition for condition in own if condition.operator == "="), None)
         if equality is None:
             return fixed, [{name: condition} for condition in own[:2]]
@@ -161,7 +161,9 @@ def _possible_values(node: Node, name: str, given: dict[str, KeyCondition] | Non
         return [value for values in listed for value in values] if len(listed) == len(node.operands) else None
     for other, (_, (value,)) in (given or {}).items():
         allowed = _possible_values(node, other)
-        if allowed and not any(one.keys() == value.keys() and comparable(one) == comparable(value) for one in allowed):
+        if allowed and not any(
+            one.keys() == value.keys() and comparable_bytes(one) == comparable_bytes(value) for one in allowed
+        ):
             return []
     constants = [operand.value for operand in node.operands if isinstance(operand, Constant)]
     compared = node.operands if node.name == "=" else node.operands[:1] if node.name == "IN" else ()
@@ -181,11 +183,11 @@ def _as_key_condition(call: Call) -> tuple[str, KeyCondition]:
     """Return the attribute that a condition restricts, and the restriction. The name is "" if `call` is not a valid key
     condition."""
     try:
-        return key_condition(call)
+        return parse_key_condition(call)
     except TableError:
         return "", KeyCondition("", ())
 
 
-def _check_type(name: str, kind: str, values: Sequence[Value]) -> None:
+def _check_key_type(name: str, kind: str, values: Sequence[Value]) -> None:
     if any(kind not in value for value in values):
-        raise Mismatch(f"{_WRONG_TYPE}: Key {name}")
+        raise KeyMismatch(f"{_WRONG_KEY_TYPE_ERROR}: Key {name}")

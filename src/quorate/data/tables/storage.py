@@ -19,23 +19,23 @@ from quorate.data.tables.table import JSON_TYPE, Table
 from quorate.data.tables.values import Item
 from quorate.data.transactions.runner import atomically
 from quorate.dynamo.requests import GetResult
-from quorate.metadata.users import EVERYTHING
+from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
 
-ITEMS: Final = msgspec.json.Decoder(Item)
-TABLES: Final = msgspec.json.Decoder(Table)
+ITEM_DECODER: Final = msgspec.json.Decoder(Item)
+TABLE_DECODER: Final = msgspec.json.Decoder(Table)
 encode: Final = msgspec.json.Encoder().encode
-_DECODED_TOGETHER_BYTES: Final = 4 * LONG_JSON_BYTES
-_FOREIGN: Final = Failure(
+_DECODED_BYTES_PER_STEP: Final = 4 * LONG_JSON_BYTES
+_NON_TABLE_KEY_IN_BUCKET: Final = Failure(
     "unavailable", "a key in the table's bucket was not written through DynamoDB's API. Delete that key"
 )
 _SLICE_BYTES: Final = 64 * KIB
 """How much JSON `estimate_json_size` scans in one step."""
-_OBJECT_BYTES: Final = 184
-_ARRAY_BYTES: Final = 64
-_VALUE_BYTES: Final = 60
+_DECODED_OBJECT_BYTES: Final = 184
+_DECODED_ARRAY_BYTES: Final = 64
+_DECODED_VALUE_BYTES: Final = 60
 """The three constants above are CPython's memory for a small dict, an empty list, and a short string in a container."""
 
 
@@ -64,7 +64,10 @@ def estimate_json_size(text: bytes) -> Divided[JsonSize]:
         commas += outside.count(b",")
         objects += outside.count(b"{")
         arrays += outside.count(b"[")
-    return JsonSize(commas + 1, len(text) + _VALUE_BYTES * commas + _OBJECT_BYTES * objects + _ARRAY_BYTES * arrays)
+    return JsonSize(
+        commas + 1,
+        len(text) + _DECODED_VALUE_BYTES * commas + _DECODED_OBJECT_BYTES * objects + _DECODED_ARRAY_BYTES * arrays,
+    )
 
 
 def decoded(found: GetResult, decoder: msgspec.json.Decoder[T]) -> T | None:
@@ -74,7 +77,7 @@ def decoded(found: GetResult, decoder: msgspec.json.Decoder[T]) -> T | None:
     try:
         return decoder.decode(found.siblings[-1].value)
     except (IndexError, ValueError, RecursionError):
-        raise Failed(_FOREIGN) from None
+        raise Failed(_NON_TABLE_KEY_IN_BUCKET) from None
 
 
 async def load(session: Session, key: Key, decoder: msgspec.json.Decoder[T]) -> T | None:
@@ -113,12 +116,12 @@ class UndecodedItems:
     async def decode_next(self) -> list[Item]:
         """Decode the next few items. If that is a long step, other requests run first."""
         taken, size = [], 0
-        while self.results and size <= _DECODED_TOGETHER_BYTES:
+        while self.results and size <= _DECODED_BYTES_PER_STEP:
             taken.append(self.results.popleft())
             size += json_bytes(taken[-1])
-        if size > _DECODED_TOGETHER_BYTES:
+        if size > _DECODED_BYTES_PER_STEP:
             await self._session.database.long_steps.wait()
-        return [item for found in taken if (item := decoded(found, ITEMS))]
+        return [item for found in taken if (item := decoded(found, ITEM_DECODER))]
 
 
 async def store(session: Session, key: Key, document: object, ttl_ms: int = 0) -> None:
@@ -132,7 +135,7 @@ async def store(session: Session, key: Key, document: object, ttl_ms: int = 0) -
 def privileged_session(session: Session) -> Session:
     """Return a session with all rights, for internal keys that the user's rights need not cover."""
     forked = session.fork()
-    forked.account = EVERYTHING
+    forked.account = ADMIN_ACCOUNT
     return forked
 
 

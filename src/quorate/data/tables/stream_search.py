@@ -22,7 +22,7 @@ from quorate.data.tables import limits, streams
 from quorate.data.tables.table import Table
 
 _PAGES_PER_STEP: Final = 16
-_ENTRY_BYTES: Final = 120
+_CACHED_PAGE_OVERHEAD_BYTES: Final = 120
 """The memory that a remembered page takes, without its hashes."""
 
 
@@ -30,42 +30,44 @@ class StreamSearch:
     """Searches streams, and caches the key hashes of their pages. Each node has one."""
 
     def __init__(self) -> None:
-        self._hashes: dict[tuple[str, Key], dict[int, bytes]] = {}
+        self._key_hashes_by_shard: dict[tuple[str, Key], dict[int, bytes]] = {}
         """(table id, head of the shard) → number of a full page → the concatenated hashes of its keys."""
         self._cached_bytes = 0
-        self._used_ms = 0.0
+        self._last_used_ms = 0.0
         self._locks = KeyLocks()
         """Lets only one search of a shard run at a time, so that two do not read the same pages."""
 
     def forget_if_idle(self, monotonic_ms: float) -> None:
-        if monotonic_ms - self._used_ms > limits.TOKEN_TTL_MS:
-            self._hashes, self._cached_bytes = {}, 0
+        if monotonic_ms - self._last_used_ms > limits.TOKEN_TTL_MS:
+            self._key_hashes_by_shard, self._cached_bytes = {}, 0
 
     async def latest(
         self, session: Session, table: Table, head: Key, key: Key, first_page: int
     ) -> tuple[streams.Record | None, int]:
         """Find the item's latest record in the pages from `first_page` on. Also returns the head's page number."""
-        number, records = await streams.head_records(session, head)
+        number, records = await streams.read_head_records(session, head)
         found, end = streams.latest_of(table, key, records), number
         while found is None and end > first_page:
             pages = range(max(first_page, end - _PAGES_PER_STEP), end)
             await session.pause()
             await steps.Wait[None](partial(self._locks.acquire, [head]))
             try:
-                found, end = await self._search(session, table, head, key, pages), pages.start
+                found, end = await self._search_pages(session, table, head, key, pages), pages.start
             finally:
                 self._locks.release([head])
         return found, number
 
-    async def _search(self, session: Session, table: Table, head: Key, key: Key, pages: range) -> streams.Record | None:
-        self._used_ms = session.database.clock.monotonic_ms()
-        known, wanted = self._hashes.setdefault((table.id, head), {}), xxh32_digest(key[1])
+    async def _search_pages(
+        self, session: Session, table: Table, head: Key, key: Key, pages: range
+    ) -> streams.Record | None:
+        self._last_used_ms = session.database.clock.monotonic_ms()
+        known, wanted = self._key_hashes_by_shard.setdefault((table.id, head), {}), xxh32_digest(key[1])
 
         async def read(number: int) -> streams.Record | None:
             records = await streams.page_records(session, head, number)
             if number not in known and self._cached_bytes < limits.STREAM_HASHES_BYTES_MAX:
                 known[number] = b"".join({xxh32_digest(table.key_of(one.keys)[1]): None for one in records})
-                self._cached_bytes += _ENTRY_BYTES + len(known[number])
+                self._cached_bytes += _CACHED_PAGE_OVERHEAD_BYTES + len(known[number])
             return streams.latest_of(table, key, records) if wanted in known.get(number, wanted) else None
 
         candidates = [number for number in reversed(pages) if wanted in known.get(number, wanted)]

@@ -78,15 +78,15 @@ class Page(msgspec.Struct):
     """Set in the head when the table is being deleted. The shard then refuses further records."""
 
 
-_PAGES: Final = msgspec.json.Decoder(Page)
-_RECORDS: Final = msgspec.json.Decoder(Record)
+_PAGE_DECODER: Final = msgspec.json.Decoder(Page)
+_RECORD_DECODER: Final = msgspec.json.Decoder(Record)
 
 
 def head_key(table: Table, stream: Stream, shard: int) -> Key:
     return table.bucket, b"s%d.%d" % (stream.created_ms, shard)
 
 
-def head_for(table: Table, item: Item) -> Key | None:
+def head_key_for_item(table: Table, item: Item) -> Key | None:
     """The head of the shard that records this item's changes, or None if the table has no enabled stream."""
     if table.stream is None:
         return None
@@ -101,10 +101,10 @@ def _page_key(head: Key, number: int) -> Key:
 
 
 async def _load_page(session: Session, head: Key, number: int) -> Page | None:
-    return decoded(await session.get(_page_key(head, number)), _PAGES)
+    return decoded(await session.get(_page_key(head, number)), _PAGE_DECODER)
 
 
-def record_of(table: Table, old: Item | None, new: Item | None, now_ms: int, expired: bool) -> Record:
+def make_change_record(table: Table, old: Item | None, new: Item | None, now_ms: int, expired: bool) -> Record:
     assert table.stream is not None, "only a table with a stream has records"
     event, view = "INSERT" if old is None else "REMOVE" if new is None else "MODIFY", table.stream.view
     keys = table.key_attributes(old or new or {})
@@ -114,7 +114,7 @@ def record_of(table: Table, old: Item | None, new: Item | None, now_ms: int, exp
 
 async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
     """Add records to a shard, inside a transaction. Raises `TableError` if the table is being deleted."""
-    page, full = await load(inside, head, _PAGES) or Page(), []
+    page, full = await load(inside, head, _PAGE_DECODER) or Page(), []
     if page.closed is True:
         raise not_found()
     for record in records:
@@ -128,7 +128,7 @@ async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
     if full and workspace.lacks([_page_key(head, one.number) for one in full]):
         # The batch of transactions will run again once these page keys are read. Its later transactions may fill more
         # pages, so request twice as many keys.
-        filled = page.number - (decoded(workspace.reads[head], _PAGES) or Page()).number
+        filled = page.number - (decoded(workspace.reads[head], _PAGE_DECODER) or Page()).number
         workspace.lacks([_page_key(head, page.number + ahead) for ahead in range(filled - 1)])
     for one in full:
         await store(inside, _page_key(head, one.number), one, limits.STREAM_RETENTION_MS)
@@ -137,7 +137,7 @@ async def append(inside: Session, head: Key, records: Sequence[Record]) -> None:
 
 async def close(inside: Session, head: Key) -> Page:
     """Stop further records in a shard, inside a transaction. Returns its final head."""
-    page = await load(inside, head, _PAGES) or Page()
+    page = await load(inside, head, _PAGE_DECODER) or Page()
     if page.closed is not True:
         page.closed = True
         await store(inside, head, page)
@@ -152,32 +152,32 @@ async def copy_page(session: Session, head: Key, copy: Key, number: int) -> None
         await store(session, _page_key(copy, number), page, max(1, left_ms))
 
 
-async def end_of(session: Session, head: Key) -> int:
+async def read_end_position(session: Session, head: Key) -> int:
     """The position after the latest record."""
-    page = await load(session, head, _PAGES) or Page()
+    page = await load(session, head, _PAGE_DECODER) or Page()
     return page.number * PAGE_POSITIONS + len(page.records)
 
 
-async def head_records(session: Session, head: Key) -> tuple[int, list[Record]]:
+async def read_head_records(session: Session, head: Key) -> tuple[int, list[Record]]:
     """The page number of a shard's head, and the records in it."""
-    page = await load(session, head, _PAGES) or Page()
-    return page.number, [_RECORDS.decode(raw) for raw in page.records]
+    page = await load(session, head, _PAGE_DECODER) or Page()
+    return page.number, [_RECORD_DECODER.decode(raw) for raw in page.records]
 
 
 async def page_records(session: Session, head: Key, number: int) -> list[Record]:
     """The records in a full page. An expired page has none."""
     page = await _load_page(session, head, number) or Page()
-    return [_RECORDS.decode(raw) for raw in page.records]
+    return [_RECORD_DECODER.decode(raw) for raw in page.records]
 
 
 def latest_of(table: Table, key: Key, records: Sequence[Record]) -> Record | None:
     return next((record for record in reversed(records) if table.key_of(record.keys) == key), None)
 
 
-async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:
+async def find_position_at(session: Session, head: Key, at_ms: int = 0) -> int:
     """The position of the first record that has not expired, and is not older than `at_ms`."""
     at_ms = max(at_ms, session.now_ms() - limits.STREAM_RETENTION_MS)
-    found, low = await load(session, head, _PAGES) or Page(), 0
+    found, low = await load(session, head, _PAGE_DECODER) or Page(), 0
     while low < found.number:
         middle = (low + found.number) // 2
         page = await _load_page(session, head, middle)
@@ -185,13 +185,13 @@ async def position_at(session: Session, head: Key, at_ms: int = 0) -> int:
             low = middle + 1
         else:
             found = page
-    return found.number * PAGE_POSITIONS + sum([_RECORDS.decode(raw).at_ms < at_ms for raw in found.records])
+    return found.number * PAGE_POSITIONS + sum([_RECORD_DECODER.decode(raw).at_ms < at_ms for raw in found.records])
 
 
 async def read(session: Session, head: Key, position: int, limit: int) -> tuple[list[tuple[int, Record]], int]:
     """Read records from `position` on. Returns them with their positions, and the position at which to continue. Raises
     `TableError` if they have expired."""
-    latest = await load(session, head, _PAGES) or Page()
+    latest = await load(session, head, _PAGE_DECODER) or Page()
     found: list[tuple[int, Record]] = []
     size = 0
     for number in range(position // PAGE_POSITIONS, latest.number + 1):
@@ -204,7 +204,7 @@ async def read(session: Session, head: Key, position: int, limit: int) -> tuple[
         for raw in page.records[position % PAGE_POSITIONS :]:
             if len(found) == limit or (found and size + len(raw) > limits.PAGE_BYTES_MAX):
                 return found, position
-            found.append((position, _RECORDS.decode(raw)))
+            found.append((position, _RECORD_DECODER.decode(raw)))
             position, size = position + 1, size + len(raw)
         if page is not latest:
             position = (number + 1) * PAGE_POSITIONS

@@ -22,24 +22,24 @@ from xxhash import xxh3_64_hexdigest, xxh3_128_hexdigest
 
 from quorate.base.limits import BUCKET_NAME_BYTES_MAX
 from quorate.data.tables import limits
-from quorate.data.tables.errors import INVALID_PARAMETER, IndexMismatch, Mismatch, invalid, invalid_parameter
+from quorate.data.tables.errors import INVALID_PARAMETER, IndexMismatch, KeyMismatch, invalid, invalid_parameter
 from quorate.data.tables.values import ITEM_TOO_LARGE, Item, Value, item_size, kind_of, value_size
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.values.indexes.item_keys import sortable_bytes
 from quorate.values.intent_types import KeyName
 
 DESCRIPTION_KEY: Final = b"table"
-CREATING_UNTIL: Final = "CreatingUntilMs"
+CREATING_UNTIL_SETTING: Final = "CreatingUntilMs"
 """The name of the setting that marks a newly added index. Its value is the Unix time by which all nodes know the index.
 
 `upkeep` removes it when all replicas have built the index.
 """
 JSON_TYPE: Final = "application/json"
 SORT_SEPARATOR: Final = b"/"
-KEY_MISMATCH: Final = "The provided key element does not match the schema"
-_NOT_VALID: Final = "One or more parameter values are not valid. "
+KEY_MISMATCH_ERROR: Final = "The provided key element does not match the schema"
+_NOT_VALID_PREFIX: Final = "One or more parameter values are not valid. "
 _NAME_HASH_LENGTH: Final = 20
-_SHORT_KEY: Final = limits.SORT_KEY_BYTES_MAX // 4
+_SHORT_KEY_CHARACTERS: Final = limits.SORT_KEY_BYTES_MAX // 4
 """A string of up to this many characters fits into any key, even at four bytes per character."""
 
 
@@ -175,16 +175,16 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     def check_key(self, key: Item) -> None:
         for name, kind in self.key_schema:
             if kind not in key.get(name, ()) or len(key) != len(self.key_schema):
-                raise Mismatch(KEY_MISMATCH)
+                raise KeyMismatch(KEY_MISMATCH_ERROR)
         self._check_key_values(key)
 
     def check_item(self, item: Item) -> None:
         for name, kind in self.key_schema:
             if name not in item:
-                raise Mismatch(f"{INVALID_PARAMETER}Missing the key {name} in the item")
+                raise KeyMismatch(f"{INVALID_PARAMETER}Missing the key {name} in the item")
             if kind not in item[name]:
                 types = f"expected: {kind} actual: {kind_of(item[name])}"
-                raise Mismatch(f"{INVALID_PARAMETER}Type mismatch for key {name} {types}")
+                raise KeyMismatch(f"{INVALID_PARAMETER}Type mismatch for key {name} {types}")
         self._check_key_values(item)
         self.check_index_keys(item)
         if self.indexes and self.overflows_local_index(item):
@@ -199,7 +199,7 @@ class Table(msgspec.Struct, frozen=True, omit_defaults=True, dict=True):
     def _check_key_values(self, item: Item) -> None:
         for attribute in self.key_schema:
             value = item[attribute.name]
-            if not 0 < len(value[attribute.kind]) <= _SHORT_KEY:
+            if not 0 < len(value[attribute.kind]) <= _SHORT_KEY_CHARACTERS:
                 check_key_value(attribute, value, attribute in self.schema.partition)
 
 
@@ -207,7 +207,7 @@ def _has_valid_index_key(item: Item, attribute: Attribute, schema: KeySchema) ->
     """True if the item has a valid value for this key of an index. An item written before the index was created may
     have an invalid value."""
     text = item.get(attribute.name, {}).get(attribute.kind, "")
-    if len(text) <= _SHORT_KEY:
+    if len(text) <= _SHORT_KEY_CHARACTERS:
         return bool(text)
     most = limits.PARTITION_KEY_BYTES_MAX if attribute in schema.partition else limits.SORT_KEY_BYTES_MAX
     return value_size(item[attribute.name]) <= most
@@ -226,7 +226,7 @@ def check_size(item: Item) -> None:
 def check_key_value(attribute: Attribute, value: Value, is_partition_key: bool) -> None:
     size = value_size(value)
     if not size:
-        raise invalid(f"{_NOT_VALID}{_empty(attribute)} Key: {attribute.name}")
+        raise invalid(f"{_NOT_VALID_PREFIX}{_empty_key_message(attribute)} Key: {attribute.name}")
     if is_partition_key and size > limits.PARTITION_KEY_BYTES_MAX:
         raise invalid_parameter("Size of hashkey has exceeded the maximum size limit of2048 bytes")
     if not is_partition_key and size > limits.SORT_KEY_BYTES_MAX:
@@ -241,16 +241,18 @@ def _check_index_key(index: Index, attribute: Attribute, value: Value, by_update
     size = value_size(value)
     if not size and by_update:
         attempt = "The update expression attempted to update a secondary index key to a value that is not supported."
-        raise invalid(f"{_NOT_VALID}{attempt} {_empty(attribute)}")
+        raise invalid(f"{_NOT_VALID_PREFIX}{attempt} {_empty_key_message(attribute)}")
     if not size:
         refusal = "A value specified for a secondary index key is not supported."
-        raise invalid(f"{_NOT_VALID}{refusal} {_empty(attribute)} IndexName: {index.name}, IndexKey: {name}")
+        raise invalid(
+            f"{_NOT_VALID_PREFIX}{refusal} {_empty_key_message(attribute)} IndexName: {index.name}, IndexKey: {name}"
+        )
     most = limits.PARTITION_KEY_BYTES_MAX if attribute in index.schema.partition else limits.SORT_KEY_BYTES_MAX
     if size > most:
         sizes = f"Actual Size: {size} bytes Max Size: {most} bytes"
         raise invalid_parameter(f"Size limit exceeded for Index Key {name} {sizes} IndexName: {index.name}")
 
 
-def _empty(attribute: Attribute) -> str:
+def _empty_key_message(attribute: Attribute) -> str:
     kind = "string" if attribute.kind == "S" else "binary"
     return f"The AttributeValue for a key attribute cannot contain an empty {kind} value."

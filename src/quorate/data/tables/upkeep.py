@@ -26,18 +26,18 @@ from quorate.data.session import Session
 from quorate.data.tables import indexes, late_writes, limits, reads, writes
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError
-from quorate.data.tables.expressions.evaluation import holds
+from quorate.data.tables.expressions.evaluation import is_condition_met
 from quorate.data.tables.expressions.syntax import Call, Constant, Path
-from quorate.data.tables.table import CREATING_UNTIL, Index, Table
+from quorate.data.tables.table import CREATING_UNTIL_SETTING, Index, Table
 from quorate.data.tables.values import Item, item_size
 from quorate.interface.store import Store
 
-_REST_FACTOR: Final = 9
+_SCAN_PAUSE_FACTOR: Final = 9
 """Throttles table scans: the pause after a step is the step's duration, times this factor, times the number of scans in
 progress."""
-_SHARED_REST_MS_MAX: Final = 500
+_FINAL_PAUSE_MS_MAX: Final = 500
 """The longest pause at the end of a table scan. It is capped because it delays the work on all other tables."""
-_INTERVAL_MS: Final = 5_000
+_PASS_INTERVAL_MS: Final = 5_000
 """The time from the end of one pass over a table to the start of the next."""
 _ABSENT_MS_PER_BUCKET: Final = 50
 """The interval for rechecking the bucket of a deleted table grows by this much for each bucket that the node
@@ -57,7 +57,7 @@ class _TablePass(NamedTuple):
     """The totals so far, as in `Table.counts`. It is None if this pass does not count."""
 
 
-class Upkeep:
+class TableUpkeep:
     """One node's background work on tables."""
 
     def __init__(self, node: Store, database: Database, catalog: Catalog) -> None:
@@ -66,7 +66,7 @@ class Upkeep:
         self._catalog = catalog
         self._due_ms: dict[bytes, float] = {}
         """The monotonic time of the next step, for each bucket that this node works on."""
-        self._passes: dict[bytes, _TablePass] = {}
+        self._passes_by_bucket: dict[bytes, _TablePass] = {}
         self._failures: dict[bytes, str] = {}
         """Why the last step failed, by bucket. Replicas that are down are the usual cause, so this is not logged as
         an error.
@@ -75,21 +75,21 @@ class Upkeep:
     def progress(self) -> str:
         if self._failures:
             return f"tables waiting: {len(self._failures):,} ({min(self._failures.values())})"
-        return f"tables being scanned: {len(self._passes):,}"
+        return f"tables being scanned: {len(self._passes_by_bucket):,}"
 
     async def round(self) -> None:
         """Work on the tables that are due, for a few seconds at most. The next round continues unfinished passes."""
         clock = self._database.clock
         await late_writes.resolve_in_doubt(self._database, self._catalog)
         self._catalog.stream_search.forget_if_idle(clock.monotonic_ms())
-        ends_ms = clock.monotonic_ms() + _INTERVAL_MS
-        while clock.monotonic_ms() < ends_ms and ((due := self._due_buckets()) or self._passes):
+        ends_ms = clock.monotonic_ms() + _PASS_INTERVAL_MS
+        while clock.monotonic_ms() < ends_ms and ((due := self._due_buckets()) or self._passes_by_bucket):
             if not due:
                 await Session(self._database).pause(max(1, min(ends_ms, *self._due_ms.values()) - clock.monotonic_ms()))
             for bucket in due:
                 session = Session(self._database)
-                outcome = await session.outcome(self._step(session, bucket))
-                wait_ms = _INTERVAL_MS if isinstance(outcome, Failure) else outcome
+                outcome = await session.outcome(self._work_on_table(session, bucket))
+                wait_ms = _PASS_INTERVAL_MS if isinstance(outcome, Failure) else outcome
                 if isinstance(outcome, Failure):
                     self._failures[bucket] = outcome.message
                 else:
@@ -103,52 +103,60 @@ class Upkeep:
         buckets = self._catalog.buckets() if members and node.serves else []
         mine = [one for one in buckets if members[xxh3_64_intdigest(one) % len(members)] == node.self_number()]
         self._due_ms = {bucket: self._due_ms.get(bucket, 0) for bucket in mine}
-        self._passes = {bucket: one for bucket, one in self._passes.items() if bucket in self._due_ms}
+        self._passes_by_bucket = {
+            bucket: one for bucket, one in self._passes_by_bucket.items() if bucket in self._due_ms
+        }
         self._failures = {bucket: why for bucket, why in self._failures.items() if bucket in self._due_ms}
         return [bucket for bucket, due_ms in self._due_ms.items() if due_ms <= now_ms]
 
-    async def _step(self, session: Session, bucket: bytes) -> float:
+    async def _work_on_table(self, session: Session, bucket: bytes) -> float:
         """Do a bounded amount of work on a table, and return the milliseconds until its next step."""
-        running = self._passes.pop(bucket, None)
+        running = self._passes_by_bucket.pop(bucket, None)
         if running is None:
             table = await self._catalog.read(session, bucket)
-            await indexes.declare(self._node, bucket, None if table is None or table.deleting else table)
+            await indexes.declare_indexes(self._node, bucket, None if table is None or table.deleting else table)
             if table is None or table.deleting:
                 is_gone = table is None or await self._catalog.drop(session, bucket, _ARCHIVE_STEP_MS)
                 absent_ms = min(_ABSENT_MS_PER_BUCKET * len(self._due_ms), _ABSENT_INTERVAL_MS_MAX)
-                return max(_INTERVAL_MS, absent_ms) if is_gone else 0
+                return max(_PASS_INTERVAL_MS, absent_ms) if is_gone else 0
             await self._activate_indexes(session, table)
             counts = session.now_ms() - (table.counted_ms or table.created_ms) >= _count_interval_ms(table)
             if not counts and not table.ttl_attribute:
-                return _INTERVAL_MS
-            expired = None if counts else indexes.expiring_items(session, self._node, table, *_expired_times(session))
+                return _PASS_INTERVAL_MS
+            expired = (
+                None if counts else indexes.expiring_items(session, self._node, table, *_expired_ttl_range(session))
+            )
             running = _TablePass(table, expired or reads.scan(session, table), session.now_ms(), {} if counts else None)
-        has_more, busy_ms = await self._advance(session, running)
+        has_more, busy_ms = await self._advance_pass(session, running)
         if has_more:
-            self._passes[bucket] = running
-            return _REST_FACTOR * busy_ms * len(self._passes)
-        await session.pause(min(_REST_FACTOR * busy_ms, _SHARED_REST_MS_MAX))
+            self._passes_by_bucket[bucket] = running
+            return _SCAN_PAUSE_FACTOR * busy_ms * len(self._passes_by_bucket)
+        await session.pause(min(_SCAN_PAUSE_FACTOR * busy_ms, _FINAL_PAUSE_MS_MAX))
         if running.counts is not None:
             counted = partial(replace, counts=running.counts, counted_ms=running.began_ms)
-            await self._change(session, running.table, counted)
-        return _INTERVAL_MS
+            await self._change_description(session, running.table, counted)
+        return _PASS_INTERVAL_MS
 
     async def _activate_indexes(self, session: Session, table: Table) -> None:
         """Record which added indexes are built, so that they stay active when a new node begins to build them."""
         creating = await indexes.indexes_being_created(session, self._node, table)
-        built = [index for index in table.indexes if CREATING_UNTIL in index.settings and index.name not in creating]
+        built = [
+            index for index in table.indexes if CREATING_UNTIL_SETTING in index.settings and index.name not in creating
+        ]
 
         def activated(index: Index) -> Index:
-            settings = {name: value for name, value in index.settings.items() if name != CREATING_UNTIL}
+            settings = {name: value for name, value in index.settings.items() if name != CREATING_UNTIL_SETTING}
             return replace(index, settings=settings) if index in built else index
 
         if built:
-            await self._change(session, table, lambda now: replace(now, indexes=tuple(map(activated, now.indexes))))
+            await self._change_description(
+                session, table, lambda now: replace(now, indexes=tuple(map(activated, now.indexes)))
+            )
 
-    async def _change(self, session: Session, table: Table, change: Callable[[Table], Table]) -> None:
+    async def _change_description(self, session: Session, table: Table, change: Callable[[Table], Table]) -> None:
         await self._catalog.change(session, table.name, lambda now: change(now) if now.id == table.id else now)
 
-    async def _advance(self, session: Session, running: _TablePass) -> tuple[bool, float]:
+    async def _advance_pass(self, session: Session, running: _TablePass) -> tuple[bool, float]:
         """Count and expire about a page of items. Returns whether the pass continues, and the time spent reading."""
         clock, (table, source, _, counts) = self._database.clock, running
         busy_ms, read = 0.0, 0
@@ -173,7 +181,7 @@ class Upkeep:
 
     async def _expire(self, session: Session, table: Table, items: list[Item]) -> None:
         """Delete those of `items` whose TTL has passed."""
-        bounds = [Constant({"N": str(bound)}) for bound in _expired_times(session)]
+        bounds = [Constant({"N": str(bound)}) for bound in _expired_ttl_range(session)]
         is_expired = Call("BETWEEN", (Path((table.ttl_attribute,)), *bounds))
 
         async def expire(item: Item) -> None:
@@ -182,10 +190,10 @@ class Upkeep:
                 await writes.write_one(session, self._catalog, write, needs_old=True)
                 self._node.count("dynamodb_expired_items")
 
-        await for_each(session, [item for item in items if holds(is_expired, item)], expire)
+        await for_each(session, [item for item in items if is_condition_met(is_expired, item)], expire)
 
 
-def _expired_times(session: Session) -> tuple[int, int]:
+def _expired_ttl_range(session: Session) -> tuple[int, int]:
     """Return the range of TTL attribute values, in Unix seconds, for which an item counts as expired."""
     now_s = session.now_ms() // 1000
     return now_s - limits.EXPIRED_MS_MAX // 1000, now_s - 1

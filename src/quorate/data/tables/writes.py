@@ -16,11 +16,11 @@ from quorate.data.session import Failed, Session
 from quorate.data.tables import late_writes, limits, streams
 from quorate.data.tables.catalog import Catalog
 from quorate.data.tables.errors import TableError, invalid, not_found
-from quorate.data.tables.expressions.evaluation import holds, holds_in_steps
+from quorate.data.tables.expressions.evaluation import evaluate_in_steps, is_condition_met
 from quorate.data.tables.expressions.syntax import Action, Node
-from quorate.data.tables.expressions.updates import TOO_LARGE, apply_actions
+from quorate.data.tables.expressions.updates import UPDATE_TOO_LARGE_ERROR, apply_actions
 from quorate.data.tables.storage import (
-    ITEMS,
+    ITEM_DECODER,
     decoded,
     estimate_json_size,
     json_bytes,
@@ -37,12 +37,12 @@ PUT, UPDATE, DELETE_ITEM, CHECK, EXPIRE = range(5)
 CONDITION_FAILED: Final = "ConditionalCheckFailedException"
 TRANSACTION_TOO_LARGE: Final = "Transaction request cannot be larger than 4 MB"
 DUPLICATE_ITEM: Final = "DuplicateItemException"
-_REASON_CODES: Final = {
+_REASON_CODE_BY_ERROR: Final = {
     CONDITION_FAILED: "ConditionalCheckFailed",
     DUPLICATE_ITEM: "DuplicateItem",
     "ResourceNotFoundException": "ResourceNotFound",
 }
-_ATTEMPTS: Final = 3
+_WRITE_ATTEMPTS_MAX: Final = 3
 _ITEMS_THAT_FIT: Final = limits.TRANSACTION_BYTES_MAX // limits.ITEM_BYTES_MAX
 """A transaction with at most this many items is always within its size limit, so its items need not be measured."""
 
@@ -77,7 +77,7 @@ class Written(NamedTuple):
     new: Item | None
 
 
-class Guard(Protocol):
+class RepeatGuard(Protocol):
     """An extra key in a transaction, which prevents the transaction from being applied twice."""
 
     @property
@@ -90,7 +90,7 @@ class Guard(Protocol):
         """Record that the writes were applied, as part of the same transaction."""
 
 
-class Cancelled(TableError):
+class TransactionCancelled(TableError):
     """A transaction has written nothing. `errors` has the reason for each of its items, or None."""
 
     def __init__(self, errors: Sequence[TableError | None]) -> None:
@@ -101,7 +101,7 @@ class Cancelled(TableError):
         self.errors = errors
 
 
-class _OldDescription(TableError):
+class _DescriptionOutdated(TableError):
     """Raised if a table's cached description is too old to write with."""
 
     def __init__(self) -> None:
@@ -112,7 +112,7 @@ def reason_of(error: TableError | None) -> dict[str, Any]:
     """The outcome of one item, as a transaction or a batch of statements reports it."""
     if error is None:
         return {"Code": "None"}
-    return {"Code": _REASON_CODES.get(error.kind, "ValidationError"), "Message": str(error), **error.fields}
+    return {"Code": _REASON_CODE_BY_ERROR.get(error.kind, "ValidationError"), "Message": str(error), **error.fields}
 
 
 async def write_one(session: Session, catalog: Catalog, write: Write, needs_old: bool) -> Written:
@@ -126,7 +126,7 @@ async def write_one(session: Session, catalog: Catalog, write: Write, needs_old:
             if clock.monotonic_ms() >= until_ms:
                 await late_writes.record_if_missed(session, catalog, write.table, write.item, written)
         except Failed as error:
-            _note_failure(session, catalog, [write], error)
+            _note_writes_in_doubt(session, catalog, [write], error)
             raise
         return written
     results = await write_guarded(session, catalog, write, None)
@@ -134,35 +134,37 @@ async def write_one(session: Session, catalog: Catalog, write: Write, needs_old:
     return results[0]
 
 
-async def write_guarded(session: Session, catalog: Catalog, write: Write, guard: Guard | None) -> list[Written] | None:
+async def write_guarded(
+    session: Session, catalog: Catalog, write: Write, guard: RepeatGuard | None
+) -> list[Written] | None:
     """Apply one write as a transaction, or return None if `guard` stops it. Raises the item's own error instead of
-    `Cancelled`."""
+    `TransactionCancelled`."""
     try:
         return await write_all(session, catalog, [write], guard)
-    except Cancelled as cancelled:
+    except TransactionCancelled as cancelled:
         raise cancelled.errors[0] or cancelled from None
 
 
 async def write_all(
-    session: Session, catalog: Catalog, writes: Sequence[Write], guard: Guard | None = None
+    session: Session, catalog: Catalog, writes: Sequence[Write], guard: RepeatGuard | None = None
 ) -> list[Written] | None:
     """Apply all writes or none. They must be of different items. Returns None if the guard has stopped them. Raises
     `TableError`."""
     session.resolve_ms = limits.RESOLVE_MS
-    for _ in range(_ATTEMPTS):
+    for _ in range(_WRITE_ATTEMPTS_MAX):
         try:
             return await _Transaction(catalog, writes, guard).run(session)
-        except _OldDescription:
+        except _DescriptionOutdated:
             writes = [await _with_current_table(session, catalog, write) for write in writes]
         except Failed as error:
-            _note_failure(session, catalog, writes, error)
+            _note_writes_in_doubt(session, catalog, writes, error)
             raise
     raise Failed(
         Failure("overloaded", "not done: the request waited too long behind other requests for its items; try again")
     )
 
 
-def _note_failure(session: Session, catalog: Catalog, writes: Sequence[Write], error: Failed) -> None:
+def _note_writes_in_doubt(session: Session, catalog: Catalog, writes: Sequence[Write], error: Failed) -> None:
     for write in writes if session.has_written or error.failure.kind == "unknown" else ():
         if write.kind != CHECK:
             late_writes.note_in_doubt(catalog, write.table, write.item)
@@ -176,12 +178,14 @@ async def _with_current_table(session: Session, catalog: Catalog, write: Write) 
 
 
 class _Transaction:
-    def __init__(self, catalog: Catalog, writes: Sequence[Write], guard: Guard | None) -> None:
+    def __init__(self, catalog: Catalog, writes: Sequence[Write], guard: RepeatGuard | None) -> None:
         self._catalog = catalog
         self._writes = writes
         self._guard = guard
         self._item_keys = [write.key for write in writes]
-        self._heads = [None if write.kind == CHECK else streams.head_for(write.table, write.item) for write in writes]
+        self._stream_head_keys = [
+            None if write.kind == CHECK else streams.head_key_for_item(write.table, write.item) for write in writes
+        ]
         self._keys = sorted(self._item_keys) + ([] if guard is None else [guard.key])
         self._current_until_ms = 0.0
         """The time until which the table descriptions used by the latest run are known to be current."""
@@ -193,23 +197,25 @@ class _Transaction:
     async def run(self, session: Session) -> list[Written] | None:
         # Transactions that declare the same keys share a commit. So if there is a stream, declare only the stream's
         # keys, which writers of different items have in common.
-        heads = sorted({head for head in self._heads if head is not None})
+        heads = sorted({head for head in self._stream_head_keys if head is not None})
         try:
-            results = await transact(session, heads or self._keys, self._body)
-        except Cancelled:
+            results = await transact(session, heads or self._keys, self._run_body)
+        except TransactionCancelled:
             if self._looks_done:  # The condition may fail only because the first attempt was applied.
-                await self._record_all_late(session, None)
+                await self._add_missed_stream_records(session, None)
             raise
-        await self._record_all_late(session, results)
+        await self._add_missed_stream_records(session, results)
         return results
 
-    async def _record_all_late(self, session: Session, results: list[Written] | None) -> None:
+    async def _add_missed_stream_records(self, session: Session, results: list[Written] | None) -> None:
         is_late = session.database.clock.monotonic_ms() >= self._current_until_ms
         for at, write in enumerate(self._writes):
             if write.kind != CHECK:
-                await self._record_late(session, write, None if results is None else results[at], is_late)
+                await self._add_missed_stream_record(session, write, None if results is None else results[at], is_late)
 
-    async def _record_late(self, session: Session, write: Write, written: Written | None, is_late: bool) -> None:
+    async def _add_missed_stream_record(
+        self, session: Session, write: Write, written: Written | None, is_late: bool
+    ) -> None:
         """Add the record that a newly enabled stream may lack. `written` is None if an earlier attempt was applied."""
         table = write.table
         is_repeat = written is None or (write.is_retry and written.old == written.new)
@@ -220,21 +226,21 @@ class _Transaction:
         elif is_late and written is not None and written.old != written.new:
             await late_writes.record_if_missed(session, self._catalog, table, write.item, written)
 
-    async def _body(self, inside: Session) -> list[Written] | None:
+    async def _run_body(self, inside: Session) -> list[Written] | None:
         assert inside.workspace is not None, "this is a transaction"
         if inside.workspace.lacks(self._keys):
             return None  # The runner reads the missing keys, and runs the body again.
         self._current_until_ms = min([self._catalog.current_until_ms(write.table) for write in self._writes])
         if inside.database.clock.monotonic_ms() >= self._current_until_ms:
-            raise _OldDescription
+            raise _DescriptionOutdated
         guarding = privileged_session(inside)
         if self._guard is not None and await self._guard.prevents_writes(guarding):
             return None
-        results = await self._decide(inside)
+        results = await self._compute_new_items(inside)
         records: dict[Key, list[streams.Record]] = {}
-        for write, head, (old, new) in zip(self._writes, self._heads, results, strict=True):
+        for write, head, (old, new) in zip(self._writes, self._stream_head_keys, results, strict=True):
             if old != new and head is not None:
-                record = streams.record_of(write.table, old, new, inside.now_ms(), write.kind == EXPIRE)
+                record = streams.make_change_record(write.table, old, new, inside.now_ms(), write.kind == EXPIRE)
                 records.setdefault(head, []).append(record)
         if len(records) > 1:
             # A closed shard raises after other shards may have received their records. The savepoint undoes those.
@@ -250,21 +256,21 @@ class _Transaction:
             await self._guard.note(guarding, results)
         return results
 
-    async def _decide(self, inside: Session) -> list[Written]:
+    async def _compute_new_items(self, inside: Session) -> list[Written]:
         results: list[Written] = []
         errors: list[TableError | None] = []
         olds, long_steps, size = [], inside.database.long_steps, 0
         for write, key in zip(self._writes, self._item_keys, strict=True):
             found = await inside.get(key)
             is_large = json_bytes(found) > limits.LONG_JSON_BYTES
-            old = await self._large_item(inside, key, found) if is_large else decoded(found, ITEMS)
+            old = await self._decode_large_item(inside, key, found) if is_large else decoded(found, ITEM_DECODER)
             olds.append(old)
             try:
                 condition = write.condition
                 if is_large and condition is not None:
-                    is_met = await long_steps.run(holds_in_steps(condition, old or {}))
+                    is_met = await long_steps.run(evaluate_in_steps(condition, old or {}))
                 else:
-                    is_met = condition is None or holds(condition, old or {})
+                    is_met = condition is None or is_condition_met(condition, old or {})
                 results.append(Written(old, _item_after(write, old, is_met)))
                 errors.append(None)
             except TableError as error:
@@ -277,10 +283,10 @@ class _Transaction:
                     raise invalid(TRANSACTION_TOO_LARGE)
         if any(errors):
             self._looks_done = all(map(_is_already_applied, self._writes, olds))
-            raise Cancelled(errors)
+            raise TransactionCancelled(errors)
         return results
 
-    async def _large_item(self, inside: Session, key: Key, found: GetResult) -> Item | None:
+    async def _decode_large_item(self, inside: Session, key: Key, found: GetResult) -> Item | None:
         """Reserve the memory for a large item, and decode it. Raises `Failed` if there is no room."""
         await wait_to_decode(inside, found)
         if key not in self._reserved_keys:  # The body may run several times.
@@ -288,7 +294,7 @@ class _Transaction:
             inside.reserve(size.decoded_bytes)
             self._reserved_keys.add(key)
             await inside.database.long_steps.wait()
-        return decoded(found, ITEMS)
+        return decoded(found, ITEM_DECODER)
 
 
 def _is_already_applied(write: Write, item: Item | None) -> bool:
@@ -318,7 +324,7 @@ def _item_after(write: Write, old: Item | None, is_met: bool) -> Item | None:
         return None
     new = apply_actions(old or write.item, write.actions)
     if is_too_large(new) or (write.table.indexes and write.table.overflows_local_index(new)):
-        raise invalid(TOO_LARGE)
+        raise invalid(UPDATE_TOO_LARGE_ERROR)
     # Check only the changed attributes: an item that is older than an index may hold values that the index refuses.
     touched = {action.path.parts[0] for action in write.actions}
     write.table.check_index_keys({name: value for name, value in new.items() if name in touched}, by_update=True)

@@ -13,7 +13,7 @@ from quorate.base.failure import Failure
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
 from quorate.data.session import Operation
-from quorate.data.workspaces.workspace import Fetched, Workspace
+from quorate.data.workspaces.workspace import RerunState, Workspace
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.interface.store import KeyStore
 from quorate.values.collections.open_value import OpenValue
@@ -37,7 +37,7 @@ def run_program(workspace: LeaderWorkspace, operation: Operation[T]) -> T | None
     return None
 
 
-class _Reads(Mapping[Key, GetResult]):
+class _LeaderReads(Mapping[Key, GetResult]):
     """A view of the leader's keys that contains every key, because the leader loads each one on first use."""
 
     def __init__(self, keys: LeaderKeys) -> None:
@@ -83,7 +83,7 @@ class LeaderWorkspace(Workspace):
     at_leader = True
 
     def __init__(self, store: KeyStore, keys: LeaderKeys, random: Callable[[], float]) -> None:
-        super().__init__(store, _Reads(keys), {}, keys.wall_ms(), 0, Fetched(random))
+        super().__init__(store, _LeaderReads(keys), {}, keys.wall_ms(), 0, RerunState(random))
         self._keys = keys
 
     def apply(self, request: GetRequest | PutRequest) -> Any:

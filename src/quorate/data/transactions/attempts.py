@@ -15,7 +15,7 @@ from msgspec.structs import replace
 
 from quorate.base import limits, steps
 from quorate.base.failure import Code, Failure
-from quorate.data.failures import CHANGED_KIND
+from quorate.data.failures import BECAME_ALWAYS_WRITABLE
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Operation, Session
@@ -34,7 +34,7 @@ CONTENDED: Final = Failure("overloaded", "not done: other clients keep changing 
 _ATTEMPTS_MIN: Final = 3
 """Every transaction gets this many attempts, even if each takes longer than `ISOLATED_MS_MAX`."""
 _LEASE_MS_PER_KEY_MAX: Final = 30
-_LEASE_PER_AGE: Final = 4
+_LEASE_TO_AGE_FACTOR: Final = 4
 _WRITES_PER_STEP: Final = 4_096
 _TICKET_RANDOM_BITS: Final = 20
 _PARTIAL_LOCKING_RACES_MAX: Final = 2
@@ -54,9 +54,9 @@ class Attempts:
         self._queued_ms = 0
         """The transaction's age when it last waited for a large transaction. Its time limit restarts at that point."""
         self._attempt_count = 0
-        self._reserves = reserves
+        self._may_lock_keys = reserves
         self._ticket = 0
-        self._reserved: dict[Key, None] = {}
+        self._locked_keys: dict[Key, None] = {}
         self._transactions = session.database.store.transactions()
         self.lost_races = 0
         self.is_firm = False
@@ -82,7 +82,7 @@ class Attempts:
     def take_ticket(self, last: bool = False) -> bool:
         """Take a ticket, which lets the transaction lock keys. Its priority is the transaction's age, or the lowest if
         `last`. Returns False if the transaction already has a ticket, or may not lock keys."""
-        if not self._reserves or self._ticket:
+        if not self._may_lock_keys or self._ticket:
             return False
         began_ms = self._database.clock.wall_ms() - (0 if last else self._waited_ms())
         self._ticket = (began_ms << _TICKET_RANDOM_BITS) + int(self._database.random() * (1 << _TICKET_RANDOM_BITS))
@@ -99,7 +99,7 @@ class Attempts:
             await for_each(self._session, keys, lambda key: self.read(key, among))
         return self._queued_ms > queued_ms
 
-    async def lose_race(self) -> None:
+    async def back_off_after_lost_race(self) -> None:
         self.lost_races += 1
         self.has_speculated = False
         self._database.store.count("transaction_retries")
@@ -144,15 +144,15 @@ class Attempts:
         is_thrifty = self._locks_only_contended(among)
         speculates = self._may_speculate and is_thrifty
         if self._ticket and (is_contended or not is_thrifty):
-            found = await self._reserve(key, among, speculates)
+            found = await self._lock_and_read(key, among, speculates)
         elif speculates:
             found = self.read_speculatively(key)
         self.has_speculated = self.has_speculated or (speculates and found is not None)
         return found or await self._session.get(key)
 
-    async def _reserve(self, key: Key, among: int, may_speculate: bool) -> GetResult | None:
+    async def _lock_and_read(self, key: Key, among: int, may_speculate: bool) -> GetResult | None:
         """Lock and read a key. Keep waiting while a large transaction holds it, since an attempt would be refused."""
-        self._reserved[key] = None
+        self._locked_keys[key] = None
         while True:
             asked_ms = self._waited_ms()
             found = await steps.Wait[GetResult | None](
@@ -173,7 +173,7 @@ class Attempts:
         least_ms = limits.TRANSACTION_LOCK_MS + among
         if among <= limits.FAN_OUT_REQUESTS_MAX:
             return min(least_ms + self._waited_ms() // 2, limits.INTENT_WAIT_MS_MAX)
-        needed_ms = least_ms + _LEASE_PER_AGE * self._waited_ms()
+        needed_ms = least_ms + _LEASE_TO_AGE_FACTOR * self._waited_ms()
         return min(needed_ms, among * _LEASE_MS_PER_KEY_MAX, limits.COMMIT_MS_MAX)
 
     async def confirm(self, seen: Mapping[Key, Context]) -> bool:
@@ -192,22 +192,22 @@ class Attempts:
     async def commit(self, workspace: Workspace, writes: list[PutRequest]) -> PutResult | CommitResult:
         """Commit the workspace's `writes`, on condition that every key it has used is still as it was read. If the
         result is not `done`, nothing was written."""
-        if workspace.puts_back:
+        if workspace.is_requeue:
             writes = [replace(write, is_requeue=True) for write in writes]
         try:
-            result = await self._write(writes, workspace.versions())
+            result = await self._commit_writes(writes, workspace.versions())
         except Failed as failed:
             # The bucket has become always writable. Recognise this by the message's prefix, which also works with nodes
             # that run Quorate 0.10.
             if failed.failure.message.startswith("conditions need a conflicts=none bucket"):
-                raise Failed(CHANGED_KIND) from failed
+                raise Failed(BECAME_ALWAYS_WRITABLE) from failed
             raise
         if result.done:
             for effect in workspace.after_commit:
                 effect()
         return result
 
-    async def _write(self, writes: list[PutRequest], reads: dict[Key, Context]) -> PutResult | CommitResult:
+    async def _commit_writes(self, writes: list[PutRequest], reads: dict[Key, Context]) -> PutResult | CommitResult:
         if not writes:
             return CommitResult(await self.are_unchanged(reads))
         if len(reads) == 1:
@@ -221,14 +221,14 @@ class Attempts:
     async def _write_one(self, request: PutRequest) -> PutResult:
         """Commit a transaction that has used one key, as one conditional write."""
         key, session = (request.bucket, request.key), self._session
-        if key in self._reserved:
+        if key in self._locked_keys:
             request = replace(request, step=Step(WRITE, ticket=self._ticket))
         if session.resolve_ms:
             request, close = self._transactions.label(request)
-            result = await self._resolved(session.put(request), request, close)
+            result = await self._await_commit_outcome(session.put(request), request, close)
         else:
             result = await session.put(request)
-        self._reserved.pop(key, None)
+        self._locked_keys.pop(key, None)
         return result
 
     async def write_all(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
@@ -237,9 +237,9 @@ class Attempts:
         result = await (self._commit_labelled if is_labelled else self._commit)(writes, reads)
         if result.done:
             self._session.has_written = True
-            if self._reserved and not self.is_firm:  # Only `end` releases firm locks.
+            if self._locked_keys and not self.is_firm:  # Only `end` releases firm locks.
                 for key in [*reads, *[(write.bucket, write.key) for write in writes]]:
-                    self._reserved.pop(key, None)
+                    self._locked_keys.pop(key, None)
         return result
 
     async def _commit(self, writes: Sequence[PutRequest], reads: Mapping[Key, Context]) -> CommitResult:
@@ -258,10 +258,12 @@ class Attempts:
         # Mark the write as a retry, so that it leaves a completion record even if the primary key's value is unchanged.
         first = replace(primary, delivery=replace(labelled.delivery, attempt=1))
         commit = self._commit([first if write is primary else write for write in writes], reads)
-        result = await self._resolved(commit, labelled, close)
+        result = await self._await_commit_outcome(commit, labelled, close)
         return result if isinstance(result, CommitResult) else CommitResult(result.done)
 
-    async def _resolved(self, commit: Operation[T], labelled: PutRequest, close: Callable[[], None]) -> T | PutResult:
+    async def _await_commit_outcome(
+        self, commit: Operation[T], labelled: PutRequest, close: Callable[[], None]
+    ) -> T | PutResult:
         """Await `commit`. If its outcome is unknown, ask the replicas for its stored reply, for up to `resolve_ms`."""
         session, clock = self._session, self._database.clock
         sent_ms = clock.monotonic_ms()
@@ -282,9 +284,9 @@ class Attempts:
         return result
 
     def end(self) -> None:
-        if self._reserved:
-            self._transactions.release(list(self._reserved), self._ticket)
-            self._reserved = {}
+        if self._locked_keys:
+            self._transactions.release(list(self._locked_keys), self._ticket)
+            self._locked_keys = {}
 
     def _waited_ms(self) -> int:
         return int(self._database.clock.monotonic_ms() - self._began_ms)

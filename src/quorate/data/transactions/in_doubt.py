@@ -19,8 +19,8 @@ from quorate.dynamo.requests import PutResult
 from quorate.values.registers import completions
 from quorate.values.requests import PutRequest
 
-_ASK_AFTER_MS: Final = 100
-_ASK_AFTER_MS_MAX: Final = 1_000
+_INQUIRY_DELAY_MS: Final = 100
+_INQUIRY_DELAY_MS_MAX: Final = 1_000
 
 
 class InDoubtCommit:
@@ -42,7 +42,7 @@ class InDoubtCommit:
         session = Session(self._database)  # The commit's own session may end first.
         session.announces = False  # An inquiry looks like a delete, but changes nothing.
         while is_wanted():
-            await session.pause(min(max(self._age_ms() / 4, _ASK_AFTER_MS), _ASK_AFTER_MS_MAX))
+            await session.pause(min(max(self._age_ms() / 4, _INQUIRY_DELAY_MS), _INQUIRY_DELAY_MS_MAX))
             self._request = transactions.inquiry(self._request)
             result = await session.outcome(session.put(self._request))
             if isinstance(result, PutResult):

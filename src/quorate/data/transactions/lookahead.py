@@ -17,8 +17,8 @@ from quorate.values.plain.results import got
 
 S = TypeVar("S", bound=Session)
 
-_GROWTH: Final = 16
-_ABSENT: Final = got(None, 0, 0)
+_GUESSES_GROWTH_FACTOR: Final = 16
+_ABSENT_KEY_RESULT: Final = got(None, 0, 0)
 
 
 class Lookahead:
@@ -31,40 +31,42 @@ class Lookahead:
 
     def __init__(self, workspace: Workspace, misses: int) -> None:
         self._workspace = workspace
-        self._assumed_absent_left = _GROWTH**misses if misses else 0
+        self._assumed_absent_left = _GUESSES_GROWTH_FACTOR**misses if misses else 0
         self._speculative_reads: dict[Key, GetResult] = {}
         self._speculative_bytes = 0
-        self._scratch: Workspace | None = None
-        self.has_missed = False
+        self._scratch_workspace: Workspace | None = None
+        self.has_missed_key = False
 
     def session_for(self, session: S, keys: Sequence[Key]) -> S | None:
         """Return the session for a command on these keys, or None if the command must fail and wait for the next
         run."""
         workspace = self._workspace
-        missing = [key for key in keys if key not in workspace.reads and (self.has_missed or not workspace.load(key))]
+        missing = [
+            key for key in keys if key not in workspace.reads and (self.has_missed_key or not workspace.load(key))
+        ]
         if not missing:
             return session
-        if self.has_missed and not self._may_request(session, missing):
+        if self.has_missed_key and not self._may_request(session, missing):
             return None
-        self.has_missed = True
+        self.has_missed_key = True
         workspace.lacks(missing)
         if self._assumed_absent_left <= 0 or len(workspace.missing_keys) > session.database.transaction_keys_max:
             return None
         database = session.database
         for key in keys:
             if (
-                self._speculative_bytes + (self._scratch.string_bytes if self._scratch else 0)
+                self._speculative_bytes + (self._scratch_workspace.string_bytes if self._scratch_workspace else 0)
                 > database.transaction_bytes_max
             ):
                 return None
             if key not in self._speculative_reads:
                 self._speculative_reads[key] = workspace.reads.get(key) or self._read_speculatively(session, key)
-        if self._scratch is None:
+        if self._scratch_workspace is None:
             database.workspaces += 1
-            self._scratch = Workspace(
+            self._scratch_workspace = Workspace(
                 database.store, self._speculative_reads, {}, workspace.wall_ms(), database.workspaces
             )
-        return session.fork(self._scratch)
+        return session.fork(self._scratch_workspace)
 
     def _may_request(self, session: Session, keys: Sequence[Key]) -> bool:
         """False if the runner would refuse these keys. A key found only by speculation must not fail the
@@ -77,4 +79,4 @@ class Lookahead:
         found = session.store.transactions().read_speculatively(key)
         self._assumed_absent_left -= found is None
         self._speculative_bytes += 0 if found is None else size_of(found)
-        return found or _ABSENT
+        return found or _ABSENT_KEY_RESULT

@@ -29,18 +29,18 @@ from quorate.data.transactions.attempts import CONTENDED, Attempts
 from quorate.data.transactions.runner import atomically
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.metadata.users import EVERYTHING
+from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.elements.changes import DELETE, IF_UNCHANGED
 from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
-Take = Callable[[Key, GetResult], None]
+OnKeyRead = Callable[[Key, GetResult], None]
 """A callback that receives each key with its value."""
 
 _ABSENT_PRIMARY: Final = -1
 """Returned if the first key of a DEL is absent. Committing would give that key a new version, and so wrongly abort a
 WATCH on it. The DEL runs as an ordinary transaction instead, which reads all its keys."""
-_CHECKS_MAX: Final = 3
+_REREADS_MAX: Final = 3
 """How many times a read of very many keys reads them again to check for concurrent changes."""
 _LARGE_DELETE_MS: Final = limits.ISOLATED_MS_MAX // 2
 """If a DEL of very many keys still loses a race after this time, it deletes them one by one instead."""
@@ -48,7 +48,7 @@ _LARGE_RETRY_MS: Final = 200
 """How long a large write observes its keys to find those that others are writing. Also its longest backoff."""
 
 
-async def read_all(session: Session, keys: Sequence[Key], take: Take) -> None:
+async def read_all(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:
     """Call `take` with each key's value. After a retry, the last call for a key counts."""
     keys = list(dict.fromkeys(keys))
     if not _needs_transaction(session, keys) or len(keys) > limits.ISOLATED_KEYS_MAX:
@@ -58,12 +58,12 @@ async def read_all(session: Session, keys: Sequence[Key], take: Take) -> None:
 
         await for_each(session, keys, read_alone)
     elif _is_large(keys):
-        await _read_large(session, keys, take)
+        await _read_many_keys(session, keys, take)
     else:
-        await _read_together(session, keys, take)
+        await _read_in_transaction(session, keys, take)
 
 
-async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> None:
+async def _read_in_transaction(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:
     seen: dict[Key, Context] = {}
 
     async def attempt(inner: Session, attempts: Attempts) -> bool | None:
@@ -77,28 +77,30 @@ async def _read_together(session: Session, keys: Sequence[Key], take: Take) -> N
         await for_each(inner, keys, read)
         return _is_large(keys) or await attempts.are_unchanged(seen) or None
 
-    await _until_done(session, keys, Need.READ, attempt)
+    await _retry_until_done(session, keys, Need.READ, attempt)
 
 
-async def _read_large(session: Session, keys: Sequence[Key], take: Take) -> None:
+async def _read_many_keys(session: Session, keys: Sequence[Key], take: OnKeyRead) -> None:
     """Read many keys consistently. The keys that keep changing are read in one transaction. The others are read before
     and after that transaction, and must be unchanged."""
     seen: dict[Key, Context] = {}
-    await _changed(session, keys, seen, take)
+    await _find_changed_keys(session, keys, seen, take)
     busy: dict[Key, None] = {}
-    for _ in range(_CHECKS_MAX):
+    for _ in range(_REREADS_MAX):
         if busy:
-            await _read_together(session, list(busy), take)
-        changed = await _changed(session, [key for key in keys if key not in busy], seen, take)
+            await _read_in_transaction(session, list(busy), take)
+        changed = await _find_changed_keys(session, [key for key in keys if key not in busy], seen, take)
         if not changed:
             return
         busy.update(changed)
         if _is_large(busy):
-            await _read_together(session, keys, take)
+            await _read_in_transaction(session, keys, take)
             return
 
 
-async def _changed(session: Session, keys: Sequence[Key], seen: dict[Key, Context], take: Take) -> dict[Key, None]:
+async def _find_changed_keys(
+    session: Session, keys: Sequence[Key], seen: dict[Key, Context], take: OnKeyRead
+) -> dict[Key, None]:
     """Read the keys, update their versions in `seen`, and return the keys whose version has changed."""
     changed: dict[Key, None] = {}
 
@@ -122,9 +124,9 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
             refuse_during_conversion(session.store, keys)
     elif not is_large_delete:
         session.database.check_key_count(len(keys))
-        return await _write_together(session, writes)
+        return await _write_in_transaction(session, writes)
     elif _fits_a_commit(session, keys):
-        existed = await session.outcome(_write_together(session, writes, _LARGE_DELETE_MS))
+        existed = await session.outcome(_write_in_transaction(session, writes, _LARGE_DELETE_MS))
         if not isinstance(existed, Failure):
             return existed
         if existed.kind != "overloaded":
@@ -139,7 +141,7 @@ async def write_all(session: Session, writes: Sequence[PutRequest]) -> int:
     return sum(await for_each(session, writes, write_alone))
 
 
-async def _write_together(session: Session, writes: Sequence[PutRequest], within_ms: int = 0) -> int:
+async def _write_in_transaction(session: Session, writes: Sequence[PutRequest], within_ms: int = 0) -> int:
     """Write all keys in one transaction. If `within_ms` is set, no attempt begins after that time."""
     by_key = {(write.bucket, write.key): write for write in writes}
     keys = sorted(by_key)  # Intents are stored in this order. The first key is the primary.
@@ -168,25 +170,25 @@ async def _write_together(session: Session, writes: Sequence[PutRequest], within
         if within_ms and database.clock.monotonic_ms() > ends_ms:
             raise Failed(CONTENDED)
         if _is_large(keys) and keys[0] in result.refused:
-            await _put_busy_last(inner, keys)
+            await _sort_busy_keys_last(inner, keys)
         elif _is_large(keys):
             await inner.pause(database.random() * _LARGE_RETRY_MS)
         return None
 
-    existed = await _until_done(session, keys, Need.WRITE, attempt)
+    existed = await _retry_until_done(session, keys, Need.WRITE, attempt)
     if existed == _ABSENT_PRIMARY:
         return await atomically(session, keys, lambda inside: write_all(inside, writes))
     session.has_written = True
     return existed
 
 
-async def _put_busy_last(session: Session, keys: list[Key]) -> None:
+async def _sort_busy_keys_last(session: Session, keys: list[Key]) -> None:
     """Sort the keys that other clients are writing to the end, so that this commit's intents block them only
     briefly."""
     seen: dict[Key, Context] = {}
-    await _changed(session, keys, seen, lambda *_: None)
+    await _find_changed_keys(session, keys, seen, lambda *_: None)
     await session.pause(_LARGE_RETRY_MS)
-    busy = await _changed(session, keys, seen, lambda *_: None)
+    busy = await _find_changed_keys(session, keys, seen, lambda *_: None)
     keys.sort(key=busy.__contains__)
 
 
@@ -208,13 +210,13 @@ def _fits_a_commit(session: Session, keys: Sequence[Key]) -> bool:
     return all(session.store.bucket_properties(bucket, True).serialised for bucket in dict(keys))
 
 
-async def _until_done(
+async def _retry_until_done(
     session: Session, keys: Sequence[Key], need: Need, attempt: Callable[[Session, Attempts], Operation[T | None]]
 ) -> T:
     for bucket in dict.fromkeys([bucket for bucket, _ in keys]):
         require(session.account, need, bucket)
     inner = session.fork()
-    inner.account = EVERYTHING
+    inner.account = ADMIN_ACCOUNT
     began_ms, writes = session.database.clock.monotonic_ms(), need is Need.WRITE
     attempts = Attempts(inner, began_ms, speculates=writes, reserves=not (writes and _is_large(keys)))
 
@@ -224,7 +226,7 @@ async def _until_done(
             result = await attempt(inner, attempts)
             if result is not None:
                 return result
-            await attempts.lose_race()
+            await attempts.back_off_after_lost_race()
 
     outcome = await inner.outcome(repeat())
     attempts.end()

@@ -26,31 +26,33 @@ from quorate.dynamo.requests import PutResult
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import DECLINED, OWN_BATCH, Group
 
-READS: Final = 0
-WRITES: Final = 1
-COMMITS: Final = 2
-"""The kinds of program: read-only, writing one key, or writing several (`COMMITS`). Each kind is batched separately,
-because replies to writes must be stored, and replies to commits must wait for a disk sync."""
+PROGRAM_READS: Final = 0
+PROGRAM_WRITES: Final = 1
+PROGRAM_COMMITS: Final = 2
+"""The kinds of program: read-only, writing one key, or writing several (`PROGRAM_COMMITS`). Each kind is batched
+separately, because replies to writes must be stored, and replies to commits must wait for a disk sync."""
 
 LEFT: Final = Failure("unavailable", "not done: the client has closed its side of the connection")
 """The failure of a command whose client has left."""
 
 Result = bytes | Failure | None
 """A program's result, or None if no leader has run it or ever will. The caller must then run it on this node."""
-Resume = Callable[[Result], None]
+ResultCallback = Callable[[Result], None]
 
 
 class Submission:
     """A program that waits for its result. If it has no `keys`, it only waits for its turn, and is then declined."""
 
-    def __init__(self, session: Session | None, keys: list[Key], program: bytes, kind: int, resume: Resume) -> None:
+    def __init__(
+        self, session: Session | None, keys: list[Key], program: bytes, kind: int, resume: ResultCallback
+    ) -> None:
         """`session` decides how long to keep asking about an unknown outcome. Without a session, the limit is
         `ISOLATED_MS_MAX`."""
         self.session = session
         self.keys = keys
         self.program = program
         self.kind = kind
-        self.resume: Resume | None = resume
+        self.resume: ResultCallback | None = resume
         """The callback that receives the result. None once it has been called."""
         self.group: Group = ()
         """The group of the keys, if the caller has just looked it up."""
@@ -93,17 +95,17 @@ class Sequence:
             self.advanced_ms = self.outbox.clock.monotonic_ms()
         self.unanswered += 1
         self.waiting.append(submission)
-        self._go_on()
+        self._enqueue_if_ready()
 
     def on_answered(self) -> None:
         self.unanswered -= 1
-        self._go_on()
+        self._enqueue_if_ready()
 
     def set_paused(self, is_paused: bool) -> None:
         """Pause or resume sending. A client that does not read its replies is paused, so that they cannot fill the
         memory."""
         self._is_paused, self.advanced_ms = is_paused, self.outbox.clock.monotonic_ms()
-        self._go_on()
+        self._enqueue_if_ready()
 
     def resume(self, taken: list[Submission], results: list[Result]) -> None:
         """Deliver `results` to the first programs in `taken`, and put the remaining programs back in the queue."""
@@ -111,9 +113,9 @@ class Sequence:
         for place, result in enumerate(results):
             taken[place].end(result)
         self._is_busy = False
-        self._go_on()
+        self._enqueue_if_ready()
 
-    def _go_on(self) -> None:
+    def _enqueue_if_ready(self) -> None:
         if not (self._is_busy or self._is_paused) and self.waiting and self.unanswered <= len(self.waiting):
             self._is_busy = True
             self.outbox.add(self)
@@ -126,7 +128,7 @@ _Part = tuple[Sequence, list[Submission]]
 class _Batch:
     def __init__(self) -> None:
         self.group: Group = ()
-        self.kind = READS
+        self.kind = PROGRAM_READS
         self.parts: list[_Part] = []
         self.count = self.size_bytes = 0
 
@@ -139,7 +141,7 @@ class Outbox:
         self.clock: Clock = database.clock
         self._ready_sequences: deque[Sequence] = deque()
         """The sequences whose next programs may be sent."""
-        self._is_due = False
+        self._is_flush_scheduled = False
         self._free_slots = list(range(limits.BATCHES_MAX))
         """A heap of the slot numbers that no unanswered batch uses. Each slot stores its replies in a separate key, so
         the lowest slot is reused first, to create few keys."""
@@ -150,12 +152,12 @@ class Outbox:
         self._flush_soon()
 
     def _flush_soon(self) -> None:
-        if not self._is_due:
-            self._is_due = True
+        if not self._is_flush_scheduled:
+            self._is_flush_scheduled = True
             self._database.scheduler.call_soon(self._flush)
 
     def _flush(self) -> None:
-        self._is_due = False
+        self._is_flush_scheduled = False
         batches: dict[tuple[Group, int], _Batch] = {}
         shares = self._database.store.transactions().takes_batches()
         bytes_max: int = min(limits.ONE_ROUND_WRITES_BYTES_MAX, self._database.value_bytes_max)
@@ -163,22 +165,22 @@ class Outbox:
             if len(self._free_slots) <= len(batches):
                 break
             sequence = self._ready_sequences.popleft()
-            part = self._next_part(sequence, limits.BATCH_PROGRAMS_MAX if shares else 1, bytes_max)
+            part = self._take_next_part(sequence, limits.BATCH_PROGRAMS_MAX if shares else 1, bytes_max)
             if part is None:
                 continue
             name = (part.group, part.kind)
             batch = batches.get(name)
             if sequence.needs_own_batch or not shares:
                 sequence.needs_own_batch = False
-                self._send(part)
+                self._send_batch(part)
             elif batch is None or not _try_add_to_batch(part, batch, bytes_max):
                 batches[name] = part
                 if batch is not None:
-                    self._send(batch)
+                    self._send_batch(batch)
         for full in batches.values():
-            self._send(full)
+            self._send_batch(full)
 
-    def _next_part(self, sequence: Sequence, count_max: int, bytes_max: int) -> _Batch | None:
+    def _take_next_part(self, sequence: Sequence, count_max: int, bytes_max: int) -> _Batch | None:
         """Take the first programs of a sequence that can share a batch. If the first cannot be sent, decline or fail
         it."""
         waiting, group_for = sequence.waiting, self._database.store.transactions().group_for
@@ -202,31 +204,37 @@ class Outbox:
         part.parts, part.count = [(sequence, taken)], len(taken)
         return part
 
-    def _send(self, batch: _Batch) -> None:
+    def _send_batch(self, batch: _Batch) -> None:
         slot = heappop(self._free_slots)
-        steps.run(self._outcomes(batch, slot), partial(self._on_outcomes, batch, slot))
+        steps.run(self._run_batch_at_leader(batch, slot), partial(self._on_outcomes, batch, slot))
 
-    async def _outcomes(self, batch: _Batch, slot: int) -> list[Any] | Failure:
+    async def _run_batch_at_leader(self, batch: _Batch, slot: int) -> list[Any] | Failure:
         transactions = self._database.store.transactions()
         if transactions.takes_batches():
             programs = [[one.program for one in taken] for _, taken in batch.parts]
-            uses = [(one.keys[0], one.kind != READS) for _, taken in batch.parts for one in taken]
+            uses = [(one.keys[0], one.kind != PROGRAM_READS) for _, taken in batch.parts for one in taken]
             waits = batch.count == 1 and batch.parts[0][1][0].may_wait
-            result = await self._put(batch, transactions.label_batch(batch.group, slot, programs, uses, waits))
+            result = await self._put_and_resolve(
+                batch, transactions.label_batch(batch.group, slot, programs, uses, waits)
+            )
         else:
             alone = batch.parts[0][1][0]
-            result = await self._put(batch, transactions.label_program(alone.keys[0], alone.program))
+            result = await self._put_and_resolve(batch, transactions.label_program(alone.keys[0], alone.program))
             # The leader named another key to store the reply in.
             if isinstance(result, PutResult) and not result.done and result.outcomes:
-                result = await self._put(batch, transactions.label_program(cast(Key, result.outcomes), alone.program))
+                result = await self._put_and_resolve(
+                    batch, transactions.label_program(cast(Key, result.outcomes), alone.program)
+                )
         if isinstance(result, Failure):
             return result
         return list(result.outcomes) if result.done else [DECLINED] * len(batch.parts)
 
-    async def _put(self, batch: _Batch, labelled: tuple[PutRequest, Callable[[], None]]) -> PutResult | Failure:
+    async def _put_and_resolve(
+        self, batch: _Batch, labelled: tuple[PutRequest, Callable[[], None]]
+    ) -> PutResult | Failure:
         (request, close), sent_ms = labelled, self.clock.monotonic_ms()
         result: PutResult | Failure = await steps.Wait(partial(self._database.store.put, request))
-        if isinstance(result, Failure) and result.kind == "unknown" and batch.kind != READS:
+        if isinstance(result, Failure) and result.kind == "unknown" and batch.kind != PROGRAM_READS:
             is_wanted = partial(self._is_wanted, batch, sent_ms, result)
             resolved = await InDoubtCommit(self._database, request, sent_ms, close, result).resolve(is_wanted)
             if isinstance(resolved, PutResult) and (resolved.done or is_wanted()):
@@ -265,7 +273,7 @@ class Outbox:
                     end += 1
                 sequence.advanced_ms = now_ms
             else:
-                results = _results_after(outcomes, batch.kind, len(taken), now_ms - sequence.advanced_ms)
+                results = _results_after_failure(outcomes, batch.kind, len(taken), now_ms - sequence.advanced_ms)
             if taken[0].resume is not None:
                 if results and results[-1] is None:
                     self._database.store.count("transactions_declined")
@@ -282,7 +290,7 @@ def _try_add_to_batch(part: _Batch, batch: _Batch, bytes_max: int) -> bool:
     return True
 
 
-def _results_after(failure: Failure, kind: int, count: int, stalled_ms: float) -> list[Result]:
+def _results_after_failure(failure: Failure, kind: int, count: int, stalled_ms: float) -> list[Result]:
     """Return the results for the `count` commands of a sequence whose batch has failed.
 
     Normally the first command then runs on this node, which retries it or finds the exact error. During a long outage,
@@ -291,4 +299,4 @@ def _results_after(failure: Failure, kind: int, count: int, stalled_ms: float) -
     if failure.kind in ("unavailable", "overloaded") and stalled_ms > limits.PIPELINE_PATIENCE_MS:
         # Drop the retry hint. Otherwise all commands would retry at the same time, and lose their order.
         return [Failure(failure.kind, failure.message, failure.missing)] * count
-    return [failure] * count if failure.kind == "unknown" and kind != READS else [None]
+    return [failure] * count if failure.kind == "unknown" and kind != PROGRAM_READS else [None]

@@ -19,10 +19,10 @@ from quorate.data.keys import Key, is_same_version, refuse_during_conversion, re
 from quorate.data.session import Failed, Operation, Session, size_of
 from quorate.data.transactions.attempts import Attempts
 from quorate.data.transactions.in_doubt import InDoubtCommit
-from quorate.data.workspaces.workspace import Fetched, Workspace
+from quorate.data.workspaces.workspace import RerunState, Workspace
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.versions.record import Context
-from quorate.metadata.users import EVERYTHING
+from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import CommitResult
 
@@ -33,12 +33,12 @@ P = ParamSpec("P")
 _READS_PER_STEP: Final = 256
 _KEEP_READS_MS: Final = limits.TRANSACTION_LOCK_MS // 2
 """A rerun reuses reads up to this age. Older keys may have changed, and their locks need renewing."""
-_FREE_RUNS_MAX: Final = 12
+_UNCOUNTED_RERUNS_MAX: Final = 12
 """How many times a transaction may rerun to load more keys or pages before such reruns count as attempts."""
 _DECLARED_RACES_MAX: Final = 3
 """A script with many undeclared keys locks only its declared keys, which is usually enough, until it has lost this many
 races. A long-running script gets only three attempts, so it locks all its keys one race earlier."""
-_GET_REPEATS_MAX: Final = 20
+_GET_RETRIES_MAX: Final = 20
 _SHARED_KEYS_MAX: Final = limits.FAN_OUT_REQUESTS_MAX // 2
 """The most keys in a batch that combines transactions on different keys. It is low enough that the batch can still
 start from this node's local copies."""
@@ -104,7 +104,7 @@ def read_modify_write(
     return decorated
 
 
-_Ran = tuple[Workspace, list[Any], list[PutRequest]]
+_RunResult = tuple[Workspace, list[Any], list[PutRequest]]
 """The result of one run: the workspace, the outcome of each body, and the writes to commit."""
 
 
@@ -121,17 +121,17 @@ class _Batch:
     def __init__(self, transactions: list[_Transaction], watched: Mapping[Key, Context], alone: bool = False) -> None:
         self._transactions = transactions
         self._watched = watched
-        self._alone = alone or bool(watched)
+        self._must_run_alone = alone or bool(watched)
         """True if no other transaction may join this batch."""
-        self._locked = tuple(dict.fromkeys([*[key for one in transactions for key in one.keys], *watched]))
-        self._keys = list(self._locked)
+        self._declared_keys = tuple(dict.fromkeys([*[key for one in transactions for key in one.keys], *watched]))
+        self._keys = list(self._declared_keys)
         """The keys to read: the declared ones, and any others that a body has used."""
         self._was_shared = False
         """True if the batch began with several transactions, so that a refusal may be the fault of any of them."""
         self._listings: dict[Hashable, list[bytes]] = {}
         # The batch serves several users. The session of each body checks that user's rights.
         self._session = transactions[0].session.fork()
-        self._session.account = EVERYTHING
+        self._session.account = ADMIN_ACCOUNT
         self._database = self._session.database
         self._began_ms = self._database.clock.monotonic_ms()
         self._attempts: Attempts
@@ -139,34 +139,36 @@ class _Batch:
         self._after_commit: Sequence[Callable[[], object]] = ()
         """The callbacks to run if the latest attempt commits."""
         self._held_bytes = 0
-        self._ran_ms = 0.0
+        self._last_run_ms = 0.0
         """How long the latest run of the bodies has taken."""
-        self._read_ms = 0.0
+        self._reads_began_ms = 0.0
         """When the batch last began to read all its keys."""
 
     def start(self) -> None:
-        if not self._alone:
-            waiting = self._database.waiting.get(self._locked)
+        if not self._must_run_alone:
+            waiting = self._database.waiting.get(self._declared_keys)
             if waiting is not None and len(waiting) < limits.ISOLATED_TOGETHER_MAX:
                 waiting += self._transactions
                 return
-            if self._database.waiting_for and self._try_join_waiting_batch():
+            if self._database.batch_waiting_for_key and self._try_join_waiting_batch():
                 return
-            self._database.waiting[self._locked] = self._transactions
+            self._database.waiting[self._declared_keys] = self._transactions
         self._database.locks.acquire(
-            self._locked[: limits.ISOLATED_KEYS_MAX], lambda _: steps.run(self._run(), self._finish)
+            self._declared_keys[: limits.ISOLATED_KEYS_MAX], lambda _: steps.run(self._run(), self._finish)
         )
-        if self._database.waiting.get(self._locked) is self._transactions and len(self._keys) < _SHARED_KEYS_MAX:
-            self._database.waiting_for.update(dict.fromkeys(self._locked, self))
+        if self._database.waiting.get(self._declared_keys) is self._transactions and len(self._keys) < _SHARED_KEYS_MAX:
+            self._database.batch_waiting_for_key.update(dict.fromkeys(self._declared_keys, self))
 
     def _try_join_waiting_batch(self) -> bool:
         """Join a waiting batch that shares a key with this one, if together they still commit in one round."""
-        waiting_for, transactions = self._database.waiting_for, self._session.store.transactions()
-        other = next((waiting_for[key] for key in self._locked if key in waiting_for), None)
+        waiting_for, transactions = self._database.batch_waiting_for_key, self._session.store.transactions()
+        other = next((waiting_for[key] for key in self._declared_keys if key in waiting_for), None)
         if other is None or len(other._transactions) + len(self._transactions) > limits.ISOLATED_TOGETHER_MAX:
             return False
-        more = [key for key in self._locked if key not in other._keys]
-        if len(other._keys) + len(more) > _SHARED_KEYS_MAX or not transactions.in_one_group([*other._locked, *more]):
+        more = [key for key in self._declared_keys if key not in other._keys]
+        if len(other._keys) + len(more) > _SHARED_KEYS_MAX or not transactions.in_one_group(
+            [*other._declared_keys, *more]
+        ):
             return False
         other._transactions += self._transactions
         other._keys += more
@@ -174,11 +176,11 @@ class _Batch:
 
     async def _run(self) -> list[Any] | Failure:
         # Close the batch: a transaction that joined after the reads could miss a write that its client has seen.
-        if self._database.waiting.get(self._locked) is self._transactions:
-            del self._database.waiting[self._locked]
-        for key in self._locked if self._database.waiting_for else ():
-            if self._database.waiting_for.get(key) is self:
-                del self._database.waiting_for[key]
+        if self._database.waiting.get(self._declared_keys) is self._transactions:
+            del self._database.waiting[self._declared_keys]
+        for key in self._declared_keys if self._database.batch_waiting_for_key else ():
+            if self._database.batch_waiting_for_key.get(key) is self:
+                del self._database.batch_waiting_for_key[key]
         self._was_shared = len(self._transactions) > 1
         self._session.resolve_ms = max([one.session.resolve_ms for one in self._transactions])
         self._attempts = Attempts(self._session, self._began_ms, speculates=True)
@@ -196,7 +198,7 @@ class _Batch:
         reads: dict[Key, GetResult] = {}
         if self._database.contended and any(map(self._is_contended, self._keys)):
             attempts.take_ticket()
-        key_count, free_runs = len(self._keys), _FREE_RUNS_MAX
+        key_count, free_runs = len(self._keys), _UNCOUNTED_RERUNS_MAX
         while True:
             if len(self._keys) > key_count and free_runs:
                 free_runs -= 1
@@ -216,14 +218,14 @@ class _Batch:
                 return outcomes
             self._note_contention((result.refused if isinstance(result, CommitResult) else ()) or workspace.versions())
             attempts.is_firm = attempts.is_firm or self._is_long(writes)
-            await attempts.lose_race()
+            await attempts.back_off_after_lost_race()
 
     def _is_long(self, writes: list[PutRequest]) -> bool:
         """True if an attempt takes so long that the writes of other clients would keep breaking its locks."""
         size = len(self._keys) + sum([len(write.changes) for write in writes])
-        return bool(writes) and (self._ran_ms > limits.INTENT_PATIENCE_MS or size > limits.ATOMIC_COMMAND_KEYS_MAX)
+        return bool(writes) and (self._last_run_ms > limits.INTENT_PATIENCE_MS or size > limits.ATOMIC_COMMAND_KEYS_MAX)
 
-    async def _run_checked(self, reads: dict[Key, GetResult]) -> _Ran | None:
+    async def _run_checked(self, reads: dict[Key, GetResult]) -> _RunResult | None:
         """Run the bodies. Returns None if the caller must run them again, after reading the keys missing from `reads`.
 
         A result that rests on speculative reads counts only if a commit will check them, or a majority confirms them.
@@ -256,7 +258,7 @@ class _Batch:
 
     def _is_large(self) -> bool:
         """True if the bodies use many keys that they have not declared."""
-        return len(self._keys) - len(self._locked) > limits.FAN_OUT_REQUESTS_MAX
+        return len(self._keys) - len(self._declared_keys) > limits.FAN_OUT_REQUESTS_MAX
 
     def _loads_all(self) -> bool:
         """True if a run may load any number of undeclared keys from this node's local copies, which avoids reruns."""
@@ -264,7 +266,7 @@ class _Batch:
 
     def _may_keep_reads(self) -> bool:
         """True if the reads are recent enough to reuse in a run that needs more keys."""
-        return self._database.clock.monotonic_ms() - self._read_ms < _KEEP_READS_MS
+        return self._database.clock.monotonic_ms() - self._reads_began_ms < _KEEP_READS_MS
 
     def _is_contended(self, key: Key) -> bool:
         """True if a transaction recently lost a race on this key, so that an attempt without its lock would likely
@@ -283,18 +285,20 @@ class _Batch:
 
         async def read(key: Key) -> GetResult:
             if key in unreserved:
-                return self._charge_read(await self._get_patiently(key))
-            return self._charge_read(await self._attempts.read(key, self._expected_keys(), self._is_contended(key)))
+                return self._charge_read(await self._get_with_retries(key))
+            return self._charge_read(
+                await self._attempts.read(key, self._expected_key_count(), self._is_contended(key))
+            )
 
         if not reads:
-            if self._is_large() and await self._attempts.lock_first(self._locked, self._expected_keys()):
+            if self._is_large() and await self._attempts.lock_first(self._declared_keys, self._expected_key_count()):
                 # Another transaction ran first, so the script may now need other undeclared keys.
-                self._keys = list(self._locked)
-            self._read_ms = self._database.clock.monotonic_ms()
+                self._keys = list(self._declared_keys)
+            self._reads_began_ms = self._database.clock.monotonic_ms()
             self._charge_memory(-self._held_bytes)
         spares = self._is_large() and self._attempts.lost_races + self._attempts.is_firm < _DECLARED_RACES_MAX
-        unreserved = set(self._keys[len(self._locked) :] if spares else ())
-        for count, key in enumerate(self._speculated(), 1):
+        unreserved = set(self._keys[len(self._declared_keys) :] if spares else ())
+        for count, key in enumerate(self._speculatively_read_keys(), 1):
             if key not in reads and (found := self._attempts.read_speculatively(key)) is not None:
                 reads[key] = self._charge_read(found)
             if not count % _READS_PER_STEP:
@@ -302,15 +306,15 @@ class _Batch:
         if keys := [key for key in self._keys if key not in reads]:
             reads.update(zip(keys, await for_each(self._session, keys, read), strict=True))
 
-    def _speculated(self) -> Sequence[Key]:
+    def _speculatively_read_keys(self) -> Sequence[Key]:
         """Return the keys that may be read from this node's local copies, because the commit will validate them."""
         attempts = self._attempts
         if self._loads_all():
-            return self._keys[len(self._locked) :]
+            return self._keys[len(self._declared_keys) :]
         is_bulk = len(self._keys) > limits.ATOMIC_COMMAND_KEYS_MAX and attempts.speculates_on_many
         return self._keys if (is_bulk and not attempts.has_ticket) or attempts.only_speculates(len(self._keys)) else ()
 
-    def _expected_keys(self) -> int:
+    def _expected_key_count(self) -> int:
         """Return the number of keys by which to size the lock leases. A run that loads keys on demand may use many
         more."""
         return max(len(self._keys), limits.ISOLATED_KEYS_MAX) if self._loads_all() else len(self._keys)
@@ -320,9 +324,9 @@ class _Batch:
         self._database.check_transaction_bytes(self._held_bytes, "reads")
         return found
 
-    async def _get_patiently(self, key: Key) -> GetResult:
+    async def _get_with_retries(self, key: Key) -> GetResult:
         """Get a key, and retry if a busy node refuses. Restarting a large script would cost more."""
-        for _ in range(_GET_REPEATS_MAX):
+        for _ in range(_GET_RETRIES_MAX):
             try:
                 return await self._session.get(key)
             except Failed as error:
@@ -333,13 +337,13 @@ class _Batch:
 
     async def _run_with_pages(self, reads: dict[Key, GetResult]) -> tuple[Workspace, list[Any]]:
         """Run the bodies on what was read, and again whenever they lack pages that this node has to fetch."""
-        fetched, free_runs = Fetched(self._database.random), _FREE_RUNS_MAX
+        fetched, free_runs = RerunState(self._database.random), _UNCOUNTED_RERUNS_MAX
         while True:
-            workspace = self._workspace(reads, fetched)
+            workspace = self._create_workspace(reads, fetched)
             outcomes = await self._run_bodies(workspace)
             if workspace.missing_keys or workspace.missing_listings:
                 return workspace, outcomes
-            for _ in workspace.preparing_writes():
+            for _ in workspace.prepare_writes_in_steps():
                 await self._session.pause()
             if not workspace.missing_pages:
                 return workspace, outcomes
@@ -350,7 +354,7 @@ class _Batch:
             if (free_runs := free_runs - 1) < 0:
                 self._attempts.begin()
 
-    def _workspace(self, reads: dict[Key, GetResult], fetched: Fetched) -> Workspace:
+    def _create_workspace(self, reads: dict[Key, GetResult], fetched: RerunState) -> Workspace:
         database = self._database
         database.workspaces += 1
         # Only a key's proposer decides its expiry. This node's clock may be ahead.
@@ -381,12 +385,12 @@ class _Batch:
         began_ms = clock.monotonic_ms()
         for transaction in self._transactions:
             if outcomes and clock.monotonic_ms() > began_ms + limits.ISOLATED_STEP_MS:
-                self._start_again(self._transactions[len(outcomes) :])
+                self._move_to_new_batch(self._transactions[len(outcomes) :])
                 del self._transactions[len(outcomes) :]
                 break
             inside = transaction.session.fork(workspace)
             outcomes.append(await inside.outcome(transaction.body(inside)))
-        self._ran_ms = clock.monotonic_ms() - began_ms
+        self._last_run_ms = clock.monotonic_ms() - began_ms
         return outcomes
 
     async def _supply_missing_inputs(self, workspace: Workspace) -> None:
@@ -415,12 +419,12 @@ class _Batch:
             elif outcomes.kind in ("caller", "wrong type") and self._was_shared:
                 # The batch was refused, for example for its size. Each transaction may still succeed alone.
                 for transaction in self._transactions:
-                    self._start_again([transaction], alone=True)
+                    self._move_to_new_batch([transaction], alone=True)
             else:
                 for transaction in self._transactions:
                     self._reply(transaction, outcomes)
         finally:
-            self._database.locks.release(self._locked[: limits.ISOLATED_KEYS_MAX])
+            self._database.locks.release(self._declared_keys[: limits.ISOLATED_KEYS_MAX])
 
     def _resolve_late(self, in_doubt: InDoubtCommit, unknown: Failure) -> None:
         """Keep asking in the background whether a commit took effect, for as long as a transaction waits for the
@@ -442,7 +446,7 @@ class _Batch:
             in_doubt.close()
             if isinstance(result, PutResult) and not result.done:
                 if is_wanted():
-                    _Batch([one for one, _ in waiting], self._watched, self._alone).start()
+                    _Batch([one for one, _ in waiting], self._watched, self._must_run_alone).start()
                 return
             failure = None if isinstance(result, PutResult) else unknown
             for effect in self._after_commit if failure is None else ():
@@ -459,7 +463,7 @@ class _Batch:
         self._database.store.count("transaction_aborts" if failed else "transaction_commits")
         transaction.reply(outcome)
 
-    def _start_again(self, transactions: list[_Transaction], alone: bool = False) -> None:
+    def _move_to_new_batch(self, transactions: list[_Transaction], alone: bool = False) -> None:
         """Move transactions to a new batch. It starts with only their declared keys, because keys that other
         transactions have used would count against its limits."""
         batch = _Batch(transactions, {}, alone)

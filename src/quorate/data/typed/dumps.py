@@ -23,7 +23,7 @@ from quorate.values.elements.changes import ALWAYS, IF_ABSENT
 
 _MAGIC: Final = b"QUORATE1"
 _CHECKSUM_BYTES: Final = 8
-_INVALID: Final = "DUMP payload version or checksum are wrong. For data from Redis, use `quorate import`"
+_INVALID_PAYLOAD_ERROR: Final = "DUMP payload version or checksum are wrong. For data from Redis, use `quorate import`"
 
 
 async def dump(session: Session, key: Key) -> bytes | None:
@@ -31,7 +31,7 @@ async def dump(session: Session, key: Key) -> bytes | None:
     value = strings.latest(session.store, siblings_of(await typed_reads.get_whole(session, key)))
     if value is None:
         return None
-    body = payload(value.content_type.encode(), value.value)
+    body = encode_payload(value.content_type.encode(), value.value)
     if len(body) > session.database.value_bytes_max:
         raise CallerError(
             f"the payload exceeds RESTORE's limit of {session.database.value_bytes_max} bytes; use COPY or `quorate "
@@ -40,7 +40,7 @@ async def dump(session: Session, key: Key) -> bytes | None:
     return body
 
 
-def payload(content_type: bytes, value: bytes) -> bytes:
+def encode_payload(content_type: bytes, value: bytes) -> bytes:
     body = b"%b%b\n%b" % (_MAGIC, content_type, value)
     return body + xxh3_64_digest(body)
 
@@ -54,7 +54,7 @@ def parse(payload: bytes) -> tuple[bytes, bytes]:
     """Return the content type and the value in a payload. Raises `CallerError`."""
     body, checksum = payload[:-_CHECKSUM_BYTES], payload[-_CHECKSUM_BYTES:]
     if not body.startswith(_MAGIC) or xxh3_64_digest(body) != checksum:
-        raise CallerError(_INVALID)
+        raise CallerError(_INVALID_PAYLOAD_ERROR)
     content_type, _, value = body[len(_MAGIC) :].partition(b"\n")
     return content_type, value
 
@@ -65,15 +65,17 @@ async def restore(session: Session, key: Key, content_type: str, value: bytes, e
     if 0 < expiry_ms <= now_ms:
         if overwrite:
             await generic.delete(session, [key])
-        return overwrite or not (await generic.before_write(session, key)).found
+        return overwrite or not (await generic.read_target(session, key)).found
     request = string_put(key, value, content_type, min(expiry_ms, now_ms + TTL_MS_MAX), now_ms)
     if is_typed(content_type):
-        request = await slices.stepped(session, as_typed_put(request, now_ms, is_register or not session.store.serves))
+        request = await slices.run_in_steps(
+            session, as_typed_put(request, now_ms, is_register or not session.store.serves)
+        )
         if len(request.changes) == 1:
-            raise CallerError(_INVALID)  # An empty collection cannot come from DUMP.
+            raise CallerError(_INVALID_PAYLOAD_ERROR)  # An empty collection cannot come from DUMP.
     else:
         session.database.check_value(value)
     if overwrite or is_register:
         return (await session.put(replace(request, condition=ALWAYS if overwrite else IF_ABSENT))).done
-    there = await generic.before_write(session, key)
+    there = await generic.read_target(session, key)
     return not there.found and await generic.create(session, replace(request, changes=request.changes[1:]))

@@ -17,19 +17,19 @@ _SHORT_BYTES: Final = 1 << 18
 """JSON up to this size is handled in a single step."""
 _FRAGMENTS_PER_STEP: Final = 1 << 13
 _encode: Final = msgspec.json.Encoder().encode
-_fragments: Final = json.JSONEncoder(separators=(",", ":")).iterencode
+_encode_in_fragments: Final = json.JSONEncoder(separators=(",", ":")).iterencode
 _decode_at: Final = json.JSONDecoder().raw_decode
-_VISIBLE: Final = re.compile(r"[^ \t\n\r]")
+_NON_WHITESPACE_PATTERN: Final = re.compile(r"[^ \t\n\r]")
 
 
-def encoded(document: Any) -> Divided[bytes]:
+def encode_in_steps(document: Any) -> Divided[bytes]:
     try:
         return _encode(document)  # msgspec is fast enough for one step, but refuses lone surrogates.
     except UnicodeEncodeError:
         pass
     parts: list[bytes] = []
     waiting, size = list[str](), 0
-    for fragment in _fragments(document):
+    for fragment in _encode_in_fragments(document):
         waiting.append(fragment)
         size += len(fragment)
         if len(waiting) == _FRAGMENTS_PER_STEP or size > _SHORT_BYTES:
@@ -47,22 +47,22 @@ def decoded(data: bytes, items_max: int) -> Divided[Any]:
     if len(data) <= _SHORT_BYTES:
         return json.loads(data)
     text = data.decode(json.detect_encoding(data), "surrogatepass")
-    at = _next_visible(text, 0)
+    at = _skip_whitespace(text, 0)
     if not text.startswith(("[", "{"), at):
         return json.loads(text)
-    document, at = yield from _container(text, at, items_max)
-    if len(document) <= items_max and _next_visible(text, at) < len(text):
+    document, at = yield from _decode_container(text, at, items_max)
+    if len(document) <= items_max and _skip_whitespace(text, at) < len(text):
         raise json.JSONDecodeError("Extra data", text, at)
     return document
 
 
-def _container(text: str, at: int, items_max: float = inf) -> Divided[tuple[Any, int]]:
+def _decode_container(text: str, at: int, items_max: float = inf) -> Divided[tuple[Any, int]]:
     """Decode the array or object at `at`, and return it with its end. An array inside an array is decoded in one
     step."""
     is_object = text[at] == "{"
     found: Any = {} if is_object else []
     closing, nested = ("}", ("{", "[")) if is_object else ("]", ("{",))
-    at = paused_at = _next_visible(text, at + 1)
+    at = paused_at = _skip_whitespace(text, at + 1)
     if text.startswith(closing, at):
         return found, at + 1
     name = None
@@ -71,28 +71,28 @@ def _container(text: str, at: int, items_max: float = inf) -> Divided[tuple[Any,
             if not text.startswith('"', at):
                 raise json.JSONDecodeError("Expecting property name enclosed in double quotes", text, at)
             name, at = _decode_at(text, at)
-            at = _after(":", text, _next_visible(text, at))
-        item, at = (yield from _container(text, at)) if text.startswith(nested, at) else _decode_at(text, at)
+            at = _skip_delimiter(":", text, _skip_whitespace(text, at))
+        item, at = (yield from _decode_container(text, at)) if text.startswith(nested, at) else _decode_at(text, at)
         if is_object:
             found[name] = item
         else:
             found.append(item)
-        at = _next_visible(text, at)
+        at = _skip_whitespace(text, at)
         if text.startswith(closing, at):
             return found, at + 1
-        at = _after(",", text, at)
+        at = _skip_delimiter(",", text, at)
         if at - paused_at > _CHARACTERS_PER_STEP:
             paused_at = at
             yield
     return found, at
 
 
-def _after(delimiter: str, text: str, at: int) -> int:
+def _skip_delimiter(delimiter: str, text: str, at: int) -> int:
     if not text.startswith(delimiter, at):
         raise json.JSONDecodeError(f"Expecting '{delimiter}' delimiter", text, at)
-    return _next_visible(text, at + 1)
+    return _skip_whitespace(text, at + 1)
 
 
-def _next_visible(text: str, at: int) -> int:
-    found = _VISIBLE.search(text, at)
+def _skip_whitespace(text: str, at: int) -> int:
+    found = _NON_WHITESPACE_PATTERN.search(text, at)
     return len(text) if found is None else found.start()

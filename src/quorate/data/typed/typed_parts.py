@@ -27,20 +27,20 @@ from quorate.data.session import Session
 from quorate.data.typed.typed_values import as_typed_put, is_typed, siblings_of
 from quorate.data.types import elements as collections
 from quorate.data.types.elements import WRONG_TYPE
-from quorate.data.types.streams.stored import ENTRIES, HEAD
+from quorate.data.types.streams.stored import ENTRY_NAME_BOUNDS, HEAD
 from quorate.dynamo.requests import GetResult
-from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
 from quorate.dynamo.versions.record import Context, Element, Elements, Sibling
 from quorate.values.collections.members import Members
-from quorate.values.elements.changes import CONTINUED, NOT_CONTINUED, Change, only_if_continued
+from quorate.values.elements.changes import CONTINUED, NOT_CONTINUED_ERROR, Change, only_if_continued
 from quorate.values.elements.elements import EXPIRY, LIST, STREAM
 from quorate.values.pages import layout
-from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR
 from quorate.values.requests import PutRequest
 
-_PART_MEMBERS: Final = 4_096
+_PART_MEMBERS_MAX: Final = 4_096
 _PART_BYTES: Final = MIB
-_STEP: Final = 4
+_MEMBERS_PER_READ: Final = 4
 """How many members are read at a time. The number is small because each member may be megabytes long."""
 
 
@@ -61,7 +61,7 @@ async def get(session: Session, key: Key, cursor: bytes) -> Part | None:
     kind = found.collection.elements[0].name[:1]
     if cursor and cursor[:1] != kind:
         raise Failed(WRONG_TYPE)
-    read = _stream_part if kind == STREAM else _part
+    read = _read_stream_part if kind == STREAM else _read_part
     elements, cursor = await paged_reads.read_collection(session, key, found, lambda members: read(members, cursor))
     if not elements:
         return None
@@ -69,25 +69,25 @@ async def get(session: Session, key: Key, cursor: bytes) -> Part | None:
     return Part(value, len(Members(elements)), cursor)
 
 
-def _part(members: Members, cursor: bytes, end: int = -1) -> tuple[Elements, bytes]:
+def _read_part(members: Members, cursor: bytes, end: int = -1) -> tuple[Elements, bytes]:
     begin = at = members.index(cursor)
     end = len(members) if end < 0 else end
     elements, size_bytes = list[Element](), 0
-    while at < min(end, begin + _PART_MEMBERS) and size_bytes < _PART_BYTES:
-        more = members.slice(at, min(at + _STEP, end))
+    while at < min(end, begin + _PART_MEMBERS_MAX) and size_bytes < _PART_BYTES:
+        more = members.slice(at, min(at + _MEMBERS_PER_READ, end))
         elements += more
         size_bytes += layout.size_of(more)
-        at += _STEP
+        at += _MEMBERS_PER_READ
     return tuple(elements), elements[-1].name + b"\0" if at < end else b""
 
 
-def _stream_part(members: Members, cursor: bytes) -> tuple[Elements, bytes]:
+def _read_stream_part(members: Members, cursor: bytes) -> tuple[Elements, bytes]:
     """Read a part of a stream. Every part includes the stream's metadata (`HEAD`). All consumer groups go into the last
     part, because groups, consumers and pending entries refer to each other."""
-    first, after = ENTRIES
+    first, after = ENTRY_NAME_BOUNDS
     if cursor >= after:
         return members.between(STREAM, first) + members.between(after, STREAM + b"\xff"), b""
-    entries, cursor = _part(members, max(cursor, first), members.index(after))
+    entries, cursor = _read_part(members, max(cursor, first), members.index(after))
     return entries + members.named(HEAD), cursor or after
 
 
@@ -102,9 +102,11 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
         raise CallerError("KV.PUTPART needs the content type of a hash, list, set, sorted set or stream")
     key = (request.bucket, request.key)
     is_register = session.is_register(key)
-    whole = await slices.stepped(session, as_typed_put(replace(request, context=None), session.now_ms(), is_register))
+    whole = await slices.run_in_steps(
+        session, as_typed_put(replace(request, context=None), session.now_ms(), is_register)
+    )
     moved = (_shift_list_position(change, members_before) for change in whole.changes[1:] if change.name != EXPIRY)
-    changes = await slices.collected(session, moved)
+    changes = await slices.collect_in_steps(session, moved)
     if not changes:
         return True
     kind = whole.changes[0].name
@@ -115,24 +117,28 @@ async def put(session: Session, request: PutRequest, members_before: int, is_ret
         # This is the first part, which alone sets the TTL.
         await session.put(replace(whole, changes=whole.changes[1:]))
         return True
-    condition = only_if_continued(kind, _time_of_first(session, request.context or found.context, found))
+    condition = only_if_continued(kind, _time_of_first_part(session, request.context or found.context, found))
     if not (is_retry and await _was_added(session, whole, changes)):
         if not has_enough:
-            raise Failed(Failure("unknown", FORGOTTEN) if is_retry else Failure("caller", NOT_CONTINUED))
-        is_checked = await _write(session, whole, (condition, *changes), is_retry)
+            raise Failed(
+                Failure("unknown", OUTCOME_FORGOTTEN_ERROR) if is_retry else Failure("caller", NOT_CONTINUED_ERROR)
+            )
+        is_checked = await _write_part(session, whole, (condition, *changes), is_retry)
         if is_register:
             return is_checked
-    return await _write(session, whole, (condition,), is_retry)
+    return await _write_part(session, whole, (condition,), is_retry)
 
 
-def _time_of_first(session: Session, first: Context, found: GetResult) -> int:
+def _time_of_first_part(session: Session, first: Context, found: GetResult) -> int:
     """Return the time of the first part. Raises `CallerError` if `first` belongs to another key or bucket epoch."""
     if first.key_hash != found.context.key_hash and session.workspace is None:
-        raise CallerError(NOT_CONTINUED if is_same_key(first.key_hash, found.context.key_hash) else FOREIGN_CONTEXT)
+        raise CallerError(
+            NOT_CONTINUED_ERROR if is_same_key(first.key_hash, found.context.key_hash) else FOREIGN_CONTEXT_ERROR
+        )
     return first.time
 
 
-async def _write(session: Session, whole: PutRequest, changes: tuple[Change, ...], is_retry: bool) -> bool:
+async def _write_part(session: Session, whole: PutRequest, changes: tuple[Change, ...], is_retry: bool) -> bool:
     """Write `changes`, and return True if the coordinator has checked the condition in the first of them."""
     try:
         return (await session.put(replace(whole, changes=changes))).outcomes[0] == CONTINUED
@@ -161,10 +167,10 @@ async def _read_and_check_size(session: Session, key: Key, kind: bytes, members_
 async def _was_added(session: Session, whole: PutRequest, changes: list[Change]) -> bool:
     """True if an earlier attempt has added this part's members. Raises `Failed` if too few are present to be sure."""
     key, kind = (whole.bucket, whole.key), whole.changes[0].name
-    members = await slices.collected(session, (one.name[1:] for one in changes if one.name != HEAD))
-    present = sum(map(bool, await collections.named(session, key, kind, members, before_write=True)))
+    members = await slices.collect_in_steps(session, (one.name[1:] for one in changes if one.name != HEAD))
+    present = sum(map(bool, await collections.look_up_members(session, key, kind, members, before_write=True)))
     if 0 < 2 * present <= len(members):
-        raise Failed(Failure("unknown", FORGOTTEN))
+        raise Failed(Failure("unknown", OUTCOME_FORGOTTEN_ERROR))
     return present > 0 or not members
 
 

@@ -30,7 +30,7 @@ from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context, Elements
 from quorate.values.elements.changes import IF_UNCHANGED
-from quorate.values.plain.operations import AGE_ASSUMED, FORGOTTEN, age_of
+from quorate.values.plain.operations import AGE_ASSUMED, OUTCOME_FORGOTTEN_ERROR, age_of
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 
 _EXPIRY_SLACK_MS: Final = 5_000
@@ -52,7 +52,7 @@ async def put(session: Session, request: PutRequest) -> PutResult:
     """Replace all that the key holds by the typed value in `request`."""
     # A node that is not serving does not know the bucket's kind, and will refuse the put as unavailable.
     is_register = session.is_register((request.bucket, request.key)) or not session.store.serves
-    write = await _as_changes(session, request, session.now_ms(), is_register)
+    write = await _convert_to_changes(session, request, session.now_ms(), is_register)
     if not _may_undo_writes(request):
         return await session.put(write)
     found = await _read_before_retry(session, request)
@@ -62,8 +62,8 @@ async def put(session: Session, request: PutRequest) -> PutResult:
             return PutResult(Context({}, found.context.time, found.context.key_hash), 1)
         began_ms = _start_of_ttl(session, request, found)
         if began_ms is None or not await _has_exact_members(session, found, write):
-            raise Failed(Failure("unknown", FORGOTTEN))
-        write = await _as_changes(session, request, began_ms, is_register)
+            raise Failed(Failure("unknown", OUTCOME_FORGOTTEN_ERROR))
+        write = await _convert_to_changes(session, request, began_ms, is_register)
     if is_register:
         write = replace(write, condition=IF_UNCHANGED, context=found.context)
     result = await session.put(write)
@@ -72,8 +72,8 @@ async def put(session: Session, request: PutRequest) -> PutResult:
     return result
 
 
-async def _as_changes(session: Session, request: PutRequest, now_ms: int, is_register: bool) -> PutRequest:
-    return await slices.stepped(session, as_typed_put(request, now_ms, is_register))
+async def _convert_to_changes(session: Session, request: PutRequest, now_ms: int, is_register: bool) -> PutRequest:
+    return await slices.run_in_steps(session, as_typed_put(request, now_ms, is_register))
 
 
 def _may_undo_writes(request: PutRequest) -> bool:
@@ -112,7 +112,7 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
     afterwards."""
     if found.collection is None or (len(write.changes) <= _LARGE_MEMBERS and len(request.value) < _LARGE_BYTES):
         return False
-    wanted = await _members(session, write)
+    wanted = await _assigned_members(session, write)
     wanted.pop(HEAD, None)  # Each part of a stream overwrites the head.
     names, stored = list(wanted), paged_reads.members_in(session, (write.bucket, write.key), found)
     times, other_times = list[int](), list[int]()
@@ -128,8 +128,10 @@ async def _has_grown_from(session: Session, request: PutRequest, found: GetResul
         return ()
 
     # If the key has other members, one of them is among the first `len(names) + 2`.
-    size, step = await paged_reads.fetching(session.store, lambda: (len(stored), stored.chunk_members()))
-    await paged_reads.in_parts(session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_STEP), compare, len)
+    size, step = await paged_reads.read_fetching_pages(session.store, lambda: (len(stored), stored.chunk_members()))
+    await paged_reads.read_in_parts(
+        session, range(min(size, len(names) + 2)), min(step, _LOOKUPS_PER_STEP), compare, len
+    )
     if not times or len(times) < len(names) or not other_times or min(other_times) <= min(times):
         return False
     # Allow for no clock skew here, or an earlier put of the same value could be mistaken for this one.
@@ -162,14 +164,14 @@ async def _has_exact_members(session: Session, found: GetResult, write: PutReque
         collection = (await paged_reads.as_one_value(session, key, found)).collection
         if collection is None:
             return False
-        value = await slices.stepped(session, as_sibling(collection))
-        stored = await _as_changes(session, PutRequest(*key, value.value, value.content_type), 0, True)
+        value = await slices.run_in_steps(session, as_sibling(collection))
+        stored = await _convert_to_changes(session, PutRequest(*key, value.value, value.content_type), 0, True)
     except CallerError:
         return False  # The stored collection is too large to have come from one write.
-    return await _members(session, stored) == await _members(session, write)
+    return await _assigned_members(session, stored) == await _assigned_members(session, write)
 
 
-async def _members(session: Session, write: PutRequest) -> dict[bytes, object]:
+async def _assigned_members(session: Session, write: PutRequest) -> dict[bytes, object]:
     """Return the members that `write` assigns, with their values."""
     kind, members = write.changes[0].name, dict[bytes, object]()
     await slices.convert_slices(

@@ -24,7 +24,7 @@ async def as_typed_value(session: Session, key: Key, found: GetResult) -> GetRes
     found = await as_one_value(session, key, found)
     if found.collection is None:
         return found
-    return GetResult(found.context, [await slices.stepped(session, as_sibling(found.collection))])
+    return GetResult(found.context, [await slices.run_in_steps(session, as_sibling(found.collection))])
 
 
 async def get_whole(session: Session, key: Key) -> GetResult:

@@ -18,7 +18,7 @@ from operator import attrgetter
 from typing import Any, Final
 
 from quorate.base.errors import CallerError
-from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS, estimate
+from quorate.base.hyperloglog import REGISTER_COUNT, REGISTER_MAX, estimate
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, ELEMENTS_MAX, KIB
 from quorate.base.steps import Divided, finished
 from quorate.data.keys import STREAMS_NEED, check_element_name, needs_no_conflicts
@@ -39,7 +39,7 @@ from quorate.values.elements.elements import (
     SORTED_SET,
     STREAM,
     elements_of,
-    score_of,
+    encode_score,
     value_of,
     values,
 )
@@ -54,9 +54,9 @@ MEDIA_TYPES: Final = {
     SORTED_SET: "application/vnd.quorate.sorted-set+json",
     STREAM: "application/vnd.quorate.stream+json",
 }
-_KINDS: Final = {media_type: kind for kind, media_type in MEDIA_TYPES.items()}
+_KIND_BY_MEDIA_TYPE: Final = {media_type: kind for kind, media_type in MEDIA_TYPES.items()}
 _MEMBERS_PER_STEP: Final = 2_048
-_EXPIRES: Final = "expires_at_ms"
+_EXPIRY_JSON_KEY: Final = "expires_at_ms"
 
 
 def siblings_of(result: GetResult) -> list[Sibling]:
@@ -77,7 +77,7 @@ def as_sibling(collection: Collection) -> Divided[Sibling]:
         document = yield from streams.document_of(elements)
     else:
         document = yield from _document_of(kind, elements)
-    value = yield from long_json.encoded(document)
+    value = yield from long_json.encode_in_steps(document)
     return Sibling(*last.dot, collection.time, value, MEDIA_TYPES[kind], collection.kind, collection.expiry_ms)
 
 
@@ -91,19 +91,19 @@ def _document_of(kind: bytes, elements: Elements) -> Divided[Any]:
             end += 1
         members = values(elements[begin:end])
         if kind in (LIST, SET):
-            listed += [_json_value(name if kind == SET else value) for name, value in members]
+            listed += [_to_json_value(name if kind == SET else value) for name, value in members]
         else:
-            named.update({_text(name): _json_value(value) for name, value in members})
+            named.update({_text(name): _to_json_value(value) for name, value in members})
         for name in dict.fromkeys([one.name for one in elements[begin:end] if type(one.value) is Expiry]):
             if expiry_ms := fields.expiry_of(elements_of(elements, name)):
-                named[_text(name[1:])] = {"value": named[_text(name[1:])], _EXPIRES: expiry_ms}
+                named[_text(name[1:])] = {"value": named[_text(name[1:])], _EXPIRY_JSON_KEY: expiry_ms}
         begin = end
         if len(elements) > _MEMBERS_PER_STEP:
             yield
     return listed or named
 
 
-def _json_value(value: ElementValue) -> str | float | None:
+def _to_json_value(value: ElementValue) -> str | float | None:
     if isinstance(value, bytes):
         return _text(value)
     if isinstance(value, float) and not isfinite(value):
@@ -117,10 +117,10 @@ def _text(value: bytes) -> str:
 
 
 def is_typed(content_type: str) -> bool:
-    return content_type in _KINDS
+    return content_type in _KIND_BY_MEDIA_TYPE
 
 
-def fits(value: bytes, value_bytes_max: int) -> bool:
+def is_within_size_limit(value: bytes, value_bytes_max: int) -> bool:
     """True if a typed value is within the limit for values.
 
     Each JSON escape counts as one byte, and there is room for a member's name. So every member that a client can write
@@ -147,7 +147,7 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
             "a put of a whole collection always replaces the key, so it takes no context. Leave out the context, or "
             "change single members"
         )
-    kind = _KINDS[request.content_type]
+    kind = _KIND_BY_MEDIA_TYPE[request.content_type]
     if kind in (LIST, STREAM) and not serialised:
         raise needs_no_conflicts(request.bucket, "lists need" if kind == LIST else STREAMS_NEED)
     try:
@@ -158,7 +158,7 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
         raise CallerError(
             f"one write can store at most {ELEMENTS_MAX} members of a collection. Add the rest in further writes"
         )
-    elements = (yield from streams.elements_of(document)) if kind == STREAM else _elements(kind, document)
+    elements = (yield from streams.elements_of(document)) if kind == STREAM else _parse_members(kind, document)
     changes = [Change(CLEAR, kind)]
     for member, value in elements:
         check_element_name(len(member))
@@ -180,10 +180,10 @@ def as_typed_put(request: PutRequest, now_ms: int, serialised: bool) -> Divided[
     )
 
 
-def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue | tuple[bytes, int]]]:
+def _parse_members(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue | tuple[bytes, int]]]:
     """Yield the name and value of each member of a typed value. Raises `CallerError`."""
     if kind == HYPERLOGLOG:
-        yield b"", _registers(document)
+        yield b"", _decode_registers(document)
     elif kind == SET and isinstance(document, list):
         for member in document:
             yield _bytes(member), None
@@ -192,29 +192,29 @@ def _elements(kind: bytes, document: Any) -> Iterator[tuple[bytes, ElementValue 
             yield (LIST_MIDDLE + place).to_bytes(8, "big"), _bytes(element)
     elif kind not in (SET, LIST) and isinstance(document, dict):
         for name, value in document.items():
-            yield _bytes(name), score_of(_score(value)) if kind == SORTED_SET else _field(value)
+            yield _bytes(name), encode_score(_parse_score(value)) if kind == SORTED_SET else _decode_hash_field(value)
     else:
         raise CallerError(
             "a set or list must be a JSON array of strings, and a hash or sorted set must be a JSON object"
         )
 
 
-def _field(value: Any) -> bytes | tuple[bytes, int]:
+def _decode_hash_field(value: Any) -> bytes | tuple[bytes, int]:
     """Decode the value of a hash field, with its expiry if it has one."""
-    if not isinstance(value, dict) or value.keys() != {"value", _EXPIRES}:
+    if not isinstance(value, dict) or value.keys() != {"value", _EXPIRY_JSON_KEY}:
         return _bytes(value)
-    if type(value[_EXPIRES]) is not int or not 0 < value[_EXPIRES] <= fields.EXPIRY_MS_MAX:
-        raise CallerError(f"{_EXPIRES} must be a Unix time in milliseconds")
-    return _bytes(value["value"]), value[_EXPIRES]
+    if type(value[_EXPIRY_JSON_KEY]) is not int or not 0 < value[_EXPIRY_JSON_KEY] <= fields.EXPIRY_MS_MAX:
+        raise CallerError(f"{_EXPIRY_JSON_KEY} must be a Unix time in milliseconds")
+    return _bytes(value["value"]), value[_EXPIRY_JSON_KEY]
 
 
-def _registers(document: Any) -> bytes:
+def _decode_registers(document: Any) -> bytes:
     """Decode the registers of a HyperLogLog. Decompression stops just beyond their valid size."""
     try:
-        registers = zlib.decompressobj().decompress(b64decode(document["registers"], validate=True), REGISTERS + 1)
+        registers = zlib.decompressobj().decompress(b64decode(document["registers"], validate=True), REGISTER_COUNT + 1)
     except (TypeError, KeyError, ValueError, zlib.error):
         registers = b""
-    if len(registers) != REGISTERS or max(registers) > REGISTER_MAX:
+    if len(registers) != REGISTER_COUNT or max(registers) > REGISTER_MAX:
         raise CallerError('a HyperLogLog must be {"registers": "…"}, exactly as it was read')
     return registers
 
@@ -231,7 +231,7 @@ def _bytes(value: object) -> bytes:
         raise CallerError("the text in the value is not valid Unicode") from None
 
 
-def _score(value: object) -> float:
+def _parse_score(value: object) -> float:
     try:
         score = float(value) if isinstance(value, int | float | str) and not isinstance(value, bool) else None
     except (ValueError, OverflowError):

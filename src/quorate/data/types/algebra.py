@@ -26,7 +26,7 @@ ReadEarlier = Mapping[Key, list[Elements]]
 NONE_READ: Final[ReadEarlier] = {}
 
 
-_PROBE_COST: Final = 8
+_LOOKUP_COST: Final = 8
 """Looking one member up costs about as much as reading this many in order."""
 _COUNTED_PER_STEP: Final = 256
 """How many members `count_common` examines between two pauses."""
@@ -39,7 +39,7 @@ class Operator(Enum):
     DIFFERENCE = auto()
 
 
-class _Fold(Generic[V]):
+class _Accumulator(Generic[V]):
     """Accumulates the result, one key after another. `place` is the index of the current key."""
 
     def __init__(
@@ -52,13 +52,13 @@ class _Fold(Generic[V]):
         self.result: dict[bytes, V] = {}
         self.unmatched: dict[bytes, V] = {}
         """During an intersection, the members of all earlier keys that have not been found in the current key yet."""
-        self.since_pause = 0
+        self.members_since_pause = 0
 
     def add_chunk(self, part: Elements) -> None:
         """Combine a chunk of the current key's members with the result."""
         result, unmatched, aggregate = self.result, self.unmatched, self._aggregate
         new = self._convert(self.place, part)
-        self.since_pause += len(part)
+        self.members_since_pause += len(part)
         if not self.place:
             result.update(new)
         elif self._operator is Operator.UNION:
@@ -80,20 +80,20 @@ async def combine_keys(
     earlier: ReadEarlier = NONE_READ,
 ) -> list[tuple[bytes, V]]:
     """Combine the keys from first to last. `convert` maps a key's index and a chunk of its members to their values."""
-    fold = _Fold(operator, convert, aggregate)
+    fold = _Accumulator(operator, convert, aggregate)
     unread = [key for key in keys if key not in earlier]
     found = dict(zip(unread, await elements.get_all(session, unread, kinds), strict=True))
     earlier = {**earlier, **await _read_relevant_members(session, keys, found, operator)}
     _check_size([one for key, one in found.items() if key not in earlier])
     for place, key in enumerate(keys):
-        if fold.since_pause > slices.ITEMS_PER_STEP:
+        if fold.members_since_pause > slices.ITEMS_PER_STEP:
             await session.pause()
-            fold.since_pause = 0
-        fold.place, fold.since_pause = place, fold.since_pause + 1
+            fold.members_since_pause = 0
+        fold.place, fold.members_since_pause = place, fold.members_since_pause + 1
         if place and operator is Operator.INTERSECTION:
             fold.unmatched, fold.result = fold.result, {}
         if key not in earlier:
-            await paged_reads.each_part(session, paged_reads.members_in(session, key, found[key]), fold.add_chunk)
+            await paged_reads.for_each_chunk(session, paged_reads.members_in(session, key, found[key]), fold.add_chunk)
         for part in earlier.get(key, ()):
             fold.add_chunk(part)
             await session.pause()
@@ -118,7 +118,7 @@ async def _read_relevant_members(
     )
     if small not in found:
         return NONE_READ
-    least = _PROBE_COST * _estimate_member_count(found[small])
+    least = _LOOKUP_COST * _estimate_member_count(found[small])
     large = [
         key for key, one in found.items() if paged_reads.size_in_pages(one) and _estimate_member_count(one) > least
     ]
@@ -126,7 +126,7 @@ async def _read_relevant_members(
     if not large:
         return parts
     parts[small], size_bytes = [], 0
-    await paged_reads.each_part(session, paged_reads.members_in(session, small, found[small]), parts[small].append)
+    await paged_reads.for_each_chunk(session, paged_reads.members_in(session, small, found[small]), parts[small].append)
     for key in large:
         members = paged_reads.members_in(session, key, found[key])
         for part in parts[small]:
@@ -173,20 +173,20 @@ async def store(
     outside = [key for key in dict.fromkeys(keys) if not session.is_register(key)]
     if not outside or target in outside or target not in keys:
         return await atomically_if_possible(session, [target, *keys], lambda inside: body(inside, NONE_READ))
-    earlier = await _in_parts(session, outside, await elements.get_all(session, outside, kinds))
+    earlier = await _read_in_chunks(session, outside, await elements.get_all(session, outside, kinds))
     registers = [key for key in keys if key not in earlier]
     return await atomically(session, registers, lambda inside: body(inside, earlier))
 
 
-async def _in_parts(session: Session, keys: Sequence[Key], results: Sequence[GetResult]) -> ReadEarlier:
+async def _read_in_chunks(session: Session, keys: Sequence[Key], results: Sequence[GetResult]) -> ReadEarlier:
     _check_size(results)
     parts: dict[Key, list[Elements]] = {key: [] for key in keys}
     for key, found in zip(keys, results, strict=True):
-        await paged_reads.each_part(session, paged_reads.members_in(session, key, found), parts[key].append)
+        await paged_reads.for_each_chunk(session, paged_reads.members_in(session, key, found), parts[key].append)
     return parts
 
 
-class InPlace(Generic[V]):
+class InPlaceCombination(Generic[V]):
     """A union, intersection or difference that is stored into one of its source `keys` (see `in_place`). `V` is the
     type of a member's value."""
 
@@ -241,7 +241,7 @@ class InPlace(Generic[V]):
         return edit
 
     async def result(self, found: GetResult) -> list[elements.Member]:
-        return await self.combine_all(await _in_parts(self.session, [self.target], [found]))
+        return await self.combine_all(await _read_in_chunks(self.session, [self.target], [found]))
 
 
 async def _drain_in_steps(
@@ -254,7 +254,7 @@ async def _drain_in_steps(
             await session.pause()
 
 
-async def of_names(
+async def combine_names(
     session: Session, keys: Sequence[Key], kinds: bytes, operator: Operator, earlier: ReadEarlier = NONE_READ
 ) -> list[bytes]:
     """Combine the keys like `combine_keys`, but return only the members' names."""
@@ -263,7 +263,7 @@ async def of_names(
         return {element.name[1:]: None for element in part}
 
     items = await combine_keys(session, keys, kinds, operator, names_in, lambda one, _: one, earlier)
-    return await slices.mapped(session, items, lambda part: [name for name, _ in part])
+    return await slices.map_in_steps(session, items, lambda part: [name for name, _ in part])
 
 
 async def count_common(session: Session, keys: Sequence[Key], kinds: bytes, limit: int) -> int:
@@ -271,14 +271,14 @@ async def count_common(session: Session, keys: Sequence[Key], kinds: bytes, limi
     found = dict(zip(keys, await elements.get_all(session, keys, kinds), strict=True))
     members = {key: paged_reads.members_in(session, key, one) for key, one in found.items()}
     small, *others = sorted(found, key=lambda key: _estimate_member_count(found[key]))
-    size, count = await paged_reads.fetching(session.store, partial(len, members[small])), 0
+    size, count = await paged_reads.read_fetching_pages(session.store, partial(len, members[small])), 0
     if not others:
         return min(size, limit or size)
     step = min(_COUNTED_PER_STEP, members[small].chunk_members())
     for begin in range(0, size, step):
         if begin:
             await session.pause()
-        part = await paged_reads.fetching(session.store, partial(members[small].slice, begin, begin + step))
+        part = await paged_reads.read_fetching_pages(session.store, partial(members[small].slice, begin, begin + step))
         for place, key in enumerate(others, 1):
             if part:
                 part = await _elements_also_in(session, found[key], members[key], part)

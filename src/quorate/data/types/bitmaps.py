@@ -19,7 +19,7 @@ from quorate.data.ttls import BUCKET
 from quorate.data.types import strings
 from quorate.values.requests import PutRequest
 
-BITS_NEED: Final = "changes of bits need"
+BITS_ERROR_PREFIX: Final = "changes of bits need"
 _CHUNK_BYTES: Final = 1 << 20
 """How many bytes are scanned between two pauses."""
 FIELDS_PER_STEP: Final = 1_024
@@ -61,7 +61,7 @@ def _read_bits(value: bytes | bytearray, offset: int, width: int) -> int:
     return int.from_bytes(value[begin:end].ljust(end - begin, b"\0")) >> -(offset + width) % 8 & (1 << width) - 1
 
 
-def _chunks(bits: range) -> list[tuple[int, int]]:
+def _split_into_chunks(bits: range) -> list[tuple[int, int]]:
     """Split a range of bits into chunks, each an offset and a width."""
     return [(at, min(8 * _CHUNK_BYTES, bits.stop - at)) for at in bits[:: 8 * _CHUNK_BYTES]]
 
@@ -69,7 +69,7 @@ def _chunks(bits: range) -> list[tuple[int, int]]:
 async def count(session: Session, key: Key, span: BitRange) -> int:
     value = await strings.get(session, key) or b""
     total = 0
-    for place, chunk in enumerate([] if span.last < span.first < 0 else _chunks(span.bits(len(value)))):
+    for place, chunk in enumerate([] if span.last < span.first < 0 else _split_into_chunks(span.bits(len(value)))):
         if place:
             await session.pause()
         total += _read_bits(value, *chunk).bit_count()
@@ -82,7 +82,7 @@ async def position(session: Session, key: Key, bit: int, span: BitRange, open_en
     if value is None:
         return -bit
     bits = span.bits(len(value))
-    for offset, width in _chunks(bits):
+    for offset, width in _split_into_chunks(bits):
         if offset > bits.start:
             await session.pause()
         found = _read_bits(value, offset, width) ^ (0 if bit else (1 << width) - 1)
@@ -97,16 +97,18 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
     size = max([field.end_byte for field in fields if field.action != "get"], default=0)
     if not size:
         value = await strings.get(session, key) or b""
-        return await slices.collected(session, (_number(value, field) for field in fields), FIELDS_PER_STEP)
+        return await slices.collect_in_steps(session, (_read_field(value, field) for field in fields), FIELDS_PER_STEP)
     most = session.database.value_bytes_max
     if size > most:
         raise CallerError(f"bit offset is not an integer or out of range: a value has at most {8 * most} bits")
-    require_no_conflicts(session.store, [key], BITS_NEED)
+    require_no_conflicts(session.store, [key], BITS_ERROR_PREFIX)
 
     async def change(inside: Session) -> list[int | None]:
         value = bytearray((await strings.get(inside, key) or b"").ljust(size, b"\0"))
         restarts_ttl = await _uses_bucket_ttl(inside, key)
-        results = await slices.collected(inside, (_apply(value, field) for field in fields), FIELDS_PER_STEP)
+        results = await slices.collect_in_steps(
+            inside, (_apply_field_operation(value, field) for field in fields), FIELDS_PER_STEP
+        )
         await strings.edit(inside, key, lambda _: bytes(value), creates=True, rewrites=restarts_ttl)
         return results
 
@@ -120,7 +122,7 @@ async def _uses_bucket_ttl(session: Session, key: Key) -> bool:
     return found.own_expiry_ms == BUCKET and (expires or bool(session.store.bucket_properties(key[0]).ttl))
 
 
-def _number(value: bytes | bytearray, field: Field) -> int:
+def _read_field(value: bytes | bytearray, field: Field) -> int:
     return _wrap_around(_read_bits(value, field.offset, field.width), field)
 
 
@@ -129,8 +131,8 @@ def _wrap_around(number: int, field: Field) -> int:
     return (number + half) % (1 << field.width) - half
 
 
-def _apply(value: bytearray, field: Field) -> int | None:
-    old = _number(value, field)
+def _apply_field_operation(value: bytearray, field: Field) -> int | None:
+    old = _read_field(value, field)
     if field.action == "get":
         return old
     # As in Redis, a negative number that is set in an unsigned field counts as a very large one.
@@ -153,7 +155,7 @@ async def combine(
     """Store the AND, OR or XOR of the sources, or the inverse of the only one if `operation` is None. Returns the
     size."""
     if target in sources:
-        require_no_conflicts(session.store, [target], BITS_NEED)
+        require_no_conflicts(session.store, [target], BITS_ERROR_PREFIX)
     # For a repeated source, all that matters is whether its count is odd or even. So apply it once or twice.
     times = {key: 2 - count % 2 for key, count in Counter(sources).items()}
 

@@ -29,7 +29,7 @@ from quorate.data.transactions import many_keys
 from quorate.data.ttls import BUCKET
 from quorate.dynamo.requests import GetResult, Outcome, Outcomes
 from quorate.storage.element_types import Elements, ElementValue
-from quorate.values.collections.members import TOO_MUCH, Members, PagedMembers
+from quorate.values.collections.members import READ_TOO_LARGE_ERROR, Members, PagedMembers
 from quorate.values.collections.open_value import OpenValue
 from quorate.values.elements.changes import ADD, ALWAYS, ASSIGN, DELETE, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY, value_of, values
@@ -46,7 +46,7 @@ Member = tuple[bytes, ElementValue]
 
 _LOOKUPS_PER_STEP: Final = 256
 """How many members are looked up between two pauses. Each lookup may read a separate page."""
-_SAMPLED_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.ELEMENT_BYTES
+_RANDOM_MEMBERS_MAX: Final = COLLECTION_READ_BYTES_MAX // layout.ELEMENT_BYTES
 
 # Reading.
 
@@ -80,9 +80,9 @@ async def look(
     return await paged_reads.read_collection(session, key, found, reader)
 
 
-async def members_of(session: Session, key: Key, kinds: bytes, before_write: bool = False) -> Members:
-    """Open a collection for a read of several steps, each with `paged_reads.fetching`. All steps see the same
-    version."""
+async def open_members(session: Session, key: Key, kinds: bytes, before_write: bool = False) -> Members:
+    """Open a collection for a read of several steps, each with `paged_reads.read_fetching_pages`. All steps see the
+    same version."""
     found = await (session.get_before_write(key) if before_write else session.get(key))
     check_type(found, kinds)
     return paged_reads.members_in(session, key, found)
@@ -91,8 +91,8 @@ async def members_of(session: Session, key: Key, kinds: bytes, before_write: boo
 async def read(session: Session, key: Key, kind: bytes, convert: Callable[[Elements], Iterable[T]]) -> list[T]:
     """Read a whole collection, and pass it through `convert` in chunks. Prefer `look` if a part is enough."""
     found: list[T] = []
-    members = await members_of(session, key, kind)
-    await paged_reads.each_part(session, members, lambda part: found.extend(convert(part)))
+    members = await open_members(session, key, kind)
+    await paged_reads.for_each_chunk(session, members, lambda part: found.extend(convert(part)))
     return found
 
 
@@ -116,14 +116,14 @@ async def get_all(session: Session, keys: Sequence[Key], kinds: bytes) -> list[G
     return [results[key] for key in keys]
 
 
-async def named(
+async def look_up_members(
     session: Session, key: Key, kind: bytes, members: Sequence[bytes], before_write: bool = False
 ) -> list[Elements]:
     """Look up each of these members. The result for an absent member is empty."""
     names = [kind + member for member in members]
     opened = None if before_write or len(names) > _LOOKUPS_PER_STEP else open_value(session, key, kind)
     if opened is not None:
-        return await paged_reads.fetching(session.store, partial(opened.all_named, names))
+        return await paged_reads.read_fetching_pages(session.store, partial(opened.all_named, names))
     found = await (session.get_before_write(key) if before_write else session.get(key, by_name=True))
     check_type(found, kind)
     if len(names) <= _LOOKUPS_PER_STEP:
@@ -145,11 +145,11 @@ async def _look_up(
         return layout.size_of(elements) - layout.ELEMENT_BYTES * len(elements)
 
     step = min(_LOOKUPS_PER_STEP, found.chunk_members())
-    return await paged_reads.in_parts(session, range(count), step, read, size_of_part)
+    return await paged_reads.read_in_parts(session, range(count), step, read, size_of_part)
 
 
 async def contains(session: Session, key: Key, kind: bytes, members: Sequence[bytes]) -> list[bool]:
-    return list(map(bool, await named(session, key, kind, members)))
+    return list(map(bool, await look_up_members(session, key, kind, members)))
 
 
 async def random_members(
@@ -157,15 +157,15 @@ async def random_members(
 ) -> list[Member]:
     """Choose up to `count` distinct members at random. If `count` is negative, choose exactly `-count` members, which
     may repeat."""
-    seed, found = _seed(session), await members_of(session, key, kind, before_write)
-    size = await paged_reads.fetching(session.store, partial(len, found))
+    seed, found = _draw_random_seed(session), await open_members(session, key, kind, before_write)
+    size = await paged_reads.read_fetching_pages(session.store, partial(len, found))
     if count >= size:
         everything: list[Member] = []
-        await paged_reads.each_part(session, found, lambda part: everything.extend(values(part)))
+        await paged_reads.for_each_chunk(session, found, lambda part: everything.extend(values(part)))
         return everything
-    if count > _SAMPLED_MAX:
-        raise CallerError(TOO_MUCH)
-    places = await slices.collected(session, _random_places(seed, size, count))
+    if count > _RANDOM_MEMBERS_MAX:
+        raise CallerError(READ_TOO_LARGE_ERROR)
+    places = await slices.collect_in_steps(session, _random_indexes(seed, size, count))
     # Read in sorted order, so that each page is loaded only once.
     ordered: list[int] = await slices.sort_in_steps(
         session, places.copy() if count > 0 else list(dict.fromkeys(places))
@@ -178,33 +178,33 @@ async def random_members(
         return list(part.values())
 
     await slices.convert_slices(session, await _look_up(session, found, len(ordered), read), len)
-    return await slices.mapped(session, places, partial(map, chosen.pop if count > 0 else chosen.__getitem__))
+    return await slices.map_in_steps(session, places, partial(map, chosen.pop if count > 0 else chosen.__getitem__))
 
 
-def _seed(session: Session) -> float:
+def _draw_random_seed(session: Session) -> float:
     return (session.database.random if session.workspace is None else session.workspace.random)()
 
 
-def sampler(session: Session) -> Callable[[Members, int], list[Elements]]:
+def make_sampler(session: Session) -> Callable[[Members, int], list[Elements]]:
     """Return a function that chooses random members. It makes the same choice on every call, so `look` can repeat
     it."""
-    seed = _seed(session)
+    seed = _draw_random_seed(session)
 
     def choose(members: Members, count: int) -> list[Elements]:
-        places = list(_random_places(seed, len(members), count))
+        places = list(_random_indexes(seed, len(members), count))
         found: dict[int, Elements] = {}
         size_bytes = 0
         for place in sorted(set(places)):
             found[place] = members.slice(place, place + 1)
             size_bytes += layout.size_of(found[place])
             if size_bytes > COLLECTION_READ_BYTES_MAX:
-                raise CallerError(TOO_MUCH)
+                raise CallerError(READ_TOO_LARGE_ERROR)
         return [found[place] for place in places]
 
     return choose
 
 
-def _random_places(seed: float, size: int, count: int) -> Iterator[int]:
+def _random_indexes(seed: float, size: int, count: int) -> Iterator[int]:
     if not size or count >= size:
         yield from range(size)
     elif abs(count) == 1:
@@ -250,22 +250,22 @@ async def assign(
 ) -> Outcomes:
     """Set members. The outcome of each is `ADDED`, `CHANGED`, `UNCHANGED`, or None if the conditions are not met."""
     return await change(
-        session, key, await slices.collected(session, _assignments(kind, members, conditions)), expiry_ms
+        session, key, await slices.collect_in_steps(session, _make_assignments(kind, members, conditions)), expiry_ms
     )
 
 
-def _assignments(kind: bytes, members: Iterable[Member], conditions: int) -> Iterator[Change]:
+def _make_assignments(kind: bytes, members: Iterable[Member], conditions: int) -> Iterator[Change]:
     for member, value in members:
         yield Change(ASSIGN, kind + member, value, conditions)
 
 
 async def remove(session: Session, key: Key, kind: bytes, members: Iterable[bytes], expiry_ms: int = BUCKET) -> int:
     """Remove members, and return how many of them existed."""
-    changes = await slices.collected(session, _removals(kind, members))
+    changes = await slices.collect_in_steps(session, _make_removals(kind, members))
     return (await change(session, key, changes, expiry_ms)).count(1)
 
 
-def _removals(kind: bytes, members: Iterable[bytes]) -> Iterator[Change]:
+def _make_removals(kind: bytes, members: Iterable[bytes]) -> Iterator[Change]:
     for member in members:
         yield Change(REMOVE, kind + member)
 
@@ -282,7 +282,7 @@ async def replace(session: Session, key: Key, kind: bytes, members: list[Member]
     used."""
     count = len(members)
     if builder := built_trees.builder_for(session, count):
-        changes = (await built_trees.of_members(session, builder, key, kind, members)).changes()
+        changes = (await built_trees.build_from_members(session, builder, key, kind, members)).changes()
     elif count > ELEMENTS_MAX:
         raise CallerError(f"one command can write at most {ELEMENTS_MAX} members, but the result has {count}")
     else:

@@ -12,7 +12,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Code
 from quorate.base.limits import ISOLATED_KEYS_MAX
 from quorate.data import moves, paged_reads, slices
-from quorate.data.built_trees import Copy, builder_to_copy
+from quorate.data.built_trees import CollectionCopy, builder_to_copy
 from quorate.data.fan_out import for_each
 from quorate.data.keys import Key, require_field_ttls, require_no_conflicts, require_streams, require_writable
 from quorate.data.session import Failed, Operation, Session, size_of
@@ -22,7 +22,7 @@ from quorate.data.ttls import BUCKET, NEVER, string_put
 from quorate.data.types import lists, strings
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, VALUE, Context
-from quorate.metadata.users import EVERYTHING
+from quorate.metadata.users import ADMIN_ACCOUNT
 from quorate.values.elements.changes import ALWAYS, ASSIGN, CLEAR, DELETE, IF_ABSENT, ONLY_IF_ABSENT, Change, new_string
 from quorate.values.elements.elements import EXPIRY, HASH, LIST, STREAM, TYPE_NAMES
 from quorate.values.expiry.fields import assignments
@@ -60,12 +60,14 @@ async def delete(session: Session, keys: Sequence[Key]) -> int:
         if len(keys) > ISOLATED_KEYS_MAX:  # There are too many keys for a transaction, or to prepare in one step.
             require_writable(session.store, keys)
             return sum(
-                await for_each(session, keys, lambda key: delete_patiently(session, PutRequest(*key, changes=DELETE)))
+                await for_each(
+                    session, keys, lambda key: delete_with_retries(session, PutRequest(*key, changes=DELETE))
+                )
             )
     return await many_keys.write_all(session, [PutRequest(*key, changes=DELETE) for key in dict.fromkeys(keys)])
 
 
-async def delete_patiently(session: Session, request: PutRequest) -> bool:
+async def delete_with_retries(session: Session, request: PutRequest) -> bool:
     """Send one of very many deletes, and retry during the overload that they can cause. For a request with the
     changes `DELETE`, returns whether the key existed."""
     attempts_left = _DELETE_ATTEMPTS_MAX
@@ -84,17 +86,17 @@ async def copy(session: Session, source: Key, target: Key, overwrite: bool) -> b
     replaced."""
     if source == target:
         raise CallerError("source and destination objects are the same")
-    return await _with_copy(
+    return await _run_copy_or_rename(
         session, source, target, overwrite, _copy, partial(atomically_if_possible, session, [source, target])
     )
 
 
-async def _with_copy(
+async def _run_copy_or_rename(
     session: Session,
     source: Key,
     target: Key,
     overwrite: bool,
-    body: Callable[[Session, Key, Key, bool, Copy | None], Operation[bool | None]],
+    body: Callable[[Session, Key, Key, bool, CollectionCopy | None], Operation[bool | None]],
     run: Callable[[Callable[[Session], Operation[bool | None]]], Operation[bool | None]],
 ) -> bool:
     """Run a copy or rename (`body`) inside the transaction or locks that `run` provides. A large source takes two
@@ -105,24 +107,30 @@ async def _with_copy(
     """
     done = await run(lambda inside: body(inside, source, target, overwrite, None))
     if done is None:
-        copied = Copy(session, source, target)
+        copied = CollectionCopy(session, source, target)
         if session.workspace is None:
             await copied.follow(overwrite)
         done = await run(lambda inside: body(inside, source, target, overwrite, copied))
     return bool(done)
 
 
-async def _adopt(
-    session: Session, source: Key, found: GetResult, target: Key, overwrite: bool, builder: Builder, copied: Copy
+async def _adopt_copied_tree(
+    session: Session,
+    source: Key,
+    found: GetResult,
+    target: Key,
+    overwrite: bool,
+    builder: Builder,
+    copied: CollectionCopy,
 ) -> bool:
     """Give the target a copy of the large collection in `found`. Returns False if the target exists and must not be
     replaced."""
     assert found.collection is not None
-    there = None if overwrite else await before_write(session, target)
+    there = None if overwrite else await read_target(session, target)
     if there is not None and there.found:
         return False
     await copied.update(session, builder, found.collection)
-    expiry_ms = _expiry_in(session, source, found, target)
+    expiry_ms = _expiry_in_target(session, source, found, target)
     ttl_change = () if expiry_ms == BUCKET else (Change(ASSIGN, EXPIRY, expiry_ms),)
     if there is None or session.is_register(target):
         request = PutRequest(*target, changes=copied.adoption().changes() + ttl_change)
@@ -130,16 +138,16 @@ async def _adopt(
     try:
         await session.put(PutRequest(*target, changes=copied.adoption(there.context.clock).changes() + ttl_change))
     except Failed as error:
-        if error.failure.code is not Code.KEY_CHANGED or not (await before_write(session, target)).found:
+        if error.failure.code is not Code.KEY_CHANGED or not (await read_target(session, target)).found:
             raise
         return False
     return True
 
 
-async def before_write(session: Session, target: Key) -> GetResult:
+async def read_target(session: Session, target: Key) -> GetResult:
     """Read the target without checking the user's rights. A write with `IF_ABSENT` needs no right to read either."""
     reader = session.fork()
-    reader.account = EVERYTHING
+    reader.account = ADMIN_ACCOUNT
     return await reader.get_before_write(target)
 
 
@@ -147,20 +155,26 @@ def _require_type(session: Session, found: GetResult, target: Key) -> None:
     """Raise `CallerError` if the target's bucket cannot hold the type of collection in `found`."""
     kind = b"" if found.collection is None else found.collection.elements[0].name[:1]
     if kind == LIST:
-        lists.require_order(session, [target])
+        lists.require_list_support(session, [target])
     elif kind == STREAM:
         require_streams(session.database.store, [target])
     elif kind == HASH and found.collection and len(roots_of(found.collection.elements)) > 1:
         require_field_ttls(session.database.store, target)  # A large hash has a second tree only for TTLs.
 
 
-async def _copy(session: Session, source: Key, target: Key, overwrite: bool, copied: Copy | None) -> bool | None:
+async def _copy(
+    session: Session, source: Key, target: Key, overwrite: bool, copied: CollectionCopy | None
+) -> bool | None:
     found = await session.get_before_write(source)
     if not found.found:
         return False
     _require_type(session, found, target)
     if builder := builder_to_copy(session, found):
-        return None if copied is None else await _adopt(session, source, found, target, overwrite, builder, copied)
+        return (
+            None
+            if copied is None
+            else await _adopt_copied_tree(session, source, found, target, overwrite, builder, copied)
+        )
     found = await paged_reads.as_one_value(session, source, found)
     if overwrite or session.is_register(target):
         request = _copy_request(session, source, found, target)
@@ -195,10 +209,14 @@ async def rename(session: Session, source: Key, target: Key, overwrite: bool = T
     """Rename a key. Returns False if the target exists and must not be overwritten."""
     if not overwrite:
         require_no_conflicts(session.store, [target])
-    return await _with_copy(session, source, target, overwrite, _rename, partial(moves.run, session, source, target))
+    return await _run_copy_or_rename(
+        session, source, target, overwrite, _rename, partial(moves.run, session, source, target)
+    )
 
 
-async def _rename(session: Session, source: Key, target: Key, overwrite: bool, copied: Copy | None) -> bool | None:
+async def _rename(
+    session: Session, source: Key, target: Key, overwrite: bool, copied: CollectionCopy | None
+) -> bool | None:
     """Write the target and then remove the source, so the value is never missing. Concurrent additions to the source
     stay."""
     found = await session.get_before_write(source)
@@ -211,14 +229,14 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
     if builder := builder_to_copy(session, found):
         if copied is None:
             return None
-        done = await _adopt(session, source, found, target, overwrite, builder, copied)
+        done = await _adopt_copied_tree(session, source, found, target, overwrite, builder, copied)
         if done and session.workspace:
             await session.put(PutRequest(*source, changes=DELETE))
         elif done:
             await moves.remove_large(session, source, found, partial(copied.elements, builder), copied.step())
         return done
     found = await paged_reads.as_one_value(session, source, found)
-    first, *others = _each_sibling(session, found, target)
+    first, *others = _split_by_sibling(session, found, target)
     request = replace(_copy_request(session, source, first, target), condition=ALWAYS if overwrite else IF_ABSENT)
     if not (await session.put(request)).done:
         return False
@@ -232,7 +250,7 @@ async def _rename(session: Session, source: Key, target: Key, overwrite: bool, c
     return True
 
 
-def _each_sibling(session: Session, found: GetResult, target: Key) -> list[GetResult]:
+def _split_by_sibling(session: Session, found: GetResult, target: Key) -> list[GetResult]:
     """Split `found` into one result per sibling, oldest first, because a put writes only one value."""
     if len(found.siblings) < 2:
         return [found]
@@ -244,7 +262,7 @@ def _each_sibling(session: Session, found: GetResult, target: Key) -> list[GetRe
     return [replace(found, siblings=[one]) for one in found.siblings]
 
 
-def _expiry_in(session: Session, source: Key, found: GetResult, target: Key) -> int:
+def _expiry_in_target(session: Session, source: Key, found: GetResult, target: Key) -> int:
     """Return the expiry that the value in `found` gets in the target key."""
     expiry_ms = found.own_expiry_ms
     if expiry_ms == NEVER and source[0] != target[0] and _is_permanent_by_default(session, source, found):
@@ -259,7 +277,7 @@ def _copy_request(
     session: Session, source: Key, found: GetResult, target: Key, seen: Context | None = None
 ) -> PutRequest:
     """Build the put that copies `found` to the target. It replaces everything there, or only the versions `seen`."""
-    expiry_ms = _expiry_in(session, source, found, target)
+    expiry_ms = _expiry_in_target(session, source, found, target)
     if found.collection is None:
         string = strings.latest(session.store, found.siblings)
         assert string is not None, "the source exists"

@@ -33,22 +33,22 @@ result for each requested name."""
 
 
 async def get(session: Session, key: Key, fields: Sequence[bytes]) -> list[bytes | None]:
-    named = await elements.named(session, key, HASH, fields)
-    return await slices.mapped(session, named, _values)
+    named = await elements.look_up_members(session, key, HASH, fields)
+    return await slices.map_in_steps(session, named, _field_values)
 
 
-def _values(fields: list[Elements]) -> list[bytes | None]:
+def _field_values(fields: list[Elements]) -> list[bytes | None]:
     return [cast(bytes, value_of(field)) if field else None for field in fields]
 
 
-async def with_ttls(session: Session, key: Key, names: Sequence[bytes]) -> Fields:
+async def get_with_ttls(session: Session, key: Key, names: Sequence[bytes]) -> Fields:
     """Look up these fields. Absent ones are left out."""
     found: Fields = {}
 
     def take(part: list[Elements]) -> None:
         found.update({one[0].name[1:]: Field(cast(bytes, value_of(one)), ttls.expiry_of(one)) for one in part if one})
 
-    await slices.convert_slices(session, await elements.named(session, key, HASH, names), take)
+    await slices.convert_slices(session, await elements.look_up_members(session, key, HASH, names), take)
     return found
 
 
@@ -60,18 +60,20 @@ async def edit(
     require_no_conflicts(session.store, [key], feature)
 
     async def body(inside: Session) -> list[T]:
-        before = await with_ttls(inside, key, names)
+        before = await get_with_ttls(inside, key, names)
         after = dict(before)
-        results = await slices.collected(inside, editor(after, inside.now_ms()))
+        results = await slices.collect_in_steps(inside, editor(after, inside.now_ms()))
         changed = (name for name in dict.fromkeys(names) if before.get(name) is not after.get(name))
-        if changes := await slices.collected(inside, (_change(name, after.get(name)) for name in changed)):
+        if changes := await slices.collect_in_steps(
+            inside, (_change_for_field(name, after.get(name)) for name in changed)
+        ):
             await elements.change(inside, key, changes)
         return results
 
     return await atomically(session, [key], body)
 
 
-def _change(name: bytes, field: Field | None) -> Change:
+def _change_for_field(name: bytes, field: Field | None) -> Change:
     return Change(REMOVE, HASH + name) if field is None else ttls.assignment(HASH + name, *field)
 
 
@@ -84,7 +86,7 @@ async def assign(session: Session, key: Key, fields: Iterable[tuple[bytes, bytes
     return (await elements.assign(session, key, HASH, fields)).count(ADDED)
 
 
-def assignment(key: Key, field: bytes, value: bytes) -> PutRequest | None:
+def make_assign_request(key: Key, field: bytes, value: bytes) -> PutRequest | None:
     """Build the request that `assign` sends for one field, for callers without a session. Returns None if it is too
     large."""
     name = HASH + field

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from collections.abc import Sequence
 
-from quorate.base.hyperloglog import REGISTERS, estimate, registers_of
+from quorate.base.hyperloglog import REGISTER_COUNT, estimate, registers_of
 from quorate.data import slices
 from quorate.data.keys import Key
 from quorate.data.session import Session
@@ -12,13 +12,13 @@ from quorate.data.transactions.runner import atomically_if_possible
 from quorate.data.types import elements
 from quorate.dynamo.requests import GetResult
 from quorate.values.elements.changes import RAISE, Change
-from quorate.values.elements.elements import HYPERLOGLOG, greatest_bytes, value_of
+from quorate.values.elements.elements import HYPERLOGLOG, bytewise_maximum, value_of
 
 
 async def add(session: Session, key: Key, elements: list[bytes]) -> bool:
     """Add elements. Returns True if the key is new, or its estimate may have changed."""
     sketches = await slices.convert_slices(session, elements.copy(), registers_of)
-    return await _raise(session, key, sketches[0] if len(sketches) == 1 else greatest_bytes(sketches))
+    return await _raise_registers(session, key, sketches[0] if len(sketches) == 1 else bytewise_maximum(sketches))
 
 
 async def count(session: Session, keys: Sequence[Key]) -> int:
@@ -32,17 +32,17 @@ async def merge(session: Session, target: Key, sources: Sequence[Key]) -> None:
     async def store(session: Session) -> None:
         found = await elements.get_all(session, keys, HYPERLOGLOG)
         # Writing the target's own elements again would undo a concurrent DEL.
-        await _raise(
+        await _raise_registers(
             session, target, _merge_registers([one for key, one in zip(keys, found, strict=True) if key != target])
         )
 
     await atomically_if_possible(session, keys, store)
 
 
-async def _raise(session: Session, key: Key, registers: bytes) -> bool:
+async def _raise_registers(session: Session, key: Key, registers: bytes) -> bool:
     return 1 in await elements.change(session, key, [Change(RAISE, HYPERLOGLOG, registers)])
 
 
 def _merge_registers(found: list[GetResult]) -> bytes:
     sketches = [value_of(one.collection.elements) for one in found if one.collection is not None]  # Never paged.
-    return greatest_bytes([bytes(REGISTERS), *[sketch for sketch in sketches if isinstance(sketch, bytes)]])
+    return bytewise_maximum([bytes(REGISTER_COUNT), *[sketch for sketch in sketches if isinstance(sketch, bytes)]])

@@ -64,7 +64,7 @@ class Edit:
         """False if the edit does not fit into one write."""
         self.needs_lease = False
         """True if the edit needs the key's lease, because it removes members or depends on their scores."""
-        self._size_bytes = 2  # Room for the changes that `_write` adds.
+        self._size_bytes = 2  # Room for the changes that `_write_edit` adds.
 
     def add(self, change: Change) -> None:
         self.needs_lease |= change.action in (REMOVE_SEEN, RESCORE)
@@ -81,19 +81,19 @@ class Edit:
             self.is_possible = False
             return
         members = paged_reads.members_in(session, key, found)
-        count = await paged_reads.fetching(session.store, partial(len, members))
+        count = await paged_reads.read_fetching_pages(session.store, partial(len, members))
         step = min(_MEMBERS_PER_STEP, members.chunk_members())
         for begin in range(0, count, step):
             if not self.is_possible:
                 return
             if begin:
                 await session.pause()
-            part = await paged_reads.fetching(session.store, partial(members.slice, begin, begin + step))
+            part = await paged_reads.read_fetching_pages(session.store, partial(members.slice, begin, begin + step))
             for name, group in groupby(part, attrgetter("name")):
                 if stays(member := tuple(group)):
                     self.size += 1
                 else:
-                    self.add(Change(REMOVE_SEEN, name, seen.of_elements(member)))
+                    self.add(Change(REMOVE_SEEN, name, seen.encode_element_versions(member)))
 
 
 class Source(Protocol):
@@ -141,11 +141,11 @@ async def _try_store(
     has_kind = found.collection is None or found.collection.elements[0].name[:1] == kind
     edit = await source.edit(found) if has_kind else None
     if edit is not None and edit.is_possible:
-        return await _write(session, key, kind, found, edit)
+        return await _write_edit(session, key, kind, found, edit)
     if members := await source.result(found):
         size, builder = len(members), built_trees.builder_of(session)
         assert builder is not None, "a node with pages has one"
-        adoption = await built_trees.of_members(session, builder, key, kind, members, found)
+        adoption = await built_trees.build_from_members(session, builder, key, kind, members, found)
         await moves.lock_target(session, key)  # Renew the lock, which may have expired while the tree was built.
         try:
             await session.put(PutRequest(*key, changes=adoption.changes()))
@@ -157,14 +157,14 @@ async def _try_store(
     edit = Edit()
     await edit.visit(session, key, found, lambda _: False)
     if edit.is_possible:
-        return await _write(session, key, kind, found, edit)
+        return await _write_edit(session, key, kind, found, edit)
     # The conditional delete always fails if the key hides a value of another type. So if it was refused before, delete
     # unconditionally.
     await session.put(PutRequest(*key, changes=DELETE if was_refused else Adoption(seen=found.context.clock).changes()))
     return 0
 
 
-async def _write(session: Session, key: Key, kind: bytes, found: GetResult, edit: Edit) -> int:
+async def _write_edit(session: Session, key: Key, kind: bytes, found: GetResult, edit: Edit) -> int:
     expires = found.collection is not None and found.collection.expiry_ms > 0
     changes = edit.changes
     if not changes or edit.needs_lease or needs_lease((changes[0],)):

@@ -31,13 +31,13 @@ from quorate.values.elements.elements import LIST, LIST_MIDDLE, values
 from quorate.values.requests import PutRequest
 
 T = TypeVar("T")
-LISTS_NEED: Final = "lists need"
+LISTS_ERROR_PREFIX: Final = "lists need"
 
-_PLACES_PER_MS: Final = 1 << 16
-_SEARCHED_FIRST: Final = 32
-_WHOLE_NAME_BYTES: Final = len(LIST) + 8
+_POSITIONS_PER_MS: Final = 1 << 16
+_FIRST_SEARCH_ELEMENTS: Final = 32
+_INTEGER_NAME_BYTES: Final = len(LIST) + 8
 _NAME_BYTES_MAX: Final = 256
-_DIGIT_BYTES: Final = 4
+_FRACTION_DIGIT_BYTES: Final = 4
 _STEP_MAX: Final = 1 << 12
 """The largest gap that `name_between` leaves between a new name and the latest inserted one."""
 
@@ -47,28 +47,32 @@ async def length(session: Session, key: Key) -> int:
 
 
 async def get(session: Session, key: Key, index: int) -> bytes | None:
-    found = await _look(session, key, lambda members: _at(members, index))
+    found = await _read_list_with(session, key, lambda members: _element_at(members, index))
     return _value_of(found[0]) if found else None
 
 
-async def in_range(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
+async def read_range(session: Session, key: Key, first: int = 0, last: int = -1) -> list[bytes]:
     members, size = await _open_list(session, key)
 
     def read(begin: int, end: int) -> list[bytes]:
         return [_value_of(element) for element in members.slice(begin, end)]
 
-    return await paged_reads.in_parts(
-        session, _span(size, first, last), members.chunk_members(), read, lambda part: sum(map(len, part))
+    return await paged_reads.read_in_parts(
+        session,
+        _resolve_index_range(size, first, last),
+        members.chunk_members(),
+        read,
+        lambda part: sum(map(len, part)),
     )
 
 
-async def positions(
+async def find_indexes(
     session: Session, key: Key, value: bytes, backwards: bool, compared_max: int, found_max: int = 0
 ) -> list[int]:
     """Return up to `found_max` indexes of `value` among the first or last `compared_max` elements. Zero means no
     limit."""
     found = await _search(session, key, value, backwards, found_max, compared_max)
-    return await slices.mapped(session, found, lambda part: [index for index, _ in part])
+    return await slices.map_in_steps(session, found, lambda part: [index for index, _ in part])
 
 
 async def _search(
@@ -78,13 +82,13 @@ async def _search(
     long search."""
     members, size = await _open_list(session, key)
     found: list[tuple[int, bytes]] = []
-    done, step, most = 0, _SEARCHED_FIRST, min(size, compared_max or size)
+    done, step, most = 0, _FIRST_SEARCH_ELEMENTS, min(size, compared_max or size)
     while done < most and len(found) < (found_max or size):
         if done >= members.chunk_members():
             await session.pause()
         step = min(step, members.chunk_members(), most - done)
         begin = size - done - step if backwards else done
-        part = await paged_reads.fetching(session.store, partial(members.slice, begin, begin + step))
+        part = await paged_reads.read_fetching_pages(session.store, partial(members.slice, begin, begin + step))
         equal = [(index, element.name) for index, element in enumerate(part, begin) if element.value == value]
         found += reversed(equal) if backwards else equal
         done, step = done + step, 2 * step
@@ -99,27 +103,27 @@ async def push(session: Session, key: Key, new: Sequence[bytes], left: bool, onl
     if only_existing and not found:
         return 0
     step = -1 if left else 1
-    end = _place(found[0]) if found else LIST_MIDDLE + step * _PLACES_PER_MS * session.now_ms()
-    changes = map(_assigned, count_from(end + step, step), new)
-    await _write(session, key, await slices.collected(session, changes))
+    end = _integer_position(found[0]) if found else LIST_MIDDLE + step * _POSITIONS_PER_MS * session.now_ms()
+    changes = map(_make_assignment, count_from(end + step, step), new)
+    await _write_changes(session, key, await slices.collect_in_steps(session, changes))
     return length + len(new)
 
 
 @read_modify_write
 async def restore(session: Session, key: Key, name: bytes, value: bytes, left: bool) -> None:
     """Requeue a popped element under its old `name`. If that place is taken, push it onto the end that it came from."""
-    if await _look(session, key, lambda members: members.named(name)):
+    if await _read_list_with(session, key, lambda members: members.named(name)):
         await push(session, key, [value], left)
     else:
-        await _write(session, key, [Change(ASSIGN, name, value)])
+        await _write_changes(session, key, [Change(ASSIGN, name, value)])
 
 
 @read_modify_write
 async def assign(session: Session, key: Key, index: int, value: bytes) -> None:
-    exists, found = await _look(session, key, lambda members: (bool(members), _at(members, index)))
+    exists, found = await _read_list_with(session, key, lambda members: (bool(members), _element_at(members, index)))
     if not found:
         raise CallerError("index out of range" if exists else "no such key")
-    await _write(session, key, [Change(ASSIGN, found[0].name, value)])
+    await _write_changes(session, key, [Change(ASSIGN, found[0].name, value)])
 
 
 @read_modify_write
@@ -127,19 +131,21 @@ async def trim(session: Session, key: Key, first: int, last: int) -> None:
     """Remove all elements outside a range."""
 
     members, size = await _open_list(session, key)
-    kept = _span(size, first, last)
+    kept = _resolve_index_range(size, first, last)
     if paged_reads.is_cheaper_to_rewrite(size - len(kept), size):
-        rest = await paged_reads.if_one_write(session, [kept], members.chunk_members(), members.slice, _size_of)
+        rest = await paged_reads.read_if_fits_one_write(
+            session, [kept], members.chunk_members(), members.slice, _size_of
+        )
         if rest is not None:
             await elements.rewrite(
-                session, key, LIST, await slices.mapped(session, rest, lambda part: values(tuple(part)))
+                session, key, LIST, await slices.map_in_steps(session, rest, lambda part: values(tuple(part)))
             )
             return
     _check_count(size - len(kept))
     gone: list[Element] = []
     for span in (range(kept.start), range(kept.stop, size)):
-        gone += await _elements_in(session, members, span)
-    await _write(session, key, await slices.mapped(session, gone, _removed))
+        gone += await _read_elements(session, members, span)
+    await _write_changes(session, key, await slices.map_in_steps(session, gone, _make_removals))
 
 
 @read_modify_write
@@ -148,7 +154,7 @@ async def remove(session: Session, key: Key, value: bytes, count: int) -> int:
     many."""
     found = await _search(session, key, value, count < 0, min(abs(count) or CHANGES_MAX, CHANGES_MAX))
     _check_count(len(found))
-    await _write(session, key, [Change(REMOVE, name) for _, name in found])
+    await _write_changes(session, key, [Change(REMOVE, name) for _, name in found])
     return len(found)
 
 
@@ -160,21 +166,21 @@ async def insert(session: Session, key: Key, pivot: bytes, value: bytes, after: 
     if not found:
         return -1 if size else 0
     at = found[0][0] + after
-    await _write(session, key, await _inserted(session, key, at, value))
+    await _write_changes(session, key, await _changes_to_insert(session, key, at, value))
     return size + 1
 
 
-async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[Change]:
+async def _changes_to_insert(session: Session, key: Key, at: int, value: bytes) -> list[Change]:
     """Return the changes that give `value` the index `at`. If no place is free there, the elements on the
     shorter side move outwards by one."""
     members, size = await _open_list(session, key)
     if 0 < at < size:
-        low, high = await _elements_in(session, members, range(at - 1, at + 1))
+        low, high = await _read_elements(session, members, range(at - 1, at + 1))
         if name := name_between(low.name, high.name):
             return [Change(ASSIGN, name, value)]
     _check_count(min(at, size - at))
     step, span = (-1, range(at + 1)) if at < size - at else (1, range(at - 1, size))
-    inner, *moved = (await _elements_in(session, members, span))[::step]
+    inner, *moved = (await _read_elements(session, members, span))[::step]
     last = moved[-1] if moved else inner
 
     def changes() -> Iterator[Change]:
@@ -182,15 +188,15 @@ async def _inserted(session: Session, key: Key, at: int, value: bytes) -> list[C
         for element in moved:
             yield Change(ASSIGN, element.name, carried)
             carried = _value_of(element)
-        yield _assigned(_place(last) + step, carried)
+        yield _make_assignment(_integer_position(last) + step, carried)
 
-    return await slices.collected(session, changes())
+    return await slices.collect_in_steps(session, changes())
 
 
 def name_between(low: bytes, high: bytes) -> bytes:
     """Return a name that sorts between two elements' names, or an empty one if it would be too long."""
     longest = max(len(low), len(high))
-    for size in range(longest, _NAME_BYTES_MAX, _DIGIT_BYTES)[:2]:
+    for size in range(longest, _NAME_BYTES_MAX, _FRACTION_DIGIT_BYTES)[:2]:
         below, above = [int.from_bytes(name.ljust(size, b"\0"), "big") for name in (low, high)]
         if step := (above - below) // 2:
             # The longer name is usually the latest insert. Staying close to it leaves room for further inserts.
@@ -202,8 +208,8 @@ def name_between(low: bytes, high: bytes) -> bytes:
 
 async def replace(session: Session, key: Key, new: Iterable[bytes]) -> int:
     """Replace whatever the key holds by a list, and return its length."""
-    places = enumerate(new, LIST_MIDDLE + _PLACES_PER_MS * session.now_ms())
-    members = await slices.collected(session, map(_as_member, places))
+    places = enumerate(new, LIST_MIDDLE + _POSITIONS_PER_MS * session.now_ms())
+    members = await slices.collect_in_steps(session, map(_as_member, places))
     return await elements.replace(session, key, LIST, members)
 
 
@@ -211,8 +217,8 @@ def _as_member(placed: tuple[int, bytes]) -> elements.Member:
     return placed[0].to_bytes(8, "big"), placed[1]
 
 
-async def _elements_in(session: Session, members: Members, span: range) -> list[Element]:
-    return await paged_reads.in_parts(session, span, members.chunk_members(), members.slice, _size_of)
+async def _read_elements(session: Session, members: Members, span: range) -> list[Element]:
+    return await paged_reads.read_in_parts(session, span, members.chunk_members(), members.slice, _size_of)
 
 
 async def move(session: Session, source: Key, target: Key, from_left: bool, to_left: bool) -> bytes | None:
@@ -225,29 +231,29 @@ async def move(session: Session, source: Key, target: Key, from_left: bool, to_l
         element = found[0]
         # Push first, because a list that is rotated would lose its TTL if it became empty in between.
         await push(session, target, [_value_of(element)], to_left)
-        await _write(session, source, _removed([element]))
+        await _write_changes(session, source, _make_removals([element]))
         return _value_of(element)
 
-    require_order(session, [source, target])
+    require_list_support(session, [source, target])
     return await atomically(session, [source, target], push_and_remove)
 
 
-def require_order(session: Session, keys: Sequence[Key]) -> None:
-    require_no_conflicts(session.store, keys, LISTS_NEED)
+def require_list_support(session: Session, keys: Sequence[Key]) -> None:
+    require_no_conflicts(session.store, keys, LISTS_ERROR_PREFIX)
 
 
-async def _look(session: Session, key: Key, reader: Callable[[Members], T]) -> T:
+async def _read_list_with(session: Session, key: Key, reader: Callable[[Members], T]) -> T:
     if (opened := elements.open_value(session, key, LIST)) is not None:
-        return await paged_reads.fetching(session.store, partial(reader, opened))
-    require_order(session, [key])
+        return await paged_reads.read_fetching_pages(session.store, partial(reader, opened))
+    require_list_support(session, [key])
     return await elements.look(session, key, LIST, reader)
 
 
 async def _open_list(session: Session, key: Key) -> tuple[Members, int]:
     """Open a list for a read of several steps, and return its members and its length."""
-    require_order(session, [key])
-    members = await elements.members_of(session, key, LIST)
-    return members, await paged_reads.fetching(session.store, partial(len, members))
+    require_list_support(session, [key])
+    members = await elements.open_members(session, key, LIST)
+    return members, await paged_reads.read_fetching_pages(session.store, partial(len, members))
 
 
 async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[Sequence[Element], int]:
@@ -259,13 +265,13 @@ async def read_end(session: Session, key: Key, count: int, left: bool) -> tuple[
     if count > slices.ITEMS_PER_STEP:
         members, size = await _open_list(session, key)
         _check_count(min(count, size))
-        taken = await _elements_in(session, members, range(size)[:count] if left else range(size)[-count:])
+        taken = await _read_elements(session, members, range(size)[:count] if left else range(size)[-count:])
         return taken if left else taken[::-1], size
 
-    return await _look(session, key, partial(_end_of, count, left))
+    return await _read_list_with(session, key, partial(_elements_at_end, count, left))
 
 
-def _end_of(count: int, left: bool, members: Members) -> tuple[Elements, int]:
+def _elements_at_end(count: int, left: bool, members: Members) -> tuple[Elements, int]:
     size = len(members)
     return members.slice(0, count) if left else members.slice(max(0, size - count), size)[::-1], size
 
@@ -279,33 +285,33 @@ def _size_of(found: Sequence[Element]) -> int:
     return sum([len(element.name) + len(_value_of(element)) for element in found])
 
 
-def _at(members: Members, index: int) -> Elements:
+def _element_at(members: Members, index: int) -> Elements:
     place = index + len(members) if index < 0 else index
     return members.slice(place, place + 1) if place >= 0 else ()
 
 
-async def _write(session: Session, key: Key, changes: list[Change]) -> None:
+async def _write_changes(session: Session, key: Key, changes: list[Change]) -> None:
     if changes:
         await session.put(PutRequest(*key, changes=tuple(changes)))
 
 
-def _span(size: int, first: int, last: int) -> range:
+def _resolve_index_range(size: int, first: int, last: int) -> range:
     begin = max(0, first + size if first < 0 else first)
     return range(begin, max(begin, min(size, (last + size if last < 0 else last) + 1)))
 
 
-def _place(element: Element) -> int:
+def _integer_position(element: Element) -> int:
     """The integer part of the element's sort position. Elements added by LINSERT also have a fractional part."""
-    return int.from_bytes(element.name[1:_WHOLE_NAME_BYTES], "big")
+    return int.from_bytes(element.name[1:_INTEGER_NAME_BYTES], "big")
 
 
 def _value_of(element: Element) -> bytes:
     return cast(bytes, element.value)
 
 
-def _assigned(place: int, value: bytes) -> Change:
+def _make_assignment(place: int, value: bytes) -> Change:
     return Change(ASSIGN, LIST + place.to_bytes(8, "big"), value)
 
 
-def _removed(found: Sequence[Element]) -> list[Change]:
+def _make_removals(found: Sequence[Element]) -> list[Change]:
     return [Change(REMOVE, element.name) for element in found]

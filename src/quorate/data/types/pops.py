@@ -49,7 +49,7 @@ async def take(
             if not chosen:
                 return []
             if removed := await _remove(session, key, list(chosen), taken):
-                return _results(chosen, rescore, removed)
+                return _collect_pop_results(chosen, rescore, removed)
         raise Failed(_POPPED_BY_OTHERS)
 
     return await atomically_if_possible(session, [key], attempts)
@@ -75,13 +75,15 @@ async def take_many(
             if not chosen:
                 return []
             if removed := await _remove(session, key, list(chosen), taken):
-                return await slices.mapped(session, removed, partial(_results, chosen, rescore))
+                return await slices.map_in_steps(session, removed, partial(_collect_pop_results, chosen, rescore))
         raise Failed(_POPPED_BY_OTHERS)
 
     return await atomically_if_possible(session, [key], attempts)
 
 
-def _results(chosen: dict[bytes, T], rescore: Rescore[T] | None, removed: Iterable[tuple[bytes, Outcome]]) -> list[T]:
+def _collect_pop_results(
+    chosen: dict[bytes, T], rescore: Rescore[T] | None, removed: Iterable[tuple[bytes, Outcome]]
+) -> list[T]:
     return [
         rescore(chosen.pop(name), outcome) if rescore and isinstance(outcome, bytes) else chosen.pop(name)
         for name, outcome in removed

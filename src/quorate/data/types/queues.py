@@ -29,10 +29,10 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Context
 from quorate.storage.element_types import Element, Elements
 from quorate.values.elements.changes import ASSIGN, IF_ABSENT, REMOVE, Change
-from quorate.values.elements.elements import EXPIRY, LIST, SET, SORTED_SET, score_of, value_of
+from quorate.values.elements.elements import EXPIRY, LIST, SET, SORTED_SET, encode_score, value_of
 from quorate.values.requests import PutRequest
 
-_RETRY_MS: Final = 200
+_REQUEUE_RETRY_MS: Final = 200
 _RESTORED_PER_STEP: Final = 32
 
 
@@ -59,7 +59,7 @@ class Popped(NamedTuple):
 
     async def requeue(self, session: Session) -> Failure | None:
         """Requeue the elements, with retries. Returns the failure if that did not succeed."""
-        return await persistently(session, [self.key], self.restore)
+        return await retry_undo(session, [self.key], self.restore)
 
     async def restore(self, session: Session) -> None:
         """Make one attempt to requeue the elements. In an always-writable bucket, this is a single write."""
@@ -72,7 +72,7 @@ class Popped(NamedTuple):
         elements.check_type(found, self.kind)
         expiry_ms = BUCKET if found.found else self.expiry_ms
         if self.kind != LIST:
-            await self._add(session, found, expiry_ms)
+            await self._add_members_back(session, found, expiry_ms)
             return
         for at in reversed(range(len(self.values))):
             await lists.restore(session, key, self.places[at], self.values[at], left=not self.last)
@@ -81,17 +81,17 @@ class Popped(NamedTuple):
         if expiry_ms != BUCKET:
             await expiry.change(session, key, expiry_ms)
 
-    async def _add(self, session: Session, found: GetResult, expiry_ms: int) -> None:
+    async def _add_members_back(self, session: Session, found: GetResult, expiry_ms: int) -> None:
         is_register = session.is_register(self.key)
-        entries = await self._not_added_again(session) if self.entries and not is_register else self.entries
+        entries = await self._entries_not_added_again(session) if self.entries and not is_register else self.entries
         if not (entries or self.values):
             return
         members = chain(
             (Change(ASSIGN, SET + one, None) for one in self.values),
-            (Change(ASSIGN, SORTED_SET + one, score_of(score), IF_ABSENT) for score, one in entries),
+            (Change(ASSIGN, SORTED_SET + one, encode_score(score), IF_ABSENT) for score, one in entries),
             [] if expiry_ms == BUCKET else [Change(ASSIGN, EXPIRY, expiry_ms)],
         )
-        request = PutRequest(*self.key, changes=tuple(await slices.collected(session, members)))
+        request = PutRequest(*self.key, changes=tuple(await slices.collect_in_steps(session, members)))
         if not is_register:
             # With an earlier timestamp, the requeued members could revive the key's previous, expired contents.
             time = found.context.time if found.found else max(found.context.time, session.now_ms() << LOGICAL_BITS)
@@ -100,7 +100,7 @@ class Popped(NamedTuple):
             )
         await session.put(request)
 
-    async def _not_added_again(self, session: Session) -> list[tuple[float, bytes]]:
+    async def _entries_not_added_again(self, session: Session) -> list[tuple[float, bytes]]:
         """Return the popped entries that no client has added again since. `IF_ABSENT` alone cannot filter them, because
         this node may not be a replica of the key."""
 
@@ -111,8 +111,8 @@ class Popped(NamedTuple):
                 if all(element.time <= self.time for element in found) or value_of(found) == entry[0]
             ]
 
-        members = await elements.named(session, self.key, SORTED_SET, [member for _, member in self.entries])
-        return await slices.mapped(session, list(zip(self.entries, members, strict=True)), keep)
+        members = await elements.look_up_members(session, self.key, SORTED_SET, [member for _, member in self.entries])
+        return await slices.map_in_steps(session, list(zip(self.entries, members, strict=True)), keep)
 
 
 class Moved(NamedTuple):
@@ -129,7 +129,7 @@ class Moved(NamedTuple):
 
     async def requeue(self, session: Session) -> Failure | None:
         """Undo `move`, unless another client has taken the element from the target."""
-        return await persistently(session, [self.taken.key, self.target], self._move_back)
+        return await retry_undo(session, [self.taken.key, self.target], self._move_back)
 
     async def _move_back(self, session: Session) -> None:
         there = await elements.look(session, self.target, LIST, lambda members: members.named(self.place))
@@ -138,7 +138,7 @@ class Moved(NamedTuple):
             await self.taken.restore(session)
 
 
-class Take(NamedTuple):
+class PopRequest(NamedTuple):
     """A request to pop from the first of `keys` that has elements. With a `target`, there is only one key, and the
     element moves to that target."""
 
@@ -161,7 +161,7 @@ class Take(NamedTuple):
         for at, key in enumerate(self.keys):
             if at and not at % FAN_OUT_REQUESTS_MAX:
                 await session.pause()  # There may be many keys, and the store may answer each immediately.
-            if self.skips_other_types and not await holds(session, key, self.kind):
+            if self.skips_other_types and not await holds_collection(session, key, self.kind):
                 continue
             if len(self.keys) > 1 and await _is_absent_at_leader(session, key):
                 continue
@@ -181,7 +181,7 @@ async def _is_absent_at_leader(session: Session, key: Key) -> bool:
     return not (await session.get(key)).found
 
 
-async def holds(session: Session, key: Key, kind: bytes) -> bool:
+async def holds_collection(session: Session, key: Key, kind: bytes) -> bool:
     """True if the key holds a collection of this kind. A blocked client ignores keys of other types."""
     collection = (await session.get(key)).collection
     return collection is not None and collection.elements[0].name[:1] == kind
@@ -195,15 +195,15 @@ async def take(
     async def body(inside: Session) -> Popped | None:
         if kind == SET:
             members = await sets.pop(inside, key, count)
-            return _of_members(inside, key, kind, last)._replace(values=members) if members else None
+            return _popped_without_members(inside, key, kind, last)._replace(values=members) if members else None
         if kind != LIST:
             entries = await sorted_sets.pop(inside, key, count, last)
-            return _of_members(inside, key, kind, last)._replace(entries=entries) if entries else None
+            return _popped_without_members(inside, key, kind, last)._replace(entries=entries) if entries else None
         expiry_ms = await _own_expiry_ms(inside, key) if will_undo else -1
         found, _ = await lists.read_end(inside, key, count, not last)
         if found:
             await elements.change(inside, key, [Change(REMOVE, element.name) for element in found])
-        return _of_list(key, last, found, expiry_ms) if found else None
+        return _popped_from_list(key, last, found, expiry_ms) if found else None
 
     taken = await atomically_if_possible(session, [key], body)
     return None if taken is None else taken._replace(bucket_epoch=session.store.transactions().bucket_epoch(key[0]))
@@ -214,7 +214,7 @@ async def move(session: Session, source: Key, target: Key, from_last: bool, to_l
     found, _ = await lists.read_end(session, source, 1, not from_last)
     if not found:
         return None
-    taken = _of_list(source, from_last, found, await _own_expiry_ms(session, source))
+    taken = _popped_from_list(source, from_last, found, await _own_expiry_ms(session, source))
     await lists.move(session, source, target, not from_last, not to_last)
     pushed, _ = await lists.read_end(session, target, 1, not to_last)
     return Moved(taken, target, pushed[0].name)
@@ -224,19 +224,19 @@ async def _own_expiry_ms(session: Session, key: Key) -> int:
     return (elements.open_value(session, key, LIST) or await session.get(key)).own_expiry_ms
 
 
-def _of_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
+def _popped_without_members(session: Session, key: Key, kind: bytes, last: bool) -> Popped:
     """Build a `Popped` without members yet, from the key's expiry and time as the pop read them."""
     found = session.read_before_write
     assert found is not None
     return Popped(key, kind, last, found.own_expiry_ms, time=found.context.time)
 
 
-def _of_list(key: Key, last: bool, found: Sequence[Element], expiry_ms: int) -> Popped:
+def _popped_from_list(key: Key, last: bool, found: Sequence[Element], expiry_ms: int) -> Popped:
     values = [cast(bytes, element.value) for element in found]
     return Popped(key, LIST, last, expiry_ms, values, [element.name for element in found])
 
 
-async def persistently(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:
+async def retry_undo(session: Session, keys: list[Key], undo: Callable[[Session], Operation[None]]) -> Failure | None:
     """Run `undo` until it succeeds, or return its last failure. Retries continue for `REQUEUE_MS_MAX`, and after that
     for as long as `session.keeps_resolving` returns True."""
     clock, is_register = session.database.clock, session.is_register(keys[0])
@@ -247,7 +247,7 @@ async def persistently(session: Session, keys: list[Key], undo: Callable[[Sessio
     async def body(inside: Session) -> None:
         assert inside.workspace is not None, "this is the body of a transaction"
         seen.update({key: inside.workspace.reads[key].context for key in keys})
-        inside.workspace.puts_back = True
+        inside.workspace.is_requeue = True
         await undo(inside)
 
     while True:
@@ -264,7 +264,7 @@ async def persistently(session: Session, keys: list[Key], undo: Callable[[Sessio
         if clock.monotonic_ms() >= ends_ms and not session.keeps_resolving():
             return failure
         unknown = failure if failure.kind == "unknown" else unknown
-        await session.pause(_RETRY_MS)
+        await session.pause(_REQUEUE_RETRY_MS)
 
 
 def _is_read_only(session: Session, keys: list[Key]) -> bool:

@@ -29,13 +29,13 @@ async def pop(session: Session, key: Key, count: int) -> list[bytes]:
 
     async def choose_many(session: Session, most: int) -> list[tuple[bytes, bytes]]:
         found = await elements.random_members(session, key, SET, most, before_write=True)
-        return await slices.mapped(session, found, lambda part: [(SET + member, member) for member, _ in part])
+        return await slices.map_in_steps(session, found, lambda part: [(SET + member, member) for member, _ in part])
 
     if count > CHANGES_PER_STEP_MAX:
         return await pops.take_many(session, key, count, choose_many)
 
     def chooser(session: Session) -> pops.Choose[bytes]:
-        sample = elements.sampler(session)
+        sample = elements.make_sampler(session)
 
         def choose(found: Members, taken: Set[bytes]) -> dict[bytes, bytes]:
             names = [member[0].name for member in sample(found, count + len(taken))]
@@ -73,7 +73,7 @@ async def _move(session: Session, source: Key, target: Key, member: bytes) -> bo
 async def store_combined(session: Session, target: Key, keys: Sequence[Key], operator: algebra.Operator) -> int:
     """Replace the target by the combined sets. Returns its size."""
     if target in keys and session.coordinates_edits(target):
-        return await in_place.store(session, target, SET, SET, _InPlace(session, target, keys, operator))
+        return await in_place.store(session, target, SET, SET, _SetsInPlace(session, target, keys, operator))
 
     async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
         return await elements.replace(session, target, SET, await _combine_sets(session, keys, operator, earlier))
@@ -84,11 +84,11 @@ async def store_combined(session: Session, target: Key, keys: Sequence[Key], ope
 async def _combine_sets(
     session: Session, keys: Sequence[Key], operator: algebra.Operator, earlier: algebra.ReadEarlier
 ) -> list[elements.Member]:
-    names = await algebra.of_names(session, keys, SET, operator, earlier)
-    return await slices.mapped(session, names, lambda part: [(one, None) for one in part])
+    names = await algebra.combine_names(session, keys, SET, operator, earlier)
+    return await slices.map_in_steps(session, names, lambda part: [(one, None) for one in part])
 
 
-class _InPlace(algebra.InPlace[ElementValue]):
+class _SetsInPlace(algebra.InPlaceCombination[ElementValue]):
     async def combine_others(self, operator: algebra.Operator) -> list[elements.Member]:
         return await _combine_sets(self.session, [self.keys[at] for at in self.others], operator, algebra.NONE_READ)
 

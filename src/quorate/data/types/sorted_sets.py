@@ -21,7 +21,7 @@ from quorate.data.types import algebra, elements, in_place, pops
 from quorate.dynamo.requests import GetResult
 from quorate.storage.element_types import Elements, ElementValue
 from quorate.values.collections.members import Members, PagedMembers
-from quorate.values.collections.sorted_sets import Entry, PagedSortedSet, Place, SortedSet
+from quorate.values.collections.sorted_sets import Entry, PagedSortedSet, RangeBound, SortedSet
 from quorate.values.elements import rescoring
 from quorate.values.elements.changes import (
     ADD,
@@ -37,7 +37,15 @@ from quorate.values.elements.changes import (
     RESCORE,
     Change,
 )
-from quorate.values.elements.elements import SET, SORTED_SET, amount_in, amounts_in, score_in, score_of, value_of
+from quorate.values.elements.elements import (
+    SET,
+    SORTED_SET,
+    amount_in,
+    amounts_in,
+    decode_score,
+    encode_score,
+    value_of,
+)
 from quorate.values.elements.rescoring import Aggregate, total
 from quorate.values.pages.layout import SCORE_BYTES
 
@@ -50,11 +58,11 @@ async def read_sorted_set(session: Session, key: Key, reader: Callable[[SortedSe
 
 
 async def scores(session: Session, key: Key, members: Sequence[bytes]) -> list[float | None]:
-    found = await elements.named(session, key, SORTED_SET, members)
-    return await slices.mapped(session, found, _scores)
+    found = await elements.look_up_members(session, key, SORTED_SET, members)
+    return await slices.map_in_steps(session, found, _scores_of_members)
 
 
-def _scores(members: list[Elements]) -> list[float | None]:
+def _scores_of_members(members: list[Elements]) -> list[float | None]:
     return [cast(float, value_of(member)) if member else None for member in members]
 
 
@@ -76,7 +84,7 @@ def as_sorted_set(found: Members) -> SortedSet:
 
 async def assign(session: Session, key: Key, entries: Iterable[Entry], conditions: int = ALWAYS) -> tuple[int, int]:
     """Set scores. Returns how many members are new, and how many others have a new score."""
-    members = ((member, score_of(score)) for score, member in entries)
+    members = ((member, encode_score(score)) for score, member in entries)
     outcomes = await elements.assign(session, key, SORTED_SET, members, conditions)
     return outcomes.count(ADDED), outcomes.count(CHANGED)
 
@@ -85,16 +93,16 @@ async def add(
     session: Session, key: Key, member: bytes, amount: float, conditions: int = ALWAYS, expiry_ms: int = BUCKET
 ) -> float | None:
     """Add to a score. Returns the new score, or None if the conditions are not met."""
-    score = await elements.add(session, key, SORTED_SET + member, score_of(amount), conditions, expiry_ms)
-    return None if score is None else score_in(score)
+    score = await elements.add(session, key, SORTED_SET + member, encode_score(amount), conditions, expiry_ms)
+    return None if score is None else decode_score(score)
 
 
 async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Entry]:
     """Remove up to `count` members with the lowest or highest scores."""
 
     async def choose_many(session: Session, most: int) -> list[tuple[bytes, Entry]]:
-        entries = await entries_in(session, key, ByRank(0, min(most, CHANGES_MAX) - 1, highest), to_write=True)
-        return await slices.mapped(session, entries, lambda part: [(SORTED_SET + one[1], one) for one in part])
+        entries = await read_range(session, key, ByRank(0, min(most, CHANGES_MAX) - 1, highest), to_write=True)
+        return await slices.map_in_steps(session, entries, lambda part: [(SORTED_SET + one[1], one) for one in part])
 
     if count > CHANGES_PER_STEP_MAX:
         return await pops.take_many(session, key, count, choose_many, _with_score)
@@ -108,11 +116,11 @@ async def pop(session: Session, key: Key, count: int, highest: bool) -> list[Ent
 
 
 def _with_score(entry: Entry, score: bytes) -> Entry:
-    return score_in(score), entry[1]
+    return decode_score(score), entry[1]
 
 
-def _members(entries: Iterable[Entry]) -> list[elements.Member]:
-    return [(member, score_of(score)) for score, member in entries]
+def _entries_to_members(entries: Iterable[Entry]) -> list[elements.Member]:
+    return [(member, encode_score(score)) for score, member in entries]
 
 
 # Ranges.
@@ -143,8 +151,8 @@ class ByRank(NamedTuple):
 class Between(NamedTuple):
     """A range between two scores or two names. A negative `limit` means no limit."""
 
-    low: Place
-    high: Place
+    low: RangeBound
+    high: RangeBound
     by_name: bool = False
     reverse: bool = False
     offset: int = 0
@@ -163,25 +171,27 @@ class Between(NamedTuple):
 Range = ByRank | Between
 
 
-async def entries_in(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
+async def read_range(session: Session, key: Key, chosen: Range, to_write: bool = False) -> list[Entry]:
     """Read the entries in a range, in steps if it is long. With `to_write`, they must be few enough for one write."""
-    members = await elements.members_of(session, key, SORTED_SET, before_write=to_write)
-    return await entries_of(session, members, chosen, to_write)
+    members = await elements.open_members(session, key, SORTED_SET, before_write=to_write)
+    return await read_range_of_open(session, members, chosen, to_write)
 
 
-async def entries_of(session: Session, members: Members, chosen: Range, to_write: bool = False) -> list[Entry]:
-    """Read a range like `entries_in`, from a sorted set that is open already."""
+async def read_range_of_open(session: Session, members: Members, chosen: Range, to_write: bool = False) -> list[Entry]:
+    """Read a range like `read_range`, from a sorted set that is open already."""
     found = as_sorted_set(members)
-    span = await paged_reads.fetching(session.store, lambda: chosen.span(found))
+    span = await paged_reads.read_fetching_pages(session.store, lambda: chosen.span(found))
     if to_write and len(span) > CHANGES_MAX:
         raise CallerError(f"one command can change at most {ELEMENTS_MAX} members; use several smaller ranges")
-    entries = await paged_reads.in_parts(session, span, members.chunk_members(), _reader(found, chosen), _size_of)
+    entries = await paged_reads.read_in_parts(
+        session, span, members.chunk_members(), _choose_range_reader(found, chosen), _size_of
+    )
     if chosen.reverse:
         entries.reverse()
     return entries
 
 
-def _reader(found: SortedSet, chosen: Range) -> Callable[[int, int], list[Entry]]:
+def _choose_range_reader(found: SortedSet, chosen: Range) -> Callable[[int, int], list[Entry]]:
     return found.by_name if isinstance(chosen, Between) and chosen.by_name else found.by_rank
 
 
@@ -193,22 +203,26 @@ def _size_of(entries: Sequence[Entry]) -> int:
 async def remove_range(session: Session, key: Key, chosen: Range) -> int:
     # Outside a transaction, a rewrite would remove what other clients have added since the read.
     if session.workspace is not None:
-        members = await elements.members_of(session, key, SORTED_SET)
+        members = await elements.open_members(session, key, SORTED_SET)
         found = as_sorted_set(members)
-        span, size = await paged_reads.fetching(session.store, lambda: (chosen.span(found), len(found)))
+        span, size = await paged_reads.read_fetching_pages(session.store, lambda: (chosen.span(found), len(found)))
         if paged_reads.is_cheaper_to_rewrite(len(span), size):
             spans, step = [range(span.start), range(span.stop, size)], members.chunk_members()
-            rest = await paged_reads.if_one_write(session, spans, step, _reader(found, chosen), _size_of)
+            rest = await paged_reads.read_if_fits_one_write(
+                session, spans, step, _choose_range_reader(found, chosen), _size_of
+            )
             if rest is not None:
-                await elements.rewrite(session, key, SORTED_SET, await slices.mapped(session, rest, _members))
+                await elements.rewrite(
+                    session, key, SORTED_SET, await slices.map_in_steps(session, rest, _entries_to_members)
+                )
                 return len(span)
-    entries = await entries_in(session, key, chosen, to_write=True)
+    entries = await read_range(session, key, chosen, to_write=True)
     if not entries or not session.coordinates_edits(key) or (isinstance(chosen, Between) and chosen.by_name):
         return await elements.remove(session, key, SORTED_SET, [member for _, member in entries]) if entries else 0
     # A member stays if another client has moved it out of the range since the read.
-    bounds = b"".join(map(score_of, _scores_within(chosen, entries)))
+    bounds = b"".join(map(encode_score, _scores_within(chosen, entries)))
     changes = (Change(REMOVE, SORTED_SET + member, bounds, IF_SCORE_WITHIN) for _, member in entries)
-    return (await elements.change(session, key, await slices.collected(session, changes))).count(1)
+    return (await elements.change(session, key, await slices.collect_in_steps(session, changes))).count(1)
 
 
 def _scores_within(chosen: Range, entries: list[Entry]) -> tuple[float, float]:
@@ -220,7 +234,9 @@ def _scores_within(chosen: Range, entries: list[Entry]) -> tuple[float, float]:
 
 
 async def replace(session: Session, key: Key, entries: list[Entry]) -> int:
-    return await elements.replace(session, key, SORTED_SET, await slices.mapped(session, entries, _members))
+    return await elements.replace(
+        session, key, SORTED_SET, await slices.map_in_steps(session, entries, _entries_to_members)
+    )
 
 
 async def store_range(session: Session, target: Key, source: Key, chosen: Range) -> int:
@@ -229,7 +245,7 @@ async def store_range(session: Session, target: Key, source: Key, chosen: Range)
         return await in_place.store(session, target, SORTED_SET, SORTED_SET, _RangeInPlace(session, target, chosen))
 
     async def store(session: Session) -> int:
-        return await replace(session, target, await entries_in(session, source, chosen, to_write=True))
+        return await replace(session, target, await read_range(session, source, chosen, to_write=True))
 
     return await atomically_if_possible(session, [target, source], store)
 
@@ -249,13 +265,13 @@ class _RangeInPlace(NamedTuple):
 
     async def result(self, found: GetResult) -> list[elements.Member]:
         members = paged_reads.members_in(self.session, self.key, found)
-        entries = await entries_of(self.session, members, self.chosen, to_write=True)
-        return await slices.mapped(self.session, entries, _members)
+        entries = await read_range_of_open(self.session, members, self.chosen, to_write=True)
+        return await slices.map_in_steps(self.session, entries, _entries_to_members)
 
 
 # Combining several keys. A plain set counts as a sorted set whose scores are all 1.
 
-COMBINABLE: Final = SET + SORTED_SET
+COMBINABLE_KINDS: Final = SET + SORTED_SET
 
 
 class Combination(NamedTuple):
@@ -276,22 +292,26 @@ async def combine_sorted_sets(
     def weighted(place: int, part: Elements) -> dict[bytes, float]:
         return {member: rescoring.number(how.weights[place] * score) for score, member in SortedSet(part).entries()}
 
-    result = await algebra.combine_keys(session, how.keys, COMBINABLE, how.operator, weighted, how.aggregate, earlier)
-    return await slices.mapped(session, result, lambda part: [(score, member) for member, score in part])
+    result = await algebra.combine_keys(
+        session, how.keys, COMBINABLE_KINDS, how.operator, weighted, how.aggregate, earlier
+    )
+    return await slices.map_in_steps(session, result, lambda part: [(score, member) for member, score in part])
 
 
 async def store_combined(session: Session, target: Key, how: Combination) -> int:
     """Replace the target by the combination. Returns its size."""
     if target in how.keys and session.coordinates_edits(target):
-        return await in_place.store(session, target, SORTED_SET, COMBINABLE, _InPlace(session, target, how))
+        return await in_place.store(
+            session, target, SORTED_SET, COMBINABLE_KINDS, _SortedSetsInPlace(session, target, how)
+        )
 
     async def store(session: Session, earlier: algebra.ReadEarlier) -> int:
         return await replace(session, target, await combine_sorted_sets(session, how, earlier))
 
-    return await algebra.store(session, target, how.keys, COMBINABLE, store)
+    return await algebra.store(session, target, how.keys, COMBINABLE_KINDS, store)
 
 
-class _InPlace(algebra.InPlace[float]):
+class _SortedSetsInPlace(algebra.InPlaceCombination[float]):
     """A combination of sorted sets into one of its sources. A sum becomes an increment of the target's score, and a
     minimum or maximum a conditional assignment. The coordinator applies the target's own weight."""
 
@@ -305,11 +325,13 @@ class _InPlace(algebra.InPlace[float]):
         entries = await combine_sorted_sets(
             self.session, Combination(keys, weights, operator, self._combination.aggregate)
         )
-        return await slices.mapped(self.session, entries, lambda part: [(member, score) for score, member in part])
+        return await slices.map_in_steps(
+            self.session, entries, lambda part: [(member, score) for score, member in part]
+        )
 
     async def combine_all(self, earlier: algebra.ReadEarlier) -> list[elements.Member]:
-        return await slices.mapped(
-            self.session, await combine_sorted_sets(self.session, self._combination, earlier), _members
+        return await slices.map_in_steps(
+            self.session, await combine_sorted_sets(self.session, self._combination, earlier), _entries_to_members
         )
 
     async def edit(self, found: GetResult) -> in_place.Edit | None:
@@ -322,15 +344,17 @@ class _InPlace(algebra.InPlace[float]):
     def merge(self, edit: in_place.Edit, member: bytes, own: Elements, value: float) -> None:
         conditions = IF_PRESENT if self.operator is algebra.Operator.INTERSECTION else ALWAYS
         name, weight, aggregate = SORTED_SET + member, self._weights[0], self._combination.aggregate
-        if weight != 1.0 or (aggregate is total and own and not _can_add(own, value)):
+        if weight != 1.0 or (aggregate is total and own and not _can_store_as_increment(own, value)):
             edit.add(Change(RESCORE, name, rescoring.encode(weight, aggregate, value), conditions))
         elif aggregate is not total:
-            edit.add(Change(ASSIGN, name, score_of(value), conditions | (IF_GREATER if aggregate is max else IF_LESS)))
+            edit.add(
+                Change(ASSIGN, name, encode_score(value), conditions | (IF_GREATER if aggregate is max else IF_LESS))
+            )
         elif value or not conditions:
-            edit.add(Change(ADD, name, score_of(value), conditions))
+            edit.add(Change(ADD, name, encode_score(value), conditions))
 
 
-def _can_add(own: Elements, amount: float) -> bool:
+def _can_store_as_increment(own: Elements, amount: float) -> bool:
     """True if storing `amount` as an increment gives the correct score. That fails if infinities cancel, or if `amount`
     is lost to rounding in a much larger sum of increments."""
     assigned = [element for element in own if amount_in(element.value) is None]

@@ -25,11 +25,21 @@ from quorate.data.types import elements
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Sibling
 from quorate.interface.store import KeyStore
-from quorate.values.elements.changes import ALWAYS, ASSIGN, DELETE, EXCHANGE, IF_ABSENT, IF_PRESENT, KEEP, Change, patch
+from quorate.values.elements.changes import (
+    ALWAYS,
+    ASSIGN,
+    DELETE,
+    EXCHANGE,
+    IF_ABSENT,
+    IF_PRESENT,
+    KEEP_EXPIRY_CHANGE,
+    Change,
+    patch,
+)
 from quorate.values.elements.elements import COUNTER, EXPIRY, NUMBER_TYPE
 from quorate.values.requests import PutRequest
 
-_TAKES_MAX: Final = 10
+_GETDEL_ATTEMPTS_MAX: Final = 10
 """The most attempts that GETDEL makes if other clients keep taking the value first."""
 
 ValueCondition = Callable[[bytes | None], bool]
@@ -129,7 +139,7 @@ async def exchange(
     changes = [Change(EXCHANGE, b"", value)]
     if expiry_ms != BUCKET:
         changes.append(Change(ASSIGN, EXPIRY, expiry_ms))
-    for left in reversed(range(_TAKES_MAX)):
+    for left in reversed(range(_GETDEL_ATTEMPTS_MAX)):
         try:
             result = await session.put(PutRequest(*key, changes=tuple(changes), condition=condition))
             break
@@ -157,12 +167,12 @@ class SetOptions(NamedTuple):
         return self.expiry_ms or expiry_after(self.ttl_ms, now_ms)
 
 
-async def put_with(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
+async def put_with_options(session: Session, key: Key, value: bytes, options: SetOptions) -> bool | bytes | None:
     """Run SET with options. Returns the old value if the options ask for it, or else whether the value was written."""
     _check_write_allowed(session, key, value, options.condition != ALWAYS or options.test is not None)
     if options.keep_ttl and session.coordinates_edits(key):
         require(session.account, Need.READ, key[0])
-        changes = (*(() if options.get else DELETE), Change(EXCHANGE, b"", value), KEEP)
+        changes = (*(() if options.get else DELETE), Change(EXCHANGE, b"", value), KEEP_EXPIRY_CHANGE)
         old = (await session.put(PutRequest(*key, changes=changes))).outcomes[-2]
         assert old is None or isinstance(old, bytes)
         return old if options.get else True
@@ -202,7 +212,7 @@ async def delete_if(session: Session, key: Key, test: ValueCondition) -> bool:
 async def append(session: Session, key: Key, suffix: bytes) -> int:
     """Append `suffix`, and return the new length."""
     if session.coordinates_edits(key):
-        return await _patch(session, key, -1, suffix)
+        return await _patch_at_coordinator(session, key, -1, suffix)
     return await edit(session, key, lambda value: value + suffix, creates=True, rewrites=True)
 
 
@@ -212,7 +222,7 @@ async def set_range(session: Session, key: Key, offset: int, part: bytes) -> int
     if part and end > most:
         raise CallerError(f"string exceeds maximum allowed size (proto-max-bulk-len): a value has at most {most} bytes")
     if part and session.coordinates_edits(key):
-        return await _patch(session, key, offset, part)
+        return await _patch_at_coordinator(session, key, offset, part)
 
     def patched(value: bytes) -> bytes:
         return value[:offset].ljust(offset, b"\0") + part + value[end:] if part else value
@@ -220,7 +230,7 @@ async def set_range(session: Session, key: Key, offset: int, part: bytes) -> int
     return await edit(session, key, patched, creates=bool(part), rewrites=bool(part))
 
 
-async def _patch(session: Session, key: Key, offset: int, part: bytes) -> int:
+async def _patch_at_coordinator(session: Session, key: Key, offset: int, part: bytes) -> int:
     require(session.account, Need.READ, key[0])
     session.database.check_value(part)
     changes = patch(offset, part, session.database.value_bytes_max)

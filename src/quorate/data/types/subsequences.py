@@ -13,10 +13,10 @@ from quorate.base.steps import Divided
 
 _TABLE_BITS_MAX: Final = 1 << 27
 """The largest product of the two lengths, as in Redis. The table then takes 16 MiB."""
-_STEP_BYTES: Final = 1 << 18
+_TABLE_BYTES_PER_STEP: Final = 1 << 18
 _ROW_COST_BYTES: Final = 64
-"""The fixed cost of computing one row of the table, expressed in bytes of `_STEP_BYTES`."""
-_TRACED_PER_STEP: Final = 8_192
+"""The fixed cost of computing one row of the table, expressed in bytes of `_TABLE_BYTES_PER_STEP`."""
+_CELLS_TRACED_PER_STEP: Final = 8_192
 
 
 class Match(NamedTuple):
@@ -27,7 +27,7 @@ class Match(NamedTuple):
     size: int
 
 
-def matches(first: bytes, second: bytes) -> Divided[list[Match]]:
+def find_matches(first: bytes, second: bytes) -> Divided[list[Match]]:
     """Return the runs that make up the subsequence, the last one first. Ties are broken as in Redis."""
     if (len(first) + 1) * (len(second) + 1) > _TABLE_BITS_MAX:
         raise CallerError(f"Insufficient memory: for LCS, the product of the two lengths is at most {_TABLE_BITS_MAX}")
@@ -45,7 +45,7 @@ def matches(first: bytes, second: bytes) -> Divided[list[Match]]:
             column -= 1
         else:
             row -= 1
-        if (row + column) % _TRACED_PER_STEP == _TRACED_PER_STEP - 1:
+        if (row + column) % _CELLS_TRACED_PER_STEP == _CELLS_TRACED_PER_STEP - 1:
             yield
     return found
 
@@ -62,7 +62,7 @@ def _build_lcs_table(first: bytes, second: bytes) -> Divided[bytearray]:
         bits = (bits + equal | bits - equal) & ones
         table += bits.to_bytes(width, "little")
         cost += width + _ROW_COST_BYTES
-        if cost > _STEP_BYTES:
+        if cost > _TABLE_BYTES_PER_STEP:
             cost = 0
             yield
     return table

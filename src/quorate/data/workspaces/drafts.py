@@ -21,11 +21,11 @@ from quorate.data.ttls import BUCKET, expiry_after, string_put
 from quorate.data.workspaces.element_list import ElementList
 from quorate.dynamo.requests import GetResult
 from quorate.dynamo.versions.record import Element, Elements, Record
-from quorate.values.collections.members import TOO_MUCH, Members, PagedMembers
+from quorate.values.collections.members import READ_TOO_LARGE_ERROR, Members, PagedMembers
 from quorate.values.elements.changes import ADOPT, ASSIGN, CLEAR, DELETE, EXCHANGE, REMOVE, Change
 from quorate.values.elements.elements import COUNTER, EXPIRY
 from quorate.values.expiry.fields import assignments
-from quorate.values.expiry.key_epochs import lives
+from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.pages.layout import ELEMENT_BYTES, size_of
 from quorate.values.pages.page_set import PageSet
 from quorate.values.plain.results import got, record_of
@@ -71,12 +71,12 @@ class Draft(msgspec.Struct, frozen=True):
 def draft_of(found: GetResult, now_ms: int) -> Draft:
     """Return a key's first draft. The key may have expired since it was read."""
     record = record_of(found)
-    return Draft(record, replaced=record is None or not lives(record, now_ms))
+    return Draft(record, replaced=record is None or not has_live_value(record, now_ms))
 
 
 def next_draft(draft: Draft, request: PutRequest, record: Record | None, now_ms: int) -> Draft:
     """Return the draft that follows `draft` after `request` has changed the key to `record`."""
-    if record is None or not lives(record, now_ms):
+    if record is None or not has_live_value(record, now_ms):
         return Draft(record, written=True, replaced=True)
     if not request.changes:
         expiry_ms = request.expiry_ms or expiry_after(request.ttl_ms, now_ms)
@@ -95,7 +95,7 @@ def next_draft(draft: Draft, request: PutRequest, record: Record | None, now_ms:
     return replace(draft, record=record, written=True, changes=changes, changed=len(changes))
 
 
-def put_of(
+def put_for_draft(
     key: Key, draft: Draft, found: GetResult, now_ms: int, pages: Callable[[], PageSet], may_adopt: bool = False
 ) -> Divided[PutRequest | None]:
     """Return the put that changes `found` into the draft, or None if there is nothing to write.
@@ -109,11 +109,11 @@ def put_of(
     expiry_ms, done = draft.expiry_ms, (draft.changes or [])[: draft.changed][::-1]
     if len(done) > CHANGES_PER_STEP_MAX:
         yield
-        if (yield from _are_plain(done)):  # Plain changes are sent as they are, without lookups.
+        if (yield from _are_independent_changes(done)):  # Plain changes are sent as they are, without lookups.
             return PutRequest(*key, changes=(*(DELETE if draft.replaced else ()), *done, *_expiry_changes(expiry_ms)))
         yield
     if not draft.replaced:
-        changes = yield from _edits(done, _members(found, pages), _members(after, pages))
+        changes = yield from _net_changes(done, _open_members(found, pages), _open_members(after, pages))
         if changes is not None:
             return PutRequest(*key, changes=(*changes, *_expiry_changes(expiry_ms)))
         if expiry_ms == BUCKET:
@@ -123,11 +123,11 @@ def put_of(
         return string_put(key, string.value, string.content_type, expiry_ms, now_ms)
     if may_adopt and draft.replaced and len(done) == 1 and done[0].action == ADOPT:
         return PutRequest(*key, changes=(*DELETE, *done, *_expiry_changes(expiry_ms)))
-    assigned = yield from _assignments(_members(after, pages))
+    assigned = yield from _assign_all_members(_open_members(after, pages))
     return PutRequest(*key, changes=(*DELETE, *assigned, *_expiry_changes(expiry_ms)))
 
 
-def _assignments(members: Members) -> Divided[list[Change]]:
+def _assign_all_members(members: Members) -> Divided[list[Change]]:
     if len(members) > ELEMENTS_MAX:
         raise CallerError(f"a transaction can change at most {ELEMENTS_MAX} members of one collection; split it")
     assigned: list[Change] = []
@@ -136,25 +136,25 @@ def _assignments(members: Members) -> Divided[list[Change]]:
         if begin:
             yield
         elements = members.slice(begin, begin + step)
-        size_bytes = _with_size(size_bytes, elements)
+        size_bytes = _add_size_and_check(size_bytes, elements)
         assigned += assignments(elements)
     return assigned
 
 
-def _with_size(size_bytes: int, elements: Iterable[Element]) -> int:
+def _add_size_and_check(size_bytes: int, elements: Iterable[Element]) -> int:
     size_bytes += size_of(elements)
     if size_bytes > COLLECTION_READ_BYTES_MAX + ELEMENT_BYTES * ELEMENTS_MAX:
-        raise CallerError(TOO_MUCH)
+        raise CallerError(READ_TOO_LARGE_ERROR)
     return size_bytes
 
 
-def _members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
+def _open_members(found: GetResult, pages: Callable[[], PageSet]) -> Members:
     if found.collection is None:
         return Members()
     return PagedMembers(pages(), found.collection) if found.collection.is_paged else Members(found.collection.elements)
 
 
-def _are_plain(changes: list[Change]) -> Divided[bool]:
+def _are_independent_changes(changes: list[Change]) -> Divided[bool]:
     """True if the changes fit into one put, each names a different member, and none depends on the old value."""
     names: set[bytes] = set()
     for begin in range(0, len(changes), _READ_PER_STEP):
@@ -166,7 +166,7 @@ def _are_plain(changes: list[Change]) -> Divided[bool]:
     return True
 
 
-def _edits(changes: list[Change], before: Members, after: Members) -> Divided[list[Change] | None]:
+def _net_changes(changes: list[Change], before: Members, after: Members) -> Divided[list[Change] | None]:
     """Reduce the recorded `changes`, latest first, to their net effect. None if that does not fit into one put."""
     additions: list[Change] = []
     names: set[bytes] = set()
@@ -193,7 +193,7 @@ def _edits(changes: list[Change], before: Members, after: Members) -> Divided[li
         part = ordered[begin : begin + CHANGES_PER_STEP_MAX]
         written = after.all_named(part)
         if len(ordered) > len(part):  # Reading a single part has checked its size already.
-            size_bytes = _with_size(size_bytes, [element for elements in written for element in elements])
+            size_bytes = _add_size_and_check(size_bytes, [element for elements in written for element in elements])
         any_exists = any_exists or any(written) or any(before.all_named(part))
         edits += [_element_change(elements, name) for name, elements in zip(part, written, strict=True)]
     if names and not any_exists:

@@ -21,7 +21,7 @@ from quorate.values.requests import PutRequest
 
 ELEMENTS_MIN: Final = 32
 """A collection with fewer elements is cheaper to copy than to edit in place."""
-_ELEMENT_BYTES: Final = 40
+_ELEMENT_OVERHEAD_BYTES: Final = 40
 _name: Final = attrgetter("name")
 
 
@@ -41,13 +41,13 @@ class ElementList:
     """A collection's elements as a sorted list that is edited in place, with an undo log."""
 
     def __init__(self, record: Record, now_ms: int) -> None:
-        self._tuple: Elements | None = without_expired_fields(value_elements(record.elements), now_ms)
-        self.elements = list(self._tuple)
+        self._cached_tuple: Elements | None = without_expired_fields(value_elements(record.elements), now_ms)
+        self.elements = list(self._cached_tuple)
         self._size_bytes = _size_of(self.elements)
-        self._names: list[bytes] = []
+        self._edited_names: list[bytes] = []
         self._replaced_elements: list[Elements] = []
-        """The undo log: the elements that each edit replaced. `_names` is a separate list, because a list of pairs
-        would be slow to free."""
+        """The undo log: the elements that each edit replaced. `_edited_names` is a separate list, because a list of
+        pairs would be slow to free."""
 
     @property
     def edits(self) -> int:
@@ -63,35 +63,37 @@ class ElementList:
 
     def partial_record(self, record: Record, names: Set[bytes]) -> Record:
         other = next(element.name for element in self.elements if element.name not in names)
-        elements = [element for name in sorted(names | {other}) for element in self.elements[self._span(name)]]
+        elements = [
+            element for name in sorted(names | {other}) for element in self.elements[self._slice_for_name(name)]
+        ]
         return _with_values(record, tuple(elements))
 
     def take_edits(self, partial_record: Record, names: Set[bytes]) -> None:
         for name in sorted(names):
             self._replaced_elements.append(self._replace_elements(name, elements_of(partial_record.elements, name)))
-            self._names.append(name)
+            self._edited_names.append(name)
 
     def rewind(self, edits: int) -> None:
         while len(self._replaced_elements) > edits:
-            self._replace_elements(self._names.pop(), self._replaced_elements.pop())
+            self._replace_elements(self._edited_names.pop(), self._replaced_elements.pop())
 
     def as_tuple(self) -> Elements:
-        if self._tuple is None:
-            self._tuple = tuple(self.elements)
-        return self._tuple
+        if self._cached_tuple is None:
+            self._cached_tuple = tuple(self.elements)
+        return self._cached_tuple
 
     def full_record(self, partial_record: Record) -> Record:
         return _with_values(partial_record, self.as_tuple())
 
-    def _span(self, name: bytes) -> slice:
+    def _slice_for_name(self, name: bytes) -> slice:
         return slice(bisect_left(self.elements, name, key=_name), bisect_right(self.elements, name, key=_name))
 
     def _replace_elements(self, name: bytes, elements: Elements) -> Elements:
-        span = self._span(name)
+        span = self._slice_for_name(name)
         before = tuple(self.elements[span])
         self.elements[span] = list(elements)
         self._size_bytes += _size_of(elements) - _size_of(before)
-        self._tuple = None
+        self._cached_tuple = None
         return before
 
 
@@ -103,5 +105,8 @@ def _with_values(record: Record, values: Elements) -> Record:
 def _size_of(elements: Iterable[Element | Change]) -> int:
     """Return an upper bound on the size that counts against `ELEMENTS_BYTES_MAX`."""
     return sum(
-        [len(one.name) + _ELEMENT_BYTES + (len(one.value) if isinstance(one.value, bytes) else 0) for one in elements]
+        [
+            len(one.name) + _ELEMENT_OVERHEAD_BYTES + (len(one.value) if isinstance(one.value, bytes) else 0)
+            for one in elements
+        ]
     )

@@ -19,7 +19,7 @@ from quorate.base.limits import CHANGES_PER_STEP_MAX, PAGE_FANOUT
 from quorate.base.steps import Divided, finished
 from quorate.data.failures import Failed
 from quorate.data.keys import Key
-from quorate.data.workspaces.drafts import Draft, draft_of, next_draft, put_of
+from quorate.data.workspaces.drafts import Draft, draft_of, next_draft, put_for_draft
 from quorate.data.workspaces.element_list import ELEMENTS_MIN, ElementList, edited_names, fits_unpaged
 from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
@@ -35,35 +35,35 @@ from quorate.interface.store import (
     KeyStore,
     Notifications,
 )
-from quorate.values.collections.long_writes import precomputing
+from quorate.values.collections.long_writes import precompute_in_steps
 from quorate.values.collections.open_value import OpenValue
-from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change, adopts, is_long
+from quorate.values.elements.changes import ASSIGN, IF_UNCHANGED, Change, adopts_tree, is_long
 from quorate.values.elements.elements import EXPIRY, value_elements
 from quorate.values.pages.incremental_write import IncrementalWrite
-from quorate.values.pages.layout import is_paged, joined, roots_of
-from quorate.values.pages.long_edits import built_in_steps
+from quorate.values.pages.layout import is_paged, join_elements, roots_of
+from quorate.values.pages.long_edits import build_tree_in_steps
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import PageSet
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import Transactions
 from quorate.values.versions.contexts import context_of
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
 Lister = Callable[[], Awaitable[list[bytes]]]
 """Lists the names of keys, outside the transaction."""
 
-_NO_MEMBER: Final = (1 << 16) - 1
-_EPOCHS: Final = 1 << 48
-_MADE_PAGES_MIN: Final = 4_096
-_RUNS_AGAIN: Final = Failure("unavailable", "the transaction runs again, with the pages that it lacks")
+_PLACEHOLDER_MEMBER: Final = (1 << 16) - 1
+_ACTOR_EPOCH_COUNT: Final = 1 << 48
+_PAGE_CLEANUP_THRESHOLD_MIN: Final = 4_096
+_RERUN_FOR_PAGES: Final = Failure("unavailable", "the transaction runs again, with the pages that it lacks")
 
 
-def _disk_failed(error: StorageError) -> Failure:
+def _disk_failure(error: StorageError) -> Failure:
     return Failure("unavailable", f"this node's disk failed: {error}")
 
 
-class Fetched:
+class RerunState:
     """The pages and random numbers that a transaction keeps when it runs again only to fetch more pages."""
 
     def __init__(self, random: Callable[[], float]) -> None:
@@ -113,7 +113,7 @@ class Workspace:
         listings: Mapping[Hashable, list[bytes]],
         now_ms: int,
         number: int,
-        fetched: Fetched | None = None,
+        fetched: RerunState | None = None,
     ) -> None:
         """`number` must be unique to the workspace, so that caches do not confuse the elements that two of them
         write."""
@@ -125,7 +125,7 @@ class Workspace:
         """Keys that were used but not read. The runner reads them, and starts again."""
         self.missing_listings: dict[Hashable, Lister] = {}
         """Key listings that were needed but not available. The runner fetches them, and starts again."""
-        self.puts_back = False
+        self.is_requeue = False
         """True if the writes requeue popped elements, so that even a nearly full disk must take them."""
         self.after_commit: list[Callable[[], object]] = []
         """Effects outside the store, such as messages. They are called only if this attempt commits."""
@@ -134,35 +134,35 @@ class Workspace:
         self.string_bytes = 0
         """The total size of the latest string written to each key."""
         self._string_sizes: dict[Key, int] = {}
-        self._fetched = fetched or Fetched(lambda: 0.0)
+        self._fetched = fetched or RerunState(lambda: 0.0)
         self._random_numbers_used = 0
         self._writes: list[PutRequest] | None = None
         self._pages: dict[Key, PageSet] = {}
-        self._made_max = _MADE_PAGES_MIN
+        self._page_cleanup_threshold = _PAGE_CLEANUP_THRESHOLD_MIN
         self._store = store
         self._listings = listings
         self._now_ms = now_ms
         self._hybrid_clock = HybridLogicalClock(0)
-        self._actor = make_actor(_NO_MEMBER, number % _EPOCHS)
+        self._actor = make_actor(_PLACEHOLDER_MEMBER, number % _ACTOR_EPOCH_COUNT)
         self._drafts: dict[Key, Draft] = {}
         """The draft of each key that was used, in the order of first use."""
         self._savepoints: list[dict[Key, Draft]] = []
 
     def writes(self) -> list[PutRequest]:
         """Return a put for each changed key, conditional on the version that was read. Raises `CallerError`."""
-        return finished(self._puts()) if self._writes is None else self._writes
+        return finished(self._build_puts()) if self._writes is None else self._writes
 
-    def preparing_writes(self) -> Divided[None]:
+    def prepare_writes_in_steps(self) -> Divided[None]:
         """Compute the `writes` in small steps, after all commands have run. This may add to `missing_pages`."""
         try:
             if not self.missing_pages:
-                self._writes = yield from self._puts()
+                self._writes = yield from self._build_puts()
         except PagesMissing as missing:
             self.missing_pages.append(missing)
         except StorageError as error:
-            raise Failed(_disk_failed(error)) from error
+            raise Failed(_disk_failure(error)) from error
 
-    def _puts(self) -> Divided[list[PutRequest]]:
+    def _build_puts(self) -> Divided[list[PutRequest]]:
         puts: list[PutRequest] = []
         may_adopt = True  # At most one put, the transaction's primary, can install a prebuilt tree of pages.
         unpaused = 0
@@ -173,8 +173,8 @@ class Workspace:
                 unpaused = 0
                 yield
             found = self.reads[key]
-            if put := (yield from put_of(key, draft, found, self._now_ms, partial(self.pages, *key), may_adopt)):
-                may_adopt = may_adopt and not adopts(put.changes)
+            if put := (yield from put_for_draft(key, draft, found, self._now_ms, partial(self.pages, *key), may_adopt)):
+                may_adopt = may_adopt and not adopts_tree(put.changes)
                 puts.append(replace(put, context=found.context, condition=IF_UNCHANGED))
                 unpaused += 1 + len(put.changes)
         return puts
@@ -209,8 +209,8 @@ class Workspace:
         record = draft.full_record()
         if record is not None:
             values = value_elements(record.elements)
-            top = yield from built_in_steps(self.pages(*key), values, PAGE_FANOUT)
-            paged = Record(record.clock, record.siblings, joined(record.elements[: -len(values)], [top]))
+            top = yield from build_tree_in_steps(self.pages(*key), values, PAGE_FANOUT)
+            paged = Record(record.clock, record.siblings, join_elements(record.elements[: -len(values)], [top]))
             self._drafts[key] = replace(draft, record=paged, element_list=None, edits=0)
 
     def _precompute_in_steps(self, request: PutRequest) -> Iterator[object]:
@@ -219,10 +219,12 @@ class Workspace:
         if isinstance(self.apply(GetRequest(*key)), Failure):
             return
         record, pages = self._drafts[key].full_record(), self.pages(*key)
-        rules = Rules(1000 * self.bucket_properties(request.bucket).ttl, linear=True)
-        incremental = IncrementalWrite(record, request.changes, (*self._next_event(record), self._now_ms), rules.linear)
+        rules = WriteRules(1000 * self.bucket_properties(request.bucket).ttl, linear=True)
+        incremental = IncrementalWrite(
+            record, request.changes, (*self._next_actor_and_time(record), self._now_ms), rules.linear
+        )
         with suppress(StorageError):  # The put meets the same error, and reports it.
-            yield from precomputing(pages, record, incremental, rules, PAGE_FANOUT)
+            yield from precompute_in_steps(pages, record, incremental, rules, PAGE_FANOUT)
             pages.incremental = incremental
 
     def random(self) -> float:
@@ -285,7 +287,7 @@ class Workspace:
 
     def fetch_pages(self, missing: PagesMissing, reply: Callable[[Failure | None], None]) -> None:
         self.missing_pages.append(missing)
-        reply(_RUNS_AGAIN)
+        reply(_RERUN_FOR_PAGES)
 
     def bucket_properties(self, bucket: bytes, after: bool = False) -> BucketProperties:
         return self._store.bucket_properties(bucket)
@@ -332,15 +334,15 @@ class Workspace:
             draft = self._drafts[key] = draft_of(self.reads[key], self._now_ms)
         try:
             if isinstance(request, PutRequest):
-                return self._put(draft, request)
+                return self._apply_put(draft, request)
             return draft.read(request.key, self._now_ms)
         except PagesMissing as missing:
             self.missing_pages.append(missing)
-            return _RUNS_AGAIN
+            return _RERUN_FOR_PAGES
         except StorageError as error:
-            return _disk_failed(error)
+            return _disk_failure(error)
 
-    def _put(self, before: Draft, request: PutRequest) -> Any:
+    def _apply_put(self, before: Draft, request: PutRequest) -> Any:
         key, record, elements = (request.bucket, request.key), before.record, before.element_list
         names = None if self._is_precomputed(request) else edited_names(request)
         if names is not None and record is not None and elements is None and len(record.elements) >= ELEMENTS_MIN:
@@ -349,7 +351,7 @@ class Workspace:
             record = elements.partial_record(record, names)
         else:
             record, elements = before.full_record(), None
-        value = self._value_of(request, record, may_page=elements is None and bool(request.changes))
+        value = self._register_value_for(request, record, may_page=elements is None and bool(request.changes))
         result = value.apply(request)
         value.pages.incremental = None
         if value.dot is None:
@@ -366,7 +368,7 @@ class Workspace:
             elements.take_edits(value.record, names)
         draft = replace(before, element_list=elements, edits=0 if elements is None else elements.edits)
         self._drafts[key] = next_draft(draft, request, value.record, self._now_ms)
-        if len(value.pages.made) > self._made_max:
+        if len(value.pages.made) > self._page_cleanup_threshold:
             self._forget_replaced_pages(key)
         return result
 
@@ -375,13 +377,13 @@ class Workspace:
         drafts = [held[key] for held in (self._drafts, *self._savepoints) if key in held]
         pages = self._pages[key]
         pages.retain([root for draft in drafts if draft.record is not None for root in roots_of(draft.record.elements)])
-        self._made_max = max(self._made_max, 2 * len(pages.made))
+        self._page_cleanup_threshold = max(self._page_cleanup_threshold, 2 * len(pages.made))
 
-    def _value_of(self, request: PutRequest, record: Record | None, may_page: bool) -> RegisterValue:
+    def _register_value_for(self, request: PutRequest, record: Record | None, may_page: bool) -> RegisterValue:
         ttl_ms, pages = 1000 * self._store.bucket_properties(request.bucket).ttl, None
         if may_page and self._needs_pages(record, request):
             pages = self.pages(request.bucket, request.key)
-        return RegisterValue(self._next_event, self, request.key, record, ttl_ms, pages, PAGE_FANOUT)
+        return RegisterValue(self._next_actor_and_time, self, request.key, record, ttl_ms, pages, PAGE_FANOUT)
 
     def _needs_pages(self, record: Record | None, request: PutRequest) -> bool:
         """True if the put needs pages: the key is paged, the write is long, or it may outgrow an unpaged collection."""
@@ -394,5 +396,5 @@ class Workspace:
         pages = self._pages.get((request.bucket, request.key))
         return pages is not None and pages.incremental is not None
 
-    def _next_event(self, record: Record | None) -> tuple[Actor, int]:
+    def _next_actor_and_time(self, record: Record | None) -> tuple[Actor, int]:
         return self._actor, self._hybrid_clock.tick(self._now_ms, context_of(record).time)

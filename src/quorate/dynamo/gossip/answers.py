@@ -50,18 +50,18 @@ class GatherOperation:
             self.reply_kinds = message.replies
             if member != self._peers.own_number and not self._peers.send(member, message):
                 self.awaited.remove(member)
-        self._check()
+        self._finish_if_complete()
 
     def on_reply(self, member: int, message: Any) -> None:
         if member in self.awaited:
             self.awaited.remove(member)
             self.answers[member] = message
-            self._check()
+            self._finish_if_complete()
 
     def on_disconnected(self, member: int) -> None:
         if member in self.awaited:
             self.awaited.remove(member)
-            self._check()
+            self._finish_if_complete()
 
     def owed(self) -> Iterable[tuple[int, float]]:
         """Return no outstanding requests, so that a slow answer never marks its peer as unresponsive."""
@@ -73,9 +73,9 @@ class GatherOperation:
     def on_time(self) -> None:
         """Handle the timeout: finish with the replies that have arrived."""
         self.awaited.clear()
-        self._check()
+        self._finish_if_complete()
 
-    def _check(self) -> None:
+    def _finish_if_complete(self) -> None:
         if not self.awaited and self.id in self._peers.requests.pending:
             self._peers.requests.close(self.id)
             self.done(self.answers)
@@ -127,7 +127,7 @@ async def answers_with_own(
     return {peers.own_number: own, **others}
 
 
-def serve(peers: Peers, kind: type[PeerMessage], answerer: Answerer) -> None:
+def serve_questions(peers: Peers, kind: type[PeerMessage], answerer: Answerer) -> None:
     """Answer the questions of this `kind` with `answerer`, and accept the replies to this node's own questions."""
 
     def on_question(member: int, question: PeerMessage, age_ms: float) -> None:

@@ -25,15 +25,15 @@ from collections.abc import Mapping
 from math import inf
 from typing import Final, Literal, NamedTuple
 
-from quorate.dynamo.gossip.silence import Silence
+from quorate.dynamo.gossip.silence import SilenceDetector
 
 HALF_LIFE_MS: Final = 1_000.0
 """The half-life of the statistics: after this time, an answer or a timeout has half of its original weight."""
-FAILURES_MIN: Final = 3.0
+SUSPICION_TIMEOUTS_MIN: Final = 3.0
 """A peer is suspected only once its count of timeouts, which decays over time, has reached this value."""
 SUSPICION_RATIO: Final = 0.5
 """A peer is suspected only if more than this fraction of its recent requests have timed out."""
-SLOW_MS: Final = 250.0
+SLOW_ANSWER_MS: Final = 250.0
 """An answer counts as a success only if it arrives within the peer's network round trip plus this time."""
 SLOW_PEER_FACTOR: Final = 8.0
 """A peer is slow if its latency, minus its network round trip, exceeds this multiple of the median for all peers."""
@@ -46,18 +46,18 @@ PROBE_INTERVAL_MIN_MS: Final = 100.0
 PROBE_INTERVAL_MAX_MS: Final = 5_000.0
 LATENCY_WEIGHT: Final = 0.05
 """The weight of each new answer in the moving average of a peer's latency."""
-BOOTSTRAPPING_MS: Final = 2_000.0
+AVOID_BOOTSTRAPPING_MS: Final = 2_000.0
 """Reads avoid a peer for this long after it has reported that it is bootstrapping."""
 DISTANCE_WINDOW_MS: Final = 30_000.0
 """A peer's distance is its shortest round trip in the current and the previous window of this length. If its route gets
 longer, the peer counts as slow until the old minimum expires."""
-NEAR_MS: Final = 5.0
+NEAR_ROUND_TRIP_MS: Final = 5.0
 """A peer with a shorter round trip than this is near. Reads still prefer the nearest, but timeouts are not extended."""
 FARTHER_PEER_FACTOR: Final = 2.0
 """A peer counts as farther than another if even its fastest answer takes this many times the other's usual latency."""
 FARTHER_MIN_MS: Final = 2.0
 """In addition to the ratio `FARTHER_PEER_FACTOR`, the two peers' round trips must differ by at least this much."""
-JITTER: Final = 1.25
+ROUND_TRIP_JITTER_FACTOR: Final = 1.25
 """Answers from a distant peer usually take up to this multiple of its shortest round trip."""
 DISTANT_PROBE_INTERVAL_MS: Final = 1_000.0
 
@@ -75,7 +75,7 @@ class PeerView(NamedTuple):
     successes: float
 
 
-class _Peer:
+class _PeerHealth:
     def __init__(self, now_ms: float) -> None:
         self.connected = False
         self.suspected = False
@@ -96,11 +96,11 @@ class FailureDetector:
     """Tracks the health of peers, by member number. Unknown peers are down."""
 
     def __init__(self) -> None:
-        self._health_by_peer: dict[int, _Peer] = {}
+        self._health_by_peer: dict[int, _PeerHealth] = {}
         self._stalled_until_ms = 0.0
         self._ticked_at_ms = 0.0
         self._window_began_ms = 0.0
-        self._silence = Silence()
+        self._silence = SilenceDetector()
         self.silent: dict[int, bool] = self._silence.peers
         """The peers that have stopped responding, or have only just resumed. This dictionary is updated in place."""
         self.bootstrapping: dict[int, float] = {}
@@ -108,7 +108,7 @@ class FailureDetector:
         self.slow: dict[int, int] = {}
         """The peers that were much slower than the others at the last tick."""
         self.distant: dict[int, float] = {}
-        """The expected round trip of each peer that is farther away than `NEAR_MS`."""
+        """The expected round trip of each peer that is farther away than `NEAR_ROUND_TRIP_MS`."""
         self.farther: dict[int, int] = {}
         """Maps each peer that is clearly farther away than the nearest ones to its rank by distance: 1, 2, and so on.
         Reads ask the peers with low ranks first."""
@@ -117,15 +117,15 @@ class FailureDetector:
 
     def on_connected(self, peer: int, now_ms: float) -> None:
         """Note a connection to `peer`. If it is a new one, discard all earlier observations of the peer."""
-        if self._of(peer, now_ms).connected:
+        if self._get_or_create_peer(peer, now_ms).connected:
             return  # Keep the measured round trips. Without them, a slow peer would be mistaken for a distant one.
-        state = self._health_by_peer[peer] = _Peer(now_ms)
+        state = self._health_by_peer[peer] = _PeerHealth(now_ms)
         state.connected = True
         state.reason = ""
         self._reset_peer_state(peer)
 
     def on_disconnected(self, peer: int, now_ms: float) -> None:
-        state = self._of(peer, now_ms)
+        state = self._get_or_create_peer(peer, now_ms)
         state.connected = state.suspected = False
         state.reason = "connection lost"
         self._reset_peer_state(peer)
@@ -154,18 +154,18 @@ class FailureDetector:
             state.window_min_round_trip_ms = latency_ms
             if latency_ms < state.distance_ms:
                 self._lower_distance(peer, state, latency_ms)
-        if latency_ms < SLOW_MS or latency_ms - self.distant.get(peer, 0.0) < SLOW_MS:
+        if latency_ms < SLOW_ANSWER_MS or latency_ms - self.distant.get(peer, 0.0) < SLOW_ANSWER_MS:
             state.successes += weight
             if state.suspected:
-                self._clear(peer, state)
+                self._clear_suspicion(peer, state)
 
-    def _lower_distance(self, peer: int, state: _Peer, distance_ms: float) -> None:
+    def _lower_distance(self, peer: int, state: _PeerHealth, distance_ms: float) -> None:
         if state.distance_ms < inf:
             # The peer's distance has dropped. Its average latency still includes the old distance, so subtract the
             # difference.
             state.latency_ms = max(distance_ms, state.latency_ms - (state.distance_ms - distance_ms))
-        elif distance_ms > NEAR_MS:
-            self.distant[peer] = JITTER * distance_ms
+        elif distance_ms > NEAR_ROUND_TRIP_MS:
+            self.distant[peer] = ROUND_TRIP_JITTER_FACTOR * distance_ms
         state.distance_ms = distance_ms
 
     def on_result(self, peer: int) -> None:
@@ -174,9 +174,9 @@ class FailureDetector:
         if state is not None:
             state.successes += 1.0
             if state.suspected:
-                self._clear(peer, state)
+                self._clear_suspicion(peer, state)
 
-    def _clear(self, peer: int, state: _Peer) -> None:
+    def _clear_suspicion(self, peer: int, state: _PeerHealth) -> None:
         state.suspected = False
         state.failures = 0.0
         state.reason = ""
@@ -187,15 +187,17 @@ class FailureDetector:
         """Record that a request sent to `peer` `waited_ms` ago has timed out."""
         if now_ms - waited_ms < self._stalled_until_ms:
             return
-        state = self._of(peer, now_ms)
+        state = self._get_or_create_peer(peer, now_ms)
         state.failures += 1.0
-        if state.failures >= FAILURES_MIN and state.failures > SUSPICION_RATIO * (state.failures + state.successes):
+        if state.failures >= SUSPICION_TIMEOUTS_MIN and state.failures > SUSPICION_RATIO * (
+            state.failures + state.successes
+        ):
             reason = f"{state.failures:.0f} recent requests were not answered, and {state.successes:.0f} were"
             self.suspect(peer, now_ms, reason)
 
     def suspect(self, peer: int, now_ms: float, reason: str) -> None:
         """Suspect `peer` until its next answer."""
-        state = self._of(peer, now_ms)
+        state = self._get_or_create_peer(peer, now_ms)
         if state.connected and not state.suspected:
             state.suspected = True
             state.reason = reason
@@ -205,7 +207,7 @@ class FailureDetector:
 
     def on_not_ready(self, peer: int, now_ms: float) -> None:
         """Record that `peer` is bootstrapping, so that reads avoid it for a while."""
-        self.bootstrapping[peer] = now_ms + BOOTSTRAPPING_MS
+        self.bootstrapping[peer] = now_ms + AVOID_BOOTSTRAPPING_MS
 
     def tick(self, now_ms: float) -> None:
         """Decay all observations, and recompute which peers are slow or distant. Call it every `TICK_INTERVAL_MS`."""
@@ -221,28 +223,28 @@ class FailureDetector:
                 if state.window_min_round_trip_ms < inf:
                     state.distance_ms, state.window_min_round_trip_ms = state.window_min_round_trip_ms, inf
         self.distant = {
-            peer: JITTER * state.distance_ms
+            peer: ROUND_TRIP_JITTER_FACTOR * state.distance_ms
             for peer, state in self._health_by_peer.items()
-            if NEAR_MS < state.distance_ms < inf
+            if NEAR_ROUND_TRIP_MS < state.distance_ms < inf
         }
-        self.slow = self._slow_peers()
-        self.farther = self._farther_peers()
+        self.slow = self._find_slow_peers()
+        self.farther = self._rank_farther_peers()
         if self.bootstrapping:
             self.bootstrapping = {peer: until_ms for peer, until_ms in self.bootstrapping.items() if now_ms < until_ms}
 
-    def _slow_peers(self) -> dict[int, int]:
+    def _find_slow_peers(self) -> dict[int, int]:
         connected = {peer: state.latency_ms for peer, state in self._health_by_peer.items() if state.connected}
-        latencies = {peer: self._minus_round_trip(peer, latency_ms) for peer, latency_ms in connected.items()}
+        latencies = {peer: self._subtract_round_trip(peer, latency_ms) for peer, latency_ms in connected.items()}
         known = sorted(latencies[peer] for peer, latency_ms in connected.items() if latency_ms > 0.0)
         if len(known) < 2:
             return {}
         limit_ms = max(RELATIVELY_SLOW_MIN_MS, SLOW_PEER_FACTOR * known[(len(known) - 1) // 2])
         return {peer: 1 for peer, latency_ms in latencies.items() if latency_ms > limit_ms}
 
-    def _minus_round_trip(self, peer: int, waited_ms: float) -> float:
+    def _subtract_round_trip(self, peer: int, waited_ms: float) -> float:
         return max(0.0, waited_ms - self.distant.get(peer, 0.0))
 
-    def _farther_peers(self) -> dict[int, int]:
+    def _rank_farther_peers(self) -> dict[int, int]:
         """Group the peers by distance, and return the rank of each peer outside the nearest group."""
         known = {peer: state for peer, state in self._health_by_peer.items() if state.distance_ms < inf}
         least_ms = {peer: state.latency_ms if peer in self.slow else state.distance_ms for peer, state in known.items()}
@@ -263,11 +265,11 @@ class FailureDetector:
         `quiet_ms` is how long each peer has been silent while a request was outstanding. Former members are ignored.
         """
         judged_ms = {
-            peer: self._minus_round_trip(peer, quiet)
+            peer: self._subtract_round_trip(peer, quiet)
             for peer, quiet in quiet_ms.items()
             if peer in self._health_by_peer
         }
-        usual_ms = {peer: self._minus_round_trip(peer, self._health_by_peer[peer].latency_ms) for peer in judged_ms}
+        usual_ms = {peer: self._subtract_round_trip(peer, self._health_by_peer[peer].latency_ms) for peer in judged_ms}
         others = len(self._health_by_peer)
         far = {peer for peer in self.distant if peer in self.farther}
         if others - len(far) < 2:
@@ -278,7 +280,7 @@ class FailureDetector:
         """Note that this node was stalled until `now_ms`. Timeouts of requests sent before then are ignored."""
         self._stalled_until_ms = now_ms
 
-    def steady_ms(self, now_ms: float) -> float:
+    def ms_since_last_stall(self, now_ms: float) -> float:
         """How long this node has run without a stall. If a tick is overdue, the node has just stalled, so return 0."""
         return 0.0 if now_ms - self._ticked_at_ms > TICK_INTERVAL_MS + STALL_MS else now_ms - self._stalled_until_ms
 
@@ -308,7 +310,7 @@ class FailureDetector:
 
     def view(self, peer: int, now_ms: float) -> PeerView:
         """Return the state of `peer` and the reason for it, for status reports."""
-        state = self._of(peer, now_ms)
+        state = self._get_or_create_peer(peer, now_ms)
         opinion: State = "down" if not state.connected else "suspected" if state.suspected else "up"
         reason = state.reason
         if not reason and peer in self.slow:
@@ -317,8 +319,8 @@ class FailureDetector:
             reason = "has stopped responding, so reads try it last"
         return PeerView(opinion, reason, state.latency_ms, state.failures, state.successes)
 
-    def _of(self, peer: int, now_ms: float) -> _Peer:
+    def _get_or_create_peer(self, peer: int, now_ms: float) -> _PeerHealth:
         state = self._health_by_peer.get(peer)
         if state is None:
-            state = self._health_by_peer[peer] = _Peer(now_ms)
+            state = self._health_by_peer[peer] = _PeerHealth(now_ms)
         return state

@@ -42,7 +42,7 @@ from quorate.base.ranges import Count, Number, Text
 from quorate.net.messages import PeerMessage
 
 ROUND_INTERVAL_MS: Final = 1_000.0
-GROUPS: Final = 16
+STATE_GROUPS: Final = 16
 """Members' states are divided into this many groups by member number. Each group is compared by one hash."""
 STATE_BYTES_MAX: Final = 1 * KIB
 STATES_BYTES_MAX: Final = 64 * KIB
@@ -50,14 +50,14 @@ STATES_BYTES_MAX: Final = 64 * KIB
 DIGEST_ENTRY: Final = struct.Struct(">IQII")
 """One state in a digest: member number, generation, sequence, and the low 32 bits of the state's hash."""
 GENERATION_MAX: Final = 2**48 - 1
-_CLOCK_MAX: Final = 2**47
+_WALL_CLOCK_MS_MAX: Final = 2**47
 """A time beyond this (the year 6429) means that the wall clock is broken, so `next_generation` ignores it."""
 SEQUENCE_MAX: Final = 2**32 - 1
 SOFTWARE_CHARACTERS_MAX: Final = 32
-_SUMS: Final = struct.Struct(f">{GROUPS}Q")
+_GROUP_HASHES_STRUCT: Final = struct.Struct(f">{STATE_GROUPS}Q")
 
 assert STATE_BYTES_MAX <= STATES_BYTES_MAX
-assert _CLOCK_MAX < GENERATION_MAX
+assert _WALL_CLOCK_MS_MAX < GENERATION_MAX
 
 RingRank = tuple[Count, Count]
 """A ring's *rank*, by which rings are ordered: (how many rings `quorate force` has imposed, the ring's version)."""
@@ -99,11 +99,11 @@ class MemberState(msgspec.Struct, array_like=True, frozen=True):
 
 
 class GossipSyn(PeerMessage, frozen=True, tag=39):
-    """Starts a gossip exchange. Members' states are divided into `GROUPS` groups, and `sums` has the XOR of each
+    """Starts a gossip exchange. Members' states are divided into `STATE_GROUPS` groups, and `sums` has the XOR of each
     group's hashes, as 8 big-endian bytes."""
 
     ring: RingRank
-    sums: Annotated[bytes, msgspec.Meta(max_length=_SUMS.size)]
+    sums: Annotated[bytes, msgspec.Meta(max_length=_GROUP_HASHES_STRUCT.size)]
     wall_ms: Count = 0
     """The sender's wall clock."""
 
@@ -113,7 +113,7 @@ class GossipDigest(PeerMessage, frozen=True, tag=40):
     versions of the states in those groups."""
 
     ring: RingRank
-    groups: Annotated[int, msgspec.Meta(ge=0, lt=1 << GROUPS)]
+    groups: Annotated[int, msgspec.Meta(ge=0, lt=1 << STATE_GROUPS)]
     entries: Annotated[bytes, msgspec.Meta(max_length=MEMBERS_MAX * DIGEST_ENTRY.size)]
 
 
@@ -152,7 +152,7 @@ def next_generation(previous: int, wall_ms: int) -> int:
     `previous` keeps generations rising when the clock goes back, and the clock keeps them rising when the disk is new.
     """
     assert 0 <= previous <= GENERATION_MAX
-    return min(max(previous + 1, wall_ms if wall_ms < _CLOCK_MAX else 0), GENERATION_MAX)
+    return min(max(previous + 1, wall_ms if wall_ms < _WALL_CLOCK_MS_MAX else 0), GENERATION_MAX)
 
 
 def encode_state(state: MemberState) -> bytes:
@@ -179,7 +179,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_state: Final = msgspec.msgpack.Decoder(MemberState).decode
 
 
-class _Entry:
+class _StateEntry:
     def __init__(self, encoded: bytes, state: MemberState) -> None:
         self.encoded = encoded
         self.state = state
@@ -191,62 +191,68 @@ class StateTable:
     """The newest known state of each member."""
 
     def __init__(self) -> None:
-        self._members: dict[int, str] = {}
-        self._entries: dict[int, _Entry] = {}
-        self._sums = [0] * GROUPS
+        self._uuids_by_member: dict[int, str] = {}
+        self._entries_by_member: dict[int, _StateEntry] = {}
+        self._group_hashes = [0] * STATE_GROUPS
 
     def set_members(self, members: Mapping[int, str]) -> None:
         """Set the members (their UUIDs by number), and drop the states of all other nodes."""
         assert len(members) <= MEMBERS_MAX
-        self._members = dict(sorted(members.items()))
-        for number, entry in list(self._entries.items()):
-            if self._members.get(number) != entry.state.id:
-                del self._entries[number]
-                self._sums[number % GROUPS] ^= entry.hash
+        self._uuids_by_member = dict(sorted(members.items()))
+        for number, entry in list(self._entries_by_member.items()):
+            if self._uuids_by_member.get(number) != entry.state.id:
+                del self._entries_by_member[number]
+                self._group_hashes[number % STATE_GROUPS] ^= entry.hash
 
     def is_from_member(self, state: MemberState) -> bool:
         """True if `state` belongs to a current member."""
-        return self._members.get(state.number) == state.id
+        return self._uuids_by_member.get(state.number) == state.id
 
     def take(self, encoded: bytes, state: MemberState) -> bool:
         """Store `state`, whose bytes are `encoded`, if it is newer than the known one. Returns True if it was
         stored."""
         assert self.is_from_member(state)
-        entry, known = _Entry(encoded, state), self._entries.get(state.number)
+        entry, known = _StateEntry(encoded, state), self._entries_by_member.get(state.number)
         if known is not None and (entry.version, encoded) <= (known.version, known.encoded):
             return False
-        self._entries[state.number] = entry
-        self._sums[state.number % GROUPS] ^= entry.hash ^ (known.hash if known is not None else 0)
+        self._entries_by_member[state.number] = entry
+        self._group_hashes[state.number % STATE_GROUPS] ^= entry.hash ^ (known.hash if known is not None else 0)
         return True
 
     def state(self, number: int) -> MemberState | None:
-        entry = self._entries.get(number)
+        entry = self._entries_by_member.get(number)
         return entry.state if entry is not None else None
 
     def states(self) -> dict[int, MemberState]:
         """Return the known states by member number, in ascending order."""
-        return {number: self._entries[number].state for number in self._members if number in self._entries}
+        return {
+            number: self._entries_by_member[number].state
+            for number in self._uuids_by_member
+            if number in self._entries_by_member
+        }
 
     def encoded(self, numbers: Iterable[int]) -> list[tuple[int, bytes]]:
         """Return (member number, encoded state) for each of `numbers` whose state is known."""
-        return [(number, self._entries[number].encoded) for number in numbers if number in self._entries]
+        return [
+            (number, self._entries_by_member[number].encoded) for number in numbers if number in self._entries_by_member
+        ]
 
     @property
     def sums(self) -> bytes:
         """The hashes of all groups, in the format of `GossipSyn.sums`."""
-        return _SUMS.pack(*self._sums)
+        return _GROUP_HASHES_STRUCT.pack(*self._group_hashes)
 
     def differing_groups(self, sums: bytes) -> int:
         """Return a bit for each group whose hash here differs from the one in `sums`."""
-        pairs = zip(self._sums, _SUMS.unpack(sums), strict=True)
+        pairs = zip(self._group_hashes, _GROUP_HASHES_STRUCT.unpack(sums), strict=True)
         return sum(1 << group for group, (ours, theirs) in enumerate(pairs) if ours != theirs)
 
     def digest(self, groups: int) -> bytes:
         """Return the versions of the states in `groups`, in the format of `GossipDigest.entries`."""
         return b"".join(
             DIGEST_ENTRY.pack(number, *entry.version, entry.hash & 0xFFFF_FFFF)
-            for number, entry in self._entries.items()
-            if groups >> number % GROUPS & 1
+            for number, entry in self._entries_by_member.items()
+            if groups >> number % STATE_GROUPS & 1
         )
 
     def compare(self, groups: int, digest: bytes) -> tuple[list[int], list[int]]:
@@ -254,12 +260,12 @@ class StateTable:
 
         States with the same version and different bytes go both ways, and each side keeps the greater one.
         """
-        missing = {number: True for number in self._entries if groups >> number % GROUPS & 1}
+        missing = {number: True for number in self._entries_by_member if groups >> number % STATE_GROUPS & 1}
         newer, wanted = [], []
         for number, generation, sequence, check in DIGEST_ENTRY.iter_unpack(digest):
-            if number not in self._members:
+            if number not in self._uuids_by_member:
                 continue
-            ours = self._entries.get(number)
+            ours = self._entries_by_member.get(number)
             missing.pop(number, None)
             theirs = (generation, sequence)
             if ours is not None and ours.version == theirs and ours.hash & 0xFFFF_FFFF == check:
@@ -287,7 +293,7 @@ class Gossip:
         self._peers: list[int] = []
         self._is_member = False
         self.table = StateTable()
-        self._sent_last = 0
+        self._last_sent_member = 0
         """The member whose state was sent last. The next message starts with the following member."""
 
     def set_ring(self, rank: RingRank, members: Mapping[int, str]) -> None:
@@ -338,11 +344,13 @@ class Gossip:
             return GossipResult(self._answer_syn(message), newer)
         if isinstance(message, GossipDigest):
             return GossipResult(self._answer_digest(message), newer)
-        return self._take_states(message, newer, generation_max)
+        return self._merge_states(message, newer, generation_max)
 
     def _answer_syn(self, syn: GossipSyn) -> GossipDigest | None:
-        if len(syn.sums) != _SUMS.size:
-            raise PeerError(f"a peer's gossip has {len(syn.sums)} bytes of checksums instead of {_SUMS.size}")
+        if len(syn.sums) != _GROUP_HASHES_STRUCT.size:
+            raise PeerError(
+                f"a peer's gossip has {len(syn.sums)} bytes of checksums instead of {_GROUP_HASHES_STRUCT.size}"
+            )
         groups = self.table.differing_groups(syn.sums)
         if groups == 0 and syn.ring >= self.ring:
             return None
@@ -353,25 +361,25 @@ class Gossip:
         if size % DIGEST_ENTRY.size or size > MEMBERS_MAX * DIGEST_ENTRY.size:
             raise PeerError(f"a gossip digest of {size} bytes is not a list of at most {MEMBERS_MAX} entries")
         newer, wanted = self.table.compare(digest.groups, digest.entries)
-        return GossipStates(self.ring, self._page(newer), wanted) if newer or wanted else None
+        return GossipStates(self.ring, self._next_page_of_states(newer), wanted) if newer or wanted else None
 
-    def _page(self, numbers: Sequence[int]) -> list[bytes]:
+    def _next_page_of_states(self, numbers: Sequence[int]) -> list[bytes]:
         """Return as many states of the members `numbers` as fit in one message. `numbers` must be ascending.
 
         The list starts after the member whose state was sent last, so that every state gets its turn.
         """
         states: list[bytes] = []
         room = STATES_BYTES_MAX
-        after = [number for number in numbers if number > self._sent_last]
+        after = [number for number in numbers if number > self._last_sent_member]
         for number, encoded in self.table.encoded([*after, *numbers[: len(numbers) - len(after)]]):
             room -= len(encoded)
             if room < 0:
                 break
             states.append(encoded)
-            self._sent_last = number
+            self._last_sent_member = number
         return states
 
-    def _take_states(self, message: GossipStates, ring_newer: bool, generation_max: int) -> GossipResult:
+    def _merge_states(self, message: GossipStates, ring_newer: bool, generation_max: int) -> GossipResult:
         if sum(map(len, message.states)) > STATES_BYTES_MAX or len(message.states) > MEMBERS_MAX:
             raise PeerError(
                 f"a peer's gossip exceeds the limit of {STATES_BYTES_MAX} bytes or {MEMBERS_MAX} member states"
@@ -388,14 +396,14 @@ class Gossip:
             if state is None or state.generation > generation_max or not self.table.is_from_member(state):
                 ignored += 1
             elif state.number == self.own.number:
-                refuted = self._refute(encoded, state) or refuted
+                refuted = self._refute_own_state(encoded, state) or refuted
             elif self.table.take(encoded, state):
                 changed.append(state.number)
-        wanted = self._page(sorted({*message.wanted, *([self.own.number] if refuted else [])}))
+        wanted = self._next_page_of_states(sorted({*message.wanted, *([self.own.number] if refuted else [])}))
         answer = GossipStates(self.ring, wanted, []) if wanted else None
         return GossipResult(answer, ring_newer, tuple(changed), refuted, ignored)
 
-    def _refute(self, encoded: bytes, state: MemberState) -> bool:
+    def _refute_own_state(self, encoded: bytes, state: MemberState) -> bool:
         """Handle a peer's copy of this node's own state. If the copy is newer, raise the generation and return True."""
         own = self.own
         if (state.generation, state.sequence, encoded) <= (own.generation, own.sequence, self._own_encoded):

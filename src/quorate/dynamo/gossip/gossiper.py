@@ -29,7 +29,7 @@ from quorate.dynamo.gossip.gossip import (
 )
 from quorate.dynamo.ring.local_ring import LocalRing
 from quorate.net.dispatch import Handler
-from quorate.storage.documents import load_whole, sealed
+from quorate.storage.documents import add_checksum, load_if_intact
 
 log = logging.getLogger(__name__)
 
@@ -57,19 +57,19 @@ class GossipRounds:
         self._view = rings.view
         self._rings = rings
         self._lacks_writes = lacks_writes
-        self._on_time = on_time
-        self._own = own
-        self._software = software
+        self._on_peer_clock = on_time
+        self._own_member = own
+        self._software_version = software
         self.bootstrapped: RingRank = NOT_BOOTSTRAPPED
         """The ring that began the last membership change for which this node has copied all data."""
-        self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._facts())
+        self._gossip = Gossip(ports.number, own.id, self._next_generation(), self._build_own_facts())
         self.on_ring()
-        ports.tasks.add("gossip", self._round, ROUND_INTERVAL_MS * ports.rng.random())
+        ports.tasks.add("gossip", self._run_round, ROUND_INTERVAL_MS * ports.rng.random())
 
     def on_ring(self) -> None:
         """Publish the node's current ring and bootstrap progress with the next exchange."""
         self._gossip.set_ring(self._rings.position, {member.number: member.id for member in self._view.ring.members})
-        self._gossip.announce(self._facts())
+        self._gossip.announce(self._build_own_facts())
 
     def handlers(self) -> dict[type, Handler]:
         return dict.fromkeys((GossipSyn, GossipDigest, GossipStates), self.on_gossip)
@@ -77,26 +77,26 @@ class GossipRounds:
     def on_gossip(self, member: int, message: GossipMessage, age_ms: float = 0.0) -> None:
         """Handle a gossip message from `member`. Raises `PeerError` if it is malformed."""
         if isinstance(message, GossipSyn):
-            self._on_time(member, message.wall_ms)
+            self._on_peer_clock(member, message.wall_ms)
         heard = self._gossip.receive(message, self._ports.clock.wall_ms() + CLOCKS_APART_MAX_MS)
         if heard.answer is not None:
             self._ports.transport.send(member, heard.answer)
         if heard.ring_newer:
             self._rings.ask(member, message.ring[1])
         if heard.refuted:
-            self._persist(self._gossip.own.generation)
+            self._store_generation(self._gossip.own.generation)
         if heard.ignored:
             self._ports.count("gossip_states_ignored", heard.ignored)
 
     def facts_of(self, member: int) -> MemberFacts | None:
         """Return the latest facts that this node has about `member`, or None if it has none."""
         if member == self._ports.number:
-            return self._facts()
+            return self._build_own_facts()
         state = self._gossip.table.state(member)
         return None if state is None else state.facts
 
-    def _facts(self) -> MemberFacts:
-        own = self._own
+    def _build_own_facts(self) -> MemberFacts:
+        own = self._own_member
         return MemberFacts(
             confirmed=self._rings.position,
             bootstrapped=self.bootstrapped,
@@ -104,12 +104,12 @@ class GossipRounds:
             peer_address=own.peer_address,
             client_address=own.client_address,
             http_address=own.http_address,
-            software=self._software,
+            software=self._software_version,
             lacks_writes=self._lacks_writes(),
         )
 
-    def _round(self) -> float:
-        self._gossip.announce(self._facts())
+    def _run_round(self) -> float:
+        self._gossip.announce(self._build_own_facts())
         down = [other for other in self._view.other_numbers if not self._ports.transport.connected(other)]
         begun = self._gossip.round(self._ports.rng, down)
         if begun is not None:
@@ -118,14 +118,14 @@ class GossipRounds:
 
     def _next_generation(self) -> int:
         # A damaged stored generation reads as None. The new generation then comes from the wall clock alone.
-        raw = load_whole(self._ports.engine, GENERATION_KEY)
+        raw = load_if_intact(self._ports.engine, GENERATION_KEY)
         previous = 0 if raw is None else int.from_bytes(raw, "big")
         generation = next_generation(previous, self._ports.clock.wall_ms())
-        self._persist(generation)
+        self._store_generation(generation)
         return generation
 
-    def _persist(self, generation: int) -> None:
+    def _store_generation(self, generation: int) -> None:
         try:
-            self._ports.engine.write([(Space.META, GENERATION_KEY, sealed(generation.to_bytes(8, "big")))])
+            self._ports.engine.write([(Space.META, GENERATION_KEY, add_checksum(generation.to_bytes(8, "big")))])
         except StorageError as error:
             log.error("could not store the gossip generation: %s", error)

@@ -12,14 +12,14 @@ from quorate.base.node_ports import Ports
 from quorate.base.read_only import ReadOnlyMode
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.messages import Probe, ProbeReply
-from quorate.dynamo.gossip.silence import SILENT_MS
+from quorate.dynamo.gossip.silence import SILENCE_MS_MIN
 from quorate.dynamo.ring.view import ClusterView
 from quorate.net.checks import Checks
 from quorate.net.dispatch import Dispatch
 from quorate.net.messages import PeerMessage
 from quorate.net.requests import TICK_MS, RequestTable
 
-LATE_MS: Final = TICK_MS / 2
+TIMER_LATE_MS: Final = TICK_MS / 2
 """If the timer fires more than this late, skip the check for unresponsive peers: this node may be the slow one."""
 OPERATIONS_CHECKED_MAX: Final = 512
 """One check for unresponsive peers examines at most this many of the oldest requests in flight."""
@@ -75,13 +75,13 @@ class Peers:
         if count > 1:
             rotation %= count
             members = members[rotation:] + members[:rotation]
-        return self._healthy_first(members, self.detector.farther)
+        return self._sort_by_health(members, self.detector.farther)
 
     def in_order(self, members: tuple[int, ...]) -> list[int]:
         """Return the connected `members`, healthy ones first. Distance is ignored, so that nodes agree on the order."""
-        return self._healthy_first(members, self.detector.slow)
+        return self._sort_by_health(members, self.detector.slow)
 
-    def _healthy_first(self, members: tuple[int, ...], later: Mapping[int, int]) -> list[int]:
+    def _sort_by_health(self, members: tuple[int, ...], later: Mapping[int, int]) -> list[int]:
         """Sort the connected `members` by health. Among equally healthy ones, a higher value in `later` sorts later."""
         detector = self.detector
         suspects, silent, bootstrapping = detector.suspects, detector.silent, detector.bootstrapping
@@ -129,7 +129,9 @@ class Peers:
         """Build a `Failure` that lists the members in `missing` by name."""
         return Failure(kind, message, self.names(sorted(missing)))
 
-    def too_few_replicas(self, message: str, missing: list[int], lagging: Container[int], spare: int) -> Failure:
+    def too_few_replicas_failure(
+        self, message: str, missing: list[int], lagging: Container[int], spare: int
+    ) -> Failure:
         """Return the failure for a request that the replicas in `missing` have not answered.
 
         The request can do without `spare` replicas. The replicas in `lagging` are up, but still catching up. If the
@@ -175,12 +177,12 @@ class Peers:
 
         This runs on each tick of the request timer. In a healthy cluster, hardly any operation is old enough to check.
         """
-        if late_ms > LATE_MS:
+        if late_ms > TIMER_LATE_MS:
             return
         asked_ms: dict[int, float] = {}
         for operation in islice(self.requests.aged_operations(), OPERATIONS_CHECKED_MAX):
             for member, when_ms in operation.owed():
-                if when_ms < asked_ms.get(member, now_ms - SILENT_MS):
+                if when_ms < asked_ms.get(member, now_ms - SILENCE_MS_MIN):
                     asked_ms[member] = when_ms
         heard_ms = self._ports.transport.heard_ms
         quiet_ms = {member: now_ms - max(when_ms, heard_ms(member)) for member, when_ms in asked_ms.items()}

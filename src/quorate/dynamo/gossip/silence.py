@@ -5,8 +5,8 @@ would wait for the stopped peer. A peer is *silent* sooner: when a request to it
 all. Reads then go to other replicas. Writes still go to the peer and no fallback replaces it, so it misses no write in
 a short pause.
 
-- The silence must last `SILENT_MS`, and `SILENCE_FACTOR` times the peer's usual latency. The network round trip to a
-  distant peer is subtracted first.
+- The silence must last `SILENCE_MS_MIN`, and `SILENCE_LATENCY_FACTOR` times the peer's usual latency. The network round
+  trip to a distant peer is subtracted first.
 - If more than half of the near peers are silent, none is treated as silent: the fault is probably this node's.
 - A peer that responds again is avoided for as long as its silence lasted, up to `AVOIDED_MS_MAX`. Otherwise a peer that
   runs only in brief bursts would be trusted again after each one.
@@ -17,17 +17,17 @@ from __future__ import annotations
 from collections.abc import Collection, Mapping
 from typing import Final
 
-SILENT_MS: Final = 20.0
-SILENCE_FACTOR: Final = 4.0
+SILENCE_MS_MIN: Final = 20.0
+SILENCE_LATENCY_FACTOR: Final = 4.0
 AVOIDED_MS_MAX: Final = 1_000.0
 """The longest time for which reads still avoid a peer after it has begun to respond again."""
 
 
-class Silence:
+class SilenceDetector:
     def __init__(self) -> None:
         self.peers: dict[int, bool] = {}
         """The peers that reads should avoid. This dictionary is updated in place."""
-        self._until_ms: dict[int, float] = {}
+        self._avoided_until_ms: dict[int, float] = {}
 
     def update(
         self,
@@ -42,12 +42,12 @@ class Silence:
         `quiet_ms` says how long each peer has sent nothing while a request was outstanding, and `usual_ms` how long its
         answers usually take. `others` is the number of other members, excluding those that are `far`.
         """
-        until_ms = self._until_ms
+        until_ms = self._avoided_until_ms
         if not quiet_ms and not until_ms:
             return []
         silent = []
         for peer, lasted_ms in quiet_ms.items():
-            if lasted_ms >= SILENT_MS and lasted_ms >= SILENCE_FACTOR * usual_ms.get(peer, 0.0):
+            if lasted_ms >= SILENCE_MS_MIN and lasted_ms >= SILENCE_LATENCY_FACTOR * usual_ms.get(peer, 0.0):
                 silent.append(peer)
                 until_ms[peer] = now_ms + min(lasted_ms, AVOIDED_MS_MAX)
         for peer in [peer for peer, end_ms in until_ms.items() if end_ms <= now_ms]:
@@ -61,4 +61,4 @@ class Silence:
     def forget(self, peer: int) -> None:
         """Discard the state of `peer`, because its connection has ended or been replaced."""
         self.peers.pop(peer, None)
-        self._until_ms.pop(peer, None)
+        self._avoided_until_ms.pop(peer, None)

@@ -31,7 +31,7 @@ from quorate.net.requests import IdBlock
 _OK: Final = int(Status.OK)
 
 
-class Batched:
+class BatchedRequest:
     """A get or put that is sent to its replicas as part of one or more batches."""
 
     def __init__(self, job: Job, quorum: int) -> None:
@@ -80,25 +80,25 @@ class Batch(IdBlock):
         """The ring version under which the batch was created."""
         self.is_awaited = True
         """True until `member` has answered the batch, or has disconnected."""
-        self.requests: list[Batched] = []
-        self.admitted = 0
+        self.requests: list[BatchedRequest] = []
+        self.admitted_count = 0
         """The requests that this batch counts in the metrics. A put joins several batches, but only its first one
         counts it."""
         self.outcomes = RequestOutcomes(parts, read, 0)
         self.id = 0
-        self._timer: list[int] = []
+        self._timer_slot: list[int] = []
         """The ids of the operations whose timers fire together with this batch's (`RequestTable.slot`). A request that
         leaves the batch adds its own id, and so keeps its deadline."""
 
     def has_room(self) -> bool:
         return len(self.requests) < BATCH_REQUESTS_MAX and self.version == self.parts.view.version
 
-    def add(self, request: Batched, is_first: bool) -> None:
+    def add(self, request: BatchedRequest, is_first: bool) -> None:
         """Add `request` to this batch. `is_first` is False if it is already in another batch."""
         if is_first:
             load = self.parts.load
             load.in_flight += 1
-            self.admitted += 1
+            self.admitted_count += 1
             request.weight = load.observation_weight(self.read)
         self.outcomes.weight += request.weight
         self.requests.append(request)
@@ -106,13 +106,13 @@ class Batch(IdBlock):
     def open(self, patience_ms: float) -> None:
         """Register the batch for replies. Requests still unconfirmed after `patience_ms` continue on their own."""
         table = self.parts.peers.requests
-        self.id, self._timer = table.add_block(self), table.slot(patience_ms)
-        self._timer.append(self.id)
+        self.id, self._timer_slot = table.add_block(self), table.slot(patience_ms)
+        self._timer_slot.append(self.id)
 
     def send(self, message: PeerMessage) -> None:
         """Send `message` to the peer. Call this after `open`, and after the local reads or writes."""
         ports = self.parts.ports
-        ports.count("requests_batched", self.admitted)
+        ports.count("requests_batched", self.admitted_count)
         is_sent = ports.transport.send(self.member, message)
         try:
             self._reply_to_clients()
@@ -199,7 +199,7 @@ class Batch(IdBlock):
         if failure is not None:
             raise failure
 
-    def _own_operation_id(self, request: Batched) -> int:
+    def _own_operation_id(self, request: BatchedRequest) -> int:
         """Return the id of the request's own operation, which is created if necessary."""
         if not request.number:
             if request.is_waiting:
@@ -207,7 +207,7 @@ class Batch(IdBlock):
                 self.parts.load.in_flight -= 1  # The new operation will count the request itself.
             self.parts.ports.count("requests_separated")
             request.number = request.separate(self, self.outcomes.split_off(request.weight))
-            self._timer.append(request.number)
+            self._timer_slot.append(request.number)
         return request.number
 
     def separate_all(self) -> list[int]:

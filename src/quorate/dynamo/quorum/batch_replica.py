@@ -44,12 +44,12 @@ class BatchReplica:
             WriteBatchReply: on_reply,
         }
 
-    def _serves(self, ring_version: int) -> bool:
+    def _can_serve_ring(self, ring_version: int) -> bool:
         return ring_version == self._view.version and self._view.serves and not self._bootstrap.held_back
 
     def on_reads(self, member: int, message: ReadBatch, age_ms: float) -> None:
         number, remaining_ms, version = message.id, message.remaining_ms, message.ring_version
-        usual = remaining_ms > age_ms and self._serves(version)
+        usual = remaining_ms > age_ms and self._can_serve_ring(version)
         cold = self._storage.cold_reads
         apart: list[int] = []
         for place, (key, digest) in enumerate(message.reads):
@@ -73,12 +73,12 @@ class BatchReplica:
         number, version = message.id, message.ring_version
         apart: list[int] = []
         for place, (remaining_ms, key, body, flags, previous_digest) in enumerate(message.writes):
-            usual = remaining_ms > age_ms and self._serves(version) and self._can_batch(key, flags)
+            usual = remaining_ms > age_ms and self._can_serve_ring(version) and self._can_batch(key, flags)
             if not (usual and self._storage.records.queue_successor(key, body, previous_digest)):
                 apart.append(place)
                 write = Write(number + 1 + place, remaining_ms, version, key, body, flags, previous_digest)
                 self._dispatch.deliver(member, write, age_ms)
-        self._storage.commits.wait(False, self._committed, (member, number, apart))
+        self._storage.commits.wait(False, self._acknowledge_batch, (member, number, apart))
 
     def _can_batch(self, key: bytes, flags: int) -> bool:
         if (
@@ -92,6 +92,6 @@ class BatchReplica:
             return False
         return not self._view.is_retired(key) and not self._bootstrap.may_lack_writes(key)
 
-    def _committed(self, origin: tuple[int, int, list[int]], durable: bool) -> None:
+    def _acknowledge_batch(self, origin: tuple[int, int, list[int]], durable: bool) -> None:
         member, number, apart = origin
         self._send(member, WriteBatchReply(number, _OK if durable else _FENCED, apart))

@@ -18,7 +18,7 @@ from typing import Final
 from quorate.base.errors import CallerError, Overloaded, StorageError
 from quorate.base.failure import Failure
 from quorate.base.limits import BYTES_PER_MS_MIN, RECORD_BYTES_MAX, REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.quorum.forward import ForwardOperation, reachable
+from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.get_batches import GetBatches
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Job, Put
@@ -28,13 +28,17 @@ from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan, plan_put
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.store.new_versions import Coordinated
-from quorate.dynamo.store.records import Previous
+from quorate.dynamo.store.new_versions import PreparedPut
+from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.net.messages import NO_PREVIOUS
 
-HELD_BACK: Final = "this node's data may be outdated, and is being compared with the other replicas; use another node"
-JOINING: Final = "no replica of the key can be reached, and this node does not have the data yet; use another node"
+OUTDATED_DATA_ERROR: Final = (
+    "this node's data may be outdated, and is being compared with the other replicas; use another node"
+)
+STILL_JOINING_ERROR: Final = (
+    "no replica of the key can be reached, and this node does not have the data yet; use another node"
+)
 LEFT: Final = "this node has left the cluster, and cannot reach any replica; use another node"
 """The error of a node that has left the cluster, and cannot forward a request."""
 
@@ -62,7 +66,7 @@ class Coordinator:
         one."""
         refusal = self.refusal("r", get.r, get.bucket.n)
         if refusal is not None:
-            get.reply(self.load.get_failed(refusal))
+            get.reply(self.load.count_failed_get(refusal))
             return
         get.timeout_ms = get.timeout_ms or self.time_limit_ms(get.request.timeout_ms)
         if get.placement.coordinates:
@@ -82,10 +86,12 @@ class Coordinator:
 
     def _forward_get(self, get: Get) -> None:
         if get.is_forwarded:
-            get.reply(self._cannot_serve(get))
+            get.reply(self._cannot_serve_failure(get))
             return
         replicas = self.peers.nearest_first(get.placement.other_read_replicas, self.peers.requests.next_rotation())
-        forward = ForwardOperation(self.parts, get, reachable(self.peers, replicas, True), RepeatPolicy(is_put=False))
+        forward = ForwardOperation(
+            self.parts, get, reachable_replicas(self.peers, replicas, True), RepeatPolicy(is_put=False)
+        )
         forward.start(self._get_as_fallback, self.restart_get)
 
     def _get_as_fallback(self, get: Get) -> None:
@@ -93,7 +99,7 @@ class Coordinator:
         placement = get.placement
         if get.bucket.strict or not self.view.is_member:
             why = "no replica of this key can be reached. Check `quorate status`"
-            get.reply(self.load.get_failed(self.peers.failure("unavailable", why, list(placement.read_replicas))))
+            get.reply(self.load.count_failed_get(self.peers.failure("unavailable", why, list(placement.read_replicas))))
             return
         # This node's own empty answer counts towards r. If it cannot hold hints for the key (say, it is in another
         # region), that answer means nothing, so require one more.
@@ -132,7 +138,7 @@ class Coordinator:
         self.load.traffic.note_write(put.partition, request.bucket, request.key, put.size_bytes, False)
 
     def refuse(self, put: Put, failure: Failure) -> None:
-        put.reply(self.load.put_failed(failure))
+        put.reply(self.load.count_failed_put(failure))
 
     def _is_good_coordinator(self, put: Put) -> bool:
         """True if this node is a replica of the key, and is not still bootstrapping data that the put needs."""
@@ -143,28 +149,28 @@ class Coordinator:
         return put.placement.coordinates and not needs_stored_versions and put.partition not in bootstrap.held_back
 
     def _is_read_only_for(self, put: Put) -> bool:
-        return bool(self.parts.read_only_mode.no_growth)
+        return bool(self.parts.read_only_mode.no_growth_reason)
 
     def _forward_put(self, put: Put) -> None:
         if put.is_forwarded:
-            put.reply(self._cannot_serve(put))
+            put.reply(self._cannot_serve_failure(put))
         else:
             self._new_forward(put).start(self._put_as_fallback, self.restart_put)
 
     def _new_forward(self, put: Put) -> ForwardOperation:
         # Always prefer the same replica, so that a client's pipelined puts take effect in the order they were sent.
         replicas = self.peers.in_order(put.placement.other_read_replicas)
-        targets = reachable(self.peers, replicas, put.bucket.strict or put.request.strict)
+        targets = reachable_replicas(self.peers, replicas, put.bucket.strict or put.request.strict)
         return ForwardOperation(self.parts, put, targets, self._repeat_policy(put))
 
     def _repeat_policy(self, put: Put) -> RepeatPolicy:
         return RepeatPolicy(is_put=True)
 
-    def _cannot_serve(self, job: Job) -> Failure:
+    def _cannot_serve_failure(self, job: Job) -> Failure:
         """The failure for a forwarded request that this node cannot coordinate. A request is never forwarded twice."""
         why = "it is not a replica of the key"
         if job.placement.coordinates:
-            why = self.parts.read_only_mode.no_growth or HELD_BACK
+            why = self.parts.read_only_mode.no_growth_reason or OUTDATED_DATA_ERROR
         name = self.peers.names([self.ports.number])[0]
         return Failure("unavailable", f"the request was forwarded to {name}, which cannot serve it: {why}")
 
@@ -179,13 +185,13 @@ class Coordinator:
         if self._is_read_only_for(put):
             why = (
                 "no other replica accepted the write, and this node is read-only: "
-                f"{self.parts.read_only_mode.no_growth}"
+                f"{self.parts.read_only_mode.no_growth_reason}"
             )
             return Failure("unavailable", why)
         if not put.placement.may_act_as_fallback:
-            return Failure("unavailable", JOINING if self.view.is_member else LEFT)
+            return Failure("unavailable", STILL_JOINING_ERROR if self.view.is_member else LEFT)
         if put.partition in self.parts.bootstrap.held_back:
-            return Failure("unavailable", HELD_BACK)
+            return Failure("unavailable", OUTDATED_DATA_ERROR)
         return None
 
     # --- Puts: what their coordinator does ---
@@ -211,10 +217,10 @@ class Coordinator:
         lacking = plan.lacks(bucket.needed(w, placement)) if placement.sides else w - plan.copies[0]
         if lacking > 0 or (strict and not placement.coordinates):
             message = f"the write needs {w} nodes, but only {w - lacking} can be reached. Check `quorate status`"
-            return self.load.put_failed(self.peers.failure("unavailable", message, plan.unusable))
+            return self.load.count_failed_put(self.peers.failure("unavailable", message, plan.unusable))
         return plan
 
-    def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
+    def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> PreviousRecord:
         """Read the record that a put will update. A fallback reads it from its hints. Raises `StorageError`."""
         storage = self.parts.storage
         if placement.coordinates:
@@ -222,7 +228,7 @@ class Coordinator:
         record, marker = storage.hints.held(placement.write_replicas, key, plan.own_replica)
         return record, marker, NO_PREVIOUS
 
-    def _add_version(self, put: Put, found: Previous) -> Coordinated | None:
+    def _add_version(self, put: Put, found: PreviousRecord) -> PreparedPut | None:
         """Build the record that results from the put, without storing it. Returns None if there is nothing to write."""
         bucket = put.bucket
         made = self.parts.storage.versions.coordinate(
@@ -241,7 +247,7 @@ class Coordinator:
         else:
             self.refuse(put, Failure("unavailable", f"this node's disk failed: {error}"))
 
-    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated, flags: int) -> None:
+    def _replicate(self, put: Put, plan: PutPlan, found: PreviousRecord, made: PreparedPut, flags: int) -> None:
         """Store the new record and send it to the replicas. Under load it joins a batch; otherwise it is sent alone."""
         result, body, marker, previous_digest, _ = made
         if self._put_batches.takes(put, plan, body):

@@ -21,14 +21,14 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.quorum.jobs import Get, Put, partition_of
 from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
-from quorate.dynamo.quorum.repeat_policy import GIVE_UP, RESTART, USUAL, RepeatPolicy
+from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, RESTART, RepeatPolicy
 
 FORWARDS_SEEN_MAX: Final = 65_536
 """How many forwarded writes are remembered to detect duplicates. This is more than can arrive within one request's time
 limit."""
 
 
-def reachable(peers: Peers, replicas: list[int], or_suspects: bool) -> list[int]:
+def reachable_replicas(peers: Peers, replicas: list[int], or_suspects: bool) -> list[int]:
     """Return the `replicas` that are not suspected to have failed. If all are, and `or_suspects` is set, return all."""
     usable = [member for member in replicas if peers.usable(member)]
     return replicas if or_suspects and not usable else usable
@@ -81,7 +81,7 @@ class ForwardOperation:
         parts.load.retries.earn()
         self.attempt_ms += self.patience_ms + parts.peers.patience_ms(self.candidates[:1])
         self.id = parts.peers.requests.open(self, min(self.attempt_ms, self.job.timeout_ms))
-        self._next_target()
+        self._send_to_next_target()
 
     def on_reply(self, member: int, message: ForwardReply) -> None:
         if member != self.target:
@@ -101,17 +101,17 @@ class ForwardOperation:
 
     def _on_failure(self, failure: Failure) -> None:
         step = self.policy.step_after(failure)
-        if step == USUAL:
+        if step == HANDLE_AS_USUAL:
             self._on_usual_failure(failure)
         elif step == GIVE_UP:
             self._stop_forwarding()
         elif step == RESTART:
-            self._note_attempt()
+            self._note_unanswered_attempt()
             self._restart()
         elif self.candidates or self.policy.may_take_over:
             self.why_unknown = failure.message
-            self._note_attempt()
-            self._next_target()
+            self._note_unanswered_attempt()
+            self._send_to_next_target()
         else:
             self._finish(failure)
 
@@ -125,7 +125,7 @@ class ForwardOperation:
             self._stop_forwarding()
         # Retries after an overload have a budget. Otherwise the load that one replica sheds would overload the others.
         elif self.candidates and (kind == "unavailable" or (kind == "overloaded" and self.parts.load.retries.take())):
-            self._next_target()
+            self._send_to_next_target()
         elif kind == "overloaded" and self.is_only_attempt and self.policy.measures_load:
             self._finish(failure)  # Even a late refusal proves that nothing was done.
         elif self.may_have_arrived and self.is_put:
@@ -139,9 +139,9 @@ class ForwardOperation:
 
     def on_disconnected(self, member: int) -> None:
         if member == self.target:
-            self._note_attempt()
+            self._note_unanswered_attempt()
             if self._may_be_repeated():
-                self._next_target()
+                self._send_to_next_target()
             else:
                 self._stop_forwarding()
 
@@ -156,11 +156,11 @@ class ForwardOperation:
         if member != self.target or self.is_put or not self.candidates:
             return
         if self.candidates[0] not in self.parts.peers.detector.silent and self.parts.load.retries.take():
-            self._next_target()
+            self._send_to_next_target()
 
     def on_time(self) -> None:
         """Handle this operation's timer: the target has not answered in time."""
-        self._note_attempt()
+        self._note_unanswered_attempt()
         if not self.is_target_reported and not self.policy.target_may_wait:
             self.is_target_reported = True
             now_ms = self.parts.ports.clock.monotonic_ms()
@@ -180,13 +180,13 @@ class ForwardOperation:
             self._stop_forwarding()
         elif self._may_be_repeated() and self.candidates and policy.may_retry(self.parts.load, has_stopped):
             requests.remind(self.id, min(self.attempt_ms, remaining_ms))
-            self._next_target()
+            self._send_to_next_target()
         else:
             requests.remind(self.id, remaining_ms if is_last_third else self.attempt_ms)
 
     # --- Steps ---
 
-    def _note_attempt(self) -> None:
+    def _note_unanswered_attempt(self) -> None:
         """Record that the replica to which the request was forwarded may have served it, although no result came."""
         self.may_have_arrived = True
         self.request = self.policy.as_repeat(self.request)
@@ -200,7 +200,7 @@ class ForwardOperation:
     def _remaining_ms(self) -> float:
         return self.job.timeout_ms - (self.parts.ports.clock.monotonic_ms() - self.started_ms)
 
-    def _next_target(self) -> None:
+    def _send_to_next_target(self) -> None:
         ports, remaining_ms = self.parts.ports, max(1, int(self._remaining_ms()))
         while self.candidates:
             self.target, self.is_only_attempt = self.candidates.pop(0), not self.may_have_arrived
@@ -229,7 +229,7 @@ class ForwardOperation:
         else:
             why = "no replica of this key can be reached. Check `quorate status`"
             failure = parts.peers.failure("unavailable", why, list(job.placement.read_replicas))
-        self._finish(parts.load.put_failed(failure) if self.is_put else parts.load.get_failed(failure))
+        self._finish(parts.load.count_failed_put(failure) if self.is_put else parts.load.count_failed_get(failure))
 
     def _restart(self) -> None:
         left_ms = int(self._remaining_ms())

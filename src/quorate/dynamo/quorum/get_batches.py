@@ -11,7 +11,7 @@ from typing import Final
 import msgspec
 
 from quorate.base.errors import StorageError
-from quorate.dynamo.quorum.batch import Batch, Batched
+from quorate.dynamo.quorum.batch import Batch, BatchedRequest
 from quorate.dynamo.quorum.batch_messages import BATCHED_RECORD_BYTES_MAX, ReadBatch
 from quorate.dynamo.quorum.jobs import Get
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
@@ -20,16 +20,16 @@ from quorate.dynamo.quorum.request_outcomes import RequestOutcomes, outcome_of
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import ABSENT_DIGEST, Status
 
-_R: Final = 2
+_BATCH_READ_QUORUM: Final = 2
 _OK: Final = int(Status.OK)
 _ABSENT: Final = int(Status.ABSENT)
 
 
-class BatchedGet(Batched):
+class BatchedGet(BatchedRequest):
     """A get that is part of a batch. It holds the local record, whose digest another replica must confirm."""
 
     def __init__(self, get: Get) -> None:
-        super().__init__(get, _R)
+        super().__init__(get, _BATCH_READ_QUORUM)
         self.reply = get.reply
         self.digest = ABSENT_DIGEST
         self.body = b""
@@ -39,7 +39,7 @@ class BatchedGet(Batched):
 
     def separate(self, batch: Batch, outcomes: RequestOutcomes) -> int:
         job = self.job
-        get = batch.operations.new_get(job.bucket, job.placement, job.key, _R, job.timeout_ms, outcomes)
+        get = batch.operations.new_get(job.bucket, job.placement, job.key, _BATCH_READ_QUORUM, job.timeout_ms, outcomes)
         get.may_wait = not job.is_forwarded
         get.take_over(batch.version, batch.member, self.digest, self.body, self.reply)
         return get.id
@@ -81,24 +81,27 @@ class GetBatches:
         self._operations = operations
         self._parts = parts = operations.parts
         self._batches: list[GetBatch] = []
-        self._by_member: dict[int, GetBatch] = {}
+        self._batches_by_member: dict[int, GetBatch] = {}
         """Each peer's latest batch in `_batches`."""
-        self._rotation = 0
-        self._gets_this_iteration = self._count_before = 0
+        self._replica_rotation = 0
+        self._gets_this_iteration = self._gets_last_iteration = 0
         """The number of gets in this iteration of the event loop, and in the last one that had any. Batching is used
         only if one of the two reaches `batch_requests_min`."""
-        self._requests_min = parts.ports.options.batch_requests_min
+        self._batch_requests_min = parts.ports.options.batch_requests_min
         self._timeout_min_ms = int(parts.ports.options.retry_ms)
 
     def take(self, job: Get) -> bool:
         """Add a get to a batch. Returns False if it needs its own operation."""
         parts, placement, key, timeout_ms = self._parts, job.placement, job.key, job.timeout_ms
-        if job.r != _R:
+        if job.r != _BATCH_READ_QUORUM:
             return False
         if not self._gets_this_iteration:
             parts.ports.scheduler.call_soon(self._end_iteration)
         self._gets_this_iteration += 1
-        if self._gets_this_iteration < self._requests_min and self._count_before < self._requests_min:
+        if (
+            self._gets_this_iteration < self._batch_requests_min
+            and self._gets_last_iteration < self._batch_requests_min
+        ):
             return False
         if timeout_ms <= self._timeout_min_ms or parts.bootstrap.may_lack_writes(key):
             return False
@@ -135,22 +138,22 @@ class GetBatches:
         """Choose a replica among `others`, and return this iteration's batch for it; None if no replica is usable."""
         peers = self._parts.peers
         for member in others:
-            batch = self._by_member.get(member)
+            batch = self._batches_by_member.get(member)
             if batch is not None and batch.is_preferred and batch.has_room():
                 return batch
-        self._rotation = self._rotation or peers.requests.next_rotation()
-        members = peers.nearest_first(others, self._rotation)
+        self._replica_rotation = self._replica_rotation or peers.requests.next_rotation()
+        members = peers.nearest_first(others, self._replica_rotation)
         if not members or not peers.usable(members[0]):
             return None
-        batch = self._by_member.get(members[0])
+        batch = self._batches_by_member.get(members[0])
         if batch is None or not batch.has_room():
-            batch = self._by_member[members[0]] = GetBatch(self._operations, members[0])
+            batch = self._batches_by_member[members[0]] = GetBatch(self._operations, members[0])
             self._batches.append(batch)
         return batch
 
     def _end_iteration(self) -> None:
-        self._count_before, self._gets_this_iteration, self._rotation = self._gets_this_iteration, 0, 0
+        self._gets_last_iteration, self._gets_this_iteration, self._replica_rotation = self._gets_this_iteration, 0, 0
         if self._batches:
-            batches, self._batches, self._by_member = self._batches, [], {}
+            batches, self._batches, self._batches_by_member = self._batches, [], {}
             for batch in batches:
                 batch.start()

@@ -35,10 +35,10 @@ _OK: Final = int(Status.OK)
 _ABSENT: Final = int(Status.ABSENT)
 _STALE_RING: Final = int(Status.STALE_RING)
 _NOT_READY: Final = int(Status.NOT_READY)
-NO_ROOM: Final = "other clients are using all of this node's memory for large values; retry later"
+NO_MEMORY_ERROR: Final = "other clients are using all of this node's memory for large values; retry later"
 
 
-class _Unreadable(Exception):
+class _UnreadableRecord(Exception):
     """Raised when a replica's record cannot be decoded or merged. `digest` identifies that record."""
 
     def __init__(self, digest: int) -> None:
@@ -86,17 +86,17 @@ class GetOperation:
         """The encoded merge of all answers."""
         self.digest = ABSENT_DIGEST
         """The digest of `merged`."""
-        self.large_bytes = 0
+        self.large_record_bytes = 0
         """The size of the local record if it is large, else 0. It counts against the node's memory limit for
         clients."""
         peers, others = parts.peers, placement.other_read_replicas
         candidates = peers.nearest_first(others, peers.requests.next_rotation()) if others else []
         may_lack_replicas = peers.detector.suspects or len(candidates) < len(others) or not placement.coordinates
         if may_lack_replicas and not bucket.strict:
-            candidates = self._with_fallbacks(candidates)
+            candidates = self._order_with_fallbacks(candidates)
         self.tally: Final = GetTally(r, [parts.ports.number, *candidates[: r - 1]], candidates[r - 1 :])
 
-    def _with_fallbacks(self, replicas: list[int]) -> list[int]:
+    def _order_with_fallbacks(self, replicas: list[int]) -> list[int]:
         """Order the members to ask: healthy replicas, then fallbacks that may hold hints, then suspected replicas."""
         peers, placement = self.parts.peers, self.placement
         usable = [member for member in replicas if peers.usable(member)]
@@ -115,8 +115,8 @@ class GetOperation:
         parts = self.parts
         parts.load.in_flight += 1
         verdict = self._read_local_record()
-        if self.large_bytes and not parts.load.memory.begin_read(self.large_bytes):
-            self._shed()
+        if self.large_record_bytes and not parts.load.memory.begin_read(self.large_record_bytes):
+            self._reject_as_overloaded()
             return
         if verdict == DONE:
             verdict = self._finish()
@@ -152,7 +152,7 @@ class GetOperation:
             if not self.placement.coordinates:
                 if self._is_held_back():
                     return self.tally.on_failed(own)
-                record = storage.hints.held_after_flush(list(self.placement.write_replicas), key)
+                record = storage.hints.flush_and_merge_hints(list(self.placement.write_replicas), key)
                 body = b"" if record is None else encode_record(record)
                 self.tally.incomplete.append(own)
                 return self.tally.on_answer(own, digest_of(key, body) if body else ABSENT_DIGEST, body)
@@ -161,7 +161,7 @@ class GetOperation:
             return self.tally.on_failed(own)
         digest, body = (ABSENT_DIGEST, b"") if stored is None else (stored[0], stored[2])
         if len(body) > CLIENT_UNCOUNTED_BYTES and not self.id:
-            self.large_bytes = len(body)
+            self.large_record_bytes = len(body)
         return self._on_own_record(own, digest, body)
 
     def _on_own_record(self, own: int, digest: int, body: bytes) -> int:
@@ -179,7 +179,7 @@ class GetOperation:
             return
         remaining_ms = max(1, self.timeout_ms)  # Digests are requested only at the start, so all time is left.
         if full:
-            self.outcomes.asked_late(member)
+            self.outcomes.note_asked_late(member)
             remaining_ms = max(1, int(self._remaining_ms()))
         message: Read | HintedRead
         if member in placement.read_replicas:
@@ -291,13 +291,13 @@ class GetOperation:
         """Ask one more member, as a hedge or a retry, if the budget allows it. Then set the next timer."""
         parts, hedging = self.parts, waited_ms < retry_ms
         budget = parts.load.hedges if hedging else parts.load.retries
-        if not self.answered and waited_ms >= hedge_ms and self._may_ask(hedging) and budget.take():
+        if not self.answered and waited_ms >= hedge_ms and self._can_ask_another(hedging) and budget.take():
             parts.ports.count("reads_hedged" if hedging else "reads_retried")
             self._send_read(self.tally.take_unasked(), True)
         next_ms = (hedge_ms if waited_ms < hedge_ms else retry_ms) - waited_ms if hedging else retry_ms
         parts.peers.requests.remind(self.id, min(next_ms, self.timeout_ms - waited_ms))
 
-    def _may_ask(self, hedging: bool) -> bool:
+    def _can_ask_another(self, hedging: bool) -> bool:
         """True if another member is left to ask. A hedge never goes to a bootstrapping one, which may lack the
         value."""
         return bool(self.tally.unasked) and not (hedging and self.tally.unasked[0] in self.tally.incomplete)
@@ -313,28 +313,28 @@ class GetOperation:
         If a record is unreadable, or too few replicas have confirmed "not found", return the next step instead.
         """
         try:
-            record = self._merge()
-        except _Unreadable as found:
+            record = self._merge_answers()
+        except _UnreadableRecord as found:
             return self._skip_replica(found.digest)
         return self._conclude(record)
 
-    def _merge(self) -> Record | None:
-        """Merge all answers, and set `merged` and `digest`. Raises `_Unreadable`."""
+    def _merge_answers(self) -> Record | None:
+        """Merge all answers, and set `merged` and `digest`. Raises `_UnreadableRecord`."""
         digests = self.tally.present_digests()
         if len(digests) == 1:
             self.digest = digests[0]
             self.merged = self.tally.bodies[self.digest]
-            return self._decode(self.digest)
+            return self._decode_answer(self.digest)
         storage = self.parts.storage
         record: Record | None = None
         for digest in digests:
-            found = self._decode(digest)
+            found = self._decode_answer(digest)
             if found is not None:
                 storage.records.observe(found)
                 try:
                     record = found if record is None else storage.values.merged(self.key, record, found)
                 except StorageError as error:
-                    raise _Unreadable(digest) from error
+                    raise _UnreadableRecord(digest) from error
         assert record is not None, "two digests differ, so one of them is of a record"
         if self.bucket.last_write_wins:
             record = storage.values.resolved(record)
@@ -342,12 +342,12 @@ class GetOperation:
         self.digest = digest_of(self.key, self.merged)
         return record
 
-    def _decode(self, digest: int) -> Record | None:
+    def _decode_answer(self, digest: int) -> Record | None:
         body = self.tally.bodies[digest]
         try:
             return self.parts.storage.values.decode(self.key, body) if body else None
         except msgspec.DecodeError as error:
-            raise _Unreadable(digest) from error
+            raise _UnreadableRecord(digest) from error
 
     def _skip_replica(self, digest: int) -> int:
         """Continue as if the members that sent the unreadable record with this digest had failed."""
@@ -362,7 +362,7 @@ class GetOperation:
 
     def _conclude(self, record: Record | None) -> int:
         """Reply with the merged record."""
-        if record is not None and self.bucket.shows_one:
+        if record is not None and self.bucket.reads_latest_only:
             record = self.parts.storage.values.resolved(record)
         return self._answer(live_result(self.key, record, self.parts.ports.clock.wall_ms()))
 
@@ -371,7 +371,7 @@ class GetOperation:
         if self.tally.incomplete and not result.found and not self.tally.proves_absence():
             return self.tally.await_more_answers()
         self.answered = True
-        self._note_latency()
+        self._release_and_record_latency()
         self.parts.load.measures.gets[outcome_of(result)] += 1
         self.reply(result)
         behind = self.tally.behind(self.digest)
@@ -395,8 +395,8 @@ class GetOperation:
         message = f"only {len(answered)} of the {self.tally.needed} required replicas answered the read"
         if len(answered) >= self.tally.needed:
             message = "the replicas hold different versions, and none sent its version in time; try again"
-        self._note_latency()
-        failure = parts.peers.too_few_replicas(
+        self._release_and_record_latency()
+        failure = parts.peers.too_few_replicas_failure(
             message, missing, self.tally.incomplete, len(replicas) - self.tally.needed_for_absence
         )
         if self.may_wait and failure.is_worth_retrying_within(left_ms):
@@ -404,13 +404,13 @@ class GetOperation:
             request = GetRequest(bucket, key, self.tally.needed, left_ms - failure.retry_after_ms)
             parts.ports.scheduler.call_later(failure.retry_after_ms, partial(self.restart, request, self.reply))
         else:
-            self.reply(parts.load.get_failed(failure))
+            self.reply(parts.load.count_failed_get(failure))
 
-    def _shed(self) -> None:
-        self.large_bytes = 0
+    def _reject_as_overloaded(self) -> None:
+        self.large_record_bytes = 0
         self._abandon()
         self.parts.ports.count("requests_shed")
-        self.reply(self.parts.load.get_failed(Failure("overloaded", NO_ROOM, [], 1_000)))
+        self.reply(self.parts.load.count_failed_get(Failure("overloaded", NO_MEMORY_ERROR, [], 1_000)))
 
     def _restart(self) -> None:
         """Serve the get again under the new ring. Answers under the old ring do not count."""
@@ -427,17 +427,17 @@ class GetOperation:
         """End this operation without a reply."""
         self.answered = self.tally.decided = True
         self.parts.peers.requests.close(self.id)
-        self._release()
+        self._release_load()
 
-    def _release(self) -> None:
+    def _release_load(self) -> None:
         load = self.parts.load
         load.in_flight -= 1
-        if self.large_bytes:
-            load.memory.end_read(self.large_bytes)
-            self.large_bytes = 0
+        if self.large_record_bytes:
+            load.memory.end_read(self.large_record_bytes)
+            self.large_record_bytes = 0
 
-    def _note_latency(self) -> None:
-        self._release()
+    def _release_and_record_latency(self) -> None:
+        self._release_load()
         if self.outcomes.weight:
             load, now_ms = self.parts.load, self.parts.ports.clock.monotonic_ms()
             latency_ms = now_ms - self.outcomes.started_ms

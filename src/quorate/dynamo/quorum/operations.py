@@ -51,7 +51,7 @@ class Operations:
     def must_resolve(self, bucket: BucketView, record: Record) -> bool:
         """True if a get must choose among the siblings of `record` instead of returning all. Such a get is not
         batched."""
-        return bucket.shows_one
+        return bucket.reads_latest_only
 
     def batched_result(self, key: bytes, record: Record | None, is_one_value: bool, now_ms: int) -> GetResult:
         """The result of a batched get. `is_one_value` is True if `record` has one sibling and nothing else."""

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from typing import Any, cast
 
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.quorum.batch import Batch, Batched
+from quorate.dynamo.quorum.batch import Batch, BatchedRequest
 from quorate.dynamo.quorum.batch_messages import BATCHED_RECORD_BYTES_MAX, WriteBatch
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import ReadReply, WriteReply
@@ -21,7 +21,7 @@ from quorate.dynamo.quorum.request_outcomes import RequestOutcomes
 from quorate.dynamo.requests import PutResult
 
 
-class BatchedPut(Batched):
+class BatchedPut(BatchedRequest):
     """A put in a batch, with its new record. It has all that is needed to create its `PutOperation`."""
 
     def __init__(
@@ -97,13 +97,13 @@ class PutBatches:
         self._operations = operations
         self._parts = parts = operations.parts
         self._commits = parts.storage.commits
-        self._by_member: dict[int, PutBatch] = {}
+        self._batches_by_member: dict[int, PutBatch] = {}
         self._commit_number = -1
-        """The number of the commit that the batches in `_by_member` wait for."""
-        self._puts_this_commit = self._count_before = 0
+        """The number of the commit that the batches in `_batches_by_member` wait for."""
+        self._puts_this_commit = self._puts_last_commit = 0
         """The number of puts in this commit, and in the last one that had any. Batching is used only if one of the two
         reaches `batch_requests_min`."""
-        self._requests_min = parts.ports.options.batch_requests_min
+        self._batch_requests_min = parts.ports.options.batch_requests_min
         self._timeout_min_ms = int(parts.ports.options.retry_ms)
 
     def takes(self, put: Put, plan: PutPlan, body: bytes) -> bool:
@@ -117,7 +117,7 @@ class PutBatches:
             return False
         self._reset_if_new_commit()
         self._puts_this_commit += 1
-        if self._puts_this_commit < self._requests_min and self._count_before < self._requests_min:
+        if self._puts_this_commit < self._batch_requests_min and self._puts_last_commit < self._batch_requests_min:
             return False
         return not self._commits.holds(put.key)
 
@@ -131,10 +131,10 @@ class PutBatches:
         write: object = (timeout_ms, key, put.body, put.flags, put.previous_digest)
         is_first = True
         for member in put.plan.direct:
-            batch = self._by_member.get(member)
+            batch = self._batches_by_member.get(member)
             if batch is None or not batch.has_room():
                 patience_ms = parts.ports.options.retry_ms + parts.peers.patience_ms(put.plan.direct)
-                batch = self._by_member[member] = PutBatch(self._operations, member, patience_ms)
+                batch = self._batches_by_member[member] = PutBatch(self._operations, member, patience_ms)
                 self._commits.wait(False, _send_after_commit, batch)
             batch.add(put, is_first)
             batch.writes.append(write)
@@ -149,5 +149,5 @@ class PutBatches:
         """
         if self._commit_number != self._commits.number:
             self._commit_number = self._commits.number
-            self._count_before, self._puts_this_commit = self._puts_this_commit, 0
-            self._by_member.clear()
+            self._puts_last_commit, self._puts_this_commit = self._puts_this_commit, 0
+            self._batches_by_member.clear()

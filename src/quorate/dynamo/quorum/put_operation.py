@@ -68,12 +68,12 @@ class PutOperation:
         self.body, self.previous_digest, self.flags = record.body, record.previous_digest, record.flags
         self.hinted = plan.hinted.copy()
         """Maps each fallback to the replica that it replaces."""
-        self.tally.joint = self._joint_tally() if record.placement.sides else None
+        self.tally.joint = self._build_joint_tally() if record.placement.sides else None
         self.version = parts.view.version
         """The ring version under which the put runs."""
         self.covered: list[int] = []
         """The replicas that have acknowledged, directly or through a fallback. Tracked only if fallbacks are used."""
-        self.unhinted: list[int] = []
+        self.replicas_needing_hints: list[int] = []
         """The replicas that have not acknowledged, and for which no fallback holds a hint."""
         self.sent = False
         """True once the record has been sent to the other nodes."""
@@ -92,7 +92,7 @@ class PutOperation:
         patience_ms += parts.peers.patience_ms(plan.targets)
         self.id = parts.peers.requests.open(self, min(patience_ms, timeout_ms))
 
-    def _joint_tally(self) -> JointPutTally:
+    def _build_joint_tally(self) -> JointPutTally:
         asked = {member: self._replica_of(member) for member in self.plan.targets}
         asked[self.parts.ports.number] = self.plan.own_replica
         gone = () if self.plan.strict else self.plan.replicas_without_fallback
@@ -123,7 +123,7 @@ class PutOperation:
         storage, synced = self.parts.storage, self.bucket.synced
         # Send the record before the slow fsync. That is safe: after a power cut this node uses a new id in version
         # vectors (`dynamo.versions.epochs`), so it cannot give another write the same version.
-        done = PutOperation.on_written if synced else _written_and_committed
+        done = PutOperation.on_written if synced else _on_written_and_committed
         if self.placement.coordinates:
             storage.records.write(self.key, self.body, marker, False, done, self, replaced)
         elif not self._store_as_hint(marker, done):
@@ -179,20 +179,20 @@ class PutOperation:
 
     def _send(self) -> None:
         """Send the record to the replicas and fallbacks of the plan, and keep hints for replicas with neither."""
-        send, message = self.parts.ports.transport.send, self._first_message()
+        send, message = self.parts.ports.transport.send, self._build_first_message()
         planned = list(self.hinted.items()) if self.hinted else []
         for member in self.plan.direct:
             if not send(member, message):
-                self._on_lost(member)
+                self._on_member_lost(member)
         for member, replica in planned:
             self._send_hinted(member, replica)
         for replica in self.plan.replicas_without_fallback:
-            self._keep_hint(replica)
+            self._store_hint_locally(replica)
 
-    def _first_message(self) -> PeerMessage:
-        return self._write_message(self.timeout_ms)
+    def _build_first_message(self) -> PeerMessage:
+        return self._build_write(self.timeout_ms)
 
-    def _write_message(self, remaining_ms: int) -> Write:
+    def _build_write(self, remaining_ms: int) -> Write:
         return Write(self.id, remaining_ms, self.version, self.key, self.body, self.flags, self.previous_digest)
 
     def on_reply(self, member: int, message: PeerReply) -> None:
@@ -205,11 +205,11 @@ class PutOperation:
             self._apply_verdict(self._count_copy(member, self._replica_of(member)))
         elif status == _OVERLOADED:
             # Retries after an overload have a budget. Otherwise the load that one node sheds would overload the next.
-            self._on_lost(member, self.parts.load.retries.take())
+            self._on_member_lost(member, self.parts.load.retries.take())
         elif status == _STALE_RING and not self.tally.decided:
             self.parts.rings.when_newer(self.version, self._restart)
         else:
-            self._on_lost(member)
+            self._on_member_lost(member)
 
     def _replica_of(self, member: int) -> int:
         """If `member` is a fallback, return the replica that it replaces. Otherwise return `member`."""
@@ -227,7 +227,7 @@ class PutOperation:
         return self.tally.on_acknowledged(member)
 
     def on_disconnected(self, member: int) -> None:
-        self._on_lost(member)
+        self._on_member_lost(member)
 
     def owed(self) -> Iterable[tuple[int, float]]:
         """Return (member, time sent) for each unanswered request."""
@@ -249,9 +249,9 @@ class PutOperation:
         if waited_ms < self.timeout_ms:
             self._on_slow(slow, self.timeout_ms - waited_ms)
             return
-        self.unhinted += [self._replica_of(member) for member in slow]
+        self.replicas_needing_hints += [self._replica_of(member) for member in slow]
         if not self.sent:
-            self.unhinted += self.plan.replicas_without_fallback
+            self.replicas_needing_hints += self.plan.replicas_without_fallback
         verdict = self.tally.on_deadline()
         self.tally.awaited.clear()
         self._apply_verdict(verdict, slow)
@@ -265,13 +265,13 @@ class PutOperation:
 
     # --- Fallbacks and hints ---
 
-    def _on_lost(self, member: int, may_replace: bool = True) -> None:
+    def _on_member_lost(self, member: int, may_replace: bool = True) -> None:
         """Handle a `member` that has refused the write or disconnected. A fallback takes its place if possible."""
         if member not in self.tally.awaited:
             return
         replica = self.hinted.pop(member, member)
         if not may_replace or replica == self.parts.ports.number or not self._ask_fallback(replica, member):
-            self.unhinted.append(replica)
+            self.replicas_needing_hints.append(replica)
         self._apply_verdict(self.tally.on_failed(member))
 
     def _ask_fallback(self, replica: int, instead_of: int = 0, needs_budget: bool = False) -> bool:
@@ -289,7 +289,7 @@ class PutOperation:
         if not member or (needs_budget and not self.parts.load.retries.take()):
             return False
         self.parts.ports.count("writes_to_fallbacks")
-        self.outcomes.asked_late(member)
+        self.outcomes.note_asked_late(member)
         self.hinted[member] = replica
         self.tally.await_also(member, replica)
         self._send_hinted(member, replica)
@@ -299,9 +299,9 @@ class PutOperation:
         """Send the record to the fallback `member`, as a hint for `replica`."""
         message = HintedWrite(self.id, max(1, self._left_ms()), self.version, replica, self.key, self.body, self.flags)
         if not self.parts.ports.transport.send(member, message):
-            self._on_lost(member)
+            self._on_member_lost(member)
 
-    def _keep_hint(self, replica: int) -> None:
+    def _store_hint_locally(self, replica: int) -> None:
         parts = self.parts
         if replica == parts.ports.number:
             return
@@ -350,10 +350,10 @@ class PutOperation:
         if self.parts.peers.requests.pending.pop(self.id, None) is None:
             return
         self.parts.load.in_flight_bytes -= len(self.body)
-        if self.unhinted:
-            for replica in dict.fromkeys(self.unhinted):
+        if self.replicas_needing_hints:
+            for replica in dict.fromkeys(self.replicas_needing_hints):
                 if replica in self.placement.write_replicas:
-                    self._keep_hint(replica)
+                    self._store_hint_locally(replica)
         self.body = b""
 
     def _left_ms(self) -> int:
@@ -373,7 +373,7 @@ class PutOperation:
             return
         self.tally.on_deadline()  # Mark this attempt as decided, so that late replies cannot answer the client.
         self.tally.awaited.clear()
-        self.unhinted.clear()
+        self.replicas_needing_hints.clear()
         bucket = parts.view.bucket_of(self.key)
         if reason := self._why_no_restart(bucket):
             self._answer(parts.peers.failure("unknown", reason, []), [])
@@ -400,6 +400,6 @@ class PutOperation:
         return PutOperation(self.parts, record, plan, w, timeout_ms, self.result, self.reply)
 
 
-def _written_and_committed(operation: PutOperation, durable: bool) -> None:
+def _on_written_and_committed(operation: PutOperation, durable: bool) -> None:
     operation.on_written(durable)
     operation.on_committed(durable)

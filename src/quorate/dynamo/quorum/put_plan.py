@@ -10,7 +10,7 @@ from __future__ import annotations
 from collections.abc import Mapping, Sequence
 
 from quorate.dynamo.gossip.peers import Peers
-from quorate.dynamo.quorum.put_tally import copies_on, spans_hosts
+from quorate.dynamo.quorum.put_tally import count_copies_on_side, spans_hosts
 from quorate.dynamo.ring.view import Placement
 
 
@@ -42,7 +42,9 @@ class PutPlan:
         self.strict = strict
         covered = [*([own_replica] if own_replica else []), *direct, *hinted.values()]
         gone: Sequence[int] = () if strict else replicas_without_fallback
-        self.copies = tuple([copies_on(side, covered, gone, hosts) for side in placement.sides]) or (len(covered),)
+        self.copies = tuple([count_copies_on_side(side, covered, gone, hosts) for side in placement.sides]) or (
+            len(covered),
+        )
         """How many nodes would hold the put. During a ring change there are two counts: for old and for new
         replicas."""
 

@@ -130,12 +130,12 @@ class JointPutTally:
         """True if both the old and the new replicas would have W copies, were the nodes in `awaited` to acknowledge."""
         covered = self.covered + [self.replica_of[member] for member in awaited]
         return all(
-            copies_on(side, covered, self.gone, self.hosts) >= w
+            count_copies_on_side(side, covered, self.gone, self.hosts) >= w
             for side, w in zip(self.sides, self.needed, strict=True)
         )
 
 
-def copies_on(side: Sequence[int], covered: list[int], gone: Sequence[int], hosts: Mapping[int, str]) -> int:
+def count_copies_on_side(side: Sequence[int], covered: list[int], gone: Sequence[int], hosts: Mapping[int, str]) -> int:
     """Count the copies of a put on one `side` of a ring change. `covered` lists the replicas that have a copy.
 
     For each of its replicas that is `gone`, the side may count one copy from the other side. If its replicas are on

@@ -13,7 +13,7 @@ from quorate.dynamo.quorum.messages import ForwardGet, ForwardPlainPut
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.net.messages import PeerMessage
 
-USUAL: Final = 0
+HANDLE_AS_USUAL: Final = 0
 """The next step after a forwarded request has failed: apply the usual rules for that kind of failure."""
 REPEAT: Final = 1
 """Forward the failed request to the next replica, although the previous one may have served it."""
@@ -54,7 +54,7 @@ class RepeatPolicy:
 
     def step_after(self, failure: Failure) -> int:
         """The next step after a target has reported `failure`: USUAL, REPEAT, RESTART or GIVE_UP."""
-        return USUAL
+        return HANDLE_AS_USUAL
 
     def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
         """True if the request may move on from a slow target to the next. This takes a token from the retry budget."""

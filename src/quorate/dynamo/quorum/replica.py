@@ -156,7 +156,7 @@ class Replica:
         if not is_current(self._parts, member, message, age_ms, ReadReply):
             return
         try:
-            record = self._parts.storage.hints.held_after_flush(message.write_replicas, message.key)
+            record = self._parts.storage.hints.flush_and_merge_hints(message.write_replicas, message.key)
         except StorageError:
             self._send(member, ReadReply(message.id, _READ_ONLY))
             return

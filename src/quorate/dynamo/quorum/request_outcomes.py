@@ -44,12 +44,12 @@ class RequestOutcomes:
         own.started_ms = own._asked_ms = self.started_ms
         return own
 
-    def ask_all_again(self) -> None:
+    def restart_timers(self) -> None:
         """Restart every member's timer, because the operation sends them all another request."""
         self._asked_ms = self._parts.ports.clock.monotonic_ms()
         self._asked_ms_by_late_member = None
 
-    def asked_late(self, member: int) -> None:
+    def note_asked_late(self, member: int) -> None:
         """Start the timer of `member` now, because it was asked later than the others."""
         if self._asked_ms_by_late_member is None:
             self._asked_ms_by_late_member = {}

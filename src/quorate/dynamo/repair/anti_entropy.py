@@ -12,7 +12,7 @@ from collections.abc import Callable, Collection
 from typing import Final
 
 from quorate.dynamo.parts import Parts
-from quorate.dynamo.repair.exchange import Exchange, ExchangeFigures, PartitionFigures
+from quorate.dynamo.repair.exchange import Exchange, ExchangeStats, PartitionProgress
 from quorate.dynamo.repair.exchange_responder import ExchangeResponder
 
 log = logging.getLogger(__name__)
@@ -22,7 +22,7 @@ FIRST_DELAY_MS: Final = 1_000.0
 """The wait before comparing data with a peer that has just connected. Hints may bring it up to date first."""
 UNREADY_DELAY_MS: Final = 2_000.0
 """The wait before the next exchange if some Merkle trees were still being rebuilt during the last one."""
-SOON_MS: Final = 100.0
+FOLLOW_UP_DELAY_MS: Final = 100.0
 """The wait before the next exchange while there is more to compare or repair."""
 MANY_RECORDS_MOVED: Final = 32
 """If an exchange moves this many records, the next follows immediately. Fewer may just be writes still in flight."""
@@ -39,8 +39,8 @@ class AntiEntropy:
         self._view = parts.view
         self._peers = parts.peers
         self._bootstrap = parts.bootstrap
-        self._delivers_to = delivers_to
-        self._damage = Damage(parts)
+        self._is_delivering_hints_to = delivers_to
+        self._damage_remover = DamagedRecordRemover(parts)
         self._exchange: Exchange | None = None
         self._is_paused = False
         self._due_ms = self._ports.clock.monotonic_ms() + self._with_jitter(FIRST_DELAY_MS)
@@ -50,7 +50,7 @@ class AntiEntropy:
         """Maps each peer to the sequence number of the last exchange with it. Reconnecting removes a peer's entry."""
         self.responder = ExchangeResponder(parts, delivers_to, self._is_incomplete)
         self._bootstrap.wake = self._exchange_on_next_tick
-        self._task = parts.ports.tasks.add("anti-entropy", self._exchange_if_due, TICK_MS, self._progress)
+        self._task = parts.ports.tasks.add("anti-entropy", self._exchange_if_due, TICK_MS, self._describe_progress)
 
     @property
     def is_exchanging(self) -> bool:
@@ -60,14 +60,14 @@ class AntiEntropy:
         """Compare with `peer` soon: it has just connected, and may have missed writes."""
         self._last_with.pop(peer, None)
         if self._is_bootstrap_waiting():
-            self._begin_now()
+            self._begin_exchange_now()
         else:
             self._due_ms = min(self._due_ms, self._ports.clock.monotonic_ms() + self._with_jitter(FIRST_DELAY_MS))
 
     def exchange(
         self,
         peer: int,
-        on_compared: Callable[[int, list[PartitionFigures]], None],
+        on_compared: Callable[[int, list[PartitionProgress]], None],
         bucket: bytes = b"",
         wanted: Collection[tuple[int, int]] | None = None,
         periodic: bool = False,
@@ -75,11 +75,11 @@ class AntiEntropy:
         """Create an `Exchange` with these arguments, without starting it. `exchange_with` runs it."""
         return Exchange(self._parts, peer, on_compared, self._needs_transfer, bucket, wanted, periodic)
 
-    async def exchange_with(self, exchange: Exchange) -> ExchangeFigures:
+    async def exchange_with(self, exchange: Exchange) -> ExchangeStats:
         """Run an exchange and count its results. No other may be running."""
         assert self._exchange is None, "one exchange at a time"
         self._exchange, peer = exchange, exchange.peer
-        self._damage.on_exchange()
+        self._damage_remover.on_exchange()
         self._exchange_count += 1
         self._last_with[peer] = self._exchange_count
         try:
@@ -87,7 +87,7 @@ class AntiEntropy:
         finally:
             self._exchange = None
         if exchange.ring_version == self._view.version:
-            self._on_caught_up(peer, figures.equal_but_for_immovable)
+            self._on_caught_up(peer, figures.equal_except_unrepairable)
         if self._bootstrap.partitions:
             self._bootstrap.on_exchanged(peer, in_vain=bool(figures.ended_because) and not figures.compared)
         self._ports.count("exchanges")
@@ -103,14 +103,14 @@ class AntiEntropy:
             log.info("compared with %s: %d records received, %d sent", name, figures.received, figures.sent)
         return figures
 
-    def note(self, peer: int, found: list[PartitionFigures]) -> None:
+    def note(self, peer: int, found: list[PartitionProgress]) -> None:
         """Record that the running exchange has made this node and `peer` agree on the partitions in `found`."""
         assert self._exchange is not None
         if self._exchange.ring_version == self._view.version:
             self._on_caught_up(peer, found)
-        self._damage.on_compared(peer, found)
+        self._damage_remover.on_compared(peer, found)
 
-    def _on_caught_up(self, peer: int, found: list[PartitionFigures]) -> None:
+    def _on_caught_up(self, peer: int, found: list[PartitionProgress]) -> None:
         """Report to the bootstrap that this node now has all of `peer`'s records in the partitions `found`."""
         for one in found if self._bootstrap.partitions else ():
             self._bootstrap.on_compared(peer, one.partition, one.n, one.whole)
@@ -132,7 +132,7 @@ class AntiEntropy:
         """Begin an exchange on the next tick."""
         self._due_ms = 0.0
 
-    def _begin_now(self) -> None:
+    def _begin_exchange_now(self) -> None:
         self._due_ms = 0.0
         self._task.hurry()
 
@@ -140,7 +140,7 @@ class AntiEntropy:
         """Randomise a delay by ±50%, so that nodes that started together do not all repair at the same time."""
         return delay_ms * (0.5 + self._ports.rng.random())
 
-    def _progress(self) -> str:
+    def _describe_progress(self) -> str:
         if self._exchange is None:
             return f"exchanges: {self._exchange_count:,}"
         return f"comparing with {self._peers.names([self._exchange.peer])[0]}"
@@ -150,7 +150,7 @@ class AntiEntropy:
         now_ms, interval_ms = self._ports.clock.monotonic_ms(), self._ports.options.anti_entropy_interval_ms
         is_needed = interval_ms > 0 or bool(self._bootstrap.partitions) or self._is_bootstrap_waiting()
         is_idle = self._exchange is None and not self._is_paused and not self._parts.read_only_mode.reason
-        if is_needed and is_idle and now_ms >= self._due_ms and (peers := self._partners()):
+        if is_needed and is_idle and now_ms >= self._due_ms and (peers := self._peers_to_compare()):
             self._ended(await self.exchange_with(self._next_exchange(peers)))
         return TICK_MS
 
@@ -158,14 +158,14 @@ class AntiEntropy:
         """Create the next periodic exchange, with the first of `peers`."""
         return self.exchange(peers[0], self.note, periodic=True)
 
-    def _partners(self) -> list[int]:
+    def _peers_to_compare(self) -> list[int]:
         """The peers to compare with, in order. A bootstrapping peer is left out: it begins its own exchanges."""
-        usable = [m for m in self._view.other_numbers if self._peers.usable(m) and not self._delivers_to(m)]
+        usable = [m for m in self._view.other_numbers if self._peers.usable(m) and not self._is_delivering_hints_to(m)]
         if not self._is_bootstrap_waiting():
             usable = [member for member in usable if member not in self._peers.detector.bootstrapping]
         return sorted(usable, key=lambda member: self._last_with.get(member, 0))
 
-    def _ended(self, figures: ExchangeFigures) -> None:
+    def _ended(self, figures: ExchangeStats) -> None:
         """Schedule the next periodic exchange."""
         delay_ms = self._with_jitter(float(self._ports.options.anti_entropy_interval_ms or UNREADY_DELAY_MS))
         if figures.unhashed:
@@ -176,11 +176,11 @@ class AntiEntropy:
             or figures.received + figures.sent >= MANY_RECORDS_MOVED
             or (self._is_bootstrap_waiting() and not figures.unhashed)
         ):
-            delay_ms = min(delay_ms, SOON_MS)
+            delay_ms = min(delay_ms, FOLLOW_UP_DELAY_MS)
         self._due_ms = self._ports.clock.monotonic_ms() + delay_ms
 
 
-class Damage:
+class DamagedRecordRemover:
     """Removes a damaged record that no replica can restore.
 
     An exchange normally replaces a damaged record with a peer's copy. If the other replicas have since removed the key,
@@ -196,7 +196,7 @@ class Damage:
         self._ports = parts.ports
         self._view = parts.view
         self._storage = parts.storage
-        self._at_begin: dict[int, list[bytes]] = {}
+        self._damaged_keys_by_partition: dict[int, list[bytes]] = {}
         """Maps each partition to its damaged keys, as known when the running exchange began."""
         self._compared_peers: dict[bytes, set[int]] = {}
         """Maps each damaged key to the peers that were compared after the damage was found, and had no copy to send."""
@@ -205,20 +205,20 @@ class Damage:
         """Note which records are damaged as an exchange begins. Call this before each exchange."""
         damaged = self._storage.trees.damaged_keys()
         self._compared_peers = {key: peers for key, peers in self._compared_peers.items() if key in damaged}
-        self._at_begin = {}
+        self._damaged_keys_by_partition = {}
         for key in damaged:
-            self._at_begin.setdefault(key[0] << 8 | key[1], []).append(key)
+            self._damaged_keys_by_partition.setdefault(key[0] << 8 | key[1], []).append(key)
 
-    def on_compared(self, peer: int, found: list[PartitionFigures]) -> None:
-        for one in found if self._at_begin else ():
-            self._remove_lost(peer, one.partition, one.n)
+    def on_compared(self, peer: int, found: list[PartitionProgress]) -> None:
+        for one in found if self._damaged_keys_by_partition else ():
+            self._remove_lost_records(peer, one.partition, one.n)
 
-    def _remove_lost(self, peer: int, partition: int, n: int) -> None:
+    def _remove_lost_records(self, peer: int, partition: int, n: int) -> None:
         """Record that this node and `peer` agree on a partition. `n` selects the buckets (`dynamo.ring.schemes`).
 
         A damaged record is removed once all other replicas have been compared and none had a copy.
         """
-        for key in self._at_begin.get(partition, ()):
+        for key in self._damaged_keys_by_partition.get(partition, ()):
             if self._storage.trees.scheme_of(key) == n and self._storage.trees.counts_as_absent(key):
                 peers = self._compared_peers.setdefault(key, set())
                 peers.add(peer)

@@ -35,7 +35,7 @@ class BlockMerge:
         self._view = view
         self._storage = storage
         self._block = block
-        self._synced = False
+        self._needs_fsync = False
         self.stored = 0
         """The number of records that are stored as durably as their bucket demands."""
         self.unreadable = 0
@@ -48,7 +48,7 @@ class BlockMerge:
         cold_reads, keys = self._storage.cold_reads, [key for key, _ in self._block]
         await cold_reads.rows(Space.DATA, keys)
         await step()
-        others = self._store_new()
+        others = self._store_new_records()
         count = len(self._block) - len(others)
         for first in range(0, len(others), EXCHANGE_RECORDS_MAX):
             places = others[first : first + EXCHANGE_RECORDS_MAX]
@@ -56,11 +56,11 @@ class BlockMerge:
                 self._storage.commits.flush()
                 await cold_reads.records([keys[place] for place in places], writes=True)
                 await step()
-            count += sum(self._merge(*self._block[place]) for place in places)
+            count += sum(self._merge_record(*self._block[place]) for place in places)
         if await Wait(self._commit):
             self.stored = count
 
-    def _store_new(self) -> list[int]:
+    def _store_new_records(self) -> list[int]:
         """Queue the records that need no merge, and return the indexes of the others."""
         commits, trees, note = self._storage.commits, self._storage.trees, self._storage.values.note_new
         keys = [key for key, _ in self._block]
@@ -76,7 +76,7 @@ class BlockMerge:
             if not (prefix and key.startswith(prefix)):
                 prefix, bucket, is_dropped = key[: 3 + key[2]], self._view.bucket_of(key), self._view.discards(key)
                 is_plain = may_skip_merge and not bucket.serialised
-                self._synced = self._synced or bucket.synced
+                self._needs_fsync = self._needs_fsync or bucket.synced
             if held[place] is not None or is_dropped:
                 self.not_new.append(place)
                 others.append(place)
@@ -84,7 +84,7 @@ class BlockMerge:
             try:
                 record = record_of_peer(body) if is_plain else None
             except PeerError:
-                record = None  # Leave the invalid record to `_merge`, which logs and counts it.
+                record = None  # Leave the invalid record to `_merge_record`, which logs and counts it.
             if record is None or record.elements:
                 others.append(place)
                 continue
@@ -98,9 +98,9 @@ class BlockMerge:
     def _stored_bodies(self, keys: list[bytes]) -> list[bytes | None]:
         return self._storage.commits.get_many(keys)
 
-    def _merge(self, key: bytes, body: bytes) -> bool:
+    def _merge_record(self, key: bytes, body: bytes) -> bool:
         bucket = self._view.bucket_of(key)
-        self._synced = self._synced or self._storage.must_sync_copy(bucket, body)
+        self._needs_fsync = self._needs_fsync or self._storage.must_sync_copy(bucket, body)
         try:
             self._storage.merge(key, body, bucket, no_waiter, None)
         except (PeerError, StorageError) as error:
@@ -111,5 +111,5 @@ class BlockMerge:
 
     def _commit(self, resume: Callable[[bool], None]) -> None:
         """Call `resume(durable)` once the block is committed. If an earlier batch has failed, this commit fails too."""
-        self._storage.commits.wait(self._synced, lambda argument, durable: resume(durable), None)
+        self._storage.commits.wait(self._needs_fsync, lambda argument, durable: resume(durable), None)
         self._storage.commits.flush()  # Write now, so that the throttle of transfers measures this time too.

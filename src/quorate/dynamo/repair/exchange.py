@@ -52,9 +52,9 @@ from quorate.dynamo.repair.messages import (
     TreeSums,
     TreeSumsReply,
 )
-from quorate.dynamo.repair.recent_changes import DEPTHS, RecentChanges
+from quorate.dynamo.repair.recent_changes import SEARCH_DEPTHS, RecentChanges
 from quorate.dynamo.repair.reconcile import Entry, bounds_of_bucket
-from quorate.dynamo.store.merkle import HashTree, children, leaf_of, widths
+from quorate.dynamo.store.merkle import HashTree, child_indexes, leaf_of, level_widths
 from quorate.dynamo.versions.record import decode_record
 from quorate.net.messages import PeerRequest, Status
 from quorate.net.waits import Wait, admission, pause, run, together
@@ -63,14 +63,14 @@ log = logging.getLogger(__name__)
 
 SETTLE_MS: Final = 1_000.0
 """The wait before differing roots are compared again. Most writes reach all replicas in this time."""
-FILL_SETTLE_MS: Final = 20.0
+BOOTSTRAP_SETTLE_MS: Final = 20.0
 """A shorter `SETTLE_MS` for a bootstrap from a peer in the same region. The full wait would cost a second per peer."""
-FILL_SETTLE_PARTITIONS_MIN: Final = 256
-"""`FILL_SETTLE_MS` applies only to rings with at least this many partitions. In a smaller ring each partition is so
-large that scanning one needlessly costs more than the full wait."""
+SHORT_SETTLE_PARTITIONS_MIN: Final = 256
+"""`BOOTSTRAP_SETTLE_MS` applies only to rings with at least this many partitions. In a smaller ring each partition is
+so large that scanning one needlessly costs more than the full wait."""
 REMOTE_WORKERS: Final = 32
 """The number of partitions compared concurrently with a peer in another region, where round trips are long."""
-FILL_WORKERS: Final = 4
+BOOTSTRAP_WORKERS: Final = 4
 """The number of partitions that a bootstrap copies concurrently, so that the sender reads while the receiver writes."""
 LISTED_KEYS_MIN: Final = 16
 """When key lists are shortened to fit the peer's replies, they may still have this many keys."""
@@ -86,7 +86,7 @@ Reply = TypeVar("Reply", TreeRootsReply, TreeSumsReply, LeafKeysReply, RecentKey
 
 
 @dataclass(slots=True)
-class PartitionFigures:
+class PartitionProgress:
     """The progress of an exchange in one Merkle tree: that of `partition` for the group of buckets `n`."""
 
     n: int
@@ -106,7 +106,7 @@ class PartitionFigures:
 
 
 @dataclass(slots=True)
-class ExchangeFigures:
+class ExchangeStats:
     """The results of an exchange so far. A partition that has several Merkle trees counts once for each."""
 
     shared: int = 0
@@ -118,7 +118,7 @@ class ExchangeFigures:
     unhashed: int = 0
     """The number of partitions that were skipped because a tree is being rebuilt on either node."""
     failed: int = 0
-    equal_but_for_immovable: list[PartitionFigures] = field(default_factory=list)
+    equal_except_unrepairable: list[PartitionProgress] = field(default_factory=list)
     received: int = 0
     """The number of records received from the peer."""
     sent: int = 0
@@ -149,7 +149,7 @@ class Exchange:
         self,
         parts: Parts,
         peer: int,
-        on_compared: Callable[[int, list[PartitionFigures]], None],
+        on_compared: Callable[[int, list[PartitionProgress]], None],
         needs_transfer: Callable[[int, int], bool],
         bucket: bytes = b"",
         wanted: Collection[tuple[int, int]] | None = None,
@@ -169,24 +169,24 @@ class Exchange:
         self._on_compared = on_compared
         self._needs_transfer = needs_transfer
         self._bucket = bucket
-        self._wanted = wanted
-        self._periodic = periodic
+        self._wanted_partitions = wanted
+        self._is_periodic = periodic
         self.ring_version = parts.view.version
         self._leaf_count = parts.storage.trees.leaf_count
         self._incomplete_at_peer: set[int] = set()
-        self._in_progress: set[int] = set()
+        self._partitions_in_repair: set[int] = set()
         """The partitions whose differences are being repaired."""
-        self.figures = ExchangeFigures()
+        self.figures = ExchangeStats()
         """The results of this exchange so far."""
 
-    async def run(self) -> ExchangeFigures:
+    async def run(self) -> ExchangeStats:
         figures = self.figures
         n_values = [self._view.bucket(self._bucket).scheme] if self._bucket else self._storage.trees.schemes()
         shared = [(n, partition) for n in n_values for partition in self._shared_partitions(n)]
         figures.shared = len(shared)
         try:
             for n in n_values:
-                await self._compare([partition for other, partition in shared if other == n], n)
+                await self._compare_and_repair([partition for other, partition in shared if other == n], n)
         except (_ExchangeGivenUp, _PartitionGivenUp) as reason:
             figures.ended_because = str(reason)
         return figures
@@ -201,24 +201,24 @@ class Exchange:
             if placement.stores
             and self.peer in placement.partners
             and partition not in self._parts.bootstrap.held_back
-            and (self._wanted is None or (n, partition) in self._wanted)
+            and (self._wanted_partitions is None or (n, partition) in self._wanted_partitions)
         ]
 
-    async def _compare(self, partitions: list[int], n: int) -> None:
+    async def _compare_and_repair(self, partitions: list[int], n: int) -> None:
         suspects = await self._compare_roots(n, partitions)
         far = not self._view.is_near(self.peer)
         transfers = any(self._needs_transfer(n, partition) for partition in suspects)
-        hurries = transfers and not far and self._view.ring.partitions >= FILL_SETTLE_PARTITIONS_MIN
+        hurries = transfers and not far and self._view.ring.partitions >= SHORT_SETTLE_PARTITIONS_MIN
         for _ in range(REMOTE_RECHECKS if far else 1):
             if suspects:
-                await pause(self._ports, FILL_SETTLE_MS if hurries else SETTLE_MS)
+                await pause(self._ports, BOOTSTRAP_SETTLE_MS if hurries else SETTLE_MS)
                 suspects = await self._compare_roots(n, suspects)
         if suspects:
             # Other nodes may be repairing the same peer, so each begins at a random partition.
             first = self._ports.rng.below(len(suspects))
             suspects = suspects[first:] + suspects[:first]
         errors: list[Exception] = []
-        lanes = REMOTE_WORKERS if far else FILL_WORKERS if transfers else 1
+        lanes = REMOTE_WORKERS if far else BOOTSTRAP_WORKERS if transfers else 1
         await together(Wait(partial(run, self._run_worker(n, suspects, errors))) for _ in range(lanes))
         if errors:
             raise next((error for error in errors if isinstance(error, _ExchangeGivenUp)), errors[0])
@@ -229,9 +229,9 @@ class Exchange:
         while suspects and not any(isinstance(error, _ExchangeGivenUp) for error in errors):
             partition = suspects.pop(0)
             self.figures.differed += 1
-            self._in_progress.add(partition)
+            self._partitions_in_repair.add(partition)
             try:
-                await self._reconcile_partition(self._figures_of(n, partition))
+                await self._reconcile_partition(self._new_partition_progress(n, partition))
             except _PartitionGivenUp as reason:
                 self.figures.failed += 1
                 log.debug(
@@ -244,7 +244,7 @@ class Exchange:
                 errors.append(_ExchangeGivenUp(f"this node's disk: {error}"))
             except Exception as error:
                 errors.append(error)
-            self._in_progress.remove(partition)
+            self._partitions_in_repair.remove(partition)
 
     async def _compare_roots(self, n: int, partitions: list[int]) -> list[int]:
         """Compare the roots of `partitions` with the peer's. Reports the equal ones as compared, and returns those to
@@ -260,35 +260,39 @@ class Exchange:
         differing, unhashed = set(reply.differing), set(reply.unhashed)
         self.figures.unhashed += len(unhashed)
         self._incomplete_at_peer = set(reply.unfilled)
-        self._mark_equal([self._figures_of(n, one) for one in ready if one not in differing and one not in unhashed])
+        self._mark_equal(
+            [self._new_partition_progress(n, one) for one in ready if one not in differing and one not in unhashed]
+        )
         return [partition for partition in ready if partition in differing and not self._is_left_to_peer(n, partition)]
 
     def _is_left_to_peer(self, n: int, partition: int) -> bool:
-        return self._periodic and partition in self._incomplete_at_peer and not self._needs_transfer(n, partition)
+        return self._is_periodic and partition in self._incomplete_at_peer and not self._needs_transfer(n, partition)
 
-    def _figures_of(self, n: int, partition: int) -> PartitionFigures:
-        return PartitionFigures(n, partition, partition not in self._incomplete_at_peer)
+    def _new_partition_progress(self, n: int, partition: int) -> PartitionProgress:
+        return PartitionProgress(n, partition, partition not in self._incomplete_at_peer)
 
-    def _mark_equal(self, found: list[PartitionFigures]) -> None:
+    def _mark_equal(self, found: list[PartitionProgress]) -> None:
         self.figures.compared += len(found)
         self._on_compared(self.peer, found)
 
     # --- one partition ---
 
-    async def _reconcile_partition(self, found: PartitionFigures) -> None:
+    async def _reconcile_partition(self, found: PartitionProgress) -> None:
         found.is_transfer = self._needs_transfer(found.n, found.partition)
-        used_leaves = self._leaf_count - self._tree(found).leaves.count(0)
-        leaves = await self._differing_leaves(found) if used_leaves else list(range(self._leaf_count))
+        used_leaves = self._leaf_count - self._snapshot_tree(found).leaves.count(0)
+        leaves = await self._find_differing_leaves(found) if used_leaves else list(range(self._leaf_count))
         # A scan is the fastest way to fill a replica that lacks most records.
         lacks_most = len(leaves) > 2 * used_leaves and (found.is_transfer or not used_leaves)
-        keys = None if lacks_most else await self._differing_keys(found, leaves)
+        keys = None if lacks_most else await self._find_differing_keys(found, leaves)
         every_leaf = lacks_most and found.is_transfer
         after, limit = b"", b""
         if self._bucket:
             after, limit = bounds_of_bucket(found.partition, self._bucket)
         keys_max = EXCHANGE_KEYS_MAX
         while leaves and keys != []:
-            after, used = await self._reconcile(found, [] if every_leaf else leaves, keys, after, limit, keys_max)
+            after, used = await self._reconcile_next_range(
+                found, [] if every_leaf else leaves, keys, after, limit, keys_max
+            )
             # The peer's reply was full after `used` of the listed keys. List at most twice that many next time, because
             # keys beyond the reply's end are read in vain.
             if found.is_transfer or keys:
@@ -297,34 +301,34 @@ class Exchange:
                 break
         if found.left_out:
             if found.left_out == found.immovable and not self._bucket:
-                self.figures.equal_but_for_immovable.append(found)
+                self.figures.equal_except_unrepairable.append(found)
             raise _PartitionGivenUp(f"{found.left_out} of its records could not be repaired")
         self._mark_equal([found])
 
-    def _tree(self, found: PartitionFigures) -> HashTree:
+    def _snapshot_tree(self, found: PartitionProgress) -> HashTree:
         if not self._storage.trees.ready(found.partition, found.n):
             raise _PartitionGivenUp("this node is rebuilding its hash tree")
         return self._storage.trees.tree(found.partition, found.n)
 
-    async def _differing_leaves(self, found: PartitionFigures) -> list[int]:
+    async def _find_differing_leaves(self, found: PartitionProgress) -> list[int]:
         above, nodes = 1, [0]
-        for width in widths(self._leaf_count):
-            asked = children(nodes, above, width)
-            sums = _pack_sums(self._tree(found).sums(width, asked))
+        for width in level_widths(self._leaf_count):
+            asked = child_indexes(nodes, above, width)
+            sums = _pack_sums(self._snapshot_tree(found).sums(width, asked))
             reply = await self._ask_peer(TreeSumsReply, TreeSums, found.n, found.partition, width, asked, sums)
             self.figures.payload_bytes += len(sums) + 3 * (len(asked) + len(reply.differing))
             differing = set(reply.differing)
             above, nodes = width, [number for number in asked if number in differing]
         return nodes
 
-    async def _differing_keys(self, found: PartitionFigures, leaves: list[int]) -> list[bytes] | None:
+    async def _find_differing_keys(self, found: PartitionProgress, leaves: list[int]) -> list[bytes] | None:
         """All keys that differ in `leaves`, in order, or None if only a scan can find them."""
         if not self._view.peers_keep_journals():
             return None
         keys: list[bytes] = []
         for first in range(0, len(leaves), EXCHANGE_LEAVES_MAX):
             unexplained = leaves[first : first + EXCHANGE_LEAVES_MAX]
-            for depth in DEPTHS:
+            for depth in SEARCH_DEPTHS:
                 if unexplained:
                     unexplained = await self._find_recent_differences(found, unexplained, depth, keys)
             if unexplained:
@@ -332,7 +336,7 @@ class Exchange:
         return sorted(keys)
 
     async def _find_recent_differences(
-        self, found: PartitionFigures, leaves: list[int], depth: int, keys: list[bytes]
+        self, found: PartitionProgress, leaves: list[int], depth: int, keys: list[bytes]
     ) -> list[int]:
         """Look for the differences in `leaves` among the recently changed keys.
 
@@ -354,9 +358,9 @@ class Exchange:
         keys += [key for key in mine if mine[key] != theirs[key] and leaf_of(key, self._leaf_count) in explained]
         return [leaf for leaf in leaves if leaf not in explained]
 
-    async def _reconcile(
+    async def _reconcile_next_range(
         self,
-        found: PartitionFigures,
+        found: PartitionProgress,
         leaves: list[int],
         keys: list[bytes] | None,
         after: bytes,
@@ -394,7 +398,7 @@ class Exchange:
             await self._send_wanted_records(found, reply.wanted, dict(entries), dict(reply.records))
         return reply.covered or upto, sum(not reply.covered or key <= reply.covered for key, _ in entries)
 
-    async def _merge_peer_records(self, found: PartitionFigures, records: list[tuple[bytes, bytes]]) -> None:
+    async def _merge_peer_records(self, found: PartitionProgress, records: list[tuple[bytes, bytes]]) -> None:
         """Merge the peer's records, and wait until they are as durable as their buckets demand."""
         came_ms = self._ports.clock.monotonic_ms()
 
@@ -427,7 +431,7 @@ class Exchange:
         self.figures.received += merge.stored
 
     async def _send_wanted_records(
-        self, found: PartitionFigures, wanted: list[bytes], listed: dict[bytes, int], received: dict[bytes, bytes]
+        self, found: PartitionProgress, wanted: list[bytes], listed: dict[bytes, int], received: dict[bytes, bytes]
     ) -> None:
         """Send the `wanted` records to the peer as ordinary writes. Keys that this node never `listed` are ignored."""
         keys = [key for key in wanted if key in listed]
@@ -443,7 +447,7 @@ class Exchange:
             while count and size_bytes < EXCHANGE_BYTES_MAX:
                 key, count = keys.pop(0), count - 1
                 if body := self._body_to_send(found, key, received):
-                    batch.append(self._request(Write, key, body, self._view.bucket_of(key).flags))
+                    batch.append(self._send_request(Write, key, body, self._view.bucket_of(key).flags))
                     size_bytes += len(key) + len(body)
             accepted = [isinstance(one, WriteReply) and one.status == Status.OK for one in await together(batch)]
             found.sent += sum(accepted)
@@ -452,7 +456,7 @@ class Exchange:
             if not all(accepted):
                 raise _PartitionGivenUp("the peer did not accept the records that it had requested")
 
-    def _body_to_send(self, found: PartitionFigures, key: bytes, received: dict[bytes, bytes]) -> bytes:
+    def _body_to_send(self, found: PartitionProgress, key: bytes, received: dict[bytes, bytes]) -> bytes:
         """The encoded record of `key`, or b"" if it cannot be sent or the peer already has it. Raises
         `StorageError`."""
         try:
@@ -490,10 +494,10 @@ class Exchange:
             raise _ExchangeGivenUp("this node is in read-only mode")
         if self._view.version != self.ring_version:
             raise _ExchangeGivenUp("the ring has changed")
-        if any(partition in self._parts.bootstrap.held_back for partition in self._in_progress):
+        if any(partition in self._parts.bootstrap.held_back for partition in self._partitions_in_repair):
             raise _PartitionGivenUp("this node's store turned out to be restored from an older copy")
 
-    def _request(self, kind: Callable[..., PeerRequest], *fields: object) -> Wait[Any]:
+    def _send_request(self, kind: Callable[..., PeerRequest], *fields: object) -> Wait[Any]:
         """Send the peer a request of this `kind`, and wait for its reply, or None if none comes in time."""
         version, timeout_ms = self.ring_version, EXCHANGE_TIMEOUT_MS
         return answer(self._parts.peers, self.peer, lambda id: kind(id, timeout_ms, version, *fields), timeout_ms)
@@ -501,7 +505,7 @@ class Exchange:
     async def _ask_peer(self, expected: type[Reply], kind: Callable[..., PeerRequest], *fields: object) -> Reply:
         """The peer's successful reply to a request. Raises `_PartitionGivenUp`, `_ExchangeGivenUp`."""
         self._check_still_valid()
-        reply = await self._request(kind, *fields)
+        reply = await self._send_request(kind, *fields)
         self._check_still_valid()
         if not isinstance(reply, expected):
             connected = self._ports.transport.connected(self.peer)

@@ -38,14 +38,14 @@ from quorate.dynamo.repair.messages import (
     TreeSumsReply,
 )
 from quorate.dynamo.repair.recent_changes import RecentChanges
-from quorate.dynamo.repair.reconcile import Comparison, check_listing
-from quorate.dynamo.store.merkle import widths
+from quorate.dynamo.repair.reconcile import KeyListComparison, check_listing
+from quorate.dynamo.store.merkle import level_widths
 from quorate.net.messages import PeerReply, Status
 from quorate.net.waits import admission, run
 
 log = logging.getLogger(__name__)
 
-_Question = TreeRoots | TreeSums | KeyList | RecentKeys
+_ExchangeRequest = TreeRoots | TreeSums | KeyList | RecentKeys
 
 
 class ExchangeResponder:
@@ -63,7 +63,7 @@ class ExchangeResponder:
         self._ports = parts.ports
         self._view = parts.view
         self._storage = parts.storage
-        self._delivers_to = delivers_to
+        self._is_delivering_hints_to = delivers_to
         self._is_incomplete = is_incomplete
         self._answers_in_progress = 0
         dispatch = parts.peers.dispatch
@@ -74,16 +74,16 @@ class ExchangeResponder:
         )
 
     def on_tree_roots(self, member: int, message: TreeRoots, age_ms: float) -> None:
-        if self._expired(message, age_ms):
+        if self._drop_if_expired(message, age_ms):
             return
         partitions, roots = message.partitions, message.roots
         if len(roots) != 8 * len(partitions):
             raise PeerError("a peer sent a different number of hash tree roots than partitions")
-        _check_numbers(partitions, self._view.ring.partitions)
+        _check_ascending_below(partitions, self._view.ring.partitions)
         if message.ring_version != self._view.version and self._parts.rings.admits(member, message, age_ms) is None:
             return  # The peer's ring is newer. `admits` delivers the request again once this node has that ring.
         status = self._exchange_status(message)
-        busy = self._delivers_to(member)
+        busy = self._is_delivering_hints_to(member)
         differing: list[int] = []
         unhashed: list[int] = []
         unfilled: list[int] = []
@@ -99,12 +99,12 @@ class ExchangeResponder:
         self._ports.transport.send(member, TreeRootsReply(message.id, status, differing, unhashed, unfilled))
 
     def on_tree_sums(self, member: int, message: TreeSums, age_ms: float) -> None:
-        if self._expired(message, age_ms):
+        if self._drop_if_expired(message, age_ms):
             return
         nodes, sums = message.nodes, message.sums
-        if message.width not in widths(self._storage.trees.leaf_count) or len(sums) != 8 * len(nodes):
+        if message.width not in level_widths(self._storage.trees.leaf_count) or len(sums) != 8 * len(nodes):
             raise PeerError("a peer sent an invalid hash tree level, or the wrong number of hashes for it")
-        _check_numbers(nodes, message.width)
+        _check_ascending_below(nodes, message.width)
         status = self._exchange_status(message)
         if status == Status.OK:
             status = self._partition_status(message.n, message.partition)
@@ -115,29 +115,29 @@ class ExchangeResponder:
         self._ports.transport.send(member, TreeSumsReply(message.id, status, differing))
 
     def on_leaf_keys(self, member: int, message: KeyList, age_ms: float) -> None:
-        if self._expired(message, age_ms):
+        if self._drop_if_expired(message, age_ms):
             return
-        _check_numbers(message.leaves, self._storage.trees.leaf_count)
+        _check_ascending_below(message.leaves, self._storage.trees.leaf_count)
         check_listing(message.entries, message.after, message.upto)
         if len(message.entries) > EXCHANGE_KEYS_MAX:
             raise PeerError(
                 f"a peer listed {len(message.entries)} keys in one message; the limit is {EXCHANGE_KEYS_MAX}"
             )
-        if (status := self._refusal_to_read(message)) == Status.OK:
-            self._reply_when_done(member, self._compare(message))
+        if (status := self._record_read_status(message)) == Status.OK:
+            self._reply_when_done(member, self._compare_key_list(message))
         else:
             self._ports.transport.send(member, LeafKeysReply(message.id, status, [], [], b""))
 
     def on_recent_keys(self, member: int, message: RecentKeys, age_ms: float) -> None:
-        if self._expired(message, age_ms):
+        if self._drop_if_expired(message, age_ms):
             return
-        _check_numbers(message.leaves, self._storage.trees.leaf_count)
-        if (status := self._refusal_to_read(message)) == Status.OK:
-            self._reply_when_done(member, self._list_recent(message))
+        _check_ascending_below(message.leaves, self._storage.trees.leaf_count)
+        if (status := self._record_read_status(message)) == Status.OK:
+            self._reply_when_done(member, self._list_recent_keys(message))
         else:
             self._ports.transport.send(member, RecentKeysReply(message.id, status, [], []))
 
-    def _refusal_to_read(self, message: KeyList | RecentKeys) -> Status:
+    def _record_read_status(self, message: KeyList | RecentKeys) -> Status:
         status = self._exchange_status(message)
         if status == Status.OK and not self._is_replica(message.n, message.partition):
             status = Status.NOT_REPLICA
@@ -156,7 +156,7 @@ class ExchangeResponder:
 
         run(work, done)
 
-    async def _list_recent(self, message: RecentKeys) -> RecentKeysReply:
+    async def _list_recent_keys(self, message: RecentKeys) -> RecentKeysReply:
         changes = RecentChanges(self._parts, message.n, message.partition, message.leaves)
         try:
             split = await changes.split_leaves(message.keys + await changes.latest_keys(message.depth))
@@ -165,9 +165,9 @@ class ExchangeResponder:
         digests, remainders = split or ({}, [])
         return RecentKeysReply(message.id, Status.OK, list(digests.items()), remainders)
 
-    async def _compare(self, message: KeyList) -> LeafKeysReply:
+    async def _compare_key_list(self, message: KeyList) -> LeafKeysReply:
         """Compare this node's records in the range with the peer's list, until the reply is full."""
-        comparison = Comparison(message.entries)
+        comparison = KeyListComparison(message.entries)
         records: list[tuple[bytes, bytes]] = []
         size_bytes = 0
         is_transfer = isinstance(message, FillKeys)
@@ -206,13 +206,13 @@ class ExchangeResponder:
             covered = b""
         return LeafKeysReply(message.id, Status.OK, records, comparison.wanted_keys(covered), covered)
 
-    def _expired(self, message: _Question, age_ms: float) -> bool:
+    def _drop_if_expired(self, message: _ExchangeRequest, age_ms: float) -> bool:
         if message.remaining_ms > age_ms:
             return False
         self._ports.count("expired_requests_dropped")
         return True
 
-    def _exchange_status(self, message: _Question) -> Status:
+    def _exchange_status(self, message: _ExchangeRequest) -> Status:
         """Return the status with which this node refuses the exchange, or OK if it takes part."""
         if message.ring_version != self._view.version:
             return Status.STALE_RING
@@ -233,7 +233,7 @@ def _unpack_sums(sums: bytes) -> tuple[int, ...]:
     return struct.unpack(f">{len(sums) // 8}Q", sums)
 
 
-def _check_numbers(numbers: list[int], count: int) -> None:
+def _check_ascending_below(numbers: list[int], count: int) -> None:
     """Raise `PeerError` unless `numbers` ascend and are below `count`. This also bounds how many there are."""
     last = -1
     for number in numbers:

@@ -28,7 +28,7 @@ from quorate.storage.scans import Cursor
 
 _SCAN_MS_MAX: Final = 2_000
 """A scan stops after this time, so that even on a slow disk the reply is sent before the request times out."""
-_LOOKED_UP_KEYS: Final = 8
+_LOOKUPS_PER_STEP: Final = 8
 """How many keys are looked up before other work may run."""
 
 Visitor = Callable[[bytes, int, bytes], bool]
@@ -47,7 +47,7 @@ class LeafScan:
         self._ports = parts.ports
         self._load = parts.load
         self._storage = parts.storage
-        self._n = n
+        self._scheme = n
         self._partition = partition
         self._is_transfer = is_transfer
         self._leaves = frozenset(leaves) if leaves or not is_transfer else None
@@ -63,10 +63,10 @@ class LeafScan:
         start, end = range_of_partition(self._partition)
         start, end = after + b"\x00" if after else start, upto + b"\x00" if upto else end
         if keys is None:
-            return await self._scan(Cursor(self._ports.engine, Space.DATA, start, end), see) or upto
-        return await self._look_up(sorted(key for key in keys if start <= key < end), see) or upto
+            return await self._scan_range(Cursor(self._ports.engine, Space.DATA, start, end), see) or upto
+        return await self._look_up_keys(sorted(key for key in keys if start <= key < end), see) or upto
 
-    async def _scan(self, cursor: Cursor, see: Visitor) -> bytes:
+    async def _scan_range(self, cursor: Cursor, see: Visitor) -> bytes:
         """Scan a range of keys. Returns the key at which the scan ended early, or b""."""
         count, deadline_ms = 0, self._ports.clock.monotonic_ms() + _SCAN_MS_MAX
         while True:
@@ -75,7 +75,7 @@ class LeafScan:
             if not count:
                 self._storage.commits.flush()
             rows = cursor.read(BLOCK_RECORDS_MAX if self._is_transfer else SCAN_CHUNK_RECORDS, BLOCK_BYTES_MAX)
-            last = self._visit(rows, see)
+            last = self._visit_rows(rows, see)
             count += len(rows)
             if not self._is_transfer:
                 await admission(self._ports, self._load.background, 1 + len(rows) // SCAN_RECORDS_PER_OPERATION)
@@ -86,20 +86,20 @@ class LeafScan:
             if count >= EXCHANGE_SCANNED_RECORDS_MAX or self._ports.clock.monotonic_ms() >= deadline_ms:
                 return rows[-1][0]
 
-    async def _look_up(self, keys: list[bytes], see: Visitor) -> bytes:
-        """Like `_scan`, but read only the given `keys` instead of a range."""
-        for first in range(0, len(keys), _LOOKED_UP_KEYS):
+    async def _look_up_keys(self, keys: list[bytes], see: Visitor) -> bytes:
+        """Like `_scan_range`, but read only the given `keys` instead of a range."""
+        for first in range(0, len(keys), _LOOKUPS_PER_STEP):
             if first:
                 await pause(self._ports, 0)
-            chunk = keys[first : first + _LOOKED_UP_KEYS]
+            chunk = keys[first : first + _LOOKUPS_PER_STEP]
             await self._storage.cold_reads.rows(Space.DATA, chunk)
             self._storage.commits.flush()
             rows = zip(chunk, self._ports.engine.get_many(Space.DATA, chunk), strict=True)
-            if last := self._visit([(key, stored) for key, stored in rows if stored is not None], see):
+            if last := self._visit_rows([(key, stored) for key, stored in rows if stored is not None], see):
                 return last
         return b""
 
-    def _visit(self, rows: list[tuple[bytes, bytes]], see: Visitor) -> bytes:
+    def _visit_rows(self, rows: list[tuple[bytes, bytes]], see: Visitor) -> bytes:
         """Call `see` for each row in the selected leaves. Returns the key at which `see` stopped the scan, or b""."""
         leaves, leaf_count = self._leaves, self._storage.trees.leaf_count
         prefix, is_compared = b"", False
@@ -124,4 +124,4 @@ class LeafScan:
         trees = self._storage.trees
         if not is_storage_key(key, trees.partitions):
             return b"", False
-        return key[: 3 + key[2]], trees.scheme_of(key) == self._n and not self._storage.discards(key)
+        return key[: 3 + key[2]], trees.scheme_of(key) == self._scheme and not self._storage.discards(key)

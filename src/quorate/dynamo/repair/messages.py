@@ -14,7 +14,7 @@ from quorate.base.ranges import Body, Bound, Count, Hash, Partition, Partitions,
 from quorate.net.checks import Checks
 from quorate.net.messages import LIGHT_BYTES, PeerReply, PeerRequest
 
-_PAIR_BYTES: Final = 12
+_ENTRY_OVERHEAD_BYTES: Final = 12
 """Maximum encoding overhead of a key with its record."""
 
 
@@ -82,8 +82,8 @@ class LeafKeysReply(PeerReply, frozen=True, tag=23):
 
     def weigh(self) -> int:
         """Return an upper bound on the size of the encoded message, in bytes."""
-        records_bytes = sum(map(len, chain.from_iterable(self.records))) + _PAIR_BYTES * len(self.records)
-        return LIGHT_BYTES + records_bytes + sum(map(len, self.wanted)) + _PAIR_BYTES * len(self.wanted)
+        records_bytes = sum(map(len, chain.from_iterable(self.records))) + _ENTRY_OVERHEAD_BYTES * len(self.records)
+        return LIGHT_BYTES + records_bytes + sum(map(len, self.wanted)) + _ENTRY_OVERHEAD_BYTES * len(self.wanted)
 
     def check(self, checks: Checks) -> None:
         checks.keys([key for key, _ in self.records])

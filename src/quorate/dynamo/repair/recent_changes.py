@@ -17,10 +17,10 @@ from quorate.dynamo.store.merkle import leaf_of
 from quorate.net.messages import ABSENT_DIGEST
 from quorate.net.waits import admission, pause
 
-DEPTHS: Final = (1, 4, JOURNAL_SEGMENTS_MAX)
+SEARCH_DEPTHS: Final = (1, 4, JOURNAL_SEGMENTS_MAX)
 """How far back each successive search for recent changes goes. It reads at most this many of the journal's lists of
 changed keys, and takes at most this many keys for each leaf."""
-_STEP_KEYS: Final = 4_096
+_KEYS_PER_STEP: Final = 4_096
 """How many keys are sorted into leaves before other work may run."""
 
 
@@ -30,7 +30,7 @@ class RecentChanges:
     def __init__(self, parts: Parts, n: int, partition: int, leaves: Sequence[int]) -> None:
         self._ports, self._load, self._storage = parts.ports, parts.load, parts.storage
         self._trees = parts.storage.trees
-        self._n, self._partition, self._leaves = n, partition, leaves
+        self._scheme, self._partition, self._leaves = n, partition, leaves
 
     async def latest_keys(self, depth: int) -> list[bytes]:
         """Return up to `depth` of this node's most recently changed keys in each leaf."""
@@ -48,7 +48,7 @@ class RecentChanges:
         """Return the digests of the records of `keys`, and for each leaf the hash of its other records. Returns None if
         the tree is being rebuilt."""
         by_leaf: dict[int, dict[bytes, None]] = {leaf: {} for leaf in self._leaves}
-        await self._group_by_leaf(by_leaf, keys, 2 * DEPTHS[-1])
+        await self._group_by_leaf(by_leaf, keys, 2 * SEARCH_DEPTHS[-1])
         await admission(self._ports, self._load.background, 1 + len(keys) // SCAN_RECORDS_PER_OPERATION)
         digests, remainders, size_bytes = {}, [], 0
         for leaf, leaf_keys in by_leaf.items():
@@ -58,9 +58,9 @@ class RecentChanges:
             await self._storage.cold_reads.rows(Space.DATA, list(leaf_keys))
             # Read the records and their leaf's hash without an `await` in between, so that they match.
             records = self._storage.records.read_many(list(leaf_keys))
-            if not self._trees.ready(self._partition, self._n):
+            if not self._trees.ready(self._partition, self._scheme):
                 return None
-            remainder = self._trees.forests[self._n].leaf(self._partition, leaf)
+            remainder = self._trees.forests[self._scheme].leaf(self._partition, leaf)
             for key, stored in zip(leaf_keys, records, strict=True):
                 digests[key] = ABSENT_DIGEST if stored is None else stored[0]
                 if stored is not None:
@@ -74,7 +74,12 @@ class RecentChanges:
         trees, prefix = self._trees, self._partition.to_bytes(2, "big")
         for count, key in enumerate(keys, 1):
             held = by_leaf.get(leaf_of(key, trees.leaf_count))
-            if held is not None and len(held) < keys_max and key.startswith(prefix) and trees.scheme_of(key) == self._n:
+            if (
+                held is not None
+                and len(held) < keys_max
+                and key.startswith(prefix)
+                and trees.scheme_of(key) == self._scheme
+            ):
                 held[key] = None
-            if not count % _STEP_KEYS:
+            if not count % _KEYS_PER_STEP:
                 await pause(self._ports, 0)

@@ -15,17 +15,17 @@ Entry = tuple[bytes, int]
 """A storage key and the digest of its record."""
 
 
-class Comparison:
+class KeyListComparison:
     """Compares the responder's records, one at a time, with the asker's list."""
 
     def __init__(self, theirs: Sequence[Entry]) -> None:
-        self._theirs = dict(theirs)
+        self._peer_digests_by_key = dict(theirs)
 
     def lacks(self, key: bytes, digest: int) -> bool:
         """True unless the asker has listed `key` with this `digest`. Call this once for each local record."""
-        held = self._theirs.get(key)
+        held = self._peer_digests_by_key.get(key)
         if held == digest:
-            del self._theirs[key]
+            del self._peer_digests_by_key[key]
             return False
         return True
 
@@ -34,7 +34,7 @@ class Comparison:
 
         Call this after passing every local record in that range to `lacks`.
         """
-        return [key for key in self._theirs if not covered or key <= covered]
+        return [key for key in self._peer_digests_by_key if not covered or key <= covered]
 
 
 def check_listing(entries: Sequence[Entry], after: bytes, upto: bytes) -> None:

@@ -18,18 +18,18 @@ from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REGIONS_MAX, REPLICAS_MAX
-from quorate.base.plain_text import operands
+from quorate.base.plain_text import quote_operands
 
 Conflicts = Literal["siblings", "lww", "none"]
 Durability = Literal["os", "fsync"]
 PlacementMode = Literal["spread", "together"]
 
-PINS = 24
-"""A bucket with `placement=together` uses the replicas of one partition, chosen from the first `PINS`. The number is
-small because each such partition in use costs every node another set of Merkle trees."""
-COPIES_MAX = 3
+PINNABLE_PARTITIONS = 24
+"""A bucket with `placement=together` uses the replicas of one partition, chosen from the first `PINNABLE_PARTITIONS`.
+The number is small because each such partition in use costs every node another set of Merkle trees."""
+DEFAULT_N_MAX = 3
 """The default N grows with the number of hosts, up to this limit."""
-EACH = "each"
+W_EACH_REGION = "each"
 """The value of `w` that requires a majority of the replicas in every region."""
 USE_DEFAULT = "default"
 """The value that resets a property to the cluster's default."""
@@ -38,14 +38,14 @@ ALL_REGIONS = "all"
 DEFAULTS = b""
 """The bucket name that stands for the cluster's defaults. No real bucket has an empty name."""
 TTL_S_MAX = 100 * 365 * 86_400
-_TTL_RULE = f"ttl must be a whole number of seconds from 0 (never expire) to {TTL_S_MAX}"
-_CHOICES: dict[str, tuple[str, ...]] = {
+_TTL_RULE_MESSAGE = f"ttl must be a whole number of seconds from 0 (never expire) to {TTL_S_MAX}"
+_CHOICES_BY_PROPERTY: dict[str, tuple[str, ...]] = {
     "conflicts": get_args(Conflicts),
     "durability": get_args(Durability),
     "placement": get_args(PlacementMode),
 }
 """The properties whose value is one of a few words. The others are integers, booleans or a list of regions."""
-_YES_OR_NO = {"true": True, "false": False}
+_BOOLEANS_BY_TEXT = {"true": True, "false": False}
 
 
 class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -99,7 +99,7 @@ class BucketProperties(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
                     f"{name}={value} is above n={self.n}, so no request could succeed. Lower it, or raise n"
                 )
         if not 0 <= self.ttl <= TTL_S_MAX:
-            raise CallerError(f"{_TTL_RULE}; got '{self.ttl}'")
+            raise CallerError(f"{_TTL_RULE_MESSAGE}; got '{self.ttl}'")
         if self.serialised:
             self._refuse_custom_quorum()
 
@@ -181,12 +181,12 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             r, w, strict = majority(n), majority(n), conflicts == "none"
         if isinstance(self.w, int):
             w = self.w
-        elif self.w == EACH:
+        elif self.w == W_EACH_REGION:
             w = majority(n)
         inherited = UNSET if conflicts == "none" else below.every_region
         pinned_to = below.pinned_to if self.placement is None else UNSET
         if self.placement == "together":
-            pinned_to = 0 if bucket == DEFAULTS else xxh3_64_intdigest(bucket) % PINS
+            pinned_to = 0 if bucket == DEFAULTS else xxh3_64_intdigest(bucket) % PINNABLE_PARTITIONS
         return BucketProperties(
             n,
             r if self.r is None else self.r,
@@ -195,7 +195,7 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
             below.ttl if self.ttl is None else self.ttl,
             below.durability if self.durability is None else self.durability,
             strict if self.strict is None else self.strict,
-            inherited if self.w is None else self.w == EACH or UNSET,
+            inherited if self.w is None else self.w == W_EACH_REGION or UNSET,
             below.regions if self.regions is None else self.regions,
             self.read_only or UNSET,
             UNSET if pinned_to is UNSET else "together",
@@ -209,15 +209,15 @@ class BucketSettings(msgspec.Struct, frozen=True, forbid_unknown_fields=True, om
         )
 
 
-NOTHING_SET = BucketSettings()
+EMPTY_SETTINGS = BucketSettings()
 
 
 class BucketTable(msgspec.Struct, frozen=True):
     """The settings of all buckets, and the cluster's defaults."""
 
-    copies: int = COPIES_MAX
+    copies: int = DEFAULT_N_MAX
     """The N that applies where no operator has set one (see `copies_for`)."""
-    defaults: BucketSettings = NOTHING_SET
+    defaults: BucketSettings = EMPTY_SETTINGS
     """The settings that apply to every bucket that does not override them."""
     buckets: dict[bytes, BucketSettings] = {}
     """The settings of each bucket that has any."""
@@ -226,20 +226,20 @@ class BucketTable(msgspec.Struct, frozen=True):
     and a new `BucketTable`, and only the old one has this field set."""
 
     def settings(self, bucket: bytes) -> BucketSettings:
-        return self.defaults if bucket == DEFAULTS else self.buckets.get(bucket, NOTHING_SET)
+        return self.defaults if bucket == DEFAULTS else self.buckets.get(bucket, EMPTY_SETTINGS)
 
     def properties(self, bucket: bytes) -> BucketProperties:
         """Return the effective properties of `bucket`. For `DEFAULTS`, return those of a bucket without settings."""
-        defaults = self._defaults()
+        defaults = self._default_properties()
         settings = self.buckets.get(bucket)
         return defaults if settings is None else settings.over(defaults, bucket)
 
     def all_properties(self) -> dict[bytes, BucketProperties]:
         """Return the effective properties of `DEFAULTS`, followed by those of each bucket that has settings."""
-        defaults = self._defaults()
+        defaults = self._default_properties()
         return {DEFAULTS: defaults, **{name: one.over(defaults, name) for name, one in self.buckets.items()}}
 
-    def _defaults(self) -> BucketProperties:
+    def _default_properties(self) -> BucketProperties:
         quorum = majority(self.copies)
         return self.defaults.over(BucketProperties(n=self.copies, r=quorum, w=quorum))
 
@@ -250,8 +250,8 @@ class BucketTable(msgspec.Struct, frozen=True):
         if bucket == DEFAULTS:
             table = msgspec.structs.replace(self, defaults=self.defaults.changed(changes))
         else:
-            settings = {**self.buckets, bucket: self.buckets.get(bucket, NOTHING_SET).changed(changes)}
-            if settings[bucket] == NOTHING_SET:
+            settings = {**self.buckets, bucket: self.buckets.get(bucket, EMPTY_SETTINGS).changed(changes)}
+            if settings[bucket] == EMPTY_SETTINGS:
                 del settings[bucket]
             table = msgspec.structs.replace(self, buckets=settings)
         table.properties(bucket).validate()
@@ -282,28 +282,28 @@ class BucketTable(msgspec.Struct, frozen=True):
             return msgspec.structs.replace(found, conflicts=theirs.conflicts, strict=theirs.strict) if waits else found
 
         buckets = {
-            name: settings(name, self.buckets.get(name, NOTHING_SET), other.buckets.get(name, NOTHING_SET))
+            name: settings(name, self.buckets.get(name, EMPTY_SETTINGS), other.buckets.get(name, EMPTY_SETTINGS))
             for name in {**self.buckets, **other.buckets}
         }
         return BucketTable(
             other.copies,
             settings(DEFAULTS, self.defaults, other.defaults),
-            {name: found for name, found in buckets.items() if found != NOTHING_SET},
+            {name: found for name, found in buckets.items() if found != EMPTY_SETTINGS},
         )
 
 
-def needs_serialised(bucket: bytes, feature: str = "conditions need") -> str:
+def needs_consensus_message(bucket: bytes, feature: str = "conditions need") -> str:
     """Return the error message for a `feature`, such as "lists need", that an always-writable bucket refuses."""
     return (
-        f"{feature} a conflicts=none bucket. Run `quorate bucket set {operands(bucket)} conflicts=none`, or start a "
-        "new cluster with --as-redis"
+        f"{feature} a conflicts=none bucket. Run `quorate bucket set {quote_operands(bucket)} conflicts=none`, or "
+        "start a new cluster with --as-redis"
     )
 
 
-def is_read_only(bucket: bytes) -> str:
+def read_only_message(bucket: bytes) -> str:
     """Return the error message for a write to a read-only bucket, including the remedy."""
     name = bucket.decode(errors="backslashreplace")
-    return f"bucket '{name}' is read-only. To change it: quorate bucket set {operands(bucket)} read_only=false"
+    return f"bucket '{name}' is read-only. To change it: quorate bucket set {quote_operands(bucket)} read_only=false"
 
 
 def majority(n: int) -> int:
@@ -312,14 +312,14 @@ def majority(n: int) -> int:
 
 def copies_for(hosts: int) -> int:
     """Return the default N for a cluster with this many hosts: 1, 2, and then 3."""
-    return min(COPIES_MAX, hosts)
+    return min(DEFAULT_N_MAX, hosts)
 
 
 def default_properties(hosts: int) -> BucketProperties:
     return BucketTable(copies_for(hosts)).properties(DEFAULTS)
 
 
-def _region_list(text: str) -> str:
+def _normalise_region_list(text: str) -> str:
     """Normalise a comma-separated list of regions, removing spaces and duplicates. Raises `CallerError`."""
     names = list(dict.fromkeys(part.strip() for part in text.split(",")))
     if not all(names) or len(names) > REGIONS_MAX or len(text) > REGIONS_MAX * MEMBER_TEXT_CHARACTERS_MAX:
@@ -331,21 +331,21 @@ def _parse_property(name: str, text: str) -> Any:
     """Parse the value of the property `name`. Returns None for `default`. Raises `CallerError`."""
     if text == USE_DEFAULT:
         return None
-    if name == "w" and text == EACH:
-        return EACH
+    if name == "w" and text == W_EACH_REGION:
+        return W_EACH_REGION
     if name == "regions":
-        return _region_list(text)
-    allowed = _CHOICES.get(name)
+        return _normalise_region_list(text)
+    allowed = _CHOICES_BY_PROPERTY.get(name)
     if allowed is not None:
         if text not in allowed:
             raise CallerError(f"{name} must be {' or '.join(allowed)}; got '{text[:32]}'")
         return text
     if name in ("strict", "read_only"):
-        if text.lower() not in _YES_OR_NO:
+        if text.lower() not in _BOOLEANS_BY_TEXT:
             raise CallerError(f"{name} must be true or false; got '{text[:32]}'")
-        return _YES_OR_NO[text.lower()]
+        return _BOOLEANS_BY_TEXT[text.lower()]
     try:
         return msgspec.convert(text, int, strict=False)
     except msgspec.ValidationError:
-        rule = _TTL_RULE if name == "ttl" else f"{name} must be a whole number"
+        rule = _TTL_RULE_MESSAGE if name == "ttl" else f"{name} must be a whole number"
         raise CallerError(f"{rule}; got '{text[:32]}'") from None

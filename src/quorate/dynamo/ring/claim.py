@@ -38,11 +38,11 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
         raise CallerError(f"the cluster has {len(previous)} partitions, which cannot be changed to {partitions}")
     if previous is None:
         layout = Layout([UNOWNED] * partitions, members, n)
-        layout.distribute_tokens(range(partitions), quotas(members, partitions, {}))
+        layout.distribute_tokens(range(partitions), compute_token_quotas(members, partitions, {}))
         layout.reduce_crowding(None, 0)
         return layout.owners
     held = Counter(previous)
-    quota = quotas(members, partitions, held)
+    quota = compute_token_quotas(members, partitions, held)
     given = surplus_tokens(previous, quota, n)
     owners = list(previous)
     for place in given:
@@ -53,7 +53,7 @@ def claim(previous: Sequence[int] | None, members: Sequence[Member], partitions:
     return layout.owners
 
 
-def quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) -> dict[int, int]:
+def compute_token_quotas(members: Sequence[Member], partitions: int, held: Mapping[int, int]) -> dict[int, int]:
     """Return how many tokens each member should own: its share by weight, rounded so that all sum to `partitions`.
 
     `held` counts each member's current tokens. To move less data, members that would lose a token are rounded up first.
@@ -77,11 +77,13 @@ def surplus_tokens(previous: Sequence[int], quota: Mapping[int, int], n: int) ->
     surplus = {number: held[number] - quota.get(number, 0) for number in sorted(held)}
     given = [place for place, owner in enumerate(previous) if surplus[owner] == held[owner]]
     partly = {number: count for number, count in surplus.items() if 0 < count < held[number]}
-    given += _choose_evenly(previous, partly, held, n)
+    given += _choose_tokens_evenly(previous, partly, held, n)
     return sorted(given)
 
 
-def _choose_evenly(previous: Sequence[int], surplus: Mapping[int, int], held: Mapping[int, int], n: int) -> list[int]:
+def _choose_tokens_evenly(
+    previous: Sequence[int], surplus: Mapping[int, int], held: Mapping[int, int], n: int
+) -> list[int]:
     """Choose `surplus[m]` tokens of each member m: divide the ring into equal arcs, and take one token from each."""
     left = dict(surplus)
     overdue = dict.fromkeys(surplus, 0.0)

@@ -18,8 +18,8 @@ from collections.abc import Mapping, Sequence
 
 from quorate.base.members import Member
 
-HOST_CROWDING = 100
-ZONE_CROWDING = 1
+SAME_HOST_CROWDING_SCORE = 100
+SAME_ZONE_CROWDING_SCORE = 1
 HOST_PENALTY_TOKENS = 4.0
 """Subtracted from a member's token deficit for each nearby token on the same host."""
 ZONE_PENALTY_TOKENS = 1.0
@@ -38,11 +38,13 @@ class Layout:
 
     def __init__(self, owners: Sequence[int], members: Sequence[Member], n: int) -> None:
         self.owners = list(owners)
-        self._reach = n - 1
-        self._host = {member.number: member.host for member in members}
+        self._neighbour_distance = n - 1
+        self._host_by_member = {member.number: member.host for member in members}
         zones = {member.zone for member in members}
-        self._zone = {member.number: member.zone if len(zones) > 1 else str(member.number) for member in members}
-        self._crowdings: dict[tuple[int, ...], int] = {}
+        self._zone_by_member = {
+            member.number: member.zone if len(zones) > 1 else str(member.number) for member in members
+        }
+        self._crowding_cache: dict[tuple[int, ...], int] = {}
 
     def distribute_tokens(self, places: Sequence[int], tokens: Mapping[int, int]) -> None:
         """Distribute the unowned tokens `places` (ascending), so that each member m receives `tokens[m]` of them."""
@@ -50,14 +52,14 @@ class Layout:
         dealt = {number: 0 for number in sorted(tokens) if tokens[number]}
         pace = {number: tokens[number] / len(places) for number in dealt}
         for step, place in enumerate(places):
-            hosts, zones = self._neighbours(place)
+            hosts, zones = self._nearby_hosts_and_zones(place)
             best, best_lag = UNOWNED, 0.0
             for number, count in dealt.items():
                 lag = pace[number] * (step + 1) - count + VARIATION_TOKENS * _stable_random(step, number)
-                if self._host[number] in hosts:
-                    lag -= HOST_PENALTY_TOKENS * hosts.count(self._host[number])
-                if self._zone[number] in zones:
-                    lag -= ZONE_PENALTY_TOKENS * zones.count(self._zone[number])
+                if self._host_by_member[number] in hosts:
+                    lag -= HOST_PENALTY_TOKENS * hosts.count(self._host_by_member[number])
+                if self._zone_by_member[number] in zones:
+                    lag -= ZONE_PENALTY_TOKENS * zones.count(self._zone_by_member[number])
                 if best == UNOWNED or lag > best_lag + 1e-9:
                     best, best_lag = number, lag
             self.owners[place] = best
@@ -74,7 +76,7 @@ class Layout:
         tries_left = SWAPS_TRIED_MAX
         size = len(self.owners)
         for place in range(size):
-            crowding = self._crowding(place)
+            crowding = self._score_crowding(place)
             for distance in range(1, min(size, SWAP_DISTANCE_MAX)):
                 if not crowding or not tries_left:
                     break
@@ -85,29 +87,34 @@ class Layout:
                 tries_left -= 1
                 if self._swap_if_better(place, other, crowding):
                     extra_moves -= moves
-                    crowding = self._crowding(place)
+                    crowding = self._score_crowding(place)
 
-    def _neighbours(self, place: int) -> tuple[list[str], list[str]]:
+    def _nearby_hosts_and_zones(self, place: int) -> tuple[list[str], list[str]]:
         """Return the hosts and zones of the members that own the tokens fewer than n positions from `place`."""
         size = len(self.owners)
-        around = [self.owners[(place + offset) % size] for offset in range(-self._reach, self._reach + 1)]
+        around = [
+            self.owners[(place + offset) % size]
+            for offset in range(-self._neighbour_distance, self._neighbour_distance + 1)
+        ]
         owned = [number for number in around if number != UNOWNED]
-        return [self._host[number] for number in owned], [self._zone[number] for number in owned]
+        return [self._host_by_member[number] for number in owned], [self._zone_by_member[number] for number in owned]
 
-    def _crowding(self, place: int) -> int:
+    def _score_crowding(self, place: int) -> int:
         """Score how many tokens near `place` share its host or zone. Cached, because sequences of owners often
         recur."""
-        owners, reach = self.owners, self._reach
+        owners, reach = self.owners, self._neighbour_distance
         if reach <= place < len(owners) - reach:
             around = tuple(owners[place - reach : place + reach + 1])
         else:
             around = tuple(owners[(place + offset) % len(owners)] for offset in range(-reach, reach + 1))
-        found = self._crowdings.get(around)
+        found = self._crowding_cache.get(around)
         if found is None:
-            host, zone = self._host[owners[place]], self._zone[owners[place]]
-            hosts, zones = self._neighbours(place)
-            found = HOST_CROWDING * (hosts.count(host) - 1) + ZONE_CROWDING * (zones.count(zone) - 1)
-            self._crowdings[around] = found
+            host, zone = self._host_by_member[owners[place]], self._zone_by_member[owners[place]]
+            hosts, zones = self._nearby_hosts_and_zones(place)
+            found = SAME_HOST_CROWDING_SCORE * (hosts.count(host) - 1) + SAME_ZONE_CROWDING_SCORE * (
+                zones.count(zone) - 1
+            )
+            self._crowding_cache[around] = found
         return found
 
     def _moves_of_swap(self, a: int, b: int, before: Sequence[int]) -> int:
@@ -118,9 +125,9 @@ class Layout:
 
     def _swap_if_better(self, a: int, b: int, crowding_at_a: int) -> bool:
         owners = self.owners
-        crowding = crowding_at_a + self._crowding(b)
+        crowding = crowding_at_a + self._score_crowding(b)
         owners[a], owners[b] = owners[b], owners[a]
-        if self._crowding(a) + self._crowding(b) < crowding:
+        if self._score_crowding(a) + self._score_crowding(b) < crowding:
             return True
         owners[a], owners[b] = owners[b], owners[a]
         return False

@@ -53,67 +53,70 @@ class PreferenceLists:
 
     def __init__(self, ring: Ring | Side) -> None:
         self._owners = ring.owners
-        self._labels = {member.number: (member.host, member.zone) for member in ring.members}
-        self._hosts = len({host for host, _ in self._labels.values()})
-        self._zones = len({zone for _, zone in self._labels.values()})
-        self._walks_as_they_are = self._hosts == len(self._labels) and self._zones in (1, len(self._labels))
-        self._anchors = _anchors(ring.owners, sorted(self._labels))
+        self._host_and_zone_by_member = {member.number: (member.host, member.zone) for member in ring.members}
+        self._host_count = len({host for host, _ in self._host_and_zone_by_member.values()})
+        self._zone_count = len({zone for _, zone in self._host_and_zone_by_member.values()})
+        self._is_ring_order_preferred = self._host_count == len(self._host_and_zone_by_member) and self._zone_count in (
+            1,
+            len(self._host_and_zone_by_member),
+        )
+        self._anchor_walks = _compute_anchor_walks(ring.owners, sorted(self._host_and_zone_by_member))
         self.first_with_same_walk: Sequence[int] = range(len(ring.owners))
         """For each partition, the lowest partition from which a clockwise walk meets the members in the same order."""
-        if len(self._labels) <= FEW_MEMBERS_MAX:
-            self.first_with_same_walk = first_equal(_walks(ring.owners, self._anchors[-1]))
+        if len(self._host_and_zone_by_member) <= FEW_MEMBERS_MAX:
+            self.first_with_same_walk = indexes_of_first_equal(_compute_all_walks(ring.owners, self._anchor_walks[-1]))
         self._cached_lists_by_n: dict[int, list[PreferenceList | None]] = {}
-        self._replicas: dict[int, list[Replicas | None]] = {}
+        self._cached_replicas_by_n: dict[int, list[Replicas | None]] = {}
 
     def of(self, partition: int, n: int) -> PreferenceList:
         """Return the preference list of `partition` for `n` replicas."""
         lists = self._cached_lists_by_n.get(n)
         if lists is None:
-            _check_count(n)
+            _check_replica_count(n)
             lists = self._cached_lists_by_n[n] = [None] * len(self._owners)
         assert partition >= 0, f"the ring has no partition {partition}"
         partition = self.first_with_same_walk[partition]
         found = lists[partition]
         if found is None:
-            order = self._order(partition, len(self._labels))
+            order = self._order_by_preference(partition, len(self._host_and_zone_by_member))
             found = lists[partition] = PreferenceList(tuple(order[:n]), tuple(order[n:]))
         return found
 
     def replicas(self, partition: int, n: int) -> Replicas:
         """Return `of(partition, n).replicas`, without the cost of ordering the fallbacks."""
-        known = self._replicas.get(n)
+        known = self._cached_replicas_by_n.get(n)
         if known is None:
-            _check_count(n)
-            known = self._replicas[n] = [None] * len(self._owners)
+            _check_replica_count(n)
+            known = self._cached_replicas_by_n[n] = [None] * len(self._owners)
         partition = self.first_with_same_walk[partition]
         found = known[partition]
         if found is None:
-            found = known[partition] = tuple(self._order(partition, n)[:n])
+            found = known[partition] = tuple(self._order_by_preference(partition, n)[:n])
         return found
 
-    def _walk(self, partition: int) -> list[int]:
+    def _walk_clockwise(self, partition: int) -> list[int]:
         """Return all members, in the order in which a clockwise walk from `partition` meets them."""
         assert 0 <= partition < len(self._owners), f"the ring has no partition {partition}"
         block = partition // ANCHOR_DISTANCE + 1
-        return list(dict.fromkeys(self._owners[partition : block * ANCHOR_DISTANCE] + self._anchors[block]))
+        return list(dict.fromkeys(self._owners[partition : block * ANCHOR_DISTANCE] + self._anchor_walks[block]))
 
-    def _order(self, partition: int, count: int) -> list[int]:
+    def _order_by_preference(self, partition: int, count: int) -> list[int]:
         """Return the members in order of preference. Only the first `count` are guaranteed to be in the right order.
 
         Each pass stops as soon as no further member can qualify, which is early in most clusters.
         """
-        walk = self._walk(partition)
-        if self._walks_as_they_are:
+        walk = self._walk_clockwise(partition)
+        if self._is_ring_order_preferred:
             return walk
         hosts: dict[str, bool] = {}
         zones: dict[str, bool] = {}
         order: list[int] = []
         rest: list[int] = []
         for place, number in enumerate(walk):
-            if len(zones) == self._zones or len(hosts) == self._hosts or len(order) == count:
+            if len(zones) == self._zone_count or len(hosts) == self._host_count or len(order) == count:
                 rest += walk[place:]
                 break
-            host, zone = self._labels[number]
+            host, zone = self._host_and_zone_by_member[number]
             if host in hosts or zone in zones:
                 rest.append(number)
             else:
@@ -121,10 +124,10 @@ class PreferenceLists:
                 order.append(number)
         shared_host: list[int] = []
         for place, number in enumerate(rest):
-            if len(hosts) == self._hosts or len(order) == count:
+            if len(hosts) == self._host_count or len(order) == count:
                 shared_host += rest[place:]
                 break
-            host = self._labels[number][0]
+            host = self._host_and_zone_by_member[number][0]
             if host in hosts:
                 shared_host.append(number)
             else:
@@ -133,13 +136,13 @@ class PreferenceLists:
         return order + shared_host
 
 
-def first_equal(items: Iterable[Hashable]) -> list[int]:
+def indexes_of_first_equal(items: Iterable[Hashable]) -> list[int]:
     """For each item, return the index of the first item that equals it."""
     first: dict[Hashable, int] = {}
     return [first.setdefault(item, place) for place, item in enumerate(items)]
 
 
-def _walks(owners: list[int], after_last: list[int]) -> list[tuple[int, ...]]:
+def _compute_all_walks(owners: list[int], after_last: list[int]) -> list[tuple[int, ...]]:
     """Return the walk from every partition. `after_last` is the walk that starts after the last partition."""
 
     @cache
@@ -152,11 +155,11 @@ def _walks(owners: list[int], after_last: list[int]) -> list[tuple[int, ...]]:
     return walks[:0:-1]
 
 
-def _check_count(n: int) -> None:
+def _check_replica_count(n: int) -> None:
     assert 1 <= n <= REPLICAS_MAX, f"n must be from 1 to {REPLICAS_MAX}, not {n}"
 
 
-def _anchors(owners: list[int], members: list[int]) -> list[list[int]]:
+def _compute_anchor_walks(owners: list[int], members: list[int]) -> list[list[int]]:
     """Return the walk from every `ANCHOR_DISTANCE`-th partition, and then the walk that wraps around to partition 0.
 
     Members that own no token come last in each walk, in ascending order.

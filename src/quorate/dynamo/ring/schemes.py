@@ -25,14 +25,14 @@ TOGETHER: Final = 1 << REGIONS_MAX
 
 Scheme = int
 """Identifies the buckets that have the same replicas for every partition. `scheme_of` builds it."""
-_SHIFT: Final = 8
-_COPIED: Final = 1 << 2 * _SHIFT - 1
+_FIELD_BITS: Final = 8
+_COPIED_FLAG: Final = 1 << 2 * _FIELD_BITS - 1
 """A flag in a `Scheme`: its `conflicts=none` buckets keep copies in regions that take no part in consensus
 (`is_copied`). The flag occupies a spare bit of the field for N."""
-_PINS_SHIFT: Final = 4 * _SHIFT
-_BYTE: Final = (1 << _SHIFT) - 1
+_PINS_SHIFT: Final = 4 * _FIELD_BITS
+_FIELD_MASK: Final = (1 << _FIELD_BITS) - 1
 
-assert REPLICAS_MAX < 1 << _SHIFT - 1 and REGIONS_MAX < _SHIFT
+assert REPLICAS_MAX < 1 << _FIELD_BITS - 1 and REGIONS_MAX < _FIELD_BITS
 
 
 def scheme_of(
@@ -43,35 +43,35 @@ def scheme_of(
     `regions_before` and `regions_after` are bit sets of the regions that store the buckets. `copied` is true for
     `conflicts=none` buckets that keep non-voting copies in other regions, both before and after the plan.
     """
-    count = before if before == after else before << _SHIFT | after
-    regions = regions_after if regions_before == regions_after else regions_before << _SHIFT | regions_after
-    return regions << 2 * _SHIFT | count | (_COPIED if copied else 0)
+    count = before if before == after else before << _FIELD_BITS | after
+    regions = regions_after if regions_before == regions_after else regions_before << _FIELD_BITS | regions_after
+    return regions << 2 * _FIELD_BITS | count | (_COPIED_FLAG if copied else 0)
 
 
 def is_copied(scheme: Scheme) -> bool:
     """True for `conflicts=none` buckets whose other regions keep copies that take no part in consensus."""
-    return bool(scheme & _COPIED)
+    return bool(scheme & _COPIED_FLAG)
 
 
-def _pair(bits: int) -> tuple[int, int]:
-    before = bits >> _SHIFT
-    return (before, bits & _BYTE) if before else (bits, bits)
+def _unpack_before_and_after(bits: int) -> tuple[int, int]:
+    before = bits >> _FIELD_BITS
+    return (before, bits & _FIELD_MASK) if before else (bits, bits)
 
 
-def counts_of(scheme: Scheme) -> tuple[int, int]:
+def replica_counts_of(scheme: Scheme) -> tuple[int, int]:
     """Return the N that `scheme` encodes, before and after the running ring change."""
-    return _pair(scheme & _COPIED - 1)
+    return _unpack_before_and_after(scheme & _COPIED_FLAG - 1)
 
 
 def regions_kept(scheme: Scheme) -> tuple[int, int]:
     """Return the regions that `scheme` encodes, as bit sets, before and after the running ring change."""
-    return _pair(scheme >> 2 * _SHIFT & (1 << 2 * _SHIFT) - 1)
+    return _unpack_before_and_after(scheme >> 2 * _FIELD_BITS & (1 << 2 * _FIELD_BITS) - 1)
 
 
 def pins_of(scheme: Scheme) -> tuple[int | None, int | None]:
     """Return the partition whose replicas store the scheme's `placement=together` buckets, before and after the running
     ring change. None means that the buckets are spread over all members."""
-    before, after = divmod(scheme >> _PINS_SHIFT, 1 << _SHIFT)
+    before, after = divmod(scheme >> _PINS_SHIFT, 1 << _FIELD_BITS)
     return before - 1 if before else None, after - 1 if after else None
 
 
@@ -82,11 +82,11 @@ def placement_partition(pinned_to: int | None, partition: int, partitions: int) 
 
 def has_one_replica(scheme: Scheme) -> bool:
     """True if the scheme's N is 1, and no running ring change alters it."""
-    return scheme & _COPIED - 1 == 1
+    return scheme & _COPIED_FLAG - 1 == 1
 
 
-def changes_nothing(scheme: Scheme) -> bool:
-    return all(before == after for before, after in (counts_of(scheme), regions_kept(scheme), pins_of(scheme)))
+def is_scheme_unchanged(scheme: Scheme) -> bool:
+    return all(before == after for before, after in (replica_counts_of(scheme), regions_kept(scheme), pins_of(scheme)))
 
 
 class Quorum(msgspec.Struct, frozen=True):
@@ -120,7 +120,7 @@ class Quorum(msgspec.Struct, frozen=True):
         before = self.before
         pins = [0 if one.pinned_to is None else one.pinned_to + 1 for one in (before, self)]
         spread = scheme_of(before.n, self.n, before.regions, self.regions, before.copied and self.copied)
-        return (pins[0] << _SHIFT | pins[1]) << _PINS_SHIFT | spread
+        return (pins[0] << _FIELD_BITS | pins[1]) << _PINS_SHIFT | spread
 
     @property
     def overlaps(self) -> bool:

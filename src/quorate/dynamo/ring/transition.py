@@ -72,12 +72,12 @@ class Transition(msgspec.Struct, frozen=True):
     @property
     def joining(self) -> list[int]:
         """The numbers of the members that the plan adds, ascending."""
-        return _only(self.after, self.before)
+        return _members_only_in(self.after, self.before)
 
     @property
     def leaving(self) -> list[int]:
         """The numbers of the members that the plan removes, ascending."""
-        return _only(self.before, self.after)
+        return _members_only_in(self.before, self.after)
 
 
 def side_of(ring: Ring) -> Side:
@@ -107,7 +107,7 @@ def staged(ring: Ring) -> StagedRing:
     return StagedRing(ring.cluster_id, ring.version, ring.members, ring.owners, ring.further, last_number=last)
 
 
-def _only(side: Side, other: Side) -> list[int]:
+def _members_only_in(side: Side, other: Side) -> list[int]:
     there = {member.number: True for member in other.members}
     return sorted(member.number for member in side.members if member.number not in there)
 

@@ -62,7 +62,7 @@ class Placement:
         (`node.available.leases.first_region`). Empty if only one region stores the bucket."""
         self.spans_regions = False
         """True if the read replicas are in more than one region."""
-        self.hands_over = False
+        self.is_changing_region = False
         """True while a ring change moves the partition's requests from one region's replicas to another's."""
 
 
@@ -95,7 +95,7 @@ class BucketView:
         self.last_write_wins = properties.conflicts == "lww"
         self.serialised = properties.serialised
         """True for `conflicts=none`: consensus decides each write."""
-        self.shows_one = properties.conflicts != "siblings"
+        self.reads_latest_only = properties.conflicts != "siblings"
         """True if a read returns only the latest value, even where siblings remain from an earlier setting."""
         self.flags = (
             (FLAG_FSYNC if self.synced else 0)
@@ -113,14 +113,14 @@ class BucketView:
         A bucket that writes to every region (`w=each`) is also strict while a ring change moves the partition to
         another region, because its fallbacks are all in the old region.
         """
-        return self.strict or self.converting or (self.every_region and placement.hands_over)
+        return self.strict or self.converting or (self.every_region and placement.is_changing_region)
 
     def needed(self, w: int, placement: Placement) -> tuple[int, ...]:
         """Return how many acknowledgements a write with this `w` needs. During a ring change there are two numbers, one
         for the old replicas and one for the new."""
         if not placement.sides:
             return (w,)
-        if w == self.w or (w < self.w and self.every_region and placement.hands_over):
+        if w == self.w or (w < self.w and self.every_region and placement.is_changing_region):
             # While the partition changes regions, a `w=each` bucket needs the full W in both, even if `w` is lower.
             return self.w_of_sides
         return tuple([min(w, len(side)) for side in placement.sides])
@@ -165,10 +165,12 @@ class ClusterView:
         self.quorums = list(dict.fromkeys(quorums.values()))
         properties = table.all_properties()
         defaults = properties[DEFAULTS]
-        self._views = {name: self._view(properties.get(name, defaults), quorum) for name, quorum in quorums.items()}
+        self._views = {
+            name: self._build_bucket_view(properties.get(name, defaults), quorum) for name, quorum in quorums.items()
+        }
         self._default_view = self._views[DEFAULTS]
 
-    def _view(self, properties: BucketProperties, quorum: Quorum) -> BucketView:
+    def _build_bucket_view(self, properties: BucketProperties, quorum: Quorum) -> BucketView:
         placements = self._placements.get(quorum.scheme)
         if placements is None:
             placements = self._placements[quorum.scheme] = self._build_placements(quorum)
@@ -204,7 +206,7 @@ class ClusterView:
         """
         return self._placements.get(scheme, [])
 
-    def quorums_read(self, scheme: Scheme) -> list[Quorum]:
+    def read_quorums_of(self, scheme: Scheme) -> list[Quorum]:
         """The N, R and W that reads now use, for each group of buckets whose replicas are placed by `scheme`."""
         return [self._on_read_side(quorum) for quorum in self.quorums if quorum.scheme == scheme]
 

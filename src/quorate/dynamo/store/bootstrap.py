@@ -33,15 +33,15 @@ from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.schemes import has_one_replica, sources_awaited
 from quorate.dynamo.ring.view import ClusterView
 from quorate.dynamo.store.storage import Storage
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 
 log = logging.getLogger(__name__)
 
 BOOTSTRAP_KEY = b"filling"
-SUSPECT_KEY = b"suspect"
+MAY_LACK_WRITES_KEY = b"suspect"
 REPLICA_WAIT_MS = 5_000.0
 """After a power failure, how long the bootstrap waits for replicas that have not connected yet."""
-ALL = b"1"
+ALL_PARTITIONS = b"1"
 """Stored in place of a list of partitions, to mean all of them. A damaged list means the same."""
 HINT_POLL_INTERVAL_MS = 500.0
 """How often peers are asked whether they still have hints for this node."""
@@ -61,7 +61,7 @@ class Bootstrap:
         self.partitions: dict[int, dict[tuple[int, int], bool]] = {}
         """For each bootstrapping partition, the Merkle trees that have been compared so far. It maps (peer, scheme of
         the tree) to whether the peer's own copy was complete."""
-        self._suspect: dict[int, bool] = {}
+        self._power_failure_partitions: dict[int, bool] = {}
         """The bootstrapping partitions that lack at most the last writes before a power failure."""
         self.without_source = False
         """True if some partition's bootstrap has ended without finding a replica that had a complete copy."""
@@ -86,7 +86,7 @@ class Bootstrap:
         self.wake: Callable[[], None] = lambda: None
         """Makes anti-entropy begin its next exchange without waiting for its interval."""
         self._replica_wait_task = ports.tasks.add("power-failure-recovery", self._stop_waiting_for_replicas)
-        self._hint_poll_task = ports.tasks.add("awaited-hints", self._ask_again)
+        self._hint_poll_task = ports.tasks.add("awaited-hints", self._poll_peers_with_hints)
 
     def restore(self) -> None:
         """Call this at start. It resumes an unfinished bootstrap, or begins one if the store may lack writes.
@@ -98,12 +98,12 @@ class Bootstrap:
         noted = engine.get(Space.META, BOOTSTRAP_KEY)
         incomplete = engine.report.fresh or engine.report.witness == Witness.DISAGREES
         if incomplete and compares:
-            noted = ALL
+            noted = ALL_PARTITIONS
         if noted is not None:
-            listed = opened(noted)
+            listed = strip_checksum(noted)
             self.begin(None if listed is None else msgspec.msgpack.decode(listed, type=list[int]))
         lacks_writes = engine.report.may_have_lost_writes and not self._view.all_synced and compares
-        if lacks_writes or engine.get(Space.META, SUSPECT_KEY) is not None:
+        if lacks_writes or engine.get(Space.META, MAY_LACK_WRITES_KEY) is not None:
             self.suspect_all()
 
     def suspect_all(self) -> None:
@@ -113,9 +113,11 @@ class Bootstrap:
         """
         if not self._view.other_numbers:
             return
-        self._ports.engine.write([(Space.META, SUSPECT_KEY, ALL)])
+        self._ports.engine.write([(Space.META, MAY_LACK_WRITES_KEY, ALL_PARTITIONS)])
         every = range(self._view.ring.partitions)
-        self._suspect.update({partition: True for partition in every if partition not in self.partitions})
+        self._power_failure_partitions.update(
+            {partition: True for partition in every if partition not in self.partitions}
+        )
         self.partitions = {partition: {} for partition in every}
         self._empty_peers, self._failing_peers = {}, {}
         self.urgent = True
@@ -136,16 +138,16 @@ class Bootstrap:
         listed = range(self._view.ring.partitions) if partitions is None else partitions
         self.partitions = {**self.partitions, **{partition: {} for partition in listed}}
         for partition in listed:
-            self._suspect.pop(partition, None)
+            self._power_failure_partitions.pop(partition, None)
         if not self._view.other_numbers:
             self.partitions = {}
         self.urgent = bool(self.partitions)
         self._began_ms = self._ports.clock.monotonic_ms()
         self._empty_peers, self._failing_peers = {}, {}
         if self.partitions:
-            lost = [partition for partition in self.partitions if partition not in self._suspect]
+            lost = [partition for partition in self.partitions if partition not in self._power_failure_partitions]
             every = len(lost) == self._view.ring.partitions
-            noted = ALL if every else sealed(msgspec.msgpack.encode(lost))
+            noted = ALL_PARTITIONS if every else add_checksum(msgspec.msgpack.encode(lost))
             self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, noted)])
             self.wake()
 
@@ -191,7 +193,7 @@ class Bootstrap:
         if all(number in self._empty_peers for number in self._view.other_numbers):
             self.finish_all()
 
-    def _ask_again(self) -> float | None:
+    def _poll_peers_with_hints(self) -> float | None:
         """Ask the peers in `peers_with_hints` whether they still have hints. Disconnected ones are dropped until they
         reconnect."""
         self.peers_with_hints = {
@@ -247,7 +249,7 @@ class Bootstrap:
             return True
         out_of_reach = self._unreachable_replicas()
         in_reach = False
-        for partition, awaited in self._awaited(partitions, out_of_reach).items():
+        for partition, awaited in self._awaited_replicas(partitions, out_of_reach).items():
             if awaited:
                 in_reach = in_reach or awaited[0] not in out_of_reach
             else:
@@ -258,15 +260,15 @@ class Bootstrap:
         if partitions and not self.partitions:
             if (seconds := (self._ports.clock.monotonic_ms() - self._began_ms) / 1000) > 1.0:
                 log.info("finished copying all partitions from the other replicas in %.1f s", seconds)
-            self._finished()
+            self._clear_stored_progress()
         return in_reach
 
-    def _awaited(self, partitions: Iterable[int], out_of_reach: list[int]) -> dict[int, list[int]]:
+    def _awaited_replicas(self, partitions: Iterable[int], out_of_reach: list[int]) -> dict[int, list[int]]:
         """The replicas with which each of `partitions` must still be compared, the reachable ones first."""
         view = self._view
         gone = [self._ports.number, *view.ring.stopped]
         patient = self._ports.clock.monotonic_ms() - self._began_ms < REPLICA_WAIT_MS
-        of_n = {scheme: view.quorums_read(scheme) for scheme in self._storage.trees.schemes()}
+        of_n = {scheme: view.read_quorums_of(scheme) for scheme in self._storage.trees.schemes()}
         found: dict[int, list[int]] = {}
         for partition in partitions:
             awaited: list[int] = []
@@ -285,7 +287,7 @@ class Bootstrap:
                         far = [peer for peer in placement.partners if peer not in replicas]
                         missing = [peer for peer in far if (peer, n) not in compared]
                     awaited = missing + awaited
-            if partition in self._suspect and not patient:
+            if partition in self._power_failure_partitions and not patient:
                 awaited = [member for member in awaited if member not in out_of_reach]
             found[partition] = awaited
         return found
@@ -301,7 +303,7 @@ class Bootstrap:
             return []
         out_of_reach = self._unreachable_replicas()
         missing: dict[int, None] = {}
-        for awaited in self._awaited(self.partitions, out_of_reach).values():
+        for awaited in self._awaited_replicas(self.partitions, out_of_reach).values():
             if awaited and awaited[0] in out_of_reach:
                 missing.update(dict.fromkeys(awaited))
         return sorted(missing)
@@ -309,18 +311,18 @@ class Bootstrap:
     def finish(self, partition: int) -> None:
         """End the bootstrap of `partition`, because no other replica has data that this node lacks."""
         if self.partitions.pop(partition, None) is not None and not self.partitions:
-            self._finished()
+            self._clear_stored_progress()
 
     def finish_all(self) -> None:
         """End the bootstrap of all partitions, because no peer has anything that this node lacks."""
         self.urgent = False
         if self.partitions:
             self.partitions, self.without_source = {}, True
-            self._finished()
+            self._clear_stored_progress()
 
-    def _finished(self) -> None:
+    def _clear_stored_progress(self) -> None:
         try:
-            self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, None), (Space.META, SUSPECT_KEY, None)])
+            self._ports.engine.write([(Space.META, BOOTSTRAP_KEY, None), (Space.META, MAY_LACK_WRITES_KEY, None)])
         except StorageError as error:
             # This failure is harmless: the node just repeats the bootstrap at its next start.
             log.error("cannot record that the bootstrap has finished: %s", error)

@@ -13,7 +13,7 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.ranges import Hash, Small
 from quorate.dynamo.versions.record import Record, decode_record
 
-_CHECK_BYTES = 8
+_CHECKSUM_BYTES = 8
 
 
 class Hint(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -45,8 +45,8 @@ def pack_hint(stored_key: bytes, hint: Hint) -> bytes:
 
 def unpack_hint(stored_key: bytes, stored: bytes) -> Hint:
     """Decode a stored hint. Raises `DamagedRecord` if it does not match its checksum."""
-    body = stored[_CHECK_BYTES:]
-    if xxhash.xxh3_64_digest(body, xxhash.xxh3_64_intdigest(stored_key)) != stored[:_CHECK_BYTES]:
+    body = stored[_CHECKSUM_BYTES:]
+    if xxhash.xxh3_64_digest(body, xxhash.xxh3_64_intdigest(stored_key)) != stored[:_CHECKSUM_BYTES]:
         raise DamagedRecord(f"the hint under {stored_key!r} does not match its checksum; it counts as lost")
     try:
         return _decoder.decode(body)

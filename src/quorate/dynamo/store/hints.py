@@ -17,12 +17,12 @@ from quorate.base.node_ports import Ports
 from quorate.base.ports import Space
 from quorate.dynamo.store.hint import Hint, hint_key, pack_hint, record_of, split_hint_key, unpack_hint
 from quorate.dynamo.store.journal import PREFIX, has_whole_batches
-from quorate.dynamo.versions.actor import remembers
+from quorate.dynamo.versions.actor import includes_own_writes
 from quorate.dynamo.versions.record import Actor, Record, encode_record, record_of_peer
 from quorate.dynamo.versions.values import Values
 from quorate.dynamo.write_flags import FLAG_FSYNC, FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.storage.commit_queue import CommitQueue, no_waiter
-from quorate.storage.documents import load_whole, sealed
+from quorate.storage.documents import add_checksum, load_if_intact
 
 log = logging.getLogger(__name__)
 
@@ -34,7 +34,7 @@ a downgrade leaves no stale counts."""
 
 
 @dataclass
-class Backlog:
+class HintBacklog:
     since_ms: float
     """The monotonic time since which these hints have been waiting. Hints found on disk count from the node's start."""
     hints: int = 0
@@ -55,8 +55,8 @@ class HintStore:
         self._values = values
         self.bytes_max = ports.options.hints_bytes_max
         self.size_bytes = 0
-        self.by_replica: dict[int, Backlog] = {}
-        self.in_memory: Counter[bytes] = Counter()
+        self.backlog_by_replica: dict[int, HintBacklog] = {}
+        self.keys_resent_from_memory: Counter[bytes] = Counter()
         """The keys of writes that this node is resending from memory, without a stored hint. `holds` is true for them
         too."""
         self._has_saved_totals = False
@@ -64,7 +64,7 @@ class HintStore:
 
     def _load_totals(self) -> None:
         engine = self._ports.engine
-        saved = load_whole(engine, _TOTALS_KEY)
+        saved = load_if_intact(engine, _TOTALS_KEY)
         self._has_saved_totals = saved is not None
         if saved is not None and has_whole_batches(engine):
             for replica, hints, size_bytes in msgspec.msgpack.decode(saved):
@@ -103,7 +103,7 @@ class HintStore:
         if growth > 0 and self.size_bytes + growth > self.bytes_max:
             self._ports.count("hints_refused")
             raise Overloaded("this node has reached its limit for hints", 1_000)
-        self._add(replica, 0 if old_bytes else 1, growth)
+        self._update_and_save_totals(replica, 0 if old_bytes else 1, growth)
         self._ports.count("hints_kept")
         self._on_accepted(key, old, new)
         self._commits.put_hint(
@@ -113,7 +113,7 @@ class HintStore:
     def _merge_hints(self, key: bytes, old: DecodedHint, new: DecodedHint) -> DecodedHint:
         """Merge a new hint into the stored one. All siblings are kept, and the replica resolves them on delivery."""
         record, actor = self._values.merged(key, old.record, new.record), new.hint.actor
-        if remembers(old.hint.actor, old.record.clock, record.clock):
+        if includes_own_writes(old.hint.actor, old.record.clock, record.clock):
             actor = actor or old.hint.actor
         return DecodedHint(Hint(new.hint.flags, actor, encode_record(record)), record)
 
@@ -124,13 +124,13 @@ class HintStore:
         """Remove a hint if its bytes still equal `stored`. Returns False if the hint has changed or is gone."""
         if self._commits.get_hint(stored_key) != stored:
             return False
-        self._add(split_hint_key(stored_key)[0], -1, -len(stored_key) - len(stored))
+        self._update_and_save_totals(split_hint_key(stored_key)[0], -1, -len(stored_key) - len(stored))
         self._commits.put_hint(stored_key, None, False, no_waiter, None)
         return True
 
-    def all_delivered(self, replica: int, before_ms: float) -> None:
+    def note_all_delivered(self, replica: int, before_ms: float) -> None:
         """Record that all hints stored for `replica` before `before_ms` have been delivered."""
-        if backlog := self.by_replica.get(replica):
+        if backlog := self.backlog_by_replica.get(replica):
             backlog.since_ms = max(backlog.since_ms, before_ms)
 
     def page(self, replica: int, after: bytes, limit: int, prefix: bytes = b"") -> list[tuple[bytes, bytes]]:
@@ -151,9 +151,9 @@ class HintStore:
 
     def holds(self, key: bytes) -> bool:
         """True if this node has a hint with `key` for any replica. Raises `StorageError`."""
-        if key in self.in_memory:
+        if key in self.keys_resent_from_memory:
             return True
-        return any(self._commits.get_hint(hint_key(replica, key)) is not None for replica in self.by_replica)
+        return any(self._commits.get_hint(hint_key(replica, key)) is not None for replica in self.backlog_by_replica)
 
     def held(self, replicas: Sequence[int], key: bytes, actor_of: int = 0) -> tuple[Record | None, int]:
         """Return the merge of this node's hints of `key` for `replicas`, and the actor that a put may reuse (0: none).
@@ -162,7 +162,7 @@ class HintStore:
         replica `actor_of` is reused. Other hints may lack some of that actor's writes, so a put based on them could
         repeat a version number.
         """
-        if not self.by_replica:
+        if not self.backlog_by_replica:
             return None, 0
         record: Record | None = None
         actor = 0
@@ -173,13 +173,13 @@ class HintStore:
                 record = found.record if record is None else self._values.merged(key, record, found.record)
                 if replica == actor_of:
                     actor, known = found.hint.actor, found.record.clock
-        if record is not None and not remembers(actor, known, record.clock):
+        if record is not None and not includes_own_writes(actor, known, record.clock):
             actor = 0
         return record, actor
 
-    def held_after_flush(self, replicas: Sequence[int], key: bytes) -> Record | None:
+    def flush_and_merge_hints(self, replicas: Sequence[int], key: bytes) -> Record | None:
         """Merge the hints as `held` does, but flush them first, so that a crash cannot undo what a reader has seen."""
-        if not self.by_replica:
+        if not self.backlog_by_replica:
             return None
         for replica in replicas:
             self._commits.write_hint_if_queued(hint_key(replica, key))
@@ -199,23 +199,25 @@ class HintStore:
             log.error("%s", error)
             return None, size_bytes
 
-    def _add(self, replica: int, hints: int, size_bytes: int) -> None:
+    def _update_and_save_totals(self, replica: int, hints: int, size_bytes: int) -> None:
         """Update the number and size of the hints for `replica`. The caller queues the hint itself in the same
         batch."""
         self._update_backlog(replica, hints, size_bytes)
         if self.size_bytes > _SCANNED_BYTES_MAX:
-            totals = [(number, backlog.hints, backlog.size_bytes) for number, backlog in self.by_replica.items()]
-            self._commits.put_meta(_TOTALS_KEY, sealed(msgspec.msgpack.encode(totals)))
+            totals = [
+                (number, backlog.hints, backlog.size_bytes) for number, backlog in self.backlog_by_replica.items()
+            ]
+            self._commits.put_meta(_TOTALS_KEY, add_checksum(msgspec.msgpack.encode(totals)))
         elif self._has_saved_totals:
             self._commits.put_meta(_TOTALS_KEY, None)
         self._has_saved_totals = self.size_bytes > _SCANNED_BYTES_MAX
 
     def _update_backlog(self, replica: int, hints: int, size_bytes: int) -> None:
-        backlog = self.by_replica.get(replica)
+        backlog = self.backlog_by_replica.get(replica)
         if backlog is None:
-            backlog = self.by_replica[replica] = Backlog(self._ports.clock.monotonic_ms())
+            backlog = self.backlog_by_replica[replica] = HintBacklog(self._ports.clock.monotonic_ms())
         backlog.hints += hints
         backlog.size_bytes += size_bytes
         self.size_bytes += size_bytes
         if backlog.hints <= 0:
-            del self.by_replica[replica]
+            del self.backlog_by_replica[replica]

@@ -23,11 +23,11 @@ from quorate.base.keyspace import prefix_end
 from quorate.base.limits import JOURNAL_SEGMENTS_MAX
 from quorate.base.ports import Engine, Space, Witness, WriteOperation
 from quorate.storage.commit_queue import CommitQueue
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 
 PREFIX: Final = b"tree:"
 """The prefix of the keys of all journal rows, segments and checkpoints."""
-ROWS: Final = b"tree:j"
+JOURNAL_ROW_PREFIX: Final = b"tree:j"
 _ROW_OVERHEAD_BYTES: Final = 128
 """Added to the size of each journal row, so that the limit on the journal's size also covers the fixed cost of
 replaying a row."""
@@ -36,7 +36,7 @@ _encode: Final[Callable[[Any], bytes]] = msgspec.msgpack.Encoder().encode
 
 
 def row_key(number: int) -> bytes:
-    return ROWS + number.to_bytes(8, "big")
+    return JOURNAL_ROW_PREFIX + number.to_bytes(8, "big")
 
 
 def checkpoint_key(partition: int) -> bytes:
@@ -97,7 +97,7 @@ class Journal:
         self.size_bytes += len(changes) + _ROW_OVERHEAD_BYTES
         if self.size_bytes >= self.bytes_max:
             self.request_checkpoint()
-        return _META, row_key(self.number - 1), sealed(changes)
+        return _META, row_key(self.number - 1), add_checksum(changes)
 
     def request_checkpoint(self) -> None:
         if self._request_checkpoint is not None:
@@ -110,8 +110,8 @@ class Journal:
     def replay(self, first: int) -> Iterator[list[Any]]:
         """Yield the changes in each row from number `first` on. Raises `DamagedRecord`, `StorageError`."""
         self.number = first
-        for key, stored in self._engine.bulk_scan(_META, row_key(first), prefix_end(ROWS)):
-            changes = opened(stored)
+        for key, stored in self._engine.bulk_scan(_META, row_key(first), prefix_end(JOURNAL_ROW_PREFIX)):
+            changes = strip_checksum(stored)
             if changes is None or key != row_key(self.number):
                 raise DamagedRecord(f"row {self.number} of the journal is damaged or missing")
             self.number += 1
@@ -124,7 +124,7 @@ class Journal:
         """If a partition has many changed keys, store them as a new list (a *segment*) in place of its oldest list."""
         segment = _encode(self.keys[partition])
         if self.keys[partition] and 8 * len(segment) * len(self.keys) >= self.bytes_max:
-            self._commits.put_meta(_segment_key(partition, self.segments[partition]), sealed(segment))
+            self._commits.put_meta(_segment_key(partition, self.segments[partition]), add_checksum(segment))
             self.segments[partition] += 1
             self.keys[partition] = []
 
@@ -135,5 +135,5 @@ class Journal:
 
     def read_segment(self, row: bytes) -> list[bytes]:
         """The keys in a segment, oldest first, or none if it is damaged. Raises `StorageError`."""
-        segment = opened(self._commits.get_meta(row) or b"")
+        segment = strip_checksum(self._commits.get_meta(row) or b"")
         return [] if segment is None else msgspec.msgpack.decode(segment)

@@ -65,13 +65,13 @@ class Forest:
         self._zero_leaves = [0] * leaf_count
         self.roots: list[Any] = [0] * partitions
         """The root hash of each partition. The type is `Any`, so that mypyc need not convert each 64-bit integer."""
-        self._shift = leaf_count.bit_length() - 1
-        self._mask = leaf_count - 1
+        self._leaf_bits = leaf_count.bit_length() - 1
+        self._leaf_mask = leaf_count - 1
 
     def update(self, key: bytes, delta: Any) -> None:
         """Apply the change of one record, as `HashTree.toggle` does. Every write of a replica calls this."""
         partition = key[0] << 8 | key[1]
-        self._leaves[partition << self._shift | _crc32(key) & self._mask] ^= delta
+        self._leaves[partition << self._leaf_bits | _crc32(key) & self._leaf_mask] ^= delta
         self.roots[partition] ^= delta
 
     def tree(self, partition: int) -> HashTree:
@@ -82,7 +82,7 @@ class Forest:
         return tree
 
     def leaf(self, partition: int, leaf: int) -> int:
-        return int(self._leaves[partition << self._shift | leaf])
+        return int(self._leaves[partition << self._leaf_bits | leaf])
 
     def leaves(self, partition: int) -> list[int]:
         """A copy of the leaves of a partition."""
@@ -120,7 +120,7 @@ def leaf_of(key: bytes, leaf_count: int) -> int:
     return crc32(key) & leaf_count - 1
 
 
-def widths(leaf_count: int) -> list[int]:
+def level_widths(leaf_count: int) -> list[int]:
     """The number of nodes in each level below the root, down to the leaves: for example [16, 256]."""
     found = []
     width = 1
@@ -130,7 +130,7 @@ def widths(leaf_count: int) -> list[int]:
     return found
 
 
-def children(nodes: Sequence[int], width: int, width_below: int) -> list[int]:
+def child_indexes(nodes: Sequence[int], width: int, width_below: int) -> list[int]:
     """Return the indexes of the children of `nodes`. Their level is `width` nodes wide, and the next `width_below`."""
     span = width_below // width
     return [child for node in nodes for child in range(node * span, (node + 1) * span)]

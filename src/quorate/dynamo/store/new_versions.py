@@ -14,9 +14,9 @@ from quorate.base.keyspace import key_hash
 from quorate.base.limits import SIBLINGS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.requests import PlainPutRequest, PutResult
-from quorate.dynamo.store.records import Previous
-from quorate.dynamo.versions.actor import may_reuse_marker, remembers, reusable_actor
-from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT, context_of, next_counter, update
+from quorate.dynamo.store.records import PreviousRecord
+from quorate.dynamo.versions.actor import includes_own_writes, may_reuse_marker, reusable_actor
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR, context_of, next_counter, update
 from quorate.dynamo.versions.epochs import Epochs
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import (
@@ -32,7 +32,7 @@ from quorate.dynamo.versions.record import (
 from quorate.dynamo.versions.version_vectors import descends, join
 from quorate.net.messages import NO_PREVIOUS
 
-Coordinated = tuple[PutResult, bytes, int, int, bool]
+PreparedPut = tuple[PutResult, bytes, int, int, bool]
 """A put that is ready to be stored: (the client's result, the encoded record, its marker, the previous record's digest
 or `NO_PREVIOUS`, whether the put should also replace versions that only other replicas hold)."""
 
@@ -60,8 +60,8 @@ class NewVersions:
         self._clock = clock
 
     def coordinate(
-        self, key: bytes, found: Previous, request: PlainPutRequest, ttl_ms: int, last_write_wins: bool
-    ) -> Coordinated:
+        self, key: bytes, found: PreviousRecord, request: PlainPutRequest, ttl_ms: int, last_write_wins: bool
+    ) -> PreparedPut:
         """Apply `request` to the record that was `found`, without storing anything. `ttl_ms` is the bucket's TTL.
 
         Raises `Overloaded` if no epoch is reserved, and `CallerError` for another key's context or too many siblings.
@@ -70,12 +70,13 @@ class NewVersions:
         here, name = context_of(record), key_hash(key)
         seen = here if request.context is None else request.context
         if seen.key_hash and seen.key_hash != name:
-            raise CallerError(FOREIGN_CONTEXT)
+            raise CallerError(FOREIGN_CONTEXT_ERROR)
         if not descends(here.clock, seen.clock):
             # The context has writes that the old record lacks, so replicas must do a full merge.
             previous_digest = NO_PREVIOUS
         if not (
-            may_reuse_marker(marker, self._epochs.floor, self._member) and remembers(marker, here.clock, seen.clock)
+            may_reuse_marker(marker, self._epochs.floor, self._member)
+            and includes_own_writes(marker, here.clock, seen.clock)
         ):
             marker = 0
         replaces_all = request.context is None or last_write_wins

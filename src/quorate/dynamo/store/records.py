@@ -18,7 +18,7 @@ import msgspec
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.node_ports import Ports
 from quorate.dynamo.store.trees import Trees
-from quorate.dynamo.versions.actor import remembers
+from quorate.dynamo.versions.actor import includes_own_writes
 from quorate.dynamo.versions.hybrid_logical_clock import HybridLogicalClock
 from quorate.dynamo.versions.record import Record, encode_record, record_of_peer
 from quorate.dynamo.versions.values import Values
@@ -31,7 +31,7 @@ from quorate.storage.store_damage import StoreDamage
 log: Final = logging.getLogger(__name__)
 
 
-Previous = tuple[Record | None, int, int]
+PreviousRecord = tuple[Record | None, int, int]
 """The state of a key before a put: the local record, the oldest actor id that this node may reuse for it, and its
 digest (`NO_PREVIOUS` if it is damaged)."""
 CommitCallback = Callable[[Any, bool], None]
@@ -71,7 +71,7 @@ class RecordStore:
             if self.damage.lost_ranges:
                 self.damage.check_absent(key)
             return None
-        found = self._check_stored(key, stored)
+        found = self._unpack_and_verify(key, stored)
         if remember:
             self._cache.put(key, found)
         return found
@@ -81,12 +81,12 @@ class RecordStore:
         found: list[Stored | None] = []
         for place, stored in enumerate(self._commits.get_many(keys)):
             try:
-                found.append(None if stored is None else self._check_stored(keys[place], stored))
+                found.append(None if stored is None else self._unpack_and_verify(keys[place], stored))
             except DamagedRecord:
                 found.append(None)
         return found
 
-    def _check_stored(self, key: bytes, stored: bytes) -> Stored:
+    def _unpack_and_verify(self, key: bytes, stored: bytes) -> Stored:
         try:
             found = unpack(key, stored)
         except DamagedRecord:
@@ -109,7 +109,7 @@ class RecordStore:
         if self._trees.on_record_damaged(key):
             log.error("a stored record is damaged, and will be repaired if another replica has it (key %r)", key)
 
-    def previous(self, key: bytes) -> Previous:
+    def previous(self, key: bytes) -> PreviousRecord:
         """Read the record that a put of `key` will update. A damaged record counts as absent. Raises `StorageError`."""
         try:
             stored = self.read(key)
@@ -251,7 +251,7 @@ class RecordStore:
                 self._commits.wait(synced, callback, argument)
                 return
             merged = theirs  # The stored bytes are not canonical. Rewrite them, or replicas' digests would never match.
-        if marker and not remembers(marker, mine.clock, merged.clock):
+        if marker and not includes_own_writes(marker, mine.clock, merged.clock):
             # The peer has a write by this node that the local record lacks. Drop the marker, so that the next put uses
             # a new actor and cannot repeat that write's version number.
             self._count_event("actors_disowned")

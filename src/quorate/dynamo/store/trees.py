@@ -32,7 +32,7 @@ from quorate.dynamo.store.merkle import Forest, HashTree, leaves_per_partition
 from quorate.storage.commit_queue import CommitQueue
 from quorate.storage.envelope import unpack
 from quorate.storage.record_cache import RecordCache
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanSlice
 
 log: Final = logging.getLogger(__name__)
 
@@ -72,10 +72,10 @@ class Trees:
         self.leaf_count = leaves_per_partition(self.partitions)
         self._partitions_to_rebuild: dict[int, bytes] = dict.fromkeys(range(self.partitions), b"")
         """The partitions to rebuild, in order, each with the last storage key that its rebuild has read."""
-        self._damaged: dict[bytes, None] = {}
+        self._damaged_keys: dict[bytes, None] = {}
         """The keys of known damaged records, oldest first. Beyond `DAMAGED_KEYS_MAX` the oldest is dropped, which at
         worst causes another rebuild when its damage is found again."""
-        self._task = ports.tasks.add("merkle-trees", self._walk, progress=self._progress)
+        self._task = ports.tasks.add("merkle-trees", self._run_rebuild_step, progress=self._describe_progress)
         self._last_step_read_records = True
         """True if the last rebuild step read any records. If not, the next step bypasses the background work budget."""
         self._partitions_to_move: dict[int, None] = {}
@@ -83,7 +83,7 @@ class Trees:
         placement)."""
         self._former_schemes: dict[bytes, Scheme] = {}
         """Maps each bucket whose records are being moved to the scheme whose trees still hold them."""
-        self.default_scheme, self.special = self._schemes()
+        self.default_scheme, self.special = self._compute_schemes()
         """`default_scheme` applies to most buckets. `special` maps each of the others to its own scheme."""
         self.forests: dict[Scheme, Forest] = {}
         self.journal = Journal(ports.engine, commits, self.partitions, ports.options.journal_bytes_max)
@@ -122,12 +122,12 @@ class Trees:
 
     def counts_as_absent(self, key: bytes) -> bool:
         """True if the record under `key` is known to be damaged, and is in no tree."""
-        return key in self._damaged
+        return key in self._damaged_keys
 
     def damaged_keys(self) -> list[bytes]:
-        return list(self._damaged)
+        return list(self._damaged_keys)
 
-    def holds_nothing(self, partition: int, scheme: Scheme) -> bool:
+    def is_partition_empty(self, partition: int, scheme: Scheme) -> bool:
         """True if it is certain that a partition holds no record of the buckets of `scheme`."""
         return partition not in self._partitions_to_rebuild and self.forests[scheme].empty(partition)
 
@@ -138,7 +138,7 @@ class Trees:
             "ready": 0
             if self._read_only_mode.broken
             else self.partitions - len({**self._partitions_to_rebuild, **self._partitions_to_move}),
-            "damaged_records": len(self._damaged),
+            "damaged_records": len(self._damaged_keys),
         }
 
     # --- starting and rebuilding ---
@@ -151,27 +151,27 @@ class Trees:
             return
         self._partitions_to_rebuild = {}
         for partition in unhashed or []:
-            self._discard(partition)
-        self._walk_soon()
+            self._discard_trees(partition)
+        self._schedule_rebuild()
 
     def inexact_partitions(self) -> list[int]:
         """The partitions whose trees are not ready, or leave out a damaged record."""
-        damaged = dict.fromkeys(key[0] << 8 | key[1] for key in self._damaged)
+        damaged = dict.fromkeys(key[0] << 8 | key[1] for key in self._damaged_keys)
         return list({**self._partitions_to_rebuild, **self._partitions_to_move, **damaged})
 
     def rebuild(self, partition: int) -> None:
         """Rebuild the trees of a partition from its records, in the background."""
-        self._discard(partition)
-        self._walk_soon()
+        self._discard_trees(partition)
+        self._schedule_rebuild()
 
     def rebuild_all(self) -> None:
         for partition in range(self.partitions):
-            self._discard(partition)
-        self._walk_soon()
+            self._discard_trees(partition)
+        self._schedule_rebuild()
 
     def on_record_damaged(self, key: bytes) -> bool:
         """Take a damaged record out of the trees by rebuilding its partition. False if the damage was already known."""
-        if key in self._damaged:
+        if key in self._damaged_keys:
             return False
         self._remember_damaged(key)
         self._rebuild_partition_of(key)
@@ -179,7 +179,7 @@ class Trees:
 
     def on_record_intact(self, key: bytes) -> None:
         """Put the record of `key` back into the trees: it was reported as damaged, but has now been read intact."""
-        del self._damaged[key]
+        del self._damaged_keys[key]
         self._rebuild_partition_of(key)
 
     def _rebuild_partition_of(self, key: bytes) -> None:
@@ -189,9 +189,9 @@ class Trees:
         if walked is None or key <= walked:
             self.rebuild(partition)
 
-    def buckets_changed(self) -> None:
+    def on_buckets_changed(self) -> None:
         """Call this when the properties of buckets change. A bucket with a new scheme moves to other trees."""
-        default, special = self._schemes()
+        default, special = self._compute_schemes()
         if (default, special) == (self.default_scheme, self.special):
             return
         unfinished = [*self._partitions_to_rebuild, *self._partitions_to_move]
@@ -214,13 +214,13 @@ class Trees:
         ]
         self._partitions_to_move = dict.fromkeys(held)
         for partition in unfinished if len(self._former_schemes) <= MOVED_BUCKETS_MAX else [*unfinished, *held]:
-            self._discard(partition)
+            self._discard_trees(partition)
         self.journal.is_unsaved = [True] * self.partitions
         self._task.wake()
 
     # --- schemes and updates ---
 
-    def _schemes(self) -> tuple[Scheme, dict[bytes, Scheme]]:
+    def _compute_schemes(self) -> tuple[Scheme, dict[bytes, Scheme]]:
         """Return the default scheme, and a map from each bucket that has a different scheme to that scheme."""
         default = self._view.bucket(DEFAULTS).scheme
         named = self._view.named()
@@ -245,15 +245,15 @@ class Trees:
         """Call this whenever a record changes. `delta` is its old digest XOR its new one, with 0 for an absent or
         damaged record."""
         self.journal.add(key, delta)
-        if self.special or self._partitions_to_rebuild or self._partitions_to_move or self._damaged:
+        if self.special or self._partitions_to_rebuild or self._partitions_to_move or self._damaged_keys:
             self._update_during_walk(key, delta)
         else:
             self._default.update(key, delta)
 
     def _update_during_walk(self, key: bytes, delta: int) -> None:
         """Apply a record's change to its tree, unless a running rebuild has yet to reach the key."""
-        if self._damaged and key in self._damaged:
-            del self._damaged[key]
+        if self._damaged_keys and key in self._damaged_keys:
+            del self._damaged_keys[key]
         partition = key[0] << 8 | key[1]
         walked = self._partitions_to_rebuild.get(partition)
         if walked is None or key <= walked:
@@ -263,11 +263,11 @@ class Trees:
             self.forests[scheme].update(key, delta)
 
     def _remember_damaged(self, key: bytes) -> None:
-        self._damaged[key] = None
-        if len(self._damaged) > DAMAGED_KEYS_MAX:
-            del self._damaged[next(iter(self._damaged))]
+        self._damaged_keys[key] = None
+        if len(self._damaged_keys) > DAMAGED_KEYS_MAX:
+            del self._damaged_keys[next(iter(self._damaged_keys))]
 
-    def _discard(self, partition: int) -> None:
+    def _discard_trees(self, partition: int) -> None:
         """Empty the trees of a partition, so that they are rebuilt from its first key."""
         for forest in self.forests.values():
             forest.clear(partition)
@@ -277,14 +277,14 @@ class Trees:
 
     # --- the walk ---
 
-    def _walk_soon(self) -> None:
+    def _schedule_rebuild(self) -> None:
         if self._partitions_to_rebuild or self._partitions_to_move:
             self._task.wake()
 
-    def _progress(self) -> str:
+    def _describe_progress(self) -> str:
         return f"partitions left: {len(self._partitions_to_rebuild) + len(self._partitions_to_move):,}"
 
-    def _walk(self) -> float | None:
+    def _run_rebuild_step(self) -> float | None:
         """Continue to rebuild trees and to move buckets between them, as far as the budget for background work
         allows."""
         if self._read_only_mode.broken:
@@ -294,27 +294,27 @@ class Trees:
             granted = self._background.take(TOKENS_PER_STEP_MAX, self._ports.clock.monotonic_ms())
         if granted == 0:
             return self._background.delay_ms()
-        time = Slice(self._ports.engine)
+        time = ScanSlice(self._ports.engine)
         left = limit = granted * SCAN_RECORDS_PER_OPERATION
         for partition in list(islice(self._partitions_to_move, STEP_PARTITIONS_MAX)):
-            left -= self._move(partition)
+            left -= self._move_to_new_trees(partition)
             if left <= 0 or time.is_over():
                 break
         for partition in list(islice(self._partitions_to_rebuild, STEP_PARTITIONS_MAX)):
             if left <= 0 or time.is_over():
                 break
-            left -= self._continue_walk(partition, left, time)
+            left -= self._continue_rebuild(partition, left, time)
         self._last_step_read_records = left < limit
         if self._partitions_to_rebuild or self._partitions_to_move:
             return time.rest_ms()
         self.journal.request_checkpoint()
         return None
 
-    def _continue_walk(self, partition: int, limit: int, time: Slice) -> int:
+    def _continue_rebuild(self, partition: int, limit: int, time: ScanSlice) -> int:
         """Add up to `limit` records of a partition to its trees. Returns their count, or `limit` if more follow."""
         walked = self._partitions_to_rebuild[partition]
         begin = walked + b"\x00" if walked else partition.to_bytes(2, "big")
-        digests, last = self._digests(begin, (partition + 1).to_bytes(2, "big"), limit, time)
+        digests, last = self._read_digests(begin, (partition + 1).to_bytes(2, "big"), limit, time)
         for key, digest in digests.items():
             if digest:
                 self.forests[self.scheme_of(key)].update(key, digest)
@@ -325,7 +325,7 @@ class Trees:
         self.journal.is_unsaved[partition] = True
         return len(digests)
 
-    def _move(self, partition: int) -> int:
+    def _move_to_new_trees(self, partition: int) -> int:
         """Move one partition's records of the buckets in `_former_schemes` to their new trees. Returns how many were
         read."""
         count = 0
@@ -333,12 +333,12 @@ class Trees:
             one: holder for bucket, holder in self._former_schemes.items() for one in bucket_prefixes(partition, bucket)
         }
         for prefix, holder in moved.items():
-            damaged = self._holds_damaged(prefix)
-            digests, last = self._digests(prefix, prefix_end(prefix), MOVED_RECORDS_MAX)
+            damaged = self._has_damaged_key_under(prefix)
+            digests, last = self._read_digests(prefix, prefix_end(prefix), MOVED_RECORDS_MAX)
             count += len(digests)
-            if last or damaged or self._holds_damaged(prefix):
+            if last or damaged or self._has_damaged_key_under(prefix):
                 # Rebuild the partition instead: the bucket has too many records to move, or a damaged one.
-                self._discard(partition)
+                self._discard_trees(partition)
                 return count
             for key, digest in digests.items():
                 self.forests[holder].update(key, digest)
@@ -347,11 +347,11 @@ class Trees:
         self.journal.is_unsaved[partition] = True
         return count
 
-    def _holds_damaged(self, prefix: bytes) -> bool:
-        return any(key.startswith(prefix) for key in self._damaged)
+    def _has_damaged_key_under(self, prefix: bytes) -> bool:
+        return any(key.startswith(prefix) for key in self._damaged_keys)
 
-    def _digests(
-        self, begin: bytes, end: bytes, limit: int, time: Slice | None = None
+    def _read_digests(
+        self, begin: bytes, end: bytes, limit: int, time: ScanSlice | None = None
     ) -> tuple[dict[bytes, int], bytes]:
         """The digests of up to `limit` records by storage key, and the last key read (empty if the range has ended)."""
         digests: dict[bytes, int] = {}
@@ -381,11 +381,11 @@ class Trees:
         try:
             digest: int = unpack(key, stored)[0]
         except DamagedRecord as error:
-            if key not in self._damaged:
+            if key not in self._damaged_keys:
                 self._ports.count("records_damaged")
                 log.error("%s", error)
             self._remember_damaged(key)
             self._cache.forget(key)
             return 0
-        self._damaged.pop(key, None)
+        self._damaged_keys.pop(key, None)
         return digest

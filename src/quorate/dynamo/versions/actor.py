@@ -11,7 +11,7 @@ write to the key by that actor and by the node's later ones, so a put may reuse 
 - the store holds no record of the key (a wiped disk, a dropped partition, a damaged record);
 - the record came only by replication, and so has no marker;
 - the marker's epoch is below the *floor*, the first epoch since a crash that may have lost writes;
-- a peer's record or a context covers writes by those actors that the local record lacks (`remembers`).
+- a peer's record or a context covers writes by those actors that the local record lacks (`includes_own_writes`).
 
 The last rule also separates several records of one key on one store, such as hints for different replicas.
 
@@ -39,9 +39,9 @@ ACTOR_MAX: Final = (1 << (MEMBER_BITS + EPOCH_BITS)) - 1
 EPOCH_GIVEN_MAX: Final = EPOCH_MASK - (1 << 44)
 """The highest epoch to which a wall clock or a peer's report can advance a store. So it never runs out of epochs."""
 
-BIRTH_RANDOM_BITS: Final = 7
+FIRST_EPOCH_RANDOM_BITS: Final = 7
 """The number of random low bits in a new store's first epoch (`first_epoch`)."""
-_BIRTH_MS_MAX: Final = EPOCH_GIVEN_MAX >> BIRTH_RANDOM_BITS
+_FIRST_EPOCH_MS_MAX: Final = EPOCH_GIVEN_MAX >> FIRST_EPOCH_RANDOM_BITS
 _UNIX_MS_2020: Final = 1_577_836_800_000
 
 
@@ -75,7 +75,7 @@ def may_reuse_marker(local_actor: Actor, floor_epoch: int, member: int) -> bool:
     return local_actor >> EPOCH_BITS == member and local_actor & EPOCH_MASK >= floor_epoch and local_actor != 0
 
 
-def remembers(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
+def includes_own_writes(marker: Actor, known: VersionVector, told: VersionVector) -> bool:
     """True if the local clock `known` includes this node's writes in `told`, a peer's or a client's clock.
 
     Only `marker` and this node's later actors are compared. If False, reusing them could repeat a dot.
@@ -114,12 +114,12 @@ def first_epoch(wall_ms: int, random_bits: int) -> int:
     collision less likely then. Raises `StartupError` if the clock is clearly wrong.
     """
     since_2020_ms = wall_ms - _UNIX_MS_2020
-    if not 0 <= since_2020_ms < _BIRTH_MS_MAX:
+    if not 0 <= since_2020_ms < _FIRST_EPOCH_MS_MAX:
         raise StartupError(
             f"the clock shows {wall_ms} ms since 1970, but a new store needs a date between 2020 and 2085. Set the "
             "clock, and start again"
         )
-    return since_2020_ms << BIRTH_RANDOM_BITS | random_bits & (1 << BIRTH_RANDOM_BITS) - 1
+    return since_2020_ms << FIRST_EPOCH_RANDOM_BITS | random_bits & (1 << FIRST_EPOCH_RANDOM_BITS) - 1
 
 
 class EpochCounter:

@@ -18,7 +18,7 @@ from quorate.dynamo.versions.record_types import Record, Sibling, VersionVector
 
 ALIAS_END: Final = 1 << 48
 """Every alias is below this number and no real actor is, so aliases come first in a sorted clock."""
-_dot: Final = attrgetter("dot")
+_get_dot: Final = attrgetter("dot")
 
 
 def alias_of(actor: int, counter: int) -> int:
@@ -36,7 +36,7 @@ def with_aliases(clock: VersionVector, siblings: list[Sibling]) -> list[Sibling]
     for sibling in siblings:
         alias = alias_of(sibling.actor, sibling.counter)
         found.append(replace(sibling, actor=alias) if alias in clock else sibling)
-    return sorted(found, key=_dot)
+    return sorted(found, key=_get_dot)
 
 
 def restore_actors(record: Record) -> None:

@@ -33,7 +33,7 @@ from quorate.dynamo.versions.record_types import (
 )
 from quorate.dynamo.versions.version_vectors import covers, descends, end_of_block, join
 
-Choice = Callable[[Sibling, Sibling], Sibling]
+SiblingChooser = Callable[[Sibling, Sibling], Sibling]
 """Chooses between two siblings that have the same dot but differ, say in their expiry. It must be commutative."""
 
 
@@ -67,11 +67,11 @@ def update(record: Record | None, seen: VersionVector, write: Sibling) -> Record
     return Record(clock, siblings)
 
 
-def _greater(one: Sibling, other: Sibling) -> Sibling:
+def _greater_sibling(one: Sibling, other: Sibling) -> Sibling:
     return max(one, other, key=lambda copy: (copy.time, copy.value, copy.content_type, copy.kind, copy.expiry_ms))
 
 
-def sync(left: Record, right: Record, choose: Choice = _greater) -> Record:
+def sync(left: Record, right: Record, choose: SiblingChooser = _greater_sibling) -> Record:
     """Merge two copies of a record. If the result equals `left` or `right`, that object is returned."""
     if left.clock == right.clock:
         if left.siblings == right.siblings:
@@ -81,7 +81,7 @@ def sync(left: Record, right: Record, choose: Choice = _greater) -> Record:
             return right
     elif descends(left.clock, right.clock) and _all_survive(left.siblings, right):
         return left
-    clock, siblings = join(left.clock, right.clock), _survivors(left, right, choose)
+    clock, siblings = join(left.clock, right.clock), _surviving_siblings(left, right, choose)
     for side in (left, right):
         if clock == side.clock and siblings == side.siblings:
             return side
@@ -97,7 +97,7 @@ def _all_survive(siblings: list[Sibling], other: Record) -> bool:
     return True
 
 
-def _survivors(left: Record, right: Record, choose: Choice) -> list[Sibling]:
+def _surviving_siblings(left: Record, right: Record, choose: SiblingChooser) -> list[Sibling]:
     """The siblings that survive a merge: those in both records, and those that the other record's clock does not
     cover."""
     kept: dict[Dot, Sibling] = {}
@@ -158,7 +158,7 @@ def by_time(sibling: Sibling) -> tuple[int, Actor, int]:
     return (sibling.time, sibling.actor, sibling.counter)
 
 
-FOREIGN_CONTEXT: Final = (
+FOREIGN_CONTEXT_ERROR: Final = (
     "this context belongs to another key. Pass a context from a get or put of this key, or none to replace all its "
     "values"
 )

@@ -18,8 +18,8 @@ import msgspec
 
 from quorate.base.errors import Overloaded, StartupError, StorageError
 from quorate.base.ports import Clock, Engine, OpenReport, Rng, Space, Witness
-from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, EpochCounter, first_epoch
-from quorate.storage.documents import load, sealed
+from quorate.dynamo.versions.actor import FIRST_EPOCH_RANDOM_BITS, EpochCounter, first_epoch
+from quorate.storage.documents import add_checksum, load
 
 EPOCH_KEY = b"epochs"
 EPOCHS_PER_BLOCK = 65_536
@@ -54,12 +54,12 @@ class Epochs:
         self._ceiling = 0
         """The end of the reserved epochs, as last written to the engine."""
         self._former_floor = 0
-        self._ready: Callable[[], None] = lambda: None
+        self._on_ready: Callable[[], None] = lambda: None
         raw = load(engine, EPOCH_KEY)
         self.is_first_start = raw is None
         """True if the store had no epoch counter yet."""
         if raw is None:
-            self.born = self.floor = first_epoch(clock.wall_ms(), rng.below(1 << BIRTH_RANDOM_BITS))
+            self.born = self.floor = first_epoch(clock.wall_ms(), rng.below(1 << FIRST_EPOCH_RANDOM_BITS))
             """`born` is the first epoch of this run. `floor` is the oldest epoch under which the node may write."""
         else:
             persisted = msgspec.msgpack.decode(raw, type=_StoredEpochs)
@@ -83,14 +83,14 @@ class Epochs:
 
     def start(self, ready: Callable[[], None]) -> None:
         """Reserve the first block of epochs, and call `ready` when the reservation is on disk."""
-        self._ready = ready
-        self._reserve()
+        self._on_ready = ready
+        self._reserve_next_block()
 
     def mint(self) -> int:
         """Return a new actor. Raises `Overloaded` if no reserved epoch is left."""
         if self._counter.needs_reservation(EPOCHS_MARGIN):
             if not self._is_reserving:
-                self._reserve()
+                self._reserve_next_block()
             if self._counter.needs_reservation(1):
                 raise Overloaded("this node is waiting for its disk before it can assign versions; try again shortly")
         return self._counter.mint()
@@ -113,7 +113,7 @@ class Epochs:
         self._counter = EpochCounter(self._member, above)
         self.born = self.floor = above
         self._former_floor = 0
-        self._reserve()
+        self._reserve_next_block()
         return above
 
     def skip_epochs_past(self, known_epoch: int, done: Callable[[], None]) -> None:
@@ -145,11 +145,11 @@ class Epochs:
             # Skip a random number of epochs, so that two copies of one store differ even if the wall clock is behind.
             ceiling += self._rng.below(EPOCHS_SKIPPED_MAX)
         try:
-            return max(ceiling, first_epoch(self._clock.wall_ms(), self._rng.below(1 << BIRTH_RANDOM_BITS)))
+            return max(ceiling, first_epoch(self._clock.wall_ms(), self._rng.below(1 << FIRST_EPOCH_RANDOM_BITS)))
         except StartupError:
             return ceiling  # The wall clock is wrong, but the stored ceiling is enough to resume.
 
-    def _reserve(self) -> None:
+    def _reserve_next_block(self) -> None:
         self._is_reserving = True
         counter = self._counter
 
@@ -158,7 +158,7 @@ class Epochs:
             if durable and counter is self._counter:
                 self._is_reserving = False
                 counter.reserve(EPOCHS_PER_BLOCK)
-                ready, self._ready = self._ready, lambda: None
+                ready, self._on_ready = self._on_ready, lambda: None
                 ready()
 
         self._make_durable(counter.ceiling + EPOCHS_PER_BLOCK, reserved)
@@ -179,5 +179,5 @@ class Epochs:
 
     def _write_ceiling(self, ceiling: int) -> None:
         self._ceiling = ceiling
-        document = sealed(msgspec.msgpack.encode(_StoredEpochs(ceiling, self.floor, self._former_floor)))
+        document = add_checksum(msgspec.msgpack.encode(_StoredEpochs(ceiling, self.floor, self._former_floor)))
         self._engine.write([(Space.META, EPOCH_KEY, document)])

@@ -28,7 +28,7 @@ class HybridLogicalClock:
     def __init__(self, skew_max_ms: int) -> None:
         self.skew_max_ms = skew_max_ms
         """How far ahead of the local wall clock another node's time may be and still be adopted."""
-        self._last = 0
+        self._latest_time = 0
 
     def tick(self, wall_ms: int, after: int = 0) -> int:
         """Return the time for a new write. It is later than `after`, the latest time that the writer has seen.
@@ -37,19 +37,19 @@ class HybridLogicalClock:
         that case can two calls return the same time.
         """
         time = wall_ms << LOGICAL_BITS
-        if time <= self._last:
-            time = self._last + 1
+        if time <= self._latest_time:
+            time = self._latest_time + 1
         if after >= time:
             following = after + 1
             if following >> LOGICAL_BITS > wall_ms + self.skew_max_ms:
                 return min(following, TIME_MAX)
             time = following
-        self._last = time
+        self._latest_time = time
         return time
 
     def observe(self, time: int, wall_ms: int) -> bool:
         """Advance the clock to a peer's `time`. Returns False instead if that is over `skew_max_ms` ahead."""
         if time >> LOGICAL_BITS > wall_ms + self.skew_max_ms:
             return False
-        self._last = max(self._last, time)
+        self._latest_time = max(self._latest_time, time)
         return True

@@ -17,14 +17,14 @@ from typing import Final
 
 from quorate.dynamo.versions.record import Actor, VersionVector
 
-BLOCK: Final = 64
+COUNTERS_PER_PUT: Final = 64
 """Each put reserves this many consecutive counters in the version vector. It uses the first, and takes the next if it
 must be written again (`values.plain.second_round`). All counters of a block stand for the same put."""
 
 
 def end_of_block(counter: int) -> int:
     """The last counter of the block that contains `counter`, or 0 for 0."""
-    return counter + -counter % BLOCK
+    return counter + -counter % COUNTERS_PER_PUT
 
 
 def covers(clock: VersionVector, actor: Actor, counter: int) -> bool:
@@ -59,5 +59,5 @@ def writes_after(clock: VersionVector, known: VersionVector) -> int:
     """The number of writes that `clock` covers and `known` does not."""
     writes = 0
     for actor, counter in clock.items():
-        writes += max(0, end_of_block(counter) - end_of_block(known.get(actor, 0))) // BLOCK
+        writes += max(0, end_of_block(counter) - end_of_block(known.get(actor, 0))) // COUNTERS_PER_PUT
     return writes

@@ -10,7 +10,7 @@ from quorate.interface.store import Admin
 
 ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
 """The format of a backup's id, which is the time when it began, in UTC."""
-KEEP_MAX: Final = 10_000
+KEPT_BACKUPS_MAX: Final = 10_000
 PAUSE_STAGES: Final = ("DRAIN", "FREEZE", "RENEW", "END")
 """The stages of pausing multi-key transactions while a backup copies the stores
 (`node.consistent.transactions.backup_pause`)."""

@@ -18,11 +18,11 @@ from quorate.dynamo.ring.buckets import TTL_S_MAX
 from quorate.dynamo.versions.actor import memberless_actor
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, Sibling, encode_record
-from quorate.dynamo.versions.version_vectors import BLOCK
-from quorate.values.expiry.strings import as_blind, resolve_expiry
+from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
+from quorate.values.expiry.strings import resolve_expiry, with_blind_flag
 from quorate.values.requests import PutRequest
 
-REQUESTS_MAX: Final = 1 << 40
+LOAD_REQUESTS_MAX: Final = 1 << 40
 
 LoadedRow = tuple[bytes, bytes, bytes, Count | None]
 """A row to load: key, value, content type, and expiry in Unix milliseconds (0: never; None: the bucket's `ttl`)."""
@@ -31,10 +31,10 @@ CheckedRow = tuple[bytes, Hash]
 
 T = TypeVar("T")
 
-LOADED_ROWS: Final = msgspec.msgpack.Decoder[list[LoadedRow]](
+LOADED_ROWS_DECODER: Final = msgspec.msgpack.Decoder[list[LoadedRow]](
     Annotated[list[LoadedRow], Meta(max_length=BLOCK_RECORDS_MAX)]
 )
-CHECKED_ROWS: Final = msgspec.msgpack.Decoder[list[CheckedRow]](
+CHECKED_ROWS_DECODER: Final = msgspec.msgpack.Decoder[list[CheckedRow]](
     Annotated[list[CheckedRow], Meta(max_length=BLOCK_RECORDS_MAX)]
 )
 
@@ -52,7 +52,7 @@ class RowEncoder:
 
     def __init__(self, load: int, request: int, bucket_ttl_ms: int, now_ms: int) -> None:
         self._actor = memberless_actor(load)
-        self._counter = (request - 1) * BLOCK + 1
+        self._counter = (request - 1) * COUNTERS_PER_PUT + 1
         self._bucket_ttl_ms = bucket_ttl_ms
         self._now_ms = now_ms
 
@@ -64,5 +64,5 @@ class RowEncoder:
         )
         kind, expiry_ms = resolve_expiry(put, self._bucket_ttl_ms, now_ms)
         time = now_ms << LOGICAL_BITS
-        sibling = Sibling(self._actor, self._counter, time, value, content_type, as_blind(kind), expiry_ms)
+        sibling = Sibling(self._actor, self._counter, time, value, content_type, with_blind_flag(kind), expiry_ms)
         return encode_record(Record({self._actor: self._counter}, [sibling]))

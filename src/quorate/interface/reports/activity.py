@@ -11,11 +11,11 @@ from typing import Final, Protocol
 import msgspec
 from msgspec.structs import replace
 
-TOP_MAX: Final = 32
-STEP_MS: Final = 5_000
+TOP_ENTRIES_MAX: Final = 32
+HISTORY_STEP_MS: Final = 5_000
 """The time between two `Point`s of a node's history."""
-POINTS_MAX: Final = 720
-EVENTS_MAX: Final = 100
+HISTORY_POINTS_MAX: Final = 720
+HISTORY_EVENTS_MAX: Final = 100
 
 
 class HotKey(msgspec.Struct, frozen=True):
@@ -127,7 +127,7 @@ def text_of(raw: bytes) -> str:
     return raw.decode(errors="backslashreplace")
 
 
-def merged_top(parts: Mapping[str, TopDocument], missing: list[str]) -> TopDocument:
+def merge_top_documents(parts: Mapping[str, TopDocument], missing: list[str]) -> TopDocument:
     """Combine the documents of all nodes. Rates are added, because each request is sampled by only one node."""
     hot: dict[tuple[str, bytes], HotKey] = {}
     large: dict[tuple[str, bytes], LargeKey] = {}
@@ -139,9 +139,9 @@ def merged_top(parts: Mapping[str, TopDocument], missing: list[str]) -> TopDocum
         large |= {(one.bucket, one.key_base64): one for one in part.large_keys}
     slow = [one for part in parts.values() for one in part.slow_commands]
     return TopDocument(
-        sorted(hot.values(), key=lambda one: -one.reads_per_s - one.writes_per_s)[:TOP_MAX],
-        sorted(large.values(), key=lambda one: -one.size_bytes)[:TOP_MAX],
-        sorted(slow, key=lambda one: -one.duration_ms)[:TOP_MAX],
+        sorted(hot.values(), key=lambda one: -one.reads_per_s - one.writes_per_s)[:TOP_ENTRIES_MAX],
+        sorted(large.values(), key=lambda one: -one.size_bytes)[:TOP_ENTRIES_MAX],
+        sorted(slow, key=lambda one: -one.duration_ms)[:TOP_ENTRIES_MAX],
         min([part.searched for part in parts.values()], default=0.0),
         missing,
     )

@@ -8,16 +8,16 @@ from __future__ import annotations
 from collections import deque
 from typing import Final
 
-SLOW_US_DEFAULT: Final = 10_000
-ENTRIES_DEFAULT: Final = 128
-ENTRIES_MAX: Final = 1_024
-ARGUMENTS_MAX: Final = 32
+SLOW_THRESHOLD_US_DEFAULT: Final = 10_000
+SLOW_LOG_LENGTH_DEFAULT: Final = 128
+SLOW_LOG_LENGTH_MAX: Final = 1_024
+LOGGED_ARGUMENTS_MAX: Final = 32
 ARGUMENT_BYTES_MAX: Final = 128
 DIRECT_INTERVAL_MS: Final = 250
-"""Each `DIRECT` command (a plain get or put) enters the slow log at most once in this interval, because overload would
-otherwise flood the log. A slow-log threshold of 0 lifts the limit."""
+"""Each `DIRECT_COMMANDS` command (a plain get or put) enters the slow log at most once in this interval, because
+overload would otherwise flood the log. A slow-log threshold of 0 lifts the limit."""
 SLOWEST_KEPT_MS: Final = 3_600_000
-DIRECT: Final = ("get", "set", "kv.get", "kv.put", "kv.del")
+DIRECT_COMMANDS: Final = ("get", "set", "kv.get", "kv.put", "kv.del")
 REDACTED_COMMANDS: Final = ("auth", "hello", "acl", "config", "kv.user", "kv.secret", "kv.restore")
 """Commands whose arguments may contain passwords. The slow log shows them with the arguments redacted."""
 
@@ -27,7 +27,7 @@ class Usage:
 
     def __init__(self, name: str, waits: bool, operates: bool) -> None:
         self.name = name
-        self.direct = name in DIRECT
+        self.direct = name in DIRECT_COMMANDS
         """True for a cheap command such as GET. A pipeline of these is timed as a whole, to save reads of the clock."""
         self.waits = waits
         """True if the command may block on purpose, so that its duration means nothing."""
@@ -37,7 +37,7 @@ class Usage:
         self.failed = 0
         self.rejected = 0
         self.total_ms = 0.0
-        self.logged_ms = 0
+        self.last_logged_ms = 0
         self.slowest: SlowCommand | None = None
         """The command's slowest recent call, kept here so that a flood of other slow commands cannot displace it."""
 
@@ -58,7 +58,7 @@ class SlowCommand:
 
 def truncate_arguments(arguments: list[bytes]) -> list[bytes]:
     """Truncate a command's arguments as Redis does in its slow log."""
-    kept = arguments if len(arguments) <= ARGUMENTS_MAX else arguments[: ARGUMENTS_MAX - 1]
+    kept = arguments if len(arguments) <= LOGGED_ARGUMENTS_MAX else arguments[: LOGGED_ARGUMENTS_MAX - 1]
     shown: list[bytes] = []
     for one in kept:
         more = len(one) - ARGUMENT_BYTES_MAX
@@ -73,12 +73,12 @@ class CommandLog:
 
     def __init__(self) -> None:
         self.usages: dict[str, Usage] = {}
-        self.slow_ms = SLOW_US_DEFAULT / 1000
+        self.slow_ms = SLOW_THRESHOLD_US_DEFAULT / 1000
         """Commands that take at least this long are logged. A negative value logs none."""
-        self.entries_max = ENTRIES_DEFAULT
+        self.entries_max = SLOW_LOG_LENGTH_DEFAULT
         self.entries: deque[SlowCommand] = deque()
         """The slow log, newest first."""
-        self._next_number = 0
+        self._next_entry_id = 0
 
     def usage(self, name: str, waits: bool, operates: bool = False) -> Usage:
         """Get or create the statistics of the command `name`. Entries are never removed, so `name` must be a known
@@ -98,12 +98,12 @@ class CommandLog:
         """Add a command to the slow log. The caller has already checked `is_slow`."""
         if usage.operates and self.slow_ms > 0.0:
             return
-        if usage.direct and self.slow_ms > 0.0 and 0 <= unix_ms - usage.logged_ms < DIRECT_INTERVAL_MS:
+        if usage.direct and self.slow_ms > 0.0 and 0 <= unix_ms - usage.last_logged_ms < DIRECT_INTERVAL_MS:
             return
-        usage.logged_ms = unix_ms
+        usage.last_logged_ms = unix_ms
         shown = [arguments[0], b"(redacted)"] if usage.name in REDACTED_COMMANDS else truncate_arguments(arguments)
-        entry = SlowCommand(self._next_number, unix_ms, int(duration_ms * 1000), shown, address, client)
-        self._next_number += 1
+        entry = SlowCommand(self._next_entry_id, unix_ms, int(duration_ms * 1000), shown, address, client)
+        self._next_entry_id += 1
         self.entries.appendleft(entry)
         self.trim_to(self.entries_max)
         before = usage.slowest
@@ -129,4 +129,4 @@ class CommandLog:
         self.entries.clear()
         for usage in self.usages.values():
             usage.slowest = None
-            usage.logged_ms = 0
+            usage.last_logged_ms = 0

@@ -63,7 +63,7 @@ class CompactionPolicy:
         self._overhead_bytes = 0
         """How much larger the files were than the records just after the last compaction. This is fixed overhead, so it
         does not count as garbage."""
-        self._oversized = False
+        self._has_oversized_files = False
         self._freed_little = False
 
     def on_sweep(self, record_bytes: int, usage: Usage) -> None:
@@ -71,23 +71,23 @@ class CompactionPolicy:
         self._record_bytes = record_bytes
         self._overhead_bytes = min(self._overhead_bytes, max(0, usage.table_bytes - record_bytes))
         allowed_bytes = FILES_TO_RECORDS_MAX * (record_bytes + self._overhead_bytes) + COMPACTION_GARBAGE_BYTES_MIN
-        self._oversized = usage.table_bytes > allowed_bytes
+        self._has_oversized_files = usage.table_bytes > allowed_bytes
 
     def is_due(self, usage: Usage) -> bool:
         if usage.table_bytes < COMPACTION_GARBAGE_BYTES_MIN:
             return False
-        if self._oversized:
+        if self._has_oversized_files:
             return True
         if self._freed_little and usage.removals * REMOVAL_WORTH_BYTES < usage.table_bytes:
             return False
         return usage.removals > REMOVALS_SHARE_MAX * usage.entries
 
     def on_compacted(self, before: Usage, usage: Usage) -> None:
-        if not self._oversized and self.is_due(before):
+        if not self._has_oversized_files and self.is_due(before):
             self._freed_little = usage.table_bytes > (1 - FREED_SHARE_MIN) * before.table_bytes
-        if self._oversized and self._record_bytes is not None:
+        if self._has_oversized_files and self._record_bytes is not None:
             self._overhead_bytes = max(0, usage.table_bytes - self._record_bytes)
-        self._oversized = False
+        self._has_oversized_files = False
 
 
 class Compactions(Protocol):

@@ -21,7 +21,7 @@ from quorate.metadata.paxos.protocol import (
     Reason,
     Refusal,
     Reply,
-    succession_fault,
+    why_not_successor,
 )
 
 
@@ -55,7 +55,7 @@ class Acceptor:
         if refused is not None:
             return refused
         state, value = self._ledger.now, message.value
-        fault = succession_fault(state.ring, value)
+        fault = why_not_successor(state.ring, value)
         if fault:
             raise PeerError(f"member {sender} proposed an invalid ring: {fault}")
         if state.accepted is not None and state.accepted.ballot == message.ballot and state.accepted.value != value:

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, PeerError, Unavailable
 from quorate.metadata.paxos import voting_rights
 from quorate.metadata.paxos.acceptor import Acceptor
-from quorate.metadata.paxos.ledger import HeldReply, Ledger, LedgerState, Memory, forgotten
+from quorate.metadata.paxos.ledger import HeldReply, Ledger, LedgerState, Memory, with_votes_lost
 from quorate.metadata.paxos.proposer import Proposer
 from quorate.metadata.paxos.protocol import (
     NO_BALLOT,
@@ -32,13 +32,13 @@ from quorate.metadata.paxos.protocol import (
     Reply,
     RingId,
     RingValue,
-    succession_fault,
-    value_fault,
+    why_not_successor,
+    why_ring_is_invalid,
 )
 from quorate.metadata.paxos.recovery import RecoveryRound
 
 
-class Verdict(IntEnum):
+class LearnOutcome(IntEnum):
     """How a ring passed to `RingChain.learn` relates to the node's own."""
 
     ADOPTED = 0
@@ -86,7 +86,7 @@ class RingChain:
 
     def forget(self) -> HeldReply[None]:
         """Record that the store was restored from a backup, so the votes cast since that backup are unknown."""
-        self._ledger.change(forgotten(self._ledger.now))
+        self._ledger.change(with_votes_lost(self._ledger.now))
         return self._ledger.hold(None)
 
     @property
@@ -110,13 +110,13 @@ class RingChain:
         accepted = self._ledger.now.accepted
         return None if accepted is None else accepted.value
 
-    def learn(self, ring: RingValue) -> HeldReply[Verdict]:
+    def learn(self, ring: RingValue) -> HeldReply[LearnOutcome]:
         """Adopt the decided `ring` if it is newer. Raises `PeerError` if it is invalid, or belongs to another cluster.
 
         Even for a known ring, the caller must sync before using the result, because that ring may not be durable yet.
         """
         verdict = self._adopt(ring)
-        rests_on_disk = verdict in (Verdict.ADOPTED, Verdict.KNOWN)
+        rests_on_disk = verdict in (LearnOutcome.ADOPTED, LearnOutcome.KNOWN)
         return self._ledger.hold(verdict) if rests_on_disk else self._ledger.free(verdict)
 
     def ring_if_newer_than(self, known: RingId) -> RingValue | None:
@@ -125,12 +125,12 @@ class RingChain:
 
     def on_prepare(self, sender: int, message: Prepare) -> HeldReply[Reply]:
         """Adopt the ring attached to the message, if any, and let the acceptor answer. Raises `PeerError`."""
-        self._catch_up(sender, message)
+        self._adopt_attached_ring(sender, message)
         return self._acceptor.on_prepare(sender, message)
 
     def on_accept(self, sender: int, message: Accept) -> HeldReply[Reply]:
         """Adopt the ring attached to the message, if any, and let the acceptor vote. Raises `PeerError`."""
-        self._catch_up(sender, message)
+        self._adopt_attached_ring(sender, message)
         return self._acceptor.on_accept(sender, message)
 
     def begin(self, value: RingValue, above: Ballot = NO_BALLOT) -> HeldReply[Proposer]:
@@ -140,7 +140,7 @@ class RingChain:
         vote: a node that has forgotten its votes could reuse one of its earlier ballots.
         """
         state = self._ledger.now
-        fault = succession_fault(state.ring, value)
+        fault = why_not_successor(state.ring, value)
         if fault:
             raise CallerError(f"cannot propose this ring: {fault}. Plan the change again")
         if not self._acceptor.may_vote:
@@ -164,14 +164,14 @@ class RingChain:
         outranks the current ring.
         """
         ring = self.ring
-        fault = value_fault(value)
+        fault = why_ring_is_invalid(value)
         if value.cluster_id != ring.cluster_id:
             fault = f"it belongs to cluster {value.cluster_id}, not to {ring.cluster_id}"
         if value.forced != ring.forced + 1 or value.version <= ring.version:
             fault = f"its position (forced, version) is {value.position}, which is not far enough above {ring.position}"
         if fault:
             raise CallerError(f"this ring cannot be forced: {fault}")
-        self._ledger.change(voting_rights.forced(self._ledger.now, value))
+        self._ledger.change(voting_rights.state_after_force(self._ledger.now, value))
         return self._ledger.hold(Announcement(value))
 
     def on_recovery_question(self, question: RecoveryQuestion) -> RecoveryAnswer:
@@ -198,23 +198,23 @@ class RingChain:
             self._ledger.change(voting_rights.state_after_recovery(self._ledger.now, recovery))
         return self._ledger.hold(None)
 
-    def _adopt(self, ring: RingValue) -> Verdict:
+    def _adopt(self, ring: RingValue) -> LearnOutcome:
         known = self.ring
-        fault = value_fault(ring)
+        fault = why_ring_is_invalid(ring)
         if ring.cluster_id != known.cluster_id:
             fault = f"it belongs to cluster {ring.cluster_id}, not to {known.cluster_id}"
         if fault:
             raise PeerError(f"refused a received ring: {fault}")
         if ring.position == known.position:
-            return Verdict.KNOWN if ring == known else Verdict.FORKED
+            return LearnOutcome.KNOWN if ring == known else LearnOutcome.FORKED
         if ring.position < known.position:
-            return Verdict.OLDER
+            return LearnOutcome.OLDER
         self._ledger.change(
             replace(voting_rights.state_after_adoption(self._ledger.now, ring), doubted=self.may_be_restored)
         )
-        return Verdict.ADOPTED
+        return LearnOutcome.ADOPTED
 
-    def _catch_up(self, sender: int, message: Prepare | Accept) -> None:
+    def _adopt_attached_ring(self, sender: int, message: Prepare | Accept) -> None:
         ring = message.catch_up
         if ring is None:
             return

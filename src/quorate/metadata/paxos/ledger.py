@@ -63,7 +63,7 @@ class LedgerState(msgspec.Struct, array_like=True, frozen=True, gc=False):
     several such members from concluding that they are a new cluster."""
 
 
-def forgotten(state: LedgerState) -> LedgerState:
+def with_votes_lost(state: LedgerState) -> LedgerState:
     """Return `state` for a store that was restored from a backup: it keeps its ring and its promise, but drops its
     vote.
 
@@ -112,24 +112,26 @@ class HeldReply(Generic[T]):
     def __init__(self, ledger: Ledger, reply: T, serial: int) -> None:
         self._ledger = ledger
         self._reply = reply
-        self._serial = serial
+        self._required_serial = serial
         self._state: LedgerState | None = None
-        self._taken_serial = 0
+        self._syncing_serial = 0
 
     def state_to_sync(self) -> LedgerState | None:
         """Return the state to sync before calling `saved`, or None if the reply's state is durable already.
 
         This is always the newest state, so a late write cannot overwrite a newer one.
         """
-        if self._serial <= self._ledger.durable_serial:
-            self._taken_serial = self._serial
+        if self._required_serial <= self._ledger.durable_serial:
+            self._syncing_serial = self._required_serial
             return None
-        self._state, self._taken_serial = self._ledger.now, self._ledger.serial
+        self._state, self._syncing_serial = self._ledger.now, self._ledger.serial
         return self._state
 
     def saved(self) -> T:
         """Note that the state from `state_to_sync` is durable, and return the reply."""
-        assert self._taken_serial >= self._serial, "the state was not even taken, so it cannot have been saved"
-        if self._state is not None and self._taken_serial > self._ledger.durable_serial:
-            self._ledger.durable, self._ledger.durable_serial = self._state, self._taken_serial
+        assert self._syncing_serial >= self._required_serial, (
+            "the state was not even taken, so it cannot have been saved"
+        )
+        if self._state is not None and self._syncing_serial > self._ledger.durable_serial:
+            self._ledger.durable, self._ledger.durable_serial = self._state, self._syncing_serial
         return self._reply

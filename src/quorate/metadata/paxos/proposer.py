@@ -33,8 +33,8 @@ from quorate.metadata.paxos.protocol import (
     Reply,
     RingValue,
     majority,
-    succession_fault,
-    value_fault,
+    why_not_successor,
+    why_ring_is_invalid,
 )
 
 CATCH_UPS_MAX: Final = 3
@@ -49,7 +49,7 @@ Outgoing = tuple[int, Prepare | Accept]
 """A message with its recipient. A message to the proposer's own node goes directly to the local acceptor."""
 
 
-class End(IntEnum):
+class AttemptEnd(IntEnum):
     DECIDED = 0
     """`Outcome.ring` was decided. It may be another proposer's value."""
     OUTBID = 1
@@ -64,7 +64,7 @@ class End(IntEnum):
 class Outcome(msgspec.Struct, frozen=True):
     """The result of one attempt to decide a ring."""
 
-    end: End
+    end: AttemptEnd
     highest: Ballot
     """The highest ballot that the attempt has seen, including its own."""
     ring: RingValue | None = None
@@ -77,7 +77,7 @@ class Proposer:
 
     def __init__(self, base: RingValue, ballot: Ballot, value: RingValue, own: Accepted | None) -> None:
         """`own` is the vote of the proposer's own acceptor, which has already promised `ballot` durably."""
-        assert ballot.member in base.voters and not succession_fault(base, value)
+        assert ballot.member in base.voters and not why_not_successor(base, value)
         self.base = base
         """The ring whose successor this attempt proposes."""
         self.ballot = ballot
@@ -87,16 +87,16 @@ class Proposer:
         self._promises: dict[int, Accepted | None] = {ballot.member: own}
         self._accepting_voters: list[int] | None = None
         """The voters that have accepted `value`. None during phase 1."""
-        self._refusals: list[int] = []
+        self._refusing_voters: list[int] = []
         self._abstainers: list[int] = []
-        self._catch_ups: dict[int, int] = {}
-        self._highest = ballot
+        self._catch_ups_by_voter: dict[int, int] = {}
+        self._highest_ballot = ballot
 
     def start(self) -> list[Outgoing]:
         messages: list[Outgoing] = [
             (voter, self._question(None)) for voter in self.base.voters if voter != self.ballot.member
         ]
-        return messages + self._promised()
+        return messages + self._send_accept_on_majority()
 
     def on_reply(self, sender: int, reply: Reply) -> list[Outgoing]:
         """Handle a voter's reply, and return the messages to send. Late and duplicate replies are ignored. Check
@@ -114,12 +114,12 @@ class Proposer:
                 and self._is_possible_vote(reply.accepted)
             ):
                 self._promises[sender] = reply.accepted
-                return self._promised()
+                return self._send_accept_on_majority()
         elif self._accepting_voters is not None and sender not in self._accepting_voters:
             assert isinstance(reply, Assent)
             self._accepting_voters.append(sender)
             if len(self._accepting_voters) >= majority(self.base.voters):
-                self.outcome = Outcome(End.DECIDED, self._highest, self.value)
+                self.outcome = Outcome(AttemptEnd.DECIDED, self._highest_ballot, self.value)
         return []
 
     @property
@@ -134,9 +134,9 @@ class Proposer:
 
     def on_timeout(self) -> None:
         if self.outcome is None:
-            self.outcome = Outcome(End.LATE, self._highest, abstaining=tuple(self._abstainers))
+            self.outcome = Outcome(AttemptEnd.LATE, self._highest_ballot, abstaining=tuple(self._abstainers))
 
-    def _promised(self) -> list[Outgoing]:
+    def _send_accept_on_majority(self) -> list[Outgoing]:
         if len(self._promises) < majority(self.base.voters):
             return []
         self.value = chosen(self._promises, self.value)
@@ -152,29 +152,29 @@ class Proposer:
     def _is_possible_vote(self, accepted: Accepted | None) -> bool:
         """False if the earlier vote that a promise reports is impossible: its ballot is too high, or its ring
         invalid."""
-        return accepted is None or (accepted.ballot < self.ballot and not succession_fault(self.base, accepted.value))
+        return accepted is None or (accepted.ballot < self.ballot and not why_not_successor(self.base, accepted.value))
 
     def _on_refusal(self, sender: int, refusal: Refusal) -> list[Outgoing]:
         if refusal.reason == Reason.BEHIND:
-            sent = self._catch_ups.get(sender, 0)
+            sent = self._catch_ups_by_voter.get(sender, 0)
             if sent >= CATCH_UPS_MAX:
                 return []
-            self._catch_ups[sender] = sent + 1
+            self._catch_ups_by_voter[sender] = sent + 1
             return [(sender, self._question(self.base))]
         ring = refusal.ring
         if refusal.reason == Reason.OUTDATED and ring is not None:
             same_cluster = ring.cluster_id == self.base.cluster_id
-            if same_cluster and ring.position > self.base.position and not value_fault(ring):
-                self.outcome = Outcome(End.OUTDATED, self._highest, ring)
+            if same_cluster and ring.position > self.base.position and not why_ring_is_invalid(ring):
+                self.outcome = Outcome(AttemptEnd.OUTDATED, self._highest_ballot, ring)
                 return []
         if refusal.promised.round < ROUND_MAX:
-            self._highest = max(self._highest, refusal.promised)
-        if sender not in self._refusals:
-            self._refusals.append(sender)
+            self._highest_ballot = max(self._highest_ballot, refusal.promised)
+        if sender not in self._refusing_voters:
+            self._refusing_voters.append(sender)
             if refusal.reason == Reason.ABSTAINS:
                 self._abstainers.append(sender)
-        if len(self.base.voters) - len(self._refusals) < majority(self.base.voters):
-            self.outcome = Outcome(End.OUTBID, self._highest, abstaining=tuple(self._abstainers))
+        if len(self.base.voters) - len(self._refusing_voters) < majority(self.base.voters):
+            self.outcome = Outcome(AttemptEnd.OUTBID, self._highest_ballot, abstaining=tuple(self._abstainers))
         return []
 
 

@@ -40,11 +40,11 @@ ROUND_MAX: Final = 2**40
 assert 3 * RING_BYTES_MAX < FRAME_BYTES_MAX
 
 
-class _Value(msgspec.Struct, array_like=True, frozen=True, gc=False):
+class _PaxosStruct(msgspec.Struct, array_like=True, frozen=True, gc=False):
     """Base class of the values inside the messages below."""
 
 
-class RingId(_Value, frozen=True):
+class RingId(_PaxosStruct, frozen=True):
     """Identifies a decided ring. Two rings with the same position and different digests are a *fork*."""
 
     forced: Count
@@ -58,7 +58,7 @@ class RingId(_Value, frozen=True):
         return (self.forced, self.version)
 
 
-class RingValue(_Value, frozen=True):
+class RingValue(_PaxosStruct, frozen=True):
     """A ring as Paxos sees it. `body` is the encoded `ClusterMetadata`, and `voters` decide the next ring."""
 
     cluster_id: Text
@@ -78,7 +78,7 @@ class RingValue(_Value, frozen=True):
         return (self.forced, self.version)
 
 
-class Ballot(_Value, frozen=True, order=True):
+class Ballot(_PaxosStruct, frozen=True, order=True):
     """Identifies one attempt to decide a ring. Ballots are ordered by round, and then by the proposer's member
     number."""
 
@@ -90,7 +90,7 @@ NO_BALLOT: Final = Ballot(0, 0)
 """A ballot that is lower than every real one."""
 
 
-class Accepted(_Value, frozen=True):
+class Accepted(_PaxosStruct, frozen=True):
     """A vote for `value`, cast in the attempt `ballot`."""
 
     ballot: Ballot
@@ -214,7 +214,7 @@ def majority(voters: Sequence[int]) -> int:
     return len(voters) // 2 + 1
 
 
-def value_fault(value: RingValue) -> str:
+def why_ring_is_invalid(value: RingValue) -> str:
     """Return the reason why a ring from a peer is invalid, or "" if it is valid."""
     if len(value.body) > RING_BYTES_MAX:
         return f"the ring has {len(value.body)} bytes, and the limit is {RING_BYTES_MAX}"
@@ -227,10 +227,10 @@ def value_fault(value: RingValue) -> str:
     return ""
 
 
-def succession_fault(base: RingValue, value: RingValue) -> str:
+def why_not_successor(base: RingValue, value: RingValue) -> str:
     """Return the reason why `value` cannot be the successor of `base`, or "" if it can."""
     if value.cluster_id != base.cluster_id:
         return f"the ring belongs to cluster {value.cluster_id}, not to {base.cluster_id}"
     if value.position != (base.forced, base.version + 1):
         return f"a ring at {value.position} (forced, version) does not follow the one at {base.position}"
-    return value_fault(value)
+    return why_ring_is_invalid(value)

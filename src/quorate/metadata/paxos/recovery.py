@@ -38,7 +38,7 @@ from quorate.metadata.paxos.protocol import (
     RecoveryAnswer,
     RecoveryQuestion,
     RingValue,
-    value_fault,
+    why_ring_is_invalid,
 )
 
 NONCE_BYTES: Final = 8
@@ -73,7 +73,7 @@ class RecoveryRound:
         if ring is not None:
             floor = self.base if self.newer is None else self.newer
             same_cluster = ring.cluster_id == floor.cluster_id
-            if same_cluster and ring.position > floor.position and not value_fault(ring):
+            if same_cluster and ring.position > floor.position and not why_ring_is_invalid(ring):
                 self.newer = ring
             return
         self.promised = max(self.promised, answer.promised)

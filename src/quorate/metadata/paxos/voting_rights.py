@@ -7,8 +7,8 @@ already. Say that it recovered at ring B. No ring after B was decided before the
 A *forced* ring F, which `quorate force` makes on one member without a vote, may predate the loss. But the member cannot
 distrust all forced rings. The founders of a cluster start empty too, and could then never vote after a force.
 
-F's version is `FORCED_VERSIONS` above that of the ring from which it was made, its *base*. So the member can compute
-the base. F was made after the loss in two cases:
+F's version is `FORCED_VERSION_JUMP` above that of the ring from which it was made, its *base*. So the member can
+compute the base. F was made after the loss in two cases:
 
 - The base is later than B, and so was itself decided after the loss.
 - The base is B, and all voters of B answered from B after the loss. If F had existed, the member that forced it would
@@ -34,7 +34,7 @@ from msgspec.structs import replace
 from quorate.metadata.paxos.ledger import LedgerState, Memory
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.paxos.recovery import RecoveryRound
-from quorate.metadata.placement.stages import FORCED_VERSIONS
+from quorate.metadata.placement.stages import FORCED_VERSION_JUMP
 
 
 def state_after_adoption(state: LedgerState, ring: RingValue) -> LedgerState:
@@ -53,7 +53,7 @@ def state_after_adoption(state: LedgerState, ring: RingValue) -> LedgerState:
     return LedgerState(ring, Memory.RECOVERED, younger_from=_younger_from(state))
 
 
-def forced(state: LedgerState, ring: RingValue) -> LedgerState:
+def state_after_force(state: LedgerState, ring: RingValue) -> LedgerState:
     """Return the Paxos state after `quorate force` has made `ring` on this member. The ring is new, so the member
     cannot have forgotten a vote on it."""
     memory = Memory(state.memory)
@@ -90,7 +90,7 @@ def _younger_from(state: LedgerState) -> int:
 def _was_forced_after_loss(state: LedgerState, ring: RingValue) -> bool:
     """True if the forced `ring` was provably made after this member lost its votes."""
     known = state.ring
-    base_version = ring.version - (ring.forced - known.forced) * FORCED_VERSIONS
+    base_version = ring.version - (ring.forced - known.forced) * FORCED_VERSION_JUMP
     if state.memory == Memory.LOST:
         return base_version == known.version == state.younger_from
     if state.memory == Memory.FOUNDING and base_version > known.version + 1:

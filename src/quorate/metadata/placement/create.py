@@ -12,7 +12,7 @@ from quorate.dynamo.ring.claim import claim
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import Side
 from quorate.dynamo.ring.validation import check_members
-from quorate.metadata.placement.regions import check_regions, members_by_region, owners_by_region
+from quorate.metadata.placement.regions import check_region_count, members_by_region, owners_by_region
 
 
 def create_ring(cluster_id: str, members: Sequence[Member], partitions: int, n: int = 3) -> Ring:
@@ -30,7 +30,7 @@ def claim_regions(previous: Side | None, members: Sequence[Member], partitions: 
     `previous` holds the owners so far, of which `claim` changes as few as it can. It is None for a new cluster.
     """
     check_members(members)
-    check_regions(members)
+    check_region_count(members)
     found = members_by_region(members)
     owned = {} if previous is None else _owners_after_rename(previous, found)
     owners = {

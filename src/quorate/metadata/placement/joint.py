@@ -26,17 +26,17 @@ from functools import cached_property
 
 import msgspec
 
-from quorate.dynamo.ring.preference import PreferenceLists, first_equal
+from quorate.dynamo.ring.preference import PreferenceLists, indexes_of_first_equal
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.schemes import (
     TOGETHER,
     Scheme,
-    changes_nothing,
-    counts_of,
     is_copied,
+    is_scheme_unchanged,
     pins_of,
     placement_partition,
     regions_kept,
+    replica_counts_of,
 )
 from quorate.dynamo.ring.transition import Stage, StagedRing, Transition
 from quorate.metadata.placement.regions import CombinedLists, RegionalLists, regions_of
@@ -102,21 +102,23 @@ class JointPlacements:
         self.ring = ring
         self.transition: Transition | None = transition
         self._placements_by_scheme: dict[Scheme, list[JointPlacement | None]] = {}
-        self._pairs: dict[Scheme, dict[Change, int]] = {}
+        self._pair_counts_by_scheme: dict[Scheme, dict[Change, int]] = {}
         self.reads_before = transition is None or transition.reads_before
         self.connecting = transition is not None and transition.stage == Stage.CONNECT
         """True while the plan waits for joining nodes to connect. Until then, placement is as before the plan."""
         self.moves = transition is not None and transition.before != transition.after
         """True if the plan changes the members or the partitions' owners, and not only bucket properties."""
-        self._last_resort: tuple[int, ...] = ()
+        self._last_resort_fallbacks: tuple[int, ...] = ()
         self._regions = regions_of(ring)
         self._region = self._regions[0] if region is None else region
-        self._before = self._after = RegionalLists(ring if transition is None else transition.before, self._regions)
+        self._lists_before = self._lists_after = RegionalLists(
+            ring if transition is None else transition.before, self._regions
+        )
         """The preference lists before and after the plan. Each uses only its own side's members. Otherwise members of
         the other side would be added to a list with fewer than N replicas."""
         if transition is not None and self.moves:
-            self._after = RegionalLists(transition.after, self._regions)
-            self._last_resort = (*transition.joining, *transition.leaving)
+            self._lists_after = RegionalLists(transition.after, self._regions)
+            self._last_resort_fallbacks = (*transition.joining, *transition.leaving)
 
     def of(self, partition: int, scheme: Scheme) -> JointPlacement:
         """Return the placement of `partition` for the buckets of `scheme`."""
@@ -126,7 +128,7 @@ class JointPlacements:
         partition = self._first_with_same_placement[partition] if None in pins_of(scheme) else 0
         found = made[partition]
         if found is None:
-            found = made[partition] = self._make(self._placed_like(partition, scheme), scheme)
+            found = made[partition] = self._compute_placement(self._placement_partitions(partition, scheme), scheme)
         return found
 
     @cached_property
@@ -134,18 +136,22 @@ class JointPlacements:
         """Maps each partition to the lowest one known to have the same placement, so that they share a cache entry."""
         if len(self._regions) > 1:
             return range(self.ring.partitions)
-        before, after = (side.of(self._regions[0]).first_with_same_walk for side in (self._before, self._after))
-        return first_equal(zip(before, after, strict=True))
+        before, after = (
+            side.of(self._regions[0]).first_with_same_walk for side in (self._lists_before, self._lists_after)
+        )
+        return indexes_of_first_equal(zip(before, after, strict=True))
 
-    def _placed_like(self, partition: int, scheme: Scheme) -> tuple[int, int]:
+    def _placement_partitions(self, partition: int, scheme: Scheme) -> tuple[int, int]:
         """Return the partitions whose preference lists apply to `partition`, before and after the plan."""
         (before, after), count = pins_of(scheme), self.ring.partitions
         return placement_partition(before, partition, count), placement_partition(after, partition, count)
 
     def _serving_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists]:
         """Return the preference lists that serve the clients of `region`, before and after the plan."""
-        (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
-        return self._before.serving_lists(region, n_before, before), self._after.serving_lists(region, n_after, after)
+        (n_before, n_after), (before, after) = replica_counts_of(scheme), regions_kept(scheme)
+        return self._lists_before.serving_lists(region, n_before, before), self._lists_after.serving_lists(
+            region, n_after, after
+        )
 
     def pairs(self, scheme: Scheme) -> dict[Change, int]:
         """Count the partitions for each pair (old replicas, new replicas). Empty without a plan.
@@ -153,11 +159,11 @@ class JointPlacements:
         Each region has its own pairs. If a region starts to store the buckets, its old replicas are those that served
         its clients before. If it stops, its new replicas are those of the first region.
         """
-        found = self._pairs.get(scheme)
+        found = self._pair_counts_by_scheme.get(scheme)
         if found is None:
-            found = self._pairs[scheme] = {}
-            of_before, of_after = counts_of(scheme)
-            partitions = [self._placed_like(partition, scheme) for partition in range(self.ring.partitions)]
+            found = self._pair_counts_by_scheme[scheme] = {}
+            of_before, of_after = replica_counts_of(scheme)
+            partitions = [self._placement_partitions(partition, scheme) for partition in range(self.ring.partitions)]
             for before_lists, after_lists in self._transfer_lists(scheme) if self.transition else []:
                 placed = Counter(
                     (before_lists.replicas(old, of_before), after_lists.replicas(new, of_after))
@@ -170,17 +176,19 @@ class JointPlacements:
 
     def _transfer_lists(self, scheme: Scheme) -> list[tuple[Lists, Lists]]:
         """Return the preference lists of (sources, destinations) for each data transfer that the plan needs."""
-        kept = self._kept_after(scheme)
+        kept = self._storing_regions_after(scheme)
         found = [self._copy_lists(scheme, one) or self._serving_lists(scheme, one) for one in kept]
-        found += [(self._before.of(one), self._after.of(kept[0])) for one in self._regions_giving_up(scheme)]
+        found += [
+            (self._lists_before.of(one), self._lists_after.of(kept[0])) for one in self._regions_giving_up(scheme)
+        ]
         return found + [lists for one in self._copy_regions(scheme)[1] if (lists := self._copy_lists(scheme, one))]
 
     def _copy_regions(self, scheme: Scheme) -> tuple[list[str], list[str]]:
         """Return the regions that keep non-voting copies, before and after the plan."""
         if not is_copied(scheme):
             return [], []
-        (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
-        return self._before.copy_regions(n_before, before), self._after.copy_regions(n_after, after)
+        (n_before, n_after), (before, after) = replica_counts_of(scheme), regions_kept(scheme)
+        return self._lists_before.copy_regions(n_before, before), self._lists_after.copy_regions(n_after, after)
 
     def _copy_lists(self, scheme: Scheme, region: str) -> tuple[Lists, Lists] | None:
         """Return (lists of the sources, lists of the new holders) for the non-voting copies in `region`.
@@ -191,15 +199,15 @@ class JointPlacements:
         before, after = self._copy_regions(scheme)
         if region not in after:
             return None
-        return self._before.of(region) if region in before else self._serving_lists(scheme, region)[0], self._after.of(
-            region
-        )
+        return self._lists_before.of(region) if region in before else self._serving_lists(scheme, region)[
+            0
+        ], self._lists_after.of(region)
 
-    def _kept_after(self, scheme: Scheme) -> list[str]:
+    def _storing_regions_after(self, scheme: Scheme) -> list[str]:
         """Return the regions that store the buckets of `scheme` after the plan. If one quorum spans those regions,
         return only the first."""
         kept = regions_kept(scheme)[1]
-        regions = self._after.storing_regions(counts_of(scheme)[1], kept)
+        regions = self._lists_after.storing_regions(replica_counts_of(scheme)[1], kept)
         return regions[:1] if kept & TOGETHER else regions
 
     def _regions_giving_up(self, scheme: Scheme) -> list[str]:
@@ -207,31 +215,35 @@ class JointPlacements:
 
         They are the regions that stop storing the buckets, and a region that stops being first.
         """
-        return [*self._dropping_regions(scheme), *self._former_first(scheme)]
+        return [*self._dropping_regions(scheme), *self._former_first_region(scheme)]
 
     def _dropping_regions(self, scheme: Scheme) -> list[str]:
         """Return the regions that stay in the cluster but stop storing these buckets.
 
         A region is left out if another region that starts to store the buckets copies from it anyway.
         """
-        (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
+        (n_before, n_after), (before, after) = replica_counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or (before | after) & TOGETHER:
             return []
         kept_before, kept_after = (
-            self._before.storing_regions(n_before, before),
-            self._after.storing_regions(n_after, after),
+            self._lists_before.storing_regions(n_before, before),
+            self._lists_after.storing_regions(n_after, after),
         )
         bootstrap = [region if region in kept_before else kept_before[0] for region in kept_after]
-        return [region for region in kept_before if region not in bootstrap and self._after.has(region)]
+        return [region for region in kept_before if region not in bootstrap and self._lists_after.has(region)]
 
-    def _former_first(self, scheme: Scheme) -> list[str]:
+    def _former_first_region(self, scheme: Scheme) -> list[str]:
         """Return the old first region, as a list of one, if the new first region must copy from it.
 
         Otherwise, or if `_dropping_regions` already returns that region, return an empty list.
         """
-        if self.transition is None or self.transition.fills_next_first is not True or not self.changes_first(scheme):
+        if (
+            self.transition is None
+            or self.transition.fills_next_first is not True
+            or not self.changes_first_region(scheme)
+        ):
             return []
-        first = self._before.storing_regions(counts_of(scheme)[0], regions_kept(scheme)[0])[0]
+        first = self._lists_before.storing_regions(replica_counts_of(scheme)[0], regions_kept(scheme)[0])[0]
         return [] if first in self._dropping_regions(scheme) else [first]
 
     def moves_only_leases(self, scheme: Scheme, pair: Change) -> bool:
@@ -240,35 +252,38 @@ class JointPlacements:
         The new ones already store the partition, and only take over granting leases
         (`node.available.leases.first_region`).
         """
-        regions = self._former_first(scheme)
+        regions = self._former_first_region(scheme)
         if not regions:
             return False
-        return [self.ring.member(side[0]).region for side in pair] == [regions[0], self._kept_after(scheme)[0]]
+        return [self.ring.member(side[0]).region for side in pair] == [
+            regions[0],
+            self._storing_regions_after(scheme)[0],
+        ]
 
-    def changes_first(self, scheme: Scheme) -> bool:
+    def changes_first_region(self, scheme: Scheme) -> bool:
         """True if the plan makes a different region, which already stores these buckets, their first region.
 
         False if all members of the current first region are declared lost.
         """
-        (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
+        (n_before, n_after), (before, after) = replica_counts_of(scheme), regions_kept(scheme)
         if self.transition is None or (before | after) & TOGETHER:
             return False
-        first, *others = self._before.storing_regions(n_before, before)
+        first, *others = self._lists_before.storing_regions(n_before, before)
         members = [one.number for one in self.transition.before.members if one.region == first]
         has_stopped = all(number in self.transition.stopped for number in members)
-        return self._after.storing_regions(n_after, after)[0] in others and not has_stopped
+        return self._lists_after.storing_regions(n_after, after)[0] in others and not has_stopped
 
     def changes(self, scheme: Scheme) -> dict[Change, int]:
         """Like `pairs`, but only for the partitions whose replicas change."""
-        if not self.moves and changes_nothing(scheme):
+        if not self.moves and is_scheme_unchanged(scheme):
             return {}
         return {pair: count for pair, count in self.pairs(scheme).items() if pair[0] != pair[1]}
 
     def copies(self, scheme: Scheme) -> tuple[Counter[int], Counter[int]]:
         """Count the partitions that each member stores, before and after the plan."""
         held: tuple[Counter[int], Counter[int]] = (Counter(), Counter())
-        both, count = (self._before, self._after), self.ring.partitions
-        sides = zip(held, both, counts_of(scheme), regions_kept(scheme), pins_of(scheme), strict=True)
+        both, count = (self._lists_before, self._lists_after), self.ring.partitions
+        sides = zip(held, both, replica_counts_of(scheme), regions_kept(scheme), pins_of(scheme), strict=True)
         for counter, lists, n, kept, pin in sides:
             for region in [
                 *lists.storing_regions(n, kept),
@@ -278,15 +293,15 @@ class JointPlacements:
                     counter.update(lists.of(region).replicas(placement_partition(pin, partition, count), n))
         return held
 
-    def _make(self, partitions: tuple[int, int], scheme: Scheme) -> JointPlacement:
+    def _compute_placement(self, partitions: tuple[int, int], scheme: Scheme) -> JointPlacement:
         """Compute a placement. `partitions` are those whose preference lists apply before and after the plan."""
-        (old, new), (of_before, of_after) = partitions, counts_of(scheme)
+        (old, new), (of_before, of_after) = partitions, replica_counts_of(scheme)
         before_lists, after_lists = self._serving_lists(scheme, self._region)
         read = before_lists.of(old, of_before) if self.reads_before else after_lists.of(new, of_after)
-        first = self._first_sides(partitions, scheme)
+        first = self._first_region_sides(partitions, scheme)
         if self.transition is None or self.connecting:
             far, all_replicas = self._remote_replicas(partitions, scheme, read.replicas)
-            copies = self._near_copies(scheme, all_replicas, read.replicas)
+            copies = self._local_copy_holders(scheme, all_replicas, read.replicas)
             own = read.replicas
             return JointPlacement(own, (own,), own, read.fallbacks, far, all_replicas, copies=copies, first_sides=first)
         before = before_lists.replicas(old, of_before)
@@ -296,14 +311,18 @@ class JointPlacements:
         if sorted(before) != sorted(after):
             sides = (before, after)
             write_replicas = tuple(dict.fromkeys((*write_replicas, *before, *after)))
-        last = [number for number in self._last_resort if number not in write_replicas and self._is_near(number)]
+        last = [
+            number for number in self._last_resort_fallbacks if number not in write_replicas and self._is_near(number)
+        ]
         fallbacks = [number for number in read.fallbacks if number not in write_replicas and number not in last]
         far, all_replicas = self._remote_replicas(partitions, scheme, write_replicas)
         given_up: list[tuple[int, ...]] = []
-        if self._region == self._after.storing_regions(of_after, regions_kept(scheme)[1])[0]:
-            given_up = [self._before.of(one).replicas(old, of_before) for one in self._regions_giving_up(scheme)]
+        if self._region == self._lists_after.storing_regions(of_after, regions_kept(scheme)[1])[0]:
+            given_up = [self._lists_before.of(one).replicas(old, of_before) for one in self._regions_giving_up(scheme)]
             if 2 * sum(number in self.transition.stopped for number in before) > len(before):
-                given_up += [self._before.of(one).replicas(old, of_before) for one in self._copy_regions(scheme)[0]]
+                given_up += [
+                    self._lists_before.of(one).replicas(old, of_before) for one in self._copy_regions(scheme)[0]
+                ]
         copy_change = None
         if lists := self._copy_lists(scheme, self._region):
             copy_change = lists[0].replicas(old, of_before), lists[1].replicas(new, of_after)
@@ -315,16 +334,18 @@ class JointPlacements:
             far,
             all_replicas,
             tuple(given_up),
-            self._near_copies(scheme, all_replicas, write_replicas),
+            self._local_copy_holders(scheme, all_replicas, write_replicas),
             copy_change,
             first,
         )
 
-    def _first_sides(self, partitions: tuple[int, int], scheme: Scheme) -> tuple[tuple[int, ...], ...]:
+    def _first_region_sides(self, partitions: tuple[int, int], scheme: Scheme) -> tuple[tuple[int, ...], ...]:
         kept = regions_kept(scheme)
         if len(self._regions) == 1 or kept[0] & kept[1] & TOGETHER:
             return ()
-        sides = list(zip((self._before, self._after), counts_of(scheme), kept, partitions, strict=True))
+        sides = list(
+            zip((self._lists_before, self._lists_after), replica_counts_of(scheme), kept, partitions, strict=True)
+        )
         sides = sides[:1] if self.connecting else sides if self.reads_before else sides[::-1]
         if len({region for lists, n, bits, _ in sides for region in lists.storing_regions(n, bits)}) == 1:
             return ()
@@ -334,7 +355,7 @@ class JointPlacements:
         ]
         return tuple(dict.fromkeys(found))
 
-    def _near_copies(
+    def _local_copy_holders(
         self, scheme: Scheme, all_replicas: tuple[int, ...], write_replicas: tuple[int, ...]
     ) -> tuple[int, ...]:
         if not is_copied(scheme):
@@ -349,20 +370,20 @@ class JointPlacements:
         self, partitions: tuple[int, int], scheme: Scheme, write_replicas: tuple[int, ...]
     ) -> tuple[tuple[tuple[int, ...], ...], tuple[int, ...]]:
         """Return a partition's replicas in other regions, grouped by region, and its replicas in all regions."""
-        (n_before, n_after), (before, after) = counts_of(scheme), regions_kept(scheme)
+        (n_before, n_after), (before, after) = replica_counts_of(scheme), regions_kept(scheme)
         if len(self._regions) == 1 or before & after & TOGETHER:
             return (), write_replicas
         copying_before, copying_after = self._copy_regions(scheme)
-        keeping_before = [*self._before.storing_regions(n_before, before), *copying_before]
-        keeping_after = [] if self.connecting else [*self._after.storing_regions(n_after, after), *copying_after]
+        keeping_before = [*self._lists_before.storing_regions(n_before, before), *copying_before]
+        keeping_after = [] if self.connecting else [*self._lists_after.storing_regions(n_after, after), *copying_after]
         far: list[tuple[int, ...]] = []
         all_replicas: list[int] = []
         for region in self._regions:
             found: list[int] = []
             if region in keeping_before:
-                found += self._before.of(region).replicas(partitions[0], n_before)
+                found += self._lists_before.of(region).replicas(partitions[0], n_before)
             if region in keeping_after:
-                found += self._after.of(region).replicas(partitions[1], n_after)
+                found += self._lists_after.of(region).replicas(partitions[1], n_after)
             all_replicas += found
             others = tuple(dict.fromkeys(number for number in found if number not in write_replicas))
             if others:

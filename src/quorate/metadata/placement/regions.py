@@ -42,7 +42,7 @@ def members_by_region(members: Sequence[Member]) -> dict[str, list[Member]]:
     return found
 
 
-def sizes_of(side: Ring | Side) -> dict[str, int]:
+def member_counts_by_region(side: Ring | Side) -> dict[str, int]:
     members = members_by_region(side.members)
     return {region: len(members[region]) for region in {**owners_by_region(side), **members} if region in members}
 
@@ -88,13 +88,13 @@ def largest_region_size(members: Sequence[Member]) -> int:
     return max(map(len, members_by_region(members).values()))
 
 
-def check_regions(members: Sequence[Member]) -> None:
+def check_region_count(members: Sequence[Member]) -> None:
     count = len(members_by_region(members))
     if count > REGIONS_MAX:
         raise CallerError(f"a cluster can have at most {REGIONS_MAX} regions, but this change would make {count}")
 
 
-def bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
+def region_bits_of(properties: BucketProperties, regions: Sequence[str]) -> int:
     """Return the `regions` that a bucket's properties select, as a bit set. `ALL` means every region.
 
     For a `conflicts=none` bucket, these are the deciding regions. If there are several, the flag `TOGETHER` is set.
@@ -125,11 +125,11 @@ def with_first_region(side: Side, region: str) -> Side:
     return Side(side.members, owners.pop(region), owners)
 
 
-def regions_keeping(sizes: Mapping[str, int], regions: Sequence[str], n: int, bits: int = ALL) -> list[str]:
+def regions_storing(sizes: Mapping[str, int], regions: Sequence[str], n: int, bits: int = ALL) -> list[str]:
     """Return the regions that store a bucket with `n` replicas whose properties select the regions in `bits`.
 
     These are the selected regions with at least `n` members, or else the first selected one. `sizes` comes from
-    `sizes_of`, and `regions` from `regions_of`.
+    `member_counts_by_region`, and `regions` from `regions_of`.
     """
     here = [region for region in sizes if region in regions]
     if len(here) == 1:
@@ -166,7 +166,7 @@ class RegionalLists:
         """`regions` comes from `regions_of`. During a ring change, it may include regions that `ring` lacks."""
         self._ring = ring
         self._regions = regions
-        self._sizes = sizes_of(ring)
+        self._member_counts = member_counts_by_region(ring)
         self._lists_by_region: dict[str, PreferenceLists] = {}
         self._storing_cache: dict[tuple[int, int], list[str]] = {}
 
@@ -179,20 +179,20 @@ class RegionalLists:
 
     def has(self, region: str) -> bool:
         """True if `region` has members in this ring."""
-        return region in self._sizes
+        return region in self._member_counts
 
     def storing_regions(self, n: int, bits: int = ALL) -> list[str]:
-        """Return the regions that store a bucket with `n` replicas and the region set `bits` (`regions_keeping`)."""
+        """Return the regions that store a bucket with `n` replicas and the region set `bits` (`regions_storing`)."""
         found = self._storing_cache.get((n, bits))
         if found is None:
-            found = self._storing_cache[n, bits] = regions_keeping(self._sizes, self._regions, n, bits)
+            found = self._storing_cache[n, bits] = regions_storing(self._member_counts, self._regions, n, bits)
         return found
 
     def copy_regions(self, n: int, bits: int) -> list[str]:
         """Return the regions that keep non-voting copies of a `conflicts=none` bucket: all that do not vote on it and
         have at least `n` members."""
         deciding = self.storing_regions(n, bits)
-        return [region for region, size in self._sizes.items() if size >= n and region not in deciding]
+        return [region for region, size in self._member_counts.items() if size >= n and region not in deciding]
 
     def serving_lists(self, region: str, n: int, bits: int = ALL) -> PreferenceLists | CombinedLists:
         """Return the preference lists that the clients in `region` use for a bucket.
@@ -206,5 +206,5 @@ class RegionalLists:
         return self.of(region if region in keeping else keeping[0])
 
 
-def shown_region(region: str) -> str:
+def format_region(region: str) -> str:
     return region or "the region without a name"

@@ -18,21 +18,21 @@ from quorate.base.errors import CallerError
 from quorate.base.members import Departed, Member
 from quorate.dynamo.ring.transition import Side, Stage, StagedRing, Transition, side_of
 
-FORCED_VERSIONS = 1 << 20
+FORCED_VERSION_JUMP = 1 << 20
 """`quorate force` raises the ring version by this much, so that it exceeds any version that the lost members may have
 reached on their own. At one change a minute, they would need two years to catch up."""
 LONG_AGO_MS = 1
 """A Unix time in the distant past, for departures that no waiting period should apply to. 0 would mean "not set"."""
 
 
-def check_steady(ring: StagedRing) -> None:
+def check_no_plan_running(ring: StagedRing) -> None:
     if ring.transition is not None:
         raise CallerError(f"plan {ring.transition.plan} is in progress: wait for it to finish, or run `quorate abort`")
 
 
-def begin(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> StagedRing:
+def begin_plan(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> StagedRing:
     """Return the first ring of a plan, in the stage READ_OLD. Raises `CallerError` if another plan is in progress."""
-    check_steady(ring)
+    check_no_plan_running(ring)
     version = ring.version + 1
     before = side_of(ring)
     transition = Transition(plan, Stage.READ_OLD, version, version, before, after, list(stopped))
@@ -103,7 +103,7 @@ def steady_ring(ring: StagedRing, side: Side, away: Collection[int] = (), wall_m
     owing = dict.fromkeys([*away, *ring.stopped], True)
     left = [
         Departed(member.number, member.id, wall_ms if member.number in owing or member.region not in regions else 0)
-        for member in _writable(ring)
+        for member in _members_accepting_writes(ring)
         if member.number not in staying
     ]
     return replace(
@@ -120,9 +120,9 @@ def steady_ring(ring: StagedRing, side: Side, away: Collection[int] = (), wall_m
 def forced(ring: StagedRing, plan: str, after: Side, stopped: Sequence[int]) -> StagedRing:
     """Return the first ring of a plan begun by `quorate force`, at a version that the lost members cannot have
     reached."""
-    joint = begin(ring, plan, after, stopped)
+    joint = begin_plan(ring, plan, after, stopped)
     assert joint.transition is not None
-    version = ring.version + FORCED_VERSIONS
+    version = ring.version + FORCED_VERSION_JUMP
     transition = replace(joint.transition, began=version, since=version)
     return replace(joint, version=version, transition=transition)
 
@@ -160,7 +160,7 @@ def _replace_member(members: Sequence[Member], moved: Member) -> list[Member]:
     return [replace(moved, weight=one.weight) if one.number == moved.number else one for one in members]
 
 
-def _writable(ring: StagedRing) -> list[Member]:
+def _members_accepting_writes(ring: StagedRing) -> list[Member]:
     """Return the members that may have accepted writes."""
     transition = ring.transition
     if transition is not None and transition.stage == Stage.CONNECT:

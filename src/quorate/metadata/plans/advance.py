@@ -67,7 +67,7 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.metadata.placement.joint import Change, JointPlacements
 
 
-class Waiting(msgspec.Struct, frozen=True):
+class StageBlocker(msgspec.Struct, frozen=True):
     """What the next stage of a plan is waiting for, as `quorate transfers` shows it."""
 
     what: Literal["connection", "bootstrap", "confirmation", "remedy", "handover"]
@@ -101,7 +101,7 @@ def may_advance(
     bootstrapped: Mapping[int, int],
     quorums: Sequence[Quorum],
     down: Collection[int] = (),
-) -> Waiting | None:
+) -> StageBlocker | None:
     """Return what the plan's next stage is waiting for, or None if it may be decided now.
 
     `confirmed` maps each member to the newest ring version that it has stored. `bootstrapped` maps each member to the
@@ -116,7 +116,7 @@ def may_advance(
         away = [
             number for number in transition.joining if number in down or confirmed.get(number, 0) < transition.since
         ]
-        return Waiting("connection", tuple(away), len(away), 0) if away else None
+        return StageBlocker("connection", tuple(away), len(away), 0) if away else None
     if transition.stage == Stage.READ_NEW:
         return _unconfirmed_replicas(placements, confirmed, [quorum for quorum in quorums if quorum.before.overlaps])
     whole = [number for number, began in bootstrapped.items() if began == transition.began]
@@ -128,13 +128,13 @@ def may_advance(
         unfilled.update(dict.fromkeys(missing, True))
         partitions += count if missing else 0
     if unfilled:
-        return Waiting("bootstrap", tuple(sorted(unfilled)), len(unfilled), partitions)
+        return StageBlocker("bootstrap", tuple(sorted(unfilled)), len(unfilled), partitions)
     return _unconfirmed_replicas(placements, confirmed, quorums)
 
 
 def unreachable_readers(
     placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]
-) -> Waiting | None:
+) -> StageBlocker | None:
     """Return the unreachable old replicas that would keep the plan from leaving READ_NEW, or None.
 
     If there are any, the plan should stay in READ_OLD, where it can still be aborted.
@@ -146,10 +146,10 @@ def unreachable_readers(
         away = [number for number in before if number in down and number not in transition.stopped]
         return away, len(away) - _outdated_replicas_max(concerned)
 
-    return _confirmations(placements, quorums, lacking)
+    return _missing_confirmations(placements, quorums, lacking)
 
 
-def held_up_by(placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]) -> list[int]:
+def members_blocking_plan(placements: JointPlacements, down: Collection[int], quorums: Sequence[Quorum]) -> list[int]:
     """Return the members among `down` without which the plan cannot finish, even if all others do their part."""
     transition = placements.transition
     assert transition is not None, "a steady ring waits for nobody"
@@ -216,7 +216,7 @@ def _unfilled_replicas(
 
 def _unconfirmed_replicas(
     placements: JointPlacements, confirmed: Mapping[int, int], quorums: Sequence[Quorum]
-) -> Waiting | None:
+) -> StageBlocker | None:
     """Return the old replicas that must still confirm the current stage's ring, or None if enough have."""
     transition = placements.transition
     assert transition is not None
@@ -229,14 +229,14 @@ def _unconfirmed_replicas(
             return lagging, needed - (len(living) - len(lagging))
         return lagging, len(lagging) - _outdated_replicas_max(concerned)
 
-    return _confirmations(placements, quorums, lacking)
+    return _missing_confirmations(placements, quorums, lacking)
 
 
-def _confirmations(
+def _missing_confirmations(
     placements: JointPlacements,
     quorums: Sequence[Quorum],
     lacking: Callable[[Sequence[int], list[Quorum]], tuple[list[int], int]],
-) -> Waiting | None:
+) -> StageBlocker | None:
     """Return the confirmations that the plan still waits for in any partition, or None.
 
     For one partition, `lacking` returns the old replicas that have not confirmed the ring, and how many of them must.
@@ -249,7 +249,7 @@ def _confirmations(
             waited_for.update(lagging)
             partitions += count
             worst = max(worst, missing)
-    return Waiting("confirmation", tuple(sorted(waited_for)), worst, partitions) if waited_for else None
+    return StageBlocker("confirmation", tuple(sorted(waited_for)), worst, partitions) if waited_for else None
 
 
 def _outdated_replicas_max(quorums: Sequence[Quorum]) -> int:

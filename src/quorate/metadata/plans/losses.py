@@ -8,7 +8,7 @@ from typing import Final, Literal
 import msgspec
 from msgspec.structs import replace
 
-from quorate.base.plain_text import operands
+from quorate.base.plain_text import quote_operands
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import Side
@@ -16,8 +16,8 @@ from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.regions import members_by_region, region_of, regions_of
 
-Extent = Literal["all", "partitions", "last_writes"]
-_SENTENCES: Final[dict[Extent, str]] = {
+LossExtent = Literal["all", "partitions", "last_writes"]
+_WARNINGS_BY_EXTENT: Final[dict[LossExtent, str]] = {
     "all": "all data is lost in {}. Restore it from a backup before clients use it again",
     "partitions": "some partitions have no copy left in {}. Restore them from a backup",
     "last_writes": "the last acknowledged writes may be lost in {}",
@@ -28,16 +28,19 @@ class Loss(msgspec.Struct, frozen=True):
     """What one bucket loses. A `bucket` of None stands for all buckets that use the default settings."""
 
     bucket: str | None
-    loses: Extent
+    loses: LossExtent
     """"all": every key. "partitions": the keys of some partitions. "last_writes": possibly the most recent writes."""
 
 
 def losses(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> list[Loss]:
     """Return what each bucket loses if the `stopped` members never return. `side` is the ring before their removal."""
-    return [Loss(shown_bucket(name), extent) for name, extent in extents(metadata, side, stopped).items()]
+    return [
+        Loss(bucket_display_name(name), extent)
+        for name, extent in loss_extents_by_bucket(metadata, side, stopped).items()
+    ]
 
 
-def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> dict[bytes, Extent]:
+def loss_extents_by_bucket(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> dict[bytes, LossExtent]:
     """Return the extent of the loss, by bucket name or `DEFAULTS`, if the `stopped` members never return."""
     if not stopped:
         return {}
@@ -45,12 +48,12 @@ def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> 
     steady = replace(metadata, ring=ring, former=None)
     views = [JointPlacements(ring, region) for region in regions_of(ring)]
     properties = steady.buckets.all_properties()
-    known: dict[tuple[Quorum, bool, bool], Extent | None] = {}
+    known: dict[tuple[Quorum, bool, bool], LossExtent | None] = {}
     found = {}
     for name, quorum in steady.quorums().items():
         kind = quorum, properties[name].strict, properties[name].every_region is True
         if kind not in known:
-            known[kind] = _extent(views, quorum, properties[name], frozenset(stopped))
+            known[kind] = _loss_extent(views, quorum, properties[name], frozenset(stopped))
         if extent := known[kind]:
             found[name] = extent
     return found
@@ -58,10 +61,12 @@ def extents(metadata: ClusterMetadata, side: Side, stopped: Collection[int]) -> 
 
 def loss_warnings(found: Sequence[Loss]) -> list[str]:
     """Return one sentence for each extent of loss, naming all buckets that it affects."""
-    names: dict[Extent, list[str]] = {}
+    names: dict[LossExtent, list[str]] = {}
     for loss in found:
         names.setdefault(loss.loses, []).append(_bucket_label(loss.bucket))
-    return [sentence.format(", ".join(names[extent])) for extent, sentence in _SENTENCES.items() if extent in names]
+    return [
+        sentence.format(", ".join(names[extent])) for extent, sentence in _WARNINGS_BY_EXTENT.items() if extent in names
+    ]
 
 
 def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> list[str]:
@@ -78,25 +83,25 @@ def displacement_warnings(buckets: BucketTable, before: Side, after: Side) -> li
 
 def format_bucket_names(names: Sequence[bytes]) -> str:
     """Format these bucket names, which may include `DEFAULTS`, for a message."""
-    return ", ".join(_bucket_label(shown_bucket(name)) for name in names)
+    return ", ".join(_bucket_label(bucket_display_name(name)) for name in names)
 
 
-def shown_bucket(name: bytes) -> str | None:
+def bucket_display_name(name: bytes) -> str | None:
     return None if name == DEFAULTS else name.decode(errors="backslashreplace")
 
 
 def bucket_argument(name: bytes) -> str:
     """Return the argument that selects this bucket, or the defaults, in `quorate bucket set`."""
-    return "--defaults" if name == DEFAULTS else operands(name)
+    return "--defaults" if name == DEFAULTS else quote_operands(name)
 
 
 def _bucket_label(bucket: str | None) -> str:
     return "buckets with the defaults" if bucket is None else f"bucket '{bucket}'"
 
 
-def _extent(
+def _loss_extent(
     views: Sequence[JointPlacements], quorum: Quorum, properties: BucketProperties, stopped: frozenset[int]
-) -> Extent | None:
+) -> LossExtent | None:
     """Return how much a bucket loses if the `stopped` members never return, or None if it loses nothing.
 
     `views` holds the replica placements of each region.

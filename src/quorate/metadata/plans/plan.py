@@ -29,14 +29,14 @@ from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, REPLICAS_MAX
 from quorate.base.members import Member
 from quorate.dynamo.ring.claim import EXTRA_MOVES_PER_CENT
 from quorate.dynamo.ring.ring import Ring
-from quorate.dynamo.ring.schemes import Quorum, Scheme, counts_of, is_copied
+from quorate.dynamo.ring.schemes import Quorum, Scheme, is_copied, replica_counts_of
 from quorate.dynamo.ring.transition import Side, StagedRing, side_of
 from quorate.dynamo.ring.validation import check_members, check_ring
 from quorate.metadata.placement.create import claim_regions
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.regions import in_region, members_by_region, owners_by_region, tokens_by_member
-from quorate.metadata.placement.stages import begin, check_steady, forced, steady_ring
-from quorate.metadata.plans.removal_advice import removal, shortage
+from quorate.metadata.placement.stages import begin_plan, check_no_plan_running, forced, steady_ring
+from quorate.metadata.plans.removal_advice import describe_shortage, removal
 
 Kind = Literal["join", "leave", "replace", "weight", "relocate", "force"]
 PLAN_ID_DIGITS = 16
@@ -85,7 +85,7 @@ class Plan(msgspec.Struct, frozen=True):
 
 def plan_join(ring: StagedRing, joiners: Sequence[Member], quorums: Sequence[Quorum]) -> Plan:
     """Plan to add `joiners`, whose numbers must be above `ring.last_number`. Raises `CallerError`."""
-    check_steady(ring)
+    check_no_plan_running(ring)
     for joiner in joiners:
         _check_newcomer(ring, joiner)
     return _build_plan(ring, "join", [*ring.members, *joiners], quorums, [])
@@ -93,8 +93,8 @@ def plan_join(ring: StagedRing, joiners: Sequence[Member], quorums: Sequence[Quo
 
 def plan_leave(ring: StagedRing, numbers: Sequence[int], quorums: Sequence[Quorum], stopped: bool = False) -> Plan:
     """Plan to remove these members. `stopped` means that they are permanently lost. Raises `CallerError`."""
-    check_steady(ring)
-    leavers = _members(ring, numbers)
+    check_no_plan_running(ring)
+    leavers = _members_by_numbers(ring, numbers)
     staying = [member for member in ring.members if member not in leavers]
     if not staying:
         if len(leavers) > 1:
@@ -114,8 +114,8 @@ def plan_replace(
 
     `stopped` means that the old members are permanently lost, with any data that only they hold. Raises `CallerError`.
     """
-    check_steady(ring)
-    places = {member.number: index for index, member in enumerate(_members(ring, numbers))}
+    check_no_plan_running(ring)
+    places = {member.number: index for index, member in enumerate(_members_by_numbers(ring, numbers))}
     for newcomer in newcomers:
         _check_newcomer(ring, newcomer)
     members: list[Member] = []
@@ -130,8 +130,8 @@ def plan_replace(
 
 def plan_weight(ring: StagedRing, numbers: Sequence[int], weight: int, quorums: Sequence[Quorum]) -> Plan:
     """Plan to give each of these members the new `weight`. Raises `CallerError`."""
-    check_steady(ring)
-    changed = _members(ring, numbers)
+    check_no_plan_running(ring)
+    changed = _members_by_numbers(ring, numbers)
     members = [replace(member, weight=weight) if member in changed else member for member in ring.members]
     return _build_plan(ring, "weight", members, quorums, [])
 
@@ -141,8 +141,8 @@ def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str
 
     Some replicas move, because a key's replicas must be on different hosts and zones.
     """
-    check_steady(ring)
-    changed = _members(ring, numbers)
+    check_no_plan_running(ring)
+    changed = _members_by_numbers(ring, numbers)
     members = [
         replace(member, host=host or member.host, zone=zone or member.zone) if member in changed else member
         for member in ring.members
@@ -156,7 +156,7 @@ def plan_relocate(ring: StagedRing, numbers: Sequence[int], host: str, zone: str
 
 def plan_rename(ring: StagedRing, region: str, name: str, quorums: Sequence[Quorum]) -> Plan:
     """Plan to rename a region, or to name one that has no name yet. No data moves. Raises `CallerError`."""
-    check_steady(ring)
+    check_no_plan_running(ring)
     known = members_by_region(ring.members)
     if region not in known and not region:
         raise CallerError(f"all nodes already have a region, which cannot be changed: {', '.join(known)}")
@@ -181,12 +181,12 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     """
     if not lost:
         raise CallerError("name the members that are lost for good")
-    steady, given_up = ring, [member.number for member in _members(ring, lost)]
+    steady, given_up = ring, [member.number for member in _members_by_numbers(ring, lost)]
     if ring.transition is not None:
         given_up += ring.transition.stopped
         read = ring.transition.before if ring.transition.reads_before else ring.transition.after
         # End the running plan without raising the version. `paxos.voting_rights` relies on a forced ring being exactly
-        # `FORCED_VERSIONS` above the ring that it replaces.
+        # `FORCED_VERSION_JUMP` above the ring that it replaces.
         owing = [*ring.transition.leaving, *ring.transition.joining]
         steady = replace(steady_ring(ring, read, owing), version=ring.version)
     survivors = [member for member in steady.members if member.number not in given_up]
@@ -195,9 +195,9 @@ def plan_force(ring: StagedRing, lost: Sequence[int], quorums: Sequence[Quorum])
     counts = sorted({quorum.n for quorum in quorums})
     after = claim_regions(side_of(steady), survivors, ring.partitions, counts[-1])
     stopped = sorted(member.number for member in steady.members if member.number in given_up)
-    joint = forced(steady, _plan_id(ring, "force", after, stopped), after, stopped)
+    joint = forced(steady, _compute_plan_id(ring, "force", after, stopped), after, stopped)
     schemes = sorted({quorum.n if quorum.pinned_to is None else quorum.scheme for quorum in quorums})
-    return joint, _warnings(JointPlacements(joint), joint, schemes, stopped)
+    return joint, _data_loss_warnings(JointPlacements(joint), joint, schemes, stopped)
 
 
 def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
@@ -205,13 +205,13 @@ def start(ring: StagedRing, plan: Plan, staged: bool = False) -> StagedRing:
 
     If no replica changes and `staged` is false, return the plan's final ring instead.
     """
-    check_steady(ring)
+    check_no_plan_running(ring)
     if ring.version != plan.version:
         raise CallerError(
             f"plan {plan.id} was made for ring version {plan.version}, but the version is now {ring.version}. Make a "
             "new plan"
         )
-    joint = begin(ring, plan.id, plan.after, plan.stopped)
+    joint = begin_plan(ring, plan.id, plan.after, plan.stopped)
     # If no partition's replicas change for any possible n, no data moves. The plan then skips its stages.
     placements = JointPlacements(joint)
     if staged or any(placements.changes(n) for n in range(1, min(REPLICAS_MAX, len(joint.members)) + 1)):
@@ -233,10 +233,10 @@ def _build_plan(
         owned = in_region(Ring(ring.cluster_id, ring.version + 1, members, after.owners, after.further), region)
         for n in counts:
             check_ring(owned, n)
-        moved, least = _moves(owners_by_region(ring).get(region, []), owned.owners, found)
+        moved, least = _find_moves(owners_by_region(ring).get(region, []), owned.owners, found)
         moves += moved
         fewest += least
-    joint = begin(ring, "", after, stopped)
+    joint = begin_plan(ring, "", after, stopped)
     placements = JointPlacements(joint)
     schemes = list(dict.fromkeys(quorum.scheme for quorum in quorums))
     copied = {
@@ -247,7 +247,7 @@ def _build_plan(
         for scheme in schemes
     }
     return Plan(
-        _plan_id(ring, kind, after, stopped),
+        _compute_plan_id(ring, kind, after, stopped),
         kind,
         ring.version,
         after,
@@ -255,12 +255,12 @@ def _build_plan(
         moves,
         fewest,
         copied,
-        _shares(placements, joint, schemes),
-        _warnings(placements, joint, schemes, stopped),
+        _compute_shares(placements, joint, schemes),
+        _data_loss_warnings(placements, joint, schemes, stopped),
     )
 
 
-def _moves(before: list[int], after: list[int], members: Sequence[Member]) -> tuple[list[Move], int]:
+def _find_moves(before: list[int], after: list[int], members: Sequence[Member]) -> tuple[list[Move], int]:
     """Return the partitions that change owner within one region, and the fewest that would have to."""
     if not before:
         return [], 0  # The region is new, so its partitions have no previous owners.
@@ -284,7 +284,7 @@ def fewest_moves(held: Mapping[int, int], members: Sequence[Member], partitions:
     return max(given, taken)
 
 
-def _members(ring: StagedRing, numbers: Sequence[int]) -> list[Member]:
+def _members_by_numbers(ring: StagedRing, numbers: Sequence[int]) -> list[Member]:
     """Return the members with these numbers. Raises `CallerError` for an unknown one."""
     assert numbers, "a plan is about somebody"
     try:
@@ -318,7 +318,7 @@ def _check_enough_members(
     ring: StagedRing, members: Sequence[Member], counts: Sequence[int], stopped: Sequence[int]
 ) -> None:
     """Raise `CallerError` if `members` would leave fewer replicas, or fewer hosts for them, than the ring has now."""
-    short = shortage(ring.members, members, counts)
+    short = describe_shortage(ring.members, members, counts)
     if not short:
         return
     numbers = {member.number: True for member in members}
@@ -336,12 +336,12 @@ def _check_enough_members(
     )
 
 
-def _plan_id(ring: StagedRing, kind: Kind, after: Side, stopped: Sequence[int]) -> str:
+def _compute_plan_id(ring: StagedRing, kind: Kind, after: Side, stopped: Sequence[int]) -> str:
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, kind, after, list(stopped)])
     return hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
 
 
-def _shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme]) -> list[Share]:
+def _compute_shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme]) -> list[Share]:
     """Return how many partitions each member owns and stores, before and after the plan. Joining members come last."""
     transition = joint.transition
     assert transition is not None
@@ -358,7 +358,7 @@ def _shares(placements: JointPlacements, joint: StagedRing, schemes: Sequence[Sc
     ]
 
 
-def _warnings(
+def _data_loss_warnings(
     placements: JointPlacements, joint: StagedRing, schemes: Sequence[Scheme], stopped: Sequence[int]
 ) -> list[str]:
     """Return warnings about the partitions whose replicas are all among the `stopped` members, and so lose their
@@ -373,6 +373,6 @@ def _warnings(
         )
         if orphaned:
             names = ", ".join(joint.member(number).name for number in stopped)
-            n = counts_of(scheme)[0]
+            n = replica_counts_of(scheme)[0]
             found.append(f"in buckets with n={n}, all data of {orphaned} partitions is lost with {names}")
     return found

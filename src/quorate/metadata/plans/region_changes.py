@@ -13,14 +13,14 @@ from quorate.dynamo.ring.transition import Side
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.regions import (
     RegionalLists,
-    bits_of,
+    format_region,
+    member_counts_by_region,
     members_by_region,
+    region_bits_of,
     regions_of,
-    shown_region,
-    sizes_of,
     with_first_region,
 )
-from quorate.metadata.plans.losses import bucket_argument, format_bucket_names, shown_bucket
+from quorate.metadata.plans.losses import bucket_argument, bucket_display_name, format_bucket_names
 
 BUCKETS_NAMED_MAX = 3
 
@@ -32,7 +32,7 @@ def members_in(members: Sequence[Member], region: str) -> list[Member]:
     """Return the members of `region`. Raises `CallerError` if there are none."""
     regions = members_by_region(members)
     if region not in regions:
-        known = ", ".join(map(shown_region, regions))
+        known = ", ".join(map(format_region, regions))
         raise CallerError(f"no member is in region '{region}'. Regions: {known}")
     return regions[region]
 
@@ -50,7 +50,7 @@ def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -
     the n of those buckets. It is then replaced by the next region with enough nodes, or else by the largest.
     """
     counts = [found.n for found in metadata.buckets.all_properties().values() if found.serialised]
-    had, sizes = sizes_of(before), sizes_of(after)
+    had, sizes = member_counts_by_region(before), member_counts_by_region(after)
     first = next(iter(had))
     if not counts or sizes.get(first, 0) >= had[first]:
         return after
@@ -58,7 +58,9 @@ def with_deciding_region(metadata: ClusterMetadata, before: Side, after: Side) -
     return with_first_region(after, max(sizes, key=lambda region: min(n, sizes[region])))
 
 
-def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stopped: bool = False) -> None:
+def check_buckets_keep_a_region(
+    present: ClusterMetadata, after: Side, table: BucketTable, stopped: bool = False
+) -> None:
     """Raise `CallerError` if the change removes every region that stores some bucket. The error says what to do first.
 
     With `stopped`, those regions are permanently lost, and have no data left to move. The change is then allowed if a
@@ -69,12 +71,12 @@ def check_kept(present: ClusterMetadata, after: Side, table: BucketTable, stoppe
         return
     name, properties, regions = lost[0]
     staying = members_by_region(after.members)
-    text = f"only {' and '.join(map(shown_region, regions))} stores {_format_names(lost)}"
+    text = f"only {' and '.join(map(format_region, regions))} stores {_format_names(lost)}"
     target, room = max(staying.items(), key=lambda found: len(found[1]))
     n = properties.n
     if len(room) < n:
         raise CallerError(
-            f"{text}: n={n} needs {n} nodes in a region, and {shown_region(target)} has {len(room)}. Add nodes"
+            f"{text}: n={n} needs {n} nodes in a region, and {format_region(target)} has {len(room)}. Add nodes"
             " there first"
         )
     if stopped:
@@ -107,10 +109,10 @@ def check_no_bucket_names_region(region: str, table: BucketTable) -> None:
             )
 
 
-def buckets_elsewhere(ring: Ring, table: BucketTable, region: str) -> list[str]:
+def buckets_not_in_region(ring: Ring, table: BucketTable, region: str) -> list[str]:
     """Return the names of the buckets that `region` does not store."""
     return [
-        shown_bucket(name) or "the defaults"
+        bucket_display_name(name) or "the defaults"
         for name, _, regions in _regions_by_bucket(ring, table)
         if region not in regions
     ]
@@ -121,11 +123,11 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
     ring = present.ring
     before, then = members_by_region(ring.members), members_by_region(after.members)
     n = table.properties(DEFAULTS).n
-    serving = shown_region(RegionalLists(ring, [*before]).storing_regions(n)[0])
+    serving = format_region(RegionalLists(ring, [*before]).storing_regions(n)[0])
     keeping = RegionalLists(after, [*then]).storing_regions(n)
     found = []
     for region, members in then.items():
-        name = shown_region(region)
+        name = format_region(region)
         if region in before:
             continue
         if region in keeping:
@@ -135,11 +137,11 @@ def consequences(present: ClusterMetadata, after: Side, table: BucketTable) -> l
         else:
             found.append(
                 f"{name} stores no data yet: n={n} needs {n} nodes in a region, and it has {len(members)}. "
-                f"{shown_region(keeping[0])} serves the clients in {name}"
+                f"{format_region(keeping[0])} serves the clients in {name}"
             )
-    gone = " and ".join(shown_region(region) for region in before if region not in then)
+    gone = " and ".join(format_region(region) for region in before if region not in then)
     if gone:
-        staying = " and ".join(map(shown_region, then))
+        staying = " and ".join(map(format_region, then))
         lost = _buckets_without_region(present, after, table)
         if lost:
             found.append(f"Only {gone} had the data of {_format_names(lost)}. It is lost")
@@ -158,6 +160,6 @@ def _regions_by_bucket(ring: Ring, table: BucketTable, with_copies: bool = False
     regions = regions_of(ring)
     lists = RegionalLists(ring, regions)
     for name, properties in table.all_properties().items():
-        n, bits = properties.n, bits_of(properties, regions)
+        n, bits = properties.n, region_bits_of(properties, regions)
         copied = with_copies and properties.serialised and not properties.regions
         yield name, properties, [*lists.storing_regions(n, bits), *(lists.copy_regions(n, bits) if copied else [])]

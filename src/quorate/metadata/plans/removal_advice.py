@@ -12,8 +12,8 @@ from __future__ import annotations
 from collections.abc import Collection, Sequence
 
 from quorate.base.members import Member
-from quorate.base.plain_text import shell_word
-from quorate.metadata.placement.regions import members_by_region, shown_region
+from quorate.base.plain_text import quote_shell_word
+from quorate.metadata.placement.regions import format_region, members_by_region
 from quorate.metadata.workers import by_host
 
 
@@ -26,18 +26,18 @@ def removal(members: Sequence[Member], lost: Collection[int], counts: Sequence[i
     regions = members_by_region(members)
     gone = [region for region, found in regions.items() if all(member.number in lost for member in found)]
     if may_plan and len(regions) > len(gone) == 1 and len(regions[gone[0]]) == len(lost):
-        return f"`quorate leave --region {shell_word(gone[0])} --stopped`"
-    names = common_names(members, lost)
-    force = f"`quorate force {' '.join(f'--lost {shell_word(name)}' for name in names)}`"
+        return f"`quorate leave --region {quote_shell_word(gone[0])} --stopped`"
+    names = names_for_command(members, lost)
+    force = f"`quorate force {' '.join(f'--lost {quote_shell_word(name)}' for name in names)}`"
     if len(names) != 1 or not may_plan:
         return force
-    replace = f"`quorate replace {shell_word(names[0])} --by NEW --stopped`"
-    if shortage(members, [member for member in members if member.number not in lost], counts):
+    replace = f"`quorate replace {quote_shell_word(names[0])} --by NEW --stopped`"
+    if describe_shortage(members, [member for member in members if member.number not in lost], counts):
         return f"{replace}, or {force} if you have no new node"
-    return f"{replace} or `quorate leave {shell_word(names[0])} --stopped`"
+    return f"{replace} or `quorate leave {quote_shell_word(names[0])} --stopped`"
 
 
-def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
+def names_for_command(members: Sequence[Member], lost: Collection[int]) -> list[str]:
     """Return the names by which a command should refer to the `lost` members.
 
     If all workers of a host are lost, the host's name stands for them.
@@ -49,7 +49,7 @@ def common_names(members: Sequence[Member], lost: Collection[int]) -> list[str]:
     return names
 
 
-def shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
+def describe_shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
     """Return an error text if going from `before` to `after` leaves too few members or hosts, or else "".
 
     Too few means fewer than before, and fewer than some n in `counts`. Each region is checked separately. A region that
@@ -59,13 +59,13 @@ def shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence
     several = len({**regions, **left}) > 1
     for region, members in regions.items():
         if region in left or not left:
-            short = _shortage(members, left.get(region, []), counts)
+            short = _describe_region_shortage(members, left.get(region, []), counts)
             if short:
-                return f"{short} in {shown_region(region)}" if several else short
+                return f"{short} in {format_region(region)}" if several else short
     return ""
 
 
-def _shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
+def _describe_region_shortage(before: Sequence[Member], after: Sequence[Member], counts: Sequence[int]) -> str:
     hosts_before, hosts_after = (len({member.host for member in members}) for members in (before, after))
     for n in counts:
         for what, had, left in (("nodes", len(before), len(after)), ("hosts", hosts_before, hosts_after)):

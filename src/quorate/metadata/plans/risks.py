@@ -12,18 +12,18 @@ import msgspec
 from msgspec.structs import replace
 
 from quorate.base.limits import PARTITIONS_PER_MEMBER_MIN
-from quorate.base.plain_text import shell_word
+from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, copies_for, majority
 from quorate.dynamo.ring.schemes import Quorum, Scheme
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.placement.regions import largest_region_size, members_by_region, shown_region
-from quorate.metadata.plans.losses import bucket_argument, shown_bucket
-from quorate.metadata.plans.succession import hosts_of
+from quorate.metadata.placement.regions import format_region, largest_region_size, members_by_region
+from quorate.metadata.plans.losses import bucket_argument, bucket_display_name
+from quorate.metadata.plans.succession import count_hosts
 
 RISKS_MAX = 16
 """The most buckets that one report names."""
-ADD_HOST = "Add a host: `quorate start --join HOST:PEERPORT` there, then `quorate join NODE`."
+ADD_HOST_REMEDY = "Add a host: `quorate start --join HOST:PEERPORT` there, then `quorate join NODE`."
 
 
 class Risk(msgspec.Struct, frozen=True):
@@ -54,29 +54,29 @@ def permanently_refused(metadata: ClusterMetadata) -> list[Risk]:
         if needed > left and (name == DEFAULTS or values or settings.n is not None):
             text = f"r={quorum.r} and w={quorum.w} need {needed} nodes, and the cluster has {left}"
             command = f"quorate bucket set {bucket_argument(name)} {' '.join(['n=default', *values])}"
-            found.append(Risk(shown_bucket(name), text, f"Run `{command}`, or add a node.", refused=True))
+            found.append(Risk(bucket_display_name(name), text, f"Run `{command}`, or add a node.", refused=True))
     return found
 
 
-def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
+def find_risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
     """Return the buckets that refuse requests, or would lose acknowledged writes if a single host were lost."""
     ring = metadata.ring
     host_of = {member.number: member.host for member in ring.members}
     region_of = {member.number: member.region for member in ring.members}
     regions = members_by_region(ring.members)
     seen = [placements] if len(regions) == 1 else [JointPlacements(ring, region) for region in regions]
-    copies = copies_for(hosts_of(metadata.ring.members))
+    copies = copies_for(count_hosts(metadata.ring.members))
     crowds: dict[Scheme, tuple[int, str]] = {}
     found = permanently_refused(metadata)
     refused = {risk.bucket: True for risk in found}
     quorums = metadata.quorums()
     for name, quorum in quorums.items():
-        if (name != DEFAULTS and quorum == quorums[DEFAULTS]) or shown_bucket(name) in refused:
+        if (name != DEFAULTS and quorum == quorums[DEFAULTS]) or bucket_display_name(name) in refused:
             continue
         scheme = quorum.scheme
         if scheme not in crowds:
             crowds[scheme] = max(
-                (_most_on_one_host(found, scheme, host_of), region)
+                (_most_replicas_on_one_host(found, scheme, host_of), region)
                 for found, region in zip(seen, regions, strict=True)
                 # Skip a region that does not store these buckets: its clients use another region's replicas.
                 if region_of[found.of(0, scheme).read_replicas[0]] == region
@@ -85,10 +85,14 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
         now = quorum.before if placements.reads_before else quorum.after
         if crowd >= now.w:
             hosts = len({member.host for member in regions[region]})
-            risk = _risk(name, now, quorum.former is not None, crowd, hosts, copies)
-            if len(regions) > 1 and risk.remedy == ADD_HOST:
-                remedy = ADD_HOST.replace("--join", f"--region {shell_word(region)} --join") if region else ADD_HOST
-                risk = replace(risk, text=f"{risk.text} in {shown_region(region)}", remedy=remedy)
+            risk = _describe_risk(name, now, quorum.former is not None, crowd, hosts, copies)
+            if len(regions) > 1 and risk.remedy == ADD_HOST_REMEDY:
+                remedy = (
+                    ADD_HOST_REMEDY.replace("--join", f"--region {quote_shell_word(region)} --join")
+                    if region
+                    else ADD_HOST_REMEDY
+                )
+                risk = replace(risk, text=f"{risk.text} in {format_region(region)}", remedy=remedy)
             found.append(risk)
     if len(found) > RISKS_MAX:
         more = Risk(None, f"{len(found) - RISKS_MAX} more buckets are at risk", "See `quorate bucket list`.")
@@ -96,18 +100,18 @@ def risks(metadata: ClusterMetadata, placements: JointPlacements) -> list[Risk]:
     return found
 
 
-def _most_on_one_host(placements: JointPlacements, scheme: Scheme, host_of: dict[int, str]) -> int:
+def _most_replicas_on_one_host(placements: JointPlacements, scheme: Scheme, host_of: dict[int, str]) -> int:
     """Return the largest number of one partition's read replicas that share a host."""
     placed = {placements.of(partition, scheme).read_replicas: True for partition in range(placements.ring.partitions)}
     return max(max(Counter(host_of[number] for number in replicas).values()) for replicas in placed)
 
 
-def _risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, copies: int) -> Risk:
+def _describe_risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, copies: int) -> Risk:
     """Describe the risk to a bucket that has `crowd` replicas of some partition on one host.
 
     `changes` is true while its quorum is being changed. `copies` is the default n for a cluster of this size.
     """
-    bucket, which = shown_bucket(name), bucket_argument(name)
+    bucket, which = bucket_display_name(name), bucket_argument(name)
     n, w = quorum.n, quorum.w
     if changes:
         text = "copies are still being made"
@@ -115,11 +119,11 @@ def _risk(name: bytes, quorum: Quorum, changes: bool, crowd: int, hosts: int, co
     if n == 1 and copies > 1:
         return Risk(bucket, "n=1 keeps a single copy", f"Run `quorate bucket set {which} n=default`.")
     if hosts == 1:
-        return Risk(bucket, "a single copy" if n == 1 else "all copies are on one host", ADD_HOST)
+        return Risk(bucket, "a single copy" if n == 1 else "all copies are on one host", ADD_HOST_REMEDY)
     if w == 1:
         text = "with w=1, an acknowledged write is briefly on only one host"
         return Risk(bucket, text, f"Run `quorate bucket set {which} w={majority(n)}`.")
-    return Risk(bucket, f"{crowd} of {n} copies share a host, and w={w}", ADD_HOST)
+    return Risk(bucket, f"{crowd} of {n} copies share a host, and w={w}", ADD_HOST_REMEDY)
 
 
 def balance_warnings(partitions: int, members: int) -> list[str]:

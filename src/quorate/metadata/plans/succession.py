@@ -25,8 +25,8 @@ from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import side_of
 from quorate.metadata.contents import ClusterMetadata, quorums
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.placement.regions import check_regions, members_by_region
-from quorate.metadata.placement.stages import abort, begin, next_stage, steady_ring, with_connect_stage
+from quorate.metadata.placement.regions import check_region_count, members_by_region
+from quorate.metadata.placement.stages import abort, begin_plan, next_stage, steady_ring, with_connect_stage
 from quorate.metadata.plans.plan import PLAN_ID_DIGITS, Plan, plan_force, start
 from quorate.metadata.plans.region_changes import is_renaming, with_deciding_region
 from quorate.metadata.workers import by_host
@@ -39,20 +39,20 @@ MemberPlanner = Callable[[Sequence[Quorum]], Plan]
 """A function that plans an operator's change of members, given the quorums that the buckets will have afterwards."""
 
 
-def hosts_of(members: Sequence[Member]) -> int:
+def count_hosts(members: Sequence[Member]) -> int:
     """Count the hosts in the region that has the most. This determines the default n. Workers of a host count as
     one."""
     return max(len(by_host(found, lambda one: (one.name, one.host))) for found in members_by_region(members).values())
 
 
-def plan_with_copies(present: ClusterMetadata, wished: MemberPlanner) -> tuple[Plan, BucketTable]:
+def plan_with_bucket_table(present: ClusterMetadata, wished: MemberPlanner) -> tuple[Plan, BucketTable]:
     """Return the plan that the function `wished` builds, and the bucket properties that apply after it. Raises
     `CallerError`.
 
     If the plan adds enough hosts to raise the default n, it is built again with the higher n.
     """
     plan, table = wished(quorums(present)), present.buckets
-    copies = copies_for(hosts_of(plan.after.members))
+    copies = copies_for(count_hosts(plan.after.members))
     if copies <= table.copies:
         return plan, table
     table = replace(table, copies=copies)
@@ -66,7 +66,7 @@ def with_changes(present: ClusterMetadata, bucket: bytes, changes: Mapping[str, 
     """
     table = present.buckets
     if bucket == DEFAULTS and changes.get("n") == USE_DEFAULT:
-        table = replace(table, copies=copies_for(hosts_of(present.ring.members)))
+        table = replace(table, copies=copies_for(count_hosts(present.ring.members)))
     return table.changed(bucket, changes)
 
 
@@ -80,9 +80,9 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
     plan = replace(plan, after=with_deciding_region(wanted, side_of(present.ring), plan.after))
     # Build the plan's first ring, to see whether any quorum changes. Even with the same n, r and w, a quorum that spans
     # regions changes when a region is added or removed.
-    begun = replace(wanted, ring=begin(present.ring, plan.id, plan.after, plan.stopped))
+    begun = replace(wanted, ring=begin_plan(present.ring, plan.id, plan.after, plan.stopped))
     # During the plan, both the old and the new regions exist, so the limit applies to them together.
-    check_regions(begun.ring.members)
+    check_region_count(begun.ring.members)
     ring = with_connect_stage(
         start(present.ring, plan, staged=_changes_any_quorum(begun) or _changes_first_region(begun))
     )
@@ -94,7 +94,7 @@ def started(present: ClusterMetadata, plan: Plan, buckets: BucketTable) -> Clust
 def _changes_first_region(begun: ClusterMetadata) -> bool:
     """True if the plan changes which region grants some bucket's leases (`node.available.leases.first_region`)."""
     placements = JointPlacements(begun.ring)
-    return any(placements.changes_first(one.scheme) for one in quorums(begun))
+    return any(placements.changes_first_region(one.scheme) for one in quorums(begun))
 
 
 def _mark_first_region_bootstrap(begun: ClusterMetadata) -> ClusterMetadata:
@@ -120,7 +120,7 @@ def with_buckets(present: ClusterMetadata, buckets: BucketTable) -> ClusterMetad
     Raises `CallerError` if a plan is needed while another is in progress.
     """
     wanted = replace(present.next_version(), buckets=buckets)
-    return _begin_bucket_plan(present, buckets, present.buckets) if _differ(present, wanted) else wanted
+    return _begin_bucket_plan(present, buckets, present.buckets) if _have_different_quorums(present, wanted) else wanted
 
 
 def begin_conversion(present: ClusterMetadata, buckets: BucketTable, bucket: bytes) -> ClusterMetadata:
@@ -128,12 +128,15 @@ def begin_conversion(present: ClusterMetadata, buckets: BucketTable, bucket: byt
     return _begin_bucket_plan(present, buckets, replace(present.buckets, converts=bucket))
 
 
-def switch_begun(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
+def begin_conflicts_switch(present: ClusterMetadata, bucket: bytes) -> ClusterMetadata:
     return replace(present.next_version(), used_switching={bucket: present.ring.version + 1, **present.switching})
 
 
-def switch_ended(present: ClusterMetadata, bucket: bytes, since: int, buckets: BucketTable | None) -> ClusterMetadata:
-    """Return the next metadata, which ends the change of `conflicts` that `switch_begun` started at version `since`.
+def end_conflicts_switch(
+    present: ClusterMetadata, bucket: bytes, since: int, buckets: BucketTable | None
+) -> ClusterMetadata:
+    """Return the next metadata, which ends the change of `conflicts` that `begin_conflicts_switch` started at version
+    `since`.
 
     `buckets` holds the new bucket properties, or is None to cancel the change. Raises `CallerError` if the change has
     ended already.
@@ -183,7 +186,7 @@ def _begin_bucket_plan(present: ClusterMetadata, buckets: BucketTable, former: B
         )
     planned = msgspec.msgpack.encode([ring.cluster_id, ring.version, buckets])
     plan = hashlib.sha256(planned).hexdigest()[:PLAN_ID_DIGITS]
-    begun = begin(ring, plan, side_of(ring), [])
+    begun = begin_plan(ring, plan, side_of(ring), [])
     return _mark_first_region_bootstrap(replace(present, ring=begun, buckets=buckets, former=former))
 
 
@@ -202,7 +205,7 @@ def abort_plan(present: ClusterMetadata) -> ClusterMetadata:
     return replace(present, ring=abort(present.ring), buckets=present.read_table(), former=None)
 
 
-def forced(present: ClusterMetadata, lost: Sequence[int]) -> tuple[ClusterMetadata, list[str]]:
+def metadata_after_force(present: ClusterMetadata, lost: Sequence[int]) -> tuple[ClusterMetadata, list[str]]:
     """Return the metadata after `quorate force`, and warnings about lost data. Raises `CallerError`.
 
     A running plan ends with the replicas and bucket properties that reads use now.
@@ -227,18 +230,18 @@ def check_succession(before: ClusterMetadata, after: ClusterMetadata) -> None:
         kept |= {name: one for name, one in after.buckets.buckets.items() if name in freed}
         before = replace(before, buckets=replace(before.buckets, buckets=kept))
     if now is None:
-        changes = _differ(replace(after, buckets=before.read_table(), former=None), after)
+        changes = _have_different_quorums(replace(after, buckets=before.read_table(), former=None), after)
     elif was is None:
-        changes = _differ(before, replace(before, buckets=after.former or after.buckets))
+        changes = _have_different_quorums(before, replace(before, buckets=after.former or after.buckets))
     else:
-        changes = _differ(before, replace(after, ring=before.ring))
+        changes = _have_different_quorums(before, replace(after, ring=before.ring))
     if changes:
         raise CallerError(
             "n, r and w could not be changed, because another plan has started or ended in the meantime; try again"
         )
 
 
-def _differ(one: ClusterMetadata, other: ClusterMetadata) -> bool:
+def _have_different_quorums(one: ClusterMetadata, other: ClusterMetadata) -> bool:
     """True if any bucket's quorum differs between the two metadata, which must have the same ring."""
     mine, theirs = one.quorums(), other.quorums()
     return any(mine.get(name, mine[DEFAULTS]) != theirs.get(name, theirs[DEFAULTS]) for name in {**mine, **theirs})

@@ -25,7 +25,7 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.interface.store import Admin
-from quorate.metadata.contents import ClusterMetadata, of_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.net.waits import Wait, pause, run
 from quorate.node.admin.buckets.bucket_changes import BucketChanges
@@ -37,8 +37,8 @@ log = logging.getLogger(__name__)
 
 FORKS_MAX: Final = 4
 """The most forked rings that may wait to be merged."""
-RETRY_MS: Final = 2_000.0
-TRIES_MAX: Final = 100
+MERGE_RETRY_MS: Final = 2_000.0
+MERGE_ATTEMPTS_MAX: Final = 100
 USERS_SHOWN_MAX: Final = 16
 
 
@@ -48,31 +48,31 @@ class RingForks(Component):
     def __init__(self, node: NodeContext, decisions: RingDecisions, buckets: BucketChanges) -> None:
         super().__init__(node)
         self._decisions = decisions
-        self._buckets = buckets
-        self._waiting: list[RingValue] = []
+        self._bucket_changes = buckets
+        self._queued_forks: list[RingValue] = []
 
     def queue_merge(self, other: RingValue) -> None:
         """Queue the forked ring `other` to be merged into this node's ring. Raises `PeerError` if it is invalid."""
         present = self._rings.chain.confirmed
-        of_value(other)
+        decode_ring_value(other)
         if other.voters != present.voters:
             log.error("Conflicting forced rings at version %d. Run `quorate force` again", other.version)
             return
-        if len(self._waiting) >= FORKS_MAX or other in self._waiting:
+        if len(self._queued_forks) >= FORKS_MAX or other in self._queued_forks:
             return
-        self._waiting.append(other)
-        if len(self._waiting) == 1:
+        self._queued_forks.append(other)
+        if len(self._queued_forks) == 1:
             run(self._merge_queued())
 
     async def _merge_queued(self) -> None:
-        while self._waiting:
-            other = self._waiting[0]
+        while self._queued_forks:
+            other = self._queued_forks[0]
             log.warning("two different rings were decided as version %d; their changes are merged", other.version)
-            for _ in range(TRIES_MAX):
+            for _ in range(MERGE_ATTEMPTS_MAX):
                 if self._view.serves and await self._merge_fork(other):
                     break
-                await pause(self._ports, RETRY_MS)
-            del self._waiting[0]
+                await pause(self._ports, MERGE_RETRY_MS)
+            del self._queued_forks[0]
 
     async def _merge_fork(self, other: RingValue) -> bool:
         """Apply the changes of `other` to this node's ring. Returns False if that must be retried."""
@@ -88,9 +88,9 @@ class RingForks(Component):
             failure = await self._decisions.decided(newer)
             if failure is not None and rings.chain.confirmed.position <= other.position:
                 return False
-        theirs = of_value(other)
+        theirs = decode_ring_value(other)
         for bucket, changes in lost_settings(view.metadata.buckets, theirs.buckets).items():
-            reply = await Wait[Admin | Failure](partial(self._buckets.set, bucket, changes))
+            reply = await Wait[Admin | Failure](partial(self._bucket_changes.set, bucket, changes))
             if isinstance(reply, Failure) and reply.kind != "caller":
                 return False
             if isinstance(reply, Failure):

@@ -23,7 +23,7 @@ from quorate.node.common.ring.decisions import RingDecisions
 
 ASK_TIMEOUT_MS: Final = 1_000
 
-Supported = dict[str, int | None]
+LevelsByMember = dict[str, int | None]
 """The highest feature level that each member supports, by name. None if the member did not answer."""
 
 
@@ -36,7 +36,7 @@ class LevelChanges(Component):
 
     def show(self, reply: Reply) -> None:
         """Reply with the cluster's feature level, and the highest level that each member supports."""
-        run(self._supported_levels(self._view.ring.members), lambda supported: reply(self._document(supported)))
+        run(self._supported_levels(self._view.ring.members), lambda supported: reply(self._levels_document(supported)))
 
     def raise_level(self, reply: Reply) -> None:
         """Raise the feature level to the highest that all members support."""
@@ -49,7 +49,7 @@ class LevelChanges(Component):
         asked = view.ring.members
         supported = await self._supported_levels(asked)
         if view.metadata.level == FEATURE_LEVEL_MAX:
-            return self._document(supported)
+            return self._levels_document(supported)
         if missing := [name for name, level in supported.items() if level is None]:
             text = f"every member must confirm its version, and {', '.join(missing)} did not answer. Start or remove it"
             return Failure("unavailable", text)
@@ -65,16 +65,16 @@ class LevelChanges(Component):
                 )
             return present.next_version().at_level(max(level, present.level))
 
-        return await self._decisions.apply(raised) or self._document(supported)
+        return await self._decisions.apply(raised) or self._levels_document(supported)
 
-    async def _supported_levels(self, members: list[Member]) -> Supported:
+    async def _supported_levels(self, members: list[Member]) -> LevelsByMember:
         others = [member.number for member in members if member.number != self._ports.number]
         reports = await status_reports(self._peers, others, ASK_TIMEOUT_MS)
         levels = {number: level_supported(report) for number, report in reports.items()}
         levels[self._ports.number] = FEATURE_LEVEL_MAX
         return {member.name: levels.get(member.number) for member in members}
 
-    def _document(self, supported: Supported) -> Admin:
+    def _levels_document(self, supported: LevelsByMember) -> Admin:
         return Admin({"feature_level": self._view.metadata.level, "supported": supported})
 
 

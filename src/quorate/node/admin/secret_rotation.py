@@ -29,7 +29,7 @@ from quorate.net.waits import run
 from quorate.node.common.component import Component, Reply
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.node.common.ring.obstacles import no_majority
+from quorate.node.common.ring.obstacles import wait_for_majority
 
 ASK_TIMEOUT_MS: Final = 500.0
 
@@ -41,7 +41,7 @@ class SecretRotation(Component):
         """`has_guests()` returns whether a removed node may still have data to hand over."""
         super().__init__(node)
         self._decisions = decisions
-        self._has_guests = has_guests
+        self._has_former_members = has_guests
 
     def run_step(self, step: RotationStep, reply: Reply) -> None:
         """Carry out one step of a rotation, and reply with the rotation's status."""
@@ -56,11 +56,11 @@ class SecretRotation(Component):
             pair = ClusterSecret(token(KEY_BYTES).hex(), token(KEY_BYTES).hex())
             failure = await self._decide_secrets(present, [*present, pair])
         elif step in ("finish", "finish now") and len(present) > 1:
-            document = (await self._document()).document
+            document = (await self._rotation_status()).document
             if step == "finish" and (document["missing"] or document["owes"]):
-                return Failure("caller", f"the old secret is still needed by {_needed_by(document)}")
+                return Failure("caller", f"the old secret is still needed by {_describe_old_secret_users(document)}")
             failure = await self._decide_secrets(present, present[-1:])
-        return failure or await self._document()
+        return failure or await self._rotation_status()
 
     async def _decide_secrets(self, before: list[ClusterSecret], after: list[ClusterSecret]) -> Failure | None:
         """Have the members replace the secrets `before` with `after`. Fails if the secrets have changed since."""
@@ -70,19 +70,19 @@ class SecretRotation(Component):
                 raise CallerError("the secret is being changed through another node. Run the command again")
             return replace(present.next_version(), secrets=after)
 
-        return await no_majority(self._node) or await self._decisions.decided(change)
+        return await wait_for_majority(self._node) or await self._decisions.decided(change)
 
-    async def _document(self) -> Admin:
+    async def _rotation_status(self) -> Admin:
         ring, position = self._view.ring, self._rings.chain.confirmed.position
         document: dict[str, Any] = {"ring_version": ring.version, "rotating": len(self._view.metadata.secrets) > 1}
         if document["rotating"]:
             others = [number for number in self._view.other_numbers if number not in ring.stopped]
             found = await answers(self._peers, others, StandingAsk, ASK_TIMEOUT_MS)
             missing = [number for number in others if number not in found or found[number].confirmed < position]
-            document |= {"missing": self._peers.names(missing), "owes": self._has_guests()}
+            document |= {"missing": self._peers.names(missing), "owes": self._has_former_members()}
         return Admin(document)
 
 
-def _needed_by(document: dict[str, Any]) -> str:
+def _describe_old_secret_users(document: dict[str, Any]) -> str:
     removed = ["a removed node that may have writes to hand over"] if document["owes"] else []
     return ", ".join([*document["missing"], *removed])

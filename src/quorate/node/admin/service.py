@@ -7,7 +7,7 @@ from functools import partial
 from typing import Final
 
 from quorate.base.members import Member
-from quorate.dynamo.gossip.answers import serve
+from quorate.dynamo.gossip.answers import serve_questions
 from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.metadata.messages import ReachableAsk
 from quorate.node.admin.buckets.bucket_changes import BucketChanges
@@ -17,7 +17,7 @@ from quorate.node.admin.level_changes import LevelChanges
 from quorate.node.admin.plans.candidates import Candidates
 from quorate.node.admin.plans.departure import Departure
 from quorate.node.admin.plans.driver import PlanDriver
-from quorate.node.admin.plans.progress import Progress
+from quorate.node.admin.plans.progress import ProgressReports
 from quorate.node.admin.plans.reachable_members import probe_members
 from quorate.node.admin.plans.reconfiguration import Reconfiguration
 from quorate.node.admin.secret_rotation import SecretRotation
@@ -52,7 +52,7 @@ class RingService(Component):
     ) -> None:
         """`on_member_connected(number)` is called when a peer that is already connected becomes a member."""
         super().__init__(node)
-        self._own, self._on_member_connected = own, on_member_connected
+        self._own_member, self._on_member_connected = own, on_member_connected
         self.on_ring: list[Callable[[], None]] = []
         """Called in order after each switch to a newer ring, once this class's own components have handled it."""
         self._recently_removed: dict[int, float] = {}
@@ -64,7 +64,7 @@ class RingService(Component):
         self._secrets = node.view.metadata.secrets
         """The cluster secrets in the previous ring, to detect when a rotation drops the old one."""
         self.decisions = decisions = RingDecisions(node)
-        self._recovery = VoterRecovery(node)
+        self._voter_recovery = VoterRecovery(node)
         lacks_writes = partial(_lacks_writes, node)
         gossip = GossipRounds(node.ports, node.rings, own, software, lacks_writes, node.peers.clocks.on_time)
         self.gossip = gossip
@@ -72,29 +72,29 @@ class RingService(Component):
         self.conversion = Conversion(node, self.plan_bootstrap)
         self.plan_driver = driver = PlanDriver(node, decisions, gossip, self.plan_bootstrap)
         self.candidates = Candidates(node)
-        self._survey = TraceSurvey(node, gossip.facts_of)
-        self._emptied = EmptiedCheck(node)
-        self.progress = Progress(node, self.candidates, gossip, self.plan_bootstrap, driver)
-        self.reconfiguration = Reconfiguration(node, decisions, self.candidates, self.progress, self._survey)
-        self.buckets = BucketChanges(node, decisions, scanner, self._survey)
+        self._trace_survey = TraceSurvey(node, gossip.facts_of)
+        self._emptied_check = EmptiedCheck(node)
+        self.progress = ProgressReports(node, self.candidates, gossip, self.plan_bootstrap, driver)
+        self.reconfiguration = Reconfiguration(node, decisions, self.candidates, self.progress, self._trace_survey)
+        self.buckets = BucketChanges(node, decisions, scanner, self._trace_survey)
         self.secrets = SecretRotation(node, decisions, self.has_former_members)
         self.users = UserChanges(node, decisions)
-        self.bucket_epochs = BucketEpochChanges(node, decisions, self._survey)
+        self.bucket_epochs = BucketEpochChanges(node, decisions, self._trace_survey)
         self.levels = LevelChanges(node, decisions)
         node.rings.on_fork = RingForks(node, decisions, self.buckets).queue_merge
         self.departure = Departure(node, on_departed)
-        node.rings.on_adopted, node.rings.on_connection = self._on_ring, self._emptied.on_connected
-        register_paxos(node.peers.dispatch, node.rings, decisions, self._recovery)
-        serve(node.peers, ReachableAsk, partial(probe_members, node.peers))
+        node.rings.on_adopted, node.rings.on_connection = self._on_ring, self._emptied_check.on_connected
+        register_paxos(node.peers.dispatch, node.rings, decisions, self._voter_recovery)
+        serve_questions(node.peers, ReachableAsk, partial(probe_members, node.peers))
         node.peers.dispatch.register(gossip.handlers())
         node.ports.tasks.add("address-change", partial(self.reconfiguration.announce_address, own), 0)
 
     def start(self) -> None:
-        self._emptied.recheck()
+        self._emptied_check.recheck()
         self._rings.start()
         self._set_members()
-        self._recovery.start()
-        self._rings.on_forgotten.append(self._recovery.start)
+        self._voter_recovery.start()
+        self._rings.on_votes_lost.append(self._voter_recovery.start)
         self.plan_bootstrap.start()
         self.conversion.on_ring()
         self.buckets.on_ring()
@@ -102,13 +102,13 @@ class RingService(Component):
 
     def on_connected(self, member: int) -> None:
         """Resume the work that was waiting for a member to connect."""
-        self._recovery.on_connected(member)
+        self._voter_recovery.on_connected(member)
         self.plan_driver.on_connected()
-        self._emptied.recheck()
+        self._emptied_check.recheck()
 
-    def out_of_touch(self) -> str:
+    def out_of_touch_advice(self) -> str:
         """Return advice for the operator if this node has a new address and reaches no other member, or else ""."""
-        own = self._own
+        own = self._own_member
         others = self._view.other_numbers
         if not others or any(self._ports.transport.connected(number) for number in others):
             return ""
@@ -141,17 +141,17 @@ class RingService(Component):
                 self._recently_removed[number] = now_ms + LINGER_MAX_MS
                 # Send the removed member this ring explicitly: the usual broadcast reaches only current members.
                 self._rings.send_ring(number)
-        self._storage.trees.buckets_changed()
+        self._storage.trees.on_buckets_changed()
         self._storage.registers.traced.on_ring()
         self._storage.withheld.on_ring()
-        self._follow_members()
+        self._update_transport_members()
         for number in view.other_numbers:
             if number not in before:
                 self._peers.disconnected[number] = now_ms
                 if self._ports.transport.connected(number):
                     self._on_member_connected(number)
-        self._recovery.start()
-        self._emptied.recheck()
+        self._voter_recovery.start()
+        self._emptied_check.recheck()
         self.gossip.on_ring()
         self.plan_bootstrap.on_ring()
         self.conversion.on_ring()
@@ -161,7 +161,7 @@ class RingService(Component):
             tell()
         self.departure.on_ring()
 
-    def _follow_members(self) -> None:
+    def _update_transport_members(self) -> None:
         """Give the transport the new list of members. If a cluster secret was retired, first disconnect all former
         members.
 

@@ -28,11 +28,11 @@ class UserChanges:
 
     def set(self, name: str, change: UserChange, password: PasswordHash | None, reply: Reply) -> None:
         """Add the user `name`, or apply `change` to that user. A `password` is added beside the user's existing one."""
-        run(self._apply(lambda users: changed_users(users, name, change, password)), reply)
+        run(self._apply_user_change(lambda users: changed_users(users, name, change, password)), reply)
 
     def delete(self, name: str, reply: Reply) -> None:
-        run(self._apply(lambda users: without_user(users, name)), reply)
+        run(self._apply_user_change(lambda users: without_user(users, name)), reply)
 
-    async def _apply(self, change: Callable[[Mapping[str, User]], dict[str, User]]) -> Admin | Failure:
+    async def _apply_user_change(self, change: Callable[[Mapping[str, User]], dict[str, User]]) -> Admin | Failure:
         failure = await self._decisions.apply(lambda old: replace(old.next_version(), users=change(old.users)))
         return failure or Admin(users_document(self._view.metadata.users))

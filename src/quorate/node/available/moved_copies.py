@@ -22,7 +22,7 @@ from quorate.dynamo.gossip.answers import Answers, answers_until
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
-from quorate.metadata.placement.regions import shown_region
+from quorate.metadata.placement.regions import format_region
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.available.leases.quorum_lease import are_majorities
@@ -32,12 +32,12 @@ from quorate.replica.streamer import RangeStreamer
 
 _DEFINITE_STATUSES: Final = (Status.OK, Status.ABSENT)
 
-_Name = tuple[bytes, bytes]
-_ByRegion = dict[str, tuple[int, ...]]
+_BucketAndKey = tuple[bytes, bytes]
+_ReplicasByRegion = dict[str, tuple[int, ...]]
 """The replicas of one key, by region."""
 
 
-def begin_move(node: NodeContext, source: _Name, target: _Name) -> MovedCopy | Failure | None:
+def begin_move(node: NodeContext, source: _BucketAndKey, target: _BucketAndKey) -> MovedCopy | Failure | None:
     """Prepare to send a move's target to the other regions. Call this before the move writes the target.
 
     Returns None if no other region needs the copy, and a failure if one that does is unreachable.
@@ -49,7 +49,7 @@ def begin_move(node: NodeContext, source: _Name, target: _Name) -> MovedCopy | F
     return (copy.refusal() or copy) if copy.awaited() else None
 
 
-def _storage_key_of(node: NodeContext, name: _Name) -> bytes:
+def _storage_key_of(node: NodeContext, name: _BucketAndKey) -> bytes:
     view, (bucket, key) = node.view, name
     live = view.bucket_epochs.read_as(bucket)
     return storage_key(node.place(view.bucket(live), live, key)[0], live, key)
@@ -64,17 +64,17 @@ class MovedCopy(Component):
         view, placement = node.view, self._placement()
         bucket = view.bucket_of(target)
         self.w = 0 if bucket.serialised else max(bucket.w, majority(bucket.n_max))
-        self._written_to = placement.read_replicas
-        self._holders = [] if placement.spans_regions else [view.region_of[placement.read_replicas[0]]]
+        self._target_replicas = placement.read_replicas
+        self._regions_with_copy = [] if placement.spans_regions else [view.region_of[placement.read_replicas[0]]]
         """The regions that are known to have the copy, once the move has written the target."""
-        self._bodies: list[bytes] = []
+        self._target_records: list[bytes] = []
         self._ends_ms = 0.0
 
-    def awaited(self) -> _ByRegion:
+    def awaited(self) -> _ReplicasByRegion:
         """The regions that need the copy and may lack it."""
-        of_source, of_target = self._write_replicas(self._source), self._write_replicas(self._target)
+        of_source, of_target = self._replicas_by_region(self._source), self._replicas_by_region(self._target)
         needed = of_source if all(region in of_target for region in of_source) else of_target
-        return {region: of_target[region] for region in needed if region not in self._holders}
+        return {region: of_target[region] for region in needed if region not in self._regions_with_copy}
 
     def refusal(self) -> Failure | None:
         """Return a failure if a region that needs the copy has no reachable majority of replicas."""
@@ -83,7 +83,7 @@ class MovedCopy(Component):
             missing = [member for member in write_replicas if not peers.usable(member)]
             if len(write_replicas) - len(missing) < majority(len(write_replicas)):
                 message = (
-                    f"too few of the new key's replicas in {shown_region(region)} are reachable. A move needs a "
+                    f"too few of the new key's replicas in {format_region(region)} are reachable. A move needs a "
                     "majority there. Nothing was moved: try again later, or copy the data now "
                     "and remove the original later"
                 )
@@ -98,18 +98,18 @@ class MovedCopy(Component):
         ports, peers = self._ports, self._peers
         usual_ms = ports.options.request_timeout_ms + 2 * peers.patience_ms(self._placement().all_replicas)
         self._ends_ms = ports.clock.monotonic_ms() + (timeout_ms or usual_ms)
-        while not self._bodies:
-            self._bodies = await self._read_target()
-            if not self._bodies and not await self._may_retry():
+        while not self._target_records:
+            self._target_records = await self._read_target()
+            if not self._target_records and not await self._pause_before_retry():
                 return Failure("unavailable", "a majority of the new key's replicas did not answer")
         if not timeout_ms:
-            self._ends_ms += sum(map(len, self._bodies)) // BYTES_PER_MS_MIN
+            self._ends_ms += sum(map(len, self._target_records)) // BYTES_PER_MS_MIN
         while True:
-            await together([Wait(partial(run, self._store_in(*one))) for one in self.awaited().items()])
+            await together([Wait(partial(run, self._store_in_region(*one))) for one in self.awaited().items()])
             if not (awaited := self.awaited()):
                 return None
-            if not await self._may_retry():
-                regions = " and ".join(map(shown_region, awaited))
+            if not await self._pause_before_retry():
+                regions = " and ".join(map(format_region, awaited))
                 return Failure("unavailable", f"the new key is not yet stored in {regions}")
 
     async def _read_target(self) -> list[bytes]:
@@ -119,7 +119,9 @@ class MovedCopy(Component):
         """
         node, placement = self._node, self._placement()
         view, own, left_ms = node.view, node.ports.number, self._left_ms()
-        if not are_majorities([self._written_to], [one for one in view.names if one not in self._view.ring.stopped]):
+        if not are_majorities(
+            [self._target_replicas], [one for one in view.names if one not in self._view.ring.stopped]
+        ):
             return []  # `quorate force` has removed too many of the replicas that got the copy.
         here: Answers = {own: self._read_local_target()} if own in placement.write_replicas else {}
         read = partial(Read, remaining_ms=left_ms, ring_version=view.version, key=self._target, full=True)
@@ -146,13 +148,13 @@ class MovedCopy(Component):
         status = Status.NOT_READY if self._bootstrap.may_lack_writes(key) else Status.OK
         return ReadReply(0, status, 0, b"" if stored is None else stored[2])
 
-    async def _store_in(self, region: str, write_replicas: tuple[int, ...]) -> None:
+    async def _store_in_region(self, region: str, write_replicas: tuple[int, ...]) -> None:
         others = [member for member in write_replicas if member != self._ports.number]
         send = partial(self._node.cross_region.store_on_majority, self._target)
-        for body in self._bodies:
+        for body in self._target_records:
             if not await (send(body, others, self._left_ms()) if others else self._store_here(body)):
                 return
-        self._holders.append(region)
+        self._regions_with_copy.append(region)
 
     async def _store_here(self, body: bytes) -> bool:
         """Store the copy locally, because this node is the only replica in its region."""
@@ -160,10 +162,10 @@ class MovedCopy(Component):
         has_pages = await self._storage.pages.fetched(0, key, body)
         return has_pages and await streamer.store_here(key, body, self._view.bucket_of(key))
 
-    def _write_replicas(self, key: bytes) -> _ByRegion:
+    def _replicas_by_region(self, key: bytes) -> _ReplicasByRegion:
         """The key's replicas in each region that has not been removed by force."""
         view, stopped = self._view, self._view.ring.stopped
-        write_replicas: _ByRegion = {}
+        write_replicas: _ReplicasByRegion = {}
         for member in view.placement_of(key).all_replicas:
             region = view.region_of.get(member, view.region or "")
             write_replicas[region] = (*write_replicas.get(region, ()), member)
@@ -174,7 +176,7 @@ class MovedCopy(Component):
     def _placement(self) -> Placement:
         return self._view.placement_of(self._target)
 
-    async def _may_retry(self) -> bool:
+    async def _pause_before_retry(self) -> bool:
         if self._left_ms() <= self._ports.options.retry_ms:
             return False
         await pause(self._ports, self._ports.options.retry_ms)

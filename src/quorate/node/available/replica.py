@@ -35,14 +35,14 @@ from quorate.values.crdt.edits import apply_edits
 from quorate.values.crdt.messages import EarlyResult, PartialWrite
 from quorate.values.pages.layout import paged_bytes
 from quorate.values.pages.missing import PagesMissing
-from quorate.values.plain.second_round import Told, conflict_report
+from quorate.values.plain.second_round import ConflictReport, conflict_report
 
 _ANSWERED: Final = int(Status.ANSWERED)
 _CONFLICT: Final = int(Status.CONFLICT)
 _UNCERTAIN: Final = int(Status.UNCERTAIN)
 _READ_ONLY: Final = int(Status.FENCED)
-_WANTS_CONFLICTS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
-_ConflictKey = tuple[tuple[int, int], Told | PagedConflict]
+_WANTS_CONFLICTS_FLAGS: Final = FLAG_REPLACES_ALL | FLAG_CHANGES_ELEMENTS
+_PendingConflict = tuple[tuple[int, int], ConflictReport | PagedConflict]
 """A write's origin (coordinator, request id), and the local versions that its coordinator had missed."""
 
 
@@ -53,7 +53,7 @@ class ExtendedReplica(Replica):
         super().__init__(node.parts)
         self._node = node
         self._storage = node.storage
-        self._contests = ConflictReplies(node.ports, node.storage.pages)
+        self._conflict_replies = ConflictReplies(node.ports, node.storage.pages)
         self._early_results: dict[int, EarlyResult] = {}
         """The latest client reply that each coordinator has sent in advance, kept until the write that it belongs to
         arrives.
@@ -111,7 +111,7 @@ class ExtendedReplica(Replica):
             self._storage.registers.learn(key, body, synced, self._on_committed, origin)
             return
         conflict: CommitCallback | None = None
-        if flags & _WANTS_CONFLICTS:
+        if flags & _WANTS_CONFLICTS_FLAGS:
             conflict = self._on_conflict
             if self._node.bootstrap.may_lack_writes(key):
                 stored, conflict = self._acknowledge_uncertain, partial(self._report_conflict, status=_UNCERTAIN)
@@ -130,16 +130,16 @@ class ExtendedReplica(Replica):
         """Acknowledge a write as `UNCERTAIN`: this replica is bootstrapping, so it cannot report missed versions."""
         self._send(origin[0], WriteReply(origin[1], _UNCERTAIN if durable else _READ_ONLY))
 
-    def _report_conflict(self, conflicting: _ConflictKey, durable: bool, status: int = _CONFLICT) -> None:
+    def _report_conflict(self, conflicting: _PendingConflict, durable: bool, status: int = _CONFLICT) -> None:
         (member, number), found = conflicting
         if not durable:
             self._send(member, WriteReply(number, _READ_ONLY))
         elif isinstance(found, PagedConflict):
-            self._contests.report_conflict(found, partial(self._send_conflict, member, number, status))
+            self._conflict_replies.report_conflict(found, partial(self._send_conflict, member, number, status))
         else:
             self._send_conflict(member, number, status, found)
 
-    def _send_conflict(self, member: int, number: int, status: int, found: Told | Status) -> None:
+    def _send_conflict(self, member: int, number: int, status: int, found: ConflictReport | Status) -> None:
         if isinstance(found, Status):
             self._send(member, WriteReply(number, found))
         else:
@@ -169,7 +169,7 @@ class ExtendedReplica(Replica):
             return
         callback: Callable[[Any, bool], None] = self._on_committed
         argument: Any = (member, message.id)
-        if message.flags & _WANTS_CONFLICTS:
+        if message.flags & _WANTS_CONFLICTS_FLAGS:
             others = self._conflict_with_hints(message.key, record, message.flags)
             if others is not None:
                 callback, argument = self._on_conflict, (argument, others)
@@ -188,7 +188,7 @@ class ExtendedReplica(Replica):
         self._storage.pages.defer(member, message, age_ms, missing)
         return True
 
-    def _conflict_with_hints(self, key: bytes, record: Record, flags: int) -> Told | PagedConflict | None:
+    def _conflict_with_hints(self, key: bytes, record: Record, flags: int) -> ConflictReport | PagedConflict | None:
         """The versions in this node's hints for `key` that the coordinator of `record` had missed."""
         held = self._storage.hints.held(self._view.placement_of(key).write_replicas, key)[0]
         if held is None:

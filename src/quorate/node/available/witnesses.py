@@ -8,7 +8,7 @@ from __future__ import annotations
 from quorate.base.errors import StorageError
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.node.common.context import NodeContext
-from quorate.values.crdt.removals import overlap
+from quorate.values.crdt.removals import replicas_to_overlap
 from quorate.values.plain.results import got
 from quorate.values.requests import PutRequest
 
@@ -50,7 +50,7 @@ def witnesses_of(
     """Return a counter for the true replicas that must store a removal, or None if the write quorum is enough."""
     if request.strict or bucket.is_strict(placement):
         return None
-    witnesses = Witnesses(node, placement, key, overlap(len(placement.read_replicas), bucket.w, w))
+    witnesses = Witnesses(node, placement, key, replicas_to_overlap(len(placement.read_replicas), bucket.w, w))
     if witnesses.may_suffice(node) or not _holds_value(node, key):
         return witnesses
     return Witnesses(node, placement, key, 1)

@@ -39,18 +39,18 @@ from quorate.values.transactions.protocol import (
 )
 
 _CHECK_INTERVAL_MS: Final = 250
-_PROGRAM_WAITS_MS: Final = 20
-_BUSY: Final = Failure(
+_PROGRAM_WAIT_MS: Final = 20
+_TOO_MANY_WAITERS: Final = Failure(
     "overloaded", "too many requests are waiting for a transaction on this key; try again later", [], 100
 )
-_HELD: Final = Failure("overloaded", Code.KEY_HELD.value, [], 50)
-_FIRM_WAITS_MS: Final = 100
-_BACKING_UP: Final = Failure(
+_KEY_HELD_FAILURE: Final = Failure("overloaded", Code.KEY_HELD.value, [], 50)
+_FIRM_LOCK_POLL_MS: Final = 100
+_BACKUP_RUNNING_FAILURE: Final = Failure(
     "overloaded", "transactions on several keys are paused until a backup has started; try again", [], 100
 )
 
 
-class _Lock(NamedTuple):
+class _KeyLock(NamedTuple):
     """A transaction's lock on one key, and the requests that wait for it."""
 
     ticket: int
@@ -66,7 +66,7 @@ class LockTable:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._locks: dict[bytes, _Lock] = {}
+        self._locks: dict[bytes, _KeyLock] = {}
         self.blocked: dict[bytes, list[WaitingRequest]] = {}
         """Storage key → the requests that found an intent. They run again when the intent is resolved."""
         self.on_blocked: Callable[[bytes], None] = lambda key: None
@@ -81,7 +81,7 @@ class LockTable:
         while left:
             one = left.popleft()
             step = _step_of(one)
-            if not one.answered and (step is None or self._is_possible(one, step)):
+            if not one.answered and (step is None or self._passes_backup_freeze(one, step)):
                 if step is not None and step.action in (APPLY, DISCARD):
                     first.append(one)
                 elif self._passes_lock(key, one, step, left):
@@ -98,7 +98,7 @@ class LockTable:
         self._add_waiter(one, self.blocked.setdefault(key, []))
         self.on_blocked(key)
 
-    def holds_off(self, key: bytes, ticket: int) -> bool:
+    def is_locked_by_other(self, key: bytes, ticket: int) -> bool:
         """True if the key is locked by a transaction with a ticket other than `ticket`."""
         return key in self._locks and self._locks[key].ticket != ticket
 
@@ -106,7 +106,7 @@ class LockTable:
         """Release the ticket's locks. The waiting requests run in the next iteration of the event loop."""
         for key in keys if self._locks else ():
             if key in self._locks and self._locks[key].ticket == ticket:
-                self._node.ports.scheduler.call_soon(partial(self._node.queues.resume, key, self._unlock(key)))
+                self._node.ports.scheduler.call_soon(partial(self._node.queues.resume, key, self._unlock_key(key)))
 
     def wait_deadline_ms(self, write: WaitingRequest, since_ms: float) -> float:
         """The time at which `write` stops waiting for the transaction that has held the key since `since_ms`.
@@ -117,9 +117,9 @@ class LockTable:
         least_ms = min(since_ms, write.ends_ms - timeout_ms) + INTENT_PATIENCE_MS
         return max(least_ms, write.ends_ms - min(INTENT_PATIENCE_MS, timeout_ms // 2))
 
-    def _is_possible(self, one: WaitingRequest, step: Step) -> bool:
+    def _passes_backup_freeze(self, one: WaitingRequest, step: Step) -> bool:
         if self._node.storage.registers.frozen and step.action not in (CHECK, RESERVE, RELEASE, WRITE):
-            one.answer(_BACKING_UP)
+            one.answer(_BACKUP_RUNNING_FAILURE)
         return not one.answered
 
     def _passes_lock(self, key: bytes, one: WaitingRequest, step: Step | None, left: deque[WaitingRequest]) -> bool:
@@ -129,12 +129,14 @@ class LockTable:
         is_own = lock is not None and step is not None and lock.ticket == step.ticket
         if step is not None and step.action == RUN and lock is not None and not one.waits:
             self._add_waiter(one, lock.waiting)
-            self._node.ports.scheduler.call_later(_PROGRAM_WAITS_MS, partial(self._stop_waiting, key, one))
+            self._node.ports.scheduler.call_later(_PROGRAM_WAIT_MS, partial(self._stop_waiting, key, one))
             return False
         if step is None or step.action == RESERVE or (step.action == WRITE and not is_own):
             if step is not None and step.action == RESERVE and (lock is None or step.ticket <= lock.ticket):
-                last = lock or _Lock(0, [], self._node.ports.clock.monotonic_ms())
-                self._lock(key, _Lock(step.ticket, last.waiting, last.since_ms, step.lease_ms >= FIRM_LOCK_MS), step)
+                last = lock or _KeyLock(0, [], self._node.ports.clock.monotonic_ms())
+                self._lock_key(
+                    key, _KeyLock(step.ticket, last.waiting, last.since_ms, step.lease_ms >= FIRM_LOCK_MS), step
+                )
             elif lock is not None and not isinstance(one.request, GetRequest):
                 self._add_waiter(one, lock.waiting)
                 if is_ordinary(step):
@@ -146,13 +148,13 @@ class LockTable:
         # A script's (*firm*) lock stays after its intent is written, because another write could otherwise abort the
         # intent.
         if lock is not None and is_own and not (lock.is_firm and step.action in (PREPARE, GUARD)):
-            left.extendleft(reversed(self._unlock(key)))
+            left.extendleft(reversed(self._unlock_key(key)))
         if step.action == RELEASE or not (is_own or lock is None):
             one.answer(DONE if step.action == RELEASE else REFUSED)
             return False
         return True
 
-    def _lock(self, key: bytes, lock: _Lock, step: Step) -> None:
+    def _lock_key(self, key: bytes, lock: _KeyLock, step: Step) -> None:
         """Lock the key for `step.lease_ms`. Once `INTENT_WAIT_MS_MAX` has passed, the lock ends early if its holder is
         disconnected."""
         scheduler, holder = self._node.ports.scheduler, step.transaction
@@ -166,7 +168,7 @@ class LockTable:
             if left_ms > 0 and self._node.peers.connected(holder):
                 wait(left_ms, _CHECK_INTERVAL_MS)
             else:
-                self._node.queues.resume(key, self._unlock(key))
+                self._node.queues.resume(key, self._unlock_key(key))
 
         self._locks[key] = lock
         wait(step.lease_ms, INTENT_WAIT_MS_MAX)
@@ -179,21 +181,21 @@ class LockTable:
             program.waits += 1
             self._node.queues.resume(key, [program])
 
-    def _schedule_wait_timeout(self, key: bytes, write: WaitingRequest, met: _Lock) -> None:
+    def _schedule_wait_timeout(self, key: bytes, write: WaitingRequest, met: _KeyLock) -> None:
         def look() -> None:
             lock = self._locks.get(key)
             if lock is None or lock.waiting is not met.waiting or write.answered:
                 return
             if lock.is_firm:
-                write.answer(_HELD)
+                write.answer(_KEY_HELD_FAILURE)
             else:
-                self._node.queues.resume(key, self._unlock(key))
+                self._node.queues.resume(key, self._unlock_key(key))
 
         ports = self._node.ports
         wait_ms = self.wait_deadline_ms(write, met.since_ms) - ports.clock.monotonic_ms()
-        ports.scheduler.call_later(_FIRM_WAITS_MS if met.is_firm else max(0.0, wait_ms), look)
+        ports.scheduler.call_later(_FIRM_LOCK_POLL_MS if met.is_firm else max(0.0, wait_ms), look)
 
-    def _unlock(self, key: bytes) -> list[WaitingRequest]:
+    def _unlock_key(self, key: bytes) -> list[WaitingRequest]:
         """Release the key's lock, and return the waiting requests: plain writes first, then by ascending ticket."""
         return sorted(self._locks.pop(key).waiting, key=_ticket_of)
 
@@ -201,7 +203,7 @@ class LockTable:
         if len(waiting) >= CHANGES_WAITING_MAX:
             waiting[:] = [other for other in waiting if not other.answered]
         if len(waiting) >= CHANGES_WAITING_MAX:
-            one.answer(_BUSY)
+            one.answer(_TOO_MANY_WAITERS)
         elif not one.answered:
             one.hold()
             waiting.append(one)

@@ -14,7 +14,7 @@ from quorate.metadata.view import NodeView
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.replica.new_versions import NodeVersions
-from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR
 from quorate.values.registers.register_types import Ballot, Register
 from quorate.values.registers.register_values import RegisterValue, Request, Result
 from quorate.values.registers.registers import encode_register, trace_of
@@ -25,7 +25,7 @@ from quorate.values.transactions.protocol import needs_commit_records
 from quorate.values.transactions.traces import trace_left_by
 from quorate.values.versions.contexts import context_of
 
-_CONVERTING: Final = Failure(
+_CONVERTING_FAILURE: Final = Failure(
     "unavailable", "transactions on several keys are unavailable while the bucket's conflicts setting is changing"
 )
 TOO_LARGE: Final = f"the key would hold more than {RECORD_BYTES_MAX} bytes; use several keys"
@@ -59,7 +59,7 @@ class OwnEvents:
         return actor, self._new_versions.time_after(context_of(record).time)
 
 
-def applied(value: RegisterValue, request: Request) -> Result | Blocked:
+def apply_request(value: RegisterValue, request: Request) -> Result | Blocked:
     """Apply one request or transaction step to `value`. Returns `Blocked` if an open transaction holds the key."""
     if value.pending is None and (not isinstance(request, PutRequest) or request.step is None):
         return value.apply(request)
@@ -72,22 +72,22 @@ def apply_once(
     """Apply one request. If it may be a retry of a write whose id the key no longer lists, fail it as "unknown"."""
     request = one.request
     if not isinstance(request, PutRequest):
-        return applied(value, request)
+        return apply_request(value, request)
     if request.delivery is not None and may_have_dropped_completion(node.view, ring_version, request.delivery):
-        return Failure("unknown", FORGOTTEN)
+        return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
     if bucket.converting and needs_commit_records(request.step):
-        return _CONVERTING
+        return _CONVERTING_FAILURE
     if not request.operation or request.operation in value.refused:
-        return applied(value, request)
+        return apply_request(value, request)
     recent, listed = node.storage.recent, value.operations
     waited_ms = node.waited_ms(request, int(one.ends_ms - node.ports.clock.monotonic_ms()))
     if recent.register_may_have_forgotten(key, value.record, listed, request, waited_ms):
-        return Failure("unknown", FORGOTTEN)
+        return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
     if request.operation in listed and recent.has_proposed(key, request):
         request = replace(request, repeated=True)  # This is a retry, although an HTTP client may not mark it as one.
     elif recent.cannot_compare(key, value.record, listed, request):
-        return Failure("unknown", FORGOTTEN)
-    result = applied(value, request)
+        return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
+    result = apply_request(value, request)
     if value.record is not None:
         recent.note_register(key, listed, value.record, value.operations)
     return result
@@ -102,7 +102,7 @@ def may_have_dropped_completion(view: NodeView, ring_version: int, delivery: Del
     # least two ring versions.
     if not delivery.attempt or ring_version <= delivery.ring_version + 1:
         return False
-    return view.left_none_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
+    return view.left_consensus_version > delivery.ring_version or view.serving_version > delivery.ring_version + 1
 
 
 def encoded(

@@ -52,7 +52,7 @@ CONNECTED_VOTER_WAIT_MS: Final = 30_000.0
 CHECK_INTERVAL_MS: Final = 100.0
 RENEWAL_INTERVAL_MS: Final = 2_000.0
 _EVERY_VERSION: Final = -1
-_END: Final = b"\xff\xff\xff"
+_END_OF_KEYS: Final = b"\xff\xff\xff"
 
 
 class RegisterVotes:
@@ -66,33 +66,33 @@ class RegisterVotes:
         self._rings = node.rings
         self._bootstrap = node.bootstrap
         self._decisions = decisions
-        self._asked_ms = -RENEWAL_INTERVAL_MS
+        self._renewal_asked_ms = -RENEWAL_INTERVAL_MS
         self._is_renewing = False
         """True while this node is proposing a new ring version. It proposes one at a time, because failing proposals
         are slow, and a queue of them would delay the operator's changes.
         """
-        self._task = node.ports.tasks.add("group-vote-recovery", self._check)
+        self._task = node.ports.tasks.add("group-vote-recovery", self._check_recovery)
         node.ports.tasks.add("migration", self._finish_migration, 0)
         self._may_be_new = False
         """True if the store started empty, so this node may be founding a new cluster."""
         self._is_founder = False
         self._seen_members: set[int] = set()
-        self._forgotten: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _EVERY_VERSION)
+        self._forgotten_version: int | None = load_number(node.ports.engine, FORGOTTEN_KEY, _EVERY_VERSION)
         """The newest ring version whose votes this node may have forgotten; None if it remembers all."""
-        self._damaged: dict[int, bool] | None = None
+        self._damaged_partitions: dict[int, bool] | None = None
         """The partitions to bootstrap again, if damaged records are the only reason to abstain. None means all."""
         self._is_intact = bool(load_number(node.ports.engine, INTACT_KEY, 0))
         """True if the store has only been through reboots, and so still has all that it synced."""
         self._waiting_since_ms = node.ports.clock.monotonic_ms()
         self._tails = storage.tails
-        self._tails.may_go_on = self._may_stop_waiting
+        self._tails.may_vote_despite_loss = self._may_stop_waiting
         self._withheld = storage.withheld
-        self._emptied = storage.emptied
-        self._emptied.votes_forgotten = self._has_forgotten
+        self._emptied_note = storage.emptied
+        self._emptied_note.votes_forgotten = self._has_forgotten_votes
         storage.registers.abstains = self.abstains
         storage.registers.has_forgotten = self._abstains_on_all
         storage.registers.on_damaged = self._on_damaged
-        node.rings.on_forgotten.append(self.forget)
+        node.rings.on_votes_lost.append(self.forget)
         node.peers.dispatch.register({Renewal: self._on_renewal})
 
     def load(self) -> None:
@@ -101,21 +101,21 @@ class RegisterVotes:
         lost_memory = self._rings.chain.memory is Memory.LOST
         # Only an empty store counts as new. If a new cluster is formed from copied stores, they may have been copied at
         # different moments, and disagree.
-        self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END), None) is None
+        self._may_be_new = lost_memory and next(engine.scan(Space.DATA, b"", _END_OF_KEYS), None) is None
         if self._may_be_new and self._ports.options.anti_entropy_interval_ms > 0:
-            self._emptied.begin()
+            self._emptied_note.begin()
         if lost_memory or self._tails.damaged:
-            self._forget_all()
+            self._abstain_on_all_keys()
         elif engine.report.may_have_lost_writes:
-            self._forget_all(self._has_only_rebooted())
-        elif self._forgotten is not None:
+            self._abstain_on_all_keys(self._has_only_rebooted())
+        elif self._forgotten_version is not None:
             self._begin_recovery()
 
     def _has_only_rebooted(self) -> bool:
         """True if the node has only rebooted. False if the reboot interrupted the recovery from a worse loss, or if a
         leader may have been running release 0.11, which applies log entries before they are synced.
         """
-        was_intact = self._is_intact or (self._forgotten is None and not self._tails.forgot)
+        was_intact = self._is_intact or (self._forgotten_version is None and not self._tails.forgot)
         return was_intact and self._ports.engine.report.witness == Witness.SILENT and self._view.level >= LEVEL_0_12
 
     def _may_stop_waiting(self, voters: tuple[int, ...]) -> bool:
@@ -126,7 +126,7 @@ class RegisterVotes:
     def forget(self) -> None:
         """Stop voting on all `conflicts=none` keys, because this store has forgotten votes. Raises `StorageError`."""
         self._may_be_new = False
-        self._forget_all()
+        self._abstain_on_all_keys()
 
     def on_peer_state(self, peer: int, state: StoreState) -> None:
         """Handle a peer's description of its store. If this node believed that it was founding the cluster but the peer
@@ -139,15 +139,15 @@ class RegisterVotes:
             if self._is_founder:
                 self._is_founder = False
                 try:
-                    self._forget_all()
+                    self._abstain_on_all_keys()
                 except StorageError as error:
                     log.debug("the disk has failed, so the node is read-only and keeps abstaining (%s)", error)
 
-    def _forget_all(self, is_intact: bool = False) -> None:
+    def _abstain_on_all_keys(self, is_intact: bool = False) -> None:
         if self._ports.options.anti_entropy_interval_ms <= 0:
             return  # Without anti-entropy the node could never recover, so it serves what it has.
-        self._damaged = None
-        self._abstain(is_intact)
+        self._damaged_partitions = None
+        self._begin_abstaining(is_intact)
 
     def _on_damaged(self, key: bytes) -> None:
         """Abstain, and bootstrap the key's partition again, because its record is damaged. Raises `StorageError`."""
@@ -156,14 +156,14 @@ class RegisterVotes:
         self._may_be_new = False
         if self._ports.options.anti_entropy_interval_ms <= 0:
             return
-        if self._forgotten is None:
-            self._damaged = {}
-        if self._damaged is not None:
-            self._damaged[key[0] << 8 | key[1]] = True
-        self._abstain(False)
+        if self._forgotten_version is None:
+            self._damaged_partitions = {}
+        if self._damaged_partitions is not None:
+            self._damaged_partitions[key[0] << 8 | key[1]] = True
+        self._begin_abstaining(False)
 
-    def _abstain(self, is_intact: bool) -> None:
-        self._forgotten, self._is_intact = _EVERY_VERSION, is_intact
+    def _begin_abstaining(self, is_intact: bool) -> None:
+        self._forgotten_version, self._is_intact = _EVERY_VERSION, is_intact
         save_number(self._ports.engine, INTACT_KEY, 1 if is_intact else None)
         self._save_forgotten(_EVERY_VERSION)
         self._begin_recovery()
@@ -176,17 +176,17 @@ class RegisterVotes:
             return True
         if self._withheld.given_up and self._withheld.holds(key):
             return True
-        if self._emptied.version and not self._rings.founded and self._emptied.covers(key):
+        if self._emptied_note.version and not self._rings.founded and self._emptied_note.covers(key):
             return True
         partitions = self._bootstrap.partitions
         return bool(partitions) and key[0] << 8 | key[1] in partitions and self._view.bucket_of(key).n > 1
 
     def _abstains_on_all(self) -> bool:
-        has_forgotten = self._forgotten is not None and not self._has_just_founded()
+        has_forgotten = self._forgotten_version is not None and not self._has_just_founded()
         return has_forgotten or self._rings.chain.may_be_restored or self._view.level < FEATURE_LEVEL_MIN
 
-    def _has_forgotten(self) -> bool:
-        return self._forgotten is not None
+    def _has_forgotten_votes(self) -> bool:
+        return self._forgotten_version is not None
 
     def _has_just_founded(self) -> bool:
         """True if this node has just founded the cluster, and so had no votes to forget."""
@@ -197,53 +197,53 @@ class RegisterVotes:
         node keeps abstaining.
         """
         save_number(self._ports.engine, FORGOTTEN_KEY, version)
-        self._forgotten = version
+        self._forgotten_version = version
 
     def _begin_recovery(self) -> None:
         if self._task.state == "idle":
             self._task.wake(CHECK_INTERVAL_MS)
-            self._check()
+            self._check_recovery()
 
-    def _check(self) -> float | None:
+    def _check_recovery(self) -> float | None:
         """Advance the recovery, and check again later until it is finished."""
-        if self._forgotten is None:
+        if self._forgotten_version is None:
             return None
         if self._view.serves:
             try:
-                self._advance()
+                self._advance_recovery()
             except StorageError as error:
                 self._task.record_error(error)
         return CHECK_INTERVAL_MS
 
-    def _advance(self) -> None:
+    def _advance_recovery(self) -> None:
         """Take the next step towards voting again, if it is possible now. Raises `StorageError`."""
-        assert self._forgotten is not None, "this is asked while votes are forgotten"
+        assert self._forgotten_version is not None, "this is asked while votes are forgotten"
         version = self._view.version
         if self._has_just_founded() or not self._view.has_registers:
             self._is_founder, self._may_be_new = self._has_just_founded(), False
             self._save_forgotten(None)
-        elif self._forgotten == _EVERY_VERSION:
+        elif self._forgotten_version == _EVERY_VERSION:
             self._save_forgotten(version)
-        elif version > self._forgotten:
+        elif version > self._forgotten_version:
             self._waiting_since_ms = self._ports.clock.monotonic_ms()
             if self._is_intact:
                 self._bootstrap.suspect_all()
                 self._bootstrap.wake()
             else:
-                self._bootstrap.begin(self._damaged)
-            if self._damaged is None:
-                self._tails.set_forgot(self._forgotten)
+                self._bootstrap.begin(self._damaged_partitions)
+            if self._damaged_partitions is None:
+                self._tails.set_forgotten_version(self._forgotten_version)
             self._save_forgotten(None)
             log.info("this node will vote on keys of conflicts=none buckets again after it has bootstrapped")
         else:
-            self._renew(version)
+            self._renew_ring(version)
 
-    def _renew(self, version: int) -> None:
+    def _renew_ring(self, version: int) -> None:
         """Propose a new ring version. If that fails, ask another member to propose it, a different one each time."""
         now_ms = self._ports.clock.monotonic_ms()
-        if self._is_renewing or now_ms - self._asked_ms < RENEWAL_INTERVAL_MS:
+        if self._is_renewing or now_ms - self._renewal_asked_ms < RENEWAL_INTERVAL_MS:
             return
-        self._asked_ms, self._is_renewing = now_ms, True
+        self._renewal_asked_ms, self._is_renewing = now_ms, True
 
         def decided(failure: Failure | None) -> None:
             self._is_renewing = False

@@ -35,11 +35,11 @@ from quorate.values.expiry.key_epochs import holds_values
 from quorate.values.intent_types import KeyName
 from quorate.values.registers.register_types import Register
 
-_KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
+_WATCH_KEPT_MS: Final = 5 * limits.WATCH_RENEWAL_MS
 """A replica drops a watch that was not renewed for this long. A key with a blocked pop is announced at the same
 interval, and each announcement is valid for twice as long.
 """
-_Id = tuple[int, int]
+_WatchId = tuple[int, int]
 """Identifies a watch: the watching member, and the number that this member gave the watch."""
 _Reply = Callable[[None], None]
 
@@ -51,17 +51,19 @@ class Watches:
         self._node = node
         self._groups = groups
         self._watchers = _Watchers(node, self, groups)
-        self._awaited: dict[KeyName, float] = {}
+        self._awaited_keys: dict[KeyName, float] = {}
         """The keys on which some node has a blocked pop, with the time of their last announcement, oldest first."""
         self._open: dict[int, _Watch] = {}
-        self._last = 0
+        self._last_watch_number = 0
         dispatch = node.peers.dispatch
         dispatch.register({WatchKey: self._watchers.on_watch, KeyChanged: self.on_changed})
-        dispatch.register({KeyAwaited: self._on_awaited, AwaitWaiters: self._on_ask, WaitersServed: dispatch.on_reply})
+        dispatch.register(
+            {KeyAwaited: self._on_awaited, AwaitWaiters: self._on_await_waiters, WaitersServed: dispatch.on_reply}
+        )
 
     def open(self, key: KeyName, wake: Callable[[], None]) -> _Watch:
-        self._last += 1
-        watch = self._open[self._last] = _Watch(self, self._last, key, wake)
+        self._last_watch_number += 1
+        watch = self._open[self._last_watch_number] = _Watch(self, self._last_watch_number, key, wake)
         return watch
 
     def on_disconnected(self, member: int) -> None:
@@ -74,30 +76,32 @@ class Watches:
         key, replica = self._locate(watch.key)
         replica = 0 if seen is None else replica
         if since_ms:
-            self._announce(watch.key)
+            self._announce_blocked_pop(watch.key)
         if watch.replica != replica:
-            self._send(watch.replica, WatchKey(watch.number, key))
+            self._send_watch(watch.replica, WatchKey(watch.number, key))
         watch.replica = replica
-        self._send(replica, WatchKey(watch.number, key, seen, since_ms))
+        self._send_watch(replica, WatchKey(watch.number, key, seen, since_ms))
         if seen is None:
             self._open.pop(watch.number, None)
 
     def is_awaited(self, key: KeyName) -> bool:
-        return (key in self._awaited and self._age_ms(key) < 2 * _KEPT_MS) or self.has_waiting_pop(key)
+        return (
+            key in self._awaited_keys and self._announcement_age_ms(key) < 2 * _WATCH_KEPT_MS
+        ) or self.has_waiting_pop(key)
 
     def has_waiting_pop(self, key: KeyName) -> bool:
         waiting = self._groups.executor.waiting_pops
-        return bool(waiting.pops) and waiting.first_for(self._storage_key(key)) is not None
+        return bool(waiting.pops) and waiting.oldest_pop_for(self._storage_key(key)) is not None
 
     async def await_waiters(self, keys: Sequence[KeyName]) -> None:
-        await together(self._waiters_of(*self._locate(key)) for key in keys[: limits.FAN_OUT_REQUESTS_MAX])
+        await together(self._wait_until_served(*self._locate(key)) for key in keys[: limits.FAN_OUT_REQUESTS_MAX])
 
-    def _waiters_of(self, key: bytes, replica: int) -> Wait[None]:
+    def _wait_until_served(self, key: bytes, replica: int) -> Wait[None]:
         if replica in (0, self._node.ports.number):
             return Wait(partial(self._watchers.when_served, key))
         return answer(self._node.peers, replica, lambda number: AwaitWaiters(number, key), limits.PUSH_WAIT_MS)
 
-    def _on_ask(self, member: int, message: AwaitWaiters, age_ms: float) -> None:
+    def _on_await_waiters(self, member: int, message: AwaitWaiters, age_ms: float) -> None:
         def reply(_: None) -> None:
             self._node.peers.send(member, WaitersServed(message.id))
 
@@ -113,26 +117,26 @@ class Watches:
         partition = node.place(node.view.bucket(bucket), bucket, key)[0]
         return storage_key(partition, node.view.bucket_epochs.live(bucket), key)
 
-    def _announce(self, key: KeyName) -> None:
+    def _announce_blocked_pop(self, key: KeyName) -> None:
         node = self._node
-        if not (key in self._awaited and self._age_ms(key) < _KEPT_MS):
+        if not (key in self._awaited_keys and self._announcement_age_ms(key) < _WATCH_KEPT_MS):
             message = KeyAwaited(*key)
             self._on_awaited(node.ports.number, message, 0.0)
             for member in filter(node.peers.connected, node.view.other_numbers):
                 node.peers.send(member, message)
 
     def _on_awaited(self, member: int, message: KeyAwaited, age_ms: float) -> None:
-        key, awaited = (message.bucket, message.key), self._awaited
+        key, awaited = (message.bucket, message.key), self._awaited_keys
         awaited.pop(key, None)
         for oldest in list(islice(awaited, 2)):  # Dropping two for each new key lets the table shrink.
             if len(awaited) >= limits.WATCHES_MAX or not self.is_awaited(oldest):
                 del awaited[oldest]
         awaited[key] = self._node.ports.clock.monotonic_ms()
 
-    def _age_ms(self, key: KeyName) -> float:
-        return self._node.ports.clock.monotonic_ms() - self._awaited[key]
+    def _announcement_age_ms(self, key: KeyName) -> float:
+        return self._node.ports.clock.monotonic_ms() - self._awaited_keys[key]
 
-    def _send(self, member: int, message: WatchKey) -> None:
+    def _send_watch(self, member: int, message: WatchKey) -> None:
         if member == self._node.ports.number:
             self._watchers.on_watch(member, message, 0.0)
         elif member:
@@ -162,7 +166,7 @@ class _Watch:
         self._watches.send(self, None, 0)
 
 
-class _Entry(NamedTuple):
+class _HeldWatch(NamedTuple):
     seen: Context
     since_ms: int
     renewed_ms: float
@@ -176,133 +180,135 @@ class _Watchers:
     def __init__(self, node: NodeContext, own: Watches, groups: Groups) -> None:
         self._node = node
         self._ports = node.ports
-        self._own = own
+        self._own_watches = own
         self._groups = groups
-        self._entries: dict[bytes, dict[_Id, _Entry]] = {}
+        self._watches_by_key: dict[bytes, dict[_WatchId, _HeldWatch]] = {}
         """Storage key → the watches on that key."""
         self._count = 0
-        self._woken: dict[bytes, _Id] = {}
+        self._last_woken_by_key: dict[bytes, _WatchId] = {}
         """Storage key → the watch that was woken last, until its node responds or times out."""
-        self._pushes: dict[bytes, dict[_Reply, VersionVector | None]] = {}
+        self._delayed_push_replies: dict[bytes, dict[_Reply, VersionVector | None]] = {}
         """For each storage key, the delayed replies to writes such as LPUSH. Each maps to the version that
         the blocked clients must read first, or to None while the push may still be a transaction's pending write.
         """
-        self._due: set[bytes] = set()
-        self._task = self._ports.tasks.add("watch-cleanup", self._sweep)
+        self._keys_to_check: set[bytes] = set()
+        self._task = self._ports.tasks.add("watch-cleanup", self._drop_expired_watches)
         registers = node.storage.registers
-        registers.watched, registers.on_watched = self._entries, self.check_soon
+        registers.watched, registers.on_watched = self._watches_by_key, self.check_soon
 
     def on_watch(self, member: int, message: WatchKey, age_ms: float) -> None:
         key, watch = message.key, (member, message.number)
-        self._drop(key, watch)
-        if self._woken.get(key) == watch:
-            del self._woken[key]
-        elif message.seen is None and key not in self._pushes:
+        self._drop_watch(key, watch)
+        if self._last_woken_by_key.get(key) == watch:
+            del self._last_woken_by_key[key]
+        elif message.seen is None and key not in self._delayed_push_replies:
             return
         if message.seen is not None and self._count < limits.WATCHES_MAX:
-            entry = _Entry(message.seen, message.since_ms, self._ports.clock.monotonic_ms())
-            self._entries.setdefault(key, {})[watch] = entry
+            entry = _HeldWatch(message.seen, message.since_ms, self._ports.clock.monotonic_ms())
+            self._watches_by_key.setdefault(key, {})[watch] = entry
             self._count += 1
-            self._task.wake(_KEPT_MS)
+            self._task.wake(_WATCH_KEPT_MS)
             self._groups.executor.waiting_pops.on_watched(key)
         self.check_soon(key)
 
     def when_served(self, key: bytes, reply: _Reply) -> None:
         """Call `reply` once all blocked pops have seen the key's current version, or after `PUSH_WAIT_MS`."""
-        if key in self._entries or key in self._woken:
-            self._pushes.setdefault(key, {})[reply] = None
-            self._ports.scheduler.call_later(limits.PUSH_WAIT_MS, partial(self._release, key, reply))
+        if key in self._watches_by_key or key in self._last_woken_by_key:
+            self._delayed_push_replies.setdefault(key, {})[reply] = None
+            self._ports.scheduler.call_later(limits.PUSH_WAIT_MS, partial(self._release_push_reply, key, reply))
             self.check_soon(key)
         else:
             reply(None)
 
-    def _release(self, key: bytes, reply: _Reply) -> None:
-        pushes = self._pushes.get(key, {})
+    def _release_push_reply(self, key: bytes, reply: _Reply) -> None:
+        pushes = self._delayed_push_replies.get(key, {})
         if reply in pushes:
             del pushes[reply]
             if not pushes:
-                del self._pushes[key]
+                del self._delayed_push_replies[key]
             self._ports.scheduler.call_soon(partial(reply, None))
 
     def _release_served(self, key: bytes, register: Register | None) -> None:
-        pops = [entry.seen.clock for entry in self._entries.get(key, {}).values() if entry.since_ms]
+        pops = [entry.seen.clock for entry in self._watches_by_key.get(key, {}).values() if entry.since_ms]
         has_intent = register is not None and register.pending is not None and register.pending.intent is not None
-        pushes = self._pushes[key]
+        pushes = self._delayed_push_replies[key]
         for reply in list(pushes):
             if pushes[reply] is None and not has_intent:
                 pushes[reply] = {} if register is None else register.clock
             pushed = pushes[reply]
-            if key not in self._woken and all(pushed is not None and descends(seen, pushed) for seen in pops):
-                self._release(key, reply)
+            if key not in self._last_woken_by_key and all(
+                pushed is not None and descends(seen, pushed) for seen in pops
+            ):
+                self._release_push_reply(key, reply)
 
-    def _drop(self, key: bytes, watch: _Id) -> None:
-        entries = self._entries.get(key, {})
+    def _drop_watch(self, key: bytes, watch: _WatchId) -> None:
+        entries = self._watches_by_key.get(key, {})
         if entries.pop(watch, None) is not None:
             self._count -= 1
             if not entries:
-                del self._entries[key]
+                del self._watches_by_key[key]
 
     def check_soon(self, key: bytes) -> None:
         """Check the key's watches once the queued writes are stored, so that a woken client can read the new value."""
-        if (key in self._entries or key in self._pushes) and key not in self._due:
-            self._due.add(key)
-            self._node.storage.commits.wait(False, self._check, key)
+        if (key in self._watches_by_key or key in self._delayed_push_replies) and key not in self._keys_to_check:
+            self._keys_to_check.add(key)
+            self._node.storage.commits.wait(False, self._check_watches, key)
 
-    def _check(self, key: bytes, written: bool) -> None:
-        self._due.discard(key)
+    def _check_watches(self, key: bytes, written: bool) -> None:
+        self._keys_to_check.discard(key)
         try:
             register = self._groups.latest(self._node.view.placement_of(key), key).register
         except (StorageError, Overloaded):
             return
         if register is None or not (holds_values(register) or register.pending):
             self._keep_absent_watches_asleep(key, {} if register is None else register.clock)
-        if key in self._pushes:
+        if key in self._delayed_push_replies:
             self._release_served(key, register)
         if register is None:
             return
-        entries = self._entries.get(key, {})
+        entries = self._watches_by_key.get(key, {})
         behind = [
             (one.since_ms, watch) for watch, one in entries.items() if not descends(one.seen.clock, register.clock)
         ]
         for since_ms, watch in sorted(behind):
-            if since_ms and key in self._woken:
+            if since_ms and key in self._last_woken_by_key:
                 break
-            self._drop(key, watch)
+            self._drop_watch(key, watch)
             if since_ms:
                 self._await_response(key, watch)
             self._groups.update_follower(key, watch[0])
-            self._wake(*watch)
+            self._wake_watcher(*watch)
 
     def _keep_absent_watches_asleep(self, key: bytes, clock: VersionVector) -> None:
         """Do not wake the clients that last found the key absent if it is absent again: another client has already
         taken what was pushed.
         """
-        entries = self._entries.get(key, {})
+        entries = self._watches_by_key.get(key, {})
         for watch, one in entries.items():
             if one.saw_nothing or one.seen.clock == clock:
-                entries[watch] = _Entry(Context(clock), one.since_ms, one.renewed_ms, True)
+                entries[watch] = _HeldWatch(Context(clock), one.since_ms, one.renewed_ms, True)
 
-    def _await_response(self, key: bytes, watch: _Id) -> None:
+    def _await_response(self, key: bytes, watch: _WatchId) -> None:
         def on_time() -> None:
-            if self._woken.get(key) is watch:
-                del self._woken[key]
+            if self._last_woken_by_key.get(key) is watch:
+                del self._last_woken_by_key[key]
                 self.check_soon(key)
 
-        self._woken[key] = watch
+        self._last_woken_by_key[key] = watch
         distance_ms = 4 * self._node.peers.patience_ms(watch[:1])
         self._ports.scheduler.call_later(limits.WATCH_WAKE_MS + distance_ms, on_time)
 
-    def _wake(self, member: int, number: int) -> None:
+    def _wake_watcher(self, member: int, number: int) -> None:
         message = KeyChanged(number)
         if member == self._ports.number:
-            self._ports.scheduler.call_soon(lambda: self._own.on_changed(member, message, 0.0))
+            self._ports.scheduler.call_soon(lambda: self._own_watches.on_changed(member, message, 0.0))
         else:
             self._node.peers.send(member, message)
 
-    def _sweep(self) -> float | None:
+    def _drop_expired_watches(self) -> float | None:
         """Drop the watches that were not renewed in time, as their nodes have probably stopped."""
-        oldest_ms = self._ports.clock.monotonic_ms() - _KEPT_MS
-        for key, entries in list(self._entries.items()):
+        oldest_ms = self._ports.clock.monotonic_ms() - _WATCH_KEPT_MS
+        for key, entries in list(self._watches_by_key.items()):
             for watch in [watch for watch, entry in entries.items() if entry.renewed_ms < oldest_ms]:
-                self._drop(key, watch)
-        return _KEPT_MS if self._entries else None
+                self._drop_watch(key, watch)
+        return _WATCH_KEPT_MS if self._watches_by_key else None

@@ -31,12 +31,12 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.transfer import PageTransfer
 from quorate.node.upkeep.scrub_schedule import ScrubSchedule
-from quorate.replica.pages.store import Guard
+from quorate.replica.pages.store import GarbageGuard
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanSlice
 from quorate.values.pages.layout import paged_bytes, paged_rows, roots_in
-from quorate.values.pages.page_log import LOGS
-from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGES, children_in, id_of, page_key
+from quorate.values.pages.page_log import LOG_KEY_PREFIX
+from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGE_KEY_PREFIX, children_in, id_of, page_key
 
 log: Final = logging.getLogger(__name__)
 
@@ -51,7 +51,7 @@ _SCAN_PAUSE_FACTOR: Final = 6
 """The scan of all paged keys pauses this many times longer than other scans after it has waited for the disk, because
 it runs continuously while records change.
 """
-_MARKED_AT_ONCE: Final = 16
+_PAGES_MARKED_AT_ONCE: Final = 16
 _LOG_WAITS_MAX: Final = 100
 _LOG_WAIT_MS: Final = 250
 _LOG_WORK_MAX: Final = 32
@@ -64,58 +64,62 @@ class PageCollector(Component):
     def __init__(self, node: NodeContext, transfer: PageTransfer) -> None:
         super().__init__(node)
         self._page_store = node.storage.pages
-        self._transfer = transfer
-        self._runs = False
-        self._written: dict[bytes, int] = {}
+        self._page_transfer = transfer
+        self._has_started = False
+        self._written_bytes_by_key: dict[bytes, int] = {}
         """The bytes that had been written to each key at the last check."""
         self._writes_at_rest: int | None = None
         """The store's count of writes (`CommitQueue.data_writes`) at the last check that found nothing to do. Checks
         are skipped until it changes.
         """
         self._schedule = ScrubSchedule(node, b"page scrub")
-        self._walk_from, self._walked, self._verifies = b"", 0, False
+        self._walk_position, self._keys_walked, self._is_verifying = b"", 0, False
         self._writes_at_walk: int | None = None
         """The store's count of writes (`CommitQueue.data_writes`) when the last scan of all paged keys began, or None
         if another scan is needed anyway.
         """
         add, store = node.ports.tasks.add, self._page_store
-        self._garbage_task = add("page-garbage", self._follow_writes, progress=lambda: f"keys: {len(store.guards):,}")
-        self._walk_task = add("page-check", self._walk, progress=lambda: f"keys checked: {self._walked:,}")
-        self._log_task = add("page-logs", self._empty_logs, progress=lambda: f"keys: {len(store.logs.by_key):,}")
+        self._garbage_task = add(
+            "page-garbage", self._collect_written_keys, progress=lambda: f"keys: {len(store.guards):,}"
+        )
+        self._walk_task = add(
+            "page-check", self._walk_paged_keys, progress=lambda: f"keys checked: {self._keys_walked:,}"
+        )
+        self._log_task = add("page-logs", self._flush_page_logs, progress=lambda: f"keys: {len(store.logs.by_key):,}")
         self._log_work = 0
-        self._page_store.on_written = self._begin
+        self._page_store.on_written = self._start_tasks
 
     def load(self) -> None:
         """Load the logs of page changes from disk, and start the collector if this node has pages. Raises
         `StorageError`."""
         self._page_store.logs.load(self._ports.engine)
-        if self._page_store.logs.by_key or self._owner_from(PAGES) is not None:
-            self._begin()
+        if self._page_store.logs.by_key or self._owner_from(PAGE_KEY_PREFIX) is not None:
+            self._start_tasks()
 
-    def _begin(self) -> None:
-        if not self._runs:
-            self._runs = True
+    def _start_tasks(self) -> None:
+        if not self._has_started:
+            self._has_started = True
             self._garbage_task.wake(_PAUSE_MS)
             self._walk_task.wake(PAGES_KEPT_MS)
             self._log_task.wake(_PAUSE_MS)
 
-    def _is_on(self) -> bool:
+    def _may_collect(self) -> bool:
         return not self._read_only_mode.broken
 
-    async def _follow_writes(self) -> float | None:
+    async def _collect_written_keys(self) -> float | None:
         writes = self._storage.commits.data_writes
         if writes == self._writes_at_rest:
             return PAGES_KEPT_MS
-        due, before, self._written = [], self._written, dict(self._page_store.written)
-        for place, (key, written_bytes) in enumerate(self._written.items(), 1):
+        due, before, self._written_bytes_by_key = [], self._written_bytes_by_key, dict(self._page_store.written)
+        for place, (key, written_bytes) in enumerate(self._written_bytes_by_key.items(), 1):
             if written_bytes >= _WRITTEN_BYTES_MIN and await self._is_due(key, written_bytes, before.get(key, 0)):
                 due.append(key)
             if not place % SCAN_CHUNK_RECORDS:
                 await pause(self._ports, _PAUSE_MS)
-        if not due and before == self._written:
+        if not due and before == self._written_bytes_by_key:
             self._writes_at_rest = writes
         await self._collect_garbage(due, admitted=False)
-        return 0 if self._is_on() else None
+        return 0 if self._may_collect() else None
 
     async def _is_due(self, key: bytes, written_bytes: int, before_bytes: int) -> bool:
         """True if `key` has enough garbage to collect. `before_bytes` is `written_bytes` at the last check."""
@@ -123,54 +127,56 @@ class PageCollector(Component):
         rows = paged_rows(record) if written_bytes != before_bytes else 0
         return written_bytes >= paged_bytes(record) // 2 + (rows * _BUSY_BYTES_PER_ROW if rows > _BUSY_ROWS_MIN else 0)
 
-    async def _walk(self) -> float | None:
-        if not self._walk_from:
-            self._verifies, writes = self._schedule.is_due(), self._storage.commits.data_writes
-            if not self._verifies and writes == self._writes_at_walk:
+    async def _walk_paged_keys(self) -> float | None:
+        if not self._walk_position:
+            self._is_verifying, writes = self._schedule.is_due(), self._storage.commits.data_writes
+            if not self._is_verifying and writes == self._writes_at_walk:
                 return PAGES_KEPT_MS
-            self._walk_from, self._writes_at_walk = self._schedule.progress.position or PAGES, writes
+            self._walk_position, self._writes_at_walk = self._schedule.progress.position or PAGE_KEY_PREFIX, writes
         due: list[bytes] = []
         for _ in range(_KEYS_AT_ONCE_MAX):
-            time = Slice(self._ports.engine)
+            time = ScanSlice(self._ports.engine)
             try:
-                key = self._owner_from(self._walk_from) if self._is_on() else None
+                key = self._owner_from(self._walk_position) if self._may_collect() else None
             except StorageError as error:
                 self._walk_task.record_error(error)
                 key = None
             if key is None:
-                self._walk_from = b""
+                self._walk_position = b""
                 break
-            self._walk_from = prefix_end(page_key(key))
-            self._walked += 1
+            self._walk_position = prefix_end(page_key(key))
+            self._keys_walked += 1
             rest_ms = _SCAN_PAUSE_FACTOR * time.rest_ms()
-            if self._verifies or not paged_bytes(await self._record_of(key)):
+            if self._is_verifying or not paged_bytes(await self._record_of(key)):
                 due.append(key)
             await pause(self._ports, 5 * _PAUSE_MS + rest_ms)
         await self._collect_garbage(due, admitted=True)
         if due:
             self._writes_at_walk = None  # Scan again later: a hint or a reader may have kept some pages alive.
-        if self._verifies and self._walk_from:
-            self._schedule.advance(self._walk_from)
-        elif self._verifies:
+        if self._is_verifying and self._walk_position:
+            self._schedule.advance(self._walk_position)
+        elif self._is_verifying:
             self._schedule.end_pass()
-        return 0 if self._is_on() else None
+        return 0 if self._may_collect() else None
 
     def _owner_from(self, start: bytes) -> bytes | None:
         """The storage key that owns the first page at or after the engine's key `start`."""
-        first = next(iter(self._ports.engine.scan(Space.DATA, start, LOGS)), None)
+        first = next(iter(self._ports.engine.scan(Space.DATA, start, LOG_KEY_PREFIX)), None)
         return None if first is None else first[0][len(page_key(b"")) : -ID_BYTES]
 
     async def _record_of(self, key: bytes) -> Record | None:
         await self._storage.cold_reads.records([key])
         try:
-            return self._storage.records.previous(key)[0] if self._is_on() else None
+            return self._storage.records.previous(key)[0] if self._may_collect() else None
         except StorageError:
             return None
 
     async def _warm_roots(self, key: bytes) -> None:
         """Wait until `_held_roots` can run without reading the disk."""
         await self._storage.cold_reads.records([key])
-        await self._storage.cold_reads.rows(Space.HINTS, [hint_key(one, key) for one in self._storage.hints.by_replica])
+        await self._storage.cold_reads.rows(
+            Space.HINTS, [hint_key(one, key) for one in self._storage.hints.backlog_by_replica]
+        )
 
     def _warm_page(self, key: bytes, page: bytes) -> Wait[bool]:
         return self._storage.cold_reads.warmed(lambda: self._page_store.cold_rows(key, page))
@@ -180,7 +186,7 @@ class PageCollector(Component):
         Its pages are then kept, because the repaired record will probably need them."""
         stored = self._storage.records.read(key, remember=False)
         roots = [] if stored is None else roots_in(stored[2])
-        for replica in list(self._storage.hints.by_replica):
+        for replica in list(self._storage.hints.backlog_by_replica):
             hint = self._storage.commits.get_hint(hint_key(replica, key))
             if hint is not None:
                 roots += roots_in(unpack_hint(hint_key(replica, key), hint).body)
@@ -188,7 +194,7 @@ class PageCollector(Component):
             *roots,
             *self._storage.tails.roots(key),
             *self._page_store.staged(key),
-            *self._transfer.fetching.get(key, ()),
+            *self._page_transfer.fetching.get(key, ()),
         ]
 
     async def _collect_garbage(self, keys: list[bytes], admitted: bool) -> None:
@@ -197,7 +203,7 @@ class PageCollector(Component):
         for place, key in enumerate(keys, 1):
             await self._warm_roots(key)
             try:
-                if key not in guards and self._is_on():
+                if key not in guards and self._may_collect():
                     self._page_store.begin_guard(key, self._held_roots(key))
                     self._page_store.written.pop(key, None)
                     own[key] = self._page_store.logs.number
@@ -215,33 +221,33 @@ class PageCollector(Component):
                 await pause(self._ports, _LOG_WAIT_MS)
             try:
                 if not self._page_store.logs.has_older(key, number):
-                    await self._collect_one(key, guards[key], admitted)
+                    await self._collect_key(key, guards[key], admitted)
             except (StorageError, msgspec.DecodeError) as error:
                 log.debug("skipping garbage collection of the pages of %r for now: %s", key, error)
             del guards[key]
 
-    async def _collect_one(self, key: bytes, guard: Guard, admitted: bool) -> None:
+    async def _collect_key(self, key: bytes, guard: GarbageGuard, admitted: bool) -> None:
         marked: dict[bytes, bool] = {}
         """The ids of the pages in use, and whether the sweep has found each."""
         start: bytes | None = page_key(key)
         while start is not None:
             await (admission(self._ports, self._load.background, 1) if admitted else pause(self._ports, _PAUSE_MS))
-            if not await self._mark(key, guard, marked):
+            if not await self._mark_used_pages(key, guard, marked):
                 return
-            time = Slice(self._ports.engine)
-            start = self._sweep(key, guard, marked, start)
+            time = ScanSlice(self._ports.engine)
+            start = self._remove_unmarked_pages(key, guard, marked, start)
             if rest_ms := time.rest_ms():
                 await pause(self._ports, rest_ms)
         lost = [page for page, found in marked.items() if not found and page not in guard.added]
         if lost:
-            await self._restore(key, lost)
+            await self._restore_missing_pages(key, lost)
 
-    async def _mark(self, key: bytes, guard: Guard, marked: dict[bytes, bool]) -> bool:
+    async def _mark_used_pages(self, key: bytes, guard: GarbageGuard, marked: dict[bytes, bool]) -> bool:
         """Mark the pages of all trees in use, whose roots are in `guard`. Returns False if a page is missing, in which
         case nothing may be removed.
         """
         opened = 0
-        while guard.roots and self._is_on():
+        while guard.roots and self._may_collect():
             page = guard.roots.popitem()[0]
             if page in marked:
                 continue
@@ -251,20 +257,22 @@ class PageCollector(Component):
             await self._warm_page(key, page)
             encoded = self._page_store.encoded(key, page)
             if encoded is None:
-                await self._restore(key, [page])
+                await self._restore_missing_pages(key, [page])
                 return False
             guard.roots.update(dict.fromkeys(children_in(encoded)))
             opened += 1
-            if not opened % _MARKED_AT_ONCE:
+            if not opened % _PAGES_MARKED_AT_ONCE:
                 await pause(self._ports, _PAUSE_MS)
-        return self._is_on()
+        return self._may_collect()
 
-    def _sweep(self, key: bytes, guard: Guard, marked: dict[bytes, bool], start: bytes) -> bytes | None:
+    def _remove_unmarked_pages(
+        self, key: bytes, guard: GarbageGuard, marked: dict[bytes, bool], start: bytes
+    ) -> bytes | None:
         """Remove the unmarked pages in one chunk from `start`. Returns where to continue, or None at the end."""
         self._storage.commits.flush()
         if guard.roots:  # The flush has run callbacks that used another tree, which must be marked first.
             return start
-        size_bytes, time = 0, Slice(self._ports.engine)
+        size_bytes, time = 0, ScanSlice(self._ports.engine)
         scan = self._ports.engine.bulk_scan(Space.DATA, start, prefix_end(page_key(key)))
         for count, (stored_key, encoded) in enumerate(scan, 1):
             page = stored_key[-ID_BYTES:]
@@ -279,15 +287,15 @@ class PageCollector(Component):
                 return stored_key + b"\0"
         return None
 
-    async def _restore(self, key: bytes, lost: list[bytes]) -> None:
+    async def _restore_missing_pages(self, key: bytes, lost: list[bytes]) -> None:
         """Fetch missing pages. If no replica has them, declare the local record damaged, so that repair replaces it."""
         before = self._storage.records.read(key, remember=False)
-        if await Wait[bool](lambda resume: self._transfer.fetch(key, lost, 0, resume)) or not self._is_on():
+        if await Wait[bool](lambda resume: self._page_transfer.fetch(key, lost, 0, resume)) or not self._may_collect():
             return
         self._ports.count("records_not_repaired")
         log.error("pages of a stored collection are missing, and no other node has sent them (key %r)", key)
         unchanged = before is not None and before == self._storage.records.read(key, remember=False)
-        if unchanged and self._transfer.reaches_other_replicas(key) and await self._has_missing_pages(key):
+        if unchanged and self._page_transfer.reaches_other_replicas(key) and await self._has_missing_pages(key):
             self._storage.commits.put(key, b"\0", False, no_waiter, None)
             self._storage.records.on_damaged(key)
 
@@ -295,7 +303,7 @@ class PageCollector(Component):
         """True if a page of this node's current record is missing, and not just a page of an older version."""
         before = self._storage.records.read(key, remember=False)
         waiting, count = [] if before is None else roots_in(before[2]), 0
-        while waiting and self._is_on():
+        while waiting and self._may_collect():
             encoded = self._page_store.encoded(key, waiting.pop())
             if encoded is None:
                 return before == self._storage.records.read(key, remember=False)
@@ -307,8 +315,8 @@ class PageCollector(Component):
 
     # --- The page logs ---
 
-    async def _empty_logs(self) -> float | None:
-        if not self._is_on():
+    async def _flush_page_logs(self) -> float | None:
+        if not self._may_collect():
             return None
         logs = self._page_store.logs
         logs.begin_round()
@@ -316,33 +324,33 @@ class PageCollector(Component):
         for key in keys:
             await self._warm_roots(key)
             try:
-                roots = self._held_roots(key) if self._is_on() else []
+                roots = self._held_roots(key) if self._may_collect() else []
             except StorageError:
                 roots = list(logs.by_key[key].pages)  # The record cannot be read, so keep all its pages.
             logs.seal(key, roots)
-            await self._pace(1)
+            await self._yield_after_work(1)
         await pause(self._ports, PAGES_KEPT_MS)
         for key in keys:
             try:
-                await self._empty_log(key)
+                await self._flush_page_log(key)
             except StorageError as error:
                 self._log_task.record_error(error)
-        return 0 if self._is_on() else None
+        return 0 if self._may_collect() else None
 
-    async def _empty_log(self, key: bytes) -> None:
+    async def _flush_page_log(self, key: bytes) -> None:
         logs = self._page_store.logs
         own = logs.by_key[key]
-        while self._is_on() and logs.by_key.get(key) is own and logs.has_older(key, own.sealed):
+        while self._may_collect() and logs.by_key.get(key) is own and logs.has_older(key, own.sealed):
             if own.needed:
                 await self._warm_page(key, next(reversed(own.needed)))
             if own.needed:
                 self._page_store.store_needed(key)
-                await self._pace(1)
+                await self._yield_after_work(1)
             else:
                 self._page_store.remove_sealed(key, _LOG_WORK_MAX)
-                await self._pace(_LOG_WORK_MAX // 2)
+                await self._yield_after_work(_LOG_WORK_MAX // 2)
 
-    async def _pace(self, work: int) -> None:
+    async def _yield_after_work(self, work: int) -> None:
         self._log_work += work
         if self._log_work >= _LOG_WORK_MAX:
             self._log_work = 0

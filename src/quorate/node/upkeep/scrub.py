@@ -40,16 +40,18 @@ class Scrub(Component):
         self._streamer = RangeStreamer(node.parts)
         self._sweep, self._strays = sweep, strays
         self.schedule = ScrubSchedule(node, b"scrub")
-        self._failed_at: bytes | None = None
+        self._failed_at_key: bytes | None = None
         self._scrubbed_lww_buckets = self._lww_buckets()
         self.passes = 0
         """The number of passes completed since this node started."""
         self.on_pass: Callable[[int], None] = lambda size_bytes: None
         """Called after each pass with the size of all keys and records."""
-        self._check_ms = min(SWEEP_INTERVAL_MIN_MS, self._ports.options.scrub_interval_ms / 8)
-        self._task = self._ports.tasks.add("scrub", self._scrub_if_due, self._check_ms, self._progress)
+        self._check_interval_ms = min(SWEEP_INTERVAL_MIN_MS, self._ports.options.scrub_interval_ms / 8)
+        self._task = self._ports.tasks.add(
+            "scrub", self._scrub_if_due, self._check_interval_ms, self._describe_progress
+        )
 
-    def _progress(self) -> str:
+    def _describe_progress(self) -> str:
         return f"passes: {self.passes:,}, records read: {self.schedule.progress.records:,}"
 
     def report(self) -> dict[str, Any]:
@@ -66,21 +68,21 @@ class Scrub(Component):
     async def _scrub_if_due(self) -> float:
         if self.schedule.is_due() and not self._read_only_mode.broken:
             await self.scrub_once()
-        return self._check_ms
+        return self._check_interval_ms
 
     async def scrub_once(self) -> None:
         """Run or resume a pass. A disk error interrupts it; if that recurs, the rest of the partition is skipped."""
         progress, (start, end) = self.schedule.progress, partition_range(0, self._view.ring.partitions)
         try:
-            await self._walk((progress.position or start, end), self._save_and_rest)
+            await self._scrub_range((progress.position or start, end), self._save_and_rest)
         except StorageError as error:
             self._task.record_error(error, "cannot read all stored records")
-            if progress.position == self._failed_at:
+            if progress.position == self._failed_at_key:
                 self.schedule.advance((int.from_bytes(progress.position[:2], "big") + 1).to_bytes(2, "big"))
-            self._failed_at = progress.position
+            self._failed_at_key = progress.position
             return
         self.schedule.end_pass()
-        self.passes, self._failed_at = self.passes + 1, None
+        self.passes, self._failed_at_key = self.passes + 1, None
         self._sweep.task.hurry()
         self.on_pass(progress.size_bytes)
 
@@ -93,7 +95,7 @@ class Scrub(Component):
         share = max(chunk.count / SWEEP_CHUNK_RECORDS, chunk.size_bytes / SCAN_CHUNK_BYTES)
         await self._streamer.throttle(min(chunk.count, 1), share * SWEEP_PAUSE_MS)
 
-    async def _walk(self, keys: Range, pace: Pace | None = None) -> None:
+    async def _scrub_range(self, keys: Range, pace: Pace | None = None) -> None:
         """Scrub the records in a range. Raises `StorageError`."""
         async for chunk in self._streamer.snapshot(keys, pace):
             for key in self._sweep.due_records(chunk):
@@ -112,7 +114,7 @@ class Scrub(Component):
             for bucket in buckets if not self._read_only_mode.broken else []:
                 start = storage_key(partition, bucket, b"") if bucket != DEFAULTS else partition.to_bytes(2, "big")
                 try:
-                    await self._walk(range_of(start))
+                    await self._scrub_range(range_of(start))
                 except StorageError as error:
                     log.error("could not check partition %d for leftover siblings: %s", partition, error)
         self._sweep.task.hurry()

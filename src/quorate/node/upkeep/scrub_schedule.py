@@ -9,10 +9,10 @@ import msgspec
 from quorate.dynamo.store.journal import has_whole_batches
 from quorate.node.common.context import NodeContext
 from quorate.storage.commit_queue import no_waiter
-from quorate.storage.documents import load_whole, sealed
+from quorate.storage.documents import add_checksum, load_if_intact
 
 
-class Progress(msgspec.Struct):
+class ScrubProgress(msgspec.Struct):
     """The stored schedule of the scrub, and the progress of its current pass."""
 
     due_ms: int = 0
@@ -31,14 +31,14 @@ class ScrubSchedule:
     """
 
     def __init__(self, node: NodeContext, name: bytes) -> None:
-        self._ports, self._commits, self._name = node.ports, node.storage.commits, name
-        self.progress = Progress()
-        stored = load_whole(node.ports.engine, name)
+        self._ports, self._commits, self._row_key = node.ports, node.storage.commits, name
+        self.progress = ScrubProgress()
+        stored = load_if_intact(node.ports.engine, name)
         if stored is not None and has_whole_batches(node.ports.engine):
-            self.progress = msgspec.msgpack.decode(stored, type=Progress)
+            self.progress = msgspec.msgpack.decode(stored, type=ScrubProgress)
         elif node.storage.began_empty:
-            self.progress.due_ms = self._next_ms()
-        self._queue()
+            self.progress.due_ms = self._next_pass_ms()
+        self._queue_save()
 
     def is_due(self) -> bool:
         left_ms = self.progress.due_ms - self._ports.clock.wall_ms()
@@ -48,20 +48,20 @@ class ScrubSchedule:
     def advance(self, position: bytes) -> None:
         """Save the key at which the current pass continues."""
         self.progress.position = position
-        self._queue()
+        self._queue_save()
         self._commits.wait(False, no_waiter, None)
 
     def end_pass(self) -> None:
         now_ms = self._ports.clock.wall_ms()
-        self.progress = Progress(self._next_ms(), records_of_last_pass=self.progress.records, ended_ms=now_ms)
+        self.progress = ScrubProgress(self._next_pass_ms(), records_of_last_pass=self.progress.records, ended_ms=now_ms)
         self.advance(b"")
 
-    def _next_ms(self) -> int:
+    def _next_pass_ms(self) -> int:
         """Return the time of the next pass. The intervals vary, so that the replicas of a key rarely scrub at the
         same time.
         """
         share = 0.75 + 0.25 * self._ports.rng.random()
         return self._ports.clock.wall_ms() + int(share * self._ports.options.scrub_interval_ms)
 
-    def _queue(self) -> None:
-        self._commits.put_meta(self._name, sealed(msgspec.msgpack.encode(self.progress)))
+    def _queue_save(self) -> None:
+        self._commits.put_meta(self._row_key, add_checksum(msgspec.msgpack.encode(self.progress)))

@@ -22,7 +22,7 @@ from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import LEAF, PageSet, Rows, page_key
 from quorate.values.pages.tree import find_all
 
-_NAMES_MAX: Final = 256
+_PREFETCHED_MEMBERS_MAX: Final = 256
 """The pages of at most this many members are prefetched for a write. A larger write runs in steps."""
 
 
@@ -30,7 +30,7 @@ class ColdPages:
     """Finds the uncached (*cold*) rows that an operation on a large collection needs, and reads them ahead of it."""
 
     def __init__(self, cold_reads: ColdReads, store: PageStore, records: RecordStore) -> None:
-        self._cold = cold_reads
+        self._cold_reads = cold_reads
         self._page_store = store
         self._records = records
         self.indexed_names: Callable[[bytes], list[bytes]] = lambda key: []
@@ -52,11 +52,11 @@ class ColdPages:
         """Read the pages `ids` from disk in the background, and then call `resume`."""
         pages.warmed = pages.warmed or set()
         pages.warmed.update(ids)
-        self._cold.when_warm(partial(self.requested_rows, pages.key, ids, False), resume)
+        self._cold_reads.when_warm(partial(self.requested_rows, pages.key, ids, False), resume)
 
     def stored(self, key: bytes, roots: Iterable[bytes]) -> list[Row]:
         """Return the uncached rows that must be read to check whether the trees with these `roots` are stored."""
-        return self._cold.cold(
+        return self._cold_reads.cold(
             [(Space.DATA, page_key(key, one)) for one in roots if not self._page_store.logs.has(key, one)]
         )
 
@@ -66,7 +66,7 @@ class ColdPages:
         cold: list[Row] = []
         for page in ids:
             cold += (own := self._page_store.cold_rows(key, page))
-            if with_ends and not own and (rows := self._children(key, page)):
+            if with_ends and not own and (rows := self._child_rows(key, page)):
                 cold += self.requested_rows(key, [rows[0][1], rows[-1][1]], True)
         return cold
 
@@ -78,7 +78,7 @@ class ColdPages:
             roots = [] if stored is None else roots_in(stored[2])
             cold += self.stored(key, roots)
             for root in roots if names else ():
-                cold += self.cold_rows_in_tree(self._page_store.of(key), root, names[:_NAMES_MAX])
+                cold += self.cold_rows_in_tree(self._page_store.of(key), root, names[:_PREFETCHED_MEMBERS_MAX])
         return cold
 
     def cold_rows_in_tree(self, pages: PageSet, root: bytes, keys: Sequence[bytes]) -> list[Row]:
@@ -91,7 +91,7 @@ class ColdPages:
             return self.requested_rows(pages.key, error.ids, False) if isinstance(error, PagesMissing) else []
         return []
 
-    def _children(self, key: bytes, page: bytes) -> Rows | None:
+    def _child_rows(self, key: bytes, page: bytes) -> Rows | None:
         with suppress(StorageError):  # The operation itself reports the failure.
             return None if page[0] == LEAF else self._page_store.of(key).find(page)
         return None

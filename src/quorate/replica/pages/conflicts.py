@@ -11,12 +11,12 @@ from quorate.base.limits import CONFLICT_SCANS_MAX
 from quorate.base.node_ports import Ports
 from quorate.net.messages import Status
 from quorate.net.waits import pause, run
-from quorate.replica.pages.store import CONFLICT, PageStore
-from quorate.values.collections.conflicts import PagedConflict, conflict_report_with_trees, telling
+from quorate.replica.pages.store import CONFLICT_SCAN_HOLDER, PageStore
+from quorate.values.collections.conflicts import PagedConflict, conflict_report_with_trees, report_conflict_in_steps
 from quorate.values.pages.layout import roots_of
-from quorate.values.plain.second_round import Told
+from quorate.values.plain.second_round import ConflictReport
 
-_HOLDERS: Final = range(CONFLICT, CONFLICT - CONFLICT_SCANS_MAX, -1)
+_SCAN_HOLDERS: Final = range(CONFLICT_SCAN_HOLDER, CONFLICT_SCAN_HOLDER - CONFLICT_SCANS_MAX, -1)
 
 
 class ConflictReplies:
@@ -25,23 +25,23 @@ class ConflictReplies:
     def __init__(self, ports: Ports, store: PageStore) -> None:
         self._ports = ports
         self._page_store = store
-        self._free = list(_HOLDERS)
+        self._free_holders = list(_SCAN_HOLDERS)
 
-    def report_conflict(self, conflict: PagedConflict, reply: Callable[[Told | Status], None]) -> None:
+    def report_conflict(self, conflict: PagedConflict, reply: Callable[[ConflictReport | Status], None]) -> None:
         """Reply with the local versions that conflict with the put. On failure, reply with an error, which does not
         count towards the write quorum."""
         if (found := conflict_report_with_trees(conflict)) is not None:
             reply(found)
-        elif self._free:
-            run(self._conflict_report(conflict, self._free.pop()), reply)
+        elif self._free_holders:
+            run(self._conflict_report(conflict, self._free_holders.pop()), reply)
         else:
             reply(Status.OVERLOADED)
 
-    async def _conflict_report(self, conflict: PagedConflict, holder: int) -> Told | Status:
+    async def _conflict_report(self, conflict: PagedConflict, holder: int) -> ConflictReport | Status:
         store, key = self._page_store, conflict.key
-        steps = telling(store.of(key), conflict)
+        steps = report_conflict_in_steps(store.of(key), conflict)
         store.hold(key, holder, roots_of(conflict.merged.elements))
-        found: Told | Status
+        found: ConflictReport | Status
         try:
             while True:
                 next(steps)
@@ -52,5 +52,5 @@ class ConflictReplies:
             store.restore(error)
             found = Status.FENCED
         store.hold(key, holder, [])
-        self._free.append(holder)
+        self._free_holders.append(holder)
         return found

@@ -15,23 +15,31 @@ from typing import Final
 from quorate.base.limits import PAGE_LOGS_BYTES_MAX, PAGED_KEYS_NOTED_MAX
 from quorate.base.ports import Engine, Pin, Space
 from quorate.storage.commit_queue import CommitQueue
-from quorate.values.pages.page_log import LOGS, LOGS_END, Find, PageLog, entry_key, ids_in, split_entry_key
-from quorate.values.pages.page_set import ID_BYTES, PAGES, page_key
+from quorate.values.pages.page_log import (
+    LOG_KEY_PREFIX,
+    LOG_KEYS_END,
+    FindPage,
+    PageLog,
+    entry_key,
+    page_ids_in,
+    split_entry_key,
+)
+from quorate.values.pages.page_set import ID_BYTES, PAGE_KEY_PREFIX, page_key
 
-_ENTRY_BYTES: Final = 150
-_PAGE_BYTES: Final = 110
-"""Python's memory overhead for one log entry (`_ENTRY_BYTES`), and for each page in it."""
+_ENTRY_OVERHEAD_BYTES: Final = 150
+_PAGE_OVERHEAD_BYTES: Final = 110
+"""Python's memory overhead for one log entry (`_ENTRY_OVERHEAD_BYTES`), and for each page in it."""
 _BUSY_WRITES: Final = 4
 """A key's page changes are logged once it has had this many writes since the logs were last emptied. With fewer, a log
 would save little."""
 _OWN_BYTES_MAX: Final = PAGE_LOGS_BYTES_MAX // 4 * 3
 """How much of the page logs' memory this node's own writes may use. The rest is reserved for entries from peers, for
 which logging saves more work."""
-_number: Final = attrgetter("number")
+_entry_number: Final = attrgetter("number")
 
 
-def _weight(entry: bytes) -> int:
-    return _ENTRY_BYTES + len(entry) + entry[0] * _PAGE_BYTES
+def _memory_bytes_of(entry: bytes) -> int:
+    return _ENTRY_OVERHEAD_BYTES + len(entry) + entry[0] * _PAGE_OVERHEAD_BYTES
 
 
 class PageLogs:
@@ -43,15 +51,15 @@ class PageLogs:
         self.number = 0
         """The number of the next entry. It is 0 until the stored entries are loaded."""
         self.size_bytes = 0
-        self._writes: dict[bytes, int] = {}
+        self._write_counts_by_key: dict[bytes, int] = {}
         """For each storage key, how many writes this node has coordinated since `begin_round`."""
 
     def load(self, engine: Engine) -> None:
         """Read all stored entries. Raises `StorageError`."""
         last = 0
-        for stored_key, entry in engine.scan(Space.DATA, LOGS, LOGS_END):
+        for stored_key, entry in engine.scan(Space.DATA, LOG_KEY_PREFIX, LOG_KEYS_END):
             key, number = split_entry_key(stored_key)
-            self._index(key, number, entry, ids_in(entry))
+            self._index_entry(key, number, entry, page_ids_in(entry))
             last = max(last, number)
         for log in self.by_key.values():
             log.needed = dict.fromkeys(log.pages)
@@ -59,29 +67,31 @@ class PageLogs:
 
     def should_log_write(self, key: bytes) -> bool:
         """Count a write that this node coordinates. Returns True if it should be logged."""
-        writes = self._writes.get(key, 0)
-        if writes or len(self._writes) < PAGED_KEYS_NOTED_MAX:
-            self._writes[key] = writes + 1
+        writes = self._write_counts_by_key.get(key, 0)
+        if writes or len(self._write_counts_by_key) < PAGED_KEYS_NOTED_MAX:
+            self._write_counts_by_key[key] = writes + 1
         return writes >= _BUSY_WRITES and self.number > 0 and self.size_bytes < _OWN_BYTES_MAX
 
     def begin_round(self) -> None:
         """Restart the count of each key's writes. Very busy keys still count as busy."""
-        self._writes = {key: _BUSY_WRITES for key, writes in self._writes.items() if writes >= 2 * _BUSY_WRITES}
+        self._write_counts_by_key = {
+            key: _BUSY_WRITES for key, writes in self._write_counts_by_key.items() if writes >= 2 * _BUSY_WRITES
+        }
 
     def has_room(self) -> bool:
         return self.number > 0 and self.size_bytes < PAGE_LOGS_BYTES_MAX
 
     def append(self, key: bytes, entry: bytes, ids: list[bytes]) -> None:
         self._commits.queue(entry_key(key, self.number), entry)
-        self._index(key, self.number, entry, ids)
+        self._index_entry(key, self.number, entry, ids)
         self.number += 1
 
-    def _index(self, key: bytes, number: int, entry: bytes, ids: list[bytes]) -> None:
+    def _index_entry(self, key: bytes, number: int, entry: bytes, ids: list[bytes]) -> None:
         log = self.by_key.get(key)
         if log is None:
             log = self.by_key[key] = PageLog()
         log.add(number, entry, ids)
-        self.size_bytes += _weight(entry)
+        self.size_bytes += _memory_bytes_of(entry)
 
     def has(self, key: bytes, page: bytes) -> bool:
         """True if `page` is in the key's log."""
@@ -118,14 +128,14 @@ class PageLogs:
         """Remove up to `count` of the entries that `seal` has marked, newest first."""
         log = self.by_key[key]
         assert not log.needed, "the pages that are needed were stored first"
-        end = bisect_left(log.entries, log.sealed, key=_number)
+        end = bisect_left(log.entries, log.sealed, key=_entry_number)
         begin = max(0, end - count)
         for entry in reversed(log.entries[begin:end]):
-            for page in ids_in(entry.encoded):
+            for page in page_ids_in(entry.encoded):
                 if log.pages.get(page) is entry:
                     del log.pages[page]
             self._commits.queue(entry_key(key, entry.number), None)
-            self.size_bytes -= _weight(entry.encoded)
+            self.size_bytes -= _memory_bytes_of(entry.encoded)
         del log.entries[begin:end]
         if not log.entries:
             del self.by_key[key]
@@ -135,28 +145,30 @@ class LoggedPin:
     """A snapshot (`Pin`) of the engine that also includes the pages that exist only in logs. A scan finds such a page
     only if its range is exactly that page's key."""
 
-    def __init__(self, pin: Pin, logs: PageLogs, cached: Find) -> None:
+    def __init__(self, pin: Pin, logs: PageLogs, cached: FindPage) -> None:
         """`pin` must have just been taken, with no writes queued."""
         self._pin = pin
-        self._cached = cached
-        self._logs: dict[bytes, PageLog] = {}
+        self._find_cached_page = cached
+        self._logs_by_prefix: dict[bytes, PageLog] = {}
         """A copy of each key's log, by the prefix of that key's pages."""
         for key, log in logs.by_key.items():
-            own = self._logs[page_key(key)] = PageLog()
+            own = self._logs_by_prefix[page_key(key)] = PageLog()
             own.pages = log.pages.copy()
 
     def scan(self, start: bytes, end: bytes) -> Iterator[tuple[bytes, bytes]]:
         prefix, page = start[:-ID_BYTES], start[-ID_BYTES:]
-        log = self._logs.get(prefix) if start.startswith(PAGES) and end == start + b"\0" else None
+        log = self._logs_by_prefix.get(prefix) if start.startswith(PAGE_KEY_PREFIX) and end == start + b"\0" else None
         if log is not None and page in log.pages:
-            encoded = self._cached(page) or log.built(page, partial(self._stored, prefix), self._cached)
+            encoded = self._find_cached_page(page) or log.built(
+                page, partial(self._read_stored_page, prefix), self._find_cached_page
+            )
             if encoded is not None:
                 return iter([(start, encoded)])
         return self._pin.scan(start, end)
 
-    def _stored(self, prefix: bytes, page: bytes) -> bytes | None:
+    def _read_stored_page(self, prefix: bytes, page: bytes) -> bytes | None:
         return dict(self._pin.scan(prefix + page, prefix + page + b"\0")).get(prefix + page)
 
     def close(self) -> None:
-        self._logs = {}
+        self._logs_by_prefix = {}
         self._pin.close()

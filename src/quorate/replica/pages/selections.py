@@ -22,13 +22,13 @@ from quorate.storage.element_types import Element
 from quorate.values.pages.layout import paged_in, roots_of
 from quorate.values.pages.long_edits import LongEdit
 from quorate.values.pages.page_set import PageSet, Selected, page_key
-from quorate.values.pages.selections import LongSelection, selecting
+from quorate.values.pages.selections import LongSelection, filter_tree_in_steps
 
-_KEPT_PER_KEY: Final = 4
-_BUSY: Final = Failure(
+_SELECTIONS_PER_KEY_MAX: Final = 4
+_BUSY_FAILURE: Final = Failure(
     "overloaded", "too many requests are waiting to scan a large collection; try again later", [], 100
 )
-_BROKEN: Final = Failure("unavailable", "internal error; see the node's log for details")
+_INTERNAL_ERROR: Final = Failure("unavailable", "internal error; see the node's log for details")
 
 _Reply = Callable[[Failure | None], None]
 
@@ -48,48 +48,48 @@ class Selector:
         self._ports = ports
         self._page_store = store
         self._cold_reads = cold_reads
-        self._fetch = fetch
-        self._waiting: dict[bytes, deque[tuple[LongSelection, _Reply]]] = {}
+        self._fetch_pages = fetch
+        self._queues_by_key: dict[bytes, deque[tuple[LongSelection, _Reply]]] = {}
         """The queue of each storage key. Its first request is running, and the others can usually reuse the result."""
 
     def select(self, wanted: LongSelection, reply: _Reply) -> None:
         """Build the filtered copy that `wanted` describes, add it to `wanted.pages`, and call `reply` with None or a
         failure."""
         key = wanted.pages.key
-        waiting = self._waiting.get(key)
+        waiting = self._queues_by_key.get(key)
         if waiting is not None and len(waiting) < CHANGES_WAITING_MAX:
             waiting.append((wanted, reply))
-        elif waiting is None and len(self._waiting) < PAGE_FETCHES_MAX:
-            self._waiting[key] = deque([(wanted, reply)])
-            self._begin(key)
+        elif waiting is None and len(self._queues_by_key) < PAGE_FETCHES_MAX:
+            self._queues_by_key[key] = deque([(wanted, reply)])
+            self._start_next_selection(key)
         else:
-            reply(_BUSY)
+            reply(_BUSY_FAILURE)
 
-    def _begin(self, key: bytes) -> None:
-        wanted, reply = self._waiting[key][0]
+    def _start_next_selection(self, key: bytes) -> None:
+        wanted, reply = self._queues_by_key[key][0]
 
         def end(failure: Failure | None) -> None:
             self._page_store.hold(key, SELECTION_HOLDER, [])
-            self._waiting[key].popleft()
-            if self._waiting[key]:
-                self._begin(key)
+            self._queues_by_key[key].popleft()
+            if self._queues_by_key[key]:
+                self._start_next_selection(key)
             else:
-                del self._waiting[key]
+                del self._queues_by_key[key]
             reply(failure)
 
         async def guarded() -> Failure | None:
             await pause(self._ports, 0)
             try:
-                return await self._select(wanted)
+                return await self._build_and_cache(wanted)
             except StorageError as error:
                 return Failure("unavailable", f"this node's disk failed: {error}")
             except Exception:  # A bug must not hold up the other requests.
-                end(_BROKEN)
+                end(_INTERNAL_ERROR)
                 raise
 
         run(guarded(), end)
 
-    async def _select(self, wanted: LongSelection) -> Failure | None:
+    async def _build_and_cache(self, wanted: LongSelection) -> Failure | None:
         store, key, name = self._page_store, wanted.pages.key, (wanted.top.name, wanted.selection)
         earlier = store.selections(key).get(name)
         tops = [wanted.top, *[top for pair in store.selections(key).values() for top in pair if top is not None]]
@@ -104,7 +104,7 @@ class Selector:
         if isinstance(made, Failure):
             return made
         others = [pair for pair in store.selections(key).items() if pair[0] != name]
-        kept = dict([*others[1 - _KEPT_PER_KEY :], (name, made)])
+        kept = dict([*others[1 - _SELECTIONS_PER_KEY_MAX :], (name, made)])
         store.keep_selections(key, kept, self._stored_roots(key, [top for pair in kept.values() for top in pair]))
         assert wanted.pages.selections is not None, "its operation can wait"
         wanted.pages.selections[name] = made
@@ -116,14 +116,14 @@ class Selector:
         pages.roots = [paged_in(one).root for one in (top, source) if one is not None]
         sources = self._stored_roots(pages.key, [top, source])
         edit = LongEdit(pages, result, paged_in(top).fanout)
-        for missing in selecting(pages, top, wanted.selection, source, edit):
+        for missing in filter_tree_in_steps(pages, top, wanted.selection, source, edit):
             if missing is None:
                 self._page_store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])
                 pages.fetched, pages.fetched_bytes = {}, 0
                 await pause(self._ports, 0)
             else:
                 pages.misses = 0  # Reset the count, or each fetch would prefetch more and more pages.
-                if failure := await self._fetch(pages, missing.ids):
+                if failure := await self._fetch_pages(pages, missing.ids):
                     return failure
         self._page_store.save(pages, SELECTION_HOLDER, [*edit.roots, *sources])
         return top, edit.top

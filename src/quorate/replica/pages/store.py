@@ -38,11 +38,21 @@ from quorate.replica.pages.messages import PagesPush
 from quorate.replica.pages.page_logs import PageLogs
 from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue
-from quorate.values.collections.merge import SHORT_MERGE_STEPS, Merge, merging, synced
+from quorate.values.collections.merge import SHORT_MERGE_STEPS, Merge, merge_in_steps, synced
 from quorate.values.pages.layout import is_paged, may_be_paged, roots_of
 from quorate.values.pages.missing import LongMerge, PagesMissing
-from quorate.values.pages.page_log import ENTRY_PAGES_MAX, entry_of, ids_in, pages_in
-from quorate.values.pages.page_set import LEAF, Made, PageSet, Rows, Selections, children_in, id_of, page_key, rows_in
+from quorate.values.pages.page_log import ENTRY_PAGES_MAX, encode_entry, page_ids_in, pages_in
+from quorate.values.pages.page_set import (
+    LEAF,
+    NewPage,
+    PageSet,
+    Rows,
+    Selections,
+    children_in,
+    id_of,
+    page_key,
+    rows_in,
+)
 from quorate.values.pages.selections import LongSelection
 from quorate.values.versions.algebra import sync
 
@@ -51,9 +61,9 @@ log: Final = logging.getLogger(__name__)
 _CACHED_PAGE_BYTES: Final = 300
 """The memory that Python needs for a cache entry, in addition to the page."""
 _YOUNG_ROWS_MAX: Final = 8_192
-_URGENT: Final = 1 << 62
+_URGENT_WRITTEN_BYTES: Final = 1 << 62
 """A huge byte count for `PageStore.written`, which makes the garbage collector check the key's pages soon."""
-_WAITS_MAX: Final = 4
+_FETCH_WAITS_MAX: Final = 4
 """How many times `PageStore.fetched` waits for a record's missing pages before it gives up."""
 _WARMED_PAGES_MAX: Final = 1_024
 _MERGE_HOLDER: Final = -1
@@ -64,12 +74,12 @@ SELECTION_HOLDER: Final = -3
 _LAST_SELECTION_HOLDER: Final = -4
 """The numbers under which filtered copies of a collection (`values.pages.selections`) protect their pages from garbage
 collection: `SELECTION_HOLDER` while one is being built, and `_LAST_SELECTION_HOLDER` afterwards."""
-CONFLICT: Final = -5
+CONFLICT_SCAN_HOLDER: Final = -5
 """The scans that answer conflicting puts protect their pages from garbage collection under this number, and under the
 next lower ones (`conflicts`)."""
 
 
-class Guard:
+class GarbageGuard:
     """The pages of one key that have been used since its garbage collection began, and must survive it."""
 
     def __init__(self, roots: Iterable[bytes]) -> None:
@@ -80,7 +90,7 @@ class Guard:
         `roots`."""
 
 
-def _ignore(*arguments: object) -> None:
+def _do_nothing(*arguments: object) -> None:
     pass
 
 
@@ -97,7 +107,7 @@ class PageStore:
         self._cached_bytes = 0
         self._find_cached: Callable[[bytes], bytes | None] = self.cached
         self.logs = PageLogs(commits)
-        self._on_read: Callable[[bytes, bytes], None] = self.logs.use
+        self._on_page_read: Callable[[bytes, bytes], None] = self.logs.use
         self._early_pushes: deque[PagesPush] = deque(maxlen=PAGE_ENTRIES_WAITING_MAX)
         """Pages pushed by peers that arrived before the trees they build on. `retry_early_pushes` retries them."""
         self.may_log: Callable[[bytes], bool] = lambda key: False
@@ -105,26 +115,26 @@ class PageStore:
         self._last_roots: dict[bytes, list[bytes]] = {}
         """For each storage key, the root pages of its last record. They are known to be stored, which saves the next
         write a disk read."""
-        self._young_rows = 0
-        self.on_rows_cached: Callable[[], None] = _ignore
+        self._newly_cached_rows = 0
+        self.on_rows_cached: Callable[[], None] = _do_nothing
         """Called whenever the cache has gained another `_YOUNG_ROWS_MAX` decoded rows."""
-        self.guards: dict[bytes, Guard] = {}
+        self.guards: dict[bytes, GarbageGuard] = {}
         self.written: dict[bytes, int] = {}
         """For each storage key, the bytes of pages written since its last garbage collection."""
-        self.on_written: Callable[[], None] = _ignore
-        self.fetch: Callable[[bytes, Sequence[bytes], int, Callable[[bool], None]], None] = _ignore
-        self._staged: dict[bytes, tuple[dict[bytes, None], float]] = {}
+        self.on_written: Callable[[], None] = _do_nothing
+        self.fetch: Callable[[bytes, Sequence[bytes], int, Callable[[bool], None]], None] = _do_nothing
+        self._staged_trees: dict[bytes, tuple[dict[bytes, None], float]] = {}
         """For each storage key, the trees that no record refers to yet, and until when they are kept."""
-        self.defer: Callable[[int, PeerMessage, float, PagesMissing], None] = _ignore
+        self.defer: Callable[[int, PeerMessage, float, PagesMissing], None] = _do_nothing
         """Called with (sender, message, age in ms, error). Fetches the missing pages, and redelivers the message."""
-        self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _ignore
-        self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _ignore
+        self.supply: Callable[[PagesMissing, int, Callable[[bool], None]], None] = _do_nothing
+        self.select: Callable[[LongSelection, Callable[[Failure | None], None]], None] = _do_nothing
         self.own_record: Callable[[bytes], Record | None] = lambda key: None
         """Returns this node's record of a storage key, into which peers' records are merged."""
         self._held_trees: dict[bytes, dict[int, tuple[list[bytes], float]]] = {}
         """For each storage key and holder (unfinished work), the trees that it protects, and when that protection
         ends."""
-        self._merges: dict[bytes, Merge] = {}
+        self._last_merges: dict[bytes, Merge] = {}
         """For each storage key, the last merge that ran in steps. The next merge builds on its result."""
         self._keys_being_merged: set[bytes] = set()
         self._selections: dict[bytes, Selections] = {}
@@ -134,7 +144,7 @@ class PageStore:
         """Return the pages of a key. With `may_wait`, uncached pages may raise `PagesMissing`, which the caller must
         first pass to `ColdPages.warms`.
         """
-        pages = PageSet(key, partial(self._decoded_rows, key), self._find_cached, self._on_read)
+        pages = PageSet(key, partial(self._decoded_rows, key), self._find_cached, self._on_page_read)
         if may_wait and self._cold_reads.is_on:
             pages.is_cold = partial(self._is_cold, key)
         return pages
@@ -157,15 +167,15 @@ class PageStore:
         """The bytes of a stored or logged page, verified against its id. None if it is absent or damaged."""
         own = self.logs.by_key.get(key)
         if own is None or page not in own.pages:
-            return self._in_engine(key, page)
-        encoded = self.cached(page) or own.built(page, partial(self._in_engine, key), self._find_cached)
-        encoded = encoded or self._in_engine(key, page)
+            return self._read_from_engine(key, page)
+        encoded = self.cached(page) or own.built(page, partial(self._read_from_engine, key), self._find_cached)
+        encoded = encoded or self._read_from_engine(key, page)
         if encoded is None:
             del own.pages[page]
             self.discard_damaged(key, page)
         return encoded
 
-    def _in_engine(self, key: bytes, page: bytes) -> bytes | None:
+    def _read_from_engine(self, key: bytes, page: bytes) -> bytes | None:
         stored = self._commits.get(page_key(key, page))
         if stored is not None and id_of(stored) != page:
             self.discard_damaged(key, page)
@@ -178,18 +188,18 @@ class PageStore:
             "a page of a stored collection is damaged, and will be repaired if another replica has it (key %r)", key
         )
         self.remove(key, page)
-        self._restore(key, [page])
+        self._fetch_missing_pages(key, [page])
 
     def restore(self, error: StorageError) -> None:
         """Call this when a write fails. If pages were missing, this fetches them from peers, and schedules a check of
         the key's other pages."""
         if isinstance(error, PagesMissing):
-            self._restore(error.pages.key, error.ids)
+            self._fetch_missing_pages(error.pages.key, error.ids)
 
-    def _restore(self, key: bytes, ids: Sequence[bytes]) -> None:
-        self.written[key] = _URGENT
+    def _fetch_missing_pages(self, key: bytes, ids: Sequence[bytes]) -> None:
+        self.written[key] = _URGENT_WRITTEN_BYTES
         self.on_written()
-        self.fetch(key, ids, 0, _ignore)
+        self.fetch(key, ids, 0, _do_nothing)
 
     def _decoded_rows(self, key: bytes, page: bytes) -> Rows | None:
         encoded, rows = self._cache.get(page) or (self.encoded(key, page), None)
@@ -217,9 +227,9 @@ class PageStore:
 
     def remember(self, page: bytes, encoded: bytes, rows: Rows | None = None) -> None:
         """Add a page to the cache, with its decoded `rows` if they are known."""
-        self._remember(page, encoded, rows, 0 if rows is None else len(rows))
+        self._add_to_cache(page, encoded, rows, 0 if rows is None else len(rows))
 
-    def _remember(self, page: bytes, encoded: bytes, rows: Rows | None, new_rows: int) -> None:
+    def _add_to_cache(self, page: bytes, encoded: bytes, rows: Rows | None, new_rows: int) -> None:
         if len(encoded) > PAGE_CACHE_BYTES >> 3:
             return
         if self._cache.pop(page, None) is None:
@@ -227,9 +237,9 @@ class PageStore:
         self._cache[page] = (encoded, rows)
         while self._cached_bytes > PAGE_CACHE_BYTES:
             self._cached_bytes -= len(self._cache.popitem(last=False)[1][0]) + _CACHED_PAGE_BYTES
-        self._young_rows += new_rows
-        if self._young_rows > _YOUNG_ROWS_MAX:
-            self._young_rows = 0
+        self._newly_cached_rows += new_rows
+        if self._newly_cached_rows > _YOUNG_ROWS_MAX:
+            self._newly_cached_rows = 0
             self.on_rows_cached()
 
     def keeps(self, key: bytes, root: bytes) -> bool:
@@ -237,10 +247,10 @@ class PageStore:
         if not self.logs.has(key, root) and self._commits.get(page_key(key, root)) is None:
             self._note_absent(key, root)
             return False
-        self._guard(key, root)
+        self._guard_tree(key, root)
         return True
 
-    def _guard(self, key: bytes, root: bytes) -> None:
+    def _guard_tree(self, key: bytes, root: bytes) -> None:
         self.logs.use(key, root)
         guard = self.guards.get(key)
         if guard is not None and root not in guard.added:
@@ -249,7 +259,7 @@ class PageStore:
 
     def begin_guard(self, key: bytes, roots: list[bytes]) -> None:
         """Protect the trees `roots` from a garbage collection that begins now. Their logged pages become `needed`."""
-        self.guards[key] = Guard(roots)
+        self.guards[key] = GarbageGuard(roots)
         self.logs.need(key, roots)
 
     def _missing_roots(self, key: bytes, roots: Iterable[bytes]) -> list[bytes]:
@@ -258,7 +268,7 @@ class PageStore:
         missing, known = [], self._last_roots.get(key)
         for root in roots:
             if known is not None and root in known:
-                self._guard(key, root)
+                self._guard_tree(key, root)
             elif not self.keeps(key, root):
                 missing.append(root)
         return missing
@@ -273,7 +283,7 @@ class PageStore:
         if page in self._last_roots.get(key, ()):
             del self._last_roots[key]
 
-    def _require(self, key: bytes, roots: Iterable[bytes]) -> None:
+    def _require_roots(self, key: bytes, roots: Iterable[bytes]) -> None:
         missing = self._missing_roots(key, roots)
         if missing:
             raise PagesMissing(self.of(key), missing)
@@ -281,7 +291,7 @@ class PageStore:
     def require(self, key: bytes, record: Record) -> None:
         """Raise `PagesMissing` unless all trees of `record` are stored."""
         roots = roots_of(record.elements)
-        self._require(key, roots)
+        self._require_roots(key, roots)
         if roots:
             self._note_stored(key, roots)
 
@@ -307,16 +317,20 @@ class PageStore:
             return
         if (
             key in self._keys_being_merged
-            or self.cold_for_merge(key, own, record)
+            or self.cold_rows_for_merge(key, own, record)
             or self._is_long_merge(key, own, record)
         ):
             raise LongMerge(self.of(key), roots_of(record.elements), record)
 
-    def cold_for_merge(self, key: bytes, own: Record | None, record: Record) -> list[Row]:
+    def cold_rows_for_merge(self, key: bytes, own: Record | None, record: Record) -> list[Row]:
         """Return the uncached rows that the first steps of merging `own` and `record` would have to wait for."""
         try:
             if self._cold_reads.is_on and own is not None and (is_paged(own) or is_paged(record)):
-                list(islice(merging(self.of(key, True), own, record, self._last_merge(key)), SHORT_MERGE_STEPS + 1))
+                list(
+                    islice(
+                        merge_in_steps(self.of(key, True), own, record, self._last_merge(key)), SHORT_MERGE_STEPS + 1
+                    )
+                )
         except PagesMissing as missing:
             return [row for page in missing.ids for row in self.cold_rows(key, page)]
         except StorageError:
@@ -327,7 +341,7 @@ class PageStore:
         if not is_paged(own) and not is_paged(record):
             return False
         try:
-            steps = merging(self.of(key), own, record, self._last_merge(key))
+            steps = merge_in_steps(self.of(key), own, record, self._last_merge(key))
             return next(islice(steps, SHORT_MERGE_STEPS, None), None) is not None
         except PagesMissing:
             return False  # Missing pages are handled later, when the merge itself runs.
@@ -338,17 +352,17 @@ class PageStore:
         self._keys_being_merged.add(key)
         try:
             await self._warm_differences(key, self.own_record(key), record)
-            await self._cold_reads.warmed(partial(self.cold_for_merge, key, self.own_record(key), record))
+            await self._cold_reads.warmed(partial(self.cold_rows_for_merge, key, self.own_record(key), record))
             own = self.own_record(key)
             if own is not None and self._is_long_merge(key, own, record):
-                self._merges[key] = await self._merged_in_steps(key, own, record, pause)
+                self._last_merges[key] = await self._merge_in_steps(key, own, record, pause)
         except StorageError as error:
             self._keys_being_merged.discard(key)
             self.restore(error)
             return False
         self._keys_being_merged.discard(key)
-        if len(self._merges) > PAGE_FETCHES_MAX:
-            del self._merges[next(iter(self._merges))]
+        if len(self._last_merges) > PAGE_FETCHES_MAX:
+            del self._last_merges[next(iter(self._last_merges))]
         return True
 
     async def _warm_differences(self, key: bytes, own: Record | None, record: Record) -> None:
@@ -365,9 +379,9 @@ class PageStore:
             for parent in level if highest != LEAF else []:
                 differing ^= {row[1] for row in self._decoded_rows(key, parent) or []}
 
-    async def _merged_in_steps(self, key: bytes, own: Record, record: Record, pause: Callable[[], Wait[None]]) -> Merge:
+    async def _merge_in_steps(self, key: bytes, own: Record, record: Record, pause: Callable[[], Wait[None]]) -> Merge:
         pages = self.of(key)
-        steps = merging(pages, own, record, self._last_merge(key))
+        steps = merge_in_steps(pages, own, record, self._last_merge(key))
         try:
             while True:
                 self.save(pages, _MERGE_HOLDER, next(steps))
@@ -380,14 +394,14 @@ class PageStore:
 
     def _last_merge(self, key: bytes) -> Merge | None:
         """The key's last merge that ran in steps. None if its trees are no longer protected from garbage collection."""
-        if key in self._merges and _LAST_MERGE_HOLDER not in self._holders(key):
-            del self._merges[key]
-        return self._merges.get(key)
+        if key in self._last_merges and _LAST_MERGE_HOLDER not in self._holders_of(key):
+            del self._last_merges[key]
+        return self._last_merges.get(key)
 
     def selections(self, key: bytes) -> Selections:
         """A copy of the key's cached selections (`values.pages.selections`). Empty if their pages may have been
         collected."""
-        return dict(self._selections.get(key, {})) if _LAST_SELECTION_HOLDER in self._holders(key) else {}
+        return dict(self._selections.get(key, {})) if _LAST_SELECTION_HOLDER in self._holders_of(key) else {}
 
     def keep_selections(self, key: bytes, selections: Selections, roots: list[bytes]) -> None:
         self._selections.pop(key, None)
@@ -415,7 +429,7 @@ class PageStore:
             except StorageError:
                 resume(False)
                 return
-            if missing is None or waits == _WAITS_MAX:
+            if missing is None or waits == _FETCH_WAITS_MAX:
                 resume(missing is None or isinstance(missing, LongMerge))
             else:
                 self.supply(missing, member, lambda done: start(resume, waits + 1) if done else resume(False))
@@ -435,38 +449,38 @@ class PageStore:
     def hold(self, key: bytes, holder: int, roots: list[bytes]) -> None:
         """Protect the trees `roots` from garbage collection for `PAGES_STAGED_MS`. `holder` identifies the work that
         needs them, and any trees that it protected before are released."""
-        holders = self._holders(key)
+        holders = self._holders_of(key)
         holders[holder] = (roots, self._clock.monotonic_ms() + PAGES_STAGED_MS)
         self._held_trees.pop(key, None)
         self._held_trees[key] = holders
         if len(self._held_trees) > PAGED_KEYS_NOTED_MAX:
             del self._held_trees[next(iter(self._held_trees))]
 
-    def _holders(self, key: bytes) -> dict[int, tuple[list[bytes], float]]:
+    def _holders_of(self, key: bytes) -> dict[int, tuple[list[bytes], float]]:
         now_ms = self._clock.monotonic_ms()
         return {holder: held for holder, held in self._held_trees.get(key, {}).items() if now_ms <= held[1]}
 
     def stage(self, key: bytes, roots: Iterable[bytes], instead_of: Iterable[bytes]) -> None:
         """Protect trees that no record refers to yet for `PAGES_STAGED_MS`, and release the trees `instead_of`."""
-        staged = self._staged.pop(key, ({}, 0.0))[0]
+        staged = self._staged_trees.pop(key, ({}, 0.0))[0]
         for root in instead_of:
             staged.pop(root, None)
         staged.update(dict.fromkeys(roots))
-        self._staged[key] = (staged, self._clock.monotonic_ms() + PAGES_STAGED_MS)
-        if len(self._staged) > PAGED_KEYS_NOTED_MAX:
-            del self._staged[next(iter(self._staged))]
+        self._staged_trees[key] = (staged, self._clock.monotonic_ms() + PAGES_STAGED_MS)
+        if len(self._staged_trees) > PAGED_KEYS_NOTED_MAX:
+            del self._staged_trees[next(iter(self._staged_trees))]
 
     def staged(self, key: bytes) -> list[bytes]:
         """The roots of the key's trees that are protected from garbage collection by `stage` or `hold`."""
-        if key in self._staged and self._staged[key][1] < self._clock.monotonic_ms():
-            del self._staged[key]
-        held = [root for roots, _ in self._holders(key).values() for root in roots]
-        return [*self._staged[key][0], *held] if key in self._staged else held
+        if key in self._staged_trees and self._staged_trees[key][1] < self._clock.monotonic_ms():
+            del self._staged_trees[key]
+        held = [root for roots, _ in self._holders_of(key).values() for root in roots]
+        return [*self._staged_trees[key][0], *held] if key in self._staged_trees else held
 
     def store_restored_page(self, key: bytes, encoded: bytes) -> None:
         """Store a page from a backup, whose children must be stored. Raises `PagesMissing`, `msgspec.DecodeError`."""
         children, page = children_in(encoded), id_of(encoded)
-        self._require(key, children)
+        self._require_roots(key, children)
         self.put_all(key, [page], [encoded], children)
         self.stage(key, [page], children)
 
@@ -479,32 +493,32 @@ class PageStore:
             return None
         sources, ids, new = self._new_pages(pages, roots)
         self._note_stored(key, own)
-        entry = self._entry_of(key, ids, new) if len(sources) <= PAGES_PUSHED_MAX else b""
+        entry = self._log_entry_for(key, ids, new) if len(sources) <= PAGES_PUSHED_MAX else b""
         if entry:
-            self._log(key, entry, ids)
+            self._append_to_log(key, entry, ids)
             return PagesPush(key, sources, [], entry)
         made = [one.encoded for one in new]
         self.put_all(key, ids, made, sources)
         fits = max(len(made), len(sources)) <= PAGES_PUSHED_MAX and sum(map(len, made)) <= PAGES_PUSHED_BYTES_MAX
         return PagesPush(key, sources, made) if made and fits else None
 
-    def _new_pages(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes], list[Made]]:
+    def _new_pages(self, pages: PageSet, roots: list[bytes]) -> tuple[list[bytes], list[bytes], list[NewPage]]:
         """Return (roots of the stored trees that `roots` build on, ids of the new pages, the new pages)."""
         sources = list(pages.sources)
         for root in roots:
             if root not in pages.made and root not in sources:
                 sources.append(root)
-        self._require(pages.key, sources)
+        self._require_roots(pages.key, sources)
         while pages.replaced:  # Evict replaced pages, or they would push pages in use out of the cache.
             self._forget(pages.replaced.pop())
-        ids, new = pages.made_below(roots), []
+        ids, new = pages.new_pages_under(roots), []
         for page in ids:
             made = pages.made[page]
-            self._remember(page, made.encoded, made.rows, len(made.edits) or len(made.rows))
+            self._add_to_cache(page, made.encoded, made.rows, len(made.edits) or len(made.rows))
             new.append(made)
         return sources, ids, new
 
-    def _entry_of(self, key: bytes, ids: list[bytes], new: list[Made]) -> bytes:
+    def _log_entry_for(self, key: bytes, ids: list[bytes], new: list[NewPage]) -> bytes:
         """A log entry for the new pages, or b"" if they should be stored directly."""
         if not 0 < len(ids) <= ENTRY_PAGES_MAX or not self.may_log(key):
             return b""
@@ -514,10 +528,10 @@ class PageStore:
             has_patch = has_patch or bool(made.base)
         if size_bytes > PAGES_PUSHED_BYTES_MAX or not (has_patch or key in self.logs.by_key):
             return b""
-        entry = entry_of(ids, new) if self.logs.should_log_write(key) else b""
+        entry = encode_entry(ids, new) if self.logs.should_log_write(key) else b""
         return entry if len(entry) <= PAGE_ENTRY_BYTES_MAX else b""
 
-    def _log(self, key: bytes, entry: bytes, ids: list[bytes]) -> None:
+    def _append_to_log(self, key: bytes, entry: bytes, ids: list[bytes]) -> None:
         self.logs.append(key, entry, ids)
         self._note_added(key, ids)
         self._note_written(key, 0)
@@ -533,7 +547,7 @@ class PageStore:
         elif not entry:
             self.put_all(key, [id_of(encoded) for encoded in push.pages], push.pages, sources)
         elif self.logs.has_room() and self.may_log(key):
-            self._log(key, entry, ids_in(entry))
+            self._append_to_log(key, entry, page_ids_in(entry))
         else:
             built = pages_in(entry, partial(self.encoded, key))
             if len(built) == entry[0]:

@@ -10,12 +10,12 @@ from quorate.base.keyspace import bucket_epoch_of, bucket_name, bucket_of_storag
 from quorate.base.ports import Engine
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.ring.transition import Stage
-from quorate.interface.partial_transactions import moves_any
+from quorate.interface.partial_transactions import is_affected_bucket_moving
 from quorate.metadata.view import NodeView
 from quorate.storage.documents import load_number, save_number
 
 EMPTIED_KEY: Final = b"emptied"
-NOT_KNOWN: Final = COUNT_MAX
+UNKNOWN_VERSION: Final = COUNT_MAX
 """Stands for the ring version of a disk loss while that version is unknown. It is higher than any real one."""
 
 
@@ -26,7 +26,7 @@ class EmptiedNote:
         """Load the stored note that this node has lost its disk, if there is one. Raises `StorageError`."""
         self._engine = engine
         self._view = view
-        self.version = self._stored = load_number(engine, EMPTIED_KEY, NOT_KNOWN) or 0
+        self.version = self._stored_version = load_number(engine, EMPTIED_KEY, UNKNOWN_VERSION) or 0
         """A ring version by which this node had lost its disk, or 0 if no loss is recorded. The loss does not affect
         buckets whose contents were replaced in a later version."""
         self.buckets: frozenset[bytes] | None = None
@@ -43,7 +43,7 @@ class EmptiedNote:
 
     def begin(self) -> None:
         """Note in memory that this node has started with an empty store, at a ring version still unknown."""
-        self.version = NOT_KNOWN
+        self.version = UNKNOWN_VERSION
 
     def covers(self, key: bytes) -> bool:
         """True if this node must not vote on the `conflicts=none` storage key `key`, because it has lost its disk."""
@@ -60,14 +60,16 @@ class EmptiedNote:
         if not self.version or self.buckets == frozenset() or plan is None or plan.stage != Stage.READ_OLD:
             return False
         before, table = metadata.former or metadata.buckets, metadata.bucket_epochs
-        return view.joint.moves or moves_any(before, metadata.buckets, table, self.buckets, self.version)
+        return view.joint.moves or is_affected_bucket_moving(
+            before, metadata.buckets, table, self.buckets, self.version
+        )
 
     def write(self, version: int) -> None:
         """Store the note with this ring version, or delete it if `version` is 0. Raises `StorageError`."""
         self.version = version or self.version
-        if version != self._stored:
+        if version != self._stored_version:
             save_number(self._engine, EMPTIED_KEY, version or None)
-            self._stored = version
+            self._stored_version = version
         had_note, self.version = bool(self.version), version
         if had_note and not version:
             self.on_dropped()

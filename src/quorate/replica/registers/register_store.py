@@ -16,7 +16,7 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.limits import KIB, MIB, REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Engine
 from quorate.dynamo.store.records import CommitCallback, RecordStore
-from quorate.dynamo.versions.actor import remembers
+from quorate.dynamo.versions.actor import includes_own_writes
 from quorate.dynamo.versions.record import Record, VersionVector
 from quorate.metadata.view import NodeView
 from quorate.net.messages import ABSENT_DIGEST
@@ -28,12 +28,12 @@ from quorate.storage.commit_queue import CommitQueue
 from quorate.values.intent_types import Pending
 from quorate.values.registers.register_types import NO_BALLOT, Ballot, Register, RegisterHead
 from quorate.values.registers.registers import (
+    decode_peer_register,
     decode_register,
     is_later,
     may_have_pending,
     operations_of,
     pending_of,
-    register_of_peer,
     trace_in,
 )
 from quorate.values.transactions.intents import has_commit_record
@@ -53,7 +53,7 @@ class Held:
 
 
 _decode_head: Final = msgspec.msgpack.Decoder(RegisterHead).decode
-_NOTHING: Final = Held(None, 0, ABSENT_DIGEST, b"")
+_ABSENT_REGISTER: Final = Held(None, 0, ABSENT_DIGEST, b"")
 _DECODED_BYTES_MAX: Final = 8 * KIB
 """Maximum encoded size of a register in the cache of decoded registers."""
 _ALL_DECODED_BYTES_MAX: Final = 2 * MIB
@@ -80,13 +80,13 @@ class RegisterStore:
         self._commits = commits
         self._records = records
         self._pages = pages
-        self._recent = recent
-        self._decoded: dict[bytes, tuple[bytes, Register]] = {}
+        self._recent_operations = recent
+        self._decoded_cache: dict[bytes, tuple[bytes, Register]] = {}
         """Caches recently used records by storage key, both encoded and decoded. A transaction writes each key twice,
         and the second write then need not decode it."""
-        self._older: dict[bytes, tuple[bytes, Register]] = {}
-        """The older part of the `_decoded` cache. It is evicted entry by entry, because freeing it in one go would take
-        milliseconds."""
+        self._older_decoded_cache: dict[bytes, tuple[bytes, Register]] = {}
+        """The older part of the `_decoded_cache` cache. It is evicted entry by entry, because freeing it in one go
+        would take milliseconds."""
         self._decoded_bytes = 0
         self.traced = TracedBuckets(engine, commits, view)
         self.syncing: dict[bytes, int] = {}
@@ -119,8 +119,8 @@ class RegisterStore:
         try:
             stored = self._records.read(key)
             if stored is None:
-                return _NOTHING
-            return Held(self._decode(key, stored[2]), stored[1], stored[0], stored[2])
+                return _ABSENT_REGISTER
+            return Held(self._decode_register(key, stored[2]), stored[1], stored[0], stored[2])
         except (DamagedRecord, msgspec.DecodeError) as error:
             if not self.abstains(key):
                 self.on_damaged(key)
@@ -129,7 +129,7 @@ class RegisterStore:
     def unstored(self, key: bytes, body: bytes) -> Held:
         """Decode a record that is in a replica group's log, but not yet in storage. Raises `DamagedRecord`."""
         try:
-            return Held(self._decode(key, body), 0, 0, body)
+            return Held(self._decode_register(key, body), 0, 0, body)
         except msgspec.DecodeError as error:
             raise DamagedRecord(str(error)) from error
 
@@ -137,7 +137,7 @@ class RegisterStore:
         """Store a decided record from a replica group's log, unless the local record is newer. Raises
         `StorageError`."""
         try:
-            register = self._cached(key, body) or decode_register(body)
+            register = self._cached_register(key, body) or decode_register(body)
         except msgspec.DecodeError as error:
             raise DamagedRecord(str(error)) from error
         replaced = self._replaced_by(key, register)
@@ -146,7 +146,7 @@ class RegisterStore:
             if may_skip_ids(operations, register.operations):
                 history = tail.history_of(key, ballot, register.ballot)
                 operations = self._follow_ids(key, operations, history, register.operations)
-            self._recent.note_register(key, operations, register, register.operations)
+            self._recent_operations.note_register(key, operations, register, register.operations)
             self.note_pending(key, body)
             self._records.queue(key, body, 0, digest)
             if key in self.watched:
@@ -161,7 +161,9 @@ class RegisterStore:
         history = tail.history_of(key, held.ballot, term)
         if history:
             last = _operations_in(history.pop())
-            self._recent.note_dropped(key, self._follow_ids(key, operations_of(held.register), history, last), last)
+            self._recent_operations.note_dropped(
+                key, self._follow_ids(key, operations_of(held.register), history, last), last
+            )
 
     def _follow_ids(
         self, key: bytes, earlier: tuple[int, ...], history: list[bytes], later: tuple[int, ...]
@@ -172,7 +174,7 @@ class RegisterStore:
             return earlier
         middle = len(history) // 2
         between = _operations_in(history[middle])
-        self._recent.note_dropped(key, self._follow_ids(key, earlier, history[:middle], between), between)
+        self._recent_operations.note_dropped(key, self._follow_ids(key, earlier, history[:middle], between), between)
         return self._follow_ids(key, between, history[middle + 1 :], later)
 
     def _replaced_by(self, key: bytes, register: Register) -> tuple[int, Ballot, tuple[int, ...]] | None:
@@ -196,38 +198,38 @@ class RegisterStore:
         try:
             return self.stored(key)
         except DamagedRecord:
-            return _NOTHING
+            return _ABSENT_REGISTER
 
-    def _decode(self, key: bytes, body: bytes) -> Register:
+    def _decode_register(self, key: bytes, body: bytes) -> Register:
         """Decode a register, using the cache. Raises `msgspec.DecodeError`."""
-        register = self._cached(key, body)
+        register = self._cached_register(key, body)
         if register is None:
             register = decode_register(body)
             self.remember(key, body, register)
         return register
 
-    def _cached(self, key: bytes, body: bytes) -> Register | None:
-        known: Any = self._decoded.get(key) or self._older.get(key)
+    def _cached_register(self, key: bytes, body: bytes) -> Register | None:
+        known: Any = self._decoded_cache.get(key) or self._older_decoded_cache.get(key)
         return None if known is None or known[0] != body else known[1]
 
     def remember(self, key: bytes, body: bytes, register: Register) -> None:
         """Cache `register` as the decoded form of `body`, unless it is large."""
         if len(body) > _DECODED_BYTES_MAX:
             return
-        known: Any = self._decoded.get(key) or self._older.pop(key, None)
+        known: Any = self._decoded_cache.get(key) or self._older_decoded_cache.pop(key, None)
         self._decoded_bytes += len(body) + (len(key) + _DECODED_ENTRY_BYTES if known is None else -len(known[0]))
-        self._decoded[key] = (body, register)
+        self._decoded_cache[key] = (body, register)
         while self._decoded_bytes > _ALL_DECODED_BYTES_MAX:
-            if not self._older:
-                self._older, self._decoded = self._decoded, self._older
-            evicted_key, (evicted, _) = self._older.popitem()
+            if not self._older_decoded_cache:
+                self._older_decoded_cache, self._decoded_cache = self._decoded_cache, self._older_decoded_cache
+            evicted_key, (evicted, _) = self._older_decoded_cache.popitem()
             self._decoded_bytes -= len(evicted_key) + len(evicted) + _DECODED_ENTRY_BYTES
 
     def remove(self, key: bytes, digest: int, callback: CommitCallback, argument: Any) -> bool:
         """Remove a record if it has this digest."""
         held = self.held(key)
         if held.digest == digest:
-            self._recent.note_unlisted(key, operations_of(held.register))
+            self._recent_operations.note_unlisted(key, operations_of(held.register))
         return self._records.remove(key, digest, callback, argument)
 
     def write(
@@ -254,7 +256,7 @@ class RegisterStore:
         buckets have had a multi-key transaction."""
         self.note_trace(key, body)
         try:
-            pending = self._decode(key, body).pending if may_have_pending(body) else None
+            pending = self._decode_register(key, body).pending if may_have_pending(body) else None
         except msgspec.DecodeError:
             pending = None
         if pending is not None:
@@ -270,9 +272,9 @@ class RegisterStore:
     def note_operations(self, key: bytes, held: Held, register: Record) -> None:
         """Remember the request ids that are lost when `register` replaces `held`, so that late retries are
         recognised."""
-        self._recent.note_register(key, operations_of(held.register), register, operations_of(register))
+        self._recent_operations.note_register(key, operations_of(held.register), register, operations_of(register))
 
-    def syncs_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
+    def must_sync_commit(self, key: bytes, held: Held, pending: Pending | None) -> bool:
         """True if a write needs a sync, because `pending` holds a multi-key transaction's commit that is not yet on
         disk.
 
@@ -287,7 +289,7 @@ class RegisterStore:
             if commit_record.keys
         )
 
-    def syncs_copy(self, body: bytes) -> bool:
+    def must_sync_copy(self, body: bytes) -> bool:
         """True if a copy from repair, transfer or restore needs a sync, because transactions have written its key."""
         return self.syncs_transactions and (trace_in(body) != 0 or may_have_pending(body))
 
@@ -304,14 +306,14 @@ class RegisterStore:
 
         Raises `StorageError` or `PeerError`.
         """
-        theirs = register_of_peer(body)
+        theirs = decode_peer_register(body)
         if theirs.elements:
             self._pages.require(key, theirs)
         try:
             held = self.held(key)
         except DamagedRecord:
-            held = _NOTHING
-        synced = synced or self.syncs_copy(body) or self.syncs_commit(key, held, theirs.pending)
+            held = _ABSENT_REGISTER
+        synced = synced or self.must_sync_copy(body) or self.must_sync_commit(key, held, theirs.pending)
         if held.body != body and theirs.ballot == held.ballot == NO_BALLOT:
             self.note_trace(key, body)
             self._records.merge(key, body, True, synced, callback, argument)
@@ -341,4 +343,4 @@ def marker_after(held: Held, clock: VersionVector) -> int:
     if not marker or held.register is None:
         return 0
     mine = held.register.clock
-    return marker if remembers(marker, mine, clock) and remembers(marker, clock, mine) else 0
+    return marker if includes_own_writes(marker, mine, clock) and includes_own_writes(marker, clock, mine) else 0

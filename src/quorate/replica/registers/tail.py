@@ -19,7 +19,7 @@ from quorate.replica.registers.messages import TERM_ENDS_MAX, Entry
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 
 
-class Fate(Enum):
+class EntryFate(Enum):
     """What has become of a log entry whose leader lost its leadership before the entry was decided."""
 
     OPEN = 0
@@ -32,11 +32,11 @@ def is_same_term(one: Ballot, other: Ballot) -> bool:
     return one.round == other.round and one.ring_version == other.ring_version and one.proposer == other.proposer
 
 
-def numbered(term: Ballot, number: int) -> Ballot:
+def ballot_for_entry(term: Ballot, number: int) -> Ballot:
     return Ballot(term.ring_version, term.round, term.proposer, number)
 
 
-class Ahead:
+class EarlyWrites:
     """Tracks the decided records that a voter writes to storage early, a few at a time, so that applying their log
     entries later is quick."""
 
@@ -73,7 +73,7 @@ class Tail:
         self.synced = NO_BALLOT
         self.synced_applied = 0
         """`synced` and `synced_applied` are the values that `last` and `applied` had at the last sync of the disk."""
-        self.ahead = Ahead()
+        self.ahead = EarlyWrites()
 
     def after(self, number: int) -> list[Entry]:
         """Return the entries that follow entry `number`."""
@@ -103,7 +103,7 @@ class Tail:
         """Restart the numbering of entries at 1. The tail must be empty."""
         self.floor = self.last = self.synced = NO_BALLOT
         self.applied = self.stable = self.synced_applied = 0
-        self.term_ends, self.ahead = (), Ahead()
+        self.term_ends, self.ahead = (), EarlyWrites()
 
     def append(self, entry: Entry) -> None:
         if not is_same_term(self.last, entry.ballot):
@@ -135,7 +135,7 @@ class Tail:
             self.set_applied(floor.step)
 
     def set_applied(self, number: int) -> None:
-        self.applied, self.ahead = number, Ahead()
+        self.applied, self.ahead = number, EarlyWrites()
         self.recent = self.records(number, self.last.step)
 
     def records(self, after: int, last: int) -> dict[bytes, bytes]:
@@ -150,7 +150,7 @@ class Tail:
         entries = self.after(self.applied)
         return [one.records[key] for one in entries if key in one.records and after < one.ballot < before]
 
-    def known_decided(self, floor: Ballot) -> int:
+    def last_known_decided(self, floor: Ballot) -> int:
         """Return the number of the last entry that is certainly decided, when the leader has dropped its entries up to
         `floor` and this tail lacks that entry."""
         for entry in reversed(self.entries):
@@ -158,17 +158,17 @@ class Tail:
                 return max(self.stable, entry.ballot.step)
         return self.stable
 
-    def fate_of(self, ballot: Ballot) -> Fate:
+    def fate_of(self, ballot: Ballot) -> EntryFate:
         """Return whether an entry that this voter created as leader was decided, was lost, is still open, or is
         unknown."""
         number = ballot.step
         if number <= self.floor.step:
             if is_same_term(self.floor, ballot):
-                return Fate.DECIDED
+                return EntryFate.DECIDED
             for end in self.term_ends:
                 if is_same_term(end, ballot):
-                    return Fate.DECIDED if number <= end.step else Fate.LOST
-            return Fate.LOST if self.floor < ballot or number == self.floor.step else Fate.UNKNOWN
+                    return EntryFate.DECIDED if number <= end.step else EntryFate.LOST
+            return EntryFate.LOST if self.floor < ballot or number == self.floor.step else EntryFate.UNKNOWN
         if number <= self.stable:
-            return Fate.DECIDED if self.ballot_at(number) == ballot else Fate.LOST
-        return Fate.LOST if self.ballot_at(self.stable) > ballot else Fate.OPEN
+            return EntryFate.DECIDED if self.ballot_at(number) == ballot else EntryFate.LOST
+        return EntryFate.LOST if self.ballot_at(self.stable) > ballot else EntryFate.OPEN

@@ -27,7 +27,7 @@ from quorate.replica.registers.register_store import RegisterStore
 from quorate.replica.registers.tail import Tail
 from quorate.storage.cold_reads import ColdReads
 from quorate.storage.commit_queue import CommitQueue, no_waiter
-from quorate.storage.documents import load_number, opened, save_number, sealed
+from quorate.storage.documents import add_checksum, load_number, save_number, strip_checksum
 from quorate.values.pages.layout import may_be_paged, roots_in
 from quorate.values.registers.register_types import Ballot
 
@@ -36,14 +36,14 @@ log: Final = logging.getLogger(__name__)
 PREFIX: Final = b"tail "
 """The key prefix of the rows that hold each group's state and log entries."""
 FORGOT_KEY: Final = b"forgotten tails"
-_AHEAD_INTERVAL_RECORDS: Final = 4
-_AHEAD_KEYS_MIN: Final = 24
+_EARLY_WRITE_EVERY_RECORDS: Final = 4
+_EARLY_WRITE_KEYS_MIN: Final = 24
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_state: Final = msgspec.msgpack.Decoder(tuple[Ballot, Ballot, int]).decode
 _decode_entry: Final = msgspec.msgpack.Decoder(Entry).decode
 
 
-class _Reader:
+class _WaitingReader:
     """A request that reads storage directly. It waits until all log entries from before its arrival are applied."""
 
     def __init__(self, ends: dict[Tail, int], then: Callable[[bool], None], ends_ms: float) -> None:
@@ -74,7 +74,7 @@ class TailStore:
         self.tails: dict[tuple[int, ...], Tail] = {}
         self.busy: dict[Tail, None] = {}
         """The replica groups' logs that are not empty. The dict serves as an ordered set."""
-        self.readers: list[_Reader] = []
+        self.readers: list[_WaitingReader] = []
         self.damaged = False
         self.forgot = 0
         """The highest ring version under which this node may have accepted entries and then lost them, or 0 if none."""
@@ -87,10 +87,10 @@ class TailStore:
         self.on_applied: Callable[[Tail, bytes, bytes], None] = lambda tail, key, body: None
         """Called with each record that is applied, if the cluster has several regions."""
         self.on_forgot: Callable[[], None] = lambda: None
-        self.may_go_on: Callable[[tuple[int, ...]], bool] = lambda voters: False
+        self.may_vote_despite_loss: Callable[[tuple[int, ...]], bool] = lambda voters: False
         """Returns True if this node may vote in the group of these voters although it may have lost log entries. That
         requires that only unsynced entries can be lost, and that the wait for answers from all voters has timed out."""
-        self._failure = ""
+        self._apply_failure = ""
         """Why the last attempt to apply entries has failed, or empty."""
         self._load()
 
@@ -101,7 +101,7 @@ class TailStore:
         applied: dict[Tail, int] = {}
         for key, stored in list(engine.scan(Space.META, PREFIX, prefix_end(PREFIX))):
             name, _, number = key[len(PREFIX) :].partition(b" ")
-            tail, raw = self.of(tuple([int(one) for one in name.split(b",")])), opened(stored)
+            tail, raw = self.of(tuple([int(one) for one in name.split(b",")])), strip_checksum(stored)
             if raw is None or (number and int(number) != tail.last.step + 1):
                 self.damaged = True
                 self._commits.put_meta(key, None)
@@ -132,7 +132,7 @@ class TailStore:
         return not self.forgot or tail.last.ring_version > self.forgot
 
     def counts_in_takeover(self, tail: Tail) -> bool:
-        return self.remembers(tail) or self.may_go_on(tail.voters)
+        return self.remembers(tail) or self.may_vote_despite_loss(tail.voters)
 
     def may_lack(self, key: bytes) -> bool:
         """True if this node may have lost a write of `key` that is still only in the other voters' tails."""
@@ -141,7 +141,7 @@ class TailStore:
             return False
         return not self.remembers(self.of(tuple(sorted(placement.read_replicas))))
 
-    def set_forgot(self, version: int) -> None:
+    def set_forgotten_version(self, version: int) -> None:
         """Store a new value of `forgot`, or clear it if `version` is 0. Raises `StorageError`."""
         save_number(self._ports.engine, FORGOT_KEY, version or None)
         self.forgot = version
@@ -157,7 +157,7 @@ class TailStore:
     def append(self, tail: Tail, entry: Entry) -> None:
         tail.append(entry)
         self.busy[tail] = None
-        self._commits.put_meta(_row(tail, entry.ballot.step), sealed(_encode(entry)))
+        self._commits.put_meta(_entry_row_key(tail, entry.ballot.step), add_checksum(_encode(entry)))
         if entry.has_transaction:
             for key, body in entry.records.items():
                 self._registers.note_trace(key, body)
@@ -170,7 +170,7 @@ class TailStore:
             self._drop_up_to(tail, tail.last)
             tail.clear()
         if not tail.has(previous):
-            self.apply(tail, tail.known_decided(previous))
+            self.apply(tail, tail.last_known_decided(previous))
             self.fail_readers(tail)  # The entries that they wait for are dropped, and may have been decided.
             self._cut_after(tail, min(tail.applied, previous.step))
             self.on_gap()
@@ -183,7 +183,7 @@ class TailStore:
 
     def _cut_after(self, tail: Tail, last: int) -> None:
         for number in range(last + 1, tail.last.step + 1):
-            self._commits.put_meta(_row(tail, number), None)
+            self._commits.put_meta(_entry_row_key(tail, number), None)
         tail.cut_after(last)
 
     def raise_floor(self, tail: Tail, floor: Ballot) -> None:
@@ -207,7 +207,7 @@ class TailStore:
 
     def _drop_up_to(self, tail: Tail, floor: Ballot) -> None:
         for number in range(tail.floor.step + 1, min(floor.step, tail.last.step) + 1):
-            self._commits.put_meta(_row(tail, number), None)
+            self._commits.put_meta(_entry_row_key(tail, number), None)
         tail.raise_floor(floor)
         if not tail.entries:
             self.busy.pop(tail, None)
@@ -226,13 +226,13 @@ class TailStore:
                 failure = self._store_record(tail, key, body) or failure
         tail.stable = max(tail.stable, last)
         if failure:
-            if failure != self._failure:
+            if failure != self._apply_failure:
                 log.error("cannot store decided writes, which stay in the log of their replica group: %s", failure)
             self.on_gap()
         else:
             tail.set_applied(last)
             self._save_state(tail)
-        self._failure = failure
+        self._apply_failure = failure
 
     def store_ahead(self, tail: Tail) -> None:
         """Write a few decided records to storage early: twice as many as were just appended to `tail`. Call this after
@@ -243,10 +243,10 @@ class TailStore:
         record.
         """
         ahead = tail.ahead
-        if ahead.appended < _AHEAD_INTERVAL_RECORDS or self._cold_reads.is_on:
+        if ahead.appended < _EARLY_WRITE_EVERY_RECORDS or self._cold_reads.is_on:
             return
         count, ahead.appended = 2 * ahead.appended, 0
-        if not ahead.waiting and len(tail.recent) - len(ahead.stored) >= _AHEAD_KEYS_MIN:
+        if not ahead.waiting and len(tail.recent) - len(ahead.stored) >= _EARLY_WRITE_KEYS_MIN:
             records = tail.records(max(tail.applied, ahead.last), tail.stable)
             ahead.waiting, ahead.last = dict(reversed(records.items())), tail.stable
         # Storing a watched key runs a callback that may apply the tail, which replaces `tail.ahead`.
@@ -281,7 +281,7 @@ class TailStore:
         self._commits.wait(True, _on_synced, (tail, tail.last, tail.applied, then))
 
     def _save_state(self, tail: Tail) -> None:
-        self._commits.put_meta(PREFIX + tail.name, sealed(_encode((tail.promised, tail.floor, tail.applied))))
+        self._commits.put_meta(PREFIX + tail.name, add_checksum(_encode((tail.promised, tail.floor, tail.applied))))
         self._commits.wait(False, no_waiter, None)
 
     # --- readers of the storage ---
@@ -323,7 +323,7 @@ class TailStore:
         if not ends or len(self.readers) >= IN_FLIGHT_REQUESTS_MAX:
             then(not ends)
             return
-        self.readers.append(_Reader(ends, then, self._ports.clock.monotonic_ms() + REQUEST_TIMEOUT_DEFAULT_MS))
+        self.readers.append(_WaitingReader(ends, then, self._ports.clock.monotonic_ms() + REQUEST_TIMEOUT_DEFAULT_MS))
         for tail in ends:
             self.on_awaited(tail)
 
@@ -360,5 +360,5 @@ def _on_synced(state: tuple[Tail, Ballot, int, Callable[[], None]], durable: boo
         then()
 
 
-def _row(tail: Tail, number: int) -> bytes:
+def _entry_row_key(tail: Tail, number: int) -> bytes:
     return b"%b%b %020d" % (PREFIX, tail.name, number)

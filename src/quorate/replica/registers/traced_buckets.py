@@ -15,7 +15,7 @@ from quorate.base.keyspace import bucket_epoch_of
 from quorate.base.ports import Engine, Space
 from quorate.metadata.view import NodeView
 from quorate.storage.commit_queue import CommitQueue
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.values.transactions.traces import TRACED_BUCKETS_MAX, Traces
 
 TRACES_KEY: Final = b"traced buckets"
@@ -31,38 +31,41 @@ class TracedBuckets:
         stored = engine.get(Space.META, TRACES_KEY)
         # If the stored list is damaged, assume that every bucket has had transactions.
         found = Traces() if stored is None else Traces({}, view.version + 1)
-        if stored is not None and (document := opened(stored)) is not None:
+        if stored is not None and (document := strip_checksum(stored)) is not None:
             found = msgspec.msgpack.decode(document, type=Traces)
-        self._buckets, self._all_before = found.buckets, found.all_before
+        self._trace_by_bucket, self._traced_below_epoch = found.buckets, found.all_before
         self.on_ring()
 
     def traces(self) -> Traces:
         """Return the list without the buckets that have since been dropped."""
         is_dropped = self._view.bucket_epochs.is_dropped
-        return Traces({one: trace for one, trace in self._buckets.items() if not is_dropped(one)}, self._all_before)
+        return Traces(
+            {one: trace for one, trace in self._trace_by_bucket.items() if not is_dropped(one)},
+            self._traced_below_epoch,
+        )
 
-    def may_have(self, bucket: bytes) -> bool:
+    def may_have_traces(self, bucket: bytes) -> bool:
         """True if `bucket`, a name that includes the bucket's epoch, may have had multi-key transactions."""
-        noted = bucket in self._buckets or bucket_epoch_of(bucket) < self._all_before
+        noted = bucket in self._trace_by_bucket or bucket_epoch_of(bucket) < self._traced_below_epoch
         return noted and not self._view.bucket_epochs.is_dropped(bucket)
 
-    def may_have_any(self) -> bool:
-        return bool(self.traces().buckets or self._all_before)
+    def may_have_any_traces(self) -> bool:
+        return bool(self.traces().buckets or self._traced_below_epoch)
 
     def note(self, key: bytes, trace: int) -> None:
         """Record that the bucket of `key` has had a multi-key transaction. `trace` is the flag in the key's new
         record."""
         bucket = key[3 : 3 + key[2]]
-        known = self._buckets.get(bucket, 0)
-        if trace & ~known and bucket_epoch_of(bucket) >= self._all_before:
-            self._buckets[bucket] = known | trace
+        known = self._trace_by_bucket.get(bucket, 0)
+        if trace & ~known and bucket_epoch_of(bucket) >= self._traced_below_epoch:
+            self._trace_by_bucket[bucket] = known | trace
             self._save_traces()
 
     def note_all_before(self, id: int) -> None:
         """Assume from now on that every bucket whose epoch (`metadata.bucket_epochs`) is below `id` may have had
         multi-key transactions of any kind."""
-        if id > self._all_before:
-            self._all_before = id
+        if id > self._traced_below_epoch:
+            self._traced_below_epoch = id
             self._save_traces()
 
     def on_ring(self) -> None:
@@ -72,14 +75,16 @@ class TracedBuckets:
         if migration is msgspec.UNSET:
             return
         before = self.traces()
-        self._buckets = {**self._buckets, **migration.untraced.buckets}
-        self._all_before = max(self._all_before, migration.untraced.all_before)
+        self._trace_by_bucket = {**self._trace_by_bucket, **migration.untraced.buckets}
+        self._traced_below_epoch = max(self._traced_below_epoch, migration.untraced.all_before)
         if self.traces() != before:
             self._save_traces()
 
     def _save_traces(self) -> None:
-        self._buckets = self.traces().buckets
-        if len(self._buckets) > TRACED_BUCKETS_MAX:
-            self._buckets, self._all_before = {}, self._view.version + 1
-        self._commits.put_meta(TRACES_KEY, sealed(msgspec.msgpack.encode(Traces(self._buckets, self._all_before))))
+        self._trace_by_bucket = self.traces().buckets
+        if len(self._trace_by_bucket) > TRACED_BUCKETS_MAX:
+            self._trace_by_bucket, self._traced_below_epoch = {}, self._view.version + 1
+        self._commits.put_meta(
+            TRACES_KEY, add_checksum(msgspec.msgpack.encode(Traces(self._trace_by_bucket, self._traced_below_epoch)))
+        )
         self._commits.wait(False, lambda argument, durable: None, None)

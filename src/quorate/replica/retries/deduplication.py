@@ -34,16 +34,16 @@ from quorate.values.versions.attempts import (
     representatives,
 )
 from quorate.values.versions.losers import LOSER
-from quorate.values.versions.retention import is_time, may_have_dropped
+from quorate.values.versions.retention import is_time_entry, may_have_dropped
 
-LookUp = Callable[[int], list[DeduplicationEntry]]
+LookUpEntries = Callable[[int], list[DeduplicationEntry]]
 """Returns the deduplication entries for an operation id of one key."""
 
 _EMPTY_RECORD: Final = Record({}, [])
 _decode_head: Final = msgspec.msgpack.Decoder(RecordHead).decode
 
 
-def has_list(siblings: list[Sibling]) -> bool:
+def has_replaced_list(siblings: list[Sibling]) -> bool:
     for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
         if sibling.ended:
             return True
@@ -75,7 +75,9 @@ def new_entries(old: Record | None, new: Record) -> list[DeduplicationEntry]:
     ids = {name_of_operation(one.operation): one.operation for one in before.siblings if one.operation}
     entries: list[DeduplicationEntry] = []
     for sibling in changed:
-        operations = [ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time(entry)]
+        operations = [
+            ids.get(entry, entry) for entry in sibling.ended if entry not in known and not is_time_entry(entry)
+        ]
         if len(before.siblings) > READ_OPERATIONS_MIN:
             operations += _overflowing_replaced_ids(before, new, sibling)
         entries += [
@@ -129,7 +131,7 @@ def covered_entries(entries: list[DeduplicationEntry], clock: VersionVector) -> 
     return [one for one in entries if covers(clock, one[1], one[2])]
 
 
-def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) -> Record:
+def with_stale_retries_hidden(record: Record, look_up: LookUpEntries, last_write_wins: bool) -> Record:
     """Hide the retries in `record` whose writes were already replaced, according to the deduplication entries. Their
     ids are put back into the full `ended` lists that dropped them.
 
@@ -142,23 +144,23 @@ def with_names_restored(record: Record, look_up: LookUp, last_write_wins: bool) 
             ended_at[attempt.operation] = min([one[3] for one in entries])
     if not ended_at:
         return record
-    siblings = [_with_ended_names(one, ended_at) for one in record.siblings]
+    siblings = [_with_replaced_ids_restored(one, ended_at) for one in record.siblings]
     if siblings == record.siblings:
         return record
     restored = Record(record.clock, siblings, record.elements)
     if not last_write_wins:
         return restored
     # Hiding an attempt may change which sibling wins under last-write-wins, so check the result again.
-    return with_names_restored(resolve_last_write_wins(restored, True), look_up, True)
+    return with_stale_retries_hidden(resolve_last_write_wins(restored, True), look_up, True)
 
 
-def _with_ended_names(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
+def _with_replaced_ids_restored(sibling: Sibling, ended_at: dict[int, int]) -> Sibling:
     ended = sibling.ended
     if sibling.operation in ended_at or not may_have_dropped(ended):
         return sibling
     names = [name_of_operation(one) for one, at in ended_at.items() if at <= sibling.time]
     names = [name for name in names if name not in ended]
-    if names and is_time(ended[-1]):
+    if names and is_time_entry(ended[-1]):
         names.append(ended[-1])  # The entry with the last retry's time must stay last (`values.versions.retention`).
     return replace(sibling, ended=(*ended, *names))
 

@@ -27,7 +27,7 @@ from quorate.base.ports import Clock
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import TOMBSTONE, Record, VersionVector
 from quorate.dynamo.versions.version_vectors import end_of_block, writes_after
-from quorate.values.plain.operations import AGE_ASSUMED, age_of, shows
+from quorate.values.plain.operations import AGE_ASSUMED, age_of, has_seen_operation
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from quorate.values.versions.attempts import has_ended, is_derived
 from quorate.values.versions.contexts import context_of
@@ -36,10 +36,10 @@ GENERATION_ENTRIES_MAX: Final = 32_768
 """The most entries in the newer table of operation ids, and in the older. Together they take about 7 MB."""
 
 _hash: Final[Callable[..., Any]] = xxh3_64_intdigest  # Typed `Any`, or mypyc would convert each hash twice.
-_DELETE: Final = 1
-_UNLISTED: Final = 2
-"""Sentinels that are stored instead of a value's digest. `_DELETE` marks a delete. `_UNLISTED` marks a write whose id
-has dropped out of a `conflicts=none` key's list of recent ids."""
+_DELETE_SENTINEL: Final = 1
+_UNLISTED_SENTINEL: Final = 2
+"""Sentinels that are stored instead of a value's digest. `_DELETE_SENTINEL` marks a delete. `_UNLISTED_SENTINEL` marks
+a write whose id has dropped out of a `conflicts=none` key's list of recent ids."""
 
 
 class RecentOperations:
@@ -49,25 +49,25 @@ class RecentOperations:
         self._clock = clock
         self._skew_ms = skew_ms
         self._grace_ms = grace_ms
-        self._ids: dict[Any, Any] = {}
+        self._digests_by_id: dict[Any, Any] = {}
         """Maps hash(key, operation id) to the digest of the written value. The digest is negated for a write to a
         `conflicts=none` key, because consensus may not have accepted that write."""
-        self._older_ids: dict[Any, Any] = {}
-        self._gaps: dict[int, float] = {}
+        self._older_digests_by_id: dict[Any, Any] = {}
+        self._gap_times_by_key: dict[int, float] = {}
         """Maps a key's hash to the time of its last *gap*: a merge that covered a write which this node never stored,
         so that its id is unknown here."""
-        self._older_gaps: dict[int, float] = {}
+        self._older_gap_times_by_key: dict[int, float] = {}
         self._began_ms = clock.monotonic_ms()
-        """The monotonic time at which the newer tables, `_ids` and `_gaps`, were started."""
+        """The monotonic time at which the newer tables, `_digests_by_id` and `_gap_times_by_key`, were started."""
         self._complete_since_ms = -inf if store_is_empty else self._began_ms
 
     def record_write(self, key: bytes, operation: int, value: bytes, delete: bool) -> None:
         """Remember that this node stores a write with this id."""
-        self._remember(key, operation, _DELETE if delete else _hash(value))
+        self._remember_id(key, operation, _DELETE_SENTINEL if delete else _hash(value))
 
-    def _remember(self, key: bytes, operation: int, value_digest: Any) -> None:
-        self._ids[_hash(key, operation)] = value_digest
-        if len(self._ids) >= GENERATION_ENTRIES_MAX:
+    def _remember_id(self, key: bytes, operation: int, value_digest: Any) -> None:
+        self._digests_by_id[_hash(key, operation)] = value_digest
+        if len(self._digests_by_id) >= GENERATION_ENTRIES_MAX:
             self._rotate_tables()
 
     def note_siblings(self, key: bytes, record: Record) -> None:
@@ -89,7 +89,7 @@ class RecentOperations:
         self.note_dropped(key, listed, operations)
         for sibling in record.siblings:
             if sibling.operation:
-                self._remember(key, sibling.operation, -_digest_of_value(sibling.value, sibling.kind == TOMBSTONE))
+                self._remember_id(key, sibling.operation, -_digest_of_value(sibling.value, sibling.kind == TOMBSTONE))
 
     def note_dropped(self, key: bytes, listed: tuple[int, ...], operations: tuple[int, ...]) -> None:
         """Remember the ids that a register has dropped when its list changed from `listed` to `operations`."""
@@ -101,28 +101,28 @@ class RecentOperations:
     def note_unlisted(self, key: bytes, operations: tuple[int, ...]) -> None:
         """Remember the ids that have dropped out of a `conflicts=none` key's list of recent operations."""
         for operation in operations:
-            self._remember(key, operation, _UNLISTED)
+            self._remember_id(key, operation, _UNLISTED_SENTINEL)
 
     def _note_gap(self, key: bytes) -> None:
-        self._gaps[_hash(key)] = self._clock.monotonic_ms()
-        if len(self._gaps) >= GENERATION_ENTRIES_MAX:
+        self._gap_times_by_key[_hash(key)] = self._clock.monotonic_ms()
+        if len(self._gap_times_by_key) >= GENERATION_ENTRIES_MAX:
             self._rotate_tables()
 
     def _rotate_tables(self) -> None:
-        if self._older_ids or self._older_gaps:
+        if self._older_digests_by_id or self._older_gap_times_by_key:
             self._complete_since_ms = self._began_ms
-        self._older_ids, self._older_gaps = self._ids, self._gaps
-        self._ids, self._gaps = {}, {}
+        self._older_digests_by_id, self._older_gap_times_by_key = self._digests_by_id, self._gap_times_by_key
+        self._digests_by_id, self._gap_times_by_key = {}, {}
         self._began_ms = self._clock.monotonic_ms()
 
-    def _value_digest(self, key: bytes, operation: int) -> int:
+    def _remembered_digest(self, key: bytes, operation: int) -> int:
         name = _hash(key, operation)
-        found: int = self._ids.get(name, 0) or self._older_ids.get(name, 0)
+        found: int = self._digests_by_id.get(name, 0) or self._older_digests_by_id.get(name, 0)
         return found
 
     def has_proposed(self, key: bytes, request: PutRequest) -> bool:
         """True if this node has stored a write to this `conflicts=none` key with the id and the value of `request`."""
-        found = self._value_digest(key, request.operation)
+        found = self._remembered_digest(key, request.operation)
         return found < 0 and -found == _digest_of_value(request.value, request.delete)
 
     def was_replaced(self, key: bytes, record: Record | None, request: PutRequest) -> bool:
@@ -132,12 +132,12 @@ class RecentOperations:
         Returns False if `request` is flagged as a retry and `record` lists its id, because the record alone decides
         that case.
         """
-        found = self._value_digest(key, request.operation)
+        found = self._remembered_digest(key, request.operation)
         if found <= 0 or found != _digest_of_value(request.value, request.delete):
             return False
         if record is not None and has_ended(record, request.operation):
             return not request.repeated
-        return not shows(record, request.operation)
+        return not has_seen_operation(record, request.operation)
 
     def cannot_compare(self, key: bytes, record: Record | None, listed: tuple[int, ...], request: PutRequest) -> bool:
         """True if `request` is not flagged as a retry, but has the id of a replaced write that may have had the same
@@ -149,43 +149,45 @@ class RecentOperations:
         operation = request.operation
         if request.repeated or record is None:
             return False
-        is_replaced = has_ended(record, operation) or (operation in listed and not shows(record, operation))
+        is_replaced = has_ended(record, operation) or (
+            operation in listed and not has_seen_operation(record, operation)
+        )
         if not is_replaced:
             return False
-        return abs(self._value_digest(key, operation)) in (
+        return abs(self._remembered_digest(key, operation)) in (
             0,
-            _UNLISTED,
+            _UNLISTED_SENTINEL,
             _digest_of_value(request.value, request.delete),
         )
 
     def may_be_forgotten(self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float) -> bool:
         """True if an earlier attempt at the retry `request` may have been applied and replaced, although `record` no
         longer lists its id. `waited_ms` is how much of the request's timeout has passed."""
-        if shows(record, request.operation):
+        if has_seen_operation(record, request.operation):
             return False
-        if self._value_digest(key, request.operation):
+        if self._remembered_digest(key, request.operation):
             # This node has stored a write with this id, either with another value or while the bucket had
             # `conflicts=none`.
             return True
         seen = request.context.clock if request.context is not None else {}
         hides = record is not None and _hides_writes(record, seen) and not _names_every_write(record)
-        return self._lacks_proof(key, record, request, waited_ms, hides)
+        return self._may_have_missed_attempt(key, record, request, waited_ms, hides)
 
     def register_may_have_forgotten(
         self, key: bytes, record: Record | None, operations: tuple[int, ...], request: PutRequest, waited_ms: float
     ) -> bool:
         """Like `may_be_forgotten`, for a register that lists the ids `operations`. It also checks requests that are not
         flagged as retries."""
-        if request.operation in operations or shows(record, request.operation):
+        if request.operation in operations or has_seen_operation(record, request.operation):
             return False
         hides = len(operations) == REGISTER_OPERATIONS_MAX
         if hides and record is not None and request.context is not None and request.context.clock:
             hides = writes_after(record.clock, request.context.clock) > REGISTER_OPERATIONS_MAX
-        if self._value_digest(key, request.operation) > 0:
+        if self._remembered_digest(key, request.operation) > 0:
             return True
-        return request.repeated and self._lacks_proof(key, record, request, waited_ms, hides)
+        return request.repeated and self._may_have_missed_attempt(key, record, request, waited_ms, hides)
 
-    def _lacks_proof(
+    def _may_have_missed_attempt(
         self, key: bytes, record: Record | None, request: PutRequest, waited_ms: float, hides_writes: bool
     ) -> bool:
         if request.age_ms == FIRST_ATTEMPT:
@@ -197,7 +199,9 @@ class RecentOperations:
         if not hides_writes:
             return False
         name = _hash(key)
-        complete_since_ms = max(self._complete_since_ms, self._gaps.get(name, self._older_gaps.get(name, -inf)))
+        complete_since_ms = max(
+            self._complete_since_ms, self._gap_times_by_key.get(name, self._older_gap_times_by_key.get(name, -inf))
+        )
         if complete_since_ms == -inf or complete_since_ms < self._clock.monotonic_ms() - age_ms:
             return False
         return (context_of(record).time >> LOGICAL_BITS) + self._skew_ms >= self._clock.wall_ms() - age_ms
@@ -209,7 +213,7 @@ def may_skip_ids(earlier: tuple[int, ...], later: tuple[int, ...]) -> bool:
 
 
 def _digest_of_value(value: bytes, delete: bool) -> int:
-    return _DELETE if delete else xxh3_64_intdigest(value)
+    return _DELETE_SENTINEL if delete else xxh3_64_intdigest(value)
 
 
 def _names_every_write(record: Record) -> bool:

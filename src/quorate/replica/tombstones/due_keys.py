@@ -17,15 +17,15 @@ from quorate.replica.tombstones.permanent import is_permanent
 from quorate.storage.commit_queue import CommitQueue, no_waiter
 from quorate.storage.scans import first_rows
 
-_KEYS: Final = b"due key "
-_TIMERS: Final = b"due timer "
+_DUE_KEY_PREFIX: Final = b"due key "
+_TIMER_PREFIX: Final = b"due timer "
 _RECENT_BYTES_MAX: Final = 2 * MIB
-_ENTRY_BYTES: Final = 100
+_KEY_OVERHEAD_BYTES: Final = 100
 """Estimated memory of a key in a set, in addition to its length."""
 
 
-def _timer(time_ms: int, key: bytes) -> bytes:
-    return _TIMERS + max(0, time_ms).to_bytes(8, "big") + key
+def _timer_row_key(time_ms: int, key: bytes) -> bytes:
+    return _TIMER_PREFIX + max(0, time_ms).to_bytes(8, "big") + key
 
 
 class DueKeys:
@@ -35,32 +35,32 @@ class DueKeys:
     def __init__(self, engine: Engine, commits: CommitQueue) -> None:
         self._engine = engine
         self._commits = commits
-        self._recent: set[bytes] = set()
+        self._recently_listed: set[bytes] = set()
         """A cache of keys that are already listed as due, so that further writes to them need not add the row again."""
         self._recent_bytes = 0
-        self._first_timer = _TIMERS
+        self._first_timer = _TIMER_PREFIX
         """A lower bound on the keys of the timer rows. Scans begin here, because the engine is slow to skip removed
         rows."""
 
     def note_write(self, key: bytes, body: bytes) -> None:
-        if not is_permanent(body) and key not in self._recent:
+        if not is_permanent(body) and key not in self._recently_listed:
             self.add(key)
 
     def add(self, key: bytes) -> None:
         if self._recent_bytes >= _RECENT_BYTES_MAX:
-            self._recent, self._recent_bytes = set(), 0
-        self._recent.add(key)
-        self._recent_bytes += _ENTRY_BYTES + len(key)
-        self._commits.put_meta(_KEYS + key, b"")
+            self._recently_listed, self._recent_bytes = set(), 0
+        self._recently_listed.add(key)
+        self._recent_bytes += _KEY_OVERHEAD_BYTES + len(key)
+        self._commits.put_meta(_DUE_KEY_PREFIX + key, b"")
 
     def remove(self, key: bytes) -> None:
         """Remove `key` from the list. Call this in the same iteration of the event loop in which its record was read,
         or a newer write could be missed."""
-        self._recent.discard(key)
-        self._commits.put_meta(_KEYS + key, None)
+        self._recently_listed.discard(key)
+        self._commits.put_meta(_DUE_KEY_PREFIX + key, None)
 
     def set_timer(self, key: bytes, time_ms: int) -> None:
-        row = _timer(time_ms, key)
+        row = _timer_row_key(time_ms, key)
         self._first_timer = min(self._first_timer, row)
         self._commits.put_meta(row, b"")
 
@@ -72,17 +72,19 @@ class DueKeys:
         """Fire one batch of the timers before `horizon_ms`, which makes their keys due. Returns False if there are
         none."""
         self._commits.flush()
-        rows = self._rows(self._first_timer, _timer(horizon_ms, b""))
+        rows = self._scan_row_keys(self._first_timer, _timer_row_key(horizon_ms, b""))
         for row in rows:
             self._commits.put_meta(row, None)
-            self.add(row[len(_TIMERS) + 8 :])
+            self.add(row[len(_TIMER_PREFIX) + 8 :])
             self._first_timer = row + b"\0"
         self.commit()
         return bool(rows)
 
     def between(self, start: bytes, end: bytes) -> list[bytes]:
         """Return the first `SWEEP_CHUNK_RECORDS` due keys with start ≤ key < end."""
-        return [row[len(_KEYS) :] for row in self._rows(_KEYS + start, _KEYS + end)]
+        return [
+            row[len(_DUE_KEY_PREFIX) :] for row in self._scan_row_keys(_DUE_KEY_PREFIX + start, _DUE_KEY_PREFIX + end)
+        ]
 
-    def _rows(self, start: bytes, end: bytes) -> list[bytes]:
+    def _scan_row_keys(self, start: bytes, end: bytes) -> list[bytes]:
         return [row for row, _ in first_rows(self._engine, Space.META, start, end, SWEEP_CHUNK_RECORDS)]

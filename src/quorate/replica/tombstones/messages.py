@@ -19,7 +19,7 @@ from quorate.base.ranges import (
 )
 from quorate.net.checks import Checks
 from quorate.net.messages import PeerReply, PeerRequest
-from quorate.replica.tombstones.stamps import number_of, time_of
+from quorate.replica.tombstones.stamps import last_member_number_of, time_of
 
 Places = Annotated[list[Small], Meta(max_length=max(COLLECT_ENTRIES_MAX, HOLDS_ENTRIES_MAX))]
 """Indexes into the `entries` of a request."""
@@ -29,7 +29,7 @@ def check_stamp(checks: Checks, stamp: int) -> None:
     """Reject a stamp whose time or member number is impossibly high. Stamps must ascend, so accepting one would block
     all later removals."""
     checks.time(time_of(stamp))
-    checks.member(number_of(stamp))
+    checks.member(last_member_number_of(stamp))
 
 
 class CollectReply(PeerReply, frozen=True, tag=26):

@@ -14,7 +14,7 @@ import msgspec
 from quorate.base.ports import Engine, Space
 from quorate.replica.tombstones.stamps import CollectionStamps, Stamps
 from quorate.storage.commit_queue import CommitQueue
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 
 log = logging.getLogger(__name__)
 
@@ -26,11 +26,11 @@ def load_stamps(engine: Engine, commits: CommitQueue) -> CollectionStamps:
     """Return the stored stamps. Each change of them is added to the current batch of `commits`."""
 
     def save(partition: int, stamps: Stamps) -> None:
-        commits.put_meta(PREFIX + partition.to_bytes(2, "big"), sealed(msgspec.msgpack.encode(stamps)))
+        commits.put_meta(PREFIX + partition.to_bytes(2, "big"), add_checksum(msgspec.msgpack.encode(stamps)))
 
     stored: dict[int, Stamps] = {}
     for key, document in engine.scan(Space.META, PREFIX, PREFIX + b"\xff\xff\xff"):
-        raw = opened(document)
+        raw = strip_checksum(document)
         if raw is None:
             log.error("the tombstone collection stamps under %r are damaged, and are treated as empty", key)
         else:

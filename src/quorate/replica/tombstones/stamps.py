@@ -26,9 +26,9 @@ Stamps = tuple[int, int]
 """Identifies two garbage collections of one partition: the latest that this store has agreed to (`confirmed`), and the
 latest that it knows of (`collected`). 0 means none."""
 
-NONE: Stamps = (0, 0)
+NO_STAMPS: Stamps = (0, 0)
 
-FOUNDER: Final = 1
+FOUNDER_NUMBER: Final = 1
 """The member number of the node that created the cluster."""
 TIME_BITS: Final = 48
 _TIME_MASK: Final = (1 << TIME_BITS) - 1
@@ -44,7 +44,7 @@ def time_of(stamp: int) -> int:
     return stamp & _TIME_MASK
 
 
-def number_of(stamp: int) -> int:
+def last_member_number_of(stamp: int) -> int:
     """The highest member number that had been issued when the stamp was made."""
     return stamp >> TIME_BITS
 
@@ -78,34 +78,37 @@ class CollectionStamps:
     def may_confirm(self, partitions: Iterable[int], stamp: int) -> bool:
         """True if this store may agree to the garbage collection `stamp`. In each of `partitions`, the stamp must be
         later than the last confirmed one, and the store must have missed no collection."""
-        return all(partition not in self.missed and self._is_above(partition, stamp) for partition in partitions)
+        return all(
+            partition not in self.missed and self._is_after_confirmed(partition, stamp) for partition in partitions
+        )
 
-    def _is_above(self, partition: int, stamp: int) -> bool:
-        confirmed = self.stamps.get(partition, NONE)[0]
+    def _is_after_confirmed(self, partition: int, stamp: int) -> bool:
+        confirmed = self.stamps.get(partition, NO_STAMPS)[0]
         return stamp > confirmed and time_of(stamp) > time_of(confirmed)
 
     def has(self, partitions: Iterable[int], stamp: int) -> bool:
         """True if, in each of `partitions`, this store has confirmed `stamp` or a later one, and has missed no
         collection."""
         return all(
-            partition not in self.missed and self.stamps.get(partition, NONE)[0] >= stamp for partition in partitions
+            partition not in self.missed and self.stamps.get(partition, NO_STAMPS)[0] >= stamp
+            for partition in partitions
         )
 
     def confirm(self, partitions: Iterable[int], stamp: int) -> None:
         """Record that this store agrees to the garbage collection with `stamp`."""
         for partition in partitions:
-            confirmed, collected = self.stamps.get(partition, NONE)
+            confirmed, collected = self.stamps.get(partition, NO_STAMPS)
             assert confirmed < stamp, "stamps are confirmed in ascending order"
-            self._set(partition, (stamp, collected))
+            self._set_stamps(partition, (stamp, collected))
         self.observe_time(partitions, time_of(stamp))
 
     def record_all_confirmed(self, partitions: Iterable[int], stamp: int) -> None:
         """Record that all members have confirmed the garbage collection `stamp`. From now on, any replica may remove
         the records that it covers."""
         for partition in partitions:
-            confirmed, collected = self.stamps.get(partition, NONE)
+            confirmed, collected = self.stamps.get(partition, NO_STAMPS)
             assert confirmed >= stamp, "a collection follows its proof"
-            self._set(partition, (confirmed, max(collected, stamp)))
+            self._set_stamps(partition, (confirmed, max(collected, stamp)))
 
     def merge_peer_stamps(self, theirs: Mapping[int, Stamps], number: int) -> list[int]:
         """Merge a peer's stamps, and return the partitions in which the peer knew of a later garbage collection.
@@ -117,11 +120,11 @@ class CollectionStamps:
         news = []
         for partition, pair in theirs.items():
             self.observe_time((partition,), max(map(time_of, pair)))
-            confirmed, collected = self.stamps.get(partition, NONE)
+            confirmed, collected = self.stamps.get(partition, NO_STAMPS)
             latest = pair[1]
             if latest <= collected or latest >> TIME_BITS < number:
                 continue
-            self._set(partition, (confirmed, latest))
+            self._set_stamps(partition, (confirmed, latest))
             news.append(partition)
             if latest > confirmed:
                 self.missed[partition] = latest
@@ -136,19 +139,19 @@ class CollectionStamps:
         """
         differing = []
         for partition, (_, own) in self.stamps.items():
-            known = theirs.get(partition, NONE)[1]
-            if own != known and max(own, known) >> TIME_BITS <= FOUNDER and partition not in self.missed:
+            known = theirs.get(partition, NO_STAMPS)[1]
+            if own != known and max(own, known) >> TIME_BITS <= FOUNDER_NUMBER and partition not in self.missed:
                 differing.append(partition)
         for partition in differing:
-            self._set(partition, NONE)
+            self._set_stamps(partition, NO_STAMPS)
         return differing
 
     def catch_up(self, partition: int) -> None:
         """Record that this store has caught up in `partition`: it holds nothing that the missed garbage collection
         removed."""
         collected = self.missed.pop(partition)
-        self._set(partition, (collected, collected))
+        self._set_stamps(partition, (collected, collected))
 
-    def _set(self, partition: int, stamps: Stamps) -> None:
+    def _set_stamps(self, partition: int, stamps: Stamps) -> None:
         self.stamps[partition] = stamps
         self._save_stamps(partition, stamps)

@@ -28,13 +28,13 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, NewerFormat, StartupError, Unavailable
 from quorate.base.limits import MIB
 from quorate.server.backups.object_store import ObjectStore
-from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, good_backups, is_id
+from quorate.server.backups.parts import Backup, Part, StoredFile, folder_of, good_backups, is_backup_id
 from quorate.server.backups.writer import BackupFailed, Writer, backups_before
 from quorate.server.directory.json_files import DOCUMENT_BYTES_MAX, decode_as, encode_document, raise_os_errors_as
 
 _DOWNLOADS_IN_FLIGHT: Final = 8
-_PART: Final = re.compile(r"(\w+)/([^/]+)\.json")
-_FILE_NAME: Final = re.compile(r"\w[\w.-]*")
+_PART_OBJECT_PATTERN: Final = re.compile(r"(\w+)/([^/]+)\.json")
+_FILE_NAME_PATTERN: Final = re.compile(r"\w[\w.-]*")
 
 log = logging.getLogger("quorate.backup")
 
@@ -44,22 +44,22 @@ class S3Archive:
 
     def __init__(self, store: ObjectStore) -> None:
         self.store = store
-        self._nodes: dict[str, list[str]] = {}
+        self._nodes_by_backup: dict[str, list[str]] = {}
         """For each backup, the nodes that have a part in it, by their `folder_of` names."""
         for name, _ in sorted(store.sizes("parts")):
-            if (match := _PART.fullmatch(name)) and is_id(match[1]):
-                self._nodes.setdefault(match[1], []).append(match[2])
+            if (match := _PART_OBJECT_PATTERN.fullmatch(name)) and is_backup_id(match[1]):
+                self._nodes_by_backup.setdefault(match[1], []).append(match[2])
 
     def __str__(self) -> str:
         return str(self.store)
 
     def ids(self, node: str | None = None) -> list[str]:
         """Return the ids of all backups, or of those with a part of `node`, the oldest first."""
-        return [one for one, nodes in self._nodes.items() if node is None or folder_of(node) in nodes]
+        return [one for one, nodes in self._nodes_by_backup.items() if node is None or folder_of(node) in nodes]
 
     def read(self, backup_id: str) -> Backup:
         backup = Backup(backup_id, Path(backup_id), {}, {})
-        for folder in self._nodes[backup_id]:
+        for folder in self._nodes_by_backup[backup_id]:
             try:
                 part = self.part(backup_id, folder)
             except NewerFormat:
@@ -71,21 +71,21 @@ class S3Archive:
         return backup
 
     def has(self, backup: Backup, node: str, file: StoredFile) -> bool:
-        return _file_name(node, file) in self._files
+        return _file_object_name(node, file) in self._file_object_names
 
     @cached_property
-    def _files(self) -> set[str]:
+    def _file_object_names(self) -> set[str]:
         return {f"files/{name}" for name, _ in self.store.sizes("files")}
 
     def part(self, backup_id: str, folder: str) -> Part:
         """Fetch one part's list of files. Raises `StartupError` if it is damaged."""
-        name, body = _part_name(backup_id, folder), b""
+        name, body = _part_object_name(backup_id, folder), b""
         for piece in self.store.pieces(name):
             body += piece
             if len(body) > DOCUMENT_BYTES_MAX:
                 break
         part = decode_as(body, f"{self}/{name}", Part, "the list of files", "use another backup")
-        if folder_of(part.node) != folder or not all(_FILE_NAME.fullmatch(file.name) for file in part.files):
+        if folder_of(part.node) != folder or not all(_FILE_NAME_PATTERN.fullmatch(file.name) for file in part.files):
             raise StartupError(f"{self}/{name} names files outside its part; use another backup")
         return part
 
@@ -105,7 +105,7 @@ class S3Archive:
 
         def fetch(node: str, file: StoredFile) -> None:
             with contextlib.suppress(FileNotFoundError):  # The file stays empty, so it counts as damaged.
-                self.store.download(_file_name(node, file), backup.store_of(node) / file.name, on_piece)
+                self.store.download(_file_object_name(node, file), backup.store_of(node) / file.name, on_piece)
 
         pool = ThreadPoolExecutor(_DOWNLOADS_IN_FLIGHT)
         try:
@@ -128,13 +128,16 @@ class S3Archive:
         Then delete the files that no backup needs: those of `node`, and of nodes that are no longer `members`.
         """
         old = backups_before(self.ids(), good_backups(self, node, keep), keep)
-        self.store.delete(_part_name(one, folder) for one in old for folder in self._nodes.pop(one))
+        self.store.delete(_part_object_name(one, folder) for one in old for folder in self._nodes_by_backup.pop(one))
         others = {folder_of(member) for member in members} - {folder_of(node)}
-        stored = [name for name in self._files if name.split("/")[1] not in others]
+        stored = [name for name in self._file_object_names if name.split("/")[1] not in others]
         parts = (
-            self.part(one, folder) for one, nodes in self._nodes.items() for folder in nodes if folder not in others
+            self.part(one, folder)
+            for one, nodes in self._nodes_by_backup.items()
+            for folder in nodes
+            if folder not in others
         )
-        needed = {_file_name(part.node, file) for part in parts for file in part.files}
+        needed = {_file_object_name(part.node, file) for part in parts for file in part.files}
         self.store.delete(name for name in stored if name not in needed and _is_backup_file(name))
         return old
 
@@ -154,7 +157,7 @@ class S3PartWriter(Writer[ObjectStore]):
             raise
         if self.id in own:
             raise BackupFailed(f"{archive} already has a backup with the id {self.id}. Start another backup")
-        self._check_order(archive)
+        self._check_archive_order(archive)
         folder = f"files/{folder_of(self.node)}"
         sizes = {f"{folder}/{name}": size for name, size in self.target.sizes(folder)}
         # Delete files that are newer than the latest part, which are left over from interrupted backups. If such a
@@ -168,7 +171,9 @@ class S3PartWriter(Writer[ObjectStore]):
             # If a part is damaged, try the one before it.
             with contextlib.suppress(StartupError, FileNotFoundError):
                 files = archive.part(backup_id, folder_of(self.node)).files
-                return {one.name: one for one in files if sizes.get(_file_name(self.node, one)) == one.size_bytes}
+                return {
+                    one.name: one for one in files if sizes.get(_file_object_name(self.node, one)) == one.size_bytes
+                }
         return {}
 
     def _share_unchanged_file(self, file: StoredFile) -> bool:
@@ -176,12 +181,12 @@ class S3PartWriter(Writer[ObjectStore]):
 
     def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:
         file = replace(file, uploaded_in=self.id)
-        self.target.upload(_file_name(self.node, file), content, file.size_bytes)
+        self.target.upload(_file_object_name(self.node, file), content, file.size_bytes)
         return file
 
     def _complete(self, part: Part) -> None:
         body = encode_document(part, part.feature_level)
-        self.target.upload(_part_name(self.id, folder_of(self.node)), [body], len(body))
+        self.target.upload(_part_object_name(self.id, folder_of(self.node)), [body], len(body))
 
     def _discard(self) -> None:
         """Do nothing: the file list's upload may succeed even after a timeout, so the next backup cleans up instead."""
@@ -197,15 +202,15 @@ def drop_redundant_parts(backup: Backup, room_bytes: int) -> None:
             backup.exclude(node, "TMPDIR has no room for it")
 
 
-def _part_name(backup_id: str, folder: str) -> str:
+def _part_object_name(backup_id: str, folder: str) -> str:
     return f"parts/{backup_id}/{folder}.json"
 
 
-def _file_name(node: str, file: StoredFile) -> str:
+def _file_object_name(node: str, file: StoredFile) -> str:
     return f"files/{folder_of(node)}/{file.uploaded_in}/{file.name}"
 
 
 def _is_backup_file(name: str) -> bool:
     """False for other objects that happen to be under the prefix, which must never be deleted."""
     words = name.split("/")
-    return len(words) == 4 and is_id(words[2])
+    return len(words) == 4 and is_backup_id(words[2])

@@ -33,16 +33,18 @@ _UPLOADS_IN_FLIGHT: Final = 2
 _DELETES_IN_FLIGHT: Final = 16
 _RETRIES_MAX: Final = 8
 """Retries have pauses of up to 5 seconds, so with this many a backup outlasts a short restart of the server."""
-_URL: Final = re.compile(r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII)
-_CREDENTIALS: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
-_ENDPOINT: Final = r"https?://(?:[\w.-]+|\[[\da-fA-F:.]+\])(?::(\d{1,5}))?(?:/[\w./-]*)?"
-_SETTINGS: Final = (
-    (_CREDENTIALS, r"[^\x00-\x1f\x7f]*", "one line of text"),
+_URL_PATTERN: Final = re.compile(
+    r"s3://([A-Za-z0-9][\w.-]{1,254})((?:/(?!\.\.?(?:/|$))[^/?#\x00-\x1f\x7f]+)*)/?", re.ASCII
+)
+_CREDENTIAL_VARIABLES: Final = ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY", "AWS_SESSION_TOKEN")
+_ENDPOINT_PATTERN: Final = r"https?://(?:[\w.-]+|\[[\da-fA-F:.]+\])(?::(\d{1,5}))?(?:/[\w./-]*)?"
+_VARIABLE_PATTERNS: Final = (
+    (_CREDENTIAL_VARIABLES, r"[^\x00-\x1f\x7f]*", "one line of text"),
     (("AWS_REGION", "AWS_DEFAULT_REGION"), r"[\w.-]+", "a name such as us-east-1"),
-    (("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"), _ENDPOINT, "http[s]://HOST[:PORT]"),
+    (("AWS_ENDPOINT_URL_S3", "AWS_ENDPOINT_URL", "AWS_ENDPOINT"), _ENDPOINT_PATTERN, "http[s]://HOST[:PORT]"),
 )
 """The environment variables that crash the S3 library if they are malformed, with their valid patterns."""
-_ADVICE: Final = {
+_ADVICE_BY_ERROR_CODE: Final = {
     "NoSuchBucket": "Create the bucket first",
     "InvalidAccessKeyId": "Check AWS_ACCESS_KEY_ID",
     "SignatureDoesNotMatch": "Check AWS_SECRET_ACCESS_KEY",
@@ -61,7 +63,7 @@ class ObjectStore:
     """
 
     def __init__(self, url: str) -> None:
-        match = _URL.fullmatch(url)
+        match = _URL_PATTERN.fullmatch(url)
         if match is None or not url.isprintable():
             raise CallerError(  # The URL is not shown, because it may contain credentials.
                 "an S3 URL is s3://BUCKET/PREFIX. Put the credentials into AWS_ACCESS_KEY_ID and "
@@ -74,22 +76,24 @@ class ObjectStore:
 
     def sizes(self, folder: str) -> Iterator[tuple[str, int]]:
         """Yield the name and size of every object below `folder`, with names relative to that folder."""
-        key = self._key(folder)
+        key = self._object_key(folder)
         with self._translate_errors(folder):
             for page in self._store.list(key or None):
                 yield from ((one["path"][len(key) :].lstrip("/"), one["size"]) for one in page)
 
     def size(self, name: str) -> int:
         with self._translate_errors(name):
-            return self._store.head(self._key(name))["size"]
+            return self._store.head(self._object_key(name))["size"]
 
     def pieces(self, name: str) -> Iterator[bytes]:
         """Yield the content of one version of an object. Each piece is a request with its own retries."""
         with self._translate_errors(name):
-            head = self._store.head(self._key(name))
+            head = self._store.head(self._object_key(name))
             for start in range(0, head["size"], PIECE_BYTES):
                 span = (start, min(start + PIECE_BYTES, head["size"]))
-                found = self._store.get(self._key(name), options={"range": span, "if_match": head["e_tag"] or "*"})
+                found = self._store.get(
+                    self._object_key(name), options={"range": span, "if_match": head["e_tag"] or "*"}
+                )
                 yield bytes(found.bytes())
 
     def download(self, name: str, path: Path, on_bytes: Callable[[int], None]) -> None:
@@ -115,7 +119,9 @@ class ObjectStore:
         piece_bytes = max(PIECE_BYTES, size // _UPLOAD_PIECES_MAX + 1)
         try:
             with self._translate_errors(name):
-                self._store.put(self._key(name), body, chunk_size=piece_bytes, max_concurrency=_UPLOADS_IN_FLIGHT)
+                self._store.put(
+                    self._object_key(name), body, chunk_size=piece_bytes, max_concurrency=_UPLOADS_IN_FLIGHT
+                )
         finally:
             if failures:
                 raise failures[0]
@@ -125,19 +131,19 @@ class ObjectStore:
 
         def delete_one(name: str) -> None:
             with contextlib.suppress(FileNotFoundError), self._translate_errors(name):
-                self._store.delete(self._key(name))
+                self._store.delete(self._object_key(name))
 
         with ThreadPoolExecutor(_DELETES_IN_FLIGHT) as pool:
             list(pool.map(delete_one, names))
 
-    def _key(self, name: str) -> str:
+    def _object_key(self, name: str) -> str:
         return f"{self.prefix}/{name}".strip("/")
 
     @cached_property
     def _store(self) -> S3Store:
         """The S3 client, which is created on first use."""
         require_credentials(os.environ)
-        for names, pattern, form in _SETTINGS:
+        for names, pattern, form in _VARIABLE_PATTERNS:
             for name in filter(os.environ.__contains__, names):
                 match = re.fullmatch(pattern, os.environ[name], re.ASCII)
                 if match is None or any(int(port) > 65_535 for port in match.groups("0")):
@@ -178,8 +184,8 @@ class ObjectStore:
 def _translate_error(url: str, error: Exception) -> QuorateError | FileNotFoundError:
     text = str(error)
     code = "".join(re.findall(r"<Code>(\w{1,64})</Code>", text)[:1])
-    if code in _ADVICE:
-        return CallerError(f"{url} was refused with {code}. {_ADVICE[code]}")
+    if code in _ADVICE_BY_ERROR_CODE:
+        return CallerError(f"{url} was refused with {code}. {_ADVICE_BY_ERROR_CODE[code]}")
     if isinstance(error, FileNotFoundError):
         return FileNotFoundError(f"there is no object {url}")
     if "403 Forbidden" in text:
@@ -187,6 +193,6 @@ def _translate_error(url: str, error: Exception) -> QuorateError | FileNotFoundE
             f"{url} was refused with {code or '403 Forbidden'}. Check the AWS credentials and their rights"
         )
     reason = code or without_passwords(text.partition("\n")[0].partition("<")[0])
-    for secret in filter(None, map(os.environ.get, _CREDENTIALS)):
+    for secret in filter(None, map(os.environ.get, _CREDENTIAL_VARIABLES)):
         reason = reason.replace(secret, "…")
     return Unavailable(f"a request for {url} failed: {reason}. Check AWS_ENDPOINT_URL and AWS_REGION, and try again")

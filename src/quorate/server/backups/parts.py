@@ -40,10 +40,10 @@ from quorate.values.transactions.traces import UNKNOWN_TRACES, Traces
 if TYPE_CHECKING:
     from quorate.adapters.storage.readable import Gap
 
-PART_NAME: Final = "part.json"
-STORE_NAME: Final = "store"
-GOOD_NAME: Final = "good"
-CLUSTER_NAME: Final = "cluster"
+PART_FILE_NAME: Final = "part.json"
+STORE_FOLDER_NAME: Final = "store"
+GOOD_MARKER_NAME: Final = "good"
+CLUSTER_MARKER_NAME: Final = "cluster"
 PIECE_BYTES: Final = MIB
 _decode_metadata: Final = msgspec.msgpack.Decoder(ClusterMetadata).decode
 
@@ -149,7 +149,7 @@ class Backup(msgspec.Struct):
         return newest.cluster().users if newest.users is None else newest.users
 
     def store_of(self, node: str) -> Path:
-        return self.path / folder_of(node) / STORE_NAME
+        return self.path / folder_of(node) / STORE_FOLDER_NAME
 
     @property
     def feature_level(self) -> int:
@@ -221,7 +221,7 @@ def decode_metadata(digits: str) -> ClusterMetadata:
         raise CallerError(f"the ring in the backup cannot be read ({error}). Use the version that wrote it") from None
 
 
-def is_id(name: str) -> bool:
+def is_backup_id(name: str) -> bool:
     try:
         return datetime.datetime.strptime(name, ID_FORMAT).strftime(ID_FORMAT) == name
     except ValueError:
@@ -238,7 +238,7 @@ def folder_of(node: str) -> str:
 def read_part(directory: Path) -> Part | None:
     """Read the part in `directory`. Return None if it is missing or unfinished, and raise `StartupError` if it is
     damaged."""
-    return read_as(directory / PART_NAME, Part, "the list of files", "use another backup")
+    return read_as(directory / PART_FILE_NAME, Part, "the list of files", "use another backup")
 
 
 class Archive(Protocol):
@@ -255,7 +255,7 @@ class Archive(Protocol):
 
 
 @dataclass
-class Folder:
+class BackupFolder:
     """The backups in a folder. Implements `Archive`."""
 
     path: Path
@@ -265,7 +265,7 @@ class Folder:
 
     def ids(self) -> list[str]:
         try:
-            return sorted(entry.name for entry in self.path.iterdir() if is_id(entry.name) and entry.is_dir())
+            return sorted(entry.name for entry in self.path.iterdir() if is_backup_id(entry.name) and entry.is_dir())
         except FileNotFoundError:
             return []
         except OSError as error:
@@ -310,7 +310,7 @@ def good_backups(archive: Archive, node: str, count: int) -> list[str]:
 
 def chosen_backup(place: Path | Archive, backup_id: str | None) -> Backup:
     """Return the backup with this id, or else the latest that has any part. Raises `CallerError` if there is none."""
-    archive = Folder(place) if isinstance(place, Path) else place
+    archive = BackupFolder(place) if isinstance(place, Path) else place
     ids = archive.ids()
     if not ids:
         raise CallerError(f"there is no backup in {archive}")
@@ -331,7 +331,9 @@ def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None)
     for node, part in list(backup.parts.items()):
         store = backup.store_of(node)
         refuse_unknown_families(store)
-        problems = {file.name: found for file in part.files if (found := _problem(store / file.name, file, on_bytes))}
+        problems = {
+            file.name: found for file in part.files if (found := _verify_file(store / file.name, file, on_bytes))
+        }
         if problems:
             backup.exclude(node, next(iter(problems.values())))
             # A part with damaged tables stays readable, because each block has its own checksum. A damaged log or
@@ -340,11 +342,11 @@ def verify(backup: Backup, on_bytes: Callable[[int], None] = lambda count: None)
                 backup.damaged[node] = part
 
 
-def _problem(path: Path, file: StoredFile, on_bytes: Callable[[int], None]) -> str:
+def _verify_file(path: Path, file: StoredFile, on_bytes: Callable[[int], None]) -> str:
     digest = xxh3_128()
     size = 0
     try:
-        for piece in pieces(path):
+        for piece in read_pieces(path):
             digest.update(piece)
             size += len(piece)
             on_bytes(len(piece))
@@ -355,7 +357,7 @@ def _problem(path: Path, file: StoredFile, on_bytes: Callable[[int], None]) -> s
     return ""
 
 
-def pieces(path: Path) -> Iterator[bytes]:
+def read_pieces(path: Path) -> Iterator[bytes]:
     """Yield the content of the file at `path` in pieces of `PIECE_BYTES`. Raises `OSError`."""
     with path.open("rb", buffering=0) as file:
         while piece := file.read(PIECE_BYTES):

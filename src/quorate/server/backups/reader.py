@@ -37,8 +37,8 @@ from quorate.base.ports import Space
 from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.interface.backups.merged_records import StoredRecord, merged_records
-from quorate.replica.retries.deduplication import with_names_restored
-from quorate.replica.retries.deduplication_store import ENTRY_ROWS, entries_in
+from quorate.replica.retries.deduplication import with_stale_retries_hidden
+from quorate.replica.retries.deduplication_store import ENTRY_ROW_PREFIX, read_entries
 from quorate.replica.retries.messages import DeduplicationEntry
 from quorate.server.backups.parts import Backup
 from quorate.storage.envelope import unpack
@@ -46,8 +46,8 @@ from quorate.values.collections.merge import synced
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.layout import may_be_paged, roots_in
 from quorate.values.pages.missing import PagesMissing
-from quorate.values.pages.page_log import PageLog, ids_in, log_prefix, split_entry_key
-from quorate.values.pages.page_set import PAGES, PageSet, Rows, children_in, id_of, page_key, rows_in
+from quorate.values.pages.page_log import PageLog, log_prefix, page_ids_in, split_entry_key
+from quorate.values.pages.page_set import PAGE_KEY_PREFIX, PageSet, Rows, children_in, id_of, page_key, rows_in
 from quorate.values.registers.registers import may_have_pending, merge_encoded, trace_in
 from quorate.values.transactions.intents import resolve_for_restore
 from quorate.values.transactions.traces import ANY
@@ -58,7 +58,7 @@ log = logging.getLogger("quorate.backup")
 
 _NEVER_WRITTEN: Final = b"\x80"
 """The encoding of an empty clock. A record with that clock has only ever held a transaction's intent."""
-_PRIMARIES_KEPT: Final = 16
+_COMMIT_RECORDS_CACHED: Final = 16
 GAPS_MAX: Final = 1_000
 """The most unreadable ranges that are tracked for one part. With more, the whole part counts as unreadable."""
 BUCKETS_LISTED_MAX: Final = 1_000
@@ -75,7 +75,7 @@ def _resolve_siblings(body: bytes) -> bytes:
 
 def _may_have_deduplication(snapshot: Snapshot) -> bool:
     try:
-        return next(iter(snapshot.scan(Space.META, ENTRY_ROWS, prefix_end(ENTRY_ROWS))), None) is not None
+        return next(iter(snapshot.scan(Space.META, ENTRY_ROW_PREFIX, prefix_end(ENTRY_ROW_PREFIX))), None) is not None
     except StorageError:
         return True
 
@@ -95,11 +95,11 @@ class BackupReader:
         self.gaps: dict[str, list[Gap]] = {node: [] for node in backup.readable}
         self._bucket_epochs = backup.newest.cluster().bucket_epochs
         self._bucket = self._bucket_epochs.live(bucket) if bucket else b""
-        self._newest = backup.newest.cluster().read_table()
-        self._tables = [part.cluster().read_table() for part in backup.readable.values()]
+        self._newest_bucket_table = backup.newest.cluster().read_table()
+        self._bucket_tables = [part.cluster().read_table() for part in backup.readable.values()]
         self._snapshots = {node: Snapshot(backup.store_of(node), damaged=True) for node in backup.readable}
         self._stored_pages = BackupPages(self._snapshots.values())
-        self._with_deduplication = [one for one in self._snapshots.values() if _may_have_deduplication(one)]
+        self._deduplicating_snapshots = [one for one in self._snapshots.values() if _may_have_deduplication(one)]
         self._pages = PageSet()
         """The pages of the key that is being read, including those that merges and intents have created."""
 
@@ -107,7 +107,7 @@ class BackupReader:
         """Yield the storage key and record of each key, skipping buckets that were deleted or replaced. The storage key
         has the bucket's name without its epoch."""
         resolves = cache(self._is_last_write_wins)
-        body_of = lru_cache(_PRIMARIES_KEPT)(self._body_of)
+        body_of = lru_cache(_COMMIT_RECORDS_CACHED)(self._body_of)
         streams = []
         for node in self._snapshots:
             streams.append(self._intact_records(node, Space.DATA, b""))
@@ -126,9 +126,9 @@ class BackupReader:
                     body = resolve_for_restore(key, body, body_of, self._pages_of(key))  # noqa: PLW2901
                     deque(self.pages(body), maxlen=0)
                 except PagesMissing:
-                    self._note_lost(key)
+                    self._note_lost_page(key)
                     continue
-            if self._with_deduplication:
+            if self._deduplicating_snapshots:
                 body = self._without_duplicate_retries(key, body, shows_one)  # noqa: PLW2901
             if not body.startswith(_NEVER_WRITTEN, 1):
                 yield (
@@ -149,15 +149,15 @@ class BackupReader:
             record = decode_record(body)
         except msgspec.DecodeError:
             return body  # Pass an undecodable record on unchanged. The code that uses it reports the error.
-        shown = with_names_restored(record, partial(self._deduplication_entries, key), shows_one)
+        shown = with_stale_retries_hidden(record, partial(self._deduplication_entries, key), shows_one)
         return body if shown is record else encode_record(shown)
 
     def _deduplication_entries(self, key: bytes, operation: int) -> list[DeduplicationEntry]:
         found: list[DeduplicationEntry] = []
-        for snapshot in self._with_deduplication:
+        for snapshot in self._deduplicating_snapshots:
             # Skip a damaged part, because other parts have the same deduplication entries.
             with suppress(StorageError):
-                found += entries_in(partial(snapshot.get, Space.META), key, operation)
+                found += read_entries(partial(snapshot.get, Space.META), key, operation)
         return found
 
     def _pages_of(self, key: bytes) -> PageSet:
@@ -169,10 +169,10 @@ class BackupReader:
         try:
             return synced(self._pages_of(key), left, right)
         except PagesMissing:
-            self._note_lost(key)
+            self._note_lost_page(key)
             return max(left, right, key=lambda record: context_of(record).time)
 
-    def _note_lost(self, key: bytes) -> None:
+    def _note_lost_page(self, key: bytes) -> None:
         log.warning("a page of the collection under %r is damaged in every part", key)
         for node in self._snapshots:
             self._record_gap(node, Gap(Space.DATA, key, key + b"\0"))
@@ -189,12 +189,12 @@ class BackupReader:
         return merge_encoded(bodies, lambda left, right: left) if bodies else None
 
     def _is_register(self, key: bytes) -> bool:
-        return self._newest.properties(bucket_name(bucket_of_storage_key(key))).serialised
+        return self._newest_bucket_table.properties(bucket_name(bucket_of_storage_key(key))).serialised
 
     def _is_last_write_wins(self, bucket: bytes) -> bool:
         """True if `bucket` showed only the latest write, so that older concurrent values must not return as
         siblings."""
-        return all(table.properties(bucket).conflicts != "siblings" for table in self._tables)
+        return all(table.properties(bucket).conflicts != "siblings" for table in self._bucket_tables)
 
     def close(self) -> None:
         for snapshot in self._snapshots.values():
@@ -226,19 +226,19 @@ class BackupReader:
 
     def _key_ranges(self) -> Iterator[tuple[bytes, bytes]]:
         if not self._bucket:
-            yield b"", PAGES
+            yield b"", PAGE_KEY_PREFIX
             return
         for partition in range(self.partitions):
             begin = storage_key(partition, self._bucket, b"")
             yield begin, prefix_end(begin)
 
 
-def _log_in(snapshot: Snapshot, key: bytes) -> PageLog:
+def _read_page_log(snapshot: Snapshot, key: bytes) -> PageLog:
     """Return the log of changes to the pages of the collection `key` in one part, as far as that log is readable."""
     log, prefix = PageLog(), log_prefix(key)
     with suppress(StorageError):
         for stored_key, entry in snapshot.scan(Space.DATA, prefix, prefix_end(prefix)):
-            log.add(split_entry_key(stored_key)[1], entry, ids_in(entry))
+            log.add(split_entry_key(stored_key)[1], entry, page_ids_in(entry))
     return log
 
 
@@ -254,23 +254,23 @@ class BackupPages:
         """Return a `PageSet` that loads the pages of the collection `key` from the backup."""
 
         def rows(page: bytes) -> Rows | None:
-            encoded = self._encoded(key, page)
+            encoded = self._find_encoded_page(key, page)
             return None if encoded is None else rows_in(encoded)
 
         return PageSet(key, rows)
 
-    def _encoded(self, key: bytes, page: bytes) -> bytes | None:
-        return self._stored(key, page) or self._logged_page(key, page)
+    def _find_encoded_page(self, key: bytes, page: bytes) -> bytes | None:
+        return self._find_stored_page(key, page) or self._logged_page(key, page)
 
     def _logged_page(self, key: bytes, page: bytes) -> bytes | None:
         if self._logs[0] != key:
-            self._logs = (key, [_log_in(snapshot, key) for snapshot in self._snapshots])
+            self._logs = (key, [_read_page_log(snapshot, key) for snapshot in self._snapshots])
         for log in self._logs[1]:
-            if page in log.pages and (encoded := log.built(page, partial(self._stored, key))):
+            if page in log.pages and (encoded := log.built(page, partial(self._find_stored_page, key))):
                 return encoded
         return None
 
-    def _stored(self, key: bytes, page: bytes) -> bytes | None:
+    def _find_stored_page(self, key: bytes, page: bytes) -> bytes | None:
         for place, snapshot in enumerate(self._snapshots):
             with suppress(StorageError):
                 encoded = snapshot.get(Space.DATA, page_key(key, page))
@@ -283,14 +283,14 @@ class BackupPages:
     def pages_under(self, pages: PageSet, roots: Iterable[bytes]) -> Iterator[bytes]:
         """Yield the encoded pages of the trees under `roots`, children first. Raises `PagesMissing`."""
         for root in roots:
-            encoded = pages.made[root].encoded if root in pages.made else self._encoded(pages.key, root)
+            encoded = pages.made[root].encoded if root in pages.made else self._find_encoded_page(pages.key, root)
             if encoded is None:
                 raise PagesMissing(pages, [root])
             yield from self.pages_under(pages, children_in(encoded))
             yield encoded
 
 
-def _noted_trace(backup: Backup) -> Callable[[bytes], int]:
+def _make_trace_lookup(backup: Backup) -> Callable[[bytes], int]:
     """Return a function that gives `ANY` for a bucket that may have had unflagged transactions, and otherwise 0."""
     notes = [part.noted_traces() for part in backup.readable.values()]
     epochs = backup.newest.cluster().bucket_epochs
@@ -312,7 +312,7 @@ def read_records(backup: Backup, on_partition: Callable[[int], None] = lambda pa
     if not backup.readable:
         return
     reached, table = -1, backup.newest.cluster().read_table()
-    trace_of = lru_cache(BUCKETS_LISTED_MAX)(_noted_trace(backup))
+    trace_of = lru_cache(BUCKETS_LISTED_MAX)(_make_trace_lookup(backup))
     with closing(BackupReader(backup)) as reader:
         for key, body in reader.records():
             partition, bucket, name = split_storage_key(key)

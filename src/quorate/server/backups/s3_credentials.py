@@ -10,8 +10,8 @@ from typing import Final
 
 from quorate.base.errors import CallerError
 
-_INSTANCE_ROLE: Final = "QUORATE_S3_INSTANCE_ROLE"
-_SOURCES: Final = (
+_INSTANCE_ROLE_VARIABLE: Final = "QUORATE_S3_INSTANCE_ROLE"
+_VARIABLES_BY_SOURCE: Final = (
     ("AWS_ACCESS_KEY_ID", "AWS_SECRET_ACCESS_KEY"),
     ("AWS_WEB_IDENTITY_TOKEN_FILE", "AWS_ROLE_ARN"),
     ("AWS_CONTAINER_CREDENTIALS_RELATIVE_URI",),
@@ -22,15 +22,16 @@ _SOURCES: Final = (
 
 def require_credentials(environment: Mapping[str, str]) -> None:
     """Raise `CallerError` unless the first source that is set is complete, or the instance role is asked for."""
-    for names in _SOURCES:
+    for names in _VARIABLES_BY_SOURCE:
         if all(map(environment.get, names)):
             return
         if any(name in environment for name in names):
             raise CallerError(f"the S3 credentials are incomplete. Set or unset {' and '.join(names)}")
-    if environment.get(_INSTANCE_ROLE, "").lower() not in ("true", "1"):
+    if environment.get(_INSTANCE_ROLE_VARIABLE, "").lower() not in ("true", "1"):
         raise CallerError(
             "S3 needs AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY in the environment, the variables of a web identity "
-            f"or container role, or {_INSTANCE_ROLE}=true. To write a backup, every node must be started with them"
+            f"or container role, or {_INSTANCE_ROLE_VARIABLE}=true. To write a backup, every node must be started with "
+            "them"
         )
     if environment.get("AWS_EC2_METADATA_DISABLED", "").lower() == "true":
-        raise CallerError(f"AWS_EC2_METADATA_DISABLED conflicts with {_INSTANCE_ROLE}. Unset one of them")
+        raise CallerError(f"AWS_EC2_METADATA_DISABLED conflicts with {_INSTANCE_ROLE_VARIABLE}. Unset one of them")

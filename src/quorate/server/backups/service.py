@@ -26,12 +26,12 @@ from quorate.metadata.placement.regions import region_of
 from quorate.node.node import Node
 from quorate.server.backups.in_s3 import S3Archive, S3PartWriter
 from quorate.server.backups.object_store import SCHEME, ObjectStore
-from quorate.server.backups.parts import Part, StoredFile, is_id
+from quorate.server.backups.parts import Part, StoredFile, is_backup_id
 from quorate.server.backups.writer import BackupFailed, PartWriter, Progress, Writer, prune, record_good
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, reason, write_document
 
-PROGRESS_MS: Final = 200.0
+STATUS_REPLY_DELAY_MS: Final = 200.0
 STOP_TIMEOUT_S: Final = 10.0
 LAST_BACKUP_NAME: Final = "last_backup.json"
 
@@ -62,7 +62,7 @@ class _PartState:
         """The partitions in which this node may lack writes."""
         self.traces = node.storage.registers.traced.traces()
         self.receives_hints = bool(node.bootstrap.peers_with_hints)
-        self.paused = node.backup_pause.holds_for_backup
+        self.paused = node.backup_pause.is_paused_for_backup
         """True if transactions were paused when the backup began. They must stay paused until the store is copied."""
         self.pinned = False
         """True once the store is copied, so that later writes cannot get into this part."""
@@ -90,14 +90,16 @@ class BackupService:
         self._copy_store = copy_store
         self._copy = copy = directory.store_path / "backup"
         """The folder for the temporary copy of the store."""
-        self._last_path = directory.path / LAST_BACKUP_NAME
+        self._last_backup_path = directory.path / LAST_BACKUP_NAME
         self._is_pruning = False
         self._scheduler = scheduler
-        self._written: _PartState | None = None
+        self._current_part: _PartState | None = None
         # Remove a copy that a crash has left behind, because it keeps deleted files on the disk.
         shutil.rmtree(copy, ignore_errors=True)
         try:
-            last = read_as(self._last_path, _GoodBackup, "the time of the last backup", "the next backup replaces it")
+            last = read_as(
+                self._last_backup_path, _GoodBackup, "the time of the last backup", "the next backup replaces it"
+            )
         except StartupError as error:
             log.warning("%s", error)
         else:
@@ -107,14 +109,14 @@ class BackupService:
     def start(
         self, folder: str, backup_id: str, full: bool, regional: bool, reply: Callable[[Admin | Failure], None]
     ) -> None:
-        if self._running():
-            assert self._written is not None
-            reply(Failure("caller", f"this node is still writing backup {self._written.backup_id}"))
+        if self._is_writing():
+            assert self._current_part is not None
+            reply(Failure("caller", f"this node is still writing backup {self._current_part.backup_id}"))
             return
         if self._is_pruning:
             reply(Failure("caller", "this node is still removing old backups"))
             return
-        if not ((Path(folder).is_absolute() or folder.startswith(SCHEME)) and is_id(backup_id)):
+        if not ((Path(folder).is_absolute() or folder.startswith(SCHEME)) and is_backup_id(backup_id)):
             reply(Failure("caller", "a backup needs an absolute path or an S3 URL, and an id such as 20261223T161500Z"))
             return
         if self._node.storage.stamps.missed:
@@ -131,19 +133,19 @@ class BackupService:
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
-        written = self._written = _PartState(folder, backup_id, self._node, regional)
-        identity, describe = self._identity, partial(self._describe, written)
+        written = self._current_part = _PartState(folder, backup_id, self._node, regional)
+        identity, describe = self._identity, partial(self._build_part, written)
         how = (backup_id, identity.cluster_id, identity.name, full, describe, written.progress)
         writer = PartWriter(Path(folder), *how) if store is None else S3PartWriter(store, *how)
         written.thread = threading.Thread(
-            target=self._write, args=(written, writer), name="quorate-backup", daemon=True
+            target=self._write_part, args=(written, writer), name="quorate-backup", daemon=True
         )
 
         def on_sealed(lacking: list[int]) -> None:
             written.unfilled = sorted({*written.unfilled, *lacking})
             written.traces = self._node.storage.registers.traced.traces()
             written.thread.start()
-            reply(Admin(self._document()))
+            reply(Admin(self._status_document()))
 
         self._node.backup_pause.seal(on_sealed)
 
@@ -157,24 +159,24 @@ class BackupService:
         if stage == "FREEZE":
             pause.freeze(lambda _: reply(answer))
             return
-        if stage == "RENEW" and pause.holds_for_backup:
+        if stage == "RENEW" and pause.is_paused_for_backup:
             pause.renew()
         elif stage == "END":
             pause.end()
         reply(answer)
 
     def status(self, reply: Callable[[Admin | Failure], None]) -> None:
-        if self._running():
-            self._scheduler.call_later(PROGRESS_MS, lambda: reply(Admin(self._document())))
+        if self._is_writing():
+            self._scheduler.call_later(STATUS_REPLY_DELAY_MS, lambda: reply(Admin(self._status_document())))
         else:
-            reply(Admin(self._document()))
+            reply(Admin(self._status_document()))
 
     def last(self) -> LastBackup | None:
         """Return the state of the most recent part, for the dashboard."""
-        return None if self._written is None else msgspec.convert(self._document(), LastBackup)
+        return None if self._current_part is None else msgspec.convert(self._status_document(), LastBackup)
 
     def prune(self, folder: str, keep: int, good_id: str | None, reply: Callable[[Admin | Failure], None]) -> None:
-        if self._running() or self._is_pruning:
+        if self._is_writing() or self._is_pruning:
             reply(Failure("caller", "this node is still writing or removing a backup; try again later"))
             return
         identity, members = self._identity, [member.name for member in self._node.ring().members]
@@ -190,27 +192,27 @@ class BackupService:
                 self._is_pruning = False
 
         self._is_pruning = True
-        self._in_thread(remove, f"cannot remove old backups from {folder}", reply)
+        self._reply_from_thread(remove, f"cannot remove old backups from {folder}", reply)
 
     def record(self, backup_id: str, reply: Callable[[Admin | Failure], None]) -> None:
         """Store the start time of the latest good backup, which the alert for overdue backups uses."""
-        if not is_id(backup_id):
+        if not is_backup_id(backup_id):
             reply(Failure("caller", "invalid backup id. An id is the backup's start time, such as 20261223T161500Z"))
             return
         # A time in the future, from a wrong clock, would silence the alert for overdue backups.
         began_s = min(calendar.timegm(time.strptime(backup_id, ID_FORMAT)), int(time.time()))
-        written = self._written
+        written = self._current_part
 
         def store() -> dict[str, Any]:
-            write_document(self._last_path, _GoodBackup(self._identity.cluster_id, began_s))
+            write_document(self._last_backup_path, _GoodBackup(self._identity.cluster_id, began_s))
             self._node.inspection.last_backup_s = began_s
             if written is not None and written.backup_id == backup_id and not written.folder.startswith(SCHEME):
                 record_good(Path(written.folder), backup_id, self._identity.name)
             return {"last_backup_s": began_s}
 
-        self._in_thread(store, f"cannot record backup {backup_id}", reply)
+        self._reply_from_thread(store, f"cannot record backup {backup_id}", reply)
 
-    def _in_thread(
+    def _reply_from_thread(
         self, work: Callable[[], dict[str, Any]], failure: str, reply: Callable[[Admin | Failure], None]
     ) -> None:
         """Reply with the result of `work`, which blocks. `failure` begins the message if it fails."""
@@ -232,19 +234,19 @@ class BackupService:
 
     def stop(self) -> None:
         """Cancel the part that is being written, and wait for its thread. The store may be closed afterwards."""
-        if self._written is not None and self._running():
-            self._written.progress.cancelled.set()
-            if self._written.thread.is_alive():
-                self._written.thread.join(STOP_TIMEOUT_S)
+        if self._current_part is not None and self._is_writing():
+            self._current_part.progress.cancelled.set()
+            if self._current_part.thread.is_alive():
+                self._current_part.thread.join(STOP_TIMEOUT_S)
 
-    def _running(self) -> bool:
-        return self._written is not None and not self._written.ended
+    def _is_writing(self) -> bool:
+        return self._current_part is not None and not self._current_part.ended
 
-    def _write(self, written: _PartState, writer: Writer[Any]) -> None:
+    def _write_part(self, written: _PartState, writer: Writer[Any]) -> None:
         """Write the part, and record the outcome in `written`. Runs in the backup thread."""
 
         def on_copied() -> None:
-            if written.paused and not self._node.backup_pause.holds_for_backup:
+            if written.paused and not self._node.backup_pause.is_paused_for_backup:
                 raise BackupFailed("transactions resumed before this node had copied its store. Start another backup")
             written.pinned = True
 
@@ -259,7 +261,7 @@ class BackupService:
         written.seconds = time.monotonic() - written.began_s
         written.ended = True
 
-    def _describe(self, written: _PartState, files: list[StoredFile]) -> Part:
+    def _build_part(self, written: _PartState, files: list[StoredFile]) -> Part:
         node, identity = self._node, self._identity
         return Part(
             backup=written.backup_id,
@@ -280,8 +282,8 @@ class BackupService:
             traces=msgspec.msgpack.encode(written.traces).hex(),
         )
 
-    def _document(self) -> dict[str, Any]:
-        written = self._written
+    def _status_document(self) -> dict[str, Any]:
+        written = self._current_part
         if written is None:
             return {"state": "idle"}
         progress = written.progress

@@ -29,24 +29,24 @@ from quorate.adapters.storage.rocksdb_options import NICENESS
 from quorate.base.errors import QuorateError, StartupError
 from quorate.base.limits import BACKUP_BYTES_PER_S_MAX, BACKUP_FREE_FRACTION_MIN
 from quorate.server.backups.parts import (
-    CLUSTER_NAME,
-    GOOD_NAME,
-    PART_NAME,
+    CLUSTER_MARKER_NAME,
+    GOOD_MARKER_NAME,
+    PART_FILE_NAME,
     PIECE_BYTES,
-    STORE_NAME,
+    STORE_FOLDER_NAME,
     Archive,
-    Folder,
+    BackupFolder,
     Part,
     StoredFile,
     folder_of,
     good_backups,
-    pieces,
     read_part,
+    read_pieces,
 )
 from quorate.server.directory.json_files import reason, write_document
 
 Target = TypeVar("Target")
-_REMOVED: Final = ".removed"
+_REMOVED_SUFFIX: Final = ".removed"
 
 
 class BackupFailed(QuorateError):
@@ -89,7 +89,7 @@ class Writer(ABC, Generic[Target]):
             try:
                 sources = sorted(copy.iterdir())
                 self.progress.total_bytes = sum(source.stat().st_size for source in sources)
-                files = [self._add(source, None if self.full else earlier.get(source.name)) for source in sources]
+                files = [self._add_file(source, None if self.full else earlier.get(source.name)) for source in sources]
                 self._complete(self.describe(files))
             except BaseException:
                 self._discard()
@@ -122,7 +122,7 @@ class Writer(ABC, Generic[Target]):
     def _discard(self) -> None:
         """Clean up after a failure."""
 
-    def _check_order(self, archive: Archive) -> None:
+    def _check_archive_order(self, archive: Archive) -> None:
         """Refuse a target that has another cluster's backups, or a later backup.
 
         Otherwise pruning could remove the wrong backups, such as the last ones of a lost cluster.
@@ -137,7 +137,7 @@ class Writer(ABC, Generic[Target]):
                     )
                 return
 
-    def _add(self, source: Path, known: StoredFile | None) -> StoredFile:
+    def _add_file(self, source: Path, known: StoredFile | None) -> StoredFile:
         """Add the file `source` to the part. `known` is the file of the same name in the latest part."""
         size, digest = source.stat().st_size, xxh3_128()
         if known is not None and known.size_bytes == size:
@@ -160,7 +160,7 @@ class Writer(ABC, Generic[Target]):
 
     def _read_throttled(self, source: Path) -> Iterator[bytes]:
         """Yield the content of `source` at a limited rate. Raises `BackupFailed` if the node is stopping."""
-        for piece in pieces(source):
+        for piece in read_pieces(source):
             now_s = time.monotonic()
             self._next_piece_s = max(self._next_piece_s, now_s - PIECE_BYTES / BACKUP_BYTES_PER_S_MAX)
             self._next_piece_s += len(piece) / BACKUP_BYTES_PER_S_MAX
@@ -175,20 +175,20 @@ class PartWriter(Writer[Path]):
     _earlier_part: Path
 
     @property
-    def _part(self) -> Path:
+    def _part_path(self) -> Path:
         return self.target / self.id / folder_of(self.node)
 
     def _remove_unfinished_parts(self) -> None:
-        if (self._part / PART_NAME).exists():
-            raise BackupFailed(f"{self._part} exists already. Start another backup")
-        self._check_order(Folder(self.target))
+        if (self._part_path / PART_FILE_NAME).exists():
+            raise BackupFailed(f"{self._part_path} exists already. Start another backup")
+        self._check_archive_order(BackupFolder(self.target))
         self._mark_folder()
         for directory in _own_parts(self.target, self.node).values():
-            if directory.exists() and not (directory / PART_NAME).exists():
+            if directory.exists() and not (directory / PART_FILE_NAME).exists():
                 shutil.rmtree(directory)
 
     def _prepare(self) -> dict[str, StoredFile]:
-        (self._part / STORE_NAME).mkdir(parents=True)
+        (self._part_path / STORE_FOLDER_NAME).mkdir(parents=True)
         for directory in reversed(_own_parts(self.target, self.node).values()):
             with contextlib.suppress(StartupError):  # If this part's list is damaged, try the part before it.
                 if (part := read_part(directory)) is not None:
@@ -202,7 +202,7 @@ class PartWriter(Writer[Path]):
         The mark is a renamed directory, which cannot replace an existing one. So only one of two clusters can win a
         race.
         """
-        mark = self.target / CLUSTER_NAME
+        mark = self.target / CLUSTER_MARKER_NAME
         own = self.target / f".{self.cluster_id}.{folder_of(self.node)}"
         if not mark.exists():
             (own / self.cluster_id).mkdir(parents=True, exist_ok=True)
@@ -214,18 +214,18 @@ class PartWriter(Writer[Path]):
             raise BackupFailed(f"{self.target} is for backups of another cluster, {owners}. Choose another folder")
 
     def _share_unchanged_file(self, file: StoredFile) -> bool:
-        earlier = self._earlier_part / STORE_NAME / file.name
+        earlier = self._earlier_part / STORE_FOLDER_NAME / file.name
         try:
             if earlier.stat().st_size != file.size_bytes:
                 return False
-            os.link(earlier, self._part / STORE_NAME / file.name)
+            os.link(earlier, self._part_path / STORE_FOLDER_NAME / file.name)
         except OSError:  # The file is missing, or the file system has no hard links.
             return False
         return True
 
     def _store(self, file: StoredFile, content: Iterable[bytes]) -> StoredFile:
         self._check_room(file.size_bytes)
-        with (self._part / STORE_NAME / file.name).open("xb") as out:
+        with (self._part_path / STORE_FOLDER_NAME / file.name).open("xb") as out:
             out.writelines(content)
             out.flush()
             sync_file(out.fileno())
@@ -233,19 +233,19 @@ class PartWriter(Writer[Path]):
         return file
 
     def _complete(self, part: Part) -> None:
-        sync_directory(self._part / STORE_NAME)
-        write_document(self._part / PART_NAME, part, part.feature_level)
-        sync_directory(self._part.parent)
+        sync_directory(self._part_path / STORE_FOLDER_NAME)
+        write_document(self._part_path / PART_FILE_NAME, part, part.feature_level)
+        sync_directory(self._part_path.parent)
         sync_directory(self.target)
 
     def _discard(self) -> None:
-        shutil.rmtree(self._part, ignore_errors=True)
+        shutil.rmtree(self._part_path, ignore_errors=True)
         with contextlib.suppress(OSError):  # The backup's folder stays if it has parts of other nodes.
-            self._part.parent.rmdir()
+            self._part_path.parent.rmdir()
 
     def _check_room(self, size: int) -> None:
         """Fail if a file of `size` bytes would nearly fill the disk, which may be the node's own."""
-        usage = shutil.disk_usage(self._part)
+        usage = shutil.disk_usage(self._part_path)
         if usage.free - size < usage.total * BACKUP_FREE_FRACTION_MIN:
             raise BackupFailed(
                 f"{self.target} has too little free space: less than {BACKUP_FREE_FRACTION_MIN:.0%} would be left."
@@ -255,13 +255,13 @@ class PartWriter(Writer[Path]):
 
 def _own_parts(folder: Path, node: str) -> dict[str, Path]:
     """Return the folder for the part of `node` in each backup, by id and the oldest first. It may not exist."""
-    return {backup_id: folder / backup_id / folder_of(node) for backup_id in Folder(folder).ids()}
+    return {backup_id: folder / backup_id / folder_of(node) for backup_id in BackupFolder(folder).ids()}
 
 
 def record_good(folder: Path, backup_id: str, node: str) -> None:
     """Mark a backup as having every acknowledged write. A node cannot work that out from its own part alone."""
     with contextlib.suppress(FileNotFoundError):  # The part has failed, or was removed.
-        (folder / backup_id / folder_of(node) / GOOD_NAME).touch()
+        (folder / backup_id / folder_of(node) / GOOD_MARKER_NAME).touch()
 
 
 def backups_before(ids: list[str], good: list[str], keep: int) -> list[str]:
@@ -278,19 +278,19 @@ def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> lis
 
     Other nodes' parts are removed as well. Otherwise those of a node that has left would stay forever.
     """
-    own = {one: part for one, part in _own_parts(folder, node).items() if (part / PART_NAME).exists()}
-    good = good_backups(Folder(folder), node, keep)
+    own = {one: part for one, part in _own_parts(folder, node).items() if (part / PART_FILE_NAME).exists()}
+    good = good_backups(BackupFolder(folder), node, keep)
     if good_id is None and not good:  # The command line of 0.10 sends no id, but prunes only after a good backup.
         good_id = max(own, default=None)
     if good_id is not None and good_id not in good:
         record_good(folder, good_id, node)
-        good = [one for one in reversed(own) if one in good or (own[one] / GOOD_NAME).exists()]
-    old = backups_before(Folder(folder).ids(), good, keep)
+        good = [one for one in reversed(own) if one in good or (own[one] / GOOD_MARKER_NAME).exists()]
+    old = backups_before(BackupFolder(folder).ids(), good, keep)
     for backup_id in old:
         # Rename first, so that a half-removed backup does not look damaged. Another node may be removing the same
         # backup.
         with contextlib.suppress(FileNotFoundError):
-            (folder / backup_id).rename(folder / f".{backup_id}{_REMOVED}")
-    for removed in folder.glob(f".*{_REMOVED}"):
+            (folder / backup_id).rename(folder / f".{backup_id}{_REMOVED_SUFFIX}")
+    for removed in folder.glob(f".*{_REMOVED_SUFFIX}"):
         shutil.rmtree(removed, ignore_errors=True)
     return old

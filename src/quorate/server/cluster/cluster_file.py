@@ -31,18 +31,18 @@ from quorate.compat.rings import first_ring, migrated_ring
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable, Conflicts, PlacementMode, copies_for
 from quorate.dynamo.ring.ring import Ring
 from quorate.dynamo.ring.transition import staged
-from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
-from quorate.metadata.plans.succession import hosts_of
+from quorate.metadata.plans.succession import count_hosts
 from quorate.metadata.redis_settings import RedisSettings
-from quorate.metadata.secrets import ClusterSecret, newest
+from quorate.metadata.secrets import ClusterSecret, newest_secret
 from quorate.server.configuration import EngineName, NodeConfiguration, check_as_redis, decode_secret
 from quorate.server.directory.json_files import raise_os_errors_as, read_as, write_document
 
 SECRET_BYTES = 32
-_PRIVATE = 0o600
-_decode = msgspec.msgpack.Decoder(RingValue).decode
+_OWNER_ONLY_MODE = 0o600
+_decode_ring_value = msgspec.msgpack.Decoder(RingValue).decode
 
 
 class OwnAddresses(msgspec.Struct, frozen=True):
@@ -99,19 +99,19 @@ class ClusterFile(msgspec.Struct, frozen=True):
         try:
             if self.decided:
                 value = self.decided_ring()
-                of_value(value)
+                decode_ring_value(value)
                 return value
-            return to_value(self.first_metadata().at_level(self.feature_level), forced=0)
+            return encode_metadata(self.first_metadata().at_level(self.feature_level), forced=0)
         except (ValueError, RecursionError, PeerError, CallerError) as error:
             raise StartupError(f"the cluster file's ring cannot be used: {error}") from None
 
     def decided_ring(self) -> RingValue:
         """Decode `decided`, without validating the ring in it. Raises `ValueError`."""
-        return _decode(bytes.fromhex(self.decided))
+        return _decode_ring_value(bytes.fromhex(self.decided))
 
     def first_metadata(self) -> ClusterMetadata:
         defaults = BucketSettings(conflicts=self.conflicts or None, placement=self.placement or None)
-        buckets = BucketTable(copies_for(hosts_of(self.ring.members)), defaults)
+        buckets = BucketTable(copies_for(count_hosts(self.ring.members)), defaults)
         redis = RedisSettings(as_redis=True) if self.as_redis else msgspec.UNSET
         secret = ClusterSecret(self.secret, self.membership_key)
         return ClusterMetadata(staged(self.ring), buckets, secrets=[secret], used_redis=redis)
@@ -138,8 +138,8 @@ class ClusterFile(msgspec.Struct, frozen=True):
 def joined_cluster(password: str, engine: EngineName, value: RingValue, grace_s: int) -> ClusterFile:
     """Return the cluster file of a node that has joined with the ring `value`. Raises `PeerError` if that is
     invalid."""
-    metadata = of_value(value)
-    ring, secret = metadata.ring, newest(metadata.secrets)
+    metadata = decode_ring_value(value)
+    ring, secret = metadata.ring, newest_secret(metadata.secrets)
     if secret is None:
         raise PeerError("the ring has no secrets")
     return ClusterFile(
@@ -162,7 +162,7 @@ def found_cluster(cluster_id: str, members: Sequence[Member], settings: NodeConf
     partitions, conflicts, as_redis = settings.partitions, settings.conflicts, settings.as_redis
     check_as_redis(as_redis, conflicts)
     try:
-        ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, copies_for(hosts_of(members)))
+        ring = create_ring(cluster_id, members, partitions or PARTITIONS_DEFAULT, copies_for(count_hosts(members)))
     except CallerError as error:
         raise StartupError(f"cannot create a cluster: {error}") from None
     return ClusterFile(
@@ -202,7 +202,7 @@ def copy_secrets_into(path: Path, newer: ClusterFile) -> None:
         changes = {"secret": newer.secret, "membership_key": newer.membership_key}
         if cluster.decided:
             value, pair = cluster.founding(), ClusterSecret(newer.secret, newer.membership_key)
-            value = to_value(msgspec.structs.replace(of_value(value), secrets=[pair]), value.forced)
+            value = encode_metadata(msgspec.structs.replace(decode_ring_value(value), secrets=[pair]), value.forced)
             changes["decided"] = msgspec.msgpack.encode(value).hex()
         write_cluster_file(path, msgspec.structs.replace(cluster, **changes))
 
@@ -218,7 +218,7 @@ def read_cluster_file(path: Path, secret: str = "") -> ClusterFile | None:
         return None
     # A file that was copied by hand may be readable by others, so make it private again.
     if path.stat().st_mode & 0o077 and os.access(path, os.W_OK):
-        path.chmod(_PRIVATE)
+        path.chmod(_OWNER_ONLY_MODE)
     return cluster if cluster.feature_level >= MIGRATING_LEVEL else _migrate_file(path, cluster, secret)
 
 

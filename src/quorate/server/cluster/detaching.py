@@ -31,7 +31,7 @@ from quorate.server.cluster.cluster_file import read_cluster_file, write_cluster
 from quorate.server.cluster.upgrading import upgrade_directory
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Identity, refuse_newer
-from quorate.storage.documents import load, sealed
+from quorate.storage.documents import add_checksum, load
 
 _ID_DIGITS = 32
 
@@ -84,7 +84,7 @@ def _convert_store(path: Path, cluster_id: str, peers: Mapping[str, str]) -> Non
             # The copies may be from different moments and have different rings. So each must ask all others before it
             # votes.
             state = LedgerState(as_detached_cluster(ring, cluster_id, peers), Memory.LOST)
-            document = sealed(msgspec.msgpack.encode(state))
+            document = add_checksum(msgspec.msgpack.encode(state))
             engine.write([(Space.META, LEDGER_KEY, document), (Space.META, INCARNATIONS_KEY, None)])
         engine.purge(Space.META)  # The copy must not contain the original's secrets.
     except PeerError as error:

@@ -27,7 +27,7 @@ from quorate.base.errors import PeerError, StartupError, StorageError
 from quorate.base.ports import Engine, Space, Witness
 from quorate.compat.format_1.ring import has_derived_key, with_secret
 from quorate.compat.format_1.store import END, LEDGER_KEY, change_stored_rings, convert_store, ledger_of
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.server.cluster.cluster_file import (
     ClusterFile,
@@ -36,7 +36,7 @@ from quorate.server.cluster.cluster_file import (
     stored_cluster_file,
     write_cluster_file,
 )
-from quorate.server.cluster.identity import StartupIdentity, given_cluster, identify
+from quorate.server.cluster.identity import StartupIdentity, determine_identity, given_cluster
 from quorate.server.configuration import NodeConfiguration, decode_secret
 from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import reason
@@ -57,9 +57,9 @@ class Conversion(NamedTuple):
     secret: bytes
 
 
-def holds(directory: DataDirectory) -> bool:
+def holds_format_1(directory: DataDirectory) -> bool:
     """True if `directory` has data format 1, or its conversion was interrupted."""
-    return _is_old_file(directory.cluster_path) or _has_old_store(directory)
+    return _is_format_1_cluster_file(directory.cluster_path) or _has_old_store(directory)
 
 
 def convert(directory: DataDirectory, upgrade: Conversion) -> None:
@@ -110,14 +110,16 @@ def correct_secret(configuration: NodeConfiguration, directory: DataDirectory) -
     before, secret = decode_secret(kept.secret), decode_secret(_intended_secret(configuration) or kept.secret)
     if secret == before:
         return
-    identify(configuration, directory)  # Run the start's checks now, because a refused start must change nothing.
+    determine_identity(
+        configuration, directory
+    )  # Run the start's checks now, because a refused start must change nothing.
 
     def corrected(value: RingValue) -> RingValue:
         return with_secret(value, secret) if has_derived_key(value, before) else value
 
     try:
         if kept.engine == "rocksdb" and _has_database(directory):
-            with contextlib.closing(_engine(directory.store_path)) as engine:
+            with contextlib.closing(_open_engine(directory.store_path)) as engine:
                 change_stored_rings(engine, corrected)
     except (OSError, StorageError, PeerError) as error:
         raise StartupError(f"cannot change the secret in {directory.path}: {error}") from None
@@ -137,7 +139,7 @@ def _intended_secret(configuration: NodeConfiguration) -> str:
     if configuration.secret:
         return configuration.secret
     given = given_cluster(configuration)
-    if given is None or _is_old_file(Path(configuration.cluster)) or not _has_upgrade_key(given):
+    if given is None or _is_format_1_cluster_file(Path(configuration.cluster)) or not _has_upgrade_key(given):
         return ""
     return given.secret
 
@@ -147,13 +149,13 @@ def _has_database(directory: DataDirectory) -> bool:
     return any(database.glob("CURRENT")) or any(database.glob("*.sst"))
 
 
-def _engine(path: Path) -> Engine:
+def _open_engine(path: Path) -> Engine:
     from quorate.adapters.storage.rocksdb import RocksDbEngine  # noqa: PLC0415 - not needed for the memory engine
 
     return RocksDbEngine(path, lambda callback: callback())
 
 
-def _is_old_file(path: Path) -> bool:
+def _is_format_1_cluster_file(path: Path) -> bool:
     stored = stored_cluster_file(path)
     return stored is not None and stored.has_format_1
 
@@ -192,7 +194,7 @@ def _with_ring(cluster: ClusterFile, identity: Identity, ring: RingValue) -> Clu
     """Return `cluster` with the ring from the store, because format 1 never updated the ring in the cluster file."""
     if ring.cluster_id != identity.cluster_id:
         raise PeerError("its store and its identity.json belong to different clusters")
-    members = {member.number: member for member in of_value(ring).ring.members}
+    members = {member.number: member for member in decode_ring_value(ring).ring.members}
     if identity.number not in members or ring.position < cluster.founding().position:
         return cluster
     before, now = cluster.ring.member(identity.number), members[identity.number]
@@ -206,8 +208,10 @@ def _convert_store(path: Path, upgrade: Conversion) -> None:
     (path / _FORMAT_1_FILE_NAME).touch()  # This file flags the store as old until the upgrade is complete.
     sync_directory(path)
     _convert_marker(path)
-    with contextlib.closing(_engine(path)) as engine:
-        convert_store(engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _progress())
+    with contextlib.closing(_open_engine(path)) as engine:
+        convert_store(
+            engine, upgrade.identity.number, upgrade.secret, upgrade.cluster.grace_s * 1000, _make_progress_logger()
+        )
     # A missing high-water mark normally means that the store is a copy, which keeps the node from voting. But format 1
     # never wrote one, so let the node vote immediately.
     marker = read_marker(path)
@@ -215,7 +219,7 @@ def _convert_store(path: Path, upgrade: Conversion) -> None:
         write_marker(path, replace(marker, witness=Witness.AGREES))
 
 
-class _OldMarker(msgspec.Struct):
+class _OldShutdownMarker(msgspec.Struct):
     state: str
     sequence: int
     suspect: bool
@@ -225,12 +229,12 @@ def _convert_marker(path: Path) -> None:
     """Convert the store's shutdown marker. After an unclean stop, the store counts as possibly missing writes."""
     fields = read_marker_fields(path)
     if fields is not None and fields.get("format") == 1:
-        old = msgspec.convert(fields, _OldMarker)
+        old = msgspec.convert(fields, _OldShutdownMarker)
         suspect = old.suspect or old.state != "closed"
         write_marker(path, Marker("closed", 0, 0, old.sequence, suspect, Witness.SILENT))
 
 
-def _progress() -> Callable[[int], None]:
+def _make_progress_logger() -> Callable[[int], None]:
     logged_s = time.monotonic()
 
     def report(count: int) -> None:

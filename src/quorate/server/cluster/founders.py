@@ -63,7 +63,7 @@ class Founders:
 
         Return why no cluster can be founded with that node, or an empty string if one can.
         """
-        fault = self._fault(address, candidacy)
+        fault = self._why_cannot_found_with(address, candidacy)
         if fault:
             self.on_silence(address)
             return fault
@@ -101,7 +101,7 @@ class Founders:
             *(self._present_candidates[address].candidacy for address in self._own_candidacy.peers[1:]),
         ]
 
-    def _fault(self, address: str, candidacy: Candidacy) -> str:
+    def _why_cannot_found_with(self, address: str, candidacy: Candidacy) -> str:
         own = self._own_candidacy
         if fault := invalid_reason(candidacy):
             return f"cannot be a member: {fault}"

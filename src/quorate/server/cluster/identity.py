@@ -27,7 +27,7 @@ import msgspec
 
 from quorate.base.errors import StartupError
 from quorate.base.members import Member
-from quorate.base.plain_text import shell_word
+from quorate.base.plain_text import quote_shell_word
 from quorate.net.address import PORT_MAX, join_address
 from quorate.server.addresses import LOOPBACK, is_wildcard, parse_address
 from quorate.server.cluster.cluster_file import (
@@ -47,7 +47,7 @@ from quorate.server.configuration import (
 from quorate.server.directory.data_directory import DataDirectory, Identity, new_id, read_retirement
 
 NAME_DEFAULT = "n1"
-HTTP_OFFSET = 100
+HTTP_PORT_OFFSET = 100
 LISTEN_DEFAULT = {"client": "127.0.0.1:7401", "http": "127.0.0.1:7501", "peer": "127.0.0.1:7601"}
 
 
@@ -85,20 +85,20 @@ class StartupIdentity(msgspec.Struct, frozen=True):
         return self.cluster.new or self.identity.engine == "memory"
 
 
-def identify(
+def determine_identity(
     configuration: NodeConfiguration, directory: DataDirectory, joined: NewMembership | None = None
 ) -> StartupIdentity:
     """This node's identity, or the one that a new directory would get. Writes nothing; raises `StartupError`.
 
     `joined`: the membership that the node has just received, if any.
     """
-    refuse_retired(directory.path)
+    refuse_retired_directory(directory.path)
     given = given_cluster(configuration)
     known, made = directory.identity(), False
     if configuration.new_cluster:
         refuse_new_cluster_if_used(directory, known is not None)
     if known is not None:
-        identity, cluster = known, _resume(configuration, directory, known, given)
+        identity, cluster = known, _cluster_file_for_restart(configuration, directory, known, given)
     elif joined is not None:
         identity, cluster, made = joined
     else:
@@ -124,7 +124,7 @@ def identify(
     )
 
 
-def refuse_retired(path: Path) -> None:
+def refuse_retired_directory(path: Path) -> None:
     retired = read_retirement(path)
     if retired is not None:
         raise StartupError(
@@ -133,7 +133,7 @@ def refuse_retired(path: Path) -> None:
         )
 
 
-def establish(standing: StartupIdentity, directory: DataDirectory) -> None:
+def write_identity(standing: StartupIdentity, directory: DataDirectory) -> None:
     """Write the cluster file and identity to the data directory. Call it after every check that could refuse the start.
 
     The identity is written last, and the directory counts as new until then. Raises `StartupError`.
@@ -176,7 +176,7 @@ def refuse_new_cluster_if_used(directory: DataDirectory, used: bool) -> None:
         )
 
 
-def _resume(
+def _cluster_file_for_restart(
     configuration: NodeConfiguration, directory: DataDirectory, identity: Identity, given: ClusterFile | None
 ) -> ClusterFile:
     path = directory.path
@@ -228,7 +228,7 @@ def _identify_new_directory(
     if nodes:
         raise StartupError(
             f"{directory.path} holds the nodes {', '.join(nodes)} of a whole cluster; `quorate up` starts them all, "
-            f"`quorate start --data {shell_word(directory.path / nodes[0])}` starts one"
+            f"`quorate start --data {quote_shell_word(directory.path / nodes[0])}` starts one"
         )
     known_as = {member.name for member in given.ring.members} if given is not None else set()
     if directory.candidate() is not None and configuration.name not in known_as:
@@ -284,8 +284,8 @@ def addresses_of_new_node(configuration: NodeConfiguration, password: str) -> tu
 
 
 def http_default(client_listen: str) -> str:
-    """Return the default HTTP address: loopback, with the client port plus `HTTP_OFFSET`."""
-    port = parse_address(client_listen, "client_listen")[1] + HTTP_OFFSET
+    """Return the default HTTP address: loopback, with the client port plus `HTTP_PORT_OFFSET`."""
+    port = parse_address(client_listen, "client_listen")[1] + HTTP_PORT_OFFSET
     return join_address(LOOPBACK, port) if port <= PORT_MAX else LISTEN_DEFAULT["http"]
 
 

@@ -29,18 +29,18 @@ import uvloop
 from msgspec.structs import replace
 
 from quorate import __version__
-from quorate.adapters.transport.candidate import answer_candidates, ask, cluster_at
+from quorate.adapters.transport.candidate import answer_candidates, ask, fetch_cluster_id
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.limits import CANDIDACY_INTERVAL_MS, CANDIDACY_MEMBERS_MAX
 from quorate.base.members import Member
-from quorate.base.plain_text import shell_word
-from quorate.metadata.contents import of_value
+from quorate.base.plain_text import quote_shell_word
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.messages import Candidacy, CandidacyReply
-from quorate.metadata.paxos.protocol import RingValue, value_fault
-from quorate.metadata.plans.removal_advice import common_names
-from quorate.metadata.secrets import KEY_BYTES, id_of_key
+from quorate.metadata.paxos.protocol import RingValue, why_ring_is_invalid
+from quorate.metadata.plans.removal_advice import names_for_command
+from quorate.metadata.secrets import KEY_BYTES, node_id_of_key
 from quorate.net.handshake import HandshakeRefused, RefusalCode
 from quorate.node.admin.plans.candidates import as_member
 from quorate.server.cluster.cluster_file import ClusterFile, found_cluster, joined_cluster
@@ -50,9 +50,9 @@ from quorate.server.cluster.waiting_health import serve_health_checks
 from quorate.server.configuration import EngineName, NodeConfiguration, decode_secret
 from quorate.server.directory.data_directory import Candidate, DataDirectory, Identity, new_id
 from quorate.server.network.certificates import ClientTls, peer_tls
-from quorate.server.network.client_ports import check_free
+from quorate.server.network.client_ports import check_addresses_free
 from quorate.server.runtime.output import EventWriter, configure_node_log
-from quorate.server.runtime.stopping import unless_stopped, watch_stop
+from quorate.server.runtime.stopping import wait_unless_stopped, watch_stop
 
 log = logging.getLogger("quorate.server")
 
@@ -79,7 +79,7 @@ def wait_to_be_joined(
 ) -> NewMembership | None:
     """Wait until the node in this new directory is a member. Return None if it is stopped first. Raises
     `StartupError`."""
-    application = prepare(configuration, directory)
+    application = prepare_application(configuration, directory)
     candidacy = application.candidacy
     configure_node_log(configuration, candidacy.name, attached)
     tls = ClientTls.from_configuration(configuration)
@@ -88,7 +88,7 @@ def wait_to_be_joined(
     async def wait() -> NewMembership | None:
         stopping = asyncio.Event()
         watch_stop(asyncio.get_running_loop(), stopping, attached)
-        waiting = Waiting(application, EventWriter(candidacy.name).emit)
+        waiting = JoinWaiter(application, EventWriter(candidacy.name).emit)
         address = addresses_of_new_node(configuration, application.settings.password)[0]["http"]
         async with serve_health_checks(address, tls, lambda: f"not yet a member of a cluster. It is {waiting.doing}"):
             return await waiting.run(stopping)
@@ -109,7 +109,7 @@ def check_membership(
     """
     alone = len(cluster.ring.members) == 1
     secrets = tuple(dict.fromkeys(decode_secret(one) for one in (cluster.secret, secret) if one))
-    found = asyncio.run(_clusters_at(addresses, identity.node_id, secrets, tls))
+    found = asyncio.run(_ask_clusters_at(addresses, identity.node_id, secrets, tls))
     places = ", ".join(found or addresses)
     if not found:
         if alone:
@@ -141,12 +141,12 @@ def check_membership(
     log.warning("%s starts, despite an unauthenticated reply that reports: %s", identity.name, fault)
 
 
-async def _clusters_at(
+async def _ask_clusters_at(
     addresses: list[str], node_id: str, secrets: tuple[bytes, ...], tls: PeerTls
 ) -> dict[str, tuple[str, bool]]:
     asked = addresses[:CANDIDACY_MEMBERS_MAX]
     answers = await asyncio.gather(
-        *(cluster_at(address, node_id, secrets, tls) for address in asked), return_exceptions=True
+        *(fetch_cluster_id(address, node_id, secrets, tls) for address in asked), return_exceptions=True
     )
     for answer in answers:
         if isinstance(answer, BaseException) and not isinstance(answer, OSError | PeerError | CallerError):
@@ -154,7 +154,7 @@ async def _clusters_at(
     return {address: answer for address, answer in zip(asked, answers, strict=True) if isinstance(answer, tuple)}
 
 
-def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> JoinApplication:
+def prepare_application(configuration: NodeConfiguration, directory: DataDirectory) -> JoinApplication:
     """Build the candidate's application, and check its secret and ports. Writes nothing; raises `StartupError`."""
     given = given_cluster(configuration)
     known = directory.candidate()
@@ -172,11 +172,11 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> JoinA
         )
     password = configuration.password or (given.password if given is not None else "")
     listen, told = addresses_of_new_node(configuration, password)
-    check_free(listen)
+    check_addresses_free(listen)
     engine: EngineName = configuration.engine or (given.engine if given is not None else "rocksdb")
     key = known.key if known is not None else secrets.token_hex(KEY_BYTES)
     candidacy = Candidacy(
-        id=known.node_id if known is not None else id_of_key(public_key(key)),
+        id=known.node_id if known is not None else node_id_of_key(public_key(key)),
         name=name,
         host=configuration.host or socket.gethostname(),
         zone=configuration.zone,
@@ -200,7 +200,7 @@ def prepare(configuration: NodeConfiguration, directory: DataDirectory) -> JoinA
     )
 
 
-class Waiting:
+class JoinWaiter:
     """Contacts the cluster for a candidate until it becomes a member. Once it has contacted all reachable members, it
     reports that with `emit(event, **fields)`."""
 
@@ -212,24 +212,24 @@ class Waiting:
         self.doing = ""
         """What the node is waiting for, as the end of the sentence "This node is …"."""
         self._has_answer = False
-        self._all_asked = False
+        self._has_asked_all = False
         self._has_announced = False
         self._is_returning_member = False
         """True if the node is a member that has lost its disk, which needs no operator's approval."""
-        self._all_present = False
+        self._have_founders_answered = False
         """True once every other founder has answered at least once."""
         self._finished = False
-        self._wake = asyncio.Event()
+        self._next_round_event = asyncio.Event()
         """Set to start the next round early: when the node has become a member, or has learned of more members."""
-        self._failure = ""
-        self._newest: RingValue | None = None
+        self._failure_reason = ""
+        self._newest_ring: RingValue | None = None
         self._members: list[Member] = []
         self._founders = Founders(application.candidacy) if application.candidacy.peers else None
-        self._other_secret: set[str] = set()
+        self._wrong_secret_addresses: set[str] = set()
         """Addresses that have refused this node for its cluster secret."""
         self._membership: NewMembership | None = None
         self._ask_tasks: dict[str, asyncio.Task[None]] = {}
-        self._asked_up_to = 0
+        self._next_address_index = 0
         self._silent_addresses: set[str] = set()
         """Addresses that did not answer the last request."""
         self._logged_problems: set[tuple[str, str]] = set()
@@ -240,27 +240,27 @@ class Waiting:
         Raises `StartupError` if the node can never join. A founder also listens, because each must answer all others.
         """
         application = self._application
-        self._report(f"looking for a cluster at {', '.join(application.addresses)}")
+        self._report_activity(f"looking for a cluster at {', '.join(application.addresses)}")
         async with AsyncExitStack() as stack:
             if (founders := self._founders) is not None:
                 now_s = asyncio.get_running_loop().time
                 own = application.listen, application.candidacy, self._secret
                 answers = answer_candidates(*own, lambda other: founders.on_asked(other, now_s()), application.tls)
                 await stack.enter_async_context(answers)
-            await self._ask_all(stopping)
-        if self._failure:
-            raise StartupError(self._failure)
+            await self._send_candidacies(stopping)
+        if self._failure_reason:
+            raise StartupError(self._failure_reason)
         return self._membership
 
-    async def _ask_all(self, stopping: asyncio.Event) -> None:
+    async def _send_candidacies(self, stopping: asyncio.Event) -> None:
         try:
             while not stopping.is_set() and not self._finished:
-                self._wake.clear()
-                self._all_asked = self._has_answer
+                self._next_round_event.clear()
+                self._has_asked_all = self._has_answer
                 for address in self._next_addresses():
                     if address not in self._ask_tasks:
                         self._ask_tasks[address] = asyncio.create_task(self._send_candidacy(address))
-                await unless_stopped(self._wake, stopping, CANDIDACY_INTERVAL_MS / 1000)
+                await wait_unless_stopped(self._next_round_event, stopping, CANDIDACY_INTERVAL_MS / 1000)
                 self._log_founders()
         finally:
             tasks = list(self._ask_tasks.values())
@@ -275,8 +275,8 @@ class Waiting:
         own = self._application.candidacy.peer_address
         known = [address for address in dict.fromkeys(known) if address != own]
         count = len(known)
-        chosen = [known[(self._asked_up_to + i) % count] for i in range(min(count, CANDIDACY_MEMBERS_MAX))]
-        self._asked_up_to += len(chosen)
+        chosen = [known[(self._next_address_index + i) % count] for i in range(min(count, CANDIDACY_MEMBERS_MAX))]
+        self._next_address_index += len(chosen)
         return chosen
 
     async def _send_candidacy(self, address: str) -> None:
@@ -288,7 +288,7 @@ class Waiting:
             answer = await ask(address, application.candidacy, self._secret, self._cluster_id, application.tls)
         except HandshakeRefused as error:
             if error.code == RefusalCode.WRONG_SECRET:
-                self._other_secret.add(address)
+                self._wrong_secret_addresses.add(address)
             if self._trusts_one_address or error.proven:
                 self._fail(f"{address} refused this node: {error}")
             else:
@@ -300,7 +300,7 @@ class Waiting:
             if self._founders is None or isinstance(error, PeerError):
                 self._log_once(address, f"cannot be reached: {str(error) or type(error).__name__}; retrying")
         else:
-            self._other_secret.discard(address)
+            self._wrong_secret_addresses.discard(address)
             if isinstance(answer.reply, Candidacy):
                 candidate = answer.reply
             elif self._founders is None or self._founders.accepts_reply(asked_s):
@@ -308,8 +308,13 @@ class Waiting:
         finally:
             self._ask_tasks.pop(address, None)
             self._note_candidate(address, candidate, asked_s)
-            if self._all_asked and not self._ask_tasks and not self._has_announced and not self._is_returning_member:
-                self._announce()
+            if (
+                self._has_asked_all
+                and not self._ask_tasks
+                and not self._has_announced
+                and not self._is_returning_member
+            ):
+                self._announce_join_command()
 
     @property
     def _trusts_one_address(self) -> bool:
@@ -326,7 +331,7 @@ class Waiting:
         except PeerError as error:
             self._log_once(name, f"sent an unusable ring: {error}")
             return
-        if of_value(reply.ring).users and not self._application.settings.password:
+        if decode_ring_value(reply.ring).users and not self._application.settings.password:
             self._fail(
                 "the cluster has users, and this node has no password: its clients would have every right. Set "
                 "QUORATE_PASSWORD, or `password` in the file of --config, to the password of the other nodes"
@@ -338,7 +343,7 @@ class Waiting:
             self.doing = f"waiting for {name} to accept it: {reply.waits_for}"
         if not self._has_answer:
             self._has_answer = True
-            self._wake.set()
+            self._next_round_event.set()
         self._check_own_membership(reply)
 
     def _note_candidate(self, address: str, candidate: Candidacy | None, asked_s: float) -> None:
@@ -354,9 +359,10 @@ class Waiting:
         if fault:
             self._log_once(address, fault)
         elif not self._founders.missing:
-            if not self._all_present:
-                self._all_present = True
-                self._wake.set()  # Start the next round now, because founding needs a second answer from every node.
+            if not self._have_founders_answered:
+                self._have_founders_answered = True
+                # Start the next round now, because founding needs a second answer from every node.
+                self._next_round_event.set()
             agreed = self._founders.founding_members()
             if agreed and not self._has_answer and not self._finished:
                 self._found_cluster(agreed)
@@ -370,34 +376,34 @@ class Waiting:
     def _log_founders(self) -> None:
         if self._has_answer or self._finished:
             return
-        if self._other_secret:
-            self._report(
-                f"refused by {', '.join(sorted(self._other_secret))}: the cluster secrets differ. Start all nodes "
-                "with the same one. `quorate secret show --data DIR` prints it on the host of a member"
+        if self._wrong_secret_addresses:
+            self._report_activity(
+                f"refused by {', '.join(sorted(self._wrong_secret_addresses))}: the cluster secrets differ. Start all "
+                "nodes with the same one. `quorate secret show --data DIR` prints it on the host of a member"
             )
         elif self._founders is not None:
             first = self._application.candidacy.peers[0]
             if missing := self._founders.missing:
-                self._report(f"waiting for {', '.join(missing)} to start. Then {first} creates the cluster")
+                self._report_activity(f"waiting for {', '.join(missing)} to start. Then {first} creates the cluster")
             else:
-                self._report(f"waiting for {first} to create the cluster: all nodes of --peers are running")
+                self._report_activity(f"waiting for {first} to create the cluster: all nodes of --peers are running")
 
     def _adopt_if_newer(self, value: RingValue) -> None:
         """Adopt `value` if it is a newer ring. Raises `PeerError` if it is invalid, or belongs to another cluster."""
-        fault = value_fault(value)
+        fault = why_ring_is_invalid(value)
         if fault or value.cluster_id != self._cluster_id:
             raise PeerError(fault or f"it belongs to cluster {value.cluster_id}")
-        if self._newest is not None and value.position <= self._newest.position:
+        if self._newest_ring is not None and value.position <= self._newest_ring.position:
             return
-        self._members = of_value(value).ring.members
-        self._newest = value
+        self._members = decode_ring_value(value).ring.members
+        self._newest_ring = value
 
     def _check_own_membership(self, reply: CandidacyReply) -> None:
         """Check whether `reply` makes this node a member. Only a ring that is sent to a member includes the secrets."""
-        assert self._newest is not None
-        if reply.ring.position < self._newest.position:
+        assert self._newest_ring is not None
+        if reply.ring.position < self._newest_ring.position:
             return
-        application, ring = self._application, of_value(reply.ring)
+        application, ring = self._application, decode_ring_value(reply.ring)
         ids = (application.candidacy.id, reply.returns_as)
         member = next((member for member in ring.ring.members if member.id in ids), None)
         if member is None or not ring.secrets or self._finished:
@@ -412,37 +418,37 @@ class Waiting:
     def _become_member(self, member: Member, cluster: ClusterFile, newborn: bool) -> None:
         identity = Identity(cluster.cluster_id, member.id, member.name, member.number, cluster.engine)
         self._membership = NewMembership(identity, cluster, newborn)
-        self._end()
+        self._stop_waiting()
 
-    def _announce(self) -> None:
+    def _announce_join_command(self) -> None:
         self._has_announced = True
         candidacy = self._application.candidacy
         up = [member for member in self._members if member.peer_address not in self._silent_addresses]
         first = min(up or self._members, key=lambda member: member.number)
-        text = f"`quorate join {shell_word(candidacy.name)} --node {first.client_address}`"
-        down = common_names(self._members, [member.number for member in self._members if member not in up])
+        text = f"`quorate join {quote_shell_word(candidacy.name)} --node {first.client_address}`"
+        down = names_for_command(self._members, [member.number for member in self._members if member not in up])
         if up and len(down) == 1:
             text += (
                 f". If {down[0]}, which does not respond, is lost for good, replace it instead:"
-                f" `quorate replace {shell_word(down[0])} --by {shell_word(candidacy.name)} --stopped"
+                f" `quorate replace {quote_shell_word(down[0])} --by {quote_shell_word(candidacy.name)} --stopped"
                 f" --node {first.client_address}`"
             )
-        self._report(f"waiting to be joined to cluster {self._cluster_id}: run {text}")
+        self._report_activity(f"waiting to be joined to cluster {self._cluster_id}: run {text}")
         self._emit("waiting", node_id=candidacy.id, cluster_id=self._cluster_id, member=first.client_address)
 
-    def _report(self, doing: str) -> None:
+    def _report_activity(self, doing: str) -> None:
         """Log what the node is `doing` if that has changed, and report it in health checks."""
         if doing != self.doing:
             self.doing = doing
             log.info("%s", doing)
 
     def _fail(self, reason: str) -> None:
-        self._failure = self._failure or reason
-        self._end()
+        self._failure_reason = self._failure_reason or reason
+        self._stop_waiting()
 
-    def _end(self) -> None:
+    def _stop_waiting(self) -> None:
         self._finished = True
-        self._wake.set()
+        self._next_round_event.set()
 
     def _log_once(self, who: str, what: str) -> None:
         """Log a problem with the peer `who` only once. The number of remembered problems is bounded."""

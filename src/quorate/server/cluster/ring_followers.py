@@ -20,7 +20,7 @@ from dataclasses import dataclass, field
 from pathlib import Path
 
 from quorate.base.errors import StartupError
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.secrets import ClusterSecret
 from quorate.net.handshake import Credentials
@@ -45,7 +45,7 @@ class ClusterFileUpdater:
     _write_task: asyncio.Task[None] | None = None
 
     def on_ring(self, ring: RingValue) -> None:
-        if all(member.number != self.number for member in of_value(ring).ring.members):
+        if all(member.number != self.number for member in decode_ring_value(ring).ring.members):
             # The node has left the ring. Keep the old file, so that it can restart until it has handed over its data.
             return
         self._file_to_write = self.kept.with_ring(ring)
@@ -98,7 +98,7 @@ class SecretsInUse:
     _known_secrets: list[ClusterSecret] = field(default_factory=list)
 
     def on_ring(self, ring: RingValue) -> None:
-        secrets = of_value(ring).secrets
+        secrets = decode_ring_value(ring).secrets
         if secrets == self._known_secrets:
             return
         before, self._known_secrets = self._known_secrets, secrets

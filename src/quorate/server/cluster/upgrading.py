@@ -26,35 +26,35 @@ from typing import Final
 import msgspec
 from msgspec.structs import replace
 
-from quorate.adapters.transport.candidate import hello_of
+from quorate.adapters.transport.candidate import fetch_hello
 from quorate.adapters.transport.candidate_proof import public_key
 from quorate.adapters.transport.tls import PeerTls
 from quorate.base.errors import CallerError, PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MIN, FIRST_LEVEL, UPGRADE_ADVICE
 from quorate.compat.rings import misread_buckets
 from quorate.metadata.plans.losses import format_bucket_names
-from quorate.metadata.secrets import KEY_BYTES, id_of_key
+from quorate.metadata.secrets import KEY_BYTES, node_id_of_key
 from quorate.net.address import split_address
 from quorate.net.framing import frame_header
 from quorate.net.handshake import CANDIDATE, MAGIC, NONCE_BYTES, HandshakeRefused
 from quorate.server.cluster import format_1
 from quorate.server.cluster.cluster_file import ClusterFile, read_cluster_file, stored_cluster_file, write_cluster_file
-from quorate.server.cluster.identity import given_cluster, identify
+from quorate.server.cluster.identity import determine_identity, given_cluster
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import Candidate, DataDirectory
 from quorate.server.network.certificates import peer_tls
 
 log = logging.getLogger("quorate.server")
 PEERS_ASKED_MAX: Final = 32
-TIMEOUT_S: Final = 2.0
+PEER_TIMEOUT_S: Final = 2.0
 _ANSWER_BYTES_MAX: Final = 4096
-_NODE_ID: Final = "0" * 32
+_DUMMY_NODE_ID: Final = "0" * 32
 
 
 def needs_upgrade(directory: DataDirectory) -> bool:
     """True if `directory` holds a member of a lower level, or one whose migration was interrupted."""
     identity = directory.identity()
-    return identity is not None and (identity.feature_level < FEATURE_LEVEL_MIN or format_1.holds(directory))
+    return identity is not None and (identity.feature_level < FEATURE_LEVEL_MIN or format_1.holds_format_1(directory))
 
 
 def upgrade_directory(configuration: NodeConfiguration, directory: DataDirectory, ask_peers: bool = True) -> None:
@@ -73,10 +73,10 @@ def check_upgrade(
 ) -> format_1.Conversion | None:
     """Raise `StartupError` if the migration is not possible. Writes nothing, and returns the plan for a store of format
     1."""
-    standing = identify(configuration, directory)
-    conversion = format_1.plan(configuration, directory, standing) if format_1.holds(directory) else None
+    standing = determine_identity(configuration, directory)
+    conversion = format_1.plan(configuration, directory, standing) if format_1.holds_format_1(directory) else None
     cluster = standing.cluster if conversion is None else conversion.cluster
-    peers = _peers_in(cluster, standing.identity.name) if ask_peers else {}
+    peers = _peer_names_by_address(cluster, standing.identity.name) if ask_peers else {}
     # Skip the check for an unfinished plan if another member is already migrated, because the earlier release may then
     # lack the majority to finish the plan.
     if not _check_peer_levels(configuration, peers, cluster.cluster_id):
@@ -89,7 +89,7 @@ def check_newcomer(configuration: NodeConfiguration) -> None:
     given = given_cluster(configuration)
     peers = {address: address for address in configuration.join}
     if given is not None and _has_lower_level(Path(configuration.cluster)):
-        peers |= _peers_in(given, configuration.name)
+        peers |= _peer_names_by_address(given, configuration.name)
     _check_peer_levels(configuration, peers, "" if given is None else given.cluster_id)
 
 
@@ -114,7 +114,7 @@ def _upgrade_candidate(directory: DataDirectory) -> None:
     candidate = directory.candidate()
     if candidate is not None and not candidate.key:
         key = secrets.token_hex(KEY_BYTES)
-        directory.save_candidate(Candidate(id_of_key(public_key(key)), candidate.name, key))
+        directory.save_candidate(Candidate(node_id_of_key(public_key(key)), candidate.name, key))
 
 
 def _has_lower_level(path: Path) -> bool:
@@ -122,7 +122,7 @@ def _has_lower_level(path: Path) -> bool:
     return stored is not None and stored.feature_level < FEATURE_LEVEL_MIN
 
 
-def _peers_in(cluster: ClusterFile, own_name: str) -> dict[str, str]:
+def _peer_names_by_address(cluster: ClusterFile, own_name: str) -> dict[str, str]:
     """The names of the other members, by their peer addresses."""
     return {member.peer_address: member.name for member in cluster.ring.members if member.name != own_name}
 
@@ -159,14 +159,14 @@ def levels_at(addresses: Sequence[str], cluster_id: str, tls: PeerTls) -> dict[s
     asked = addresses[:PEERS_ASKED_MAX]
 
     async def ask_all() -> list[int | None]:
-        return await asyncio.gather(*(_level_at(address, cluster_id, tls) for address in asked))
+        return await asyncio.gather(*(_ask_feature_level(address, cluster_id, tls) for address in asked))
 
     return {address: level for address, level in zip(asked, asyncio.run(ask_all()), strict=True) if level is not None}
 
 
-async def _level_at(address: str, cluster_id: str, tls: PeerTls) -> int | None:
+async def _ask_feature_level(address: str, cluster_id: str, tls: PeerTls) -> int | None:
     try:
-        hello = await hello_of(address, _NODE_ID, tls)
+        hello = await fetch_hello(address, _DUMMY_NODE_ID, tls)
     except (HandshakeRefused, CallerError, TimeoutError):
         return None
     except (OSError, PeerError):
@@ -176,9 +176,11 @@ async def _level_at(address: str, cluster_id: str, tls: PeerTls) -> int | None:
 
 async def _runs_first_release(address: str, cluster_id: str) -> bool:
     """True if the first release runs at `address`. It used no TLS, and answers a plain-text hello with its own."""
-    hello = msgspec.msgpack.encode([1, MAGIC, 1, 1, cluster_id, CANDIDATE, _NODE_ID, "upgrade", bytes(NONCE_BYTES)])
+    hello = msgspec.msgpack.encode(
+        [1, MAGIC, 1, 1, cluster_id, CANDIDATE, _DUMMY_NODE_ID, "upgrade", bytes(NONCE_BYTES)]
+    )
     try:
-        async with asyncio.timeout(TIMEOUT_S):
+        async with asyncio.timeout(PEER_TIMEOUT_S):
             reader, writer = await asyncio.open_connection(*split_address(address))
             with closing(writer):
                 writer.write(frame_header(len(hello), 0.0) + hello)

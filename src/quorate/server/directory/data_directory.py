@@ -42,13 +42,13 @@ from quorate.base.errors import NewerFormat, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FEATURE_LEVEL_MIN, FIRST_LEVEL
 from quorate.server.directory.json_files import raise_os_errors_as, read_as, reason, write_document
 
-RETIRED_NAME = "retired.json"
+RETIRED_FILE_NAME = "retired.json"
 LOCK_WAIT_MS = 2_000
 _LOCK_RETRY_MS = 20
 WORKERS_FILE = "workers.json"
 GROUP_AND_OTHER_BITS: Final = stat.S_IRWXG | stat.S_IRWXO
 log = logging.getLogger("quorate.server")
-_DOCUMENTS = ("identity.json", "cluster.json", "candidate.json", "retired.json", "workers.json")
+_DOCUMENT_FILE_NAMES = ("identity.json", "cluster.json", "candidate.json", "retired.json", "workers.json")
 
 
 class Identity(msgspec.Struct, frozen=True):
@@ -129,9 +129,9 @@ class DataDirectory:
             path.mkdir(parents=True, exist_ok=True, mode=0o700)
             lock = os.open(path / "lock", os.O_RDWR | os.O_CREAT | os.O_CLOEXEC, 0o600)
         except OSError as error:
-            raise _unusable(path, error) from None
+            raise _unusable_directory_error(path, error) from None
         try:
-            _acquire(lock, path, lock_wait_ms)
+            _acquire_lock(lock, path, lock_wait_ms)
             if made:
                 # Mark the directory as created by a node before `prepare` runs, because that may refuse the start.
                 os.pwrite(lock, b"\n" + _CREATED_MARK, 0)
@@ -145,7 +145,7 @@ class DataDirectory:
             restrict_to_owner(path)
         except OSError as error:
             os.close(lock)
-            raise _unusable(path, error) from None
+            raise _unusable_directory_error(path, error) from None
         except StartupError:
             os.close(lock)
             raise
@@ -162,12 +162,12 @@ class DataDirectory:
         except FileNotFoundError:
             return cls(path, -1, made=not path.exists()), ""
         except OSError as error:
-            raise _unusable(path, error) from None
+            raise _unusable_directory_error(path, error) from None
         try:
             fcntl.flock(lock, fcntl.LOCK_SH | fcntl.LOCK_NB)
             holder = ""
         except BlockingIOError:
-            holder = _holder(lock)
+            holder = _describe_lock_holder(lock)
         directory = cls(path, -1, made=_CREATED_MARK in os.pread(lock, 64, 0))
         os.close(lock)
         return directory, holder
@@ -217,13 +217,13 @@ class DataDirectory:
     def retire(self, retirement: Retirement) -> None:
         """Mark the directory as retired, so that no node starts in it again. Raises `StartupError` if the write
         fails."""
-        self._write_document(self.path / RETIRED_NAME, retirement)
+        self._write_document(self.path / RETIRED_FILE_NAME, retirement)
 
     def _write_document(self, path: Path, document: msgspec.Struct, level: int = FIRST_LEVEL) -> None:
         try:
             write_document(path, document, level)
         except OSError as error:
-            raise _unusable(self.path, error) from None
+            raise _unusable_directory_error(self.path, error) from None
 
     def close(self) -> None:
         """Release the directory's lock. Safe to call twice."""
@@ -236,10 +236,10 @@ def read_retirement(path: Path) -> Retirement | None:
     """Return why the node in `path` was retired, or None if it was not. Raises `StartupError` if the file is
     damaged."""
     remedy = "the node has most likely left its cluster: give an empty --data directory"
-    return read_as(path / RETIRED_NAME, Retirement, "the note that the node has left", remedy)
+    return read_as(path / RETIRED_FILE_NAME, Retirement, "the note that the node has left", remedy)
 
 
-def _acquire(lock: int, path: Path, wait_ms: int) -> None:
+def _acquire_lock(lock: int, path: Path, wait_ms: int) -> None:
     deadline = time.monotonic() + wait_ms / 1000
     while True:
         try:
@@ -250,18 +250,18 @@ def _acquire(lock: int, path: Path, wait_ms: int) -> None:
                 raise
         if time.monotonic() >= deadline:
             raise StartupError(
-                f"data directory {path} is in use by process {_holder(lock)}; stop that node, or give another --data "
-                "directory"
+                f"data directory {path} is in use by process {_describe_lock_holder(lock)}; stop that node, or give "
+                "another --data directory"
             )
         time.sleep(_LOCK_RETRY_MS / 1000)
 
 
-def _holder(lock: int) -> str:
+def _describe_lock_holder(lock: int) -> str:
     """Describe the process that holds the directory's lock, from what it has written into the lock file."""
     return os.pread(lock, 32, 0).decode("ascii", "replace").partition("\n")[0] or "unknown"
 
 
-def _unusable(path: Path, error: OSError) -> StartupError:
+def _unusable_directory_error(path: Path, error: OSError) -> StartupError:
     remedy = "make room" if error.errno in (errno.ENOSPC, errno.EDQUOT) else "make it writable"
     return StartupError(
         f"cannot use data directory {path}: {reason(error)}; {remedy}, or give another --data directory"
@@ -308,12 +308,12 @@ def restrict_to_owner(directory: Path) -> None:
     Refusing such a directory instead would break containers, where it often belongs to another user, and its group
     needs access.
     """
-    closed = [path for path in _contents(directory) if _remove_others_access(path)]
+    closed = [path for path in _own_paths(directory) if _remove_others_access(path)]
     if _remove_others_access(directory) and closed:
         log.warning("other users of this machine could read %s; access is now restricted to its owner", directory)
 
 
-def _contents(directory: Path) -> Iterator[Path]:
+def _own_paths(directory: Path) -> Iterator[Path]:
     """Yield the node's own files and folders in `directory`, but not unrelated ones that may be there too."""
     yield from (directory / "lock", *directory.glob("*.json"))
     for parent, _, files in os.walk(directory / "store"):
@@ -340,7 +340,7 @@ def refuse_newer(path: Path) -> None:
     """
     with contextlib.suppress(OSError):
         for directory in (path, *sorted(found.parent for found in path.glob("*/identity.json"))):
-            for name in _DOCUMENTS:
+            for name in _DOCUMENT_FILE_NAMES:
                 _refuse_newer_document(directory / name)
             _refuse_newer_store(directory / "store")
 

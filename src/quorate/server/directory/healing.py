@@ -26,10 +26,10 @@ from quorate.adapters.storage.log_sync import Deliver
 from quorate.adapters.storage.rocksdb import RocksDbEngine
 from quorate.adapters.storage.rocksdb_open import DATABASE_NAME
 from quorate.adapters.storage.salvage import (
-    DAMAGED_NAME,
-    LOST_WRITES_NAME,
+    DAMAGED_FOLDER_NAME,
+    LOST_WRITES_FILE_NAME,
+    finish_interrupted_salvage,
     kept_gaps,
-    prepare,
     refuse_lossy_log_truncation,
     salvage,
 )
@@ -55,8 +55,8 @@ class StoreHealing:
 
     def __init__(self, path: Path) -> None:
         self._path = path
-        self._damaged_path = path / DAMAGED_NAME
-        self._rebuilds_s: list[float] = []
+        self._damaged_path = path / DAMAGED_FOLDER_NAME
+        self._rebuild_times_s: list[float] = []
         self._rebuild_obstacle = ""
         """The reason why the store cannot be rebuilt, or empty."""
         self.is_only_member = False
@@ -67,12 +67,12 @@ class StoreHealing:
     @property
     def rebuilt_s(self) -> float | None:
         """When this process last rebuilt the store, in seconds since 1970."""
-        return self._rebuilds_s[-1] if self._rebuilds_s else None
+        return self._rebuild_times_s[-1] if self._rebuild_times_s else None
 
     def open(self, deliver: Deliver, block_cache_bytes: int, is_restored: bool = False) -> RocksDbEngine:
         """Open the store. Raises `DamagedStore` before RocksDB would discard anything readable, or `StartupError`."""
         try:
-            prepare(self._path)
+            finish_interrupted_salvage(self._path)
             if is_restored:
                 mark_restored(self._path)
         except OSError as error:
@@ -85,7 +85,7 @@ class StoreHealing:
         """Rebuild the closed store, before the node starts again. Raises `StartupError` if starting again would not
         help."""
         self.found = ""
-        self._check_rate()
+        self._check_rebuild_rate()
         if self._rebuild_obstacle:
             raise StartupError(f"{damage} (It cannot be rebuilt: {self._rebuild_obstacle}.)") from damage
         log.error("rebuilding the damaged store in %s: %s", self._path, damage.reason)
@@ -95,7 +95,7 @@ class StoreHealing:
             # The rebuild has failed, but the node still starts if the damaged store can be opened.
             self._rebuild_obstacle = str(error)
             return
-        self._rebuilds_s = [*self._rebuilds_s[1 - REBUILDS_MAX :], time.time()]
+        self._rebuild_times_s = [*self._rebuild_times_s[1 - REBUILDS_MAX :], time.time()]
         log.warning("rebuilt the store: %d entries were kept, and %d ranges of keys were unreadable", count, len(gaps))
 
     def begin(self, node: Node) -> None:
@@ -106,7 +106,7 @@ class StoreHealing:
         damage.has_other_replicas = lambda key: _is_replicated(node, node.view.bucket_of(key))
 
     def _check_lost_writes(self, node: Node) -> None:
-        note = self._path / LOST_WRITES_NAME
+        note = self._path / LOST_WRITES_FILE_NAME
         if note.exists() and not _all_are_replicated(node):
             raise StartupError(
                 f"the log in {self._path} was damaged, and acknowledged writes are lost. Keys without another replica "
@@ -126,10 +126,10 @@ class StoreHealing:
             found = ""
             # Ignore I/O errors: if the directory is gone or failing, the node's disk check makes it read-only.
             with suppress(StorageError, OSError):
-                found = await self._damage(engine)
+                found = await self._find_damage(engine)
             if stopping.is_set():
                 return None
-            self._check_rate()
+            self._check_rebuild_rate()
             if found:
                 damage.notice = self._damage_notice(found)
                 if not before:
@@ -146,7 +146,7 @@ class StoreHealing:
 
         node.ports.tasks.add("store-files", check, 0)
 
-    async def _damage(self, engine: RocksDbEngine) -> str:
+    async def _find_damage(self, engine: RocksDbEngine) -> str:
         database, tables = self._path / DATABASE_NAME, engine.tables()
         broken = await in_thread(broken_files, database, tables)
         engine.check_directory()
@@ -180,8 +180,8 @@ class StoreHealing:
         node.storage.records.damage.lost_ranges = []
         return ""
 
-    def _check_rate(self) -> None:
-        if len(self._rebuilds_s) >= REBUILDS_MAX and time.time() - self._rebuilds_s[0] < REBUILDS_PERIOD_S:
+    def _check_rebuild_rate(self) -> None:
+        if len(self._rebuild_times_s) >= REBUILDS_MAX and time.time() - self._rebuild_times_s[0] < REBUILDS_PERIOD_S:
             self._rebuild_obstacle = f"it was damaged {REBUILDS_MAX} times within an hour, so the disk needs replacing"
 
     def _check_ledger(self, snapshot: Snapshot) -> None:

@@ -21,7 +21,7 @@ from quorate.base.errors import NewerFormat, QuorateError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX, FIRST_LEVEL
 
 DOCUMENT_BYTES_MAX = 16 * 1024 * 1024
-_CHECKSUM = "checksum"
+_CHECKSUM_FIELD = "checksum"
 Kind = TypeVar("Kind")
 
 
@@ -34,7 +34,7 @@ def write_document(path: Path, document: Any, level: int = FIRST_LEVEL) -> None:
 
 def encode_document(document: Any, level: int) -> bytes:
     content = {"format": level, **msgspec.to_builtins(document)}
-    return json.dumps({**content, _CHECKSUM: _checksum(content)}, indent=1).encode() + b"\n"
+    return json.dumps({**content, _CHECKSUM_FIELD: _compute_checksum(content)}, indent=1).encode() + b"\n"
 
 
 def read_as(path: Path, kind: type[Kind], what: str, remedy: str) -> Kind | None:
@@ -57,12 +57,12 @@ def decode_as(body: bytes, path: Path | str, kind: type[Kind], what: str, remedy
         document = json.loads(body)
         if not isinstance(document, dict):
             raise ValueError("not an object")
-        if document.get(_CHECKSUM) != _checksum(document):
+        if document.get(_CHECKSUM_FIELD) != _compute_checksum(document):
             raise ValueError("its checksum does not match its content")
     # This also catches UnicodeDecodeError and JSONDecodeError, which are ValueErrors.
     except (ValueError, RecursionError) as error:
         raise StartupError(f"{what} in {path} is damaged ({error}); {remedy}") from None
-    del document[_CHECKSUM]
+    del document[_CHECKSUM_FIELD]
     found = document.pop("format", None)
     if found not in range(FIRST_LEVEL, FEATURE_LEVEL_MAX + 1):
         raise NewerFormat(path, f"it has format {found!r}, and this version reads formats up to {FEATURE_LEVEL_MAX}")
@@ -92,6 +92,6 @@ def raise_os_errors_as(kind: type[QuorateError], what: str, advice: str = "") ->
         raise kind(f"{what}: {reason(error)}" + (f". {advice}" if advice else "")) from None
 
 
-def _checksum(document: Mapping[str, Any]) -> str:
-    rest = {name: value for name, value in document.items() if name != _CHECKSUM}
+def _compute_checksum(document: Mapping[str, Any]) -> str:
+    rest = {name: value for name, value in document.items() if name != _CHECKSUM_FIELD}
     return xxh3_64_hexdigest(json.dumps(rest, sort_keys=True, separators=(",", ":")).encode())

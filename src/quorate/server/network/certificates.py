@@ -46,7 +46,7 @@ class Certificate(NamedTuple):
     begins_s: float
     expires_s: float
 
-    def is_for(self, host: str) -> bool:
+    def is_valid_for(self, host: str) -> bool:
         """True if clients that connect to `host` accept this certificate."""
         try:
             return str(ipaddress.ip_address(host)) in self.names
@@ -58,15 +58,15 @@ class Certificate(NamedTuple):
         """Return why clients refuse the certificate at `now_s`, whatever host they connect to, or "" if they accept
         it."""
         if now_s < self.begins_s:
-            return f"{self.path} is not valid before {_date(self.begins_s)}. Check the clock of this host"
-        return f"{self.path} expired on {_date(self.expires_s)}. Renew it" if now_s >= self.expires_s else ""
+            return f"{self.path} is not valid before {_format_date(self.begins_s)}. Check the clock of this host"
+        return f"{self.path} expired on {_format_date(self.expires_s)}. Renew it" if now_s >= self.expires_s else ""
 
     def expires_soon(self) -> bool:
         return self.expires_s - time.time() < EXPIRES_SOON_S
 
     def validity(self) -> str:
         """Return a sentence that says when the certificate expires, and asks for a renewal if that is soon."""
-        text = f"{self.path} expires on {_date(self.expires_s)}"
+        text = f"{self.path} expires on {_format_date(self.expires_s)}"
         return f"{text}. Renew it" if self.expires_soon() else text
 
 
@@ -84,14 +84,14 @@ def read_certificate(configuration: NodeConfiguration) -> Certificate:
         _read_setting_file(authority, "tls_client_ca")
     return Certificate(
         path,
-        _context(path, key, authority),
-        _names(leaf),
+        _make_server_context(path, key, authority),
+        _subject_alt_names(leaf),
         leaf.not_valid_before_utc.timestamp(),
         leaf.not_valid_after_utc.timestamp(),
     )
 
 
-def _context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:
+def _make_server_context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:
     context = ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     context.minimum_version = ssl.TLSVersion.TLSv1_2
     context.options |= ssl.OP_NO_RENEGOTIATION
@@ -117,7 +117,7 @@ def _context(path: Path, key: Path, authority: Path | None) -> ssl.SSLContext:
     return context
 
 
-def _names(leaf: x509.Certificate) -> tuple[str, ...]:
+def _subject_alt_names(leaf: x509.Certificate) -> tuple[str, ...]:
     try:
         names = leaf.extensions.get_extension_for_class(x509.SubjectAlternativeName).value
     except x509.ExtensionNotFound:
@@ -131,7 +131,7 @@ def _read_setting_file(path: Path, setting: str) -> bytes:
         return path.read_bytes()
 
 
-def _date(at_s: float) -> str:
+def _format_date(at_s: float) -> str:
     return time.strftime("%Y-%m-%d %H:%M UTC", time.gmtime(at_s))
 
 
@@ -145,7 +145,7 @@ class ClientTls:
         self._files = WatchedFiles(configuration.tls_certificate, configuration.tls_key, configuration.tls_client_ca)
         self.certificate = read_certificate(configuration)
         """The most recent certificate that was usable."""
-        self._warned_s = 0.0
+        self._last_warning_s = 0.0
 
     @classmethod
     def from_configuration(cls, configuration: NodeConfiguration) -> ClientTls | None:
@@ -157,7 +157,7 @@ class ClientTls:
         certificate = self.certificate
         told = [split_address(address)[0] for address in (client_address, http_address)]
         hosts = [told[0]] if is_loopback(told[1]) else list(dict.fromkeys(told))
-        others = [host for host in hosts if not certificate.is_for(host)]
+        others = [host for host in hosts if not certificate.is_valid_for(host)]
         fault = certificate.fault(time.time())
         if others and not fault:
             names = ", ".join(certificate.names) or "no host"
@@ -183,7 +183,7 @@ class ClientTls:
 
         self._warn_of_optional()
         reloading.apply.append(apply)
-        reloading.read_files.append(self.reload)
+        reloading.reread_callbacks.append(self.reload)
 
     def _warn_of_optional(self) -> None:
         if self.optional and self._configuration.tls_client_ca:
@@ -203,7 +203,7 @@ class ClientTls:
             log.error("the certificate for clients was not changed: %s", error)
             return
         self.certificate = found
-        self._warned_s = 0.0
+        self._last_warning_s = 0.0
         log.info("new connections use the new certificate: %s", found.validity())
 
     def follow_files(self, tasks: Tasks) -> None:
@@ -211,15 +211,15 @@ class ClientTls:
         tasks.add("client-certificate", self._reload_if_changed, 0)
 
     async def _reload_if_changed(self) -> float:
-        self._warn()
+        self._warn_if_expiring()
         if await self._files.changed():
             self.reload()
         return CHECK_INTERVAL_MS
 
-    def _warn(self) -> None:
+    def _warn_if_expiring(self) -> None:
         now_s, certificate = time.time(), self.certificate
-        if certificate.expires_soon() and now_s - self._warned_s >= _WARNING_INTERVAL_S:
-            self._warned_s = now_s
+        if certificate.expires_soon() and now_s - self._last_warning_s >= _WARNING_INTERVAL_S:
+            self._last_warning_s = now_s
             text = certificate.fault(now_s) or certificate.validity()
             log.warning("%s: the node loads a renewed file without a restart", text)
 
@@ -277,18 +277,18 @@ class WatchedFiles:
 
     def __init__(self, *names: str) -> None:
         self._paths = [Path(name) for name in names if name]
-        self._versions_when_read = self._seen = self._versions()
+        self._versions_when_read = self._versions_at_last_poll = self._stat_file_versions()
 
     def mark_read(self) -> None:
-        self._versions_when_read = self._versions()
+        self._versions_when_read = self._stat_file_versions()
 
     async def changed(self) -> bool:
         """Return True if the files have changed since they were read, but not since the previous call."""
         # Use a thread, because a network file system may hang.
-        before, self._seen = self._seen, await in_thread(self._versions)
-        return self._seen == before != self._versions_when_read
+        before, self._versions_at_last_poll = self._versions_at_last_poll, await in_thread(self._stat_file_versions)
+        return self._versions_at_last_poll == before != self._versions_when_read
 
-    def _versions(self) -> list[tuple[int, int, int] | None]:
+    def _stat_file_versions(self) -> list[tuple[int, int, int] | None]:
         found: list[tuple[int, int, int] | None] = []
         for path in self._paths:
             try:

@@ -14,7 +14,7 @@ from contextlib import suppress
 from typing import Final, Literal
 
 from quorate._platform import command_that_shows_listener
-from quorate.api.http.problems import Problem, raw_answer
+from quorate.api.http.problems import Problem, encode_raw_response
 from quorate.api.http_server import HttpServer
 from quorate.api.resp import replies
 from quorate.api.resp.server import RespServer
@@ -25,9 +25,9 @@ from quorate.server.addresses import parse_address
 from quorate.server.network.certificates import ClientTls
 from quorate.server.network.tls_port import TlsPort
 
-REFUSALS: Final = {
+NO_TLS_ERRORS_BY_PROTOCOL: Final = {
     "redis": replies.error("NOTLS", "this port accepts TLS connections only"),
-    "http": raw_answer(Problem("bad-request", "this port accepts TLS connections only. Use https://"), "-"),
+    "http": encode_raw_response(Problem("bad-request", "this port accepts TLS connections only. Use https://"), "-"),
 }
 """The error that each protocol sends to a client that connects without TLS."""
 DRAIN_MS: Final = 2_000
@@ -37,7 +37,7 @@ files in `deploy/` allow 30 s for a stop."""
 _AFTER_LAST_POP_S: Final = 0.5
 """How long a stopping node keeps serving after its last pop, so that queue workers can record the jobs they took."""
 _POLL_INTERVAL_S: Final = 0.02
-_LAST_BYTES_S: Final = 0.1
+_TLS_FLUSH_WAIT_S: Final = 0.1
 """A final wait for TLS connections, because the event loop does not report when their last 64 KiB are sent."""
 
 log = logging.getLogger("quorate.server")
@@ -62,13 +62,13 @@ async def open_port(
         make_protocol,
         lambda: tls.certificate.context,
         lambda: tls.optional,
-        REFUSALS[kind],
+        NO_TLS_ERRORS_BY_PROTOCOL[kind],
         count,
         min(backlog, TLS_HANDSHAKES_MAX),
     )
 
 
-BACKLOG = 1024
+LISTEN_BACKLOG = 1024
 
 
 def bind(address: str, what: str) -> socket.socket:
@@ -87,7 +87,7 @@ def bind(address: str, what: str) -> socket.socket:
             listener.setsockopt(socket.IPPROTO_IPV6, socket.IPV6_V6ONLY, 1)
         listener.bind(resolved)
         # Listen now to detect a port in use: with SO_REUSEADDR, binding alone may succeed for two sockets.
-        listener.listen(BACKLOG)
+        listener.listen(LISTEN_BACKLOG)
         listener.setblocking(False)
     except OSError as error:
         listener.close()
@@ -95,7 +95,7 @@ def bind(address: str, what: str) -> socket.socket:
     return listener
 
 
-def check_free(addresses: Mapping[str, str]) -> None:
+def check_addresses_free(addresses: Mapping[str, str]) -> None:
     """Raise `StartupError` unless a node could listen on these `client`, `http` and `peer` addresses."""
     for kind, address in addresses.items():
         bind(address, "HTTP client" if kind == "http" else kind).close()
@@ -156,7 +156,7 @@ async def drain(server: RespServer | HttpServer) -> None:
     if left := waiting():
         log.warning("%d %s did not read their replies in time", left, what)
     elif clients:
-        await asyncio.sleep(_LAST_BYTES_S)
+        await asyncio.sleep(_TLS_FLUSH_WAIT_S)
     server.abort()
     if isinstance(server, RespServer):
         await _finish_pops(server, DRAIN_MS)

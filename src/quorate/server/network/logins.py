@@ -29,7 +29,7 @@ class PasswordThread:
 
     def __init__(self, deliver: Callable[[Callable[[], None]], None]) -> None:
         self._deliver = deliver
-        self._waiting: SimpleQueue[tuple[Callable[[], Any], Callable[[Any], None]]] = SimpleQueue()
+        self._pending_hashes: SimpleQueue[tuple[Callable[[], Any], Callable[[Any], None]]] = SimpleQueue()
         self._thread: threading.Thread | None = None
 
     def run(self, work: Callable[[], Any], done: Callable[[Any], None]) -> None:
@@ -37,12 +37,12 @@ class PasswordThread:
         if self._thread is None:
             self._thread = threading.Thread(target=self._run_worker, name="passwords", daemon=True)
             self._thread.start()
-        self._waiting.put((work, done))
+        self._pending_hashes.put((work, done))
 
     def _run_worker(self) -> None:
         lower_thread_priority(NICENESS)
         while True:
-            work, done = self._waiting.get()
+            work, done = self._pending_hashes.get()
             result = work()
             with suppress(RuntimeError):  # The event loop is closed, so no login is waiting for the result.
                 self._deliver(partial(done, result))

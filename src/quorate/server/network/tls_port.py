@@ -21,7 +21,7 @@ from typing import Any, Final
 
 from quorate.base.limits import CLIENT_GOODBYE_TIMEOUT_MS, CLIENT_HANDSHAKE_TIMEOUT_MS, TLS_STRANGER_BYTES
 
-TLS_HANDSHAKE: Final = b"\x16"
+TLS_HANDSHAKE_FIRST_BYTE: Final = b"\x16"
 _ACCEPTED_PER_ITERATION: Final = 16
 _PAUSE_S: Final = 1.0
 """How long the port pauses after it has failed to accept a client."""
@@ -35,7 +35,7 @@ class TlsPort:
     """Serves the clients that connect to `listener`, until `close`.
 
     `context` returns the current TLS context. `plain` returns whether clients may connect without TLS, and `refusal` is
-    sent to them if not. `count` counts an event. At most `arriving_max` clients can be in their handshake.
+    sent to them if not. `count` counts an event. At most `handshakes_max` clients can be in their handshake.
     """
 
     listener: socket.socket
@@ -47,7 +47,7 @@ class TlsPort:
     """The error that is sent to a client that connects without TLS."""
     count: Callable[[str], None]
     """Counts an event in the node's metrics."""
-    arriving_max: int
+    handshakes_max: int
 
     def __post_init__(self) -> None:
         self._loop = asyncio.get_running_loop()
@@ -84,7 +84,7 @@ class TlsPort:
                 self._pause = self._loop.call_later(_PAUSE_S, self._start_accepting)
                 return
             client.setblocking(False)
-            if len(self._arriving) >= self.arriving_max:
+            if len(self._arriving) >= self.handshakes_max:
                 oldest = next(iter(self._arriving))
                 del self._arriving[oldest]
                 oldest.cancel()
@@ -96,17 +96,17 @@ class TlsPort:
         """Serve a new client with or without TLS, depending on its first byte, or refuse it."""
         try:
             async with asyncio.timeout(CLIENT_HANDSHAKE_TIMEOUT_MS / 1000):
-                first = await self._first_byte(client)
-                if first == TLS_HANDSHAKE:
-                    await self._encrypt(client)
+                first = await self._peek_first_byte(client)
+                if first == TLS_HANDSHAKE_FIRST_BYTE:
+                    await self._serve_with_tls(client)
                 elif first and self.plain():
                     await self._loop.connect_accepted_socket(self.make_protocol, client)
                 else:
-                    self._refuse(client, first)
+                    self._refuse_plain_client(client, first)
         except (OSError, TimeoutError):  # The client has disconnected, timed out or refused the certificate.
             self.count("client_handshakes_failed")
 
-    async def _encrypt(self, client: socket.socket) -> None:
+    async def _serve_with_tls(self, client: socket.socket) -> None:
         client.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, TLS_STRANGER_BYTES)
         transport: Any
         transport, _ = await self._loop.connect_accepted_socket(
@@ -119,7 +119,7 @@ class TlsPort:
         # Limit the read buffer, so that a client's data stays in the kernel while the node has paused reading from it.
         transport.set_read_buffer_limits(TLS_STRANGER_BYTES)
 
-    def _refuse(self, client: socket.socket, first: bytes) -> None:
+    def _refuse_plain_client(self, client: socket.socket, first: bytes) -> None:
         with client:
             if first:
                 self.count("clients_without_tls_refused")
@@ -129,7 +129,7 @@ class TlsPort:
                 # message.
                 client.recv(_READ_BYTES)
 
-    async def _first_byte(self, client: socket.socket) -> bytes:
+    async def _peek_first_byte(self, client: socket.socket) -> bytes:
         """Peek at the client's first byte. Return empty bytes if it closes the connection instead."""
         arrived = self._loop.create_future()
 

@@ -30,34 +30,34 @@ if TYPE_CHECKING:
 IDLE_WRITES_MAX: Final = 500
 """A node counts as idle if it has had at most this many writes between two checks."""
 STOP_TIMEOUT_S: Final = 60.0
-AFTER_FAILURE_S: Final = 300.0
+PAUSE_AFTER_FAILURE_S: Final = 300.0
 
 log = logging.getLogger("quorate.storage")
 CHECK_INTERVAL_MS: Final = 100
-SLOW_TRANSFERS_AT: Final = 0.4
+SLOW_TRANSFERS_BACKLOG: Final = 0.4
 """The write backlog at which the node slows down background transfers. At a backlog of 1, RocksDB blocks all writes."""
-SLOW_DOWN_AT: Final = 0.55
+SLOW_DOWN_BACKLOG: Final = 0.55
 """The write backlog at which the node refuses clients' writes as overloaded."""
-READ_ONLY_AT: Final = 0.75
+READ_ONLY_BACKLOG: Final = 0.75
 """The write backlog at which the node also refuses writes from other nodes, which store hints instead."""
-_REASON: Final = "the disk cannot keep up with the writes"
+_DISK_BEHIND_REASON: Final = "the disk cannot keep up with the writes"
 
 
 class Compactor:
     """Runs the store's manual compactions in a background thread. Implements `Compactions`."""
 
     def __init__(self, space: RocksDbSpace) -> None:
-        self._space = space
+        self._store_space = space
         self._policy = CompactionPolicy()
         self._has_failed: Callable[[], object] = lambda: False
         self._thread = threading.Thread(target=self._run, name="quorate-compactor", daemon=True)
-        self._wake = threading.Event()
+        self._wake_event = threading.Event()
         self._stopping = False
-        self._requested = self._served = 0
-        self._sweep = self._sweep_seen = (0, 0)
+        self._requests_received = self._requests_served = 0
+        self._latest_scrub = self._scrub_at_last_check = (0, 0)
         """The number of completed scrub passes, and the total size of the records that the last pass found."""
-        self._rest_until_s = 0.0
-        self._figures: dict[str, Any] = {"state": "idle"}
+        self._paused_until_s = 0.0
+        self._progress_report: dict[str, Any] = {"state": "idle"}
         self.usage = Usage()
         """The store's disk usage at the last check."""
         self.compactions = 0
@@ -71,86 +71,86 @@ class Compactor:
     def stop(self) -> None:
         """Stop the thread after the slice that it is compacting. Call this before the store is closed."""
         self._stopping = True
-        self._wake.set()
+        self._wake_event.set()
         if self._thread.is_alive():
             self._thread.join(STOP_TIMEOUT_S)
 
     def on_sweep(self, record_bytes: int) -> None:
-        self._sweep = (self._sweep[0] + 1, record_bytes)
+        self._latest_scrub = (self._latest_scrub[0] + 1, record_bytes)
 
     def request(self) -> None:
-        self._requested += 1
-        self._wake.set()
+        self._requests_received += 1
+        self._wake_event.set()
 
     def progress(self) -> dict[str, Any]:
-        if self._served == self._requested:
-            return self._figures
-        figures = self._figures
+        if self._requests_served == self._requests_received:
+            return self._progress_report
+        figures = self._progress_report
         return figures if figures["state"] == "compacting" else _initial_progress(self.usage)
 
     def _run(self) -> None:
         while not self._stopping:
             self.check()
-            self._wake.wait(COMPACTION_CHECK_INTERVAL_MS / 1000)
-            self._wake.clear()
+            self._wake_event.wait(COMPACTION_CHECK_INTERVAL_MS / 1000)
+            self._wake_event.clear()
 
     def check(self) -> None:
         """Measure the store, and compact it if that was requested or is worth the cost. Blocks."""
-        requested = self._requested
+        requested = self._requests_received
         try:
-            if requested != self._served:
-                self._compact(self._show, lambda: True)
+            if requested != self._requests_served:
+                self._compact(self._set_progress_report, lambda: True)
             elif not self._has_failed():
                 self._compact_if_due()
         except StorageError as error:
-            if requested != self._served:
-                self._show({"state": "failed", "reason": str(error)})
-            if time.monotonic() >= self._rest_until_s and not self._stopping:
+            if requested != self._requests_served:
+                self._set_progress_report({"state": "failed", "reason": str(error)})
+            if time.monotonic() >= self._paused_until_s and not self._stopping:
                 log.warning("cannot free disk space: %s", error)
-                self._rest_until_s = time.monotonic() + AFTER_FAILURE_S
-        self._served = requested
+                self._paused_until_s = time.monotonic() + PAUSE_AFTER_FAILURE_S
+        self._requests_served = requested
 
-    def _show(self, figures: dict[str, Any]) -> None:
-        self._figures = figures
+    def _set_progress_report(self, figures: dict[str, Any]) -> None:
+        self._progress_report = figures
 
     def _compact_if_due(self) -> None:
-        sweep, usage = self._sweep, self._space.usage()
+        sweep, usage = self._latest_scrub, self._store_space.usage()
         is_idle = usage.writes - self.usage.writes <= IDLE_WRITES_MAX
         if usage.log_bytes > (LOG_BYTES_IDLE_MAX if is_idle else LOG_BYTES_BUSY_MAX):
-            self._space.flush(records_too=is_idle)
-            usage = self._space.usage()
+            self._store_space.flush(records_too=is_idle)
+            usage = self._store_space.usage()
         self.usage = usage
-        if sweep != self._sweep_seen:
-            self._sweep_seen = sweep
+        if sweep != self._scrub_at_last_check:
+            self._scrub_at_last_check = sweep
             self._policy.on_sweep(sweep[1], usage)
-        if self._policy.is_due(usage) and time.monotonic() >= self._rest_until_s:
+        if self._policy.is_due(usage) and time.monotonic() >= self._paused_until_s:
             self._compact(lambda _: None, lambda: self._policy.is_due(self.usage))
 
     def _compact(self, show: Callable[[dict[str, Any]], None], needs_records: Callable[[], bool]) -> None:
         """Compact the metadata and the hints. Then, if `needs_records()`, compact the records, which costs far more."""
-        began_s, before = time.monotonic(), self._space.usage()
+        began_s, before = time.monotonic(), self._store_space.usage()
         figures = _initial_progress(before)
         show(figures)
-        self._refuse_if_ended()
-        self._space.flush()
-        slices = self._space.slices()
+        self._raise_if_stopped_or_failed()
+        self._store_space.flush()
+        slices = self._store_space.slices()
         for done, part in enumerate(slices, start=1):
             if part[:2] == (Space.DATA, None) and not needs_records():
                 break
-            self._space.compact(part)
-            self._refuse_if_ended()
-            self.usage = self._space.usage()
+            self._store_space.compact(part)
+            self._raise_if_stopped_or_failed()
+            self.usage = self._store_space.usage()
             figures = {**figures, "done": done, "total": len(slices), "bytes": self.usage.disk_bytes}
             show(figures)
         seconds = time.monotonic() - began_s
         self._policy.on_compacted(before, self.usage)
-        self._rest_until_s = time.monotonic() + COMPACTION_REST_FACTOR * seconds
+        self._paused_until_s = time.monotonic() + COMPACTION_REST_FACTOR * seconds
         self.compactions += 1
         show({**figures, "state": "done", "seconds": round(seconds, 1)})
         sizes = before.disk_bytes // MIB, self.usage.disk_bytes // MIB
         log.info("compacted the store from %d MiB to %d MiB in %.1f s", *sizes, seconds)
 
-    def _refuse_if_ended(self) -> None:
+    def _raise_if_stopped_or_failed(self) -> None:
         if self._stopping:
             raise StorageError("the node is stopping")
         if self._has_failed():
@@ -162,12 +162,12 @@ def _initial_progress(usage: Usage) -> dict[str, Any]:
 
 
 def limit_writes(node: Node, backlog: float) -> None:
-    node.load.transfers.share.disk_is_behind = backlog >= SLOW_TRANSFERS_AT
-    node.coordinator.write_holds.slow_down(backlog >= SLOW_DOWN_AT)
-    if backlog >= READ_ONLY_AT:
-        if node.read_only_mode.enter(Cause.DISK_BEHIND, _REASON):
-            log.warning("not accepting writes for now: %s", _REASON)
-    elif backlog < SLOW_DOWN_AT and node.read_only_mode.remove_cause(Cause.DISK_BEHIND):
+    node.load.transfers.share.disk_is_behind = backlog >= SLOW_TRANSFERS_BACKLOG
+    node.coordinator.write_holds.slow_down(backlog >= SLOW_DOWN_BACKLOG)
+    if backlog >= READ_ONLY_BACKLOG:
+        if node.read_only_mode.enter(Cause.DISK_BEHIND, _DISK_BEHIND_REASON):
+            log.warning("not accepting writes for now: %s", _DISK_BEHIND_REASON)
+    elif backlog < SLOW_DOWN_BACKLOG and node.read_only_mode.remove_cause(Cause.DISK_BEHIND):
         log.info("the disk has caught up; accepting writes")
 
 

@@ -27,7 +27,7 @@ from quorate.base.plain_text import printable
 from quorate.server.configuration import NodeConfiguration
 
 STDOUT, STDERR = 1, 2
-REQUEST_ID = "request_id"
+REQUEST_ID_ATTRIBUTE = "request_id"
 """The attribute of a log record that names the request (see `extra` in `logging`)."""
 
 FIELDS = "fields"
@@ -66,16 +66,16 @@ class LineWriter:
 
     def write(self, line: bytes) -> None:
         """Write `line` and a newline. If the output is blocked, drop the whole line."""
-        if self._unwritten and not self._drain():
+        if self._unwritten and not self._write_remainder():
             self.dropped += 1
             return
         if self.dropped:
             self._unwritten = b"(%d lines were dropped because the output was not being read)\n" % self.dropped
             self.dropped = 0
         self._unwritten += line + b"\n"
-        self._drain()
+        self._write_remainder()
 
-    def _drain(self) -> bool:
+    def _write_remainder(self) -> bool:
         """Write the unsent rest of the previous line, and return True if all of it is now written."""
         while self._unwritten:
             try:
@@ -102,27 +102,27 @@ class LogHandler(logging.Handler):
     def __init__(self, name: str, as_json: bool = False) -> None:
         super().__init__()
         self._name = name
-        self._line = self._json_line if as_json else self._text_line
+        self._format_line = self._format_json_line if as_json else self._format_text_line
         self._prefix = f"{name}  " if name else ""
         self._lines = LineWriter(STDERR)
 
     def emit(self, record: logging.LogRecord) -> None:
         try:
-            self._lines.write(self._line(record).encode(errors="backslashreplace"))
+            self._lines.write(self._format_line(record).encode(errors="backslashreplace"))
         except Exception:  # A failure to log must never fail a request.
             self.handleError(record)
 
-    def _text_line(self, record: logging.LogRecord) -> str:
+    def _format_text_line(self, record: logging.LogRecord) -> str:
         moment = time.strftime("%H:%M:%S", time.gmtime(record.created))
         text = record.getMessage().replace("\n", " ")
-        request_id = getattr(record, REQUEST_ID, "")
+        request_id = getattr(record, REQUEST_ID_ATTRIBUTE, "")
         if request_id:
             text += f" (request {request_id})"
         if record.exc_info:
             text += "\n" + logging.Formatter().formatException(record.exc_info)
         return f"{moment}.{int(record.msecs):03d}Z {record.levelname.lower():7} {self._prefix}{printable(text)}"
 
-    def _json_line(self, record: logging.LogRecord) -> str:
+    def _format_json_line(self, record: logging.LogRecord) -> str:
         moment = time.strftime("%Y-%m-%dT%H:%M:%S", time.gmtime(record.created))
         fields = {
             "time": f"{moment}.{int(record.msecs):03d}Z",
@@ -132,7 +132,7 @@ class LogHandler(logging.Handler):
             "message": record.getMessage(),
         }
         fields |= getattr(record, FIELDS, {})
-        if request_id := getattr(record, REQUEST_ID, ""):
+        if request_id := getattr(record, REQUEST_ID_ATTRIBUTE, ""):
             fields["request_id"] = request_id
         if record.exc_info:
             fields["exception"] = logging.Formatter().formatException(record.exc_info)

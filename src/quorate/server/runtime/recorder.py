@@ -12,18 +12,26 @@ from quorate._platform import resident_bytes
 from quorate.base.errors import StorageError
 from quorate.base.measures import LatencyHistogram, quantile_ms
 from quorate.base.node_ports import Ports
-from quorate.interface.reports.activity import EVENTS_MAX, POINTS_MAX, STEP_MS, Event, LastBackup, NodeHistory, Point
+from quorate.interface.reports.activity import (
+    HISTORY_EVENTS_MAX,
+    HISTORY_POINTS_MAX,
+    HISTORY_STEP_MS,
+    Event,
+    LastBackup,
+    NodeHistory,
+    Point,
+)
 from quorate.interface.reports.command_log import CommandLog
 from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.node.node import Node
 
 EVENT_CHARACTERS_MAX: Final = 500
-_FAILURES: Final = ("unavailable", "overloaded", "unknown")
+_FAILURE_KINDS: Final = ("unavailable", "overloaded", "unknown")
 _UNRECORDED_LOGGERS: Final = ("quorate.audit", "quorate.http", "quorate.dynamodb")
 """Loggers that are left out of the dashboard's history, because their per-request lines would crowd out the rest."""
 
 
-class _Totals(NamedTuple):
+class _CounterTotals(NamedTuple):
     now_ms: float
     gets: int
     puts: int
@@ -33,10 +41,10 @@ class _Totals(NamedTuple):
     processor_s: float
 
 
-class _Events(logging.Handler):
+class _LogEventCollector(logging.Handler):
     def __init__(self) -> None:
         super().__init__(logging.INFO)
-        self.events: deque[Event] = deque(maxlen=EVENTS_MAX)
+        self.events: deque[Event] = deque(maxlen=HISTORY_EVENTS_MAX)
 
     def emit(self, record: logging.LogRecord) -> None:
         if record.name.startswith(_UNRECORDED_LOGGERS):
@@ -55,27 +63,27 @@ class Recorder:
     def __init__(self, node: Node, log: CommandLog, last_backup: Callable[[], LastBackup | None]) -> None:
         self._node = node
         self._last_backup = last_backup
-        self._points: deque[Point] = deque(maxlen=POINTS_MAX)
-        self._events = _Events()
+        self._points: deque[Point] = deque(maxlen=HISTORY_POINTS_MAX)
+        self._events = _LogEventCollector()
         self._totals = self._read_totals()
-        self.reports = ActivityReports(node.coordinator, log, self._history)
+        self.reports = ActivityReports(node.coordinator, log, self._history_since)
         logging.getLogger("quorate").addHandler(self._events)
-        node.ports.tasks.add("history", self._step, self._plan_next())
+        node.ports.tasks.add("history", self._record_point, self._delay_to_next_point_ms())
 
     def stop(self) -> None:
         logging.getLogger("quorate").removeHandler(self._events)
 
-    def _history(self, since_ms: int) -> NodeHistory:
+    def _history_since(self, since_ms: int) -> NodeHistory:
         events = [event for event in self._events.events.copy() if event.unix_ms >= since_ms]
         return NodeHistory([point for point in self._points if point.unix_ms >= since_ms], events, self._last_backup())
 
-    def _plan_next(self) -> float:
+    def _delay_to_next_point_ms(self) -> float:
         """Return the delay until the next measurement. All nodes measure at the same times, so values can be summed."""
         now_ms = self._node.ports.clock.wall_ms()
-        self._due_ms = (now_ms + STEP_MS + STEP_MS // 10) // STEP_MS * STEP_MS
+        self._due_ms = (now_ms + HISTORY_STEP_MS + HISTORY_STEP_MS // 10) // HISTORY_STEP_MS * HISTORY_STEP_MS
         return self._due_ms - now_ms
 
-    def _step(self) -> float:
+    def _record_point(self) -> float:
         self.reports.end_period()
         before, now = self._totals, self._read_totals()
         self._totals = now
@@ -95,21 +103,21 @@ class Recorder:
             quantile_ms(gets, 0.99),
             quantile_ms(puts, 0.5),
             quantile_ms(puts, 0.99),
-            sum([count.hints for count in self._node.storage.hints.by_replica.values()]),
+            sum([count.hints for count in self._node.storage.hints.backlog_by_replica.values()]),
             data_bytes,
             resident_bytes(),
             round((now.processor_s - before.processor_s) / seconds, 3),
         )
         self._points.append(point)
-        return self._plan_next()
+        return self._delay_to_next_point_ms()
 
-    def _read_totals(self) -> _Totals:
+    def _read_totals(self) -> _CounterTotals:
         measures = self._node.measures
-        return _Totals(
+        return _CounterTotals(
             self._node.ports.clock.monotonic_ms(),
             sum(measures.gets.values()),
             sum(measures.puts.values()),
-            sum([measures.gets[kind] + measures.puts[kind] for kind in _FAILURES]),
+            sum([measures.gets[kind] + measures.puts[kind] for kind in _FAILURE_KINDS]),
             measures.get_latency.counts.copy(),
             measures.put_latency.counts.copy(),
             time.process_time(),

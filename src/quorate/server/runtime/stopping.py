@@ -74,7 +74,7 @@ def watch_terminal() -> Callable[[], bool]:
     return lambda: had_terminal and not os.isatty(STDIN)
 
 
-async def unless_stopped(event: asyncio.Event, stopping: asyncio.Event, timeout_s: float | None = None) -> bool:
+async def wait_unless_stopped(event: asyncio.Event, stopping: asyncio.Event, timeout_s: float | None = None) -> bool:
     """Wait for `event`, and return True. Return False if the timeout expires or the process is asked to stop first."""
     waits = [asyncio.ensure_future(one.wait()) for one in (event, stopping)]
     await asyncio.wait(waits, timeout=timeout_s, return_when=asyncio.FIRST_COMPLETED)

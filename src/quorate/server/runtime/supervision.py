@@ -16,7 +16,7 @@ import msgspec
 from quorate.base.ports import Cancellable, Scheduler
 from quorate.interface.local_control import LocalAction, LocalNodes, LocalRefusal
 
-QUESTIONS_MAX = 16
+PENDING_REQUESTS_MAX = 16
 TIMEOUT_MS = 8_000.0
 """How long to wait for the supervisor's reply. It exceeds the time that any of its actions takes."""
 
@@ -52,7 +52,7 @@ class Supervision:
     cut_from: Callable[[Sequence[int]], None] = lambda members: None
     """Cuts the node's connections to the given members."""
     _last_request_id: int = 0
-    _waiting: dict[int, tuple[Reply, Cancellable]] = field(default_factory=dict)
+    _pending_by_id: dict[int, tuple[Reply, Cancellable]] = field(default_factory=dict)
 
     def nodes(self, reply: Reply) -> None:
         """Ask the supervisor for the state of the local nodes."""
@@ -80,20 +80,20 @@ class Supervision:
         if said.do == "partition":
             self.cut_from(said.members)
         answer = said.answer or said.refusal
-        if answer is not None and said.id in self._waiting:
-            reply, timer = self._waiting.pop(said.id)
+        if answer is not None and said.id in self._pending_by_id:
+            reply, timer = self._pending_by_id.pop(said.id)
             timer.cancel()
             reply(answer)
 
     def _ask_supervisor(self, reply: Reply, **fields: Any) -> None:
-        if len(self._waiting) >= QUESTIONS_MAX:
+        if len(self._pending_by_id) >= PENDING_REQUESTS_MAX:
             reply(LocalRefusal("unavailable", "too many requests are waiting for `quorate up`; try again"))
             return
         self._last_request_id += 1
         number = self._last_request_id
-        self._waiting[number] = (reply, self.scheduler.call_later(TIMEOUT_MS, lambda: self._on_timeout(number)))
+        self._pending_by_id[number] = (reply, self.scheduler.call_later(TIMEOUT_MS, lambda: self._on_timeout(number)))
         self.emit("control", id=number, **fields)
 
     def _on_timeout(self, number: int) -> None:
-        reply, _ = self._waiting.pop(number)
+        reply, _ = self._pending_by_id.pop(number)
         reply(LocalRefusal("unavailable", "`quorate up` did not answer in time; see its output"))

@@ -34,9 +34,9 @@ def with_derived_addresses(configuration: NodeConfiguration, is_new: bool) -> No
     instead, because it may have joined later, or names may not resolve yet.
     """
     if not configuration.peers:
-        return _interface_for_members(configuration) if is_new and configuration.join else configuration
+        return _with_interface_to_members(configuration) if is_new and configuration.join else configuration
     try:
-        entry = own_entry(configuration)
+        entry = own_peers_entry(configuration)
     except StartupError:
         if is_new:
             raise
@@ -45,7 +45,7 @@ def with_derived_addresses(configuration: NodeConfiguration, is_new: bool) -> No
     return replace(_with_default_listen(configuration, _listen_host(host), port, host), peer_advertise=entry)
 
 
-def _interface_for_members(configuration: NodeConfiguration) -> NodeConfiguration:
+def _with_interface_to_members(configuration: NodeConfiguration) -> NodeConfiguration:
     hosts = [address for peer in configuration.join for address in _resolve_host(parse_address(peer, "join")[0])]
     own = next(filter(None, map(_source_address, hosts)), "")
     return configuration if not own or is_loopback(own) else _with_default_listen(configuration, own, PEER_PORT, own)
@@ -69,7 +69,7 @@ def _with_default_listen(
     return replace(configuration, **settings)
 
 
-def own_entry(configuration: NodeConfiguration) -> str:
+def own_peers_entry(configuration: NodeConfiguration) -> str:
     """The entry of `peers` that is this machine; raises `StartupError`."""
     entries = configuration.peers
     listed = ", ".join(entries)
@@ -107,7 +107,7 @@ def _is_local_address(entry: str, peer_listen: str) -> bool:
 
 
 def is_this_machine(host: str) -> bool:
-    return any(map(_is_own, _resolve_host(host)))
+    return any(map(_is_own_ip_address, _resolve_host(host)))
 
 
 def _resolve_host(host: str) -> list[str]:
@@ -118,7 +118,7 @@ def _resolve_host(host: str) -> list[str]:
     return [str(address[0]) for *_, address in found]
 
 
-def _is_own(address: str) -> bool:
+def _is_own_ip_address(address: str) -> bool:
     return is_loopback(address) or _source_address(address) == address
 
 
@@ -143,4 +143,4 @@ def _listen_host(host: str) -> str:
             return host
         addresses = _resolve_host(host)
         return "::" if addresses and all(":" in address for address in addresses) else "0.0.0.0"
-    return host if _is_own(host) else "::" if ":" in host else "0.0.0.0"
+    return host if _is_own_ip_address(host) else "::" if ":" in host else "0.0.0.0"

@@ -1,7 +1,7 @@
 """Reloads the configuration file of a running node on SIGHUP.
 
-The `RELOADABLE` settings change immediately. Other settings are fixed at the start or stored in the ring; the log
-reports such changes and the next step. An invalid file changes nothing.
+The `RELOADABLE_SETTINGS` settings change immediately. Other settings are fixed at the start or stored in the ring; the
+log reports such changes and the next step. An invalid file changes nothing.
 
 Changing a member's host, zone or weight moves data, so the node leaves that to the operator, who can review each plan.
 The log names the command, also at every start.
@@ -22,7 +22,7 @@ from quorate.base.members import Member
 from quorate.interface.store import FIXED_REGION
 from quorate.server.configuration import NodeConfiguration, check_configuration
 
-RELOADABLE: Final = (
+RELOADABLE_SETTINGS: Final = (
     "clock_skew_max_ms",
     "http_hosts",
     "log_format",
@@ -37,9 +37,9 @@ RELOADABLE: Final = (
     "value_bytes_max",
 )
 """The settings that can be changed while the node runs."""
-FILE_ONLY: Final = ("tls_optional",)
+FILE_ONLY_SETTINGS: Final = ("tls_optional",)
 """The reloadable settings that only the configuration file can change. CONFIG SET refuses them."""
-LABELS: Final = ("host", "region", "weight", "zone")
+RING_LABEL_SETTINGS: Final = ("host", "region", "weight", "zone")
 """The settings that are stored in the ring, so that only an operator's command can change them."""
 
 log = logging.getLogger("quorate.server")
@@ -63,13 +63,13 @@ class ConfigurationReloader:
         """The settings in the file."""
         self.apply: list[Callable[[NodeConfiguration], None]] = []
         """Callbacks that receive the new configuration after each change."""
-        self.read_files: list[Callable[[], None]] = []
+        self.reread_callbacks: list[Callable[[], None]] = []
         """Callbacks for each SIGHUP, which reread files that the configuration names, such as certificates."""
         self.member: Callable[[], Member | None] = lambda: None
         """Returns this node's entry in the ring, or None if it is not a member."""
 
     def reload(self) -> None:
-        for read in self.read_files:
+        for read in self.reread_callbacks:
             read()
         if self._load_configuration is None:
             log.warning("SIGHUP: this node was started without --config, so there is no file to read again")
@@ -81,11 +81,11 @@ class ConfigurationReloader:
             return
         self._file_settings, before = wanted, self._current_settings
         changed = [name for name in before.__struct_fields__ if getattr(before, name) != getattr(wanted, name)]
-        applied = [name for name in changed if name in RELOADABLE]
-        waiting = [name for name in changed if name not in RELOADABLE and name not in LABELS]
+        applied = [name for name in changed if name in RELOADABLE_SETTINGS]
+        waiting = [name for name in changed if name not in RELOADABLE_SETTINGS and name not in RING_LABEL_SETTINGS]
         self._current_settings = replace(before, **{name: getattr(wanted, name) for name in applied})
         if applied:
-            self._apply()
+            self._run_apply_callbacks()
         text = "changed " + ", ".join(f"{name} to {getattr(wanted, name)}" for name in applied) if applied else ""
         restart = f"restart the node to change {', '.join(waiting)}" if waiting else ""
         log.info("read the configuration again: %s", "; ".join(filter(None, [text, restart])) or "nothing has changed")
@@ -93,7 +93,11 @@ class ConfigurationReloader:
 
     def settings(self) -> dict[str, str]:
         """Return the current values of the settings that `set` can change."""
-        return {name: _as_text(getattr(self._current_settings, name)) for name in RELOADABLE if name not in FILE_ONLY}
+        return {
+            name: _as_text(getattr(self._current_settings, name))
+            for name in RELOADABLE_SETTINGS
+            if name not in FILE_ONLY_SETTINGS
+        }
 
     def set(self, changes: Mapping[str, str]) -> None:
         """Change settings of this process, until it ends or reads its file again. Raises `CallerError`."""
@@ -113,11 +117,11 @@ class ConfigurationReloader:
         except (msgspec.ValidationError, StartupError) as error:
             raise CallerError(str(error)) from None
         self._current_settings = wanted
-        self._apply()
+        self._run_apply_callbacks()
         told = ", ".join(f"{name} to {getattr(wanted, name)}" for name in changes)
         log.info("a client changed %s, until this node restarts or reads its configuration again", told)
 
-    def _apply(self) -> None:
+    def _run_apply_callbacks(self) -> None:
         for apply in self.apply:
             apply(self._current_settings)
 

@@ -21,13 +21,13 @@ from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS
 from quorate.storage.element_types import CONTEXT_MARKS_MAX
 from quorate.values.collections import reset_trees
-from quorate.values.collections.puts import sums_in, trees_of
+from quorate.values.collections.puts import count_counter_shards, trees_of
 from quorate.values.crdt.sums import observed_resets_for
 from quorate.values.elements.merge import clock_excluding
 from quorate.values.pages import tree
-from quorate.values.pages.layout import can_be_paged, elements_in, paged_in, with_order
+from quorate.values.pages.layout import can_be_paged, elements_in, paged_in, with_order_tree
 from quorate.values.pages.page_set import PageSet, Rows
-from quorate.values.plain.second_round import Told
+from quorate.values.plain.second_round import ConflictReport
 
 _BYTES_PER_STEP: Final = 1 << 18
 _decode_assigned: Final = msgspec.msgpack.Decoder(list[list[tuple[int, int, int, bytes | None]]]).decode
@@ -46,24 +46,28 @@ class PagedConflict:
     """The versions that conflict with the put, as far as they can be found without reading the record's pages."""
 
 
-def conflict_if_paged(key: bytes, merged: Record, flags: int, found: Told) -> Told | PagedConflict:
+def conflict_if_paged(key: bytes, merged: Record, flags: int, found: ConflictReport) -> ConflictReport | PagedConflict:
     """Return the reply `found`, or a `PagedConflict` if the pages of `merged` must be scanned to complete it."""
     trees, keeps_elements = [] if flags & FLAG_CHANGES_ELEMENTS else trees_of(merged), bool(flags & FLAG_KEEPS_ELEMENTS)
     return (
-        PagedConflict(key, merged, keeps_elements, found[0]) if trees and (keeps_elements or sums_in(trees)) else found
+        PagedConflict(key, merged, keeps_elements, found[0])
+        if trees and (keeps_elements or count_counter_shards(trees))
+        else found
     )
 
 
-def conflict_report_with_trees(conflict: PagedConflict) -> Told | None:
+def conflict_report_with_trees(conflict: PagedConflict) -> ConflictReport | None:
     """If the collection has too many counter shards to list, return a reply with the roots of its trees instead.
-    Otherwise return None, and the caller must compute the reply with `telling`."""
-    trees = [with_order(top, tree.EMPTY) for top in trees_of(conflict.merged) if sums_in([top])]
-    if conflict.keeps_elements or sums_in(trees) <= reset_trees.inline_resets_max(paged_in(trees[0]).fanout):
+    Otherwise return None, and the caller must compute the reply with `report_conflict_in_steps`."""
+    trees = [with_order_tree(top, tree.EMPTY) for top in trees_of(conflict.merged) if count_counter_shards([top])]
+    if conflict.keeps_elements or count_counter_shards(trees) <= reset_trees.inline_resets_max(
+        paged_in(trees[0]).fanout
+    ):
         return None
     return conflict.others, encode_record(Record(conflict.merged.clock, [], tuple(trees)))
 
 
-def reset_of(sent: Record, told: Context, copies: list[Record]) -> Record:
+def make_follow_up_record(sent: Record, told: Context, copies: list[Record]) -> Record:
     """Build the follow-up write for the put `sent`: a record whose clock removes the members that replicas reported in
     `told`. It stores the page trees of their `copies`, to record which increments it resets (`reset_trees`)."""
     own = sent.siblings[0]
@@ -81,13 +85,13 @@ def _may_have_sums(rows: Rows) -> bool:
     return False
 
 
-def telling(pages: PageSet, conflict: PagedConflict) -> Divided[Told]:
+def report_conflict_in_steps(pages: PageSet, conflict: PagedConflict) -> Divided[ConflictReport]:
     """Compute the conflict reply by scanning the collection's pages, and yield between steps. Raises `PagesMissing`."""
     merged, others, trees = conflict.merged, conflict.others, trees_of(conflict.merged)
     clock, resets = merged.clock, list(others.marks)
     if conflict.keeps_elements:
         clock = clock_excluding([element for element in merged.elements if not can_be_paged(element.name)], clock)
-    wanted = min(len(resets) + sums_in(trees), CONTEXT_MARKS_MAX)
+    wanted = min(len(resets) + count_counter_shards(trees), CONTEXT_MARKS_MAX)
     leaves = size_bytes = 0
     for top in trees:
         for rows in tree.leaves(pages, paged_in(top).root, tree.EMPTY, lambda _: True):

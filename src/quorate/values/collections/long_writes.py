@@ -17,7 +17,7 @@ from quorate.base.errors import CallerError, WrongType
 from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import Record
 from quorate.dynamo.versions.version_vectors import descends, join
-from quorate.values.collections.merge import caught_up
+from quorate.values.collections.merge import merge_from_common_base
 from quorate.values.collections.partial_records import RecordWrite
 from quorate.values.crdt.sums import reset_elements
 from quorate.values.crdt.taken_versions import returns_or_moves_data, versions_removed
@@ -42,10 +42,10 @@ from quorate.values.pages.long_edits import LongEdit, scattered_per_step
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import PageSet
 from quorate.values.versions.algebra import resolve_last_write_wins
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
-_ACTIONS: Final = (ASSIGN, ASSIGN_EXPIRING, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
-_REMOVALS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
+_DIVISIBLE_ACTIONS: Final = (ASSIGN, ASSIGN_EXPIRING, ADD, RESCORE, REMOVE, REMOVE_SEEN, WITHDRAW)
+_REMOVAL_ACTIONS: Final = (REMOVE, REMOVE_SEEN, WITHDRAW)
 _SORTED_PER_STEP: Final = 4_096
 _RESETS_PER_CHUNK: Final = 2_048
 """Each step must copy all of the key's counter resets (`values.crdt.sums`). To amortise that cost, a step handles one
@@ -55,8 +55,8 @@ Steps = Iterator[list[bytes]]
 """A computation in steps. Each step yields the ids of the root pages that the next step still needs."""
 
 
-def precomputing(
-    pages: PageSet, record: Record | None, incremental: IncrementalWrite, rules: Rules, fanout: int
+def precompute_in_steps(
+    pages: PageSet, record: Record | None, incremental: IncrementalWrite, rules: WriteRules, fanout: int
 ) -> Steps:
     """Compute the write `incremental` in steps, or do nothing if it cannot be divided. May raise `PagesMissing`."""
     if not fanout:
@@ -75,7 +75,9 @@ def precomputing(
             pages.upcoming = {root: [change.name for change in changes] for root in roots}
             yield roots
         try:
-            replies, written = order.postponing(partial(_written, pages, record, changes, incremental, rules, fanout))
+            replies, written = order.postponing(
+                partial(_write_chunk, pages, record, changes, incremental, rules, fanout)
+            )
         except CallerError as error:
             # Earlier steps may have uncovered a hidden value of another type, and so caused a false `WrongType`. In
             # that case, discard the result, so that the write runs again without steps.
@@ -88,12 +90,14 @@ def precomputing(
             record = Record(base_clock, written.siblings, written.elements)
         yield [] if record is None else layout.roots_of(record.elements)
     if result is not None:
-        incremental.result = yield from _with_order(order, Record(clock, result.siblings, result.elements))
+        incremental.result = yield from _apply_score_edits(order, Record(clock, result.siblings, result.elements))
     if chunks is not None:
         incremental.outcomes = outcomes
 
 
-def adapts(pages: PageSet, incremental: IncrementalWrite, record: Record | None, rules: Rules, fanout: int) -> bool:
+def try_rebase(
+    pages: PageSet, incremental: IncrementalWrite, record: Record | None, rules: WriteRules, fanout: int
+) -> bool:
     """Rebase a finished incremental write onto `record`, which has merged concurrent writes since.
 
     Returns False if those writes have changed too much, have used the same dot, or have replaced the collection.
@@ -107,7 +111,7 @@ def adapts(pages: PageSet, incremental: IncrementalWrite, record: Record | None,
         return False
     if incremental.result is not None:
         try:
-            merged = caught_up(pages, record, incremental.result, base, fanout)
+            merged = merge_from_common_base(pages, record, incremental.result, base, fanout)
         except PagesMissing:
             return False
         if merged is None:
@@ -122,12 +126,12 @@ def _next_change_indexes(chunks: Iterator[list[int]], record: Record | None) -> 
     return [place for chunk in islice(chunks, 1 + resets // _RESETS_PER_CHUNK) for place in chunk]
 
 
-def _written(
+def _write_chunk(
     pages: PageSet,
     record: Record | None,
     changes: tuple[Change, ...],
     incremental: IncrementalWrite,
-    rules: Rules,
+    rules: WriteRules,
     fanout: int,
 ) -> tuple[list[Outcome], Record | None]:
     """Run one step. Returns its outcomes, and the new record if anything has changed."""
@@ -139,15 +143,15 @@ def _written(
     return outcomes, result
 
 
-def _with_order(order: LongEdit, record: Record) -> Generator[list[bytes], None, Record]:
+def _apply_score_edits(order: LongEdit, record: Record) -> Generator[list[bytes], None, Record]:
     """Apply the postponed edits in `order` to a sorted set's score tree, in steps, and return the updated record."""
     others = [element for element in record.elements if element.name != SORTED_SET]
     if not layout.is_paged(record) or len(others) == len(record.elements):
         return record
     order.top = next(element for element in record.elements if element.name == SORTED_SET)
     for _ in order.settle():
-        yield layout.roots_of(layout.joined(others, [order.top]))
-    return Record(record.clock, record.siblings, layout.joined(others, [order.top]))
+        yield layout.roots_of(layout.join_elements(others, [order.top]))
+    return Record(record.clock, record.siblings, layout.join_elements(others, [order.top]))
 
 
 def _divide_changes(
@@ -167,14 +171,16 @@ def _divide_changes(
         for change in part:
             if change.action != actions.setdefault(change.name, change.action) or change.name[:1] != kind:
                 return None
-        runs.append(sorted([(one.action in _REMOVALS, one.name, place) for place, one in enumerate(part, first)]))
+        runs.append(
+            sorted([(one.action in _REMOVAL_ACTIONS, one.name, place) for place, one in enumerate(part, first)])
+        )
         yield roots
-    if not layout.can_be_paged(kind) or not set(actions.values()).issubset(_ACTIONS):
+    if not layout.can_be_paged(kind) or not set(actions.values()).issubset(_DIVISIBLE_ACTIONS):
         return None
-    return _chunks(heapq.merge(*runs), size, list(range(begin)), list(range(end, len(changes))))
+    return _split_into_chunks(heapq.merge(*runs), size, list(range(begin)), list(range(end, len(changes))))
 
 
-def _chunks(
+def _split_into_chunks(
     ordered: Iterator[tuple[bool, bytes, int]], size: int, first: list[int], last: list[int]
 ) -> Iterator[list[int]]:
     chunk = first + [place for _, _, place in islice(ordered, size)]

@@ -22,13 +22,15 @@ from quorate.values.expiry.fields import without_expired_fields
 from quorate.values.pages import layout, tree
 from quorate.values.pages.layout import elements_in, paged_in
 from quorate.values.pages.page_set import PageSet, Row
-from quorate.values.pages.selections import Selection, selected
+from quorate.values.pages.selections import Selection, filter_tree
 
 _name: Final = attrgetter("name")
 _CHUNK_MEMBERS_MIN: Final = 32
 _CHUNK_MEMBERS_MAX: Final = 4_096
 _CHUNK_BYTES: Final = 1 << 20
-TOO_MUCH: Final = f"a command reads at most {COLLECTION_READ_BYTES_MAX} bytes of collections; scan, or read a range"
+READ_TOO_LARGE_ERROR: Final = (
+    f"a command reads at most {COLLECTION_READ_BYTES_MAX} bytes of collections; scan, or read a range"
+)
 ONE_VALUE_BYTES_MAX: Final = ELEMENTS_BYTES_MAX + layout.SCORE_BYTES * ELEMENTS_MAX
 """Maximum size of an unpaged collection, including the scores that `ELEMENTS_BYTES_MAX` leaves out."""
 TOO_LARGE_FOR_ONE_VALUE: Final = (
@@ -43,7 +45,7 @@ class Members:
     def __init__(self, elements: Elements = ()) -> None:
         self.elements = elements
         """All elements, in order. Empty in `PagedMembers`."""
-        self._starts: Sequence[int] | None = None
+        self._cached_member_starts: Sequence[int] | None = None
 
     def __len__(self) -> int:
         return len(self._member_starts()) - 1
@@ -87,18 +89,18 @@ class Members:
 
     def _member_starts(self) -> Sequence[int]:
         """Return the index in `elements` at which each member begins. A final entry holds `len(elements)`."""
-        if self._starts is None:
+        if self._cached_member_starts is None:
             elements = self.elements
             if (
                 not elements
                 or elements[0].name[:1] in (LIST, STREAM)
                 or len(set(map(_name, elements))) == len(elements)
             ):
-                self._starts = range(len(elements) + 1)
+                self._cached_member_starts = range(len(elements) + 1)
             else:
                 starts = [at for at in range(1, len(elements)) if elements[at].name != elements[at - 1].name]
-                self._starts = [0, *starts, len(elements)]
-        return self._starts
+                self._cached_member_starts = [0, *starts, len(elements)]
+        return self._cached_member_starts
 
 
 class PagedMembers(Members):
@@ -107,31 +109,39 @@ class PagedMembers(Members):
     def __init__(self, pages: PageSet, collection: Collection) -> None:
         super().__init__()
         self.pages = pages
-        self._top = collection.elements[0]
-        self.kind = self._top.name
+        self._tree_element = collection.elements[0]
+        self.kind = self._tree_element.name
         self._hidden_before = collection.hidden_before
-        self._expired_ms = collection.fields_expired_ms
-        self._resets = {(observed.name, observed.actor, observed.run): observed for observed in collection.marks}
-        self._shown: Paged | None = None
+        self._fields_expired_ms = collection.fields_expired_ms
+        self._resets_by_shard = {
+            (observed.name, observed.actor, observed.run): observed for observed in collection.marks
+        }
+        self._visible_trees: Paged | None = None
 
     @property
     def shown(self) -> Paged:
         """The page trees as readers see them: without expired members, and without increments that were reset. Usually
         these are the stored trees."""
-        if self._shown is None:
-            pages, stored = self.pages, paged_in(self._top)
-            top: Element | None = self._top
+        if self._visible_trees is None:
+            pages, stored = self.pages, paged_in(self._tree_element)
+            top: Element | None = self._tree_element
             if self._hidden_before:
-                top = selected(pages, self._top, Selection(self._hidden_before))
-            if top is not None and self._resets:
-                before = layout.named(pages, top, sorted({run[0] for run in self._resets}))
-                after = {name: without_reset_increments(elements, self._resets) for name, elements in before.items()}
+                top = filter_tree(pages, self._tree_element, Selection(self._hidden_before))
+            if top is not None and self._resets_by_shard:
+                before = layout.look_up_elements(pages, top, sorted({run[0] for run in self._resets_by_shard}))
+                after = {
+                    name: without_reset_increments(elements, self._resets_by_shard) for name, elements in before.items()
+                }
                 top = layout.changed(pages, top, before, after, stored.fanout)
-            if top is not None and self._expired_ms:
-                expired = layout.expired_fields(pages, paged_in(top), self._expired_ms, stored.count)
-                top = layout.changed(pages, top, layout.named(pages, top, sorted(expired)), {}, stored.fanout)
-            self._shown = Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), stored.fanout) if top is None else paged_in(top)
-        return self._shown
+            if top is not None and self._fields_expired_ms:
+                expired = layout.expired_fields(pages, paged_in(top), self._fields_expired_ms, stored.count)
+                top = layout.changed(
+                    pages, top, layout.look_up_elements(pages, top, sorted(expired)), {}, stored.fanout
+                )
+            self._visible_trees = (
+                Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), stored.fanout) if top is None else paged_in(top)
+            )
+        return self._visible_trees
 
     def __len__(self) -> int:
         return self.shown.count
@@ -140,24 +150,24 @@ class PagedMembers(Members):
         return True
 
     def named(self, name: bytes) -> Elements:
-        return self._live(tree.find(self.pages, paged_in(self._top).root, name))
+        return self._live_elements_in(tree.find(self.pages, paged_in(self._tree_element).root, name))
 
     def all_named(self, names: Sequence[bytes]) -> list[Elements]:
         if len(names) == 1:
             return [self.named(names[0])]
-        rows = tree.find_all(self.pages, paged_in(self._top).root, names)
-        found = {row[0]: self._live(row) for row in bounded(iter(rows.values()))}
+        rows = tree.find_all(self.pages, paged_in(self._tree_element).root, names)
+        found = {row[0]: self._live_elements_in(row) for row in bounded(iter(rows.values()))}
         return [found.get(name, ()) for name in names]
 
-    def _live(self, row: Row | None) -> Elements:
+    def _live_elements_in(self, row: Row | None) -> Elements:
         if row is None:
             return ()
         elements = elements_in(row)
-        if not (self._expired_ms or self._hidden_before or self._resets):
+        if not (self._fields_expired_ms or self._hidden_before or self._resets_by_shard):
             return elements
-        if self._expired_ms:
-            elements = without_expired_fields(elements, self._expired_ms)
-        return without_reset_increments(without_expired(elements, self._hidden_before), self._resets)
+        if self._fields_expired_ms:
+            elements = without_expired_fields(elements, self._fields_expired_ms)
+        return without_reset_increments(without_expired(elements, self._hidden_before), self._resets_by_shard)
 
     def index(self, name: bytes) -> int:
         return tree.index(self.pages, self.shown.root, name)
@@ -165,12 +175,12 @@ class PagedMembers(Members):
     def slice(self, begin: int, end: int) -> Elements:
         shown = self.shown
         if min(end, shown.count) - begin == 1 and begin in (0, shown.count - 1):
-            return elements_in(tree.at_end(self.pages, shown.root, begin > 0))
+            return elements_in(tree.row_at_end(self.pages, shown.root, begin > 0))
         rows = bounded(tree.between(self.pages, shown.root, begin, end))
         return tuple([element for row in rows for element in elements_in(row)])
 
     def chunk_members(self) -> int:
-        stored = paged_in(self._top)
+        stored = paged_in(self._tree_element)
         return max(1, min(_CHUNK_MEMBERS_MAX, _CHUNK_BYTES * stored.count // stored.size_bytes))
 
 
@@ -180,5 +190,5 @@ def bounded(rows: Iterator[Row]) -> Iterator[Row]:
     for row in rows:
         size_bytes += len(row[0]) + len(row[1])
         if size_bytes > COLLECTION_READ_BYTES_MAX:
-            raise CallerError(TOO_MUCH)
+            raise CallerError(READ_TOO_LARGE_ERROR)
         yield row

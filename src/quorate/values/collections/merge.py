@@ -40,7 +40,7 @@ class _Side(NamedTuple):
 
     @property
     def roots(self) -> list[bytes]:
-        return [*_roots([self.trees]), *layout.roots_of(self.new_resets)]
+        return [*_roots_of_trees([self.trees]), *layout.roots_of(self.new_resets)]
 
     def root(self, kind: bytes) -> bytes:
         return paged_in(self.trees[kind]).root if kind in self.trees else tree.EMPTY
@@ -60,7 +60,7 @@ class Merge(NamedTuple):
     @property
     def roots(self) -> list[bytes]:
         """The roots of all trees that a later merge needs."""
-        return [*_roots([self.trees]), *self.sides[0].roots, *self.sides[1].roots]
+        return [*_roots_of_trees([self.trees]), *self.sides[0].roots, *self.sides[1].roots]
 
 
 def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = None) -> Record:
@@ -71,16 +71,16 @@ def synced(pages: PageSet, left: Record, right: Record, earlier: Merge | None = 
     """
     if not is_paged(left) and not is_paged(right):
         return sync(left, right)
-    return finished(merging(pages, left, right, earlier)).record
+    return finished(merge_in_steps(pages, left, right, earlier)).record
 
 
-def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fanout: int) -> Record | None:
+def merge_from_common_base(pages: PageSet, record: Record, result: Record, base: Record, fanout: int) -> Record | None:
     """Merge `record` and `result`, which both descend from `base`. Reads only the pages that `record` has changed.
     Returns None if that takes too many steps."""
     if not is_paged(record) and not is_paged(result):
         return sync(record, result)
     old, new = _head_and_sides(pages, base, result, fanout)[2]
-    steps = merging(pages, record, result, Merge(result, (old, new), new.trees))
+    steps = merge_in_steps(pages, record, result, Merge(result, (old, new), new.trees))
     try:
         for _ in range(SHORT_MERGE_STEPS + 1):
             next(steps)
@@ -90,7 +90,9 @@ def caught_up(pages: PageSet, record: Record, result: Record, base: Record, fano
     return None
 
 
-def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) -> Generator[list[bytes], None, Merge]:
+def merge_in_steps(
+    pages: PageSet, left: Record, right: Record, earlier: Merge | None
+) -> Generator[list[bytes], None, Merge]:
     """Merge two records, at least one of them paged, in steps. Each step yields the tree roots that are still in
     use."""
     fanout = min([layout.fanout_of(side) for side in (left, right) if is_paged(side)])
@@ -105,7 +107,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
         top, changes = _plan_merge(pages, kind, base, other, fanout, earlier, sides)
         edit = LongEdit(pages, top, fanout)
         for _ in chain(chain.from_iterable(edit.change(*change) for change in changes), edit.settle()):
-            yield [*edit.roots, *_roots([trees]), *needed, *([] if earlier is None else earlier.roots)]
+            yield [*edit.roots, *_roots_of_trees([trees]), *needed, *([] if earlier is None else earlier.roots)]
         if edit.top is not None:
             trees[kind] = edit.top
     same = [
@@ -115,7 +117,7 @@ def merging(pages: PageSet, left: Record, right: Record, earlier: Merge | None) 
     ]
     if same:
         return Merge(max(same, key=is_paged), sides, trees)
-    return Merge(Record(head.clock, head.siblings, layout.joined(head.elements, trees.values())), sides, trees)
+    return Merge(Record(head.clock, head.siblings, layout.join_elements(head.elements, trees.values())), sides, trees)
 
 
 def _head_and_sides(
@@ -132,7 +134,7 @@ def _head_and_sides(
     )
     resets = reset_trees.synced_trees(left, right, head.elements)
     if resets:
-        head = Record(head.clock, head.siblings, layout.joined(head.elements, resets))
+        head = Record(head.clock, head.siblings, layout.join_elements(head.elements, resets))
     new = [
         tuple([element for element in resets if element not in reset_trees.trees_in(own)])
         for own in (left_elements, right_elements)
@@ -140,7 +142,7 @@ def _head_and_sides(
     return head, (left_elements, right_elements), (_Side(left.clock, mine, new[0]), _Side(right.clock, theirs, new[1]))
 
 
-def _roots(several: Iterable[Trees]) -> list[bytes]:
+def _roots_of_trees(several: Iterable[Trees]) -> list[bytes]:
     return [root for trees in several for top in trees.values() for root in layout.roots_of((top,))]
 
 
@@ -158,12 +160,12 @@ def _reusable_merge(earlier: Merge | None, sides: tuple[_Side, _Side], fanout: i
             min(now.clock.get(actor, 0), counter) == min(before.clock.get(actor, 0), counter)
             for now, before, opposite in ((sides[0], one, other), (sides[1], other, one))
             for actor, counter in opposite.clock.items()
-        ) and None not in _pairs_of_resets((one, other), sides):
+        ) and None not in _pair_reset_tree_roots((one, other), sides):
             return earlier._replace(sides=(one, other))
     return None
 
 
-def _pairs_of_resets(
+def _pair_reset_tree_roots(
     before: tuple[_Side, _Side], now: tuple[_Side, _Side]
 ) -> list[list[tuple[bytes, bytes, bytes]] | None]:
     return [reset_trees.paired_roots(old.new_resets, new.new_resets) for old, new in zip(before, now, strict=True)]
@@ -186,21 +188,21 @@ def _plan_merge(
     if earlier is not None:
         roots = [(old.root(kind), now.root(kind)) for old, now in zip(earlier.sides, sides, strict=True)]
         roots += [
-            one[1:] for resets in _pairs_of_resets(earlier.sides, sides) for one in resets or () if one[0] == kind
+            one[1:] for resets in _pair_reset_tree_roots(earlier.sides, sides) for one in resets or () if one[0] == kind
         ]
-        return earlier.trees.get(kind), _merged_again(pages, kind, earlier.trees, roots, sides, fanout)
+        return earlier.trees.get(kind), _update_earlier_merge(pages, kind, earlier.trees, roots, sides, fanout)
     for one, rest in ((base, other), (other, base)):
         # `rest` has deleted an earlier version of `one`'s tree. Only members that `one` has changed since can survive.
-        removed = reset_trees.first_removed(one.new_resets, kind)
+        removed = reset_trees.oldest_removed_root(one.new_resets, kind)
         if removed and one.members(kind) > 2 * rest.members(kind):
             roots = [(removed, one.root(kind)), (tree.EMPTY, rest.root(kind))]
-            return None, _merged_again(pages, kind, {}, roots, sides, fanout)
+            return None, _update_earlier_merge(pages, kind, {}, roots, sides, fanout)
     if kind not in base.trees:
         base, other = other, base
     top: Element | None = base.trees[kind]
     if paged_in(base.trees[kind]).fanout != fanout:
-        top = layout.built(pages, layout.elements_since(pages, base.trees[kind]), fanout)
-    return top, _differences(pages, kind, base, other, fanout)
+        top = layout.build_tree(pages, layout.elements_since(pages, base.trees[kind]), fanout)
+    return top, _merge_differences(pages, kind, base, other, fanout)
 
 
 def _has_seen_all_members(side: _Side, owner: _Side, kind: bytes) -> bool:
@@ -216,7 +218,7 @@ def _has_seen_no_member(side: _Side, owner: _Side, kind: bytes) -> bool:
     return all(side.clock.get(actor, 0) < (owner.clock[actor] if is_builder(actor) else 1) for actor, _, _ in writers)
 
 
-def _differences(pages: PageSet, kind: bytes, base: _Side, other: _Side, fanout: int) -> _Changes:
+def _merge_differences(pages: PageSet, kind: bytes, base: _Side, other: _Side, fanout: int) -> _Changes:
     pairs = tree.differences(pages, base.root(kind), other.root(kind))
     while step := list(islice(pairs, scattered_per_step(fanout))):
         before: Named = {}
@@ -224,11 +226,11 @@ def _differences(pages: PageSet, kind: bytes, base: _Side, other: _Side, fanout:
         for mine, theirs in step:
             held, offered = elements_in(mine) if mine else (), elements_in(theirs) if theirs else ()
             name = (held or offered)[0].name
-            before[name], after[name] = held, _standing(held, base.clock, offered, other.clock)
+            before[name], after[name] = held, _surviving_versions(held, base.clock, offered, other.clock)
         yield before, _with_resets(pages, after, base, other)
 
 
-def _merged_again(
+def _update_earlier_merge(
     pages: PageSet,
     kind: bytes,
     result: Trees,
@@ -246,11 +248,12 @@ def _merged_again(
             names = [name for name in names if name not in done]
             done.update(names)
             before, mine, theirs = [
-                layout.named(pages, trees[kind], names) if kind in trees else {}
+                layout.look_up_elements(pages, trees[kind], names) if kind in trees else {}
                 for trees in (result, left.trees, right.trees)
             ]
             after = {
-                name: _standing(mine.get(name, ()), left.clock, theirs.get(name, ()), right.clock) for name in names
+                name: _surviving_versions(mine.get(name, ()), left.clock, theirs.get(name, ()), right.clock)
+                for name in names
             }
             yield {name: before.get(name, ()) for name in names}, _with_resets(pages, after, left, right)
 
@@ -262,7 +265,9 @@ def _with_resets(pages: PageSet, merged: Named, one: _Side, other: _Side) -> Nam
     return merged
 
 
-def _standing(held: Elements, clock: VersionVector, offered: Elements, other_clock: VersionVector) -> Elements:
+def _surviving_versions(
+    held: Elements, clock: VersionVector, offered: Elements, other_clock: VersionVector
+) -> Elements:
     """Return the versions of one member that survive a merge of `held` and `offered`, given each side's clock."""
     if held and offered:
         return sync_elements(Record(clock, [], held), Record(other_clock, [], offered))

@@ -30,9 +30,9 @@ from quorate.values.elements.elements import (
     SET,
     SORTED_SET,
     STREAM,
+    decode_score,
+    encode_score,
     index_of_name,
-    score_in,
-    score_of,
     value_of,
 )
 from quorate.values.expiry.fields import without_expired_fields
@@ -41,7 +41,7 @@ from quorate.values.pages.page_set import PageSet
 
 _EDITS_MAX: Final = 64
 """The most buffered edits in an open value. Each read by position iterates over them, so they must stay few."""
-_KINDS: Final = (HASH, LIST, SET, SORTED_SET, STREAM)
+_BUFFERABLE_KINDS: Final = (HASH, LIST, SET, SORTED_SET, STREAM)
 _NO_RECORD: Final = Record({}, [])
 _NO_LIFETIME: Final = Expiry(0, 0)
 
@@ -54,10 +54,10 @@ def are_simple(changes: tuple[Change, ...]) -> bool:
     for change in changes:
         if change.action not in (ASSIGN, REMOVE) or change.conditions or not change.name.startswith(kind):
             return False
-    return kind in _KINDS
+    return kind in _BUFFERABLE_KINDS
 
 
-class _Base:
+class _StoredBase:
     """The stored record to which an open value's buffered edits apply. All versions of the open value share it."""
 
     def __init__(self, pages: PageSet, record: Record, heads: int, lifetime: Expiry, bucket_expiry_ms: int) -> None:
@@ -73,16 +73,16 @@ class _Base:
         top = self.values[0].value if self.values else None
         self.paged: Paged | None = top if type(top) is Paged else None
         self.members = Members(self.values) if self.paged is None else PagedMembers(pages, Collection(self.values))
-        self._indexes: dict[bytes, int] = {}
+        self._index_by_name: dict[bytes, int] = {}
 
     def index(self, name: bytes) -> int:
-        found = self._indexes.get(name)
+        found = self._index_by_name.get(name)
         if found is None:
-            found = self._indexes[name] = self.members.index(name)
+            found = self._index_by_name[name] = self.members.index(name)
         return found
 
 
-class _Edit:
+class _BufferedEdit:
     def __init__(self, stored: Elements, change: Change | None) -> None:
         self.stored = stored
         """The member's elements in the record."""
@@ -102,12 +102,14 @@ class OpenValue(Members):
     """A collection with buffered edits. It is immutable, so a savepoint only has to keep the previous object. Methods
     may raise `PagesMissing`."""
 
-    def __init__(self, base: _Base, kind: bytes, edits: dict[bytes, _Edit], growth: int, added_bytes: int) -> None:
+    def __init__(
+        self, base: _StoredBase, kind: bytes, edits: dict[bytes, _BufferedEdit], growth: int, added_bytes: int
+    ) -> None:
         super().__init__()
         self.kind = kind
         self._base = base
         self._edits = edits
-        self._growth = growth
+        self._member_count_change = growth
         self._added_bytes = added_bytes
 
     @staticmethod
@@ -124,7 +126,7 @@ class OpenValue(Members):
             if found is None or 0 < found.expiry_ms <= now_ms or not _holds_only(elements, heads, kind, now_ms):
                 return None
             lifetime = found
-        return OpenValue(_Base(pages, record, heads, lifetime, now_ms + ttl_ms if ttl_ms else 0), kind, {}, 0, 0)
+        return OpenValue(_StoredBase(pages, record, heads, lifetime, now_ms + ttl_ms if ttl_ms else 0), kind, {}, 0, 0)
 
     @property
     def is_changed(self) -> bool:
@@ -142,36 +144,38 @@ class OpenValue(Members):
         they are for another type, are too many, or could exceed a size limit."""
         if not changes[0].name.startswith(self.kind) or len(self._edits) + len(changes) > _EDITS_MAX:
             return None
-        after = OpenValue(self._base, self.kind, self._edits.copy(), self._growth, self._added_bytes)
+        after = OpenValue(self._base, self.kind, self._edits.copy(), self._member_count_change, self._added_bytes)
         outcomes: list[Outcome] = []
         has_changed = False
         for change in changes:
-            has_changed = after._apply(change, outcomes) or has_changed
+            has_changed = after._buffer_change(change, outcomes) or has_changed
         paged = self._base.paged
         size_bytes = 0 if paged is None else paged.size_bytes + after._added_bytes
         if size_bytes and (size_bytes > BYTES_PAGED_MAX or len(after) > MEMBERS_PAGED_MAX):
             return None
         return after if has_changed else self, tuple(outcomes)
 
-    def _apply(self, change: Change, outcomes: list[Outcome]) -> bool:
+    def _buffer_change(self, change: Change, outcomes: list[Outcome]) -> bool:
         """Buffer one change, and append its outcome to `outcomes`. Returns False if nothing has to be written."""
         name, value, edit = change.name, change.value, self._edits.get(change.name)
         old = self._base.members.named(name) if edit is None else edit.shown()
         if change.action == REMOVE:
             score = value_of(old) if old and value == b"" else None
-            outcomes.append(score_of(score) if isinstance(score, float) else 1 if old else 0)
+            outcomes.append(encode_score(score) if isinstance(score, float) else 1 if old else 0)
             if not old:
                 return False
-            self._growth -= 1
+            self._member_count_change -= 1
         else:
-            is_same = len(old) > 0 and value_of(old) == (score_in(value) if self.kind == SORTED_SET else value)
+            is_same = len(old) > 0 and value_of(old) == (decode_score(value) if self.kind == SORTED_SET else value)
             outcomes.append(UNCHANGED if is_same else CHANGED if old else ADDED)
             # As in Redis, adding an existing member again is not a write, so it does not abort a WATCH.
             if is_same and self.kind in (SET, SORTED_SET) and self._base.expiry_ms == self._base.lifetime.expiry_ms:
                 return False
-            self._growth += 0 if old else 1
+            self._member_count_change += 0 if old else 1
             self._added_bytes += len(name) + layout.ELEMENT_BYTES + (len(value) if isinstance(value, bytes) else 0)
-        self._edits[name] = _Edit(old if edit is None else edit.stored, None if change.action == REMOVE else change)
+        self._edits[name] = _BufferedEdit(
+            old if edit is None else edit.stored, None if change.action == REMOVE else change
+        )
         return True
 
     def record(self, actor: Actor, time: int, fanout: int) -> Record:
@@ -191,7 +195,7 @@ class OpenValue(Members):
             if change is not None:
                 assigned.append(change)
         if base.paged is not None:
-            elements += self._in_pages(after, base.paged.fanout)
+            elements += self._apply_edits_to_pages(after, base.paged.fanout)
             return Record(clock, base.record.siblings, tuple(elements))
         at = 0
         for name in sorted(after):
@@ -202,7 +206,7 @@ class OpenValue(Members):
         elements += base.values[at:]
         return paged_if_large(base.pages, Record(clock, base.record.siblings, tuple(elements)), fanout, assigned)
 
-    def _in_pages(self, after: layout.Named, fanout: int) -> Elements:
+    def _apply_edits_to_pages(self, after: layout.Named, fanout: int) -> Elements:
         """Apply the edits to the tree of pages. Returns the element that refers to the new tree, or all members'
         elements if the collection has become small enough to store inline."""
         pages, before = self._base.pages, {name: edit.stored for name, edit in self._edits.items() if edit.stored}
@@ -214,10 +218,14 @@ class OpenValue(Members):
         return layout.elements_since(pages, top) if is_small else (top,)
 
     def __len__(self) -> int:
-        return len(self._base.members) + self._growth
+        return len(self._base.members) + self._member_count_change
 
     def __bool__(self) -> bool:
-        return self._growth > 0 or (self._growth == 0 and len(self._base.values) > 0) or len(self) > 0
+        return (
+            self._member_count_change > 0
+            or (self._member_count_change == 0 and len(self._base.values) > 0)
+            or len(self) > 0
+        )
 
     def named(self, name: bytes) -> Elements:
         edit = self._edits.get(name)
@@ -271,7 +279,7 @@ def _lifetime_in(elements: Elements, heads: int) -> Expiry | None:
 
 def _holds_only(elements: Elements, heads: int, kind: bytes, now_ms: int) -> bool:
     """True if all elements after the first `heads` are live members of a collection of type `kind`."""
-    if kind not in _KINDS or len(elements) == heads:
+    if kind not in _BUFFERABLE_KINDS or len(elements) == heads:
         return False
     if not (elements[heads].name.startswith(kind) and elements[-1].name.startswith(kind)):
         return False

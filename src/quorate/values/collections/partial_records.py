@@ -20,9 +20,9 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
 from quorate.storage.element_types import Element, Elements, Expiry, ObservedReset, Paged
 from quorate.values.collections import reset_trees
-from quorate.values.crdt.events import PILED_UP_MAX, ElementEvent
+from quorate.values.crdt.events import EXPIRED_ELEMENTS_MAX, ElementEvent
 from quorate.values.crdt.sums import (
-    is_gone,
+    is_shard_gone,
     may_drop_resets,
     observed_resets_in,
     require_room_for_resets,
@@ -36,11 +36,11 @@ from quorate.values.pages import adoption, layout, tree
 from quorate.values.pages.layout import Named, can_be_paged, hidden_before, is_paged, paged_in
 from quorate.values.pages.long_edits import scattered_per_step
 from quorate.values.pages.page_set import PageSet
-from quorate.values.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
-from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, Rules
+from quorate.values.pages.selections import Selection, count_foreign_shards, filter_tree, foreign_shards_filter
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, WriteRules
 
 _name: Final = attrgetter("name")
-_SMALL: Final = 256
+_SMALL_ELEMENT_BYTES: Final = 256
 """The size of a small element, in bytes. Multiplied by the maximum number of inline elements, it gives the size above
 which a collection moves into pages."""
 
@@ -55,16 +55,16 @@ def paged_if_large(pages: PageSet, record: Record, fanout: int, changes: Iterabl
         # Adding up all sizes would slow down every write of a small collection.
         if changes is not None and not any(map(_is_large, changes)):
             return record
-        if layout.size_of(record.elements) <= elements_max * _SMALL:
+        if layout.size_of(record.elements) <= elements_max * _SMALL_ELEMENT_BYTES:
             return record
     known = len(pages.made)
     others, trees = layout.split(pages, record.elements, fanout)
     refuse_oversized_pages(pages, known)
-    return Record(record.clock, record.siblings, layout.joined(others, trees.values())) if trees else record
+    return Record(record.clock, record.siblings, layout.join_elements(others, trees.values())) if trees else record
 
 
 def _is_large(change: Change) -> bool:
-    return len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0) > _SMALL
+    return len(change.name) + (len(change.value) if isinstance(change.value, bytes) else 0) > _SMALL_ELEMENT_BYTES
 
 
 def refuse_oversized_pages(pages: PageSet, known: int) -> None:
@@ -92,7 +92,7 @@ class PartialRecord:
         changes: Iterable[Change],
         actor: Actor,
         now_ms: int,
-        rules: Rules,
+        rules: WriteRules,
     ) -> None:
         """Load the members that `actor` needs in order to apply `changes` to `records[0]`. At least one of `records`
         must be paged. Raises `PagesMissing`."""
@@ -103,11 +103,11 @@ class PartialRecord:
         self._elements = records[0].elements
         self._reset_trees: Elements = ()
         self._staying_reset_trees: Elements = ()
-        self._floor: list[ObservedReset] = []
+        self._dropped_reset_markers: list[ObservedReset] = []
         self._fanout = 0
-        self._trees: dict[bytes, Element] = {}
-        self._named: dict[bytes, Named] = {}
-        self._stand_ins: dict[bytes, Elements] = {}
+        self._trees_by_kind: dict[bytes, Element] = {}
+        self._loaded_members_by_kind: dict[bytes, Named] = {}
+        self._stand_ins_by_kind: dict[bytes, Elements] = {}
         self._is_plain = False
         self.records: list[Record] = []
         """One partial record for each of the records passed to the constructor."""
@@ -124,16 +124,16 @@ class PartialRecord:
         if len(records) == 1 and _is_plain(records[0], wanted, now_ms):
             self._build_simple_excerpt(records[0], wanted)
         else:
-            self._cut(records, wanted)
+            self._build_general_excerpts(records, wanted)
 
     def _build_simple_excerpt(self, record: Record, changes: list[Change]) -> None:
         """Build the excerpt in the common case: the record has one tree, no counter resets and nothing expired."""
         head, top = self._elements
         kind, paged, names = top.name, paged_in(top), {change.name for change in changes}
-        named = layout.named(self._pages, top, names if len(names) == 1 else sorted(names))
+        named = layout.look_up_elements(self._pages, top, names if len(names) == 1 else sorted(names))
         self._is_plain, self._fanout = True, paged.fanout
-        self._trees[kind], self._named[kind] = top, named
-        self._stand_ins[kind] = stand_ins = self._stand_ins_for(top, names, False)
+        self._trees_by_kind[kind], self._loaded_members_by_kind[kind] = top, named
+        self._stand_ins_by_kind[kind] = stand_ins = self._stand_ins_for(top, names, False)
         shown = list(stand_ins)
         for elements in named.values():
             shown += elements
@@ -142,58 +142,66 @@ class PartialRecord:
         self.size_bytes = layout.size_of(shown)
         self.beside = (paged.count - len(shown), paged.size_bytes - self.size_bytes)
 
-    def _cut(self, records: Sequence[Record], wanted: list[Change]) -> None:
+    def _build_general_excerpts(self, records: Sequence[Record], wanted: list[Change]) -> None:
         """Build the excerpt of each of `records` for the changes `wanted`, in the general case."""
         pages, actor, now_ms, rules = self._pages, self._actor, self._now_ms, self._rules
         self._reset_trees = reset_trees.trees_in(self._elements)
         if held := self._reset_trees:
-            self._staying_reset_trees, self._floor = reset_trees.without_old(held, now_ms, rules.in_touch_ms(now_ms))
+            self._staying_reset_trees, self._dropped_reset_markers = reset_trees.without_old_trees(
+                held, now_ms, rules.in_touch_ms(now_ms)
+            )
         self._fanout = layout.fanout_of(next(record for record in records if is_paged(record)))
         parts = [layout.split(pages, record.elements, self._fanout) for record in records]
-        self._trees = parts[0][1]
-        names = self._names(records, [trees for _, trees in parts], wanted, actor, rules)
-        for kind, top in self._trees.items():
+        self._trees_by_kind = parts[0][1]
+        names = self._names_to_load(records, [trees for _, trees in parts], wanted, actor, rules)
+        for kind, top in self._trees_by_kind.items():
             sums: Named = {} if rules.linear else self._shards_to_observe(top, wanted, actor)
-            self._named[kind] = {**self._load_members(top, names.difference(sums)), **sums}
+            self._loaded_members_by_kind[kind] = {**self._load_members(top, names.difference(sums)), **sums}
             names.update(sums)
         if observed := self._names_with_resets(records, actor, rules.linear).difference(names):
-            for kind, top in self._trees.items():
-                self._named[kind].update(self._load_members(top, observed))
+            for kind, top in self._trees_by_kind.items():
+                self._loaded_members_by_kind[kind].update(self._load_members(top, observed))
             names.update(observed)
         exact = len(records) > 1 or not _is_regular(records[0], now_ms)
-        self._stand_ins = {kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees.items()}
-        stand_ins = [element for elements in self._stand_ins.values() for element in elements]
+        self._stand_ins_by_kind = {
+            kind: self._stand_ins_for(top, names, exact) for kind, top in self._trees_by_kind.items()
+        }
+        stand_ins = [element for elements in self._stand_ins_by_kind.values() for element in elements]
         for record, (others, trees) in zip(records, parts, strict=True):
             found = (
-                self._named if trees is self._trees else {k: self._load_members(top, names) for k, top in trees.items()}
+                self._loaded_members_by_kind
+                if trees is self._trees_by_kind
+                else {k: self._load_members(top, names) for k, top in trees.items()}
             )
             elements = [element for named in found.values() for group in named.values() for element in group]
             head = reset_trees.without_trees(others)
-            self.records.append(Record(record.clock, record.siblings, layout.joined(head, elements + stand_ins)))
-        tops = list(map(paged_in, self._trees.values()))
+            self.records.append(Record(record.clock, record.siblings, layout.join_elements(head, elements + stand_ins)))
+        tops = list(map(paged_in, self._trees_by_kind.values()))
         shown = [element for element in self.records[0].elements if can_be_paged(element.name)]
         self.beside = (
             sum([top.count for top in tops]) - len(shown),
             sum([top.size_bytes for top in tops]) - layout.size_of(shown),
         )
 
-    def _names(
+    def _names_to_load(
         self,
         records: Sequence[Record],
         trees: list[dict[bytes, Element]],
         changes: list[Change],
         actor: Actor,
-        rules: Rules,
+        rules: WriteRules,
     ) -> set[bytes]:
         names = {change.name for change in changes}
         for own in trees[1:]:
-            for kind in sorted({*own, *self._trees}):
-                roots = [paged_in(side[kind]).root if kind in side else tree.EMPTY for side in (self._trees, own)]
+            for kind in sorted({*own, *self._trees_by_kind}):
+                roots = [
+                    paged_in(side[kind]).root if kind in side else tree.EMPTY for side in (self._trees_by_kind, own)
+                ]
                 pairs = islice(tree.differences(self._pages, roots[0], roots[1]), scattered_per_step(self._fanout))
                 names.update([row[0] for pair in pairs for row in pair if row])
         if rules.apart_since_ms and not rules.linear:
             found = key_epoch_of(records[0], self._now_ms)
-            for top in self._trees.values():
+            for top in self._trees_by_kind.values():
                 if not found.lives and paged_in(top).oldest < found.previous:
                     names.update(self._expired_member_names(top, found.previous, names))
         return names
@@ -203,7 +211,12 @@ class PartialRecord:
         loading each member may cost a page read."""
         resets = [observed for record in records for observed in observed_resets_in(record.elements)]
         if resets and len(records) == 1 and not linear:
-            written = [element for named in self._named.values() for group in named.values() for element in group]
+            written = [
+                element
+                for named in self._loaded_members_by_kind.values()
+                for group in named.values()
+                for element in group
+            ]
             if not may_drop_resets(records[0].elements, written, self._now_ms):
                 since = key_epoch_of(records[0], self._now_ms).since
                 resets = [
@@ -217,33 +230,33 @@ class PartialRecord:
         """List expired members older than `before`. A write counts them to limit how many pile up during a network
         partition."""
         found: list[bytes] = []
-        for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_be_below):
+        for rows in tree.leaves(self._pages, paged_in(top).root, tree.EMPTY, Selection(before=before).may_match_under):
             found += [row[0] for row in rows if row[3] < before and row[0] not in names]
-            if len(found) > PILED_UP_MAX:
+            if len(found) > EXPIRED_ELEMENTS_MAX:
                 break
         return found
 
     def _shards_to_observe(self, top: Element, changes: list[Change], actor: Actor) -> Named:
         """If `changes` clear the key or set its TTL, load the other actors' increments (`values.crdt.sums`), because
         the write must record their totals."""
-        count = foreign_sums(top, actor) if any(map(_observes_all_shards, changes)) else 0
+        count = count_foreign_shards(top, actor) if any(map(_observes_all_shards, changes)) else 0
         if not count or self._becomes_reset_tree(top):
             return {}
         require_room_for_resets(count)
-        found = selected(self._pages, top, of_foreign_sums(top, actor))
-        return {} if found is None else layout.by_name(layout.elements_since(self._pages, found))
+        found = filter_tree(self._pages, top, foreign_shards_filter(top, actor))
+        return {} if found is None else layout.group_by_name(layout.elements_since(self._pages, found))
 
     def _becomes_reset_tree(self, top: Element) -> bool:
-        count = foreign_sums(top, self._actor)
+        count = count_foreign_shards(top, self._actor)
         return reset_trees.becomes_reset_tree(top, count, self._staying_reset_trees, self._elements)
 
     def _load_members(self, top: Element, names: set[bytes]) -> Named:
-        return layout.named(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
+        return layout.look_up_elements(self._pages, top, sorted([name for name in names if name[:1] == top.name]))
 
     def _stand_ins_for(self, top: Element, names: set[bytes], exact: bool) -> Elements:
         """Create the dummy elements that represent the members of the tree `top` that are not in `names`. With `exact`,
         two dummies carry those members' oldest and newest time. Otherwise one dummy carries the tree's newest time."""
-        paged, named = paged_in(top), self._named[top.name]
+        paged, named = paged_in(top), self._loaded_members_by_kind[top.name]
         if len(named) == paged.count:
             return ()
         times = [top.time]
@@ -270,18 +283,18 @@ class PartialRecord:
         values = tuple([element for element in partial_record.elements if can_be_paged(element.name)])
         trees = []
         for kind in sorted({element.name[:1] for element in values}):
-            elements, stand_ins = elements_of_type(values, kind), self._stand_ins.get(kind, ())
+            elements, stand_ins = elements_of_type(values, kind), self._stand_ins_by_kind.get(kind, ())
             kept = [element for element in stand_ins if element in elements]
-            after = layout.by_name([element for element in elements if element not in kept])
-            top, before = self._trees.get(kind), self._named.get(kind, {})
+            after = layout.group_by_name([element for element in elements if element not in kept])
+            top, before = self._trees_by_kind.get(kind), self._loaded_members_by_kind.get(kind, {})
             if top is None or not kept:
                 top, before = None, {}
             elif len(kept) < len(stand_ins) or write.event.gap[1]:
-                selection = self._staying(built_on, write.event)
-                top = selected(pages, top, selection)
+                selection = self._survivor_filter(built_on, write.event)
+                top = filter_tree(pages, top, selection)
                 if kind == SORTED_SET and pages.backlog is not None:
-                    pages.backlog.clear()  # `selected` has already rebuilt the index by score.
-                before = layout.by_name([element for group in before.values() for element in selection.of(group)])
+                    pages.backlog.clear()  # `filter_tree` has already rebuilt the index by score.
+                before = layout.group_by_name([element for group in before.values() for element in selection.of(group)])
             trees.append(layout.changed(pages, top, before, after, self._fanout))
         others, resets = self._with_fewer_resets(partial_record, resets, write.event)
         refuse_oversized_pages(pages, known)
@@ -290,15 +303,15 @@ class PartialRecord:
             and sum([paged_in(top).size_bytes for top in trees if top]) <= self._fanout * layout.ELEMENT_BYTES
         ):
             elements = tuple([element for top in trees if top for element in layout.elements_since(pages, top)])
-            return Record(partial_record.clock, partial_record.siblings, layout.joined(others, elements))
-        return Record(partial_record.clock, partial_record.siblings, layout.joined(others, [*resets, *trees]))
+            return Record(partial_record.clock, partial_record.siblings, layout.join_elements(others, elements))
+        return Record(partial_record.clock, partial_record.siblings, layout.join_elements(others, [*resets, *trees]))
 
     def _full_record_if_simple(self, partial_record: Record) -> Record | None:
         """Rebuild the full record in the common case. Returns None if there are counter resets, or if the collection
         may have become small enough to store inline."""
         top, elements = self._elements[1], partial_record.elements
         kind = top.name
-        stand_ins = self._stand_ins[kind]
+        stand_ins = self._stand_ins_by_kind[kind]
         if not stand_ins or self.beside[1] <= self._fanout * layout.ELEMENT_BYTES or elements[0].name != LATEST:
             return None
         after: Named = {}
@@ -309,7 +322,7 @@ class PartialRecord:
             after[name] = (*after[name], element) if name in after else (element,)
         if after.pop(stand_ins[0].name, None) != stand_ins:
             return None
-        changed = layout.changed(self._pages, top, self._named[kind], after, self._fanout)
+        changed = layout.changed(self._pages, top, self._loaded_members_by_kind[kind], after, self._fanout)
         assert changed is not None, "the members that the stand-in stands for stay"
         return Record(partial_record.clock, partial_record.siblings, (elements[0], changed))
 
@@ -318,15 +331,15 @@ class PartialRecord:
         before `event.result`. Raises `CallerError`."""
         if not event.merges:
             return ()
-        event.new_resets += self._floor
+        event.new_resets += self._dropped_reset_markers
         if not event.cleared and not (event.sets_expiry and event.expiry_ms):
             return self._staying_reset_trees
         found = key_epoch_of(built_on, event.now_ms)
         if not event.cleared and not found.lives:
             return self._staying_reset_trees
-        tops, dot = filter(self._becomes_reset_tree, self._trees.values()), (event.actor, event.counter)
+        tops, dot = filter(self._becomes_reset_tree, self._trees_by_kind.values()), (event.actor, event.counter)
         new = [reset_trees.as_reset_tree(top, built_on.clock, dot, event.time, event.cleared) for top in tops]
-        return reset_trees.with_new(
+        return reset_trees.with_new_trees(
             self._staying_reset_trees, new, found.since if found.lives else found.previous or event.time
         )
 
@@ -352,10 +365,10 @@ class PartialRecord:
 
     def _has_removed(self, observed: ObservedReset, after: Elements) -> bool:
         """True if the write has removed the increments that `observed` refers to, rather than only given them a TTL."""
-        is_named = observed.name in self._named.get(observed.name[:1], ())
-        return observed.reset and is_named and is_gone(observed, after)
+        is_named = observed.name in self._loaded_members_by_kind.get(observed.name[:1], ())
+        return observed.reset and is_named and is_shard_gone(observed, after)
 
-    def _staying(self, built_on: Record, event: ElementEvent) -> Selection:
+    def _survivor_filter(self, built_on: Record, event: ElementEvent) -> Selection:
         """Return the filter that selects the surviving elements when a write drops expired ones
         (`values.expiry.key_epochs`)."""
         found = key_epoch_of(built_on, self._now_ms)
@@ -371,7 +384,7 @@ class RecordWrite:
         record: Record | None,
         changes: Sequence[Change],
         event: tuple[Actor, int, int],
-        rules: Rules,
+        rules: WriteRules,
         fanout: int,
         size_bytes: int = -1,
     ) -> None:
@@ -380,15 +393,17 @@ class RecordWrite:
         Raises `PagesMissing`, `CallerError`.
         """
         self._pages, self._changes, self._fanout = pages, changes, fanout
-        self._partial = None
+        self._partial_record = None
         self._adoption: adoption.Adoption | None = None
         actor, time, now_ms = event
         if len(changes) > 1 and changes[1].action == ADOPT:
-            self._adoption = adoption.checked(changes[1], record)
+            self._adoption = adoption.decode_and_check(changes[1], record)
             if self._adoption.top is not None:
                 time = max(time, self._adoption.top.time + 1)
             elif self._adoption.seen is not None and _may_get_ttl_extension(record, now_ms, rules):
-                raise CallerError(adoption.HAS_CHANGED)  # RENAME then falls back to removing only the members it read.
+                raise CallerError(
+                    adoption.KEY_CHANGED_ERROR
+                )  # RENAME then falls back to removing only the members it read.
         self._precomputed: Record | None = None
         incremental = pages.incremental
         if incremental is not None and incremental.fits(record, changes, actor, rules.linear):
@@ -398,7 +413,7 @@ class RecordWrite:
             self.elements = ElementWrite(empty, actor, time, now_ms, rules)
             self.elements.precomputed, self.elements.changed = incremental.outcomes, incremental.result is not None
         elif record is not None and is_paged(record):
-            self._partial = partial_record = PartialRecord(pages, [record], changes, actor, now_ms, rules)
+            self._partial_record = partial_record = PartialRecord(pages, [record], changes, actor, now_ms, rules)
             self.elements = ElementWrite(
                 partial_record.records[0], actor, time, now_ms, rules, partial_record.size_bytes, partial_record.beside
             )
@@ -412,25 +427,27 @@ class RecordWrite:
         if self._precomputed is not None:
             return self._precomputed
         if self._adoption is not None and self._adoption.top is not None:
-            return self._adopted(self._adoption.top, self._adoption.counter)
-        if self._partial is None:
+            return self._record_with_adopted_tree(self._adoption.top, self._adoption.counter)
+        if self._partial_record is None:
             return paged_if_large(self._pages, self.elements.result(), self._fanout, self._changes)
-        return self._partial.whole(self.elements, self._partial.records[0])
+        return self._partial_record.whole(self.elements, self._partial_record.records[0])
 
-    def _adopted(self, top: Element, counter: int) -> Record:
+    def _record_with_adopted_tree(self, top: Element, counter: int) -> Record:
         event = self.elements.event
         # The prebuilt tree's elements are older than this write. Backdate the key's creation to their time, because
         # elements older than the key count as expired.
         event.since = top.time
-        partial_record = self._partial
+        partial_record = self._partial_record
         resets: Elements = (
             () if partial_record is None else partial_record.reset_trees_after(event, partial_record.records[0])
         )
         record = event.result(None, (top,), event.counter)
-        return Record({**record.clock, top.actor: counter}, record.siblings, layout.joined(record.elements, resets))
+        return Record(
+            {**record.clock, top.actor: counter}, record.siblings, layout.join_elements(record.elements, resets)
+        )
 
 
-def _may_get_ttl_extension(record: Record | None, now_ms: int, rules: Rules) -> bool:
+def _may_get_ttl_extension(record: Record | None, now_ms: int, rules: WriteRules) -> bool:
     """True if a write must keep expired members of a paged record, because a TTL extension may still arrive."""
     since = hidden_before(record, now_ms) if record is not None and is_paged(record) and not rules.linear else 0
     return bool(since) and (bool(rules.apart_since_ms) or now_ms < (since >> LOGICAL_BITS) + EXPIRED_KEPT_MS)

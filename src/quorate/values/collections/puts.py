@@ -17,12 +17,12 @@ from quorate.dynamo.versions.version_vectors import covers, descends, end_of_blo
 from quorate.storage.element_types import Element, Elements, ObservedReset
 from quorate.values.collections import reset_trees
 from quorate.values.crdt.sums import CONTEXT_SUMS_MAX, may_drop_resets, observed_resets_in, require_room_for_resets
-from quorate.values.elements.merge import place_of
+from quorate.values.elements.merge import element_sort_key
 from quorate.values.pages import layout, tree
 from quorate.values.pages.layout import can_be_paged, elements_in, is_paged, paged_in
 from quorate.values.pages.page_set import PageSet
-from quorate.values.pages.selections import Selection, foreign_sums, of_foreign_sums, selected
-from quorate.values.plain.operations import stands_alone
+from quorate.values.pages.selections import Selection, count_foreign_shards, filter_tree, foreign_shards_filter
+from quorate.values.plain.operations import is_only_sibling
 from quorate.values.requests import PutRequest
 from quorate.values.versions.attempts import has_ended, has_operation
 from quorate.values.versions.contexts import context_of, with_all_attempts
@@ -33,8 +33,8 @@ def trees_of(record: Record) -> list[Element]:
     return [element for element in record.elements if can_be_paged(element.name)] if is_paged(record) else []
 
 
-def sums_in(trees: Iterable[Element]) -> int:
-    return sum([foreign_sums(top, ACTOR_MAX) for top in trees])
+def count_counter_shards(trees: Iterable[Element]) -> int:
+    return sum([count_foreign_shards(top, ACTOR_MAX) for top in trees])
 
 
 def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
@@ -43,18 +43,18 @@ def is_done(record: Record, request: PutRequest, last_write_wins: bool) -> bool:
     if not request.operation:
         return False
     done, replaces_all = has_operation(record, request.operation), request.context is None or last_write_wins
-    is_held = done is not None and (stands_alone(done, record) or not replaces_all)
+    is_held = done is not None and (is_only_sibling(done, record) or not replaces_all)
     return is_held or has_ended(record, request.operation)
 
 
-def replaced_by(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
+def clock_of_replaced(record: Record, context: Context | None, last_write_wins: bool) -> VersionVector:
     """Return the vector clock that decides which elements a put with this context removes: those that it covers."""
     if context is None:
         return record.clock
     return context.clock if last_write_wins else with_all_attempts(record, context).clock
 
 
-def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Element]:
+def surviving_trees(pages: PageSet, record: Record, replaced: VersionVector, since: int = 0) -> list[Element]:
     """The page trees of the members that survive a put: those that the clock `replaced` does not cover, or that are
     older than `since`.
 
@@ -66,7 +66,7 @@ def staying(pages: PageSet, record: Record, replaced: VersionVector, since: int 
         if top.time < since or not any(actor in replaced for actor in writers):
             found.append(top)
         elif paged_in(top).oldest < since or not descends(replaced, {actor: record.clock[actor] for actor in writers}):
-            unseen = selected(pages, top, Selection(seen=tuple(sorted(replaced.items())), unread_before=since))
+            unseen = filter_tree(pages, top, Selection(seen=tuple(sorted(replaced.items())), unread_before=since))
             found += [] if unseen is None else [unseen]
     return found
 
@@ -82,15 +82,15 @@ def unread_stand_ins(record: Record, since: int) -> list[Element]:
 def without_older(pages: PageSet, record: Record, since: int) -> Record:
     """`record` without its members from before the HLC time `since`. Raises `LongSelection`, `PagesMissing`."""
     trees = [top for top in trees_of(record) if top.time >= since]
-    later = [top if paged_in(top).oldest >= since else selected(pages, top, Selection(since)) for top in trees]
+    later = [top if paged_in(top).oldest >= since else filter_tree(pages, top, Selection(since)) for top in trees]
     return with_members(record, (*reset_trees.trees_in(record.elements), *[top for top in later if top is not None]))
 
 
 def as_reset_tree(record: Record, kept: list[Element], actor: Actor) -> list[Element]:
     """Choose which of the record's page trees to keep as a record of the removed counters (`reset_trees`), when `actor`
     removes all members except those in `kept`."""
-    held, left = reset_trees.trees_in(record.elements), {top.name: foreign_sums(top, actor) for top in kept}
-    removed = [(top, foreign_sums(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
+    held, left = reset_trees.trees_in(record.elements), {top.name: count_foreign_shards(top, actor) for top in kept}
+    removed = [(top, count_foreign_shards(top, actor) - left.get(top.name, 0)) for top in trees_of(record)]
     return [top for top, count in removed if reset_trees.becomes_reset_tree(top, count, held, record.elements)]
 
 
@@ -101,7 +101,7 @@ def resets_after(record: Record, partial_record: Record, trees: list[Element], r
     events = [one for one in partial_record.siblings if not covers(record.clock, *one.dot)]
     time = max(context_of(record).time, context_of(partial_record).time)
     new = [reset_trees.as_reset_tree(top, seen, events[0].dot, time, True) for top in trees if events]
-    return reset_trees.with_new(reset_trees.trees_in(record.elements), new, time + 1)
+    return reset_trees.with_new_trees(reset_trees.trees_in(record.elements), new, time + 1)
 
 
 def removed_sums(
@@ -116,11 +116,11 @@ def removed_sums(
     elements: list[Element] = []
     for top in [top for top in trees_of(record) if top not in beside]:
         if seen is None:
-            require_room_for_resets(foreign_sums(top, actor))
+            require_room_for_resets(count_foreign_shards(top, actor))
         if any(sums and other != actor and other in replaced for other, _, sums in paged_in(top).writers):
-            found = selected(pages, top, of_foreign_sums(top, actor, seen))
+            found = filter_tree(pages, top, foreign_shards_filter(top, actor, seen))
             if found is not None:
-                require_room_for_resets(foreign_sums(found, actor))
+                require_room_for_resets(count_foreign_shards(found, actor))
                 elements += layout.elements_since(pages, found)
     return elements
 
@@ -131,7 +131,7 @@ def load_elements_for_totals(pages: PageSet, record: Record, kept: list[Element]
     firsts = [(top, CONTEXT_SUMS_MAX + 1) for top in trees_of(record)]
     grown = Selection(seen=tuple(sorted(context.clock.items())), grown=True)
     for top in kept:
-        if sums_in([top]) and (found := selected(pages, top, grown)) is not None:
+        if count_counter_shards([top]) and (found := filter_tree(pages, top, grown)) is not None:
             firsts.append((found, len(context.marks) + 1))
     rows = [row for top, count in firsts for row in tree.between(pages, paged_in(top).root, 0, count)]
     return [element for row in rows for element in elements_in(row)]
@@ -146,13 +146,13 @@ def load_members_with_resets(
         [*more, *observed_resets_in(record.elements)] if kept and may_drop_resets(record.elements, sums, 0) else more
     )
     found = [
-        layout.named(pages, top, {observed.name for observed in resets if observed.name[:1] == top.name})
+        layout.look_up_elements(pages, top, {observed.name for observed in resets if observed.name[:1] == top.name})
         for top in kept
     ]
     return [element for named in found for elements in named.values() for element in elements]
 
 
-def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
+def make_stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> list[Element]:
     """Create dummy elements (*stand-ins*) for the members in `trees`. For each actor that wrote members, a stand-in
     carries that actor's first dot beyond the clock `seen`.
 
@@ -171,13 +171,13 @@ def stand_ins(record: Record, trees: Iterable[Element], seen: VersionVector) -> 
 def partial_record_of(record: Record, members: Iterable[Element]) -> Record:
     """Return `record` with `members` in place of its trees. If two have the same name and dot, the later one is
     kept."""
-    places = {place_of(element): element for element in members}
+    places = {element_sort_key(element): element for element in members}
     return with_members(record, tuple([places[place] for place in sorted(places)]))
 
 
 def unread(record: Record, seen: VersionVector) -> Record:
     """Replace all members of `record` with dummy elements, for a put that removes no member. This reads no page."""
-    return partial_record_of(record, stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
+    return partial_record_of(record, make_stand_ins(record, trees_of(record), seen)) if is_paged(record) else record
 
 
 def whole(pages: PageSet, partial_record: Record, trees: list[Element], resets: Elements) -> Record:
@@ -194,4 +194,4 @@ def with_trees_of(partial_record: Record, record: Record) -> Record:
 
 def with_members(record: Record, members: Elements) -> Record:
     others = [element for element in reset_trees.without_trees(record.elements) if not can_be_paged(element.name)]
-    return Record(record.clock, record.siblings, layout.joined(others, members))
+    return Record(record.clock, record.siblings, layout.join_elements(others, members))

@@ -41,7 +41,7 @@ from quorate.values.crdt.sums import (
     shard_of,
 )
 from quorate.values.elements.elements import OBSERVED_RESET
-from quorate.values.elements.merge import place_of
+from quorate.values.elements.merge import element_sort_key
 from quorate.values.elements.shard_resets import as_resettable, with_observed_reset
 from quorate.values.pages import layout
 from quorate.values.pages.layout import Named, paged_in
@@ -60,11 +60,11 @@ _CATCH_UP_MS: Final = 600_000
 """The time that a returning replica has to catch up. After that, a key with many reset trees may drop trees that the
 replica has missed."""
 
-_PREFIX: Final = OBSERVED_RESET + b"\xff" * 8
+_TREE_NAME_PREFIX: Final = OBSERVED_RESET + b"\xff" * 8
 """A reset tree's name is this prefix, the type, the purpose and a counter. It sorts after other observed resets."""
-_CHECKPOINTS: Final = b"c"
-_RESETS: Final = b"r"
-_REMOVALS: Final = b"m"
+_PURPOSE_CHECKPOINTS: Final = b"c"
+_PURPOSE_RESETS: Final = b"r"
+_PURPOSE_REMOVALS: Final = b"m"
 _TOO_MANY_TREES: Final = (
     f"this key keeps {TREES_MAX} earlier versions of its counters, so that concurrent increments count once. When all "
     "replicas have been reachable for ten minutes, DEL or a write of a member drops those older than a minute; retry "
@@ -113,7 +113,11 @@ def require_room_for_trees(before: int, after: int) -> None:
 def as_reset_tree(top: Element, seen: VersionVector, dot: Dot, time: int, reset: bool) -> Element:
     """Build the element that keeps the collection's tree `top` as a reset tree of the write `dot`. It applies only to
     the increments that the clock `seen` covers. If `reset` is False, it takes effect only when they expire."""
-    name = _make_tree_name(top.name, _RESETS, dot[1]) if reset else _make_tree_name(top.name, _CHECKPOINTS, 0)
+    name = (
+        _make_tree_name(top.name, _PURPOSE_RESETS, dot[1])
+        if reset
+        else _make_tree_name(top.name, _PURPOSE_CHECKPOINTS, 0)
+    )
     return Element(name, *dot, time, ResetTree(replace(paged_in(top), order=b""), tuple(sorted(seen.items())), reset))
 
 
@@ -126,19 +130,21 @@ def reset_trees_for_copies(copies: Iterable[Record], dot: Dot, time: int) -> Ele
             paged = paged_in(top)
             seen = {actor: copy.clock.get(actor, 0) for actor, _, _ in paged.writers}
             # One put can need several trees of the same type, so name each by a hash of its content.
-            name = _make_tree_name(top.name, _RESETS, xxh3_64_intdigest(paged.root + repr(seen).encode()))
+            name = _make_tree_name(top.name, _PURPOSE_RESETS, xxh3_64_intdigest(paged.root + repr(seen).encode()))
             found[name] = replace(as_reset_tree(top, seen, dot, time, True), name=name)
-    return _ordered(found.values())
+    return _sort_elements(found.values())
 
 
-def with_new(held: Elements, new: Iterable[Element], since: int) -> Elements:
+def with_new_trees(held: Elements, new: Iterable[Element], since: int) -> Elements:
     """Return the existing reset trees `held` together with the `new` ones. Raises `CallerError` if there are too many.
 
     A new tree replaces the checkpoint trees of its type that were written at or after the HLC time `since`.
     """
     new = list(new)
-    replaced = [_make_tree_name(_kind(element), _CHECKPOINTS, 0) for element in new]
-    trees = _ordered([*[element for element in held if element.name not in replaced or element.time < since], *new])
+    replaced = [_make_tree_name(_collection_kind_of(element), _PURPOSE_CHECKPOINTS, 0) for element in new]
+    trees = _sort_elements(
+        [*[element for element in held if element.name not in replaced or element.time < since], *new]
+    )
     require_room_for_trees(len(held), len(trees))
     return trees
 
@@ -150,13 +156,15 @@ def with_removals(
     must be of the same collection type."""
     kind = resets[0].name[:1]
     own = [
-        element for element in held if element.actor == dot[0] and element.name.startswith(_PREFIX + kind + _REMOVALS)
+        element
+        for element in held
+        if element.actor == dot[0] and element.name.startswith(_TREE_NAME_PREFIX + kind + _PURPOSE_REMOVALS)
     ]
     is_full = len(held) >= MANY_TREES
     # Start a new tree now and then, because one that kept growing could never be dropped.
     last = own[-1] if own and (is_full or _tree_in(own[-1]).tree.size_bytes < ELEMENTS_BYTES_MAX) else None
-    top, seen = (None, {}) if last is None else (_top(last), dict(_tree_in(last).seen))
-    before = {} if top is None else layout.named(pages, top, sorted({observed.name for observed in resets}))
+    top, seen = (None, {}) if last is None else (_as_collection_tree(last), dict(_tree_in(last).seen))
+    before = {} if top is None else layout.look_up_elements(pages, top, sorted({observed.name for observed in resets}))
     after = dict(before)
     for observed in resets:
         element = Element(
@@ -164,17 +172,19 @@ def with_removals(
         )
         elements = after.get(observed.name, ())
         if all(shard_of(one) != shard_of(element) or one.counter < element.counter for one in elements):
-            after[observed.name] = _ordered([*[one for one in elements if shard_of(one) != shard_of(element)], element])
+            after[observed.name] = _sort_elements(
+                [*[one for one in elements if shard_of(one) != shard_of(element)], element]
+            )
         seen[observed.actor] = max(observed.counter, seen.get(observed.actor, 0))
     # A reset tree needs no order by score, so those edits are never applied.
     top = LongEdit(pages, None, fanout).postponing(lambda: layout.changed(pages, top, before, after, fanout))
     assert top is not None, "it has the new resets"
-    name = _make_tree_name(kind, _REMOVALS, dot[1]) if last is None else last.name
+    name = _make_tree_name(kind, _PURPOSE_REMOVALS, dot[1]) if last is None else last.name
     tree = replace(as_reset_tree(top, seen, dot, time, True), name=name)
-    return _ordered([*[element for element in held if element is not last], tree])
+    return _sort_elements([*[element for element in held if element is not last], tree])
 
 
-def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[ObservedReset]]:
+def without_old_trees(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[Elements, list[ObservedReset]]:
     """Drop old reset trees. Returns the remaining ones, and a marker with the time of the newest one dropped, if any.
 
     `in_touch_ms` is how long all replicas have been reachable. If it is None, a replica may be cut off, so nothing is
@@ -200,7 +210,7 @@ def without_old(held: Elements, now_ms: int, in_touch_ms: int | None) -> tuple[E
     ]
 
 
-def collected(elements: Elements, horizon_ms: int) -> Elements:
+def without_unneeded_trees(elements: Elements, horizon_ms: int) -> Elements:
     """Drop the unneeded reset trees from before `horizon_ms`. Returns `elements` itself if none is dropped.
 
     Call this only if all replicas hold the same record: then none can still increment a shard that was reset.
@@ -212,7 +222,8 @@ def collected(elements: Elements, horizon_ms: int) -> Elements:
     spare = {
         element
         for element in trees_in(elements)
-        if element.time >> LOGICAL_BITS < horizon_ms and (_tree_in(element).reset or _kind(element) not in kinds)
+        if element.time >> LOGICAL_BITS < horizon_ms
+        and (_tree_in(element).reset or _collection_kind_of(element) not in kinds)
     }
     return tuple([element for element in elements if element not in spare]) if spare else elements
 
@@ -231,8 +242,8 @@ def synced_trees(left: Record, right: Record, elements: Elements) -> Elements:
             reset = _tree_in(element).reset
             if element in others or (element.time > floor if reset else clock.get(element.actor, 0) < element.counter):
                 place = (element.name, element.actor, 0 if reset else element.counter)
-                standing[place] = max(element, standing.get(place, element), key=_version)
-    return _ordered(standing.values())
+                standing[place] = max(element, standing.get(place, element), key=_version_sort_key)
+    return _sort_elements(standing.values())
 
 
 def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: VersionVector) -> Named:
@@ -240,14 +251,14 @@ def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: 
     the trees come from."""
     result: Named = {}
     for element in trees:
-        tree, kind = _tree_in(element), _kind(element)
+        tree, kind = _tree_in(element), _collection_kind_of(element)
         seen = dict(tree.seen)
         names = [
             name
             for name, elements in members.items()
             if name[:1] == kind and _has_unseen_increments(elements, seen, known)
         ]
-        for name, earlier in layout.named(pages, _top(element), names).items():
+        for name, earlier in layout.look_up_elements(pages, _as_collection_tree(element), names).items():
             elements = result.get(name, members[name])
             for one in earlier:
                 if covers(seen, *one.dot):
@@ -258,16 +269,17 @@ def with_resets_applied(pages: PageSet, members: Named, trees: Elements, known: 
 
 def paired_roots(before: Elements, now: Elements) -> list[tuple[bytes, bytes, bytes]] | None:
     """The type, old root and new root of each reset tree. None unless `before` and `now` list the same trees."""
-    if [_series(element) for element in before] != [_series(element) for element in now]:
+    if [_tree_identity(element) for element in before] != [_tree_identity(element) for element in now]:
         return None
     return [
-        (_kind(old), _tree_in(old).tree.root, _tree_in(new).tree.root) for old, new in zip(before, now, strict=True)
+        (_collection_kind_of(old), _tree_in(old).tree.root, _tree_in(new).tree.root)
+        for old, new in zip(before, now, strict=True)
     ]
 
 
-def first_removed(trees: Elements, kind: bytes) -> bytes:
+def oldest_removed_root(trees: Elements, kind: bytes) -> bytes:
     """The root of the oldest tree that was kept when a whole collection of this type was reset, or b""."""
-    resets = [element for element in trees if element.name.startswith(_PREFIX + kind + _RESETS)]
+    resets = [element for element in trees if element.name.startswith(_TREE_NAME_PREFIX + kind + _PURPOSE_RESETS)]
     return _tree_in(min(resets, key=lambda element: element.time)).tree.root if resets else b""
 
 
@@ -283,18 +295,18 @@ def _has_unseen_increments(elements: Elements, seen: VersionVector, known: Versi
 
 
 def _make_tree_name(kind: bytes, purpose: bytes, counter: int) -> bytes:
-    return _PREFIX + kind + purpose + counter.to_bytes(8, "big")
+    return _TREE_NAME_PREFIX + kind + purpose + counter.to_bytes(8, "big")
 
 
-def _kind(element: Element) -> bytes:
-    return element.name[len(_PREFIX) : len(_PREFIX) + 1]
+def _collection_kind_of(element: Element) -> bytes:
+    return element.name[len(_TREE_NAME_PREFIX) : len(_TREE_NAME_PREFIX) + 1]
 
 
-def _series(element: Element) -> tuple[bytes, Actor]:
+def _tree_identity(element: Element) -> tuple[bytes, Actor]:
     return element.name, element.actor if _tree_in(element).reset else 0
 
 
-def _version(element: Element) -> tuple[int, int, bytes]:
+def _version_sort_key(element: Element) -> tuple[int, int, bytes]:
     return element.counter, element.time, _tree_in(element).tree.root
 
 
@@ -303,9 +315,9 @@ def _tree_in(element: Element) -> ResetTree:
     return element.value
 
 
-def _top(element: Element) -> Element:
-    return Element(_kind(element), element.actor, element.counter, element.time, _tree_in(element).tree)
+def _as_collection_tree(element: Element) -> Element:
+    return Element(_collection_kind_of(element), element.actor, element.counter, element.time, _tree_in(element).tree)
 
 
-def _ordered(elements: Iterable[Element]) -> Elements:
-    return tuple(sorted(elements, key=place_of))
+def _sort_elements(elements: Iterable[Element]) -> Elements:
+    return tuple(sorted(elements, key=element_sort_key))

@@ -12,9 +12,9 @@ from typing import Final, NamedTuple
 from quorate.base.keyspace import prefix_end
 from quorate.storage.element_types import Elements
 from quorate.values.collections.members import Members, PagedMembers, bounded
-from quorate.values.elements.elements import SET, SORTED_SET, lone_scores, value_of, values
+from quorate.values.elements.elements import SET, SORTED_SET, scores_of_distinct_members, value_of, values
 from quorate.values.pages import tree
-from quorate.values.pages.layout import entry_in, order_key
+from quorate.values.pages.layout import entry_in, score_tree_key
 
 Entry = tuple[float, bytes]
 """A member of a sorted set, as (score, name)."""
@@ -22,7 +22,7 @@ _score: Final = itemgetter(0)
 _name: Final = attrgetter("name")
 
 
-class Place(NamedTuple):
+class RangeBound(NamedTuple):
     """One end of a range: just before the members whose score or name is `value`, or just after them if `after` is set.
     A `value` of None means the end of the set."""
 
@@ -46,11 +46,11 @@ class SortedSet:
         return self._ranked
 
     def entries(self) -> list[Entry]:
-        return _entries(self.elements)
+        return _elements_to_entries(self.elements)
 
     def score(self, member: bytes) -> float | None:
         found = self._members.named(SORTED_SET + member)
-        return _number(value_of(found)) if found else None
+        return _as_score(value_of(found)) if found else None
 
     def rank(self, member: bytes) -> int | None:
         """The number of members that precede `member` by score, or None if it is absent."""
@@ -66,12 +66,12 @@ class SortedSet:
 
     def by_name(self, begin: int, end: int) -> list[Entry]:
         """The members from index `begin` up to `end`, in the order of their names."""
-        return _entries(self._members.slice(begin, end))
+        return _elements_to_entries(self._members.slice(begin, end))
 
-    def score_index(self, place: Place) -> int:
+    def score_index(self, place: RangeBound) -> int:
         return (bisect_right if place.after else bisect_left)(self.ranked, place.value, key=_score)
 
-    def name_index(self, place: Place) -> int:
+    def name_index(self, place: RangeBound) -> int:
         if place.value is None:
             return len(self)
         assert isinstance(place.value, bytes)
@@ -87,29 +87,29 @@ class PagedSortedSet(SortedSet):
 
     def rank(self, member: bytes) -> int | None:
         score = self.score(member)
-        return None if score is None else self._index(order_key(score, member))
+        return None if score is None else self._index_in_score_tree(score_tree_key(score, member))
 
     def by_rank(self, begin: int, end: int) -> list[Entry]:
         return list(map(entry_in, bounded(tree.between(self._paged.pages, self._paged.shown.order, begin, end))))
 
-    def score_index(self, place: Place) -> int:
+    def score_index(self, place: RangeBound) -> int:
         assert isinstance(place.value, float)
-        key = order_key(place.value)
-        return self._index(prefix_end(key) if place.after else key)
+        key = score_tree_key(place.value)
+        return self._index_in_score_tree(prefix_end(key) if place.after else key)
 
-    def _index(self, key: bytes) -> int:
+    def _index_in_score_tree(self, key: bytes) -> int:
         return tree.index(self._paged.pages, self._paged.shown.order, key)
 
 
-def _entries(elements: Elements) -> list[Entry]:
+def _elements_to_entries(elements: Elements) -> list[Entry]:
     if elements and elements[0].name[:1] == SET:
         return [(1.0, name) for name, _ in values(elements)]
     if len(set(map(_name, elements))) < len(elements):
-        return [(_number(value), name) for name, value in values(elements)]
+        return [(_as_score(value), name) for name, value in values(elements)]
     # Usually no member has concurrent versions, and this path takes a fifth of the time.
-    return list(zip(lone_scores(elements), [element.name[1:] for element in elements], strict=True))
+    return list(zip(scores_of_distinct_members(elements), [element.name[1:] for element in elements], strict=True))
 
 
-def _number(value: object) -> float:
+def _as_score(value: object) -> float:
     assert isinstance(value, float)
     return value

@@ -24,23 +24,23 @@ _BLOCK_BYTES: Final = 32
 """Shorter ranges are compared byte by byte, which is cheaper than slicing them."""
 _FORWARDS: Final = 1
 _BACKWARDS: Final = -1
-_SKIPS: Final = (0, 16, 64, 256, 1_024)
+_PROBE_DISTANCES: Final = (0, 16, 64, 256, 1_024)
 """The distances after a difference at which probes are taken from the old record. A probe that also occurs in the new
 record shows where the two records agree again."""
-_WINDOW_BYTES: Final = 16 * 1_024
+_SEARCH_WINDOW_BYTES: Final = 16 * 1_024
 """How far ahead in the new record to search for a probe."""
 
 
 def edits_between(before: bytes, after: bytes) -> tuple[Edit, ...]:
     """The edits that turn `before` into `after`; empty if they would take more than half the size of `after`."""
     whole_bytes = len(after)
-    tail = _equal_bytes(before, after, len(before), len(after), _BACKWARDS)
+    tail = _count_equal_bytes(before, after, len(before), len(after), _BACKWARDS)
     # Cut off the common suffix, so that the searches below skip it.
     before, after = before[: len(before) - tail], after[: len(after) - tail]
     edits: list[Edit] = []
     at = at_after = inserted_bytes = 0
     while True:
-        equal = _equal_bytes(before, after, at, at_after, _FORWARDS)
+        equal = _count_equal_bytes(before, after, at, at_after, _FORWARDS)
         at += equal
         at_after += equal
         if at == len(before) and at_after == len(after):
@@ -55,7 +55,7 @@ def edits_between(before: bytes, after: bytes) -> tuple[Edit, ...]:
         at, at_after = end, end_after
 
 
-def _equal_bytes(one: bytes, other: bytes, at: int, at_other: int, direction: int) -> int:
+def _count_equal_bytes(one: bytes, other: bytes, at: int, at_other: int, direction: int) -> int:
     """Count the equal bytes that follow, or precede, the offsets `at` and `at_other`."""
     left = min(len(one) - at, len(other) - at_other) if direction == _FORWARDS else min(at, at_other)
     equal, step, grows = 0, 64, True
@@ -69,10 +69,10 @@ def _equal_bytes(one: bytes, other: bytes, at: int, at_other: int, direction: in
             grows = False
             step = size // 2
     offset = equal if direction == _FORWARDS else -equal - 1
-    return equal + _equal_run(one, other, at + offset, at_other + offset, direction, left - equal)
+    return equal + _count_equal_bytewise(one, other, at + offset, at_other + offset, direction, left - equal)
 
 
-def _equal_run(one: bytes, other: bytes, at: i64, at_other: i64, direction: i64, limit: i64) -> int:
+def _count_equal_bytewise(one: bytes, other: bytes, at: i64, at_other: i64, direction: i64, limit: i64) -> int:
     """Count consecutive equal bytes one by one, up to `limit`."""
     count: i64 = 0
     while count < limit and one[at] == other[at_other]:
@@ -82,14 +82,16 @@ def _equal_run(one: bytes, other: bytes, at: i64, at_other: i64, direction: i64,
 
 def _next_equal_offsets(before: bytes, after: bytes, at: int, at_after: int) -> tuple[int, int]:
     """The offsets at which both records agree again after a difference, or their ends if the search finds none."""
-    for skip in _SKIPS:
+    for skip in _PROBE_DISTANCES:
         begin = at + skip
         probe = before[begin : begin + _PROBE_BYTES]
         if len(probe) < _PROBE_BYTES:
             break
-        found = after.find(probe, at_after, at_after + skip + _WINDOW_BYTES)
+        found = after.find(probe, at_after, at_after + skip + _SEARCH_WINDOW_BYTES)
         if found >= 0:
-            back = _equal_run(before, after, begin - 1, found - 1, _BACKWARDS, min(begin - at, found - at_after))
+            back = _count_equal_bytewise(
+                before, after, begin - 1, found - 1, _BACKWARDS, min(begin - at, found - at_after)
+            )
             return begin - back, found - back
     return len(before), len(after)
 

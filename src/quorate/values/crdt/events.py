@@ -25,14 +25,14 @@ from quorate.storage.element_types import Element, Elements, Expiry, ObservedRes
 from quorate.values.crdt.sums import (
     Shard,
     effective_resets,
-    for_register,
+    fold_resets_into_values,
     is_shard,
     observed_resets_for,
     reset_elements,
     resets_after,
 )
 from quorate.values.elements.elements import EXPIRY, LATEST, elements_of, expiry_elements, has_data_elements
-from quorate.values.elements.merge import place_of
+from quorate.values.elements.merge import element_sort_key
 from quorate.values.expiry.kept_expiry import KeptExpiry
 from quorate.values.expiry.key_epochs import (
     KeyEpoch,
@@ -48,17 +48,17 @@ from quorate.values.expiry.late_extensions import (
     first_gap,
     limit_boundaries,
     require_room_for_elements,
-    with_room,
+    strings_that_fit,
 )
 from quorate.values.expiry.strings import with_bucket_expiry, with_own_expiry
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import as_operation_hashes, latest_of, unfinished_puts, with_needed_retries
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.losers import is_loser, without_losers
-from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, Rules
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, SUPERSEDED_KEPT_MS, WriteRules
 
-NOTHING_KEPT: Final = KeptExpiry()
-PILED_UP_MAX: Final = 128
+NO_INHERITED_TTL: Final = KeptExpiry()
+EXPIRED_ELEMENTS_MAX: Final = 128
 """Limits a record's growth during a network partition. Once its expired epochs hold more elements than this, the epochs
 that began during the partition are dropped soon after they expire."""
 
@@ -69,7 +69,7 @@ class ElementEvent:
     """One write to the counter or collection in `record`. The caller changes the public attributes, and then calls
     `result`."""
 
-    def __init__(self, record: Record, actor: Actor, time: int, now_ms: int, rules: Rules) -> None:
+    def __init__(self, record: Record, actor: Actor, time: int, now_ms: int, rules: WriteRules) -> None:
         self._record = record
         self.rules = rules
         self.actor = actor
@@ -84,14 +84,14 @@ class ElementEvent:
         )
         # A `conflicts=none` bucket stores no resets. Apply and drop any that date from before it had that setting.
         if rules.linear and self.resets:
-            found.elements, self.resets = for_register(found.elements, self.resets), {}
+            found.elements, self.resets = fold_resets_into_values(found.elements, self.resets), {}
         self.since = found.since  # The HLC time at which the key's epoch began.
         self.expiry_ms = found.expiry_ms
         self.own = found.own  # True if a command has set the key's expiry, so that the bucket's TTL does not apply.
         self.sets_expiry = False
         self.drops_expiry = False
         """True if the event removes the key's own TTL, so that the bucket's `ttl` applies again."""
-        self.kept: KeptExpiry = NOTHING_KEPT
+        self.kept: KeptExpiry = NO_INHERITED_TTL
         """The TTL that the new string inherits from the value that it replaces."""
         self.restarts_ttl = True
         """True if the event restarts the bucket's `ttl` for this key. False if it only undoes a write that should have
@@ -141,7 +141,7 @@ class ElementEvent:
     def forget_expiry(self) -> None:
         """Remove the key's TTL, because the event replaces its value without beginning a new epoch."""
         self.expiry_ms, self.own, self.sets_expiry, self.drops_expiry = 0, False, False, True
-        self.kept = NOTHING_KEPT
+        self.kept = NO_INHERITED_TTL
 
     def since_after_read_and_reset(self) -> int:
         """The HLC time at which the key's epoch starts, if this event reads a counter and replaces it with a number."""
@@ -175,14 +175,14 @@ class ElementEvent:
         record, now_ms, rules = self._record, self.now_ms, self.rules
         expired = expired_strings_to_keep(record, now_ms, rules) if self.may_keep_expired else []
         self.kept_expired = [
-            one for one in with_room(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor
+            one for one in strings_that_fit(expired, record, new_bytes, now_ms, rules) if one.actor != self.actor
         ]
 
     def require_room(self) -> None:
         """Raise `CallerError` if the event recreates the key during a partition, and too many expired elements must
         stay."""
         if self.rules.apart_since_ms and not self.found.lives and not self.cleared:
-            require_room_for_elements(self._expired(self._oldest_kept_time()))
+            require_room_for_elements(self._expired_elements_to_keep(self._oldest_kept_time()))
 
     def element(self, name: bytes, value: StoredValue) -> Element:
         """Build an element with this event's dot and time."""
@@ -202,13 +202,13 @@ class ElementEvent:
         lives = string is not None or bool(elements) or (bool(found.siblings) and not self.cleared)
         self.expiry_ms = self.expiry_after_write()
         self.keeps_from = keeps_from = self._oldest_kept_time()
-        expired = self._expired(keeps_from)
+        expired = self._expired_elements_to_keep(keeps_from)
         if (
             self.reset_names
             and self.rules.apart_since_ms
             and (copies := self._copies_for_replaced(elements, keeps_from))
         ):
-            expired, counter = tuple(sorted(expired + copies, key=place_of)), self.counter + 2
+            expired, counter = tuple(sorted(expired + copies, key=element_sort_key)), self.counter + 2
         spared = [] if lives or expired else self.expired_strings()
         if string is not None:
             siblings = self._siblings_with(string)
@@ -217,28 +217,30 @@ class ElementEvent:
         elif not lives and not expired:
             siblings = [self._new_sibling(b"", "", TOMBSTONE, 0)]
         else:
-            siblings = [] if self.cleared else self._siblings(keeps_from if elements or expired else self.time)
+            siblings = (
+                [] if self.cleared else self._surviving_siblings(keeps_from if elements or expired else self.time)
+            )
             if self.must_list_taken_puts() or (elements and self._clears_replaced_put_ids()):
                 siblings = self._with_taken_put_ids(siblings)
-        values = tuple(sorted(elements + expired, key=place_of)) if expired else elements
+        values = tuple(sorted(elements + expired, key=element_sort_key)) if expired else elements
         boundaries = self._boundaries_after(keeps_from) if found.expired else []
         if any(element.dot == (self.actor, self.counter + 1) for element in boundaries):
             counter = max(counter, self.counter + 1)
         clock = {**record.clock, self.actor: counter if values else self.counter}
-        resets = self._observed_resets(elements, values) if self.merges else []
+        resets = self._reset_elements_after(elements, values) if self.merges else []
         if not values and not spared and (string is not None or not lives):
-            return Record(clock, siblings, (*self._continued_epoch(string), *resets))
+            return Record(clock, siblings, (*self._epoch_start_element(string), *resets))
         if lives:
             expiry = Expiry(self.since, self.expiry_ms, self.own, bool(expired))
         else:
             expiry = Expiry(self.time, self.now_ms, False, True)
-        own_expiry = self._own_expiry(lives, keeps_from) if values else []
+        own_expiry = self._own_expiry_elements(lives, keeps_from) if values else []
         latest = [self.element(LATEST, expiry)]
         if boundaries and expired:
-            latest = sorted(latest + boundaries, key=place_of)
+            latest = sorted(latest + boundaries, key=element_sort_key)
         return Record(clock, siblings, (*latest, *resets, *own_expiry) + values)  # noqa: RUF005
 
-    def _continued_epoch(self, string: Sibling | None) -> Elements:
+    def _epoch_start_element(self, string: Sibling | None) -> Elements:
         """If a GETSET has replaced a counter with `string`, return an element that records when the counter's epoch
         began. Otherwise return no elements.
 
@@ -262,7 +264,7 @@ class ElementEvent:
         """Return the siblings after the event has written `string`, which replaces all others. If `string` derives from
         the old value, as after APPEND, the expired strings in `kept_expired` stay too, because another node may have
         extended their TTL."""
-        kept = self.kept if self.merges else NOTHING_KEPT
+        kept = self.kept if self.merges else NO_INHERITED_TTL
         kept = kept.changed(self.time, self.now_ms, self.expiry_ms) if self.sets_expiry else kept
         blind = bool(string.kind & BLIND)
         kind = kept.kind(self.expiry_ms, self.own, blind and self.merges)
@@ -314,10 +316,10 @@ class ElementEvent:
         previous, old_before = self.found.previous, (self.now_ms - SUPERSEDED_KEPT_MS) << LOGICAL_BITS
         if previous < old_before:
             return previous
-        times = [element.time for element in self._boundaries(previous)]
+        times = [element.time for element in self._boundaries_before(previous)]
         return max([0, *times[:-BOUNDARIES_MAX], *[time for time in times if time < old_before]])
 
-    def _boundaries(self, before: int) -> list[Element]:
+    def _boundaries_before(self, before: int) -> list[Element]:
         """The record's epoch boundaries before the HLC time `before`, oldest first."""
         found: list[Element] = []
         elements = [
@@ -326,21 +328,21 @@ class ElementEvent:
             if element.time < before and is_boundary(element)
         ]
         for element in sorted(elements, key=_time):
-            if not found or self._interval_of(found[-1].time) < self._interval_of(element.time):
+            if not found or self._time_slot_of(found[-1].time) < self._time_slot_of(element.time):
                 found.append(element)
         return found
 
-    def _interval_of(self, time: int) -> int:
+    def _time_slot_of(self, time: int) -> int:
         """The number of the time slot that contains the HLC `time`. A key keeps at most one boundary per slot."""
         return (time >> LOGICAL_BITS) * (BOUNDARIES_MAX - 1) // self.rules.in_flight_max_ms
 
     def _has_too_many_expired(self) -> bool:
         """True if the key was created and expired again during a network partition, and its earlier epochs hold more
-        than `PILED_UP_MAX` elements."""
+        than `EXPIRED_ELEMENTS_MAX` elements."""
         found = self.found
         if found.lives or not 0 < self.rules.apart_since_ms <= found.previous >> LOGICAL_BITS:
             return False
-        return len([element for element in found.expired if element.time < found.previous]) > PILED_UP_MAX
+        return len([element for element in found.expired if element.time < found.previous]) > EXPIRED_ELEMENTS_MAX
 
     def _dropped_range(self) -> tuple[int, int]:
         """Return the range of HLC times whose expired epochs are dropped to save room during a partition, or (0, 0).
@@ -349,7 +351,7 @@ class ElementEvent:
         if not self._has_too_many_expired():
             return 0, 0
         end = self._last_old_boundary()
-        return first_gap([*[element.time for element in self._boundaries(end)], end], self.rules)
+        return first_gap([*[element.time for element in self._boundaries_before(end)], end], self.rules)
 
     def _boundaries_after(self, keeps_from: int) -> list[Element]:
         """The epoch boundaries for the new record. One may be added to separate the epoch that has just expired from
@@ -357,17 +359,17 @@ class ElementEvent:
         if self.cleared or not self.merges:
             return []
         found, previous, (begin, end) = self.found, self.found.previous, self.gap
-        held = self._boundaries(found.since if found.lives else previous)
+        held = self._boundaries_before(found.since if found.lives else previous)
         kept = [element for element in held if element.time > keeps_from and not begin < element.time <= end]
         if found.lives or keeps_from >= previous or (self.rules.apart_since_ms and not self._has_too_many_expired()):
             return kept
-        is_due = not kept or self._interval_of(kept[-1].time) < self._interval_of(previous)
+        is_due = not kept or self._time_slot_of(kept[-1].time) < self._time_slot_of(previous)
         if is_due and any(element.time < previous for element in found.expired):
             # The event's own `LATEST` element already has the dot with `self.counter`, so use the next counter.
             kept.append(Element(LATEST, self.actor, self.counter + 1, previous, boundary_at(previous)))
         return limit_boundaries(kept)
 
-    def _expired(self, keeps_from: int) -> Elements:
+    def _expired_elements_to_keep(self, keeps_from: int) -> Elements:
         if not self.found.expired:
             return ()
         begin, end = self.gap = self._dropped_range()
@@ -377,7 +379,7 @@ class ElementEvent:
             if element.time >= keeps_from and element.name not in self.reset_names
         ]
         if self._removed_copies:
-            kept = [element for element in kept if place_of(element) not in self._removed_copies]
+            kept = [element for element in kept if element_sort_key(element) not in self._removed_copies]
         return tuple([element for element in kept if not begin <= element.time < end] if end else kept)
 
     def _copies_for_replaced(self, elements: Elements, keeps_from: int) -> Elements:
@@ -395,7 +397,7 @@ class ElementEvent:
                     copies.append(Element(name, self.actor, self.counter + 2, min(times), new.value))
         return tuple(copies)
 
-    def _siblings(self, keeps_from: int) -> list[Sibling]:
+    def _surviving_siblings(self, keeps_from: int) -> list[Sibling]:
         """Return the strings and tombstones that survive this event, updated to the key's current TTL."""
         record, found = self._record, self.found
         if not record.siblings:
@@ -430,7 +432,7 @@ class ElementEvent:
             return with_bucket_expiry(string, expiry_ms)  # The bucket's `ttl` is new, or shorter now.
         return string
 
-    def _own_expiry(self, lives: bool, keeps_from: int) -> list[Element]:
+    def _own_expiry_elements(self, lives: bool, keeps_from: int) -> list[Element]:
         """The elements that hold the key's own TTL (`EXPIRY`) in the new record. The last expired epoch keeps its
         element, so that its TTL also applies to concurrent writes."""
         kept: list[Element] = []
@@ -452,13 +454,13 @@ class ElementEvent:
             kept.append(ended)
         if lives and self.sets_expiry:
             kept.append(self.element(EXPIRY, Expiry(self.since, self.expiry_ms, True)))
-        return sorted(kept, key=place_of) if len(kept) > 1 else kept
+        return sorted(kept, key=element_sort_key) if len(kept) > 1 else kept
 
     def _outlives_old_elements(self) -> bool:
         """True if the record is in the old format, and its string is still live although its elements have expired."""
         return bool(self.found.siblings) and not self.found.elements and not has_key_epochs(self._record.elements)
 
-    def _observed_resets(self, live: Elements, values: Elements) -> list[Element]:
+    def _reset_elements_after(self, live: Elements, values: Elements) -> list[Element]:
         elements = self._record.elements
         new = list(self.new_resets)
         if self.cleared:

@@ -44,25 +44,25 @@ from quorate.values.elements.elements import (
     has_data_elements,
     value_elements,
 )
-from quorate.values.elements.merge import differences, place_of
+from quorate.values.elements.merge import differences, element_sort_key
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.versions.algebra import resolve_last_write_wins, sync
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
 Reply = tuple[Outcome, ...] | CallerError | None
 """The result of one request: its outcomes, its error, or None if the outcome is unknown."""
-_NEED_NO_READ: Final = (ADD, ASSIGN, RAISE)
+_ACTIONS_WITHOUT_READ: Final = (ADD, ASSIGN, RAISE)
 
 
-def need_no_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool) -> bool:
-    """True if these requests can skip the read, because `FirstEvent.complete` can correct them later. All must have the
-    same action, so that their order does not matter."""
+def can_skip_read(requests: Sequence[tuple[Change, ...]], at_first_replica: bool) -> bool:
+    """True if these requests can skip the read, because `UncorrectedWrite.complete` can correct them later. All must
+    have the same action, so that their order does not matter."""
     action = requests[0][0].action
     if action != ADD and not at_first_replica:
         return False
     if is_long(requests[0]):  # A very large write is computed in steps, and its correction cannot be.
         return False
-    if action not in _NEED_NO_READ:
+    if action not in _ACTIONS_WITHOUT_READ:
         return all(changes == DELETE for changes in requests)
     for changes in requests:
         for change in changes:
@@ -98,7 +98,7 @@ def put_writers(record: Record, known: VersionVector) -> list[int]:
     return [member_of(actor) for actor in actors]
 
 
-def replies_of(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> list[Reply]:
+def apply_requests(write: ElementWrite, requests: Sequence[tuple[Change, ...]]) -> list[Reply]:
     """Apply the requests in order, and return the outcomes or the error of each."""
     replies: list[Reply] = []
     for changes in requests:
@@ -121,7 +121,7 @@ def _allow_hidden_type(kind: bytes, informed: ElementWrite, second: ElementWrite
         second.allow_hidden_type(kind)
 
 
-class FirstEvent:
+class UncorrectedWrite:
     """A write that was sent to the replicas, and must be corrected if they report writes that it missed. It turned the
     record `built_on` into `sent`."""
 
@@ -138,7 +138,7 @@ class FirstEvent:
         """The cluster members in other regions. They may have acknowledged writes that have not arrived here yet."""
 
     def complete(
-        self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: Rules
+        self, second: ElementWrite, requests: Sequence[tuple[Change, ...]], held: Sequence[Record], rules: WriteRules
     ) -> list[Reply]:
         """Apply the correction to `second`, and return the final replies.
 
@@ -153,7 +153,7 @@ class FirstEvent:
             before = resolve_last_write_wins(before)
         informed = ElementWrite(before, self.dot[0], self.time, self.now_ms, rules)
         _allow_hidden_type(requests[0][0].name[:1], informed, second)
-        replies = replies_of(informed, requests)
+        replies = apply_requests(informed, requests)
         replaces = self._misses_values(before, requests)
         overtaken = self._overwritten_names(second, requests)
         withdrawn = 0
@@ -164,10 +164,10 @@ class FirstEvent:
                 has_missed_more = any(writes_after(record.clock, self.sent.clock) > 1 for record in resets)
                 replies[place] = None if has_missed_more and not self.has_read else first
             elif isinstance(reply, tuple):
-                replies[place] = self._in_order(changes, first, reply, held, before)
+                replies[place] = self._choose_outcomes(changes, first, reply, held, before)
                 # Repeat the changes to replace the missed values. A repeated DEL replies 1 if it removes anything.
                 again = tuple([one for one in changes if one.name not in overtaken])
-                if replaces and again and replies_of(second, [again]) == [(1,)] and changes == DELETE:
+                if replaces and again and apply_requests(second, [again]) == [(1,)] and changes == DELETE:
                     replies[place] = (1,)
             elif not self._should_have_been_refused(changes[0], reply, informed):
                 replies[place] = first
@@ -183,7 +183,7 @@ class FirstEvent:
         if requests[0][0].action == RAISE and not withdrawn:
             # The first event did not store items that left the HyperLogLog unchanged. Add those that do change it when
             # the missed writes are taken into account.
-            replies_of(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
+            apply_requests(second, [one for at, one in enumerate(requests) if self.replies[at] == (0,) != replies[at]])
         second.event.expiry_ms, second.event.own = informed.event.expiry_ms, informed.event.own
         second.event.restarts_ttl = withdrawn < len(requests)
         second.changed = True
@@ -229,9 +229,11 @@ class FirstEvent:
             return record
         replaced, written = differences(self.built_on.elements, self.sent.elements)
         # An element in both lists is a counter that the event only marked as reset. Do not count it as replaced.
-        places = {place_of(element) for element in written}
-        replaced = [element for element in replaced if place_of(element) not in places]
-        elements = sorted([element for element in record.elements if element.dot != self.dot] + replaced, key=place_of)
+        places = {element_sort_key(element) for element in written}
+        replaced = [element for element in replaced if element_sort_key(element) not in places]
+        elements = sorted(
+            [element for element in record.elements if element.dot != self.dot] + replaced, key=element_sort_key
+        )
         siblings = [one for one in record.siblings if one.dot != self.dot]
         siblings += [one for one in self.built_on.siblings if one.dot not in [kept.dot for kept in self.sent.siblings]]
         return Record(record.clock, sorted(siblings, key=lambda one: one.dot), tuple(elements))
@@ -267,10 +269,10 @@ class FirstEvent:
                 continue
             if change.action == ASSIGN and self._has_element(record, change.name):
                 continue  # The first event's element is still there, so no assignment in this record came after it.
-            dots += [dot for dot, time in self._events(change, record) if time > self.time]
+            dots += [dot for dot, time in self._missed_events_affecting(change, record) if time > self.time]
         return dots
 
-    def _events(self, change: Change, record: Record) -> list[tuple[Dot, int]]:
+    def _missed_events_affecting(self, change: Change, record: Record) -> list[tuple[Dot, int]]:
         """The dots and times of the missed events in `record` that affect the reply to `change`."""
         elements = record.elements if change.action == CLEAR else elements_of(record.elements, change.name)
         events = [(element.dot, element.time) for element in elements]
@@ -278,7 +280,7 @@ class FirstEvent:
             events += [(one.dot, one.time) for one in record.siblings]
         return [(dot, time) for dot, time in events if dot != self.dot and not covers(self.built_on.clock, *dot)]
 
-    def _in_order(
+    def _choose_outcomes(
         self,
         changes: tuple[Change, ...],
         first: tuple[Outcome, ...],
@@ -297,10 +299,10 @@ class FirstEvent:
         for place, change in enumerate(changes):
             if change.action == ADD or not (first[place] == ADDED if change.action == ASSIGN else first[place]):
                 continue
-            followers, events = self._later_events(change, held), self._events(change, before)
-            if events and all(dot in followers or self._precedes_rival(dot[0], time) for dot, time in events):
+            followers, events = self._later_events(change, held), self._missed_events_affecting(change, before)
+            if events and all(dot in followers or self._precedes_remote_write(dot[0], time) for dot, time in events):
                 outcomes[place] = first[place]
         return tuple(outcomes)
 
-    def _precedes_rival(self, actor: Actor, time: int) -> bool:
+    def _precedes_remote_write(self, actor: Actor, time: int) -> bool:
         return member_of(actor) in self.rivals and (self.time, self.dot[0]) < (time, actor)

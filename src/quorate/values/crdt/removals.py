@@ -7,7 +7,7 @@ covers the old value.
 
 One replica that holds the key is enough, so both sides of a partition stay writable. Writes that this replica has not
 received count as concurrent. A replica without the key may have missed the value, so more replicas are then needed
-(`overlap`).
+(`replicas_to_overlap`).
 
 A removal of members, or a collection's new TTL, needs no replica if the reachable nodes hold those members or the key
 (`is_targeted`). So during a partition, a shopper can remove an item from a cart on the same side where it was added.
@@ -34,12 +34,12 @@ from quorate.values.elements.changes import (
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
 
-NEEDS_REPLICA: Final = (
+NEEDS_REPLICA_ERROR: Final = (
     "too few of this key's replicas can be reached to remove values or change a TTL. Check `quorate status`"
 )
 
 
-def overlap(n: int, bucket_w: int, w: int) -> int:
+def replicas_to_overlap(n: int, bucket_w: int, w: int) -> int:
     """How many of `n` replicas must be contacted to find every write that `bucket_w` of them have acknowledged. The
     result is at most the request's `w`, and is 1 if the bucket's write quorums need not overlap."""
     return max(1, min(w, n - bucket_w + 1)) if 2 * bucket_w > n else 1

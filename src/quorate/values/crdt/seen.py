@@ -15,7 +15,7 @@ from quorate.values.elements.elements import COUNTER
 from quorate.values.versions.attempts import latest_of, name_of_put
 from quorate.values.versions.contexts import without_unread_strings
 
-_DECODER = msgspec.msgpack.Decoder(Context)
+_CONTEXT_DECODER = msgspec.msgpack.Decoder(Context)
 
 
 def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
@@ -28,7 +28,7 @@ def of_string(context: Context, siblings: Iterable[Sibling]) -> bytes:
     )
 
 
-def of_elements(elements: Iterable[Element]) -> bytes:
+def encode_element_versions(elements: Iterable[Element]) -> bytes:
     """Encode the versions of one field or member. The caller must already have subtracted any counter resets from
     `elements`."""
     elements = list(elements)
@@ -55,6 +55,6 @@ def includes(context: Context, string: Sibling) -> bool:
 def decode(value: bytes) -> Context:
     """Decode the value of a `REMOVE_SEEN`. Raises `CallerError` if it is malformed."""
     try:
-        return _DECODER.decode(value)
+        return _CONTEXT_DECODER.decode(value)
     except msgspec.DecodeError as error:
         raise CallerError(f"the versions to remove are malformed: {error}") from error

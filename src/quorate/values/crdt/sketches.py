@@ -11,7 +11,7 @@ it had received. So when the actor loses contact with a replica, it freezes the 
 An addition leaves the log if a later one has raised the same register at least as high. The result stays exact, because
 a reset that saw the later addition also saw the earlier one. Only a few additions remain for each register.
 
-The encoding is the registers, `_HEAD`, and for each event an `_EVENT` followed by its additions.
+The encoding is the registers, `_HEADER_STRUCT`, and for each event an `_EVENT_STRUCT` followed by its additions.
 """
 
 from __future__ import annotations
@@ -22,11 +22,11 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final, NamedTuple
 
-from quorate.base.hyperloglog import REGISTERS
+from quorate.base.hyperloglog import REGISTER_COUNT
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.storage.element_types import Element
-from quorate.values.elements.elements import HYPERLOGLOG, greatest_bytes, value_of
-from quorate.values.versions.write_rules import Rules
+from quorate.values.elements.elements import HYPERLOGLOG, bytewise_maximum, value_of
+from quorate.values.versions.write_rules import WriteRules
 
 SKETCHES_MAX: Final = 4
 """The most sketches that one actor keeps in a key. At the limit, it keeps extending the last sketch and its log instead
@@ -35,13 +35,13 @@ SHORT_LOG_BYTES: Final = 4_096
 """Old entries are removed from a sketch's log only once it exceeds this size."""
 
 _counter: Final = attrgetter("counter")
-_HEAD: Final = Struct(">QQQQI")
-_EVENT: Final = Struct(">QH")
+_HEADER_STRUCT: Final = Struct(">QQQQI")
+_EVENT_STRUCT: Final = Struct(">QH")
 """The header of an event in the log: its HLC time, and the number of its additions."""
-_ADDITION: Final = Struct(">HB")
+_ADDITION_STRUCT: Final = Struct(">HB")
 """One addition in the log: a register's index and value."""
-_LOG_AT: Final = REGISTERS + _HEAD.size
-_NOT_EMPTY: Final = re.compile(rb"[^\0]")
+_LOG_OFFSET: Final = REGISTER_COUNT + _HEADER_STRUCT.size
+_NONZERO_BYTE_PATTERN: Final = re.compile(rb"[^\0]")
 
 
 class Sketch(NamedTuple):
@@ -60,19 +60,19 @@ class Sketch(NamedTuple):
     log: bytes = b""
 
     def encoded(self) -> bytes:
-        head = _HEAD.pack(self.run, self.lost_ms, self.logged_after, self.absorbed, self.thinned_bytes)
+        head = _HEADER_STRUCT.pack(self.run, self.lost_ms, self.logged_after, self.absorbed, self.thinned_bytes)
         return b"".join([self.registers, head, self.log])
 
     def with_registers(self, registers: bytes, time: int) -> Sketch:
         """Return this sketch with `registers` added by a write at the HLC `time`."""
         log, thinned_bytes = self.log, self.thinned_bytes
         if time > self.logged_after:
-            places = [found.start() for found in _NOT_EMPTY.finditer(registers)]
-            log += _event(time, [(place, registers[place]) for place in places])
-        if 2 * len(log) > 3 * max(thinned_bytes, REGISTERS):
-            log = _thin_log(log)
+            places = [found.start() for found in _NONZERO_BYTE_PATTERN.finditer(registers)]
+            log += _encode_log_event(time, [(place, registers[place]) for place in places])
+        if 2 * len(log) > 3 * max(thinned_bytes, REGISTER_COUNT):
+            log = _drop_superseded_additions(log)
             thinned_bytes = len(log)
-        registers = greatest_bytes([self.registers, registers])
+        registers = bytewise_maximum([self.registers, registers])
         return self._replace(registers=registers, thinned_bytes=thinned_bytes, log=log)
 
     def merged_with(self, older: Sequence[Element]) -> Sketch:
@@ -81,17 +81,22 @@ class Sketch(NamedTuple):
             sketch_in(element).absorbed or sketch_in(element).run if has_log(element) else element.counter
             for element in older
         ]
-        return self._replace(registers=union(older, self.registers), absorbed=min([self.absorbed or self.run, *begins]))
+        return self._replace(
+            registers=union_of_registers(older, self.registers), absorbed=min([self.absorbed or self.run, *begins])
+        )
 
     def is_overdue(self, now_ms: int, kept_ms: int) -> bool:
         """True if the log should be shortened. Entries are needed for `kept_ms` but may stay twice as long, so that few
         writes have to shorten it."""
-        return len(self.log) > SHORT_LOG_BYTES and next(_events(self.log))[0] >> LOGICAL_BITS < now_ms - 2 * kept_ms
+        return (
+            len(self.log) > SHORT_LOG_BYTES
+            and next(_scan_log_events(self.log))[0] >> LOGICAL_BITS < now_ms - 2 * kept_ms
+        )
 
     def without_log_until(self, time: int) -> Sketch:
         """This sketch without the log entries up to the HLC `time`."""
         at, logged_after = 0, self.logged_after
-        for event_time, _, end in _events(self.log):
+        for event_time, _, end in _scan_log_events(self.log):
             if event_time > time:
                 break
             at, logged_after = end, event_time
@@ -103,15 +108,15 @@ class Sketch(NamedTuple):
         return the whole sketch."""
         if time < self.logged_after:
             return self
-        rest, registers = self.without_log_until(time), bytearray(REGISTERS)
-        for _, begin, end in _events(rest.log):
-            for place, value in _ADDITION.iter_unpack(rest.log[begin:end]):
+        rest, registers = self.without_log_until(time), bytearray(REGISTER_COUNT)
+        for _, begin, end in _scan_log_events(rest.log):
+            for place, value in _ADDITION_STRUCT.iter_unpack(rest.log[begin:end]):
                 registers[place] = max(registers[place], value)
         # Start the log after `time`, so that applying the same reset again changes nothing.
         return rest._replace(registers=bytes(registers), logged_after=time + 1)
 
 
-def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Rules) -> list[Element] | None:
+def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: WriteRules) -> list[Element] | None:
     """Add the registers of `added` to `own`, its actor's current sketches. Returns the sketches to store, with the
     changed one last, or None if nothing has to be stored.
 
@@ -145,9 +150,9 @@ def add(own: list[Element], added: Element, raises: bool, now_ms: int, rules: Ru
     return [*others, Element(added.name, added.actor, counter, added.time, sketch.encoded())]
 
 
-def union(elements: Sequence[Element], registers: bytes) -> bytes:
-    return greatest_bytes(
-        [registers, *[element.value[:REGISTERS] for element in elements if isinstance(element.value, bytes)]]
+def union_of_registers(elements: Sequence[Element], registers: bytes) -> bytes:
+    return bytewise_maximum(
+        [registers, *[element.value[:REGISTER_COUNT] for element in elements if isinstance(element.value, bytes)]]
     )
 
 
@@ -155,41 +160,43 @@ def includes_registers(elements: Sequence[Element], registers: bytes) -> bool:
     """True if `registers` would raise no register of the union of these sketches."""
     before = value_of(elements)
     assert isinstance(before, bytes)
-    return greatest_bytes([before, registers]) == before
+    return bytewise_maximum([before, registers]) == before
 
 
 def has_log(element: Element) -> bool:
     """True for a sketch with a log. A sketch has none if it was set as a whole, as by COPY, or by an old release."""
     value = element.value
-    return element.name == HYPERLOGLOG and isinstance(value, bytes) and len(value) >= _LOG_AT
+    return element.name == HYPERLOGLOG and isinstance(value, bytes) and len(value) >= _LOG_OFFSET
 
 
 def sketch_in(element: Element) -> Sketch:
     """Decode the sketch in `element`, which must have a log."""
     value = element.value
     assert isinstance(value, bytes)
-    run, lost_ms, logged_after, absorbed, thinned_bytes = _HEAD.unpack_from(value, REGISTERS)
-    return Sketch(value[:REGISTERS], run, lost_ms, logged_after, absorbed, thinned_bytes, value[_LOG_AT:])
+    run, lost_ms, logged_after, absorbed, thinned_bytes = _HEADER_STRUCT.unpack_from(value, REGISTER_COUNT)
+    return Sketch(value[:REGISTER_COUNT], run, lost_ms, logged_after, absorbed, thinned_bytes, value[_LOG_OFFSET:])
 
 
-def _event(time: int, additions: list[tuple[int, int]]) -> bytes:
-    return _EVENT.pack(time, len(additions)) + b"".join([_ADDITION.pack(place, value) for place, value in additions])
+def _encode_log_event(time: int, additions: list[tuple[int, int]]) -> bytes:
+    return _EVENT_STRUCT.pack(time, len(additions)) + b"".join(
+        [_ADDITION_STRUCT.pack(place, value) for place, value in additions]
+    )
 
 
-def _events(log: bytes) -> Iterator[tuple[int, int, int]]:
+def _scan_log_events(log: bytes) -> Iterator[tuple[int, int, int]]:
     """Yield each event's HLC time, and the offsets at which its additions begin and end."""
     at = 0
     while at < len(log):
-        time, count = _EVENT.unpack_from(log, at)
-        begin = at + _EVENT.size
-        at = begin + count * _ADDITION.size
+        time, count = _EVENT_STRUCT.unpack_from(log, at)
+        begin = at + _EVENT_STRUCT.size
+        at = begin + count * _ADDITION_STRUCT.size
         yield time, begin, at
 
 
-def _thin_log(log: bytes) -> bytes:
-    highest = bytearray(REGISTERS)
+def _drop_superseded_additions(log: bytes) -> bytes:
+    highest = bytearray(REGISTER_COUNT)
     events = []
-    for time, begin, end in reversed(list(_events(log))):
+    for time, begin, end in reversed(list(_scan_log_events(log))):
         kept = []
         for at in range(begin, end, 3):
             place = log[at] << 8 | log[at + 1]
@@ -197,5 +204,5 @@ def _thin_log(log: bytes) -> bytes:
                 highest[place] = log[at + 2]
                 kept.append(log[at : at + 3])
         if kept:
-            events.append(_EVENT.pack(time, len(kept)) + b"".join(kept))
+            events.append(_EVENT_STRUCT.pack(time, len(kept)) + b"".join(kept))
     return b"".join(reversed(events))

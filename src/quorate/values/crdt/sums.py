@@ -43,7 +43,7 @@ from msgspec.structs import replace
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.errors import CallerError
-from quorate.base.hyperloglog import REGISTERS
+from quorate.base.hyperloglog import REGISTER_COUNT
 from quorate.base.limits import ELEMENTS_BYTES_MAX
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Actor, Context, Dot, Record
@@ -62,7 +62,7 @@ from quorate.values.elements.elements import (
     expiry_elements,
     value_elements,
 )
-from quorate.values.elements.shard_resets import rest_of
+from quorate.values.elements.shard_resets import amount_after_reset
 from quorate.values.pages.layout import are_paged
 
 RESETS_KEPT_MS: Final = 30 * 86_400_000
@@ -90,7 +90,7 @@ Shard = tuple[bytes, Actor, int]
 
 _name: Final = attrgetter("name")
 _time: Final = attrgetter("time")
-_RESET_NAME: Final = Struct(">QQQ?")
+_RESET_NAME_STRUCT: Final = Struct(">QQQ?")
 
 
 def shard_of(element: Element) -> Shard:
@@ -139,7 +139,7 @@ def _total_in(element: Element) -> int | float | None:
     """The total of all increments in a shard, including those that were reset. None if `element` is not a shard."""
     value = element.value
     if isinstance(value, bytes):
-        return 0 if len(value) > REGISTERS and has_log(element) else None
+        return 0 if len(value) > REGISTER_COUNT and has_log(element) else None
     return value.total if type(value) is SumWithReset else amount_in(value)
 
 
@@ -183,7 +183,7 @@ def without_reset_increments(elements: Elements, resets: dict[Shard, ObservedRes
     return tuple(result)
 
 
-def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
+def fold_resets_into_values(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elements:
     """Subtract `resets` from `elements` permanently, because a `conflicts=none` key stores no observed resets. Each
     reduced shard becomes a plain number, so that a put with an older context cannot subtract the same increments
     again."""
@@ -197,7 +197,7 @@ def for_register(elements: Elements, resets: dict[Shard, ObservedReset]) -> Elem
 def _remaining_sum(element: Element, amount: int | float, observed: ObservedReset) -> Sum | bytes:
     if element.name == HYPERLOGLOG:
         return sketch_in(element).after_reset(observed.time).encoded()
-    value, rest = element.value, rest_of(amount, observed.amount)
+    value, rest = element.value, amount_after_reset(amount, observed.amount)
     if isinstance(value, SumWithReset) and value.reset > observed.counter:
         return SumWithReset(value.run, value.amount, rest, value.reset)
     return Sum(observed.run, rest)
@@ -226,20 +226,22 @@ def resets_after(
         observed = element.value
         if isinstance(observed, ObservedReset):
             _keep_latest_reset(kept, element, observed, values, dot[0])
-            if not observed.reset and observed.time < since and _last_time(observed, values) >= since:
+            if not observed.reset and observed.time < since and _last_increment_time(observed, values) >= since:
                 # This checkpoint has taken effect, so store it as a reset. Otherwise the next checkpoint would replace
                 # it, and the expired increments would count again.
                 new.append(replace(observed, reset=True))
     for one in new:
-        _keep_latest_reset(kept, Element(_name_of(one, one.reset), dot[0], dot[1], time, one), one, values, dot[0])
+        _keep_latest_reset(
+            kept, Element(_reset_element_name(one, one.reset), dot[0], dot[1], time, one), one, values, dot[0]
+        )
     elements = list(kept.values())
     if in_touch_ms is not None and in_touch_ms >= REPAIR_MS and len(elements) > OLD_RESETS_MAX:
         elements = _without_resets(
             elements, _unneeded_resets(elements, values, time - (RESETS_KEPT_MS << LOGICAL_BITS))[:-OLD_RESETS_MAX]
         )
-    if not _fit(elements):
-        elements = _with_room(kept, elements, values, time, in_touch_ms)
-        if adds_resets and len(elements) > len(before) and not _fit(elements):
+    if not _do_resets_fit(elements):
+        elements = _drop_resets_until_fit(kept, elements, values, time, in_touch_ms)
+        if adds_resets and len(elements) > len(before) and not _do_resets_fit(elements):
             raise CallerError(_TOO_MANY_RESETS)
     return sorted(elements, key=_name)
 
@@ -392,26 +394,28 @@ def outgrows_log(record: Record, seen: Context) -> bool:
     return False
 
 
-def _name_of(observed: ObservedReset, reset: bool) -> bytes:
-    return OBSERVED_RESET + _RESET_NAME.pack(observed.actor, observed.run, xxh3_64_intdigest(observed.name), reset)
+def _reset_element_name(observed: ObservedReset, reset: bool) -> bytes:
+    return OBSERVED_RESET + _RESET_NAME_STRUCT.pack(
+        observed.actor, observed.run, xxh3_64_intdigest(observed.name), reset
+    )
 
 
 def _keep_latest_reset(
     kept: dict[bytes, Element], element: Element, observed: ObservedReset, values: Elements, writer: Actor
 ) -> None:
-    if observed.actor == writer and is_gone(observed, values):
+    if observed.actor == writer and is_shard_gone(observed, values):
         return  # The writer's own shard is gone and can never grow again, so its reset is no longer needed.
     rival = kept[element.name].value if element.name in kept else None
     if not isinstance(rival, ObservedReset) or rival.counter < observed.counter:
         kept[element.name] = element
 
 
-def is_gone(observed: ObservedReset, values: Elements) -> bool:
+def is_shard_gone(observed: ObservedReset, values: Elements) -> bool:
     """True if the shard that `observed` refers to is not among `values`."""
-    return _last_time(observed, values) < 0
+    return _last_increment_time(observed, values) < 0
 
 
-def _last_time(observed: ObservedReset, values: Elements) -> int:
+def _last_increment_time(observed: ObservedReset, values: Elements) -> int:
     """The HLC time of the last increment in the shard that `observed` refers to, or -1 if it is not among `values`."""
     for element in elements_of(values, observed.name):
         if is_shard(element) and shard_of(element) == (observed.name, observed.actor, observed.run):
@@ -423,20 +427,22 @@ def _size_of(element: Element) -> int:
     return _RESET_BYTES + (len(element.value.name) if isinstance(element.value, ObservedReset) else 0)
 
 
-def _age_order(element: Element) -> tuple[int, int]:
+def _age_sort_key(element: Element) -> tuple[int, int]:
     """Sort observed resets by the time of their write, then by the time of the last increment that they saw."""
     return (element.time, element.value.time if isinstance(element.value, ObservedReset) else 0)
 
 
-def _fit(resets: list[Element]) -> bool:
+def _do_resets_fit(resets: list[Element]) -> bool:
     return sum(map(_size_of, resets)) <= ELEMENTS_BYTES_MAX
 
 
 def _unneeded_resets(resets: list[Element], values: Elements, before: int) -> list[Element]:
     """The observed resets from before the HLC time `before` whose shards are not among `values`, oldest first."""
     old = [element for element in resets if element.time < before]
-    spare = [element for element in old if isinstance(element.value, ObservedReset) and is_gone(element.value, values)]
-    return sorted(spare, key=_age_order)
+    spare = [
+        element for element in old if isinstance(element.value, ObservedReset) and is_shard_gone(element.value, values)
+    ]
+    return sorted(spare, key=_age_sort_key)
 
 
 def _without_resets(resets: list[Element], dropped: list[Element]) -> list[Element]:
@@ -449,11 +455,11 @@ def _is_superseded(element: Element, by_name: dict[bytes, Element]) -> bool:
     observed = element.value
     if not isinstance(observed, ObservedReset) or observed.reset:
         return False
-    reset = by_name.get(_name_of(observed, True))
+    reset = by_name.get(_reset_element_name(observed, True))
     return reset is not None and isinstance(reset.value, ObservedReset) and reset.value.counter >= observed.counter
 
 
-def _with_room(
+def _drop_resets_until_fit(
     by_name: dict[bytes, Element], resets: list[Element], values: Elements, time: int, in_touch_ms: int | None
 ) -> list[Element]:
     """Drop observed resets that are safe to lose, oldest first, until the rest fit or no more can be dropped."""

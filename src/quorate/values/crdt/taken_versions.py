@@ -19,9 +19,18 @@ from quorate.values.crdt import seen
 from quorate.values.crdt.events import ElementEvent
 from quorate.values.crdt.sums import observed_resets_for, shard_of, without_reset_increments
 from quorate.values.crdt.takes import CompletionRecord, Take
-from quorate.values.elements.changes import CLEAR, EXCHANGE, PATCH, REMOVE, REMOVE_SEEN, Change, VersionRange, adopts
+from quorate.values.elements.changes import (
+    CLEAR,
+    EXCHANGE,
+    PATCH,
+    REMOVE,
+    REMOVE_SEEN,
+    Change,
+    VersionRange,
+    adopts_tree,
+)
 from quorate.values.elements.elements import COUNTER, SET, SORTED_SET, amount_in, elements_of
-from quorate.values.elements.shard_resets import as_resettable, rest_of
+from quorate.values.elements.shard_resets import amount_after_reset, as_resettable
 from quorate.values.versions.attempts import name_of_put
 from quorate.values.versions.contexts import with_shown
 
@@ -60,10 +69,10 @@ class TakeTracker:
         (`values.collections.long_writes`)."""
         self._event = event
         self._clock = {} if record is None else record.clock
-        self._precomputed = precomputed
+        self._precomputed_versions = precomputed
         self._strings = list(event.found.siblings)
-        self._sums = elements_of(event.found.elements, COUNTER)
-        self._shards = list(_versions_of(event, self._sums))
+        self._counter_elements = elements_of(event.found.elements, COUNTER)
+        self._counter_versions = list(_versions_of(event, self._counter_elements))
         self._removed_names: set[bytes] = set()
         self._is_cleared = False
 
@@ -73,20 +82,26 @@ class TakeTracker:
         first, was_cleared = changes[0], self._is_cleared
         self._is_cleared |= first.action in (CLEAR, EXCHANGE, PATCH)
         if not returns_or_moves_data(changes):
-            return Take(()), adopts(changes) and not changes[1].name
+            return Take(()), adopts_tree(changes) and not changes[1].name
         if first.action == REMOVE_SEEN and first.name == COUNTER and isinstance(first.value, bytes):
             return self._moved_string_versions(seen.decode(first.value))
         if first.action in (EXCHANGE, PATCH):
-            read = with_shown(Context(self._clock, marks=tuple(observed_resets_for(self._sums))), self._strings)
+            read = with_shown(
+                Context(self._clock, marks=tuple(observed_resets_for(self._counter_elements))), self._strings
+            )
             versions = seen.of_string(read, self._strings)
             return Take(() if was_cleared else self._visible_versions(), versions), False
-        found = versions_removed(self._event, changes, outcomes) if self._precomputed is None else self._precomputed
+        found = (
+            versions_removed(self._event, changes, outcomes)
+            if self._precomputed_versions is None
+            else self._precomputed_versions
+        )
         if first.action == REMOVE and (was_cleared or self._removed_names):
             found = [
                 replace(one, is_handed_out=not was_cleared and one.name not in self._removed_names) for one in found
             ]
         ranges = tuple(found)
-        if self._precomputed is None:  # A write with `precomputed` has only one request.
+        if self._precomputed_versions is None:  # A write with `precomputed` has only one request.
             self._removed_names.update([one.name for one in ranges])
         return Take(ranges), False
 
@@ -94,7 +109,7 @@ class TakeTracker:
         """The versions that make up the key's value: the latest string and, unless that is non-numeric, the counter."""
         latest = self._strings[-1:]
         is_text = bool(latest) and number_of(latest[0].value) is None
-        return (*map(_version_of_string, latest), *(() if is_text else self._shards))
+        return (*map(_version_of_string, latest), *(() if is_text else self._counter_versions))
 
     def _moved_string_versions(self, read: Context) -> tuple[Take, bool]:
         """Return the versions of a string or counter that a move such as RENAME removes, given the context it has
@@ -102,7 +117,7 @@ class TakeTracker:
         ranges = [VersionRange(COUNTER, name, 0, 1) for name in read.ended]
         ranges += [_version_of_string(one) for one in self._strings if seen.includes(read, one)]
         is_unchanged = read.clock == self._clock
-        return Take((*ranges, *(self._shards if is_unchanged else ()))), bool(read.marks) and not is_unchanged
+        return Take((*ranges, *(self._counter_versions if is_unchanged else ()))), bool(read.marks) and not is_unchanged
 
 
 def completion_of(take: Take, is_vague: bool) -> CompletionRecord | None:
@@ -119,7 +134,7 @@ def _versions_of(event: ElementEvent, elements: Iterable[Element]) -> Iterator[V
         if amount_in(element.value) is None or (shard := as_resettable(element.value)) is None:
             yield VersionRange(element.name, element.actor, element.counter - 1, element.counter)
             continue
-        begin, before = max(0, shard.run - 1, shard.reset), rest_of(shard.total, shard.amount)
+        begin, before = max(0, shard.run - 1, shard.reset), amount_after_reset(shard.total, shard.amount)
         reset = event.resets.get(shard_of(element))
         if reset is not None and reset.counter > begin:
             begin, before = reset.counter, reset.amount

@@ -70,10 +70,10 @@ def removal_of(take: Take) -> tuple[Change, ...]:
     if take.string:
         return (Change(REMOVE_SEEN, COUNTER, take.string),)
     changes = []
-    for name, ranges in _by_name(take.ranges).items():
+    for name, ranges in _group_by_name(take.ranges).items():
         clock = {one.source: one.end for one in sorted(ranges, key=lambda one: one.end)}
         resets = [
-            ObservedReset(name, one.source, one.shard[0], one.end, one.shard[1], _amount(one))
+            ObservedReset(name, one.source, one.shard[0], one.end, one.shard[1], _sum_of_increments(one))
             for one in ranges
             if one.shard
         ]
@@ -103,13 +103,13 @@ def rivals_of(origin_node: OriginNode, completions: Iterable[CompletionRecord]) 
     return [*others, *latest.values()]
 
 
-def share_of(
+def unclaimed_share_of(
     changes: Sequence[Change], outcomes: Sequence[Outcome], take: Take, rivals: Iterable[CompletionRecord]
 ) -> tuple[tuple[Outcome, ...] | None, tuple[VersionRange, ...]]:
     """Return the outcomes and versions of `take` that no command in `rivals` has already returned to its client. The
     outcomes are None if nothing is left."""
-    own = _by_name([one for one in take.ranges if one.is_handed_out])
-    theirs = _by_name([one for completion in rivals for one in completion.ranges if one.name in own])
+    own = _group_by_name([one for one in take.ranges if one.is_handed_out])
+    theirs = _group_by_name([one for completion in rivals for one in completion.ranges if one.name in own])
     left = {name: _subtract_ranges(ranges, theirs.get(name, [])) for name, ranges in own.items()}
     if changes[0].action == EXCHANGE:
         value, ranges = outcomes[0], left.get(COUNTER, [])
@@ -118,7 +118,7 @@ def share_of(
         number = number_of(value) if isinstance(value, bytes) else None
         if not ranges or number is None:
             return None, ()
-        gone = total([*map(_amount, own[COUNTER]), *[-_amount(one) for one in ranges]])
+        gone = total([*map(_sum_of_increments, own[COUNTER]), *[-_sum_of_increments(one) for one in ranges]])
         return (text_of(total([number, -gone])),), tuple(ranges)
     # A member cannot be split, so this request gives it up if a rival has returned any of its versions.
     lost = {name for name in own if left[name] != own[name]}
@@ -128,11 +128,11 @@ def share_of(
 
 def _subtract_ranges(ranges: list[VersionRange], cuts: list[VersionRange]) -> list[VersionRange]:
     for cut in cuts:
-        ranges = [part for one in ranges for part in _cut(one, cut)]
+        ranges = [part for one in ranges for part in _subtract_range(one, cut)]
     return ranges
 
 
-def _cut(versions: VersionRange, cut: VersionRange) -> list[VersionRange]:
+def _subtract_range(versions: VersionRange, cut: VersionRange) -> list[VersionRange]:
     is_alike = versions.source == cut.source and (versions.shard is None) == (cut.shard is None)
     if not is_alike or cut.end <= versions.begin or versions.end <= cut.begin:
         return [versions]
@@ -140,11 +140,11 @@ def _cut(versions: VersionRange, cut: VersionRange) -> list[VersionRange]:
     return [one for one in parts if one.begin < one.end]
 
 
-def _amount(versions: VersionRange) -> int | float:
+def _sum_of_increments(versions: VersionRange) -> int | float:
     return amount_of(total([versions.after, -versions.before]))
 
 
-def _by_name(ranges: Iterable[VersionRange]) -> dict[bytes, list[VersionRange]]:
+def _group_by_name(ranges: Iterable[VersionRange]) -> dict[bytes, list[VersionRange]]:
     found: dict[bytes, list[VersionRange]] = {}
     for versions in ranges:
         found.setdefault(versions.name, []).append(versions)

@@ -14,7 +14,7 @@ from operator import attrgetter
 from typing import Final, cast
 
 from quorate.base.errors import CallerError, WrongType
-from quorate.base.hyperloglog import REGISTERS
+from quorate.base.hyperloglog import REGISTER_COUNT
 from quorate.base.limits import BYTES_PAGED_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, MEMBERS_PAGED_MAX
 from quorate.base.numbers import amount_of, number_of, refuse_overflow, text_of, total
 from quorate.base.ranges import COUNT_MAX
@@ -23,7 +23,7 @@ from quorate.dynamo.versions.record_types import VALUE, Actor, Context, Record, 
 from quorate.dynamo.versions.version_vectors import covers
 from quorate.storage.element_types import Element, Elements, ElementValue, ObservedReset, StoredValue, Sum, SumWithReset
 from quorate.values.crdt import seen, sketches
-from quorate.values.crdt.events import NOTHING_KEPT, ElementEvent
+from quorate.values.crdt.events import NO_INHERITED_TTL, ElementEvent
 from quorate.values.crdt.sums import is_shard, observed_resets_for, shard_of, without_reset_increments
 from quorate.values.elements import elements as read
 from quorate.values.elements import rescoring
@@ -48,8 +48,8 @@ from quorate.values.elements.changes import (
     IF_UNCHANGED,
     KEEP_EXPIRY,
     LOCK_SOURCE,
-    NO_RESETS,
-    NOT_CONTINUED,
+    NO_RESETS_ERROR,
+    NOT_CONTINUED_ERROR,
     PATCH,
     RAISE,
     RELEASE,
@@ -62,26 +62,26 @@ from quorate.values.elements.changes import (
     Change,
     content_type_in,
     continued_time,
-    place_in,
+    patch_arguments_in,
 )
-from quorate.values.elements.merge import place_of
+from quorate.values.elements.merge import element_sort_key
 from quorate.values.expiry.fields import elements_after
 from quorate.values.expiry.kept_expiry import KeptExpiry, expiry_to_keep
 from quorate.values.expiry.key_epochs import holds_values, is_replaced_after
-from quorate.values.expiry.strings import as_blind
+from quorate.values.expiry.strings import with_blind_flag
 from quorate.values.versions.attempts import name_of_put
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
 _name: Final = attrgetter("name")
-_ELEMENT_BYTES: Final = 40
+_ELEMENT_OVERHEAD_BYTES: Final = 40
 """The approximate size of an element without its name, and without a value of more than a few bytes."""
 _FLOAT_INTEGERS_END: Final = 1 << 53
 """A float represents every integer below this exactly."""
-_NO_INTEGER: Final = {
+_NOT_INTEGER_ERROR_BY_KIND: Final = {
     read.COUNTER: "value is not an integer or out of range",
     read.HASH: "hash value is not an integer",
 }
-_NO_FLOAT: Final = {read.COUNTER: "value is not a valid float", read.HASH: "hash value is not a float"}
+_NOT_FLOAT_ERROR_BY_KIND: Final = {read.COUNTER: "value is not a valid float", read.HASH: "hash value is not a float"}
 
 
 def _add_scores(score: float, amount: float) -> float:
@@ -107,7 +107,7 @@ def _stored_sum(sum_: int | Decimal, amount: int | float) -> int | float:
 
 
 def _size_of(name: bytes, value: StoredValue) -> int:
-    return len(name) + _ELEMENT_BYTES + (len(value) if isinstance(value, bytes) else 0)
+    return len(name) + _ELEMENT_OVERHEAD_BYTES + (len(value) if isinstance(value, bytes) else 0)
 
 
 class ElementWrite:
@@ -119,7 +119,7 @@ class ElementWrite:
         actor: Actor,
         time: int,
         now_ms: int,
-        rules: Rules | None = None,
+        rules: WriteRules | None = None,
         size_bytes: int = -1,
         beside: tuple[int, int] | None = None,
     ) -> None:
@@ -128,17 +128,17 @@ class ElementWrite:
         For a collection that is stored in pages (`values.pages`), `record` holds only some members, and `beside` is the
         number and size of the others. `beside` is None if the key cannot be stored in pages.
         """
-        self._other_sizes = beside or (0, 0)
+        self._omitted_sizes = beside or (0, 0)
         self._limits = (ELEMENTS_MAX, ELEMENTS_BYTES_MAX) if beside is None else (MEMBERS_PAGED_MAX, BYTES_PAGED_MAX)
         self._record = record if record is not None else Record({}, [])
-        self.event = event = ElementEvent(self._record, actor, time, now_ms, rules or Rules())
-        self._linear = rules is not None and rules.linear
+        self.event = event = ElementEvent(self._record, actor, time, now_ms, rules or WriteRules())
+        self._is_conflicts_none = rules is not None and rules.linear
         self._actor = actor
         self._counter = event.counter
         self._last_counter = event.counter
         self._siblings = event.found.siblings
         self._elements = event.found.elements
-        self._written: dict[bytes, list[Element]] = {}
+        self._written_versions_by_name: dict[bytes, list[Element]] = {}
         """The current versions of each element that this write has changed."""
         self._reset_names: list[bytes] = []
         self.changed = False
@@ -148,15 +148,15 @@ class ElementWrite:
         (`values.collections.long_writes`)."""
         self._visible_type: bytes | None = None
         """The type that readers see, or None if it must be computed again."""
-        self._revealed_type: bytes | None = None
+        self._allowed_hidden_type: bytes | None = None
         self._growth = (0, 0)
         """Upper bounds on the number of elements and bytes that the current request adds."""
         self._unmeasured_room = (0, 0)
         """How many elements and bytes can still be added without measuring the collection again, which is slow."""
         if size_bytes >= 0:
             count = len(self._elements)
-            size_bytes += _ELEMENT_BYTES * count + self._other_sizes[1]
-            self._unmeasured_room = (self._limits[0] - count - self._other_sizes[0], self._limits[1] - size_bytes)
+            size_bytes += _ELEMENT_OVERHEAD_BYTES * count + self._omitted_sizes[1]
+            self._unmeasured_room = (self._limits[0] - count - self._omitted_sizes[0], self._limits[1] - size_bytes)
 
     @property
     def dot(self) -> tuple[Actor, int]:
@@ -178,7 +178,7 @@ class ElementWrite:
         if changes[-1].action == KEEP_EXPIRY:
             return self._apply_keeping_expiry(changes[:-1])
         before = (
-            dict(self._written),
+            dict(self._written_versions_by_name),
             self._elements,
             self._siblings,
             self.changed,
@@ -188,11 +188,18 @@ class ElementWrite:
         expiry = (event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_expiry, event.kept)
         self._growth, self._reset_names = (0, 0), []
         try:
-            outcomes = [self._apply(change) for change in changes]
+            outcomes = [self._apply_change(change) for change in changes]
             self._refuse_growth()
         except CallerError:
             self._visible_type = None
-            self._written, self._elements, self._siblings, self.changed, event.cleared, event.may_keep_expired = before
+            (
+                self._written_versions_by_name,
+                self._elements,
+                self._siblings,
+                self.changed,
+                event.cleared,
+                event.may_keep_expired,
+            ) = before
             event.since, event.expiry_ms, event.own, event.sets_expiry, event.drops_expiry, event.kept = expiry
             raise
         event.reset_names.update(self._reset_names)
@@ -201,8 +208,10 @@ class ElementWrite:
     def _apply_keeping_expiry(self, changes: tuple[Change, ...]) -> list[Outcome]:
         """Apply changes that write a string, and keep the key's TTL. Unlike `apply`, this needs no rollback, because
         these changes can fail only before they modify anything."""
-        event, kept, edited = self.event, self._expiry_to_keep(), [] if self._string() else self._siblings
-        outcomes: list[Outcome] = [self._patch(one) if one.action == PATCH else self._apply(one) for one in changes]
+        event, kept, edited = self.event, self._expiry_to_keep(), [] if self._written_string() else self._siblings
+        outcomes: list[Outcome] = [
+            self._patch_string(one) if one.action == PATCH else self._apply_change(one) for one in changes
+        ]
         event.kept, event.expiry_ms, event.own = kept, max(0, kept.expiry_ms), kept.expiry_ms >= 0
         event.note_edit_of(edited)
         outcomes.append(None)
@@ -214,16 +223,16 @@ class ElementWrite:
         if not self.changed:
             return expiry_to_keep(self._record, event.now_ms)
         if not self._siblings and not self._current_elements():
-            return NOTHING_KEPT
+            return NO_INHERITED_TTL
         kept = event.kept if event.cleared else expiry_to_keep(self._record, event.now_ms)
         if event.sets_expiry:
             kept = kept.changed(event.time, event.now_ms, event.expiry_ms)
         return KeptExpiry(kept.origin, kept.changes, event.expiry_ms if event.own else -1, kept.stamp)
 
-    def _patch(self, change: Change) -> int:
-        strings = self._strings()
+    def _patch_string(self, change: Change) -> int:
+        strings = self._visible_strings()
         old, content_type = (strings[-1].value, strings[-1].content_type) if strings else (b"", "")
-        (offset, bytes_max), part = place_in(change), change.value
+        (offset, bytes_max), part = patch_arguments_in(change), change.value
         assert isinstance(part, bytes)
         offset = len(old) if offset < 0 else offset
         size = max(len(old), offset + len(part))
@@ -240,7 +249,7 @@ class ElementWrite:
 
     def undo_event(self, name: bytes, dot: tuple[Actor, int]) -> None:
         """Remove the version of the element `name` that the write `dot` created."""
-        self._written[name] = [element for element in self._versions_of(name) if element.dot != dot]
+        self._written_versions_by_name[name] = [element for element in self._versions_of(name) if element.dot != dot]
         self._visible_type = None
 
     def allow_hidden_type(self, kind: bytes) -> bool:
@@ -251,7 +260,7 @@ class ElementWrite:
             bool(kind and read.elements_of_type(elements, kind)) and read.shown_type(self._siblings, elements) != kind
         )
         if is_hidden:
-            self._revealed_type = kind
+            self._allowed_hidden_type = kind
         return is_hidden
 
     def _refuse_other_type(self, kind: bytes) -> None:
@@ -259,20 +268,24 @@ class ElementWrite:
             self._visible_type = read.shown_type(self._siblings, self._current_elements())
             if not self._visible_type:
                 self.event.begin_key_epoch()
-        if self._visible_type and kind not in (self._visible_type, read.EXPIRY) and kind != self._revealed_type:
-            raise WrongType(read.wrong_type(self._visible_type, kind))
+        if self._visible_type and kind not in (self._visible_type, read.EXPIRY) and kind != self._allowed_hidden_type:
+            raise WrongType(read.wrong_type_message(self._visible_type, kind))
 
     def _current_elements(self) -> Elements:
         """All elements, including the changes so far."""
-        if not self._written:
+        if not self._written_versions_by_name:
             return self._elements
         elements: list[Element] = []
         at = 0
-        for name in sorted(self._written) if len(self._written) > 1 else list(self._written):
+        for name in (
+            sorted(self._written_versions_by_name)
+            if len(self._written_versions_by_name) > 1
+            else list(self._written_versions_by_name)
+        ):
             begin = read.index_of_name(self._elements, name)
             elements += self._elements[at:begin]
-            written = self._written[name]
-            elements += sorted(written, key=place_of) if len(written) > 1 else written
+            written = self._written_versions_by_name[name]
+            elements += sorted(written, key=element_sort_key) if len(written) > 1 else written
             at = begin
             while at < len(self._elements) and self._elements[at].name == name:
                 at += 1
@@ -280,7 +293,7 @@ class ElementWrite:
         return tuple(elements)
 
     def _versions_of(self, name: bytes) -> list[Element]:
-        found = self._written.get(name)
+        found = self._written_versions_by_name.get(name)
         return list(read.elements_of(self._elements, name)) if found is None else found
 
     def _without_reset_sums(self, elements: list[Element]) -> Elements:
@@ -291,27 +304,27 @@ class ElementWrite:
         counted = self._without_reset_sums(elements)
         return read.value_of(counted) if counted else None
 
-    def _strings(self) -> list[Sibling]:
+    def _visible_strings(self) -> list[Sibling]:
         """The key's strings as readers see them, with any increments added."""
         return read.with_counter(self._siblings, self._without_reset_sums(self._versions_of(read.COUNTER)))
 
-    def _reset(self, name: bytes, elements: list[Element]) -> None:
+    def _replace_versions(self, name: bytes, elements: list[Element]) -> None:
         """Replace all versions of the element `name` with `elements`."""
-        self._written[name] = elements
+        self._written_versions_by_name[name] = elements
         self._reset_names.append(name)
         self.changed = True
         if not elements:
             self._visible_type = None
 
-    def _apply(self, change: Change) -> Outcome:
+    def _apply_change(self, change: Change) -> Outcome:
         name, action = change.name, change.action
         if action in (CLEAR, ADOPT):
             # For `ADOPT`, only clear the key. `values.collections.partial_records.RecordWrite` then installs the
             # prebuilt collection.
             self.changed |= action == ADOPT and bool(name)
-            return self._clear()
+            return self._clear_key()
         if action == EXCHANGE:
-            return self._exchange(change)
+            return self._exchange_string(change)
         elements = self._versions_of(name)
         if change.conditions:
             if (time := continued_time(change)) >= 0:
@@ -328,8 +341,8 @@ class ElementWrite:
             assert isinstance(change.value, bytes)
             return self._remove_seen(name, elements, seen.decode(change.value))
         if action == WITHDRAW:
-            return self._withdraw(name, elements, change.value)
-        return self._drop_expired() if action == DROP_EXPIRED else self._write(change, elements)
+            return self._remove_moved_value(name, elements, change.value)
+        return self._drop_expired() if action == DROP_EXPIRED else self._store_value(change, elements)
 
     def _drop_expired(self) -> int:
         dropped = len(read.value_elements(self._record.elements)) - len(self._elements)
@@ -337,48 +350,52 @@ class ElementWrite:
             self.changed, self.event.restarts_ttl = True, False
         return dropped
 
-    def _write(self, change: Change, elements: list[Element]) -> Outcome:
+    def _store_value(self, change: Change, elements: list[Element]) -> Outcome:
         """Apply a change that stores a value. `elements` are the current versions of its element."""
         name, action = change.name, change.action
-        if self._linear and elements and self._is_needless(change, elements):
-            return UNCHANGED if action == ASSIGN else read.score_of(cast(float, self._visible_value(elements)))
+        if self._is_conflicts_none and elements and self._is_no_op(change, elements):
+            return UNCHANGED if action == ASSIGN else read.encode_score(cast(float, self._visible_value(elements)))
         added = not elements or action not in (ASSIGN, RESCORE)
-        if not self._written and self.event.found.expired:
+        if not self._written_versions_by_name and self.event.found.expired:
             self.event.require_room()
         self._growth = (self._growth[0] + added, self._growth[1] + _size_of(name, change.value))
         if action == ADD:
-            return self._add(name, elements, change.value)
+            return self._add_to_counter(name, elements, change.value)
         if action == RAISE:
-            return self._raise(name, elements, change.value)
+            return self._raise_registers(name, elements, change.value)
         if action == RESCORE:
-            return self._rescore(name, elements, change.value)
+            return self._recompute_score(name, elements, change.value)
         if action == ASSIGN:
-            self._reset(name, [self.event.element(name, change.value)])
+            self._replace_versions(name, [self.event.element(name, change.value)])
         elif action == ASSIGN_EXPIRING:
-            self._reset(name, list(elements_after(change, self._actor, self._counter, self.event.time)))
-            self._last_counter = self._written[name][-1].counter
+            self._replace_versions(name, list(elements_after(change, self._actor, self._counter, self.event.time)))
+            self._last_counter = self._written_versions_by_name[name][-1].counter
         else:
             raise CallerError("a request that locks a key for a move cannot make other changes")
         if not elements:
             return ADDED
-        return CHANGED if read.value_of(self._written[name]) != self._visible_value(elements) else UNCHANGED
+        return (
+            CHANGED
+            if read.value_of(self._written_versions_by_name[name]) != self._visible_value(elements)
+            else UNCHANGED
+        )
 
-    def _is_needless(self, change: Change, elements: list[Element]) -> bool:
+    def _is_no_op(self, change: Change, elements: list[Element]) -> bool:
         """True if a set or sorted set already has this member and score, and the TTL would stay. As in Redis, such a
         change does not count as a write, so it does not abort a WATCH."""
         kind, is_same = change.name[:1], False
         if kind == read.SORTED_SET and change.action in (ASSIGN, ADD):
-            is_same = read.score_in(change.value) == (0 if change.action == ADD else self._visible_value(elements))
+            is_same = read.decode_score(change.value) == (0 if change.action == ADD else self._visible_value(elements))
         is_same = is_same or (kind == read.SET and change.action == ASSIGN)
         return is_same and self.event.expiry_after_write() == self.event.expiry_ms
 
-    def _rescore(self, name: bytes, elements: list[Element], how: ElementValue) -> int:
+    def _recompute_score(self, name: bytes, elements: list[Element], how: ElementValue) -> int:
         before = self._visible_value(elements)
         assert isinstance(how, bytes) and (before is None or isinstance(before, float))
-        score = rescoring.applied(how, before)
-        if score is None or (before is not None and read.score_of(score) == read.score_of(before)):
+        score = rescoring.apply_rescore(how, before)
+        if score is None or (before is not None and read.encode_score(score) == read.encode_score(before)):
             return UNCHANGED  # Do not assign the same score again, because that would undo a concurrent removal.
-        self._reset(name, [self.event.element(name, read.score_of(score))])
+        self._replace_versions(name, [self.event.element(name, read.encode_score(score))])
         return CHANGED
 
     def _remove(self, change: Change, elements: list[Element]) -> Outcome:
@@ -386,8 +403,8 @@ class ElementWrite:
         if change.value == b"" and self._has_expired(change.name):
             self._remove_live_value(change.name)
         else:
-            self._reset(change.name, [])
-        return read.score_of(score) if isinstance(score, float) else 1
+            self._replace_versions(change.name, [])
+        return read.encode_score(score) if isinstance(score, float) else 1
 
     def _keeps_expired(self) -> bool:
         return self.event.merges and not self.event.cleared and bool(self.event.found.expired)
@@ -404,7 +421,7 @@ class ElementWrite:
         if name == read.COUNTER:
             event.remove_strings([one.dot for one in self._siblings])
             self._siblings = []
-        self._written[name], self._visible_type, self.changed = [], None, True
+        self._written_versions_by_name[name], self._visible_type, self.changed = [], None, True
 
     def _set_expiry(self, expiry_ms: ElementValue) -> int:
         assert isinstance(expiry_ms, int)
@@ -420,7 +437,7 @@ class ElementWrite:
         found: Outcome = event.expiry_after_write() if self.changed else event.expiry_ms
         if change.action == GET_AND_EXPIRE:
             self._refuse_other_type(read.COUNTER)
-            strings = self._strings()
+            strings = self._visible_strings()
             if not strings:
                 return None
             found = strings[-1].value
@@ -431,14 +448,14 @@ class ElementWrite:
         """Check that the collection created at the HLC `time` still exists. Raises `CallerError` if it does not."""
         since = self.event.since
         if not self._visible_type or since > time or is_replaced_after(self._record, time):
-            raise CallerError(NOT_CONTINUED)
+            raise CallerError(NOT_CONTINUED_ERROR)
         # Old records, and copies made by a transaction, have no creation time to check. The outcome is then None.
         return CONTINUED if since else None
 
     def _meets_conditions(self, change: Change, elements: list[Element]) -> bool:
         conditions = change.conditions
         if conditions == IF_UNCHANGED:
-            self._refuse_unread(change, elements)
+            self._refuse_if_changed_since_read(change, elements)
             return False  # The check has passed. It is encoded as a `REMOVE`, so return False to skip the removal.
         if conditions & IF_KEY_PRESENT:
             return bool(self._siblings) or read.has_data_elements(self._current_elements())
@@ -447,16 +464,16 @@ class ElementWrite:
         if elements and conditions & IF_SCORE_WITHIN:
             score, bounds = self._visible_value(elements) or 0.0, change.value
             assert isinstance(score, float) and isinstance(bounds, bytes)
-            return read.score_in(bounds[:8]) <= score <= read.score_in(bounds[8:])
+            return read.decode_score(bounds[:8]) <= score <= read.decode_score(bounds[8:])
         if not elements or not conditions & (IF_GREATER | IF_LESS):
             return True
         old = self._visible_value(elements) or 0.0
         assert isinstance(old, float), "only scores are compared"
-        given = read.score_in(change.value)
+        given = read.decode_score(change.value)
         new = _add_scores(old, given) if change.action == ADD else given
         return new > old if conditions & IF_GREATER else new < old
 
-    def _refuse_unread(self, change: Change, elements: list[Element]) -> None:
+    def _refuse_if_changed_since_read(self, change: Change, elements: list[Element]) -> None:
         read_clock = seen.decode(change.value if isinstance(change.value, bytes) else b"").clock
         dots = [element.dot for element in self._without_reset_sums(elements)]
         if change.name == read.COUNTER:
@@ -464,17 +481,17 @@ class ElementWrite:
         if not dots or not all(covers(read_clock, *dot) for dot in dots):
             raise WrongType("the value has changed since it was read; read it again")
 
-    def _add(self, name: bytes, elements: list[Element], amount: ElementValue) -> Outcome:
+    def _add_to_counter(self, name: bytes, elements: list[Element], amount: ElementValue) -> Outcome:
         """Add `amount` to this actor's counter shard of the element."""
         if name[:1] == read.SORTED_SET:
-            return self._add_to_score(name, elements, read.score_in(amount))
+            return self._add_to_score(name, elements, read.decode_score(amount))
         assert isinstance(amount, (int, float))
         own = self._own_sum(elements)
         number = self._compute_sum(name, elements, amount)
-        if name == read.COUNTER and not self.event.merges and self._string() is not None:
+        if name == read.COUNTER and not self.event.merges and self._written_string() is not None:
             self._write_string(text_of(number))
         elif not self.event.merges and own is None and self._is_assigned_by_event(elements):
-            self._written[name] = [self.event.element(name, text_of(number))]
+            self._written_versions_by_name[name] = [self.event.element(name, text_of(number))]
         else:
             sum_ = total([0 if own is None else read.amount_in(own.value) or 0, amount])
             self._write_sum(name, elements, own, _stored_sum(sum_, amount))
@@ -494,19 +511,19 @@ class ElementWrite:
             or isinf(added)
             or (not self.event.merges and own is None and self._is_assigned_by_event(elements))
         ):
-            self._reset(name, [self.event.element(name, read.score_of(score))])
+            self._replace_versions(name, [self.event.element(name, read.encode_score(score))])
         else:
             self._write_sum(name, elements, own, added)
             # The sum of the shards rounds differently from Redis's single addition, so assign the exact score.
-            if self._linear and self._visible_value(self._written[name]) != score:
-                self._reset(name, [self.event.element(name, read.score_of(score))])
+            if self._is_conflicts_none and self._visible_value(self._written_versions_by_name[name]) != score:
+                self._replace_versions(name, [self.event.element(name, read.encode_score(score))])
                 # Add a shard of 0, to record that this score was incremented and not only assigned.
-                self._write_sum(name, self._written[name], None, 0)
+                self._write_sum(name, self._written_versions_by_name[name], None, 0)
         self.changed = True
         # Return what readers will see, which may differ from `score` in the last digit.
-        after = self._visible_value(self._written[name])
+        after = self._visible_value(self._written_versions_by_name[name])
         assert isinstance(after, float)
-        return read.score_of(after)
+        return read.encode_score(after)
 
     def _write_sum(self, name: bytes, elements: list[Element], own: Element | None, amount: int | float) -> None:
         """Store the new total `amount` in the shard `own`, or begin a shard if that is None."""
@@ -517,7 +534,7 @@ class ElementWrite:
             # This event has already used its dot to assign the element, so give the shard the next dot.
             counter = self._last_counter = counter + 1
         value = Sum(self._counter if own is None else shard_of(own)[2], amount) if event.merges else amount
-        self._written[name] = [*others, Element(name, self._actor, counter, event.time, value)]
+        self._written_versions_by_name[name] = [*others, Element(name, self._actor, counter, event.time, value)]
 
     def _own_sum(self, elements: list[Element]) -> Element | None:
         """Return this actor's counter shard among `elements`, or None if the actor must begin a new shard. That is also
@@ -544,29 +561,33 @@ class ElementWrite:
         value: ElementValue
         if kind == read.COUNTER:
             text = self._siblings[-1].value if self._siblings else None
-            value = read.text_with(text, read.amounts_in(self._without_reset_sums(elements))) if elements else text
+            value = (
+                read.number_text_plus_sums(text, read.amounts_in(self._without_reset_sums(elements)))
+                if elements
+                else text
+            )
         else:
             value = self._visible_value(elements)
         assert value is None or isinstance(value, bytes)
         before = 0 if value is None else number_of(value)
         if isinstance(amount, int) and not isinstance(before, int):
-            raise CallerError(_NO_INTEGER[kind])
+            raise CallerError(_NOT_INTEGER_ERROR_BY_KIND[kind])
         if before is None:
-            raise CallerError(_NO_FLOAT[kind])
+            raise CallerError(_NOT_FLOAT_ERROR_BY_KIND[kind])
         result = total([before, amount])
         refuse_overflow(result)
         return result
 
-    def _raise(self, name: bytes, elements: list[Element], registers: ElementValue) -> int:
+    def _raise_registers(self, name: bytes, elements: list[Element], registers: ElementValue) -> int:
         """Merge `registers` into the key's HyperLogLog. Returns 1 if any register rose, else 0."""
         assert isinstance(registers, bytes)
         event, counted = self.event, self._without_reset_sums(elements)
         raises = not counted or not sketches.includes_registers(counted, registers)
         own = [element for element in counted if element.actor == self._actor]
-        if event.merges and len(registers) == REGISTERS:
+        if event.merges and len(registers) == REGISTER_COUNT:
             after = sketches.add(own, event.element(name, registers), raises, event.now_ms, event.rules)
         else:
-            after = [event.element(name, sketches.union(own, registers))] if raises else None
+            after = [event.element(name, sketches.union_of_registers(own, registers))] if raises else None
         if after is None:
             # No HyperLogLog register changes, but the record must still be stored if the write restarts the bucket's
             # `ttl`.
@@ -575,17 +596,20 @@ class ElementWrite:
         self._last_counter = max(self._last_counter, after[-1].counter)
         # Keep the stored form of the older sketches. Their copies in `after` lack the items that were reset.
         staying = [element.dot for element in after[:-1]]
-        self._written[name] = [*[one for one in elements if one.actor != self._actor or one.dot in staying], after[-1]]
+        self._written_versions_by_name[name] = [
+            *[one for one in elements if one.actor != self._actor or one.dot in staying],
+            after[-1],
+        ]
         self.changed = True
         return int(raises)
 
-    def _clear(self) -> int:
+    def _clear_key(self) -> int:
         had = bool(self._siblings) or bool(self._current_elements())
-        self._written = {}
+        self._written_versions_by_name = {}
         self._elements = ()
         self._siblings = []
         self._visible_type = None
-        self.event.cleared, self.event.may_keep_expired, self.event.kept = True, False, NOTHING_KEPT
+        self.event.cleared, self.event.may_keep_expired, self.event.kept = True, False, NO_INHERITED_TTL
         self.event.begin_key_epoch()
         # Store the delete even if all values have expired. Another node may have extended their TTL, which would bring
         # them back.
@@ -597,11 +621,11 @@ class ElementWrite:
         extended. Raises `CallerError`."""
         event, may_spare = self.event, self.event.may_keep_expired
         event.keep_expired_strings(new_bytes)
-        self._clear()
+        self._clear_key()
         event.may_keep_expired = may_spare
 
-    def _exchange(self, change: Change) -> bytes | None:
-        strings = self._strings()
+    def _exchange_string(self, change: Change) -> bytes | None:
+        strings = self._visible_strings()
         self.event.taken += map(name_of_put, self._siblings[-1:])
         if change.value is None:
             self._clear_taken()
@@ -616,7 +640,7 @@ class ElementWrite:
             self._clear_for_edit(len(change.value))
         else:
             since = self._creation_time_after(change.value)
-            self._clear()
+            self._clear_key()
             self.event.since = since
         self._write_string(change.value, content_type_in(change), blind=not change.name)
         return strings[-1].value if strings else None
@@ -631,11 +655,11 @@ class ElementWrite:
         """Remove the string or counter that GETDEL returns."""
         event, sums = self.event, self._versions_of(read.COUNTER)
         if not event.merges or event.cleared or len(self._current_elements()) > len(sums):
-            self._clear()
+            self._clear_key()
         elif not self._siblings and not sums:
             return
         elif not event.found.expired and not event.expired_strings():
-            self._clear()
+            self._clear_key()
         else:
             self._remove_live_value(read.COUNTER)
 
@@ -644,13 +668,13 @@ class ElementWrite:
         strings = [one for one in self._siblings if name == read.COUNTER and seen.includes(context, one)]
         gone = [element for element in elements if covers(clock, *element.dot) and element.time >= context.since]
         copies = event.remove_copies(gone)
-        kept = [element for element in elements if element not in gone and place_of(element) not in copies]
+        kept = [element for element in elements if element not in gone and element_sort_key(element) not in copies]
         resets = observed_resets_for(gone) + self._resets_of_grown_shards(name, kept, context)
         if not strings and not gone and not resets:
             self._note_taken(context.ended)
             return 0
         if not event.merges and (gone or resets):
-            raise CallerError(NO_RESETS)
+            raise CallerError(NO_RESETS_ERROR)
         event.new_resets += resets
         event.taken += map(name_of_put, strings)
         for observed in resets:
@@ -659,12 +683,12 @@ class ElementWrite:
                 event.resets[shard] = observed
         event.remove_strings([one.dot for one in strings])
         self._siblings = [one for one in self._siblings if one not in strings]
-        self._written[name] = kept if self._without_reset_sums(kept) else []
+        self._written_versions_by_name[name] = kept if self._without_reset_sums(kept) else []
         self._visible_type = None
         self.changed = True
         is_empty = name == read.COUNTER and not self._siblings and not read.has_data_elements(self._current_elements())
         if is_empty and not (event.merges and (event.found.expired or event.expired_strings())):
-            self._clear()  # No expired value has to stay, so the key is deleted.
+            self._clear_key()  # No expired value has to stay, so the key is deleted.
         return 1
 
     def _note_taken(self, puts: tuple[int, ...]) -> None:
@@ -695,33 +719,33 @@ class ElementWrite:
             )
         return resets
 
-    def _withdraw(self, name: bytes, elements: list[Element], value: ElementValue) -> int:
+    def _remove_moved_value(self, name: bytes, elements: list[Element], value: ElementValue) -> int:
         if name == read.COUNTER:
-            strings = self._strings()
+            strings = self._visible_strings()
             if strings and strings[-1].value == value:
-                return self._clear()
+                return self._clear_key()
         elif elements:
             now = self._visible_value(elements)
-            if value == (read.score_of(now) if isinstance(now, float) else now):
-                self._reset(name, [])
+            if value == (read.encode_score(now) if isinstance(now, float) else now):
+                self._replace_versions(name, [])
                 return 1
         if not isinstance(value, bytes) or not read.amounts_in(elements):
             return 0
         if name[:1] == read.SORTED_SET:
-            self._add(name, elements, read.score_of(-read.score_in(value)))
+            self._add_to_counter(name, elements, read.encode_score(-read.decode_score(value)))
             return 1
         number = number_of(value)
         if number is not None:
-            self._add(name, elements, amount_of(-number))
+            self._add_to_counter(name, elements, amount_of(-number))
         return int(number is not None)
 
     def _write_string(self, value: bytes, content_type: str = "", blind: bool = True) -> None:
         """Make `value` the key's only string. Pass `blind=False` if it derives from the value that it replaces."""
-        kind = as_blind(VALUE) if blind else VALUE
+        kind = with_blind_flag(VALUE) if blind else VALUE
         self._siblings = [Sibling(self._actor, self._counter, self.event.time, value, content_type, kind)]
         self.changed = True
 
-    def _string(self) -> Sibling | None:
+    def _written_string(self) -> Sibling | None:
         """The string that this event has written, if any."""
         return self._siblings[0] if self._siblings and self._siblings[0].dot == self.dot else None
 
@@ -732,12 +756,12 @@ class ElementWrite:
         if not added_bytes or min(self._unmeasured_room[0], self._unmeasured_room[1]) >= 0:
             return
         elements = self._current_elements()
-        size_bytes = sum(map(len, map(_name, elements))) + _ELEMENT_BYTES * len(elements)
+        size_bytes = sum(map(len, map(_name, elements))) + _ELEMENT_OVERHEAD_BYTES * len(elements)
         if elements and elements[-1].name[:1] not in (read.SET, read.SORTED_SET):
             size_bytes += sum([len(element.value) for element in elements if isinstance(element.value, bytes)])
         count, (count_max, bytes_max) = len(elements), self._limits
         if not self.event.cleared:
-            count, size_bytes = count + self._other_sizes[0], size_bytes + self._other_sizes[1]
+            count, size_bytes = count + self._omitted_sizes[0], size_bytes + self._omitted_sizes[1]
         self._unmeasured_room = (count_max - count, bytes_max - size_bytes)
         if min(self._unmeasured_room) < 0:
             raise CallerError(
@@ -749,4 +773,4 @@ class ElementWrite:
         """The record after the event; the original object if nothing has changed."""
         if not self.changed:
             return self._record
-        return self.event.result(self._string(), self._current_elements(), self._last_counter)
+        return self.event.result(self._written_string(), self._current_elements(), self._last_counter)

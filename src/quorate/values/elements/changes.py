@@ -25,7 +25,17 @@ from quorate.base.ranges import Amount, Count, Hash
 from quorate.dynamo.versions.record_types import Context, VersionVector
 from quorate.storage.element_types import ElementName, ElementValue
 from quorate.values.elements import rescoring
-from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, score_in
+from quorate.values.elements.elements import (
+    COUNTER,
+    EXPIRY,
+    HASH,
+    HYPERLOGLOG,
+    LIST,
+    SET,
+    SORTED_SET,
+    STREAM,
+    decode_score,
+)
 
 ASSIGN: Final = 0
 """Replace the element's value. The outcome is `ADDED`, `CHANGED` or `UNCHANGED`."""
@@ -34,7 +44,7 @@ REMOVE: Final = 1
 set is the member's score instead of 1."""
 ADD: Final = 2
 """Add a number to the element. The outcome is the sum, as text unless both numbers are integers. Scores may be
-infinite, so a sorted set encodes both the increment and the outcome with `values.elements.elements.score_of`."""
+infinite, so a sorted set encodes both the increment and the outcome with `values.elements.elements.encode_score`."""
 RAISE: Final = 3
 """Raise each register of a HyperLogLog to at least its byte in `value`. The outcome is 1 if any rose, else 0."""
 CLEAR: Final = 4
@@ -145,17 +155,17 @@ It is encoded as a removal from a list. That changes nothing, because always-wri
 """
 CONTINUED: Final = b""
 """The outcome of an `only_if_continued` change whose check has passed. It is falsy, because nothing is removed."""
-NOT_CONTINUED: Final = (
+NOT_CONTINUED_ERROR: Final = (
     "this collection has expired, or clients have removed or replaced it, since its first part was written. The key "
     "may hold only some of its members; import the whole collection again to replace it"
 )
-NO_RESETS: Final = Code.NO_OBSERVED_RESETS.value
+NO_RESETS_ERROR: Final = Code.NO_OBSERVED_RESETS.value
 """The error for a `REMOVE_SEEN` of increments in a `conflicts=none` bucket, which cannot reset part of a counter."""
-KEEP: Final = Change(KEEP_EXPIRY, EXPIRY)
+KEEP_EXPIRY_CHANGE: Final = Change(KEEP_EXPIRY, EXPIRY)
 Changes = Annotated[tuple[Change, ...], Meta(max_length=CHANGES_MAX)]
 
 
-_PLACE: Final = Struct(">qq")
+_PATCH_ARGUMENTS_STRUCT: Final = Struct(">qq")
 
 
 def adds_data(change: Change) -> bool:
@@ -168,12 +178,12 @@ def adds_data(change: Change) -> bool:
 def patch(offset: int, value: bytes, bytes_max: int) -> tuple[Change, ...]:
     """The changes that write `value` into a string at `offset`, or append it if that is -1. The string is padded with
     zeros up to `offset`, and may grow to `bytes_max`."""
-    return Change(PATCH, COUNTER + _PLACE.pack(offset, bytes_max), value), KEEP
+    return Change(PATCH, COUNTER + _PATCH_ARGUMENTS_STRUCT.pack(offset, bytes_max), value), KEEP_EXPIRY_CHANGE
 
 
-def place_in(change: Change) -> tuple[int, int]:
+def patch_arguments_in(change: Change) -> tuple[int, int]:
     """The `offset` and `bytes_max` that were passed to `patch`."""
-    return _PLACE.unpack(change.name[1:])
+    return _PATCH_ARGUMENTS_STRUCT.unpack(change.name[1:])
 
 
 def new_string(value: bytes, content_type: str) -> tuple[Change, ...]:
@@ -237,17 +247,17 @@ def long_write_ms(usual_ms: int, changes: int) -> int:
     return usual_ms + (changes // CHANGES_PER_MS_MIN if changes > CHANGES_PER_STEP_MAX else 0)
 
 
-def adopts(changes: tuple[Change, ...]) -> bool:
+def adopts_tree(changes: tuple[Change, ...]) -> bool:
     return len(changes) > 1 and changes[1].action == ADOPT
 
 
-def are_possible(changes: tuple[Change, ...]) -> bool:
+def are_well_formed(changes: tuple[Change, ...]) -> bool:
     """True if a correct node could have sent these changes. Decoding a peer's message checks only their types."""
-    if adopts(changes):
-        return changes[0] == DELETE[0] and all(one.name == EXPIRY and _is_possible(one) for one in changes[2:])
+    if adopts_tree(changes):
+        return changes[0] == DELETE[0] and all(one.name == EXPIRY and _is_well_formed(one) for one in changes[2:])
     if keeps_expiry(changes):
-        return changes[-1] == KEEP and _writes_string(changes[:-1])
-    return all(map(_is_possible, changes))
+        return changes[-1] == KEEP_EXPIRY_CHANGE and _writes_string(changes[:-1])
+    return all(map(_is_well_formed, changes))
 
 
 def _writes_string(changes: tuple[Change, ...]) -> bool:
@@ -255,13 +265,18 @@ def _writes_string(changes: tuple[Change, ...]) -> bool:
     if not isinstance(last.value, bytes) or last.conditions:
         return False
     if last.action == PATCH:
-        is_named = len(last.name) == 1 + _PLACE.size and last.name[:1] == COUNTER
-        return len(changes) == 1 and is_named and place_in(last)[0] >= -1 and place_in(last)[1] <= RECORD_BYTES_MAX
+        is_named = len(last.name) == 1 + _PATCH_ARGUMENTS_STRUCT.size and last.name[:1] == COUNTER
+        return (
+            len(changes) == 1
+            and is_named
+            and patch_arguments_in(last)[0] >= -1
+            and patch_arguments_in(last)[1] <= RECORD_BYTES_MAX
+        )
     is_guarded = len(changes) == 2 and changes[0].action == REMOVE and changes[0].conditions == IF_UNCHANGED
     return last.action == EXCHANGE and (changes[:-1] in ((), DELETE) or is_guarded)
 
 
-def _is_possible(change: Change) -> bool:
+def _is_well_formed(change: Change) -> bool:
     kind, value = change.name[:1], change.value
     if change.conditions & IF_SCORE_WITHIN:
         return change.action == REMOVE and kind == SORTED_SET and isinstance(value, bytes) and len(value) == 16
@@ -280,7 +295,7 @@ def _is_possible(change: Change) -> bool:
     if change.action == RAISE:
         return kind == HYPERLOGLOG and isinstance(value, bytes)
     if kind == SORTED_SET:
-        return isinstance(value, bytes) and len(value) == 8 and not isnan(score_in(value))
+        return isinstance(value, bytes) and len(value) == 8 and not isnan(decode_score(value))
     if change.action == ADD:
         return kind in (COUNTER, HASH) and isinstance(value, (int, float))
     if kind == EXPIRY:

@@ -22,7 +22,7 @@ from operator import attrgetter
 from struct import Struct
 from typing import Final
 
-from quorate.base.hyperloglog import REGISTERS
+from quorate.base.hyperloglog import REGISTER_COUNT
 from quorate.base.numbers import number_of, text_of, total
 from quorate.dynamo.versions.record_types import Sibling
 from quorate.storage.element_types import Element, Elements, ElementValue, StoredValue, Sum, SumWithReset
@@ -60,7 +60,7 @@ TYPE_NAMES: Final = {
     SORTED_SET: "zset",
 }
 """The reply of Redis's TYPE command for each type."""
-_TYPE_NAMES: Final = {
+_TYPE_NAMES_IN_ERRORS: Final = {
     COUNTER: "a plain value",
     HASH: "a hash",
     HYPERLOGLOG: "a HyperLogLog",
@@ -74,24 +74,24 @@ NUMBER_TYPE: Final = "application/json"
 """The content type of a string that has been incremented, so that clients decode it as a number."""
 
 _name: Final = attrgetter("name")
-_SCORE: Final = Struct(">d")
-_unpack_score: Final = _SCORE.unpack
+_SCORE_STRUCT: Final = Struct(">d")
+_unpack_score: Final = _SCORE_STRUCT.unpack
 
 
-def score_of(number: float) -> bytes:
+def encode_score(number: float) -> bytes:
     """Encode a sorted set's score as the value of an element."""
-    return _SCORE.pack(number)
+    return _SCORE_STRUCT.pack(number)
 
 
-def score_in(value: StoredValue) -> float:
-    """Decode a score that `score_of` has encoded."""
+def decode_score(value: StoredValue) -> float:
+    """Decode a score that `encode_score` has encoded."""
     assert isinstance(value, bytes)
     score = _unpack_score(value)[0]
     assert isinstance(score, float)
     return score
 
 
-def lone_scores(elements: Elements) -> list[float]:
+def scores_of_distinct_members(elements: Elements) -> list[float]:
     """The scores in these elements of a sorted set, which must all have different names."""
     return [
         _unpack_score(element.value)[0] if isinstance(element.value, bytes) else float(amount_in(element.value) or 0)
@@ -138,13 +138,13 @@ def elements_of(elements: Elements, name: bytes) -> Elements:
 
 def elements_of_type(elements: Elements, kind: bytes) -> Elements:
     """The elements whose names begin with the type prefix `kind`."""
-    begin = _values_begin(elements)
+    begin = _first_value_index(elements)
     if begin < len(elements) and elements[begin].name[:1] == kind == elements[-1].name[:1]:
         return elements[begin:]
-    return elements[index_of_name(elements, kind) : index_of_name(elements, _after(kind))]
+    return elements[index_of_name(elements, kind) : index_of_name(elements, _prefix_end(kind))]
 
 
-def _after(kind: bytes) -> bytes:
+def _prefix_end(kind: bytes) -> bytes:
     return bytes([kind[0] + 1])
 
 
@@ -156,19 +156,21 @@ def value_of(elements: Sequence[Element]) -> ElementValue:
     first = elements[0]
     kind, value = first.name[:1], first.value
     if kind == HYPERLOGLOG:
-        return greatest_bytes([element.value[:REGISTERS] for element in elements if isinstance(element.value, bytes)])
+        return bytewise_maximum(
+            [element.value[:REGISTER_COUNT] for element in elements if isinstance(element.value, bytes)]
+        )
     if len(elements) == 1 and (value is None or isinstance(value, bytes)):
-        return score_in(value) if kind == SORTED_SET else value
+        return decode_score(value) if kind == SORTED_SET else value
     assigned = [element for element in elements if element.value is None or isinstance(element.value, bytes)]
     sums = amounts_in(elements)
     base = max(assigned, key=_time_and_dot).value if assigned else None
     if kind == SORTED_SET:
-        return sum(sums, 0.0 if base is None else score_in(base))
+        return sum(sums, 0.0 if base is None else decode_score(base))
     assert base is None or isinstance(base, bytes)
-    return text_with(base, sums) if sums else base
+    return number_text_plus_sums(base, sums) if sums else base
 
 
-def greatest_bytes(values: Sequence[bytes]) -> bytes:
+def bytewise_maximum(values: Sequence[bytes]) -> bytes:
     first, *others = values
     for other in others:
         if other != first:
@@ -187,7 +189,7 @@ def _greater_bytes(one: bytes, other: bytes) -> bytes:
     return (left & mask | right & ~mask).to_bytes(size, "big")
 
 
-def text_with(base: bytes | None, sums: Sequence[int | float]) -> bytes:
+def number_text_plus_sums(base: bytes | None, sums: Sequence[int | float]) -> bytes:
     """Add all `sums` to the number in `base` (None: 0), as text. A non-numeric `base` is returned unchanged."""
     number = 0 if base is None else number_of(base)
     if number is None:
@@ -220,7 +222,7 @@ def expiry_elements(elements: Elements) -> Elements:
 
 def value_elements(elements: Elements) -> Elements:
     """The elements that hold users' data, of any type."""
-    return elements[_values_begin(elements) :]
+    return elements[_first_value_index(elements) :]
 
 
 def has_data_elements(elements: Elements) -> bool:
@@ -228,7 +230,7 @@ def has_data_elements(elements: Elements) -> bool:
     return bool(elements) and elements[-1].name > EXPIRY
 
 
-def _values_begin(elements: Elements) -> int:
+def _first_value_index(elements: Elements) -> int:
     """The index of the first element that holds users' data. Usually only a few elements precede it."""
     for at in range(min(len(elements), 3)):
         if elements[at].name > EXPIRY:
@@ -240,7 +242,7 @@ def shown_type(siblings: Sequence[Sibling], elements: Elements) -> bytes:
     """The type that readers see in these live siblings and elements: `COUNTER` for a string, empty for no value."""
     if not siblings and has_data_elements(elements):
         kind = elements[-1].name[:1]
-        if elements[_values_begin(elements)].name[:1] == kind:
+        if elements[_first_value_index(elements)].name[:1] == kind:
             return kind
     found: dict[bytes, list[Sibling | Element]] = {}
     if siblings or elements_of(elements, COUNTER):
@@ -253,10 +255,13 @@ def shown_type(siblings: Sequence[Sibling], elements: Elements) -> bytes:
     return max(found, key=lambda kind: (max([one.time for one in found[kind]]), kind))
 
 
-def wrong_type(held: bytes, wanted: bytes) -> str:
+def wrong_type_message(held: bytes, wanted: bytes) -> str:
     """The error message for a command that expects the type `wanted` of a key that holds the type `held`."""
-    found = _TYPE_NAMES[held]
-    return f"the key holds {found}, not {_TYPE_NAMES[wanted]}; use it as {found}, use another key, or delete it first"
+    found = _TYPE_NAMES_IN_ERRORS[held]
+    return (
+        f"the key holds {found}, not {_TYPE_NAMES_IN_ERRORS[wanted]}; use it as {found}, use another key, or delete it "
+        "first"
+    )
 
 
 def with_counter(siblings: list[Sibling], elements: Elements) -> list[Sibling]:
@@ -274,7 +279,7 @@ def with_counter(siblings: list[Sibling], elements: Elements) -> list[Sibling]:
         return siblings
     latest = max([element.time for element in sums] + ([base.time] if base is not None else []))
     last = max(sums, key=_time_and_dot)
-    value = text_with(None if base is None else base.value, numbers)
+    value = number_text_plus_sums(None if base is None else base.value, numbers)
     others = [one for one in siblings if base is not None and one.value != base.value]
     return [*others, Sibling(last.actor, last.counter, latest, value, NUMBER_TYPE)]
 

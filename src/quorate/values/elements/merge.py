@@ -13,14 +13,14 @@ from collections.abc import Sequence
 from typing import Final
 
 from quorate.dynamo.versions.record_types import Actor, Record, Sibling, VersionVector
-from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
+from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT, end_of_block
 from quorate.storage.element_types import Element, Elements, Expiry, Paged, ResetTree
 from quorate.values.elements.elements import OBSERVED_RESET
 from quorate.values.elements.shard_resets import merge_shard_copies
 
 _BLOCK_ELEMENTS: Final = 256
 """The most elements that `differences` compares as one block. It must be a power of 4."""
-_TREES: Final = (Paged, ResetTree)
+_TREE_VALUE_TYPES: Final = (Paged, ResetTree)
 
 
 def sync_elements(left: Record, right: Record) -> Elements:
@@ -28,15 +28,15 @@ def sync_elements(left: Record, right: Record) -> Elements:
     mine, theirs = left.elements, right.elements
     if mine == theirs:
         return mine
-    assert not any(type(element.value) in _TREES for element in mine[-3:] + theirs[-3:]), (
+    assert not any(type(element.value) in _TREE_VALUE_TYPES for element in mine[-3:] + theirs[-3:]), (
         "see `values.collections.merge`"
     )
     only_mine, others = differences(mine, theirs)
-    only_theirs = {place_of(element): element for element in others}
+    only_theirs = {element_sort_key(element): element for element in others}
     lost: set[Element] = set()
     gained: list[Element] = []
     for element in only_mine:
-        twin = only_theirs.pop(place_of(element), None)
+        twin = only_theirs.pop(element_sort_key(element), None)
         if twin is not None:
             both = merge_shard_copies(element, twin) or _rewritten_expiry(element, twin)
             if both is None:
@@ -51,7 +51,7 @@ def sync_elements(left: Record, right: Record) -> Elements:
     gained += [element for element in only_theirs.values() if left.clock.get(element.actor, 0) < element.counter]
     if not gained and not lost:
         return mine
-    merged = tuple(sorted([element for element in mine if element not in lost] + gained, key=place_of))
+    merged = tuple(sorted([element for element in mine if element not in lost] + gained, key=element_sort_key))
     return theirs if merged == theirs else merged
 
 
@@ -61,10 +61,10 @@ def _rewritten_expiry(element: Element, twin: Element) -> Element | None:
     one, other = element.value, twin.value
     if not isinstance(one, Expiry) or not isinstance(other, Expiry):
         return None
-    return twin if (twin.time, _extent(other)) > (element.time, _extent(one)) else element
+    return twin if (twin.time, _expiry_sort_key(other)) > (element.time, _expiry_sort_key(one)) else element
 
 
-def _extent(expiry: Expiry) -> tuple[bool, int, int, bool, bool]:
+def _expiry_sort_key(expiry: Expiry) -> tuple[bool, int, int, bool, bool]:
     return (not expiry.expiry_ms, expiry.expiry_ms, -expiry.since, expiry.own, expiry.keeps_expired)
 
 
@@ -86,7 +86,7 @@ def differences(mine: Elements, theirs: Elements) -> tuple[list[Element], list[E
         elif size > 1:
             size //= 4
         else:
-            place, their_place = place_of(mine[at]), place_of(theirs[at_theirs])
+            place, their_place = element_sort_key(mine[at]), element_sort_key(theirs[at_theirs])
             if place <= their_place:
                 only_mine.append(mine[at])
                 at += 1
@@ -96,7 +96,7 @@ def differences(mine: Elements, theirs: Elements) -> tuple[list[Element], list[E
     return only_mine + list(mine[at:]), only_theirs + list(theirs[at_theirs:])
 
 
-def place_of(element: Element) -> tuple[bytes, Actor, int]:
+def element_sort_key(element: Element) -> tuple[bytes, Actor, int]:
     """The sort key of an element, which is unique within a record."""
     return (element.name, element.actor, element.counter)
 
@@ -119,7 +119,7 @@ def clock_excluding(elements: Sequence[Element | Sibling], clock: VersionVector)
     """Lower `clock` so that it covers none of the writes that created `elements`, and return the result."""
     lowered = dict(clock)
     for element in elements:
-        before = end_of_block(element.counter) - BLOCK
+        before = end_of_block(element.counter) - COUNTERS_PER_PUT
         if before < lowered.get(element.actor, 0):
             lowered[element.actor] = before
     return {actor: counter for actor, counter in lowered.items() if counter}

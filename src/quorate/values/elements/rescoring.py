@@ -21,27 +21,27 @@ def total(one: float, other: float) -> float:
 
 
 _AGGREGATES: Final[tuple[Aggregate | None, ...]] = (None, total, min, max)
-_VALUE: Final = Struct(">dBd")
+_RESCORE_STRUCT: Final = Struct(">dBd")
 
 
 def encode(weight: float, aggregate: Aggregate | None = None, other: float = 0.0) -> bytes:
     """Encode a change that multiplies the score by `weight`. An `aggregate` then combines the product with `other`, and
     gives an absent member the score `other`."""
-    return _VALUE.pack(weight, _AGGREGATES.index(aggregate), other)
+    return _RESCORE_STRUCT.pack(weight, _AGGREGATES.index(aggregate), other)
 
 
 def is_valid(value: object) -> bool:
-    if not isinstance(value, bytes) or len(value) != _VALUE.size:
+    if not isinstance(value, bytes) or len(value) != _RESCORE_STRUCT.size:
         return False
-    weight, place, other = _VALUE.unpack(value)
+    weight, place, other = _RESCORE_STRUCT.unpack(value)
     return place < len(_AGGREGATES) and not isnan(weight) and not isnan(other)
 
 
-def applied(value: bytes, score: float | None) -> float | None:
+def apply_rescore(value: bytes, score: float | None) -> float | None:
     """The score after the change `value`. For both `score` and the result, None means that the member is absent."""
     weight: float
     other: float
-    weight, place, other = _VALUE.unpack(value)
+    weight, place, other = _RESCORE_STRUCT.unpack(value)
     aggregate = _AGGREGATES[place]
     if score is None:
         return None if aggregate is None else other

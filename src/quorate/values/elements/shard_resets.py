@@ -18,7 +18,7 @@ from quorate.base.ranges import FLOAT_MAX
 from quorate.storage.element_types import CHECKPOINTS_MAX, Checkpoint, Element, Elements, StoredValue, Sum, SumWithReset
 
 
-def rest_of(amount: int | float, seen: int | float) -> int | float:
+def amount_after_reset(amount: int | float, seen: int | float) -> int | float:
     """Return what remains of a shard's total `amount` after a reset that observed the total `seen`."""
     return max(-FLOAT_MAX, min(amount_of(total([amount, -seen])), FLOAT_MAX))
 
@@ -41,7 +41,7 @@ def with_observed_reset(element: Element, earlier: Element, reset: bool) -> Elem
     if not now.reset < earlier.counter < element.counter:
         return element
     seen = (earlier.counter, earlier.time, then.total)
-    return replace(element, value=_reset_at(now, seen) if reset else _with_checkpoints(now, (seen,)))
+    return replace(element, value=_reset_to_checkpoint(now, seen) if reset else _with_checkpoints(now, (seen,)))
 
 
 def merge_shard_copies(one: Element, other: Element) -> Element | None:
@@ -59,7 +59,7 @@ def without_expired(elements: Elements, since: int) -> Elements:
     """The elements written at or after the HLC time `since`. Checkpoints before that time take effect as resets."""
     return tuple(
         [
-            _since(element, since) if type(element.value) is SumWithReset else element
+            _apply_expired_checkpoints(element, since) if type(element.value) is SumWithReset else element
             for element in elements
             if element.time >= since
         ]
@@ -72,15 +72,15 @@ def oldest_time(element: Element) -> int:
     return value.checkpoints[0][1] if type(value) is SumWithReset and value.checkpoints else element.time
 
 
-def _since(element: Element, since: int) -> Element:
+def _apply_expired_checkpoints(element: Element, since: int) -> Element:
     value = element.value
     assert isinstance(value, SumWithReset)
     expired = [one for one in value.checkpoints if one[1] < since]
-    return replace(element, value=_reset_at(value, expired[-1])) if expired else element
+    return replace(element, value=_reset_to_checkpoint(value, expired[-1])) if expired else element
 
 
-def _reset_at(value: SumWithReset, seen: Checkpoint) -> SumWithReset:
-    reset = SumWithReset(value.run, rest_of(value.total, seen[2]), value.total, seen[0])
+def _reset_to_checkpoint(value: SumWithReset, seen: Checkpoint) -> SumWithReset:
+    reset = SumWithReset(value.run, amount_after_reset(value.total, seen[2]), value.total, seen[0])
     return _with_checkpoints(reset, value.checkpoints)
 
 

@@ -5,7 +5,7 @@ removing the field clears the TTL, and an increment keeps it. Readers and writer
 write drops them.
 
 A large hash has a second tree, which lists the fields with a TTL by expiry. `Paged.order` then holds that tree's root,
-followed by a `SUMMARY`.
+followed by a `TTL_SUMMARY_STRUCT`.
 """
 
 from __future__ import annotations
@@ -18,11 +18,11 @@ from typing import Final
 
 from quorate.storage.element_types import Element, Elements, Expiry, Paged
 from quorate.values.elements.changes import ASSIGN, ASSIGN_EXPIRING, Change
-from quorate.values.elements.elements import HASH, amount_in, elements_of, score_of, value_of
+from quorate.values.elements.elements import HASH, amount_in, elements_of, encode_score, value_of
 
 EXPIRY_MS_MAX: Final = (1 << 46) - 1
 """The latest possible expiry, which is in the year 4199, as in Redis."""
-SUMMARY: Final = Struct(">QQQ")
+TTL_SUMMARY_STRUCT: Final = Struct(">QQQ")
 """How many fields of a large hash have a TTL, and their first and last expiry."""
 _name: Final = attrgetter("name")
 
@@ -32,17 +32,21 @@ def expiry_of(versions: Elements) -> int:
     if len(versions) < 2:
         return 0
     # After a change of `conflicts`, a TTL can be concurrent with a later value. It does not apply to that value.
-    value = max(versions, key=_rank).value
+    value = max(versions, key=_version_sort_key).value
     return value.expiry_ms if type(value) is Expiry else 0
 
 
-def _rank(element: Element) -> tuple[bool, int, int, int]:
+def _version_sort_key(element: Element) -> tuple[bool, int, int, int]:
     return amount_in(element.value) is None, element.time, element.actor, element.counter
 
 
 def summary_of(paged: Paged) -> tuple[int, int, int]:
-    """The `SUMMARY` of a large collection. All three numbers are 0 if no field has a TTL."""
-    return SUMMARY.unpack(paged.order[-SUMMARY.size :]) if len(paged.order) > SUMMARY.size else (0, 0, 0)
+    """The `TTL_SUMMARY_STRUCT` of a large collection. All three numbers are 0 if no field has a TTL."""
+    return (
+        TTL_SUMMARY_STRUCT.unpack(paged.order[-TTL_SUMMARY_STRUCT.size :])
+        if len(paged.order) > TTL_SUMMARY_STRUCT.size
+        else (0, 0, 0)
+    )
 
 
 def without_expired_fields(elements: Elements, now_ms: int) -> Elements:
@@ -79,7 +83,7 @@ def assignments(elements: Elements) -> Iterator[Change]:
         if isinstance(value, bytes):
             yield assignment(name, value, expiry_of(versions))
         else:
-            yield Change(ASSIGN, name, score_of(value) if isinstance(value, float) else value)
+            yield Change(ASSIGN, name, encode_score(value) if isinstance(value, float) else value)
 
 
 def elements_after(change: Change, actor: int, counter: int, time: int) -> Elements:

@@ -9,8 +9,15 @@ from quorate.dynamo.versions.dotted_version_vectors import own_expiry_ms
 from quorate.dynamo.versions.record_types import BLIND, BY_BUCKET, EXPIRY_CHANGED, TOMBSTONE, Record, Sibling
 from quorate.values.elements.elements import has_data_elements
 from quorate.values.expiry.key_epochs import KeyEpoch, key_epoch_of
-from quorate.values.expiry.strings import as_blind, kind_of
-from quorate.values.versions.expiry_origins import Origin, Stamp, next_change, origin_of, stamp_to_write, versions_in
+from quorate.values.expiry.strings import kind_of, with_blind_flag
+from quorate.values.versions.expiry_origins import (
+    Origin,
+    Stamp,
+    expiry_versions_in,
+    next_change_count,
+    origin_of,
+    stamp_to_write,
+)
 
 
 class KeptExpiry(NamedTuple):
@@ -27,15 +34,15 @@ class KeptExpiry(NamedTuple):
     def changed(self, time: int, now_ms: int, expiry_ms: int) -> KeptExpiry:
         """Return this TTL as updated by an edit that also sets the expiry to `expiry_ms`, at the HLC `time`."""
         stamp = self.stamp.changed(time) if self.stamp else None
-        return self._replace(changes=next_change(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
+        return self._replace(changes=next_change_count(self.origin, self.changes, now_ms, expiry_ms), stamp=stamp)
 
     def kind(self, expiry_ms: int, own: bool, blind: bool) -> int:
         """Encode the count of TTL changes and the flags of the new value as a `Sibling.kind`. `own` is True if a client
         has set the expiry, and `blind` if the write has no context."""
         if not self.origin:
-            return as_blind(kind_of(expiry_ms, own)) if blind else kind_of(expiry_ms, own)
+            return with_blind_flag(kind_of(expiry_ms, own)) if blind else kind_of(expiry_ms, own)
         kind = self.changes * EXPIRY_CHANGED + (0 if own else BY_BUCKET)
-        # Add the flag directly, because `as_blind` could also raise the count of TTL changes in `kind`.
+        # Add the flag directly, because `with_blind_flag` could also raise the count of TTL changes in `kind`.
         return kind + BLIND if blind and kind else kind
 
 
@@ -46,14 +53,14 @@ def expiry_to_keep(record: Record, now_ms: int) -> KeptExpiry:
     expiry_ms = found.expiry_ms if found.lives and found.own else -1
     if found.siblings and not (found.since or found.elements or found.expiry_ms):
         expiry_ms = own_expiry_ms(found.siblings[-1].kind, found.siblings[-1].expiry_ms)
-    string = _string_to_follow(record, found)
+    string = _string_to_inherit_ttl_from(record, found)
     origin = _origin_of_elements(record, found) if string is None else origin_of(string)
-    changes = max([one.changes for one in versions_in(record) if one.origin == origin], default=0)
+    changes = max([one.changes for one in expiry_versions_in(record) if one.origin == origin], default=0)
     stamp = None if string is None else stamp_to_write(string)
     return KeptExpiry(origin, changes, expiry_ms, stamp or (Stamp() if origin else None))
 
 
-def _string_to_follow(record: Record, found: KeyEpoch) -> Sibling | None:
+def _string_to_inherit_ttl_from(record: Record, found: KeyEpoch) -> Sibling | None:
     if found.lives:
         return found.siblings[-1] if found.siblings else None
     strings = [one for one in record.siblings if one.kind != TOMBSTONE and one.time >= found.previous]

@@ -35,7 +35,7 @@ from quorate.values.versions.algebra import live_siblings
 _since: Final = attrgetter("since")
 
 
-class _Interval:
+class _Lifetime:
     """A key's creation time (`since`) and expiry, as the write at the HLC `time` recorded them."""
 
     __slots__ = ("by_command", "expiry_ms", "is_string", "own", "since", "time")
@@ -48,7 +48,7 @@ class _Interval:
         self.by_command = by_command
         self.is_string = is_string
 
-    def outlasts(self, other: _Interval) -> bool:
+    def outlasts(self, other: _Lifetime) -> bool:
         if self.expiry_ms == other.expiry_ms:
             return self.own and not other.own
         return not self.expiry_ms or 0 < other.expiry_ms < self.expiry_ms
@@ -105,13 +105,13 @@ def holds_values(record: Record) -> bool:
     return has_data_elements(record.elements) or any(sibling.kind != TOMBSTONE for sibling in record.siblings)
 
 
-def lives(record: Record, now_ms: int) -> bool:
+def has_live_value(record: Record, now_ms: int) -> bool:
     """True if a get at the Unix time `now_ms` finds a value in `record`."""
     return key_epoch_of(record, now_ms).lives if record.elements else bool(live_siblings(record, now_ms))
 
 
 def has_expired(record: Record, now_ms: int) -> bool:
-    return not lives(record, now_ms) and holds_values(record)
+    return not has_live_value(record, now_ms) and holds_values(record)
 
 
 def is_replaced_after(record: Record, time: int) -> bool:
@@ -145,20 +145,20 @@ def current_key_epoch(siblings: list[Sibling], heads: Elements, values: Elements
     if only is not None and not 0 < (expiry_ms := only.expiry_ms) <= now_ms:
         found.since, found.expiry_ms, found.own = only.since, expiry_ms, only.own or heads[0].name == EXPIRY
         return found
-    intervals = [_interval_of(element, heads) for element in heads]
+    intervals = [_lifetime_of(element, heads) for element in heads]
     for one in siblings:
         own = own_expiry_ms(one.kind, one.expiry_ms) >= 0
-        intervals.append(_Interval(one.time, one.time, one.expiry_ms, own, own, True))
+        intervals.append(_Lifetime(one.time, one.time, one.expiry_ms, own, own, True))
     if len(intervals) > 1:
         intervals.sort(key=_since)
     any_ended = False
     while intervals:
         found.since = max(found.since, intervals[0].since)
         count = 1
-        expiry_ms, own, end = _decide(intervals[:1])
+        expiry_ms, own, end = _resolve_epoch_expiry(intervals[:1])
         while count < len(intervals) and (not expiry_ms or intervals[count].since < max(end, found.since + 1)):
             count += 1
-            expiry_ms, own, end = _decide(intervals[:count])
+            expiry_ms, own, end = _resolve_epoch_expiry(intervals[:count])
         # Only the last epoch can be live. If a later epoch has begun, its writer saw this epoch expire, whatever this
         # node's clock shows.
         if not expiry_ms or (expiry_ms > now_ms and count == len(intervals)):
@@ -190,21 +190,21 @@ def _only_deciding_interval(heads: Elements) -> Expiry | None:
     return last if last.own and first.since == last.since and not first.keeps_expired else None
 
 
-def _interval_of(element: Element, heads: Elements) -> _Interval:
+def _lifetime_of(element: Element, heads: Elements) -> _Lifetime:
     value = element.value
     if isinstance(value, Expiry):
-        return _Interval(value.since, element.time, value.expiry_ms, value.own, element.name == EXPIRY, False)
+        return _Lifetime(value.since, element.time, value.expiry_ms, value.own, element.name == EXPIRY, False)
     if isinstance(value, int):
-        return _Interval(0, element.time, abs(value), value >= 0, value >= 0, False)
-    return _Interval(0, element.time, shared_expiry(heads)[0], False, False, False)
+        return _Lifetime(0, element.time, abs(value), value >= 0, value >= 0, False)
+    return _Lifetime(0, element.time, shared_expiry(heads)[0], False, False, False)
 
 
-def _decide(intervals: list[_Interval]) -> tuple[int, bool, int]:
+def _resolve_epoch_expiry(intervals: list[_Lifetime]) -> tuple[int, bool, int]:
     """The expiry of one key epoch, whether a command has set it, and the HLC time at which the epoch ends."""
     by_command = False
     for interval in intervals:
         by_command = by_command or interval.by_command
-    longest: _Interval | None = None
+    longest: _Lifetime | None = None
     for interval in intervals:
         # If a command has set a TTL, ignore `LATEST`. Strings still count: one with another expiry was written
         # concurrently with the command, and must not expire early.

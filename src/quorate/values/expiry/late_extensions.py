@@ -20,18 +20,18 @@ from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import TOMBSTONE, Record, Sibling
 from quorate.storage.element_types import Element, Elements
 from quorate.values.elements.elements import COUNTER, HYPERLOGLOG, elements_of_type, has_data_elements
-from quorate.values.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT_MS, Rules
+from quorate.values.versions.write_rules import NOTICED_WITHIN_MS, SUPERSEDED_KEPT_MS, WriteRules
 
 BOUNDARIES_MAX: Final = 16
 """The most markers that a record keeps between its recent expired epochs. They are spread evenly over the time for
-which an extension can be in flight (`Rules.in_flight_max_ms`)."""
+which an extension can be in flight (`WriteRules.in_flight_max_ms`)."""
 ALL_BOUNDARIES_MAX: Final = 64
 """The most epoch boundaries in a record, including those kept for unreachable replicas. Every read must sort them."""
 
-_SKEW_MS: Final = 500
+_CLOCK_SKEW_MS: Final = 500
 """The allowance for clock skew. A value dated up to this long after a replica became unreachable may still have reached
 that replica."""
-_NO_ROOM: Final = (
+_TOO_MANY_EXPIRED_ERROR: Final = (
     "this key keeps too many expired values that another region or an unreachable replica may have extended; try "
     "again later, give it a longer TTL, or replace it with SET or DEL"
 )
@@ -41,14 +41,14 @@ Periods = list[tuple[int, int]]
 unreachable."""
 
 
-def _periods(rules: Rules) -> Periods:
-    periods = [(loss.first_ms - rules.in_flight_max_ms, loss.last_ms + _SKEW_MS) for loss in rules.losses()]
+def _periods_without_contact(rules: WriteRules) -> Periods:
+    periods = [(loss.first_ms - rules.in_flight_max_ms, loss.last_ms + _CLOCK_SKEW_MS) for loss in rules.losses()]
     return [(0, rules.apart_since_ms), *periods]
 
 
-def _periods_before_handoff(rules: Rules) -> Periods:
+def _periods_before_handoff(rules: WriteRules) -> Periods:
     losses = [loss for loss in rules.losses() if loss.awaits_hints]
-    return [(loss.first_ms - NOTICED_WITHIN_MS, loss.last_ms + _SKEW_MS) for loss in losses]
+    return [(loss.first_ms - NOTICED_WITHIN_MS, loss.last_ms + _CLOCK_SKEW_MS) for loss in losses]
 
 
 def _overlaps(begin: int, end: int, periods: Periods) -> bool:
@@ -60,7 +60,7 @@ def _has_expired(one: Sibling, now_ms: int) -> bool:
     return one.kind != TOMBSTONE and 0 < one.expiry_ms <= now_ms
 
 
-def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Periods) -> list[Sibling]:
+def _may_live_elsewhere(record: Record, now_ms: int, rules: WriteRules, periods: Periods) -> list[Sibling]:
     """The expired strings whose TTL another replica may have extended."""
     times = [*sorted([one.time for one in record.siblings]), now_ms << LOGICAL_BITS]
     found = []
@@ -76,7 +76,7 @@ def _may_live_elsewhere(record: Record, now_ms: int, rules: Rules, periods: Peri
     return found
 
 
-def expired_strings_to_keep(record: Record, now_ms: int, rules: Rules) -> list[Sibling]:
+def expired_strings_to_keep(record: Record, now_ms: int, rules: WriteRules) -> list[Sibling]:
     """The expired strings that a write must keep as siblings, because another replica may have extended their TTL."""
     if (
         rules.last_write_wins
@@ -86,26 +86,28 @@ def expired_strings_to_keep(record: Record, now_ms: int, rules: Rules) -> list[S
         return []
     if not any(_has_expired(one, now_ms) for one in record.siblings):
         return []
-    return _may_live_elsewhere(record, now_ms, rules, _periods(rules))
+    return _may_live_elsewhere(record, now_ms, rules, _periods_without_contact(rules))
 
 
-def with_room(strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: Rules) -> list[Sibling]:
+def strings_that_fit(
+    strings: list[Sibling], record: Record, new_bytes: int, now_ms: int, rules: WriteRules
+) -> list[Sibling]:
     """Choose which of `strings` to keep beside a new value of `new_bytes`, dropping expired ones if room is short.
     Raises `CallerError` if those that must be kept do not fit.
     """
     expired = [one for one in strings if _has_expired(one, now_ms)]
     # Start dropping expired strings at half the limit. The other half is a reserve for a coordinator that has just
     # restarted, and is not yet allowed to drop any.
-    if _share_of_room(expired, new_bytes) <= 0.5:
+    if _fraction_of_limit_used(expired, new_bytes) <= 0.5:
         return strings
     awaited = _may_live_elsewhere(record, now_ms, rules, _periods_before_handoff(rules))
     needed = [one for one in expired if one in awaited]
-    if _share_of_room(needed, new_bytes) > 1:
-        raise CallerError(_NO_ROOM)
+    if _fraction_of_limit_used(needed, new_bytes) > 1:
+        raise CallerError(_TOO_MANY_EXPIRED_ERROR)
     return [one for one in strings if one in needed or one not in expired]
 
 
-def _share_of_room(expired: list[Sibling], new_bytes: int) -> float:
+def _fraction_of_limit_used(expired: list[Sibling], new_bytes: int) -> float:
     size_bytes = new_bytes + sum([len(one.value) for one in expired])
     return max(len(expired) / EXPIRED_STRINGS_MAX, size_bytes / EXPIRED_STRINGS_BYTES_MAX)
 
@@ -114,13 +116,13 @@ def require_room_for_elements(expired: Elements) -> None:
     """Raise `CallerError` if `expired` has too many counters or HyperLogLogs. Other types have their own limits."""
     sums, sketches = elements_of_type(expired, COUNTER), elements_of_type(expired, HYPERLOGLOG)
     if len(sums) > EXPIRED_SUMS_MAX or len(sketches) > EXPIRED_SKETCHES_MAX:
-        raise CallerError(_NO_ROOM)
+        raise CallerError(_TOO_MANY_EXPIRED_ERROR)
 
 
-def first_gap(boundaries: list[int], rules: Rules) -> tuple[int, int]:
+def first_gap(boundaries: list[int], rules: WriteRules) -> tuple[int, int]:
     """Find the first range between `boundaries` (HLC times) that can be dropped, because no unreachable replica can
     have received its writes. Returns (0, 0) if there is none."""
-    gap, periods = (0, 0), _periods(rules)
+    gap, periods = (0, 0), _periods_without_contact(rules)
     for begin, end in pairwise(boundaries):
         if not _overlaps(begin, end, periods):
             gap = (gap[0] or begin, end)

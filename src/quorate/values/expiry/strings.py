@@ -21,7 +21,7 @@ from quorate.dynamo.versions.record import (
 )
 from quorate.dynamo.versions.record_types import BLIND
 from quorate.values.requests import PutRequest
-from quorate.values.versions.expiry_origins import may_get_earlier_change, next_change, stamp_to_write
+from quorate.values.versions.expiry_origins import may_get_earlier_change, next_change_count, stamp_to_write
 
 
 def resolve_expiry(request: PutRequest, bucket_ttl_ms: int, now_ms: int) -> tuple[int, int]:
@@ -61,7 +61,7 @@ def kind_of(expiry_ms: int, own: bool) -> int:
     return BY_BUCKET
 
 
-def as_blind(kind: int) -> int:
+def with_blind_flag(kind: int) -> int:
     """The `kind` of a new value, flagged as written without a context."""
     return (kind or EXPIRY_CHANGED) + BLIND
 
@@ -75,7 +75,7 @@ def with_own_expiry(sibling: Sibling, expiry_ms: int, now_ms: int) -> Sibling:
     changes = sibling.kind // EXPIRY_CHANGED
     if stamp := stamp_to_write(sibling):
         sibling = sibling.with_origin(sibling.origin, stamp.changed(sibling.time))
-    after = next_change(sibling.origin, changes, now_ms, expiry_ms)
+    after = next_change_count(sibling.origin, changes, now_ms, expiry_ms)
     return _with_expiry(sibling, max(changes, after) * EXPIRY_CHANGED + (sibling.kind & BLIND), expiry_ms)
 
 

@@ -25,7 +25,7 @@ INDEXED_BUCKETS_MAX: Final = 10_000
 NAME_CHARACTERS_MAX: Final = 255
 ATTRIBUTES_MAX: Final = 8
 FIELD_DEPTH_MAX: Final = 8
-_NAME: Final = re.compile(rf"[A-Za-z0-9_.-]{{1,{NAME_CHARACTERS_MAX}}}")
+_INDEX_NAME_PATTERN: Final = re.compile(rf"[A-Za-z0-9_.-]{{1,{NAME_CHARACTERS_MAX}}}")
 
 IndexType = Literal["text", "number"]
 _Name = Annotated[str, Meta(max_length=NAME_CHARACTERS_MAX)]
@@ -46,9 +46,9 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
 
     def check(self) -> None:
         """Raise `CallerError` if the index's name or field is invalid."""
-        if self == FEED or (self.name == TTL_NAME and self.attributes):
+        if self == FEED or (self.name == TTL_INDEX_NAME and self.attributes):
             return
-        if not _NAME.fullmatch(self.name):
+        if not _INDEX_NAME_PATTERN.fullmatch(self.name):
             raise CallerError(f"an index name must have 1 to {NAME_CHARACTERS_MAX} letters, digits, '_', '.' or '-'")
         if not self.attributes and not 1 <= len(self.field) <= NAME_CHARACTERS_MAX:
             raise CallerError(f"an indexed field's name must have 1 to {NAME_CHARACTERS_MAX} characters")
@@ -62,7 +62,7 @@ class Index(msgspec.Struct, frozen=True, array_like=True):
 
 FEED: Final = Index("change feed", is_feed=True)
 """The declaration of a change feed. Its name has a space, so no user's index can have it."""
-TTL_NAME: Final = "time to live"
+TTL_INDEX_NAME: Final = "time to live"
 """The name of the index on a DynamoDB table's TTL attribute. No user-defined index can have this name."""
 
 IndexTable = Annotated[

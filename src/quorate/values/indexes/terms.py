@@ -31,10 +31,10 @@ TEXT_BYTES_MAX: Final = 1_024
 """Only this many bytes of a text are indexed. Query values must be shorter, so truncation changes no result."""
 _EXPONENT_BIAS: Final = 1 << 62
 _COMPLEMENT: Final = bytes(range(255, -1, -1))
-_NO_JSON: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
-_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
-_string: Final = msgspec.json.Decoder(str).decode
-_attribute: Final = msgspec.json.Decoder(dict[str, str]).decode
+_JSON_ERRORS: Final = (msgspec.DecodeError, UnicodeDecodeError, RecursionError)
+_decode_object: Final = msgspec.json.Decoder(dict[str, msgspec.Raw]).decode
+_decode_string: Final = msgspec.json.Decoder(str).decode
+_decode_attribute: Final = msgspec.json.Decoder(dict[str, str]).decode
 
 
 def term_of(index: Index, text: bytes) -> bytes | None:
@@ -55,7 +55,7 @@ def _sortable_number(number: Decimal) -> bytes:
 
 def shown_terms(index: Index, siblings: Sequence[Sibling], members: Members) -> set[bytes]:
     """The terms of the value that a read has returned. Raises `PagesMissing`."""
-    return _of_documents(index, _documents(siblings)) | _of_hash(index, members)
+    return _terms_of_documents(index, _parse_json_objects(siblings)) | _terms_of_hash(index, members)
 
 
 def possible_terms(
@@ -66,55 +66,55 @@ def possible_terms(
     if pending is not None and pending.intent is not None and pending.intent.write:
         fields = {HASH + index.field.encode() for index in indexes}
         records.append(if_committed(key, stored, pending.intent, pages, fields))
-    documents = _documents([one for record in records for one in record.siblings if one.kind != TOMBSTONE])
-    found = [_of_documents(index, documents) for index in indexes]
+    documents = _parse_json_objects([one for record in records for one in record.siblings if one.kind != TOMBSTONE])
+    found = [_terms_of_documents(index, documents) for index in indexes]
     for record in records:
         if record.elements and elements_of_type(record.elements, HASH):
-            members = _members(record, pages)
+            members = _visible_members(record, pages)
             for index, terms in zip(indexes, found, strict=True):
-                terms.update(_of_hash(index, members), _of_assignments(index, record, pages))
+                terms.update(_terms_of_hash(index, members), _terms_of_all_versions(index, record, pages))
     return found
 
 
-def _documents(siblings: Iterable[Sibling]) -> list[dict[str, msgspec.Raw]]:
+def _parse_json_objects(siblings: Iterable[Sibling]) -> list[dict[str, msgspec.Raw]]:
     """Parse the siblings that are JSON objects. The content type is ignored, because Redis clients send none."""
     found = []
     for sibling in siblings:
         try:
-            found.append(_object(sibling.value))
-        except _NO_JSON:
+            found.append(_decode_object(sibling.value))
+        except _JSON_ERRORS:
             continue
     return found
 
 
-def _of_documents(index: Index, documents: Iterable[dict[str, msgspec.Raw]]) -> set[bytes]:
+def _terms_of_documents(index: Index, documents: Iterable[dict[str, msgspec.Raw]]) -> set[bytes]:
     found = set()
     for document in documents:
         try:
-            term = _of_item(index, document) if index.attributes else _of_document(index, document)
-        except (KeyError, ValueError, ArithmeticError, *_NO_JSON):
+            term = _term_of_item(index, document) if index.attributes else _term_of_document(index, document)
+        except (KeyError, ValueError, ArithmeticError, *_JSON_ERRORS):
             continue  # The field is absent or has another type.
         if term is not None:
             found.add(term)
     return found
 
 
-def _of_document(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
+def _term_of_document(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
     *outer, name = index.field.split(".")
     for part in outer:
-        document = _object(document[part])
+        document = _decode_object(document[part])
     text = bytes(document[name])
     if text[:1] in b"[{n":
         return None
-    return term_of(index, _string(text).encode() if text[:1] == b'"' else text)
+    return term_of(index, _decode_string(text).encode() if text[:1] == b'"' else text)
 
 
-def _of_item(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
-    item = {name: _attribute(document[name]) for name, _ in index.attributes}
+def _term_of_item(index: Index, document: dict[str, msgspec.Raw]) -> bytes | None:
+    item = {name: _decode_attribute(document[name]) for name, _ in index.attributes}
     return item_keys.term_of(item, index.attributes)
 
 
-def _members(record: Record, pages: PageSet) -> Members:
+def _visible_members(record: Record, pages: PageSet) -> Members:
     """The members of a record's collection as readers see them, ignoring its expiry."""
     collection = got(record, 0, 0).collection
     if collection is None:
@@ -122,24 +122,24 @@ def _members(record: Record, pages: PageSet) -> Members:
     return PagedMembers(pages, collection) if collection.is_paged else Members(collection.elements)
 
 
-def _of_hash(index: Index, members: Members) -> set[bytes]:
+def _terms_of_hash(index: Index, members: Members) -> set[bytes]:
     elements = () if index.attributes else members.named(HASH + index.field.encode())
-    return _of_texts(index, [value_of(elements)] if elements else [])
+    return _terms_of_texts(index, [value_of(elements)] if elements else [])
 
 
-def _of_assignments(index: Index, record: Record, pages: PageSet) -> set[bytes]:
+def _terms_of_all_versions(index: Index, record: Record, pages: PageSet) -> set[bytes]:
     """The terms of all concurrent values of a hash field. Any of them may win once the replicas' records are merged."""
     if index.attributes:
         return set()
     name, elements = HASH + index.field.encode(), elements_of_type(record.elements, HASH)
     named = (
-        layout.named(pages, elements[0], [name]).get(name, ())
+        layout.look_up_elements(pages, elements[0], [name]).get(name, ())
         if layout.are_paged(elements)
         else elements_of(elements, name)
     )
-    return _of_texts(index, [element.value for element in named])
+    return _terms_of_texts(index, [element.value for element in named])
 
 
-def _of_texts(index: Index, values: Iterable[object]) -> set[bytes]:
+def _terms_of_texts(index: Index, values: Iterable[object]) -> set[bytes]:
     terms = [term_of(index, value) for value in values if isinstance(value, bytes)]
     return {term for term in terms if term is not None}

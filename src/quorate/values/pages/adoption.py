@@ -25,9 +25,9 @@ from quorate.values.elements.elements import value_elements
 from quorate.values.pages.layout import can_be_paged
 from quorate.values.pages.page_set import PageSet
 
-BUILDERS: Final = (1 << MEMBER_BITS) - 2
+BUILDER_MEMBER_NUMBER: Final = (1 << MEMBER_BITS) - 2
 """The reserved member number in the actor ids that write prebuilt trees. No real member has it."""
-HAS_CHANGED: Final = Code.KEY_CHANGED.value
+KEY_CHANGED_ERROR: Final = Code.KEY_CHANGED.value
 
 
 class Adoption(msgspec.Struct, array_like=True, frozen=True, gc=False):
@@ -49,7 +49,7 @@ _decode: Final = msgspec.msgpack.Decoder(Adoption).decode
 
 
 def is_builder(actor: Actor) -> bool:
-    return member_of(actor) == BUILDERS
+    return member_of(actor) == BUILDER_MEMBER_NUMBER
 
 
 def is_conditional(change: Change) -> bool:
@@ -61,7 +61,7 @@ def is_conditional(change: Change) -> bool:
     return adoption.top is not None and adoption.seen is not None
 
 
-def checked(change: Change, record: Record | None) -> Adoption:
+def decode_and_check(change: Change, record: Record | None) -> Adoption:
     """Decode the adoption in `change`. Raises `CallerError` if it is malformed, or must not replace `record`."""
     try:
         adoption = _decode(change.value if isinstance(change.value, bytes) else b"")
@@ -72,11 +72,11 @@ def checked(change: Change, record: Record | None) -> Adoption:
         if not (can_be_paged(top.name) and isinstance(top.value, Paged) and is_builder(top.actor)):
             raise CallerError("the tree to adopt is malformed")
         if clock.get(top.actor, 0) >= adoption.counter:
-            raise CallerError(HAS_CHANGED)
+            raise CallerError(KEY_CHANGED_ERROR)
     if adoption.seen is None or record is None:
         return adoption
     if not descends(adoption.seen, clock) or (top is None and _hides_a_value(record)):
-        raise CallerError(HAS_CHANGED)
+        raise CallerError(KEY_CHANGED_ERROR)
     return adoption
 
 

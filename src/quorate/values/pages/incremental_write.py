@@ -9,7 +9,7 @@ from quorate.base.errors import CallerError
 from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import TOMBSTONE, Actor, Record
 from quorate.values.elements.changes import Change, VersionRange
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
 
 class IncrementalWrite:
@@ -22,7 +22,7 @@ class IncrementalWrite:
         self.base = base
         self.changes = changes
         self.event = event
-        self._linear = linear
+        self._is_conflicts_none = linear
         self.minted: Actor = 0
         """The new vector-clock actor that was created during the precomputation, or 0. The final write reuses it."""
         self.outcomes: list[Outcome] | CallerError | None = None
@@ -39,21 +39,27 @@ class IncrementalWrite:
         if (base.clock, base.elements) != (record.clock, record.elements):
             return False
         # Ignore differing tombstones: under `conflicts=none`, each attempt to write an expired key makes a new one.
-        is_deleted = self._linear and all(one.kind == TOMBSTONE for one in (*base.siblings, *record.siblings))
+        is_deleted = self._is_conflicts_none and all(
+            one.kind == TOMBSTONE for one in (*base.siblings, *record.siblings)
+        )
         return is_deleted or base.siblings == record.siblings
 
-    def is_of(self, record: Record | None, changes: Sequence[Change], actor: Actor, linear: bool) -> bool:
-        return (self.event[0], self._linear, self.changes) == (actor, linear, tuple(changes)) and self.builds_on(record)
+    def is_same_write(self, record: Record | None, changes: Sequence[Change], actor: Actor, linear: bool) -> bool:
+        return (self.event[0], self._is_conflicts_none, self.changes) == (
+            actor,
+            linear,
+            tuple(changes),
+        ) and self.builds_on(record)
 
     def fits(self, record: Record | None, changes: Sequence[Change], actor: Actor, linear: bool) -> bool:
         """True if the precomputation has finished, and is of this same write to this same record."""
-        return self.outcomes is not None and self.is_of(record, changes, actor, linear)
+        return self.outcomes is not None and self.is_same_write(record, changes, actor, linear)
 
 
 class NeedsSteps(Exception):
     """Raised by a long write that must first be computed in steps. It can be repeated afterwards."""
 
-    def __init__(self, incremental: IncrementalWrite, rules: Rules) -> None:
+    def __init__(self, incremental: IncrementalWrite, rules: WriteRules) -> None:
         super().__init__()
         self.incremental = incremental
         self.rules = rules

@@ -28,11 +28,11 @@ from quorate.values.elements.elements import (
     HYPERLOGLOG,
     SORTED_SET,
     amount_in,
-    score_of,
+    encode_score,
     value_of,
 )
 from quorate.values.elements.shard_resets import oldest_time
-from quorate.values.expiry.fields import SUMMARY, expiry_of, summary_of
+from quorate.values.expiry.fields import TTL_SUMMARY_STRUCT, expiry_of, summary_of
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages import tree
 from quorate.values.pages.page_set import ID_BYTES, PageSet, Row
@@ -41,24 +41,24 @@ ELEMENT_BYTES: Final = 40
 """The fixed overhead that each element adds to a collection's size. Records store that size, so do not change this
 number."""
 SCORE_BYTES: Final = 8
-_NEVER_PAGED: Final = (COUNTER, HYPERLOGLOG)
-_SIGN: Final = 1 << 63
+_NEVER_PAGED_KINDS: Final = (COUNTER, HYPERLOGLOG)
+_SIGN_BIT: Final = 1 << 63
 _ALL_BITS: Final = (1 << 64) - 1
-_BITS: Final = Struct(">Q")
-_SCORE: Final = Struct(">d")
-_MINUS_ZERO: Final = score_of(-0.0)
-_IN_PAGED_RECORDS: Final = msgspec.msgpack.encode(Paged(bytes(ID_BYTES), b"", 0, 0, 0, (), 2))[:4]
+_UINT64_STRUCT: Final = Struct(">Q")
+_SCORE_STRUCT: Final = Struct(">d")
+_MINUS_ZERO: Final = encode_score(-0.0)
+_PAGED_RECORD_SIGNATURE: Final = msgspec.msgpack.encode(Paged(bytes(ID_BYTES), b"", 0, 0, 0, (), 2))[:4]
 
 _name: Final = attrgetter("name")
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(list[tuple[Actor, Counter, int, UnpagedValue]]).decode
+_decode_versions: Final = msgspec.msgpack.Decoder(list[tuple[Actor, Counter, int, UnpagedValue]]).decode
 
 Named = dict[bytes, Elements]
 """Elements grouped by name."""
 
 
 def can_be_paged(name: bytes) -> bool:
-    return name > EXPIRY and name[:1] not in _NEVER_PAGED
+    return name > EXPIRY and name[:1] not in _NEVER_PAGED_KINDS
 
 
 def is_paged(record: Record | None) -> bool:
@@ -70,7 +70,7 @@ def are_paged(elements: Elements) -> bool:
     pages, or none."""
     for element in reversed(elements):
         name = element.name
-        if name[:1] not in _NEVER_PAGED and name != EXPIRY:
+        if name[:1] not in _NEVER_PAGED_KINDS and name != EXPIRY:
             value_type = type(element.value)
             return value_type is Paged or value_type is ResetTree
     return False
@@ -94,7 +94,7 @@ def roots_of(elements: Elements) -> list[bytes]:
 
 def may_be_paged(body: bytes) -> bool:
     """Quickly test whether an encoded record may be paged. There are rare false positives, but no false negatives."""
-    return _IN_PAGED_RECORDS in body
+    return _PAGED_RECORD_SIGNATURE in body
 
 
 def roots_in(body: bytes) -> list[bytes]:
@@ -147,12 +147,12 @@ def paged_rows(record: Record | None) -> int:
     )
 
 
-def by_name(elements: Iterable[Element]) -> Named:
+def group_by_name(elements: Iterable[Element]) -> Named:
     return {name: tuple(group) for name, group in groupby(elements, _name)}
 
 
 def elements_in(row: Row) -> Elements:
-    name, versions = row[0], _decode(row[1])
+    name, versions = row[0], _decode_versions(row[1])
     if len(versions) == 1:
         return (Element(name, *versions[0]),)
     return tuple([Element(name, *version) for version in versions])
@@ -166,7 +166,7 @@ def size_of(elements: Iterable[Element]) -> int:
     return size_bytes
 
 
-def named(pages: PageSet, top: Element, names: Iterable[bytes]) -> Named:
+def look_up_elements(pages: PageSet, top: Element, names: Iterable[bytes]) -> Named:
     """Look up the elements with these names in the tree of `top`. Absent names are left out."""
     return {name: elements_in(row) for name, row in tree.find_all(pages, paged_in(top).root, names).items()}
 
@@ -197,35 +197,35 @@ def changed(pages: PageSet, top: Element | None, before: Named, after: Named, fa
     names = list(rows)
     kind = names[0][:1]
     old = Paged(tree.EMPTY, tree.EMPTY, 0, 0, 0, (), fanout) if top is None else paged_in(top)
-    root = tree.edited(pages, old.root, rows, old.fanout)
+    root = tree.apply_edits(pages, old.root, rows, old.fanout)
     if not root:
         return None
     order = old.order
     if kind == SORTED_SET and pages.backlog is not None:
         if top is None:
             pages.backlog.clear()
-        pages.backlog.update(_order_edits(names, before, after))
+        pages.backlog.update(_score_tree_edits(names, before, after))
     elif kind == SORTED_SET:
-        order = tree.edited(pages, order, _order_edits(names, before, after), old.fanout)
+        order = tree.apply_edits(pages, order, _score_tree_edits(names, before, after), old.fanout)
     elif kind == HASH and (order or len(new) > 1):  # A field with a TTL has two elements.
-        order = _expiries_after(pages, old, names, before, after)
+        order = _update_expiry_tree(pages, old, names, before, after)
     _, _, count, oldest, newest = tree.summary(pages, root)
-    size_bytes, writers = old.size_bytes - size_of(gone) + size_of(new), _writers(old, gone, new)
+    size_bytes, writers = old.size_bytes - size_of(gone) + size_of(new), _update_writer_counts(old, gone, new)
     return Element(kind, writers[0][0], 1, newest, Paged(root, order, count, size_bytes, oldest, writers, old.fanout))
 
 
-def _expiries_after(pages: PageSet, old: Paged, names: list[bytes], before: Named, after: Named) -> bytes:
+def _update_expiry_tree(pages: PageSet, old: Paged, names: list[bytes], before: Named, after: Named) -> bytes:
     """Update the tree that lists a hash's fields by expiry. Returns the new `Paged.order`."""
     edits: dict[bytes, Row | None] = {}
     for name in names:
         was_ms, expiry_ms = expiry_of(before.get(name, ())), expiry_of(after.get(name, ()))
         if was_ms:
-            edits[_BITS.pack(was_ms) + name] = None
+            edits[_UINT64_STRUCT.pack(was_ms) + name] = None
         if expiry_ms:
-            key = _BITS.pack(expiry_ms) + name
+            key = _UINT64_STRUCT.pack(expiry_ms) + name
             edits[key] = (key, b"", 1, expiry_ms, expiry_ms)
-    root = tree.edited(pages, old.order[:ID_BYTES], edits, old.fanout)
-    return root and root + SUMMARY.pack(*tree.summary(pages, root)[2:])
+    root = tree.apply_edits(pages, old.order[:ID_BYTES], edits, old.fanout)
+    return root and root + TTL_SUMMARY_STRUCT.pack(*tree.summary(pages, root)[2:])
 
 
 def expired_fields(pages: PageSet, paged: Paged, now_ms: int, limit: int) -> list[bytes]:
@@ -233,18 +233,18 @@ def expired_fields(pages: PageSet, paged: Paged, now_ms: int, limit: int) -> lis
     if not 0 < summary_of(paged)[1] <= now_ms:
         return []
     root = paged.order[:ID_BYTES]
-    count = min(limit, tree.index(pages, root, _BITS.pack(now_ms + 1)))
-    return [row[0][_BITS.size :] for row in tree.between(pages, root, 0, count)]
+    count = min(limit, tree.index(pages, root, _UINT64_STRUCT.pack(now_ms + 1)))
+    return [row[0][_UINT64_STRUCT.size :] for row in tree.between(pages, root, 0, count)]
 
 
-def with_order(top: Element, order: bytes) -> Element:
+def with_order_tree(top: Element, order: bytes) -> Element:
     return msgspec.structs.replace(top, value=msgspec.structs.replace(paged_in(top), order=order))
 
 
-def built(pages: PageSet, elements: Elements, fanout: int) -> Element | None:
+def build_tree(pages: PageSet, elements: Elements, fanout: int) -> Element | None:
     """Build a tree of `elements`, which are all of one type. Returns the element that refers to the tree, or None if
     there are no elements."""
-    return changed(pages, None, {}, by_name(elements), fanout)
+    return changed(pages, None, {}, group_by_name(elements), fanout)
 
 
 def split(pages: PageSet, elements: Elements, fanout: int) -> tuple[Elements, dict[bytes, Element]]:
@@ -254,11 +254,11 @@ def split(pages: PageSet, elements: Elements, fanout: int) -> tuple[Elements, di
     if are_paged(elements):
         trees = {kind: next(group) for kind, group in kinds}
     else:
-        trees = {kind: top for kind, group in kinds if (top := built(pages, tuple(group), fanout))}
+        trees = {kind: top for kind, group in kinds if (top := build_tree(pages, tuple(group), fanout))}
     return tuple([element for element in elements if not can_be_paged(element.name)]), trees
 
 
-def joined(others: Iterable[Element], more: Iterable[Element | None]) -> Elements:
+def join_elements(others: Iterable[Element], more: Iterable[Element | None]) -> Elements:
     """Combine two groups of elements, sorted by name as in a record. The groups must not share a name."""
     return tuple(sorted([*others, *[element for element in more if element is not None]], key=_name))
 
@@ -270,27 +270,29 @@ def unpaged(pages: PageSet, record: Record) -> Record:
     others, trees = split(pages, record.elements, 0)
     elements = [element for top in trees.values() for element in elements_since(pages, top)]
     head = [element for element in others if type(element.value) is not ResetTree]
-    return Record(record.clock, record.siblings, joined(head, elements))
+    return Record(record.clock, record.siblings, join_elements(head, elements))
 
 
-def order_key(score: float, member: bytes = b"") -> bytes:
+def score_tree_key(score: float, member: bytes = b"") -> bytes:
     """Encode the key of a row in a sorted set's score tree. Its bytes sort like (score, member)."""
-    bits = _BITS.unpack(score_of(score + 0.0))[0]  # Adding 0.0 turns -0.0 into 0.0, so that both sort alike.
-    return _BITS.pack(bits ^ _ALL_BITS if bits & _SIGN else bits | _SIGN) + member
+    bits = _UINT64_STRUCT.unpack(encode_score(score + 0.0))[
+        0
+    ]  # Adding 0.0 turns -0.0 into 0.0, so that both sort alike.
+    return _UINT64_STRUCT.pack(bits ^ _ALL_BITS if bits & _SIGN_BIT else bits | _SIGN_BIT) + member
 
 
 def entry_in(row: Row) -> tuple[float, bytes]:
     """Decode the score and the member from a row of a sorted set's score tree."""
-    bits = _BITS.unpack_from(row[0])[0]
-    score = _SCORE.unpack(_BITS.pack(bits ^ _SIGN if bits & _SIGN else bits ^ _ALL_BITS))[0]
+    bits = _UINT64_STRUCT.unpack_from(row[0])[0]
+    score = _SCORE_STRUCT.unpack(_UINT64_STRUCT.pack(bits ^ _SIGN_BIT if bits & _SIGN_BIT else bits ^ _ALL_BITS))[0]
     return -0.0 if row[1] else score, row[0][SCORE_BYTES:]
 
 
-def _order_edits(names: list[bytes], before: Named, after: Named) -> Mapping[bytes, Row | None]:
+def _score_tree_edits(names: list[bytes], before: Named, after: Named) -> Mapping[bytes, Row | None]:
     edits: dict[bytes, Row | None] = {}
     for name in names:
         was, elements = before.get(name), after.get(name)
-        old, new = _order_row(was) if was else None, _order_row(elements) if elements else None
+        old, new = _score_tree_row(was) if was else None, _score_tree_row(elements) if elements else None
         if old != new:
             if old is not None:
                 edits[old[0]] = None
@@ -299,10 +301,10 @@ def _order_edits(names: list[bytes], before: Named, after: Named) -> Mapping[byt
     return edits
 
 
-def _order_row(elements: Elements) -> Row:
+def _score_tree_row(elements: Elements) -> Row:
     score = value_of(elements)
     assert isinstance(score, float), "members of a sorted set have scores"
-    return (order_key(score, elements[0].name[1:]), b"-" if score_of(score) == _MINUS_ZERO else b"", 1, 0, 0)
+    return (score_tree_key(score, elements[0].name[1:]), b"-" if encode_score(score) == _MINUS_ZERO else b"", 1, 0, 0)
 
 
 def _row_of(elements: Elements) -> Row:
@@ -320,7 +322,7 @@ def _row_of(elements: Elements) -> Row:
     )
 
 
-def _writers(old: Paged, gone: list[Element], new: list[Element]) -> tuple[tuple[Actor, int, int], ...]:
+def _update_writer_counts(old: Paged, gone: list[Element], new: list[Element]) -> tuple[tuple[Actor, int, int], ...]:
     if len(old.writers) == 1:
         actor, elements, sums = old.writers[0]
         if _are_assignments_by(actor, gone) and _are_assignments_by(actor, new):

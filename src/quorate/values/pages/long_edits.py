@@ -17,7 +17,7 @@ from quorate.values.pages.page_set import PageSet, Row
 T = TypeVar("T")
 
 _SORTED_PER_STEP: Final = 8_192
-_BACKLOG_MAX: Final = 1 << 18
+_POSTPONED_EDITS_MAX: Final = 1 << 18
 
 
 def scattered_per_step(fanout: int) -> int:
@@ -25,8 +25,8 @@ def scattered_per_step(fanout: int) -> int:
     return 4 * fanout
 
 
-def built_in_steps(pages: PageSet, elements: Elements, fanout: int) -> Divided[Element | None]:
-    """Like `layout.built`, but in steps."""
+def build_tree_in_steps(pages: PageSet, elements: Elements, fanout: int) -> Divided[Element | None]:
+    """Like `layout.build_tree`, but in steps."""
     edit, members = LongEdit(pages, None, fanout), groupby(elements, attrgetter("name"))
     while named := {name: tuple(group) for name, group in islice(members, fanout * fanout)}:
         yield from edit.change({}, named)
@@ -68,7 +68,7 @@ class LongEdit:
         if self.top is None:
             self.backlog.clear()
         yield
-        if len(self.backlog) > _BACKLOG_MAX:
+        if len(self.backlog) > _POSTPONED_EDITS_MAX:
             yield from self.settle()
 
     def settle(self) -> Iterator[None]:
@@ -86,11 +86,11 @@ class LongEdit:
                 # Removing the last row of a page joins that page with the next one.
                 self._pages.upcoming[paged_in(self.top).order] = [*edits, *[key + b"\0" for key in edits]]
                 yield
-            self.edit_order(edits)
+            self.edit_score_tree(edits)
             if backlog:
                 yield
 
-    def edit_order(self, edits: tree.Edits) -> None:
+    def edit_score_tree(self, edits: tree.Edits) -> None:
         assert self.top is not None, "an empty tree has no order"
-        order = tree.edited(self._pages, paged_in(self.top).order, edits, self._fanout)
-        self.top = layout.with_order(self.top, order)
+        order = tree.apply_edits(self._pages, paged_in(self.top).order, edits, self._fanout)
+        self.top = layout.with_order_tree(self.top, order)

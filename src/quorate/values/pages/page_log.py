@@ -15,65 +15,67 @@ from typing import Final
 
 import msgspec
 
-from quorate.values.pages.page_set import ID_BYTES, PAGES, Edit, Made, id_of, patched
+from quorate.values.pages.page_set import ID_BYTES, PAGE_KEY_PREFIX, Edit, NewPage, apply_page_edits, id_of
 
-LOGS: Final = PAGES + b"\xfe"
+LOG_KEY_PREFIX: Final = PAGE_KEY_PREFIX + b"\xfe"
 """The prefix of log entries in the engine. They sort after all pages."""
-LOGS_END: Final = PAGES + b"\xff"
+LOG_KEYS_END: Final = PAGE_KEY_PREFIX + b"\xff"
 ENTRY_PAGES_MAX: Final = 64
-_NUMBER_BYTES: Final = 8
-_WHOLE_EVERY: Final = 32
+_ENTRY_NUMBER_BYTES: Final = 8
+_WHOLE_PAGE_INTERVAL: Final = 32
 """On average, one page in this many is logged whole, to keep chains of patches short."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_list: Final = msgspec.msgpack.Decoder(list[msgspec.Raw]).decode
 _decode_patch: Final = msgspec.msgpack.Decoder(tuple[bytes, list[Edit]]).decode
 
-Find = Callable[[bytes], bytes | None]
+FindPage = Callable[[bytes], bytes | None]
 """Returns the encoded page with the given id, or None."""
 
 
 def log_prefix(key: bytes) -> bytes:
-    return LOGS + len(key).to_bytes(2, "big") + key
+    return LOG_KEY_PREFIX + len(key).to_bytes(2, "big") + key
 
 
 def entry_key(key: bytes, number: int) -> bytes:
-    return log_prefix(key) + number.to_bytes(_NUMBER_BYTES, "big")
+    return log_prefix(key) + number.to_bytes(_ENTRY_NUMBER_BYTES, "big")
 
 
 def split_entry_key(stored_key: bytes) -> tuple[bytes, int]:
     """The storage key and the entry's number in a key that `entry_key` has made."""
-    return stored_key[len(LOGS) + 2 : -_NUMBER_BYTES], int.from_bytes(stored_key[-_NUMBER_BYTES:], "big")
+    return stored_key[len(LOG_KEY_PREFIX) + 2 : -_ENTRY_NUMBER_BYTES], int.from_bytes(
+        stored_key[-_ENTRY_NUMBER_BYTES:], "big"
+    )
 
 
-def entry_of(ids: list[bytes], pages: list[Made]) -> bytes:
+def encode_entry(ids: list[bytes], pages: list[NewPage]) -> bytes:
     """Encode a log entry for at most `ENTRY_PAGES_MAX` new pages."""
     patches: list[object] = []
     for place, made in enumerate(pages):
-        if made.base and ids[place][-1] % _WHOLE_EVERY:
+        if made.base and ids[place][-1] % _WHOLE_PAGE_INTERVAL:
             patches.append((made.base, made.edits))
         else:
             patches.append((b"", [(0, 0, made.encoded)]))
     return b"".join([len(ids).to_bytes(1, "big"), *ids, _encode(patches)])
 
 
-def ids_in(entry: bytes) -> list[bytes]:
+def page_ids_in(entry: bytes) -> list[bytes]:
     end = min(1 + entry[0] * ID_BYTES, len(entry) - ID_BYTES + 1) if entry else 0
     return [entry[at : at + ID_BYTES] for at in range(1, end, ID_BYTES)]
 
 
-def pages_in(entry: bytes, find: Find) -> dict[bytes, bytes]:
+def pages_in(entry: bytes, find: FindPage) -> dict[bytes, bytes]:
     """Build the pages of one log entry, and return them by id. Skips those whose base page `find` does not have."""
-    log, ids = PageLog(), ids_in(entry)
+    log, ids = PageLog(), page_ids_in(entry)
     log.add(0, entry, ids)
     return {page: encoded for page in ids if (encoded := log.built(page, find))}
 
 
-def _nothing(page: bytes) -> None:
+def _find_no_page(page: bytes) -> None:
     return None
 
 
-class Entry:
+class PageLogEntry:
     """One stored entry of the log, with the patches of one or more pages."""
 
     __slots__ = ("encoded", "number")
@@ -97,9 +99,9 @@ class PageLog:
     __slots__ = ("entries", "needed", "pages", "sealed")
 
     def __init__(self) -> None:
-        self.entries: list[Entry] = []
+        self.entries: list[PageLogEntry] = []
         """The entries, oldest first."""
-        self.pages: dict[bytes, Entry] = {}
+        self.pages: dict[bytes, PageLogEntry] = {}
         """Maps the id of a page to the first entry that has it."""
         self.sealed = 0
         """Entries with lower numbers are *sealed*: they are marked for removal."""
@@ -107,7 +109,7 @@ class PageLog:
         """The pages that must be stored, with their logged descendants, before any entry is removed."""
 
     def add(self, number: int, encoded: bytes, ids: list[bytes]) -> None:
-        entry = Entry(number, encoded)
+        entry = PageLogEntry(number, encoded)
         self.entries.append(entry)
         for page in ids:
             if self.pages.setdefault(page, entry) is not entry:
@@ -119,7 +121,7 @@ class PageLog:
         if entry is not None and entry.number < self.sealed:
             self.needed[page] = None
 
-    def built(self, page: bytes, stored: Find, cached: Find = _nothing) -> bytes | None:
+    def built(self, page: bytes, stored: FindPage, cached: FindPage = _find_no_page) -> bytes | None:
         """Build a logged page from its patches. None if an entry is damaged, or a base is missing."""
         chain: list[list[Edit]] = []
         base, entry = page, self.pages[page]
@@ -141,5 +143,5 @@ class PageLog:
         if encoded is None:
             return None
         for edits in reversed(chain):
-            encoded = patched(encoded, edits)
+            encoded = apply_page_edits(encoded, edits)
         return encoded if id_of(encoded) == page else None

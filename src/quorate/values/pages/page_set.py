@@ -29,12 +29,12 @@ root."""
 Selections = dict[tuple[bytes, Hashable], Selected]
 """A cache of filtered trees, keyed by the collection's type and the filter (`selections.Selection`)."""
 
-PAGES: Final = b"\xff\xff\xff"
+PAGE_KEY_PREFIX: Final = b"\xff\xff\xff"
 ID_BYTES: Final = 16
 LEAF: Final = 255
 """The first byte of a leaf's id. Each level above has one less, so parents sort before their children."""
 
-_BYTES: Final = [bytes([number]) for number in range(256)]
+_SINGLE_BYTES: Final = [bytes([number]) for number in range(256)]
 _EDITS_MAX: Final = 8
 """The most edits in the patch of one page."""
 _NO_EDITS: Final[list[Edit]] = []
@@ -44,8 +44,8 @@ _NEAR_ROWS: Final = 4
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(tuple[int, Rows]).decode
 _count_in_row: Final = itemgetter(2)
-_oldest: Final = itemgetter(3)
-_newest: Final = itemgetter(4)
+_oldest_time_in_row: Final = itemgetter(3)
+_newest_time_in_row: Final = itemgetter(4)
 
 
 class Splice:
@@ -57,7 +57,7 @@ class Splice:
         self.new = new
 
 
-class Made:
+class NewPage:
     """A page that an operation has made, and that is not stored yet."""
 
     def __init__(self, rows: Rows, encoded: bytes) -> None:
@@ -73,7 +73,7 @@ class Made:
 
 def id_of(encoded: bytes) -> bytes:
     """The id of an encoded page: its level and its hash. Never raises, even if the bytes are not a valid page."""
-    return _BYTES[LEAF - (encoded[1] if len(encoded) > 1 else 0)] + xxh3_128_digest(encoded)[: ID_BYTES - 1]
+    return _SINGLE_BYTES[LEAF - (encoded[1] if len(encoded) > 1 else 0)] + xxh3_128_digest(encoded)[: ID_BYTES - 1]
 
 
 def is_page(encoded: bytes) -> bool:
@@ -98,7 +98,7 @@ def children_in(encoded: bytes) -> list[bytes]:
     return children
 
 
-def _edits_of(encoded: bytes, rows: Rows, splices: list[Splice], count: int) -> list[Edit] | None:
+def _splices_to_edits(encoded: bytes, rows: Rows, splices: list[Splice], count: int) -> list[Edit] | None:
     """Translate row changes (`splices`) into byte edits of the encoded page. `count` is the new number of rows. None if
     a row cannot be located.
 
@@ -107,22 +107,22 @@ def _edits_of(encoded: bytes, rows: Rows, splices: list[Splice], count: int) -> 
     edits: list[Edit] = []
     head_end = 2 + len(_array_header(len(rows)))
     for splice in reversed(splices):
-        old = _encoded_rows(rows[splice.begin : splice.end])
+        old = _encode_rows(rows[splice.begin : splice.end])
         if len(rows) - splice.end <= _NEAR_ROWS:
-            at = len(encoded) - len(_encoded_rows(rows[splice.end :])) - len(old)
+            at = len(encoded) - len(_encode_rows(rows[splice.end :])) - len(old)
         elif splice.begin <= _NEAR_ROWS:
-            at = head_end + len(_encoded_rows(rows[: splice.begin]))
+            at = head_end + len(_encode_rows(rows[: splice.begin]))
         else:
             at = _unique_offset(encoded, old or _encode(rows[splice.begin]))
         if at < 0:
             return None
-        edits.append((at, at + len(old), _encoded_rows(splice.new)))
+        edits.append((at, at + len(old), _encode_rows(splice.new)))
     if count != len(rows):
         edits.append((2, head_end, _array_header(count)))
     return edits
 
 
-def _encoded_rows(rows: Rows) -> bytes:
+def _encode_rows(rows: Rows) -> bytes:
     if len(rows) < 2:
         return _encode(rows[0]) if rows else b""
     return _encode(rows)[len(_array_header(len(rows))) :]
@@ -134,8 +134,8 @@ def _unique_offset(encoded: bytes, part: bytes) -> int:
     return -1 if at < 0 or encoded.rfind(part, 0, at + len(part) - 1) >= 0 else at
 
 
-def _patched_at_once(encoded: bytes, edits: list[Edit]) -> bytes:
-    """Apply `edits` with fewer copies than `patched` makes. They must be sorted by descending offset."""
+def _apply_edits_in_one_pass(encoded: bytes, edits: list[Edit]) -> bytes:
+    """Apply `edits` with fewer copies than `apply_page_edits` makes. They must be sorted by descending offset."""
     parts, kept_end = [], len(encoded)
     for begin, end, new in edits:
         parts.append(encoded[end:kept_end])
@@ -146,7 +146,7 @@ def _patched_at_once(encoded: bytes, edits: list[Edit]) -> bytes:
     return b"".join(parts)
 
 
-def patched(encoded: bytes, edits: list[Edit]) -> bytes:
+def apply_page_edits(encoded: bytes, edits: list[Edit]) -> bytes:
     for begin, end, new in edits:
         encoded = b"".join([encoded[:begin], new, encoded[end:]])
     return encoded
@@ -154,15 +154,15 @@ def patched(encoded: bytes, edits: list[Edit]) -> bytes:
 
 def _array_header(count: int) -> bytes:
     if count < 16:
-        return _BYTES[0x90 + count]
+        return _SINGLE_BYTES[0x90 + count]
     return b"\xdc" + count.to_bytes(2, "big") if count < 1 << 16 else b"\xdd" + count.to_bytes(4, "big")
 
 
-def _nothing(page: bytes) -> None:
+def _find_no_page(page: bytes) -> None:
     return None
 
 
-def _ignore(key: bytes, root: bytes) -> None:
+def _ignore_read(key: bytes, root: bytes) -> None:
     pass
 
 
@@ -172,18 +172,18 @@ class PageSet:
     def __init__(
         self,
         key: bytes = b"",
-        load: Callable[[bytes], Rows | None] = _nothing,
-        cached: Callable[[bytes], bytes | None] = _nothing,
-        on_read: Callable[[bytes, bytes], None] = _ignore,
+        load: Callable[[bytes], Rows | None] = _find_no_page,
+        cached: Callable[[bytes], bytes | None] = _find_no_page,
+        on_read: Callable[[bytes, bytes], None] = _ignore_read,
     ) -> None:
         """`load` reads a stored page, and `cached` returns its bytes if they are in memory. `on_read(key, root)` is
         called when one of `roots` is used."""
         self.key = key
         """The storage key that the pages belong to."""
         self._load_page = load
-        self._cached = cached
+        self._find_cached_encoding = cached
         self._on_read = on_read
-        self.made: dict[bytes, Made] = {}
+        self.made: dict[bytes, NewPage] = {}
         """The new pages, by id."""
         self.replaced: list[bytes] = []
         """The ids of stored pages that this operation has replaced with changed copies. They will probably not be read
@@ -242,9 +242,9 @@ class PageSet:
 
     def add(self, level: int, rows: Rows) -> Row:
         """Make a page of `rows`. Returns the row that refers to it in its parent."""
-        return row_of(self.make(Made(rows, _encode((level, rows)))), rows)
+        return parent_row_for(self.make(NewPage(rows, _encode((level, rows)))), rows)
 
-    def make(self, made: Made) -> bytes:
+    def make(self, made: NewPage) -> bytes:
         """Add a new page to this set, and return its id."""
         page = id_of(made.encoded)
         self.made[page] = made
@@ -254,10 +254,16 @@ class PageSet:
         """Create a changed copy of `page`, and return its id. The sorted `splices` turn its `rows` into the rows
         `after`."""
         level, earlier = LEAF - page[0], self.made.get(page)
-        before = self._cached(page) if earlier is None else earlier.encoded
-        edits = None if before is None or len(splices) >= _EDITS_MAX else _edits_of(before, rows, splices, len(after))
-        encoded = _encode((level, after)) if before is None or edits is None else _patched_at_once(before, edits)
-        made = Made(after, encoded)
+        before = self._find_cached_encoding(page) if earlier is None else earlier.encoded
+        edits = (
+            None
+            if before is None or len(splices) >= _EDITS_MAX
+            else _splices_to_edits(before, rows, splices, len(after))
+        )
+        encoded = (
+            _encode((level, after)) if before is None or edits is None else _apply_edits_in_one_pass(before, edits)
+        )
+        made = NewPage(after, encoded)
         if earlier is None:
             self.replaced.append(page)
             if edits is not None:
@@ -271,7 +277,7 @@ class PageSet:
                 made.children += [child for child in earlier.children if child not in gone]
         return self.make(made)
 
-    def made_below(self, roots: Iterable[bytes]) -> list[bytes]:
+    def new_pages_under(self, roots: Iterable[bytes]) -> list[bytes]:
         """The ids of the new pages of these trees, children before their parents."""
         found: dict[bytes, None] = {}
         waiting = list(roots)
@@ -286,14 +292,14 @@ class PageSet:
 
     def retain(self, roots: Iterable[bytes]) -> None:
         """Forget the new pages that belong to none of these trees."""
-        self.made = {page: self.made[page] for page in self.made_below(roots)}
+        self.made = {page: self.made[page] for page in self.new_pages_under(roots)}
         self.replaced = []
 
 
 def page_key(key: bytes, page: bytes = b"") -> bytes:
     """Return the engine key of one page of the collection `key` or, without `page`, the prefix of all its pages. These
     keys sort after the records of all partitions."""
-    return PAGES + len(key).to_bytes(2, "big") + key + page
+    return PAGE_KEY_PREFIX + len(key).to_bytes(2, "big") + key + page
 
 
 def count_of(rows: Rows) -> int:
@@ -302,6 +308,6 @@ def count_of(rows: Rows) -> int:
     return count
 
 
-def row_of(page: bytes, rows: Rows) -> Row:
+def parent_row_for(page: bytes, rows: Rows) -> Row:
     count = len(rows) if page[0] == LEAF else count_of(rows)
-    return (rows[-1][0], page, count, min(map(_oldest, rows)), max(map(_newest, rows)))
+    return (rows[-1][0], page, count, min(map(_oldest_time_in_row, rows)), max(map(_newest_time_in_row, rows)))

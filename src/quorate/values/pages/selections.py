@@ -24,9 +24,9 @@ from quorate.values.pages.long_edits import LongEdit, scattered_per_step
 from quorate.values.pages.missing import PagesMissing
 from quorate.values.pages.page_set import PageSet, Row, Rows, Selected
 
-_NEVER: Final = 1 << 64
+_TIME_END: Final = 1 << 64
 _BYTES_PER_STEP: Final = 1 << 18
-BEING_SELECTED: Final = Code.PREPARING.value
+BEING_FILTERED_ERROR: Final = Code.PREPARING.value
 """The error for a write that times out while the collection is being filtered. Filtering continues, so a retry can
 succeed."""
 
@@ -35,7 +35,7 @@ class Selection(NamedTuple):
     """A filter on a collection's elements. By default, it selects those with since ≤ HLC time < before."""
 
     since: int = 0
-    before: int = _NEVER
+    before: int = _TIME_END
     sums_beside: Actor = 0
     """If set, select the members that an actor other than this one has incremented. The result has no index by
     score."""
@@ -49,7 +49,7 @@ class Selection(NamedTuple):
     unread_before: int = 0
     """With `seen` but no `sums_beside`: also select all elements older than this HLC time."""
 
-    def may_be_below(self, row: Row) -> bool:
+    def may_match_under(self, row: Row) -> bool:
         return row[4] >= self.since and row[3] < self.before and not (self.gap[0] <= row[3] and row[4] < self.gap[1])
 
     def of(self, elements: Elements) -> Elements:
@@ -60,23 +60,23 @@ class Selection(NamedTuple):
 
     def elements(self, row: Row | None, seen: VersionVector) -> Elements:
         """The selected elements of `row`. `seen` is `self.seen` as a dict."""
-        elements = elements_in(row) if row is not None and self.may_be_below(row) else ()
+        elements = elements_in(row) if row is not None and self.may_match_under(row) else ()
         if self.seen is not None:
             return tuple(
                 [element for element in elements if self._matches_version_filter(element, seen.get(element.actor, 0))]
             )
         if not self.sums_beside:
             return self.of(elements)
-        return elements if any(map(self._is_foreign_sum, elements)) else ()
+        return elements if any(map(self._is_foreign_shard, elements)) else ()
 
-    def _is_foreign_sum(self, element: Element) -> bool:
+    def _is_foreign_shard(self, element: Element) -> bool:
         return element.actor != self.sums_beside and amount_in(element.value) is not None
 
     def _matches_version_filter(self, element: Element, counter: int) -> bool:
         """True if a selection with `seen` includes `element`. `counter` is the entry of its actor in `seen`."""
         known = end_of_block(counter)
         if element.counter <= known and element.time >= self.unread_before:
-            return bool(self.sums_beside) and self._is_foreign_sum(element)
+            return bool(self.sums_beside) and self._is_foreign_shard(element)
         if self.grown:
             value = element.value
             return value.run <= known if isinstance(value, Sum) else amount_in(value) is not None
@@ -93,7 +93,7 @@ class LongSelection(PagesMissing):
         self.selection = selection
 
 
-def selected(pages: PageSet, top: Element, selection: Selection) -> Element | None:
+def filter_tree(pages: PageSet, top: Element, selection: Selection) -> Element | None:
     """Filter the tree `top` by `selection`. Returns None if nothing is left. Raises `LongSelection`, `PagesMissing`."""
     earlier = (pages.selections or {}).get((top.name, selection))
     if earlier is not None and earlier[0] == top:
@@ -101,31 +101,31 @@ def selected(pages: PageSet, top: Element, selection: Selection) -> Element | No
     may_wait = pages.selections is not None and paged_in(top).root not in pages.made
     if not may_wait:
         earlier = None
-    elif not _is_short(pages, top, selection, earlier):
+    elif not _fits_one_step(pages, top, selection, earlier):
         raise LongSelection(pages, top, selection)
     edit = LongEdit(pages, None if earlier is None else earlier[1], paged_in(top).fanout)
-    for step in selecting(pages, top, selection, None if earlier is None else earlier[0], edit):
+    for step in filter_tree_in_steps(pages, top, selection, None if earlier is None else earlier[0], edit):
         if step is not None:
             raise step
     return edit.top
 
 
-def of_foreign_sums(top: Element, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
+def foreign_shards_filter(top: Element, actor: Actor, seen: tuple[Dot, ...] | None = None) -> Selection:
     """Build the filter for the counter shards of all actors but `actor`. All actors without shards get an equal filter,
     so a retry under a new actor can reuse the cached result."""
     has_sums = any(sums and other == actor for other, _, sums in paged_in(top).writers)
     return Selection(sums_beside=actor if has_sums else ACTOR_MAX, seen=seen)
 
 
-def foreign_sums(top: Element, actor: Actor) -> int:
+def count_foreign_shards(top: Element, actor: Actor) -> int:
     """The number of counter shards that actors other than `actor` have in this tree."""
     return sum([sums for other, _, sums in paged_in(top).writers if other != actor])
 
 
-def _is_short(pages: PageSet, top: Element, selection: Selection, earlier: Selected | None) -> bool:
+def _fits_one_step(pages: PageSet, top: Element, selection: Selection, earlier: Selected | None) -> bool:
     paged = paged_in(top)
     if earlier is None:
-        leaves = tree.leaves(pages, paged.root, tree.EMPTY, selection.may_be_below)
+        leaves = tree.leaves(pages, paged.root, tree.EMPTY, selection.may_match_under)
         return next(islice(leaves, 1 + paged.fanout // 8, None), None) is None
     try:
         pairs = tree.differences(pages, paged_in(earlier[0]).root, paged.root)
@@ -134,7 +134,7 @@ def _is_short(pages: PageSet, top: Element, selection: Selection, earlier: Selec
         return False  # Garbage collection has removed the earlier tree.
 
 
-def selecting(
+def filter_tree_in_steps(
     pages: PageSet, top: Element, selection: Selection, source: Element | None, edit: LongEdit
 ) -> Generator[PagesMissing | None, None, None]:
     """Filter the tree `top` into `edit`, in steps. If `source` is an older version of the tree, `edit` must hold its
@@ -174,13 +174,13 @@ def _next_rows(
     """Return the next batch of member names after `after`, each with its row in the tree `source` and in `top`."""
     paged = paged_in(top)
     if source is None:
-        leaves = islice(tree.leaves(pages, paged.root, after, selection.may_be_below), paged.fanout)
-        return [(row[0], None, row) for rows in _one_step(leaves) for row in rows]
+        leaves = islice(tree.leaves(pages, paged.root, after, selection.may_match_under), paged.fanout)
+        return [(row[0], None, row) for rows in _leaves_for_one_step(leaves) for row in rows]
     pairs = islice(tree.differences(pages, paged_in(source).root, paged.root, after), scattered_per_step(paged.fanout))
     return [(row[0], one, other) for one, other in pairs if (row := one or other)]
 
 
-def _one_step(leaves: Iterator[Rows]) -> Iterator[Rows]:
+def _leaves_for_one_step(leaves: Iterator[Rows]) -> Iterator[Rows]:
     size_bytes = 0
     for rows in leaves:
         yield rows

@@ -17,7 +17,7 @@ from typing import Final, cast
 from xxhash import xxh3_64_intdigest
 
 from quorate.base.limits import SHORT_NAME_BYTES_MAX
-from quorate.values.pages.page_set import LEAF, PageSet, Row, Rows, Splice, count_of, row_of
+from quorate.values.pages.page_set import LEAF, PageSet, Row, Rows, Splice, count_of, parent_row_for
 
 EMPTY: Final = b""
 _LEAF_BYTES: Final = 8_192
@@ -25,23 +25,23 @@ _LEAF_BYTES: Final = 8_192
 _LONG_KEY_BYTES: Final = SHORT_NAME_BYTES_MAX + 8
 """A parent page repeats its children's keys, so it gets fewer children if the keys are longer than this. The extra 8
 bytes allow for a score in the key."""
-_FEW_EDITS: Final = 128
-"""The most edits for which the fast path, `_edited_page`, is tried."""
-_oldest: Final = itemgetter(3)
-_newest: Final = itemgetter(4)
+_FAST_PATH_EDITS_MAX: Final = 128
+"""The most edits for which the fast path, `_edit_subtree`, is tried."""
+_oldest_time_in_row: Final = itemgetter(3)
+_newest_time_in_row: Final = itemgetter(4)
 
 Edits = Mapping[bytes, Row | None]
 """Maps a key to its new row, or to None to remove it."""
 
 
-def ends_page(level: int, row: Row, fanout: int) -> bool:
+def is_page_boundary(level: int, row: Row, fanout: int) -> bool:
     draw = xxh3_64_intdigest(row[0], level)
     if level:
         return not draw % (fanout if len(row[0]) <= _LONG_KEY_BYTES else 2)
     return draw % _LEAF_BYTES < _LEAF_BYTES // fanout + len(row[0]) + len(row[1])
 
 
-def _place_of(rows: Rows, key: bytes, low: int, high: int) -> int:
+def _search_rows(rows: Rows, key: bytes, low: int, high: int) -> int:
     """Find the index of `key` by binary search. `bisect_left` would compare each key twice. The cast keeps compiled
     code from unpacking whole rows."""
     keyed = cast("list[tuple[bytes, ...]]", rows)
@@ -56,14 +56,14 @@ def _place_of(rows: Rows, key: bytes, low: int, high: int) -> int:
 
 def summary(pages: PageSet, root: bytes) -> Row:
     """The row that would refer to `root` in a parent: the tree's last key, row count and range of times."""
-    return row_of(root, pages.get(root))
+    return parent_row_for(root, pages.get(root))
 
 
 def find(pages: PageSet, root: bytes, key: bytes) -> Row | None:
     if not root:
         return None
-    rows = _page_of(pages, root, key, 0)
-    at = _place_of(rows, key, 0, len(rows))
+    rows = _rows_of_page_at(pages, root, key, 0)
+    at = _search_rows(rows, key, 0, len(rows))
     return rows[at] if at < len(rows) and rows[at][0] == key else None
 
 
@@ -79,7 +79,7 @@ def find_all(pages: PageSet, root: bytes, keys: Iterable[bytes]) -> dict[bytes, 
         below: dict[bytes, list[bytes]] = {}
         for page, rows in zip(wanted, pages.get_all(list(wanted)), strict=True):
             for key in wanted[page]:
-                at = _place_of(rows, key, 0, len(rows))
+                at = _search_rows(rows, key, 0, len(rows))
                 if page[0] != LEAF:
                     below.setdefault(rows[min(at, len(rows) - 1)][1], []).append(key)
                 elif at < len(rows) and rows[at][0] == key:
@@ -93,7 +93,7 @@ def index(pages: PageSet, root: bytes, key: bytes) -> int:
     before, page = 0, root
     while page:
         rows = pages.get(page)
-        at = _place_of(rows, key, 0, len(rows))
+        at = _search_rows(rows, key, 0, len(rows))
         before += at if page[0] == LEAF else count_of(rows[:at])
         page = rows[at][1] if at < len(rows) and page[0] != LEAF else EMPTY
     return before
@@ -118,7 +118,7 @@ def between(pages: PageSet, root: bytes, begin: int, end: int) -> Iterator[Row]:
         starts = below
 
 
-def at_end(pages: PageSet, root: bytes, last: bool) -> Row:
+def row_at_end(pages: PageSet, root: bytes, last: bool) -> Row:
     """The first or last row of a tree that is not empty."""
     page = root
     while True:
@@ -196,21 +196,21 @@ def _descend_into_top(pages: PageSet, stack: list[tuple[int, Row]], after: bytes
     stack += [(level - 1, child) for child in reversed(pages.get(row[1])) if child[0] > after]
 
 
-def edited(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
+def apply_edits(pages: PageSet, root: bytes, edits: Edits, fanout: int) -> bytes:
     """Apply `edits`, and return the new root. The new pages are added to `pages.made`."""
     if not edits:
         return root
     if root and root not in pages.made:
         pages.sources[root] = None
     level, rows = LEAF - root[0] + 1 if root else 0, None
-    if root and len(edits) <= _FEW_EDITS:
-        rows = _edited_page(pages, (b"", root, 0, 0, 0), sorted(edits), edits, fanout, True)
+    if root and len(edits) <= _FAST_PATH_EDITS_MAX:
+        rows = _edit_subtree(pages, (b"", root, 0, 0, 0), sorted(edits), edits, fanout, True)
     if rows is None:
         for below in range(level):
             edits = _edit_level(pages, root, below, edits, fanout)
         rows = [row for _, row in sorted(edits.items()) if row is not None]
     while len(rows) > 1 or (rows and not level):
-        rows = _split(pages, level, rows, range(len(rows)), fanout)
+        rows = _split_into_pages(pages, level, rows, range(len(rows)), fanout)
         level += 1
     root = rows[0][1] if rows else EMPTY
     while root and root[0] != LEAF and len(only := pages.get(root)) == 1:
@@ -228,24 +228,24 @@ def _edit_level(pages: PageSet, root: bytes, level: int, edits: Edits, fanout: i
         may_end: list[bytes] = []
         start = waiting[-1]
         while True:
-            old = _page_of(pages, root, start, level)
+            old = _rows_of_page_at(pages, root, start, level)
             end = old[-1][0]
             rows += old
             may_end.append(end)
             above.setdefault(end, None)
             while waiting and (waiting[-1] <= end or end == last_key):
                 may_end.append(waiting.pop())
-                _put(rows, may_end[-1], edits[may_end[-1]])
-            if end == last_key or not rows or ends_page(level, rows[-1], fanout):
+                _set_row(rows, may_end[-1], edits[may_end[-1]])
+            if end == last_key or not rows or is_page_boundary(level, rows[-1], fanout):
                 break
             start = end + b"\0"  # The page has lost the row that ended it, so it is joined with the next.
-        places = sorted({_place_of(rows, key, 0, len(rows)) for key in may_end} - {len(rows)})
-        for row in _split(pages, level, rows, places, fanout):
+        places = sorted({_search_rows(rows, key, 0, len(rows)) for key in may_end} - {len(rows)})
+        for row in _split_into_pages(pages, level, rows, places, fanout):
             above[row[0]] = row
     return above
 
 
-def _edited_page(
+def _edit_subtree(
     pages: PageSet, above: Row, keys: list[bytes], edits: Edits, fanout: int, is_last: bool
 ) -> Rows | None:
     """Apply the edits of the sorted `keys` to the subtree that the parent row `above` refers to. Returns the parent
@@ -263,29 +263,29 @@ def _edited_page(
     for splice in reversed(splices):
         after[splice.begin : splice.end] = splice.new
         for row in splice.new:
-            ends += ends_page(level, row, fanout)
+            ends += is_page_boundary(level, row, fanout)
     if not after:
         return []
     last = splices[-1]
     if last.end == len(rows):
-        is_ended = ends_page(level, after[-1], fanout)
+        is_ended = is_page_boundary(level, after[-1], fanout)
         if not (is_ended or is_last):  # Only the last page of a level may end at any row.
             return None
         if last.new:
             ends -= is_ended
         if last.begin == len(rows):
-            ends += ends_page(level, rows[-1], fanout)
+            ends += is_page_boundary(level, rows[-1], fanout)
     if ends:
-        return _split(pages, level, after, range(len(after)), fanout)
+        return _split_into_pages(pages, level, after, range(len(after)), fanout)
     made = pages.make_changed(page, rows, splices, after)
-    return [_row_after(above, made, rows, splices, after) if above[2] else (b"", made, 0, 0, 0)]
+    return [_parent_row_after(above, made, rows, splices, after) if above[2] else (b"", made, 0, 0, 0)]
 
 
 def _leaf_splices(rows: Rows, keys: list[bytes], edits: Edits) -> list[Splice]:
     splices: list[Splice] = []
     at = 0
     for key in keys:
-        at, row = _place_of(rows, key, at, len(rows)), edits[key]
+        at, row = _search_rows(rows, key, at, len(rows)), edits[key]
         old = rows[at] if at < len(rows) and rows[at][0] == key else None
         if old != row:
             _add_splice(splices, at, at if old is None else at + 1, [] if row is None else [row])
@@ -298,11 +298,11 @@ def _child_splices(
     splices: list[Splice] = []
     begin, last = 0, len(rows) - 1
     while begin < len(keys):
-        at = _place_of(rows, keys[begin], 0, last)
+        at = _search_rows(rows, keys[begin], 0, last)
         old, end = rows[at], begin + 1
         while end < len(keys) and (at == last or keys[end] <= old[0]):
             end += 1
-        new = _edited_page(pages, old, keys[begin:end], edits, fanout, is_last and at == last)
+        new = _edit_subtree(pages, old, keys[begin:end], edits, fanout, is_last and at == last)
         if new is None:
             return None
         if len(new) != 1 or new[0][1] != old[1]:
@@ -319,9 +319,9 @@ def _add_splice(splices: list[Splice], begin: int, end: int, new: Rows) -> None:
         splices.append(Splice(begin, end, new))
 
 
-def _row_after(before: Row, page: bytes, rows: Rows, splices: list[Splice], after: Rows) -> Row:
-    """Compute the parent's row for `page`, the result of applying `splices` to `rows`. Unlike `row_of`, it rarely scans
-    all rows."""
+def _parent_row_after(before: Row, page: bytes, rows: Rows, splices: list[Splice], after: Rows) -> Row:
+    """Compute the parent's row for `page`, the result of applying `splices` to `rows`. Unlike `parent_row_for`, it
+    rarely scans all rows."""
     _, _, count, oldest, newest = before
     loses_oldest = loses_newest = False
     staying = len(rows)
@@ -340,22 +340,22 @@ def _row_after(before: Row, page: bytes, rows: Rows, splices: list[Splice], afte
             if row[4] >= newest:
                 newest, loses_newest = row[4], False
     if loses_oldest:
-        oldest = min(map(_oldest, after))
+        oldest = min(map(_oldest_time_in_row, after))
     if loses_newest:
-        newest = max(map(_newest, after))
+        newest = max(map(_newest_time_in_row, after))
     return after[-1][0], page, count, oldest, newest
 
 
-def _put(rows: Rows, key: bytes, row: Row | None) -> None:
-    at = _place_of(rows, key, 0, len(rows))
+def _set_row(rows: Rows, key: bytes, row: Row | None) -> None:
+    at = _search_rows(rows, key, 0, len(rows))
     rows[at : at + (at < len(rows) and rows[at][0] == key)] = () if row is None else (row,)
 
 
-def _split(pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout: int) -> Rows:
+def _split_into_pages(pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout: int) -> Rows:
     """Divide `rows` into pages, which may end only at `places`. Returns the rows that refer to these pages."""
     made, begin = [], 0
     for at in places:
-        if ends_page(level, rows[at], fanout):
+        if is_page_boundary(level, rows[at], fanout):
             made.append(pages.add(level, rows[begin : at + 1]))
             begin = at + 1
     if begin < len(rows):
@@ -363,11 +363,11 @@ def _split(pages: PageSet, level: int, rows: Rows, places: Iterable[int], fanout
     return made
 
 
-def _page_of(pages: PageSet, root: bytes, key: bytes, level: int) -> Rows:
+def _rows_of_page_at(pages: PageSet, root: bytes, key: bytes, level: int) -> Rows:
     """The rows of the page at this level that contains `key`, or would contain it."""
     page = root
     while True:
         rows = pages.get(page)
         if page[0] == LEAF - level:
             return rows
-        page = rows[_place_of(rows, key, 0, len(rows) - 1)][1]
+        page = rows[_search_rows(rows, key, 0, len(rows) - 1)][1]

@@ -19,19 +19,19 @@ from __future__ import annotations
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record_types import Record
 from quorate.storage.element_types import Expiry
-from quorate.values.elements.changes import IF_UNCHANGED, ONLY_IF_ABSENT, Change, adopts
+from quorate.values.elements.changes import IF_UNCHANGED, ONLY_IF_ABSENT, Change, adopts_tree
 from quorate.values.elements.elements import expiry_elements
 from quorate.values.pages import adoption
 from quorate.values.versions.contexts import context_of
 
 
 def is_conditional(changes: tuple[Change, ...]) -> bool:
-    if adopts(changes):
+    if adopts_tree(changes):
         return adoption.is_conditional(changes[1])
     return changes[0] == ONLY_IF_ABSENT or changes[0].conditions == IF_UNCHANGED
 
 
-def can_follow(record: Record | None, time: int, now_ms: int) -> bool:
+def can_take_earlier_time(record: Record | None, time: int, now_ms: int) -> bool:
     """True if a write to `record` can take the earlier HLC `time` as its timestamp. `time` must be after the record's
     last write. It must also be after any TTL that has run out, or the write would count as expired."""
     if record is None:

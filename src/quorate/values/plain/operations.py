@@ -12,15 +12,17 @@ from quorate.values.requests import AGE_MAX_MS, AGE_UNKNOWN, PutRequest
 from quorate.values.versions.attempts import has_ended, has_operation
 from quorate.values.versions.losers import is_loser, without_losers
 
-ANOTHER_WRITE: Final = (
+ID_REUSED_ERROR: Final = (
     "this operation id was already used for a different write of this key. Use a new id for each write, and reuse an "
     "id only for a retry"
 )
-ENDED: Final = (
+ALREADY_REPLACED_ERROR: Final = (
     "a write with this operation id was already done, and has since been replaced or deleted. Use a new id for each "
     "write"
 )
-FORGOTTEN: Final = "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
+OUTCOME_FORGOTTEN_ERROR: Final = (
+    "an earlier attempt may have been done, and the key has changed too much since to tell; read the key"
+)
 
 AGE_ASSUMED: Final = AGE_MAX_MS + AGE_MAX_MS // 2
 """The placeholder `age_ms` for a retry from a release 2 client, which sends no age. It exceeds all real ages.
@@ -37,12 +39,12 @@ def age_of(request: PutRequest) -> float:
     return inf if request.age_ms == AGE_UNKNOWN else request.age_ms
 
 
-def shows(record: Record | None, operation: int) -> bool:
+def has_seen_operation(record: Record | None, operation: int) -> bool:
     """True if `record` holds the write with this id, or lists it as replaced."""
     return record is not None and (has_operation(record, operation) is not None or has_ended(record, operation))
 
 
-def done_before(record: Record, request: PutRequest) -> Sibling | None:
+def sibling_of_earlier_attempt(record: Record, request: PutRequest) -> Sibling | None:
     """The sibling that an earlier attempt at `request` wrote. Raises `CallerError` if another write has used its id."""
     done = has_operation(record, request.operation)
     if done is not None and (
@@ -50,10 +52,10 @@ def done_before(record: Record, request: PutRequest) -> Sibling | None:
         or done.value != request.value
         or done.content_type != request.content_type
     ):
-        raise CallerError(ANOTHER_WRITE)
+        raise CallerError(ID_REUSED_ERROR)
     return done
 
 
-def stands_alone(done: Sibling, record: Record) -> bool:
+def is_only_sibling(done: Sibling, record: Record) -> bool:
     """True if `done` is the record's only current sibling, so that a retry of its put has nothing more to replace."""
     return len(record.siblings) == 1 or (len(without_losers(record.siblings)) == 1 and not is_loser(done))

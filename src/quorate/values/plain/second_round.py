@@ -6,9 +6,9 @@ with the versions that remain beside it, or have won over it by a later timestam
 coordinator then sends one of these (`node.available.plain.replacing`):
 
 - *The same write with a larger clock*, if it is later than all that was reported.
-- *A new write* with a later time and the put's next counter (`version_vectors.BLOCK`), because the first may have lost
-  by timestamp and count as overwritten. The same applies if the put must *end* more operations, that is, hide their
-  other attempts (`values.versions.attempts`).
+- *A new write* with a later time and the put's next counter (`version_vectors.COUNTERS_PER_PUT`), because the first may
+  have lost by timestamp and count as overwritten. The same applies if the put must *end* more operations, that is, hide
+  their other attempts (`values.versions.attempts`).
 - *Only the larger clock*, if a later write has replaced the put since. If that write is earlier than the reported
   values, or the put has merely lost by timestamp, the put is written again.
 - *Nothing*, if a write has ended another attempt at the put, or a node held the put beside collection elements that may
@@ -70,7 +70,7 @@ def context_to_replace(own: Sibling, record: Record, last_write_wins: bool, elem
     return Context(record.clock, time, 0, latest_of(tuple(ended)), tuple(resets[:CONTEXT_MARKS_MAX]))
 
 
-Told = tuple[Context, bytes]
+ConflictReport = tuple[Context, bytes]
 """A replica's report to the coordinator: the fields `others` and `held` of a `Conflict`."""
 
 
@@ -82,7 +82,7 @@ def conflict_report(
     last_write_wins: bool,
     held: Record,
     known_before: VersionVector | None = None,
-) -> Told | None:
+) -> ConflictReport | None:
     """Build the conflict report that a replica sends after merging the write `own` into its record `held`. Returns None
     if there is no conflict.
 

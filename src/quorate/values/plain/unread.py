@@ -28,7 +28,7 @@ from quorate.values.elements.elements import (
     has_data_elements,
     value_elements,
 )
-from quorate.values.elements.merge import place_of
+from quorate.values.elements.merge import element_sort_key
 from quorate.values.expiry.key_epochs import boundary_at, is_boundary, key_epoch_of
 from quorate.values.expiry.late_extensions import (
     BOUNDARIES_MAX,
@@ -36,14 +36,14 @@ from quorate.values.expiry.late_extensions import (
     first_gap,
     limit_boundaries,
     require_room_for_elements,
-    with_room,
+    strings_that_fit,
 )
 from quorate.values.pages.layout import hidden_before, is_paged
 from quorate.values.versions.contexts import context_after, context_of, with_shown
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
 
-def context_without_unread(context: Context, record: Record, now_ms: int, rules: Rules) -> Context:
+def context_without_unread(context: Context, record: Record, now_ms: int, rules: WriteRules) -> Context:
     """Adjust the `context` of a read of `record`, so that a put with it does not replace the expired values."""
     if not has_data_elements(record.elements):
         unread = expired_strings_to_keep(record, now_ms, rules)
@@ -79,13 +79,13 @@ def strings_before(record: Record, since: int) -> list[Sibling]:
     return [one for one in record.siblings if one.kind != TOMBSTONE and one.time < since]
 
 
-def context_with_room(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: Rules) -> Context:
+def limit_unread_to_fit(seen: Context, record: Record, new_bytes: int, now_ms: int, rules: WriteRules) -> Context:
     """Shorten the list `seen.unread` to the expired values that fit in the record beside a new value of `new_bytes`.
     Raises `CallerError` if those that must be kept do not fit."""
     unread = [
         one for one in record.siblings if one.actor in seen.unread and one.counter <= seen.clock.get(one.actor, 0)
     ]
-    staying = with_room(unread, record, new_bytes, now_ms, rules)
+    staying = strings_that_fit(unread, record, new_bytes, now_ms, rules)
     replaced = [one.actor for one in unread if one not in staying]
     return replace(seen, unread=tuple([actor for actor in seen.unread if actor not in replaced]))
 
@@ -105,7 +105,7 @@ def without_strings(record: Record, strings: list[Sibling]) -> Record:
     return Record(record.clock, [one for one in record.siblings if one not in strings], record.elements)
 
 
-def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules: Rules) -> list[Element]:
+def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules: WriteRules) -> list[Element]:
     """The `expired` elements that a put keeps, with the boundaries between their key epochs. Raises `CallerError` if
     too many must stay.
 
@@ -128,12 +128,12 @@ def _key_epochs_kept(record: Record, expired: list[Element], now_ms: int, rules:
     return limit_boundaries([element for element in boundaries if not begin <= element.time < end]) + kept
 
 
-def _begins_from(element: Element, since: int) -> bool:
+def _is_epoch_begun_since(element: Element, since: int) -> bool:
     return isinstance(element.value, Expiry) and element.value.since >= since
 
 
 def with_unread(
-    new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot, now_ms: int, rules: Rules
+    new: Record, old: Record, since: int, strings: list[Sibling], dot: Dot, now_ms: int, rules: WriteRules
 ) -> Record:
     """Add to the put's record `new` the expired values to keep: `strings`, and the elements of `old` before `since`."""
     expired = [element for element in value_elements(old.elements) if element.time < since]
@@ -156,8 +156,10 @@ def with_unread(
         others = (
             new.elements
             if has_data_elements(new.elements)
-            else [element for element in new.elements if not _begins_from(element, since)]
+            else [element for element in new.elements if not _is_epoch_begun_since(element, since)]
         )
-        elements = tuple(sorted((Element(LATEST, *dot, since, boundary_at(since)), *elements, *others), key=place_of))
+        elements = tuple(
+            sorted((Element(LATEST, *dot, since, boundary_at(since)), *elements, *others), key=element_sort_key)
+        )
     siblings = sorted(new.siblings + [one for one in strings if one not in new.siblings], key=lambda one: one.dot)
     return Record(new.clock, siblings, elements or new.elements)

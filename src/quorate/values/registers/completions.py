@@ -24,7 +24,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Code, Failure
 from quorate.base.limits import KIB
 from quorate.dynamo.requests import GetResult, PutResult
-from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR
 from quorate.values.registers.register_types import ForwardResult, Sender
 from quorate.values.requests import Delivery, PutRequest
 
@@ -34,12 +34,12 @@ SMALL_REPLY_BYTES: Final = 256
 """A reply up to this size is stored even if the register's replies exceed their total limit."""
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(PutResult).decode
+_decode_result: Final = msgspec.msgpack.Decoder(PutResult).decode
 
-_NEVER: Final = -1
+_NO_INCARNATION: Final = -1
 """A restart count below any real one (`node.admin.peers.incarnations`). Marks a sender that has no completion
 records."""
-_TOO_LARGE: Final = b"\xc0"
+_TOO_LARGE_MARKER: Final = b"\xc0"
 """Stored in place of a reply that is too large. It still shows that the write was applied."""
 _SUPERSEDED: Final = Failure("unknown", "the node that forwarded this write has repeated it, or has given it up")
 _REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was lost and was too large to store")
@@ -47,17 +47,17 @@ _REPLY_LOST: Final = Failure("unknown", "the write was done, but its reply was l
 
 def is_final(failure: Failure) -> bool:
     """True if repeating the write again cannot reveal whether it was applied."""
-    final = (_SUPERSEDED.message, _REPLY_LOST.message, FORGOTTEN, Code.BUCKET_REPLACED.value)
+    final = (_SUPERSEDED.message, _REPLY_LOST.message, OUTCOME_FORGOTTEN_ERROR, Code.BUCKET_REPLACED.value)
     return any(message in failure.message for message in final)
 
 
-class _Ledger:
+class _SenderRecords:
     """One sender's completion records: the mutable form of a `Sender`."""
 
     __slots__ = ("floor", "incarnation", "results")
 
     def __init__(self, sender: Sender | None) -> None:
-        self.incarnation: int = _NEVER if sender is None else sender.incarnation
+        self.incarnation: int = _NO_INCARNATION if sender is None else sender.incarnation
         self.floor: int = 0 if sender is None else sender.floor
         self.results: dict[int, ForwardResult] = {} if sender is None else {one.number: one for one in sender.results}
 
@@ -69,7 +69,7 @@ class CompletionRecords:
 
     def __init__(self, senders: tuple[Sender, ...]) -> None:
         self._stored_by_member: dict[int, Sender] = {}
-        self._unpacked_by_member: dict[int, _Ledger] = {}
+        self._unpacked_by_member: dict[int, _SenderRecords] = {}
         self._replies_bytes = 0
         self.changed = False
         for sender in senders:
@@ -90,7 +90,7 @@ class CompletionRecords:
         if not completion.reply:
             return _SUPERSEDED if delivery.attempt < completion.attempt else None
         try:
-            result: PutResult = _decode(completion.reply)
+            result: PutResult = _decode_result(completion.reply)
         except msgspec.DecodeError:
             return _REPLY_LOST
         return result
@@ -103,25 +103,25 @@ class CompletionRecords:
 
     def record_result(self, delivery: Delivery, request: PutRequest, result: PutResult | Failure) -> None:
         """Store the result of a write that has just been applied or refused."""
-        results, number = self._advance(delivery), delivery.number
+        results, number = self._drop_unneeded_records(delivery), delivery.number
         reply = b""
         if isinstance(result, PutResult) and result.done:
             if result.before is not None and not request.condition:
                 result = replace(result, before=_without_values(result.before))
             reply = _encode(result)
             if not self.has_room_for(len(reply)):
-                reply = _TOO_LARGE
+                reply = _TOO_LARGE_MARKER
         results[number] = ForwardResult(number, delivery.attempt, reply)
         self._replies_bytes += len(reply)
         self.changed = True
 
-    def _records_of_sender(self, member: int) -> _Ledger:
+    def _records_of_sender(self, member: int) -> _SenderRecords:
         ledger = self._unpacked_by_member.get(member)
         if ledger is None:
-            ledger = self._unpacked_by_member[member] = _Ledger(self._stored_by_member.get(member))
+            ledger = self._unpacked_by_member[member] = _SenderRecords(self._stored_by_member.get(member))
         return ledger
 
-    def _advance(self, delivery: Delivery) -> dict[int, ForwardResult]:
+    def _drop_unneeded_records(self, delivery: Delivery) -> dict[int, ForwardResult]:
         """Drop the completion records that the sender no longer needs, and return its remaining ones."""
         ledger, incarnation, floor = self._records_of_sender(delivery.member), delivery.incarnation, delivery.floor
         results, restarted = ledger.results, ledger.incarnation < incarnation
@@ -135,7 +135,7 @@ class CompletionRecords:
         """Return the completion records in their stored form, without those of nodes that have left the cluster."""
         senders = self._stored_by_member
         for member, ledger in self._unpacked_by_member.items():
-            if ledger.incarnation != _NEVER:
+            if ledger.incarnation != _NO_INCARNATION:
                 senders[member] = Sender(member, ledger.incarnation, ledger.floor, tuple(ledger.results.values()))
         return tuple([sender for member, sender in senders.items() if member in members])
 
@@ -149,7 +149,7 @@ def _without_values(before: GetResult) -> GetResult:
     return GetResult(before.context, [replace(sibling, value=b"") for sibling in before.siblings], collection)
 
 
-class Deliveries:
+class ForwardedWrites:
     """Numbers the writes that this node forwards, and tracks those that have no reply yet."""
 
     __slots__ = ("_last_number", "_member", "_unanswered_by_key")

@@ -24,7 +24,7 @@ from quorate.base.keyspace import key_hash
 from quorate.base.limits import ENDED_MAX, REGISTER_OPERATIONS_MAX
 from quorate.base.ports import Clock
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
-from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT
+from quorate.dynamo.versions.dotted_version_vectors import FOREIGN_CONTEXT_ERROR
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Context, Dot, Record
 from quorate.dynamo.versions.version_vectors import end_of_block
 from quorate.values.collections.open_value import OpenValue, are_simple
@@ -45,7 +45,7 @@ from quorate.values.expiry.strings import kind_of, resolve_expiry
 from quorate.values.pages.incremental_write import IncrementalWrite, NeedsSteps
 from quorate.values.pages.layout import roots_of
 from quorate.values.pages.page_set import PageSet
-from quorate.values.plain.operations import ENDED, done_before
+from quorate.values.plain.operations import ALREADY_REPLACED_ERROR, sibling_of_earlier_attempt
 from quorate.values.plain.results import got
 from quorate.values.registers.completions import CompletionRecords
 from quorate.values.registers.register_types import Register, Sender
@@ -54,8 +54,8 @@ from quorate.values.requests import Delivery, PutRequest
 from quorate.values.versions.algebra import update
 from quorate.values.versions.attempts import has_ended, with_needed_retries
 from quorate.values.versions.contexts import context_of
-from quorate.values.versions.retention import has_long_list
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.retention import has_long_ended_list
+from quorate.values.versions.write_rules import WriteRules
 
 Request = GetRequest | PutRequest
 Result = GetResult | PutResult | Failure
@@ -111,7 +111,7 @@ class RegisterValue:
         self.next_event = next_event
         self._clock = clock
         self._key_hash = key_hash(key)
-        self._rules = Rules(ttl_ms, linear=True)
+        self._rules = WriteRules(ttl_ms, linear=True)
         self.record = base
         self.operations = operations_of(base)
         register = base if isinstance(base, Register) else _NO_REGISTER
@@ -150,9 +150,9 @@ class RegisterValue:
             self.record = prune_clock(Record({**record.clock, actor: self.dot[1]}, record.siblings, record.elements))
         elif record is not None and record.siblings:
             last = record.siblings[-1]
-            self._write(last.value, last.content_type, last.kind, last.expiry_ms, last.operation)
+            self._replace_content(last.value, last.content_type, last.kind, last.expiry_ms, last.operation)
         else:
-            self._write(b"", "", TOMBSTONE, 0)
+            self._replace_content(b"", "", TOMBSTONE, 0)
 
     def advance_unless_changed(self, before: Record | None) -> None:
         """Give a collection a new version if a transaction's write has left it unchanged. WATCH must notice the write,
@@ -176,7 +176,7 @@ class RegisterValue:
             self._completions = CompletionRecords(self._senders)
         return self._completions.earlier(delivery)
 
-    def can_complete(self, result: PutResult) -> bool:
+    def has_room_for_reply(self, result: PutResult) -> bool:
         """True if the register has room for the reply `result`. Otherwise `complete` records only that the write was
         done."""
         assert self._completions is not None
@@ -187,7 +187,7 @@ class RegisterValue:
         first."""
         assert self._completions is not None
         if self.record is None:
-            self._write(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
+            self._replace_content(b"", "", TOMBSTONE, 0)  # An absent key needs a tombstone to store the reply in.
         self._completions.record_result(delivery, request, result)
 
     def _apply_once(self, request: PutRequest, delivery: Delivery) -> Result:
@@ -205,7 +205,7 @@ class RegisterValue:
         if record is not None and (record is not self._expiry_checked_record or now_ms != self._expiry_checked_ms):
             self._expiry_checked_record, self._expiry_checked_ms = record, now_ms
             if has_expired(record, now_ms):
-                self._write(b"", "", TOMBSTONE, 0)
+                self._replace_content(b"", "", TOMBSTONE, 0)
 
     def _apply(self, request: Request) -> Result:
         if _is_client_request(request):
@@ -232,12 +232,12 @@ class RegisterValue:
             return None
         if operation in self.refused:
             return self._refused_result()
-        done = done_before(record, request)
+        done = sibling_of_earlier_attempt(record, request)
         if done is not None and not record.elements:
-            return self._done()
+            return self._done_result()
         if done is not None or operation in self.operations or has_ended(record, operation):
             if done is None and not request.repeated:
-                raise CallerError(ENDED)
+                raise CallerError(ALREADY_REPLACED_ERROR)
             return PutResult(_unmatchable_context(context_of(record, self._key_hash)), len(record.siblings))
         return None
 
@@ -245,20 +245,20 @@ class RegisterValue:
         if request.condition != ALWAYS and not self._meets_condition(request):
             if request.repeated and request.operation:
                 if self.record is None:
-                    self._write(b"", "", TOMBSTONE, 0)
+                    self._replace_content(b"", "", TOMBSTONE, 0)
                 self.refused = (*self.refused, request.operation)[-ENDED_MAX:]
             return self._refused_result()
         if request.changes:
-            return self._change(request.changes, request.condition == IF_UNCHANGED)
+            return self._apply_changes(request.changes, request.condition == IF_UNCHANGED)
         if request.delete:
             if self.record is not None or request.condition or request.repeated:
-                self._write(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
-            return self._done()
+                self._replace_content(b"", "", TOMBSTONE, 0, request.operation, request.repeated)
+            return self._done_result()
         kind, expiry_ms = resolve_expiry(request, self._rules.ttl_ms, self._clock.wall_ms())
-        self._write(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
-        return self._done()
+        self._replace_content(request.value, request.content_type, kind, expiry_ms, request.operation, request.repeated)
+        return self._done_result()
 
-    def _write(
+    def _replace_content(
         self, value: bytes, content_type: str, kind: int, expiry_ms: int, operation: int = 0, repeated: bool = False
     ) -> None:
         """Replace the register's whole content with one value or tombstone."""
@@ -266,7 +266,7 @@ class RegisterValue:
         actor, time = self.next_event(self.record)
         record = update(self.record, seen, actor, time, value, content_type, kind, expiry_ms, operation, repeated)
         # A record from before the bucket became `conflicts=none` may list many ids of old retries. Shorten that list.
-        if has_long_list(record):
+        if has_long_ended_list(record):
             record = Record(record.clock, [with_needed_retries(record.siblings[0], 0, self._rules)], record.elements)
         self.record = prune_clock(record)
         self.dot = (actor, self.record.clock[actor])
@@ -277,29 +277,29 @@ class RegisterValue:
         if request.condition == IF_UNCHANGED:
             seen = request.context
             if seen is None or (seen.key_hash and seen.key_hash != self._key_hash):
-                raise CallerError(FOREIGN_CONTEXT)
+                raise CallerError(FOREIGN_CONTEXT_ERROR)
             return seen.clock == ({} if self.record is None else self.record.clock)
         return self._read_current_value().found == (request.condition == IF_PRESENT)
 
-    def _change(self, changes: tuple[Change, ...], is_commit: bool) -> PutResult:
+    def _apply_changes(self, changes: tuple[Change, ...], is_commit: bool) -> PutResult:
         if len(changes) == 1 and changes[0].name == EXPIRY:
             return self._change_expiry(changes[0])
         before, outcomes = self.record, self._write_elements(changes)
         if is_commit:
             self.advance_unless_changed(before)
-        return self._done(outcomes)
+        return self._done_result(outcomes)
 
     def opened(self, kind: bytes) -> OpenValue | None:
         """Wrap the collection in an `OpenValue`, which buffers simple changes. Returns None if the key holds another
         type than `kind`, or does not qualify for that fast path."""
         return OpenValue.of(self.pages, self.record, kind, self._clock.wall_ms(), self._rules.ttl_ms)
 
-    def write_open(self, opened: OpenValue) -> None:
+    def write_open_value(self, opened: OpenValue) -> None:
         """Write the changes buffered in `opened` as the key's next version. Raises `PagesMissing`, `CallerError`."""
         if not opened.is_changed:
             return
         if not opened:
-            self._write(b"", "", TOMBSTONE, 0)
+            self._replace_content(b"", "", TOMBSTONE, 0)
             return
         actor, time = self.next_event(self.record)
         self.record = record = prune_clock(opened.record(actor, time, self.fanout))
@@ -310,12 +310,12 @@ class RegisterValue:
             opened = self.opened(changes[0].name[:1])
             done = None if opened is None else opened.after(changes)
             if done is not None:
-                self.write_open(done[0])
+                self.write_open_value(done[0])
                 return done[1]
         event = (*self.next_event(self.record), self._clock.wall_ms())
         if self.pages.requires_steps and is_long(changes) and self.fanout:
             last = self.pages.incremental
-            if last is None or not last.is_of(self.record, changes, event[0], True):
+            if last is None or not last.is_same_write(self.record, changes, event[0], True):
                 raise NeedsSteps(IncrementalWrite(self.record, changes, event, True), self._rules)
         write = RecordWrite(self.pages, self.record, changes, event, self._rules, self.fanout)
         outcomes = tuple(write.elements.apply(changes))
@@ -327,20 +327,20 @@ class RegisterValue:
         """Change the TTL, which gives the key a new version although its value stays."""
         before, record, expiry_ms = self._read_current_value(), self.record, change.value
         assert isinstance(expiry_ms, int)
-        if record is None or not before.found or not _may_expire(before, expiry_ms, change.conditions):
+        if record is None or not before.found or not _is_new_expiry_allowed(before, expiry_ms, change.conditions):
             return PutResult(before.context, 0, (None,), False, before)
         if has_data_elements(record.elements):
             self._write_elements((Change(change.action, EXPIRY, expiry_ms),))
         else:
             value = before.siblings[-1]
             kind = kind_of(expiry_ms, True) if expiry_ms or before.own_expiry_ms or self._rules.ttl_ms else value.kind
-            self._write(value.value, value.content_type, kind, expiry_ms, value.operation)
+            self._replace_content(value.value, value.content_type, kind, expiry_ms, value.operation)
         return PutResult(context_of(self.record, self._key_hash), 1, (1,), True, before)
 
     def _refused_result(self) -> PutResult:
         return PutResult(context_of(self.record, self._key_hash), 0, (), False, self._read_current_value())
 
-    def _done(self, outcomes: tuple[object, ...] = ()) -> PutResult:
+    def _done_result(self, outcomes: tuple[object, ...] = ()) -> PutResult:
         record = self.record
         siblings = 0 if record is None else len(record.siblings)
         return PutResult(context_of(record, self._key_hash), siblings, outcomes)  # type: ignore[arg-type]
@@ -366,7 +366,7 @@ def _unmatchable_context(context: Context) -> Context:
     return replace(context, clock=clock, time=0)
 
 
-def _may_expire(before: GetResult, expiry_ms: int, conditions: int) -> bool:
+def _is_new_expiry_allowed(before: GetResult, expiry_ms: int, conditions: int) -> bool:
     """True if the NX, XX, GT and LT conditions allow the new expiry. A key without a TTL counts as expiring last."""
     found = before.collection or before.siblings[-1]
     now = found.expiry_ms or 1 << 62

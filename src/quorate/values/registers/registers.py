@@ -27,10 +27,10 @@ from quorate.values.versions.attempts import representatives
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Register).decode
 
-_WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
+_HEADER_WITH_TRACE: Final = 0x90 + len(Register.__struct_fields__)
 """The first msgpack byte of a register that is encoded with all its fields. The last field, `trace`, is one byte."""
-_WITH_PENDING: Final = _WITH_TRACE - 1
-_HAS_PENDING: Final = 4
+_HEADER_WITH_PENDING: Final = _HEADER_WITH_TRACE - 1
+_HAS_PENDING_BIT: Final = 4
 """A bit in an encoded register's last byte. It shows, without decoding, that a transaction on the key is unfinished."""
 
 Merge = Callable[[Record, Record], Record]
@@ -56,7 +56,7 @@ def encode_register(
         clock = dict(sorted(clock.items()))
     siblings = with_aliases(clock, record.siblings)
     if trace:
-        last = trace if pending is None else trace | _HAS_PENDING
+        last = trace if pending is None else trace | _HAS_PENDING_BIT
         return _encode([clock, siblings, record.elements, ballot, operations, refused, senders, pending, last])
     if pending is not None:
         return _encode([clock, siblings, record.elements, ballot, operations, refused, senders, pending])
@@ -100,7 +100,7 @@ def decode_register(body: bytes) -> Register:
     return register
 
 
-def register_of_peer(body: bytes) -> Register:
+def decode_peer_register(body: bytes) -> Register:
     """Decode a register that a peer has sent. Raises `PeerError` if it is invalid."""
     try:
         return decode_register(body)
@@ -170,20 +170,20 @@ def pending_of(record: Record | None) -> Pending | None:
 
 
 def trace_of(record: Record | None) -> int:
-    return record.trace & ~_HAS_PENDING if isinstance(record, Register) else 0
+    return record.trace & ~_HAS_PENDING_BIT if isinstance(record, Register) else 0
 
 
 def trace_in(body: bytes) -> int:
     """Read the flags that multi-key transactions leave in a record, without decoding the record
     (`values.transactions.traces`)."""
-    return body[-1] & (_HAS_PENDING - 1) if body and body[0] == _WITH_TRACE else 0
+    return body[-1] & (_HAS_PENDING_BIT - 1) if body and body[0] == _HEADER_WITH_TRACE else 0
 
 
 def may_have_pending(body: bytes) -> bool:
     """False if an encoded record certainly has no unfinished transaction. This reads at most two bytes."""
-    if not body or body[0] < _WITH_PENDING:
+    if not body or body[0] < _HEADER_WITH_PENDING:
         return False
-    return body[0] != _WITH_TRACE or body[-1] & _HAS_PENDING != 0
+    return body[0] != _HEADER_WITH_TRACE or body[-1] & _HAS_PENDING_BIT != 0
 
 
 def pending_in(body: bytes) -> Pending | None:

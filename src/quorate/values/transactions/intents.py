@@ -25,7 +25,7 @@ from quorate.dynamo.versions.record import decode_record, encode_record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Actor, Record
 from quorate.dynamo.versions.version_vectors import descends
 from quorate.values.elements.changes import ALWAYS, CLEAR, is_long
-from quorate.values.expiry.key_epochs import has_expired, lives
+from quorate.values.expiry.key_epochs import has_expired, has_live_value
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending, Step
 from quorate.values.pages.page_set import PageSet
 from quorate.values.registers.register_types import NO_BALLOT
@@ -53,7 +53,7 @@ REFUSED: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
 DONE: Final = PutResult(EMPTY_CONTEXT, 0)
 _NOTHING_PENDING: Final = Pending()
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(PutRequest).decode
+_decode_put: Final = msgspec.msgpack.Decoder(PutRequest).decode
 
 _PagingArguments = tuple[PageSet | None, int]
 """The `pages` and `fanout` arguments of `RegisterValue`, which it needs for large collections."""
@@ -74,7 +74,7 @@ def apply(value: RegisterValue, request: Request) -> Result | Blocked:
         return value.apply(request) if intent is None else _get_under(intent, value, request)
     step = request.step
     if step is not None and step.action not in (RESERVE, WRITE):
-        return _step(value, request, step)
+        return _apply_step(value, request, step)
     if intent is not None:
         return Blocked(intent, None)
     if step is not None and step.action == RESERVE:
@@ -105,21 +105,21 @@ def if_committed(
 ) -> Record:
     """Return `record` as it will be if its intent commits. If `names` is given, only those elements need be up to
     date."""
-    if names is not None and intent.write and is_long((write := _decode(intent.write)).changes):
+    if names is not None and intent.write and is_long((write := _decode_put(intent.write)).changes):
         changes = tuple([one for one in write.changes if one.name in names or one.action == CLEAR])
         intent = replace(intent, write=_encode(replace(write, changes=changes)) if changes else b"")
     # Write as an actor that no member has. It depends only on the transaction, so every restore gives the same version.
     actor = ACTOR_MAX - (intent.transaction & EPOCH_MASK)
-    return _committed(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
+    return _value_after_commit(record, intent, key, lambda _: (actor, 0), (pages, PAGE_FANOUT)).record or record
 
 
-def _committed(
+def _value_after_commit(
     record: Record, intent: Intent, key: bytes, next_event: NextEvent, paging: _PagingArguments
 ) -> RegisterValue:
     """Return the value of `record` after the put in `intent`."""
     value = _as_prepared(record, intent, key, next_event, paging)
     if intent.write:
-        value.apply(_decode(intent.write))
+        value.apply(_decode_put(intent.write))
         value.advance_unless_changed(record)
     return value
 
@@ -136,7 +136,7 @@ def _get_under(intent: Intent, value: RegisterValue, request: GetRequest) -> Res
     return Blocked(intent, found) if intent.write and isinstance(found, GetResult) else found
 
 
-def _step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
+def _apply_step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     if step.action in (PREPARE, GUARD):
         return _prepare(value, request, step)
     if step.action == COMMIT:
@@ -145,7 +145,7 @@ def _step(value: RegisterValue, request: PutRequest, step: Step) -> Result:
         _resolve(value, request.key, step)
         return DONE
     if step.action == FORGET:
-        _forget(value, step)
+        _drop_commit_records(value, step)
         return DONE
     return replace(DONE, outcomes=(_verdict(value, request, step),))
 
@@ -168,13 +168,15 @@ def _prepare(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     outcomes: Outcomes = ()
     if step.action == PREPARE:
         write = replace(request, context=None, condition=ALWAYS, step=None)
-        trial = _as_prepared(value.record, intent, request.key, _trial_event, (value.pages, value.fanout)).apply(write)
+        trial = _as_prepared(
+            value.record, intent, request.key, _placeholder_actor_and_time, (value.pages, value.fanout)
+        ).apply(write)
         if not isinstance(trial, PutResult):
             return trial
         intent, outcomes = replace(intent, write=_encode(write)), trial.outcomes[:1]
     if value.record is None:
         value.record = Record({}, [])  # The intent needs a record. An empty one has the same version as an absent key.
-    _set(value, intent, pending.commit_records)
+    _set_pending(value, intent, pending.commit_records)
     return replace(DONE, outcomes=outcomes)
 
 
@@ -182,7 +184,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
     """Apply a `COMMIT` step to the transaction's primary key."""
     if has_commit_record(value.pending, step.transaction):
         return DONE
-    _forget(value, step)
+    _drop_commit_records(value, step)
     pending = value.pending or _NOTHING_PENDING
     if pending.intent is not None:
         return REFUSED
@@ -197,7 +199,7 @@ def _commit(value: RegisterValue, request: PutRequest, step: Step) -> Result:
         # Create a version even if nothing changed, so that a retried Paxos round can tell whether this commit
         # succeeded.
         value.advance()
-    _set(value, None, (*pending.commit_records, CommitRecord(step.transaction, step.keys)))
+    _set_pending(value, None, (*pending.commit_records, CommitRecord(step.transaction, step.keys)))
     return DONE
 
 
@@ -212,7 +214,7 @@ def _verdict(value: RegisterValue, request: PutRequest, step: Step) -> int:
         if step.action == CHECK:
             return OPEN
         value.advance()
-    elif not (clock and expected) and not (record is not None and lives(record, value.now_ms())):
+    elif not (clock and expected) and not (record is not None and has_live_value(record, value.now_ms())):
         # Write a new tombstone, so that the commit must fail. Otherwise garbage collection could remove or restore a
         # tombstone, and give the key the expected version again.
         value.advance()
@@ -230,18 +232,18 @@ def _resolve(value: RegisterValue, key: bytes, step: Step) -> None:
     if intent is None or intent.transaction != step.transaction or value.record is None:
         return
     if step.action == APPLY:
-        after = _committed(value.record, intent, key, value.next_event, (value.pages, value.fanout))
+        after = _value_after_commit(value.record, intent, key, value.next_event, (value.pages, value.fanout))
         value.record, value.dot = after.record, after.dot or value.dot
-    _set(value, None, pending.commit_records)
+    _set_pending(value, None, pending.commit_records)
 
 
-def _forget(value: RegisterValue, step: Step) -> None:
+def _drop_commit_records(value: RegisterValue, step: Step) -> None:
     if value.pending is not None and step.finished:
         kept = [one for one in value.pending.commit_records if one.transaction not in step.finished]
-        _set(value, value.pending.intent, tuple(kept))
+        _set_pending(value, value.pending.intent, tuple(kept))
 
 
-def _set(value: RegisterValue, intent: Intent | None, commit_records: tuple[CommitRecord, ...]) -> None:
+def _set_pending(value: RegisterValue, intent: Intent | None, commit_records: tuple[CommitRecord, ...]) -> None:
     value.pending = Pending(intent, commit_records) if intent is not None or commit_records else None
 
 
@@ -268,5 +270,5 @@ def _as_prepared(
     return RegisterValue(event, _StoppedClock(intent.now_ms), key, record, intent.ttl_ms, *paging)
 
 
-def _trial_event(record: Record | None) -> tuple[Actor, int]:
+def _placeholder_actor_and_time(record: Record | None) -> tuple[Actor, int]:
     return ACTOR_MAX, 0

@@ -19,7 +19,7 @@ from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.values.collections.open_value import OpenValue
-from quorate.values.elements.changes import IF_UNCHANGED, adopts
+from quorate.values.elements.changes import IF_UNCHANGED, adopts_tree
 from quorate.values.intent_types import KeyName, Step
 from quorate.values.pages.adoption import Builder
 from quorate.values.pages.page_set import PageSet
@@ -140,7 +140,7 @@ def primary_of(writes: Sequence[PutRequest]) -> PutRequest:
     """
     conditional = [write for write in writes if write.condition]
     return min(
-        conditional, key=lambda write: (not adopts(write.changes), write.delivery is None, write.bucket, write.key)
+        conditional, key=lambda write: (not adopts_tree(write.changes), write.delivery is None, write.bucket, write.key)
     )
 
 

@@ -31,8 +31,8 @@ from quorate.dynamo.versions.record import (
 from quorate.dynamo.versions.record_types import BLIND
 from quorate.values.elements.merge import sync_elements, unseen_elements
 from quorate.values.versions.attempts import (
-    ends_among,
     expiry_rank,
+    ids_replaced_by,
     is_derived,
     is_later_attempt,
     is_operation_hash,
@@ -55,7 +55,7 @@ def sync(left: Record, right: Record) -> Record:
 
 def _sync_siblings(left: Record, right: Record) -> Record:
     merged = plain.sync(left, right, _choose_copy)
-    if not _any_origin(merged.siblings) or (left.clock == right.clock and left.siblings == right.siblings):
+    if not _has_expiry_origin(merged.siblings) or (left.clock == right.clock and left.siblings == right.siblings):
         return merged
     siblings = with_latest_expiries(merged.siblings, left, right)
     for side in (left, right):
@@ -67,14 +67,16 @@ def _sync_siblings(left: Record, right: Record) -> Record:
 def _sync_with_elements(left: Record, right: Record) -> Record:
     elements = sync_elements(left, right)
     merged = _sync_siblings(Record(left.clock, left.siblings), Record(right.clock, right.siblings))
-    siblings = with_latest_expiries(merged.siblings, left, right) if _any_origin(merged.siblings) else merged.siblings
+    siblings = (
+        with_latest_expiries(merged.siblings, left, right) if _has_expiry_origin(merged.siblings) else merged.siblings
+    )
     for side in (left, right):
         if elements == side.elements and siblings == side.siblings and merged.clock == side.clock:
             return side
     return Record(merged.clock, siblings, elements)
 
 
-def _any_origin(siblings: list[Sibling]) -> bool:
+def _has_expiry_origin(siblings: list[Sibling]) -> bool:
     for sibling in siblings:  # noqa: SIM110 - as in `version_vectors`
         if sibling.deleted and sibling.kind != TOMBSTONE:
             return True
@@ -89,10 +91,12 @@ def _choose_copy(sibling: Sibling, twin: Sibling) -> Sibling:
     """
     if is_loser(sibling) != is_loser(twin):
         return _choose_copy(as_loser(sibling), as_loser(twin))
-    return max(sibling, twin, key=_content)
+    return max(sibling, twin, key=_content_sort_key)
 
 
-def _content(sibling: Sibling) -> tuple[int, bytes, str, tuple[int, bool, int], int, tuple[int, ...], tuple[int, ...]]:
+def _content_sort_key(
+    sibling: Sibling,
+) -> tuple[int, bytes, str, tuple[int, bool, int], int, tuple[int, ...], tuple[int, ...]]:
     return (
         sibling.time,
         sibling.value,
@@ -166,7 +170,7 @@ def live_siblings(record: Record, now_ms: int) -> list[Sibling]:
         ]
         siblings.sort(key=lambda sibling: (began.get(sibling.operation, sibling.time), sibling.actor))
         _cap_ttls_of_older_writes(siblings)
-        if now_ms and _any_origin(siblings):
+        if now_ms and _has_expiry_origin(siblings):
             siblings = _without_kept_expired(siblings)
     return [sibling for sibling in siblings if is_live(sibling, now_ms)]
 
@@ -238,7 +242,7 @@ def _winners(siblings: list[Sibling]) -> list[Sibling]:
     if shown.operation != latest.operation:
         # If the write that replaced the retry has several attempts itself, keep the latest, so that all replicas agree.
         attempts = [one for one in siblings if one is shown or 0 < one.operation == shown.operation]
-        if ender := [one for one in attempts if latest.operation in ends_among(one, [latest])]:
+        if ender := [one for one in attempts if latest.operation in ids_replaced_by(one, [latest])]:
             return [latest, winner(ender)]
     return [latest]
 

@@ -34,14 +34,14 @@ from quorate.dynamo.versions.record import (
     Sibling,
 )
 from quorate.dynamo.versions.record_types import BLIND
-from quorate.dynamo.versions.version_vectors import BLOCK, end_of_block
+from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT, end_of_block
 from quorate.values.versions.losers import LOSER, has_loser, is_loser, without_losers
-from quorate.values.versions.retention import is_long, is_time, still_needed
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.retention import entries_still_needed, is_long, is_time_entry
+from quorate.values.versions.write_rules import WriteRules
 
-_NAME_BITS: Final = 40
-_DOT_PREFIX: Final = 0x7A11ED
-_OPERATION_PREFIX: Final = 0x7A11EE
+_HASH_BITS: Final = 40
+_DOT_HASH_PREFIX: Final = 0x7A11ED
+_OPERATION_HASH_PREFIX: Final = 0x7A11EE
 
 
 def expiry_rank(sibling: Sibling) -> tuple[int, bool, int]:
@@ -62,23 +62,23 @@ def latest_of(ended: tuple[int, ...]) -> tuple[int, ...]:
     once = tuple(entries)
     latest_retry = 0
     for one in once:
-        if is_time(one) and one > latest_retry:
+        if is_time_entry(one) and one > latest_retry:
             latest_retry = one
     if not latest_retry:
-        return _short_list(once)
-    once = tuple([one for one in once if not is_time(one)])
-    short = set(_short_list(once))
+        return _trim_ended_list(once)
+    once = tuple([one for one in once if not is_time_entry(one)])
+    short = set(_trim_ended_list(once))
     return (*[one for one in once if one in short or not is_derived(one)][1 - ENDED_CEILING :], latest_retry)
 
 
-def with_needed_retries(sibling: Sibling, now_ms: int, rules: Rules) -> Sibling:
+def with_needed_retries(sibling: Sibling, now_ms: int, rules: WriteRules) -> Sibling:
     """Drop from `sibling.ended` the ids of old retries that can no longer be in flight (`retention`)."""
     if not is_long(sibling.ended):
         return sibling
-    return replace(sibling, ended=latest_of(still_needed(sibling.ended, now_ms, rules)))
+    return replace(sibling, ended=latest_of(entries_still_needed(sibling.ended, now_ms, rules)))
 
 
-def _short_list(once: tuple[int, ...]) -> tuple[int, ...]:
+def _trim_ended_list(once: tuple[int, ...]) -> tuple[int, ...]:
     if len(once) <= ENDED_MAX:
         return once
     derived = [one for one in once if is_derived(one)]
@@ -94,24 +94,24 @@ def name_of_put(sibling: Sibling) -> int:
 
     The put's second round uses the same id, so listing it in `Sibling.ended` hides both rounds.
     """
-    return sibling.operation or name_of_dot(sibling.actor, sibling.counter)
+    return sibling.operation or hash_of_dot(sibling.actor, sibling.counter)
 
 
-def name_of_dot(actor: Actor, counter: int) -> int:
+def hash_of_dot(actor: Actor, counter: int) -> int:
     digest = xxh3_64_intdigest(f"{actor}:{end_of_block(counter)}".encode())
-    return _DOT_PREFIX << _NAME_BITS | digest >> 64 - _NAME_BITS
+    return _DOT_HASH_PREFIX << _HASH_BITS | digest >> 64 - _HASH_BITS
 
 
 def name_of_operation(operation: int) -> int:
     """Hash an operation id into a *name*. In an `ended` list, the name hides retries just as the id does, but never
     pushes clients' ids out of a full list."""
-    return _OPERATION_PREFIX << _NAME_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _NAME_BITS
+    return _OPERATION_HASH_PREFIX << _HASH_BITS | xxh3_64_intdigest(b"", operation) >> 64 - _HASH_BITS
 
 
 def as_operation_hashes(names: list[int]) -> list[int]:
     """Convert the dot hashes among `names` into operation hashes (`name_of_operation`), because even a full `ended`
     list keeps a few entries of that form."""
-    return [name_of_operation(one) if one >> _NAME_BITS == _DOT_PREFIX else one for one in names]
+    return [name_of_operation(one) if one >> _HASH_BITS == _DOT_HASH_PREFIX else one for one in names]
 
 
 def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool) -> list[int]:
@@ -122,12 +122,12 @@ def unfinished_puts(siblings: list[Sibling], now_ms: int, last_write_wins: bool)
         if one.operation and not is_derived(one.operation):
             # List a put with a client's id at any age, because a partition can delay its retry indefinitely.
             names.append(name_of_operation(one.operation))
-        elif not _is_recent(one.time, now_ms):
+        elif not _may_still_be_retried(one.time, now_ms):
             continue
         elif is_derived(one.operation):
             names.append(one.operation)
         elif one.kind != TOMBSTONE and (last_write_wins or one.kind & BLIND) and not one.origin:
-            names.append(name_of_dot(one.actor, one.counter))
+            names.append(hash_of_dot(one.actor, one.counter))
     return names
 
 
@@ -145,30 +145,32 @@ def with_puts_read(record: Record | None, seen: Context, now_ms: int, last_write
         names += unfinished_puts(held, now_ms, last_write_wins)
         if counter and not held:
             lacks_one = True
-            if (may_have_lost or known.get(actor, 0) < counter) and _is_recent(seen.time, now_ms):
-                names.append(name_of_dot(actor, counter))
+            if (may_have_lost or known.get(actor, 0) < counter) and _may_still_be_retried(seen.time, now_ms):
+                names.append(hash_of_dot(actor, counter))
     if lacks_one:
         names += map(name_of_operation, seen.operations)
     return replace(seen, ended=latest_of((*seen.ended, *as_operation_hashes(names)))) if names else seen
 
 
-def _is_recent(time: int, now_ms: int) -> bool:
+def _may_still_be_retried(time: int, now_ms: int) -> bool:
     return now_ms - (time >> LOGICAL_BITS) < REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
 
 
 def is_derived(operation: int) -> bool:
     """True if this `ended` entry is a hash or a retry's time (`retention`), and False if it is a client's own id."""
-    return operation >> _NAME_BITS in (_DOT_PREFIX, _OPERATION_PREFIX) or is_time(operation)
+    return operation >> _HASH_BITS in (_DOT_HASH_PREFIX, _OPERATION_HASH_PREFIX) or is_time_entry(operation)
 
 
 def is_later_attempt(sibling: Sibling) -> bool:
     """True if `sibling` is a retry or a second round, so that its write may have had another dot before."""
     operation = sibling.operation
-    return operation != 0 and (sibling.counter % BLOCK != 1 or operation in sibling.ended or is_derived(operation))
+    return operation != 0 and (
+        sibling.counter % COUNTERS_PER_PUT != 1 or operation in sibling.ended or is_derived(operation)
+    )
 
 
 def is_operation_hash(name: int) -> bool:
-    return name >> _NAME_BITS == _OPERATION_PREFIX
+    return name >> _HASH_BITS == _OPERATION_HASH_PREFIX
 
 
 def representatives(siblings: list[Sibling]) -> list[Sibling]:
@@ -183,14 +185,14 @@ def representatives(siblings: list[Sibling]) -> list[Sibling]:
     its own representative. At least one sibling always represents itself.
     """
     standing = without_losers(siblings)
-    found = _representatives(standing)
+    found = _compute_representatives(standing)
     if len(standing) == len(siblings):
         return found
     shown = found[standing.index(winner(standing))]
     return [shown if is_loser(one) else found[standing.index(one)] for one in siblings]
 
 
-def _representatives(siblings: list[Sibling]) -> list[Sibling]:
+def _compute_representatives(siblings: list[Sibling]) -> list[Sibling]:
     chosen: dict[int, Sibling] = {}
     for sibling in siblings:
         rival = chosen.get(sibling.operation)
@@ -203,17 +205,17 @@ def _representatives(siblings: list[Sibling]) -> list[Sibling]:
             if sibling.operation in ends:
                 hidden.append(sibling)
             else:
-                _note_ends(sibling, siblings, sibling.operation, ends)
+                _record_replaced_writes(sibling, siblings, sibling.operation, ends)
         for sibling in hidden:
-            _note_ends(sibling, siblings, _representative(sibling, chosen, ends).operation, ends)
-    return [_representative(sibling, chosen, ends) for sibling in siblings]
+            _record_replaced_writes(sibling, siblings, _find_representative(sibling, chosen, ends).operation, ends)
+    return [_find_representative(sibling, chosen, ends) for sibling in siblings]
 
 
-def _note_ends(ender: Sibling, siblings: list[Sibling], spared: int, ends: dict[int, Sibling]) -> None:
-    ends.update({one: ender for one in ends_among(ender, siblings) if one != spared and one not in ends})
+def _record_replaced_writes(ender: Sibling, siblings: list[Sibling], spared: int, ends: dict[int, Sibling]) -> None:
+    ends.update({one: ender for one in ids_replaced_by(ender, siblings) if one != spared and one not in ends})
 
 
-def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int, Sibling]) -> Sibling:
+def _find_representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int, Sibling]) -> Sibling:
     representative = chosen.get(sibling.operation, sibling)
     while representative.operation in ends:
         ender = ends[representative.operation]
@@ -221,7 +223,7 @@ def _representative(sibling: Sibling, chosen: dict[int, Sibling], ends: dict[int
     return representative
 
 
-def ends_among(ender: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
+def ids_replaced_by(ender: Sibling, siblings: list[Sibling]) -> tuple[int, ...]:
     """Return the ids of the writes that `ender` has replaced, including writes in `siblings` that it lists by hash."""
     ends, ended = ender.ends, ender.ended
     for sibling in siblings:

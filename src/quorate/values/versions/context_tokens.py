@@ -31,19 +31,19 @@ from quorate.values.versions.contexts import without_unread_strings
 from quorate.values.versions.old_numbers import is_format_1, renumbered_context
 from quorate.values.versions.retention import SHORT_LIST_MAX
 
-_VERSION: Final = b"\x01"
-_CHECK_BYTES: Final = 4
+_TOKEN_VERSION: Final = b"\x01"
+_CHECKSUM_BYTES: Final = 4
 _ROOMY_ENTRIES_MAX: Final = 300
 """With more clock entries than this, a token may have no room for `Context.operations`."""
-_TO_URL: Final = bytes.maketrans(b"+/", b"-_")
-_FROM_URL: Final = bytes.maketrans(b"-_+/=", b"+/!!!")
+_TO_BASE64URL: Final = bytes.maketrans(b"+/", b"-_")
+_FROM_BASE64URL: Final = bytes.maketrans(b"-_+/=", b"+/!!!")
 
 _base64: Final = b2a_base64
 _checksum: Final = xxh32_digest
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode: Final = msgspec.msgpack.Decoder(Context).decode
 
-_ADVICE: Final = "pass the unchanged context from a get or put of this key, or leave it out"
+_BAD_CONTEXT_ADVICE: Final = "pass the unchanged context from a get or put of this key, or leave it out"
 
 
 def encode_context(context: Context) -> str:
@@ -56,16 +56,16 @@ def context_token(context: Context) -> bytes:
     if not clock and not context.key_hash:
         return b""
     if len(clock) > _ROOMY_ENTRIES_MAX or not in_order(clock) or context.unread:
-        context = _canonical(context)
+        context = _trim_and_sort_context(context)
         clock = context.clock
     if len(context.ended) > SHORT_LIST_MAX:
         context = replace(context, ended=context.ended[-SHORT_LIST_MAX:])
     shown = context.shown
     if shown is not None and len(clock) + len(shown) > CONTEXT_ENTRIES_MAX:
         context = replace(context, shown=shown[: CONTEXT_ENTRIES_MAX - len(clock)])
-    payload = _VERSION + (_with_resets(context) if context.marks else _encoded(context, ()))
+    payload = _TOKEN_VERSION + (_pack_with_latest_totals(context) if context.marks else _pack_context(context, ()))
     packed: bytes = payload + _checksum(payload)
-    return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_URL)  # The slice drops the padding.
+    return _base64(packed)[: (4 * len(packed) + 2) // 3].translate(_TO_BASE64URL)  # The slice drops the padding.
 
 
 def decode_context(token: str | bytes) -> Context:
@@ -74,27 +74,28 @@ def decode_context(token: str | bytes) -> Context:
         return EMPTY_CONTEXT
     if len(token) > CONTEXT_TOKEN_BYTES_MAX:
         raise CallerError(
-            f"malformed context: it has {len(token)} bytes, and the limit is {CONTEXT_TOKEN_BYTES_MAX}; {_ADVICE}"
+            f"malformed context: it has {len(token)} bytes, and the limit is {CONTEXT_TOKEN_BYTES_MAX}; "
+            f"{_BAD_CONTEXT_ADVICE}"
         )
     try:
         text = token.encode("ascii") if isinstance(token, str) else token
-        packed = a2b_base64(text.translate(_FROM_URL) + b"=" * (-len(text) % 4), strict_mode=True)
+        packed = a2b_base64(text.translate(_FROM_BASE64URL) + b"=" * (-len(text) % 4), strict_mode=True)
     except ValueError:
-        raise CallerError(f"malformed context: not base64url without padding; {_ADVICE}") from None
-    payload = packed[:-_CHECK_BYTES]
-    if _checksum(payload) != packed[-_CHECK_BYTES:]:
-        raise CallerError(f"malformed context: it was cut short or changed; {_ADVICE}")
-    if payload[:1] != _VERSION:
-        raise CallerError(f"malformed context: unknown format version; {_ADVICE}")
+        raise CallerError(f"malformed context: not base64url without padding; {_BAD_CONTEXT_ADVICE}") from None
+    payload = packed[:-_CHECKSUM_BYTES]
+    if _checksum(payload) != packed[-_CHECKSUM_BYTES:]:
+        raise CallerError(f"malformed context: it was cut short or changed; {_BAD_CONTEXT_ADVICE}")
+    if payload[:1] != _TOKEN_VERSION:
+        raise CallerError(f"malformed context: unknown format version; {_BAD_CONTEXT_ADVICE}")
     try:
         context = _decode(payload[1:])
     except (ValueError, RecursionError):  # Invalid UTF-8 raises `ValueError`, and too much nesting `RecursionError`.
-        raise CallerError(f"malformed context: it does not hold a clock and a time; {_ADVICE}") from None
+        raise CallerError(f"malformed context: it does not hold a clock and a time; {_BAD_CONTEXT_ADVICE}") from None
     _check_context(context)
     return renumbered_context(context) if is_format_1(payload[1:]) else context
 
 
-def _encoded(context: Any, resets: Sequence[ObservedReset]) -> bytes:
+def _pack_context(context: Any, resets: Sequence[ObservedReset]) -> bytes:
     """The msgpack of the `Context` with `resets`. Trailing default fields are omitted, to keep usual tokens short."""
     fields = [context.clock, context.time, context.key_hash, context.ended, resets, context.shown, context.operations]
     if context.since or context.unread:
@@ -102,30 +103,30 @@ def _encoded(context: Any, resets: Sequence[ObservedReset]) -> bytes:
     return _encode(fields if context.operations else fields[: 6 if context.shown is not None else 5 if resets else 4])
 
 
-def _with_resets(context: Context) -> bytes:
+def _pack_with_latest_totals(context: Context) -> bytes:
     """Encode `context` with as many of its latest counter totals (`marks`) as fit into a token. If some are omitted,
     the entry `PARTIAL` is added."""
     resets = sorted(context.marks, key=lambda mark: (-mark.time, mark.actor, mark.run))
     while True:
-        encoded = _encoded(context, resets)
-        if 4 * (len(_VERSION) + len(encoded) + _CHECK_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
+        encoded = _pack_context(context, resets)
+        if 4 * (len(_TOKEN_VERSION) + len(encoded) + _CHECKSUM_BYTES + 2) <= 3 * CONTEXT_TOKEN_BYTES_MAX:
             return encoded
         if resets == [PARTIAL]:
-            return _encoded(context, ())
+            return _pack_context(context, ())
         resets = [*resets[: (len(resets) - 1) * 3 // 4], PARTIAL]
 
 
 def _check_context(context: Context) -> None:
     if len(context.ended) > SHORT_LIST_MAX:
-        raise CallerError(f"malformed context: it lists too many operations; {_ADVICE}")
+        raise CallerError(f"malformed context: it lists too many operations; {_BAD_CONTEXT_ADVICE}")
     if not (context.clock or context.key_hash) or len(context.clock) > CONTEXT_ENTRIES_MAX:
         raise CallerError(
             f"malformed context: it has {len(context.clock)} actors, but must have 1 to {CONTEXT_ENTRIES_MAX}; "
-            f"{_ADVICE}"
+            f"{_BAD_CONTEXT_ADVICE}"
         )
 
 
-def _canonical(context: Context) -> Context:
+def _trim_and_sort_context(context: Context) -> Context:
     if len(context.clock) + len(context.unread) > _ROOMY_ENTRIES_MAX // 2:
         context = without_unread_strings(context)
     actors = sorted(context.clock)

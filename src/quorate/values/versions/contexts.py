@@ -24,7 +24,7 @@ from quorate.dynamo.versions.record import (
     Sibling,
     VersionVector,
 )
-from quorate.dynamo.versions.version_vectors import BLOCK, covers, end_of_block, join
+from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT, covers, end_of_block, join
 from quorate.values.elements.elements import latest_time
 from quorate.values.elements.merge import clock_excluding, unseen_elements
 from quorate.values.versions.attempts import (
@@ -45,7 +45,7 @@ def context_of(record: Record | None, key_hash: int = 0) -> Context:
     time = latest_time(elements)
     for sibling in siblings:
         time = max(time, sibling.time)
-    return Context(record.clock, time, key_hash, _ended_by(siblings) if siblings else ())
+    return Context(record.clock, time, key_hash, _ids_replaced_by(siblings) if siblings else ())
 
 
 def client_context(record: Record, key_hash: int) -> Context:
@@ -80,7 +80,9 @@ def without_unread_strings(seen: Context) -> Context:
     """Lower the clock of `seen` below the expired values in `Context.unread`, so that a put does not replace them."""
     if not seen.unread:
         return seen
-    lowered = {one: end_of_block(last) - BLOCK if one in seen.unread else last for one, last in seen.clock.items()}
+    lowered = {
+        one: end_of_block(last) - COUNTERS_PER_PUT if one in seen.unread else last for one, last in seen.clock.items()
+    }
     return replace(seen, clock={actor: counter for actor, counter in lowered.items() if counter}, unread=())
 
 
@@ -99,7 +101,7 @@ def without_unseen_rounds(record: Record | None, seen: Context) -> Context:
         actor = sibling.actor
         known = clock.get(actor, 0)
         if known < sibling.counter <= end_of_block(known) and actor not in shown:
-            clock = {**clock, actor: end_of_block(known) - BLOCK}
+            clock = {**clock, actor: end_of_block(known) - COUNTERS_PER_PUT}
             if not clock[actor]:
                 del clock[actor]
     return seen if clock is seen.clock else replace(seen, clock=clock)
@@ -112,7 +114,7 @@ def join_contexts(left: Context, right: Context) -> Context:
     return Context(join(left.clock, right.clock), time, left.key_hash or right.key_hash, ended, marks)
 
 
-def _ended_by(siblings: list[Sibling]) -> tuple[int, ...]:
+def _ids_replaced_by(siblings: list[Sibling]) -> tuple[int, ...]:
     ended = [operation for sibling in siblings for operation in sibling.ended]
     return latest_of(tuple(ended)) if ended else ()
 
@@ -134,7 +136,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
         if has_seen(seen, sibling):
             shown.append(sibling)
             continue
-        before = end_of_block(sibling.counter) - BLOCK
+        before = end_of_block(sibling.counter) - COUNTERS_PER_PUT
         clock.pop(alias_of(sibling.actor, sibling.counter), None)
         if not before:
             clock.pop(sibling.actor, None)
@@ -143,7 +145,7 @@ def context_after(record: Record, seen: VersionVector, own: Sibling | None, key_
             clock[sibling.actor] = before
     if record.elements:
         clock = clock_excluding(unseen_elements(record.elements, seen), clock)
-    return with_shown(Context(clock, context_of(record).time, key_hash, _ended_by(shown)), shown)
+    return with_shown(Context(clock, context_of(record).time, key_hash, _ids_replaced_by(shown)), shown)
 
 
 def with_all_attempts(record: Record, seen: Context) -> Context:

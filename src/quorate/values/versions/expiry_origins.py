@@ -10,7 +10,8 @@ next EXPIRE on the first replica must still win, without knowing the count to be
 overwritten records the edit's time as its *floor* (`Stamp`). From then on, TTL changes of the edit beat those of values
 older than the floor, whatever their counts.
 
-Replicas converge, because a merge only raises a stamp, and with equal stamps only raises the expiry (`_rank`).
+Replicas converge, because a merge only raises a stamp, and with equal stamps only raises the expiry
+(`_expiry_sort_key`).
 
 Rejected: storing every string's TTL apart from its value (each get would pay); changing TTLs at the key's coordinator
 (no help in a partition); skipping ahead in the count (it would beat a longer concurrent TTL).
@@ -42,11 +43,11 @@ Origin = tuple[int, ...]
 """Identifies the write at which a TTL began: (actor, counter) for a put, or (0, HLC time) for the creation of a
 counter."""
 
-_CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
-_PER_MS: Final = 1_024
-"""The TTL changes that one millisecond is worth when a time is used as the count of changes (`next_change`)."""
+_TTL_CHANGES_MAX: Final = KIND_MAX // EXPIRY_CHANGED - 1
+_CHANGES_PER_MS: Final = 1_024
+"""The TTL changes that one millisecond is worth when a time is used as the count of changes (`next_change_count`)."""
 _NEVER_MS: Final = 1 << 43
-"""Stands for "never expires" in `next_change`. Real expiries are capped just below it."""
+"""Stands for "never expires" in `next_change_count`. Real expiries are capped just below it."""
 
 
 class Stamp(NamedTuple):
@@ -68,7 +69,7 @@ class Version(NamedTuple):
 
     origin: Origin
     changes: int
-    """The count of changes to the TTL (`next_change`)."""
+    """The count of changes to the TTL (`next_change_count`)."""
     own: bool
     """True if a client has set the expiry, and False if it comes from the bucket's TTL."""
     expiry_ms: int
@@ -99,7 +100,7 @@ def may_get_earlier_change(value: Sibling) -> bool:
     return stamp is not None and stamp.changed_on < stamp.floor
 
 
-def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int) -> int:
+def next_change_count(origin: Origin, changes: int, now_ms: int, expiry_ms: int) -> int:
     """The new count of TTL changes, after the expiry is set to `expiry_ms` (0: never).
 
     The count jumps to at least the new expiry. So if both sides of a partition extend a TTL, the later expiry wins,
@@ -108,22 +109,22 @@ def next_change(origin: Origin, changes: int, now_ms: int, expiry_ms: int) -> in
     counts_by_time = bool(origin) and not origin[0]
     ends_ms = min(expiry_ms, _NEVER_MS - 1) if expiry_ms else _NEVER_MS
     least_ms = now_ms if counts_by_time else ends_ms
-    return min(max(changes + 1, least_ms * _PER_MS), _CHANGES_MAX)
+    return min(max(changes + 1, least_ms * _CHANGES_PER_MS), _TTL_CHANGES_MAX)
 
 
-def versions_in(record: Record) -> Iterator[Version]:
+def expiry_versions_in(record: Record) -> Iterator[Version]:
     yield from (_version_of(one) for one in record.siblings if one.kind != TOMBSTONE)
     for element in elements_of(record.elements, EXPIRY):
         if isinstance(expiry := element.value, Expiry):
             time_ms, logical = divmod(element.time, 1 << LOGICAL_BITS)
-            changes = min(time_ms * _PER_MS + min(logical, _PER_MS - 1), _CHANGES_MAX)
+            changes = min(time_ms * _CHANGES_PER_MS + min(logical, _CHANGES_PER_MS - 1), _TTL_CHANGES_MAX)
             since = expiry.since
             yield Version((0, since), changes, True, expiry.expiry_ms, since >> LOGICAL_BITS, element.dot)
 
 
 def _version_of(value: Sibling) -> Version:
     changes, flags = divmod(value.kind, EXPIRY_CHANGED)
-    changes = min(changes, _CHANGES_MAX)
+    changes = min(changes, _TTL_CHANGES_MAX)
     own, written_ms = flags < BY_BUCKET, value.time >> LOGICAL_BITS
     return Version(origin_of(value), changes, own, value.expiry_ms, written_ms, value.dot, stamp_of(value))
 
@@ -131,19 +132,19 @@ def _version_of(value: Sibling) -> Version:
 def with_latest_expiries(siblings: list[Sibling], left: Record, right: Record) -> list[Sibling]:
     """Give each edited value in `siblings` the latest expiry that `left` or `right` has for the write at which its TTL
     began (its *origin*)."""
-    versions = [version for record in (left, right) for version in versions_in(record)]
-    return [_with_latest(one, versions, left, right) if one.origin else one for one in siblings]
+    versions = [version for record in (left, right) for version in expiry_versions_in(record)]
+    return [_with_latest_expiry(one, versions, left, right) if one.origin else one for one in siblings]
 
 
-def _with_latest(value: Sibling, versions: list[Version], left: Record, right: Record) -> Sibling:
+def _with_latest_expiry(value: Sibling, versions: list[Version], left: Record, right: Record) -> Sibling:
     present = _version_of(value)
     related = [one for one in versions if one.origin == present.origin]
     floors = [one.stamp.floor for one in related if one.stamp]
     if floors and (_has_replaced(left, present.origin, right) or _has_replaced(right, present.origin, left)):
         floors.append(value.time)
     floor = min(max(floors, default=0), value.time)
-    rivals = [present, *[one for one in related if one.own and _applies(one, present)]]
-    latest = max(rivals, key=lambda one: _rank(one, min(_changed_on(one, value), floor)))
+    rivals = [present, *[one for one in related if one.own and _can_override(one, present)]]
+    latest = max(rivals, key=lambda one: _expiry_sort_key(one, min(_changed_on(one, value), floor)))
     # Keep the highest `changed_on` of all candidates, so that an expiry that has lost here cannot win a later merge.
     if floors and (stamp := Stamp(max([_changed_on(one, value) for one in rivals]), floor)) != present.stamp:
         value = value.with_origin(present.origin, stamp)
@@ -155,7 +156,7 @@ def _with_latest(value: Sibling, versions: list[Version], left: Record, right: R
 def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
     """True if `record` has replaced all values whose TTL began at `origin`, and has writes that `other` has not
     seen."""
-    if descends(other.clock, record.clock) or any(one.origin == origin for one in versions_in(record)):
+    if descends(other.clock, record.clock) or any(one.origin == origin for one in expiry_versions_in(record)):
         return False
     actor, began = origin[0], origin[-1]
     if actor:
@@ -168,7 +169,7 @@ def _has_replaced(record: Record, origin: Origin, other: Record) -> bool:
     return max([latest_time(record.elements), *[one.time for one in record.siblings]]) > began
 
 
-def _applies(version: Version, to: Version) -> bool:
+def _can_override(version: Version, to: Version) -> bool:
     """True if the expiry in `version` can override the one in `to`. It cannot if either value was written after the
     other had expired."""
     apart = 0 < version.expiry_ms <= to.written_ms or 0 < to.expiry_ms <= version.written_ms
@@ -185,7 +186,7 @@ def _changed_on(version: Version, value: Sibling) -> int:
     return changed_on if version.dot == value.dot or 0 < floor <= changed_on else min(changed_on, value.time - 1)
 
 
-def _rank(version: Version, changed_on: int) -> tuple[int, ...]:
+def _expiry_sort_key(version: Version, changed_on: int) -> tuple[int, ...]:
     """The sort key for competing expiries; the highest wins. On a tie, the bucket's default TTL beats one set by a
     client, because the default applies only after the client's TTL has passed."""
     return changed_on, version.changes, not version.own, not version.expiry_ms, version.expiry_ms

@@ -16,7 +16,7 @@ merged."""
 HANDOFF_MS_MIN: Final = 10_000
 
 
-class Loss(NamedTuple):
+class ContactLoss(NamedTuple):
     first_ms: int
     last_ms: int
     """Contact was lost between the Unix times `first_ms` and `last_ms`."""
@@ -25,7 +25,7 @@ class Loss(NamedTuple):
     has been back for as long as it was away."""
 
 
-class _Entry(NamedTuple):
+class _LossRecord(NamedTuple):
     first_ms: int
     last_ms: int
     absent: frozenset[int]
@@ -36,13 +36,13 @@ class _Entry(NamedTuple):
     """The total time for which the member had been connected before this loss."""
 
 
-class _Member:
+class _ContactHistory:
     def __init__(self) -> None:
-        self.entries: list[_Entry] = []
+        self.entries: list[_LossRecord] = []
         self.earlier_contact_ms = 0.0
         self.returned_ms: float | None = None
 
-    def contact_ms(self, now_ms: float) -> float:
+    def total_contact_ms(self, now_ms: float) -> float:
         return self.earlier_contact_ms + (0.0 if self.returned_ms is None else now_ms - self.returned_ms)
 
 
@@ -55,36 +55,38 @@ class LostContacts:
 
     def __init__(self, kept_ms: int) -> None:
         self._kept_ms = kept_ms
-        self._members: dict[int, _Member] = {}
+        self._history_by_member: dict[int, _ContactHistory] = {}
 
     def on_lost(self, number: int, period: tuple[int, int], absent: Collection[int], now_ms: float) -> None:
-        member = self._members.setdefault(number, _Member())
-        member.earlier_contact_ms, member.returned_ms = member.contact_ms(now_ms), None
+        member = self._history_by_member.setdefault(number, _ContactHistory())
+        member.earlier_contact_ms, member.returned_ms = member.total_contact_ms(now_ms), None
         entries = member.entries
-        entries.append(_Entry(*period, frozenset(absent) | {number}, now_ms, member.earlier_contact_ms))
+        entries.append(_LossRecord(*period, frozenset(absent) | {number}, now_ms, member.earlier_contact_ms))
         if len(entries) > LOSSES_MAX:
             at = min(range(LOSSES_MAX), key=lambda at: entries[at + 1].last_ms - entries[at].first_ms)
             first, second = entries[at : at + 2]
             entries[at : at + 2] = [second._replace(first_ms=first.first_ms, absent=first.absent | second.absent)]
 
     def on_returned(self, number: int, now_ms: float) -> None:
-        member = self._members.get(number)
+        member = self._history_by_member.get(number)
         if member is not None and member.returned_ms is None:
             member.returned_ms = now_ms
 
     def forget(self, number: int) -> None:
         """Discard the recorded losses of contact with a member that has left the cluster."""
-        self._members.pop(number, None)
+        self._history_by_member.pop(number, None)
 
-    def losses_affecting(self, replicas: Collection[int], now_ms: float) -> list[Loss]:
+    def losses_affecting(self, replicas: Collection[int], now_ms: float) -> list[ContactLoss]:
         """Return the losses of contact during which one of `replicas` may have accepted a write that has not arrived
         here yet."""
-        losses: list[Loss] = []
-        for member in self._members.values():
-            contact_ms = member.contact_ms(now_ms)
+        losses: list[ContactLoss] = []
+        for member in self._history_by_member.values():
+            contact_ms = member.total_contact_ms(now_ms)
             member.entries = [one for one in member.entries if contact_ms - one.earlier_contact_ms < self._kept_ms]
             for one in member.entries:
                 if not one.absent.isdisjoint(replicas):
                     handoff_ms = max(HANDOFF_MS_MIN, (now_ms - one.monotonic_ms) / 2)
-                    losses.append(Loss(one.first_ms, one.last_ms, contact_ms - one.earlier_contact_ms < handoff_ms))
+                    losses.append(
+                        ContactLoss(one.first_ms, one.last_ms, contact_ms - one.earlier_contact_ms < handoff_ms)
+                    )
         return losses

@@ -15,17 +15,17 @@ from typing import Final
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.versions.actor import epoch_of
 from quorate.dynamo.versions.record_types import Context, VersionVector
-from quorate.dynamo.versions.version_vectors import BLOCK
+from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
 
 _EPOCHS_BACK: Final = 1 << 44
 """How far old epochs are moved back: about four years."""
-_TWO_FIELDS: Final = 0x92
+_TWO_FIELD_ARRAY_HEADER: Final = 0x92
 """The first byte of a msgpack array of two elements."""
 
 
 def is_format_1(encoded: bytes) -> bool:
     """True for a record or context of format 1. Both had two fields, and have more now."""
-    return len(encoded) > 0 and encoded[0] == _TWO_FIELDS
+    return len(encoded) > 0 and encoded[0] == _TWO_FIELD_ARRAY_HEADER
 
 
 def renumbered_actor(actor: int) -> int:
@@ -34,7 +34,7 @@ def renumbered_actor(actor: int) -> int:
 
 def renumbered_counter(counter: int) -> int:
     """The first counter of the block for the old `counter`. Only a forged context can reach the upper limit."""
-    return min((counter - 1) * BLOCK, COUNT_MAX - BLOCK) + 1
+    return min((counter - 1) * COUNTERS_PER_PUT, COUNT_MAX - COUNTERS_PER_PUT) + 1
 
 
 def renumbered_clock(clock: VersionVector) -> VersionVector:

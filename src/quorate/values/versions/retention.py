@@ -14,11 +14,11 @@ from typing import Final
 
 from quorate.base.limits import ENDED_MAX, READ_OPERATIONS_MIN, RETRIES_IN_CONTACT_MAX, RETRIES_MAX
 from quorate.dynamo.versions.record import Record
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
 SHORT_LIST_MAX: Final = ENDED_MAX + READ_OPERATIONS_MIN
 """The most entries of an `ended` list that is in a context token, or that has no timestamp."""
-KEY_IS_FULL: Final = (
+TOO_MANY_RETRIES_ERROR: Final = (
     f"an earlier attempt may have been done. This retry was refused, because the key already tracks {RETRIES_MAX:,} "
     "retries for a node that is or was unreachable. Read the key, and send a new write if needed"
 )
@@ -29,18 +29,18 @@ _NOTICED_WITHIN_MINUTES: Final = 2
 """A node that cannot deliver a write is detected as unreachable within this time, allowing for clock skew."""
 
 
-def time_of_retry(now_ms: int) -> int:
+def retry_time_entry(now_ms: int) -> int:
     """The list entry that records the time of a retry."""
     return _TIME_PREFIX << _MINUTE_BITS | now_ms // 60_000
 
 
-def is_time(entry: int) -> bool:
+def is_time_entry(entry: int) -> bool:
     return entry >> _MINUTE_BITS == _TIME_PREFIX
 
 
 def is_long(ended: tuple[int, ...]) -> bool:
     """True if the list has the time of a retry, and is so long that a context token may not hold all its ids."""
-    return len(ended) >= SHORT_LIST_MAX and is_time(ended[-1])
+    return len(ended) >= SHORT_LIST_MAX and is_time_entry(ended[-1])
 
 
 def may_have_dropped(ended: tuple[int, ...]) -> bool:
@@ -48,7 +48,7 @@ def may_have_dropped(ended: tuple[int, ...]) -> bool:
     return len(ended) >= ENDED_MAX
 
 
-def has_long_list(record: Record | None) -> bool:
+def has_long_ended_list(record: Record | None) -> bool:
     if record is not None:
         for sibling in record.siblings:
             if sibling.ended and is_long(sibling.ended):
@@ -56,25 +56,25 @@ def has_long_list(record: Record | None) -> bool:
     return False
 
 
-def is_full(record: Record | None, rules: Rules) -> bool:
+def is_full(record: Record | None, rules: WriteRules) -> bool:
     """True if `record` has no room for the id of another retry."""
     if record is None or not _may_be_held_back(rules):
         return False
     return len({entry for sibling in record.siblings for entry in sibling.ended}) >= RETRIES_MAX
 
 
-def still_needed(ended: tuple[int, ...], now_ms: int, rules: Rules) -> tuple[int, ...]:
+def entries_still_needed(ended: tuple[int, ...], now_ms: int, rules: WriteRules) -> tuple[int, ...]:
     """Return the entries of `ended` that a new write must keep. The timestamp of the last retry is dropped once no old
     attempt can arrive, which lets `attempts.latest_of` shorten the list."""
     if _may_be_held_back(rules):
         return ended
-    times = [entry for entry in ended if is_time(entry)]
-    others = [entry for entry in ended if not is_time(entry)]
-    if rules.linear or not times or max(times) + _NOTICED_WITHIN_MINUTES < time_of_retry(now_ms):
+    times = [entry for entry in ended if is_time_entry(entry)]
+    others = [entry for entry in ended if not is_time_entry(entry)]
+    if rules.linear or not times or max(times) + _NOTICED_WITHIN_MINUTES < retry_time_entry(now_ms):
         return tuple(others)
     return (*others[-RETRIES_IN_CONTACT_MAX:], max(times))
 
 
-def _may_be_held_back(rules: Rules) -> bool:
+def _may_be_held_back(rules: WriteRules) -> bool:
     """True if any member is unreachable. Even one that is not a replica may hold an attempt as a hint."""
     return rules.apart_since_ms > 0 or rules.misses_member

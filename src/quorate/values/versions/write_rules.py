@@ -8,7 +8,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Final
 
-from quorate.values.versions.lost_contacts import Loss
+from quorate.values.versions.lost_contacts import ContactLoss
 
 EXPIRED_KEPT_MS: Final = 600_000
 """How long a recreated collection keeps its expired members, in case another node has extended their TTL
@@ -20,7 +20,7 @@ NOTICED_WITHIN_MS: Final = 3_000
 """The time within which a node notices that a replica in its region is unreachable."""
 
 
-class Rules:
+class WriteRules:
     def __init__(self, ttl_ms: int = 0, linear: bool = False, apart_since_ms: int = 0) -> None:
         self.ttl_ms = ttl_ms
         self.linear = linear
@@ -37,7 +37,7 @@ class Rules:
         """The Unix time at which the coordinator last gained or lost contact with a member."""
         self.lost_contact_ms = 0
         """The Unix time at which the coordinator last lost contact with a member."""
-        self.losses: Callable[[], list[Loss]] = list
+        self.losses: Callable[[], list[ContactLoss]] = list
         """Returns the recent losses of contact with the key's replicas. It is a function because few writes need the
         list."""
 
@@ -58,5 +58,5 @@ class Rules:
         return None if self.apart_since_ms else now_ms - self.contact_changed_ms
 
 
-HEALTHY: Final = Rules()
+HEALTHY: Final = WriteRules()
 """The rules for a single region whose replicas are all reachable. Do not modify this object."""

@@ -15,7 +15,7 @@ from quorate_testing.models.batches.protocol import (
     State,
     programs_of,
     refusal,
-    with_added,
+    sorted_with_programs,
 )
 
 
@@ -134,7 +134,9 @@ class AnnouncesAtLeader(Protocol):
 
     def on_reply(self, state: State, request: Request, reply: Reply) -> State:
         written = [program for program, outcome in reply if isinstance(outcome, Program)]
-        return super().on_reply(state, request, reply)._replace(announced=with_added(state.announced, written))
+        return (
+            super().on_reply(state, request, reply)._replace(announced=sorted_with_programs(state.announced, written))
+        )
 
 
 class DoesNotRequeue(Protocol):
@@ -148,7 +150,7 @@ class RequeuesDelivered(Protocol):
     """7. Requeues an element, and still passes it to the client."""
 
     def deliver(self, state: State, pop: Program, element: Program) -> State:
-        return super().deliver(state, pop, element)._replace(delivered=with_added(state.delivered, [element]))
+        return super().deliver(state, pop, element)._replace(delivered=sorted_with_programs(state.delivered, [element]))
 
 
 BUGS = Protocol.__subclasses__()

@@ -137,7 +137,7 @@ def is_blocking(program: Program) -> bool:
     return program.action in (BLOCKING_POP, WATCHING_POP)
 
 
-def with_added(history: Programs, programs: Iterable[Program]) -> Programs:
+def sorted_with_programs(history: Programs, programs: Iterable[Program]) -> Programs:
     return tuple(sorted([*history, *programs]))
 
 
@@ -204,7 +204,7 @@ class Protocol:
         if outcome == DECLINED:
             return state._replace(declined=state.declined | {program})
         if isinstance(outcome, Program):
-            state = state._replace(announced=with_added(state.announced, [program]))
+            state = state._replace(announced=sorted_with_programs(state.announced, [program]))
             return state if program.action == PUSH else self.deliver(state, program, outcome)
         if is_blocking(program):
             return state._replace(unsent=state.unsent | {program._replace(action=WATCHING_POP)})
@@ -213,7 +213,7 @@ class Protocol:
     def deliver(self, state: State, pop: Program, element: Program) -> State:
         if pop.connection in state.closed:
             return state._replace(to_requeue=state.to_requeue | {element})
-        return state._replace(delivered=with_added(state.delivered, [element]))
+        return state._replace(delivered=sorted_with_programs(state.delivered, [element]))
 
     def run_declined(self, state: State) -> Iterator[State]:
         """Run a declined program as a transaction, which is one step of the model."""

@@ -221,7 +221,7 @@ class Leadership:
     waiting: list[Waiting] = field(default_factory=list)
 
 
-def newest(*copies: Record) -> Record:
+def newest_record(*copies: Record) -> Record:
     return max(copies, key=lambda record: record.ballot)
 
 
@@ -267,7 +267,7 @@ class Node:
     def learn(self, records: Records) -> None:
         """Merge records into ordinary storage. Anti-entropy may do so with any stored record of any node."""
         disk, self.writes = self.disks[-1], self.writes + 1
-        merged = {key: newest(self.stored(key), record) for key, record in records.items()}
+        merged = {key: newest_record(self.stored(key), record) for key, record in records.items()}
         self.disks.append(Disk({**disk.records, **merged}, disk.replicas, self.writes))
 
     def sync(self) -> None:
@@ -556,7 +556,7 @@ class Node:
             if not self.cover(group, {peer.number: peer.intact_groups() for peer in peers}):
                 return None
         recent = {key: record for entry in self.replica(group).tail.entries for key, record in entry.items()}
-        return {key: recent.get(key) or newest(*(peer.stored(key) for peer in peers)) for key in keys}
+        return {key: recent.get(key) or newest_record(*(peer.stored(key) for peer in peers)) for key in keys}
 
     def compare(self, group: Group, peer: Node) -> None:
         """Fetch the group's records from one peer. Enough of these exchanges make this replica complete."""

@@ -8,12 +8,12 @@ from collections.abc import Callable
 from itertools import product
 
 from quorate_testing.models.groups.checks import Invariants, ReplyChecker, Violation
-from quorate_testing.models.groups.protocol import Disk, Group, Message, Node, Reply, Request, Ring, Term, newest
+from quorate_testing.models.groups.protocol import Disk, Group, Message, Node, Reply, Request, Ring, Term, newest_record
 
 KEYS = range(8)
 """The keys that the model's clients use."""
-STEPS = 400
-DELAYED_MAX = 40
+STEPS_PER_RUN = 400
+DELAYED_MESSAGES_MAX = 40
 SETTLING_ROUNDS = 8
 
 Delivery = tuple[int, int, Callable[[], None]]
@@ -80,7 +80,7 @@ class World:
             self.time_out_waits: choice([0, 4]),
             self.wipe: choice([0, 0, 0.7]),
         }
-        for step in self.rng.choices(list(weights), list(weights.values()), k=STEPS):
+        for step in self.rng.choices(list(weights), list(weights.values()), k=STEPS_PER_RUN):
             step(choice(self.nodes))
             self.deliver()
             if self.rng.random() < 0.2:
@@ -127,21 +127,21 @@ class World:
         number, version, node = sender.number, sender.ring.version, self.nodes[receiver]
         self.invariants.on_message(message)
         if node is sender:
-            self._arrive(node, number, version, message)
+            self._deliver_to(node, number, version, message)
         else:
-            self.in_flight.append((number, receiver, lambda: self._arrive(node, number, version, message)))
+            self.in_flight.append((number, receiver, lambda: self._deliver_to(node, number, version, message)))
 
-    def _arrive(self, node: Node, sender: int, version: int, message: Message) -> None:
+    def _deliver_to(self, node: Node, sender: int, version: int, message: Message) -> None:
         group = message.group
         tail = node.replica(group).tail  # Saved first, because the message may drop entries from it.
         node.receive(sender, version, message)
         self.invariants.on_durable(group, tail, node.durable.get(group, 0))
 
     def reachable(self, node: Node) -> list[Node]:
-        peers = [peer for peer in self.nodes if self._connected(node.number, peer.number)]
+        peers = [peer for peer in self.nodes if self._are_connected(node.number, peer.number)]
         return [peer for peer in peers if peer is node or self.rng.random() < 0.85]
 
-    def _connected(self, one: int, other: int) -> bool:
+    def _are_connected(self, one: int, other: int) -> bool:
         return (one in self.isolated) == (other in self.isolated)
 
     def deliver(self) -> None:
@@ -150,8 +150,8 @@ class World:
             delivery = sender, receiver, arrive = self.in_flight.pop(self.rng.randrange(len(self.in_flight)))
             luck = self.rng.random()
             if 0.2 * self.lateness < luck < 1.1 * self.lateness:
-                self.delayed = [*self.delayed[-DELAYED_MAX:], delivery]
-            if luck >= self.lateness and self._connected(sender, receiver):
+                self.delayed = [*self.delayed[-DELAYED_MESSAGES_MAX:], delivery]
+            if luck >= self.lateness and self._are_connected(sender, receiver):
                 arrive()
 
     def release(self, _: Node) -> None:
@@ -177,7 +177,7 @@ class World:
         if not origin.ring.upgraded:
             self._propose_per_key(group, request)
         elif leaders := [
-            node for node in self.nodes if node.leadership(group) and self._connected(origin.number, node.number)
+            node for node in self.nodes if node.leadership(group) and self._are_connected(origin.number, node.number)
         ]:
             leader = rng.choice(leaders)
             self.in_flight.append((origin.number, leader.number, lambda: leader.on_request(request)))
@@ -201,7 +201,7 @@ class World:
         voters = [node for node in replicas if not node.ring.upgraded and not node.forgot]
         if len(voters) < group.majority:
             return
-        base = newest(*(node.stored(key) for node in self.rng.sample(voters, group.majority)))
+        base = newest_record(*(node.stored(key) for node in self.rng.sample(voters, group.majority)))
         written, values = voters[0].run(request, {key: base})
         self.proposals += 1
         proposal = written.get(key, base)._replace(ballot=(Term(1, self.proposals), 0))
@@ -245,22 +245,22 @@ class World:
         self.forward(self.rng.choice(self.nodes))
 
     def sync(self, _: Node) -> None:
-        for node in self._some_nodes():
+        for node in self._random_nodes():
             node.sync()
 
     def checkpoint(self, _: Node) -> None:
-        for node in self._some_nodes():
+        for node in self._random_nodes():
             for group in self._groups_of(node):
                 node.checkpoint(group)
 
     def compare(self, _: Node) -> None:
-        for node in self._some_nodes():
+        for node in self._random_nodes():
             share = self.rng.choice([0.3, 0.8])
             peers = [peer for peer in self.reachable(node) if self.rng.random() < share]
             for group, peer in product(self._groups_of(node), peers):
                 node.compare(group, peer)
 
-    def _some_nodes(self) -> list[Node]:
+    def _random_nodes(self) -> list[Node]:
         return [node for node in self.nodes if self.rng.random() < 0.8]
 
     def repair(self, node: Node) -> None:
@@ -327,7 +327,7 @@ class World:
         self.seen["power failures"] += 1
 
     def time_out_waits(self, _: Node) -> None:
-        for node in self._some_nodes():
+        for node in self._random_nodes():
             self.stop_waiting(node)
 
     def stop_waiting(self, node: Node) -> None:

@@ -33,9 +33,9 @@ class Check:
     WRITES_FOLLOW_READS: Final = "S-WFR"
 
 
-_NAMES: Final = {code: name.lower().replace("_", "-") for name, code in vars(Check).items() if name.isupper()}
+_NAMES_BY_CODE: Final = {code: name.lower().replace("_", "-") for name, code in vars(Check).items() if name.isupper()}
 
 
 def check_name(code: str) -> str:
     """Return the name to print for `Violation.check`, such as "lost-write" for "D"."""
-    return _NAMES.get(code, code)
+    return _NAMES_BY_CODE.get(code, code)

@@ -49,14 +49,14 @@ from quorate.values.registers.registers import decode_register
 from quorate.values.requests import PutRequest
 
 FIELD_LENGTH_MAX = 60
-ID_DIGITS = 1_000_000
-_ACTIONS = {ASSIGN: "assign", REMOVE: "remove", ADD: "add", RAISE: "raise", CLEAR: "clear"}
-_ACTIONS.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remove seen"})
-_ACTIONS.update({LOCK_SOURCE: "claim source", LOCK_TARGET: "claim target", RELEASE: "release"})
-_ACTIONS.update({PATCH: "patch", KEEP_EXPIRY: "keep lifetime"})
-_ACTIONS.update({SWAP_EXPIRY: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
-_ACTIONS.update({ASSIGN_EXPIRING: "assign with TTL", DROP_EXPIRED: "drop expired"})
-_CONDITIONS = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}
+SHOWN_ID_MODULUS = 1_000_000
+_ACTION_NAMES = {ASSIGN: "assign", REMOVE: "remove", ADD: "add", RAISE: "raise", CLEAR: "clear"}
+_ACTION_NAMES.update({EXCHANGE: "exchange", WITHDRAW: "withdraw", REMOVE_SEEN: "remove seen"})
+_ACTION_NAMES.update({LOCK_SOURCE: "claim source", LOCK_TARGET: "claim target", RELEASE: "release"})
+_ACTION_NAMES.update({PATCH: "patch", KEEP_EXPIRY: "keep lifetime"})
+_ACTION_NAMES.update({SWAP_EXPIRY: "swap lifetime", GET_AND_EXPIRE: "get and expire", RESCORE: "rescore"})
+_ACTION_NAMES.update({ASSIGN_EXPIRING: "assign with TTL", DROP_EXPIRED: "drop expired"})
+_CONDITION_NAMES = {IF_ABSENT: "if absent", IF_PRESENT: "if present", IF_UNCHANGED: "if unchanged"}
 _OMITTED_FIELDS = frozenset(
     {
         "id",
@@ -93,7 +93,7 @@ def describe_request(request: GetRequest | PutRequest | KeysRequest | ExpiryRequ
     if request.context is not None:
         seen = describe_clock(request.context.clock)
         parts.append(f"replacing {seen}" if request.context.clock else "replacing nothing")
-    parts += [_CONDITIONS[request.condition]] if request.condition else []
+    parts += [_CONDITION_NAMES[request.condition]] if request.condition else []
     parts += [f"w={request.w}"] if request.w else []
     parts += ["strict"] if request.strict else []
     parts += [f"ttl={request.ttl_ms} ms"] if request.ttl_ms >= 0 else []
@@ -122,7 +122,7 @@ def describe_result(result: GetResult | PutResult | KeysPage | ExpiryResult | Fa
 def describe_message(message: PeerMessage) -> str:
     """Describe one message: its type, id and key, then its status and contents."""
     parts: list[str] = [type(message).__name__]
-    parts += [f"#{message.id % ID_DIGITS}"] if hasattr(message, "id") else []
+    parts += [f"#{message.id % SHOWN_ID_MODULUS}"] if hasattr(message, "id") else []
     key = getattr(message, "key", None)
     parts += [describe_key(key)] if isinstance(key, bytes) and len(key) > 2 else []
     status = getattr(message, "status", None)
@@ -139,7 +139,7 @@ def describe_message(message: PeerMessage) -> str:
     for name in message.__struct_fields__:
         value = getattr(message, name)
         if name not in _OMITTED_FIELDS and value not in (0, "", b"", [], None):
-            parts.append(f"{name}={_short(value)}")
+            parts.append(f"{name}={_describe_field(value)}")
     return " ".join(parts)
 
 
@@ -156,16 +156,17 @@ def describe_body(body: bytes) -> str:
     except (QuorateError, ValueError):
         return f"{len(body)} bytes"
     elements = [
-        f"{_describe_bytes(element.name)}@{_dot(element.actor, element.counter)}" for element in record.elements
+        f"{_describe_bytes(element.name)}@{_describe_dot(element.actor, element.counter)}"
+        for element in record.elements
     ]
     elements = [f"<{' '.join(elements)}>"] if elements else []
-    ballot = [_ballot(record.ballot)] if record.ballot != NO_BALLOT else []
+    ballot = [_describe_ballot(record.ballot)] if record.ballot != NO_BALLOT else []
     return " ".join([describe_siblings(record.siblings), *elements, describe_clock(record.clock), *ballot])
 
 
 def _describe_change(change: Change) -> str:
     value = "" if change.value is None else f" {change.value!r}"
-    return f"{_ACTIONS[change.action]} {_describe_bytes(change.name)}{value}"
+    return f"{_ACTION_NAMES[change.action]} {_describe_bytes(change.name)}{value}"
 
 
 def describe_siblings(siblings: list[Sibling]) -> str:
@@ -173,19 +174,19 @@ def describe_siblings(siblings: list[Sibling]) -> str:
     for one in siblings:
         what = f'"{_describe_bytes(one.value)}"' if one.kind != TOMBSTONE else "†"
         expiry = f" until {one.expiry_ms}" if one.expiry_ms else ""
-        told.append(f"{_dot(one.actor, one.counter)}={what}{expiry}")
+        told.append(f"{_describe_dot(one.actor, one.counter)}={what}{expiry}")
     return f"[{', '.join(told)}]"
 
 
 def describe_clock(clock: VersionVector) -> str:
-    return f"{{{' '.join(_dot(actor, counter) for actor, counter in sorted(clock.items()))}}}"
+    return f"{{{' '.join(_describe_dot(actor, counter) for actor, counter in sorted(clock.items()))}}}"
 
 
-def _dot(actor: int, counter: int) -> str:
+def _describe_dot(actor: int, counter: int) -> str:
     return f"n{member_of(actor)}/{epoch_of(actor) % 1000:03}:{counter}"
 
 
-def _ballot(ballot: Ballot) -> str:
+def _describe_ballot(ballot: Ballot) -> str:
     """Format a ballot as its ring version, round, proposer and step."""
     return f"⟨{ballot.ring_version}.{ballot.round} n{member_of(ballot.proposer)} {ballot.step}⟩"
 
@@ -195,9 +196,9 @@ def _describe_bytes(name: bytes) -> str:
     return text if len(name) <= FIELD_LENGTH_MAX else f"{text[:12]}… ({len(name)} bytes)"
 
 
-def _short(value: Any) -> str:
+def _describe_field(value: Any) -> str:
     if isinstance(value, Ballot):
-        return _ballot(value)
+        return _describe_ballot(value)
     if isinstance(value, Context):
         return describe_clock(value.clock)
     if isinstance(value, bytes):

@@ -70,7 +70,7 @@ KINDS: Final = (
 """The kinds that a run chooses from by default."""
 HOST_KINDS: Final = (BLACKOUT, REBOOT_TWO, SLOW_HOST, LOST_HOST)
 ALL_KINDS: Final = (*KINDS, BAD_BLOCK, FAILOVER, *HOST_KINDS)
-SETS: Final = {"none": (), "default": KINDS, "hosts": HOST_KINDS}
+KIND_GROUPS: Final = {"none": (), "default": KINDS, "hosts": HOST_KINDS}
 """Names that `--faults` accepts for several kinds at once."""
 
 

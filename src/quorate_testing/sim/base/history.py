@@ -178,10 +178,10 @@ class Violation(msgspec.Struct, frozen=True):
 
 def same_event(one: Sibling, other: Sibling) -> bool:
     """True if both siblings are copies of the same event, ignoring changes of its TTL."""
-    return one == other or _event(one) == _event(other)
+    return one == other or _event_identity(one) == _event_identity(other)
 
 
-def _event(sibling: Sibling) -> tuple[Dot, int, bytes, str, int, int]:
+def _event_identity(sibling: Sibling) -> tuple[Dot, int, bytes, str, int, int]:
     kind = sibling.kind == TOMBSTONE
     return sibling.dot, sibling.time, sibling.value, sibling.content_type, kind, sibling.operation
 

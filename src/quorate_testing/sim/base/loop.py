@@ -37,24 +37,24 @@ class VirtualLoop:
     def __init__(self) -> None:
         self.now_us = 0
         self._heap: list[tuple[int, int, Timer]] = []
-        self._sequence = 0
+        self._timers_scheduled = 0
         self.callbacks_run = 0
 
     def at(self, time_us: int, callback: Callback, process: Process | None = None) -> Timer:
         """Run `callback` at `time_us`, which must not be in the past. It never runs if `process` dies first."""
         assert time_us >= self.now_us, "the past is over"
         timer = Timer(process, callback)
-        self._sequence += 1  # Inlines `_push`, because every event passes through here.
-        heappush(self._heap, (time_us, self._sequence, timer))
+        self._timers_scheduled += 1  # Inlines `_push_timer`, because every event passes through here.
+        heappush(self._heap, (time_us, self._timers_scheduled, timer))
         return timer
 
     def after_ms(self, delay_ms: float, callback: Callback) -> Timer:
         """Run a callback of the simulator itself after `delay_ms` of true time."""
         return self.at(self.now_us + int(delay_ms * 1000), callback)
 
-    def _push(self, time_us: int, timer: Timer) -> None:
-        self._sequence += 1
-        heappush(self._heap, (time_us, self._sequence, timer))
+    def _push_timer(self, time_us: int, timer: Timer) -> None:
+        self._timers_scheduled += 1
+        heappush(self._heap, (time_us, self._timers_scheduled, timer))
 
     def run_until(self, end_us: int) -> None:
         """Run every callback that is due by `end_us`, and advance the time to `end_us`."""
@@ -69,7 +69,7 @@ class VirtualLoop:
                 if not process.alive:
                     continue
                 if process.paused_until_us > time_us:
-                    self._push(process.paused_until_us, timer)
+                    self._push_timer(process.paused_until_us, timer)
                     continue
                 if process.callbacks_until_fault:
                     process.callbacks_until_fault -= 1

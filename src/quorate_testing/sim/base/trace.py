@@ -15,7 +15,7 @@ import xxhash
 Watch = Callable[[int, int, int, bytes, Callable[[], str]], None]
 """Called as watch(time in microseconds, actor, kind, content, function that formats the line)."""
 
-_HEADER = struct.Struct("<qii")
+_EVENT_HEADER = struct.Struct("<qii")
 
 
 class Trace:
@@ -34,7 +34,7 @@ class Trace:
     def event(self, time_us: int, actor: int, kind: int, content: bytes, line: Callable[[], str]) -> None:
         """Record an event. `actor` is a member's number, or a client's number negated. `line` formats the event."""
         self.events += 1
-        self._hash.update(_HEADER.pack(time_us, actor, kind))
+        self._hash.update(_EVENT_HEADER.pack(time_us, actor, kind))
         self._hash.update(content)
         if self._write_line is not None:
             self._write_line(f"{time_us / 1000:12.3f}  {line()}")

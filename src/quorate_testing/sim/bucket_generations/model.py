@@ -16,7 +16,7 @@ from dataclasses import dataclass, field
 
 
 @dataclass
-class Period:
+class LivePeriod:
     """The time during which one edition of the bucket's contents may have been live."""
 
     edition: int
@@ -46,7 +46,7 @@ class Read:
 class Model:
     """The history of one run: the bucket's editions, and all writes and reads."""
 
-    periods: list[Period] = field(default_factory=lambda: [Period(0, 0)])
+    periods: list[LivePeriod] = field(default_factory=lambda: [LivePeriod(0, 0)])
     writes: list[Write] = field(default_factory=list)
     reads: list[Read] = field(default_factory=list)
 
@@ -54,10 +54,13 @@ class Model:
         return [
             f"{read.key!r} has {read.values} at {read.ended_us / 1000:.1f} ms, which no live edition explains"
             for read in self.reads
-            if not any(self._explains(one, read) for one in self._editions(read.began_us, read.ended_us))
+            if not any(
+                self._edition_explains_read(one, read)
+                for one in self._editions_live_between(read.began_us, read.ended_us)
+            )
         ]
 
-    def _editions(self, began_us: float, ended_us: float) -> list[int]:
+    def _editions_live_between(self, began_us: float, ended_us: float) -> list[int]:
         return sorted({one.edition for one in self.periods if one.began_us <= ended_us and began_us <= one.ended_us})
 
     def _possible_editions(self, write: Write) -> list[int]:
@@ -66,9 +69,11 @@ class Model:
         """
         if write.edition is not None:
             return [write.edition]
-        return self._editions(write.began_us if write.acknowledged_us < math.inf else 0, write.acknowledged_us)
+        return self._editions_live_between(
+            write.began_us if write.acknowledged_us < math.inf else 0, write.acknowledged_us
+        )
 
-    def _explains(self, edition: int, read: Read) -> bool:
+    def _edition_explains_read(self, edition: int, read: Read) -> bool:
         writes = [write for write in self.writes if write.key == read.key]
         if not read.values:
             return not any(

@@ -20,7 +20,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, Conflicts
 from quorate.interface.store import Admin, BucketEpochStep
-from quorate.metadata.bucket_epochs import Entry
+from quorate.metadata.bucket_epochs import EpochEntry
 from quorate.node.node import Node
 from quorate.values.requests import PutRequest
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, REBOOT_TWO, SLOW_HOST
@@ -30,8 +30,8 @@ from quorate_testing.sim.base.loop import VirtualLoop
 from quorate_testing.sim.base.options import Outcome, SimOptions
 from quorate_testing.sim.base.random_streams import Streams
 from quorate_testing.sim.base.trace import Trace
-from quorate_testing.sim.bucket_generations.model import Model, Period, Read, Write
-from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeys, put
+from quorate_testing.sim.bucket_generations.model import LivePeriod, Model, Read, Write
+from quorate_testing.sim.bucket_generations.single_keys import ANSWERED_WITHIN_MS, SingleKeyChecker, put
 from quorate_testing.sim.checks.hash_trees import check_all_trees
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.cluster.swarm import durability_of
@@ -40,17 +40,17 @@ from quorate_testing.sim.faults.hosts import HostFaults
 from quorate_testing.sim.faults.links import LinkFaults
 from quorate_testing.sim.faults.processes import ProcessFaults
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
-from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Operator, Reply, Stuck
+from quorate_testing.sim.mixed.operator import OPERATOR_REQUEST_LIMIT_MS, Operator, Reply, Stuck
 from quorate_testing.sim.observers.observer import Observer
 
 BUCKET: Final = b"b"
-FAULTS: Final = (
+FAULT_KINDS: Final = (
     *("kill", "restart", "pause", "partition", "isolate", "one way", "reset", "slow node", "loss"),
     *(BLACKOUT, BLACKOUT, REBOOT_TWO, SLOW_HOST),
 )
-KINDS: Final[tuple[Conflicts, ...]] = ("siblings", "lww", "none")
+CONFLICT_MODES: Final[tuple[Conflicts, ...]] = ("siblings", "lww", "none")
 SECONDS_PER_ROUND: Final = 3
-SEPARATED_MS: Final = 4_500
+PARTITION_DURATION_MS: Final = 4_500
 CLOCK_BEHIND_MS: Final = 5_000
 VIOLATIONS_MAX: Final = 20
 
@@ -67,7 +67,7 @@ class BucketSimulation:
             nodes=options.nodes or rng.choice((3, 4, 5)),
             # Strict quorums, so that every read overlaps every acknowledged write.
             defaults=BucketProperties(
-                conflicts=rng.choice(KINDS), strict=True, durability=durability_of(streams, options)
+                conflicts=rng.choice(CONFLICT_MODES), strict=True, durability=durability_of(streams, options)
             ),
             loop=self.loop,
             streams=streams,
@@ -82,16 +82,16 @@ class BucketSimulation:
         self._links = LinkFaults(self._fault_context)
         processes = ProcessFaults(self._fault_context)
         hosts = HostFaults(self._fault_context, processes)
-        self._inject = {**processes.injectors(), **hosts.injectors(), **self._links.injectors()}
+        self._injectors_by_kind = {**processes.injectors(), **hosts.injectors(), **self._links.injectors()}
         self._operator = Operator(self.cluster)
         self._model = Model()
-        self._single_keys = SingleKeys(self.cluster, self._operator, streams.stream("single keys"))
-        self._previous: int | None = None
+        self._single_keys = SingleKeyChecker(self.cluster, self._operator, streams.stream("single keys"))
+        self._rollback_edition: int | None = None
         """The edition that a rollback returns to."""
-        self._versions: dict[int, int] = {}
+        self._ring_version_by_member: dict[int, int] = {}
         """The newest ring version that each member was seen to use."""
         self._changes_requested = 0
-        self._returned_us = math.inf
+        self._change_done_us = math.inf
         """When the operator's last change was reported as done."""
         self._is_requesting = False
         self._violations: list[Violation] = []
@@ -106,12 +106,12 @@ class BucketSimulation:
         try:
             self._heal()
             self._is_requesting = True
-            self._request()
+            self._send_request()
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
                 self._run_round(number)
             self._is_requesting = False
             self._wait_until(
-                lambda: not self._dropped_records(), "records of a dropped bucket generation were not deleted"
+                lambda: not self._stores_dropped_records(), "records of a dropped bucket generation were not deleted"
             )
             self._check_single_keys()
             self._violations += check_all_trees(self.cluster)
@@ -138,39 +138,39 @@ class BucketSimulation:
 
     def _run_round(self, number: int) -> None:
         model, rng = self._model, self._rng
-        order = rng.choice(("delete", "load", "load", *["rollback"] * 2 * (self._previous is not None)))
+        order = rng.choice(("delete", "load", "load", *["rollback"] * 2 * (self._rollback_edition is not None)))
         staged = self._stage_and_load(number) if order == "load" else 0
-        cut_off = self._minority() if "partition" in self.options.faults and rng.chance(0.5) else []
+        cut_off = self._choose_minority() if "partition" in self.options.faults and rng.chance(0.5) else []
         behind_ms = rng.choice((0, CLOCK_BEHIND_MS)) if cut_off else 0
         self._partition(cut_off, number, behind_ms)
         if not cut_off:
             self._inject_fault(number)
         self._single_keys.write_alone(cut_off, BUCKET, b"before %d" % number, stays=False)
-        self._advance(rng.uniform(10, 300) + (ANSWERED_WITHIN_MS if cut_off else 0))
+        self._advance_time(rng.uniform(10, 300) + (ANSWERED_WITHIN_MS if cut_off else 0))
         present = model.periods[-1]
-        edition = self._previous if order == "rollback" and self._previous is not None else number
-        self._previous = None if order == "delete" else present.edition
-        model.periods.append(Period(edition, self.loop.now_us))
+        edition = self._rollback_edition if order == "rollback" and self._rollback_edition is not None else number
+        self._rollback_edition = None if order == "delete" else present.edition
+        model.periods.append(LivePeriod(edition, self.loop.now_us))
         self._fault_context.trace_action(None, "operator", f"{order}: edition {edition}")
         self._request_change("swap" if order == "load" else "rollback" if order == "rollback" else None, staged)
-        if self._returned_us < math.inf:
+        if self._change_done_us < math.inf:
             self._write_during_change(cut_off, number)
-        version = self._entry().changed
-        self._wait_until(lambda: self._members_behind(version) <= 1, "the members do not adopt the ring")
-        present.ended_us = min(self._returned_us, self.loop.now_us)
+        version = self._bucket_entry().changed
+        self._wait_until(lambda: self._count_members_behind(version) <= 1, "the members do not adopt the ring")
+        present.ended_us = min(self._change_done_us, self.loop.now_us)
         self._wait_until(lambda: not self._fault_context.running, "the faults did not end")
         self._heal()
         self._check_single_keys()
         for member in cut_off:
             self.cluster.jump(member, behind_ms)
         self._single_keys.delete_other_buckets(number, self._wait_until)
-        self._advance(rng.choice((100.0, 1_500.0)))
+        self._advance_time(rng.choice((100.0, 1_500.0)))
 
     def _write_during_change(self, members: list[int], round_: int) -> None:
         self._single_keys.write_alone(members, BUCKET, b"after %d" % round_, stays=True)
         self._single_keys.increment_while_isolated(members, BUCKET, round_)
         if members and self._rng.chance(0.5):
-            self._advance(ANSWERED_WITHIN_MS)
+            self._advance_time(ANSWERED_WITHIN_MS)
             self.cluster.kill(members[0])
 
     def _check_single_keys(self) -> None:
@@ -178,38 +178,38 @@ class BucketSimulation:
 
     def _request_change(self, step: BucketEpochStep | None, staged: int) -> None:
         """Make exactly one change to the bucket, and wait until it is decided. A `step` of None deletes the bucket."""
-        before, self._returned_us = self._entry(), math.inf
+        before, self._change_done_us = self._bucket_entry(), math.inf
         self._changes_requested += 1
         order = self._changes_requested
 
         def is_decided() -> bool:
-            return self._entry().changed > before.changed
+            return self._bucket_entry().changed > before.changed
 
         def give(node: Node, reply: Reply) -> None:
             def returned(result: Admin | Failure) -> None:
                 # A late reply may belong to a retry of an earlier change, so ignore it.
                 if isinstance(result, Admin) and order == self._changes_requested:
-                    self._returned_us = self.loop.now_us
+                    self._change_done_us = self.loop.now_us
                 reply(result)
 
             if is_decided():
                 reply(Admin({}))
             elif step is None:
-                node.delete_buckets([BUCKET], returned, self._entry().live)
+                node.delete_buckets([BUCKET], returned, self._bucket_entry().live)
             else:
                 node.change_bucket_epoch(BUCKET, step, before.changed if step == "rollback" else staged, returned)
 
         self._operator.order(give)
         self._wait_until(lambda: not self._operator.pending and is_decided(), "an operator's change did not finish")
 
-    def _entry(self) -> Entry:
+    def _bucket_entry(self) -> EpochEntry:
         return self.cluster.rings.newest.metadata.bucket_epochs.entry(BUCKET)
 
     def _stage_and_load(self, edition: int) -> int:
         """Stage a new epoch of the bucket, load half of the keys into it, and return its number."""
         self._request_change("stage", 0)
         self._heal()
-        staged = self._entry().staged or 0
+        staged = self._bucket_entry().staged or 0
         for _, key in self._rng.sample(self.names(), self.options.keys):
             value = b"loaded %d" % edition
             self._model.writes.append(Write(key, value, 0, 0, edition))
@@ -217,26 +217,26 @@ class BucketSimulation:
         self._wait_until(lambda: not self._operator.pending, "a bucket load never completed")
         return staged
 
-    def _members_behind(self, version: int) -> int:
+    def _count_members_behind(self, version: int) -> int:
         for number, machine in self.cluster.machines.items():
             if machine.node is not None:
-                self._versions[number] = machine.node.view.version
-        return sum(self._versions.get(number, 0) < version for number in self.cluster.machines)
+                self._ring_version_by_member[number] = machine.node.view.version
+        return sum(self._ring_version_by_member.get(number, 0) < version for number in self.cluster.machines)
 
-    def _dropped_records(self) -> bool:
-        entry = self._entry()
+    def _stores_dropped_records(self) -> bool:
+        entry = self._bucket_entry()
         keys = [key for machine in self.cluster.machines.values() for key in machine.disk.values[Space.DATA]]
         stored = [one for key in keys if bucket_name(one := bucket_of_storage_key(key)) == BUCKET]
         return any(bucket_epoch_of(one) not in (entry.live, entry.previous) for one in stored)
 
     # Clients.
 
-    def _request(self) -> None:
+    def _send_request(self) -> None:
         """Send one request, without waiting for earlier ones."""
         if not self._is_requesting:
             return
         rng, model, began_us = self._rng, self._model, self.loop.now_us
-        self.loop.after_ms(rng.exponential(12.0), self._request)
+        self.loop.after_ms(rng.exponential(12.0), self._send_request)
         machine, (_, key) = rng.choice(list(self.cluster.machines.values())), rng.choice(self.names())
         node, process = machine.node, machine.process
         if not machine.ready or node is None or process is None:
@@ -257,7 +257,7 @@ class BucketSimulation:
 
     # Faults.
 
-    def _minority(self) -> list[int]:
+    def _choose_minority(self) -> list[int]:
         """Return the members of a minority that is as large as possible."""
         numbers = sorted(self.cluster.machines)
         return sorted(self._rng.sample(numbers, (len(numbers) - 1) // 2))
@@ -268,7 +268,7 @@ class BucketSimulation:
             return
         numbers = sorted(self.cluster.machines)
         self._single_keys.increment_before_partition(side, BUCKET, round_)
-        self._advance(ANSWERED_WITHIN_MS)
+        self._advance_time(ANSWERED_WITHIN_MS)
         for member in side:
             self.cluster.jump(member, -behind_ms)
         self._fault_context.running = True
@@ -276,14 +276,14 @@ class BucketSimulation:
         for one, other in product(side, sorted(set(numbers) - set(side))):
             self.cluster.network.block(one, other)
             self.cluster.network.block(other, one)
-        self.loop.after_ms(SEPARATED_MS, self._end_faults)
+        self.loop.after_ms(PARTITION_DURATION_MS, self._end_faults)
 
     def _inject_fault(self, number: int) -> None:
-        kinds = [kind for kind in FAULTS if kind in self.options.faults]
+        kinds = [kind for kind in FAULT_KINDS if kind in self.options.faults]
         self._fault_context.running = True
         for place in range(self._rng.below(3) if kinds else 0):
             kind, fault = self._rng.choice(kinds), self._fault_context.fault_named(f"f{10 * number + place}")
-            if fault and (what := self._inject[kind](fault)):
+            if fault and (what := self._injectors_by_kind[kind](fault)):
                 self._fault_context.trace_action(fault, kind, what)
         self.loop.after_ms(self._rng.uniform(400.0, 3_000.0), self._end_faults)
 
@@ -298,15 +298,16 @@ class BucketSimulation:
         cluster = self.cluster
         self._end_faults()
         self._wait_until(
-            lambda: cluster.whole() and not self._members_behind(cluster.ring.version), "the cluster did not recover"
+            lambda: cluster.whole() and not self._count_members_behind(cluster.ring.version),
+            "the cluster did not recover",
         )
 
-    def _advance(self, delay_ms: float) -> None:
+    def _advance_time(self, delay_ms: float) -> None:
         self.loop.run_until(self.loop.now_us + int(1000 * delay_ms))
 
     def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
-        limit_us = self.loop.now_us + 1000 * ORDER_LIMIT_MS
+        limit_us = self.loop.now_us + 1000 * OPERATOR_REQUEST_LIMIT_MS
         while not condition():
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)
-            self._advance(5)
+            self._advance_time(5)

@@ -29,7 +29,7 @@ WaitFor = Callable[[Callable[[], bool], str], None]
 """Called as wait(condition, message). The message is reported if the condition never holds."""
 
 
-class SingleKeys:
+class SingleKeyChecker:
     """Writes single keys around a bucket change, and later checks which of them have survived."""
 
     def __init__(self, cluster: Cluster, operator: Operator, rng: SeededRng) -> None:
@@ -38,9 +38,9 @@ class SingleKeys:
         self._rng = rng
         self._expected_values: dict[tuple[bytes, bytes], list[bytes]] = {}
         """(bucket, key) → the values that it must hold."""
-        self._deleted: list[bytes] = []
+        self._deleted_buckets: list[bytes] = []
         """Deleted buckets that have not been written again."""
-        cluster.rings.on_newest.append(lambda *_: self._write_to_closed())
+        cluster.rings.on_newest.append(lambda *_: self._write_to_closed_buckets())
 
     def write_alone(self, members: list[int], bucket: bytes, key: bytes, stays: bool) -> None:
         """Write one key with w=1 at each of these members. `stays` says whether the keys must survive."""
@@ -51,12 +51,12 @@ class SingleKeys:
         """Increment a counter at each of these members before it is cut off. The bucket change must delete
         the count."""
         for number in members:
-            self._write(number, _addition(bucket, round_, number, 100, 0), [])
+            self._write(number, _increment_request(bucket, round_, number, 100, 0), [])
 
     def increment_while_isolated(self, members: list[int], bucket: bytes, round_: int) -> None:
         """Increment the same counters again after the bucket change, with w=1. Only this increment may remain."""
         for number in members:
-            request = _addition(bucket, round_, number, 1, 1)
+            request = _increment_request(bucket, round_, number, 1, 1)
             if self._expected_values.pop((bucket, request.key), None) is not None:
                 self._write(number, request, [b"1"])
 
@@ -69,22 +69,22 @@ class SingleKeys:
         for name in names:
             self._operator.order(partial(put, PutRequest(name, b"old", b"v")))
         wait(lambda: not self._operator.pending, "a write never completed")
-        self._operator.order(lambda node, reply: self._delete(names, node, reply))
+        self._operator.order(lambda node, reply: self._delete_buckets(names, node, reply))
         wait(lambda: not self._operator.pending, "a delete never completed")
-        self._deleted += names
+        self._deleted_buckets += names
         self._expected_values.update({(name, b"old"): [] for name in names})
 
-    def _delete(self, names: list[bytes], node: Node, reply: Reply) -> None:
+    def _delete_buckets(self, names: list[bytes], node: Node, reply: Reply) -> None:
         if names[0] in self._cluster.rings.newest.metadata.bucket_epochs.buckets:
             reply(Admin({}))
         else:
             node.delete_buckets(names, reply, 0)
 
-    def _write_to_closed(self) -> None:
+    def _write_to_closed_buckets(self) -> None:
         cluster = self._cluster
         for name in cluster.rings.newest.metadata.bucket_epochs.closed or ():
-            if name in self._deleted:
-                self._deleted.remove(name)
+            if name in self._deleted_buckets:
+                self._deleted_buckets.remove(name)
                 number, request = self._rng.choice(sorted(cluster.machines)), PutRequest(name, b"new", b"v")
                 delay_ms = self._rng.uniform(0, self._rng.choice(FREEING_MS))
                 cluster.loop.after_ms(delay_ms, partial(self._write, number, request, [b"v"]))
@@ -129,12 +129,12 @@ class SingleKeys:
         return list(wrong)
 
 
-def _addition(bucket: bytes, round_: int, member: int, amount: int, w: int) -> PutRequest:
+def _increment_request(bucket: bytes, round_: int, member: int, amount: int, w: int) -> PutRequest:
     return PutRequest(bucket, b"count %d at %d" % (round_, member), w=w, changes=(Change(ADD, COUNTER, amount),))
 
 
 def _has_writes_to_send(node: Node) -> bool:
-    return bool(node.storage.hints.by_replica or node.load.in_flight_bytes or node.storage.lone_spans.exist)
+    return bool(node.storage.hints.backlog_by_replica or node.load.in_flight_bytes or node.storage.lone_spans.exist)
 
 
 def put(request: PutRequest, node: Node, reply: Reply) -> None:

@@ -35,11 +35,11 @@ def check_changing_buckets(history: History, observer: Observer, tombstones: Col
             dots = observer.acked_dots(write, ack.clock)
             known = len(dots) != 1 or covers(read.clock, dots[0])
             if not known and not tombstones.excuses(read.storage_key, dots[0], read.completed_us):
-                violations.append(_violation(read, write, ack))
+                violations.append(_stale_read_violation(read, write, ack))
     return violations
 
 
-def _violation(read: ReadEntry, write: WriteEntry, ack: Ack) -> Violation:
+def _stale_read_violation(read: ReadEntry, write: WriteEntry, ack: Ack) -> Violation:
     return Violation(
         Check.STALE_READ,
         f"a read of {read.storage_key!r} with the bucket's r, from {read.invoked_us} to {read.completed_us} µs, "

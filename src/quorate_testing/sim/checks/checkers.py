@@ -49,7 +49,7 @@ _OPERATION_ID_AGE_MAX_MS = REQUEST_TIMEOUT_MAX_MS + CLOCK_SKEW_MAX_MS
 """A write records the operation id of a value that it replaces only if the value is younger than this."""
 
 
-def by_key(writes: Sequence[WriteEntry]) -> dict[bytes, list[WriteEntry]]:
+def group_writes_by_key(writes: Sequence[WriteEntry]) -> dict[bytes, list[WriteEntry]]:
     grouped: dict[bytes, list[WriteEntry]] = {}
     for write in writes:
         grouped.setdefault(write.storage_key, []).append(write)
@@ -166,7 +166,8 @@ def check_no_resurrection(writes: Sequence[WriteEntry], final: Record, observer:
             violations += [
                 Violation(
                     Check.RESURRECTION,
-                    f"write {_describe_write(write)} replaced {_show(sibling)}, which has reappeared; final: {final}",
+                    f"write {_describe_write(write)} replaced {_describe_sibling(sibling)}, which has reappeared; "
+                    f"final: {final}",
                 )
                 for sibling in final.siblings
                 if covers(context, sibling.dot) and sibling.dot not in own
@@ -201,7 +202,7 @@ def check_replicas_equal(
     violations = []
     different = {bodies[member] for member in replicas}
     if len(different) > 1:
-        shown = "; ".join(f"n{member}: {_show_body(bodies[member])}" for member in replicas)
+        shown = "; ".join(f"n{member}: {_describe_record_body(bodies[member])}" for member in replicas)
         violations.append(
             Violation(Check.CONVERGENCE, f"the replicas of {storage_key!r} differ after healing: {shown}")
         )
@@ -213,7 +214,7 @@ def check_replicas_equal(
     return violations
 
 
-def _show_body(body: bytes | None) -> str:
+def _describe_record_body(body: bytes | None) -> str:
     return "nothing" if body is None else body.hex()
 
 
@@ -227,14 +228,17 @@ def check_replies(
     for read in history.reads:
         for sibling in read.siblings:
             if 0 < sibling.expiry_ms <= read.wall_ms:
-                message = f"{read.storage_key!r} was answered with {_show(sibling)}, expired at {sibling.expiry_ms}, at"
+                message = (
+                    f"{read.storage_key!r} was answered with {_describe_sibling(sibling)}, expired at "
+                    f"{sibling.expiry_ms}, at"
+                )
                 violations.append(Violation(Check.RESURRECTION, f"{message} {read.wall_ms} by every clock"))
             place = (read.storage_key, sibling.dot)
             if place not in killers:
                 killers[place] = _replacing_dots(replacing.get(read.storage_key, ()), sibling.dot)
             known = [dot for dot in killers[place] if covers(read.clock, dot)]
             if known:
-                message = f"{read.storage_key!r} was answered with {_show(sibling)}, although the read knew"
+                message = f"{read.storage_key!r} was answered with {_describe_sibling(sibling)}, although the read knew"
                 violations.append(
                     Violation(
                         Check.RESURRECTION, f"{message} {known}, which replaced it; it ended at {read.completed_us}"
@@ -270,7 +274,8 @@ def check_no_retry_in_replies(history: History) -> list[Violation]:
     return [
         Violation(
             Check.RESURRECTION,
-            f"{read.storage_key!r} was answered with {_show(back)} beside {_show(put)}, which replaced it",
+            f"{read.storage_key!r} was answered with {_describe_sibling(back)} beside {_describe_sibling(put)}, which "
+            "replaced it",
         )
         for read in history.reads
         for put in read.siblings
@@ -294,7 +299,8 @@ def check_no_retry_in_final_record(writes: Sequence[WriteEntry], final: Record) 
         violations += [
             Violation(
                 Check.RESURRECTION,
-                f"the retry {_show(back)} is left beside {_show(put)}, which descends from its replacement",
+                f"the retry {_describe_sibling(back)} is left beside {_describe_sibling(put)}, which descends from its "
+                "replacement",
             )
             for back in shown
             if back.value in replaced - {put.value} and back.operation in back.ended
@@ -348,7 +354,7 @@ def check_quorum_reads(
                 missed = [
                     dot
                     for dot in floors.get((read.storage_key, w), {}).items()
-                    if not covers(read.clock, dot) and not _is_excused(read, dot, tombstones)
+                    if not covers(read.clock, dot) and not _is_excused_by_collection(read, dot, tombstones)
                 ]
                 if missed:
                     violations.append(
@@ -384,7 +390,7 @@ def _events_in_order(history: History, damages: list[tuple[int, bytes]]) -> list
     return sorted(events)
 
 
-def _is_excused(read: ReadEntry, dot: Dot, tombstones: CollectedTombstones | None) -> bool:
+def _is_excused_by_collection(read: ReadEntry, dot: Dot, tombstones: CollectedTombstones | None) -> bool:
     return tombstones is not None and tombstones.excuses(read.storage_key, dot, read.completed_us)
 
 
@@ -415,7 +421,7 @@ def check_failed_never_appears(history: History, observer: Observer, finals: Map
                 violations.append(
                     Violation(
                         Check.FAILED_WRITE,
-                        f"{key!r} was answered with {_show(sibling)}, which was never written to this key",
+                        f"{key!r} was answered with {_describe_sibling(sibling)}, which was never written to this key",
                     )
                 )
             elif found.outcome == FAILED:
@@ -486,7 +492,7 @@ def _must_be_listed(
     return False if gone and listing.wall_ms else None
 
 
-def _show(sibling: Sibling) -> str:
+def _describe_sibling(sibling: Sibling) -> str:
     return f"{sibling.value!r} (dot {sibling.dot})" if sibling.kind != TOMBSTONE else f"the delete {sibling.dot}"
 
 

@@ -25,17 +25,19 @@ class FenceCheck:
     def __init__(self, cluster: Cluster) -> None:
         self._cluster = cluster
         self.violations: list[Violation] = []
-        self._batch_sizes: dict[int, int] = {}
+        self._batch_sizes_by_id: dict[int, int] = {}
         self.fenced = 0
         """How many processes were fenced in time."""
-        cluster.on_disk_failed = self._on_failed
-        cluster.on_disk_filled = lambda machine: self._expect(machine, machine.incarnations, cluster.loop.now_us, "")
+        cluster.on_disk_failed = self._on_disk_failed
+        cluster.on_disk_filled = lambda machine: self._expect_fenced(
+            machine, machine.incarnations, cluster.loop.now_us, ""
+        )
         cluster.network.on_sent = self._on_sent
 
-    def _on_failed(self, machine: Machine, error: StorageError) -> None:
-        self._expect(machine, machine.incarnations, self._cluster.loop.now_us, str(error))
+    def _on_disk_failed(self, machine: Machine, error: StorageError) -> None:
+        self._expect_fenced(machine, machine.incarnations, self._cluster.loop.now_us, str(error))
 
-    def _expect(self, machine: Machine, incarnation: int, since_us: int, error: str) -> None:
+    def _expect_fenced(self, machine: Machine, incarnation: int, since_us: int, error: str) -> None:
         """Check at the deadline that the same process is fenced. An empty `error` means that the disk is nearly
         full."""
 
@@ -48,7 +50,9 @@ class FenceCheck:
             if not error and (not machine.disk.is_filled or machine.disk.fill_count != fillings):
                 return
             if process.paused_until_us > since_us:
-                self._expect(machine, incarnation, max(process.paused_until_us, self._cluster.loop.now_us), error)
+                self._expect_fenced(
+                    machine, incarnation, max(process.paused_until_us, self._cluster.loop.now_us), error
+                )
                 return
             reason = machine.node.read_only_mode.reason if machine.node is not None else ""
             if any(name in reason for name in DISK_REASONS):
@@ -61,10 +65,10 @@ class FenceCheck:
 
     def _on_sent(self, member: int, message: PeerMessage) -> None:
         if isinstance(message, WriteBatch):
-            self._batch_sizes[message.id] = len(message.writes)
+            self._batch_sizes_by_id[message.id] = len(message.writes)
         if not isinstance(message, WriteReply | WriteBatchReply) or message.status != Status.OK:
             return
-        if isinstance(message, WriteBatchReply) and len(message.apart) == self._batch_sizes.get(message.id):
+        if isinstance(message, WriteBatchReply) and len(message.apart) == self._batch_sizes_by_id.get(message.id):
             return  # This reply acknowledges nothing: each write of the batch is answered separately.
         machine = self._cluster.machines[member]
         if machine.broken:

@@ -32,11 +32,11 @@ def check_trees(number: int, node: Node, disk: Disk, when: str) -> list[Violatio
     """Check the hash trees of member `number`. `when` describes the moment, for messages."""
     if disk.bad_block is not None:
         return []  # The trees still include the keys of the unreadable block.
-    digests, unclear = _digests(node, disk)
+    digests, unclear = _stored_digests(node, disk)
     trees = node.trees
     expected: dict[tuple[int, int], HashTree] = {}
     for key, digest in digests.items():
-        place = (_partition(key), trees.scheme_of(key))
+        place = (_partition_of_key(key), trees.scheme_of(key))
         expected.setdefault(place, HashTree(trees.leaf_count)).toggle(key, digest)
     nothing = HashTree(trees.leaf_count)
     violations = []
@@ -51,7 +51,7 @@ def check_trees(number: int, node: Node, disk: Disk, when: str) -> list[Violatio
     return violations
 
 
-def _digests(node: Node, disk: Disk) -> tuple[dict[bytes, int], set[int]]:
+def _stored_digests(node: Node, disk: Disk) -> tuple[dict[bytes, int], set[int]]:
     """Return the digest of each storage key, and the partitions with damage that the node has not noticed yet."""
     digests: dict[bytes, int] = {}
     unclear: set[int] = set()
@@ -61,9 +61,9 @@ def _digests(node: Node, disk: Disk) -> tuple[dict[bytes, int], set[int]]:
         try:
             digests[key] = unpack(key, stored)[0]
         except DamagedRecord:
-            unclear.add(_partition(key))
+            unclear.add(_partition_of_key(key))
     return digests, unclear
 
 
-def _partition(key: bytes) -> int:
+def _partition_of_key(key: bytes) -> int:
     return int.from_bytes(key[:2], "big")

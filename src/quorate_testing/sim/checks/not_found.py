@@ -52,7 +52,7 @@ def check_not_found(
                 and not covers(read.clock, dots[0])
                 and not excused(read.storage_key, dots[0], read.completed_us)
             ):
-                violations.append(_violation(read, write, ack, dots[0]))
+                violations.append(_not_found_violation(read, write, ack, dots[0]))
     return violations
 
 
@@ -62,7 +62,7 @@ def between(times_us: list[int], first_us: int, last_us: int) -> bool:
     return place < len(times_us) and times_us[place] <= last_us
 
 
-def _violation(read: ReadEntry, write: WriteEntry, ack: Ack, dot: Dot) -> Violation:
+def _not_found_violation(read: ReadEntry, write: WriteEntry, ack: Ack, dot: Dot) -> Violation:
     return Violation(
         Check.NOT_FOUND,
         f"a read of {read.storage_key!r} with r={read.r}, from {read.invoked_us} to {read.completed_us} µs, found "

@@ -11,7 +11,7 @@ from quorate.dynamo.ring.transition import StagedRing
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.regions import members_by_region
-from quorate.metadata.plans.succession import hosts_of
+from quorate.metadata.plans.succession import count_hosts
 from quorate_testing.sim.base.check_names import Check
 from quorate_testing.sim.base.history import Violation
 
@@ -36,7 +36,7 @@ def check_placement(ring: StagedRing, n: int) -> list[Violation]:
 
 def check_copies(metadata: ClusterMetadata) -> list[Violation]:
     """Check that the default number of copies has grown with the number of hosts."""
-    hosts, copies = hosts_of(metadata.ring.members), metadata.buckets.copies
+    hosts, copies = count_hosts(metadata.ring.members), metadata.buckets.copies
     if metadata.ring.transition is not None or copies >= copies_for(hosts):
         return []
     return [

@@ -88,11 +88,11 @@ class _LossTimes:
 
     def __init__(self, times_us: list[int], key_times_us: Mapping[bytes, list[int]]) -> None:
         self._times_us = sorted(times_us)
-        self._of_key = {key: sorted([*times_us, *times]) for key, times in key_times_us.items()}
+        self._times_by_key = {key: sorted([*times_us, *times]) for key, times in key_times_us.items()}
 
     def of(self, key: bytes) -> list[int]:
         """Return the times at which data of `key` may have been lost, in order."""
-        return self._of_key.get(key, self._times_us)
+        return self._times_by_key.get(key, self._times_us)
 
 
 def _latest_loss_us(losses_us: list[int], until_us: int) -> int:
@@ -147,7 +147,9 @@ class _QuorumGuarantees:
         self._quorums_change = quorum_min > 1
         self._findings = findings
         self._losses = _LossTimes(history.losses_us, history.key_losses_us)
-        self._any_losses = _LossTimes([*history.losses_us, *history.unsynced_losses_us], history.key_losses_us)
+        self._losses_with_unsynced = _LossTimes(
+            [*history.losses_us, *history.unsynced_losses_us], history.key_losses_us
+        )
         self._acked_dots: dict[tuple[bytes, int], dict[Actor, _AckedDots]] = {}
         """For each (storage key, w), the dots that were acknowledged with at least this w, by actor."""
         self._timelines: dict[tuple[int, bytes], list[tuple[int, int, int]]] = {}
@@ -199,7 +201,7 @@ class _QuorumGuarantees:
         own_loss_us = sure_loss_us = -1
         seen: VersionVector = {}
         sure: VersionVector = {}
-        losses_us, any_losses_us = self._losses.of(key), self._any_losses.of(key)
+        losses_us, any_losses_us = self._losses.of(key), self._losses_with_unsynced.of(key)
         for time_us, kind, index in course:
             read = self._history.reads[index] if kind == _READ else None
             until_us = time_us if read is None else read.completed_us
@@ -233,7 +235,7 @@ class _QuorumGuarantees:
             missed = self._missed_dots(read, floor)
             if missed:
                 text = f"its session wrote {missed} before, acknowledged with w={w}"
-                self._report(READ_YOUR_WRITES, read, text)
+                self._report_violation(READ_YOUR_WRITES, read, text)
 
     def _check_monotonic_reads(self, read: ReadEntry, seen: VersionVector, loss_us: int) -> None:
         """Check that `read` covers the acknowledged writes that the session has already seen."""
@@ -249,13 +251,17 @@ class _QuorumGuarantees:
         self._findings.pairs[MONOTONIC_READS] += bool(floor)
         missed = self._missed_dots(read, floor)
         if missed:
-            self._report(MONOTONIC_READS, read, f"its session had read {missed} before, which were acknowledged")
+            self._report_violation(
+                MONOTONIC_READS, read, f"its session had read {missed} before, which were acknowledged"
+            )
 
     def _check_read_of_all_replicas(self, read: ReadEntry, sure: VersionVector) -> None:
         self._findings.pairs[MONOTONIC_READS] += 1
         missed = self._missed_dots(read, sure)
         if missed:
-            self._report(MONOTONIC_READS, read, f"its session had read {missed} before, and now asked all replicas")
+            self._report_violation(
+                MONOTONIC_READS, read, f"its session had read {missed} before, and now asked all replicas"
+            )
 
     def _missed_dots(self, read: ReadEntry, floor: VersionVector) -> list[Dot]:
         clock, tombstones = read.clock, self._tombstones
@@ -264,7 +270,7 @@ class _QuorumGuarantees:
             missed = [dot for dot in missed if not tombstones.excuses(read.storage_key, dot, read.completed_us)]
         return missed
 
-    def _report(self, guarantee: str, read: ReadEntry, text: str) -> None:
+    def _report_violation(self, guarantee: str, read: ReadEntry, text: str) -> None:
         message = f"a read of {read.storage_key!r} by session {read.session} with r={read.r}, from {read.invoked_us}"
         message += f" to {read.completed_us} µs, knows only {read.clock}, and {text}"
         self._findings.violations.append(Violation(guarantee, message))
@@ -315,32 +321,33 @@ class _CausalityGuarantees:
         self._history = history
         self._findings = findings
         self._dots = observer.dots
-        self._events: dict[bytes, Events] = {}
+        self._events_by_key: dict[bytes, Events] = {}
         for write in history.writes:
             if write.context and write.context_source:
                 for actor, counter in observer.dots_of(write):
-                    events = self._events.setdefault(write.storage_key, {}).setdefault(actor, [])
+                    events = self._events_by_key.setdefault(write.storage_key, {}).setdefault(actor, [])
                     events.append((counter, write))
-        for actors in self._events.values():
+        for actors in self._events_by_key.values():
             for events in actors.values():
-                events.sort(key=_counter)
-        self._pasts = {
-            key: {actor: _pasts_of(events) for actor, events in actors.items()} for key, actors in self._events.items()
+                events.sort(key=_counter_of_event)
+        self._pasts_by_key = {
+            key: {actor: _pasts_of(events) for actor, events in actors.items()}
+            for key, actors in self._events_by_key.items()
         }
 
     def check(self, finals: Mapping[bytes, Record]) -> None:
         for read in self._history.reads:
-            self._check(read.storage_key, read.clock, read.siblings, "read", read.completed_us)
+            self._check_reply(read.storage_key, read.clock, read.siblings, "read", read.completed_us)
         for write in self._history.writes:
             for ack in write.acks:
-                self._check(write.storage_key, ack.clock, (), ACKNOWLEDGEMENT, ack.completed_us)
+                self._check_reply(write.storage_key, ack.clock, (), ACKNOWLEDGEMENT, ack.completed_us)
         for key, record in finals.items():
-            self._check(key, record.clock, record.siblings, "final record", 0)
+            self._check_reply(key, record.clock, record.siblings, "final record", 0)
 
-    def _check(
+    def _check_reply(
         self, key: bytes, clock: VersionVector, siblings: tuple[()] | list[Sibling], where: str, completed_us: int
     ) -> None:
-        actors = self._pasts.get(key)
+        actors = self._pasts_by_key.get(key)
         if actors is None:
             return
         events = from_puts = 0
@@ -368,7 +375,7 @@ class _CausalityGuarantees:
         a sibling (`shown`) that the write replaced."""
         key, clock, where = answer[:3]
         blamed: list[str] = []
-        for actor, events in self._events[key].items():
+        for actor, events in self._events_by_key[key].items():
             for counter, write in events:
                 if not covers(clock, (actor, counter)):
                     break
@@ -382,7 +389,7 @@ class _CausalityGuarantees:
                     text = f"lacks {missed}"
                 if wrong and source not in blamed:
                     blamed.append(source)
-                    self._report(write, answer, text)
+                    self._report_violation(write, answer, text)
         assert blamed, "what the joined past covers, the context of some event covers"
 
     def _missed_dots(self, key: bytes, clock: VersionVector, past: VersionVector, where: str) -> list[Dot]:
@@ -401,7 +408,7 @@ class _CausalityGuarantees:
             if not any((actor, later) in dots for later in range(counter + 1, end_of_block(counter) + 1))
         ]
 
-    def _report(self, write: WriteEntry, answer: tuple[bytes, VersionVector, str, int], text: str) -> None:
+    def _report_violation(self, write: WriteEntry, answer: tuple[bytes, VersionVector, str, int], text: str) -> None:
         guarantee = MONOTONIC_WRITES if write.context_source == "put" else WRITES_FOLLOW_READS
         source = "its own put" if write.context_source == "put" else "a read"
         key, clock, where, completed_us = answer
@@ -411,5 +418,5 @@ class _CausalityGuarantees:
         self._findings.violations.append(Violation(guarantee, message))
 
 
-def _counter(event: tuple[int, WriteEntry]) -> int:
+def _counter_of_event(event: tuple[int, WriteEntry]) -> int:
     return event[0]

@@ -29,7 +29,7 @@ ATTEMPT_MAX_US: Final = 1_000_000
 """A request can take effect up to this long after it was sent, because that is the clients' longest timeout."""
 REPEATED_AFTER_US: Final = 100_000
 """The minimum time before a forwarded put is retried at another node: a third of the shortest timeout."""
-AT_THE_END_US: Final = 1 << 62
+END_OF_RUN_US: Final = 1 << 62
 
 
 class ReplacingWrites:
@@ -85,7 +85,7 @@ def check_write_order(
                 check.replaced.setdefault((key, sibling.dot), []).append(one)
     for key, final in finals.items():
         for sibling in representatives(final.siblings):
-            check.check_returned(key, sibling.dot, n, AT_THE_END_US, "is still present at the end")
+            check.check_returned(key, sibling.dot, n, END_OF_RUN_US, "is still present at the end")
     for read in history.reads:
         if read.strict and read.r >= quorum_min:
             for sibling in read.siblings:
@@ -127,7 +127,7 @@ class _WriteOrderCheck:
             return
         done_us = self.replacing_writes_by_key[key].earliest_acknowledgement_us(ended_us, w_min)
         # All disks are back at the end of a run. Before that, a lost write may be on a disk that is offline.
-        if done_us >= at_us or self._lost_between(key, write.invoked_us, done_us if at_us == AT_THE_END_US else at_us):
+        if done_us >= at_us or self._lost_between(key, write.invoked_us, done_us if at_us == END_OF_RUN_US else at_us):
             return
         message = (
             f"write #{write.number} of {key!r} ({write.value!r}) {text}, although a write that began after its end"

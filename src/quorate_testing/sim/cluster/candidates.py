@@ -23,18 +23,18 @@ class Candidates:
 
     def __init__(self, layout: Layout) -> None:
         self._regions = REGIONS[: len(layout.regions)] or ("",)
-        self._region_of: dict[str, str] = {}
+        self._regions_by_name: dict[str, str] = {}
 
     def create_candidate(self, region: str | None = None) -> str:
         """Create a candidate in `region`, or in any region, and return its name."""
-        number = len(self._region_of) + 1
-        self._region_of[f"c{number}"] = self._regions[number % len(self._regions)] if region is None else region
+        number = len(self._regions_by_name) + 1
+        self._regions_by_name[f"c{number}"] = self._regions[number % len(self._regions)] if region is None else region
         return f"c{number}"
 
     def introduce(self, node: Node, names: Iterable[str]) -> None:
         """Announce the named candidates to `node`."""
         for name in names:
-            own = make_member(int(name[1:]) + 100, self._region_of[name])
+            own = make_member(int(name[1:]) + 100, self._regions_by_name[name])
             fields = {field: getattr(own, field) for field in Candidacy.__struct_fields__ if hasattr(own, field)}
             node.on_candidacy(Candidacy(**{**fields, "name": name, "software": "", "engine": ""}), lambda reply: None)
 

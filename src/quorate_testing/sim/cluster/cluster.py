@@ -20,10 +20,10 @@ from quorate.base.members import Member
 from quorate.base.node_ports import Ports
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
-from quorate.dynamo.ring.buckets import EACH, BucketProperties, BucketSettings, BucketTable
+from quorate.dynamo.ring.buckets import W_EACH_REGION, BucketProperties, BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import StagedRing, staged
 from quorate.dynamo.versions.record import Context, VersionVector, decode_record
-from quorate.metadata.contents import ClusterMetadata, to_value
+from quorate.metadata.contents import ClusterMetadata, encode_metadata
 from quorate.metadata.paxos.ledger import Memory
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.node.node import Node
@@ -144,7 +144,7 @@ class Cluster:
         self.options = options or NodeOptions()
         if slow_reads:  # The workloads have few keys, which would all fit in the cache.
             self.options = replace(self.options, record_cache_bytes=0)
-        self._days_ms = 0
+        self._skipped_days_ms = 0
         self.clock_moves = 0
         """How often a wall clock was moved."""
         self.reached: dict[str, int] = {}
@@ -155,7 +155,7 @@ class Cluster:
         founding_ring = make_ring(nodes, defaults.n, self.layout)
         metadata = ClusterMetadata(staged(founding_ring), table or bucket_table_with_defaults(defaults))
         self._choose_level(level, may_upgrade)
-        self.founding = to_value(metadata.at_level(self.level), 0)
+        self.founding = encode_metadata(metadata.at_level(self.level), 0)
         """The cluster's first ring."""
         self.rings = Rings(self.founding, lambda: loop.now_us)
         self.rings.versions_in_use = self._versions_in_use
@@ -230,7 +230,7 @@ class Cluster:
         }
         self.network.add(number, distances_ms)
         machine = self.machines[number] = self._make_machine(own, founding, newborn)
-        machine.clock.jump(self._days_ms)
+        machine.clock.jump(self._skipped_days_ms)
         self._disks[number] = machine.disk
 
     def _make_machine(self, own: Member, founding: RingValue, newborn: bool) -> Machine:
@@ -287,7 +287,7 @@ class Cluster:
             self._watch_rings(number, node)
             self._watch_puts(node)
             transport.attach(node)
-            node.start(lambda: self._ready(machine, process))
+            node.start(lambda: self._mark_ready(machine, process))
 
         process.call_soon(boot)
 
@@ -317,7 +317,7 @@ class Cluster:
         self.stop(machine.number)
         self.on_departed(machine.number, has_failed)
 
-    def _ready(self, machine: Machine, process: Process) -> None:
+    def _mark_ready(self, machine: Machine, process: Process) -> None:
         assert machine.process is process, "only the present incarnation becomes ready"
         machine.ready = machine.served = True
 
@@ -327,16 +327,16 @@ class Cluster:
         if machine.node is not None and machine.engine is not None:
             machine.node.stop()
             machine.engine.close()
-        self._end(machine, silently=False)
+        self._end_process(machine, silently=False)
 
     def kill(self, number: int) -> None:
         """Kill the process. The operating system survives, so all written data is kept."""
-        self._end(self.machines[number], silently=False)
+        self._end_process(self.machines[number], silently=False)
 
     def lose_power(self, number: int, loses_all: bool = False) -> int:
         """Cut the machine's power. Returns the number of unsynced batches that were lost."""
         machine = self.machines[number]
-        self._end(machine, silently=True)
+        self._end_process(machine, silently=True)
         if self.defaults.durability == "os":
             machine.lost_us = self.loop.now_us
             machine.votes_lost = True
@@ -346,7 +346,7 @@ class Cluster:
     def wipe(self, number: int) -> None:
         """Stop the process and give the machine an empty disk."""
         machine = self.machines[number]
-        self._end(machine, silently=False)
+        self._end_process(machine, silently=False)
         machine.lost_us = self.loop.now_us
         machine.ring_votes_lost = machine.emptied = machine.votes_lost = True
         self.rings.forget(number)
@@ -357,7 +357,7 @@ class Cluster:
         """Stop the process, and roll its disk back to `picture`. If `restarted`, the machine also reboots."""
         machine = self.machines[number]
         if machine.up:
-            self._end(machine, silently=False)
+            self._end_process(machine, silently=False)
         machine.lost_us = self.loop.now_us
         machine.ring_votes_lost = machine.set_back = machine.votes_lost = True
         self.rings.forget(number)
@@ -383,7 +383,7 @@ class Cluster:
             for number, machine in self.machines.items()
         )
 
-    def _end(self, machine: Machine, silently: bool) -> None:
+    def _end_process(self, machine: Machine, silently: bool) -> None:
         process = machine.process
         assert process is not None and process.alive, "it must run to be ended"
         self.on_ending(machine)
@@ -474,11 +474,11 @@ class Cluster:
     @property
     def days_ms(self) -> int:
         """The total time by which `pass_days` has advanced the wall clocks."""
-        return self._days_ms
+        return self._skipped_days_ms
 
     def pass_days(self, by_ms: int) -> None:
         """Advance all wall clocks by `by_ms`. Nothing happens in that time, except that disks flush their writes."""
-        self._days_ms += by_ms
+        self._skipped_days_ms += by_ms
         for number, machine in self.machines.items():
             self.jump(number, by_ms)
             machine.disk.write_back()
@@ -551,5 +551,5 @@ def bucket_table_with_defaults(defaults: BucketProperties) -> BucketTable:
     settings = {name: value for name, value in asdict(defaults).items() if value is not UNSET}
     settings.pop("pinned_to", None)
     if settings.pop("every_region", False):
-        settings["w"] = EACH
+        settings["w"] = W_EACH_REGION
     return BucketTable(defaults=BucketSettings(**settings))

@@ -25,28 +25,28 @@ from quorate_testing.sim.base.options import ELEMENT_CLIENTS_MAX, SimOptions
 from quorate_testing.sim.base.random_streams import SeededRng, Streams
 
 CLIENTS_MIN, CLIENTS_MAX = 3, 8
-PARTITIONS: tuple[int, ...] = (16, 32, 32, 64)
+PARTITION_COUNTS: tuple[int, ...] = (16, 32, 32, 64)
 MEMBERS_ON_SHARED_HOSTS_MIN = 5
 """With two members on each host, a smaller cluster would have fewer hosts than replicas."""
-NODES: tuple[int, ...] = (3, 4, 5, 5, 5, 6, 7)
+CLUSTER_SIZES: tuple[int, ...] = (3, 4, 5, 5, 5, 6, 7)
 ELEMENTS_SHARE = 0.2
 """Share of seeds that add clients of counters and sets, if the options request none."""
 BURSTS_SHARE = 0.3
 """Share of seeds in which requests come in bursts, and even a single request is batched."""
 REGIONS_SHARE = 0.2
 """Share of seeds with several regions."""
-REGION_NODES: tuple[int, ...] = (1, 2, 3, 3, 3)
-DISTANCES_MS = (20.0, 150.0)
+REGION_SIZES: tuple[int, ...] = (1, 2, 3, 3, 3)
+REGION_LATENCY_RANGE_MS = (20.0, 150.0)
 FAULT_FREE_MS = 3_000
-HOURS_MS = 3_600_000
-GRACES_MS = (HOURS_MS // 6, 24 * HOURS_MS)
+HOUR_MS = 3_600_000
+GRACE_PERIODS_MS = (HOUR_MS // 6, 24 * HOUR_MS)
 EXCHANGE_INTERVALS_MS = (2_000, 10_000)
 SWEEP_INTERVAL_MS = 6_000
 COLLECT_QUIET_MS = 8_000
 """Longer than the timeouts of the simulated clients and of hints, so no message stays in flight for longer."""
-HINT_WAITS_MS = (HOURS_MS, 3_000)
-JOURNALS_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
-CACHES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
+HINT_WAITS_MS = (HOUR_MS, 3_000)
+JOURNAL_SIZES_BYTES = (8_192, 65_536, NodeOptions().journal_bytes_max)
+CACHE_SIZES_BYTES = (64 * MIB, 64 * MIB, 16 * KIB)
 """Possible cache sizes. With the smallest, nodes read nearly everything from their disks."""
 WHOLE_RECORDS_BYTES = (0, 200, 4 * KIB)
 """Above this record size, replicas receive only the changes. Simulated records are too small for the default limit."""
@@ -93,15 +93,15 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     """Draw the configuration of one run from its random `streams`, keeping whatever `options` specify."""
     rng = streams.stream("options")
     durability: Durability = options.durability or ("fsync" if rng.chance(0.5) else "os")
-    options_of_nodes = _options_of_nodes(rng, has_bursts(streams, options))
+    options_of_nodes = _choose_node_options(rng, has_bursts(streams, options))
     next_day = rng.chance(0.3)
     calm_ms = FAULT_FREE_MS if rng.chance(0.5) else 0
     strict: tuple[bytes, ...] = (rng.choice((BUCKET_SIBLINGS, BUCKET_LAST_WRITE_WINS)),)
     if rng.chance(0.5):
         strict += (BUCKET_EXPIRING,)
     last_write_wins: tuple[bytes, ...] = (BUCKET_LAST_WRITE_WINS, BUCKET_EXPIRING)[: 1 + rng.chance(0.5)]
-    nodes = options.nodes or rng.choice(NODES)
-    regions, distances_ms = _regions(streams.stream("options", "regions"), options)
+    nodes = options.nodes or rng.choice(CLUSTER_SIZES)
+    regions, distances_ms = _choose_regions(streams.stream("options", "regions"), options)
     changing, grows = _choose_changing_buckets(streams, options, bool(regions))
     strict += tuple(bucket for bucket in changing if bucket == BUCKET_CHANGING)
     of_elements = streams.stream("options", "cells")
@@ -109,7 +109,7 @@ def choose(streams: Streams, options: SimOptions) -> Choices:
     strict += (BUCKET_ELEMENTS,) if of_elements.chance(0.5) else ()
     last_write_wins += (BUCKET_ELEMENTS,) if of_elements.chance(0.3) else ()
     nodes = 1 if grows else sum(regions) or nodes
-    layout = _layout(streams.stream("options", "layout"), nodes, LOST_HOST in enabled(options.faults, streams))
+    layout = _choose_layout(streams.stream("options", "layout"), nodes, LOST_HOST in enabled(options.faults, streams))
     if regions:
         layout = msgspec.structs.replace(layout, members_on_host=1, regions=regions, distances_ms=distances_ms)
     of_clients = streams.stream("options", "clients")
@@ -146,19 +146,19 @@ def _choose_changing_buckets(streams: Streams, options: SimOptions, regions: boo
     return (BUCKET_CHANGING, *BUCKETS) if grows else (BUCKET_CHANGING,), grows
 
 
-def _regions(rng: SeededRng, options: SimOptions) -> tuple[tuple[int, ...], tuple[float, ...]]:
+def _choose_regions(rng: SeededRng, options: SimOptions) -> tuple[tuple[int, ...], tuple[float, ...]]:
     """Return the number of members in each region, and the latencies between regions. Empty for a single region."""
     several, count = rng.chance(REGIONS_SHARE), rng.choice((2, 2, 3))
     if options.regions or options.nodes or options.mutant:
         several, count = options.regions > 1, options.regions
-    sizes = [rng.choice(REGION_NODES) for _ in REGIONS]
-    distances_ms = tuple(rng.uniform(*DISTANCES_MS) for _ in REGIONS)
+    sizes = [rng.choice(REGION_SIZES) for _ in REGIONS]
+    distances_ms = tuple(rng.uniform(*REGION_LATENCY_RANGE_MS) for _ in REGIONS)
     return (tuple(sizes[:count]) if several else ()), distances_ms
 
 
-def _layout(rng: SeededRng, nodes: int, wants_workers: bool) -> Layout:
+def _choose_layout(rng: SeededRng, nodes: int, wants_workers: bool) -> Layout:
     shared = (rng.chance(0.3) or wants_workers) and nodes >= MEMBERS_ON_SHARED_HOSTS_MIN
-    return Layout(rng.choice(PARTITIONS), members_on_host=2 if shared else 1, zones=rng.choice((1, 1, 2, 3)))
+    return Layout(rng.choice(PARTITION_COUNTS), members_on_host=2 if shared else 1, zones=rng.choice((1, 1, 2, 3)))
 
 
 def durability_of(streams: Streams, options: SimOptions) -> Durability:
@@ -177,15 +177,15 @@ def has_bursts(streams: Streams, options: SimOptions) -> bool:
     return streams.stream("options", "batches").chance(BURSTS_SHARE)
 
 
-def _options_of_nodes(rng: SeededRng, bursts: bool) -> NodeOptions:
+def _choose_node_options(rng: SeededRng, bursts: bool) -> NodeOptions:
     return NodeOptions(
         batch_requests_min=1 if bursts else 2,
-        grace_ms=rng.choice(GRACES_MS),
+        grace_ms=rng.choice(GRACE_PERIODS_MS),
         whole_record_bytes_max=rng.choice(WHOLE_RECORDS_BYTES),
-        record_cache_bytes=rng.choice(CACHES_BYTES),
+        record_cache_bytes=rng.choice(CACHE_SIZES_BYTES),
         anti_entropy_interval_ms=rng.choice(EXCHANGE_INTERVALS_MS),
         hint_home_awaited_ms=rng.choice(HINT_WAITS_MS),
-        journal_bytes_max=rng.choice(JOURNALS_BYTES),
+        journal_bytes_max=rng.choice(JOURNAL_SIZES_BYTES),
         sweep_interval_ms=SWEEP_INTERVAL_MS,
         scrub_interval_ms=SWEEP_INTERVAL_MS,
         collect_quiet_ms=COLLECT_QUIET_MS,

@@ -24,7 +24,7 @@ class BadBlocks:
         self._fault_context = scene
 
     def injectors(self) -> dict[str, Injector]:
-        return {BAD_BLOCK: self._break}
+        return {BAD_BLOCK: self._inject_bad_block}
 
     def heal(self, number: int) -> None:
         """If this machine has a bad block, stop its process and rebuild its store."""
@@ -39,7 +39,7 @@ class BadBlocks:
             cluster.set_back(number, rebuilt, restarted=False)
             cluster.copies.leaving.pop(number, None)
 
-    def _break(self, fault: FaultInstance) -> str:
+    def _inject_bad_block(self, fault: FaultInstance) -> str:
         rng, scene, cluster = fault.rng, self._fault_context, self._fault_context.cluster
         space = rng.choice((Space.DATA, Space.DATA, Space.DATA, Space.HINTS, Space.META))
         place, size, writes = rng.random(), rng.choice(BLOCK_KEYS), rng.below(200)
@@ -54,15 +54,15 @@ class BadBlocks:
         scene.history.wipes_us.append(cluster.loop.now_us)
         cluster.copies.leaving[machine.number] = True  # Other faults must not rely on this member's copies.
         machine.disk.break_block(BadBlock(space, keys, writes))
-        scene.undo_later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
+        scene.undo_later(CHECK_INTERVAL_MS, lambda: self._rebuild_once_detected(machine, fault))
         return f"n{machine.number}, {len(keys)} keys of {space.name}"
 
-    def _check(self, machine: Machine, fault: FaultInstance) -> None:
+    def _rebuild_once_detected(self, machine: Machine, fault: FaultInstance) -> None:
         block = machine.disk.bad_block
         if block is None or machine.is_removed:
             return
         if machine.up and not block.found_by:
-            self._fault_context.undo_later(CHECK_INTERVAL_MS, lambda: self._check(machine, fault))
+            self._fault_context.undo_later(CHECK_INTERVAL_MS, lambda: self._rebuild_once_detected(machine, fault))
             return
         self.heal(machine.number)
         self._fault_context.trace_action(

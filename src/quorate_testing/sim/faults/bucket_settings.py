@@ -28,33 +28,33 @@ class BucketChanges:
 
     def __init__(self, cluster: Cluster, faults: Faults, streams: Streams, registers: bool) -> None:
         """`registers` is true if clients use the `conflicts=none` bucket."""
-        self._registers = registers
+        self._has_register_bucket = registers
         self._cluster = cluster
         self._faults = faults
         self._rng = rng = streams.stream("tuning")
         self._mean_interval_ms = rng.uniform(500.0, 6_000.0)
-        self._names_given = 0
+        self._change_count = 0
         self._running = False
         self.counts: dict[str, int] = {}
 
     def start(self) -> None:
         if PROPERTIES in self._faults.enabled:
             self._running = True
-            self._schedule()
+            self._schedule_next_change()
 
     def stop(self) -> None:
         """Make no more changes. A plan in progress continues."""
         self._running = False
 
-    def _schedule(self) -> None:
+    def _schedule_next_change(self) -> None:
         self._cluster.loop.after_ms(self._rng.exponential(self._mean_interval_ms), self._run_random_action)
 
     def _run_random_action(self) -> None:
         if not self._running:
             return
-        self._schedule()
-        self._names_given += 1
-        fault = self._faults.scene.fault_named(f"b{self._names_given}")
+        self._schedule_next_change()
+        self._change_count += 1
+        fault = self._faults.scene.fault_named(f"b{self._change_count}")
         machines = self._cluster.machines
         ready = [number for number, machine in machines.items() if machine.ready and not machine.is_removed]
         if fault is None or self._faults.skipping or not ready:
@@ -62,7 +62,9 @@ class BucketChanges:
         number = fault.rng.choice(ready)
         node = machines[number].node
         assert node is not None, "a machine that is ready runs one"
-        bucket = BUCKET_REGISTERS if self._registers and fault.rng.chance(REGISTERS_SHARE) else BUCKET_CHANGING
+        bucket = (
+            BUCKET_REGISTERS if self._has_register_bucket and fault.rng.chance(REGISTERS_SHARE) else BUCKET_CHANGING
+        )
         changes = self._choose_changes(fault.rng) if bucket == BUCKET_CHANGING else self._choose_n(fault.rng)
         if self._cluster.pins and fault.rng.chance(0.5):
             changes["placement"] = fault.rng.choice(("together", "spread", "default"))

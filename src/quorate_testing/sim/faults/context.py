@@ -22,7 +22,7 @@ from collections.abc import Callable, Collection, Iterable, Mapping, Sequence
 from typing import NamedTuple
 
 from quorate.dynamo.versions.record import VersionVector
-from quorate.metadata.contents import voters
+from quorate.metadata.contents import voters_of
 from quorate.metadata.paxos.protocol import majority
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, DISK_ERROR, MEMBERSHIP, PROPERTIES, REBOOT_TWO
 from quorate_testing.sim.base.history import History
@@ -68,10 +68,10 @@ class FaultContext:
     ) -> None:
         """`skipped` has the names of faults to leave out."""
         self.cluster = cluster
-        self.history, self.promised, self.register_names, self._any_name = stakes
+        self.history, self.promised, self.register_names, self._random_key_name = stakes
         self._streams = streams
         self._trace = trace
-        self._skipped = skipped
+        self._skipped_fault_names = skipped
         self.running = False
         self.enabled: Collection[str] = ()
         """The kinds of faults that may occur in this run."""
@@ -85,7 +85,7 @@ class FaultContext:
 
     def fault_named(self, name: str) -> FaultInstance | None:
         """Return the fault with this name, or None if it is skipped."""
-        return None if name in self._skipped else FaultInstance(name, self._streams.stream("fault", name))
+        return None if name in self._skipped_fault_names else FaultInstance(name, self._streams.stream("fault", name))
 
     def trace_action(self, fault: FaultInstance | None, kind: str, what: str) -> None:
         """Record an action of `fault` in the trace. None means an action of the run itself."""
@@ -115,7 +115,7 @@ class FaultContext:
 
     def random_storage_key(self, rng: SeededRng) -> bytes:
         """Return the storage key of a random key that clients use."""
-        return self.cluster.locate(*self._any_name(rng))
+        return self.cluster.locate(*self._random_key_name(rng))
 
     def block(self, pairs: Sequence[tuple[int, int]], for_ms: float) -> None:
         """Block these links for `for_ms`, except those that are already blocked."""
@@ -163,7 +163,7 @@ class FaultContext:
 
         After a lost disk, such keys need a new ring version. Without a majority, only `quorate force` can create one.
         """
-        cluster, everyone = self.cluster, voters(self.cluster.ring)
+        cluster, everyone = self.cluster, voters_of(self.cluster.ring)
         if not any(self.register_names):
             return True
         machines = [cluster.machines[number] for number in everyone if number != victim and number in cluster.machines]
@@ -176,7 +176,9 @@ class FaultContext:
         Recovering from a second lost disk would then need an operator, even if the two nodes share no keys.
         """
         machines = [self.cluster.machines[number] for number in self.cluster.present_machines()]
-        if not any(one.node is not None and one.node.storage.registers.traced.may_have_any() for one in machines):
+        if not any(
+            one.node is not None and one.node.storage.registers.traced.may_have_any_traces() for one in machines
+        ):
             return False
         return any(one.number != victim and one.is_emptied() for one in machines)
 

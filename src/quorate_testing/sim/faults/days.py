@@ -49,11 +49,11 @@ class DaySkipper:
     def __init__(self, cluster: Cluster, workload: Clients) -> None:
         self._cluster = cluster
         self._workload = workload
-        self._note: Callable[[str, str], None] = lambda kind, what: None
+        self._trace_step: Callable[[str, str], None] = lambda kind, what: None
         self._on_finished: Callable[[], None] | None = None
         self._rng: SeededRng | None = None
-        self._generation = 0
-        self._cut: list[tuple[int, int]] = []
+        self._scenario_number = 0
+        self._blocked_links: list[tuple[int, int]] = []
         """The (source, target) links that the scenario has blocked."""
         self.running = False
         """True while a scenario is running."""
@@ -68,7 +68,7 @@ class DaySkipper:
         `afterwards` is called when all nodes are back, and earlier tombstones have been collected.
         """
         assert not self.running
-        self._note = note
+        self._trace_step = note
         self._on_finished = afterwards
         self.running = True
         self._rng = rng
@@ -80,7 +80,7 @@ class DaySkipper:
         away = self._choose_absent(rng)
         how = self._take_offline(rng, away) if away else ""
         steps = [first_ms, total_ms - first_ms] if first_ms < total_ms else [total_ms]
-        self._after(rng.uniform(500.0, 6_000.0), lambda: self._pause_clients(steps, away))
+        self._schedule_step(rng.uniform(500.0, 6_000.0), lambda: self._pause_clients(steps, away))
         names = ", ".join(f"n{number}" for number in away)
         return f"{total_ms // 1000} s in {len(steps)} steps, {f'{names} {how}' if away else 'all present'}"
 
@@ -111,8 +111,8 @@ class DaySkipper:
             for number in away:
                 for other in cluster.machines:
                     if other not in away:
-                        self._cut += [(number, other), (other, number)]
-            for link in self._cut:
+                        self._blocked_links += [(number, other), (other, number)]
+            for link in self._blocked_links:
                 cluster.network.block(*link)
             return "cut off"
         stopped = rng.chance(0.3)
@@ -123,21 +123,21 @@ class DaySkipper:
 
     def abandon(self) -> None:
         """End the scenario, and let the absent nodes return."""
-        self._generation += 1
-        self._end()
+        self._scenario_number += 1
+        self._end_scenario()
 
-    def _end(self) -> None:
+    def _end_scenario(self) -> None:
         self.running = self.skipping = False
         self._workload.resume()
         for machine in self._cluster.machines.values():
             machine.held = False
-        cut, self._cut = self._cut, []
+        cut, self._blocked_links = self._blocked_links, []
         for link in cut:
             self._cluster.network.unblock(*link)
 
-    def _after(self, delay_ms: float, step: Callable[[], None]) -> None:
-        generation = self._generation
-        self._cluster.loop.after_ms(delay_ms, lambda: step() if generation == self._generation else None)
+    def _schedule_step(self, delay_ms: float, step: Callable[[], None]) -> None:
+        generation = self._scenario_number
+        self._cluster.loop.after_ms(delay_ms, lambda: step() if generation == self._scenario_number else None)
 
     def _pause_clients(self, steps: list[int], away: list[int]) -> None:
         self.skipping = True
@@ -147,13 +147,13 @@ class DaySkipper:
     def _await_quiet(self, steps: list[int], away: list[int], polls: int, quiet: int) -> None:
         """Skip time once the clients have been idle for `quiet` polls, and all nodes but those `away` are running."""
         if polls and (not self._workload.is_quiet() or not self._other_nodes_are_running(away)):
-            self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, QUIET_MS // POLL_MS))
+            self._schedule_step(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, QUIET_MS // POLL_MS))
         elif polls and quiet:
-            self._after(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, quiet - 1))
+            self._schedule_step(POLL_MS, lambda: self._await_quiet(steps, away, polls - 1, quiet - 1))
         elif polls:
-            self._skip(steps, away)
+            self._skip_days(steps, away)
         else:
-            self._note("days withheld", "a node is paused, or requests are still in flight")
+            self._trace_step("days withheld", "a node is paused, or requests are still in flight")
             self._restart_absent(away)
 
     def _other_nodes_are_running(self, away: Collection[int]) -> bool:
@@ -165,12 +165,12 @@ class DaySkipper:
             for machine in self._cluster.machines.values()
         )
 
-    def _skip(self, steps: list[int], away: list[int]) -> None:
+    def _skip_days(self, steps: list[int], away: list[int]) -> None:
         by_ms, *left = steps
         self._cluster.pass_days(by_ms)
-        self._note("days passed", f"{by_ms // 1000} s")
+        self._trace_step("days passed", f"{by_ms // 1000} s")
         if len(away) > 1:
-            self._note("a rack is offline for days", f"{by_ms // 1000} s")
+            self._trace_step("a rack is offline for days", f"{by_ms // 1000} s")
         self.skipping = False
         self._workload.resume()
         assert self._rng is not None
@@ -178,23 +178,25 @@ class DaySkipper:
         # Wait long enough to expose a node that wrongly collects tombstones without the absent nodes.
         if self._cluster.layout.regions:
             pause_ms *= 4
-        self._after(pause_ms, (lambda: self._pause_clients(left, away)) if left else lambda: self._restart_absent(away))
+        self._schedule_step(
+            pause_ms, (lambda: self._pause_clients(left, away)) if left else lambda: self._restart_absent(away)
+        )
 
     def _restart_absent(self, away: list[int]) -> None:
         """Bring back the absent nodes, as soon as their disks work."""
         machines = self._cluster.machines
         if any(machines[number].disk.is_failing for number in away):
-            self._after(POLL_MS, lambda: self._restart_absent(away))
+            self._schedule_step(POLL_MS, lambda: self._restart_absent(away))
             return
-        self._end()
+        self._end_scenario()
         for number in away:
             if machines[number].will_restart:
                 self._cluster.start(number)
         if self._on_finished is not None:
             self.running = self.skipping = True
-            self._after(FAULT_FREE_MS, self._end_fault_free_period)
+            self._schedule_step(FAULT_FREE_MS, self._end_fault_free_period)
 
     def _end_fault_free_period(self) -> None:
-        self._end()
+        self._end_scenario()
         assert self._on_finished is not None
         self._on_finished()

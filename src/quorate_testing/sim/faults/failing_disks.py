@@ -22,8 +22,15 @@ from quorate_testing.sim.machine.disk import Operation
 NO_SPACE = "ENOSPC: no space left on device; free some space, then restart the node"
 INPUT_OUTPUT_ERROR = "EIO: input/output error; replace the disk, then start the node"
 READ_ONLY_FILE_SYSTEM = "EROFS: the file system is read-only; remount it, then restart the node"
-WRITES: tuple[Operation, ...] = ("write", "sync")
-BROKEN: tuple[tuple[Operation, ...], ...] = (WRITES, WRITES, ("sync",), ("sync",), ("get",), ("get", "write", "sync"))
+WRITE_OPERATIONS: tuple[Operation, ...] = ("write", "sync")
+FAILING_OPERATION_SETS: tuple[tuple[Operation, ...], ...] = (
+    WRITE_OPERATIONS,
+    WRITE_OPERATIONS,
+    ("sync",),
+    ("sync",),
+    ("get",),
+    ("get", "write", "sync"),
+)
 """The possible sets of operations that fail on a disk with errors."""
 
 
@@ -43,7 +50,7 @@ class FailingDisks:
         if machine.broken and not machine.is_removed:
             self._fault_context.cluster.kill(number)
 
-    def _victim(self, fault: FaultInstance) -> Machine | None:
+    def _choose_victim(self, fault: FaultInstance) -> Machine | None:
         """Return a running machine whose disk is not already failing."""
         number = self._fault_context.victim(fault.rng)
         machine = self._fault_context.cluster.machines.get(number)
@@ -58,13 +65,13 @@ class FailingDisks:
         free = rng.uniform(0.0, 0.019)
         lasts_ms, quite_ms = rng.uniform(1_000.0, 12_000.0), rng.uniform(100.0, 4_000.0)
         stored = rng.chance(0.5)
-        machine = self._victim(fault)
+        machine = self._choose_victim(fault)
         if machine is None:
             return ""
 
         def fill() -> None:
             if not machine.disk.is_failing:
-                machine.disk.fail_with(StorageError(NO_SPACE), WRITES, stored)
+                machine.disk.fail_with(StorageError(NO_SPACE), WRITE_OPERATIONS, stored)
 
         if nearly:
             machine.disk.fill(free)
@@ -74,28 +81,28 @@ class FailingDisks:
         elif quite:
             machine.disk.fill(0.0)
             fill()
-        self._fault_context.undo_later(lasts_ms + quite_ms, lambda: self._end(machine, fault))
+        self._fault_context.undo_later(lasts_ms + quite_ms, lambda: self._repair_and_restart(machine, fault))
         room = [f"{free:.1%}"] * nearly + ["nothing"] * quite
         return f"n{machine.number}, {', then '.join(room)} is free"
 
     def _inject_errors(self, fault: FaultInstance) -> str:
-        return self._fail_operations(fault, INPUT_OUTPUT_ERROR, fault.rng.choice(BROKEN))
+        return self._fail_operations(fault, INPUT_OUTPUT_ERROR, fault.rng.choice(FAILING_OPERATION_SETS))
 
     def _make_read_only(self, fault: FaultInstance) -> str:
-        return self._fail_operations(fault, READ_ONLY_FILE_SYSTEM, WRITES)
+        return self._fail_operations(fault, READ_ONLY_FILE_SYSTEM, WRITE_OPERATIONS)
 
     def _fail_operations(self, fault: FaultInstance, why: str, operations: tuple[Operation, ...]) -> str:
         rng = fault.rng
         stored = rng.chance(0.5)
         lasts_ms = rng.uniform(20.0, 1_000.0) if rng.chance(0.3) else rng.uniform(1_000.0, 12_000.0)
-        machine = self._victim(fault)
+        machine = self._choose_victim(fault)
         if machine is None:
             return ""
         machine.disk.fail_with(StorageError(why), operations, stored)
-        self._fault_context.undo_later(lasts_ms, lambda: self._end(machine, fault))
+        self._fault_context.undo_later(lasts_ms, lambda: self._repair_and_restart(machine, fault))
         return f"n{machine.number} {', '.join(operations)}: {why}"
 
-    def _end(self, machine: Machine, fault: FaultInstance) -> None:
+    def _repair_and_restart(self, machine: Machine, fault: FaultInstance) -> None:
         """Repair the disk, and restart the node's process if it is down or has seen a failed write or sync."""
         scene, number, rng = self._fault_context, machine.number, fault.rng
         machine.disk.repair()

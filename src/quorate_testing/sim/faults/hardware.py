@@ -25,26 +25,30 @@ class HardwareFaults:
         """The offset of each member's wall clock, from jumps that have not been undone."""
 
     def injectors(self) -> dict[str, Injector]:
-        return {"clock jump": self._clock_jump, "slow disk": self._slow_disk, BIT_FLIP: self._bit_flip}
+        return {
+            "clock jump": self._inject_clock_jump,
+            "slow disk": self._slow_down_disks,
+            BIT_FLIP: self._inject_bit_flip,
+        }
 
     def heal(self, number: int) -> None:
         """Restore this machine's disk speed and clocks."""
         self._fault_context.cluster.machines[number].disk.recover()
-        self._jump(number, -self._jumped_ms.get(number, 0))
+        self._move_wall_clock(number, -self._jumped_ms.get(number, 0))
 
-    def _clock_jump(self, fault: FaultInstance) -> str:
+    def _inject_clock_jump(self, fault: FaultInstance) -> str:
         rng = fault.rng
         number = rng.choice(self._fault_context.cluster.present_machines())
         by_ms = rng.choice(CLOCK_JUMPS_MS) * (1 if rng.chance(0.5) else -1)
-        self._jump(number, by_ms)
-        self._fault_context.undo_later(rng.uniform(200.0, 10_000.0), lambda: self._jump(number, -by_ms))
+        self._move_wall_clock(number, by_ms)
+        self._fault_context.undo_later(rng.uniform(200.0, 10_000.0), lambda: self._move_wall_clock(number, -by_ms))
         return f"n{number} by {by_ms} ms"
 
-    def _jump(self, number: int, by_ms: int) -> None:
+    def _move_wall_clock(self, number: int, by_ms: int) -> None:
         self._jumped_ms[number] = self._jumped_ms.get(number, 0) + by_ms
         self._fault_context.cluster.jump(number, by_ms)
 
-    def _slow_disk(self, fault: FaultInstance) -> str:
+    def _slow_down_disks(self, fault: FaultInstance) -> str:
         """Slow down one disk, or all of them, as on shared storage."""
         rng = fault.rng
         numbers = self._fault_context.cluster.present_machines()
@@ -61,7 +65,7 @@ class HardwareFaults:
         self._fault_context.undo_later(rng.uniform(500.0, 8_000.0), recover)
         return f"{slow}, a sync takes {mean_ms} ms"
 
-    def _bit_flip(self, fault: FaultInstance) -> str:
+    def _inject_bit_flip(self, fault: FaultInstance) -> str:
         """Damage a record, a hint or a saved hash tree."""
         rng, cluster = fault.rng, self._fault_context.cluster
         who, share, place, bit = rng.random(), rng.random(), rng.random(), rng.below(1 << 20)

@@ -30,19 +30,19 @@ class HostFaults:
 
     def injectors(self) -> dict[str, Injector]:
         return {
-            BLACKOUT: self._blackout,
-            REBOOT_TWO: self._reboot_two,
-            SLOW_HOST: self._slow_host,
+            BLACKOUT: self._inject_blackout,
+            REBOOT_TWO: self._reboot_two_machines,
+            SLOW_HOST: self._slow_down_host,
             LOST_HOST: self._lose_host,
         }
 
-    def _blackout(self, fault: FaultInstance) -> str:
+    def _inject_blackout(self, fault: FaultInstance) -> str:
         """Cut the power of all machines, or of a majority."""
         rng, members = fault.rng, self._cluster.awaited_members()
         victims = rng.sample(members, rng.choice((len(members), len(members) // 2 + 1)))
         return self._cut_power(victims, fault, first_stays_off=rng.chance(0.3))
 
-    def _reboot_two(self, fault: FaultInstance) -> str:
+    def _reboot_two_machines(self, fault: FaultInstance) -> str:
         members = self._cluster.awaited_members()
         if len(members) < 2 or not self._cluster.whole():
             return ""
@@ -67,7 +67,7 @@ class HostFaults:
             self._extend_outage(absence_ms)
         return f"{victims}" if victims else ""
 
-    def _slow_host(self, fault: FaultInstance) -> str:
+    def _slow_down_host(self, fault: FaultInstance) -> str:
         """Let a host's workers run for only a fifth of the time, as if the host were swapping."""
         rng, cluster = fault.rng, self._cluster
         workers, period_ms, periods = (

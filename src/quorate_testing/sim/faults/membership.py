@@ -25,7 +25,7 @@ from quorate.base.ports import Space
 from quorate.dynamo.ring.transition import StagedRing, Transition
 from quorate.dynamo.store.hint import split_hint_key
 from quorate.interface.store import Admin, MembershipChange, Remedy
-from quorate.metadata.contents import voters
+from quorate.metadata.contents import voters_of
 from quorate.net.messages import PeerMessage
 from quorate.node.node import Node
 from quorate_testing.sim.base.fault_kinds import MEMBERSHIP, PROPERTIES
@@ -37,13 +37,13 @@ from quorate_testing.sim.faults.context import FaultInstance
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.observers.observer import hinted_clock, readable_hint
 from quorate_testing.sim.registers.history import Value
-from quorate_testing.sim.registers.metadata import PLANS, OperatorLog
+from quorate_testing.sim.registers.metadata import PLAN_REGISTER, OperatorLog
 
 MEMBERS_MIN = 3
 MEMBERS_MAX = 7
 BUCKET_UNUSED = b"spare"
 """A bucket without writes, whose settings the operator changes."""
-LIFETIME = "the lifetime of what is in the spare bucket"
+SPARE_TTL_REGISTER = "the lifetime of what is in the spare bucket"
 RETRY_MS = 1_500.0
 TRIGGER_MESSAGES = (
     "Prepare",
@@ -59,7 +59,7 @@ TRIGGER_MESSAGES = (
     "GossipStates",
 )
 """Types of messages that can trigger a fault at their sender or receiver."""
-ACTIONS = (
+OPERATOR_ACTIONS = (
     "join",
     "join",
     "leave",
@@ -89,43 +89,43 @@ class MembershipChanges:
         self._faults = faults
         self._streams = streams
         self._rng = rng = streams.stream("changes")
-        self._names_given = 0
+        self._action_count = 0
         """Number of actions that have been named so far."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
-        self._crashes = rng.chance(0.7)
+        self._crashes_during_plans = rng.chance(0.7)
         """True if nodes are crashed on purpose during plans."""
         self._running = False
-        self._acts: dict[str, Callable[[FaultInstance], None]] = {
+        self._actions_by_name: dict[str, Callable[[FaultInstance], None]] = {
             "stopped": self._kill_permanently,
-            "move": self._move,
-            "property": self._property,
-            "abort": self._abort,
+            "move": self._move_member,
+            "property": self._change_spare_bucket_ttl,
+            "abort": self._abort_plan,
             "revive": self._restart_removed,
             "region": self._change_regions,
         }
         self._candidates = Candidates(cluster.layout)
-        self._kinds: dict[str, str] = {}
+        self._kinds_by_plan: dict[str, str] = {}
         """The kind of change that each plan makes."""
         self._lost_member = 0
         """The member that was permanently killed and is not yet removed, or 0."""
         self._destroyed_members: list[int] = []
         """All members that were permanently killed."""
-        self.log = OperatorLog({LIFETIME: 0})
-        self._orders: dict[str, int] = {}
+        self.log = OperatorLog({SPARE_TTL_REGISTER: 0})
+        self._request_numbers_by_plan: dict[str, int] = {}
         """For each plan, the number of its request in `log`."""
-        self._lifetime_s = 0
+        self._spare_bucket_ttl_s = 0
         self.removals = 0
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
         # Both kinds of change start plans, which need a majority of the voters.
         if MEMBERSHIP in faults.enabled or PROPERTIES in faults.enabled:
             faults.scene.may_forget = self._may_lose_ring_votes
-        cluster.rings.on_newest.append(self._on_newest)
+        cluster.rings.on_newest.append(self._on_newest_ring)
         cluster.on_departed = self._on_departed
 
     def start(self) -> None:
         self._running = True
-        self._schedule()
+        self._schedule_next_action()
 
     def stop(self) -> None:
         """Start no more changes. A plan in progress continues, and a permanently killed member is still removed."""
@@ -137,38 +137,38 @@ class MembershipChanges:
         if self._cluster.ring.transition is not None or self._lost_member:
             return False
         nodes = [self._cluster.machines[number].node for number in self._cluster.awaited_members()]
-        return not any(node is None or _is_deciding(node) for node in nodes)
+        return not any(node is None or _is_deciding_ring(node) for node in nodes)
 
-    def _schedule(self) -> None:
-        self._after(self._rng.exponential(self._mean_interval_ms), self._run_random_action)
+    def _schedule_next_action(self) -> None:
+        self._schedule_step(self._rng.exponential(self._mean_interval_ms), self._run_random_action)
 
-    def _after(self, delay_ms: float, step: Callable[[], None]) -> None:
+    def _schedule_step(self, delay_ms: float, step: Callable[[], None]) -> None:
         self._cluster.loop.after_ms(delay_ms, step)
 
     def _run_random_action(self) -> None:
         if not self._running:
             return
-        self._schedule()
-        self._names_given += 1
-        fault = self._faults.scene.fault_named(f"m{self._names_given}")
+        self._schedule_next_action()
+        self._action_count += 1
+        fault = self._faults.scene.fault_named(f"m{self._action_count}")
         if fault is None or self._faults.skipping:
             return
         rng = fault.rng
         steady = self._cluster.ring.transition is None
-        act = rng.choice(ACTIONS if steady or rng.chance(0.2) else ACTIONS_DURING_PLAN)
+        act = rng.choice(OPERATOR_ACTIONS if steady or rng.chance(0.2) else ACTIONS_DURING_PLAN)
         if steady and self._cluster.layout.regions and rng.chance(REGIONS_SHARE):
             act = "region"
         if act == "two at once":
             for _ in range(2):
-                self._change(fault, rng.choice(("join", "leave", "replace", "weight")))
-        elif act in self._acts:
-            self._acts[act](fault)
+                self._request_plan(fault, rng.choice(("join", "leave", "replace", "weight")))
+        elif act in self._actions_by_name:
+            self._actions_by_name[act](fault)
         elif act != "wait":
-            self._change(fault, act)
+            self._request_plan(fault, act)
 
     # --- plans ---
 
-    def _change(self, fault: FaultInstance, kind: str) -> None:
+    def _request_plan(self, fault: FaultInstance, kind: str) -> None:
         """Request a plan from a random node, and start it there."""
         rng, ring = fault.rng, self._cluster.ring
         members = [member for member in ring.members if member.number != self._lost_member]
@@ -178,16 +178,16 @@ class MembershipChanges:
         elif (kind == "join" and size >= MEMBERS_MAX) or (kind == "leave" and size <= MEMBERS_MIN):
             kind = "replace"
         if kind == "weight":
-            self._begin(fault, MembershipChange("weight", rng.choice(members).name, weight=1 + rng.below(3)), kind)
+            self._begin_plan(fault, MembershipChange("weight", rng.choice(members).name, weight=1 + rng.below(3)), kind)
             return
         if kind == "join":
-            self._begin(fault, MembershipChange("join", self._candidates.create_candidate()), kind)
+            self._begin_plan(fault, MembershipChange("join", self._candidates.create_candidate()), kind)
             return
         for victim in rng.sample(members, len(members)):
             if self._may_leave(victim.number):
                 by = self._candidates.create_candidate() if kind == "replace" else ""
                 change = MembershipChange("leave" if kind == "leave" else "replace", victim.name, by=by)
-                self._begin(fault, change, kind, victim.number)
+                self._begin_plan(fault, change, kind, victim.number)
                 return
         self._count_outcome(kind, "withheld")
 
@@ -197,7 +197,7 @@ class MembershipChanges:
         if chosen is None or self._lost_member or self._cluster.copies.leaving:
             self._count_outcome("region", "withheld")
         else:
-            self._begin(fault, chosen[0], f"region {chosen[0].kind}", *chosen[1], newcomers=chosen[2])
+            self._begin_plan(fault, chosen[0], f"region {chosen[0].kind}", *chosen[1], newcomers=chosen[2])
 
     def _may_leave(self, number: int) -> bool:
         """True if every acknowledged write would survive without this member."""
@@ -210,7 +210,7 @@ class MembershipChanges:
         Otherwise only `quorate force` could change the ring again.
         """
         transition = self._cluster.ring.transition
-        sides = [list(voters(self._cluster.ring))]
+        sides = [list(voters_of(self._cluster.ring))]
         if transition is not None:
             sides = [[m.number for m in side.members] for side in (transition.before, transition.after)]
         for side in sides:
@@ -223,7 +223,7 @@ class MembershipChanges:
                 return False
         return True
 
-    def _begin(
+    def _begin_plan(
         self, fault: FaultInstance, change: MembershipChange, kind: str, *leaving: int, newcomers: Sequence[str] = ()
     ) -> None:
         """Start a plan for `change`. `newcomers` are the nodes of a joining region."""
@@ -239,13 +239,15 @@ class MembershipChanges:
             self._count_outcome(kind, "refused as a plan")
             return
         plan = planned[0].document["id"]
-        self._kinds[plan] = kind
+        self._kinds_by_plan[plan] = kind
         copies, log, loop = self._cluster.copies, self.log, self._cluster.loop
         moves = planned[0].document["copies"] > 0
-        order = self._orders.get(plan, -1)
+        order = self._request_numbers_by_plan.get(plan, -1)
         first = order < 0
         if first:
-            order = self._orders[plan] = log.record_request(PLANS, plan, loop.now_us, by=fault.name, moves=moves)
+            order = self._request_numbers_by_plan[plan] = log.record_request(
+                PLAN_REGISTER, plan, loop.now_us, by=fault.name, moves=moves
+            )
         else:
             log.record_retry(order)
         copies.leaving.update(dict.fromkeys(leaving, True))
@@ -263,7 +265,7 @@ class MembershipChanges:
                 if number != self._lost_member:
                     copies.leaving.pop(number, None)
             if change.stopped and self._advises_force(reply, change.node):
-                self._force(fault, change)
+                self._force_removal(fault, change)
 
         self._faults.scene.trace_action(
             fault,
@@ -282,7 +284,7 @@ class MembershipChanges:
         number = fault.rng.choice(ready)
         return number, machines[number].node
 
-    def _abort(self, fault: FaultInstance) -> None:
+    def _abort_plan(self, fault: FaultInstance) -> None:
         _, node = self._any_ready_node(fault)
         if node is None or self._cluster.ring.transition is None:
             return
@@ -293,19 +295,19 @@ class MembershipChanges:
         self._faults.scene.trace_action(fault, "membership", "abort")
         node.abort(replied)
 
-    def _property(self, fault: FaultInstance) -> None:
+    def _change_spare_bucket_ttl(self, fault: FaultInstance) -> None:
         _, node = self._any_ready_node(fault)
         if node is not None:
-            self._lifetime_s += 1  # Each value is unique, so it identifies the request that set it.
+            self._spare_bucket_ttl_s += 1  # Each value is unique, so it identifies the request that set it.
             log, cluster = self.log, self._cluster
-            order = log.record_request(LIFETIME, self._lifetime_s, cluster.loop.now_us, by=fault.name)
+            order = log.record_request(SPARE_TTL_REGISTER, self._spare_bucket_ttl_s, cluster.loop.now_us, by=fault.name)
 
             def replied(reply: Admin | Failure) -> None:
                 log.record_reply(order, reply, cluster.loop.now_us)
                 self._count_outcome("property", "decided" if isinstance(reply, Admin) else f"not done, {reply.kind}")
 
             self._faults.scene.trace_action(fault, "membership", "a bucket's property changes")
-            node.set_bucket(BUCKET_UNUSED, {"ttl": str(self._lifetime_s)}, replied)
+            node.set_bucket(BUCKET_UNUSED, {"ttl": str(self._spare_bucket_ttl_s)}, replied)
 
     # --- members that die permanently, move, or return ---
 
@@ -325,7 +327,7 @@ class MembershipChanges:
             self._cluster.kill(victim)
         self._count_outcome("stopped", "killed")
         self._faults.scene.trace_action(fault, "membership", f"n{victim} has stopped for good")
-        self._after(fault.rng.uniform(200.0, 4_000.0), lambda: self._remove_lost(fault, victim))
+        self._schedule_step(fault.rng.uniform(200.0, 4_000.0), lambda: self._remove_lost(fault, victim))
 
     def _remove_lost(self, fault: FaultInstance, victim: int) -> None:
         """Retry the removal until the victim is no longer a member."""
@@ -333,9 +335,9 @@ class MembershipChanges:
         names = {member.number: member.name for member in ring.members}
         if victim not in names:
             return
-        self._after(RETRY_MS, lambda: self._remove_lost(fault, victim))
+        self._schedule_step(RETRY_MS, lambda: self._remove_lost(fault, victim))
         if ring.transition is not None and victim not in ring.transition.stopped:
-            self._abort(fault)  # The plan in progress may be waiting for the dead member.
+            self._abort_plan(fault)  # The plan in progress may be waiting for the dead member.
         elif ring.transition is None and not self._faults.skipping:
             leave = len(names) > MEMBERS_MIN and fault.rng.chance(0.5)
             by = "" if leave else self._candidates.create_candidate()
@@ -344,7 +346,7 @@ class MembershipChanges:
             change = MembershipChange(
                 "leave" if leave else "replace", names[victim], by=by, stopped=True, remedy=remedy
             )
-            self._begin(fault, change, "stopped", victim)
+            self._begin_plan(fault, change, "stopped", victim)
 
     def _advises_force(self, refusal: Failure, lost: str) -> bool:
         """True if `refusal` recommends `quorate force --lost` for the member `lost`, and the advice applies now."""
@@ -355,7 +357,7 @@ class MembershipChanges:
             return False
         return f"`quorate force --lost {lost}`" in refusal.message
 
-    def _force(self, fault: FaultInstance, change: MembershipChange) -> None:
+    def _force_removal(self, fault: FaultInstance, change: MembershipChange) -> None:
         """Remove the lost member with `force`, as a refusal advised. After a blackout, a majority may be unable to
         vote.
         """
@@ -369,7 +371,7 @@ class MembershipChanges:
         self._faults.scene.trace_action(fault, "membership", f"force --lost {change.node} at n{number}")
         node.force([change.node], replied, remedy=change.remedy)
 
-    def _move(self, fault: FaultInstance) -> None:
+    def _move_member(self, fault: FaultInstance) -> None:
         """Restart a member at other addresses."""
         cluster = self._cluster
         number = fault.rng.choice(cluster.awaited_members())
@@ -405,7 +407,7 @@ class MembershipChanges:
             self._count_outcome("revive", "killed while it left")
         self._count_outcome("revive", "started")
         self._faults.scene.trace_action(fault, "membership", f"n{number}, which was removed, is started again")
-        self._after(fault.rng.uniform(0.0, 1_000.0), lambda: self._start_removed(fault, number))
+        self._schedule_step(fault.rng.uniform(0.0, 1_000.0), lambda: self._start_removed(fault, number))
 
     def _start_removed(self, fault: FaultInstance, number: int) -> None:
         machine = self._cluster.machines[number]
@@ -413,7 +415,7 @@ class MembershipChanges:
             self._cluster.start(number)
             incarnation = machine.incarnations
             delay_ms = fault.rng.uniform(2_000.0, 20_000.0)
-            self._after(
+            self._schedule_step(
                 delay_ms, lambda: self._stop_revived_node(number) if machine.incarnations == incarnation else None
             )
 
@@ -432,19 +434,21 @@ class MembershipChanges:
 
     # --- outcomes ---
 
-    def _on_newest(self, before: Transition | None, ring: StagedRing) -> None:
+    def _on_newest_ring(self, before: Transition | None, ring: StagedRing) -> None:
         """Handle the first adoption of a new ring by any node."""
         cluster, now = self._cluster, _membership_plan(ring.transition)
         before = _membership_plan(before)
-        properties: dict[str, Value] = {LIFETIME: cluster.rings.newest.metadata.buckets.properties(BUCKET_UNUSED).ttl}
+        properties: dict[str, Value] = {
+            SPARE_TTL_REGISTER: cluster.rings.newest.metadata.buckets.properties(BUCKET_UNUSED).ttl
+        }
         self.log.newest(now.plan if now is not None else None, properties, cluster.loop.now_us)
         if before is not None and now is None:
             finished = [member.number for member in ring.members] == [m.number for m in before.after.members]
             same = [member.number for member in before.before.members] == [m.number for m in before.after.members]
             finished = finished and (not same or ring.owners == before.after.owners)
-            self._count_outcome(self._kinds.get(before.plan, "change"), "finished" if finished else "aborted")
+            self._count_outcome(self._kinds_by_plan.get(before.plan, "change"), "finished" if finished else "aborted")
         elif before is None and now is not None:
-            self._count_outcome(self._kinds.get(now.plan, "change"), "begun")
+            self._count_outcome(self._kinds_by_plan.get(now.plan, "change"), "begun")
         members = {member.number: member for member in ring.members}
         for number, member in members.items():
             if number not in cluster.machines:
@@ -470,11 +474,13 @@ class MembershipChanges:
             machine = cluster.machines[member.number]
             if not machine.up and not machine.is_removed:
                 cluster.start(member.number)
-                if fault is not None and self._running and self._crashes and fault.rng.chance(0.3):
+                if fault is not None and self._running and self._crashes_during_plans and fault.rng.chance(0.3):
                     how = fault.rng.choice(("kill", "power", "wipe"))
-                    self._after(fault.rng.uniform(5.0, 4_000.0), lambda: self._inject(fault, member.number, how))
+                    self._schedule_step(
+                        fault.rng.uniform(5.0, 4_000.0), lambda: self._inject_fault(fault, member.number, how)
+                    )
 
-        self._after(rng.uniform(2_000.0, 9_000.0) if late else rng.uniform(5.0, 1_000.0), start)
+        self._schedule_step(rng.uniform(2_000.0, 9_000.0) if late else rng.uniform(5.0, 1_000.0), start)
 
     def _on_departed(self, number: int, has_failed: bool) -> None:
         """Check that a node which left and exited has handed over all its data."""
@@ -494,16 +500,16 @@ class MembershipChanges:
     def _inject_plan_faults(self, fault: FaultInstance, proposer: int) -> None:
         rng = fault.rng
         if rng.chance(0.25):
-            self._after(
-                rng.choice((0.0, rng.uniform(1.0, 300.0), rng.uniform(500.0, 8_000.0))), lambda: self._abort(fault)
+            self._schedule_step(
+                rng.choice((0.0, rng.uniform(1.0, 300.0), rng.uniform(500.0, 8_000.0))), lambda: self._abort_plan(fault)
             )
-        if not self._crashes:
+        if not self._crashes_during_plans:
             return
         how = rng.choice(("kill", "kill", "power", "wipe"))
         if rng.chance(0.3):
             process = self._cluster.machines[proposer].process
             assert process is not None
-            process.call_before_callback(1 + rng.below(80), lambda: self._inject(fault, proposer, how))
+            process.call_before_callback(1 + rng.below(80), lambda: self._inject_fault(fault, proposer, how))
         if rng.chance(0.6):
             self._inject_on_message(fault, rng.choice(TRIGGER_MESSAGES), 1 + rng.below(6), rng.chance(0.5), how)
 
@@ -519,11 +525,11 @@ class MembershipChanges:
             if left == 0:
                 self._cluster.network.on_deliver = None
                 victim = source if at_sender else target
-                self._after(0.0, lambda: self._inject(fault, victim, how))
+                self._schedule_step(0.0, lambda: self._inject_fault(fault, victim, how))
 
         self._cluster.network.on_deliver = on_deliver
 
-    def _inject(self, fault: FaultInstance, number: int, how: str) -> None:
+    def _inject_fault(self, fault: FaultInstance, number: int, how: str) -> None:
         if self._running:
             self._faults.processes.inject_at(number, how, fault)
 
@@ -532,7 +538,7 @@ class MembershipChanges:
         self.counts[name] = self.counts.get(name, 0) + 1
 
 
-def _is_deciding(node: Node) -> bool:
+def _is_deciding_ring(node: Node) -> bool:
     decisions = node.ring_service.decisions
     return node.rings.chain.undecided_ring is not None or decisions.is_deciding
 

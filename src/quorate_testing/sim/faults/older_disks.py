@@ -31,7 +31,11 @@ class OlderDisks:
         self._fault_context = scene
 
     def injectors(self) -> dict[str, Injector]:
-        return {SET_BACK: self._set_back, ALL_SET_BACK: self._all_set_back, DETACHED: self._detach}
+        return {
+            SET_BACK: self._roll_back_one_disk,
+            ALL_SET_BACK: self._roll_back_all_disks,
+            DETACHED: self._detach_volume,
+        }
 
     def heal(self, number: int) -> None:
         """Reattach this machine's volume, and end the process that lost it."""
@@ -45,7 +49,7 @@ class OlderDisks:
         if not machine.up and not machine.held and not machine.is_removed:
             self._fault_context.cluster.start(number)
 
-    def _set_back(self, fault: FaultInstance) -> str:
+    def _roll_back_one_disk(self, fault: FaultInstance) -> str:
         rng, cluster = fault.rng, self._fault_context.cluster
         after_ms, away_ms = rng.uniform(50.0, 8_000.0), rng.uniform(20.0, 2_000.0)
         stopped, restarted = rng.chance(0.5), rng.chance(0.5) and MEMBERSHIP not in self._fault_context.enabled
@@ -73,18 +77,18 @@ class OlderDisks:
             # If a member is away, the node may not detect the restore, so the operator must declare it. Simulate that
             # by restoring without a reboot, which the node does detect.
             is_declared = bool(self._fault_context.register_names) and not cluster.whole()
-            self._restore(number, picture, restarted and not is_declared)
+            self._restore_snapshot(number, picture, restarted and not is_declared)
             self._fault_context.trace_action(fault, "restored", f"n{number}, to what it was {after_ms:.0f} ms ago")
             self._fault_context.undo_later(away_ms, lambda: self._start_node(number))
 
         self._fault_context.undo_later(after_ms, restore)
         return f"a {'copy' if stopped else 'snapshot'} of n{number}"
 
-    def _restore(self, number: int, picture: DiskSnapshot, restarted: bool = False) -> None:
+    def _restore_snapshot(self, number: int, picture: DiskSnapshot, restarted: bool = False) -> None:
         self._fault_context.history.losses_us.append(self._fault_context.cluster.loop.now_us)
         self._fault_context.cluster.set_back(number, picture, restarted)
 
-    def _all_set_back(self, fault: FaultInstance) -> str:
+    def _roll_back_all_disks(self, fault: FaultInstance) -> str:
         rng, cluster = fault.rng, self._fault_context.cluster
         step_ms, away_ms = rng.uniform(5.0, 300.0), rng.uniform(20.0, 2_000.0)
         if not cluster.whole():
@@ -107,7 +111,7 @@ class OlderDisks:
                 )
                 return
             for restored, picture in pictures.items():
-                self._restore(restored, picture)
+                self._restore_snapshot(restored, picture)
                 self._fault_context.undo_later(away_ms * rng.random(), lambda n=restored: self._start_node(n))  # type: ignore[misc]
             self._fault_context.trace_action(fault, "restored", f"all, to snapshots taken {step_ms:.0f} ms apart")
 
@@ -126,7 +130,7 @@ class OlderDisks:
                 return False
         return True
 
-    def _detach(self, fault: FaultInstance) -> str:
+    def _detach_volume(self, fault: FaultInstance) -> str:
         rng, cluster = fault.rng, self._fault_context.cluster
         lasts_ms, away_ms, moved = rng.uniform(500.0, 9_000.0), rng.uniform(20.0, 2_000.0), rng.chance(0.5)
         number = self._fault_context.victim(rng)
@@ -152,7 +156,7 @@ class OlderDisks:
             if machine.is_removed:
                 return
             if lost and self._fault_context.can_lose_disk(number):
-                self._restore(number, picture)
+                self._restore_snapshot(number, picture)
             elif machine.up:
                 cluster.kill(number)
             self._fault_context.trace_action(fault, "attached", f"n{number}")

@@ -25,18 +25,18 @@ class ProcessFaults:
 
     def injectors(self) -> dict[str, Injector]:
         return {
-            "kill": self._kill,
+            "kill": self._inject_kill,
             "power": self._cut_power,
-            "crash loop": self._crash_loop,
-            "restart": self._restart,
-            "wipe": self._wipe,
+            "crash loop": self._inject_crash_loop,
+            "restart": self._inject_restart,
+            "wipe": self._inject_wipe,
             "homes": self._fail_replicas_of_key,
-            "pause": self._pause,
+            "pause": self._inject_pause,
             ONE_DOWN: self._take_one_node_down,
         }
 
     def _restart_later(self, number: int, rng: SeededRng) -> None:
-        self._fault_context.undo_later(_absence_ms(rng), lambda: self.start(number))
+        self._fault_context.undo_later(_choose_absence_ms(rng), lambda: self.start(number))
 
     def start(self, number: int) -> None:
         """Start a member's process, unless it is running or must stay down."""
@@ -55,7 +55,7 @@ class ProcessFaults:
         process.call_before_callback(callbacks, lambda: inject_now() if self._fault_context.running else None)
         return f"in {callbacks} callbacks"
 
-    def _kill(self, fault: FaultInstance) -> str:
+    def _inject_kill(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._fault_context.victim(rng)
         if not victim:
@@ -67,7 +67,7 @@ class ProcessFaults:
 
         return f"n{victim} {self._inject(victim, rng, inject_now)}"
 
-    def _restart(self, fault: FaultInstance) -> str:
+    def _inject_restart(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._fault_context.victim(rng)
         if not victim:
@@ -102,7 +102,7 @@ class ProcessFaults:
             self._restart_later(victim, fault.rng)
         self._fault_context.trace_action(fault, f"struck by {how}", f"n{victim}")
 
-    def _crash_loop(self, fault: FaultInstance) -> str:
+    def _inject_crash_loop(self, fault: FaultInstance) -> str:
         """Kill a node repeatedly, soon after each start, to test recovery from an unfinished recovery."""
         rng = fault.rng
         victim = self._fault_context.victim(rng)
@@ -122,7 +122,7 @@ class ProcessFaults:
         again(times)
         return f"n{victim}, {times} times"
 
-    def _wipe(self, fault: FaultInstance) -> str:
+    def _inject_wipe(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._fault_context.victim(rng)
         if not victim or not self._fault_context.can_lose_disk(victim):
@@ -166,15 +166,15 @@ class ProcessFaults:
         scene.block([pair for a in victims for b in others for pair in ((a, b), (b, a))], rng.uniform(500.0, 8_000.0))
         return f"{victims} | {others}"
 
-    def _pause(self, fault: FaultInstance) -> str:
+    def _inject_pause(self, fault: FaultInstance) -> str:
         rng = fault.rng
         victim = self._fault_context.victim(rng)
         process = self._fault_context.cluster.machines[victim].process if victim else None
         if process is None:
             return ""
-        return self._paused(victim, process, rng)
+        return self._pause_for_random_time(victim, process, rng)
 
-    def _paused(self, victim: int, process: Process, rng: SeededRng) -> str:
+    def _pause_for_random_time(self, victim: int, process: Process, rng: SeededRng) -> str:
         long = rng.chance(0.15)
         pause_ms = rng.uniform(3_000.0, 20_000.0) if long else rng.uniform(20.0, 3_000.0)
         return self.pause_for(victim, process, pause_ms)
@@ -197,14 +197,14 @@ class ProcessFaults:
         self.on_victim(victim)
         how = rng.choice(("killed", "stopped", "paused"))
         if how == "paused":
-            return f"paused {self._paused(victim, process, rng)}"
+            return f"paused {self._pause_for_random_time(victim, process, rng)}"
         end = self._fault_context.cluster.kill if how == "killed" else self._fault_context.cluster.stop
         end(victim)
         self._restart_later(victim, rng)
         return f"{how} n{victim}"
 
 
-def _absence_ms(rng: SeededRng) -> float:
+def _choose_absence_ms(rng: SeededRng) -> float:
     """Choose how long a process stays down: usually briefly, sometimes long enough for the cluster to adapt."""
     kind = rng.random()
     if kind < 0.6:

@@ -8,7 +8,7 @@ from quorate_testing.sim.base.fault_kinds import REGION_CUT, REGION_DOWN
 from quorate_testing.sim.faults.context import FaultContext, FaultInstance, Injector
 from quorate_testing.sim.faults.processes import ProcessFaults
 
-CUT_MS: Final = (500.0, 40_000.0)
+CUT_DURATION_RANGE_MS: Final = (500.0, 40_000.0)
 """The range of durations of a cut: usually beyond the timeouts of hints and repair, sometimes until all faults end."""
 
 
@@ -22,7 +22,7 @@ class RegionFaults:
     def injectors(self) -> dict[str, Injector]:
         return {REGION_CUT: self._cut_off_region, REGION_DOWN: self._take_region_down}
 
-    def _choose(self, fault: FaultInstance) -> tuple[str, list[int], list[int]]:
+    def _choose_region(self, fault: FaultInstance) -> tuple[str, list[int], list[int]]:
         """Return a random region, its members, and all other members."""
         cluster = self._fault_context.cluster
         region_of = {number: cluster.machines[number].own.region for number in cluster.present_machines()}
@@ -33,8 +33,8 @@ class RegionFaults:
     def _cut_off_region(self, fault: FaultInstance) -> str:
         """Cut a region off from all others, in one direction or in both."""
         rng = fault.rng
-        region, inside, others = self._choose(fault)
-        ways, for_ms = rng.choice(("in and out", "in and out", "in", "out")), rng.uniform(*CUT_MS)
+        region, inside, others = self._choose_region(fault)
+        ways, for_ms = rng.choice(("in and out", "in and out", "in", "out")), rng.uniform(*CUT_DURATION_RANGE_MS)
         if not others:
             return ""
         pairs = [(a, b) for a in inside for b in others if ways != "in"]
@@ -44,7 +44,7 @@ class RegionFaults:
 
     def _take_region_down(self, fault: FaultInstance) -> str:
         """Kill all members of a region at the same moment, or cut their power."""
-        region, inside, others = self._choose(fault)
+        region, inside, others = self._choose_region(fault)
         how = fault.rng.choice(("power", "kill"))
         victims = [number for number in inside if self._fault_context.cluster.machines[number].up]
         if not others or not victims:

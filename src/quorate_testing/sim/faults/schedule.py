@@ -51,19 +51,19 @@ class Faults:
         self.enabled = scene.enabled = enabled(kinds, streams)
         self._rng = rng = streams.stream("faults")
         self._days_rng = streams.stream("faults", DAYS)
-        self._names_given = {"f": 0, "d": 0}
+        self._fault_counts_by_letter = {"f": 0, "d": 0}
         """Number of faults so far, by the first letter of their names."""
         self._mean_interval_ms = rng.uniform(400.0, 3_000.0)
         others = (DAYS, FAILOVER, MEMBERSHIP, PROPERTIES, *(() if cluster.layout.regions else REGION_KINDS))
-        self._drawn = [kind for kind in self.enabled if kind not in others]
-        self._days = DaySkipper(cluster, workload)
+        self._randomly_drawn_kinds = [kind for kind in self.enabled if kind not in others]
+        self._day_skipper = DaySkipper(cluster, workload)
         self.processes = ProcessFaults(scene)
         self._links = LinkFaults(scene)
         self._hardware = HardwareFaults(scene)
         self._failing_disks = FailingDisks(scene)
         self._older_disks = OlderDisks(scene)
         self._bad_blocks = BadBlocks(scene)
-        self._inject: dict[str, Injector] = {
+        self._injectors_by_kind: dict[str, Injector] = {
             **self.processes.injectors(),
             **HostFaults(scene, self.processes).injectors(),
             **self._links.injectors(),
@@ -74,15 +74,15 @@ class Faults:
             **RegionFaults(scene, self.processes).injectors(),
             DAYS: self._begin_days,
         }
-        assert {*self._inject, FAILOVER, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
+        assert {*self._injectors_by_kind, FAILOVER, MEMBERSHIP, PROPERTIES} == {*ALL_KINDS}
 
     def leave_out(self, kind: str) -> None:
         """Remove this kind of fault from the random schedule, because the workload injects it itself."""
-        self._drawn = [other for other in self._drawn if other != kind]
+        self._randomly_drawn_kinds = [other for other in self._randomly_drawn_kinds if other != kind]
 
     def start(self) -> None:
         self.scene.running = True
-        self._schedule()
+        self._schedule_next_fault()
         if FAILOVER in self.enabled:
             Failovers(self.scene, self.processes).schedule_next()
         if DAYS in self.enabled:
@@ -93,7 +93,7 @@ class Faults:
         scene = self.scene
         scene.running = False
         scene.trace_action(None, "heal", "all links, disks and clocks are healthy")
-        self._days.abandon()
+        self._day_skipper.abandon()
         self._links.heal()
         for number, machine in scene.cluster.machines.items():
             self._hardware.heal(number)
@@ -106,25 +106,25 @@ class Faults:
     @property
     def skipping(self) -> bool:
         """True while days are being skipped. No other fault may happen then."""
-        return self._days.skipping
+        return self._day_skipper.skipping
 
-    def _schedule(self) -> None:
-        self.scene.cluster.loop.after_ms(self._rng.exponential(self._mean_interval_ms), self._fire)
+    def _schedule_next_fault(self) -> None:
+        self.scene.cluster.loop.after_ms(self._rng.exponential(self._mean_interval_ms), self._inject_random_fault)
 
-    def _fire(self) -> None:
+    def _inject_random_fault(self) -> None:
         if not self.scene.running:
             return
-        if self._drawn:
-            self._inject_next("f", self._rng.choice(self._drawn), self._days.skipping)
-        self._schedule()
+        if self._randomly_drawn_kinds:
+            self._inject_next("f", self._rng.choice(self._randomly_drawn_kinds), self._day_skipper.skipping)
+        self._schedule_next_fault()
 
     def _inject_next(self, letter: str, kind: str, busy: bool) -> None:
         """Inject the next fault, unless `busy`. A skipped fault still takes a number, so later names do not change."""
-        self._names_given[letter] += 1
-        fault = self.scene.fault_named(f"{letter}{self._names_given[letter]}")
+        self._fault_counts_by_letter[letter] += 1
+        fault = self.scene.fault_named(f"{letter}{self._fault_counts_by_letter[letter]}")
         if fault is None or busy:
             return
-        what = self._inject[kind](fault)
+        what = self._injectors_by_kind[kind](fault)
         if what:
             self.scene.trace_action(fault, kind, what)
         else:
@@ -134,7 +134,7 @@ class Faults:
 
     def _schedule_days(self) -> None:
         """Schedule the scenarios in which days pass, one after the other."""
-        self._inject_next("d", DAYS, self._days.running)
+        self._inject_next("d", DAYS, self._day_skipper.running)
         self.scene.undo_later(self._days_rng.uniform(4_000.0, 15_000.0), self._schedule_days)
 
     def _begin_days(self, fault: FaultInstance) -> str:
@@ -146,9 +146,9 @@ class Faults:
             scene.trace_action(fault, kind, what)
 
         if SET_BACK not in self.enabled or fault.rng.chance(0.5):
-            return self._days.begin(fault.rng, note)
+            return self._day_skipper.begin(fault.rng, note)
         pictures = self.processes.take_snapshots()
-        return self._days.begin(fault.rng, note, lambda: self._set_back(fault, pictures))
+        return self._day_skipper.begin(fault.rng, note, lambda: self._set_back(fault, pictures))
 
     def _set_back(self, fault: FaultInstance, pictures: dict[int, DiskSnapshot]) -> None:
         """Restore a disk from a snapshot that was taken before the days passed."""

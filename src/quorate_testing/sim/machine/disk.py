@@ -27,8 +27,8 @@ from typing import Final, Literal
 from quorate.adapters.storage.memory import CopiedPin
 from quorate.base.errors import DamagedBlock, StorageError
 from quorate.base.ports import OpenReport, Space, Witness, WriteOperation
-from quorate.values.pages.page_log import LOGS, pages_in
-from quorate.values.pages.page_set import ID_BYTES, PAGES
+from quorate.values.pages.page_log import LOG_KEY_PREFIX, pages_in
+from quorate.values.pages.page_set import ID_BYTES, PAGE_KEY_PREFIX
 from quorate_testing.sim.base.loop import Process, VirtualLoop
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.machine.slow_reads import SlowReads
@@ -36,7 +36,7 @@ from quorate_testing.sim.machine.slow_reads import SlowReads
 UNSYNCED_BATCHES_MAX = 20_000
 """Above this limit, the older half of the batches counts as flushed by the operating system."""
 
-FREE: Final = 0.9
+DEFAULT_FREE_SHARE: Final = 0.9
 """The share of free space on a disk that no fault has filled."""
 
 Operation = Literal["get", "write", "sync"]
@@ -93,9 +93,9 @@ class Disk:
         self.cached_rows = 100_000
         self.on_failed: Callable[[StorageError], None] = lambda error: None
         """Called on the first failed write or sync of each engine."""
-        self._failures: dict[Operation, StorageError] = {}
+        self._errors_by_operation: dict[Operation, StorageError] = {}
         self._stores_failed_writes = False
-        self.free = FREE
+        self.free = DEFAULT_FREE_SHARE
         self.fill_count = 0
         """Number of times that a fault has filled the disk."""
         self.detached = False
@@ -136,19 +136,19 @@ class Disk:
     ) -> None:
         """Make these operations fail until `repair`. With `stores_failed_writes`, a failed write is stored anyway,
         which the port allows."""
-        self._failures = dict.fromkeys(operations, error)
+        self._errors_by_operation = dict.fromkeys(operations, error)
         self._stores_failed_writes = stores_failed_writes
 
     def repair(self) -> None:
         """End the failure and free the space. An engine that has failed stays broken."""
-        self._failures = {}
+        self._errors_by_operation = {}
         self._stores_failed_writes = False
-        self.free = FREE
+        self.free = DEFAULT_FREE_SHARE
 
     @property
     def is_failing(self) -> bool:
         """True if any operation fails or the volume is detached, so no store can be opened."""
-        return bool(self._failures) or self.detached or self.bad_block is not None
+        return bool(self._errors_by_operation) or self.detached or self.bad_block is not None
 
     def fill(self, free: float) -> None:
         """Fill the disk until only the share `free` is left."""
@@ -157,10 +157,10 @@ class Disk:
 
     @property
     def is_filled(self) -> bool:
-        return self.free < FREE
+        return self.free < DEFAULT_FREE_SHARE
 
     def failure(self, operation: Operation) -> StorageError | None:
-        return self._failures.get(operation)
+        return self._errors_by_operation.get(operation)
 
     def open(self, process: Process) -> SimEngine:
         """Open an engine for a new process, with a report of the recovery.
@@ -178,7 +178,7 @@ class Disk:
         lost = len(self._undo) if loses_all else self._rng.below(len(self._undo) + 1)
         for _ in range(lost):
             for space, key, value in reversed(self._undo.pop()):
-                self._set(space, key, value)
+                self._set_value(space, key, value)
         self._undo.clear()
         self._suspect = True
         self._witness = max(self._witness, Witness.SILENT)
@@ -194,12 +194,12 @@ class Disk:
         """Make the keys of `block` unreadable until the disk is rolled back."""
         self.write_back()
         for key in block.keys:
-            self._set(block.space, key, None)
+            self._set_value(block.space, key, None)
         self.bad_block = block
 
     def write_back(self) -> None:
         """Flush all unsynced batches, as the operating system does over time."""
-        self._write_back(self._written_back + len(self._undo))
+        self._flush_up_to(self._written_back + len(self._undo))
 
     def unsynced_batches(self) -> int:
         return len(self._undo)
@@ -226,12 +226,12 @@ class Disk:
         for space, key, value in batch:
             old = self.values[space].get(key)
             undo.append((space, key, old))
-            self._set(space, key, value)
+            self._set_value(space, key, value)
             if self._observer is not None:
                 self._observer(space, key, old, value)
         self._undo.append(undo)
         if len(self._undo) > UNSYNCED_BATCHES_MAX:
-            self._write_back(self._written_back + UNSYNCED_BATCHES_MAX // 2)
+            self._flush_up_to(self._written_back + UNSYNCED_BATCHES_MAX // 2)
 
     def sync(self, process: Process, broken: Callable[[], bool], done: Callable[[bool], None]) -> None:
         """Sync all batches so far, and then call `done(True)`. A crash before that may lose any suffix of them. Calls
@@ -239,10 +239,10 @@ class Disk:
         position = self._written_back + len(self._undo)
 
         def synced() -> None:
-            if broken() or "sync" in self._failures:
+            if broken() or "sync" in self._errors_by_operation:
                 done(False)
                 return
-            self._write_back(position)
+            self._flush_up_to(position)
             self._suspect, self._witness = False, Witness.AGREES
             done(True)
 
@@ -256,7 +256,7 @@ class Disk:
             if block.writes_until_merge < 0:
                 raise block.error("a merge")
             block.shadowed.update(key for space, key, _ in batch if space == block.space)
-        failure = self._failures.get("write")
+        failure = self._errors_by_operation.get("write")
         if failure is None or self._stores_failed_writes:
             self.apply(batch)
         if failure is not None:
@@ -268,7 +268,7 @@ class Disk:
 
     def mark_clean(self) -> None:
         """Record that the process closed the store cleanly, which also syncs it."""
-        self._write_back(self._written_back + len(self._undo))
+        self._flush_up_to(self._written_back + len(self._undo))
         self._clean = True
 
     def recover(self) -> None:
@@ -276,13 +276,13 @@ class Disk:
         self.sync_min_ms = 0.3
         self.sync_mean_ms = 1.0
 
-    def _write_back(self, position: int) -> None:
+    def _flush_up_to(self, position: int) -> None:
         count = position - self._written_back
         if count > 0:
             del self._undo[:count]
             self._written_back = position
 
-    def _set(self, space: Space, key: bytes, value: bytes | None) -> None:
+    def _set_value(self, space: Space, key: bytes, value: bytes | None) -> None:
         values, keys = self.values[space], self.keys[space]
         if value is None:
             if key in values:
@@ -299,7 +299,7 @@ def _space_for(space: Space, key: bytes) -> Space:
 
     Pages of collections go to `Space.META`, so that checks and faults can treat everything in `Space.DATA` as a record.
     """
-    return Space.META if space == Space.DATA and key.startswith(PAGES) else space
+    return Space.META if space == Space.DATA and key.startswith(PAGE_KEY_PREFIX) else space
 
 
 class SimEngine:
@@ -341,16 +341,24 @@ class SimEngine:
         else:
             block = None
         return self.reads.scanned(
-            asked, self._pairs([(key, values[key]) for key in (reversed(found) if reverse else found)], block)
+            asked,
+            self._yield_scanned_pairs([(key, values[key]) for key in (reversed(found) if reverse else found)], block),
         )
 
     def bulk_scan(self, space: Space, start: bytes, end: bytes, caches: bool = False) -> Iterator[tuple[bytes, bytes]]:
         return self.scan(space, start, end)
 
     def pin(self) -> CopiedPin:
-        return CopiedPin([*self.scan(Space.DATA, b"", PAGES), *self.scan(Space.DATA, PAGES, PAGES + b"\xff")])
+        return CopiedPin(
+            [
+                *self.scan(Space.DATA, b"", PAGE_KEY_PREFIX),
+                *self.scan(Space.DATA, PAGE_KEY_PREFIX, PAGE_KEY_PREFIX + b"\xff"),
+            ]
+        )
 
-    def _pairs(self, pairs: list[tuple[bytes, bytes]], block: BadBlock | None) -> Iterator[tuple[bytes, bytes]]:
+    def _yield_scanned_pairs(
+        self, pairs: list[tuple[bytes, bytes]], block: BadBlock | None
+    ) -> Iterator[tuple[bytes, bytes]]:
         for pair in pairs:
             self._check_read()
             yield pair
@@ -360,29 +368,29 @@ class SimEngine:
     def write(self, batch: Sequence[WriteOperation]) -> None:
         self._check_write()
         self.reads.on_write(batch)
-        if any(key.startswith(PAGES) for _, key, _ in batch):
+        if any(key.startswith(PAGE_KEY_PREFIX) for _, key, _ in batch):
             for _, key, value in batch:
-                if value and key.startswith(LOGS):
+                if value and key.startswith(LOG_KEY_PREFIX):
                     self._disk.written_pages.update(pages_in(value, self._disk.written_pages.get))
-                elif value and key.startswith(PAGES):
+                elif value and key.startswith(PAGE_KEY_PREFIX):
                     self._disk.written_pages[key[-ID_BYTES:]] = value
             batch = [(_space_for(space, key), key, value) for space, key, value in batch]
         try:
             self._disk.attempt(batch)
         except StorageError as error:
-            raise self._break(error) from error
+            raise self._mark_broken(error) from error
 
     def delete_range(self, space: Space, start: bytes, end: bytes) -> None:
         self.write([(space, key, None) for key in self._disk.keys[space] if start <= key < end])
 
     def sync(self, done: Callable[[StorageError | None], None]) -> None:
-        self._check()
+        self._check_usable()
 
         def synced(healthy: bool) -> None:
             if not healthy and self.broken is None:
                 failure = self._disk.failure("sync")
                 assert failure is not None
-                self._break(failure)
+                self._mark_broken(failure)
             done(self.broken)
 
         self._disk.sync(self._process, lambda: self.broken is not None, synced)
@@ -391,14 +399,14 @@ class SimEngine:
         return sum(len(key) + len(value) for key, value in self._disk.values[Space.DATA].items())
 
     def free_fraction(self) -> float:
-        self._check()
+        self._check_usable()
         if self._disk.detached:
             raise StorageError(DIRECTORY_MISSING)
         return self._disk.free
 
     def close(self) -> None:
         if not self._closed:
-            self._check()
+            self._check_usable()
             failure = self._disk.failure("write") or self._disk.failure("sync")
             if self.broken is not None or failure is not None:
                 self._disk.mark_suspect()
@@ -406,23 +414,23 @@ class SimEngine:
                 self._disk.mark_clean()
             self._closed = True
 
-    def _check(self) -> None:
+    def _check_usable(self) -> None:
         assert self._process.alive, "a dead process touches no disk"
         if self._closed:
             raise StorageError("this engine is closed; open the store again to use it")
 
     def _check_read(self) -> None:
-        self._check()
+        self._check_usable()
         failure = self._disk.failure("get")
         if failure is not None:
             raise failure
 
     def _check_write(self) -> None:
-        self._check()
+        self._check_usable()
         if self.broken is not None:
             raise self.broken
 
-    def _break(self, error: StorageError) -> StorageError:
+    def _mark_broken(self, error: StorageError) -> StorageError:
         """Refuse all further writes and syncs. Returns `error`."""
         self.broken = error
         self._disk.mark_suspect()

@@ -28,23 +28,23 @@ class SlowReads:
         self._rng = rng
         self._read_ms = read_ms
         self._rows_max = rows_max
-        self._cached: dict[Row, None] = {}
-        self._on_speed: Callable[[bool], None] = lambda is_slow: None
+        self._cached_rows: dict[Row, None] = {}
+        self._on_speed_change: Callable[[bool], None] = lambda is_slow: None
         self.waited_ms = 0.0
         self.on_blocked: Callable[[Row], None] = lambda row: None
         """Called when a get on the event loop would block, because its row is not cached."""
 
     def set_latency(self, read_ms: float) -> None:
         """Empty the cache, and let a read take `read_ms` on average. With 0, every row counts as cached."""
-        self._read_ms, self._cached = read_ms, {}
-        self._on_speed(read_ms > 0)
+        self._read_ms, self._cached_rows = read_ms, {}
+        self._on_speed_change(read_ms > 0)
 
     def watch(self, on_speed: Callable[[bool], None]) -> None:
-        self._on_speed = on_speed
+        self._on_speed_change = on_speed
         on_speed(self._read_ms > 0)
 
     def is_cold(self, row: Row) -> bool:
-        return self._read_ms > 0 and row not in self._cached
+        return self._read_ms > 0 and row not in self._cached_rows
 
     def warm(self, row: Row, done: Callable[[Row], None]) -> None:
         def on_read() -> None:
@@ -55,9 +55,9 @@ class SlowReads:
 
     def _add_to_cache(self, row: Row) -> None:
         if self._read_ms:
-            self._cached[row] = None
-            if len(self._cached) > self._rows_max:
-                del self._cached[next(iter(self._cached))]
+            self._cached_rows[row] = None
+            if len(self._cached_rows) > self._rows_max:
+                del self._cached_rows[next(iter(self._cached_rows))]
 
     def on_get(self, row: Row) -> None:
         if self.is_cold(row):

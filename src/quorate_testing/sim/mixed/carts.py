@@ -13,8 +13,8 @@ from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.mixed.redis_port import Words
 
 BUCKET: Final = "carts"
-TAGS: Final = 4
-SESSION_MS: Final = 500
+TAG_COUNT: Final = 4
+SESSION_TTL_MS: Final = 500
 
 Steps = list[tuple[Words, Any]]
 """A list of commands, each with its expected reply."""
@@ -24,7 +24,7 @@ _CART_COMMANDS: Final = (
     (("HINCRBY", "{}", "1"), "HDEL", "HEXISTS"),
     (("SADD", "{}"), "SREM", "SISMEMBER"),
 )
-_OLD_SESSIONS: Final = (
+_OLD_SESSION_COMMANDS: Final = (
     (("SET", "old"), "OK"),
     (("APPEND", "old"), 3),
     (("KV.PUT", "old", "CTX", ""), "OK"),
@@ -43,7 +43,7 @@ class CartScript(NamedTuple):
 def draw_cart_script(rng: SeededRng, name: str) -> CartScript:
     cart, session = f"{BUCKET}:{name}cart", f"{BUCKET}:{name}session"
     (add, *arguments), remove, has = rng.choice(_CART_COMMANDS)
-    (old_session, *old_arguments), reply = rng.choice(_OLD_SESSIONS)
+    (old_session, *old_arguments), reply = rng.choice(_OLD_SESSION_COMMANDS)
     is_new = rng.chance(0.3)
 
     def adding(item: str) -> tuple[Words, Any]:
@@ -52,7 +52,7 @@ def draw_cart_script(rng: SeededRng, name: str) -> CartScript:
     before: Steps = [] if is_new else [adding("milk"), ((old_session, session, *old_arguments), reply)]
     changes: Steps = [((remove, cart, "eggs"), 1), (("EXPIRE", cart, "3600"), 1), adding("tea")]
     during: Steps = [adding("eggs"), adding("jam"), *rng.sample(changes, len(changes))]
-    during.append((("SET", session, "new", "PX", str(SESSION_MS)), "OK"))
+    during.append((("SET", session, "new", "PX", str(SESSION_TTL_MS)), "OK"))
     items = {"milk": int(not is_new), "eggs": 0, "jam": 1, "tea": 1}
     after: Steps = [((has, cart, item), count) for item, count in items.items()]
     return CartScript(before, during, [*after, (("PERSIST", cart), 1), (("EXISTS", session), 0)])

@@ -16,15 +16,15 @@ from quorate_testing.sim.mixed.redis_port import (
     WRONG_BUCKET,
     RedisPorts,
     Words,
-    as_in_model,
     final_reply,
+    to_model_reply,
 )
 from quorate_testing.sim.mixed.traffic import KEY, TWIN, Request
 from quorate_testing.sim.model.commands import Command
 from quorate_testing.sim.model.facts import Moment
 from quorate_testing.sim.model.search import Operation
 
-TWINS: Final = "twins"
+TWIN_BUCKET: Final = "twins"
 """The bucket of the twin keys, the second keys of COPY and RENAME. It has `conflicts=none` and no `ttl`."""
 SCRIPT: Final = """
 local replies = {}
@@ -68,12 +68,12 @@ class KeyUnderTest:
     def name(self) -> str:
         return f"{self.bucket.name}:{self.tag}"
 
-    def with_contexts(self, command: Command) -> Words:
+    def fill_placeholders(self, command: Command) -> Words:
         if command[0] == "KV.RANGE":
             return "KV.RANGE", self.name, "VALUES"
         if command[0] == "KV.GET":
             command = command[:2]
-        names = {KEY: self.name, TWIN: f"{TWINS}:{self.tag}"}
+        names = {KEY: self.name, TWIN: f"{TWIN_BUCKET}:{self.tag}"}
         return [self.contexts[word][0] if word in self.contexts else names.get(word, word) for word in command]
 
 
@@ -102,14 +102,14 @@ class Clients:
         connection = self._ports.connect(number)
 
         def exchange(sent: Request, pipeline: list[Words], watch: Operation | None = None) -> None:
-            told = f"c{client} n{number} {subject.name} {_describe(sent)}"
-            began = self._begin(client, told)
+            told = f"c{client} n{number} {subject.name} {_describe_request(sent)}"
+            began = self._trace_invocation(client, told)
 
             def answered(replies: list[Any]) -> None:
-                operation = self._operation(subject, number, began, sent.commands, watch)
-                self._record(client, subject, sent, operation, final_reply(replies), told)
+                operation = self._make_operation(subject, number, began, sent.commands, watch)
+                self._record_reply(client, subject, sent, operation, final_reply(replies), told)
                 if sent is not request and operation.replies == ["OK"]:
-                    exchange(request, _pipeline(subject, request), operation)
+                    exchange(request, _build_pipeline(subject, request), operation)
                 else:
                     connection.hang_up()
                     then()
@@ -119,15 +119,15 @@ class Clients:
         if request.watched:
             exchange(Request((("WATCH", KEY, f"@w{len(subject.history)}.{client}"),)), [("WATCH", subject.name)])
         else:
-            exchange(request, _pipeline(subject, request))
+            exchange(request, _build_pipeline(subject, request))
 
     def call(self, number: int, pipeline: Sequence[Words], then: Callable[[list[Any]], None]) -> None:
         """Send commands that are not checked against the model."""
         connection, told = self._ports.connect(number), f"c0 n{number} {'; '.join(map(' '.join, pipeline))}"
-        self._begin(0, told)
+        self._trace_invocation(0, told)
 
         def answered(replies: list[Any]) -> None:
-            line = f"{told} → {list(map(as_in_model, pipeline, replies))}"
+            line = f"{told} → {list(map(to_model_reply, pipeline, replies))}"
             self._trace.event(self._cluster.loop.now_us, 0, KIND_RESULT, line.encode(), lambda: line)
             connection.hang_up()
             then(replies)
@@ -136,26 +136,28 @@ class Clients:
 
     def flush(self, number: int, subjects: Sequence[KeyUnderTest], then: Callable[[], None]) -> None:
         """Send FLUSHALL, and record it as a DEL of each key and its twin. The flush may skip keys that have expired."""
-        connection, began = self._ports.connect(number), self._begin(0, f"c0 n{number} FLUSHALL")
+        connection, began = self._ports.connect(number), self._trace_invocation(0, f"c0 n{number} FLUSHALL")
 
         def answered(replies: list[Any]) -> None:
             for subject in subjects:
                 for key in (KEY, TWIN):
-                    operation = self._operation(subject, number, began, (("DEL", key, "IF-LISTED"),))
+                    operation = self._make_operation(subject, number, began, (("DEL", key, "IF-LISTED"),))
                     operation.any_reply = True
                     request = Request(operation.commands, ("flush",))
-                    self._record(0, subject, request, operation, replies[0], f"c0 n{number} {subject.name} FLUSHALL")
+                    self._record_reply(
+                        0, subject, request, operation, replies[0], f"c0 n{number} {subject.name} FLUSHALL"
+                    )
             connection.hang_up()
             then()
 
         connection.send([("FLUSHALL",)], answered)
 
-    def _begin(self, client: int, told: str) -> tuple[int, int]:
+    def _trace_invocation(self, client: int, told: str) -> tuple[int, int]:
         now_us = self._cluster.loop.now_us
         self._trace.event(now_us, -client, KIND_INVOKE, told.encode(), lambda: told)
         return now_us, self._cluster.earliest_wall_ms()
 
-    def _operation(
+    def _make_operation(
         self,
         subject: KeyUnderTest,
         number: int,
@@ -185,12 +187,12 @@ class Clients:
             follows=watch or subject.contexts.get(commands[0][-1], ("", None))[1],
         )
 
-    def _record(
+    def _record_reply(
         self, client: int, subject: KeyUnderTest, request: Request, operation: Operation, reply: Any, told: str
     ) -> None:
         commands = request.commands
         several = bool(request.wrapper) and isinstance(reply, list)
-        replies = list(map(as_in_model, commands, reply if several else [reply] * len(commands)))
+        replies = list(map(to_model_reply, commands, reply if several else [reply] * len(commands)))
         operation.told = f"{operation.began_us / 1000:.1f}-{operation.ended_us / 1000:.1f} {told} → {replies}"
         line = f"{told} → {replies}"
         self._trace.event(operation.ended_us, -client, KIND_RESULT, line.encode(), lambda: f"{line} {reply!r:.200}")
@@ -206,17 +208,17 @@ class Clients:
             previous = None
             for command, one in zip(commands, replies, strict=True):
                 part = _part_of_multi(operation, command, previous)
-                previous = part if _add(subject, part, [one]) and part.known and part.overlaps else previous
+                previous = part if _add_to_history(subject, part, [one]) and part.known and part.overlaps else previous
         elif "OP" in commands[0] and commands[0] in subject.attempts:
-            _add_repeat(subject, operation, replies)
-        elif _add(subject, operation, replies):
+            _record_retry(subject, operation, replies)
+        elif _add_to_history(subject, operation, replies):
             if "OP" in commands[0]:
                 subject.attempts[commands[0]] = operation
             if commands[0][0] == "KV.GET" and len(commands[0]) > 2:
                 subject.contexts[commands[0][2]] = reply[0], operation
 
 
-def _add(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> bool:
+def _add_to_history(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> bool:
     """Add an operation to the history, unless its reply says that it had no effect."""
     first = operation.commands[0]
     if all(reply == NOT_DONE for reply in replies) or (WRONG_BUCKET in replies and not operation.uses_consensus):
@@ -232,7 +234,7 @@ def _add(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> 
     return True
 
 
-def _add_repeat(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> None:
+def _record_retry(subject: KeyUnderTest, operation: Operation, replies: list[object]) -> None:
     """Record the retry of a write with an operation id.
 
     All attempts count as one write, so if the first one succeeded, the retry must change nothing and must not be
@@ -243,9 +245,9 @@ def _add_repeat(subject: KeyUnderTest, operation: Operation, replies: list[objec
         subject.history.remove(first)
         operation.began_us = first.began_us
         operation.clock = Moment(first.clock.earliest, operation.clock.latest)
-        _add(subject, operation, replies if replies == ["OK"] else [UNKNOWN])
+        _add_to_history(subject, operation, replies if replies == ["OK"] else [UNKNOWN])
     elif replies[0] not in ("OK", UNKNOWN, NOT_DONE):
-        _add(subject, operation, replies)
+        _add_to_history(subject, operation, replies)
 
 
 def _part_of_multi(operation: Operation, command: Command, previous: Operation | None) -> Operation:
@@ -254,8 +256,8 @@ def _part_of_multi(operation: Operation, command: Command, previous: Operation |
     return replace(operation, commands=(command,), follows=previous, name=object())
 
 
-def _pipeline(subject: KeyUnderTest, request: Request) -> list[Words]:
-    spelled = [subject.with_contexts(command) for command in request.commands]
+def _build_pipeline(subject: KeyUnderTest, request: Request) -> list[Words]:
+    spelled = [subject.fill_placeholders(command) for command in request.commands]
     if request.commands[0] in subject.attempts:
         # A client marks a retry in its TIMEOUT option, which uses the client's own clock.
         return [("KV.CLUSTER", "TIMEOUT", "100@1000"), (*spelled[0], "TIMEOUT", "2000@1000:2")]
@@ -264,6 +266,6 @@ def _pipeline(subject: KeyUnderTest, request: Request) -> list[Words]:
     return [("MULTI",), *spelled, ("EXEC",)] if request.wrapper else spelled
 
 
-def _describe(request: Request) -> str:
+def _describe_request(request: Request) -> str:
     commands = "; ".join(" ".join(command) for command in request.commands)
     return f"{request.wrapper}({commands})" if request.wrapper else commands

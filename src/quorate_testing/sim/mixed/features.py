@@ -10,9 +10,9 @@ from typing import Final
 
 from quorate_testing.sim.base.random_streams import SeededRng
 
-TYPES: Final = ("string", "counter", "hash", "set", "zset", "hyperloglog", "list")
+VALUE_TYPES: Final = ("string", "counter", "hash", "set", "zset", "hyperloglog", "list")
 KINDS_OF_BUCKET: Final = ("siblings", "lww", "none")
-_SHARES: Final = {
+_SHARES_BY_FEATURE: Final = {
     "reset": 0.8,
     "expire": 0.6,
     "bucket ttl": 0.4,
@@ -33,21 +33,21 @@ _SHARES: Final = {
 }
 """The share of seeds that enable each feature. Only a seed with regions can lose one."""
 
-FEATURES: Final = (*TYPES, *KINDS_OF_BUCKET, *_SHARES)
+FEATURES: Final = (*VALUE_TYPES, *KINDS_OF_BUCKET, *_SHARES_BY_FEATURE)
 
 
 def choose_features(rng: SeededRng, wanted: Iterable[str] = ()) -> frozenset[str]:
     """Return the `wanted` features, or else a random set. It always has at least one type and one kind of bucket."""
-    drawn = {name for name, share in _SHARES.items() if rng.chance(share)}
+    drawn = {name for name, share in _SHARES_BY_FEATURE.items() if rng.chance(share)}
     chosen = set(wanted) or drawn
-    if chosen.isdisjoint(TYPES):
-        chosen.update(rng.sample((*TYPES, "string", "counter", "counter", "hash"), 1 + rng.below(4)))
+    if chosen.isdisjoint(VALUE_TYPES):
+        chosen.update(rng.sample((*VALUE_TYPES, "string", "counter", "counter", "hash"), 1 + rng.below(4)))
     if chosen.isdisjoint(KINDS_OF_BUCKET):
         chosen.update(rng.sample(KINDS_OF_BUCKET, 1 + rng.below(3)))
     return frozenset(chosen)
 
 
-def pair(one: str, other: str) -> str:
+def feature_pair_name(one: str, other: str) -> str:
     return " + ".join(sorted((one, other), key=FEATURES.index))
 
 
@@ -56,5 +56,5 @@ def count_pairs(features_by_key: Iterable[set[str]]) -> dict[str, int]:
     counts: dict[str, int] = {}
     for features in features_by_key:
         for both in combinations(sorted(features), 2):
-            counts[pair(*both)] = counts.get(pair(*both), 0) + 1
+            counts[feature_pair_name(*both)] = counts.get(feature_pair_name(*both), 0) + 1
     return dict(sorted(counts.items()))

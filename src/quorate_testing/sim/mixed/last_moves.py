@@ -14,7 +14,7 @@ from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.mixed.clients import Bucket
 from quorate_testing.sim.mixed.redis_port import Words
 
-MOVES: Final = 8
+MOVE_COUNT: Final = 8
 _VALUE: Final = "v"
 
 
@@ -53,7 +53,7 @@ def draw_moves(rng: SeededRng, buckets: Sequence[Bucket], lost_region: str, numb
     surviving = [bucket for bucket in buckets if bucket.regions != (lost_region,)]
     pairs = [pair for pair in product(surviving, repeat=2) if any(one.conflicts != ("none",) for one in pair)]
     moves = []
-    for place in range(MOVES if pairs else 0):
+    for place in range(MOVE_COUNT if pairs else 0):
         source, target = rng.choice(pairs)
         is_member = not source.ttl_s and not target.ttl_s and rng.chance(0.5)
         moves.append(Move(f"{source.name}:from{number}.{place}", f"{target.name}:to{number}.{place}", is_member))

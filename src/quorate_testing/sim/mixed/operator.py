@@ -23,7 +23,7 @@ from quorate_testing.sim.cluster.candidates import Candidates
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.machine.pages import with_pages
 
-ORDER_LIMIT_MS: Final = 60_000
+OPERATOR_REQUEST_LIMIT_MS: Final = 60_000
 RETRY_MS: Final = 500
 ACCEPT_PARTIAL_TRANSACTIONS: Final = Remedy(accept_partial_transactions=True)
 """Overrides the warning about data loss. The workload knows that the lost region had replicated all its writes, but the

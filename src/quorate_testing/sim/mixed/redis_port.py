@@ -20,7 +20,7 @@ NOT_DONE: Final = Error("UNAVAILABLE")
 """Also stands for the other errors that mean "not done, try again"."""
 WRONG_BUCKET: Final = Error("needs conflicts=none")
 
-_TYPES: Final = {
+_TYPES_BY_CONTENT_TYPE: Final = {
     "application/vnd.quorate.hash+json": HASH,
     "application/vnd.quorate.set+json": SET,
     "application/vnd.quorate.sorted-set+json": SORTED_SET,
@@ -40,7 +40,7 @@ class Connection(asyncio.Transport):
         self._process = cluster.machines[number].process
         self._reader = hiredis.Reader(notEnoughData=Ellipsis, encoding="utf-8")
         self._replies: list[Any] = []
-        self._awaited = 0
+        self._expected_reply_count = 0
         self._on_replies: Callable[[list[Any]], None] | None = None
         self.open = True
         self._protocol = server.connect()
@@ -49,7 +49,7 @@ class Connection(asyncio.Transport):
     def send(self, pipeline: Sequence[Words], answer: Callable[[list[Any]], None]) -> None:
         """Send a pipeline. `answer` gets one reply for each command, or `UNKNOWN` if the connection ends first."""
         assert self._process is not None and self._on_replies is None
-        self._on_replies, self._awaited, self._replies = answer, len(pipeline), []
+        self._on_replies, self._expected_reply_count, self._replies = answer, len(pipeline), []
         data = b"".join(hiredis.pack_command(tuple(words)) for words in pipeline)  # type: ignore[arg-type]
         self._process.call_soon(lambda: self._protocol.data_received(data))
         if not self.open:
@@ -64,12 +64,12 @@ class Connection(asyncio.Transport):
         self._reader.feed(bytes(data))
         while (reply := self._reader.gets()) is not Ellipsis:
             self._replies.append(reply)
-        if len(self._replies) >= self._awaited:
+        if len(self._replies) >= self._expected_reply_count:
             self._deliver_replies()
 
     def close(self) -> None:
         self.open = False
-        self._replies += [UNKNOWN] * (self._awaited - len(self._replies))
+        self._replies += [UNKNOWN] * (self._expected_reply_count - len(self._replies))
         self._deliver_replies()
 
     def _deliver_replies(self) -> None:
@@ -103,7 +103,7 @@ class RedisPorts:
         self._cluster = cluster
         self._as_redis = as_redis
         self._servers: dict[int, tuple[RespServer, list[Connection]]] = {}
-        cluster.on_death = self._on_death
+        cluster.on_death = self._on_process_death
 
     def connect(self, number: int) -> Connection:
         """Connect to a node, which must be ready."""
@@ -118,7 +118,7 @@ class RedisPorts:
         connections[:] = [*(one for one in connections if one.open), Connection(self._cluster, number, server)]
         return connections[-1]
 
-    def _on_death(self, number: int) -> None:
+    def _on_process_death(self, number: int) -> None:
         for connection in self._servers.pop(number)[1] if number in self._servers else ():
             connection.close()
 
@@ -131,7 +131,7 @@ def final_reply(replies: list[Any]) -> Any:
     return errors[0] if errors and str(errors[-1]).startswith("EXECABORT") else replies[-1]
 
 
-def as_in_model(command: Words, reply: Any) -> object:
+def to_model_reply(command: Words, reply: Any) -> object:
     """Convert a reply to the form that the model uses."""
     if isinstance(reply, Error):
         return reply
@@ -143,15 +143,15 @@ def as_in_model(command: Words, reply: Any) -> object:
             return NO_TOTALS
         return WRONG_BUCKET if "conflicts=none" in str(reply) and code == "ERR" else Error(code)
     if command[0] == "KV.RANGE":
-        return [_row(row) for _, (_, rows) in reply[1] for row in rows]
+        return [_to_model_row(row) for _, (_, rows) in reply[1] for row in rows]
     if command[0].startswith("KV."):
-        return [_row(row) for row in reply[1]] if isinstance(reply, list) else "OK"
+        return [_to_model_row(row) for row in reply[1]] if isinstance(reply, list) else "OK"
     return reply
 
 
-def _row(row: list[Any]) -> tuple[object, str, int]:
+def _to_model_row(row: list[Any]) -> tuple[object, str, int]:
     value, content_type, _, expires = row[:4]
-    type = _TYPES.get(content_type)
+    type = _TYPES_BY_CONTENT_TYPE.get(content_type)
     if type is None:
         return value, content_type, expires
     value = json.loads(value)

@@ -38,11 +38,11 @@ from quorate_testing.sim.faults.regions import RegionFaults
 from quorate_testing.sim.machine.pages import has_all_pages, with_page_fanout
 from quorate_testing.sim.machine.slow_reads import has_slow_reads
 from quorate_testing.sim.mixed import carts
-from quorate_testing.sim.mixed.clients import TWINS, Bucket, Clients, KeyUnderTest
-from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, TYPES, choose_features, count_pairs
+from quorate_testing.sim.mixed.clients import TWIN_BUCKET, Bucket, Clients, KeyUnderTest
+from quorate_testing.sim.mixed.features import KINDS_OF_BUCKET, VALUE_TYPES, choose_features, count_pairs
 from quorate_testing.sim.mixed.last_moves import Move, draw_moves
-from quorate_testing.sim.mixed.operator import ORDER_LIMIT_MS, Backup, Operator, Stuck
-from quorate_testing.sim.mixed.redis_port import Words, as_in_model
+from quorate_testing.sim.mixed.operator import OPERATOR_REQUEST_LIMIT_MS, Backup, Operator, Stuck
+from quorate_testing.sim.mixed.redis_port import Words, to_model_reply
 from quorate_testing.sim.mixed.traffic import FULL_READ, KEY, Request, Traffic
 from quorate_testing.sim.model.search import KEEP_LATEST, Operation, Verdict, explain
 from quorate_testing.sim.observers.observer import Observer
@@ -61,12 +61,12 @@ SIZES: Final = ((3,), (3,), (4,), (5,))
 """Possible numbers of nodes in a cluster with one region."""
 REGION_SIZES: Final = ((1, 1), (1, 1, 1), (1, 1, 1), (3, 3), (3, 3), (2, 2, 2))
 PAUSES_MS: Final = (0.0, 0.0, 1.0, 5.0, 60.0, 300.0, 900.0)
-HISTORY_SHOWN: Final = 14
-KEYS_CHECKED: Final = "keys checked against the model"
-CARTS: Final = "carts on the small side of a partition"
+OPERATIONS_SHOWN: Final = 14
+KEYS_CHECKED_COUNTER: Final = "keys checked against the model"
+CARTS_COUNTER: Final = "carts on the small side of a partition"
 BEYOND_CLOCK_SKEW_MS: Final = 100
 """A pause that exceeds the largest clock skew, so that later writes get later timestamps on every node."""
-LAST_MOVES: Final = "moves during the loss of a region"
+LAST_MOVES_COUNTER: Final = "moves during the loss of a region"
 
 
 class MixedSimulation:
@@ -84,7 +84,7 @@ class MixedSimulation:
         self.cluster = cluster = self._make_cluster(streams.stream("cluster"))
         rng = streams.stream("buckets")
         kinds = [kind for kind in KINDS_OF_BUCKET if kind in self._features]
-        self._buckets = [Bucket(name, (rng.choice(kinds),), rng.chance(0.3), self._ttl_s(rng)) for name in "ab"]
+        self._buckets = [Bucket(name, (rng.choice(kinds),), rng.chance(0.3), self._choose_ttl_s(rng)) for name in "ab"]
         regions = REGIONS[: len(cluster.layout.regions)]
         for bucket in self._buckets if regions else ():
             bucket.regions = rng.choice(((), (), regions, (rng.choice(regions),)))
@@ -95,14 +95,14 @@ class MixedSimulation:
         self._fault_context = scene = FaultContext(cluster, stakes, streams, self.trace, options.skipped)
         processes, self._links = ProcessFaults(scene), LinkFaults(scene)
         self._hosts = HostFaults(scene, processes)
-        self._inject = {
+        self._injectors_by_kind = {
             **processes.injectors(),
             **self._hosts.injectors(),
             **self._links.injectors(),
             **RegionFaults(scene, processes).injectors(),
         }
-        self._numbers = itertools.count(1)
-        self._busy = 0
+        self._unique_numbers = itertools.count(1)
+        self._busy_clients = 0
         """Number of clients that have requests left."""
         self._backups: dict[str, Backup] = {}
         self._lost_region = ""
@@ -140,7 +140,7 @@ class MixedSimulation:
             may_upgrade="fault" in self._features,
         )
 
-    def _ttl_s(self, rng: SeededRng) -> int:
+    def _choose_ttl_s(self, rng: SeededRng) -> int:
         return rng.choice((0, 1, 1, 2, 5, 600)) if "bucket ttl" in self._features else 0
 
     def names(self) -> list[tuple[bytes, bytes]]:
@@ -160,9 +160,9 @@ class MixedSimulation:
 
     def _run(self) -> Outcome:
         try:
-            self._boot()
+            self._boot_cluster()
             for number in range(1, 1 + math.ceil(self.options.seconds / SECONDS_PER_ROUND)):
-                self._round(number)
+                self._run_round(number)
             self._check_carts_during_partition()
             self._violations += check_all_trees(self.cluster)
         except Stuck as stuck:
@@ -191,9 +191,9 @@ class MixedSimulation:
 
     def _run_checks(self, subject: KeyUnderTest) -> None:
         verdict = explain(subject.history)
-        self._reached_counts[KEYS_CHECKED] = self._reached_counts.get(KEYS_CHECKED, 0) + 1
+        self._reached_counts[KEYS_CHECKED_COUNTER] = self._reached_counts.get(KEYS_CHECKED_COUNTER, 0) + 1
         if verdict.unexplained is not None:
-            self._violations.append(Violation("model", _report(subject, verdict)))
+            self._violations.append(Violation("model", _describe_violation(subject, verdict)))
 
     def _check_pages(self) -> None:
         for number, machine in self.cluster.machines.items():
@@ -205,16 +205,16 @@ class MixedSimulation:
 
     # Rounds.
 
-    def _boot(self) -> None:
+    def _boot_cluster(self) -> None:
         for number in self.cluster.machines:
             self.cluster.start(number)
         self._settle()
-        for bucket in (*self._buckets, Bucket(TWINS, ("none",))):
-            self._create(bucket)
+        for bucket in (*self._buckets, Bucket(TWIN_BUCKET, ("none",))):
+            self._create_bucket(bucket)
         if self.cluster.layout.regions:
             self._record_feature_use("regions")
 
-    def _create(self, bucket: Bucket) -> None:
+    def _create_bucket(self, bucket: Bucket) -> None:
         changes = {"conflicts": bucket.conflicts[0], "ttl": str(bucket.ttl_s)}
         if bucket.strict and bucket.conflicts != ("none",):
             changes["strict"] = "true"
@@ -223,7 +223,7 @@ class MixedSimulation:
         self._operator.set_bucket(bucket.name, **changes, **self.cluster.placement_of(bucket.name))
         self._settle()
 
-    def _round(self, number: int) -> None:
+    def _run_round(self, number: int) -> None:
         rng = self._streams.stream("round", number)
         clients = self._clients
         self._act_between_rounds(number)
@@ -240,10 +240,10 @@ class MixedSimulation:
             self.loop.after_ms(self._streams.stream("upgrade", number).uniform(0.0, 50.0), self._operator.raise_level)
         flush = self._draw_action(f"x{number}", "flush", 0.3)
         if flush:
-            self._flush(flush.rng)
+            self._flush_all(flush.rng)
         for place, subject in enumerate(self._keys_under_test if not flush else ()):
             self._start_clients(f"k{100 * number + place}", subject)
-        self._wait_until(lambda: not self._busy, "a request was never answered")
+        self._wait_until(lambda: not self._busy_clients, "a request was never answered")
         self._wait_until(lambda: not self._outage_left_ms(), "an outage never ended")
         self._heal()
         self._settle()
@@ -257,9 +257,9 @@ class MixedSimulation:
         """Give some keys a TTL that all replicas have stored, and that ends during the round."""
         if act := self._draw_action(f"e{number}", "expire", 0.35):
             for subject in self._keys_under_test:
-                requests = self._traffic_for(subject, act.rng).about_to_expire()
+                requests = self._traffic_for(subject, act.rng).write_with_short_ttl()
                 self._start_client(subject, iter(requests), self.cluster.ring.members[0].region, act.rng, (0.0,))
-            self._wait_until(lambda: not self._busy, "a request was never answered")
+            self._wait_until(lambda: not self._busy_clients, "a request was never answered")
             self._settle()
 
     def _draw_action(self, name: str, feature: str, share: float) -> FaultInstance | None:
@@ -281,7 +281,7 @@ class MixedSimulation:
     def _act_between_rounds(self, number: int) -> None:
         if not self._lost_region and (act := self._draw_action(f"t{number}", "bucket ttl", 0.25)):
             bucket = act.rng.choice(self._buckets)
-            bucket.ttl_s = self._ttl_s(act.rng)
+            bucket.ttl_s = self._choose_ttl_s(act.rng)
             self._operator.set_bucket(bucket.name, ttl=str(bucket.ttl_s))
             self._settle()
         if not self._lost_region and (act := self._draw_action(f"r{number}", "restore", 0.6)):
@@ -325,7 +325,7 @@ class MixedSimulation:
         if act is None:
             return {}
         rng, cluster = act.rng, self.cluster
-        moves = draw_moves(rng, [*self._buckets, Bucket(TWINS, ("none",))], region, number)
+        moves = draw_moves(rng, [*self._buckets, Bucket(TWIN_BUCKET, ("none",))], region, number)
         created = [self._call(self._any_node(rng), [move.create_command()]) for move in moves]
         self._wait_until(lambda: all(created), "a request was never answered")
         moves = [move for move, replies in zip(moves, created, strict=True) if replies[0] in ("OK", 1)]
@@ -346,7 +346,7 @@ class MixedSimulation:
         for move, (reply,) in moves.items():
             found = self._call(self._any_node(rng), move.reads())
             self._wait_until(partial(bool, found), "a read was never answered")
-            self._reached_counts[LAST_MOVES] = self._reached_counts.get(LAST_MOVES, 0) + 1
+            self._reached_counts[LAST_MOVES_COUNTER] = self._reached_counts.get(LAST_MOVES_COUNTER, 0) + 1
             if problem := move.problem(reply, found):
                 self._violations.append(Violation("model", problem))
 
@@ -369,8 +369,8 @@ class MixedSimulation:
         if act is None:
             return
         rng = act.rng
-        self._create(Bucket(carts.BUCKET, (rng.choice(("siblings", "siblings", "lww")),)))
-        tags = [f"{{{rng.below(1_000_000)}}}" for _ in range(carts.TAGS)]
+        self._create_bucket(Bucket(carts.BUCKET, (rng.choice(("siblings", "siblings", "lww")),)))
+        tags = [f"{{{rng.below(1_000_000)}}}" for _ in range(carts.TAG_COUNT)]
         replicas = cluster.replicas(cluster.locate(carts.BUCKET.encode(), tags[0].encode()))
         # Choose the minority side so that it has as few replicas of the first hash tag as possible.
         side = sorted(rng.sample(numbers, len(numbers)), key=replicas.__contains__)[:2]
@@ -387,9 +387,9 @@ class MixedSimulation:
         self._send_and_expect([step for one in shoppers for step in one.on_the_small_side], side, rng)
         self._links.heal()
         self._settle()
-        self.loop.run_until(self.loop.now_us + 1000 * (carts.SESSION_MS + BEYOND_CLOCK_SKEW_MS))
+        self.loop.run_until(self.loop.now_us + 1000 * (carts.SESSION_TTL_MS + BEYOND_CLOCK_SKEW_MS))
         self._send_and_expect([step for one in shoppers for step in one.afterwards], numbers, rng)
-        self._reached_counts[CARTS] = len(shoppers)
+        self._reached_counts[CARTS_COUNTER] = len(shoppers)
 
     def _usable_peers(self, number: int) -> set[int]:
         node = self.cluster.machines[number].node
@@ -400,7 +400,7 @@ class MixedSimulation:
         for words, expected in steps:
             replies = self._call(rng.choice(numbers), [words])
             self._wait_until(partial(bool, replies), "a request was never answered")
-            reply = as_in_model(words, replies[0])
+            reply = to_model_reply(words, replies[0])
             if reply != expected:
                 self._violations.append(
                     Violation(Check.AVAILABILITY, f"{' '.join(words)} at one of {numbers} → {replies[0]!r}")
@@ -420,7 +420,7 @@ class MixedSimulation:
                 self._backups[bucket.name] = backup
                 return
             bucket.name += "2"
-            self._create(bucket)
+            self._create_bucket(bucket)
         operator.begin_restore(bucket.name, backup)
         self._settle()
         operator.restore(bucket.name, backup)
@@ -436,13 +436,13 @@ class MixedSimulation:
         elif not self._lost_region and (act := self._draw_action(f"c{number}", "conversion", 0.5)):
             bucket = act.rng.choice(self._buckets)
             kind = act.rng.choice([kind for kind in KINDS_OF_BUCKET if kind not in bucket.conflicts])
-            self._busy += 1
+            self._busy_clients += 1
             self.loop.after_ms(
-                act.rng.choice((*PAUSES_MS, 300.0, 1_500.0, 2_500.0)), lambda: self._convert(bucket, kind)
+                act.rng.choice((*PAUSES_MS, 300.0, 1_500.0, 2_500.0)), lambda: self._convert_bucket(bucket, kind)
             )
 
-    def _convert(self, bucket: Bucket, kind: str) -> None:
-        self._busy -= 1
+    def _convert_bucket(self, bucket: Bucket, kind: str) -> None:
+        self._busy_clients -= 1
         self._fault_context.trace_action(None, "conversion", f"{bucket.name} gets conflicts={kind}")
         bucket.conflicts, bucket.strict = (*bucket.conflicts, kind), False
         self._operator.convert(bucket.name, kind)
@@ -466,7 +466,7 @@ class MixedSimulation:
                 fault
                 and self._fault_context.running
                 and self._clients.round == round
-                and (what := self._inject[kind](fault))
+                and (what := self._injectors_by_kind[kind](fault))
             ):
                 self._fault_context.trace_action(fault, kind, what)
                 self._record_feature_use("fault")
@@ -503,11 +503,11 @@ class MixedSimulation:
 
     def _traffic_for(self, subject: KeyUnderTest, rng: SeededRng) -> Traffic:
         features = self._features - {"list"} if "conversion" in self._features else self._features
-        types = [type for type in TYPES if type in self._features]
+        types = [type for type in VALUE_TYPES if type in self._features]
         usual = self._streams.stream("type", subject.tag).choice(types)
         type = usual if rng.chance(0.85) else rng.choice(types)
         decided = subject.bucket.conflicts == ("none",)
-        return Traffic(rng, features, type, self._numbers, decided, self.cluster.latest_wall_ms())
+        return Traffic(rng, features, type, self._unique_numbers, decided, self.cluster.latest_wall_ms())
 
     def _start_clients(self, name: str, subject: KeyUnderTest) -> None:
         occurrence = self._fault_context.fault_named(name)
@@ -546,16 +546,16 @@ class MixedSimulation:
             return False
 
         def done() -> None:
-            self._busy -= 1
+            self._busy_clients -= 1
 
         def send() -> None:
             ready = [number for number, machine in self.cluster.machines.items() if machine.ready]
             for number in rng.sample(ready, min(len(ready), RACING_WRITES_MAX)):
-                self._busy += 1
-                self._clients.send(next(self._numbers), number, subject, traffic.append(), done)
+                self._busy_clients += 1
+                self._clients.send(next(self._unique_numbers), number, subject, traffic.append(), done)
             done()
 
-        self._busy += 1
+        self._busy_clients += 1
         self.loop.after_ms(rng.choice(PAUSES_MS) * rng.uniform(1.0, 2.0), send)
         return True
 
@@ -584,14 +584,14 @@ class MixedSimulation:
         rng: SeededRng,
         pauses_ms: tuple[float, ...],
     ) -> None:
-        self._busy += 1
-        client = next(self._numbers)
+        self._busy_clients += 1
+        client = next(self._unique_numbers)
         pauses_ms = pauses_ms[: 1 + rng.below(2 * len(pauses_ms))]
 
         def pause() -> None:
             request = next(requests, None)
             if request is None:
-                self._busy -= 1
+                self._busy_clients -= 1
             elif self._clients.disturbed and self._fault_context.running and rng.chance(0.15):
                 on_return(request, 0, 2_000)
             elif (left_ms := self._outage_left_ms()) and rng.chance(0.7):  # Spread the requests over the outage.
@@ -638,9 +638,9 @@ class MixedSimulation:
         ]
         return rng.choice(ready or [0])
 
-    def _flush(self, rng: SeededRng) -> None:
+    def _flush_all(self, rng: SeededRng) -> None:
         def done() -> None:
-            self._busy -= 1
+            self._busy_clients -= 1
 
         def send() -> None:
             if number := self._any_node(rng):
@@ -648,7 +648,7 @@ class MixedSimulation:
             else:
                 done()
 
-        self._busy += 1
+        self._busy_clients += 1
         self.loop.after_ms(rng.choice(PAUSES_MS), send)
 
     def _read_everywhere(self, rng: SeededRng) -> None:
@@ -657,12 +657,12 @@ class MixedSimulation:
                 self._start_client(
                     subject, iter([Request((FULL_READ,))]), region, SeededRng(rng.below(1 << 31)), (0.0,)
                 )
-        self._wait_until(lambda: not self._busy, "a read was never answered")
+        self._wait_until(lambda: not self._busy_clients, "a read was never answered")
 
     # Waiting.
 
     def _wait_until(self, condition: Callable[[], bool], problem: str) -> None:
-        limit_us, step_us = self.loop.now_us + 1000 * ORDER_LIMIT_MS, 5_000
+        limit_us, step_us = self.loop.now_us + 1000 * OPERATOR_REQUEST_LIMIT_MS, 5_000
         while not condition():
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)
@@ -676,10 +676,10 @@ class MixedSimulation:
             self._wait_until(lambda: not operator.pending, "an operator's change did not finish")
         except Stuck as stuck:
             raise Stuck(f"{stuck}: {operator.last_failure}") from None
-        self._wait_until(self._is_steady, "the cluster did not settle")
+        self._wait_until(self._is_cluster_settled, "the cluster did not settle")
         names = [(bucket, key) for bucket, key in self.names()]
         if decided_too:
-            names += [(TWINS.encode(), key) for _, key in names]
+            names += [(TWIN_BUCKET.encode(), key) for _, key in names]
         else:
             names = [
                 name
@@ -691,7 +691,7 @@ class MixedSimulation:
             "hints were not delivered, or replicas did not converge",
         )
 
-    def _is_steady(self) -> bool:
+    def _is_cluster_settled(self) -> bool:
         cluster = self.cluster
         if cluster.ring.transition is not None or not cluster.whole() or cluster.bootstrap():
             return False
@@ -724,12 +724,12 @@ class MixedSimulation:
         )
 
 
-def _report(subject: KeyUnderTest, verdict: Verdict) -> str:
+def _describe_violation(subject: KeyUnderTest, verdict: Verdict) -> str:
     operation = verdict.unexplained
     assert operation is not None
     history = sorted(subject.history, key=lambda one: (one.round, one.began_us))
     same_round = [one for one in history if one.round <= operation.round and one.began_us <= operation.ended_us]
-    lines = dict.fromkeys(f"      round {one.round // 5}, {one.told}" for one in same_round[-HISTORY_SHOWN:])
+    lines = dict.fromkeys(f"      round {one.round // 5}, {one.told}" for one in same_round[-OPERATIONS_SHOWN:])
     settings = f"conflicts={' to '.join(operation.conflicts)} ttl={operation.ttls_ms.get(KEY, 0) // 1000}"
     allowed = " or ".join(map(str, verdict.allowed[:3]))
     problem = f"the model allows {allowed}" if verdict.complete else "the search for an explanation gave up"

@@ -14,15 +14,15 @@ class Chooser:
     """Replays the given choices, then takes the first option at each new choice and records the untried ones."""
 
     def __init__(self, given: tuple[int, ...]) -> None:
-        self._given = given
+        self._choices_to_replay = given
         self._choices_made: tuple[int, ...] = ()
         self.untried: list[tuple[int, ...]] = []
 
     def one_of(self, options: Sequence[Item]) -> Item:
         if len(options) == 1:
             return options[0]
-        if len(self._choices_made) < len(self._given):
-            index = self._given[len(self._choices_made)]
+        if len(self._choices_made) < len(self._choices_to_replay):
+            index = self._choices_to_replay[len(self._choices_made)]
         else:
             index = 0
             self.untried += [(*self._choices_made, other) for other in range(1, len(options))]

@@ -30,11 +30,13 @@ from quorate_testing.sim.model.key import Key, Refused, Step
 
 Command = tuple[str, ...]
 
-READS: Final = frozenset({"GET", "EXISTS", "PEXPIRETIME", "HGET", "ZSCORE", "SCARD", "PFCOUNT", "KV.GET", "KV.RANGE"})
+READ_COMMANDS: Final = frozenset(
+    {"GET", "EXISTS", "PEXPIRETIME", "HGET", "ZSCORE", "SCARD", "PFCOUNT", "KV.GET", "KV.RANGE"}
+)
 CONTEXT: Final = "context"
 """The type of a fact that records what a client has read. It belongs to no key."""
 
-_TYPES: Final = {"H": HASH, "S": SET, "Z": SORTED_SET}
+_TYPES_BY_COMMAND_LETTER: Final = {"H": HASH, "S": SET, "Z": SORTED_SET}
 
 
 class Error(NamedTuple):
@@ -64,14 +66,14 @@ def run(step: Step, command: Command) -> object:
             _run_key_command,
             _run_context_command,
         ):
-            if name in _NAMES[run_group.__name__]:
+            if name in _COMMANDS_BY_HANDLER[run_group.__name__]:
                 return run_group(step, Key(step, key), [name, *arguments])
     except Refused as refused:
         return Error(str(refused))
     raise ValueError(f"the model has no command {name}")
 
 
-_NAMES: Final = {
+_COMMANDS_BY_HANDLER: Final = {
     "_run_string_command": ("GET", "SET", "GETSET", "GETDEL", "APPEND", "INCRBY"),
     "_run_collection_command": (
         *("HSET", "HINCRBY", "HDEL", "HGET", "SADD", "SREM", "SCARD"),
@@ -115,7 +117,7 @@ def _old_value(step: Step, key: Key) -> str | None:
     return old
 
 
-def _exchange(step: Step, key: Key, value: str) -> str | None:
+def _get_and_set(step: Step, key: Key, value: str) -> str | None:
     old, before = _old_value(step, key), key.lifetime
     expired = [fact for fact in key.all if fact not in key.live]
     _put(key, value)
@@ -141,7 +143,7 @@ def _run_string_command(step: Step, key: Key, words: list[str]) -> object:
                 _put(key, value, own_end=end)
             return "OK"
         case ["GETSET", value]:
-            return _exchange(step, key, value)
+            return _get_and_set(step, key, value)
         case ["GETDEL"]:
             old = _old_value(step, key)
             if old is not None:
@@ -164,7 +166,7 @@ def _inherited_lifetime(step: Step, key: Key, target: Key | None = None) -> Mome
     A key's own TTL is kept. A TTL that came from the bucket is replaced by the `ttl` of the target's bucket, if that
     has one.
     """
-    end = key.own_end
+    end = key.own_expiry
     if target is not None and not step.ttls_ms[target.name] and key.end != NEVER:
         end = key.end
     return end and Moment(end.earliest - (spread := step.now.latest - step.now.earliest), end.latest + spread)
@@ -179,7 +181,7 @@ def _increment(key: Key, type: str, name: str, amount: int) -> int:
     return int(old) + amount
 
 
-def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
+def _assign_element(step: Step, key: Key, type: str, name: str, value: str) -> int:
     old = key.get(type, name)
     # Re-adding a member must win over a concurrent removal. Without concurrent writes, it may be a no-op.
     if old == value and (step.alone or type == HYPERLOGLOG) and key.choose.maybe():
@@ -196,26 +198,26 @@ def _assign(step: Step, key: Key, type: str, name: str, value: str) -> int:
 def _run_collection_command(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["HSET", name, value]:
-            return _assign(step, key, HASH, name, value)
+            return _assign_element(step, key, HASH, name, value)
         case ["SADD", name]:
-            return _assign(step, key, SET, name, "")
+            return _assign_element(step, key, SET, name, "")
         case ["ZADD", score, name]:
-            return _assign(step, key, SORTED_SET, name, score)
+            return _assign_element(step, key, SORTED_SET, name, score)
         case ["PFADD", name]:
-            return _assign(step, key, HYPERLOGLOG, name, "")
+            return _assign_element(step, key, HYPERLOGLOG, name, "")
         case ["HINCRBY", name, amount]:
             return _increment(key, HASH, name, int(amount))
         case ["ZINCRBY", amount, name]:
             return str(_increment(key, SORTED_SET, name, int(amount)))
         case ["HDEL" | "SREM" | "ZREM" as command, name]:
-            type = _TYPES[command[0]]
+            type = _TYPES_BY_COMMAND_LETTER[command[0]]
             if key.get(type, name) is None:
                 return 0
             key.remove(type, name)
             key.changed()
             return 1
         case ["HGET" | "ZSCORE" as command, name]:
-            return key.get(_TYPES[command[0]], name)
+            return key.get(_TYPES_BY_COMMAND_LETTER[command[0]], name)
         case ["SCARD" | "PFCOUNT" as command]:
             key.expect(SET if command == "SCARD" else HYPERLOGLOG)
             return len({fact.name for fact in key.facts()})
@@ -242,7 +244,7 @@ def _run_ttl_command(step: Step, key: Key, words: list[str]) -> object:
         case ["PEXPIRE" | "PEXPIREAT" as command, time, *condition]:
             end = step.now.plus(int(time)) if command == "PEXPIRE" else Moment(int(time), int(time))
             found = int(bool(key.type))
-            if condition and not (found and _holds(condition[0], key, end)):
+            if condition and not (found and _ttl_condition_holds(condition[0], key, end)):
                 return 0
             if end.is_before(step.now, key.choose):
                 # This acts like DEL, which in an `lww` bucket also wins over earlier writes that it has not seen.
@@ -269,7 +271,7 @@ def _persist(key: Key) -> int:
     return int(had_one)
 
 
-def _holds(condition: str, key: Key, end: Moment) -> bool:
+def _ttl_condition_holds(condition: str, key: Key, end: Moment) -> bool:
     if condition in ("NX", "XX"):
         return (key.end == NEVER) == (condition == "NX")
     return key.end.is_before(end, key.choose) == (condition == "GT")
@@ -352,7 +354,7 @@ def _run_context_command(step: Step, key: Key, words: list[str]) -> object:
     match words:
         case ["KV.GET" | "KV.RANGE" | "WATCH" as command, *names]:
             for name in names:
-                seen = frozenset(key.all), _visible(key)
+                seen = frozenset(key.all), _visible_facts(key)
                 step.facts.add(Fact(step.write, "", CONTEXT, name, seen, "", LONG_AGO))
             return "OK" if command == "WATCH" else _sibling_rows(step, key)
         case ["KV.PUT" | "KV.DEL" as command, *arguments]:
@@ -376,11 +378,11 @@ def _run_context_command(step: Step, key: Key, words: list[str]) -> object:
     raise ValueError(words)
 
 
-def _visible(key: Key) -> frozenset[Fact]:
+def _visible_facts(key: Key) -> frozenset[Fact]:
     return frozenset(key.live if key.type else ())
 
 
-def _context(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
+def _context_facts(step: Step, name: str) -> tuple[frozenset[Fact], frozenset[Fact]]:
     """Return two sets for the context `name`: all facts that its read saw, and those that had not expired."""
     nothing: tuple[frozenset[Fact], frozenset[Fact]] = frozenset(), frozenset()
     return next((fact.value for fact in step.facts if (fact.type, fact.name) == (CONTEXT, name)), nothing)
@@ -390,14 +392,14 @@ def _facts_read_by_context(step: Step, key: Key, name: str) -> frozenset[Fact]:
     """Return the facts that a context covers. It may omit expired ones, because another replica may have extended
     their TTL.
     """
-    seen, visible = _context(step, name)
+    seen, visible = _context_facts(step, name)
     return seen if seen == visible or not key.choose.maybe() else visible
 
 
 def _covered_facts(step: Step, key: Key, name: str) -> frozenset[Fact]:
     """Return the facts that a write with this context replaces. That may be none if the string changed while the bucket
     had `conflicts=none`, where every change is a new version."""
-    seen = _context(step, name)[0]
+    seen = _context_facts(step, name)[0]
     rewritten = step.had_conditions and key.type == STRING and not seen.issuperset(key.all)
     return frozenset() if rewritten and key.choose.maybe() else _facts_read_by_context(step, key, name)
 
@@ -407,8 +409,8 @@ def is_unchanged(step: Step, key: Key, context: str, empty_is_ignored: bool = Fa
 
     The model also allows False for an equal value, because a write may have left the value as it was.
     """
-    seen = _context(step, context)[1]
-    return (seen == _visible(key) or (empty_is_ignored and not seen)) and not key.choose.maybe()
+    seen = _context_facts(step, context)[1]
+    return (seen == _visible_facts(key) or (empty_is_ignored and not seen)) and not key.choose.maybe()
 
 
 def _sibling_rows(step: Step, key: Key) -> list[Row]:

@@ -95,7 +95,7 @@ class State(NamedTuple):
         return State((self.facts | other.facts) - removed, removed)
 
 
-def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
+def unexpired_facts(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
     """Return the facts that have not expired. When the longest lifetime ends, all facts that were written before its
     end expire."""
     lifetimes = lifetimes_in(facts)
@@ -103,8 +103,10 @@ def unexpired(facts: list[Fact], now: Moment, choose: Chooser) -> list[Fact]:
     for lifetime in sorted(lifetimes, key=lambda one: one.end, reverse=True):
         if lifetime.end == NEVER or not lifetime.end.is_before(now, choose):
             continue
-        if not any(_outlasts(other, lifetime, strings, choose) for other in lifetimes if other is not lifetime):
-            return _written_after(lifetime, facts, choose)
+        if not any(
+            _lifetime_outlasts(other, lifetime, strings, choose) for other in lifetimes if other is not lifetime
+        ):
+            return _facts_surviving_expiry(lifetime, facts, choose)
     return facts
 
 
@@ -119,7 +121,7 @@ def without_expired_keys(facts: frozenset[Fact], now: Moment) -> frozenset[Fact]
     return frozenset(left)
 
 
-def _written_after(lifetime: Expiry, facts: list[Fact], choose: Chooser) -> list[Fact]:
+def _facts_surviving_expiry(lifetime: Expiry, facts: list[Fact], choose: Chooser) -> list[Fact]:
     # Compare by write, not by time: the commands of one MULTI have the same time bounds, and the expiry can fall
     # between them.
     times = {fact.write: fact.at for fact in facts}
@@ -151,19 +153,19 @@ def lifetime_of(facts: list[Fact], now: Moment, choose: Chooser) -> Expiry | Non
     """Return the lifetime of the unexpired facts. If there are concurrent lifetimes, the longest wins."""
     lifetimes = [one for one in lifetimes_in(facts) if not one.end.surely_before(now)]
     strings = any(is_text(fact) for fact in facts)
-    best = [one for one in lifetimes if not any(_surely_beats(other, one, strings) for other in lifetimes)]
+    best = [one for one in lifetimes if not any(_lifetime_surely_wins(other, one, strings) for other in lifetimes)]
     return choose.one_of(best or lifetimes) if lifetimes else None
 
 
-def _outlasts(one: Expiry, other: Expiry, strings: bool, choose: Chooser) -> bool:
-    if _surely_beats(other, one, strings) or other.end.surely_before(one.since):
+def _lifetime_outlasts(one: Expiry, other: Expiry, strings: bool, choose: Chooser) -> bool:
+    if _lifetime_surely_wins(other, one, strings) or other.end.surely_before(one.since):
         return False
     if one.end.surely_before(other.end):
         return False
-    return (_surely_beats(one, other, strings) and one.since.surely_before(other.end)) or choose.maybe()
+    return (_lifetime_surely_wins(one, other, strings) and one.since.surely_before(other.end)) or choose.maybe()
 
 
-def _surely_beats(one: Expiry, other: Expiry, strings: bool) -> bool:
+def _lifetime_surely_wins(one: Expiry, other: Expiry, strings: bool) -> bool:
     if strings and one.origin != other.origin:
         return False  # Siblings keep their own lifetimes.
     if one.rank == FROM_COMMAND and (one.own or one.end == NEVER) and other.rank == FROM_EXISTING_KEY:

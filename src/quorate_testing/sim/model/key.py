@@ -22,7 +22,7 @@ from quorate_testing.sim.model.facts import (
     lifetime_of,
     lifetimes_in,
     total,
-    unexpired,
+    unexpired_facts,
 )
 
 
@@ -73,7 +73,7 @@ class Key:
         self.choose = choose = step.choose
         self.all = sorted([fact for fact in step.facts if fact.key == name], key=lambda fact: fact[:4])
         """All of the key's facts, including expired ones."""
-        self.live = self._without_expired_siblings(unexpired(self._without_stray_lifetimes(), step.now, choose))
+        self.live = self._without_expired_siblings(unexpired_facts(self._without_stray_lifetimes(), step.now, choose))
         """The key's facts that have not expired."""
         # Try the most recently changed type first. It is the likely one, and a wrong guess makes the search expensive.
         types = list(dict.fromkeys([fact.type for fact in reversed(self.live) if fact.type != LIFETIME]))
@@ -109,7 +109,7 @@ class Key:
         return self.lifetime.end if self.lifetime else NEVER
 
     @property
-    def own_end(self) -> Moment | None:
+    def own_expiry(self) -> Moment | None:
         """Return the key's own expiry, or None if no command has set one."""
         return self.lifetime.end if self.lifetime and self.lifetime.own else None
 
@@ -180,7 +180,7 @@ class Key:
         self._remove([fact for fact in self.all if fact not in stays])
         self.add(STRING, "", value, content_type)
         if not (stays and self._step.alone):
-            end = lifetime.end if lifetime.own else self._bucket_end()
+            end = lifetime.end if lifetime.own else self._bucket_ttl_expiry()
             self.add(LIFETIME, "", lifetime._replace(end=end, rank=FROM_EXISTING_KEY, bound=False))
 
     def restore(self, facts: Iterable[Fact]) -> None:
@@ -195,8 +195,8 @@ class Key:
     def begin(self, own_end: Moment | None, rank: int = FROM_COMMAND) -> None:
         """Give a new value its lifetime: `own_end`, or else the bucket's."""
         since = LONG_AGO if self._step.alone else self._step.now
-        end = own_end or self._bucket_end()
-        self.add(LIFETIME, "", Expiry(since, end, self._is_own(own_end), rank, self._step.write))
+        end = own_end or self._bucket_ttl_expiry()
+        self.add(LIFETIME, "", Expiry(since, end, self._is_own_ttl(own_end), rank, self._step.write))
 
     def backdate_lifetime(self, before: Expiry) -> None:
         """Optionally backdate the new value's lifetime to that of the replaced value, so that it also applies to
@@ -212,14 +212,14 @@ class Key:
         value that was created in between."""
         step = self._step
         if step.ttls_ms[self.name] and not step.alone and step.conflicts != "none" and self.choose.maybe():
-            self.add(LIFETIME, "", Expiry(step.now, self._bucket_end(), False, FROM_EXISTING_KEY, step.write))
+            self.add(LIFETIME, "", Expiry(step.now, self._bucket_ttl_expiry(), False, FROM_EXISTING_KEY, step.write))
 
-    def _is_own(self, end: Moment | None) -> bool:
+    def _is_own_ttl(self, end: Moment | None) -> bool:
         """True if `end` is stored as the key's own TTL. In a bucket without a `ttl`, "never" need not be stored."""
         return end is not None and (end != NEVER or bool(self._step.ttls_ms[self.name]) or not self.choose.maybe())
 
     def expire(self, end: Moment) -> None:
-        self._replace_lifetime(end, self._is_own(end), FROM_COMMAND, self._step.binds_lifetime)
+        self._replace_lifetime(end, self._is_own_ttl(end), FROM_COMMAND, self._step.binds_lifetime)
 
     def changed(self) -> None:
         """Update the lifetime after a write to a part of the value: keep the key's own TTL, or else restart the
@@ -238,7 +238,9 @@ class Key:
                 fact.value.rank > FROM_EXISTING_KEY and fact.write >= self._step.first_of_round for fact in lifetimes
             )
             self._replace_lifetime(
-                self._bucket_end(), False, FROM_CREATION if recent and not self._step.alone else FROM_EXISTING_KEY
+                self._bucket_ttl_expiry(),
+                False,
+                FROM_CREATION if recent and not self._step.alone else FROM_EXISTING_KEY,
             )
         elif not self._step.alone:
             # Copy the lifetime, so that this write keeps it if a concurrent delete removes the original.
@@ -255,6 +257,6 @@ class Key:
         saw = frozenset(fact.write for fact in self.live)
         self.add(LIFETIME, "", Expiry(since, end, own, rank, origin, saw, bound))
 
-    def _bucket_end(self) -> Moment:
+    def _bucket_ttl_expiry(self) -> Moment:
         ttl_ms = self._step.ttls_ms[self.name]
         return self._step.now.plus(ttl_ms) if ttl_ms else NEVER

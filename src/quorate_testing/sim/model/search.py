@@ -25,7 +25,7 @@ from typing import Final, NamedTuple
 
 from quorate_testing.sim.model import commands
 from quorate_testing.sim.model.choices import Chooser, all_outcomes
-from quorate_testing.sim.model.commands import READS, Command
+from quorate_testing.sim.model.commands import READ_COMMANDS, Command
 from quorate_testing.sim.model.facts import (
     FROM_CREATION,
     FROM_EXISTING_KEY,
@@ -52,11 +52,11 @@ KEEP_LATEST: Final = "KEEP-LATEST"
 NO_TOTALS: Final = commands.Error("ERR no totals")
 """The error for a write whose context was too small to carry the totals of a large collection's counters."""
 
-_SUMS: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
-_ADDITIONS: Final = frozenset({*_SUMS, "HSET", "SADD", "ZADD", "PFADD"})
+_READ_COMMAND_BY_INCREMENT: Final = {"INCRBY": "GET", "HINCRBY": "HGET", "ZINCRBY": "ZSCORE"}
+_ADDITIONS: Final = frozenset({*_READ_COMMAND_BY_INCREMENT, "HSET", "SADD", "ZADD", "PFADD"})
 """Commands whose coordinator may write before it has read the other replicas."""
-_DELETES: Final = frozenset({"DEL", "KV.DEL", "GETDEL"})
-_REMOVALS: Final = frozenset({"HDEL", "SREM", "ZREM"})
+_DELETE_COMMANDS: Final = frozenset({"DEL", "KV.DEL", "GETDEL"})
+_ELEMENT_REMOVALS: Final = frozenset({"HDEL", "SREM", "ZREM"})
 _PUTS: Final = frozenset({"SET", "KV.PUT", "COPY", "RENAME"})
 """Commands that write a plain value. COPY and RENAME are included, because they write a string with an ordinary put."""
 _REPLACEMENTS: Final = _PUTS | {"DEL", "KV.DEL", "PEXPIREAT", "HSET", "ZADD"}
@@ -139,7 +139,7 @@ class Operation:
 
     @property
     def reads_only(self) -> bool:
-        return all(words[0] in READS and not words[-1].startswith("@") for words in self.commands)
+        return all(words[0] in READ_COMMANDS and not words[-1].startswith("@") for words in self.commands)
 
 
 class Verdict(NamedTuple):
@@ -196,7 +196,9 @@ def explain(history: Sequence[Operation]) -> Verdict:
     # An unanswered put can reappear after a write that replaced it, because its second round writes it again.
     for put in parts:
         if put.round <= verdict.unexplained.round and _may_reappear(put, parts):
-            rest = [replace(one, follows=put) if _takes(one, put) else one for one in parts if one is not put]
+            rest = [
+                replace(one, follows=put) if _removes_value_of(one, put) else one for one in parts if one is not put
+            ]
             if (other := _Search([*rest, *_split_into_two_rounds(put)]).verdict()).unexplained is None:
                 return other
     if not verdict.complete:
@@ -225,7 +227,7 @@ def _split_into_two_rounds(put: Operation) -> tuple[Operation, Operation]:
     return first, replace(put, follows=first)
 
 
-def _takes(write: Operation, put: Operation) -> bool:
+def _removes_value_of(write: Operation, put: Operation) -> bool:
     """True if `write` returned and removed the put's value, which then cannot reappear."""
     is_taker = write.commands[0][0] in ("GETDEL", "GETSET") and write.follows is None
     return is_taker and write.replies == [put.commands[0][2]]
@@ -252,13 +254,13 @@ def _may_lack_totals(write: Operation, history: Sequence[Operation]) -> bool:
         return True
     if any(_may_see(one, write) and not must_see(one, read) for one in increments):
         return True
-    writes = [one for one in history if one is not write and one.commands[0][0] not in READS]
+    writes = [one for one in history if one is not write and one.commands[0][0] not in READ_COMMANDS]
     return any(_may_see(one, read) and not must_see(one, write) for one in writes)
 
 
 def _may_differ(read: Operation, write: Operation, history: Sequence[Operation]) -> bool:
     """True if the coordinator of `write` may hold a different version from the one that `read` saw."""
-    others = [one for one in history if one is not write and one.commands[0][0] not in READS]
+    others = [one for one in history if one is not write and one.commands[0][0] not in READ_COMMANDS]
     return write.disturbed or any(_may_see(one, write) and not must_see(one, read) for one in others)
 
 
@@ -288,7 +290,7 @@ def _split_into_steps(operation: Operation, history: Sequence[Operation]) -> lis
     """
     (name, key, *arguments), *more = operation.commands
     reply = operation.replies[0] if operation.replies else None
-    has_sum = name in _SUMS and isinstance(reply, int | str)
+    has_sum = name in _READ_COMMAND_BY_INCREMENT and isinstance(reply, int | str)
     if more or operation.uses_consensus or not has_sum:
         return [operation]
     others = [one for one in history if one.round == operation.round and one is not operation and not one.reads_only]
@@ -296,11 +298,11 @@ def _split_into_steps(operation: Operation, history: Sequence[Operation]) -> lis
         return [operation]
     write = replace(operation, any_reply=True)
     member = arguments[:1] if name == "HINCRBY" else arguments[1:]
-    commands = ((_SUMS[name], key, *member),)
+    commands = ((_READ_COMMAND_BY_INCREMENT[name], key, *member),)
     return [write, replace(operation, commands=commands, replies=[str(reply)], follows=write, watched="")]
 
 
-def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
+def _inherits_ttl(operation: Operation, history: Sequence[Operation]) -> bool:
     """True if `operation` keeps the key's TTL, and concurrent TTL changes must also apply to the value it writes.
 
     That is false if a concurrent write replaces the key, because it may remove such a change too. And of two concurrent
@@ -318,7 +320,7 @@ def _inherits(operation: Operation, history: Sequence[Operation]) -> bool:
 def _may_fallbacks_answer(operation: Operation, view: State) -> bool:
     """True if fallbacks that hold only the writes in `view` may answer `operation`."""
     name, _, *members = operation.commands[0]
-    if name in _REMOVALS:
+    if name in _ELEMENT_REMOVALS:
         return any(fact.name == members[0] for fact in view.facts)
     return bool(view.facts) or not operation.reads_only
 
@@ -346,23 +348,25 @@ class _Search:
         With `least_first`, first guess that an operation has seen only what it must, as is common across regions. This
         changes only the order of the search.
         """
-        self._forgets = forgets
-        self._least_first = least_first
+        self._forgets_expired_keys = forgets
+        self._smallest_view_first = least_first
         self._all_stages = all_stages
         self._history = history = sorted(history, key=lambda one: (one.round, one.began_us))
         numbers = range(len(history))
-        self._before = [_mask(i for i in numbers if i != j and must_see(history[i], history[j])) for j in numbers]
-        self._after = [_mask(j for j in numbers if self._before[j] >> i & 1) for i in numbers]
-        self._known_mask = _mask(i for i in numbers if history[i].known)
-        self._writes = _mask(i for i in numbers if not history[i].reads_only)
-        self._see_all = _mask(i for i in numbers if history[i].uses_consensus)
-        self._take_turns = _mask(i for i in numbers if history[i].is_serialized_edit)
-        self._take_values = _mask(i for i in numbers if history[i].takes_value)
-        self._inherit = _mask(i for i in numbers if _inherits(history[i], history))
-        self._by_end = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
-        self._began_before = [_mask(i for i in numbers if _may_see(history[i], one)) for one in history]
-        self._with_fallbacks = {
-            round: _mask(i for i in numbers if history[i].round == round and not history[i].overlaps)
+        self._must_see_masks = [
+            _to_bit_mask(i for i in numbers if i != j and must_see(history[i], history[j])) for j in numbers
+        ]
+        self._seen_by_masks = [_to_bit_mask(j for j in numbers if self._must_see_masks[j] >> i & 1) for i in numbers]
+        self._known_mask = _to_bit_mask(i for i in numbers if history[i].known)
+        self._writes_mask = _to_bit_mask(i for i in numbers if not history[i].reads_only)
+        self._consensus_mask = _to_bit_mask(i for i in numbers if history[i].uses_consensus)
+        self._serialized_edits_mask = _to_bit_mask(i for i in numbers if history[i].is_serialized_edit)
+        self._getdel_mask = _to_bit_mask(i for i in numbers if history[i].takes_value)
+        self._inherits_ttl_mask = _to_bit_mask(i for i in numbers if _inherits_ttl(history[i], history))
+        self._indexes_by_end_time = sorted(numbers, key=lambda i: (not history[i].known, history[i].ended_us))
+        self._may_see_masks = [_to_bit_mask(i for i in numbers if _may_see(history[i], one)) for one in history]
+        self._fallback_masks_by_round = {
+            round: _to_bit_mask(i for i in numbers if history[i].round == round and not history[i].overlaps)
             for round in {one.round for one in history}
         }
         self._first_of_round = {history[i].round: i for i in reversed(numbers)}
@@ -371,16 +375,16 @@ class _Search:
         self._rounds_with_contexts = {
             one.round for one in history if "CTX" in one.commands[0] and not one.uses_consensus
         }
-        self._failed: set[tuple[int, State, _Recent, bool]] = set()
-        self._steps = self._best_progress = 0
-        self._restarts: dict[int, int] = {}
+        self._failed_states: set[tuple[int, State, _Recent, bool]] = set()
+        self._steps_without_progress = self._best_progress = 0
+        self._restarts_by_round: dict[int, int] = {}
         self._longest_explanation: tuple[int, int, State, _Recent] = (-1, 0, State(), ())
 
     def verdict(self) -> Verdict:
         """Run the search. One wrong guess can cost more than many restarts, so the search restarts when it is stuck,
         and remembers its dead ends."""
         for attempt in range(ATTEMPTS_MAX):
-            self._steps = self._best_progress = 0
+            self._steps_without_progress = self._best_progress = 0
             try:
                 if self._extend(0, State(), ()):
                     return Verdict(True)
@@ -391,12 +395,14 @@ class _Search:
                 # Also reshuffle earlier rounds: a wrong guess about which sibling was copied can go unnoticed for many
                 # rounds.
                 for round in sorted(rounds)[-3 - attempt // 5 :]:
-                    self._restarts[round] = self._restarts.get(round, 0) + 1
+                    self._restarts_by_round[round] = self._restarts_by_round.get(round, 0) + 1
         else:
             return Verdict(False, self._history[self._longest_explanation[1]])
         _, number, common, recent = self._longest_explanation
-        self._steps = 0
-        allowed = {repr(replies): replies for replies, _ in islice(self._outcomes(number, common, recent), 100)}
+        self._steps_without_progress = 0
+        allowed = {
+            repr(replies): replies for replies, _ in islice(self._possible_outcomes(number, common, recent), 100)
+        }
         return Verdict(True, self._history[number], tuple(allowed.values()))
 
     def _extend(self, done: int, common: State, recent: _Recent, serial_round: int | None = None) -> bool:
@@ -405,39 +411,41 @@ class _Search:
         In `serial_round`, each write sees all that it can. Such explanations are few, so they are tried first, in every
         order, for a round in which the search has been stuck.
         """
-        common, recent = self._fold(done, common, recent)
+        common, recent = self._merge_seen_states(done, common, recent)
         while (with_reads := self._with_reads(done, common, recent)) != done:
             done, unfolded = with_reads, recent
-            common, recent = self._fold(done, common, recent)  # Placing these reads may have completed their round.
+            common, recent = self._merge_seen_states(
+                done, common, recent
+            )  # Placing these reads may have completed their round.
             if recent == unfolded:
                 break
         if not self._known_mask & ~done:
             return True
-        ready = self._ready(done)
+        ready = self._ready_operations(done)
         round = self._history[ready[0]].round
         serial = round == serial_round
-        if (done, common, recent, serial) in self._failed:
+        if (done, common, recent, serial) in self._failed_states:
             return False
         progress = (done & self._known_mask).bit_count()
         if progress > self._best_progress:
-            self._best_progress, self._steps = progress, 0
+            self._best_progress, self._steps_without_progress = progress, 0
         if progress > self._longest_explanation[0] and self._history[ready[0]].known:
             self._longest_explanation = progress, ready[0], common, recent
-        if not serial and round in self._restarts and self._extend(done, common, recent, round):
+        if not serial and round in self._restarts_by_round and self._extend(done, common, recent, round):
             return True
         for number, happens in self._next_writes(ready, done):
             states: Iterable[State | None] = self._explanations(number, common, recent, serial) if happens else (None,)
             if serial:  # Also shuffle the choices within the command, which may hold the wrong guess.
                 states = list(states)
                 # Without a new seed, the same order of writes would always get the same choice.
-                Random(f"{self._restarts[round]} {done} {number}").shuffle(states)
+                Random(f"{self._restarts_by_round[round]} {done} {number}").shuffle(states)
             for state in states:
                 stages = () if state is None else self._intermediate_states(number, state, common, recent)
                 stages = self._with_missed_lifetimes(number, stages, common, recent)
                 after = (*recent, *((number, one) for one in stages))
                 if self._extend(done | 1 << number, common, after, round if serial else None):
                     return True
-        self._failed.add((done, common, recent, serial))
+        self._failed_states.add((done, common, recent, serial))
         return False
 
     def _next_writes(self, ready: list[int], done: int) -> list[tuple[int, bool]]:
@@ -446,15 +454,15 @@ class _Search:
         """
         if any(self._has_unexplainable_read(number, done) for number in ready):
             return []
-        writes = [number for number in ready if self._writes >> number & 1]
+        writes = [number for number in ready if self._writes_mask >> number & 1]
         moves = [(i, happens) for i in writes for happens in (False, True) if happens or not self._history[i].known]
-        if restarts := self._restarts.get(self._history[ready[0]].round, 0):
+        if restarts := self._restarts_by_round.get(self._history[ready[0]].round, 0):
             Random(restarts + done).shuffle(moves)
         return moves
 
     def _has_unexplainable_read(self, number: int, done: int) -> bool:
         """True if operation `number` is a read that no remaining write can explain, because all began too late."""
-        return not self._writes >> number & 1 and not self._writes & ~done & self._began_before[number]
+        return not self._writes_mask >> number & 1 and not self._writes_mask & ~done & self._may_see_masks[number]
 
     def _intermediate_states(self, number: int, state: State, common: State, recent: _Recent) -> tuple[State, ...]:
         """Return the states that a write passes through. Its first step replaces the coordinator's versions, and its
@@ -496,7 +504,7 @@ class _Search:
         new = [fact for fact in added if fact.type == LIFETIME and fact.value.rank == FROM_CREATION]
         if not new or new[0].value.origin != write:
             return stages
-        known = {fact for other, one in recent if self._before[number] >> other & 1 for fact in one.removed}
+        known = {fact for other, one in recent if self._must_see_masks[number] >> other & 1 for fact in one.removed}
         missed = {fact for _, one in recent for fact in one.removed & state.removed} - known - common.removed
         kept = [
             new[0]._replace(value=fact.value._replace(rank=FROM_EXISTING_KEY, bound=False))
@@ -506,29 +514,29 @@ class _Search:
         firsts = [State(frozenset({*added, lifetime} - {*new})) for lifetime in dict.fromkeys(kept)]
         return (*firsts, *stages[:-1], state._replace(removed=state.removed.union(kept)))
 
-    def _ready(self, done: int) -> list[int]:
-        return [i for i in self._by_end if not done >> i & 1 and not self._before[i] & ~done]
+    def _ready_operations(self, done: int) -> list[int]:
+        return [i for i in self._indexes_by_end_time if not done >> i & 1 and not self._must_see_masks[i] & ~done]
 
     def _with_reads(self, done: int, common: State, recent: _Recent) -> int:
         """Add the reads that can be explained now. A read changes nothing, so it can be placed as early as possible."""
-        tried = self._writes
-        while reads := [i for i in self._ready(done) if not tried >> i & 1]:
-            tried |= _mask(reads)
-            done |= _mask(i for i in reads if next(self._explanations(i, common, recent), None) is not None)
+        tried = self._writes_mask
+        while reads := [i for i in self._ready_operations(done) if not tried >> i & 1]:
+            tried |= _to_bit_mask(reads)
+            done |= _to_bit_mask(i for i in reads if next(self._explanations(i, common, recent), None) is not None)
         return done
 
-    def _fold(self, done: int, common: State, recent: _Recent) -> tuple[State, _Recent]:
+    def _merge_seen_states(self, done: int, common: State, recent: _Recent) -> tuple[State, _Recent]:
         """Merge into `common` the recent states that every remaining operation must see, and return both."""
-        remaining = (1 << len(self._history)) - 1 & ~done & ~self._see_all
+        remaining = (1 << len(self._history)) - 1 & ~done & ~self._consensus_mask
         rest = []
         for number, state in recent:
-            if remaining & (~self._after[number] | self._with_fallbacks[self._history[number].round]):
+            if remaining & (~self._seen_by_masks[number] | self._fallback_masks_by_round[self._history[number].round]):
                 rest.append((number, state))
             else:
                 common = common.merge(state)
         if rest:
             return common, tuple(sorted(rest, key=lambda entry: entry[0]))
-        if not self._forgets:
+        if not self._forgets_expired_keys:
             return State(common.facts), ()
         clocks = [one.clock for at, one in enumerate(self._history) if not done >> at & 1 and one.clock.latest]
         return State(without_expired_keys(common.facts, min(clocks, default=NEVER))), ()
@@ -537,7 +545,7 @@ class _Search:
         """Yield the states that an operation can leave, given the reply that it had."""
         operation = self._history[number]
         found = set()
-        for replies, state in self._outcomes(number, common, recent, serial):
+        for replies, state in self._possible_outcomes(number, common, recent, serial):
             if operation.any_reply:
                 fits = not any(isinstance(reply, commands.Error) for reply in replies or ())
             else:
@@ -548,46 +556,52 @@ class _Search:
                 found.add(state)
                 yield state
 
-    def _outcomes(
+    def _possible_outcomes(
         self, number: int, common: State, recent: _Recent, serial: bool = False
     ) -> Iterator[tuple[list[object] | None, State]]:
         siblings = {
             fact for state in (common, *(state for _, state in recent)) for fact in state.facts if is_text(fact)
         }
         for view in islice(self._possible_views(number, common, recent), 1 if serial else None):
-            yield from all_outcomes(partial(self._apply, number, view, sorted(siblings - view.facts - view.removed)))
+            yield from all_outcomes(
+                partial(self._apply_operation, number, view, sorted(siblings - view.facts - view.removed))
+            )
 
     def _possible_views(self, number: int, common: State, recent: _Recent) -> Iterator[State]:
         """Yield the sets of writes that an operation may have seen, usually the largest first."""
         operation = self._history[number]
-        required = -1 if self._see_all >> number & 1 else self._before[number]
-        required |= self._take_turns if operation.is_serialized_edit else 0
-        required |= self._take_values if operation.takes_value else 0
+        required = -1 if self._consensus_mask >> number & 1 else self._must_see_masks[number]
+        required |= self._serialized_edits_mask if operation.is_serialized_edit else 0
+        required |= self._getdel_mask if operation.takes_value else 0
         least = reduce(State.merge, [state for other, state in recent if required >> other & 1], State())
         seen = common.merge(least) if least.facts or least.removed else common
-        optional = [state for other, state in recent if (self._began_before[number] & ~required) >> other & 1]
+        optional = [state for other, state in recent if (self._may_see_masks[number] & ~required) >> other & 1]
         # Fallbacks have no data from earlier rounds. They cannot report that a key is missing, and remove only the
         # members that they hold.
-        blind = not operation.overlaps and operation.commands[0][0] not in _DELETES
+        blind = not operation.overlaps and operation.commands[0][0] not in _DELETE_COMMANDS
         tried = set()
         counts = range(len(optional) + 1)
         for start in (seen, least) if blind else (seen,):
-            for count in counts if self._least_first else reversed(counts):
+            for count in counts if self._smallest_view_first else reversed(counts):
                 for states in combinations(optional, count):
                     view = reduce(State.merge, states, start)
                     if view not in tried and (start is seen or _may_fallbacks_answer(operation, view)):
                         tried.add(view)
                         yield view
 
-    def _apply(
+    def _apply_operation(
         self, number: int, view: State, unseen: list[Fact], choose: Chooser
     ) -> tuple[list[object] | None, State]:
-        self._steps += 1
-        if self._steps > STEPS_MAX:
+        self._steps_without_progress += 1
+        if self._steps_without_progress > STEPS_MAX:
             raise _SearchLimitReached
         operation = self._history[number]
-        concurrent = self._writes & ~(self._before[number] | self._after[number] | 1 << number)
-        alone = not concurrent & ~self._see_all if operation.uses_consensus else not concurrent and operation.overlaps
+        concurrent = self._writes_mask & ~(self._must_see_masks[number] | self._seen_by_masks[number] | 1 << number)
+        alone = (
+            not concurrent & ~self._consensus_mask
+            if operation.uses_consensus
+            else not concurrent and operation.overlaps
+        )
         step = Step(
             write=number * COMMANDS_MAX,
             now=operation.clock,
@@ -597,7 +611,7 @@ class _Search:
             alone=alone and operation.round not in self._rounds_with_contexts,
             unfinished=not operation.known,
             is_transaction=operation.uses_consensus,
-            inherits=bool(self._inherit >> number & 1),
+            inherits=bool(self._inherits_ttl_mask >> number & 1),
             binds_lifetime="none" not in operation.conflicts,
             is_edit=lambda write: self._history[write // COMMANDS_MAX].keeps_expiry,
             first_of_round=self._first_of_round[operation.round] * COMMANDS_MAX,
@@ -623,5 +637,5 @@ class _Search:
         )
 
 
-def _mask(numbers: Iterator[int] | list[int]) -> int:
+def _to_bit_mask(numbers: Iterator[int] | list[int]) -> int:
     return sum(1 << number for number in numbers)

@@ -27,7 +27,7 @@ from quorate_testing.sim.runner.mutant_search import SEEDS_MAX, search_ranges
 def main(arguments: Sequence[str] | None = None) -> int:
     """Search for the mutants named on the command line. Returns the exit code."""
     run_upon_sources()  # A planted bug replaces functions, which is impossible in compiled modules.
-    options = _parse(arguments)
+    options = _parse_arguments(arguments)
     wanted = [one for one in mutants().values() if not options.names or one.name in options.names]
     results = []
     columns = (TextColumn("{task.description}"), BarColumn(), MofNCompleteColumn(), TimeElapsedColumn())
@@ -57,7 +57,7 @@ def _describe_result(one: MutantResult) -> str:
     return f"{caught} ({', '.join(map(check_name, one.seen_by)) or 'nothing'})"
 
 
-def _parse(arguments: Sequence[str] | None) -> argparse.Namespace:
+def _parse_arguments(arguments: Sequence[str] | None) -> argparse.Namespace:
     parser = argparse.ArgumentParser(
         prog="python -m quorate_testing.sim.mutants",
         description="Count the seeds that the simulator needs to find each planted bug.",

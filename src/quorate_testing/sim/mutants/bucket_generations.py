@@ -23,14 +23,20 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
 NO_OTHER_FAULTS: Final = SimOptions(workload="buckets", seconds=12, faults=())
-PAUSED: Final = SimOptions(workload="buckets", seconds=18, faults=("pause", "isolate", "kill"))
-SEPARATED: Final = SimOptions(workload="buckets", seconds=9, faults=("partition",), nodes=3)
-TWO_SEPARATED: Final = replace(SEPARATED, nodes=5)
-WHY: Final = "only this workload replaces buckets"
-RARE: Final = "a request must reach a node just before that learns of a swap; a scenario covers it"
+WITH_PAUSES: Final = SimOptions(workload="buckets", seconds=18, faults=("pause", "isolate", "kill"))
+PARTITIONED: Final = SimOptions(workload="buckets", seconds=9, faults=("partition",), nodes=3)
+PARTITIONED_FIVE_NODES: Final = replace(PARTITIONED, nodes=5)
+WHY_THESE_OPTIONS: Final = "only this workload replaces buckets"
+WHY_UNDETECTED: Final = "a request must reach a node just before that learns of a swap; a scenario covers it"
 
 
-@mutant("A read that learns of a newer ring stays in its retired bucket epoch.", ("model",), PAUSED, WHY, RARE)
+@mutant(
+    "A read that learns of a newer ring stays in its retired bucket epoch.",
+    ("model",),
+    WITH_PAUSES,
+    WHY_THESE_OPTIONS,
+    WHY_UNDETECTED,
+)
 def reads_stay_in_a_retired_bucket_generation(patches: Patches) -> None:
     def of_get(self: Any, request: GetRequest) -> Any:
         return genuine(self, request) if request.bucket == bucket_name(request.bucket) else request
@@ -39,39 +45,65 @@ def reads_stay_in_a_retired_bucket_generation(patches: Patches) -> None:
 
 
 @mutant(
-    "A write that learns of a newer ring is acknowledged in its retired bucket epoch.", ("model",), PAUSED, WHY, RARE
+    "A write that learns of a newer ring is acknowledged in its retired bucket epoch.",
+    ("model",),
+    WITH_PAUSES,
+    WHY_THESE_OPTIONS,
+    WHY_UNDETECTED,
 )
 def writes_end_in_a_retired_bucket_generation(patches: Patches) -> None:
     patches.replace(NodeView, "is_retired", lambda self, key: False)
     patches.replace(LiveBuckets, "ends", lambda self, key, waiting: False)
 
 
-@mutant("The previous bucket epoch is removed, so a rollback finds nothing.", ("model",), NO_OTHER_FAULTS, WHY)
+@mutant(
+    "The previous bucket epoch is removed, so a rollback finds nothing.", ("model",), NO_OTHER_FAULTS, WHY_THESE_OPTIONS
+)
 def the_previous_bucket_generation_is_removed(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_dropped", BucketEpochs.is_retired)
 
 
-@mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), NO_OTHER_FAULTS, WHY)
+@mutant("The records of dropped bucket epochs stay on the disks.", ("heal",), NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
 def dropped_records_stay(patches: Patches) -> None:
     patches.replace(DroppedBuckets, "_remove", lambda self, key: None)
 
 
-@mutant("A bucket is replaced while two members are cut off together.", ("model",), TWO_SEPARATED, WHY)
+@mutant(
+    "A bucket is replaced while two members are cut off together.",
+    ("model",),
+    PARTITIONED_FIVE_NODES,
+    WHY_THESE_OPTIONS,
+)
 def a_cut_off_quorum_is_ignored(patches: Patches) -> None:
     patches.replace(epoch_changes, "could_acknowledge", lambda away, groups: False)
 
 
-@mutant("A member that was cut off discards what it wrote after a bucket was replaced.", ("model",), SEPARATED, WHY)
+@mutant(
+    "A member that was cut off discards what it wrote after a bucket was replaced.",
+    ("model",),
+    PARTITIONED,
+    WHY_THESE_OPTIONS,
+)
 def late_writes_are_discarded(patches: Patches) -> None:
     patches.replace(late_writes, "written_in", lambda *arguments: None)
 
 
-@mutant("A member that was cut off also keeps what it wrote before a bucket was replaced.", ("model",), SEPARATED, WHY)
+@mutant(
+    "A member that was cut off also keeps what it wrote before a bucket was replaced.",
+    ("model",),
+    PARTITIONED,
+    WHY_THESE_OPTIONS,
+)
 def early_writes_count_as_late(patches: Patches) -> None:
     patches.replace(LoneSpan, "is_before", lambda *arguments: False)
 
 
-@mutant("A cut-off member continues its old partial sums, so a deleted count returns.", ("model",), SEPARATED, WHY)
+@mutant(
+    "A cut-off member continues its old partial sums, so a deleted count returns.",
+    ("model",),
+    PARTITIONED,
+    WHY_THESE_OPTIONS,
+)
 def lone_additions_continue_old_sums(patches: Patches) -> None:
     def note(self: Any) -> None:
         genuine(self)
@@ -81,12 +113,19 @@ def lone_additions_continue_old_sums(patches: Patches) -> None:
     genuine = patches.replace(LoneSpans, "record_write", note)
 
 
-@mutant("A member that is killed while it is cut off forgets its lone writes.", ("model",), SEPARATED, WHY)
+@mutant(
+    "A member that is killed while it is cut off forgets its lone writes.", ("model",), PARTITIONED, WHY_THESE_OPTIONS
+)
 def lone_spans_are_not_stored(patches: Patches) -> None:
     patches.replace(LoneSpans, "_save", lambda self: None)
 
 
-@mutant("The entry of a deleted bucket is freed although the bucket has records.", ("model",), NO_OTHER_FAULTS, WHY)
+@mutant(
+    "The entry of a deleted bucket is freed although the bucket has records.",
+    ("model",),
+    NO_OTHER_FAULTS,
+    WHY_THESE_OPTIONS,
+)
 def a_bucket_in_use_is_freed(patches: Patches) -> None:
     async def with_records(self: Any, names: Any) -> set[bytes]:
         return set()
@@ -94,6 +133,6 @@ def a_bucket_in_use_is_freed(patches: Patches) -> None:
     patches.replace(VacantBuckets, "_with_records", with_records)
 
 
-@mutant("A bucket takes writes while its entry is being freed.", ("model",), NO_OTHER_FAULTS, WHY)
+@mutant("A bucket takes writes while its entry is being freed.", ("model",), NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
 def a_closed_bucket_takes_writes(patches: Patches) -> None:
     patches.replace(BucketEpochs, "is_closed", lambda self, stored: False)

@@ -20,14 +20,14 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
 NO_OTHER_FAULTS: Final = SimOptions(seconds=20, faults=(PROPERTIES,))
-_WHY: Final = "a bucket must change while clients use it, which half of the seeds do"
+_WHY_THESE_OPTIONS: Final = "a bucket must change while clients use it, which half of the seeds do"
 
 
 @mutant(
     "n, r and w of a bucket change without stages.",
     (Check.STALE_READ, Check.HANDOVER, Check.LOST_WRITE),
     NO_OTHER_FAULTS,
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def quorums_change_without_stages(patches: Patches) -> None:
     def with_buckets(present: Any, table: Any) -> Any:
@@ -79,7 +79,7 @@ def joins_bring_no_copies(patches: Patches) -> None:
     "A node keeps dropping siblings after the bucket has changed from lww to siblings.",
     (Check.LOST_WRITE,),
     NO_OTHER_FAULTS,
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def nodes_never_keep_siblings_again(patches: Patches) -> None:
     def take_over(self: Any, metadata: Any) -> None:

@@ -9,7 +9,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.store import new_versions as plain_versions
-from quorate.dynamo.store.new_versions import Coordinated
+from quorate.dynamo.store.new_versions import PreparedPut
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.epochs import Epochs
@@ -171,7 +171,7 @@ def the_wall_clock_overrules_causality(patches: Patches) -> None:
     def coordinate(
         self: Any, key: bytes, found: Any, request: Any, ttl_ms: int, last_write_wins: bool, *more: Any
     ) -> Any:
-        made: Coordinated = genuine(self, key, found, request, ttl_ms, last_write_wins, *more)
+        made: PreparedPut = genuine(self, key, found, request, ttl_ms, last_write_wins, *more)
         before, (result, body, marker, previous_digest, replaces_all) = found[0], made
         after = decode_record(body)
         if not last_write_wins or before is None or not before.siblings or after.siblings == before.siblings:

@@ -66,7 +66,7 @@ def a_reset_counts_increments_again(patches: Patches) -> None:
 def deleted_elements_return_with_a_sketch(patches: Patches) -> None:
     def add_without_log(own: list[Element], added: Element, raises: bool, *rest: Any) -> list[Element] | None:
         assert isinstance(added.value, bytes)
-        return [replace(added, value=sketches.union(own, added.value))] if raises else None
+        return [replace(added, value=sketches.union_of_registers(own, added.value))] if raises else None
 
     patches.replace(sketches, "add", add_without_log)
 
@@ -229,7 +229,7 @@ def an_overtaken_put_leaves_older_cells(patches: Patches) -> None:
     "A region decides its buckets while it is still joining.", "string", "none", "regions", "lost region"
 )
 def a_register_has_two_quorums(patches: Patches) -> None:
-    patches.replace(metadata, "deciding_bits", lambda properties, side, all: regions.bits_of(properties, all))
+    patches.replace(metadata, "deciding_bits", lambda properties, side, all: regions.region_bits_of(properties, all))
 
 
 @_mixed_workload_mutant(

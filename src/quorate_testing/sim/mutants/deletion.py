@@ -18,8 +18,8 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.mutants.trees import disable_anti_entropy
 
-_DAYS = SimOptions(seconds=30, faults=(DAYS,))
-_WHY = "tombstones are removed only after days"
+_WITH_SKIPPED_DAYS = SimOptions(seconds=30, faults=(DAYS,))
+_WHY_THESE_OPTIONS = "tombstones are removed only after days"
 
 
 @mutant("Merges drop tombstones.", (Check.LOST_WRITE,))
@@ -54,15 +54,15 @@ def read_repair_drops_tombstones(patches: Patches) -> None:
 @mutant(
     "Tombstones are removed without asking the other replicas, which are not compared either.",
     (Check.TOMBSTONES, Check.RESURRECTION),
-    _DAYS,
-    _WHY,
+    _WITH_SKIPPED_DAYS,
+    _WHY_THESE_OPTIONS,
 )
 def collection_without_proof(patches: Patches) -> None:
     patches.replace(collector, "_confirmed", lambda answers, member: frozenset(range(COLLECT_ENTRIES_MAX)))
     disable_anti_entropy(patches)  # Without anti-entropy, replicas still differ when tombstones are collected.
 
 
-@mutant("Tombstones are removed after half of `grace`.", (Check.TOMBSTONES,), _DAYS, _WHY)
+@mutant("Tombstones are removed after half of `grace`.", (Check.TOMBSTONES,), _WITH_SKIPPED_DAYS, _WHY_THESE_OPTIONS)
 def collection_before_grace_is_over(patches: Patches) -> None:
     def horizon_ms(self: Any) -> int:
         return int(self._ports.clock.wall_ms() - self._ports.options.grace_ms // 2)
@@ -73,8 +73,8 @@ def collection_before_grace_is_over(patches: Patches) -> None:
 @mutant(
     "A key is removed with its old tombstone, even if it was written again.",
     (Check.TOMBSTONES, Check.LOST_WRITE),
-    _DAYS,
-    _WHY,
+    _WITH_SKIPPED_DAYS,
+    _WHY_THESE_OPTIONS,
 )
 def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
     def unchanged(self: Any, entries: Any, places: range, bucket: Any) -> list[tuple[int, Any]]:
@@ -85,7 +85,12 @@ def a_record_written_since_the_proof_is_removed_too(patches: Patches) -> None:
     patches.replace(collector, "after_collection", lambda record, horizon_ms: None)
 
 
-@mutant("A record with one dead sibling is removed as a whole.", (Check.TOMBSTONES, Check.LOST_WRITE), _DAYS, _WHY)
+@mutant(
+    "A record with one dead sibling is removed as a whole.",
+    (Check.TOMBSTONES, Check.LOST_WRITE),
+    _WITH_SKIPPED_DAYS,
+    _WHY_THESE_OPTIONS,
+)
 def every_batch_counts_as_dead_as_a_whole(patches: Patches) -> None:
     patches.replace(sweep, "after_collection", lambda record, horizon_ms: None)
 
@@ -93,8 +98,8 @@ def every_batch_counts_as_dead_as_a_whole(patches: Patches) -> None:
 @mutant(
     "A batch that is dead as a whole is confirmed without a look at the store.",
     (Check.TOMBSTONES, Check.RESURRECTION),
-    _DAYS,
-    _WHY,
+    _WITH_SKIPPED_DAYS,
+    _WHY_THESE_OPTIONS,
 )
 def a_whole_batch_is_confirmed_unread(patches: Patches) -> None:
     def confirmable(self: Any, entries: Any, horizon_ms: int, whole: bool = False) -> Any:
@@ -105,7 +110,10 @@ def a_whole_batch_is_confirmed_unread(patches: Patches) -> None:
 
 
 @mutant(
-    "Tombstones are removed without asking unreachable members.", (Check.TOMBSTONES, Check.RESURRECTION), _DAYS, _WHY
+    "Tombstones are removed without asking unreachable members.",
+    (Check.TOMBSTONES, Check.RESURRECTION),
+    _WITH_SKIPPED_DAYS,
+    _WHY_THESE_OPTIONS,
 )
 def members_out_of_reach_are_not_asked(patches: Patches) -> None:
     def others(self: Any) -> list[int]:

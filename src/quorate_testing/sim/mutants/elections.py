@@ -7,13 +7,13 @@ from typing import Any, Final
 from quorate.api.resp.listener import RespListener
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.node.admin.reports.readiness import MEMBER_WAIT_MS, Readiness
-from quorate.node.consistent.groups.election import SILENT_MS, Election
+from quorate.node.consistent.groups.election import LEADER_SILENCE_MS, Election
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.votes import RegisterVotes
 from quorate_testing.sim.base.check_names import Check
-from quorate_testing.sim.mutants.groups import CHECKS, SCENARIO
+from quorate_testing.sim.mutants.groups import DETECTING_CHECKS, WHY_ONLY_A_SCENARIO_FINDS_IT
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
@@ -25,17 +25,29 @@ def a_rebooted_voter_waits_for_ever(patches: Patches) -> None:
     patches.replace(RegisterVotes, "_may_stop_waiting", lambda self, voters: False)
 
 
-@mutant("A rebooted voter does not wait for a voter that has its lost entries.", CHECKS, unseen_because=SCENARIO)
+@mutant(
+    "A rebooted voter does not wait for a voter that has its lost entries.",
+    DETECTING_CHECKS,
+    unseen_because=WHY_ONLY_A_SCENARIO_FINDS_IT,
+)
 def a_rebooted_voter_does_not_wait(patches: Patches) -> None:
     patches.replace(RegisterVotes, "_may_stop_waiting", lambda self, voters: self._is_intact)
 
 
-@mutant("A reboot makes a store count as intact while it recovers from a lost disk.", CHECKS, unseen_because=SCENARIO)
+@mutant(
+    "A reboot makes a store count as intact while it recovers from a lost disk.",
+    DETECTING_CHECKS,
+    unseen_because=WHY_ONLY_A_SCENARIO_FINDS_IT,
+)
 def a_reboot_hides_a_lost_disk(patches: Patches) -> None:
     patches.replace(RegisterVotes, "_has_only_rebooted", lambda self: True)
 
 
-@mutant("A voter applies entries that a power failure can take from the others.", CHECKS, unseen_because=SCENARIO)
+@mutant(
+    "A voter applies entries that a power failure can take from the others.",
+    DETECTING_CHECKS,
+    unseen_because=WHY_ONLY_A_SCENARIO_FINDS_IT,
+)
 def unsynced_entries_are_applied(patches: Patches) -> None:
     patches.replace(Leader, "_must_be_synced", lambda self, entry: entry.needs_sync)
 
@@ -51,7 +63,7 @@ def a_late_reply_causes_a_takeover(patches: Patches) -> None:
     "An overloaded leader gets no more time than an idle one.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED
 )
 def load_is_taken_for_silence(patches: Patches) -> None:
-    patches.replace(Election, "_silence_ms", lambda self: SILENT_MS)
+    patches.replace(Election, "_silence_ms", lambda self: LEADER_SILENCE_MS)
 
 
 @mutant("Followers forward without limit to a slow leader.", (Check.AVAILABILITY,), unseen_because=WHY_UNDETECTED)
@@ -101,6 +113,10 @@ def a_stopping_node_keeps_the_lead(patches: Patches) -> None:
     patches.replace(Groups, "hand_over", lambda self: True)
 
 
-@mutant("A stopping node hands out jobs that workers cannot record.", CHECKS, unseen_because=SCENARIO)
+@mutant(
+    "A stopping node hands out jobs that workers cannot record.",
+    DETECTING_CHECKS,
+    unseen_because=WHY_ONLY_A_SCENARIO_FINDS_IT,
+)
 def a_stopping_node_pops(patches: Patches) -> None:
     patches.replace(RespListener, "may_pop", lambda self, arguments: False)

@@ -10,12 +10,12 @@ from msgspec.structs import replace
 from quorate.data.transactions.outbox import Sequence
 from quorate.node.consistent.groups import commits, executor, key_writes
 from quorate.node.consistent.groups.follower import Follower
-from quorate.node.consistent.groups.handover import Copier
+from quorate.node.consistent.groups.handover import EntryCopier
 from quorate.node.consistent.groups.leader import Leader
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.groups.programs import GroupKeys
 from quorate.node.consistent.groups.service import Groups
-from quorate.replica.registers.tail import Fate, Tail
+from quorate.replica.registers.tail import EntryFate, Tail
 from quorate.replica.registers.tail_store import TailStore
 from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.registers.register_values import RegisterValue
@@ -23,24 +23,29 @@ from quorate.values.transactions.protocol import RUN_BATCH
 from quorate_testing.sim.base.fault_kinds import BLACKOUT, FAILOVER, MEMBERSHIP
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
-from quorate_testing.sim.mutants.registers import FAILOVERS, WHY, WIPED, with_registers
+from quorate_testing.sim.mutants.registers import WHY_THESE_OPTIONS, WITH_FAILOVERS, WITH_WIPED_DISKS, register_options
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.transactions.features import APPENDS, BACKUP, CONTENTION, PIPELINES
 
-CHECKS: Final = ("serial", "bank", "atomic", "register")
-CHANGING: Final = with_registers(seconds=8, nodes=4, faults=(MEMBERSHIP,))
-_transactions: Final = partial(
+DETECTING_CHECKS: Final = ("serial", "bank", "atomic", "register")
+WITH_MEMBERSHIP_CHANGES: Final = register_options(seconds=8, nodes=4, faults=(MEMBERSHIP,))
+_transaction_options: Final = partial(
     SimOptions, workload="transactions", seconds=1, clients=6, features=(APPENDS, CONTENTION)
 )
-ONE_GROUP: Final = _transactions(nodes=3, faults=())
-STALE_COPIES: Final = _transactions(seconds=3, nodes=3, clients=12, faults=(FAILOVER,))
-WITH_BLACKOUTS: Final = _transactions(nodes=3, durability="os", faults=(BLACKOUT,))
+ONE_GROUP: Final = _transaction_options(nodes=3, faults=())
+STALE_COPIES: Final = _transaction_options(seconds=3, nodes=3, clients=12, faults=(FAILOVER,))
+WITH_BLACKOUTS: Final = _transaction_options(nodes=3, durability="os", faults=(BLACKOUT,))
 PIPELINED: Final = replace(ONE_GROUP, features=(PIPELINES, CONTENTION))
-BACKED_UP: Final = replace(ONE_GROUP, seconds=0.5, features=(APPENDS, CONTENTION, BACKUP))
-SCENARIO: Final = "it needs faults within milliseconds of a write; a scenario covers it"
+WITH_BACKUPS: Final = replace(ONE_GROUP, seconds=0.5, features=(APPENDS, CONTENTION, BACKUP))
+WHY_ONLY_A_SCENARIO_FINDS_IT: Final = "it needs faults within milliseconds of a write; a scenario covers it"
 
 
-@mutant("A voter accepts entries from a term below the one that it has promised.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A voter accepts entries from a term below the one that it has promised.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def a_voter_follows_a_deposed_leader(patches: Patches) -> None:
     def on_accept(self: Any, member: int, message: Any, tail: Tail, age_ms: float) -> bool:
         if message.entries and not tail.has(message.entries[-1].ballot):
@@ -50,7 +55,13 @@ def a_voter_follows_a_deposed_leader(patches: Patches) -> None:
     genuine = patches.replace(Follower, "on_accept", on_accept)
 
 
-@mutant("A restarted voter forgets the term that it has promised.", CHECKS, FAILOVERS, WHY, SCENARIO)
+@mutant(
+    "A restarted voter forgets the term that it has promised.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+    WHY_ONLY_A_SCENARIO_FINDS_IT,
+)
 def promises_on_registers_are_forgotten_at_a_restart(patches: Patches) -> None:
     def load(self: Any) -> None:
         genuine(self)
@@ -60,7 +71,12 @@ def promises_on_registers_are_forgotten_at_a_restart(patches: Patches) -> None:
     genuine = patches.replace(TailStore, "_load", load)
 
 
-@mutant("A minority of the voters elects a leader and decides its entries.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A minority of the voters elects a leader and decides its entries.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def a_minority_decides(patches: Patches) -> None:
     def begin_term(self: Any, *arguments: Any) -> None:
         genuine(self, *arguments)
@@ -69,7 +85,13 @@ def a_minority_decides(patches: Patches) -> None:
     genuine = patches.replace(Leader, "__init__", begin_term)
 
 
-@mutant("A term goes on, and its votes count, after the ring has changed.", CHECKS, CHANGING, WHY, SCENARIO)
+@mutant(
+    "A term goes on, and its votes count, after the ring has changed.",
+    DETECTING_CHECKS,
+    WITH_MEMBERSHIP_CHANGES,
+    WHY_THESE_OPTIONS,
+    WHY_ONLY_A_SCENARIO_FINDS_IT,
+)
 def rounds_outlive_their_ring(patches: Patches) -> None:
     def on_ring(self: Any) -> None:
         groups, self.groups = self.groups, {}
@@ -86,7 +108,12 @@ def rounds_outlive_their_ring(patches: Patches) -> None:
     genuine_receive = patches.replace(Groups, "_receive", receive)
 
 
-@mutant("A new leader keeps its own tail, although a voter has a later one.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A new leader keeps its own tail, although a voter has a later one.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def a_takeover_ignores_other_tails(patches: Patches) -> None:
     def on_promise(self: Any, member: int, promise: Any) -> None:
         genuine(self, member, replace(promise, last=min(promise.last, self.tail.last), entries=[]))
@@ -96,21 +123,26 @@ def a_takeover_ignores_other_tails(patches: Patches) -> None:
 
 @mutant(
     "A voter that has lost its disk counts in a takeover like any other.",
-    CHECKS,
-    WIPED,
-    WHY,
+    DETECTING_CHECKS,
+    WITH_WIPED_DISKS,
+    WHY_THESE_OPTIONS,
     "a voter must lose its disk and recover while an entry stays unapplied; a scenario covers it",
 )
 def a_forgetful_voter_counts_in_a_takeover(patches: Patches) -> None:
     patches.replace(TailStore, "remembers", lambda self, tail: True)
 
 
-@mutant("A leader replies without hearing from a majority.", CHECKS, FAILOVERS, WHY)
+@mutant("A leader replies without hearing from a majority.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
 def a_leader_replies_alone(patches: Patches) -> None:
     patches.replace(Leader, "_reached", lambda self, own, numbers: own)
 
 
-@mutant("A transaction is acknowledged before a majority has synced it.", CHECKS, WITH_BLACKOUTS, WHY)
+@mutant(
+    "A transaction is acknowledged before a majority has synced it.",
+    DETECTING_CHECKS,
+    WITH_BLACKOUTS,
+    WHY_THESE_OPTIONS,
+)
 def a_commit_is_not_synced(patches: Patches) -> None:
     def hold(self: Any, reply: Any, synced: bool, origin: int) -> None:
         genuine(self, reply, False, origin)
@@ -118,7 +150,12 @@ def a_commit_is_not_synced(patches: Patches) -> None:
     genuine = patches.replace(Leader, "hold", hold)
 
 
-@mutant("A leader stores the records of an entry that is not decided.", (*CHECKS, "dot"), FAILOVERS, WHY)
+@mutant(
+    "A leader stores the records of an entry that is not decided.",
+    (*DETECTING_CHECKS, "dot"),
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def undecided_entries_are_applied(patches: Patches) -> None:
     def checkpoint(self: Any) -> None:
         self._store.apply(self.tail, self.tail.last.step)
@@ -129,9 +166,9 @@ def undecided_entries_are_applied(patches: Patches) -> None:
 
 @mutant(
     "Entries are dropped although only the leader has applied them.",
-    CHECKS,
-    FAILOVERS,
-    WHY,
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
     "the followers still have the entries, unless a second fault takes them; a scenario covers it",
 )
 def the_floor_rises_too_early(patches: Patches) -> None:
@@ -141,36 +178,57 @@ def the_floor_rises_too_early(patches: Patches) -> None:
     patches.replace(Leader, "raise_floor", raise_floor)
 
 
-@mutant("A leader relies on its own storage, although it has missed writes.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A leader relies on its own storage, although it has missed writes.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def an_incomplete_leader_trusts_its_storage(patches: Patches) -> None:
     patches.replace(Loads, "is_complete", lambda self, key, scheme: True)
 
 
-@mutant("A plan's new replicas do not get what the former group writes meanwhile.", CHECKS, CHANGING, WHY, SCENARIO)
+@mutant(
+    "A plan's new replicas do not get what the former group writes meanwhile.",
+    DETECTING_CHECKS,
+    WITH_MEMBERSHIP_CHANGES,
+    WHY_THESE_OPTIONS,
+    WHY_ONLY_A_SCENARIO_FINDS_IT,
+)
 def a_group_copies_nothing_to_its_successors(patches: Patches) -> None:
     async def copy(self: Any, key: bytes, body: bytes) -> bool:
         return True
 
-    patches.replace(Copier, "_copy", copy)
+    patches.replace(EntryCopier, "_copy", copy)
 
 
 @mutant(
     "A group serves the keys that a plan gives it before their former group has drained.",
-    CHECKS,
-    CHANGING,
-    WHY,
-    SCENARIO,
+    DETECTING_CHECKS,
+    WITH_MEMBERSHIP_CHANGES,
+    WHY_THESE_OPTIONS,
+    WHY_ONLY_A_SCENARIO_FINDS_IT,
 )
 def a_group_does_not_wait_for_its_predecessor(patches: Patches) -> None:
     patches.replace(Groups, "_has_former_group_drained", lambda self, placement: True)
 
 
-@mutant("A write whose term has ended runs again, although its entry was decided.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A write whose term has ended runs again, although its entry was decided.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def an_orphan_always_runs_again(patches: Patches) -> None:
-    patches.replace(Tail, "fate_of", lambda self, ballot: Fate.LOST)
+    patches.replace(Tail, "fate_of", lambda self, ballot: EntryFate.LOST)
 
 
-@mutant("A repeated commit does not find the reply to its first attempt.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A repeated commit does not find the reply to its first attempt.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def a_repeated_commit_runs_again(patches: Patches) -> None:
     def earlier(self: Any, delivery: Any) -> None:
         genuine(self, delivery)
@@ -180,9 +238,9 @@ def a_repeated_commit_runs_again(patches: Patches) -> None:
 
 @mutant(
     "A record from before the group is shown without being decided again.",
-    CHECKS,
-    FAILOVERS,
-    WHY,
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
     "simulated clusters have no records of 0.10; a scenario covers it",
 )
 def old_proposals_are_taken_as_decided(patches: Patches) -> None:
@@ -190,12 +248,20 @@ def old_proposals_are_taken_as_decided(patches: Patches) -> None:
         patches.replace(module, "is_group_ballot", lambda ballot: True)
 
 
-@mutant("Listings and backups read storage without waiting for the tails.", ("backup",), BACKED_UP, WHY)
+@mutant(
+    "Listings and backups read storage without waiting for the tails.", ("backup",), WITH_BACKUPS, WHY_THESE_OPTIONS
+)
 def readers_ignore_the_tails(patches: Patches) -> None:
     patches.replace(TailStore, "_wait", lambda self, tails, then: then(True))
 
 
-@mutant("A follower passes on an early reply although it has refused its entry.", CHECKS, FAILOVERS, WHY, SCENARIO)
+@mutant(
+    "A follower passes on an early reply although it has refused its entry.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+    WHY_ONLY_A_SCENARIO_FINDS_IT,
+)
 def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
     def pass_on(self: Any, member: int, message: Any, is_stored: bool) -> None:
         genuine(self, member, message, True)
@@ -203,12 +269,19 @@ def a_refused_early_reply_is_passed_on(patches: Patches) -> None:
     genuine = patches.replace(Follower, "pass_on", pass_on)
 
 
-@mutant("A program that the leader declines keeps the writes that it has made.", CHECKS, ONE_GROUP, WHY)
+@mutant(
+    "A program that the leader declines keeps the writes that it has made.",
+    DETECTING_CHECKS,
+    ONE_GROUP,
+    WHY_THESE_OPTIONS,
+)
 def a_declined_program_keeps_its_writes(patches: Patches) -> None:
     patches.replace(GroupKeys, "roll_back", lambda self, savepoint: None)
 
 
-@mutant("A leader runs a repeated batch again.", ("pipeline",), PIPELINED, WHY, SCENARIO)
+@mutant(
+    "A leader runs a repeated batch again.", ("pipeline",), PIPELINED, WHY_THESE_OPTIONS, WHY_ONLY_A_SCENARIO_FINDS_IT
+)
 def a_repeated_batch_runs_again(patches: Patches) -> None:
     def complete(self: Any, delivery: Any, request: Any, result: Any) -> None:
         if request.step is None or request.step.action != RUN_BATCH:
@@ -217,7 +290,12 @@ def a_repeated_batch_runs_again(patches: Patches) -> None:
     genuine = patches.replace(RegisterValue, "complete", complete)
 
 
-@mutant("A connection's commands are sent while an earlier one still runs on its node.", ("pipeline",), PIPELINED, WHY)
+@mutant(
+    "A connection's commands are sent while an earlier one still runs on its node.",
+    ("pipeline",),
+    PIPELINED,
+    WHY_THESE_OPTIONS,
+)
 def a_sequence_passes_a_declined_command(patches: Patches) -> None:
     def resume(self: Any, taken: list[Any], results: list[Any]) -> None:
         self.unanswered -= len(results)
@@ -227,6 +305,11 @@ def a_sequence_passes_a_declined_command(patches: Patches) -> None:
     genuine = patches.replace(Sequence, "resume", resume)
 
 
-@mutant("A commit in one round does not check the keys that it has only read.", CHECKS, STALE_COPIES, WHY)
+@mutant(
+    "A commit in one round does not check the keys that it has only read.",
+    DETECTING_CHECKS,
+    STALE_COPIES,
+    WHY_THESE_OPTIONS,
+)
 def one_round_commits_ignore_their_reads(patches: Patches) -> None:
     patches.replace(commits, "_refusal", lambda puts, writes, locked: None)

@@ -50,7 +50,7 @@ def a_hint_is_removed_although_it_has_changed(patches: Patches) -> None:
 def hints_are_forgotten_at_a_restart(patches: Patches) -> None:
     def init(self: Any, *parts: Any) -> None:
         genuine(self, *parts)
-        self.by_replica = {}
+        self.backlog_by_replica = {}
 
     genuine = patches.replace(HintStore, "__init__", init)
 

@@ -21,10 +21,10 @@ from quorate_testing.sim.machine.disk import SimEngine
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-_WHY: Final = "few faults restore a disk"
+_WHY_THESE_OPTIONS: Final = "few faults restore a disk"
 
 
-def trust_markers(patches: Patches) -> None:
+def always_trust_epoch_markers(patches: Patches) -> None:
     patches.replace(Epochs, "_raise_floor_if_suspect", lambda self, report, ceiling: None)
 
 
@@ -32,27 +32,27 @@ def trust_markers(patches: Patches) -> None:
     "A store that was restored from a snapshot reuses version numbers.",
     ("dot", Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(SET_BACK,)),
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def a_store_that_was_set_back_trusts_its_markers(patches: Patches) -> None:
-    trust_markers(patches)
+    always_trust_epoch_markers(patches)
 
 
 @mutant(
     "If all stores are restored from snapshots, they reuse version numbers.",
     ("dot", Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(ALL_SET_BACK,)),
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def stores_that_were_all_set_back_trust_their_markers(patches: Patches) -> None:
-    trust_markers(patches)
+    always_trust_epoch_markers(patches)
 
 
 @mutant(
     "A store ignores what other members remember of it.",
     ("dot", Check.LOST_WRITE),
     SimOptions(seconds=20, faults=(SET_BACK,)),
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def the_members_memory_counts_for_nothing(patches: Patches) -> None:
     patches.replace(

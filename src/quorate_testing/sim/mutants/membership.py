@@ -28,18 +28,18 @@ NO_OTHER_FAULTS: Final = SimOptions(seconds=20, faults=(MEMBERSHIP,))
 MANY_FAULTS: Final = SimOptions(
     seconds=20, faults=(MEMBERSHIP, "kill", "power", "wipe", "partition", "isolate", "pause", "restart", "slow disk")
 )
-LAGGING: Final = SimOptions(
+WITH_LAGGING_NODES: Final = SimOptions(
     seconds=30, faults=(MEMBERSHIP, "isolate", "partition", "one way", "slow link", "slow node", "flap", "pause")
 )
 _WHY_UNDETECTED: Final = "nodes learn of a new ring within milliseconds; scenarios delay that, and find it"
-_WHY: Final = "members must change, which few seeds do by default"
+_WHY_THESE_OPTIONS: Final = "members must change, which few seeds do by default"
 
 
 @mutant(
     "Reads move to new members before these are filled.",
     (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
     NO_OTHER_FAULTS,
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
     def may_advance(placements: Any, confirmed: Any, filled: Any, quorums: Any, down: Any = ()) -> Any:
@@ -53,7 +53,7 @@ def stages_do_not_wait_for_newcomers(patches: Patches) -> None:
 @mutant(
     "A change of members continues before the old replicas have confirmed the previous stage.",
     (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE, Check.WRITE_QUORUM),
-    LAGGING,
+    WITH_LAGGING_NODES,
     "a replica must miss the new ring while others continue",
     _WHY_UNDETECTED,
 )
@@ -65,7 +65,7 @@ def stages_do_not_wait_for_confirmations(patches: Patches) -> None:
     "A new member serves reads before it is filled.",
     (Check.HANDOVER, Check.STALE_READ, Check.LOST_WRITE),
     NO_OTHER_FAULTS,
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
     def on_ring(self: Any) -> None:
@@ -78,7 +78,7 @@ def newcomers_serve_before_they_are_filled(patches: Patches) -> None:
 @mutant(
     "Replicas execute requests of an older ring.",
     (Check.HANDOVER, Check.STALE_READ, Check.WRITE_QUORUM, Check.LOST_WRITE, "stray"),
-    LAGGING,
+    WITH_LAGGING_NODES,
     "a coordinator must miss a new ring while its requests arrive",
     _WHY_UNDETECTED,
 )
@@ -89,7 +89,7 @@ def the_ring_version_is_ignored(patches: Patches) -> None:
 @mutant(
     "Replicas ignore the ring version of requests, and stages do not wait for confirmations.",
     (Check.HANDOVER, Check.STALE_READ, Check.WRITE_QUORUM, Check.LOST_WRITE, "stray"),
-    LAGGING,
+    WITH_LAGGING_NODES,
     "a coordinator must miss two new rings while its requests arrive",
     _WHY_UNDETECTED,
 )
@@ -141,7 +141,7 @@ def a_ring_is_gone_by_before_it_is_durable(patches: Patches) -> None:
     "A member deletes its records too early when it stops being a replica.",
     ("stray", Check.WRITE_QUORUM, Check.LOST_WRITE, Check.STALE_READ, Check.TOMBSTONES),
     NO_OTHER_FAULTS,
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
     def on_ring(self: Any) -> None:
@@ -162,7 +162,7 @@ def what_goes_is_dropped_as_soon_as_it_is_not_read(patches: Patches) -> None:
     "A member that is no longer a replica deletes its records without handing them over.",
     ("stray", Check.LOST_WRITE, Check.WRITE_QUORUM),
     MANY_FAULTS,
-    _WHY,
+    _WHY_THESE_OPTIONS,
 )
 def the_source_deletes_without_handing_over(patches: Patches) -> None:
     async def ask_holders(self: Any, write_replicas: Any, batch: Any, version: int) -> None:
@@ -172,7 +172,12 @@ def the_source_deletes_without_handing_over(patches: Patches) -> None:
     patches.replace(Strays, "_ask_holders", ask_holders)
 
 
-@mutant("A member that is no longer a replica keeps its records forever.", (Check.CONVERGENCE,), NO_OTHER_FAULTS, _WHY)
+@mutant(
+    "A member that is no longer a replica keeps its records forever.",
+    (Check.CONVERGENCE,),
+    NO_OTHER_FAULTS,
+    _WHY_THESE_OPTIONS,
+)
 def what_is_kept_no_more_stays(patches: Patches) -> None:
     patches.replace(Strays, "_may_drop_record", lambda self, key: False)
 

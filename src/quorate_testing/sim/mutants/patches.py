@@ -8,7 +8,7 @@ from __future__ import annotations
 
 from typing import Any
 
-_INHERITED = object()
+_INHERITED_SENTINEL = object()
 
 
 class Patches:
@@ -21,7 +21,7 @@ class Patches:
         """Set an attribute of a module or class, and return its old value. Raises `AttributeError` if it does not
         exist."""
         before = getattr(target, name)
-        own = vars(target).get(name, _INHERITED)
+        own = vars(target).get(name, _INHERITED_SENTINEL)
         setattr(target, name, value)
         self._originals.append((target, name, own))
         return before
@@ -30,7 +30,7 @@ class Patches:
         """Restore all replaced attributes, in reverse order."""
         while self._originals:
             target, name, own = self._originals.pop()
-            if own is _INHERITED:
+            if own is _INHERITED_SENTINEL:
                 delattr(target, name)
             else:
                 setattr(target, name, own)

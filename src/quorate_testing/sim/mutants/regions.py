@@ -18,16 +18,16 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.mutants.trees import disable_anti_entropy
 
-_CUT: Final = SimOptions(seconds=20, regions=2, faults=(REGION_CUT, "kill"))
-_DAYS: Final = SimOptions(seconds=60, regions=2, faults=(DAYS,))
-_WHY: Final = "most seeds have one region"
+_WITH_REGION_CUTS: Final = SimOptions(seconds=20, regions=2, faults=(REGION_CUT, "kill"))
+_WITH_SKIPPED_DAYS: Final = SimOptions(seconds=60, regions=2, faults=(DAYS,))
+_WHY_THESE_OPTIONS: Final = "most seeds have one region"
 
 
 @mutant(
     "With w=each, a write is acknowledged when it has been sent to the other regions.",
     (Check.WRITE_QUORUM,),
-    _CUT,
-    _WHY,
+    _WITH_REGION_CUTS,
+    _WHY_THESE_OPTIONS,
 )
 def other_regions_are_not_awaited(patches: Patches) -> None:
     def send(
@@ -40,7 +40,12 @@ def other_regions_are_not_awaited(patches: Patches) -> None:
     genuine = patches.replace(CrossRegionReplication, "send", send)
 
 
-@mutant("The replica that gets a write of another region does not pass it on.", (Check.WRITE_QUORUM,), _CUT, _WHY)
+@mutant(
+    "The replica that gets a write of another region does not pass it on.",
+    (Check.WRITE_QUORUM,),
+    _WITH_REGION_CUTS,
+    _WHY_THESE_OPTIONS,
+)
 def writes_of_other_regions_are_not_passed_on(patches: Patches) -> None:
     def init(self: Any, *arguments: Any) -> None:
         genuine(self, *arguments)
@@ -49,7 +54,12 @@ def writes_of_other_regions_are_not_passed_on(patches: Patches) -> None:
     genuine = patches.replace(replication._RelayedWrite, "__init__", init)
 
 
-@mutant("Hints for another region expire if it stays away.", ("hint", Check.LOST_WRITE), _CUT, _WHY)
+@mutant(
+    "Hints for another region expire if it stays away.",
+    ("hint", Check.LOST_WRITE),
+    _WITH_REGION_CUTS,
+    _WHY_THESE_OPTIONS,
+)
 def hints_for_other_regions_expire(patches: Patches) -> None:
     def hand_over(self: Any, delivery: Any, stored_key: bytes, stored: bytes) -> None:
         if delivery.redirected and self._view.region_of[delivery.replica] != self._view.region:
@@ -63,8 +73,8 @@ def hints_for_other_regions_expire(patches: Patches) -> None:
 @mutant(
     "A tombstone is removed when the members of one region have confirmed it.",
     (Check.TOMBSTONES, Check.RESURRECTION),
-    _DAYS,
-    _WHY,
+    _WITH_SKIPPED_DAYS,
+    _WHY_THESE_OPTIONS,
 )
 def one_region_confirms_a_collection(patches: Patches) -> None:
     def others(self: Any) -> list[int]:
@@ -92,8 +102,8 @@ def regions_are_not_compared(patches: Patches) -> None:
 @mutant(
     "What another region does not acknowledge is forgotten, and nothing is compared.",
     (Check.CONVERGENCE, Check.LOST_WRITE),
-    _CUT,
-    _WHY,
+    _WITH_REGION_CUTS,
+    _WHY_THESE_OPTIONS,
 )
 def writes_to_other_regions_are_sent_once(patches: Patches) -> None:
     def keep(self: Any, home: int, key: bytes, body: bytes, flags: int) -> None:

@@ -11,7 +11,7 @@ from quorate.node.consistent.groups import executor
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.groups.loads import Loads
 from quorate.node.consistent.votes import RegisterVotes
-from quorate.replica.registers.tail import numbered
+from quorate.replica.registers.tail import ballot_for_entry
 from quorate.replica.registers.tail_store import TailStore
 from quorate.values.registers import register_values
 from quorate.values.registers.register_types import Ballot
@@ -20,15 +20,15 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-with_registers: Final = partial(SimOptions, nodes=3, clients=1, keys=1, cold_keys=2, register_clients=6)
-NO_OTHER_FAULTS: Final = with_registers(seconds=2, faults=())
-FAILOVERS: Final = with_registers(seconds=6, faults=(FAILOVER,))
-WIPED: Final = with_registers(seconds=8, faults=(FAILOVER, "wipe"))
-WHY: Final = "by default, no client uses a `conflicts=none` bucket"
-CHECKS: Final = ("register",)
+register_options: Final = partial(SimOptions, nodes=3, clients=1, keys=1, cold_keys=2, register_clients=6)
+NO_OTHER_FAULTS: Final = register_options(seconds=2, faults=())
+WITH_FAILOVERS: Final = register_options(seconds=6, faults=(FAILOVER,))
+WITH_WIPED_DISKS: Final = register_options(seconds=8, faults=(FAILOVER, "wipe"))
+WHY_THESE_OPTIONS: Final = "by default, no client uses a `conflicts=none` bucket"
+DETECTING_CHECKS: Final = ("register",)
 
 
-@mutant("One replica answers a read of a register.", CHECKS, FAILOVERS, WHY)
+@mutant("One replica answers a read of a register.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
 def one_replica_answers_a_read(patches: Patches) -> None:
     def made(self: Any, parts: Any, restart: Any, bucket: Any, placement: Any, key: bytes, r: int, *rest: Any) -> None:
         genuine(self, parts, restart, bucket, placement, key, 1 if bucket.serialised else r, *rest)
@@ -36,12 +36,22 @@ def one_replica_answers_a_read(patches: Patches) -> None:
     genuine = patches.replace(GetOperation, "__init__", made)
 
 
-@mutant("A get returns what a majority stores, although a tail has a later record.", CHECKS, NO_OTHER_FAULTS, WHY)
+@mutant(
+    "A get returns what a majority stores, although a tail has a later record.",
+    DETECTING_CHECKS,
+    NO_OTHER_FAULTS,
+    WHY_THESE_OPTIONS,
+)
 def a_get_ignores_the_tails(patches: Patches) -> None:
     patches.replace(TailStore, "has_key", lambda self, key: False)
 
 
-@mutant("A leader answers a read with a value that no majority has accepted.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A leader answers a read with a value that no majority has accepted.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def a_read_shows_what_is_not_decided(patches: Patches) -> None:
     def is_speculative(request: Any) -> bool:
         return isinstance(request, GetRequest) or bool(genuine(request))
@@ -49,7 +59,12 @@ def a_read_shows_what_is_not_decided(patches: Patches) -> None:
     genuine = patches.replace(executor, "is_speculative", is_speculative)
 
 
-@mutant("A leader refuses a conditional write without hearing from a majority.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A leader refuses a conditional write without hearing from a majority.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def one_replica_judges_a_condition(patches: Patches) -> None:
     def hold(self: Any, leader: Any, key: bytes, waiting: Any, result: Any, *rest: Any) -> None:
         if isinstance(result, PutResult) and not result.done:
@@ -60,15 +75,20 @@ def one_replica_judges_a_condition(patches: Patches) -> None:
     genuine = patches.replace(executor.Executor, "_hold", hold)
 
 
-@mutant("All records of one term have the same ballot.", CHECKS, NO_OTHER_FAULTS, WHY)
+@mutant("All records of one term have the same ballot.", DETECTING_CHECKS, NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
 def writes_of_a_round_share_a_ballot(patches: Patches) -> None:
     def encode(self: Any, node: Any, ballot: Ballot) -> bool:
-        return bool(genuine(self, node, numbered(ballot, 1)))
+        return bool(genuine(self, node, ballot_for_entry(ballot, 1)))
 
     genuine = patches.replace(KeyWrite, "encode", encode)
 
 
-@mutant("A leader that loads a key keeps its own copy, although a voter has a later one.", CHECKS, FAILOVERS, WHY)
+@mutant(
+    "A leader that loads a key keeps its own copy, although a voter has a later one.",
+    DETECTING_CHECKS,
+    WITH_FAILOVERS,
+    WHY_THESE_OPTIONS,
+)
 def a_proposer_overlooks_what_others_hold(patches: Patches) -> None:
     async def store(self: Any, member: int, key: bytes, body: bytes, epoch: int) -> bool:
         return True
@@ -76,11 +96,16 @@ def a_proposer_overlooks_what_others_hold(patches: Patches) -> None:
     patches.replace(Loads, "_store", store)
 
 
-@mutant("A register does not remember whose writes it has taken.", CHECKS, FAILOVERS, WHY)
+@mutant("A register does not remember whose writes it has taken.", DETECTING_CHECKS, WITH_FAILOVERS, WHY_THESE_OPTIONS)
 def a_retry_is_a_write_of_its_own(patches: Patches) -> None:
     patches.replace(register_values, "operations_of", lambda record: ())
 
 
-@mutant("A replica that has lost its disk immediately counts in reads and loads.", CHECKS, WIPED, WHY)
+@mutant(
+    "A replica that has lost its disk immediately counts in reads and loads.",
+    DETECTING_CHECKS,
+    WITH_WIPED_DISKS,
+    WHY_THESE_OPTIONS,
+)
 def a_replica_without_memory_votes(patches: Patches) -> None:
     patches.replace(RegisterVotes, "abstains", lambda self, key: False)

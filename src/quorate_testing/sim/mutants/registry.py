@@ -21,7 +21,7 @@ from quorate.base.errors import CallerError
 from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 
-SUBJECTS: Final = (
+MUTANT_MODULES: Final = (
     "acknowledgements",
     "replies",
     "causality",
@@ -50,9 +50,9 @@ ALIASES: Final = {
     "registers-are-merged-by-time": "writes-of-a-round-share-a-ballot",
 }
 """Maps names of bugs in release 0.10's per-key consensus to the most similar bugs in replica groups."""
-PLAIN: Final = SimOptions()
+DEFAULT_OPTIONS: Final = SimOptions()
 """The default options of `quorate sim`."""
-SHORT: Final = SimOptions(seconds=20)
+SHORT_RUN: Final = SimOptions(seconds=20)
 """The default options with a shorter run, for bugs that show quickly."""
 
 Plant = Callable[[Patches], None]
@@ -78,14 +78,14 @@ class Mutant(msgspec.Struct, frozen=True):
     plant: Plant
 
 
-_mutants: dict[str, Mutant] = {}
-_planted: list[str] = []
+_mutants_by_name: dict[str, Mutant] = {}
+_planted_names: list[str] = []
 
 
 def mutant(
     bug: str,
     checks: tuple[str, ...],
-    options: SimOptions = SHORT,
+    options: SimOptions = SHORT_RUN,
     why_these: str = "",
     unseen_because: str = "",
 ) -> Callable[[Plant], Plant]:
@@ -93,9 +93,11 @@ def mutant(
 
     def register(plant: Plant) -> Plant:
         name = plant.__name__.replace("_", "-")
-        assert name not in _mutants, f"two mutants are called {name}"
-        assert checks and (why_these or options in (PLAIN, SHORT)), f"{name}: say what sees it, and why these options"
-        _mutants[name] = Mutant(name, bug, checks, options, why_these, unseen_because, plant)
+        assert name not in _mutants_by_name, f"two mutants are called {name}"
+        assert checks and (why_these or options in (DEFAULT_OPTIONS, SHORT_RUN)), (
+            f"{name}: say what sees it, and why these options"
+        )
+        _mutants_by_name[name] = Mutant(name, bug, checks, options, why_these, unseen_because, plant)
         return plant
 
     return register
@@ -103,9 +105,9 @@ def mutant(
 
 def mutants() -> dict[str, Mutant]:
     """Return all mutants by name, ordered by subject."""
-    for subject in SUBJECTS:
+    for subject in MUTANT_MODULES:
         importlib.import_module(f"quorate_testing.sim.mutants.{subject}")
-    return dict(_mutants)
+    return dict(_mutants_by_name)
 
 
 def searchable_mutants() -> dict[str, Mutant]:
@@ -129,12 +131,12 @@ def planted(name: str) -> Iterator[None]:
         yield
         return
     found = find_mutant(name)
-    assert not _planted, f"{_planted[0]} is planted already"
+    assert not _planted_names, f"{_planted_names[0]} is planted already"
     patches = Patches()
-    _planted.append(name)
+    _planted_names.append(name)
     try:
         found.plant(patches)
         yield
     finally:
         patches.undo()
-        _planted.clear()
+        _planted_names.clear()

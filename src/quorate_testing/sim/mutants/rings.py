@@ -16,7 +16,7 @@ from quorate_testing.sim.base.options import SimOptions
 from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
-RIVALS: Final = SimOptions(
+RIVAL_PROPOSERS: Final = SimOptions(
     nodes=3,
     seconds=60,
     clients=1,
@@ -31,14 +31,14 @@ _WHY_UNDETECTED: Final = (
 _FOUND_BY_MODEL: Final = (
     "two proposals must overlap, which takes hundreds of seeds; a model in tests/property tries every order"
 )
-_WHY: Final = "two proposals must run at the same time, and one must be interrupted"
+_WHY_THESE_OPTIONS: Final = "two proposals must run at the same time, and one must be interrupted"
 
 
 @mutant(
     "A restarted member forgets its votes.",
     ("ring", "plan"),
-    RIVALS,
-    _WHY,
+    RIVAL_PROPOSERS,
+    _WHY_THESE_OPTIONS,
     _WHY_UNDETECTED,
 )
 def a_voter_forgets_at_a_restart(patches: Patches) -> None:
@@ -52,15 +52,15 @@ def a_voter_forgets_at_a_restart(patches: Patches) -> None:
 @mutant(
     "A proposer ignores earlier votes.",
     ("ring", "plan"),
-    RIVALS,
-    _WHY,
+    RIVAL_PROPOSERS,
+    _WHY_THESE_OPTIONS,
     _FOUND_BY_MODEL,
 )
 def a_proposer_ignores_earlier_votes(patches: Patches) -> None:
     patches.replace(proposer, "chosen", lambda promises, own: own)
 
 
-@mutant("A member does not store its votes.", ("ring", "plan"), RIVALS, _WHY, _FOUND_BY_MODEL)
+@mutant("A member does not store its votes.", ("ring", "plan"), RIVAL_PROPOSERS, _WHY_THESE_OPTIONS, _FOUND_BY_MODEL)
 def a_voter_does_not_note_its_vote(patches: Patches) -> None:
     def on_accept(self: Any, sender: int, message: Any) -> Any:
         reply = genuine(self, sender, message)
@@ -70,7 +70,9 @@ def a_voter_does_not_note_its_vote(patches: Patches) -> None:
     genuine = patches.replace(Acceptor, "on_accept", on_accept)
 
 
-@mutant("A member votes for an older proposal than it has promised.", ("ring", "plan"), RIVALS, _WHY)
+@mutant(
+    "A member votes for an older proposal than it has promised.", ("ring", "plan"), RIVAL_PROPOSERS, _WHY_THESE_OPTIONS
+)
 def a_voter_breaks_its_promise(patches: Patches) -> None:
     def on_accept(self: Any, sender: int, message: Any) -> Any:
         state = self._ledger.now
@@ -84,8 +86,8 @@ def a_voter_breaks_its_promise(patches: Patches) -> None:
 @mutant(
     "Half of the members are enough for a decision, so two halves may decide differently.",
     ("ring", "plan"),
-    RIVALS,
-    _WHY,
+    RIVAL_PROPOSERS,
+    _WHY_THESE_OPTIONS,
 )
 def half_of_the_voters_decide(patches: Patches) -> None:
     patches.replace(proposer, "majority", lambda voters: max(1, majority(voters) - 1))

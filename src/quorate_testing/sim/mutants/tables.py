@@ -13,10 +13,12 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 
 NO_OTHER_FAULTS: Final = SimOptions(workload="tables", seconds=4, nodes=3, regions=1, faults=())
-WHY: Final = "only this workload has tables, indexes and feeds"
+WHY_THESE_OPTIONS: Final = "only this workload has tables, indexes and feeds"
 
 
-@mutant("A transaction on a table commits its items one after the other.", ("bank",), NO_OTHER_FAULTS, WHY)
+@mutant(
+    "A transaction on a table commits its items one after the other.", ("bank",), NO_OTHER_FAULTS, WHY_THESE_OPTIONS
+)
 def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
     async def write_all(session: Any, catalog: Any, all_writes: Any, guard: Any = None) -> Any:
         results = await genuine(session, catalog, all_writes[:1], guard)
@@ -28,13 +30,21 @@ def the_items_of_a_transaction_commit_apart(patches: Patches) -> None:
 
 
 @mutant(
-    "An update leaves no completion record, so its retry at another node counts again.", ("once",), NO_OTHER_FAULTS, WHY
+    "An update leaves no completion record, so its retry at another node counts again.",
+    ("once",),
+    NO_OTHER_FAULTS,
+    WHY_THESE_OPTIONS,
 )
 def updates_leave_no_receipts(patches: Patches) -> None:
     patches.replace(completions, "are_needed", lambda write: False)
 
 
-@mutant("A key whose indexed field changes loses its old entry, and gets no new one.", ("index",), NO_OTHER_FAULTS, WHY)
+@mutant(
+    "A key whose indexed field changes loses its old entry, and gets no new one.",
+    ("index",),
+    NO_OTHER_FAULTS,
+    WHY_THESE_OPTIONS,
+)
 def a_changed_key_leaves_its_index(patches: Patches) -> None:
     def of_indexes(self: IndexEntries, *arguments: Any, **named: Any) -> Any:
         batch = genuine(self, *arguments, **named)
@@ -43,7 +53,12 @@ def a_changed_key_leaves_its_index(patches: Patches) -> None:
     genuine = patches.replace(IndexEntries, "_of_indexes", of_indexes)
 
 
-@mutant("A transaction appends only its first record to each shard of the stream.", ("stream",), NO_OTHER_FAULTS, WHY)
+@mutant(
+    "A transaction appends only its first record to each shard of the stream.",
+    ("stream",),
+    NO_OTHER_FAULTS,
+    WHY_THESE_OPTIONS,
+)
 def a_transaction_has_one_stream_record(patches: Patches) -> None:
     def append(inside: Any, head: Any, records: Any) -> Any:
         return genuine(inside, head, records[:1])
@@ -51,7 +66,12 @@ def a_transaction_has_one_stream_record(patches: Patches) -> None:
     genuine = patches.replace(streams, "append", append)
 
 
-@mutant("A feed lists a key when it is first written, and not when it changes.", ("feed",), NO_OTHER_FAULTS, WHY)
+@mutant(
+    "A feed lists a key when it is first written, and not when it changes.",
+    ("feed",),
+    NO_OTHER_FAULTS,
+    WHY_THESE_OPTIONS,
+)
 def a_feed_lists_each_key_once(patches: Patches) -> None:
     def changes(self: Feed, *arguments: Any) -> Any:
         batch = genuine(self, *arguments)

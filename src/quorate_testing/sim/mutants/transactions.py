@@ -13,7 +13,7 @@ from quorate.node.consistent import proposals
 from quorate.node.consistent.groups import executor
 from quorate.node.consistent.transactions import committer
 from quorate.node.consistent.transactions.backup_pause import BackupPause
-from quorate.node.consistent.transactions.recovery import Recovery
+from quorate.node.consistent.transactions.recovery import TransactionRecovery
 from quorate.values.elements.changes import ALWAYS
 from quorate.values.registers.register_values import RegisterValue
 from quorate.values.requests import PutRequest
@@ -25,24 +25,33 @@ from quorate_testing.sim.mutants.patches import Patches
 from quorate_testing.sim.mutants.registry import mutant
 from quorate_testing.sim.transactions.features import APPENDS, BACKUP, BANK, CONTENTION, FORCE
 
-_options: Final = partial(SimOptions, workload="transactions", nodes=5, clients=8, features=(APPENDS, CONTENTION))
+_transaction_options: Final = partial(
+    SimOptions, workload="transactions", nodes=5, clients=8, features=(APPENDS, CONTENTION)
+)
 """Creates options with five nodes. These form several replica groups, so most transactions use intents."""
-NO_OTHER_FAULTS: Final = _options(seconds=0.5, faults=())
-TRANSFERS: Final = _options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
+NO_OTHER_FAULTS: Final = _transaction_options(seconds=0.5, faults=())
+TRANSFERS: Final = _transaction_options(seconds=0.7, faults=(), features=(BANK, CONTENTION))
 """Options for bank transfers under contention, without faults."""
-KILLED: Final = _options(seconds=2, faults=("kill",))
-PAUSED: Final = _options(seconds=10, nodes=7, faults=("pause",), features=(BANK,))
+WITH_KILLS: Final = _transaction_options(seconds=2, faults=("kill",))
+WITH_PAUSES: Final = _transaction_options(seconds=10, nodes=7, faults=("pause",), features=(BANK,))
 STALLED: Final = replace(TRANSFERS, seconds=4, faults=("one way",))
 """Options in which coordinators get no answers, so their intents stay while other transactions use the keys."""
-BACKED_UP: Final = _options(seconds=0.8, nodes=7, clients=4, faults=(), features=(BANK, CONTENTION, BACKUP))
+WITH_BACKUPS: Final = _transaction_options(
+    seconds=0.8, nodes=7, clients=4, faults=(), features=(BANK, CONTENTION, BACKUP)
+)
 """Options with backups, which copy keys with different replicas at different moments."""
-FORCED: Final = _options(seconds=0.1, faults=(), features=(BANK, FORCE))
-WITH_BLACKOUTS: Final = _options(seconds=1, nodes=7, clients=3, durability="os", faults=(BLACKOUT,))
-WHY: Final = "only this workload has transactions"
-CHECKS: Final = ("serial", "bank", "atomic")
+WITH_FORCED_REMOVAL: Final = _transaction_options(seconds=0.1, faults=(), features=(BANK, FORCE))
+WITH_BLACKOUTS: Final = _transaction_options(seconds=1, nodes=7, clients=3, durability="os", faults=(BLACKOUT,))
+WHY_THESE_OPTIONS: Final = "only this workload has transactions"
+DETECTING_CHECKS: Final = ("serial", "bank", "atomic")
 
 
-@mutant("A key that a transaction only reads or watches gets no intent.", CHECKS, NO_OTHER_FAULTS, WHY)
+@mutant(
+    "A key that a transaction only reads or watches gets no intent.",
+    DETECTING_CHECKS,
+    NO_OTHER_FAULTS,
+    WHY_THESE_OPTIONS,
+)
 def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
     def commit(self: Any, request: CommitRequest, reply: Any) -> None:
         genuine(self, request._replace(reads={}), reply)
@@ -50,7 +59,12 @@ def keys_that_were_only_read_get_no_intent(patches: Patches) -> None:
     genuine = patches.replace(committer.Committer, "commit", commit)
 
 
-@mutant("An intent is stored although its key has changed since it was read.", CHECKS, NO_OTHER_FAULTS, WHY)
+@mutant(
+    "An intent is stored although its key has changed since it was read.",
+    DETECTING_CHECKS,
+    NO_OTHER_FAULTS,
+    WHY_THESE_OPTIONS,
+)
 def an_intent_ignores_the_version(patches: Patches) -> None:
     def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None), step)
@@ -58,7 +72,7 @@ def an_intent_ignores_the_version(patches: Patches) -> None:
     genuine = patches.replace(intents, "_prepare", prepare)
 
 
-@mutant("An intent replaces that of another transaction.", CHECKS, NO_OTHER_FAULTS, WHY)
+@mutant("An intent replaces that of another transaction.", DETECTING_CHECKS, NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
 def an_intent_replaces_another(patches: Patches) -> None:
     def prepare(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         if value.pending is not None:
@@ -68,7 +82,7 @@ def an_intent_replaces_another(patches: Patches) -> None:
     genuine = patches.replace(intents, "_prepare", prepare)
 
 
-@mutant("A transaction commits although its primary has changed.", CHECKS, NO_OTHER_FAULTS, WHY)
+@mutant("A transaction commits although its primary has changed.", DETECTING_CHECKS, NO_OTHER_FAULTS, WHY_THESE_OPTIONS)
 def the_commit_ignores_the_version(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         return genuine(value, replace(request, context=None, condition=ALWAYS), step)
@@ -76,7 +90,12 @@ def the_commit_ignores_the_version(patches: Patches) -> None:
     genuine = patches.replace(intents, "_commit", commit)
 
 
-@mutant("An abort leaves the primary's version as it is, so a late commit succeeds.", CHECKS, PAUSED, WHY)
+@mutant(
+    "An abort leaves the primary's version as it is, so a late commit succeeds.",
+    DETECTING_CHECKS,
+    WITH_PAUSES,
+    WHY_THESE_OPTIONS,
+)
 def an_abort_does_not_write_the_primary(patches: Patches) -> None:
     def verdict(value: RegisterValue, request: PutRequest, step: Any) -> Any:
         found = genuine(value, request, replace(step, action=CHECK))
@@ -85,16 +104,18 @@ def an_abort_does_not_write_the_primary(patches: Patches) -> None:
     genuine = patches.replace(intents, "_verdict", verdict)
 
 
-@mutant("A read returns the value under an intent without asking the primary.", CHECKS, STALLED, WHY)
+@mutant(
+    "A read returns the value under an intent without asking the primary.", DETECTING_CHECKS, STALLED, WHY_THESE_OPTIONS
+)
 def reads_ignore_intents(patches: Patches) -> None:
     patches.replace(intents, "_get_under", lambda intent, value, request: value.apply(request))
 
 
 @mutant(
     "A write of one key goes ahead under an intent.",
-    CHECKS,
+    DETECTING_CHECKS,
     replace(STALLED, clients=12, features=NO_OTHER_FAULTS.features),
-    WHY,
+    WHY_THESE_OPTIONS,
 )
 def writes_ignore_intents(patches: Patches) -> None:
     def apply(value: RegisterValue, request: GetRequest | PutRequest) -> Any:
@@ -105,7 +126,12 @@ def writes_ignore_intents(patches: Patches) -> None:
     genuine = patches.replace(intents, "apply", apply)
 
 
-@mutant("A transaction that only reads does not check its keys a second time.", CHECKS, TRANSFERS, WHY)
+@mutant(
+    "A transaction that only reads does not check its keys a second time.",
+    DETECTING_CHECKS,
+    TRANSFERS,
+    WHY_THESE_OPTIONS,
+)
 def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
     async def are_unchanged(self: Attempts, seen: Any) -> bool:
         return True
@@ -115,9 +141,9 @@ def reads_of_several_keys_are_not_validated(patches: Patches) -> None:
 
 @mutant(
     "A commit removes the marks of earlier transactions, whose intents may remain.",
-    CHECKS,
+    DETECTING_CHECKS,
     replace(STALLED, faults=("pause",)),
-    WHY,
+    WHY_THESE_OPTIONS,
 )
 def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     def commit(value: RegisterValue, request: PutRequest, step: Any) -> Any:
@@ -129,7 +155,12 @@ def a_commit_replaces_earlier_marks(patches: Patches) -> None:
     genuine = patches.replace(intents, "_commit", commit)
 
 
-@mutant("A late resolution applies or discards the intent of another transaction.", CHECKS, PAUSED, WHY)
+@mutant(
+    "A late resolution applies or discards the intent of another transaction.",
+    DETECTING_CHECKS,
+    WITH_PAUSES,
+    WHY_THESE_OPTIONS,
+)
 def a_resolution_takes_any_intent(patches: Patches) -> None:
     def resolve(value: RegisterValue, key: bytes, step: Any) -> None:
         intent = value.pending.intent if value.pending is not None else None
@@ -138,16 +169,16 @@ def a_resolution_takes_any_intent(patches: Patches) -> None:
     genuine = patches.replace(intents, "_resolve", resolve)
 
 
-@mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), KILLED, WHY)
+@mutant("Only requests finish the transactions of a dead coordinator.", ("intent",), WITH_KILLS, WHY_THESE_OPTIONS)
 def nothing_is_recovered_in_the_background(patches: Patches) -> None:
-    patches.replace(Recovery, "_check_overdue", lambda self: None)
+    patches.replace(TransactionRecovery, "_check_overdue", lambda self: None)
 
 
 @mutant(
     "A restore discards all intents, also those of committed transactions.",
     ("backup",),
-    replace(PAUSED, features=(BANK, BACKUP)),
-    WHY,
+    replace(WITH_PAUSES, features=(BANK, BACKUP)),
+    WHY_THESE_OPTIONS,
 )
 def a_restore_discards_all_intents(patches: Patches) -> None:
     def restored(key: bytes, body: bytes, body_of: Any, pages: Any = None) -> Any:
@@ -156,18 +187,23 @@ def a_restore_discards_all_intents(patches: Patches) -> None:
     genuine = patches.replace(intents, "resolve_for_restore", restored)
 
 
-@mutant("Transactions go on while the nodes copy their stores.", ("backup",), BACKED_UP, WHY)
+@mutant("Transactions go on while the nodes copy their stores.", ("backup",), WITH_BACKUPS, WHY_THESE_OPTIONS)
 def a_backup_does_not_pause_transactions(patches: Patches) -> None:
     patches.replace(BackupPause, "drain", lambda self, done: done(None))
     patches.replace(BackupPause, "freeze", lambda self, done: done(True))
 
 
-@mutant("A key loses the trace of a transaction together with its intent or mark.", ("force",), FORCED, WHY)
+@mutant(
+    "A key loses the trace of a transaction together with its intent or mark.",
+    ("force",),
+    WITH_FORCED_REMOVAL,
+    WHY_THESE_OPTIONS,
+)
 def a_trace_is_not_inherited(patches: Patches) -> None:
     patches.replace(proposals, "trace_of", lambda record: 0)
 
 
-@mutant("A transaction commits before its intents are synced.", CHECKS, WITH_BLACKOUTS, WHY)
+@mutant("A transaction commits before its intents are synced.", DETECTING_CHECKS, WITH_BLACKOUTS, WHY_THESE_OPTIONS)
 def intents_are_not_synced(patches: Patches) -> None:
     def needs_sync(step: Any) -> bool:
         return bool(genuine(step) and step.action != PREPARE)

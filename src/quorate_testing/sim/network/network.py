@@ -63,7 +63,7 @@ class Network:
             for source, target in ((other, member), (member, other)):
                 distance_ms = distances_ms[other] if distances_ms else 0.0
                 self.links[source, target] = Link(self._streams.stream("link", source, target), distance_ms)
-            pair = _pair(other, member)
+            pair = _ordered_pair(other, member)
             self._dial_rngs[pair] = self._streams.stream("dial", *pair)
             self._pending_dials[pair] = False
         self._members.append(member)
@@ -86,7 +86,7 @@ class Network:
         peers = self._transports[member].peers
         for peer, transport in self._transports.items():
             if peer in peers or member in transport.peers:
-                self._dial_later(_pair(member, peer), RECONNECT_DELAY_MIN_MS)
+                self._dial_later(_ordered_pair(member, peer), RECONNECT_DELAY_MIN_MS)
 
     def drop(self, member: int, peer: int) -> None:
         """Close the connection from `member` to `peer`, which has left the cluster."""
@@ -105,7 +105,7 @@ class Network:
     def process_paused(self, member: int, until_us: int) -> None:
         """Let the peers of a paused process close their connections if the pause lasts beyond their timeout."""
         for peer, connection in self._transports[member].connections.items():
-            silent_us = self._silence_us(_pair(member, peer))
+            silent_us = self._silence_timeout_us(_ordered_pair(member, peer))
             if self._loop.now_us + silent_us < until_us:
                 self._loop.at(self._loop.now_us + silent_us, self._close_callback(connection, peer, member, True))
 
@@ -118,10 +118,10 @@ class Network:
             return
         link.block()
         generation = link.generation
-        silent_us = self._silence_us(_pair(source, target))
+        silent_us = self._silence_timeout_us(_ordered_pair(source, target))
 
         def silence() -> None:
-            connection = self._connections.get(_pair(source, target))
+            connection = self._connections.get(_ordered_pair(source, target))
             if link.blocked and link.generation == generation and connection is not None:
                 self._close(connection, target, source, tell=True)
 
@@ -134,7 +134,7 @@ class Network:
 
     def reset(self, first: int, second: int) -> None:
         """Reset the connection between two members. Frames in transit are lost."""
-        connection = self._connections.get(_pair(first, second))
+        connection = self._connections.get(_ordered_pair(first, second))
         if connection is not None:
             self._close(connection, first, second, tell=True)
 
@@ -147,7 +147,11 @@ class Network:
             link.hold(connection, frame, sent_ms)
         elif link.loses_frame():
             self._trace.event(
-                self._loop.now_us, target, KIND_LOST, frame, lambda: f"n{source} → n{target}  LOST {_describe(frame)}"
+                self._loop.now_us,
+                target,
+                KIND_LOST,
+                frame,
+                lambda: f"n{source} → n{target}  LOST {_describe_frame(frame)}",
             )
         else:
             self._schedule_delivery(connection, source, target, frame, sent_ms)
@@ -162,10 +166,12 @@ class Network:
         arrival_us = self.links[source, target].arrival_us(self._loop.now_us)
         receiver = connection.transports[target]
         self._loop.at(
-            arrival_us, lambda: self._deliver(connection, receiver, source, target, frame, sent_ms), receiver.process
+            arrival_us,
+            lambda: self._deliver_frame(connection, receiver, source, target, frame, sent_ms),
+            receiver.process,
         )
 
-    def _deliver(
+    def _deliver_frame(
         self,
         connection: Connection,
         receiver: SimTransport,
@@ -180,7 +186,7 @@ class Network:
         receiver.received[source] = receiver.received.get(source, 0) + 1
         age_ms = connection.record_arrival(target, sent_ms, receiver.clock.monotonic_ms())
         self._trace.event(
-            self._loop.now_us, target, KIND_FRAME, frame, lambda: f"n{source} → n{target}  {_describe(frame)}"
+            self._loop.now_us, target, KIND_FRAME, frame, lambda: f"n{source} → n{target}  {_describe_frame(frame)}"
         )
         handler = receiver.handler
         assert handler is not None, "a transport is attached before it connects"
@@ -307,25 +313,25 @@ class Network:
 
     def _notice_end(self, connection: Connection, member: int, peer: int, silently: bool) -> None:
         """Let `peer` notice that `member` has closed the connection: by a reset, or if `silently`, by a timeout."""
-        pair = _pair(member, peer)
+        pair = _ordered_pair(member, peer)
         link = self.links[member, peer]
-        when_us = self._loop.now_us + self._silence_us(pair) if silently else link.arrival_us(self._loop.now_us)
+        when_us = self._loop.now_us + self._silence_timeout_us(pair) if silently else link.arrival_us(self._loop.now_us)
         self._loop.at(when_us, self._close_callback(connection, peer, member, False))
         self._dial_later(pair)
 
     def _close_callback(self, connection: Connection, member: int, peer: int, tell: bool) -> Callable[[], None]:
         return lambda: self._close(connection, member, peer, tell)
 
-    def _silence_us(self, pair: Pair) -> int:
+    def _silence_timeout_us(self, pair: Pair) -> int:
         extra_ms = self._dial_rngs[pair].uniform(0.0, PEER_PING_INTERVAL_MS)
         return int((PEER_SILENCE_TIMEOUT_MS + extra_ms) * 1000)
 
 
-def _pair(first: int, second: int) -> Pair:
+def _ordered_pair(first: int, second: int) -> Pair:
     return (first, second) if first < second else (second, first)
 
 
-def _describe(frame: bytes) -> str:
+def _describe_frame(frame: bytes) -> str:
     """Describe a frame's messages for the transcript."""
     return "  ".join(describe_message(message) for message in CODEC.decode(frame))
 

@@ -77,7 +77,7 @@ class SimTransport:
         self.removed: dict[int, bool] = {}
         """The former members that are refused and told of their removal."""
         self._recently_removed: dict[int, bool] = {}
-        self._highest = member
+        self._highest_member_number = member
         self.listening = False
         """True once the node has called `set_members`."""
         self._outbox: dict[int, list[PeerMessage]] = {}
@@ -94,7 +94,7 @@ class SimTransport:
             return False
         self._network.on_sent(self._member, message)
         if not self._outbox:
-            self.process.call_soon(self._flush)
+            self.process.call_soon(self._flush_outbox)
         queued = self._outbox.get(member)
         if queued is None:
             self._outbox[member] = [message]
@@ -123,7 +123,7 @@ class SimTransport:
         gone = {one.number: True for one in departed}
         self._recently_removed = {number: True for number in lingering if number in gone}
         self.removed = {number: True for number in gone if number not in self._recently_removed}
-        self._highest = max(self._member, *self.peers, *gone, 0)
+        self._highest_member_number = max(self._member, *self.peers, *gone, 0)
         for number in list(self.connections):
             if not self.admits(number):
                 self._network.drop(self._member, number)
@@ -131,9 +131,9 @@ class SimTransport:
 
     def admits(self, number: int) -> bool:
         """True if the peer with this member number may connect."""
-        return number in self.peers or number in self._recently_removed or number > self._highest
+        return number in self.peers or number in self._recently_removed or number > self._highest_member_number
 
-    def _flush(self) -> None:
+    def _flush_outbox(self) -> None:
         outbox, self._outbox = self._outbox, {}
         for member, messages in outbox.items():
             connection = self.connections.get(member)

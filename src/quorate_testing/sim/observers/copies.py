@@ -18,7 +18,7 @@ from quorate_testing.sim.observers.observer import hinted_clock, known_clock, re
 
 CLOCKS_REMEMBERED_MAX = 20_000
 
-Before = dict[bytes, bytes | None]
+SyncedValues = dict[bytes, bytes | None]
 """For each key with unsynced writes, its value if those writes were lost."""
 
 
@@ -43,10 +43,10 @@ class Copies:
         self._region_of = region_of
         self._disks = disks
         self._read_replicas_of = read
-        self._keepers = all_replicas
+        self._all_replicas_of = all_replicas
         self._staying_replicas = staying
-        self._synced = synced
-        self._clocks: dict[tuple[bytes, bytes], VersionVector] = {}
+        self._counts_only_synced = synced
+        self._clock_cache: dict[tuple[bytes, bytes], VersionVector] = {}
         self.leaving: dict[int, bool] = {}
         """Members that are about to be removed, so their copies cannot be relied on."""
         self.removed_members: dict[int, bool] = {}
@@ -62,14 +62,14 @@ class Copies:
         """
         holders = [member for member in self._disks if covers(self._durable_clock(member, stored_key), dot)]
         if strict:
-            wanted = (self._read_replicas_of if quorum else self._keepers)(stored_key, region)
+            wanted = (self._read_replicas_of if quorum else self._all_replicas_of)(stored_key, region)
             return sum(member in wanted for member in holders)
         hinting = [
             member
             for member in self._disks
             if any(covers(clock, dot) for clock in self._durable_hints(member, stored_key, region))
         ]
-        all_replicas = self._keepers(stored_key, region)
+        all_replicas = self._all_replicas_of(stored_key, region)
         taken_over = {home for home, clock in self.redirected.get(stored_key, ()) if covers(clock, dot)} - {*holders}
         return len({*hinting, *(member for member in holders if member in all_replicas)}) + len(taken_over)
 
@@ -88,7 +88,7 @@ class Copies:
 
     def clock_on_disk(self, member: int, stored_key: bytes) -> VersionVector:
         """Return the clock of a key on this member's disk. Empty if the record is damaged."""
-        return self._clock(stored_key, self._disks[member].values[Space.DATA].get(stored_key))
+        return self._decode_clock(stored_key, self._disks[member].values[Space.DATA].get(stored_key))
 
     def hint_counts(self) -> dict[int, int]:
         """Return the number of hints on each member that has any."""
@@ -158,7 +158,7 @@ class Copies:
         return True
 
     def _clocks_without(
-        self, member: int, stored_key: bytes, data: Before, hints: Before, victims: Container[int]
+        self, member: int, stored_key: bytes, data: SyncedValues, hints: SyncedValues, victims: Container[int]
     ) -> list[VersionVector]:
         """Return the clocks of the record and hints that `member` is sure to keep for a key.
 
@@ -168,7 +168,7 @@ class Copies:
         clocks: list[VersionVector] = []
         if member in self._staying_replicas(stored_key):
             stored = data.get(stored_key, values[Space.DATA].get(stored_key))
-            clocks.append(self._clock(stored_key, stored))
+            clocks.append(self._decode_clock(stored_key, stored))
         for home in self._disks if values[Space.HINTS] else ():
             key = hint_key(home, stored_key)
             hint = readable_hint(key, values[Space.HINTS].get(key))
@@ -179,8 +179,9 @@ class Copies:
 
     def _durable_clock(self, member: int, stored_key: bytes) -> VersionVector:
         disk = self._disks[member]
-        return self._clock(
-            stored_key, disk.synced_value(stored_key) if self._synced else disk.values[Space.DATA].get(stored_key)
+        return self._decode_clock(
+            stored_key,
+            disk.synced_value(stored_key) if self._counts_only_synced else disk.values[Space.DATA].get(stored_key),
         )
 
     def _durable_hints(self, member: int, stored_key: bytes, region: str) -> list[VersionVector]:
@@ -190,19 +191,21 @@ class Copies:
             return clocks  # A fast path, because this runs at every acknowledgement.
         for home in self._disks:
             key = hint_key(home, stored_key)
-            if key in disk.values[Space.HINTS] and (not region or home in self._keepers(stored_key, region)):
-                stored = disk.synced_value(key, Space.HINTS) if self._synced else disk.values[Space.HINTS][key]
+            if key in disk.values[Space.HINTS] and (not region or home in self._all_replicas_of(stored_key, region)):
+                stored = (
+                    disk.synced_value(key, Space.HINTS) if self._counts_only_synced else disk.values[Space.HINTS][key]
+                )
                 if stored is not None:
                     clocks.append(hinted_clock(readable_hint(key, stored)))
         return clocks
 
-    def _clock(self, stored_key: bytes, stored: bytes | None) -> VersionVector:
+    def _decode_clock(self, stored_key: bytes, stored: bytes | None) -> VersionVector:
         """Return a record's clock. Cached by its bytes, because faults repeatedly ask for all keys."""
         if stored is None:
             return {}
-        clock = self._clocks.get((stored_key, stored))
+        clock = self._clock_cache.get((stored_key, stored))
         if clock is None:
-            if len(self._clocks) >= CLOCKS_REMEMBERED_MAX:
-                self._clocks.clear()
-            clock = self._clocks[stored_key, stored] = known_clock(stored_key, stored)
+            if len(self._clock_cache) >= CLOCKS_REMEMBERED_MAX:
+                self._clock_cache.clear()
+            clock = self._clock_cache[stored_key, stored] = known_clock(stored_key, stored)
         return clock

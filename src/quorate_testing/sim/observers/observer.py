@@ -34,12 +34,12 @@ class Observer:
         self.violations: list[Violation] = []
         self.lifetimes_changed: dict[tuple[bytes, Dot], bool] = {}
         """(storage key, dot) of values whose lifetime was changed after they had been written."""
-        self._seen_clocks: dict[tuple[bytes, Dot], VersionVector] = {}
+        self._coordinator_clocks: dict[tuple[bytes, Dot], VersionVector] = {}
         self._replaced_in_second_round: dict[tuple[bytes, Dot], VersionVector] = {}
         """For each (storage key, dot), a clock that covers the versions which the put's second round replaced."""
         self._dots_of_value: dict[tuple[bytes, bytes], list[Dot]] = {}
         self._dots_of_operation: dict[tuple[bytes, int], list[Dot]] = {}
-        self._bodies_seen: dict[bytes, dict[bytes, None]] = {}
+        self._seen_bodies_by_key: dict[bytes, dict[bytes, None]] = {}
         self._acked_clocks: dict[bytes, VersionVector] = {}
         self.other_hints: Callable[[int, int, bytes], VersionVector] = lambda member, home, key: {}
         """Called with (member, home, storage key). Returns the clock of the member's hints for replicas other than
@@ -114,12 +114,12 @@ class Observer:
 
     def seen_clock(self, storage_key: bytes, dot: Dot) -> VersionVector:
         """Return the clock that the coordinator of `dot` knew. A write without a context replaces all of it."""
-        return self._seen_clocks.get((storage_key, dot), {})
+        return self._coordinator_clocks.get((storage_key, dot), {})
 
     def second_round(self, key: bytes, dot: Dot, clock: VersionVector) -> None:
         """Record that the second round of the put `dot` also replaces what `clock` covers."""
         others = {**clock, dot[0]: min(clock.get(dot[0], 0), dot[1] - 1)}
-        for known in (self._replaced_in_second_round, self._seen_clocks):
+        for known in (self._replaced_in_second_round, self._coordinator_clocks):
             known[key, dot] = join(known.get((key, dot), {}), others)
 
     def acknowledged(self, write: WriteEntry, clock: VersionVector) -> None:
@@ -147,7 +147,7 @@ class Observer:
 
     def stored(self, member: int, key: bytes, body: bytes, before: Callable[[], VersionVector]) -> None:
         """Record that `member` has stored the record `body`. `before` gives the key's previous clock on that member."""
-        seen = self._bodies_seen.setdefault(key, {})
+        seen = self._seen_bodies_by_key.setdefault(key, {})
         if body in seen:
             return
         seen[body] = None
@@ -161,7 +161,7 @@ class Observer:
         for sibling in record.siblings:
             known = dots.get(sibling.dot)
             if known is None:
-                self._new_dot(member, key, sibling, record, before)
+                self._record_new_dot(member, key, sibling, record, before)
             elif known != sibling and same_event(known, sibling):
                 self.lifetimes_changed[key, sibling.dot] = True
             elif known != sibling:
@@ -171,7 +171,7 @@ class Observer:
                     )
                 )
 
-    def _new_dot(
+    def _record_new_dot(
         self, member: int, key: bytes, sibling: Sibling, record: Record, before: Callable[[], VersionVector]
     ) -> None:
         """Record a sibling that has reached a disk for the first time."""
@@ -182,7 +182,7 @@ class Observer:
         elif sibling.kind != TOMBSTONE:
             self._dots_of_value.setdefault((key, sibling.value), []).append(dot)
         if member_of(sibling.actor) == member:
-            self._seen_clocks[key, dot] = join(before(), clock_seen_by_coordinator(record, dot))
+            self._coordinator_clocks[key, dot] = join(before(), clock_seen_by_coordinator(record, dot))
 
 
 def clock_seen_by_coordinator(record: Record, dot: Dot) -> VersionVector:

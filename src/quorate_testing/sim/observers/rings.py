@@ -17,7 +17,7 @@ from quorate.base.keyspace import bucket_of_storage_key
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, Transition
-from quorate.metadata.contents import ClusterMetadata, of_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.joint import JointPlacement, JointPlacements
 from quorate.metadata.placement.regions import regions_of
@@ -73,60 +73,60 @@ class Rings:
 
     def __init__(self, founding: RingValue, now_us: Callable[[], int]) -> None:
         self._now_us = now_us
-        self._ids: dict[tuple[int, int], RingValue] = {}
-        self._ring_in_use: dict[int, tuple[int, int]] = {}
+        self._rings_by_position: dict[tuple[int, int], RingValue] = {}
+        self._ring_position_by_member: dict[int, tuple[int, int]] = {}
         self._left_rings: list[tuple[int, int, RingValue]] = []
         """(time, member, ring) for each time that a member moved on from a ring."""
-        self._recent: list[KnownRing] = []
+        self._recent_rings: list[KnownRing] = []
         self.violations: list[Violation] = []
         self.on_newest: list[Callable[[Transition | None, StagedRing], None]] = []
         """Each callback receives the plan that was in progress, and the new newest ring."""
         self.versions_in_use: Callable[[], list[int]] = list
         """Returns the ring versions that the running members use."""
-        self._learn(founding)
+        self._record_newest_ring(founding)
 
     @property
     def newest(self) -> KnownRing:
-        return self._recent[-1]
+        return self._recent_rings[-1]
 
     @property
     def ring(self) -> StagedRing:
-        return self._recent[-1].metadata.ring
+        return self._recent_rings[-1].metadata.ring
 
     def record_adoption(self, number: int, value: RingValue) -> None:
         """Record that a member has adopted the ring `value`."""
-        last = self._ring_in_use.get(number, (0, 0))
+        last = self._ring_position_by_member.get(number, (0, 0))
         if value.position < last:
             message = f"n{number} uses the ring {value.position}, but used {last} before"
             self.violations.append(Violation("ring", message))
-        if last in self._ids and last != value.position:
-            self._left_rings.append((self._now_us(), number, self._ids[last]))
-        self._ring_in_use[number] = value.position
-        known = self._ids.setdefault(value.position, value)
+        if last in self._rings_by_position and last != value.position:
+            self._left_rings.append((self._now_us(), number, self._rings_by_position[last]))
+        self._ring_position_by_member[number] = value.position
+        known = self._rings_by_position.setdefault(value.position, value)
         if known != value:
             self.violations.append(Violation("ring", f"there are two rings of version {value.position}"))
         if value.position > self.newest.value.position:
-            self._learn(value)
+            self._record_newest_ring(value)
 
     def forget(self, number: int) -> None:
         """Forget the ring of a member that lost its disk. It may start again with any ring."""
-        self._ring_in_use.pop(number, None)
+        self._ring_position_by_member.pop(number, None)
 
     def recent_replicas_without(self, number: int, stored_key: bytes) -> list[tuple[int, ...]]:
         """Return the key's replicas in each recent ring in which this member is not one of them."""
         found = [known.placement(stored_key).all_replicas for known in self.recent()]
         return [write_replicas for write_replicas in found if number not in write_replicas]
 
-    def _learn(self, value: RingValue) -> None:
-        metadata = of_value(value)
+    def _record_newest_ring(self, value: RingValue) -> None:
+        metadata = decode_ring_value(value)
         before = None
-        if self._recent:
+        if self._recent_rings:
             before = self.ring.transition
             self.newest.superseded_us = self._now_us()
-        self._ids[value.position] = value
+        self._rings_by_position[value.position] = value
         joints = {region: JointPlacements(metadata.ring, region) for region in regions_of(metadata.ring)}
         joints[""] = next(iter(joints.values()))
-        self._recent.append(KnownRing(value, metadata, joints, metadata.quorums()))
+        self._recent_rings.append(KnownRing(value, metadata, joints, metadata.quorums()))
         for tell in self.on_newest:
             tell(before, metadata.ring)
 
@@ -134,14 +134,14 @@ class Rings:
         """Return the rings under which a request that completes now may have run."""
         now_us = self._now_us()
         oldest = min(self.versions_in_use(), default=0)
-        self._recent = [
+        self._recent_rings = [
             known
-            for known in self._recent
+            for known in self._recent_rings
             if known.superseded_us < 0
             or now_us - known.superseded_us < RECENT_US
             or known.metadata.ring.version >= oldest
         ]
-        return self._recent
+        return self._recent_rings
 
     def replicas(self, stored_key: bytes, region: str = "") -> tuple[int, ...]:
         """Return the key's read replicas in the newest ring, for clients of `region`."""
@@ -200,8 +200,11 @@ class Rings:
     def _last_use_us(self, matches: Callable[[ClusterMetadata], bool]) -> int:
         """Return when a current member last used a ring that `matches`. -1 if none ever did."""
         members = {member.number for member in self.ring.members}
-        in_use = [(self._now_us(), number, self._ids[position]) for number, position in self._ring_in_use.items()]
+        in_use = [
+            (self._now_us(), number, self._rings_by_position[position])
+            for number, position in self._ring_position_by_member.items()
+        ]
         uses = [(time_us, value) for time_us, number, value in self._left_rings + in_use if number in members]
         rings = {value.position: value for _, value in uses}
-        matching = {position for position, value in rings.items() if matches(of_value(value))}
+        matching = {position for position, value in rings.items() if matches(decode_ring_value(value))}
         return max([time_us for time_us, value in uses if value.position in matching], default=-1)

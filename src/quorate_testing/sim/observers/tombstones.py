@@ -62,7 +62,7 @@ class CollectedTombstones:
         member's disk, or None if that was just wiped or damaged."""
         self._horizon_ms = horizon_ms
         self._now_us = now_us
-        self._known = known
+        self._stored_clock_of = known
         self.replicas_of: Callable[[int, bytes], tuple[int, ...]] = lambda member, key: replicas(key)
         """Called with (member, storage key). Returns the key's replicas in the ring that this member uses."""
         self.recent_replicas: Callable[[int, bytes], list[tuple[int, ...]]] = lambda member, key: [replicas(key)]
@@ -77,7 +77,7 @@ class CollectedTombstones:
         """For each key, (true time, clock) of each removal of its whole record, in time order."""
         self.clocks: dict[bytes, VersionVector] = {}
         """For each key, the join of the clocks in `removals`."""
-        self._removed_by: dict[tuple[int, bytes], VersionVector] = {}
+        self._removed_clocks: dict[tuple[int, bytes], VersionVector] = {}
         self.collected = 0
         """Number of siblings collected on all disks."""
         self.last_write_wins: Callable[[bytes], bool] = lambda key: False
@@ -87,7 +87,7 @@ class CollectedTombstones:
 
     def forget(self, member: int) -> None:
         """Forget the removals of a member whose disk was rolled back."""
-        self._removed_by = {place: clock for place, clock in self._removed_by.items() if place[0] != member}
+        self._removed_clocks = {place: clock for place, clock in self._removed_clocks.items() if place[0] != member}
 
     def covers(self, key: bytes, clock: VersionVector) -> bool:
         """True if everything that `clock` covers was collected."""
@@ -100,7 +100,7 @@ class CollectedTombstones:
         `replaced` covers what the remaining siblings may have replaced in the second round of their puts."""
         if new is None and self.set_back(member):
             if self.covers(key, old.clock):  # Other replicas have already collected it.
-                self._remember(member, key, old.clock)
+                self._remember_removal(member, key, old.clock)
                 return
             if not self._is_dead(old):
                 self._check_outdated_copy_removed(member, key, old)
@@ -133,7 +133,7 @@ class CollectedTombstones:
             self.collected += 1
             buried[sibling.dot] = sibling
         if new is None:
-            self._removed(member, key, old.clock)
+            self._check_and_record_removal(member, key, old.clock)
 
     def _is_dead(self, record: Record) -> bool:
         """True if each sibling has been dead long enough to be collected, or is superseded by one that has."""
@@ -147,7 +147,7 @@ class CollectedTombstones:
         """Check the removal of an outdated copy: its events must have been collected, or be on other replicas."""
         left = self.clocks.get(key, {})
         for other in self.replicas_of(member, key):
-            known = self._known(other, key) if other != member else {}
+            known = self._stored_clock_of(other, key) if other != member else {}
             if known is None:
                 return
             left = join(left, known)
@@ -155,17 +155,17 @@ class CollectedTombstones:
             message = f"n{member} removed {key!r} with the clock {old.clock}, and the other replicas have {left}"
             self.violations.append(Violation(Check.TOMBSTONES, message))
 
-    def _removed(self, member: int, key: bytes, clock: VersionVector) -> None:
+    def _check_and_record_removal(self, member: int, key: bytes, clock: VersionVector) -> None:
         for other, known in self._replicas_lacking(member, key, clock, self.replicas_of(member, key)):
             message = f"n{member} removed {key!r} with the clock {clock}, and n{other} knows only {known}"
             self.violations.append(Violation(Check.TOMBSTONES, message))
-        self._remember(member, key, clock)
+        self._remember_removal(member, key, clock)
         self.removals.setdefault(key, []).append((self._now_us(), clock))
         self.clocks[key] = join(self.clocks.get(key, {}), clock)
         self.on_removed(key, clock)
 
-    def _remember(self, member: int, key: bytes, clock: VersionVector) -> None:
-        self._removed_by[member, key] = join(self._removed_by.get((member, key), {}), clock)
+    def _remember_removal(self, member: int, key: bytes, clock: VersionVector) -> None:
+        self._removed_clocks[member, key] = join(self._removed_clocks.get((member, key), {}), clock)
 
     def _check_handover(self, member: int, key: bytes, old: Record) -> None:
         """Check the removal of a record by a member that is no longer its replica."""
@@ -187,8 +187,8 @@ class CollectedTombstones:
         """Return the `write_replicas` that neither cover `clock` nor have collected the key, each with its clock."""
         found = []
         for other in write_replicas:
-            known = self._known(other, key) if other != member else None
-            if known is not None and not descends(join(known, self._removed_by.get((other, key), {})), clock):
+            known = self._stored_clock_of(other, key) if other != member else None
+            if known is not None and not descends(join(known, self._removed_clocks.get((other, key), {})), clock):
                 found.append((other, known))
         return found
 

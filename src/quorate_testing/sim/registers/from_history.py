@@ -42,7 +42,7 @@ from quorate_testing.sim.registers.history import (
 )
 from quorate_testing.sim.registers.zones import check_zones
 
-UNKNOWN_EVENT: Final = "an event that no disk has shown"
+UNKNOWN_EVENT_VALUE: Final = "an event that no disk has shown"
 
 
 class RegisterCounts(msgspec.Struct):
@@ -111,10 +111,10 @@ def registers_of(
     for read in history.reads:
         if read.storage_key in wanted and read.strict and read.r >= quorum:
             reads[read.storage_key].append(read)
-    return {key: _register(key, writes[key], reads[key], observer, quorum) for key in wanted}
+    return {key: _register_operations(key, writes[key], reads[key], observer, quorum) for key in wanted}
 
 
-def _register(
+def _register_operations(
     key: bytes, writes: list[WriteEntry], reads: list[ReadEntry], observer: Observer, quorum: int
 ) -> list[Operation]:
     operations = [_to_write_operation(write, quorum) for write in writes if write.outcome in {OK, UNKNOWN}]
@@ -123,7 +123,7 @@ def _register(
     latest_first = sorted(dots, key=lambda dot: (dots[dot].time, *dot), reverse=True)
     for read in reads:
         seen = _event_seen(read, latest_first)
-        value: Value = None if seen is None else number_of.get(seen, UNKNOWN_EVENT)
+        value: Value = None if seen is None else number_of.get(seen, UNKNOWN_EVENT_VALUE)
         operations.append(Operation(READ, value, read.invoked_us, read.completed_us, name=f"session {read.session}"))
     return operations
 
@@ -149,6 +149,6 @@ def _event_seen(read: ReadEntry, latest_first: list[Dot]) -> Dot | None:
 
 
 def _check_linearizable(operations: list[Operation]) -> RegisterVerdict:
-    if any(operation.value == UNKNOWN_EVENT for operation in operations):
+    if any(operation.value == UNKNOWN_EVENT_VALUE for operation in operations):
         return RegisterVerdict(UNDECIDED, "a read returned a write that was never stored on any disk")
     return check_zones(operations)

@@ -45,9 +45,9 @@ from quorate_testing.sim.registers.search import STATES_MAX, search
 from quorate_testing.sim.registers.zones import check_zones
 
 CHECK: Final = Check.METADATA
-PLANS: Final = "the plan under way"
+PLAN_REGISTER: Final = "the plan under way"
 """The name of the register that holds the current plan. All other registers are bucket settings."""
-ORDERS_MAX: Final = 100_000
+REQUESTS_MAX: Final = 100_000
 """Maximum number of requests, and of observations, in an `OperatorLog`. A run produces a few hundred."""
 
 
@@ -69,23 +69,23 @@ class OperatorLog:
 
     def __init__(self, beginnings: Mapping[str, Value] | None = None) -> None:
         """`beginnings` has the initial value of each register that does not start as None."""
-        self._beginnings = dict(beginnings or {})
+        self._initial_values = dict(beginnings or {})
         self.orders: list[Order] = []
         self.observations: list[tuple[str, Operation]] = []
         """(register, operation) for each observed read of a register, and for each end of a plan."""
-        self._retried_orders: dict[int, bool] = {}
-        self._newest_us = 0
+        self._retried_requests: dict[int, bool] = {}
+        self._newest_ring_us = 0
         self._current_plan: str | None = None
         self._seen_plans: dict[Value, bool] = {}
         """Every plan that has appeared in a decided ring."""
 
     def record_request(self, register: str, value: Value, now_us: int, *, by: str = "", moves: bool = True) -> int:
-        """Record a request to set `register` (a setting's name, or `PLANS`) to a unique `value`.
+        """Record a request to set `register` (a setting's name, or `PLAN_REGISTER`) to a unique `value`.
 
         `by` names the requester in messages. Returns the request's number, for `record_reply`.
         """
-        assert value is not None and value != self._beginnings.get(register), "a value that nobody asked for before"
-        assert len(self.orders) < ORDERS_MAX, "a run has so many orders at most"
+        assert value is not None and value != self._initial_values.get(register), "a value that nobody asked for before"
+        assert len(self.orders) < REQUESTS_MAX, "a run has so many orders at most"
         self.orders.append(Order(register, value, now_us, moves=moves, by=by))
         return len(self.orders) - 1
 
@@ -99,19 +99,19 @@ class OperatorLog:
         """Record a retry of request `number`. Its outcome then counts as unknown, because one attempt may take effect
         even if the other is refused.
         """
-        self._retried_orders[number] = True
+        self._retried_requests[number] = True
 
     def newest(self, plan: str | None, properties: Mapping[str, Value], now_us: int) -> None:
         """Record the first adoption of a new ring, with its current `plan` and the value of each setting."""
-        since_us, self._newest_us = self._newest_us, now_us
+        since_us, self._newest_ring_us = self._newest_ring_us, now_us
         by = "the newest ring"
         if self._current_plan is not None and plan is None:
             end = Operation(CAS, None, since_us, now_us, expected=self._current_plan, name=by)
-            self._observe(PLANS, end)
+            self._record_observation(PLAN_REGISTER, end)
         if plan is not None:
             self._seen_plans[plan] = True
         self._current_plan = plan
-        for register, value in {PLANS: plan, **properties}.items():
+        for register, value in {PLAN_REGISTER: plan, **properties}.items():
             self._record_read(register, value, since_us, now_us, by)
 
     def found(self, register: str, value: Value, now_us: int, *, by: str) -> None:
@@ -119,18 +119,18 @@ class OperatorLog:
         self._record_read(register, value, now_us, now_us, by)
 
     def _record_read(self, register: str, value: Value, since_us: int, now_us: int, by: str) -> None:
-        if value == self._beginnings.get(register):
+        if value == self._initial_values.get(register):
             value = None
-        self._observe(register, Operation(READ, value, since_us, now_us, name=by))
+        self._record_observation(register, Operation(READ, value, since_us, now_us, name=by))
 
-    def _observe(self, register: str, operation: Operation) -> None:
-        assert len(self.observations) < ORDERS_MAX, "a run has so many sights at most"
+    def _record_observation(self, register: str, operation: Operation) -> None:
+        assert len(self.observations) < REQUESTS_MAX, "a run has so many sights at most"
         self.observations.append((register, operation))
 
     def operations(self, register: str, quiet_us: int) -> list[Operation]:
         """Return the history of `register`. All decisions happened before `quiet_us`."""
         found = [
-            self._operation(replace(order, outcome=UNKNOWN) if number in self._retried_orders else order, quiet_us)
+            self._to_operation(replace(order, outcome=UNKNOWN) if number in self._retried_requests else order, quiet_us)
             for number, order in enumerate(self.orders)
             if order.register == register
         ]
@@ -141,9 +141,9 @@ class OperatorLog:
         names = [order.register for order in self.orders] + [name for name, _ in self.observations]
         return list(dict.fromkeys(names))
 
-    def _operation(self, order: Order, quiet_us: int) -> Operation:
+    def _to_operation(self, order: Order, quiet_us: int) -> Operation:
         ends_us = order.answered_us if order.outcome == OK else max(quiet_us - 1, order.invoked_us)
-        if order.register != PLANS:
+        if order.register != PLAN_REGISTER:
             return Operation(WRITE, order.value, order.invoked_us, ends_us, order.outcome, name=order.by)
         lasts = order.moves or order.value in self._seen_plans
         value = order.value if lasts else None
@@ -166,7 +166,7 @@ def check_metadata(log: OperatorLog, quiet_us: int, states_max: int = STATES_MAX
     findings = MetadataFindings()
     for register in log.registers():
         operations = log.operations(register, quiet_us)
-        judgement = search(operations, states_max) if register == PLANS else check_zones(operations)
+        judgement = search(operations, states_max) if register == PLAN_REGISTER else check_zones(operations)
         findings.counts[judgement.verdict] += 1
         findings.operations += len(operations)
         if judgement.verdict == NOT_LINEARIZABLE:

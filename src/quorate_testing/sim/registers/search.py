@@ -54,7 +54,7 @@ def search(operations: Sequence[Operation], states_max: int = STATES_MAX) -> Reg
     said = constraining_operations(operations)
     noticed = _ObservedValues(said)
     # Keep all increments: whether one leads to an observed value depends on the value that it starts from.
-    kept = [one for one in said if one.outcome != UNKNOWN or one.kind == ADD or noticed.may_be(one.value)]
+    kept = [one for one in said if one.outcome != UNKNOWN or one.kind == ADD or noticed.may_be_observed(one.value)]
     return _Search(kept, noticed, states_max).run()
 
 
@@ -66,7 +66,7 @@ class _ObservedValues:
         expected = {one.expected: True for one in operations if one.kind == CAS}
         self._all_are_observed = any(one.kind == CAS and one.outcome == OK and not one.swapped for one in operations)
         """True if every value counts as observed, because a failed compare-and-set may depend on any value."""
-        self._something = SOMETHING in expected
+        self._any_value_is_expected = SOMETHING in expected
         self._values: dict[Value, bool] = {one.value: True for one in operations if one.kind == READ}
         self._values.update(expected)
         added = [one.value for one in operations if one.kind == ADD]
@@ -77,8 +77,8 @@ class _ObservedValues:
                     self._values[value - amount or None] = True
         self._all_are_observed |= len(added) > INCREMENTS_MAX
 
-    def may_be(self, value: Value) -> bool:
-        return self._all_are_observed or value in self._values or (self._something and value is not None)
+    def may_be_observed(self, value: Value) -> bool:
+        return self._all_are_observed or value in self._values or (self._any_value_is_expected and value is not None)
 
 
 class _Search:
@@ -86,29 +86,29 @@ class _Search:
         self._operations = sorted(operations, key=lambda operation: operation.invoked_us)
         self._observed_values = noticed
         self._states_max = states_max
-        self._needed = sum(1 << index for index, found in enumerate(self._operations) if found.outcome == OK)
+        self._required_mask = sum(1 << index for index, found in enumerate(self._operations) if found.outcome == OK)
         """A bitmask of the operations that succeeded, which every linearization must include."""
         self._visited_states: set[tuple[int, Value]] = set()
-        self._longest = -1
+        self._longest_order_length = -1
         self._longest_state: tuple[int, Value] = (0, None)
         """The state at the end of the longest valid order so far."""
 
     def run(self) -> RegisterVerdict:
         done, value = self._apply_reads(0, None)
         paths: list[Iterator[tuple[int, Value]]] = []
-        while done & self._needed != self._needed:
+        while done & self._required_mask != self._required_mask:
             if (done, value) not in self._visited_states:
                 if len(self._visited_states) >= self._states_max:
                     text = f"undecided after {self._states_max} states of {len(self._operations)} operations"
                     return RegisterVerdict(UNDECIDED, text, (), len(self._visited_states))
                 self._visited_states.add((done, value))
                 self._record_longest(done, value)
-                paths.append(self._next(done, value))
+                paths.append(self._next_states(done, value))
             step = None
             while paths and (step := next(paths[-1], None)) is None:
                 paths.pop()
             if step is None:
-                return self._violation()
+                return self._violation_verdict()
             done, value = step
         return RegisterVerdict(LINEARIZABLE, states=len(self._visited_states))
 
@@ -122,7 +122,7 @@ class _Search:
             operation = self._operations[index]
             if least_us is not None and operation.invoked_us > least_us:
                 break
-            if not done >> index & 1 and not self._too_late(operation, done):
+            if not done >> index & 1 and not self._is_too_late(operation, done):
                 found.append(index)
                 # An operation with an unknown outcome may never happen, so nothing waits for it.
                 if operation.outcome == OK and (least_us is None or operation.ends_us < least_us):
@@ -131,7 +131,7 @@ class _Search:
             return found
         return [index for index in found if self._operations[index].invoked_us <= least_us]
 
-    def _too_late(self, operation: Operation, done: int) -> bool:
+    def _is_too_late(self, operation: Operation, done: int) -> bool:
         """True if an operation with an unknown outcome had to take effect before one that is already `done`."""
         if operation.outcome == OK or not done:
             return False
@@ -153,26 +153,27 @@ class _Search:
             if done == before:
                 return done, value
 
-    def _next(self, done: int, value: Value) -> Iterator[tuple[int, Value]]:
+    def _next_states(self, done: int, value: Value) -> Iterator[tuple[int, Value]]:
         """Yield the states that the possible next operations lead to."""
         for index in self._candidates(done):
             operation = self._operations[index]
             if _fits(operation, value):
                 after = _value_after(operation, value)
-                if operation.outcome == OK or self._observed_values.may_be(after):
+                if operation.outcome == OK or self._observed_values.may_be_observed(after):
                     yield self._apply_reads(done | 1 << index, after)
 
     def _record_longest(self, done: int, value: Value) -> None:
-        length = (done & self._needed).bit_count()
-        if length > self._longest:
-            self._longest, self._longest_state = length, (done, value)
+        length = (done & self._required_mask).bit_count()
+        if length > self._longest_order_length:
+            self._longest_order_length, self._longest_state = length, (done, value)
 
-    def _violation(self) -> RegisterVerdict:
+    def _violation_verdict(self) -> RegisterVerdict:
         done, value = self._longest_state
         stuck = [self._operations[index] for index in self._candidates(done)]
         stuck = [operation for operation in stuck if operation.outcome == OK] or stuck
         text = (
-            f"after {self._longest} of {self._needed.bit_count()} operations the register holds {value!r}, and no order"
+            f"after {self._longest_order_length} of {self._required_mask.bit_count()} operations the register holds "
+            f"{value!r}, and no order"
         )
         text += " goes on from there or from elsewhere; next might come: "
         text += "; ".join(operation.text() for operation in stuck[:OFFENDERS_SHOWN_MAX])

@@ -104,7 +104,9 @@ def check_zones(operations: Sequence[Operation]) -> RegisterVerdict:
         elif operation.value in writes:
             twice = (writes[operation.value], operation)
             return RegisterVerdict(
-                UNDECIDED, f"the zone algorithm cannot check a value that is written twice: {_show(twice)}", twice
+                UNDECIDED,
+                f"the zone algorithm cannot check a value that is written twice: {_describe_operations(twice)}",
+                twice,
             )
         else:
             writes[operation.value] = operation
@@ -112,11 +114,17 @@ def check_zones(operations: Sequence[Operation]) -> RegisterVerdict:
         write = writes.get(value)
         first = min(found, key=lambda read: read.ends_us)
         if write is None:
-            return _violation(f"a read returned a value that was never written: {first.text()}", first)
+            return _violation_verdict(f"a read returned a value that was never written: {first.text()}", first)
         if first.ends_us < write.invoked_us:
-            return _violation(f"a read returned a value before it was written: {_show((first, write))}", first, write)
+            return _violation_verdict(
+                f"a read returned a value before it was written: {_describe_operations((first, write))}", first, write
+            )
     return _check_linearizable(
-        [_zone(value, write, reads.get(value, [])) for value, write in writes.items() if _took_effect(write, reads)]
+        [
+            _make_zone(value, write, reads.get(value, []))
+            for value, write in writes.items()
+            if _took_effect(write, reads)
+        ]
     )
 
 
@@ -125,7 +133,7 @@ def _took_effect(write: Operation, reads: dict[Value, list[Operation]]) -> bool:
     return write.outcome != UNKNOWN or write.value in reads
 
 
-def _zone(value: Value, write: Operation, reads: list[Operation]) -> Zone:
+def _make_zone(value: Value, write: Operation, reads: list[Operation]) -> Zone:
     cluster = [write, *reads]
     return Zone(
         value,
@@ -140,25 +148,25 @@ def _check_linearizable(zones: list[Zone]) -> RegisterVerdict:
     for before, after in pairwise(forward):
         # If no neighbours overlap, each zone ends before the next begins, so no others overlap either.
         if after.completed_us < before.invoked_us:
-            return _conflict(before, after, "must be there at one time")
+            return _conflict_verdict(before, after, "must be there at one time")
     begins = [zone.completed_us for zone in forward]
     for zone in zones:
         if zone.is_forward:
             continue
         index = bisect_left(begins, zone.invoked_us) - 1
         if index >= 0 and zone.completed_us < forward[index].invoked_us:
-            return _conflict(zone, forward[index], "must come and go while the other is there")
+            return _conflict_verdict(zone, forward[index], "must come and go while the other is there")
     return RegisterVerdict(LINEARIZABLE)
 
 
-def _conflict(one: Zone, other: Zone, text: str) -> RegisterVerdict:
+def _conflict_verdict(one: Zone, other: Zone, text: str) -> RegisterVerdict:
     offenders = dict.fromkeys((one.earliest, one.latest, other.earliest, other.latest))
-    return _violation(f"{one.value!r} {text}: {one.text()}; {other.text()}", *offenders)
+    return _violation_verdict(f"{one.value!r} {text}: {one.text()}; {other.text()}", *offenders)
 
 
-def _violation(explanation: str, *offenders: Operation) -> RegisterVerdict:
+def _violation_verdict(explanation: str, *offenders: Operation) -> RegisterVerdict:
     return RegisterVerdict(NOT_LINEARIZABLE, explanation, offenders)
 
 
-def _show(operations: Sequence[Operation]) -> str:
+def _describe_operations(operations: Sequence[Operation]) -> str:
     return "; ".join(operation.text() for operation in operations)

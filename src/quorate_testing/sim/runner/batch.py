@@ -90,13 +90,13 @@ def run_twice(seeds: Iterable[int], options: SimOptions, jobs: int) -> Iterator[
     pair = [run_batch(wanted, options, each, hash_seed) for hash_seed in HASH_SEEDS]
     try:
         for first, second in zip_longest(*pair):
-            yield first, None if first == second else _difference(first, second, options)
+            yield first, None if first == second else _find_difference(first, second, options)
     finally:
         for batch in pair:
             batch.close()  # type: ignore[attr-defined]
 
 
-def _difference(first: Outcome, second: Outcome, options: SimOptions) -> Difference:
+def _find_difference(first: Outcome, second: Outcome, options: SimOptions) -> Difference:
     where = [f"the {name}" for name in first.__struct_fields__ if getattr(first, name) != getattr(second, name)]
     if first.trace_hash != second.trace_hash:
         sides = [_events_in_new_process(first.seed, options, hash_seed) for hash_seed in HASH_SEEDS]

@@ -74,7 +74,7 @@ EXPECTED_STATES: dict[str, tuple[str, ...]] = {
 }
 """For each state, the counters that show it. One of them must be above zero."""
 
-PLAIN = frozenset({"forwards", "exchanges", "exchange_bytes", "partitions_compared", "probes"})
+ROUTINE_COUNTERS = frozenset({"forwards", "exchanges", "exchange_bytes", "partitions_compared", "probes"})
 """Counters that rise in every healthy cluster, so they do not show that a fault had any effect."""
 _TABLE_COUNTERS = (
     "PutItem",
@@ -87,7 +87,7 @@ _TABLE_COUNTERS = (
     "GetRecords",
 )
 _REDIS_COUNTERS = ("command", "multi", "script", "pipelined")
-ACKNOWLEDGED = tuple(f"{name} ok" for name in ("get", "put", "list", *_REDIS_COUNTERS, *_TABLE_COUNTERS))
+ACKNOWLEDGED_COUNTERS = tuple(f"{name} ok" for name in ("get", "put", "list", *_REDIS_COUNTERS, *_TABLE_COUNTERS))
 
 
 def states_of(outcome: Outcome) -> dict[str, int]:
@@ -95,17 +95,17 @@ def states_of(outcome: Outcome) -> dict[str, int]:
     return {
         state: times
         for state in EXPECTED_STATES
-        if (times := _times(EXPECTED_STATES[state], outcome.reached, outcome.faults))
+        if (times := _sum_counters(EXPECTED_STATES[state], outcome.reached, outcome.faults))
     }
 
 
-def _times(names: Iterable[str], *counts: Mapping[str, int]) -> int:
+def _sum_counters(names: Iterable[str], *counts: Mapping[str, int]) -> int:
     return sum(one.get(name, 0) for name in names for one in counts)
 
 
 def injected_count(faults: Mapping[str, int]) -> int:
     """Return the number of injected faults, without withheld faults and follow-up notes."""
-    return _times(ALL_KINDS, faults)
+    return _sum_counters(ALL_KINDS, faults)
 
 
 def unreached_states(states: Iterable[str], runs: int, options: SimOptions) -> list[str]:
@@ -119,13 +119,13 @@ def unreached_states(states: Iterable[str], runs: int, options: SimOptions) -> l
 
 def idle_reason(outcome: Outcome, options: SimOptions) -> str:
     """Return why this run counts as idle, or "" if it does not."""
-    acknowledged = _times(ACKNOWLEDGED, outcome.operations)
+    acknowledged = _sum_counters(ACKNOWLEDGED_COUNTERS, outcome.operations)
     if acknowledged < OPERATIONS_MIN:
         return f"only {acknowledged} operations were acknowledged"
     if options.workload == "mixed":
         return ""  # Some seeds have no faults on purpose.
     if options.faults and not injected_count(outcome.faults):
         return "no fault was injected, although faults were enabled"
-    if options.faults and not any(times for name, times in outcome.reached.items() if name not in PLAIN):
+    if options.faults and not any(times for name, times in outcome.reached.items() if name not in ROUTINE_COUNTERS):
         return "no node counted anything but plain requests"
     return ""

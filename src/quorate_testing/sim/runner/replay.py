@@ -11,12 +11,12 @@ from collections.abc import Iterable
 import msgspec
 
 from quorate.base.errors import CallerError
-from quorate_testing.sim.base.fault_kinds import SETS
+from quorate_testing.sim.base.fault_kinds import KIND_GROUPS
 from quorate_testing.sim.base.options import SimOptions
 
 SKIPPED_MAX = 100_000
 """Maximum number of fault names that ranges may expand to. No run has this many."""
-_RANGE = re.compile(r"([a-z]+)(\d{1,6})(?:-([a-z]*)(\d{1,6}))?")
+_FAULT_RANGE_PATTERN = re.compile(r"([a-z]+)(\d{1,6})(?:-([a-z]*)(\d{1,6}))?")
 _SCALAR_OPTIONS = (
     "workload",
     "level",
@@ -60,7 +60,7 @@ def replay_command(seed: int, options: SimOptions) -> str:
 
 def _abbreviate_kinds(kinds: tuple[str, ...]) -> str:
     text = f",{','.join(kinds)},"
-    for name, members in SETS.items():
+    for name, members in KIND_GROUPS.items():
         text = text.replace(f",{','.join(members)},", f",{name},")
     return text.strip(",")
 
@@ -70,7 +70,7 @@ def format_fault_ranges(names: Iterable[str]) -> str:
     numbers: dict[str, set[int]] = {}
     others: list[str] = []
     for name in names:
-        found = _RANGE.fullmatch(name)
+        found = _FAULT_RANGE_PATTERN.fullmatch(name)
         if found is None or found[4] or f"{found[1]}{int(found[2])}" != name:
             others.append(name)
         else:
@@ -89,7 +89,7 @@ def parse_fault_ranges(text: str) -> tuple[str, ...]:
     """The inverse of `format_fault_ranges`; raises `CallerError`."""
     names: dict[str, None] = {}
     for part in filter(None, (part.strip() for part in text.split(","))):
-        found = _RANGE.fullmatch(part)
+        found = _FAULT_RANGE_PATTERN.fullmatch(part)
         if found is None or found[3] not in (None, "", found[1]):
             names[part] = None
             continue

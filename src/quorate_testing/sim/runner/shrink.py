@@ -109,7 +109,7 @@ class Shrinker:
                 close()
         return -1
 
-    def _changed(self, **changes: object) -> SimOptions:
+    def _options_with(self, **changes: object) -> SimOptions:
         return msgspec.structs.replace(self.options, **changes)
 
     # Steps that leave the start of the run unchanged.
@@ -122,7 +122,7 @@ class Shrinker:
             lengths = sorted({length for length in lengths if SECONDS_MIN <= length < high and length > low})
             if not lengths:
                 return
-            taken = self._first_failing([self._changed(seconds=length) for length in lengths])
+            taken = self._first_failing([self._options_with(seconds=length) for length in lengths])
             if taken < 0:
                 low = lengths[-1]
             else:
@@ -147,7 +147,7 @@ class Shrinker:
 
     def _options_skipping(self, names: Iterable[str]) -> SimOptions:
         known = dict.fromkeys((*self.options.skipped, *names))
-        return self._changed(skipped=tuple(known))
+        return self._options_with(skipped=tuple(known))
 
     # Steps that produce a different run.
 
@@ -155,14 +155,14 @@ class Shrinker:
         """Keep only the kinds of faults that occurred, and then try dropping each of them."""
         happened = tuple(kind for kind in self.options.faults if self.outcome.faults.get(kind, 0))
         if happened != self.options.faults:
-            self._first_failing([self._changed(faults=happened)])
+            self._first_failing([self._options_with(faults=happened)])
         for kind in self.options.faults:
             rest = tuple(other for other in self.options.faults if other != kind)
-            self._first_failing([self._changed(faults=rest)])
+            self._first_failing([self._options_with(faults=rest)])
 
     def _reduce_clients_keys_and_nodes(self) -> None:
         if self.options.nodes == 0 and self.outcome.nodes:
-            self._first_failing([self._changed(nodes=self.outcome.nodes)])
+            self._first_failing([self._options_with(nodes=self.outcome.nodes)])
         for name, least in (
             ("clients", 1),
             ("cell_clients", 1),
@@ -173,6 +173,6 @@ class Shrinker:
         ):
             present: int = getattr(self.options, name) or (SEED_CHOSEN_SIZE_MAX if name in SEED_CHOSEN_OPTIONS else 0)
             sizes = sorted({least, least + 1, least + 2, present // 2, present - 1})
-            smaller = [self._changed(**{name: size}) for size in sizes if least <= size < present]
+            smaller = [self._options_with(**{name: size}) for size in sizes if least <= size < present]
             if smaller:
                 self._first_failing(smaller)

@@ -31,7 +31,7 @@ from quorate_testing.sim.mutants.registry import planted
 from quorate_testing.sim.run import VIOLATIONS_MAX, Simulation, quiet_logs, simulation_of
 from quorate_testing.sim.transactions.phases import Phases
 
-_SUBJECT_OF = {
+_SUBJECTS_BY_EVENT_KIND = {
     KIND_FRAME: "frames",
     KIND_LOST: "frames",
     KIND_CONNECTION: "connections",
@@ -39,12 +39,12 @@ _SUBJECT_OF = {
     KIND_RESULT: "clients",
     KIND_FAULT: "faults",
 }
-DISK = "disk"
-SUBJECTS = ("faults", "clients", "frames", "connections", DISK)
+DISK_SUBJECT = "disk"
+SUBJECTS = ("faults", "clients", "frames", "connections", DISK_SUBJECT)
 PENDING_REQUESTS_MAX = 100_000
 """Maximum number of unanswered peer requests that a transcript tracks in order to show their replies."""
 
-MARK = "!!!"
+VIOLATION_MARK = "!!!"
 """Marks the point where a check found a violation."""
 VIOLATION_PREFIX = "violation found by"
 """The prefix of the lines that list all violations at the end."""
@@ -73,11 +73,11 @@ class Transcript:
         the relevant ones. Raises `CallerError` for a key that no client uses."""
         self._simulation = simulation
         self._write_line = write
-        self._names = keys_about(simulation, about)
-        self._keys = [simulation.cluster.locate(*name) for name in self._names]
-        self._marks = [msgspec.msgpack.encode(key) for key in self._keys]
-        fitting = ("faults", "clients", "frames", DISK) if about else SUBJECTS[:-1]
-        self._subjects = {*(only or fitting)}
+        self._key_names = keys_about(simulation, about)
+        self._keys = [simulation.cluster.locate(*name) for name in self._key_names]
+        self._encoded_keys = [msgspec.msgpack.encode(key) for key in self._keys]
+        fitting = ("faults", "clients", "frames", DISK_SUBJECT) if about else SUBJECTS[:-1]
+        self._shown_subjects = {*(only or fitting)}
         self._clients_on_key: dict[int, None] = {}
         """The clients whose current request concerns the key that the transcript is limited to."""
         self._pending_requests: dict[tuple[int, int], None] = {}
@@ -85,16 +85,16 @@ class Transcript:
         self.all_violations: list[tuple[int, str]] = []
         """(time in microseconds, text) of each violation, in the order of discovery."""
         simulation.trace.watch = self.event
-        if DISK in self._subjects:
+        if DISK_SUBJECT in self._shown_subjects:
             simulation.observer.on_write = self._on_write
 
     def event(self, time_us: int, actor: int, kind: int, content: bytes, line: Callable[[], str]) -> None:
         """Handle one event. The arguments are those of `Trace.event`."""
         self.print_new_violations(time_us)
-        if _SUBJECT_OF[kind] not in self._subjects:
+        if _SUBJECTS_BY_EVENT_KIND[kind] not in self._shown_subjects:
             return
         if kind in (KIND_FRAME, KIND_LOST):
-            self._frame(time_us, actor, kind, content, line)
+            self._print_frame(time_us, actor, kind, content, line)
         elif kind in (KIND_INVOKE, KIND_RESULT):
             text = line()
             if self._concerns_client(-actor, kind, text):
@@ -114,7 +114,7 @@ class Transcript:
                 known.remove(text)  # A violation that is found twice is printed twice.
                 continue
             self.all_violations.append((time_us, text))
-            self._print_line(time_us, f"{MARK} {text}")
+            self._print_line(time_us, f"{VIOLATION_MARK} {text}")
 
     def _print_line(self, time_us: int, text: str) -> None:
         self._write_line(f"{time_us / 1000:12.3f}  {text}")
@@ -124,31 +124,31 @@ class Transcript:
             return True
         if kind == KIND_RESULT:
             return client in self._clients_on_key
-        names = [f"{bucket.decode()}:{key.decode()}" for bucket, key in self._names]
+        names = [f"{bucket.decode()}:{key.decode()}" for bucket, key in self._key_names]
         if any(name in text.split() for name in names):
             self._clients_on_key[client] = None
             return True
         self._clients_on_key.pop(client, None)
         return False
 
-    def _frame(self, time_us: int, target: int, kind: int, frame: bytes, line: Callable[[], str]) -> None:
+    def _print_frame(self, time_us: int, target: int, kind: int, frame: bytes, line: Callable[[], str]) -> None:
         ends, _, _ = line().partition("  ")
         messages = CODEC.decode(frame)
         if self._keys:
             source = int(ends.split(" ")[0][1:])
-            messages = [message for message in messages if self._concerns(message, source, target)]
+            messages = [message for message in messages if self._concerns_key(message, source, target)]
         if messages:
             lost = "LOST " if kind == KIND_LOST else ""
             self._print_line(time_us, f"{ends}  {lost}{'  '.join(describe_message(message) for message in messages)}")
 
-    def _concerns(self, message: PeerMessage, source: int, target: int) -> bool:
+    def _concerns_key(self, message: PeerMessage, source: int, target: int) -> bool:
         """True if the message is about the key, or replies to one that was."""
         request = getattr(message, "request", None)
         if isinstance(request, GetRequest | PutRequest):
-            about = (request.bucket, request.key) in self._names
+            about = (request.bucket, request.key) in self._key_names
         else:
             encoded = msgspec.msgpack.encode(message)
-            about = any(mark in encoded for mark in self._marks)
+            about = any(mark in encoded for mark in self._encoded_keys)
         number: int = getattr(message, "id", 0)
         if about and number and len(self._pending_requests) < PENDING_REQUESTS_MAX:
             self._pending_requests[source, number] = None

@@ -110,7 +110,7 @@ class Workers(Generic[Task, Result]):
                 return worker
         if len(self._workers) == self._jobs:
             return None
-        with _environment(self._hash_seed):
+        with _hash_seed_environment(self._hash_seed):
             worker = _Worker(self._function)
         self._workers.append(worker)
         return worker
@@ -169,7 +169,7 @@ class Workers(Generic[Task, Result]):
 
 
 @contextmanager
-def _environment(hash_seed: int | None) -> Iterator[None]:
+def _hash_seed_environment(hash_seed: int | None) -> Iterator[None]:
     """Set PYTHONHASHSEED for processes that start within the block."""
     if hash_seed is None:
         yield

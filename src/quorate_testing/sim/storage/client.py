@@ -26,13 +26,13 @@ from quorate_testing.sim.storage.dispatcher import Attempt, Dispatcher, Request,
 
 ATTEMPTS_MAX = 4
 CONTEXTS_REMEMBERED = 4
-LISTED_MAX: Final = 1_000
-COLD_SHARE = 0.2
+LISTED_KEYS_MAX: Final = 1_000
+COLD_KEY_SHARE = 0.2
 OVERWRITE_SHARE: Final = 0.15
 """Share of acknowledged puts after which the client immediately overwrites the key, through any node."""
 OVERWRITE_DELAY_MAX_MS: Final = 0.5
 BURST_INTERVAL_US: Final = 100_000
-LIST_SHARE = 0.01
+LISTING_SHARE = 0.01
 TTL_MAX_MS = 6_000
 
 ContextOrigin = WriteEntry | ReadEntry | None
@@ -47,7 +47,7 @@ class Client:
         self.rng = rng
         self._workload = workload
         self._contexts: dict[bytes, list[tuple[Context, Source, ContextOrigin]]] = {}
-        self._written = 0
+        self._write_count = 0
         self._attempt_count = 0
         self._next_overwrite: tuple[bytes, bytes] | None = None
         """The bucket and key that the client overwrites next."""
@@ -75,7 +75,7 @@ class Client:
         rng = self.rng
         self._attempt_count = 1
         bucket = rng.choice(workload.buckets)
-        cold = bool(workload.cold_keys) and rng.chance(COLD_SHARE)
+        cold = bool(workload.cold_keys) and rng.chance(COLD_KEY_SHARE)
         key = rng.choice(workload.cold_keys if cold else workload.keys)
         timeout_ms = 300 + rng.below(700)
         node = self._any_node()
@@ -83,8 +83,8 @@ class Client:
         in_haste, self._next_overwrite = self._next_overwrite, None
         if in_haste is not None:
             (bucket, key), kind = in_haste, 1.0
-        if kind < LIST_SHARE:
-            workload.send(self, node, KeysRequest(bucket, b"", LISTED_MAX, "", timeout_ms), None)
+        if kind < LISTING_SHARE:
+            workload.send(self, node, KeysRequest(bucket, b"", LISTED_KEYS_MAX, "", timeout_ms), None)
             return
         if kind < (0.2 if cold else 0.4):
             r = workload.quorum_for(bucket, rng.choice((0, 0, 0, 0, 0, 0, 0, 1, 2, 3)))
@@ -100,17 +100,17 @@ class Client:
     ) -> tuple[PutRequest, WriteEntry]:
         rng = self.rng
         cluster = self._workload.cluster
-        self._written += 1
+        self._write_count += 1
         stored_key = cluster.locate(bucket, key)
         style = 0.7 if in_haste else rng.random()
         delete = rng.chance(deletes)
-        operation = self.number << 32 | self._written if delete or rng.chance(0.5) else 0
+        operation = self.number << 32 | self._write_count if delete or rng.chance(0.5) else 0
         context, source, answered = self._choose_context(stored_key, style)  # An immediate overwrite has no context.
         w = self._workload.quorum_for(bucket, rng.choice((0, 0, 0, 0, 0, 0, 1, 1, 2, 3)))
         strict = rng.chance(0.1)
         lifetime = rng.random()
         ttl_ms = 200 + rng.below(TTL_MAX_MS) if lifetime < 0.1 else 0 if lifetime < 0.15 else -1
-        value = b"" if delete else b"c%d-%d" % (self.number, self._written)
+        value = b"" if delete else b"c%d-%d" % (self.number, self._write_count)
         put = PutRequest(
             bucket=bucket,
             key=key,
@@ -181,7 +181,7 @@ class Client:
             entry.acks.append(Ack(invoked_us, now_us, result.context.clock))
             self._on_acknowledged(attempt, entry, result)
             if self.rng.chance(0.5):
-                self._remember(entry.storage_key, result.context, "put", entry)
+                self._remember_context(entry.storage_key, result.context, "put", entry)
             if self.rng.chance(OVERWRITE_SHARE):
                 self._next_overwrite = request.bucket, request.key
         elif unknown:
@@ -238,9 +238,9 @@ class Client:
             region=self._workload.serving_region(attempt.node, stored_key),
         )
         self._workload.history.reads.append(read)
-        self._remember(stored_key, result.context, "read", read)
+        self._remember_context(stored_key, result.context, "read", read)
 
-    def _remember(self, stored_key: bytes, context: Context, source: Source, answered: ContextOrigin) -> None:
+    def _remember_context(self, stored_key: bytes, context: Context, source: Source, answered: ContextOrigin) -> None:
         contexts = self._contexts.setdefault(stored_key, [])
         contexts.append((context, source, answered))
         del contexts[:-CONTEXTS_REMEMBERED]

@@ -35,9 +35,9 @@ from quorate_testing.sim.checks.availability import Availability
 from quorate_testing.sim.cluster.cluster import Cluster
 
 LARGE_MIN_BYTES, LARGE_MAX_BYTES = 10_000, 60_000
-LARGE_SHARE = 0.03
+LARGE_VALUE_SHARE = 0.03
 """Share of puts with a large value, in seeds that have large values."""
-SKEW = (8, 4, 2, 1)
+HOT_KEY_WEIGHTS = (8, 4, 2, 1)
 """The weights of the first keys of each bucket, if the load is skewed."""
 REPLY_MARGIN_MS = 150
 """A client waits this much longer than its timeout before it reports that the node did not reply."""
@@ -99,7 +99,9 @@ class Caller(Protocol):
 
 def _hot_keys(keys: int, skewed: bool) -> list[bytes]:
     return [
-        b"key%d" % number for number in range(keys) for _ in range(SKEW[number] if skewed and number < len(SKEW) else 1)
+        b"key%d" % number
+        for number in range(keys)
+        for _ in range(HOT_KEY_WEIGHTS[number] if skewed and number < len(HOT_KEY_WEIGHTS) else 1)
     ]
 
 
@@ -145,12 +147,12 @@ class Dispatcher:
         """True while the clients are paused."""
         self.keys = _hot_keys(keyspace.keys, keyspace.skewed)
         """The hot keys. A key that is listed several times is used that much more often."""
-        self._sizes = streams.stream("workload", "sizes") if keyspace.large_values else None
+        self._value_size_rng = streams.stream("workload", "sizes") if keyspace.large_values else None
         self.cold_keys = [b"cold%d" % number for number in range(keyspace.cold_keys)]
         self._pending: dict[int, dict[int, tuple[Caller, Attempt]]] = {}
         """The requests in flight, by node and attempt number."""
         self._attempt_count = 0
-        cluster.on_death = self._on_death
+        cluster.on_death = self._on_process_death
 
     def stop(self) -> None:
         """Send no new requests, but still wait for those in flight."""
@@ -282,8 +284,13 @@ class Dispatcher:
     def _with_large_value(self, request: PutRequest, entry: WriteEntry) -> PutRequest:
         """Return the put, with a large value in some seeds. All attempts of a write have the same value."""
         first = not (entry.attempts_open or entry.attempts_unknown or entry.acks) and entry.value == request.value
-        if self._sizes is not None and first and not entry.delete and self._sizes.chance(LARGE_SHARE):
-            length = LARGE_MIN_BYTES + self._sizes.below(LARGE_MAX_BYTES - LARGE_MIN_BYTES)
+        if (
+            self._value_size_rng is not None
+            and first
+            and not entry.delete
+            and self._value_size_rng.chance(LARGE_VALUE_SHARE)
+        ):
+            length = LARGE_MIN_BYTES + self._value_size_rng.below(LARGE_MAX_BYTES - LARGE_MIN_BYTES)
             entry.value = request.value.ljust(length, b".")
         return request if entry.value == request.value else msgspec.structs.replace(request, value=entry.value)
 
@@ -362,7 +369,7 @@ class Dispatcher:
             self.violations.append(Violation("reply", message))
         self._finish_attempt(client, node, attempt, None)
 
-    def _on_death(self, node: int) -> None:
+    def _on_process_death(self, node: int) -> None:
         pending = self._pending.pop(node, {})
         for client, attempt in pending.values():
             if attempt.timeout_timer is not None:

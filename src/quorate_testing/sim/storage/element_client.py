@@ -35,14 +35,14 @@ COUNTERS: Final = {b"count": COUNTER, b"counts": HASH + b"n"}
 """For each counter key, the name of the element that clients increment: the whole value, or a field of a hash."""
 COLLECTIONS: Final = {b"set": SET, b"hash": HASH}
 KEYS: Final = (*COUNTERS, *COLLECTIONS)
-NAMES: Final = [(BUCKET_ELEMENTS, key) for key in KEYS]
+KEY_NAMES: Final = [(BUCKET_ELEMENTS, key) for key in KEYS]
 MEMBERS: Final = 40
 """Number of possible members of each collection."""
 INCREMENTS_MAX: Final = 999
 """Maximum number of times that each client increments a counter."""
 CLEAR_SHARE: Final = 0.03
 """Share of a collection's changes that clear it, either like DEL or by removing its members."""
-THINK_MEAN_MS: Final = 60.0
+THINK_TIME_MEAN_MS: Final = 60.0
 NEVER_US: Final = 1 << 62
 
 
@@ -85,7 +85,7 @@ class ElementHistory:
     def __init__(self) -> None:
         self.by_key: dict[bytes, list[ElementWriteEntry]] = {}
         self.reads: list[ElementReadEntry] = []
-        self.under_way: dict[int, bytes] = {}
+        self.keys_in_flight: dict[int, bytes] = {}
         """The key of each client's write in flight. The write may be acknowledged before the client knows it."""
 
 
@@ -102,11 +102,11 @@ class ElementClient:
         self._workload = workload
         self._history = history
         self._counter_totals = dict.fromkeys(COUNTERS, 0)
-        self._assigned = 0
-        self._entry: ElementWriteEntry | None = None
+        self._assignment_count = 0
+        self._write_in_flight: ElementWriteEntry | None = None
 
     def schedule_request(self) -> None:
-        self._workload.cluster.loop.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
+        self._workload.cluster.loop.after_ms(1 + self.rng.exponential(THINK_TIME_MEAN_MS), self._send_request)
 
     def _send_request(self) -> None:
         workload, rng = self._workload, self.rng
@@ -120,7 +120,7 @@ class ElementClient:
             workload.send(self, node, GetRequest(BUCKET_ELEMENTS, key, 0, timeout_ms), None)
             return
         if key in COLLECTIONS:
-            change = self._change_of(COLLECTIONS[key])
+            change = self._draw_change(COLLECTIONS[key])
         elif self._counter_totals[key] < INCREMENTS_MAX:
             self._counter_totals[key] += 1
             change = Change(ADD, COUNTERS[key], 1_000**self._client_index)
@@ -129,24 +129,26 @@ class ElementClient:
             return
         storage_key = workload.cluster.locate(BUCKET_ELEMENTS, key)
         region = workload.region_of(self.number)
-        self._entry = ElementWriteEntry(
+        self._write_in_flight = ElementWriteEntry(
             storage_key, self._client_index, change, workload.cluster.loop.now_us, region=region
         )
-        self._history.by_key.setdefault(storage_key, []).append(self._entry)
-        self._history.under_way[self.number] = storage_key
+        self._history.by_key.setdefault(storage_key, []).append(self._write_in_flight)
+        self._history.keys_in_flight[self.number] = storage_key
         if change.action == CLEAR and rng.chance(0.5):
             workload.send(self, node, PutRequest(BUCKET_ELEMENTS, key, timeout_ms=timeout_ms, delete=True), None)
         else:
             workload.send(self, node, PutRequest(BUCKET_ELEMENTS, key, timeout_ms=timeout_ms, changes=(change,)), None)
 
-    def _change_of(self, kind: bytes) -> Change:
+    def _draw_change(self, kind: bytes) -> Change:
         if self.rng.chance(CLEAR_SHARE):
             return Change(CLEAR, kind)
         name = kind + b"m%d" % self.rng.below(MEMBERS)
         if self.rng.chance(0.4):
             return Change(REMOVE, name)
-        self._assigned += 1
-        return Change(ASSIGN, name, b"%d of %d" % (self._assigned, self._client_index) if kind == HASH else None)
+        self._assignment_count += 1
+        return Change(
+            ASSIGN, name, b"%d of %d" % (self._assignment_count, self._client_index) if kind == HASH else None
+        )
 
     def on_answer(
         self,
@@ -166,9 +168,9 @@ class ElementClient:
             workload.count("cells read" if isinstance(result, GetResult) else "cells not read")
             self.schedule_request()
             return
-        own = self._entry
+        own = self._write_in_flight
         assert own is not None
-        del self._history.under_way[self.number]
+        del self._history.keys_in_flight[self.number]
         if isinstance(result, PutResult):
             workload.count("cells changed")
             own.acknowledged, own.ended_us, own.region = True, now_us, region
@@ -183,11 +185,11 @@ class ElementClient:
         self.schedule_request()
 
 
-Seen = tuple[int | None, dict[bytes, bool], dict[bytes, bytes]]
+ObservedState = tuple[int | None, dict[bytes, bool], dict[bytes, bytes]]
 """The `sum`, `members` and `fields` of an `ElementReadEntry`."""
 
 
-def state_of_read(key: bytes, result: GetResult) -> Seen:
+def state_of_read(key: bytes, result: GetResult) -> ObservedState:
     """Return the state that a read shows."""
     elements = result.collection.elements if result.collection is not None else ()
     there = {kind + name: value for kind in (HASH, SET) for name, value in values(elements_of_type(elements, kind))}
@@ -202,7 +204,7 @@ def state_of_read(key: bytes, result: GetResult) -> Seen:
     return None, {name: name in there for name in names}, fields
 
 
-def state_of_write(change: Change, result: PutResult) -> Seen:
+def state_of_write(change: Change, result: PutResult) -> ObservedState:
     """Return the state that a write's reply shows: the new sum, or that nothing needed to change."""
     if change.action == CLEAR:
         return None, {}, {}

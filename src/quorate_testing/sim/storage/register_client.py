@@ -41,16 +41,16 @@ from quorate_testing.sim.registers.history import (
 from quorate_testing.sim.registers.search import search
 from quorate_testing.sim.storage.dispatcher import Attempt, Request, Result
 
-CHECK: Final = "register"
+CHECK_NAME: Final = "register"
 KEYS_PER_TURN: Final = 3
 TURNS_MS: Final = (250, 250, 1_000)
 """Each seed chooses one of these as the time for which the clients use the same keys."""
-OLDER_SHARE: Final = 0.15
+OLDER_KEY_SHARE: Final = 0.15
 """Share of requests that go to an earlier key, usually from the last few turns."""
 OLDER_TURNS: Final = 8
-THINK_MEAN_MS: Final = 40.0
+THINK_TIME_MEAN_MS: Final = 40.0
 ATTEMPTS_MAX: Final = 4
-NUMBERS: Final = 1 << 40
+RANDOM_VALUE_MAX: Final = 1 << 40
 STATES_MAX: Final = 30_000
 """Maximum number of states in one search for a linearization."""
 
@@ -118,7 +118,7 @@ class RegisterClient:
         self._workload = workload
         self._latest_seen: dict[bytes, tuple[Context, Value]] = {}
         """The latest context and value that the client has seen for each key."""
-        self._written = 0
+        self._write_count = 0
         self._attempt_count = 0
         self._in_doubt = False
         """True if an earlier attempt may have taken effect."""
@@ -126,7 +126,7 @@ class RegisterClient:
         self._operation_index = 0
 
     def schedule_request(self) -> None:
-        self._workload.after_ms(1 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
+        self._workload.after_ms(1 + self.rng.exponential(THINK_TIME_MEAN_MS), self._send_request)
 
     def _send_request(self) -> None:
         workload, rng = self._workload, self.rng
@@ -135,11 +135,11 @@ class RegisterClient:
             return
         now_us = workload.now_us
         turn = now_us // 1000 // workload.registers.turn_ms
-        if rng.chance(OLDER_SHARE):
+        if rng.chance(OLDER_KEY_SHARE):
             turn -= rng.below(1 + (turn if rng.chance(0.2) else min(turn, OLDER_TURNS)))
         self._key = b"%d-%d" % (turn, rng.below(KEYS_PER_TURN))
         self._attempt_count, self._in_doubt = 1, False
-        self._written += 1
+        self._write_count += 1
         request, operation = self._random_request(self._key, now_us)
         storage_key = workload.locate(BUCKET_REGISTERS, self._key)
         self._operation_index = workload.registers.begin(storage_key, self._key, operation)
@@ -149,8 +149,8 @@ class RegisterClient:
         """Return a random request, and the register operation that represents it."""
         rng = self.rng
         timeout_ms = 200 + rng.below(800)
-        name = f"c{self.number}#{self._written}"
-        kind, number = rng.random(), 1 + rng.below(NUMBERS)
+        name = f"c{self.number}#{self._write_count}"
+        kind, number = rng.random(), 1 + rng.below(RANDOM_VALUE_MAX)
         if kind < 0.25:
             get = GetRequest(BUCKET_REGISTERS, key, rng.choice((0, 0, 0, 1, 2)), timeout_ms)
             return get, Operation(READ, None, now_us, None, UNKNOWN, name=name)
@@ -162,7 +162,11 @@ class RegisterClient:
                 Operation(ADD, number, now_us, None, UNKNOWN, name=name),
             )
         put = PutRequest(
-            BUCKET_REGISTERS, key, b"%d" % number, timeout_ms=timeout_ms, operation=self.number << 32 | self._written
+            BUCKET_REGISTERS,
+            key,
+            b"%d" % number,
+            timeout_ms=timeout_ms,
+            operation=self.number << 32 | self._write_count,
         )
         operation = Operation(CAS, number, now_us, None, UNKNOWN, ANYTHING, name=name)
         if rng.chance(0.2):
@@ -283,5 +287,5 @@ def check_registers(history: RegisterHistory) -> tuple[list[Violation], dict[str
         judgement = search(operations, STATES_MAX)
         counts[judgement.verdict] += 1
         if judgement.verdict == NOT_LINEARIZABLE:
-            violations.append(Violation(CHECK, f"{storage_key!r} is not linearizable: {judgement.explanation}"))
+            violations.append(Violation(CHECK_NAME, f"{storage_key!r} is not linearizable: {judgement.explanation}"))
     return violations, counts

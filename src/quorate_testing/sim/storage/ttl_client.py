@@ -15,7 +15,7 @@ from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.storage.dispatcher import Attempt, Dispatcher, Request, Result
 
 TTL_MAX_MS: Final = 20_000
-THINK_MEAN_MS: Final = 120.0
+THINK_TIME_MEAN_MS: Final = 120.0
 
 
 class TtlClient:
@@ -29,7 +29,7 @@ class TtlClient:
         """True while the client is paused."""
 
     def schedule_request(self) -> None:
-        self._workload.cluster.loop.after_ms(20 + self.rng.exponential(THINK_MEAN_MS), self._send_request)
+        self._workload.cluster.loop.after_ms(20 + self.rng.exponential(THINK_TIME_MEAN_MS), self._send_request)
 
     def _send_request(self) -> None:
         workload, rng = self._workload, self.rng
@@ -76,11 +76,11 @@ def check_lifetimes(history: History, storage_key: bytes, final: Record) -> list
             continue
         for dot, changes in entry.changes.items():
             sibling = standing.get(dot)
-            if sibling is not None and _rank(sibling) < (changes, entry.expiry_ms == 0, entry.expiry_ms):
+            if sibling is not None and _ttl_precedence(sibling) < (changes, entry.expiry_ms == 0, entry.expiry_ms):
                 message = f"{storage_key!r}: change {changes} of the lifetime of {dot}, to {entry.expiry_ms}, is lost"
                 violations.append(Violation("life", f"{message}; final: {sibling}"))
     return violations
 
 
-def _rank(sibling: Sibling) -> tuple[int, bool, int]:
+def _ttl_precedence(sibling: Sibling) -> tuple[int, bool, int]:
     return sibling.kind // EXPIRY_CHANGED, sibling.expiry_ms == 0, sibling.expiry_ms

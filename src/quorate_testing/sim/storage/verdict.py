@@ -51,7 +51,7 @@ class RunChecker:
         self._changes = changes
         self._observer = observer
         self._choices = choices
-        self._changing = changing
+        self._membership_changes = changing
         self.violations: list[Violation] = []
         self.counts: dict[str, int] = {}
         """Number of cases that each check inspected."""
@@ -71,16 +71,16 @@ class RunChecker:
 
     def differing_keys(self) -> list[tuple[bytes, bytes]]:
         """The keys whose replicas differ."""
-        return [name for name in self.names() if not self._same(name)]
+        return [name for name in self.names() if not self._replicas_are_equal(name)]
 
     def replicas_agree(self) -> bool:
         """True if all replicas of every key are equal."""
-        return all(self._same(name) for name in self.names())
+        return all(self._replicas_are_equal(name) for name in self.names())
 
-    def _same(self, name: tuple[bytes, bytes]) -> bool:
-        return len(set(self._bodies(*name).values())) == 1
+    def _replicas_are_equal(self, name: tuple[bytes, bytes]) -> bool:
+        return len(set(self._replica_bodies(*name).values())) == 1
 
-    def _bodies(self, bucket: bytes, key: bytes) -> dict[int, bytes | None]:
+    def _replica_bodies(self, bucket: bytes, key: bytes) -> dict[int, bytes | None]:
         """Return each replica's record of a key, without its envelope."""
         stored_key = self._cluster.locate(bucket, key)
         bodies: dict[int, bytes | None] = {}
@@ -130,7 +130,7 @@ class RunChecker:
 
     def judge(self) -> None:
         """Check the whole history against the current contents of the disks."""
-        writes = checkers.by_key(self._workload.history.writes)
+        writes = checkers.group_writes_by_key(self._workload.history.writes)
         rings = self._cluster.rings
         buckets = dict.fromkeys(bucket for bucket, _ in self.names())
         self._last_write_wins_until_us = {bucket: rings.last_write_wins_until_us(bucket) for bucket in buckets}
@@ -164,7 +164,7 @@ class RunChecker:
         cluster, observer = self._cluster, self._observer
         stored_key = cluster.locate(bucket, key)
         replicas = cluster.rings.write_replicas(stored_key)
-        bodies = self._bodies(bucket, key)
+        bodies = self._replica_bodies(bucket, key)
         for number in cluster.awaited_members():
             if number not in replicas:
                 bodies[number] = cluster.stored(number, stored_key)
@@ -185,7 +185,7 @@ class RunChecker:
     def _check_history(self, writes: dict[bytes, list[WriteEntry]], finals: dict[bytes, Record]) -> None:
         history, observer, tombstones = self._workload.history, self._observer, self._cluster.tombstones
         n, r = self._cluster.defaults.n, self._cluster.defaults.r
-        quorum_min = r if self._changing else 1
+        quorum_min = r if self._membership_changes else 1
         for part in history.by_region():
             self._check_quorum_guarantees(part, finals, quorum_min)
         self.violations += checkers.check_replies(history, writes, observer)
@@ -203,9 +203,9 @@ class RunChecker:
         n, w = self._cluster.defaults.n, self._cluster.defaults.w
         self.violations += checkers.check_quorum_reads(history, observer, n, tombstones, quorum_min)
         self.violations += check_changing_buckets(history, observer, tombstones)
-        if not self._changing:
+        if not self._membership_changes:
             self.violations += check_not_found(history, observer.acked_dots, n, w, tombstones.excuses)
-        lasting, writes = self._choices.last_write_wins, checkers.by_key(history.writes)
+        lasting, writes = self._choices.last_write_wins, checkers.group_writes_by_key(history.writes)
         overtaken, asked = check_write_order(
             history, writes, observer, finals, n, lambda key: bucket_of_storage_key(key) in lasting, quorum_min
         )

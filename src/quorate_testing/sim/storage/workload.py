@@ -13,7 +13,7 @@ from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.faults.context import WorkloadData
 from quorate_testing.sim.storage.client import Client
 from quorate_testing.sim.storage.dispatcher import Dispatcher, Keyspace
-from quorate_testing.sim.storage.element_client import NAMES as ELEMENT_NAMES
+from quorate_testing.sim.storage.element_client import KEY_NAMES as ELEMENT_NAMES
 from quorate_testing.sim.storage.element_client import ElementClient, ElementHistory
 from quorate_testing.sim.storage.register_client import TURNS_MS, RegisterClient, RegisterHistory
 from quorate_testing.sim.storage.ttl_client import TtlClient
@@ -95,7 +95,7 @@ class Workload(Dispatcher):
             for actor, counter in observer.dots_of(write) if write.attempts_open else ():
                 clock = clocks.setdefault(write.storage_key, {})
                 clock[actor] = max(clock.get(actor, 0), counter)
-        for key in self.elements.under_way.values():
+        for key in self.elements.keys_in_flight.values():
             for member in self.cluster.machines:
                 clocks[key] = join(clocks.get(key, {}), self.cluster.copies.clock_on_disk(member, key))
         return clocks

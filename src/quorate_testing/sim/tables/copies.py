@@ -9,7 +9,7 @@ from quorate_testing.sim.tables.sdk import Document, Link, Sdk
 from quorate_testing.sim.transactions.dialogue import Table
 
 PAGE_SIZES: Final = (3, 10, 100)
-_EXPIRED: Final = "ExpiredIteratorException"
+_EXPIRED_ITERATOR_ERROR: Final = "ExpiredIteratorException"
 
 
 def item_name(item: Document) -> str:
@@ -24,7 +24,7 @@ class StreamCopy:
     def __init__(self, sdk: Sdk, table: Table, arn: str, shards: list[str]) -> None:
         self._sdk = sdk
         self._table = table
-        self._starts: dict[str, Document] = {
+        self._iterator_requests: dict[str, Document] = {
             shard: {"StreamArn": arn, "ShardId": shard, "ShardIteratorType": "TRIM_HORIZON"} for shard in shards
         }
         self._iterators: dict[str, str] = {}
@@ -32,17 +32,17 @@ class StreamCopy:
 
     async def read(self, rng: SeededRng) -> bool:
         """Read one page of each shard. Returns True if there was nothing more."""
-        return all([await self._read_shard(rng, shard) for shard in self._starts])
+        return all([await self._read_shard(rng, shard) for shard in self._iterator_requests])
 
     async def _read_shard(self, rng: SeededRng, shard: str) -> bool:
         if shard not in self._iterators:
-            start = await self._sdk.call(rng, "GetShardIterator", self._starts[shard])
+            start = await self._sdk.call(rng, "GetShardIterator", self._iterator_requests[shard])
             if not start.ok:
                 return False
             self._iterators[shard] = start.value["ShardIterator"]
         request = {"ShardIterator": self._iterators[shard], "Limit": rng.choice(PAGE_SIZES)}
-        page = await self._sdk.call(rng, "GetRecords", request, expected=_EXPIRED)
-        if page.value == _EXPIRED:  # A node's clock has jumped.
+        page = await self._sdk.call(rng, "GetRecords", request, expected=_EXPIRED_ITERATOR_ERROR)
+        if page.value == _EXPIRED_ITERATOR_ERROR:  # A node's clock has jumped.
             del self._iterators[shard]
         if not page.ok:
             return False
@@ -54,7 +54,7 @@ class StreamCopy:
             if "NewImage" in change:
                 self.items[name] = change["NewImage"]
             after = {"ShardIteratorType": "AFTER_SEQUENCE_NUMBER", "SequenceNumber": change["SequenceNumber"]}
-            self._starts[shard] |= after
+            self._iterator_requests[shard] |= after
             self._table.count("stream records")
         return not page.value["Records"]
 

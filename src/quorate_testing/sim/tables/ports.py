@@ -9,7 +9,7 @@ import msgspec
 
 from quorate.api.dynamodb import service
 from quorate.api.dynamodb.call import Call
-from quorate.api.dynamodb.retries import Retries
+from quorate.api.dynamodb.retries import RetryDeduplicator
 from quorate.base import steps
 from quorate.base.failure import Failure
 from quorate.data import feeds
@@ -27,7 +27,7 @@ T = TypeVar("T")
 
 TIMEOUTS_MS: Final = (300, 2_000, 15_000)
 """Possible client timeouts. The node continues a request after its client has given up."""
-LOST_SHARE: Final = 0.05
+LOST_REPLY_SHARE: Final = 0.05
 """Share of replies that are dropped while `loses_replies` is set."""
 
 
@@ -37,7 +37,7 @@ class Server(NamedTuple):
     node: Node
     database: Database
     catalog: Catalog
-    retries: Retries
+    retries: RetryDeduplicator
 
 
 class TablePorts:
@@ -51,9 +51,9 @@ class TablePorts:
         self._servers: dict[int, Server] = {}
         self._waiting: dict[int, tuple[int, Callable[[None], None]]] = {}
         """For each request in flight, its node and the callback that ends it."""
-        self._requests = 0
+        self._request_count = 0
         self.loses_replies = False
-        cluster.on_death = self._on_death
+        cluster.on_death = self._on_process_death
 
     async def post(self, rng: SeededRng, headers: Mapping[str, str], request: Document) -> Document | None:
         target, body, number = headers["X-Amz-Target"], msgspec.json.encode(request), self._any_node(rng)
@@ -83,7 +83,7 @@ class TablePorts:
         return await self.perform(rng, f"changes of {bucket.decode()}", read)
 
     async def pause(self, delay_ms: float) -> None:
-        await steps.Wait[None](lambda resume: self._after(delay_ms, resume))
+        await steps.Wait[None](lambda resume: self._resume_after(delay_ms, resume))
 
     async def perform(self, rng: SeededRng, what: str, operation: Callable[[Session, Node], Operation[T]]) -> T | None:
         """Run an operation of the data layer at any node. Returns None if it fails."""
@@ -117,9 +117,9 @@ class TablePorts:
             return None
         if number not in self._servers:
             database = Database(machine.node, machine.clock, process, self._rng.random)
-            self._servers[number] = Server(machine.node, database, Catalog(machine.node), Retries())
-        self._requests += 1
-        server, request = self._servers[number], self._requests
+            self._servers[number] = Server(machine.node, database, Catalog(machine.node), RetryDeduplicator())
+        self._request_count += 1
+        server, request = self._servers[number], self._request_count
 
         def start(resume: Callable[[T | None], None]) -> None:
             def end(result: T | None) -> None:
@@ -135,7 +135,7 @@ class TablePorts:
 
         self._trace_event(request, KIND_INVOKE, f"c{request} → n{number}  {what}")
         result = await steps.Wait(start)
-        is_lost = self.loses_replies and rng.chance(LOST_SHARE)
+        is_lost = self.loses_replies and rng.chance(LOST_REPLY_SHARE)
         self._trace_event(request, KIND_RESULT, f"n{number} → c{request}  {'(lost) ' * is_lost}{result!r}")
         return None if is_lost else result
 
@@ -145,10 +145,10 @@ class TablePorts:
     def _ready_nodes(self) -> list[int]:
         return [number for number, machine in self._cluster.machines.items() if machine.ready] or [0]
 
-    def _after(self, delay_ms: float, resume: Callable[[None], None]) -> None:
+    def _resume_after(self, delay_ms: float, resume: Callable[[None], None]) -> None:
         self._cluster.loop.after_ms(delay_ms, lambda: resume(None))
 
-    def _on_death(self, number: int) -> None:
+    def _on_process_death(self, number: int) -> None:
         self._servers.pop(number, None)
         for node, end in list(self._waiting.values()):
             if node == number:

@@ -19,7 +19,7 @@ from quorate_testing.sim.transactions.dialogue import Table
 BUCKET: Final = b"profiles"
 KEYS: Final = [b"k%d" % number for number in range(12)]
 CITIES: Final = ("a", "b", "c")
-DECLARATIONS: Final = IndexChange(BUCKET, create=[Index("city", "city"), FEED])
+INDEX_DECLARATIONS: Final = IndexChange(BUCKET, create=[Index("city", "city"), FEED])
 
 Values = dict[bytes, list[bytes]]
 

@@ -27,11 +27,11 @@ from quorate_testing.sim.tables import ledger, profiles
 from quorate_testing.sim.tables.ports import TablePorts
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.dialogue import Table
-from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
+from quorate_testing.sim.transactions.phases import WAIT_LIMIT_MS, Phases
 
 PROFILE_SHARE: Final = 0.2
 """Share of the clients' operations that use the bucket of profiles instead of the DynamoDB table."""
-FOLLOW_MS: Final = 300
+FEED_POLL_MEAN_MS: Final = 300
 AUDIT_INTERVAL_MS: Final = 50
 
 
@@ -55,7 +55,7 @@ class TableLoad(Bursts):
         self.ports = TablePorts(cluster, trace, streams.stream("servers"), self._on_transaction)
         self.ledger = ledger.Ledger(self.ports, self.table, shards=rng.choice((0, 1, 1, 3)))
         self.profiles = profiles.Profiles(self.ports, self.table)
-        self._follower = streams.stream("follower")
+        self._feed_reader_rng = streams.stream("follower")
 
     def _on_transaction(self, number: int) -> None:
         self.on_transaction(number)
@@ -85,19 +85,19 @@ class TableLoad(Bursts):
     def start(self) -> None:
         super().start()
         self.ports.loses_replies = True
-        self._follow()
+        self._poll_feeds()
 
     def stop(self) -> None:
         super().stop()
         self.ports.loses_replies = False
 
-    def _follow(self) -> None:
+    def _poll_feeds(self) -> None:
         async def read() -> None:
-            await self.ledger.follow(self._follower)
-            await self.profiles.feed.read(self._follower)
+            await self.ledger.follow(self._feed_reader_rng)
+            await self.profiles.feed.read(self._feed_reader_rng)
 
         def again(_: object = None) -> None:
-            self._cluster.loop.after_ms(self._follower.exponential(FOLLOW_MS), self._follow)
+            self._cluster.loop.after_ms(self._feed_reader_rng.exponential(FEED_POLL_MEAN_MS), self._poll_feeds)
 
         if self._issuing and self._resting:
             again()
@@ -116,12 +116,12 @@ class TableSimulation(Phases[TableLoad]):
     def boot(self) -> None:
         for number in self.cluster.machines:
             self.cluster.start(number)
-        self.wait(self._is_steady, "the cluster did not start")
+        self.wait(self._is_cluster_settled, "the cluster did not start")
         self._retry_until_done(self.load.ledger.create, "a healthy cluster failed to create the table")
-        for change in (feed_change(ledger.BUCKET, True), profiles.DECLARATIONS):
-            self._declare(change)
+        for change in (feed_change(ledger.BUCKET, True), profiles.INDEX_DECLARATIONS):
+            self._declare_indexes(change)
 
-    def _declare(self, change: IndexChange) -> None:
+    def _declare_indexes(self, change: IndexChange) -> None:
         def give(node: Node, reply: Reply) -> None:
             node.indexes.change(change, lambda result: reply(result if isinstance(result, Failure) else Admin({})))
 
@@ -135,7 +135,9 @@ class TableSimulation(Phases[TableLoad]):
     def _heal(self) -> None:
         cluster = self.cluster
         self.wait(lambda: not self.load.turns_in_flight, "a request was never answered")
-        self.wait(lambda: self._changes.is_settled() and self._is_steady(), "the cluster did not settle")
+        self.wait(
+            lambda: self._membership_changes.is_settled() and self._is_cluster_settled(), "the cluster did not settle"
+        )
         self.wait(
             lambda: not cluster.copies.hint_counts() and not cluster.bootstrap(),
             "hints were not delivered, or stores did not bootstrap",
@@ -148,7 +150,7 @@ class TableSimulation(Phases[TableLoad]):
 
     def _retry_until_done(self, attempt: Callable[[SeededRng], Operation[bool]], problem: str) -> None:
         """Repeat an operation until it returns true."""
-        limit_us, results = self.loop.now_us + 1000 * LIMIT_MS, list[bool]()
+        limit_us, results = self.loop.now_us + 1000 * WAIT_LIMIT_MS, list[bool]()
         while True not in results:
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)

@@ -14,8 +14,8 @@ from quorate_testing.sim.transactions.dialogue import Answer, Table
 
 Document = dict[str, Any]
 
-ATTEMPTS: Final = 4
-TEMPORARY: Final = ("InternalServerError", "ServiceUnavailable", "ThrottlingException")
+ATTEMPTS_MAX: Final = 4
+RETRYABLE_ERRORS: Final = ("InternalServerError", "ServiceUnavailable", "ThrottlingException")
 _STREAM_OPERATIONS: Final = ("DescribeStream", "GetShardIterator", "GetRecords")
 
 
@@ -53,14 +53,14 @@ class Sdk:
         target = f"DynamoDB{'Streams' * (operation in _STREAM_OPERATIONS)}_20120810.{operation}"
         headers = {"X-Amz-Target": target, "amz-sdk-invocation-id": str(next(self._table.numbers))}
         answer = Answer(FAILED)
-        for attempt in range(1, ATTEMPTS + 1):
+        for attempt in range(1, ATTEMPTS_MAX + 1):
             reply = await self._link.post(rng, headers | {"amz-sdk-request": f"attempt={attempt}"}, request)
-            error = TEMPORARY[0] if reply is None else reply.get("__type", "").rpartition("#")[2]
+            error = RETRYABLE_ERRORS[0] if reply is None else reply.get("__type", "").rpartition("#")[2]
             if not error:
                 answer = Answer(OK, reply)
                 break
-            answer = Answer(UNKNOWN if error == TEMPORARY[0] else answer.outcome, error)
-            if error not in TEMPORARY:
+            answer = Answer(UNKNOWN if error == RETRYABLE_ERRORS[0] else answer.outcome, error)
+            if error not in RETRYABLE_ERRORS:
                 if error != expected:
                     self._table.report_violation("reply", f"{operation} {request} → {reply}")
                 break

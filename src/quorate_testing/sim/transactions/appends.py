@@ -13,10 +13,10 @@ from typing import Any, Final
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Answer, Dialogue, Table, Words
-from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, anomalies
+from quorate_testing.sim.transactions.serializability import Append, Read, Transaction, find_anomalies
 
-CHECK: Final = "serial"
-WIDTH: Final = 8
+CHECK_NAME: Final = "serial"
+ELEMENT_WIDTH: Final = 8
 """The width of each element in a string, so that the reply of `APPEND` gives the number of elements."""
 ANOMALIES_SHOWN: Final = 3
 KEYS_PER_AUDIT_TRANSACTION: Final = 16
@@ -25,14 +25,14 @@ Plan = Sequence[tuple[str, int]]
 """The steps of a transaction: (key, the element to append or 0 for a read)."""
 
 
-class Appends:
+class AppendScenario:
     """A scenario in which clients append unique numbers to keys, and read them."""
 
     def __init__(self, table: Table, keys_at_once: int, turns_per_key: int) -> None:
         self._table = table
-        self._keys_at_once = keys_at_once
+        self._active_key_count = keys_at_once
         self._turns_per_key = turns_per_key
-        self._turns = 0
+        self._turn_count = 0
         self.keys = [_key_name(number) for number in range(keys_at_once)]
         self.history: list[Transaction] = []
 
@@ -41,10 +41,10 @@ class Appends:
         return (yield from self._table.multi([("SET", self.keys[0], ""), ("DEL", self.keys[0])])).ok
 
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
-        self._turns += 1
-        if self._turns % self._turns_per_key == 0:
+        self._turn_count += 1
+        if self._turn_count % self._turns_per_key == 0:
             self.keys.append(_key_name(len(self.keys)))
-        keys = self.keys[-self._keys_at_once * (3 if rng.chance(0.1) else 1) :]
+        keys = self.keys[-self._active_key_count * (3 if rng.chance(0.1) else 1) :]
         form = rng.choice(("single", "single", "mget", "watch", "watch", "reads", "mixed", "mixed", "mixed", "writes"))
         writes = {"mget": 0.0, "reads": 0.0, "writes": 1.0}.get(form, 0.55)
         plan = [
@@ -53,21 +53,23 @@ class Appends:
         ]
         strings = [key for key in keys if not _is_list(key)]
         if form == "single":
-            return self._single(self._table, self.history, plan)
+            return self._run_single_command(self._table, self.history, plan)
         if form == "watch":
             return self._run_with_watch(
                 rng.sample(keys, 1 + rng.below(min(2, len(keys)))), plan[: 1 + rng.below(3)], rng
             )
         if form == "mget" and strings:
-            return self._record(self.history, [(key, 0) for key in strings], self._table.command("MGET", *strings))
-        return self._record(self.history, plan, self._table.atomically(_commands(plan), rng))
+            return self._run_and_record(
+                self.history, [(key, 0) for key in strings], self._table.command("MGET", *strings)
+            )
+        return self._run_and_record(self.history, plan, self._table.atomically(_commands_for_plan(plan), rng))
 
-    def _single(self, table: Table, history: list[Transaction], plan: Plan) -> Dialogue[Transaction]:
+    def _run_single_command(self, table: Table, history: list[Transaction], plan: Plan) -> Dialogue[Transaction]:
         def send() -> Dialogue[Answer]:
-            outcome, value = yield from table.command(*_commands(plan)[0])
+            outcome, value = yield from table.command(*_commands_for_plan(plan)[0])
             return Answer(outcome, [value])
 
-        return self._record(history, plan, send())
+        return self._run_and_record(history, plan, send())
 
     def _run_with_watch(self, watched: Sequence[str], plan: Plan, rng: SeededRng) -> Dialogue[None]:
         """Run a transaction after `WATCH`. If `EXEC` succeeds, the reads in between count as part of it."""
@@ -75,20 +77,22 @@ class Appends:
             return
         seen: list[Append | Read] = []
         for key in watched:
-            seen += (yield from self._single(self._table, self.history, [(key, 0)])).steps
+            seen += (yield from self._run_single_command(self._table, self.history, [(key, 0)])).steps
         if rng.chance(0.3):
             yield rng.uniform(0.0, 30.0)
-        transaction = yield from self._record(self.history, plan, self._table.multi(_commands(plan)))
+        transaction = yield from self._run_and_record(self.history, plan, self._table.multi(_commands_for_plan(plan)))
         transaction.steps[:0] = seen
 
-    def _record(self, history: list[Transaction], plan: Plan, request: Dialogue[Answer]) -> Dialogue[Transaction]:
+    def _run_and_record(
+        self, history: list[Transaction], plan: Plan, request: Dialogue[Answer]
+    ) -> Dialogue[Transaction]:
         now_us = self._table.now_us
         transaction = Transaction([Append(*step) for step in plan if step[1]], now_us(), name=f"T{len(history)}")
         history.append(transaction)
         transaction.outcome, replies = yield from request
         transaction.ended_us = now_us()
         if transaction.outcome == OK:
-            transaction.steps = [_step(*step, reply) for step, reply in zip(plan, replies, strict=True)]
+            transaction.steps = [_step_from_reply(*step, reply) for step, reply in zip(plan, replies, strict=True)]
         return transaction
 
     def audit(self, table: Table) -> Dialogue[bool]:
@@ -97,16 +101,16 @@ class Appends:
         history = self.history if began_us is None else [_history_for_backup(one, began_us) for one in self.history]
         plan = [(key, 0) for key in self.keys]
         for step in plan:
-            if (yield from self._single(table, history, [step])).outcome != OK:
+            if (yield from self._run_single_command(table, history, [step])).outcome != OK:
                 return False
         for first in range(0, len(plan), KEYS_PER_AUDIT_TRANSACTION):
             part = plan[first : first + KEYS_PER_AUDIT_TRANSACTION]
-            if (yield from self._record(history, part, table.multi(_commands(part)))).outcome != OK:
+            if (yield from self._run_and_record(history, part, table.multi(_commands_for_plan(part)))).outcome != OK:
                 return False
         if table.blackout_us >= 0:
             history = after_blackout(history, table.blackout_us)
-        for anomaly in anomalies(history)[:ANOMALIES_SHOWN]:
-            table.report_violation(CHECK, f"{anomaly.kind}: {anomaly.evidence}")
+        for anomaly in find_anomalies(history)[:ANOMALIES_SHOWN]:
+            table.report_violation(CHECK_NAME, f"{anomaly.kind}: {anomaly.evidence}")
         return True
 
 
@@ -130,17 +134,17 @@ def after_blackout(history: Sequence[Transaction], blackout_us: int) -> list[Tra
     found = list(history)
     for place, one in enumerate(history):
         appends = [Append(step.key, step.element) for step in one.steps if isinstance(step, Append)]
-        if one.began_us <= blackout_us and one.outcome != FAILED and _keys_written(one) == 1:
+        if one.began_us <= blackout_us and one.outcome != FAILED and _count_keys_written(one) == 1:
             found[place] = replace(one, steps=[*appends], outcome=UNKNOWN)
             lost.update(step.element for step in appends if step.element not in last[step.key])
     for place, one in enumerate(found):
-        if one.began_us <= blackout_us and not _keys_written(one):
+        if one.began_us <= blackout_us and not _count_keys_written(one):
             steps = [step for step in one.steps if isinstance(step, Read) and lost.isdisjoint(step.elements)]
             found[place] = replace(one, steps=[*steps])
     return found
 
 
-def _keys_written(transaction: Transaction) -> int:
+def _count_keys_written(transaction: Transaction) -> int:
     return len({step.key for step in transaction.steps if isinstance(step, Append)})
 
 
@@ -152,17 +156,21 @@ def _is_list(key: str) -> bool:
     return ":list" in key
 
 
-def _commands(plan: Plan) -> list[Words]:
+def _commands_for_plan(plan: Plan) -> list[Words]:
     def command(key: str, element: int) -> Words:
         if element:
-            return "RPUSH" if _is_list(key) else "APPEND", key, f"{element:0{WIDTH}}"
+            return "RPUSH" if _is_list(key) else "APPEND", key, f"{element:0{ELEMENT_WIDTH}}"
         return ("LRANGE", key, "0", "-1") if _is_list(key) else ("GET", key)
 
     return [command(*step) for step in plan]
 
 
-def _step(key: str, element: int, reply: Any) -> Append | Read:
+def _step_from_reply(key: str, element: int, reply: Any) -> Append | Read:
     if element:
-        return Append(key, element, reply if _is_list(key) else reply // WIDTH)
-    parts = reply if _is_list(key) else [reply[start : start + WIDTH] for start in range(0, len(reply or ""), WIDTH)]
+        return Append(key, element, reply if _is_list(key) else reply // ELEMENT_WIDTH)
+    parts = (
+        reply
+        if _is_list(key)
+        else [reply[start : start + ELEMENT_WIDTH] for start in range(0, len(reply or ""), ELEMENT_WIDTH)]
+    )
     return Read(key, tuple(map(int, parts)))

@@ -47,7 +47,7 @@ class BackupRun:
 
     def __init__(self, scene: FaultContext, act: FaultInstance) -> None:
         self._fault_context = scene
-        self._act = act
+        self._action = act
         self._cluster = cluster = scene.cluster
         self._began_us = cluster.loop.now_us
         self._ring = cluster.rings.newest.metadata
@@ -56,14 +56,14 @@ class BackupRun:
             for number in cluster.awaited_members()
             if (machine := cluster.machines[number]).node is not None and _can_copy(cluster, machine)
         }
-        self._parts: dict[int, list[StoredRecord]] = {}
+        self._records_by_member: dict[int, list[StoredRecord]] = {}
         self._missing_partitions: dict[int, list[int]] = {}
         self._nodes_draining = len(self._nodes)
         self.backup: Backup | None = None
         scene.trace_action(act, "backup", f"begins on {[*self._nodes]}")
         for number, node in self._nodes.items():
             self._run_at(number, 0.0, lambda node=node: node.backup_pause.drain(self._on_drained))  # type: ignore[misc]
-        self._timeout = cluster.loop.after_ms(DRAIN_LIMIT_MS, self._freeze)
+        self._timeout = cluster.loop.after_ms(DRAIN_LIMIT_MS, self._freeze_nodes)
 
     def _run_at(self, number: int, delay_ms: float, step: Callable[[], None]) -> None:
         """Run `step` in a node's process. A node that is down or paused is left out."""
@@ -81,16 +81,18 @@ class BackupRun:
         self._nodes_draining -= 1
         if not self._nodes_draining and self._timeout.callback is not None:
             self._timeout.cancel()
-            self._freeze()
+            self._freeze_nodes()
 
-    def _freeze(self) -> None:
-        rng = self._act.rng
+    def _freeze_nodes(self) -> None:
+        rng = self._action.rng
         spread_ms = rng.choice(COPY_SPREADS_MS)
         self._run_stage(
-            lambda number, done: self._nodes[number].backup_pause.freeze(done), 1.0, partial(self._seal, spread_ms)
+            lambda number, done: self._nodes[number].backup_pause.freeze(done),
+            1.0,
+            partial(self._seal_and_copy_stores, spread_ms),
         )
 
-    def _seal(self, spread_ms: float) -> None:
+    def _seal_and_copy_stores(self, spread_ms: float) -> None:
         def seal(number: int, done: Callable[[object], None]) -> None:
             self._nodes[number].backup_pause.seal(partial(self._copy_store, number, done))
 
@@ -119,11 +121,11 @@ class BackupRun:
 
         timeout = self._cluster.loop.after_ms(spread_ms + DRAIN_LIMIT_MS, go_on)
         for number in sorted(awaited):
-            self._run_at(number, spread_ms * self._act.rng.random(), partial(step, number, partial(done, number)))
+            self._run_at(number, spread_ms * self._action.rng.random(), partial(step, number, partial(done, number)))
 
     def _copy_store(self, number: int, done: Callable[[object], None], lacking: list[int]) -> None:
         self._missing_partitions[number] = lacking
-        part = self._parts[number] = []
+        part = self._records_by_member[number] = []
         for key, stored in sorted(self._cluster.machines[number].disk.values[Space.DATA].items()):
             with suppress(DamagedRecord):
                 part.append((key, unpack(key, stored)[2]))
@@ -139,12 +141,14 @@ class BackupRun:
             or any(node.backup_pause.lapsed for node in nodes.values())
             or uncovered_partitions(self._ring, unfilled)
         ):
-            self._fault_context.record_withheld(self._act, "backup", f"the parts of {[*nodes]} are not enough")
+            self._fault_context.record_withheld(self._action, "backup", f"the parts of {[*nodes]} are not enough")
             return
         pages = self._cluster.written_pages()
-        merged = merged_records([self._parts[one] for one in nodes], merge=lambda _, *copies: synced(pages, *copies))
+        merged = merged_records(
+            [self._records_by_member[one] for one in nodes], merge=lambda _, *copies: synced(pages, *copies)
+        )
         self.backup = Backup(self._began_us, {split_storage_key(key)[1:]: body for key, body in merged}, pages)
-        self._fault_context.trace_action(self._act, "backup done", f"by {[*nodes]}")
+        self._fault_context.trace_action(self._action, "backup done", f"by {[*nodes]}")
 
 
 def _can_copy(cluster: Cluster, machine: Machine) -> bool:

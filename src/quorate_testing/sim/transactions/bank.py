@@ -10,9 +10,9 @@ from typing import Final
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import YEAR_S, Answer, Dialogue, Table, Words, spread_keys
 
-CHECK: Final = "bank"
-TOTAL: Final = 1_000
-CLOSE_ACCOUNT: Final = """
+CHECK_NAME: Final = "bank"
+TOTAL_BALANCE: Final = 1_000
+CLOSE_ACCOUNT_SCRIPT: Final = """
 local balance = redis.call('GET', KEYS[1])
 if not balance then return 0 end
 redis.call('DEL', KEYS[1])
@@ -27,7 +27,7 @@ class Bank:
         self.keys = spread_keys("account", accounts)
 
     def set_up(self) -> Dialogue[bool]:
-        words = [word for key in self.keys for word in (key, str(TOTAL))]
+        words = [word for key in self.keys for word in (key, str(TOTAL_BALANCE))]
         return (yield from self._table.multi([("MSET", *words), ("DEL", *self.keys[1:])])).ok
 
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
@@ -38,12 +38,12 @@ class Bank:
         if form == "watch":
             return self._transfer_watching(source, target, amount if rng.chance(0.6) else None)
         if form == "close":
-            return table.script(CLOSE_ACCOUNT, [source, target])
+            return table.script(CLOSE_ACCOUNT_SCRIPT, [source, target])
         if form == "touch":  # A write to one key, which must not undo or skip a transfer that is in progress.
             return table.command(*rng.choice((("INCRBY", source, "0"), ("EXPIRE", source, str(YEAR_S)))))
         if rng.chance(0.5):
             return self.audit(table)
-        return self._check(table, table.atomically([("GET", key) for key in self.keys], rng))
+        return self._check_total_balance(table, table.atomically([("GET", key) for key in self.keys], rng))
 
     def _transfer_watching(self, source: str, target: str, amount: int | None) -> Dialogue[None]:
         """Transfer money with `WATCH`. An `amount` of None moves the whole balance."""
@@ -61,14 +61,14 @@ class Bank:
         )
 
     def audit(self, table: Table) -> Dialogue[bool]:
-        return self._check(table, table.command("MGET", *self.keys))
+        return self._check_total_balance(table, table.command("MGET", *self.keys))
 
-    def _check(self, table: Table, request: Dialogue[Answer]) -> Dialogue[bool]:
+    def _check_total_balance(self, table: Table, request: Dialogue[Answer]) -> Dialogue[bool]:
         answer = yield from request
         if answer.ok:
             table.count("sums checked")
-            if (total := sum(int(balance or 0) for balance in answer.value)) != TOTAL:
-                table.report_violation(CHECK, f"the accounts hold {total}, not {TOTAL}: {answer.value}")
+            if (total := sum(int(balance or 0) for balance in answer.value)) != TOTAL_BALANCE:
+                table.report_violation(CHECK_NAME, f"the accounts hold {total}, not {TOTAL_BALANCE}: {answer.value}")
         return answer.ok
 
 

@@ -38,36 +38,38 @@ class Blackouts:
         self._fault_context = faults.scene
         self._cluster = faults.scene.cluster
         self._table = table
-        self._names_given = 0
-        self._next: FaultInstance | None = None
+        self._blackout_count = 0
+        self._next_blackout: FaultInstance | None = None
         """The next blackout. None until the cluster has recovered from the last one."""
-        self._next_us = 0
-        self._is_aiming = False
+        self._next_blackout_us = 0
+        self._is_awaiting_commit = False
 
     def on_transaction(self) -> None:
         """Called just before a request on several keys reaches a node."""
-        loop, fault = self._cluster.loop, self._next
-        if self._is_aiming or loop.now_us < self._next_us or not self._can_cut_power():
+        loop, fault = self._cluster.loop, self._next_blackout
+        if self._is_awaiting_commit or loop.now_us < self._next_blackout_us or not self._can_cut_power():
             return
         if fault is None:
-            self._names_given += 1
-            self._next = fault = self._fault_context.fault_named(f"b{self._names_given}")
-            self._next_us = loop.now_us + int(1000 * (fault.rng.exponential(PAUSE_MS) if fault else PAUSE_MS))
+            self._blackout_count += 1
+            self._next_blackout = fault = self._fault_context.fault_named(f"b{self._blackout_count}")
+            self._next_blackout_us = loop.now_us + int(1000 * (fault.rng.exponential(PAUSE_MS) if fault else PAUSE_MS))
             return
-        self._is_aiming = True
+        self._is_awaiting_commit = True
         if fault.rng.chance(0.25):
-            loop.after_ms(fault.rng.exponential(fault.rng.choice(DELAYS_MS)), partial(self._inject, fault))
+            loop.after_ms(fault.rng.exponential(fault.rng.choice(DELAYS_MS)), partial(self._inject_blackout, fault))
         else:
             self._await_commit(fault, POLLS_MAX)
 
     def _await_commit(self, fault: FaultInstance, looks: int) -> None:
         """Wait for a commit, because random times rarely fall between a commit and the resolution of its intents."""
         if members_with_needed_commit_records(self._cluster):
-            self._cluster.loop.after_ms(fault.rng.choice((0.0, 2.0)) * fault.rng.random(), partial(self._inject, fault))
+            self._cluster.loop.after_ms(
+                fault.rng.choice((0.0, 2.0)) * fault.rng.random(), partial(self._inject_blackout, fault)
+            )
         elif looks:
             self._cluster.loop.after_ms(POLL_INTERVAL_MS, partial(self._await_commit, fault, looks - 1))
         else:
-            self._is_aiming = False
+            self._is_awaiting_commit = False
 
     def _can_cut_power(self) -> bool:
         """True if a blackout may happen now. It must not while a node recovers from a lost disk, or an operator would
@@ -77,8 +79,8 @@ class Blackouts:
             return False
         return all(self._cluster.has_ring_votes(number) for number in self._cluster.present_machines())
 
-    def _inject(self, fault: FaultInstance) -> None:
-        self._is_aiming, self._next = False, None
+    def _inject_blackout(self, fault: FaultInstance) -> None:
+        self._is_awaiting_commit, self._next_blackout = False, None
         if not self._can_cut_power():
             return
         rng, present = fault.rng, self._cluster.present_machines()
@@ -92,10 +94,10 @@ class Blackouts:
         absent = rng.choice(sorted(losses)) if rng.chance(0.3) else 0
         for number, loss in losses.items():
             self._fault_context.undo_later(
-                spread_ms * rng.random(), partial(self._cut, number, loss, number == absent, fault)
+                spread_ms * rng.random(), partial(self._cut_power, number, loss, number == absent, fault)
             )
 
-    def _cut(self, number: int, loss: str, stays_off: bool, fault: FaultInstance) -> None:
+    def _cut_power(self, number: int, loss: str, stays_off: bool, fault: FaultInstance) -> None:
         scene, cluster = self._fault_context, self._cluster
         if not cluster.machines[number].up:
             return

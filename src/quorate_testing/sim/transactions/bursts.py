@@ -16,8 +16,8 @@ from quorate_testing.sim.transactions.dialogue import Table
 CLIENTS_MIN, CLIENTS_MAX = 3, 8
 TURNS_PER_S: Final = 16
 """The average number of turns per second of all clients together. Bursts make even a few transactions conflict."""
-BURSTS_MS: Final = (150.0, 600.0, 1_500.0)
-CONTENTION_THINK_MS: Final = 30.0
+BURST_INTERVALS_MS: Final = (150.0, 600.0, 1_500.0)
+CONTENTION_THINK_TIME_MS: Final = 30.0
 CLIENT_TIMEOUT_MS: Final = 2_000
 """After this long, a client continues on another connection, but still records the late reply."""
 OVERDUE_MAX: Final = 4
@@ -38,14 +38,14 @@ class Bursts(ABC):
         contends: bool = False,
     ) -> None:
         """`clients` is a count, or 0 to let the seed choose. With `contends`, there are no pauses between bursts."""
-        self._contends = contends
+        self._has_contention = contends
         self._cluster = cluster
         self._trace = trace
         self.table = table
         drawn = CLIENTS_MIN + rng.below(CLIENTS_MAX - CLIENTS_MIN + 1)
         self._clients = [streams.stream("client", number) for number in range(clients or drawn)]
-        self._burst_ms = rng.choice(BURSTS_MS)
-        self._spread_ms = rng.choice((0.5, 3.0, 15.0))
+        self._burst_ms = rng.choice(BURST_INTERVALS_MS)
+        self._think_time_mean_ms = rng.choice((0.5, 3.0, 15.0))
         self._issuing = self._resting = False
         self.turns_in_flight = 0
         self.on_transaction: Callable[[int], None] = lambda number: None
@@ -86,8 +86,8 @@ class Bursts(ABC):
     def _schedule_turn(self, rng: SeededRng) -> None:
         """Wait for the next turn of this burst, or for the next burst."""
         turns_per_burst = TURNS_PER_S * self._burst_ms / 1000 / len(self._clients)
-        wait_ms = rng.exponential(CONTENTION_THINK_MS if self._contends else self._spread_ms)
-        if not self._contends and not rng.chance(1 - 1 / max(1.0, turns_per_burst)):
+        wait_ms = rng.exponential(CONTENTION_THINK_TIME_MS if self._has_contention else self._think_time_mean_ms)
+        if not self._has_contention and not rng.chance(1 - 1 / max(1.0, turns_per_burst)):
             bursts = int(rng.random() + 1 / min(1.0, turns_per_burst)) - 1
             wait_ms += self._burst_ms * (1 + bursts) - self._cluster.loop.now_us / 1000 % self._burst_ms
         self._cluster.loop.after_ms(wait_ms, lambda: self._take_turn(rng))

@@ -16,9 +16,9 @@ from quorate_testing.sim.faults.context import FaultInstance
 from quorate_testing.sim.faults.schedule import Faults
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.features import CONTENTION
-from quorate_testing.sim.transactions.intents import AFTER_COMMIT, BEFORE_COMMIT, keys_held_by, progress
+from quorate_testing.sim.transactions.intents import AFTER_COMMIT, BEFORE_COMMIT, describe_progress, keys_held_by
 
-CALLBACKS_MAX: Final = 30
+CALLBACKS_BEFORE_FAULT_MAX: Final = 30
 POLL_INTERVAL_MS_MAX: Final = 20.0
 ABSENCES_MS: Final = (50.0, 600.0, 600.0, 1_500.0, 4_000.0)
 FAULT_KINDS: Final = ("kill", "kill", "power", "pause", "pause", "isolate", "one way")
@@ -35,10 +35,10 @@ class CoordinatorFaults:
         self._rng = rng
         self._fault_kinds = [blow for blow in FAULT_KINDS if blow in options.faults]
         self._mean_interval_ms = 250.0 if CONTENTION in options.features else rng.choice((700.0, 1_500.0, 3_000.0))
-        self._next_us = 0
-        self._names_given = 0
+        self._next_fault_us = 0
+        self._fault_count = 0
         self.counts: dict[str, int] = {}
-        self.on_struck_after_commit: Callable[[FaultInstance], None] = lambda fault: None
+        self.on_fault_after_commit: Callable[[FaultInstance], None] = lambda fault: None
 
     def on_transaction(self, number: int) -> None:
         """Called just before a request reaches node `number`."""
@@ -46,40 +46,44 @@ class CoordinatorFaults:
         process = cluster.machines[number].process
         if (
             not (self._fault_kinds and self._fault_context.running)
-            or cluster.loop.now_us < self._next_us
+            or cluster.loop.now_us < self._next_fault_us
             or process is None
         ):
             return
-        self._names_given += 1
-        fault = self._fault_context.fault_named(f"t{self._names_given}")
+        self._fault_count += 1
+        fault = self._fault_context.fault_named(f"t{self._fault_count}")
         if fault is None:
             return
         blow, step = fault.rng.choice(self._fault_kinds), fault.rng.choice((BEFORE_COMMIT, BEFORE_COMMIT, AFTER_COMMIT))
         if blow in ("kill", "power") and not process.callbacks_until_fault and fault.rng.chance(0.25):
-            process.call_before_callback(2 + fault.rng.below(CALLBACKS_MAX), lambda: self._inject(number, blow, fault))
+            process.call_before_callback(
+                2 + fault.rng.below(CALLBACKS_BEFORE_FAULT_MAX), lambda: self._inject_fault(number, blow, fault)
+            )
         else:
-            self._await_step(number, step, lambda: self._inject(number, blow, fault), fault.rng.uniform(0.05, 0.2))
+            self._await_step(
+                number, step, lambda: self._inject_fault(number, blow, fault), fault.rng.uniform(0.05, 0.2)
+            )
 
     def _await_step(self, number: int, step: str, strike: Callable[[], None], interval_ms: float) -> None:
         """Poll at growing intervals until the transaction reaches `step`. A transaction without intents gets no
         fault."""
         cluster = self._fault_context.cluster
-        if cluster.loop.now_us < self._next_us:
+        if cluster.loop.now_us < self._next_fault_us:
             return
-        if progress(cluster, number) == step:
+        if describe_progress(cluster, number) == step:
             strike()
         elif interval_ms < POLL_INTERVAL_MS_MAX:
             cluster.loop.after_ms(interval_ms, lambda: self._await_step(number, step, strike, 1.1 * interval_ms))
 
-    def _inject(self, number: int, blow: str, fault: FaultInstance) -> None:
+    def _inject_fault(self, number: int, blow: str, fault: FaultInstance) -> None:
         scene, cluster = self._fault_context, self._fault_context.cluster
         process = cluster.machines[number].process
         if not scene.running or self._faults.skipping or process is None or not process.alive:
             return
-        self._next_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
+        self._next_fault_us = cluster.loop.now_us + int(1000 * self._rng.exponential(self._mean_interval_ms))
         for_ms = fault.rng.choice(ABSENCES_MS) * fault.rng.uniform(0.5, 1.5)
         others = [other for other in cluster.present_machines() if other != number]
-        reached = progress(cluster, number)
+        reached = describe_progress(cluster, number)
         step = f"coordinator struck {reached}"
         self.counts[step] = self.counts.get(step, 0) + 1
         if (held := keys_held_by(cluster, number)) and fault.rng.chance(0.6):
@@ -97,4 +101,4 @@ class CoordinatorFaults:
             self._faults.processes.inject_at(number, blow, fault)
         scene.trace_action(fault, blow, f"n{number}, a coordinator")
         if reached == AFTER_COMMIT:
-            self.on_struck_after_commit(fault)
+            self.on_fault_after_commit(fault)

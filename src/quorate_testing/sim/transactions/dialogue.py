@@ -15,15 +15,15 @@ T = TypeVar("T")
 Words = Sequence[str]
 Dialogue = Generator[Sequence[Words] | float, list[Any], T]
 """A client's conversation on one connection. It yields a pipeline and receives the replies, or yields a pause in
-milliseconds. A reply that never came is `LOST`.
+milliseconds. A reply that never came is `CONNECTION_LOST`.
 """
 
 BUCKETS: Final = ("locks", "ledger")
 """The workload's two buckets, both with `conflicts=none`. The simulated operator changes the first one's n."""
 YEAR_S: Final = 365 * 86_400
 """A TTL that outlasts every run."""
-LOST: Final = hiredis.ReplyError("UNKNOWN the connection has ended")
-NOT_DONE: Final = ("UNAVAILABLE", "OVERLOADED", "LATE", "EXECABORT")
+CONNECTION_LOST: Final = hiredis.ReplyError("UNKNOWN the connection has ended")
+NOT_DONE_ERROR_CODES: Final = ("UNAVAILABLE", "OVERLOADED", "LATE", "EXECABORT")
 SCRIPT: Final = """
 local replies = {}
 for i, command in ipairs(ARGV) do
@@ -128,9 +128,9 @@ class Table:
         if not isinstance(reply, hiredis.ReplyError):
             return self._count_answer(kind, Answer(OK, reply))
         code = str(reply).split()[0]
-        if code != "UNKNOWN" and code not in NOT_DONE:
+        if code != "UNKNOWN" and code not in NOT_DONE_ERROR_CODES:
             self.report_violation("reply", f"{request} → {reply}")
-        return self._count_answer(kind, Answer(FAILED if code in NOT_DONE else UNKNOWN))
+        return self._count_answer(kind, Answer(FAILED if code in NOT_DONE_ERROR_CODES else UNKNOWN))
 
     def _count_answer(self, kind: str, answer: Answer) -> Answer:
         self.count(f"{kind} {answer.outcome}")

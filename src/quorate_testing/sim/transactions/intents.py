@@ -17,7 +17,7 @@ BEFORE_COMMIT: Final = "before the commit"
 AFTER_COMMIT: Final = "after the commit"
 
 
-def leftovers(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
+def unfinished_transactions(cluster: Cluster) -> list[tuple[int, bytes, Pending]]:
     """Return (member, storage key, intent and commit records) for each key with an unfinished transaction."""
     found = []
     for number in cluster.present_machines():
@@ -69,7 +69,7 @@ def _unfinished_on_node(node: Node) -> list[tuple[bytes, Pending]]:
     return [(key, pending) for key, pending in latest.items() if pending is not None]
 
 
-def progress(cluster: Cluster, coordinator: int) -> str:
+def describe_progress(cluster: Cluster, coordinator: int) -> str:
     """Describe how far the transactions of `coordinator` have got.
 
     Commit records do not name their coordinator, so if it has no intents, any commit record counts as its own.

@@ -8,9 +8,9 @@ from quorate_testing.sim.base.history import FAILED
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread_keys
 
-CHECK: Final = "atomic"
+CHECK_NAME: Final = "atomic"
 TOKENS: Final = ("a", "b", "c")
-LEASES_MS: Final = (20, 100, 400)
+LEASE_DURATIONS_MS: Final = (20, 100, 400)
 
 
 class Tokens:
@@ -27,7 +27,7 @@ class Tokens:
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         table, (source, target) = self._table, rng.sample(self.keys, 2)
         if rng.chance(0.3):
-            return self._union() if self._in_sets and rng.chance(0.5) else self.audit(table)
+            return self._check_union() if self._in_sets and rng.chance(0.5) else self.audit(table)
         if rng.chance(0.25):
             return self._rename(source, target)
         if not self._in_sets:
@@ -44,16 +44,16 @@ class Tokens:
         if (yield from table.command("WATCH", source)).ok and (yield from table.command("EXISTS", source)).value:
             yield from table.multi([("RENAMENX", source, target)])
 
-    def _union(self) -> Dialogue[None]:
+    def _check_union(self) -> Dialogue[None]:
         answer = yield from self._table.command("SUNION", *self.keys)
         if answer.ok and sorted(answer.value) != [*TOKENS]:
-            self._table.report_violation(CHECK, f"tokens were lost or copied: {self.keys} hold {answer.value}")
+            self._table.report_violation(CHECK_NAME, f"tokens were lost or copied: {self.keys} hold {answer.value}")
 
     def audit(self, table: Table) -> Dialogue[bool]:
         reads: list[Words] = [("SMEMBERS", key) if self._in_sets else ("LRANGE", key, "0", "-1") for key in self.keys]
         answer = yield from table.multi(reads)
         if answer.ok and sorted(token for tokens in answer.value for token in tokens) != [*TOKENS]:
-            table.report_violation(CHECK, f"tokens were lost or copied: {self.keys} are {answer.value}")
+            table.report_violation(CHECK_NAME, f"tokens were lost or copied: {self.keys} are {answer.value}")
         return answer.ok
 
 
@@ -88,14 +88,14 @@ class Triplets:
     def _check_all_or_none(self, name: str, keys: list[str]) -> Dialogue[None]:
         answer = yield from self._table.command(name, *keys)
         if answer.ok and answer.value not in (0, len(keys)):
-            self._table.report_violation(CHECK, f"{name} {keys} → {answer.value}")
+            self._table.report_violation(CHECK_NAME, f"{name} {keys} → {answer.value}")
 
     def audit(self, table: Table) -> Dialogue[bool]:
         answer = yield from table.command("MGET", *self.keys)
         if answer.ok and len(set(answer.value)) > 1:
-            table.report_violation(CHECK, f"{self.keys} are {answer.value}")
+            table.report_violation(CHECK_NAME, f"{self.keys} are {answer.value}")
         elif answer.ok and answer.value[0] in self._refused_values and table.backup_began_us is None:
-            table.report_violation(CHECK, f"{self.keys} are {answer.value}, from a write that was not done")
+            table.report_violation(CHECK_NAME, f"{self.keys} are {answer.value}, from a write that was not done")
         return answer.ok
 
 
@@ -119,16 +119,16 @@ class Leases:
         holder, rival = (yield from table.command("GET", own)), (yield from table.command("GET", other))
         if not (holder.ok and rival.ok) or (rival.value and not holder.value):
             return
-        yield rng.choice((0.0, 5.0, *LEASES_MS)) * rng.random()
-        lease = ("SET", own, str(next(table.numbers)), "PX", str(rng.choice(LEASES_MS)))
+        yield rng.choice((0.0, 5.0, *LEASE_DURATIONS_MS)) * rng.random()
+        lease = ("SET", own, str(next(table.numbers)), "PX", str(rng.choice(LEASE_DURATIONS_MS)))
         answer = yield from table.multi([("GET", own), lease])
         if answer.ok and answer.value[0] != holder.value:
             table.report_violation(
-                CHECK, f"EXEC succeeded, but the watched {own} went from {holder.value} to {answer.value[0]}"
+                CHECK_NAME, f"EXEC succeeded, but the watched {own} went from {holder.value} to {answer.value[0]}"
             )
 
     def audit(self, table: Table) -> Dialogue[bool]:
         answer = yield from table.command("MGET", *self.keys)
         if answer.ok and all(answer.value):
-            table.report_violation(CHECK, f"both of {self.keys} are held: {answer.value}")
+            table.report_violation(CHECK_NAME, f"both of {self.keys} are held: {answer.value}")
         return answer.ok

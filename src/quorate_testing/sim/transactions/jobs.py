@@ -13,7 +13,7 @@ from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, Words
 
-CHECK: Final = "pipeline"
+CHECK_NAME: Final = "pipeline"
 JOBS_PER_PIPELINE: Final = 2
 
 
@@ -24,7 +24,7 @@ class Job(NamedTuple):
     pushed: Outcome = UNKNOWN
 
 
-class Jobs:
+class JobQueueScenario:
     """A scenario in which producers queue jobs and workers take them."""
 
     def __init__(self, table: Table, bucket: str = BUCKETS[1]) -> None:
@@ -32,10 +32,12 @@ class Jobs:
         self._jobs: dict[str, Job] = {}
         self._incomplete: list[str] = []
         """The jobs that a worker took before their data was stored."""
-        self.keys = self._waiting, self._taken, self._data = [f"{bucket}:{name}" for name in ("todo", "taken", "data")]
+        self.keys = self._todo_key, self._taken_key, self._data_key = [
+            f"{bucket}:{name}" for name in ("todo", "taken", "data")
+        ]
 
     def set_up(self) -> Dialogue[bool]:
-        return (yield from self._table.command("HSET", self._data, "none", "1")).ok
+        return (yield from self._table.command("HSET", self._data_key, "none", "1")).ok
 
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         return self._run_producer() if rng.chance(0.3) else self._run_worker(rng.choice(("0.05", "0.5")))
@@ -46,19 +48,21 @@ class Jobs:
         commands: list[Words] = []
         for name in names:
             self._jobs[name] = Job(began_us)
-            commands += [("HSET", self._data, name, "1"), ("RPUSH", self._waiting, name)]
+            commands += [("HSET", self._data_key, name, "1"), ("RPUSH", self._todo_key, name)]
         answers = yield from table.pipeline(commands)
         for name, stored, pushed in zip(names, answers[::2], answers[1::2], strict=True):
             self._jobs[name] = Job(began_us, table.now_us(), stored.outcome, pushed.outcome)
 
     def _run_worker(self, timeout_s: str) -> Dialogue[None]:
-        name = (yield from self._table.command("BLMOVE", self._waiting, self._taken, "LEFT", "RIGHT", timeout_s)).value
-        if name is not None and (yield from self._table.command("HEXISTS", self._data, name)).value == 0:
+        name = (
+            yield from self._table.command("BLMOVE", self._todo_key, self._taken_key, "LEFT", "RIGHT", timeout_s)
+        ).value
+        if name is not None and (yield from self._table.command("HEXISTS", self._data_key, name)).value == 0:
             self._incomplete += [name] if self._table.keeps_order else []
 
     def audit(self, table: Table) -> Dialogue[bool]:
-        lists = [("LRANGE", key, "0", "-1") for key in (self._waiting, self._taken)]
-        answer = yield from table.multi([*lists, ("HKEYS", self._data)])
+        lists = [("LRANGE", key, "0", "-1") for key in (self._todo_key, self._taken_key)]
+        answer = yield from table.multi([*lists, ("HKEYS", self._data_key)])
         if not answer.ok:
             return False
         waiting, taken, with_data = answer.value
@@ -66,12 +70,12 @@ class Jobs:
         for name, job in self._jobs.items():
             if copies[name] > (job.pushed != FAILED):
                 table.report_violation(
-                    CHECK, f"{name} is queued {copies[name]} times after a push that ended '{job.pushed}'"
+                    CHECK_NAME, f"{name} is queued {copies[name]} times after a push that ended '{job.pushed}'"
                 )
             if not table.must_be_present(job.began_us, job.ended_us):
                 continue
             if job.pushed == OK and not copies[name]:
-                table.report_violation(CHECK, f"{name} is lost")
+                table.report_violation(CHECK_NAME, f"{name} is lost")
             if name in self._incomplete and (job.stored == OK or name in with_data):
-                table.report_violation(CHECK, f"a worker took {name} before its data was there")
+                table.report_violation(CHECK_NAME, f"a worker took {name} before its data was there")
         return True

@@ -12,9 +12,9 @@ from quorate_testing.sim.base.trace import KIND_INVOKE, KIND_RESULT, Trace
 from quorate_testing.sim.cluster.cluster import Cluster
 from quorate_testing.sim.mixed.redis_port import UNKNOWN, RedisPorts
 from quorate_testing.sim.transactions.bursts import Bursts
-from quorate_testing.sim.transactions.dialogue import LOST, YEAR_S, Dialogue, Table, Words, in_buckets
+from quorate_testing.sim.transactions.dialogue import CONNECTION_LOST, YEAR_S, Dialogue, Table, Words, in_buckets
 from quorate_testing.sim.transactions.features import CONTENTION
-from quorate_testing.sim.transactions.pipelines import Pipelines
+from quorate_testing.sim.transactions.pipelines import PipelineScenario
 from quorate_testing.sim.transactions.scenarios import choose_scenarios
 
 T = TypeVar("T")
@@ -28,24 +28,26 @@ class Load(Bursts):
     ) -> None:
         rng, table = streams.stream("transactions"), Table(lambda: cluster.loop.now_us)
         table.keeps_order = cluster.level >= LEVEL_0_12
-        self._turns = choose_scenarios(table, rng, features)
-        self.scenarios = list(dict.fromkeys(self._turns))
-        self._ports = RedisPorts(cluster, as_redis=any(isinstance(scenario, Pipelines) for scenario in self.scenarios))
+        self._weighted_scenarios = choose_scenarios(table, rng, features)
+        self.scenarios = list(dict.fromkeys(self._weighted_scenarios))
+        self._ports = RedisPorts(
+            cluster, as_redis=any(isinstance(scenario, PipelineScenario) for scenario in self.scenarios)
+        )
         super().__init__(cluster, streams, trace, clients, table, rng, CONTENTION in features)
-        self._dialogues = 0
-        self._names: dict[tuple[bytes, bytes], None] = {}
-        self._listed: list[tuple[bytes, bytes]] = []
+        self._dialogue_count = 0
+        self._key_names: dict[tuple[bytes, bytes], None] = {}
+        self._key_name_list: list[tuple[bytes, bytes]] = []
 
     def names(self) -> list[tuple[bytes, bytes]]:
         """(bucket, key) of all keys so far. The list grows."""
         for scenario in self.scenarios:
             for key in scenario.keys:
-                self._names.setdefault(split_name(key.encode()))
-        self._listed[:] = self._names
-        return self._listed
+                self._key_names.setdefault(split_name(key.encode()))
+        self._key_name_list[:] = self._key_names
+        return self._key_name_list
 
     def take_turn(self, number: int, rng: SeededRng, done: Callable[[object], None]) -> None:
-        dialogue = rng.choice(self._turns).take_turn(SeededRng(rng.below(1 << 31)))
+        dialogue = rng.choice(self._weighted_scenarios).take_turn(SeededRng(rng.below(1 << 31)))
         self.names()
         self.run_dialogue(number, dialogue, done)
 
@@ -57,8 +59,8 @@ class Load(Bursts):
         """Run `dialogue` on a new connection to a node that is ready. `suffix` is added to the names of buckets."""
         connection, loop = self._ports.connect(number), self._cluster.loop
         self.turns_in_flight += 1
-        self._dialogues += 1
-        client = self._dialogues
+        self._dialogue_count += 1
+        client = self._dialogue_count
 
         def advance(replies: Any) -> None:
             try:
@@ -71,14 +73,14 @@ class Load(Bursts):
             if isinstance(step, int | float):
                 loop.after_ms(step, lambda: advance(None))
                 return
-            self._trace_client(client, KIND_INVOKE, f"c{client} → n{number}  {_describe(step)}")
+            self._trace_client(client, KIND_INVOKE, f"c{client} → n{number}  {_describe_pipeline(step)}")
             if _has_several_keys(step) and connection.open:
                 self.on_transaction(number)
             connection.send(in_buckets(step, suffix), answered)
 
         def answered(replies: list[Any]) -> None:
             self._trace_client(client, KIND_RESULT, f"n{number} → c{client}  {replies[-1]!r}")
-            advance([LOST if reply is UNKNOWN else reply for reply in replies])
+            advance([CONNECTION_LOST if reply is UNKNOWN else reply for reply in replies])
 
         advance(None)
 
@@ -87,5 +89,5 @@ def _has_several_keys(pipeline: Sequence[Words]) -> bool:
     return len(pipeline) > 1 or (pipeline[0][0] != "WATCH" and sum(":" in word for word in pipeline[0]) > 1)
 
 
-def _describe(pipeline: Sequence[Words]) -> str:
+def _describe_pipeline(pipeline: Sequence[Words]) -> str:
     return " ; ".join(" ".join("…" if "\n" in word else word for word in words) for words in pipeline)

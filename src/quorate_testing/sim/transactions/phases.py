@@ -25,11 +25,11 @@ from quorate_testing.sim.mixed.operator import Operator, Stuck
 from quorate_testing.sim.observers.observer import Observer
 from quorate_testing.sim.transactions.bursts import Bursts
 from quorate_testing.sim.transactions.coordinator_faults import CoordinatorFaults
-from quorate_testing.sim.transactions.intents import leftovers
+from quorate_testing.sim.transactions.intents import unfinished_transactions
 
 L = TypeVar("L", bound=Bursts)
 
-LIMIT_MS: Final = 180_000
+WAIT_LIMIT_MS: Final = 180_000
 """Time limit for each wait on a cluster without faults."""
 VIOLATIONS_MAX: Final = 20
 
@@ -65,11 +65,11 @@ class Phases(ABC, Generic[L]):
         )
         self.load = load(cluster, streams, self.trace, options.clients)
         self._faults = Faults(cluster, self.load, streams, self.trace, options.faults, options.skipped)
-        self._changes = MembershipChanges(cluster, self._faults, streams)
+        self._membership_changes = MembershipChanges(cluster, self._faults, streams)
         self._bucket_changes = BucketChanges(cluster, self._faults, streams, registers=True)
         self._operator = Operator(cluster)
-        self._deaths = CoordinatorFaults(self._faults, self.load, streams.stream("deaths"), options)
-        self.load.on_transaction = self._deaths.on_transaction
+        self._coordinator_faults = CoordinatorFaults(self._faults, self.load, streams.stream("deaths"), options)
+        self.load.on_transaction = self._coordinator_faults.on_transaction
         self._violations: list[Violation] = []
 
     def names(self) -> list[tuple[bytes, bytes]]:
@@ -108,7 +108,7 @@ class Phases(ABC, Generic[L]):
 
     def _reached_counts(self) -> dict[str, int]:
         sums = self.cluster.counters()
-        for counts in (self._changes.counts, self._bucket_changes.counts, self._deaths.counts):
+        for counts in (self._membership_changes.counts, self._bucket_changes.counts, self._coordinator_faults.counts):
             add_counts(sums, counts)
         return dict(sorted(sums.items()))
 
@@ -128,7 +128,9 @@ class Phases(ABC, Generic[L]):
 
     def _await_operator_requests(self) -> None:
         try:
-            self.wait(lambda: not self._operator.pending and self._is_steady(), "an operator's change did not finish")
+            self.wait(
+                lambda: not self._operator.pending and self._is_cluster_settled(), "an operator's change did not finish"
+            )
         except Stuck as stuck:
             raise Stuck(f"{stuck}: {self._operator.last_failure}") from None
 
@@ -136,31 +138,31 @@ class Phases(ABC, Generic[L]):
         self.load.start()
         self._faults.start()
         if MEMBERSHIP in self._faults.enabled:
-            self._changes.start()
+            self._membership_changes.start()
         self._bucket_changes.start()
         self._schedule()
         if self.cluster.upgrades:
             self.loop.after_ms(1_000 * self.options.seconds * self._rng.random(), self._operator.raise_level)
         self.loop.run_until(self.loop.now_us + int(1_000_000 * self.options.seconds))
-        for part in (self._changes, self._bucket_changes, self.load, self._faults):
+        for part in (self._membership_changes, self._bucket_changes, self.load, self._faults):
             part.stop()
 
     def _check_no_intents_remain(self) -> None:
         try:
-            self.wait(lambda: not leftovers(self.cluster), "")
+            self.wait(lambda: not unfinished_transactions(self.cluster), "")
         except Stuck:
-            self._violations.append(Violation("intent", f"still stored: {leftovers(self.cluster)[:3]}"))
+            self._violations.append(Violation("intent", f"still stored: {unfinished_transactions(self.cluster)[:3]}"))
 
     def wait(self, condition: Callable[[], bool], problem: str) -> None:
         """Let time pass until `condition` holds. Raises `Stuck`."""
-        limit_us, step_us = self.loop.now_us + 1000 * LIMIT_MS, 2_000
+        limit_us, step_us = self.loop.now_us + 1000 * WAIT_LIMIT_MS, 2_000
         while not condition():
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)
             self.loop.run_until(self.loop.now_us + step_us)
             step_us = min(2 * step_us, 500_000)
 
-    def _is_steady(self) -> bool:
+    def _is_cluster_settled(self) -> bool:
         cluster = self.cluster
         if cluster.ring.transition is not None or not cluster.whole():
             return False

@@ -13,11 +13,11 @@ from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 from quorate_testing.sim.base.random_streams import SeededRng
 from quorate_testing.sim.transactions.dialogue import Dialogue, Table, Words, spread_keys
 
-CHECK: Final = "pipeline"
-LENGTH: Final = 4
-READ_TIMES: Final = 4
-INCREMENT: Final = "return redis.call('INCR', KEYS[1])"
-DECLINED_INCREMENT: Final = "redis.call('PUBSUB', 'NUMPAT') " + INCREMENT
+CHECK_NAME: Final = "pipeline"
+CHAIN_LENGTH: Final = 4
+READS_PER_TURN: Final = 4
+INCREMENT_SCRIPT: Final = "return redis.call('INCR', KEYS[1])"
+DECLINED_INCREMENT: Final = "redis.call('PUBSUB', 'NUMPAT') " + INCREMENT_SCRIPT
 """A script that the leader must decline, because it needs other nodes. It runs on the client's node instead."""
 
 
@@ -28,18 +28,18 @@ class Chain:
     keys: list[str]
     began_us: int
     ended_us: int = 0
-    outcomes: list[Outcome] = field(default_factory=lambda: [UNKNOWN] * LENGTH)
+    outcomes: list[Outcome] = field(default_factory=lambda: [UNKNOWN] * CHAIN_LENGTH)
     overtaken: set[str] = field(default_factory=set)
     """The keys that a reader has found absent although it had already found a later key of the chain."""
 
 
-class Pipelines:
+class PipelineScenario:
     """A scenario in which clients write chains of keys in pipelines, and readers check their order."""
 
     def __init__(self, table: Table) -> None:
         self._table = table
         self._chains: list[Chain] = []
-        self.keys = spread_keys("chain0-", LENGTH)
+        self.keys = spread_keys("chain0-", CHAIN_LENGTH)
 
     def set_up(self) -> Dialogue[bool]:
         return (yield from self._table.multi([("SET", self.keys[0], "0"), ("DEL", self.keys[0])])).ok
@@ -47,7 +47,7 @@ class Pipelines:
     def take_turn(self, rng: SeededRng) -> Dialogue[object]:
         if self._chains and rng.chance(0.6):
             return self._read_chain(self._chains[-1])
-        chain = Chain(spread_keys(f"chain{len(self._chains)}-", LENGTH), self._table.now_us())
+        chain = Chain(spread_keys(f"chain{len(self._chains)}-", CHAIN_LENGTH), self._table.now_us())
         self._chains.append(chain)
         self.keys = chain.keys
         return self._write_chain(chain, rng)
@@ -56,16 +56,16 @@ class Pipelines:
         def increment(key: str) -> Words:
             if rng.chance(0.75):
                 return "INCR", key
-            return "EVAL", DECLINED_INCREMENT if rng.chance(0.2) else INCREMENT, "1", key
+            return "EVAL", DECLINED_INCREMENT if rng.chance(0.2) else INCREMENT_SCRIPT, "1", key
 
         answers = yield from self._table.pipeline([increment(key) for key in chain.keys])
         chain.outcomes, chain.ended_us = [answer.outcome for answer in answers], self._table.now_us()
         if any(answer.ok and answer.value != 1 for answer in answers):
-            self._table.report_violation(CHECK, f"the first increments of {chain.keys} returned {answers}")
+            self._table.report_violation(CHECK_NAME, f"the first increments of {chain.keys} returned {answers}")
 
     def _read_chain(self, chain: Chain) -> Dialogue[None]:
         backwards = chain.keys[::-1]
-        for _ in range(READ_TIMES):
+        for _ in range(READS_PER_TURN):
             answers = yield from self._table.pipeline([("GET", key) for key in backwards])
             has_found = False
             for key, answer in zip(backwards, answers, strict=True):
@@ -81,13 +81,13 @@ class Pipelines:
             must_stay = table.must_be_present(chain.began_us, chain.ended_us)
             for key, outcome, value in zip(chain.keys, chain.outcomes, answer.value, strict=True):
                 if value is None and outcome == OK and must_stay:
-                    table.report_violation(CHECK, f"the acknowledged increment of {key} is lost")
+                    table.report_violation(CHECK_NAME, f"the acknowledged increment of {key} is lost")
                 elif value is not None and (value != "1" or outcome == FAILED):
                     table.report_violation(
-                        CHECK, f"{key} is {value} after one increment, whose outcome was '{outcome}'"
+                        CHECK_NAME, f"{key} is {value} after one increment, whose outcome was '{outcome}'"
                     )
                 elif value is not None and key in chain.overtaken and self._table.keeps_order:
                     table.report_violation(
-                        CHECK, f"the increment of {key} took effect after a later one of its pipeline"
+                        CHECK_NAME, f"the increment of {key} took effect after a later one of its pipeline"
                     )
         return True

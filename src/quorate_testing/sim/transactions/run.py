@@ -9,7 +9,7 @@ from typing import Final
 from quorate.base.failure import Failure
 from quorate.base.keyspace import split_name
 from quorate.interface.store import Admin, Remedy
-from quorate.values.expiry.key_epochs import lives
+from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.registers.registers import is_being_written
 from quorate_testing.sim.base.fault_kinds import BLACKOUT
 from quorate_testing.sim.base.history import Violation
@@ -20,13 +20,13 @@ from quorate_testing.sim.transactions.blackouts import Blackouts
 from quorate_testing.sim.transactions.dialogue import BUCKETS, Dialogue, Table, spread_keys
 from quorate_testing.sim.transactions.features import BACKUP, CONVERSION, FORCE
 from quorate_testing.sim.transactions.load import Load
-from quorate_testing.sim.transactions.phases import LIMIT_MS, Phases
+from quorate_testing.sim.transactions.phases import WAIT_LIMIT_MS, Phases
 
-SHARES: Final = {BACKUP: 0.3, CONVERSION: 0.15, FORCE: 0.5}
+SHARES_BY_FEATURE: Final = {BACKUP: 0.3, CONVERSION: 0.15, FORCE: 0.5}
 """The share of the seeds that have each feature, if the options name none."""
 BACKUP_INTERVAL_S: Final = 2.5
-RESTORED: Final = "-restored"
-LAST: Final = "-last"
+RESTORED_BUCKET_SUFFIX: Final = "-restored"
+FORCE_BUCKET_SUFFIX: Final = "-last"
 
 
 class TransactionSimulation(Phases[Load]):
@@ -40,12 +40,14 @@ class TransactionSimulation(Phases[Load]):
         self._backups: list[BackupRun] = []
 
     def _has_feature(self, feature: str) -> bool:
-        return feature in self.options.features if self.options.features else self._rng.chance(SHARES[feature])
+        return (
+            feature in self.options.features if self.options.features else self._rng.chance(SHARES_BY_FEATURE[feature])
+        )
 
     def boot(self) -> None:
         for number in self.cluster.machines:
             self.cluster.start(number)
-        self.wait(self._is_steady, "the cluster did not start")
+        self.wait(self._is_cluster_settled, "the cluster did not start")
         if defaults := self.cluster.placement_of(""):
             self._operator.set_bucket("", **defaults)
             self._await_operator_requests()
@@ -71,7 +73,9 @@ class TransactionSimulation(Phases[Load]):
         seconds = self.options.seconds
         # Also back up just after a commit, because a backup at a random time rarely finds committed intents.
         if BACKUP in self.options.features:
-            self._deaths.on_struck_after_commit = lambda act: self._backups.append(BackupRun(self._faults.scene, act))
+            self._coordinator_faults.on_fault_after_commit = lambda act: self._backups.append(
+                BackupRun(self._faults.scene, act)
+            )
         for number in range(1, 1 + max(1, int(seconds / BACKUP_INTERVAL_S))):
             at_ms = 1000 * min(seconds, BACKUP_INTERVAL_S) * (number - self._rng.random())
             self.loop.after_ms(at_ms, partial(self._begin_backup, f"s{number}"))
@@ -91,7 +95,7 @@ class TransactionSimulation(Phases[Load]):
 
     def _begin_backup(self, name: str) -> None:
         """Start a backup when the next transaction arrives, so that it overlaps transactions in progress."""
-        scene, usual = self._faults.scene, self._deaths.on_transaction
+        scene, usual = self._faults.scene, self._coordinator_faults.on_transaction
 
         def begin(number: int) -> None:
             self.load.on_transaction = usual
@@ -109,13 +113,15 @@ class TransactionSimulation(Phases[Load]):
                 self._faults.scene.trace_action(None, "conversion", f"{converted} gets conflicts={conflicts}")
                 self._operator.convert(converted, conflicts)
                 self._await_operator_requests()
-        self.wait(lambda: self._changes.is_settled() and self._is_steady(), "the cluster did not settle")
+        self.wait(
+            lambda: self._membership_changes.is_settled() and self._is_cluster_settled(), "the cluster did not settle"
+        )
 
     def _run_checks(self) -> None:
         # In half of the runs, the nodes must finish interrupted transactions before any read prompts them to.
         if self._rng.chance(0.5):
             self._check_no_intents_remain()
-        self._audit(self.load.table)
+        self._audit_scenarios(self.load.table)
         backups = [run.backup for run in self._backups if run.backup is not None]
         if backups:  # Prefer a backup that contains a half-finished transaction.
             self._restore(max(backups, key=lambda backup: sum(map(is_being_written, backup.bodies.values()))))
@@ -127,7 +133,7 @@ class TransactionSimulation(Phases[Load]):
         """Cut off one member during the first transaction in new buckets, and reconnect it briefly, so that it may have
         only part of the writes. Then destroy all other members."""
         cluster, rng, keys = self.cluster, self._rng, spread_keys("late", 6)
-        self._create_buckets(LAST)
+        self._create_buckets(FORCE_BUCKET_SUFFIX)
         survivor, *lost = rng.sample(cluster.awaited_members(), len(cluster.awaited_members()))
         if not lost:
             return
@@ -135,12 +141,12 @@ class TransactionSimulation(Phases[Load]):
         for link in links:
             cluster.network.block(*link)
         mset = self.load.table.command("MSET", *[word for key in keys for word in (key, "1")])
-        self.load.run_dialogue(lost[0], mset, lambda _: None, LAST)
+        self.load.run_dialogue(lost[0], mset, lambda _: None, FORCE_BUCKET_SUFFIX)
         self.loop.run_until(self.loop.now_us + int(1000 * rng.uniform(0.0, 8_000.0)))
         for link in links:
             cluster.network.unblock(*link)
         self.loop.run_until(self.loop.now_us + int(1000 * rng.uniform(0.0, 3_000.0)))
-        self._force(survivor, lost, [key.replace(":", f"{LAST}:") for key in keys])
+        self._force(survivor, lost, [key.replace(":", f"{FORCE_BUCKET_SUFFIX}:") for key in keys])
 
     def _force(self, survivor: int, lost: list[int], keys: list[str]) -> None:
         """Force out the `lost` members, after deleting all other buckets. The force must be refused, or else leave
@@ -152,35 +158,39 @@ class TransactionSimulation(Phases[Load]):
         node = cluster.machines[survivor].node
         assert node is not None, "the cluster is at rest"
         buckets = node.view.metadata.buckets.all_properties().items()
-        others = [name.decode() for name, one in buckets if one.serialised and not name.decode().endswith(LAST)]
+        others = [
+            name.decode() for name, one in buckets if one.serialised and not name.decode().endswith(FORCE_BUCKET_SUFFIX)
+        ]
         node.force([node.view.names[number] for number in lost], replies.append, remedy=Remedy(tuple(others)))
         self.wait(lambda: bool(replies), "a forced ring change was never answered")
         self.load.table.count("force done" if isinstance(replies[0], Admin) else "force refused")
         held = [node.storage.registers.held(cluster.locate(*split_name(key.encode()))).register for key in keys]
-        left = [key for key, one in zip(keys, held, strict=True) if one is not None and lives(one, 0)]
+        left = [key for key, one in zip(keys, held, strict=True) if one is not None and has_live_value(one, 0)]
         if isinstance(replies[0], Admin) and 0 < len(left) < len(keys):
             self._violations.append(Violation("force", f"of a transaction on {len(keys)} keys, only {left} are left"))
 
-    def _audit(self, table: Table, suffix: str = "") -> None:
+    def _audit_scenarios(self, table: Table, suffix: str = "") -> None:
         for scenario in self.load.scenarios:
             self._retry_until_done(partial(scenario.audit, table), f"{scenario.keys[:3]} cannot be read", suffix)
 
     def _restore(self, backup: Backup) -> None:
         """Load the backup into new buckets, and check those."""
-        self._create_buckets(RESTORED)
-        self._operator.begin_restore(BUCKETS[0] + RESTORED, [(key, body) for (_, key), body in backup.bodies.items()])
+        self._create_buckets(RESTORED_BUCKET_SUFFIX)
+        self._operator.begin_restore(
+            BUCKETS[0] + RESTORED_BUCKET_SUFFIX, [(key, body) for (_, key), body in backup.bodies.items()]
+        )
         self._await_operator_requests()
         for bucket in BUCKETS:
-            self._operator.restore(bucket + RESTORED, backup.restored_records(bucket), backup.pages)
+            self._operator.restore(bucket + RESTORED_BUCKET_SUFFIX, backup.restored_records(bucket), backup.pages)
         self._await_operator_requests()
         table = Table(self.load.table.now_us, backup.began_us)
-        self._audit(table, RESTORED)
+        self._audit_scenarios(table, RESTORED_BUCKET_SUFFIX)
         self._violations += table.violations
         self._faults.scene.trace_action(None, "backup restored", f"the one from {backup.began_us / 1000:.1f} ms")
 
     def _retry_until_done(self, dialogue: Callable[[], Dialogue[bool]], problem: str, suffix: str = "") -> None:
         """Repeat a dialogue until it succeeds. Replicas that have lost their disks may not vote yet."""
-        limit_us = self.loop.now_us + 1000 * LIMIT_MS
+        limit_us = self.loop.now_us + 1000 * WAIT_LIMIT_MS
         while not self._run_dialogue_and_wait(dialogue(), suffix):
             if self.loop.now_us > limit_us:
                 raise Stuck(problem)

@@ -19,7 +19,7 @@ from typing import Final, NamedTuple
 
 from quorate_testing.sim.base.history import FAILED, OK, UNKNOWN, Outcome
 
-REAL_TIME: Final = "ended before the start of"
+REAL_TIME_EDGE_LABEL: Final = "ended before the start of"
 
 
 class Append(NamedTuple):
@@ -56,7 +56,7 @@ class Anomaly(NamedTuple):
 
 
 @dataclass
-class _List:
+class _KeyHistory:
     """The history of one key. Transactions are identified by their index in the history."""
 
     order: tuple[int, ...] = ()
@@ -67,23 +67,23 @@ class _List:
     """For each read, its transaction and the elements that it saw from other transactions."""
 
 
-def anomalies(history: Sequence[Transaction]) -> list[Anomaly]:
+def find_anomalies(history: Sequence[Transaction]) -> list[Anomaly]:
     """Return the anomalies in `history`. Empty if it is strictly serializable."""
     committed = _committed_indexes(history)
-    lists: dict[str, _List] = {}
+    lists: dict[str, _KeyHistory] = {}
     found: list[Anomaly] = []
     for place, transaction in enumerate(history):
         for step in transaction.steps:
-            known = lists.setdefault(step.key, _List())
+            known = lists.setdefault(step.key, _KeyHistory())
             if isinstance(step, Append):
                 known.writers[step.element] = place
             elif place in committed and len(step.elements) > len(known.order):
                 known.order = step.elements
     for place in committed:
-        found += _follow(place, history[place], lists)
+        found += _check_transaction_steps(place, history[place], lists)
     for key, known in lists.items():
         found += _impossible_reads(key, known, history)
-    return found or _cycle(_graph(history, committed, lists), history)
+    return found or _find_cycle(_build_dependency_graph(history, committed, lists), history)
 
 
 def _committed_indexes(history: Sequence[Transaction]) -> dict[int, None]:
@@ -99,7 +99,7 @@ def _committed_indexes(history: Sequence[Transaction]) -> dict[int, None]:
     }
 
 
-def _follow(place: int, transaction: Transaction, lists: dict[str, _List]) -> Iterator[Anomaly]:
+def _check_transaction_steps(place: int, transaction: Transaction, lists: dict[str, _KeyHistory]) -> Iterator[Anomaly]:
     """Check the steps of one transaction against each other and the longest reads, and record which writes of other
     transactions it saw.
     """
@@ -120,7 +120,7 @@ def _follow(place: int, transaction: Transaction, lists: dict[str, _List]) -> It
             known.reads.append((place, step.elements[:before]))
 
 
-def _impossible_reads(key: str, known: _List, history: Sequence[Transaction]) -> Iterator[Anomaly]:
+def _impossible_reads(key: str, known: _KeyHistory, history: Sequence[Transaction]) -> Iterator[Anomaly]:
     if len(set(known.order)) < len(known.order):
         yield Anomaly("duplicate", f"{key} is {known.order}")
     appended: dict[int, list[int]] = {}
@@ -145,7 +145,9 @@ Graph = dict[int, dict[int, str]]
 """Transaction → those that must come later, each with the reason. Negative numbers are moments in time."""
 
 
-def _graph(history: Sequence[Transaction], committed: dict[int, None], lists: dict[str, _List]) -> Graph:
+def _build_dependency_graph(
+    history: Sequence[Transaction], committed: dict[int, None], lists: dict[str, _KeyHistory]
+) -> Graph:
     graph: Graph = {place: {} for place in committed}
 
     def edge(earlier: int, later: int, reason: str) -> None:
@@ -167,15 +169,15 @@ def _graph(history: Sequence[Transaction], committed: dict[int, None], lists: di
     # one per pair.
     ends = sorted((history[place].ended_us, place) for place in committed if history[place].outcome == OK)
     for rank, (_, place) in enumerate(ends, 1):
-        edge(place, -rank, REAL_TIME)
-        edge(-rank, -rank - 1, REAL_TIME)
+        edge(place, -rank, REAL_TIME_EDGE_LABEL)
+        edge(-rank, -rank - 1, REAL_TIME_EDGE_LABEL)
     for place in committed:
         if rank := bisect_left(ends, (history[place].began_us, -1)):
-            edge(-rank, place, REAL_TIME)
+            edge(-rank, place, REAL_TIME_EDGE_LABEL)
     return graph
 
 
-def _cycle(graph: Graph, history: Sequence[Transaction]) -> list[Anomaly]:
+def _find_cycle(graph: Graph, history: Sequence[Transaction]) -> list[Anomaly]:
     try:
         TopologicalSorter(graph).prepare()
     except CycleError as error:

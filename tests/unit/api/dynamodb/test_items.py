@@ -9,12 +9,20 @@ import pytest
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, value, values
 
 KEY = item(pk="k")
-BEFORE = {"n": 5, "s": "apple", "l": [1, 2, 3], "m": {"a": {"b": 1}}, "ss": {"x", "y"}, "t": True, "z": None}
+INITIAL_ATTRIBUTES = {
+    "n": 5,
+    "s": "apple",
+    "l": [1, 2, 3],
+    "m": {"a": {"b": 1}},
+    "ss": {"x", "y"},
+    "t": True,
+    "z": None,
+}
 
 
 @pytest.fixture
 def table(shared: TableCluster) -> TableCluster:
-    shared.ask("PutItem", Item=item(pk="k", **BEFORE))
+    shared.ask("PutItem", Item=item(pk="k", **INITIAL_ATTRIBUTES))
     return shared
 
 
@@ -89,7 +97,7 @@ def test_an_update_expression_reads_the_item_as_it_was_before_the_update(
     table: TableCluster, update: str, operands: Any, changed: Any
 ) -> None:
     reply = table.ask("UpdateItem", Key=KEY, UpdateExpression=update, ReturnValues="ALL_NEW", **values(**operands))
-    assert reply["Attributes"] == get_stored_item(table) == item(pk="k", **BEFORE | changed)
+    assert reply["Attributes"] == get_stored_item(table) == item(pk="k", **INITIAL_ATTRIBUTES | changed)
 
 
 def test_update_results_and_projections_contain_only_the_requested_paths(table: TableCluster) -> None:
@@ -176,12 +184,12 @@ def test_consumed_capacity_follows_the_larger_of_the_old_and_new_item(shared: Ta
     assert (units("PutItem", Item=KEY), units("DeleteItem", Key=KEY)) == (5, 1)
 
 
-def nested(depth: int) -> Any:
-    return 1 if depth == 1 else [nested(depth - 1)]
+def nested_list(depth: int) -> Any:
+    return 1 if depth == 1 else [nested_list(depth - 1)]
 
 
 def test_values_exactly_at_the_limits_are_allowed(shared: TableCluster) -> None:
-    shared.ask("PutItem", Item=item(pk="k" * 2048, v=nested(32)))
+    shared.ask("PutItem", Item=item(pk="k" * 2048, v=nested_list(32)))
     shared.ask("PutItem", Item=item(pk="k", v="x" * (400 * 1024 - 4)))
     with pytest.raises(Refused, match="size to update"):
         shared.ask("UpdateItem", Key=KEY, UpdateExpression="SET w = :a", **values(a=""))
@@ -189,7 +197,7 @@ def test_values_exactly_at_the_limits_are_allowed(shared: TableCluster) -> None:
 
 BAD_VALUES = [
     *[{"N": text} for text in ("", "1e126", "1e-131", "1" * 39, " 1", "1_0", "NaN", "٣", "1e99999999999", ".")],
-    *[{}, {"S": "a", "N": "1"}, {"NULL": False}, {"SS": []}, {"NS": ["1", "1.0"]}, {"L": [{}]}, value(nested(33))],
+    *[{}, {"S": "a", "N": "1"}, {"NULL": False}, {"SS": []}, {"NS": ["1", "1.0"]}, {"L": [{}]}, value(nested_list(33))],
     value("x" * 400 * 1024),
 ]
 BAD_CONDITIONS = [
@@ -223,7 +231,7 @@ BAD_UPDATES = [
 def test_a_bad_request_changes_nothing(table: TableCluster, operation: str, request_: Any) -> None:
     with pytest.raises(Refused, match=r"^ValidationException"):
         table.ask(operation, **request_)
-    assert get_stored_item(table) == item(pk="k", **BEFORE)
+    assert get_stored_item(table) == item(pk="k", **INITIAL_ATTRIBUTES)
 
 
 @pytest.mark.parametrize("body", [b"", b"[]", b'{"TableName": 1}', b"\xff", b'{"Key":' + b"[" * 100_000])

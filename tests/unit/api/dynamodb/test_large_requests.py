@@ -19,8 +19,8 @@ from tests.unit.fake_store import FakeClock
 from tests.unit.http_session import run
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, item, value, values
 
-MANY = 5_000
-NUMBERS = value(list(range(MANY)))
+LONG_LIST_LENGTH = 5_000
+LONG_NUMBER_LIST = value(list(range(LONG_LIST_LENGTH)))
 
 
 @pytest.mark.parametrize(
@@ -43,7 +43,7 @@ def test_incremental_validation_gives_the_same_result_as_validation_in_one_pass(
             return str(error)
         return checked, attribute_values.value_size(checked)
 
-    in_steps = outcome(lambda one: steps.finished(attribute_values.checked_in_steps(one, MIB)))
+    in_steps = outcome(lambda one: steps.finished(attribute_values.validate_in_steps(one, MIB)))
     assert in_steps == outcome(attribute_values.canonical_value)
 
 
@@ -56,15 +56,17 @@ def test_the_nesting_check_ignores_the_content_of_strings(monkeypatch, slice_byt
 
 def test_a_batch_that_is_decoded_in_parts_is_stored_whole(shared, monkeypatch):
     monkeypatch.setattr(decoding, "_PART_BYTES", 1_000)
-    puts = [item(pk=f"part{number}") | {"a": NUMBERS} for number in range(2)]
-    shared.ask("BatchWriteItem", RequestItems={TABLE: [{"PutRequest": {"Item": one}} for one in puts]}, Other=NUMBERS)
+    puts = [item(pk=f"part{number}") | {"a": LONG_NUMBER_LIST} for number in range(2)]
+    shared.ask(
+        "BatchWriteItem", RequestItems={TABLE: [{"PutRequest": {"Item": one}} for one in puts]}, Other=LONG_NUMBER_LIST
+    )
     keys = [{"pk": one["pk"]} for one in puts]
     assert shared.ask("BatchGetItem", RequestItems={TABLE: {"Keys": keys}})["Responses"][TABLE] == puts
 
 
 def test_an_oversized_item_is_refused_as_soon_as_it_exceeds_the_size_limit(shared, monkeypatch):
     monkeypatch.setattr(limits, "ITEM_BYTES_MAX", 1_000)
-    oversized = item(pk="k") | {"a": {"L": [*NUMBERS["L"], {"N": "this is never looked at"}]}}
+    oversized = item(pk="k") | {"a": {"L": [*LONG_NUMBER_LIST["L"], {"N": "this is never looked at"}]}}
     with pytest.raises(Refused, match="size has exceeded"):
         shared.ask("BatchWriteItem", RequestItems={TABLE: [{"PutRequest": {"Item": oversized}}]})
 
@@ -97,7 +99,7 @@ def test_a_page_ends_when_its_items_take_too_much_memory(monkeypatch):
     cluster = TableCluster(1)
     cluster.create()
     for number in range(3):
-        cluster.ask("PutItem", Item=item(pk=str(number)) | {"a": NUMBERS})
+        cluster.ask("PutItem", Item=item(pk=str(number)) | {"a": LONG_NUMBER_LIST})
     wanted = {"FilterExpression": f"NOT pk IN (a{', b' * 9}) AND contains(a, :v)", **values(v=7)}
     assert [page["Count"] for page in cluster.pages("Scan", **wanted)] == [1, 1, 1, 0]
 

@@ -15,7 +15,7 @@ from tests.unit.api.dynamodb.requests import BUCKET, call_redis, stream_options
 from tests.unit.table_cluster import TABLE, Document, TableCluster, index, item, values
 
 KEYS = [str(number) for number in range(12)]
-WRITES: dict[str, Callable[[str], tuple[str, Document]]] = {
+REQUEST_BUILDERS: dict[str, Callable[[str], tuple[str, Document]]] = {
     "put": lambda key: ("PutItem", {"Item": item(pk=key, n=1)}),
     "conditional put": lambda key: (
         "PutItem",
@@ -56,16 +56,16 @@ def filled(cluster: TableCluster) -> TableCluster:
     return cluster
 
 
-def send(cluster: TableCluster, write: str, key: str, node: int = 1, is_retry: bool = False) -> list[Reply]:
-    operation, request = WRITES[write](key)
+def send_write(cluster: TableCluster, write: str, key: str, node: int = 1, is_retry: bool = False) -> list[Reply]:
+    operation, request = REQUEST_BUILDERS[write](key)
     return cluster.send(operation, {"TableName": TABLE, **request}, node, attempt=Attempt(key, is_retry))
 
 
-def stall(cluster: TableCluster, write: str) -> Callable[[], Reply]:
+def stall_write(cluster: TableCluster, write: str) -> Callable[[], Reply]:
     """Stop a write just after its node has checked the table. Returns a function that lets it continue."""
     database = cluster.parts(1)[0]
     database.store = stalled = StalledStore(database.store)  # type: ignore[assignment]
-    replies = cluster.send(WRITES[write]("0")[0], {"TableName": TABLE, **WRITES[write]("0")[1]})
+    replies = cluster.send(REQUEST_BUILDERS[write]("0")[0], {"TableName": TABLE, **REQUEST_BUILDERS[write]("0")[1]})
     database.store = cluster.nodes[1]
     cluster.until(lambda: stalled.held_puts)
 
@@ -77,25 +77,25 @@ def stall(cluster: TableCluster, write: str) -> Callable[[], Reply]:
     return resume
 
 
-def interrupt(cluster: TableCluster, write: str) -> list[list[Reply]]:
+def interrupt_writes(cluster: TableCluster, write: str) -> list[list[Reply]]:
     """Cut node 1 off while its writes are at different steps."""
     replies = []
     for key in KEYS:
-        replies.append(send(cluster, write, key))
+        replies.append(send_write(cluster, write, key))
         cluster.world.run(0.3)
     cluster.cut(1, 2)
     cluster.cut(1, 3)
     return replies
 
 
-def table_at(cluster: TableCluster, node: int) -> dict[str, Document]:
+def items_by_key(cluster: TableCluster, node: int) -> dict[str, Document]:
     return {one["pk"]["S"]: one for one in cluster.items(node=node)}
 
 
 def start_copy(cluster: TableCluster) -> Callable[[], dict[str, Document]]:
     """Enable a stream and scan the table. Returns a function that applies the stream to that scan."""
     arn = cluster.ask("UpdateTable", 2, **stream_options())["TableDescription"]["LatestStreamArn"]
-    copy = table_at(cluster, 2)
+    copy = items_by_key(cluster, 2)
 
     def replayed() -> dict[str, Document]:
         for change in (record["dynamodb"] for record in cluster.records(arn, node=2)):
@@ -108,11 +108,11 @@ def start_copy(cluster: TableCluster) -> Callable[[], dict[str, Document]]:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("write", ["put", "conditional put", "delete", "addition"])
 def test_a_write_that_stalls_while_a_stream_is_enabled_appears_in_the_stream(filled: TableCluster, write: str) -> None:
-    resume = stall(filled, write)
+    resume = stall_write(filled, write)
     replayed = start_copy(filled)
     assert replayed()["0"] == item(pk="0", n=0)
     assert resume().status == 200
-    assert replayed() == table_at(filled, 2)
+    assert replayed() == items_by_key(filled, 2)
 
 
 @pytest.mark.extended
@@ -122,18 +122,18 @@ def test_a_write_that_stalls_while_a_stream_is_enabled_appears_in_the_stream(fil
 def test_a_write_that_commits_after_reporting_failure_appears_in_a_stream_enabled_meanwhile(
     filled: TableCluster, write: str, is_retried: bool
 ) -> None:
-    replies = interrupt(filled, write)
+    replies = interrupt_writes(filled, write)
     filled.world.run(2_000)
     replayed = start_copy(filled)
     filled.heal(introduced=True)
     filled.world.run(2_000)  # A write that only node 1 had is now decided or lost.
     if is_retried:
         failed = [key for key, (reply,) in zip(KEYS, replies, strict=True) if reply.status != 200]
-        retries = [send(filled, write, key, node=3, is_retry=True) for key in failed]
+        retries = [send_write(filled, write, key, node=3, is_retry=True) for key in failed]
         filled.until(lambda: all(retries))
     else:
         filled.keep_up()
-    assert replayed() == table_at(filled, 2)
+    assert replayed() == items_by_key(filled, 2)
 
 
 @pytest.mark.extended
@@ -143,7 +143,7 @@ def test_a_write_that_commits_after_reporting_failure_appears_in_a_stream_enable
 @pytest.mark.parametrize("is_late", [False, True])
 def test_a_retry_does_not_duplicate_a_stream_record(filled: TableCluster, view: str, write: str, is_late: bool) -> None:
     def attempt(node: int, is_retry: bool) -> None:
-        replies = send(filled, write, "0", node, is_retry)
+        replies = send_write(filled, write, "0", node, is_retry)
         filled.until(lambda: replies)
         assert replies[0].status == 200
 
@@ -162,8 +162,8 @@ def test_a_retry_does_not_duplicate_a_stream_record(filled: TableCluster, view: 
     assert recorded() == 1
 
 
-def done(cluster: TableCluster, write: str, key: str, node: int, is_retry: bool) -> Reply:
-    replies = send(cluster, write, key, node, is_retry)
+def send_write_and_wait(cluster: TableCluster, write: str, key: str, node: int, is_retry: bool) -> Reply:
+    replies = send_write(cluster, write, key, node, is_retry)
     cluster.until(lambda: replies)
     return replies[0]
 
@@ -175,7 +175,7 @@ def fill_pages(cluster: TableCluster, count: int) -> None:
         cluster.ask("BatchWriteItem", RequestItems={TABLE: [{"PutRequest": {"Item": one}} for one in large]})
 
 
-def recorded_keys(cluster: TableCluster, arn: str) -> list[str]:
+def keys_in_stream(cluster: TableCluster, arn: str) -> list[str]:
     return [key for record in cluster.records(arn) if (key := record["dynamodb"]["Keys"]["pk"]["S"]) in KEYS]
 
 
@@ -185,23 +185,23 @@ def test_a_retry_finds_the_stream_record_of_its_first_attempt_even_after_many_la
     filled: TableCluster, monkeypatch: pytest.MonkeyPatch, remembered_bytes: int
 ) -> None:
     monkeypatch.setattr(limits, "STREAM_HASHES_BYTES_MAX", remembered_bytes)
-    done(filled, "put", "3", 1, is_retry=False)
+    send_write_and_wait(filled, "put", "3", 1, is_retry=False)
     arn = filled.ask("UpdateTable", 2, **stream_options())["TableDescription"]["LatestStreamArn"]
     filled.ask("PutItem", Item=item(pk="0", n=7))
     fill_pages(filled, 20)
     writes = {"0": "put", "1": "delete", "2": "addition"}
     for key, write in writes.items():
-        done(filled, write, key, 1, is_retry=False)
+        send_write_and_wait(filled, write, key, 1, is_retry=False)
     fill_pages(filled, 280)
     for key, write in [*writes.items(), ("3", "put"), ("3", "put")]:
-        assert done(filled, write, key, 3, is_retry=True).status == 200
-    assert recorded_keys(filled, arn) == ["0", "0", "1", "2", "3"]
+        assert send_write_and_wait(filled, write, key, 3, is_retry=True).status == 200
+    assert keys_in_stream(filled, arn) == ["0", "0", "1", "2", "3"]
 
 
 @pytest.mark.slow
 def test_retries_at_one_node_read_each_stream_page_once(filled: TableCluster, monkeypatch: pytest.MonkeyPatch) -> None:
     for key in KEYS:
-        done(filled, "put", key, 1, is_retry=False)
+        send_write_and_wait(filled, "put", key, 1, is_retry=False)
     filled.ask("UpdateTable", 2, **stream_options())
     fill_pages(filled, 40)
     read, genuine = [], streams.page_records
@@ -211,7 +211,7 @@ def test_retries_at_one_node_read_each_stream_page_once(filled: TableCluster, mo
         return genuine(session, head, number)
 
     monkeypatch.setattr(streams, "page_records", page_records)
-    retries = [send(filled, "put", key, 3, is_retry=True) for key in KEYS]
+    retries = [send_write(filled, "put", key, 3, is_retry=True) for key in KEYS]
     filled.until(lambda: all(retries))
     assert sorted(read) == list(range(40))
 
@@ -219,19 +219,22 @@ def test_retries_at_one_node_read_each_stream_page_once(filled: TableCluster, mo
 def test_a_retried_delete_of_an_item_that_never_existed_adds_no_stream_record(filled: TableCluster) -> None:
     arn = filled.ask("UpdateTable", 2, **stream_options())["TableDescription"]["LatestStreamArn"]
     for node in (1, 2):
-        assert done(filled, "delete", "absent", node, is_retry=node > 1).status == 200
+        assert send_write_and_wait(filled, "delete", "absent", node, is_retry=node > 1).status == 200
     assert filled.records(arn) == []
 
 
 def test_the_first_attempt_of_a_write_appears_in_the_stream_although_its_retry_fails_the_condition(
     filled: TableCluster,
 ) -> None:
-    done(filled, "conditional put", "0", 1, is_retry=False)
+    send_write_and_wait(filled, "conditional put", "0", 1, is_retry=False)
     filled.ask("PutItem", Item=item(pk="1", n=2))
     arn = filled.ask("UpdateTable", 2, **stream_options())["TableDescription"]["LatestStreamArn"]
     for key, node in [("0", 2), ("0", 3), ("1", 3)]:
-        assert done(filled, "conditional put", key, node, is_retry=True).error == "ConditionalCheckFailedException"
-    assert recorded_keys(filled, arn) == ["0"]
+        assert (
+            send_write_and_wait(filled, "conditional put", key, node, is_retry=True).error
+            == "ConditionalCheckFailedException"
+        )
+    assert keys_in_stream(filled, arn) == ["0"]
 
 
 def test_a_retry_is_refused_if_an_old_format_stream_record_may_be_its_first_attempt(
@@ -240,23 +243,23 @@ def test_a_retry_is_refused_if_an_old_format_stream_record_may_be_its_first_atte
     arn = filled.ask("UpdateTable", 2, **stream_options("KEYS_ONLY"))["TableDescription"]["LatestStreamArn"]
     with monkeypatch.context() as old_release:
         old_release.setattr(streams, "_digest", lambda _: 0)
-        done(filled, "put", "0", 1, is_retry=False)
-    assert done(filled, "put", "0", 2, is_retry=True).status == 500
+        send_write_and_wait(filled, "put", "0", 1, is_retry=False)
+    assert send_write_and_wait(filled, "put", "0", 2, is_retry=True).status == 500
     filled.keep_up()
-    assert recorded_keys(filled, arn) == ["0"]
+    assert keys_in_stream(filled, arn) == ["0"]
 
 
 @pytest.mark.parametrize("view", ["NEW_IMAGE", "KEYS_ONLY"])
 def test_an_earlier_stream_record_of_the_same_item_does_not_hide_a_late_write(filled: TableCluster, view: str) -> None:
-    resume = stall(filled, "put")
+    resume = stall_write(filled, "put")
     arn = filled.ask("UpdateTable", 2, **stream_options(view))["TableDescription"]["LatestStreamArn"]
     filled.ask("PutItem", 2, Item=item(pk="0", n=2))
     assert resume().status == 200
-    assert (table_at(filled, 2)["0"], len(filled.records(arn))) == (item(pk="0", n=1), 2)
+    assert (items_by_key(filled, 2)["0"], len(filled.records(arn))) == (item(pk="0", n=1), 2)
 
 
 def test_a_stalled_write_appears_in_a_newly_added_index_and_feed(filled: TableCluster) -> None:
-    resume = stall(filled, "put")
+    resume = stall_write(filled, "put")
     kinds = [{"AttributeName": "n", "AttributeType": "N"}]
     filled.ask(
         "UpdateTable", 2, AttributeDefinitions=kinds, GlobalSecondaryIndexUpdates=[{"Create": index("by_n", "n")}]
@@ -292,5 +295,5 @@ def test_a_write_that_nodes_retry_internally_does_not_fail_its_own_condition(
         filled.heal(introduced=True)
         filled.until(partial(all, replies))
         assert "ConditionalCheckFailedException" not in [reply.error for (reply,) in replies]
-        stored = table_at(filled, 3)
+        stored = items_by_key(filled, 3)
         assert all((key in stored) == (reply.status == 200) for key, (reply,) in zip(keys, replies, strict=True))

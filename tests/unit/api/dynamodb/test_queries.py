@@ -11,7 +11,7 @@ from typing import Any
 import pytest
 
 from quorate.data import indexes as index_queries
-from quorate.data.indexes import Walk
+from quorate.data.indexes import IndexWalk
 from quorate.node.queries.listing.messages import Scan
 from quorate.values.indexes.declarations import IndexChange
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
@@ -23,8 +23,8 @@ SORT_KEYS = {
         b64encode(raw).decode() for raw in (b"\0", b"\0\0", b"\0\1", b"\0\xff", b"\1", b"\xfe", b"\xff", b"\xff\xff")
     ],
 }
-ORDER: dict[str, Any] = {"N": Decimal, "S": str.encode, "B": b64decode}
-COMPARISONS: dict[str, Any] = {
+SORT_FUNCTION_BY_TYPE: dict[str, Any] = {"N": Decimal, "S": str.encode, "B": b64decode}
+COMPARISON_BY_CONDITION: dict[str, Any] = {
     "{} = :a": operator.eq,
     "{} < :a": operator.lt,
     ":a >= {}": operator.le,
@@ -52,7 +52,7 @@ def forget_indexes(cluster: TableCluster) -> None:
 @pytest.mark.parametrize("declared", [True, False])
 @pytest.mark.parametrize("kind", SORT_KEYS)
 def test_a_query_returns_the_same_items_as_a_sorted_filtered_list(kind: str, declared: bool) -> None:
-    cluster, chance, order = TableCluster(1), random.Random(kind), ORDER[kind]
+    cluster, chance, order = TableCluster(1), random.Random(kind), SORT_FUNCTION_BY_TYPE[kind]
     cluster.create({"pk": "S", "sk": kind, "g": "S", "r": kind}, **INDEXES)
     items = [
         {**item(pk=pk, g=chance.choice(["p", "pp"])), "sk": {kind: sk}} for pk in ("p", "pp") for sk in SORT_KEYS[kind]
@@ -65,7 +65,7 @@ def test_a_query_returns_the_same_items_as_a_sorted_filtered_list(kind: str, dec
         forget_indexes(cluster)
     for _ in range(40):
         name, partition, sort = chance.choice([(None, "pk", "sk"), ("local", "pk", "r"), ("global", "g", "r")])
-        text, compare = chance.choice(list(COMPARISONS.items())[: -1 if kind == "N" else None])
+        text, compare = chance.choice(list(COMPARISON_BY_CONDITION.items())[: -1 if kind == "N" else None])
         bound, forward = chance.choice(SORT_KEYS[kind]), chance.random() < 0.5
         found = cluster.items(
             "Query",
@@ -150,9 +150,9 @@ def test_items_whose_index_key_moves_backwards_during_a_page_are_never_skipped(
     for number in range(6):
         cluster.ask("PutItem", Item=item(pk="p", sk=number, g="p", r=[0, 1, 2, 9, 3, 4][number]))
     cluster.world.run(2_000)
-    step, steps = Walk.step, []
+    step, steps = IndexWalk.step, []
 
-    async def step_with_moves(walk: Walk, count: int) -> Any:
+    async def step_with_moves(walk: IndexWalk, count: int) -> Any:
         steps.append(count)
         for number in (4, 5) if len(steps) == 2 else ():
             moved = {"TableName": TABLE, "Item": item(pk="p", sk=number, g="p", r=number - 9)}
@@ -162,7 +162,7 @@ def test_items_whose_index_key_moves_backwards_during_a_page_are_never_skipped(
         return await step(walk, 3)
 
     monkeypatch.setattr(index_queries, "LIST_PAGE_KEYS_MAX", 3)
-    monkeypatch.setattr(Walk, "step", step_with_moves)
+    monkeypatch.setattr(IndexWalk, "step", step_with_moves)
     request = {"IndexName": "global", "KeyConditionExpression": "g = :p", "Limit": limit, **values(p="p")}
     pages = ["".join(one["sk"]["N"] for one in page["Items"]) for page in cluster.pages("Query", **request)]
     assert (pages[0], "".join(pages)) == (first_page, "450123")

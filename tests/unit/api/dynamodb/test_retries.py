@@ -9,7 +9,7 @@ import pytest
 
 from quorate.api.dynamodb import retries, service
 from quorate.api.dynamodb.call import Call
-from quorate.api.dynamodb.retries import Retries
+from quorate.api.dynamodb.retries import RetryDeduplicator
 from quorate.base import steps
 from quorate.data.session import Operation, Session
 from quorate.data.tables import completions
@@ -22,7 +22,7 @@ class Client:
     """A client that increments items by 1, unless it is given another update."""
 
     def __init__(self, cluster: TableCluster, update: Document | None = None) -> None:
-        self.cluster, self.retries_by_node = cluster, defaultdict[int, Retries](Retries)
+        self.cluster, self.retries_by_node = cluster, defaultdict[int, RetryDeduplicator](RetryDeduplicator)
         self.update_parameters = update or {
             "UpdateExpression": "ADD n :n",
             "ReturnValues": "UPDATED_NEW",
@@ -221,7 +221,7 @@ def test_table_operations_succeed_when_repeated_at_another_node(cluster: TableCl
         def run(attempt):
             return service.respond(Call(Session(database), catalog, attempt=attempt), target, body)
 
-        steps.run(Retries().run_once("", headers, body, run), replies.append)
+        steps.run(RetryDeduplicator().run_once("", headers, body, run), replies.append)
         cluster.until(lambda: replies)
         return replies[0].status
 

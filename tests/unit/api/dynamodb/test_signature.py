@@ -10,11 +10,11 @@ from botocore.auth import SigV4Auth
 from botocore.awsrequest import AWSRequest
 from botocore.credentials import Credentials
 
-from quorate.api.dynamodb.signature import signature_in, verify
+from quorate.api.dynamodb.signature import parse_signature, verify
 from quorate.data.tables.errors import TableError
 
 
-def check(
+def sign_and_verify(
     secret: str = "secret", body: bytes = b"{}", late_ms: int = 0, service: str = "dynamodb", **changed: Any
 ) -> None:
     headers = {"Host": "127.0.0.1:7501", "X-Amz-Target": "DynamoDB_20120810.Scan", "X-Spaced": "a   b"}
@@ -23,7 +23,7 @@ def check(
     sent = {name.lower(): value for name, value in request.headers.items()}
     now_ms = int(1000 * datetime.fromisoformat(sent["x-amz-date"]).timestamp()) + late_ms
     sent |= {name.replace("_", "-"): value for name, value in changed.items()}
-    verify(signature_in(sent["authorization"]), secret, "/", lambda name: [sent[name]], body, now_ms)
+    verify(parse_signature(sent["authorization"]), secret, "/", lambda name: [sent[name]], body, now_ms)
 
 
 @pytest.mark.parametrize(
@@ -41,6 +41,6 @@ def check(
     ],
 )
 def test_only_the_request_that_was_signed_is_accepted(change: Any) -> None:
-    check(late_ms=14 * 60_000)
+    sign_and_verify(late_ms=14 * 60_000)
     with pytest.raises(TableError):
-        check(**change)
+        sign_and_verify(**change)

@@ -13,21 +13,21 @@ from quorate.metadata.users import Account, User
 from tests.unit.api.dynamodb.requests import BUCKET, stream_options
 from tests.unit.table_cluster import TABLE, Document, Refused, TableCluster, index, item, value, values
 
-KINDS = {"pk": "S", "sk": "N", "g": "S", "r": "N"}
+ATTRIBUTE_TYPES = {"pk": "S", "sk": "N", "g": "S", "r": "N"}
 INDEXES = {
     "LocalSecondaryIndexes": [index("local", "pk", "r", projection="KEYS_ONLY")],
     "GlobalSecondaryIndexes": [index("global", "g", "r")],
 }
-ONE = "WHERE pk = 'a' AND sk = 0"
+WHERE_ONE_ITEM = "WHERE pk = 'a' AND sk = 0"
 
 
-def entry(statement: str, *parameters: Any) -> Document:
+def statement_entry(statement: str, *parameters: Any) -> Document:
     return {"Statement": statement, "Parameters": list(map(value, parameters)) or None}
 
 
 def run_statement(cluster: TableCluster, statement: str, *parameters: Any, **more: Any) -> list[Document]:
     """Run the statement, and return the items of all pages."""
-    request, found = entry(statement, *parameters) | more, []
+    request, found = statement_entry(statement, *parameters) | more, []
     while True:
         page = cluster.ask("ExecuteStatement", **request)
         found += page["Items"]
@@ -40,7 +40,7 @@ def run_statement(cluster: TableCluster, statement: str, *parameters: Any, **mor
 def filled() -> TableCluster:
     """Items that no test changes: three for each of the partition keys a, b and c."""
     cluster = TableCluster(1)
-    cluster.create(KINDS, **INDEXES)
+    cluster.create(ATTRIBUTE_TYPES, **INDEXES)
     for number in range(9):
         more = {"m": {"l": [1, {"x": "deep"}]}, "note": None, "order": "it's"} if number == 0 else {}
         cluster.ask("PutItem", Item=item(pk="abc"[number // 3], sk=number % 3, g="xy"[number % 2], r=-number, **more))
@@ -84,12 +84,12 @@ def test_a_select_finds_the_same_items_with_any_page_size(filled: TableCluster, 
 
 def test_a_select_reads_only_the_keys_that_it_names(filled: TableCluster) -> None:
     statement = "SELECT * FROM things WHERE pk IN ['a', 'c'] AND sk >= 1 AND sk < 2 AND g = 'none'"
-    assert "NextToken" in filled.ask("ExecuteStatement", **entry(statement), Limit=2)
-    assert "NextToken" not in filled.ask("ExecuteStatement", **entry(statement), Limit=3)
+    assert "NextToken" in filled.ask("ExecuteStatement", **statement_entry(statement), Limit=2)
+    assert "NextToken" not in filled.ask("ExecuteStatement", **statement_entry(statement), Limit=3)
 
 
 def test_nested_paths_are_returned_under_their_last_path_element(filled: TableCluster) -> None:
-    assert run_statement(filled, f"SELECT m.l[0], m.l[1].x, absent FROM things {ONE}") == [
+    assert run_statement(filled, f"SELECT m.l[0], m.l[1].x, absent FROM things {WHERE_ONE_ITEM}") == [
         {"l[0]": value(1), "x": value("deep")}
     ]
 
@@ -102,7 +102,7 @@ def test_a_select_on_an_index_returns_the_projected_attributes(filled: TableClus
 
 def test_a_pagination_token_works_only_with_its_own_statement(filled: TableCluster) -> None:
     statement = "SELECT * FROM things WHERE pk = ?"
-    token = filled.ask("ExecuteStatement", **entry(statement, "a"), Limit=1)["NextToken"]
+    token = filled.ask("ExecuteStatement", **statement_entry(statement, "a"), Limit=1)["NextToken"]
     for key, sent in [("b", token), ("a", token[:-4]), ("a", "é"), ("a", base64.b64encode(b"short").decode())]:
         with pytest.raises(Refused, match="NextToken"):
             run_statement(filled, statement, key, NextToken=sent)
@@ -132,7 +132,7 @@ def test_a_pagination_token_works_only_with_its_own_statement(filled: TableClust
             for bad in ("<<>>", "<<1, 'a'>>", "<<1, 1.0>>", "1e999", "1, 'v': 2", "[" * 32 + "1" + "]" * 32)
         ],
         *[
-            f"UPDATE things {bad} {ONE}"
+            f"UPDATE things {bad} {WHERE_ONE_ITEM}"
             for bad in ("", "SET pk = 'b'", "SET r = 1 REMOVE r", "SET s = set_add(t, <<1>>)")
         ],
         *(
@@ -140,8 +140,8 @@ def test_a_pagination_token_works_only_with_its_own_statement(filled: TableClust
             "UPDATE things SET n = 1 WHERE pk = 'a'",
             "DELETE FROM things WHERE pk = 'a' OR sk = 0",
         ),
-        f"DELETE FROM things {ONE} RETURNING ALL NEW *",
-        f"EXISTS(SELECT * FROM things {ONE})",
+        f"DELETE FROM things {WHERE_ONE_ITEM} RETURNING ALL NEW *",
+        f"EXISTS(SELECT * FROM things {WHERE_ONE_ITEM})",
     ],
     ids=lambda statement: statement[:70],
 )
@@ -160,14 +160,18 @@ def test_every_attribute_type_can_be_written_as_a_literal_or_a_parameter(table: 
 
 def test_an_update_statement_returns_the_requested_values(table: TableCluster) -> None:
     def update(changes: str, returning: str) -> list[Document]:
-        return run_statement(table, f"UPDATE things {changes} {ONE} {returning and f'RETURNING {returning} *'}")
+        return run_statement(
+            table, f"UPDATE things {changes} {WHERE_ONE_ITEM} {returning and f'RETURNING {returning} *'}"
+        )
 
     assert update("SET n = n + 1, s = set_add(s, <<'z'>>)", "MODIFIED OLD") == [item(n=1, s={"x", "y"})]
     assert update("SET l = LIST_APPEND(l, [3]) REMOVE n", "MODIFIED NEW") == [item(l=[1, 2, 3])]
     assert update("SET s = set_delete(s, <<'x', 'z'>>) REMOVE l[0]", "") == []
     final = [item(pk="a", sk=0, l=[2, 3], s={"y"}, n=0)]
     assert (
-        update("SET n = 0", "ALL NEW") == run_statement(table, f"DELETE FROM things {ONE} RETURNING ALL OLD *") == final
+        update("SET n = 0", "ALL NEW")
+        == run_statement(table, f"DELETE FROM things {WHERE_ONE_ITEM} RETURNING ALL OLD *")
+        == final
     )
 
 
@@ -176,8 +180,8 @@ def test_insert_update_and_delete_statements_check_whether_the_item_exists(table
     for statement, error in [
         ("INSERT INTO things VALUE {'pk': 'a', 'sk': 0}", "DuplicateItem"),
         (f"UPDATE things SET n = 2 {absent}", "ConditionalCheckFailed"),
-        (f"UPDATE things SET n = 2 {ONE} AND n > 1", "ConditionalCheckFailed"),
-        (f"DELETE FROM things {ONE} AND pk = 'b'", "ConditionalCheckFailed"),
+        (f"UPDATE things SET n = 2 {WHERE_ONE_ITEM} AND n > 1", "ConditionalCheckFailed"),
+        (f"DELETE FROM things {WHERE_ONE_ITEM} AND pk = 'b'", "ConditionalCheckFailed"),
     ]:
         with pytest.raises(Refused, match=error) as refused:
             run_statement(table, statement, ReturnValuesOnConditionCheckFailure="ALL_OLD")
@@ -189,12 +193,12 @@ def test_insert_update_and_delete_statements_check_whether_the_item_exists(table
 def test_a_batch_reports_the_result_of_each_statement(table: TableCluster) -> None:
     def batch(*statements: str) -> Document:
         return table.ask(
-            "BatchExecuteStatement", Statements=list(map(entry, statements)), ReturnConsumedCapacity="TOTAL"
+            "BatchExecuteStatement", Statements=list(map(statement_entry, statements)), ReturnConsumedCapacity="TOTAL"
         )
 
     written = batch(
         "INSERT INTO things VALUE {'pk': 'b', 'sk': 0}",
-        f"UPDATE things SET n = 2 {ONE} RETURNING MODIFIED NEW *",
+        f"UPDATE things SET n = 2 {WHERE_ONE_ITEM} RETURNING MODIFIED NEW *",
         "UPDATE things SET n = 2 WHERE pk = 'c' AND sk = 0",
         "DELETE FROM absent WHERE pk = 'a'",
         "DELETE things",
@@ -203,30 +207,32 @@ def test_a_batch_reports_the_result_of_each_statement(table: TableCluster) -> No
     assert codes == [None, None, "ConditionalCheckFailed", "ResourceNotFound", "ValidationError"]
     assert written["Responses"][1] == {"TableName": TABLE, "Item": item(n=2)}
     assert [(one["TableName"], one["CapacityUnits"]) for one in written["ConsumedCapacity"]] == [(TABLE, 2)]
-    wheres = (ONE, "WHERE pk = 'b' AND sk = 0 AND n = 2", "WHERE pk = 'a'")
+    wheres = (WHERE_ONE_ITEM, "WHERE pk = 'b' AND sk = 0 AND n = 2", "WHERE pk = 'a'")
     read = batch(*[f"SELECT n FROM things {where}" for where in wheres])["Responses"]
     assert [(one.get("Item"), "Error" in one) for one in read] == [(item(n=2), False), (None, False), (None, True)]
-    for refused in ("SELECT * FROM things WHERE pk = 'b' AND sk = 0", f"UPDATE things REMOVE n {ONE}"):
+    for refused in ("SELECT * FROM things WHERE pk = 'b' AND sk = 0", f"UPDATE things REMOVE n {WHERE_ONE_ITEM}"):
         with pytest.raises(Refused, match=r"^ValidationException"):
-            batch(f"DELETE FROM things {ONE}", refused)
+            batch(f"DELETE FROM things {WHERE_ONE_ITEM}", refused)
     assert len(table.items()) == 2
 
 
 def test_a_transaction_applies_all_statements_once_or_none(table: TableCluster) -> None:
     def transact(*statements: str, **more: Any) -> list[Document]:
         return list(
-            table.ask("ExecuteTransaction", TransactStatements=list(map(entry, statements)), **more)["Responses"]
+            table.ask("ExecuteTransaction", TransactStatements=list(map(statement_entry, statements)), **more)[
+                "Responses"
+            ]
         )
 
-    insert, add = "INSERT INTO things VALUE {'pk': 'b', 'sk': 0}", f"UPDATE things SET n = n + 1 {ONE}"
+    insert, add = "INSERT INTO things VALUE {'pk': 'b', 'sk': 0}", f"UPDATE things SET n = n + 1 {WHERE_ONE_ITEM}"
     for _ in range(2):
         transact(insert, add, ClientRequestToken="token")
     with pytest.raises(Refused, match="TransactionCanceled") as refused:
         transact(insert, add, "EXISTS(SELECT * FROM things WHERE pk = 'c' AND sk = 0 AND n IS MISSING)")
     codes = [reason["Code"] for reason in refused.value.document["CancellationReasons"]]
     assert codes == ["DuplicateItem", "None", "ConditionalCheckFailed"]
-    transact("DELETE FROM things WHERE pk = 'b' AND sk = 0", f"EXISTS(SELECT * FROM things {ONE} AND n = 2)")
-    reads = [f"SELECT n FROM things {ONE}", "SELECT * FROM things WHERE pk = 'b' AND sk = 0"]
+    transact("DELETE FROM things WHERE pk = 'b' AND sk = 0", f"EXISTS(SELECT * FROM things {WHERE_ONE_ITEM} AND n = 2)")
+    reads = [f"SELECT n FROM things {WHERE_ONE_ITEM}", "SELECT * FROM things WHERE pk = 'b' AND sk = 0"]
     assert transact(*reads) == [{"Item": item(n=2)}, {}]
     for bad in ([reads[1], add], [add, add], [f"{add} RETURNING ALL NEW *"], ["SELECT * FROM things"]):
         with pytest.raises(Refused, match=r"^ValidationException"):
@@ -237,7 +243,7 @@ def test_a_transaction_applies_all_statements_once_or_none(table: TableCluster) 
 def test_a_statement_is_checked_against_user_rights_and_is_applied_once_if_retried(
     table: TableCluster, operation: str
 ) -> None:
-    one = entry(f"UPDATE things SET n = n + 1 {ONE}")
+    one = statement_entry(f"UPDATE things SET n = n + 1 {WHERE_ONE_ITEM}")
     request = {**one, "Statements": [one], "TransactStatements": [one]}
     denied = table.send(operation, request, account=Account("reader", User(read=[BUCKET])))
     table.until(lambda: denied)
@@ -248,14 +254,14 @@ def test_a_statement_is_checked_against_user_rights_and_is_applied_once_if_retri
         assert replies[0].status == 200
     assert run_statement(table, "SELECT n FROM things") == [item(n=2)]
     with pytest.raises(Refused, match="AccessDenied"):
-        table.ask("ExecuteStatement", account=Account("other", User()), **entry("SELECT * FROM things"))
+        table.ask("ExecuteStatement", account=Account("other", User()), **statement_entry("SELECT * FROM things"))
 
 
 def test_a_retried_batch_does_not_report_an_applied_statement_as_failed() -> None:
     cluster = TableCluster(3)
     cluster.create({"pk": "S", "sk": "N"})
     cluster.ask("PutItem", Item=item(pk="a", sk=0, n=1))
-    request = {"Statements": [entry(f"UPDATE things SET n = n + 1 {ONE}")]}
+    request = {"Statements": [statement_entry(f"UPDATE things SET n = n + 1 {WHERE_ONE_ITEM}")]}
     for is_retry, status in ((False, 200), (True, 500)):
         replies = cluster.send("BatchExecuteStatement", request, attempt=Attempt("id", is_retry))
         cluster.until(replies.__len__)
@@ -263,7 +269,7 @@ def test_a_retried_batch_does_not_report_an_applied_statement_as_failed() -> Non
         cluster.isolate(1)
 
 
-CHANGES = [
+EQUIVALENT_UPDATES = [
     ("SET n = ?", "SET n = :v", 1),
     ("SET n = n + ?", "SET n = n + :v", 2),
     ("SET r = if_not_exists(r, 0) - ? SET g = pk", "SET r = if_not_exists(r, :zero) - :v, g = pk", 3),
@@ -272,14 +278,19 @@ CHANGES = [
     ("SET s = set_add(s, ?)", "ADD s :v", {"x", "z"}),
     ("SET s = set_delete(s, ?) REMOVE n", "DELETE s :v REMOVE n", {"x", "y"}),
 ]
-CONDITIONS = [
+EQUIVALENT_CONDITIONS = [
     *[("sk >= 0", "attribute_exists(pk)")] * 4,
     ("n > 1", "n > :one"),
     ("n NOT BETWEEN 0 AND 1", "NOT n BETWEEN :zero AND :one"),
     ("(s IS MISSING OR size(l) IN [0, 1])", "(attribute_not_exists(s) OR size(l) IN (:zero, :one))"),
     ("contains(l, 1)", "contains(l, :one)"),
 ]
-RETURNED = {"ALL OLD": "ALL_OLD", "ALL NEW": "ALL_NEW", "MODIFIED OLD": "UPDATED_OLD", "MODIFIED NEW": "UPDATED_NEW"}
+RETURN_VALUES_BY_CLAUSE = {
+    "ALL OLD": "ALL_OLD",
+    "ALL NEW": "ALL_NEW",
+    "MODIFIED OLD": "UPDATED_OLD",
+    "MODIFIED NEW": "UPDATED_NEW",
+}
 
 
 def with_values(request: Document, operand: Any = None) -> Document:
@@ -294,22 +305,26 @@ def random_write(chance: random.Random, pk: str, sk: int) -> tuple[Document, str
     key, where, (condition, expression) = (
         item(pk=pk, sk=sk),
         f"WHERE sk = {sk} AND pk = '{pk}'",
-        chance.choice(CONDITIONS),
+        chance.choice(EQUIVALENT_CONDITIONS),
     )
     kind = chance.choice(["Put", "Put", "Delete", "Update", "Update", "Update"])
     if kind == "Put":
         new = {"pk": pk, "sk": sk, "n": chance.randrange(3), "l": [1] * chance.randrange(3), "s": {"x", "y"}}
         put = {"Item": item(**new), "ConditionExpression": "attribute_not_exists(pk)"}
-        return entry("INSERT INTO things VALUE ?", new), kind, put
+        return statement_entry("INSERT INTO things VALUE ?", new), kind, put
     if kind == "Delete":
         delete = {"Key": key, "ConditionExpression": f"attribute_not_exists(pk) OR {expression}"}
-        return entry(f"DELETE FROM things {where} AND {condition}"), kind, with_values(delete)
-    change, update, operand = chance.choice(CHANGES)
+        return statement_entry(f"DELETE FROM things {where} AND {condition}"), kind, with_values(delete)
+    change, update, operand = chance.choice(EQUIVALENT_UPDATES)
     request = {"Key": key, "UpdateExpression": update, "ConditionExpression": f"attribute_exists(pk) AND {expression}"}
-    return entry(f"UPDATE things {change} {where} AND {condition}", operand), kind, with_values(request, operand)
+    return (
+        statement_entry(f"UPDATE things {change} {where} AND {condition}", operand),
+        kind,
+        with_values(request, operand),
+    )
 
 
-def outcome(cluster: TableCluster, operation: str, **request: Any) -> Any:
+def request_outcome(cluster: TableCluster, operation: str, **request: Any) -> Any:
     """The returned items, or the kind of error."""
     try:
         reply = cluster.ask(operation, **request)
@@ -326,7 +341,8 @@ def outcome(cluster: TableCluster, operation: str, **request: Any) -> Any:
 def test_partiql_and_item_operations_produce_equal_tables_and_streams(seed: int, rounds: int) -> None:
     chance, by_statement, by_item = random.Random(seed), TableCluster(1), TableCluster(1)
     arns = [
-        cluster.create(KINDS, **INDEXES, **stream_options())["LatestStreamArn"] for cluster in (by_statement, by_item)
+        cluster.create(ATTRIBUTE_TYPES, **INDEXES, **stream_options())["LatestStreamArn"]
+        for cluster in (by_statement, by_item)
     ]
     for _ in range(rounds):
         keys = chance.sample([(pk, sk) for pk in "ab" for sk in (0, 1)], chance.choice([1, 1, 1, 2]))
@@ -334,17 +350,20 @@ def test_partiql_and_item_operations_produce_equal_tables_and_streams(seed: int,
         statement, kind, request = writes[0]
         if len(writes) > 1:
             members = [{kind: {"TableName": TABLE, **request}} for _, kind, request in writes]
-            expected = outcome(by_item, "TransactWriteItems", TransactItems=members)
+            expected = request_outcome(by_item, "TransactWriteItems", TransactItems=members)
             assert (
-                outcome(by_statement, "ExecuteTransaction", TransactStatements=[one[0] for one in writes]) == expected
+                request_outcome(by_statement, "ExecuteTransaction", TransactStatements=[one[0] for one in writes])
+                == expected
             )
         else:
             if kind != "Put":
-                returning = chance.choice(list(RETURNED)) if kind == "Update" else "ALL OLD"
+                returning = chance.choice(list(RETURN_VALUES_BY_CLAUSE)) if kind == "Update" else "ALL OLD"
                 statement["Statement"] += f" RETURNING {returning} *"
-                request["ReturnValues"] = RETURNED[returning]
-            assert outcome(by_statement, "ExecuteStatement", **statement) == outcome(by_item, f"{kind}Item", **request)
-        (condition, expression), name = chance.choice(CONDITIONS[4:]), chance.choice([None, "global"])
+                request["ReturnValues"] = RETURN_VALUES_BY_CLAUSE[returning]
+            assert request_outcome(by_statement, "ExecuteStatement", **statement) == request_outcome(
+                by_item, f"{kind}Item", **request
+            )
+        (condition, expression), name = chance.choice(EQUIVALENT_CONDITIONS[4:]), chance.choice([None, "global"])
         query = {"KeyConditionExpression": f"{'g' if name else 'pk'} = :v", "FilterExpression": expression}
         select = f"SELECT * FROM things{'.global WHERE g' if name else ' WHERE pk'} = 'a' AND {condition}"
         assert run_statement(by_statement, select, Limit=1) == by_item.items(

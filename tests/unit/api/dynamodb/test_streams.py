@@ -16,7 +16,7 @@ from tests.unit.api.dynamodb.requests import BUCKET, increment_entry, stream_opt
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, index, item, values
 
 
-def replayed(records: list[Any]) -> dict[str, Any]:
+def replay_stream(records: list[Any]) -> dict[str, Any]:
     table: dict[str, Any] = {}
     for change in (record["dynamodb"] for record in records):
         key = change["Keys"]["pk"]["S"]
@@ -50,7 +50,7 @@ def test_a_page_of_records_stays_below_a_megabyte() -> None:
     arn = cluster.create(**stream_options())["LatestStreamArn"]
     for number in range(3):
         cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 390 * 1024))
-    assert len(cluster.ask("GetRecords", ShardIterator=first_iterator(cluster, arn))["Records"]) == 2
+    assert len(cluster.ask("GetRecords", ShardIterator=open_shard_iterator(cluster, arn))["Records"]) == 2
     assert len(cluster.records(arn)) == 3
 
 
@@ -58,12 +58,12 @@ def test_a_stream_stays_readable_for_a_day_after_its_table_is_deleted(cluster: T
     arn = cluster.create(**stream_options())["LatestStreamArn"]
     for number in range(7):
         cluster.ask("PutItem", Item=item(pk=str(number), v="x" * 7000))
-    records, iterator = cluster.records(arn), first_iterator(cluster, arn)
+    records, iterator = cluster.records(arn), open_shard_iterator(cluster, arn)
     cluster.ask("DeleteTable", 2)
     assert [one["StreamArn"] for one in cluster.ask("ListStreams")["Streams"]] == [arn]
     successor = cluster.create(**stream_options())["LatestStreamArn"]
     cluster.ask("PutItem", Item=item(pk="new"))
-    assert (cluster.records(arn, node=3), list(replayed(cluster.records(successor)))) == (records, ["new"])
+    assert (cluster.records(arn, node=3), list(replay_stream(cluster.records(successor)))) == (records, ["new"])
     page = cluster.ask("GetRecords", ShardIterator=iterator)
     assert page["Records"] == records
     assert cluster.ask("GetRecords", ShardIterator=page["NextShardIterator"]) == {"Records": []}
@@ -88,7 +88,7 @@ def test_the_stream_of_a_deleted_table_has_exactly_the_acknowledged_writes(clust
     units = {"ReadCapacityUnits": 1, "WriteCapacityUnits": 1000 * shards}
     arn = cluster.create(BillingMode="PROVISIONED", ProvisionedThroughput=units, **stream_options())["LatestStreamArn"]
     replies, pages = {}, []
-    iterator = first_iterator(cluster, arn) if shards == 1 else None
+    iterator = open_shard_iterator(cluster, arn) if shards == 1 else None
     for number in range(40):
         if number == 8:
             deleted = cluster.send("DeleteTable", {"TableName": TABLE})
@@ -97,7 +97,7 @@ def test_the_stream_of_a_deleted_table_has_exactly_the_acknowledged_writes(clust
         pages += [cluster.send("GetRecords", {"ShardIterator": iterator}, 2)] if iterator else []
         cluster.world.run(2)
     cluster.until(lambda: deleted and all(replies.values()) and all(pages))
-    keys = set(replayed(cluster.records(arn)))
+    keys = set(replay_stream(cluster.records(arn)))
     outcomes = {(reply.status, f"{number}a" in keys, f"{number}b" in keys) for number, (reply,) in replies.items()}
     assert {(200, True, True), (400, False, False)} <= outcomes
     assert all(
@@ -152,7 +152,7 @@ def test_reading_the_stream_of_a_deleted_table_needs_the_right_to_read_that_tabl
     assert cluster.ask("DescribeStream", account=Account("reader", User(read=[BUCKET])), StreamArn=arn)
 
 
-def first_iterator(cluster: TableCluster, arn: str) -> str:
+def open_shard_iterator(cluster: TableCluster, arn: str) -> str:
     (shard,) = cluster.ask("DescribeStream", StreamArn=arn)["StreamDescription"]["Shards"]
     place = {"StreamArn": arn, "ShardId": shard["ShardId"], "ShardIteratorType": "TRIM_HORIZON"}
     return str(cluster.ask("GetShardIterator", **place)["ShardIterator"])
@@ -166,7 +166,7 @@ def test_stream_records_are_stored_in_pages_and_expire_after_a_day(cluster: Tabl
         puts = [{"PutRequest": {"Item": item(pk=f"{day}{number}", v="x" * 7000)}} for number in range(25)]
         assert cluster.ask("BatchWriteItem", RequestItems={TABLE: puts})["UnprocessedItems"] == {}
     records = cluster.records(arn)
-    assert len(replayed(records)) == 50
+    assert len(replay_stream(records)) == 50
     cluster.wait(hours=5)
     assert cluster.records(arn) == records[25:]
     with pytest.raises(Refused, match="TrimmedDataAccess"):
@@ -182,7 +182,7 @@ def test_a_stream_has_all_writes_between_being_enabled_and_disabled(cluster: Tab
     cluster.ask("UpdateTable", StreamSpecification={"StreamEnabled": False})
     cluster.world.run(2_000)
     cluster.ask("PutItem", 2, Item=item(pk="after"))
-    assert list(replayed(cluster.records(arn))) == ["during"]
+    assert list(replay_stream(cluster.records(arn))) == ["during"]
     cluster.wait(hours=1)
     closed = cluster.ask("DescribeStream", StreamArn=arn)["StreamDescription"]
     assert closed["StreamStatus"] == "DISABLED"
@@ -227,6 +227,6 @@ def test_concurrent_transfers_keep_their_sum_and_the_stream_rebuilds_the_table(
     outcomes = {f"done{number}": reply[0].status for number, reply in enumerate(replies) if reply}
     assert all((name in items) == (status == 200) for name, status in outcomes.items() if status != 500)
     assert list(outcomes.values()).count(200) > 20
-    assert replayed(cluster.records(arn, node=4)) == items
+    assert replay_stream(cluster.records(arn, node=4)) == items
     zeros = cluster.items("Query", IndexName="by_n", KeyConditionExpression="n = :n", **values(n=0))
     assert {one["pk"]["S"] for one in zeros} == {name for name, one in items.items() if one["n"] == {"N": "0"}}

@@ -9,12 +9,12 @@ import pytest
 
 from quorate.base import steps
 from quorate.data.tables import limits
-from quorate.data.tables.upkeep import Upkeep
+from quorate.data.tables.upkeep import TableUpkeep
 from quorate.metadata.users import Account, User
 from quorate.values.requests import PutRequest
 from tests.unit.table_cluster import TABLE, Refused, TableCluster, definition, index, item, key_schema, values
 
-STREAM = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
+STREAM_SPECIFICATION = {"StreamEnabled": True, "StreamViewType": "NEW_AND_OLD_IMAGES"}
 
 
 def test_a_table_that_is_created_again_is_empty_and_has_its_new_schema_at_every_node(cluster: TableCluster) -> None:
@@ -186,7 +186,7 @@ def test_an_invalid_table_definition_is_refused(shared: TableCluster, change: An
 
 def test_the_rights_to_a_tables_bucket_apply_to_the_table(cluster: TableCluster) -> None:
     user = Account("shop", User(read=[f"dynamodb.{TABLE}"], write=["dynamodb.own*"]))
-    arn = cluster.create(StreamSpecification=STREAM)["LatestStreamArn"]
+    arn = cluster.create(StreamSpecification=STREAM_SPECIFICATION)["LatestStreamArn"]
     cluster.create(TableName="secret")
     cluster.ask("CreateTable", account=user, **definition(TableName="own"))
     assert cluster.ask("ListTables", account=user)["TableNames"] == ["own", TABLE]
@@ -208,7 +208,7 @@ def test_the_rights_to_a_tables_bucket_apply_to_the_table(cluster: TableCluster)
 
 
 def test_expired_items_are_deleted_once_and_the_remaining_items_are_counted(cluster: TableCluster) -> None:
-    arn = cluster.create(StreamSpecification=STREAM)["LatestStreamArn"]
+    arn = cluster.create(StreamSpecification=STREAM_SPECIFICATION)["LatestStreamArn"]
     now_s = cluster.ports[1].wall_ms() // 1000
     for key, end in {"soon": now_s + 60, "later": now_s + 10**6, "ancient": 5, "text": "1"}.items():
         cluster.ask("PutItem", Item=item(pk=key, ends=end))
@@ -235,7 +235,7 @@ def expire_now(cluster: TableCluster, name: str) -> None:
 def test_items_expire_even_in_a_table_that_was_just_found_empty(cluster: TableCluster) -> None:
     cluster.create()
     cluster.ask("DeleteTable")
-    upkeeps = [Upkeep(cluster.nodes[node], *cluster.parts(node)) for node in (1, 2, 3)]
+    upkeeps = [TableUpkeep(cluster.nodes[node], *cluster.parts(node)) for node in (1, 2, 3)]
 
     def keep_up() -> None:
         ended: list[None] = []
@@ -256,8 +256,8 @@ def test_the_expiry_task_reads_only_expired_items(cluster: TableCluster, monkeyp
     for number in range(5):
         cluster.ask("PutItem", Item=item(pk=str(number), ends=cluster.ports[1].wall_ms() // 1000 + 10**6))
     expire_now(cluster, TABLE)
-    expire, read = Upkeep._expire, []
-    monkeypatch.setattr(Upkeep, "_expire", lambda *given: read.extend(given[3]) or expire(*given))
+    expire, read = TableUpkeep._expire, []
+    monkeypatch.setattr(TableUpkeep, "_expire", lambda *given: read.extend(given[3]) or expire(*given))
     cluster.keep_up()
     assert [one["pk"]["S"] for one in read] == ["old"] and len(cluster.items()) == 5
     cluster.ask("UpdateTimeToLive", TimeToLiveSpecification={"Enabled": False, "AttributeName": "ends"})
@@ -273,9 +273,9 @@ def test_a_large_table_does_not_delay_the_expiry_in_a_small_one(monkeypatch: pyt
         for number in range(count):
             cluster.ask("PutItem", TableName=name, Item=item(pk=str(number)))
     cluster.wait(hours=6)  # By then the periodic item count is due, which reads all items.
-    expire = Upkeep._expire
+    expire = TableUpkeep._expire
     monkeypatch.setattr(limits, "LISTED_ITEMS_MAX", 2)
-    monkeypatch.setattr(Upkeep, "_expire", lambda *given: read.append(given[2].name) or expire(*given))
+    monkeypatch.setattr(TableUpkeep, "_expire", lambda *given: read.append(given[2].name) or expire(*given))
     cluster.keep_up()
     assert read[:3] == ["large", "small", "large"]
     assert (len(cluster.items(TableName="large")), cluster.items(TableName="small")) == (12, [])

@@ -19,7 +19,7 @@ def test_bucket_properties_can_be_read_and_changed_over_http() -> None:
         none = (await http.get("/v1/buckets")).json()
         assert none["buckets"] == []
         assert none["defaults"]["n"] == 3
-        changed = await http.ask("PUT", "/v1/buckets/carts", b'{"n":5,"strict":true,"conflicts":"lww"}', JSON)
+        changed = await http.ask("PUT", "/v1/buckets/carts", b'{"n":5,"strict":true,"conflicts":"lww"}', JSON_HEADERS)
         assert changed.status == 200
         assert changed.json()["properties"] == {
             **none["defaults"],
@@ -30,11 +30,11 @@ def test_bucket_properties_can_be_read_and_changed_over_http() -> None:
             "conflicts": "lww",
         }
         assert (await http.get("/v1/buckets/carts")).json() == changed.json()
-        await http.ask("PUT", "/v1/buckets/%ff", b'{"ttl":60}', JSON)
+        await http.ask("PUT", "/v1/buckets/%ff", b'{"ttl":60}', JSON_HEADERS)
         listed = (await http.get("/v1/buckets")).json()["buckets"]
         assert [bucket["bucket"] for bucket in listed] == ["carts", {"base64": "/w=="}]
         assert (await http.get("/v1/buckets/other")).json()["properties"] == none["defaults"]
-        back = await http.ask("PUT", "/v1/buckets/carts", b'{"n":null,"strict":null,"conflicts":null}', JSON)
+        back = await http.ask("PUT", "/v1/buckets/carts", b'{"n":null,"strict":null,"conflicts":null}', JSON_HEADERS)
         assert back.json() == {"bucket": "carts", "properties": none["defaults"]}
 
     run(story)
@@ -44,7 +44,7 @@ def test_bucket_defaults_can_be_read_and_changed_and_a_pending_change_is_reporte
     async def story(http: Session) -> None:
         before = (await http.get("/v1/defaults")).json()
         assert before["properties"]["n"] == 3
-        changed = await http.ask("PUT", "/v1/defaults", b'{"n":2}', JSON)
+        changed = await http.ask("PUT", "/v1/defaults", b'{"n":2}', JSON_HEADERS)
         assert (changed.status, changed.json()["properties"]["n"]) == (200, 2)
         assert (await http.get("/v1/buckets/carts")).json()["properties"]["n"] == 2
         http.store.data.becoming = BucketTable()
@@ -54,7 +54,7 @@ def test_bucket_defaults_can_be_read_and_changed_and_a_pending_change_is_reporte
     run(story)
 
 
-JSON = {"Content-Type": "application/json"}
+JSON_HEADERS = {"Content-Type": "application/json"}
 
 
 @pytest.mark.parametrize(
@@ -74,7 +74,7 @@ JSON = {"Content-Type": "application/json"}
 )
 def test_bad_properties_are_refused(body: bytes, status: int) -> None:
     async def story(http: Session) -> None:
-        assert (await http.ask("PUT", "/v1/buckets/carts", body, JSON)).status == status
+        assert (await http.ask("PUT", "/v1/buckets/carts", body, JSON_HEADERS)).status == status
         assert (await http.ask("PUT", "/v1/buckets/carts", b'{"n":1}', {"Content-Type": "text/plain"})).status == 415
         assert http.store.data.buckets == BucketTable()
 

@@ -13,13 +13,13 @@ import pytest
 from quorate.api.http.handlers.commands import REPLY_BYTES_MAX
 from quorate.api.resp.server import RespServer
 from tests.unit.http_session import Reply, Session, run
-from tests.unit.user_examples import SHOP, basic
+from tests.unit.user_examples import SHOP_USER, basic_auth_header
 
 
 def run_with_redis(story: Callable[[Session], Awaitable[None]], **options: Any) -> None:
     async def with_redis(http: Session) -> None:
         http.scheduler.call_soon = asyncio.get_running_loop().call_soon  # type: ignore[method-assign,assignment]
-        http.server.logins.renew({"shop": SHOP})
+        http.server.logins.renew({"shop": SHOP_USER})
         redis = RespServer(http.store, http.clock, http.scheduler, logins=http.server.logins, **options)
         http.server.redis = redis
         await story(http)
@@ -52,11 +52,13 @@ def test_commands_over_http_have_the_same_rights_as_on_a_redis_connection(caplog
     async def story(http: Session) -> None:
         await post_commands(http, "SET payroll:boss 9999")
         lines = ("ACL WHOAMI", "SET carts:a 1", *denied, "KEYS *")
-        replies = (await post_commands(http, *lines, Authorization=basic("shop"))).json()["resp"].split("\r\n")
+        replies = (
+            (await post_commands(http, *lines, Authorization=basic_auth_header("shop"))).json()["resp"].split("\r\n")
+        )
         assert replies[:3] == ["$4", "shop", "+OK"]
         assert [reply.split()[0] for reply in replies[3:8]] == ["-NOPERM"] * len(denied)
         assert replies[8:] == ["*1", "$7", "carts:a", ""]
-        assert (await post_commands(http, "PING", Authorization=basic("shop", "wrong"))).status == 401
+        assert (await post_commands(http, "PING", Authorization=basic_auth_header("shop", "wrong"))).status == 401
 
     run_with_redis(story)
     assert sum("denied user=shop address=127.0.0.1" in record.getMessage() for record in caplog.records) == len(denied)

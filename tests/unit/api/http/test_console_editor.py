@@ -8,13 +8,13 @@ import pytest
 
 from quorate.data import entries
 from tests.unit.http_session import Session, run
-from tests.unit.user_examples import SHOP, basic
+from tests.unit.user_examples import SHOP_USER, basic_auth_header
 
-ENTRY = "/v1/buckets/carts/entry?key=.."
+ENTRY_PATH = "/v1/buckets/carts/entry?key=.."
 
 
 async def post_edit(http: Session, **fields: Any) -> int:
-    return (await http.post(ENTRY, {"edit": fields})).status
+    return (await http.post(ENTRY_PATH, {"edit": fields})).status
 
 
 def test_a_console_save_keeps_the_ttl_and_never_revives_or_overwrites_an_unseen_value() -> None:
@@ -22,7 +22,7 @@ def test_a_console_save_keeps_the_ttl_and_never_revives_or_overwrites_an_unseen_
         assert await post_edit(http, action="save", value="milk") == 204
         assert await post_edit(http, action="save", value="again") == 412
         assert await post_edit(http, action="expire", ttl=60) == 204
-        seen = (await http.get(ENTRY)).json()["context"]
+        seen = (await http.get(ENTRY_PATH)).json()["context"]
         assert await post_edit(http, action="save", value="eggs", content_type="text/plain", context=seen) == 204
         [listed] = (await http.get("/v1/buckets/carts/entries")).json()["entries"]
         assert (listed["key"], listed["preview"], listed["ttl_ms"], listed["siblings"]) == ("..", "eggs", 60_000, 1)
@@ -38,15 +38,15 @@ def test_collection_members_are_listed_page_by_page() -> None:
             assert await post_edit(http, action="set", type="hash", name=name, value="1.5") == 204
         assert await post_edit(http, action="set", type="sorted-set", name="d", value="many") == 400
         assert await post_edit(http, action="set", type="sorted-set", name="d", value="1") == 409
-        first = (await http.get(f"{ENTRY}&limit=1")).json()
+        first = (await http.get(f"{ENTRY_PATH}&limit=1")).json()
         assert (first["count"], first["members"], first["after"]) == (3, [{"name": "", "value": "1.5"}], "")
-        rest = (await http.get(f"{ENTRY}&after=")).json()
+        rest = (await http.get(f"{ENTRY_PATH}&after=")).json()
         assert ([one["name"] for one in rest["members"]], rest["after"]) == (["b", "c"], None)
 
     run(story)
 
 
-async def all_pages(http: Session, path: str, items: str, cursor: str, **headers: str) -> list[Any]:
+async def fetch_all_pages(http: Session, path: str, items: str, cursor: str, **headers: str) -> list[Any]:
     found, more = [], ""
     while True:
         page = (await http.get(path + more, **headers)).json()
@@ -64,7 +64,7 @@ def test_members_are_ordered_and_searched_across_pages(kind: str, monkeypatch: p
 
     async def story(http: Session) -> None:
         async def listed(query: str) -> list[str]:
-            rows = await all_pages(http, f"{ENTRY}&limit=2{query}", "members", "after")
+            rows = await fetch_all_pages(http, f"{ENTRY_PATH}&limit=2{query}", "members", "after")
             return [{"list": row["value"], "stream": (row["value"] or " ")[-1]}.get(kind, row["name"]) for row in rows]
 
         http.store.set_bucket(b"carts", {"conflicts": "none"}, lambda _: None)
@@ -87,19 +87,22 @@ def test_keys_are_found_by_pattern_and_by_redis_name_within_the_users_rights() -
     async def story(http: Session) -> None:
         async def found(path: str, **headers: str) -> list[str]:
             headers = headers or {"Authorization": "Bearer sesame"}
-            return sorted(one["redis_name"] for one in await all_pages(http, path, "entries", "cursor", **headers))
+            return sorted(
+                one["redis_name"] for one in await fetch_all_pages(http, path, "entries", "cursor", **headers)
+            )
 
-        http.server.logins.renew({"shop": SHOP})
+        http.server.logins.renew({"shop": SHOP_USER})
         for bucket, key in (("carts", "alice"), ("carts", "bob"), ("payroll", "alice"), ("default", ":1:alice")):
             await http.put(f"/v1/buckets/{bucket}/keys/{key}", Authorization="Bearer sesame")
         assert await found("/v1/buckets/carts/entries?limit=1&match=*l%3Fce") == ["carts:alice"]
         assert await found("/v1/entries?limit=1&match=*alice") == [":1:alice", "carts:alice", "payroll:alice"]
         assert await found("/v1/entries?match=:1:*") == [":1:alice"]
-        assert await found("/v1/entries?match=*alice", Authorization=basic("shop")) == ["carts:alice"]
-        assert (await http.get("/v1/entries?match=payroll:*", Authorization=basic("shop"))).status == 403
+        assert await found("/v1/entries?match=*alice", Authorization=basic_auth_header("shop")) == ["carts:alice"]
+        assert (await http.get("/v1/entries?match=payroll:*", Authorization=basic_auth_header("shop"))).status == 403
         assert (await http.get("/v1/entries?cursor=nonsense.x", Authorization="Bearer sesame")).status in (200, 400)
         shown = [
-            (await http.get(f"/v1/buckets/{name}", Authorization=basic("shop"))).json() for name in ("carts", "catalog")
+            (await http.get(f"/v1/buckets/{name}", Authorization=basic_auth_header("shop"))).json()
+            for name in ("carts", "catalog")
         ]
         assert [one.get("may_write") for one in shown] == [None, False]
 
@@ -109,7 +112,7 @@ def test_keys_are_found_by_pattern_and_by_redis_name_within_the_users_rights() -
 def test_a_value_without_a_content_type_is_shown_without_one() -> None:
     async def story(http: Session) -> None:
         await post_edit(http, action="save", value="milk")
-        assert (await http.get(ENTRY)).json()["siblings"][0]["content_type"] == ""
+        assert (await http.get(ENTRY_PATH)).json()["siblings"][0]["content_type"] == ""
 
     run(story)
 
@@ -119,7 +122,7 @@ def test_a_save_never_replaces_a_newer_value(conflicts: str) -> None:
     async def story(http: Session) -> None:
         http.store.set_bucket(b"carts", {"conflicts": conflicts}, lambda _: None)
         await post_edit(http, action="save", value="milk")
-        seen = (await http.get(ENTRY)).json()["context"]
+        seen = (await http.get(ENTRY_PATH)).json()["context"]
         assert await post_edit(http, action="save", value="eggs", context=seen) == 204
         assert await post_edit(http, action="save", value="tea", context=seen) == 412
 
@@ -134,7 +137,7 @@ def test_a_member_is_changed_only_if_it_is_unchanged_since_it_was_read(conflicts
         member = {"action": "set", "type": kind, "name": "milk"}
         assert [await post_edit(http, **member, value="1", exists=False) for _ in range(2)] == [204, 412]
         assert [await post_edit(http, **member, value=value, seen="1") for value in "23"] == [204, 412]
-        assert (await http.get(ENTRY)).json()["members"] == [{"name": "milk", "value": "2"}]
+        assert (await http.get(ENTRY_PATH)).json()["members"] == [{"name": "milk", "value": "2"}]
 
     run(story)
 
@@ -148,7 +151,7 @@ def test_an_edit_does_not_bring_back_an_expired_collection() -> None:
         assert await post_edit(http, **field, seen="1") == 412
         assert await post_edit(http, **field, exists=True) == 412
         assert await post_edit(http, action="append", type="list", values=["a"], exists=True) == 412
-        assert (await http.get(ENTRY)).json()["type"] == "none"
+        assert (await http.get(ENTRY_PATH)).json()["type"] == "none"
 
     run(story)
 

@@ -9,20 +9,22 @@ from typing import Any
 import pytest
 
 from quorate.api.dynamodb import service
-from quorate.api.http.direct import head_of
+from quorate.api.http.direct import parse_head
 from quorate.base import steps
 from tests.unit.http_session import Session, run
-from tests.unit.user_examples import SHOP, basic
+from tests.unit.user_examples import SHOP_USER, basic_auth_header
 
-AUTHORIZATION = "AWS4-HMAC-SHA256 Credential=a/20260101/eu/dynamodb/aws4_request, SignedHeaders=host, Signature=0"
+AUTHORIZATION_HEADER = (
+    "AWS4-HMAC-SHA256 Credential=a/20260101/eu/dynamodb/aws4_request, SignedHeaders=host, Signature=0"
+)
 
 
-def request(body: str = "[1]", more: str = "", host: str = "localhost") -> bytes:
-    fields = f"Host: {host}\r\nX-Amz-Target: T.Echo\r\nAuthorization: {AUTHORIZATION}\r\n{more}"
+def encode_request(body: str = "[1]", more: str = "", host: str = "localhost") -> bytes:
+    fields = f"Host: {host}\r\nX-Amz-Target: T.Echo\r\nAuthorization: {AUTHORIZATION_HEADER}\r\n{more}"
     return f"POST / HTTP/1.1\r\n{fields}Content-Length: {len(body)}\r\n\r\n{body}".encode()
 
 
-async def reply(reader: asyncio.StreamReader) -> tuple[dict[bytes, bytes], Any]:
+async def read_response(reader: asyncio.StreamReader) -> tuple[dict[bytes, bytes], Any]:
     line, *fields = (await reader.readuntil(b"\r\n\r\n")).lower().splitlines()[:-1]
     head = {b"": line} | {name: value for name, _, value in (field.partition(b": ") for field in fields)}
     return head, json.loads(await reader.readexactly(int(head[b"content-length"])))
@@ -60,8 +62,8 @@ def held(monkeypatch: pytest.MonkeyPatch) -> list[Any]:
     ids=range(10),
 )
 def test_an_unusual_request_falls_back_from_the_fast_path_to_the_http_library(more: str) -> None:
-    assert head_of(request()) is not None
-    assert head_of(request(more=more)) is None
+    assert parse_head(encode_request()) is not None
+    assert parse_head(encode_request(more=more)) is None
 
 
 @pytest.mark.parametrize("cut", [5, -3, -1, 10_000])
@@ -69,12 +71,12 @@ def test_a_request_in_two_pieces_gets_the_same_reply_on_the_fast_path_and_the_sl
     held: list[Any], cut: int
 ) -> None:
     async def story(http: Session) -> None:
-        reader, writer = await http.raw(request()[:cut])
+        reader, writer = await http.raw(encode_request()[:cut])
         await http.get("/healthz")  # By now the server has read the first piece.
-        writer.write(request()[cut:])
-        head, body = await reply(reader)
-        writer.write(request(more="A: b \r\n"))
-        other_head, other_body = await reply(reader)
+        writer.write(encode_request()[cut:])
+        head, body = await read_response(reader)
+        writer.write(encode_request(more="A: b \r\n"))
+        other_head, other_body = await read_response(reader)
         assert (head.keys(), head[b""], body) == (other_head.keys(), other_head[b""], other_body)
 
     run(story)
@@ -82,25 +84,25 @@ def test_a_request_in_two_pieces_gets_the_same_reply_on_the_fast_path_and_the_sl
 
 def test_pipelined_requests_are_answered_in_order(held: list[Any]) -> None:
     async def story(http: Session) -> None:
-        reader, writer = await http.raw(request("[0]"))
+        reader, writer = await http.raw(encode_request("[0]"))
         await http.until(lambda: bool(held))
-        writer.write(request("[1]") + request("[2]"))
+        writer.write(encode_request("[1]") + encode_request("[2]"))
         await http.get("/healthz")
         held.pop()(None)
-        writer.write(request("[3]"))
-        assert [(await reply(reader))[1] for _ in range(4)] == [[0], [1], [2], [3]]
+        writer.write(encode_request("[3]"))
+        assert [(await read_response(reader))[1] for _ in range(4)] == [[0], [1], [2], [3]]
 
     run(story)
 
 
 def test_a_closing_server_first_answers_the_running_request(held: list[Any]) -> None:
     async def story(http: Session) -> None:
-        reader, _ = await http.raw(request("[0]"))
+        reader, _ = await http.raw(encode_request("[0]"))
         await http.until(lambda: bool(held))
         http.pass_time(3_600)
         http.server.close()
         held.pop()(None)
-        assert ((await reply(reader))[1], await reader.read()) == ([0], b"")
+        assert ((await read_response(reader))[1], await reader.read()) == ([0], b"")
 
     run(story)
 
@@ -118,8 +120,8 @@ def test_a_closing_server_first_answers_the_running_request(held: list[Any]) -> 
 )
 def test_only_browser_requests_need_a_known_host_name(held: list[Any], host: str, more: str, status: bytes) -> None:
     async def story(http: Session) -> None:
-        reader, _ = await http.raw(request(more=more, host=host))
-        assert (await reply(reader))[0][b""].split()[1] == status
+        reader, _ = await http.raw(encode_request(more=more, host=host))
+        assert (await read_response(reader))[0][b""].split()[1] == status
 
     run(story)
 
@@ -132,8 +134,8 @@ def test_dynamodb_requests_from_the_console_use_a_login_instead_of_a_signature(m
         async def post(**headers: str) -> Any:
             return await http.ask("POST", "/", b"{}", {"Host": "localhost", "X-Amz-Target": "T.Echo", **headers})
 
-        http.server.logins.renew({"shop": SHOP})
-        own, user = {"Origin": "http://localhost"}, {"Authorization": basic("shop")}
+        http.server.logins.renew({"shop": SHOP_USER})
+        own, user = {"Origin": "http://localhost"}, {"Authorization": basic_auth_header("shop")}
         assert (await post(**own, **user)).json() == {"user": "shop"}
         assert (await post(**own)).status == 401
         assert (await post(**own, Authorization="Bearer wrong")).status == 401
@@ -146,8 +148,8 @@ def test_dynamodb_requests_from_the_console_use_a_login_instead_of_a_signature(m
 
 def test_a_foreign_origin_or_a_stalled_body_closes_the_connection(held: list[Any]) -> None:
     async def story(http: Session) -> None:
-        slow, _ = await http.raw(request()[:-1])
-        foreign, _ = await http.raw(request(host="example.org", more="Origin: http://example.org\r\n"))
+        slow, _ = await http.raw(encode_request()[:-1])
+        foreign, _ = await http.raw(encode_request(host="example.org", more="Origin: http://example.org\r\n"))
         assert b" 421 " in await foreign.read()
         http.pass_time(3_600)
         assert await slow.read() == b""

@@ -12,7 +12,7 @@ from quorate.data import feeds
 from quorate.data.session import Failed
 from tests.unit.http_session import Session, run
 
-PATH = "/v1/buckets/carts/changes"
+FEED_PATH = "/v1/buckets/carts/changes"
 
 
 def fail_polls(monkeypatch: pytest.MonkeyPatch, http: Session, *failing: bool) -> list[str]:
@@ -37,7 +37,7 @@ def test_an_event_stream_retries_a_failed_poll_and_ends_only_if_polls_keep_faili
 ) -> None:
     async def story(http: Session) -> None:
         cursors = fail_polls(monkeypatch, http, False, True, True, False)
-        assert b"event: problem" in (await http.get(PATH, Accept="text/event-stream")).body
+        assert b"event: problem" in (await http.get(FEED_PATH, Accept="text/event-stream")).body
         assert cursors == ["", *["after1"] * 3, *["after4"] * 3]
 
     run(story)
@@ -46,8 +46,8 @@ def test_an_event_stream_retries_a_failed_poll_and_ends_only_if_polls_keep_faili
 def test_only_a_new_event_stream_gets_an_http_error_status(monkeypatch: pytest.MonkeyPatch) -> None:
     async def story(http: Session) -> None:
         cursors = fail_polls(monkeypatch, http)
-        assert (await http.get(PATH, Accept="text/event-stream")).status == 503
-        assert (await http.get(PATH, Accept="text/event-stream", Last_Event_ID="seen")).status == 200
+        assert (await http.get(FEED_PATH, Accept="text/event-stream")).status == 503
+        assert (await http.get(FEED_PATH, Accept="text/event-stream", Last_Event_ID="seen")).status == 200
         assert set(cursors[1:]) == {"seen"}
 
     run(story)
@@ -62,7 +62,7 @@ def test_an_idle_event_stream_polls_again_only_when_it_is_woken_or_times_out(mon
             reply(len(reads) > 1 and len(cursors) != 2)
 
         monkeypatch.setattr(http.store.indexes, "wait_for_feed", wait_for_feed)
-        await http.get(PATH, Accept="text/event-stream")
+        await http.get(FEED_PATH, Accept="text/event-stream")
         assert reads[:8] == [1, 1, 2, 2, 2, 2, 2, 3]
 
     run(story)

@@ -6,15 +6,15 @@ import base64
 
 import pytest
 
-from quorate.api.http.guard import Guard
+from quorate.api.http.guard import HostGuard
 from quorate.api.http.problems import Problem
 from quorate.api.http.routes import ROUTES
 from tests.unit.http_session import KEY, Session, run
 
-ADDRESSES = ["127.0.0.1:7501", "node1.example:7501"]
+OWN_ADDRESSES = ["127.0.0.1:7501", "node1.example:7501"]
 
 
-def refusal(guard: Guard, host: str | None) -> int:
+def status_for_host(guard: HostGuard, host: str | None) -> int:
     try:
         guard.check_host(host)
     except Problem as problem:
@@ -30,8 +30,8 @@ def refusal(guard: Guard, host: str | None) -> int:
     ],
 )
 def test_a_node_answers_to_its_own_host_names(host: str) -> None:
-    guard = Guard(ADDRESSES, ["proxy.example"], protected=False)
-    assert [refusal(guard, host), refusal(guard, host)] == [200, 200]
+    guard = HostGuard(OWN_ADDRESSES, ["proxy.example"], protected=False)
+    assert [status_for_host(guard, host), status_for_host(guard, host)] == [200, 200]
 
 
 @pytest.mark.parametrize(
@@ -49,14 +49,14 @@ def test_a_node_answers_to_its_own_host_names(host: str) -> None:
     ],
 )
 def test_requests_for_unknown_host_names_are_refused(host: str | None, status: int) -> None:
-    guard = Guard(ADDRESSES, [], protected=False)
-    assert [refusal(guard, host), refusal(guard, host)] == [status, status]
+    guard = HostGuard(OWN_ADDRESSES, [], protected=False)
+    assert [status_for_host(guard, host), status_for_host(guard, host)] == [status, status]
 
 
 def test_a_node_on_all_interfaces_answers_to_every_address_but_not_to_every_name() -> None:
-    guard = Guard(["0.0.0.0:7501"], [], protected=True)
-    assert refusal(guard, "192.0.2.1:7501") == 200
-    assert refusal(guard, "evil.example") == 421
+    guard = HostGuard(["0.0.0.0:7501"], [], protected=True)
+    assert status_for_host(guard, "192.0.2.1:7501") == 200
+    assert status_for_host(guard, "evil.example") == 421
 
 
 def test_a_request_for_a_foreign_host_name_reads_nothing_and_changes_nothing() -> None:
@@ -118,7 +118,7 @@ def test_no_response_allows_cross_origin_access() -> None:
     run(story)
 
 
-def basic(user: str, password: str) -> str:
+def basic_auth_header(user: str, password: str) -> str:
     return "Basic " + base64.b64encode(f"{user}:{password}".encode()).decode()
 
 
@@ -127,10 +127,10 @@ def basic(user: str, password: str) -> str:
     [
         ("Bearer sésame", 404),
         ("bearer sésame", 404),
-        (basic("default", "sésame"), 404),
-        (basic("", "sésame"), 404),
-        (basic("root", "sésame"), 401),
-        (basic("default", "wrong"), 401),
+        (basic_auth_header("default", "sésame"), 404),
+        (basic_auth_header("", "sésame"), 404),
+        (basic_auth_header("root", "sésame"), 401),
+        (basic_auth_header("default", "wrong"), 401),
         ("Bearer wrong", 401),
         ("Bearer", 401),
         ("Basic !!!", 401),

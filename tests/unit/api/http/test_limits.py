@@ -11,13 +11,13 @@ from quorate.base.admission.client_memory import ClientMemory
 from tests.unit.fake_store import FakeClock
 from tests.unit.http_session import KEY, VALUE_BYTES_MAX, Session, run
 
-HEAD = b"GET %b HTTP/1.1\r\nHost: localhost\r\n" % KEY.encode()
-PUT = b"PUT %b HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
+GET_REQUEST_HEAD = b"GET %b HTTP/1.1\r\nHost: localhost\r\n" % KEY.encode()
+PUT_REQUEST_HEAD = b"PUT %b HTTP/1.1\r\nHost: localhost\r\nContent-Length: %d\r\n\r\n"
 REQUEST_S = limits.COMMAND_TIMEOUT_MS / 1000
 IDLE_S = limits.CLIENT_IDLE_TIMEOUT_MS / 1000
 
 
-async def closed(reader: asyncio.StreamReader) -> bytes:
+async def read_until_closed(reader: asyncio.StreamReader) -> bytes:
     """Return the bytes that arrived before the connection closed."""
     try:
         return await reader.read()
@@ -29,11 +29,11 @@ async def closed(reader: asyncio.StreamReader) -> bytes:
 @pytest.mark.parametrize("field", [b"a: b\r\n", b"a: %b\r\n" % (b"b" * 5000)])
 def test_oversized_headers_are_refused_before_they_are_complete(step: int, field: bytes) -> None:
     async def story(http: Session) -> None:
-        head = HEAD + field * (2 * limits.HTTP_HEAD_BYTES_MAX // len(field))
+        head = GET_REQUEST_HEAD + field * (2 * limits.HTTP_HEAD_BYTES_MAX // len(field))
         reader, writer = await http.raw(b"")
         for start in range(0, len(head), step):
             writer.write(head[start : start + step])
-        assert (await closed(reader)).split()[1] == b"431"
+        assert (await read_until_closed(reader)).split()[1] == b"431"
 
     run(story)
 
@@ -42,13 +42,13 @@ def test_oversized_headers_are_refused_before_they_are_complete(step: int, field
     "head",
     [
         b"GET /%b HTTP/1.1\r\nHost: localhost\r\n\r\n" % (b"x" * limits.HTTP_LINE_BYTES_MAX),
-        HEAD + b"Quorate-Context: " + b"x" * (limits.HTTP_FIELD_BYTES_MAX + 1) + b"\r\n\r\n",
+        GET_REQUEST_HEAD + b"Quorate-Context: " + b"x" * (limits.HTTP_FIELD_BYTES_MAX + 1) + b"\r\n\r\n",
     ],
 )
 def test_the_length_of_a_line_in_an_http_request_head_is_limited(head: bytes) -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(head)
-        answer = await closed(reader)
+        answer = await read_until_closed(reader)
         assert answer.split()[1] == b"431"
         assert b"Quorate-Request-Id: " in answer
         assert b"application/problem+json" in answer
@@ -70,7 +70,7 @@ def test_the_longest_context_token_fits_in_a_header() -> None:
 def test_a_body_in_the_same_packet_as_the_headers_does_not_count_towards_the_header_limit() -> None:
     async def story(http: Session) -> None:
         body = b"x" * (4 * limits.HTTP_HEAD_BYTES_MAX)
-        message = PUT % (KEY.encode(), len(body)) + body
+        message = PUT_REQUEST_HEAD % (KEY.encode(), len(body)) + body
         for cut in (0, 60, message.index(b"\r\n\r\n") + 2):
             reader, writer = await http.raw(message[:cut])
             if cut:
@@ -88,7 +88,7 @@ def test_a_body_in_the_same_packet_as_the_headers_does_not_count_towards_the_hea
 def test_a_request_that_is_not_http_gets_an_error(garbage: bytes) -> None:
     async def story(http: Session) -> None:
         reader, _ = await http.raw(garbage)
-        answer = await closed(reader)
+        answer = await read_until_closed(reader)
         assert answer.split()[1] == b"400"
         assert b"urn:quorate:problem:bad-request" in answer
 
@@ -97,19 +97,19 @@ def test_a_request_that_is_not_http_gets_an_error(garbage: bytes) -> None:
 
 def test_stalled_headers_time_out() -> None:
     async def story(http: Session) -> None:
-        reader, _ = await http.raw(HEAD)
+        reader, _ = await http.raw(GET_REQUEST_HEAD)
         await http.until(lambda: any(client.head_bytes for client in http.server.clients))
         http.pass_time(REQUEST_S - 1)
         assert len(http.server.clients) == 1
         http.pass_time(2)
-        assert await closed(reader) == b""
+        assert await read_until_closed(reader) == b""
 
     run(story)
 
 
 def test_a_stalled_body_times_out_and_a_slow_one_does_not() -> None:
     async def story(http: Session) -> None:
-        reader, writer = await http.raw(PUT % (KEY.encode(), VALUE_BYTES_MAX))
+        reader, writer = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), VALUE_BYTES_MAX))
         for count in range(1, 4):
             writer.write(b"x" * limits.COMMAND_PROGRESS_BYTES_MIN)
             await http.until(lambda count=count: http.server.held_bytes == count * limits.COMMAND_PROGRESS_BYTES_MIN)  # type: ignore[misc]
@@ -118,7 +118,7 @@ def test_a_stalled_body_times_out_and_a_slow_one_does_not() -> None:
         writer.write(b"x")
         await http.until(lambda: http.server.held_bytes % 2 == 1)
         http.pass_time(REQUEST_S + 1)
-        assert await closed(reader) == b""
+        assert await read_until_closed(reader) == b""
         await http.until(lambda: http.server.held_bytes == 0)
         assert http.store.requests == []
 
@@ -130,7 +130,7 @@ def test_a_response_that_is_not_read_times_out() -> None:
         await http.put(body=b"x" * VALUE_BYTES_MAX)
         await http.client.close()
         await http.until(lambda: not http.server.clients)
-        _, writer = await http.raw((HEAD + b"\r\n") * 16)
+        _, writer = await http.raw((GET_REQUEST_HEAD + b"\r\n") * 16)
         writer.transport.pause_reading()  # type: ignore[attr-defined]
         await http.until(lambda: any(client._writing_since_ms is not None for client in http.server.clients))
         held = http.server.held_bytes
@@ -145,19 +145,19 @@ def test_a_response_that_is_not_read_times_out() -> None:
 
 def test_an_idle_connection_is_closed_and_a_busy_one_is_not() -> None:
     async def story(http: Session) -> None:
-        reader, writer = await http.raw(HEAD + b"\r\n")
+        reader, writer = await http.raw(GET_REQUEST_HEAD + b"\r\n")
         assert (await reader.readline()).split()[1] == b"404"
         http.pass_time(IDLE_S - 1)
         assert len(http.server.clients) == 1
         http.store.mode = "held"
-        writer.write(HEAD + b"\r\n")
+        writer.write(GET_REQUEST_HEAD + b"\r\n")
         await http.until(lambda: len(http.store.held) == 1)
         http.pass_time(IDLE_S + 1)
         http.store.release()
         assert b"404" in await reader.readuntil(b"}")
         await http.until(lambda: all(client.between_requests() for client in http.server.clients))
         http.pass_time(IDLE_S + 1)
-        await closed(reader)
+        await read_until_closed(reader)
 
     run(story)
 
@@ -165,11 +165,11 @@ def test_an_idle_connection_is_closed_and_a_busy_one_is_not() -> None:
 def test_an_unauthenticated_client_has_a_short_time_limit() -> None:
     async def story(http: Session) -> None:
         silent, _ = await http.raw(b"")
-        known, _ = await http.raw(HEAD + b"Authorization: Bearer sesame\r\n\r\n")
+        known, _ = await http.raw(GET_REQUEST_HEAD + b"Authorization: Bearer sesame\r\n\r\n")
         assert (await known.readline()).split()[1] == b"404"
         await http.until(lambda: len(http.server.clients) == 2)
         http.pass_time(limits.AUTHENTICATION_TIMEOUT_MS / 1000 + 1)
-        assert await closed(silent) == b""
+        assert await read_until_closed(silent) == b""
         await http.until(lambda: len(http.server.clients) == 1)
 
     run(story, password="sesame")
@@ -177,13 +177,13 @@ def test_an_unauthenticated_client_has_a_short_time_limit() -> None:
 
 def test_connections_above_the_limit_get_an_error() -> None:
     async def story(http: Session) -> None:
-        first, writer = await http.raw(HEAD + b"\r\n")
+        first, writer = await http.raw(GET_REQUEST_HEAD + b"\r\n")
         await first.readuntil(b"}")
         second, _ = await http.raw(b"")
-        answer = await closed(second)
+        answer = await read_until_closed(second)
         assert answer.split()[1] == b"503"
         assert b"Retry-After: 1\r\n" in answer
-        writer.write(HEAD + b"\r\n")
+        writer.write(GET_REQUEST_HEAD + b"\r\n")
         assert (await first.readline()).split()[1] == b"404"
 
     run(story, connections_max=1)
@@ -191,7 +191,7 @@ def test_connections_above_the_limit_get_an_error() -> None:
 
 def test_all_request_bodies_share_one_memory_limit() -> None:
     async def story(http: Session) -> None:
-        slow, writer = await http.raw(PUT % (KEY.encode(), 60_000) + b"x" * 59_999)
+        slow, writer = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 60_000) + b"x" * 59_999)
         await http.until(lambda: http.server.held_bytes == 59_999)
         refused = await http.put(body=b"x" * 40_002)
         assert refused.status == 503
@@ -209,7 +209,7 @@ def test_all_request_bodies_share_one_memory_limit() -> None:
 def test_pipelined_requests_are_answered_in_order() -> None:
     async def story(http: Session) -> None:
         http.store.mode = "held"
-        asked, _ = await http.raw(PUT % (KEY.encode(), 4) + b"milk" + HEAD + b"\r\n")
+        asked, _ = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"milk" + GET_REQUEST_HEAD + b"\r\n")
         await http.until(lambda: len(http.store.held) == 1)
         for _ in range(20):
             await asyncio.sleep(0)
@@ -224,24 +224,24 @@ def test_pipelined_requests_are_answered_in_order() -> None:
 
 def test_a_stopping_server_finishes_running_requests_and_accepts_no_more() -> None:
     async def story(http: Session) -> None:
-        idle, _ = await http.raw(HEAD + b"\r\n")
+        idle, _ = await http.raw(GET_REQUEST_HEAD + b"\r\n")
         await idle.readuntil(b"}")
-        begun, body = await http.raw(PUT % (KEY.encode(), 4) + b"mi")
+        begun, body = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"mi")
         await http.until(lambda: http.server.held_bytes == 2)
         http.store.mode = "held"
-        asked, _ = await http.raw(HEAD + b"\r\n")
+        asked, _ = await http.raw(GET_REQUEST_HEAD + b"\r\n")
         await http.until(lambda: len(http.store.held) == 1)
         empty = asyncio.Event()
         http.server.on_empty = empty.set
         http.server.close()
-        assert await closed(idle) == b""
+        assert await read_until_closed(idle) == b""
         body.write(b"lk")
         await http.until(lambda: len(http.store.held) == 2)
         assert not empty.is_set()
         http.store.release()
         http.store.release()
         for reader, status in ((asked, b"404"), (begun, b"204")):
-            answer = await closed(reader)
+            answer = await read_until_closed(reader)
             assert answer.split()[1] == status
             assert b"Connection: close" in answer
         await empty.wait()
@@ -252,7 +252,7 @@ def test_a_stopping_server_finishes_running_requests_and_accepts_no_more() -> No
 def test_a_client_that_disconnects_leaves_no_state_behind(caplog: pytest.LogCaptureFixture) -> None:
     async def story(http: Session) -> None:
         http.store.mode = "held"
-        _, writer = await http.raw(PUT % (KEY.encode(), 4) + b"milk")
+        _, writer = await http.raw(PUT_REQUEST_HEAD % (KEY.encode(), 4) + b"milk")
         await http.until(lambda: len(http.store.held) == 1)
         writer.transport.abort()
         await http.until(lambda: not http.server.clients)

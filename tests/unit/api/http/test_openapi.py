@@ -17,7 +17,7 @@ from quorate.api.http.routing import Router
 from quorate.interface.reports import documents as core_documents
 from tests.unit.http_session import Session, run
 
-HTTP = Path(problems.__file__).parent
+HTTP_SOURCE_FOLDER = Path(problems.__file__).parent
 
 
 def fetch_openapi_document() -> dict[str, Any]:
@@ -31,11 +31,11 @@ def fetch_openapi_document() -> dict[str, Any]:
     return document
 
 
-def references(node: Any) -> list[str]:
+def find_references(node: Any) -> list[str]:
     if isinstance(node, dict):
         own = [node["$ref"]] if isinstance(node.get("$ref"), str) else []
-        return own + [found for value in node.values() for found in references(value)]
-    return [found for value in node for found in references(value)] if isinstance(node, list) else []
+        return own + [found for value in node.values() for found in find_references(value)]
+    return [found for value in node for found in find_references(value)] if isinstance(node, list) else []
 
 
 def test_every_route_is_documented_and_every_reference_resolves() -> None:
@@ -46,9 +46,9 @@ def test_every_route_is_documented_and_every_reference_resolves() -> None:
     assert documented == declared | {("HEAD", path) for method, path in declared if method == "GET"}
     names = [operation["operationId"] for item in document["paths"].values() for operation in item.values()]
     assert len(names) == len(set(names))
-    for reference in references(document):
+    for reference in find_references(document):
         assert reference.removeprefix("#/components/schemas/") in document["components"]["schemas"]
-    assert len(references(document)) > 50
+    assert len(find_references(document)) > 50
 
 
 def test_every_response_has_a_description() -> None:
@@ -96,7 +96,7 @@ def test_the_api_includes_every_specified_route() -> None:
 def test_every_error_that_the_code_raises_is_declared_by_some_route() -> None:
     """Every error kind in the code is in the table of kinds, and some route declares its status."""
     named: set[str] = set()
-    for path in HTTP.rglob("*.py"):
+    for path in HTTP_SOURCE_FOLDER.rglob("*.py"):
         for node in ast.walk(ast.parse(path.read_text())):
             if isinstance(node, ast.Constant) and node.value in PROBLEMS and path.name != "problems.py":
                 named.add(str(node.value))

@@ -6,10 +6,10 @@ import pytest
 
 from tests.unit.http_session import Session, run
 
-RANGE = "/v1/buckets/events/range?prefix=%7Balice%7D"
+RANGE_PATH = "/v1/buckets/events/range?prefix=%7Balice%7D"
 
 
-async def stock(http: Session) -> None:
+async def store_events(http: Session) -> None:
     for day in range(1, 8):
         await http.put(f"/v1/buckets/events/keys/%7Balice%7D{day:02}", b"%d" % day)
     await http.put("/v1/buckets/events/keys/%7Bbob%7D03")
@@ -17,12 +17,12 @@ async def stock(http: Session) -> None:
 
 def test_ranges_honour_their_bounds_in_both_directions() -> None:
     async def story(http: Session) -> None:
-        await stock(http)
-        page = (await http.get(f"{RANGE}&from=03&to=05")).json()
+        await store_events(http)
+        page = (await http.get(f"{RANGE_PATH}&from=03&to=05")).json()
         assert page == {"entries": [{"key": "{alice}03"}, {"key": "{alice}04"}], "cursor": None}
-        page = (await http.get(f"{RANGE}&reverse=true&limit=5")).json()
+        page = (await http.get(f"{RANGE_PATH}&reverse=true&limit=5")).json()
         assert [entry["key"][-1] for entry in page["entries"]] == ["7", "6", "5", "4", "3"]
-        page = (await http.get(f"{RANGE}&reverse=true&limit=5&cursor={page['cursor']}")).json()
+        page = (await http.get(f"{RANGE_PATH}&reverse=true&limit=5&cursor={page['cursor']}")).json()
         assert [entry["key"][-1] for entry in page["entries"]] == ["2", "1"]
         assert page["cursor"] is None
 
@@ -31,10 +31,10 @@ def test_ranges_honour_their_bounds_in_both_directions() -> None:
 
 def test_range_results_include_each_values_context() -> None:
     async def story(http: Session) -> None:
-        await stock(http)
+        await store_events(http)
         for body in (b"\xff" * 200_000, b"7"):
             await http.put("/v1/buckets/events/keys/%7Balice%7D07", body, Quorate_Context="")
-        entries = (await http.get(f"{RANGE}&from=06&values=true")).json()["entries"]
+        entries = (await http.get(f"{RANGE_PATH}&from=06&values=true")).json()["entries"]
         assert [sibling["value"] for sibling in entries[0]["siblings"]] == ["6"]
         assert len(entries[1]["siblings"]) == 3
         assert "value_base64" in entries[1]["siblings"][1]

@@ -9,8 +9,8 @@ from quorate_testing.fuzz.sockets import Socket
 from tests.unit.http_session import KEY, run
 
 LONG_FIELDS = b"".join([b"X-%d: %b\r\n" % (number, b"a" * 5_000) for number in range(4)])
-HEALTH = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n"
-DIRECT = (
+HEALTH_REQUEST_HEAD = b"GET /healthz HTTP/1.1\r\nHost: localhost\r\n"
+FAST_PATH_REQUEST = (
     b"POST / HTTP/1.1\r\nHost: localhost\r\nX-Amz-Target: None\r\nContent-Length: 2\r\nAuthorization: AWS4-HMAC-SHA256 "
     b"Credential=a/20260101/eu/dynamodb/aws4_request, SignedHeaders=host, Signature=0\r\n\r\n{}"
 )
@@ -38,7 +38,7 @@ def test_oversized_headers_are_refused_before_the_http_library_has_started():
     async def story(http):
         socket = Socket()
         socket.connect(http.server())
-        socket.feed(HEALTH + LONG_FIELDS)
+        socket.feed(HEALTH_REQUEST_HEAD + LONG_FIELDS)
         assert socket.take().startswith(b"HTTP/1.1 431") and socket.settle()
 
     run(story)
@@ -46,7 +46,9 @@ def test_oversized_headers_are_refused_before_the_http_library_has_started():
 
 def test_oversized_headers_are_refused_in_a_pipeline():
     async def story(http):
-        reader, _ = await http.raw(HEALTH + b"\r\n" + HEALTH + LONG_FIELDS + b"\r\n" + HEALTH + b"\r\n")
+        reader, _ = await http.raw(
+            HEALTH_REQUEST_HEAD + b"\r\n" + HEALTH_REQUEST_HEAD + LONG_FIELDS + b"\r\n" + HEALTH_REQUEST_HEAD + b"\r\n"
+        )
         assert [reply[:3] for reply in (await reader.read()).split(b"HTTP/1.1 ")[1:]] == [b"200", b"431"]
 
     run(story)
@@ -56,7 +58,7 @@ def test_the_http_librarys_idle_timer_does_not_apply_to_fast_path_requests():
     async def story(http):
         reader, writer = await http.raw(b"")
         for _ in range(50):
-            writer.write(DIRECT)
+            writer.write(FAST_PATH_REQUEST)
             assert b"UnknownOperation" in await reader.readuntil(b"}")
 
     run(story, timeouts=Timeouts(idle_ms=0.1))  # Only the HTTP library's clock advances.

@@ -7,13 +7,13 @@ import logging
 import pytest
 
 from quorate.api.http.routes import ROUTES
-from quorate.api.logins import FREE_FAILURES
+from quorate.api.logins import FAILURES_WITHOUT_DELAY
 from quorate.data.rights import Need
 from quorate.metadata.users import User
 from tests.unit.http_session import KEY, Session, run
-from tests.unit.user_examples import PASSWORD, SHOP, basic, hashed, user
+from tests.unit.user_examples import PASSWORD, SHOP_USER, basic_auth_header, make_password_hash, user
 
-JSON = "application/json"
+JSON_CONTENT_TYPE = "application/json"
 
 
 def test_every_route_that_makes_a_change_needs_a_right() -> None:
@@ -30,8 +30,8 @@ def test_each_route_checks_its_required_right(route: object) -> None:
         path = path.replace("{" + parameter + "}", value)
 
     async def story(http: Session) -> None:
-        http.server.logins.renew({"shop": SHOP, "anna": user(admin=True)})
-        headers = {"Authorization": basic("shop"), "Content-Type": JSON}
+        http.server.logins.renew({"shop": SHOP_USER, "anna": user(admin=True)})
+        headers = {"Authorization": basic_auth_header("shop"), "Content-Type": JSON_CONTENT_TYPE}
         body = None if method == "GET" else b"{}"
         replies = [await http.ask(method, path, body, headers)]
         await http.ask("PUT", "/v1/buckets/payroll/keys/boss", b"9999", {"Authorization": "Bearer sesame"})
@@ -44,24 +44,30 @@ def test_each_route_checks_its_required_right(route: object) -> None:
         assert len(http.store.requests) == before
         assert replies[0].json()["detail"] == replies[1].json()["detail"]
         assert "shop" in replies[0].json()["detail"]
-        assert (await http.ask(method, path, body, {**headers, "Authorization": basic("anna")})).status != 403
+        assert (
+            await http.ask(method, path, body, {**headers, "Authorization": basic_auth_header("anna")})
+        ).status != 403
 
     run(story, password="sesame")
 
 
 def test_a_user_can_access_only_permitted_buckets() -> None:
     async def story(http: Session) -> None:
-        http.server.logins.renew({"shop": SHOP})
-        for authorization in (basic("shop"), f"Bearer shop:{PASSWORD}"):
+        http.server.logins.renew({"shop": SHOP_USER})
+        for authorization in (basic_auth_header("shop"), f"Bearer shop:{PASSWORD}"):
             assert (await http.put(Authorization=authorization)).status == 204
             assert (await http.get(Authorization=authorization)).body == b"milk"
-        assert (await http.get("/v1/buckets/catalog/keys", Authorization=basic("shop"))).status == 200
-        assert (await http.get("/v1/buckets/catalog/range?prefix=%7Ba%7D", Authorization=basic("shop"))).status == 200
-        assert (await http.get("/v1/buckets/payroll/range?prefix=%7Ba%7D", Authorization=basic("shop"))).status == 403
-        assert (await http.put("/v1/buckets/catalog/keys/x", Authorization=basic("shop"))).status == 403
-        assert (await http.get(Authorization=basic("shop", "wrong"))).status == 401
+        assert (await http.get("/v1/buckets/catalog/keys", Authorization=basic_auth_header("shop"))).status == 200
+        assert (
+            await http.get("/v1/buckets/catalog/range?prefix=%7Ba%7D", Authorization=basic_auth_header("shop"))
+        ).status == 200
+        assert (
+            await http.get("/v1/buckets/payroll/range?prefix=%7Ba%7D", Authorization=basic_auth_header("shop"))
+        ).status == 403
+        assert (await http.put("/v1/buckets/catalog/keys/x", Authorization=basic_auth_header("shop"))).status == 403
+        assert (await http.get(Authorization=basic_auth_header("shop", "wrong"))).status == 401
         http.server.logins.renew({})
-        assert (await http.get(Authorization=basic("shop"))).status == 401
+        assert (await http.get(Authorization=basic_auth_header("shop"))).status == 401
 
     run(story, password="sesame")
 
@@ -71,11 +77,14 @@ def test_rights_that_are_revoked_while_a_body_arrives_are_enforced(users: dict[s
     """A slow body can take arbitrarily long to arrive."""
 
     async def story(http: Session) -> None:
-        http.server.logins.renew({"shop": SHOP, "eve": user(admin=True)})
+        http.server.logins.renew({"shop": SHOP_USER, "eve": user(admin=True)})
         began = []
         for name, path, body in (("shop", KEY, b"late"), ("eve", "/v1/buckets/carts", b'{"ttl": 60}')):
-            head = f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {JSON}\r\nContent-Length: {len(body)}"
-            data = f"{head}\r\nAuthorization: {basic(name)}\r\n\r\n".encode()
+            head = (
+                f"PUT {path} HTTP/1.1\r\nHost: localhost\r\nContent-Type: {JSON_CONTENT_TYPE}\r\nContent-Length: "
+                f"{len(body)}"
+            )
+            data = f"{head}\r\nAuthorization: {basic_auth_header(name)}\r\n\r\n".encode()
             began.append((*await http.raw(data + body[:1]), body[1:]))
         await http.until(lambda: sum(client._body_since_ms is not None for client in http.server.clients) == 2)
         http.server.logins.renew(users)
@@ -91,13 +100,15 @@ def test_each_login_on_a_keep_alive_connection_is_logged(caplog: pytest.LogCaptu
     caplog.set_level(logging.INFO)
 
     async def story(http: Session) -> None:
-        users = {"shop": SHOP, "hr": user(write=("carts",))}
+        users = {"shop": SHOP_USER, "hr": user(write=("carts",))}
         http.server.logins.renew(users)
         for name in ("shop", "shop", "hr"):
-            assert (await http.get(Authorization=basic(name))).status == 404
-        newer = User(SHOP.read, SHOP.write, False, [*users["hr"].passwords, hashed("another password", 2)])
+            assert (await http.get(Authorization=basic_auth_header(name))).status == 404
+        newer = User(
+            SHOP_USER.read, SHOP_USER.write, False, [*users["hr"].passwords, make_password_hash("another password", 2)]
+        )
         http.server.logins.renew({**users, "hr": newer})
-        assert (await http.get(Authorization=basic("hr"))).status == 404
+        assert (await http.get(Authorization=basic_auth_header("hr"))).status == 404
         assert len(http.server.clients) == 1
 
     run(story, password="sesame")
@@ -111,7 +122,7 @@ def test_each_login_on_a_keep_alive_connection_is_logged(caplog: pytest.LogCaptu
 
 def test_password_guesses_are_answered_with_a_delay() -> None:
     async def story(http: Session) -> None:
-        for number in range(FREE_FAILURES):
+        for number in range(FAILURES_WITHOUT_DELAY):
             assert (await http.get(Authorization=f"Bearer {number}")).status == 401
         for number in range(100):  # Queue up other guesses from the same address.
             http.server.logins.check(b"default", b"%d" % number, "127.0.0.1:1", lambda outcome: None)
@@ -126,7 +137,7 @@ def test_operators_actions_are_logged(caplog: pytest.LogCaptureFixture) -> None:
 
     async def story(http: Session) -> None:
         await http.post("/v1/cluster/leave", {"node": "n9"})
-        await http.ask("PUT", "/v1/buckets/carts", b'{"ttl": 9}', {"Content-Type": JSON})
+        await http.ask("PUT", "/v1/buckets/carts", b'{"ttl": 9}', {"Content-Type": JSON_CONTENT_TYPE})
 
     run(story)
     refused, done = [record.getMessage() for record in caplog.records if record.name == "quorate.audit"]

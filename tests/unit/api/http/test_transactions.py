@@ -9,11 +9,11 @@ import pytest
 
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX
 from tests.unit.http_session import KEY, Session, run
-from tests.unit.user_examples import basic, user
+from tests.unit.user_examples import basic_auth_header, user
 
-PATH = "/v1/buckets/carts/transaction"
-NEW = "/v1/buckets/carts/keys/new"
-WRITE = {"key": "new", "value": "tea"}
+TRANSACTION_PATH = "/v1/buckets/carts/transaction"
+NEW_KEY_PATH = "/v1/buckets/carts/keys/new"
+NEW_KEY_WRITE = {"key": "new", "value": "tea"}
 
 
 def without_conflicts(http: Session) -> None:
@@ -27,15 +27,17 @@ def test_all_writes_are_done_only_if_all_conditions_hold() -> None:
         key = KEY.rpartition("/")[2]
         conditions = [{"key": key, "context": context}, {"key": "new", "exists": False}, {"key": key, "exists": True}]
         binary = {"bucket": "stock", "key": {"base64": "/w=="}, "value_base64": "/g==", "content_type": "image/png"}
-        writes = [WRITE, {"key": key, "delete": True}, binary]
-        refused = await http.post(PATH, {"conditions": [*conditions, {"key": "x", "exists": True}], "writes": writes})
+        writes = [NEW_KEY_WRITE, {"key": key, "delete": True}, binary]
+        refused = await http.post(
+            TRANSACTION_PATH, {"conditions": [*conditions, {"key": "x", "exists": True}], "writes": writes}
+        )
         assert (refused.status, refused.json()["unmet"], refused.json()["outcome"]) == (412, [3], "not done")
-        assert ((await http.get()).status, (await http.get(NEW)).status) == (200, 404)
-        assert (await http.post(PATH, {"conditions": conditions, "writes": writes})).status == 204
+        assert ((await http.get()).status, (await http.get(NEW_KEY_PATH)).status) == (200, 404)
+        assert (await http.post(TRANSACTION_PATH, {"conditions": conditions, "writes": writes})).status == 204
         image = await http.get("/v1/buckets/stock/keys/%FF")
         assert (image.body, image.headers["Content-Type"]) == (b"\xfe", "image/png")
-        assert ((await http.get()).status, (await http.get(NEW)).body) == (404, b"tea")
-        assert (await http.post(PATH, {"conditions": conditions})).json()["unmet"] == [0, 1, 2]
+        assert ((await http.get()).status, (await http.get(NEW_KEY_PATH)).body) == (404, b"tea")
+        assert (await http.post(TRANSACTION_PATH, {"conditions": conditions})).json()["unmet"] == [0, 1, 2]
 
     run(story)
 
@@ -62,10 +64,10 @@ def test_all_writes_are_done_only_if_all_conditions_hold() -> None:
 def test_an_invalid_transaction_request_writes_nothing(field: str, entry: dict[str, Any]) -> None:
     async def story(http: Session) -> None:
         without_conflicts(http)
-        document: dict[str, list[Any]] = {"conditions": [], "writes": [WRITE]}
+        document: dict[str, list[Any]] = {"conditions": [], "writes": [NEW_KEY_WRITE]}
         document[field].append(entry)
-        assert (await http.post(PATH, document)).status == 400
-        assert (await http.get(NEW)).status == 404
+        assert (await http.post(TRANSACTION_PATH, document)).status == 400
+        assert (await http.get(NEW_KEY_PATH)).status == 404
 
     run(story)
 
@@ -74,7 +76,9 @@ def test_a_transaction_with_too_many_bytes_is_refused() -> None:
     async def story(http: Session) -> None:
         without_conflicts(http)
         for size, status in ((1_001, 400), (1_001 + HTTP_DOCUMENT_BYTES_MAX, 413)):
-            assert (await http.post(PATH, {"writes": [WRITE, {"key": "k", "value": "x" * size}]})).status == status
+            assert (
+                await http.post(TRANSACTION_PATH, {"writes": [NEW_KEY_WRITE, {"key": "k", "value": "x" * size}]})
+            ).status == status
 
     run(story, value_bytes_max=1_000)
 
@@ -82,17 +86,17 @@ def test_a_transaction_with_too_many_bytes_is_refused() -> None:
 @pytest.mark.parametrize(
     ("document", "status"),
     [
-        ({"conditions": [{"bucket": "stock", "key": "k", "exists": False}], "writes": [WRITE]}, 204),
-        ({"conditions": [{"bucket": "payroll", "key": "k", "exists": False}], "writes": [WRITE]}, 403),
-        ({"writes": [WRITE, {"bucket": "stock", "key": "k", "delete": True}]}, 403),
+        ({"conditions": [{"bucket": "stock", "key": "k", "exists": False}], "writes": [NEW_KEY_WRITE]}, 204),
+        ({"conditions": [{"bucket": "payroll", "key": "k", "exists": False}], "writes": [NEW_KEY_WRITE]}, 403),
+        ({"writes": [NEW_KEY_WRITE, {"bucket": "stock", "key": "k", "delete": True}]}, 403),
     ],
 )
 def test_conditions_need_the_right_to_read_and_writes_the_right_to_write(document: Any, status: int) -> None:
     async def story(http: Session) -> None:
         without_conflicts(http)
         http.server.logins.renew({"shop": user(read=("stock",), write=("carts",))})
-        headers = {"Authorization": basic("shop"), "Content-Type": "application/json"}
-        assert (await http.ask("POST", PATH, json.dumps(document), headers)).status == status
-        assert (await http.get(NEW, Authorization="Bearer sesame")).status == (200 if status == 204 else 404)
+        headers = {"Authorization": basic_auth_header("shop"), "Content-Type": "application/json"}
+        assert (await http.ask("POST", TRANSACTION_PATH, json.dumps(document), headers)).status == status
+        assert (await http.get(NEW_KEY_PATH, Authorization="Bearer sesame")).status == (200 if status == 204 else 404)
 
     run(story, password="sesame")

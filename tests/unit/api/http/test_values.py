@@ -10,8 +10,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from quorate.api.arguments import operation_id
-from quorate.api.http.handlers.siblings import _tag, boundary_of, multipart_body
+from quorate.api.arguments import hash_operation_id
+from quorate.api.http.handlers.siblings import _entity_tag, boundary_of, multipart_body
 from quorate.api.http.parameters import unescape
 from quorate.api.http_server import FAILURES_LOGGED_MAX
 from quorate.base import limits
@@ -266,7 +266,7 @@ def test_request_parameters_are_passed_to_the_store() -> None:
         put = http.store.requests[-1]
         assert (put.bucket, put.key, put.value) == (b"carts", b"alice", b"milk")
         assert (put.w, put.timeout_ms, put.ttl_ms, put.strict) == (1, 700, 60_000, True)
-        assert put.operation == operation_id(b"order-17")
+        assert put.operation == hash_operation_id(b"order-17")
         await http.put()
         assert (http.store.requests[-1].ttl_ms, http.store.requests[-1].operation) == (-1, 0)
         await http.get(KEY + "?r=3&timeout_ms=9")
@@ -326,7 +326,7 @@ def test_a_reader_with_the_current_etag_gets_304() -> None:
 
 def test_a_value_keeps_the_etag_that_an_earlier_release_gave_it() -> None:
     context = Context({1: 1, 2: 1}, 10, shown=(2,))
-    assert _tag(context, [Sibling(2, 1, 10, b"milk")], False) == "90b3ab04f0729ab2"
+    assert _entity_tag(context, [Sibling(2, 1, 10, b"milk")], False) == "90b3ab04f0729ab2"
 
 
 def test_the_etag_changes_when_a_sibling_expires() -> None:

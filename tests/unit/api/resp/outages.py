@@ -10,14 +10,14 @@ from quorate.values.transactions.protocol import COMMIT, COMMIT_ALL, RUN, RUN_BA
 from tests.unit.transaction_cluster import TransactionCluster
 
 KEY = "b:jobs"
-COMMITS = (COMMIT, COMMIT_ALL, RUN, RUN_BATCH)
+COMMIT_ACTIONS = (COMMIT, COMMIT_ALL, RUN, RUN_BATCH)
 
 
 class Outage:
     """An outage in which node 1 gets no answer to its next commit, or to any later write, until `end` is called."""
 
     def __init__(self, cluster: TransactionCluster, done: bool) -> None:
-        self._put = cluster.nodes[1].put
+        self._original_put = cluster.nodes[1].put
         self._done = done
         self._ended = False
         self.commit: PutRequest | None = None
@@ -27,11 +27,11 @@ class Outage:
 
     def _send(self, request: PutRequest, reply: Any) -> None:
         failure = Failure("unknown", "no answer")
-        if self._ended or (self.commit is None and request.step and request.step.action not in COMMITS):
-            self._put(request, reply)
+        if self._ended or (self.commit is None and request.step and request.step.action not in COMMIT_ACTIONS):
+            self._original_put(request, reply)
         elif self.commit is None and self._done:
             self.commit = request
-            self._put(request, lambda _: reply(failure))
+            self._original_put(request, lambda _: reply(failure))
         else:
             self.commit = self.commit or request
             reply(failure)

@@ -6,11 +6,11 @@ import pytest
 
 from quorate.data.ttls import TTL_MS_MAX
 from quorate.dynamo.ring.buckets import BucketProperties
-from tests.unit.isolated_sessions import SERIALISED, Clients
+from tests.unit.isolated_sessions import CONFLICTS_NONE, Clients
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("defaults", [SERIALISED, BucketProperties()])
+@pytest.mark.parametrize("defaults", [CONFLICTS_NONE, BucketProperties()])
 def test_an_absolute_expiry_is_stored_exactly(defaults: BucketProperties) -> None:
     clients = Clients(4, defaults)
     commands = [("SET", "k", "v"), ("SET", "k", "v", "GET"), ("GETEX", "k")]

@@ -10,12 +10,12 @@ from quorate.interface.store import KeysRequest
 from tests.unit.resp_session import Session, command
 from tests.unit.user_examples import PASSWORD, user
 
-NAMES = [b"a", b"carts:x", b"carts:y", b"payroll:z"]
+KEY_NAMES = [b"a", b"carts:x", b"carts:y", b"payroll:z"]
 
 
 def session_with_names() -> Session:
     session = Session()
-    for name in NAMES:
+    for name in KEY_NAMES:
         session.call("SET", name, "v")
     return session
 
@@ -26,7 +26,7 @@ def session_of_shop() -> Session:
     session.server.logins.renew({"shop": user(read=("default",), write=("carts",))})
     admin = Session(server=session.server)
     admin.call("AUTH", "sesame")
-    for name in NAMES:
+    for name in KEY_NAMES:
         admin.call("SET", name, "v")
     session.call("AUTH", "shop", PASSWORD)
     return session
@@ -34,11 +34,11 @@ def session_of_shop() -> Session:
 
 def test_commands_on_all_keys_cover_every_bucket_of_the_database() -> None:
     session = session_with_names()
-    assert session.call("KEYS", "*") == NAMES
+    assert session.call("KEYS", "*") == KEY_NAMES
     assert session.call("KEYS", "?a*") == [b"carts:x", b"carts:y", b"payroll:z"]
     assert session.call("SCAN", 0, "MATCH", "c*", "COUNT", 100) == [b"0", [b"carts:x", b"carts:y"]]
     assert session.call("DBSIZE") == 4
-    assert session.call("RANDOMKEY") in NAMES
+    assert session.call("RANDOMKEY") in KEY_NAMES
     assert session.call("FLUSHDB") == b"OK"
     assert session.call("DBSIZE") == 0
     assert session.call("RANDOMKEY") is None

@@ -7,7 +7,7 @@ from pathlib import Path
 import pytest
 
 from quorate.base.errors import StartupError
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.server.cluster.cluster_file import found_cluster
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from tests.unit.api.resp.three_servers import RedisServers
@@ -22,7 +22,9 @@ def cluster() -> RedisServers:
 
 
 def test_a_new_cluster_stores_the_as_redis_flag_and_its_defaults(tmp_path: Path) -> None:
-    metadata = of_value(found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True)).founding())
+    metadata = decode_ring_value(
+        found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True)).founding()
+    )
     properties = metadata.buckets.properties(b"any")
     assert (metadata.redis.as_redis, properties.conflicts, properties.placement) == (True, "none", "together")
     with pytest.raises(StartupError, match="--conflicts lww"):

@@ -17,7 +17,7 @@ def clients_of_one_node(count: int) -> tuple[SmallCluster, list[ClusterClient]]:
     return cluster, [ClusterClient(cluster, server) for _ in range(count)]
 
 
-def ask_together(clients: list[ClusterClient], *arguments: str) -> list[object]:
+def send_from_all_clients(clients: list[ClusterClient], *arguments: str) -> list[object]:
     for client in clients:
         client.send(*arguments)
     return [client.receive() for client in clients]
@@ -27,14 +27,14 @@ def test_concurrent_getdels_return_a_value_to_only_one_client() -> None:
     _, clients = clients_of_one_node(5)
     for _ in range(3):
         assert clients[0].call("SET", "b:token", "v") == b"OK"
-        assert sorted(map(str, ask_together(clients, "GETDEL", "b:token"))) == ["None"] * 4 + ["b'v'"]
+        assert sorted(map(str, send_from_all_clients(clients, "GETDEL", "b:token"))) == ["None"] * 4 + ["b'v'"]
 
 
 @pytest.mark.parametrize("value", [("SET", "b:k", "v"), ("SADD", "b:k", "v"), ("INCR", "b:k")])
 def test_only_one_client_is_told_that_it_deleted_a_key(value: tuple[str, ...]) -> None:
     cluster, clients = clients_of_one_node(5)
     clients[0].call(*value)
-    assert sorted(ask_together(clients, "DEL", "b:k")) == [0, 0, 0, 0, 1]  # type: ignore[type-var]
+    assert sorted(send_from_all_clients(clients, "DEL", "b:k")) == [0, 0, 0, 0, 1]  # type: ignore[type-var]
     assert clients[0].call("EXISTS", "b:k") == 0
     assert_equal_copies(cluster)
 
@@ -142,7 +142,7 @@ def test_only_one_client_across_all_nodes_is_told_that_it_deleted_a_key(value: s
     clients = [ClusterClient(cluster, server_of(cluster, node)) for node in cluster.nodes]
     clients[0].call(value, "b:k", "v")
     cluster.world.run(10)
-    assert sorted(ask_together(clients, "DEL", "b:k")) == [0, 0, 1]  # type: ignore[type-var]
+    assert sorted(send_from_all_clients(clients, "DEL", "b:k")) == [0, 0, 1]  # type: ignore[type-var]
 
 
 @pytest.mark.sample(2)

@@ -11,17 +11,21 @@ from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.values.requests import PutRequest
 from tests.unit.isolated_sessions import Client, Clients
-from tests.unit.user_examples import PASSWORD, SHOP, user
+from tests.unit.user_examples import PASSWORD, SHOP_USER, user
 
 KEY = "carts:jobs"
-DONE = "carts:done"
-POPS: dict[str, tuple[Any, ...]] = {
+DONE_KEY = "carts:done"
+BLOCKING_POPS: dict[str, tuple[Any, ...]] = {
     **{name: (name, KEY, 0) for name in ("blpop", "brpop", "bzpopmin", "bzpopmax")},
     "blmpop": ("blmpop", 0, 1, KEY, "LEFT", "COUNT", 2),
     "bzmpop": ("bzmpop", 0, 1, KEY, "MAX", "COUNT", 2),
 }
-MOVES = [("BLMOVE", KEY, DONE, "LEFT", "RIGHT", 0), ("BRPOPLPUSH", KEY, DONE, 0), ("BRPOPLPUSH", KEY, KEY, 0)]
-ENDINGS: dict[str, Callable[[Client], object]] = {
+BLOCKING_MOVES = [
+    ("BLMOVE", KEY, DONE_KEY, "LEFT", "RIGHT", 0),
+    ("BRPOPLPUSH", KEY, DONE_KEY, 0),
+    ("BRPOPLPUSH", KEY, KEY, 0),
+]
+WAYS_TO_END_POP: dict[str, Callable[[Client], object]] = {
     "close": lambda client: client.connection.eof_received(),
     "reset": lambda client: client.connection.connection_lost(ConnectionResetError()),
     "revoked": lambda client: client.connection.server.logins.renew({"shop": user(read=("carts",))}),
@@ -29,18 +33,18 @@ ENDINGS: dict[str, Callable[[Client], object]] = {
 }
 
 
-def worker_of(clients: Clients) -> Client:
-    clients.servers[1].logins.renew({"shop": SHOP})
+def logged_in_worker(clients: Clients) -> Client:
+    clients.servers[1].logins.renew({"shop": SHOP_USER})
     worker = clients.client()
     assert worker.call("AUTH", "shop", PASSWORD) == b"OK"
     return worker
 
 
-def fill(client: Client, pop: str) -> None:
+def add_two_elements(client: Client, pop: str) -> None:
     client.call(*(("ZADD", KEY, 0.1, "a", "inf", "b") if "z" in pop else ("RPUSH", KEY, "a", "b")))
 
 
-def content(client: Client, pop: str) -> Any:
+def read_elements(client: Client, pop: str) -> Any:
     return client.call(*(("ZRANGE", KEY, 0, -1, "WITHSCORES") if "z" in pop else ("LRANGE", KEY, 0, -1)))
 
 
@@ -69,41 +73,41 @@ def on_first_write(
     return writes
 
 
-@pytest.mark.parametrize("pop", POPS)
-@pytest.mark.parametrize("ending", ENDINGS)
+@pytest.mark.parametrize("pop", BLOCKING_POPS)
+@pytest.mark.parametrize("ending", WAYS_TO_END_POP)
 def test_a_blocking_pop_that_has_already_ended_removes_nothing(pop: str, ending: str) -> None:
     clients = Clients()
-    worker, producer = worker_of(clients), clients.client()
-    assert worker.together(POPS[pop], ("PING",)) == []
+    worker, producer = logged_in_worker(clients), clients.client()
+    assert worker.together(BLOCKING_POPS[pop], ("PING",)) == []
     assert worker.transport.reading, "or the node would not notice a close"
-    ENDINGS[ending](worker)
-    fill(producer, pop)
+    WAYS_TO_END_POP[ending](worker)
+    add_two_elements(producer, pop)
     replies = worker.replies(300)
-    assert len(content(producer, pop)) == (4 if "z" in pop else 2)
+    assert len(read_elements(producer, pop)) == (4 if "z" in pop else 2)
     if ending in ("revoked", "deleted"):
         assert replies[0].startswith("NOPERM")
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
 
 
 @pytest.mark.sample(8)
-@pytest.mark.parametrize("pop", POPS)
-@pytest.mark.parametrize("ending", ENDINGS)
+@pytest.mark.parametrize("pop", BLOCKING_POPS)
+@pytest.mark.parametrize("ending", WAYS_TO_END_POP)
 def test_an_element_that_cannot_be_delivered_is_put_back(
     pop: str, ending: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients = Clients(3)
-    worker, producer = worker_of(clients), clients.client(2)
-    fill(producer, pop)
-    before = content(producer, pop)
-    writes = on_first_write(clients, monkeypatch, lambda: ENDINGS[ending](worker))
-    assert not any(isinstance(reply, list) for reply in worker.together(POPS[pop]))
-    assert len(writes) == 2 and content(producer, pop) == before
+    worker, producer = logged_in_worker(clients), clients.client(2)
+    add_two_elements(producer, pop)
+    before = read_elements(producer, pop)
+    writes = on_first_write(clients, monkeypatch, lambda: WAYS_TO_END_POP[ending](worker))
+    assert not any(isinstance(reply, list) for reply in worker.together(BLOCKING_POPS[pop]))
+    assert len(writes) == 2 and read_elements(producer, pop) == before
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
 
 
 def test_putting_back_the_undelivered_last_element_of_a_list_restores_its_ttl(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
-    worker, producer = worker_of(clients), clients.client(2)
+    worker, producer = logged_in_worker(clients), clients.client(2)
     *_, expiry = producer.together(("RPUSH", KEY, "job"), ("EXPIRE", KEY, 100), ("PEXPIRETIME", KEY))
     on_first_write(clients, monkeypatch, worker.connection.eof_received)
     assert worker.together(("BRPOP", KEY, 0)) == [None]
@@ -116,7 +120,7 @@ def test_an_undelivered_element_is_put_back_despite_a_failed_write(
     kind: Any, done: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients = Clients(3)
-    worker, producer = worker_of(clients), clients.client(2)
+    worker, producer = logged_in_worker(clients), clients.client(2)
     producer.call("RPUSH", KEY, "job", "job")
     on_first_write(clients, monkeypatch, worker.connection.eof_received, (Failure(kind, "no quorum"), done))
     worker.send(("BRPOP", KEY, 0))
@@ -139,7 +143,7 @@ def test_an_element_is_delivered_once_if_another_client_takes_it_while_an_outcom
 
     def unreliable(request: PutRequest, reply: Callable[[Any], None]) -> None:
         def lose(result: object) -> None:
-            other.send(POPS[pop])
+            other.send(BLOCKING_POPS[pop])
             reply(Failure("unknown", "no quorum"))
 
         writes.append(request)
@@ -150,9 +154,9 @@ def test_an_element_is_delivered_once_if_another_client_takes_it_while_an_outcom
             put(request, lose) if lost == 2 else lose(None)
 
     monkeypatch.setattr(clients.cluster.nodes[node], "put", unreliable)
-    worker.send(POPS[pop])
+    worker.send(BLOCKING_POPS[pop])
     assert [reply[1] for reply in other.replies(1_000)] == [b"job"]
-    assert worker.replies() == [None] and content(other, pop) == []
+    assert worker.replies() == [None] and read_elements(other, pop) == []
 
 
 @pytest.mark.extended
@@ -179,7 +183,7 @@ def test_an_element_is_delivered_once_after_a_long_outage(
             reply(failure)
 
     monkeypatch.setattr(clients.cluster.nodes[1], "put", unreliable)
-    worker.send(POPS["blpop"])
+    worker.send(BLOCKING_POPS["blpop"])
     worker.replies(limits.REQUEUE_MS_MAX + 2_000)
     assert neighbour.together(("MULTI",), ("EXISTS", KEY), ("EXEC",))[-1] in ([0], [1]), "the key is not locked"
     delivered = [other.call("LPOP", KEY)]
@@ -196,7 +200,7 @@ def test_a_client_gets_its_element_although_the_answer_to_the_write_was_lost(
 ) -> None:
     clients = Clients(3)
     worker, node = clients.client(), clients.cluster.nodes[1]
-    fill(worker, "blpop")
+    add_two_elements(worker, "blpop")
 
     def unknown(request: PutRequest, reply: Callable[[Any], None]) -> None:
         monkeypatch.undo()
@@ -204,36 +208,36 @@ def test_a_client_gets_its_element_although_the_answer_to_the_write_was_lost(
         node.put(request, lambda _: reply(failure)) if done else reply(failure)
 
     monkeypatch.setattr(node, "put", unknown)
-    worker.send(POPS["blpop"])
-    assert worker.replies(500) == [[KEY.encode(), b"a"]] and content(worker, "blpop") == [b"b"]
+    worker.send(BLOCKING_POPS["blpop"])
+    assert worker.replies(500) == [[KEY.encode(), b"a"]] and read_elements(worker, "blpop") == [b"b"]
 
 
 @pytest.mark.sources
-@pytest.mark.parametrize("move", MOVES)
+@pytest.mark.parametrize("move", BLOCKING_MOVES)
 def test_a_blocking_move_that_cannot_be_delivered_is_undone(
     move: tuple[Any, ...], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients = Clients(3)
     worker, producer = clients.client(), clients.client(2)
-    fill(producer, "blpop")
+    add_two_elements(producer, "blpop")
     monkeypatch.setattr(worker.connection, "flush_soon", lambda: None)
     worker.together(move)
-    assert content(producer, "blpop") != [b"a", b"b"]
+    assert read_elements(producer, "blpop") != [b"a", b"b"]
     worker.connection.connection_lost(ConnectionResetError())
     producer.replies()
-    assert content(producer, "blpop") == [b"a", b"b"] and producer.call("EXISTS", DONE) == 0
+    assert read_elements(producer, "blpop") == [b"a", b"b"] and producer.call("EXISTS", DONE_KEY) == 0
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize("pop", POPS)
+@pytest.mark.parametrize("pop", BLOCKING_POPS)
 @pytest.mark.parametrize("done", [False, True])
 def test_a_pop_with_an_unknown_outcome_takes_nothing_for_a_client_that_has_left(
     pop: str, done: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     clients = Clients(3)
-    worker, producer = worker_of(clients), clients.client(2)
-    fill(producer, pop)
-    before, node = content(producer, pop), clients.cluster.nodes[1]
+    worker, producer = logged_in_worker(clients), clients.client(2)
+    add_two_elements(producer, pop)
+    before, node = read_elements(producer, pop), clients.cluster.nodes[1]
 
     def unknown(request: PutRequest, reply: Callable[[Any], None]) -> None:
         monkeypatch.undo()
@@ -242,9 +246,9 @@ def test_a_pop_with_an_unknown_outcome_takes_nothing_for_a_client_that_has_left(
         node.put(request, lambda _: reply(failure)) if done else reply(failure)
 
     monkeypatch.setattr(node, "put", unknown)
-    worker.send(POPS[pop])
+    worker.send(BLOCKING_POPS[pop])
     worker.replies(1_000)
-    assert content(producer, pop) == before
+    assert read_elements(producer, pop) == before
     assert not worker.connection.blocked and clients.servers[1].pops_in_flight == 0
 
 
@@ -258,20 +262,20 @@ def test_elements_that_are_put_back_together_keep_their_order(
     clients = Clients(3)
     workers, producer = [clients.client() for _ in range(3)], clients.client(2)
     producer.call(push, KEY, *jobs)
-    before = content(producer, pop)
+    before = read_elements(producer, pop)
     for worker in workers:
         # Each client has disconnected by the time that its reply would be written.
         monkeypatch.setattr(worker.connection, "flush_soon", lambda: None)
         worker.send((pop, KEY, 0))
         worker.replies(50)
-    assert len(content(producer, pop)) == len(jobs) - 3
+    assert len(read_elements(producer, pop)) == len(jobs) - 3
     if pop[1] != push[0]:
         producer.call(push, KEY, "later")
         before = [*before, b"later"] if push == "RPUSH" else [b"later", *before]
     for worker in workers:
         worker.connection.connection_lost(ConnectionResetError())
     producer.replies(200)
-    assert content(producer, pop) == before
+    assert read_elements(producer, pop) == before
 
 
 def test_a_stopping_node_delivers_popped_elements_and_pops_no_more(monkeypatch: pytest.MonkeyPatch) -> None:

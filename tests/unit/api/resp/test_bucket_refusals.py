@@ -11,7 +11,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.values.elements.elements import LIST
 from tests.unit.isolated_sessions import Clients
 
-WELL_FORMED = """
+WELL_FORMED_COMMANDS = """
     SET k v NX; SET k v xx; SET k v IFEQ v; SET k v EX 5 GET; SET NX NX; DELEX k IFEQ v; EXPIRE k 5 GT;
     PEXPIREAT k 5 NX; BITFIELD k GET u8 0; BITFIELD k INCRBY u8 0 1; BITOP AND k k j; BITOP AND k j; RENAMENX k j;
     COPY k j; ZADD k NX 1 m; KV.PUT k v IF ABSENT; KV.DEL k IF PRESENT; LINSERT k BEFORE a b; LMOVE k j LEFT LEFT;
@@ -21,9 +21,11 @@ WELL_FORMED = """
 """
 
 
-def examples():
+def example_commands():
     """Return each command on keys with its fewest arguments, and variants whose options change their meaning."""
-    given = [one.split() for one in WELL_FORMED.split(";")] + [["KV.PUT", "k", "[]", "TYPE", MEDIA_TYPES[LIST]]]
+    given = [one.split() for one in WELL_FORMED_COMMANDS.split(";")] + [
+        ["KV.PUT", "k", "[]", "TYPE", MEDIA_TYPES[LIST]]
+    ]
     return given + [
         [one.name, *["1"] * (one.arguments_min - 1)]
         for one in ALL_COMMANDS.values()
@@ -38,7 +40,7 @@ def client():
 
 def test_an_always_writable_bucket_refuses_the_same_commands_alone_and_in_multi(client):
     refused = 0
-    for words in examples():
+    for words in example_commands():
         client.call("DEL", "k", "j", "1")
         alone = str(client.call(*words))
         queued = client.together(("MULTI",), tuple(words), ("DISCARD",))[1]
@@ -82,7 +84,7 @@ def mixed(client):
     return client
 
 
-def executed(client, *lines):
+def run_in_multi(client, *lines):
     return client.together(("MULTI",), *[tuple(line.split()) for line in lines], ("EXEC",))[-1]
 
 
@@ -96,24 +98,24 @@ def test_a_multi_that_restores_an_ordered_type_into_an_always_writable_bucket_is
 
 def test_a_multi_is_refused_if_a_sort_outside_its_transaction_would_run_out_of_order(mixed):
     sort = "SORT aw:ids BY nosort GET cn:o:*"
-    assert "nothing was done" in executed(mixed, "SET cn:o:1 new", sort, "DEL cn:o:1")
-    assert executed(mixed, sort, "DEL cn:o:1", "DEL cn:o:2") == [[b"c"], 1, 0]
+    assert "nothing was done" in run_in_multi(mixed, "SET cn:o:1 new", sort, "DEL cn:o:1")
+    assert run_in_multi(mixed, sort, "DEL cn:o:1", "DEL cn:o:2") == [[b"c"], 1, 0]
 
 
 def test_a_sort_in_multi_sees_an_earlier_write_that_runs_outside_the_transaction(mixed):
-    assert executed(mixed, "MSET cn:o:1 new aw:k v", "SORT cn:ids GET cn:o:*", "DEL cn:k") == [b"OK", [b"new"], 0]
+    assert run_in_multi(mixed, "MSET cn:o:1 new aw:k v", "SORT cn:ids GET cn:o:*", "DEL cn:k") == [b"OK", [b"new"], 0]
 
 
 @pytest.mark.parametrize(("sort", "value"), [("SORT cn:ids GET aw:o:*", b"a"), ("SORT_RO cn:ids GET o_*", b"d")])
 def test_a_sort_that_reads_an_always_writable_bucket_does_not_fail_the_transaction(mixed, sort, value):
-    assert executed(mixed, "DECRBY aw:n 5", sort, "RPUSH cn:q x", "RPUSH cn:q y") == [-5, [value], 1, 2]
+    assert run_in_multi(mixed, "DECRBY aw:n 5", sort, "RPUSH cn:q x", "RPUSH cn:q y") == [-5, [value], 1, 2]
 
 
 def test_a_sort_whose_pattern_reads_an_always_writable_bucket_is_refused():
     client = Clients().client()
     client.call("KV.BUCKET", "aw", "conflicts=siblings", "n=1", "r=1", "w=1")
     client.call("RPUSH", "ids", "aw:1")
-    debit, refusal, pushed = executed(client, "DECRBY aw:n 5", "SORT ids BY nosort GET *->name", "RPUSH q x")
+    debit, refusal, pushed = run_in_multi(client, "DECRBY aw:n 5", "SORT ids BY nosort GET *->name", "RPUSH q x")
     assert (debit, pushed) == (-5, 1) and "conflicts=none" in refusal
     script = "redis.call('DEL', 'q') return redis.call('SORT', 'ids', 'BY', 'nosort', 'GET', '*->name')"
     assert "conflicts=none" in client.call("EVAL", script, 0)
@@ -123,4 +125,4 @@ def test_a_sort_whose_pattern_reads_an_always_writable_bucket_is_refused():
 def test_one_read_only_key_among_many_aborts_a_multi(client):
     client.call("KV.BUCKET", "stock", "read_only=true")
     keys = [f"carts:{number}" for number in range(1_000)]
-    assert executed(client, " ".join(["DEL", *keys, "stock:k", *keys])).startswith("EXECABORT")
+    assert run_in_multi(client, " ".join(["DEL", *keys, "stock:k", *keys])).startswith("EXECABORT")

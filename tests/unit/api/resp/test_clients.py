@@ -8,7 +8,7 @@ from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 
 
-def described(client, *options):
+def list_clients(client, *options):
     lines = client.call("CLIENT", "LIST", *options).decode().splitlines()
     return [dict(field.split("=", 1) for field in line.split()) for line in lines]
 
@@ -19,10 +19,10 @@ def test_client_list_shows_the_state_of_each_client():
     subscriber.together(("CLIENT", "SETINFO", "LIB-NAME", "my lib\n"), ("PSUBSCRIBE", "a*", "b*"))
     waiter.together(("SELECT", 3), ("BLPOP", "q", 0))
     batch.together(("MULTI",), ("PING",))
-    shown = [(one["flags"], one["db"], one["psub"], one["multi"], one["cmd"]) for one in described(admin)[1:]]
+    shown = [(one["flags"], one["db"], one["psub"], one["multi"], one["cmd"]) for one in list_clients(admin)[1:]]
     assert shown == [("P", "0", "2", "-1", "NULL"), ("b", "3", "0", "-1", "blpop"), ("x", "0", "0", "1", "NULL")]
-    assert [one["lib-name"] for one in described(admin, "TYPE", "pubsub")] == ["my_lib_"]
-    assert [one["id"] for one in described(admin, "ID", 4, 99, 1)] == ["4", "1"]
+    assert [one["lib-name"] for one in list_clients(admin, "TYPE", "pubsub")] == ["my_lib_"]
+    assert [one["id"] for one in list_clients(admin, "ID", 4, 99, 1)] == ["4", "1"]
 
 
 @pytest.mark.parametrize(("how", "reply"), [((), None), (("ERROR",), "UNBLOCKED client unblocked via CLIENT UNBLOCK")])
@@ -115,7 +115,7 @@ def test_a_killed_client_has_a_limited_time_to_read_its_popped_element():
 def test_client_list_counts_watched_keys():
     client = Clients().client()
     client.call("WATCH", "a", "b")
-    assert [one["watch"] for one in described(client)] == ["2"]
+    assert [one["watch"] for one in list_clients(client)] == ["2"]
 
 
 def test_info_reports_the_maxmemory_field_that_dashboards_need():

@@ -9,7 +9,7 @@ import pytest
 from msgspec.structs import replace
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.commands.refused import REASONS
+from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
 from quorate.base.keyspace import slot_of_name
 from quorate.base.limits import SLOTS
 from quorate.dynamo.ring.preference import PreferenceLists
@@ -18,7 +18,7 @@ from quorate.metadata.placement.regions import in_region
 from tests.unit.resp_session import Session
 
 
-def coordinators(session: Session) -> list[int]:
+def coordinators_by_slot(session: Session) -> list[int]:
     """Return, for each slot, the number of the member that CLUSTER SLOTS names."""
     numbers: list[int] = []
     for first, last, node in session.call("CLUSTER", "SLOTS"):
@@ -29,7 +29,7 @@ def coordinators(session: Session) -> list[int]:
     return numbers
 
 
-def expected(session: Session) -> list[int]:
+def expected_coordinators(session: Session) -> list[int]:
     """The reference model: for each slot, the first reachable member of its preference list."""
     ring = session.store.ring()
     lists = PreferenceLists(ring)
@@ -46,12 +46,12 @@ def expected(session: Session) -> list[int]:
 @pytest.mark.parametrize("down", [set(), {1}, {2}, {2, 3}])
 def test_each_slot_maps_to_its_first_reachable_replica(down: set[int]) -> None:
     session = Session()
-    assert coordinators(session) == expected(session)
+    assert coordinators_by_slot(session) == expected_coordinators(session)
     session.store.data.down |= down
-    assert coordinators(session) == expected(session)
-    assert down.isdisjoint(coordinators(session))
+    assert coordinators_by_slot(session) == expected_coordinators(session)
+    assert down.isdisjoint(coordinators_by_slot(session))
     session.store.data.down.clear()
-    assert set(coordinators(session)) == {1, 2, 3}
+    assert set(coordinators_by_slot(session)) == {1, 2, 3}
 
 
 def test_the_slot_map_lists_only_the_nodes_own_region() -> None:
@@ -93,7 +93,7 @@ def test_the_slot_map_is_rebuilt_only_after_a_change() -> None:
     owners = [owner % 3 + 1 for owner in ring.owners]
     session.store.data.ring = msgspec.structs.replace(ring, version=2, owners=owners)
     assert topology.view() is not changed
-    assert coordinators(session) == expected(session)
+    assert coordinators_by_slot(session) == expected_coordinators(session)
 
 
 def test_the_slot_map_is_returned_even_if_no_node_is_reachable() -> None:
@@ -144,12 +144,12 @@ def test_cluster_management_commands_are_refused() -> None:
     assert "wrong number of arguments" in session.error("CLUSTER", "KEYSLOT")
 
 
-def table_of(session: Session) -> dict[bytes, list[Any]]:
+def fetch_command_table(session: Session) -> dict[bytes, list[Any]]:
     return {entry[0]: entry for entry in session.call("COMMAND")}
 
 
 def test_the_command_table_reports_the_positions_of_keys() -> None:
-    table = table_of(Session())
+    table = fetch_command_table(Session())
     positions = {name.decode(): tuple(entry[3:6]) for name, entry in table.items()}
     assert positions["kv.put"] == positions["get"] == positions["expire"] == (1, 1, 1)
     assert positions["del"] == positions["mget"] == (1, -1, 1)
@@ -162,7 +162,7 @@ def test_the_command_table_reports_the_positions_of_keys() -> None:
 
 def test_the_subcommands_of_the_redis_command_named_command_work() -> None:
     session = Session()
-    table = table_of(session)
+    table = fetch_command_table(session)
     assert session.call("COMMAND", "COUNT") == len(table)
     assert set(session.call("COMMAND", "LIST")) == set(table)
     assert session.call("COMMAND", "LIST", "FILTERBY", "PATTERN", "kv.p?t") == [b"kv.put"]
@@ -180,8 +180,8 @@ def test_the_subcommands_of_the_redis_command_named_command_work() -> None:
 def test_the_command_table_lists_refused_commands_with_the_reason() -> None:
     """Cluster clients send only listed commands, and users read the list before they try one."""
     session = Session()
-    table = table_of(session)
-    assert {name.upper() for name in table} >= set(REASONS)
+    table = fetch_command_table(session)
+    assert {name.upper() for name in table} >= set(REASONS_BY_COMMAND)
     assert table[b"swapdb"][3:6] == [1, 1, 1]
     assert session.call("COMMAND", "INFO", "SWAPDB") == [table[b"swapdb"]]
     session.call("HELLO", 3)

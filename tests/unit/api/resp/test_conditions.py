@@ -16,8 +16,8 @@ from quorate.values.requests import PutRequest
 from tests.unit.resp_session import FakeTransport, Session, command, parse_replies
 from tests.unit.small_cluster import SmallCluster
 
-SERIALISED = BucketProperties(conflicts="none", strict=True)
-CLIENTS_EACH = 40
+CONFLICTS_NONE = BucketProperties(conflicts="none", strict=True)
+CLIENTS_PER_NODE = 40
 """Enough competing clients to exceed the number of attempts that one command may make."""
 
 
@@ -35,12 +35,12 @@ def replies_of(cluster: SmallCluster, commands: Sequence[Sequence[bytes | str | 
 
 
 def send_concurrently(cluster: SmallCluster, *arguments: bytes | str | int) -> list[Any]:
-    return replies_of(cluster, [arguments] * CLIENTS_EACH * len(cluster.nodes))
+    return replies_of(cluster, [arguments] * CLIENTS_PER_NODE * len(cluster.nodes))
 
 
 @pytest.mark.extended
 def test_only_one_of_many_concurrent_clients_meets_a_write_condition() -> None:
-    cluster = SmallCluster(defaults=SERIALISED)
+    cluster = SmallCluster(defaults=CONFLICTS_NONE)
     for arguments, met, missed in (
         (["SET", "lock", "x", "NX", "PX", 30_000], b"OK", None),
         (["SETNX", "once", "x"], 1, 0),
@@ -54,8 +54,8 @@ def test_only_one_of_many_concurrent_clients_meets_a_write_condition() -> None:
 
 @pytest.mark.extended
 def test_each_read_modify_write_command_sees_the_result_of_the_previous_one() -> None:
-    cluster = SmallCluster(defaults=SERIALISED)
-    clients = CLIENTS_EACH * len(cluster.nodes)
+    cluster = SmallCluster(defaults=CONFLICTS_NONE)
+    clients = CLIENTS_PER_NODE * len(cluster.nodes)
     assert sorted(send_concurrently(cluster, "APPEND", "text", "x")) == list(range(1, clients + 1))
     assert sorted(send_concurrently(cluster, "INCR", "count")) == list(range(1, clients + 1))
     olds = send_concurrently(cluster, "SET", "count", "new", "GET", "KEEPTTL")
@@ -69,8 +69,8 @@ def test_each_read_modify_write_command_sees_the_result_of_the_previous_one() ->
 )
 def test_each_member_is_popped_once_and_none_is_missed(add: str, take: str, size: int) -> None:
     """`size` is the length of a reply with two members."""
-    cluster = SmallCluster(defaults=SERIALISED)
-    clients = CLIENTS_EACH * len(cluster.nodes)
+    cluster = SmallCluster(defaults=CONFLICTS_NONE)
+    clients = CLIENTS_PER_NODE * len(cluster.nodes)
     members = [b"%d" % number for number in range(100, 98 + 2 * clients)]
     replies_of(cluster, [[add, "jobs", *(members if add == "SADD" else [part for part in members for _ in "12"])]])
     taken = send_concurrently(cluster, take, "jobs", 2)
@@ -80,7 +80,7 @@ def test_each_member_is_popped_once_and_none_is_missed(add: str, take: str, size
 
 @pytest.mark.extended
 def test_clients_of_all_nodes_make_progress_on_a_contended_key() -> None:
-    cluster = SmallCluster(defaults=SERIALISED)
+    cluster = SmallCluster(defaults=CONFLICTS_NONE)
     done = dict.fromkeys(cluster.nodes, 0)
 
     class Endless(FakeTransport):
@@ -116,7 +116,7 @@ def without_conflicts() -> Session:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("add", "store"), [("SADD", "SUNIONSTORE"), ("ZADD", "ZUNIONSTORE")])
 def test_concurrent_unions_into_one_of_their_own_sources_lose_no_member(add: str, store: str) -> None:
-    cluster = SmallCluster(defaults=SERIALISED)
+    cluster = SmallCluster(defaults=CONFLICTS_NONE)
     clients = 4 * len(cluster.nodes)
     names = [f"set{number}" for number in range(clients)]
     scores = [] if add == "SADD" else ["1"]

@@ -6,10 +6,10 @@ import pytest
 from xxhash import xxh3_64_digest
 
 from quorate.dynamo.ring.buckets import BucketProperties
-from tests.unit.isolated_sessions import SERIALISED, Clients
+from tests.unit.isolated_sessions import CONFLICTS_NONE, Clients
 
-WRITABLE = BucketProperties(n=1, r=1, w=1)
-EVERYWHERE = [
+ALWAYS_WRITABLE = BucketProperties(n=1, r=1, w=1)
+CASES_FOR_ANY_BUCKET = [
     (("SET", b"\xff\n"), ("GET",)),
     (("INCRBY", 7), ("INCR",)),
     (("HSET", b"\xff", "", "n", 1), ("HGETALL",)),
@@ -17,11 +17,13 @@ EVERYWHERE = [
     (("ZADD", "-inf", "a", 0.1, "b"), ("ZRANGE", 0, -1, "WITHSCORES")),
     (("PFADD", "a", "b"), ("PFCOUNT",)),
 ]
-ORDERED = [(("RPUSH", "b", "a"), ("LRANGE", 0, -1)), (("XADD", "1-1", "f", "v"), ("XRANGE", "-", "+"))]
+LIST_AND_STREAM_CASES = [(("RPUSH", "b", "a"), ("LRANGE", 0, -1)), (("XADD", "1-1", "f", "v"), ("XRANGE", "-", "+"))]
 
 
 @pytest.mark.parametrize(
-    ("bucket", "cases"), [(WRITABLE, EVERYWHERE), (SERIALISED, EVERYWHERE + ORDERED)], ids=["siblings", "none"]
+    ("bucket", "cases"),
+    [(ALWAYS_WRITABLE, CASES_FOR_ANY_BUCKET), (CONFLICTS_NONE, CASES_FOR_ANY_BUCKET + LIST_AND_STREAM_CASES)],
+    ids=["siblings", "none"],
 )
 def test_dump_and_restore_move_each_type_to_another_cluster(bucket, cases):
     source, target = Clients().client(), Clients(defaults=bucket).client()
@@ -37,7 +39,7 @@ def test_dump_and_restore_move_each_type_to_another_cluster(bucket, cases):
         assert [target.call(read, key, *options) for key in (write, "other")] == [wanted] * 2
 
 
-@pytest.mark.parametrize("bucket", [WRITABLE, SERIALISED], ids=["siblings", "none"])
+@pytest.mark.parametrize("bucket", [ALWAYS_WRITABLE, CONFLICTS_NONE], ids=["siblings", "none"])
 @pytest.mark.parametrize("write", [("SET", "k", "v"), ("SADD", "k", "v")], ids=["string", "set"])
 def test_restore_keeps_an_absolute_expiry_and_writes_nothing_if_it_has_passed(bucket, write):
     client = Clients(defaults=bucket).client()
@@ -51,7 +53,7 @@ def test_restore_keeps_an_absolute_expiry_and_writes_nothing_if_it_has_passed(bu
 
 
 def test_restoring_an_invalid_payload_changes_nothing():
-    client, lists = Clients(defaults=WRITABLE).client(), Clients().client()
+    client, lists = Clients(defaults=ALWAYS_WRITABLE).client(), Clients().client()
     lists.call("RPUSH", "k", "v")
     client.call("SET", "k", "kept")
     bodies = [

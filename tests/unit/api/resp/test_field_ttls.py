@@ -11,26 +11,26 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.values.pages.layout import paged_in
 from tests.unit.isolated_sessions import Client, Clients
 
-SIZES = pytest.mark.parametrize("size", [4, 60, 300], ids=["small", "edited in place", "paged"])
+EACH_HASH_SIZE = pytest.mark.parametrize("size", [4, 60, 300], ids=["small", "edited in place", "paged"])
 
 
-def fill(client: Client, count: int, *options: object, prefix: str = "f", key: str = "b:k") -> None:
+def fill_hash(client: Client, count: int, *options: object, prefix: str = "f", key: str = "b:k") -> None:
     pairs = [part for number in range(count) for part in (f"{prefix}{number}", number)]
     client.send(("HSETEX", key, *options, "FIELDS", count, *pairs))
     assert client.replies(500) == [1]
 
 
-def expiries(client: Client, key: str) -> dict[bytes, tuple[bytes, int]]:
+def read_fields_with_expiry(client: Client, key: str) -> dict[bytes, tuple[bytes, int]]:
     words = client.call("HGETALL", key)
     times = client.call("HPEXPIRETIME", key, "FIELDS", len(words) // 2, *words[::2]) if words else []
     return dict(zip(words[::2], zip(words[1::2], times, strict=True), strict=True))
 
 
-@SIZES
+@EACH_HASH_SIZE
 def test_an_expired_field_is_absent_for_every_command(size):
     clients = Clients()
     client = clients.client()
-    fill(client, size, prefix="stays")
+    fill_hash(client, size, prefix="stays")
     for command, reply in [
         (("HGET", "f1"), None),
         (("HLEN",), size),
@@ -41,17 +41,17 @@ def test_an_expired_field_is_absent_for_every_command(size):
         (("HSET", "f3", "new"), 1),
     ]:
         for in_script in (False, True):
-            fill(client, size, "PX", 1_000)
+            fill_hash(client, size, "PX", 1_000)
             clients.cluster.world.run(1_000)
             script = ("EVAL", "return redis.call(ARGV[1], KEYS[1], unpack(ARGV, 2))", 1, "b:k", *command)
             assert client.call(*(script if in_script else (command[0], "b:k", *command[1:]))) == reply, command
 
 
-@SIZES
+@EACH_HASH_SIZE
 def test_a_hash_is_deleted_when_its_last_field_expires(size):
     clients = Clients()
     client = clients.client()
-    fill(client, size, "PX", 1_000)
+    fill_hash(client, size, "PX", 1_000)
     assert client.call("HEXPIRE", "b:k", 5, "FIELDS", 1, "f0") == [1]
     clients.cluster.world.run(1_000)
     assert client.call("KEYS", "*") == [b"b:k"]
@@ -62,10 +62,10 @@ def test_a_hash_is_deleted_when_its_last_field_expires(size):
 @pytest.mark.parametrize("size", [4, 60, 300, pytest.param(1_500, marks=pytest.mark.extended)])
 def test_copying_a_hash_keeps_its_field_ttls(size):
     client = Clients().client()
-    fill(client, size, "EX", 100)
-    fill(client, 2, prefix="stays")
+    fill_hash(client, size, "EX", 100)
+    fill_hash(client, 2, prefix="stays")
     assert client.call("HINCRBY", "b:k", "f1", 2) == 3
-    wanted = expiries(client, "b:k")
+    wanted = read_fields_with_expiry(client, "b:k")
     assert wanted[b"f1"][1] == wanted[b"f0"][1] > 0 > wanted[b"stays0"][1]
     client.call("RESTORE", "b:restored", 0, client.call("DUMP", "b:k"))
     client.together(
@@ -76,7 +76,7 @@ def test_copying_a_hash_keeps_its_field_ttls(size):
     assert json.loads(value)["f1"] == {"value": "3", "expires_at_ms": wanted[b"f1"][1]}
     client.call("KV.PUT", "b:imported", value, "TYPE", content_type)
     for key in ("b:restored", "b:copied", "b:y", "b:imported"):
-        assert expiries(client, key) == wanted, key
+        assert read_fields_with_expiry(client, key) == wanted, key
         client.call("HPEXPIRE", key, 1, "FIELDS", 1, "f2")
         assert client.call("HLEN", key) == size + 1
 
@@ -89,8 +89,8 @@ def test_reads_and_writes_free_the_space_of_expired_fields():
         clients.cluster.world.run(500)
         return paged_in(decode_record(clients.cluster.bodies(b"k")[0]).elements[-1]).count
 
-    fill(client, 200, prefix="stays")
-    fill(client, 700, "PX", 2_000)
+    fill_hash(client, 200, prefix="stays")
+    fill_hash(client, 700, "PX", 2_000)
     clients.cluster.world.run(2_000)
     client.call("HSET", "b:k", "stays0", "again")
     assert stored() == 898
@@ -102,8 +102,8 @@ def test_reads_and_writes_free_the_space_of_expired_fields():
 def test_a_read_only_bucket_hides_expired_fields():
     clients = Clients()
     client = clients.client()
-    fill(client, 200, prefix="stays")
-    fill(client, 200, "PX", 2_000)
+    fill_hash(client, 200, prefix="stays")
+    fill_hash(client, 200, "PX", 2_000)
     client.call("KV.BUCKET", "b", "read_only=true")
     clients.cluster.world.run(2_000)
     assert client.call("HSET", "b:k", "f", "v").startswith("ERR")
@@ -115,8 +115,8 @@ def test_an_index_drops_an_expired_hash_field():
     clients = Clients()
     client = clients.client()
     client.call("KV.INDEX", "CREATE", "b", "by-f0", "f0", "text")
-    fill(client, 1, prefix="stays")
-    fill(client, 1, "EX", 10)
+    fill_hash(client, 1, prefix="stays")
+    fill_hash(client, 1, "EX", 10)
     clients.cluster.world.run(3_000)
     assert b"'k'" in repr(client.call("KV.QUERY", "b", "by-f0", "EQ", 0)).encode()
     clients.cluster.world.run(10_000)
@@ -127,7 +127,7 @@ def test_an_index_drops_an_expired_hash_field():
 def test_always_writable_buckets_refuse_field_ttls(size):
     client = Clients().client()
     client.call("KV.BUCKET", "plain", "conflicts=siblings", "r=1", "w=1")
-    fill(client, size, "EX", 100)
+    fill_hash(client, size, "EX", 100)
     client.call("HSET", "plain:k", "f", "v")
     for command in [
         ("HEXPIRE", "plain:k", 1, "FIELDS", 1, "f"),
@@ -136,7 +136,7 @@ def test_always_writable_buckets_refuse_field_ttls(size):
         ("RESTORE", "plain:k", 0, client.call("DUMP", "b:k"), "REPLACE"),
     ]:
         assert "conflicts=none" in client.call(*command)
-    assert (client.call("HLEN", "b:k"), expiries(client, "plain:k")) == (size, {b"f": (b"v", -1)})
+    assert (client.call("HLEN", "b:k"), read_fields_with_expiry(client, "plain:k")) == (size, {b"f": (b"v", -1)})
 
 
 @pytest.mark.extended
@@ -164,4 +164,4 @@ def test_random_writes_on_four_nodes_agree_with_a_model(conflicts):
             assert client.call("HSETEX", "b:k", "PXAT", expiry_ms, "FIELDS", len(names), *pairs) == 1
             model.update(dict.fromkeys(names, (b"%d" % step, expiry_ms)))
         if step % 3 == 0:
-            assert expiries(random.choice(nodes), "b:k") == model, step
+            assert read_fields_with_expiry(random.choice(nodes), "b:k") == model, step

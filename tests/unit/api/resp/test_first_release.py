@@ -10,7 +10,7 @@ from tests.unit.isolated_sessions import Clients
 from tests.unit.resp_session import Session
 
 
-def row_after(*lines: str, presumed: int = first_release.UNKNOWN) -> list[object]:
+def sibling_row_after_commands(*lines: str, presumed: int = first_release.UNKNOWN) -> list[object]:
     session = Session()
     session.connection.client_release = presumed
     session.call("KV.PUT", "k", "v", "TYPE", "text/plain")
@@ -31,7 +31,7 @@ def row_after(*lines: str, presumed: int = first_release.UNKNOWN) -> list[object
     ids=" | ".join,
 )
 def test_kv_get_sends_three_fields_per_sibling_to_the_first_releases_client(lines: tuple[str, ...]) -> None:
-    assert len(row_after(*lines)) == 3
+    assert len(sibling_row_after_commands(*lines)) == 3
 
 
 @pytest.mark.parametrize(
@@ -50,7 +50,7 @@ def test_kv_get_sends_three_fields_per_sibling_to_the_first_releases_client(line
     ids=" | ".join,
 )
 def test_kv_get_sends_four_fields_per_sibling_to_newer_clients(lines: tuple[str, ...]) -> None:
-    assert len(row_after(*lines)) == 4
+    assert len(sibling_row_after_commands(*lines)) == 4
 
 
 @pytest.mark.parametrize(
@@ -66,7 +66,7 @@ def test_kv_get_sends_four_fields_per_sibling_to_newer_clients(lines: tuple[str,
     ],
 )
 def test_a_node_configured_for_old_clients_sends_four_sibling_fields_only_to_newer_ones(lines, elements) -> None:
-    assert len(row_after(*lines, presumed=first_release.PRESUMED_FIRST)) == elements
+    assert len(sibling_row_after_commands(*lines, presumed=first_release.PRESUMED_FIRST)) == elements
 
 
 def test_an_upgraded_cluster_keeps_the_key_naming_of_the_first_release() -> None:

@@ -98,7 +98,7 @@ def test_watch_needs_a_conflicts_none_bucket() -> None:
     assert client.together(("MULTI",), ("SET", "k", 1), ("INCR", "k"), ("EXEC",))[-1] == [b"OK", 2]
 
 
-WRITES = [
+WRITE_SEQUENCES = [
     [("SET", "k", "v"), ("APPEND", "k", "w")],
     [("SET", "k", "v", "PX", 50_000), ("GETSET", "k", 5), ("INCR", "k")],
     [("HSET", "k", "a", 1, "b", 2), ("HDEL", "k", "a"), ("HINCRBY", "k", "b", 3)],
@@ -118,8 +118,8 @@ WRITES = [
 def test_commands_in_a_transaction_have_the_same_effect_as_when_run_one_by_one(ttl: int) -> None:
     clients = Clients(defaults=BucketProperties(conflicts="none", strict=True, ttl=ttl))
     client = clients.client()
-    for first in WRITES:
-        for second in WRITES:
+    for first in WRITE_SEQUENCES:
+        for second in WRITE_SEQUENCES:
             for name in ("k", "l"):
                 client.call("DEL", name)
             alone = [client.call(one[0], "l", *one[2:]) for one in first + second]

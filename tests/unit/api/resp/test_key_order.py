@@ -59,7 +59,7 @@ def random_change_of_members(rng: Random, number: int) -> tuple[str, ...]:
     )
 
 
-def outcome(session: Session, lines: list[tuple[str, ...]], replies: list[Any]) -> list[Any]:
+def pipeline_outcome(session: Session, lines: list[tuple[str, ...]], replies: list[Any]) -> list[Any]:
     """Return the replies without contexts, and the keys' values afterwards."""
     shown = ["context" if line[0] == "KV.DEL" else str(reply) for line, reply in zip(lines, replies, strict=True)]
     return [*shown, session.call("MGET", *KEYS), *[session.call("TTL", key) for key in KEYS]]
@@ -75,7 +75,7 @@ def test_a_pipeline_has_the_same_effect_as_its_commands_run_one_by_one(
     rng = Random(seed)
     lines = [draw(rng, number) for number in range(25)]
     twin = Session()
-    expected = outcome(twin, lines, [twin.call(*line) for line in lines])
+    expected = pipeline_outcome(twin, lines, [twin.call(*line) for line in lines])
     session = Session()
     session.store.mode = "held"
     session.receive(b"".join([command(*line) for line in lines]))
@@ -85,7 +85,7 @@ def test_a_pipeline_has_the_same_effect_as_its_commands_run_one_by_one(
     replies = session.replies()
     session.store.mode = "at once"
     assert session.connection.held_bytes == 0
-    assert outcome(session, lines, replies) == expected
+    assert pipeline_outcome(session, lines, replies) == expected
 
 
 def test_commands_on_different_keys_do_not_wait_for_each_other() -> None:

@@ -16,7 +16,7 @@ from quorate.node.admin.reports import key_count
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 
-LARGE = 30
+LARGE_BUCKET_KEYS = 30
 ALWAYS_WRITABLE = BucketProperties()
 
 
@@ -30,9 +30,9 @@ def small_bounds(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(key_count, "PAGE_MS", 0)
 
 
-def filled(clients: Clients) -> Client:
+def client_with_large_buckets(clients: Clients) -> Client:
     client = clients.client()
-    names = [f"{bucket}:{number}" for bucket in ("carts", "stock", "redis-db-1") for number in range(LARGE)]
+    names = [f"{bucket}:{number}" for bucket in ("carts", "stock", "redis-db-1") for number in range(LARGE_BUCKET_KEYS)]
     client.send(*[("SET", name, 1) for name in [*names, "small:a"]])
     assert set(client.replies(1_000)) == {b"OK"}
     return client
@@ -47,61 +47,61 @@ def call_and_wait(client: Client, *command: str) -> object:
 @pytest.mark.extended
 def test_a_flush_drops_only_large_always_writable_buckets_of_its_user_and_database() -> None:
     clients = Clients(3, ALWAYS_WRITABLE)
-    admin, store = filled(clients), clients.servers[1].store
+    admin, store = client_with_large_buckets(clients), clients.servers[1].store
     clients.servers[2].logins.renew({"shop": user(write=("carts", "sm*"), read=("stock",))})
     shop = clients.client(2)
     shop.call("AUTH", "shop", PASSWORD)
-    assert call_and_wait(admin, "DBSIZE") == 2 * LARGE + 1
+    assert call_and_wait(admin, "DBSIZE") == 2 * LARGE_BUCKET_KEYS + 1
     assert call_and_wait(shop, "FLUSHDB") == b"OK"
-    assert call_and_wait(admin, "DBSIZE") == call_and_wait(shop, "DBSIZE") == LARGE
+    assert call_and_wait(admin, "DBSIZE") == call_and_wait(shop, "DBSIZE") == LARGE_BUCKET_KEYS
     assert [store.bucket_epoch(name) > 0 for name in (b"carts", b"small", b"stock")] == [True, False, False]
     assert call_and_wait(admin, "FLUSHDB") == b"OK" and call_and_wait(admin, "DBSIZE") == 0
     assert admin.together(("GET", "carts:1"), ("SELECT", 1)) == [None, b"OK"]
-    assert call_and_wait(admin, "DBSIZE") == LARGE
+    assert call_and_wait(admin, "DBSIZE") == LARGE_BUCKET_KEYS
 
 
 @pytest.mark.parametrize("defaults", [(), (ALWAYS_WRITABLE,)], ids=["conflicts=none", "always writable"])
 def test_flushall_drops_all_buckets_in_one_step(defaults) -> None:
     clients = Clients(3, *defaults)
-    client, store = filled(clients), clients.servers[1].store
+    client, store = client_with_large_buckets(clients), clients.servers[1].store
     version = store.ring().version
     assert call_and_wait(client, "FLUSHALL") == b"OK"
     assert store.ring().version == version + 1
     assert clients.client(3).call("EXISTS", "carts:1", "small:a", "redis-db-1:1") == 0
 
 
-def counted(clients: Clients, bucket: bytes = b"") -> int | None:
+def count_keys(clients: Clients, bucket: bytes = b"") -> int | None:
     request = CountRequest(bucket, lambda name: True, lambda: True)
     return clients.cluster.call(partial(clients.cluster.nodes[1].count_keys, request))
 
 
 def test_dbsize_is_exact_even_if_some_replicas_have_missed_writes() -> None:
     clients = Clients(4, ALWAYS_WRITABLE)
-    client, cluster = filled(clients), clients.cluster
+    client, cluster = client_with_large_buckets(clients), clients.cluster
     client.together(("DEL", "carts:1", "carts:2"), ("PEXPIRE", "stock:1", 1), ("HSET", "small:b", "f", 1))
-    assert (counted(clients), counted(clients, b"carts")) == (3 * LARGE - 1, LARGE - 2)
+    assert (count_keys(clients), count_keys(clients, b"carts")) == (3 * LARGE_BUCKET_KEYS - 1, LARGE_BUCKET_KEYS - 2)
     assert call_and_wait(client, "KV.DROP", "stock") and call_and_wait(client, "SET", "stock:1", 1) == b"OK"
-    assert (call_and_wait(client, "DBSIZE"), counted(clients)) == (LARGE + 1, 2 * LARGE + 1)
+    assert (call_and_wait(client, "DBSIZE"), count_keys(clients)) == (LARGE_BUCKET_KEYS + 1, 2 * LARGE_BUCKET_KEYS + 1)
     cluster.kill(4)
     cluster.world.run(3_000)
-    assert counted(clients) == 2 * LARGE + 1
+    assert count_keys(clients) == 2 * LARGE_BUCKET_KEYS + 1
     cluster.nodes[3].bootstrap.begin()
-    assert counted(clients) is None
+    assert count_keys(clients) is None
 
 
 def test_dbsize_counts_conflicts_none_keys_that_a_replica_has_missed() -> None:
     clients = Clients(3)
     clients.cluster.kill(3)
     clients.cluster.world.run(3_000)
-    client = filled(clients)
-    assert counted(clients) == 3 * LARGE + 1
+    client = client_with_large_buckets(clients)
+    assert count_keys(clients) == 3 * LARGE_BUCKET_KEYS + 1
     clients.cluster.come_back(3)
-    assert call_and_wait(client, "DBSIZE") == 2 * LARGE + 1
+    assert call_and_wait(client, "DBSIZE") == 2 * LARGE_BUCKET_KEYS + 1
 
 
 def test_a_write_after_a_flush_survives_on_the_other_side_of_a_partition() -> None:
     clients = Clients(5, ALWAYS_WRITABLE)
-    client, cluster = filled(clients), clients.cluster
+    client, cluster = client_with_large_buckets(clients), clients.cluster
     for near in (1, 2, 3, 4):
         cluster.cut(near, 5)
     cluster.world.run(3_000)
@@ -115,23 +115,23 @@ def test_a_write_after_a_flush_survives_on_the_other_side_of_a_partition() -> No
 @pytest.mark.parametrize("command", ["FLUSHDB", "FLUSHALL"])
 def test_a_flush_spares_read_only_buckets_running_loads_and_rollback_data(command: str) -> None:
     clients = Clients(1)
-    client, node = filled(clients), clients.cluster.nodes[1]
+    client, node = client_with_large_buckets(clients), clients.cluster.nodes[1]
 
     def step(name: Any, staged: int = 0) -> Any:
         return clients.cluster.call(partial(node.change_bucket_epoch, b"carts", name, staged)).document
 
     step("swap", step("stage")["staged"])
-    client.together(*[("SET", f"carts:{number}", 2) for number in range(LARGE)])
+    client.together(*[("SET", f"carts:{number}", 2) for number in range(LARGE_BUCKET_KEYS)])
     staged = step("stage")["staged"]
     call_and_wait(client, "KV.BUCKET", "stock", "read_only=true")
-    assert call_and_wait(client, command) == b"OK" and call_and_wait(client, "DBSIZE") == LARGE
+    assert call_and_wait(client, command) == b"OK" and call_and_wait(client, "DBSIZE") == LARGE_BUCKET_KEYS
     assert step("rollback")["staged"] == staged and call_and_wait(client, "GET", "carts:1") == b"1"
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("command", ["MSET carts:1 2 stock:1 2", "DEL carts:1 stock:1", "RENAME stock:1 carts:new"])
 def test_a_command_changes_nothing_if_one_of_its_target_buckets_is_read_only(command: str) -> None:
-    client = filled(Clients(3, ALWAYS_WRITABLE))
+    client = client_with_large_buckets(Clients(3, ALWAYS_WRITABLE))
     call_and_wait(client, "KV.BUCKET", "stock", "read_only=true")
     assert str(call_and_wait(client, *command.split())).startswith("ERR")
     assert call_and_wait(client, "MGET", "carts:1", "stock:1", "carts:new") == [b"1", b"1", None]
@@ -139,9 +139,9 @@ def test_a_command_changes_nothing_if_one_of_its_target_buckets_is_read_only(com
 
 def test_a_flush_is_refused_while_a_restore_holds_writes() -> None:
     clients = Clients(1)
-    client = filled(clients)
+    client = client_with_large_buckets(clients)
     call_and_wait(client, "KV.RESTORE", "HOLD", "30000")
-    assert call_and_wait(client, "FLUSHALL") != b"OK" and call_and_wait(client, "DBSIZE") == 2 * LARGE + 1
+    assert call_and_wait(client, "FLUSHALL") != b"OK" and call_and_wait(client, "DBSIZE") == 2 * LARGE_BUCKET_KEYS + 1
 
 
 def test_a_flush_waits_for_overload_to_pass(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -162,11 +162,11 @@ def test_a_flush_lists_only_a_few_pages_of_a_large_bucket(defaults, rights, monk
     clients = Clients(3, *defaults)
     call_and_wait(clients.client(), "KV.BUCKET", "carts", "conflicts=lww")
     clients.cluster.world.run(20_000)
-    admin, node, pages = filled(clients), clients.cluster.nodes[2], []
+    admin, node, pages = client_with_large_buckets(clients), clients.cluster.nodes[2], []
     clients.servers[2].logins.renew({"shop": user(write=rights)})
     shop, keys = clients.client(2), node.keys
     shop.call("AUTH", "shop", PASSWORD)
     monkeypatch.setattr(node, "keys", lambda request, reply: (pages.append(request), keys(request, reply)))
-    assert call_and_wait(shop, "FLUSHDB") == b"OK" and 0 < len(pages) < LARGE // 2
-    assert call_and_wait(admin, "DBSIZE") == (0 if "*" in rights else LARGE)
-    assert call_and_wait(admin, "SELECT", "1") and call_and_wait(admin, "DBSIZE") == LARGE
+    assert call_and_wait(shop, "FLUSHDB") == b"OK" and 0 < len(pages) < LARGE_BUCKET_KEYS // 2
+    assert call_and_wait(admin, "DBSIZE") == (0 if "*" in rights else LARGE_BUCKET_KEYS)
+    assert call_and_wait(admin, "SELECT", "1") and call_and_wait(admin, "DBSIZE") == LARGE_BUCKET_KEYS

@@ -10,7 +10,7 @@ from quorate.values.requests import PutRequest
 from tests.unit.resp_session import Session, command
 
 LIMIT_MS = 100
-LATE = "LATE not done"
+LATE_ERROR_PREFIX = "LATE not done"
 
 
 class Client(Session):
@@ -27,7 +27,9 @@ class Client(Session):
     def outcomes(self, data: bytes) -> list[str]:
         self.transport.written.clear()
         self.receive(data)
-        return [str(reply)[: len(LATE)] if isinstance(reply, Exception) else "done" for reply in self.replies()]
+        return [
+            str(reply)[: len(LATE_ERROR_PREFIX)] if isinstance(reply, Exception) else "done" for reply in self.replies()
+        ]
 
 
 def test_each_write_is_checked_against_its_own_send_time_when_many_arrive_together() -> None:
@@ -37,7 +39,13 @@ def test_each_write_is_checked_against_its_own_send_time_when_many_arrive_togeth
     deletes = [command("KV.DEL", f"k{age}", "TIMEOUT", client.limit(age)) for age in ages]
     for commands in (puts, deletes):
         client.store.requests.clear()
-        assert client.outcomes(b"".join(commands)) == [LATE, LATE, LATE, "done", "done"]
+        assert client.outcomes(b"".join(commands)) == [
+            LATE_ERROR_PREFIX,
+            LATE_ERROR_PREFIX,
+            LATE_ERROR_PREFIX,
+            "done",
+            "done",
+        ]
         assert [request.key for request in client.store.requests] == [b"k99", b"k0"]
         assert [request.timeout_ms for request in client.store.requests] == [1, LIMIT_MS], "others get what is left"
 
@@ -51,7 +59,7 @@ def test_time_spent_queued_counts_towards_a_writes_age() -> None:
     client.transport.written.clear()
     client.store.release()
     client.scheduler.run()
-    assert str(client.replies()[1]).startswith(LATE)
+    assert str(client.replies()[1]).startswith(LATE_ERROR_PREFIX)
     assert len(client.store.requests) == 1
 
 
@@ -62,7 +70,9 @@ def test_clock_drift_does_not_cause_writes_to_be_refused_as_late(drift: float) -
         client.clock.monotonic += 3_600_000
         client.behind_ms += int(3_600_000 * drift)
         assert client.outcomes(command("KV.PUT", "k", "v", "TIMEOUT", client.limit())) == ["done"]
-        assert client.outcomes(command("KV.PUT", "k", "v", "TIMEOUT", client.limit(2 * LIMIT_MS))) == [LATE]
+        assert client.outcomes(command("KV.PUT", "k", "v", "TIMEOUT", client.limit(2 * LIMIT_MS))) == [
+            LATE_ERROR_PREFIX
+        ]
 
 
 @pytest.mark.parametrize("timeout", [(), ("TIMEOUT", LIMIT_MS)])

@@ -17,16 +17,16 @@ from quorate.data.session import Session
 from quorate.data.slices import ITEMS_PER_STEP
 from quorate.data.transactions import runner
 from quorate.data.types.streams import groups, stored
-from quorate.data.waiting import Line
+from quorate.data.waiting import WaitQueue
 from quorate.data.workspaces import workspace
 from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 
 KEYS = [f"k{number}" for number in range(1_000)]
-WIDE = [b"%03d" % number * 3_000 for number in range(300)]
+LARGE_MEMBERS = [b"%03d" % number * 3_000 for number in range(300)]
 """Members whose total size is too large to be read in one step."""
-IDS = [f"{number}-1" for number in range(1, 301)]
+STREAM_ENTRY_IDS = [f"{number}-1" for number in range(1, 301)]
 
 
 def calls_between_pauses(monkeypatch: pytest.MonkeyPatch, owner: type, name: str) -> list[int]:
@@ -77,12 +77,12 @@ def test_another_client_is_answered_while_large_sets_are_combined(name: str, rep
 @pytest.mark.parametrize(
     ("words", "reply"),
     [
-        (("LRANGE", "list", 1, -2), WIDE[1:-1]),
-        (("LPOS", "list", WIDE[3], "RANK", -1), 3),
-        (("LREM", "list", 0, WIDE[-1]), 1),
-        (("LINSERT", "list", "AFTER", WIDE[-1], "new"), len(WIDE) + 1),
-        (("ZRANGE", "ranks", 1, -1, "REV"), WIDE[-2::-1]),
-        (("ZRANGE", "ranks", b"(" + WIDE[0], "+", "BYLEX"), WIDE[1:]),
+        (("LRANGE", "list", 1, -2), LARGE_MEMBERS[1:-1]),
+        (("LPOS", "list", LARGE_MEMBERS[3], "RANK", -1), 3),
+        (("LREM", "list", 0, LARGE_MEMBERS[-1]), 1),
+        (("LINSERT", "list", "AFTER", LARGE_MEMBERS[-1], "new"), len(LARGE_MEMBERS) + 1),
+        (("ZRANGE", "ranks", 1, -1, "REV"), LARGE_MEMBERS[-2::-1]),
+        (("ZRANGE", "ranks", b"(" + LARGE_MEMBERS[0], "+", "BYLEX"), LARGE_MEMBERS[1:]),
         (("ZDIFFSTORE", "result", 2, "ranks", "ranks"), 0),
     ],
     ids=lambda words: words[0] if isinstance(words, tuple) else "",
@@ -90,8 +90,8 @@ def test_another_client_is_answered_while_large_sets_are_combined(name: str, rep
 def test_another_client_is_answered_while_a_large_collection_is_read(words: tuple[object, ...], reply: object) -> None:
     clients = Clients()
     slow, other = clients.client(), clients.client()
-    slow.call("RPUSH", "list", *WIDE)
-    slow.call("ZADD", "ranks", *[word for member in WIDE for word in (0, member)])
+    slow.call("RPUSH", "list", *LARGE_MEMBERS)
+    slow.call("ZADD", "ranks", *[word for member in LARGE_MEMBERS for word in (0, member)])
     slow.transport.written = other.transport.written
     slow.send(words)
     other.send(("PING",))
@@ -116,12 +116,12 @@ def test_a_pop_or_read_of_many_keys_yields_the_event_loop(name: str, monkeypatch
     [
         (("XREADGROUP", "GROUP", "new", "b", "STREAMS", "b:s", ">"), lambda reply: len(reply[0][1])),
         (("XREADGROUP", "GROUP", "g", "a", "STREAMS", "b:s", 0), lambda reply: len(reply[0][1])),
-        (("XCLAIM", "b:s", "g", "b", 0, *IDS), len),
-        (("XAUTOCLAIM", "b:s", "g", "b", 0, 0, "COUNT", len(IDS)), lambda reply: len(reply[1])),
-        (("XPENDING", "b:s", "g", "-", "+", len(IDS), "a"), len),
+        (("XCLAIM", "b:s", "g", "b", 0, *STREAM_ENTRY_IDS), len),
+        (("XAUTOCLAIM", "b:s", "g", "b", 0, 0, "COUNT", len(STREAM_ENTRY_IDS)), lambda reply: len(reply[1])),
+        (("XPENDING", "b:s", "g", "-", "+", len(STREAM_ENTRY_IDS), "a"), len),
         (("XINFO", "STREAM", "b:s", "FULL", "COUNT", 0), lambda reply: len(reply[reply.index(b"entries") + 1])),
-        (("XACK", "b:s", "g", *IDS, IDS[0]), int),
-        (("XDEL", "b:s", *IDS, IDS[0]), int),
+        (("XACK", "b:s", "g", *STREAM_ENTRY_IDS, STREAM_ENTRY_IDS[0]), int),
+        (("XDEL", "b:s", *STREAM_ENTRY_IDS, STREAM_ENTRY_IDS[0]), int),
         (("XGROUP", "DELCONSUMER", "b:s", "g", "a"), int),
     ],
     ids=lambda words: words[0] if isinstance(words, tuple) else "",
@@ -134,15 +134,15 @@ def test_a_command_on_many_entries_yields_the_event_loop(
         monkeypatch.setattr(module, "VISITS_PER_STEP", 8)
     clients = Clients(4)
     client = clients.client(clients.cluster.preference_list(b"s")[1][0])  # The node has to fetch the pages.
-    client.together(("MULTI",), *[("XADD", "b:s", one, "a", "b") for one in IDS], ("EXEC",))
+    client.together(("MULTI",), *[("XADD", "b:s", one, "a", "b") for one in STREAM_ENTRY_IDS], ("EXEC",))
     for group in ("g", "new"):
         client.call("XGROUP", "CREATE", "b:s", group, 0)
     client.call("XREADGROUP", "GROUP", "g", "a", "STREAMS", "b:s", ">")
     steps = calls_between_pauses(monkeypatch, stored.Stream, "_get")
     client.send(words)
     (reply,) = client.replies(1_000)
-    assert found(reply) == len(IDS)
-    assert sum(steps) >= len(IDS) and max(steps) < len(IDS) / 2
+    assert found(reply) == len(STREAM_ENTRY_IDS)
+    assert sum(steps) >= len(STREAM_ENTRY_IDS) and max(steps) < len(STREAM_ENTRY_IDS) / 2
 
 
 def test_a_large_pfadd_counts_the_same_as_several_small_ones() -> None:
@@ -155,8 +155,11 @@ def test_a_large_pfadd_counts_the_same_as_several_small_ones() -> None:
 
 def test_a_script_can_search_a_list_that_takes_several_steps_to_read() -> None:
     client = Clients().client()
-    client.call("RPUSH", "list", *WIDE)
-    assert client.call("EVAL", "return redis.call('lpos', KEYS[1], ARGV[1])", 1, "list", WIDE[-1]) == len(WIDE) - 1
+    client.call("RPUSH", "list", *LARGE_MEMBERS)
+    assert (
+        client.call("EVAL", "return redis.call('lpos', KEYS[1], ARGV[1])", 1, "list", LARGE_MEMBERS[-1])
+        == len(LARGE_MEMBERS) - 1
+    )
 
 
 @pytest.mark.parametrize("lifetime", [("PERSIST",), ("EXPIRE", 1_000)])
@@ -181,7 +184,9 @@ def test_a_pattern_with_many_near_matches_does_not_stall_the_node() -> None:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("owner", "name"), [(Line, "add"), (Line, "remove"), (blocked.BlockedClient, "_attempt")])
+@pytest.mark.parametrize(
+    ("owner", "name"), [(WaitQueue, "add"), (WaitQueue, "remove"), (blocked.BlockedClient, "_attempt")]
+)
 @pytest.mark.sources
 def test_a_blocking_pop_on_many_keys_registers_them_in_steps(
     owner: type, name: str, monkeypatch: pytest.MonkeyPatch

@@ -9,11 +9,11 @@ from quorate.api.resp.commands import ALL_COMMANDS
 from quorate.base.limits import KEY_BYTES_MAX
 from tests.unit.resp_session import Session, command, parse_replies
 
-ON_KEYS = [found for found in ALL_COMMANDS.values() if found.first_key and not found.count_at]
+COMMANDS_ON_KEYS = [found for found in ALL_COMMANDS.values() if found.first_key and not found.count_at]
 
 
 @pytest.mark.sample(30)
-@pytest.mark.parametrize("found", ON_KEYS, ids=lambda found: found.name)
+@pytest.mark.parametrize("found", COMMANDS_ON_KEYS, ids=lambda found: found.name)
 def test_a_long_key_gets_one_reply_and_the_connection_stays_usable(found: Command) -> None:
     count = max(found.arguments_min, 4)
     for place in range(1, min(count, found.arguments_max)):

@@ -7,11 +7,11 @@ import pytest
 from quorate.base.limits import ELEMENT_NAME_BYTES_MAX, SHORT_NAME_BYTES_MAX
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.values.collections import partial_records
-from tests.unit.isolated_sessions import SERIALISED, Clients
+from tests.unit.isolated_sessions import CONFLICTS_NONE, Clients
 
 
 @pytest.mark.extended
-@pytest.mark.parametrize("bucket", [SERIALISED, BucketProperties()], ids=["none", "siblings"])
+@pytest.mark.parametrize("bucket", [CONFLICTS_NONE, BucketProperties()], ids=["none", "siblings"])
 def test_many_long_members_do_not_create_a_huge_page(bucket, monkeypatch):
     monkeypatch.setattr(partial_records, "PAGE_BYTES_MAX", 20 * SHORT_NAME_BYTES_MAX)
     clients, jobs = (

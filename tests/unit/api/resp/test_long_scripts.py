@@ -17,7 +17,7 @@ from quorate.data.transactions.attempts import Attempts
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 
-PROMOTE = """
+PROMOTE_JOBS_SCRIPT = """
 local jobs = redis.call('ZRANGE', KEYS[1], 0, 999)
 if #jobs > 0 then redis.call('ZREM', KEYS[1], unpack(jobs)) end
 for _, job in ipairs(jobs) do
@@ -27,7 +27,7 @@ end
 redis.call('PUBLISH', 'news', #jobs)
 return #jobs
 """
-COUNT = "for _ = 1, 300 do redis.call('INCR', KEYS[1]) end "
+INCREMENT_LOOP_SCRIPT = "for _ = 1, 300 do redis.call('INCR', KEYS[1]) end "
 
 
 @pytest.fixture(autouse=True)
@@ -38,15 +38,15 @@ def slow_processor(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(sandbox, "perf_counter", count().__next__)  # Otherwise Lua would rarely ask for the time.
 
 
-def answer(client: Client, *command: Any) -> Any:
+def call_and_wait(client: Client, *command: Any) -> Any:
     client.send(command)
     return next(found for _ in range(300) for found in client.replies())
 
 
-def delay(client: Client, jobs: int) -> None:
+def add_delayed_jobs(client: Client, jobs: int) -> None:
     client.together(*[("HSET", f"job:{job}", "priority", 0) for job in range(jobs)])
     client.replies(2_000)
-    assert answer(client, "ZADD", "delayed", *[job for job in range(jobs) for _ in "12"]) == jobs
+    assert call_and_wait(client, "ZADD", "delayed", *[job for job in range(jobs) for _ in "12"]) == jobs
 
 
 @pytest.mark.slow
@@ -55,13 +55,13 @@ def test_a_script_moves_many_due_jobs_to_the_waiting_queue_exactly_once(nodes: i
     clients = Clients(nodes)
     workers, subscriber = [clients.client(1), clients.client(2)], clients.client(3)
     subscriber.call("SUBSCRIBE", "news")
-    delay(workers[0], 150)
+    add_delayed_jobs(workers[0], 150)
     for worker in workers:
-        worker.send(("EVAL", PROMOTE, 2, "delayed", "waiting"))
+        worker.send(("EVAL", PROMOTE_JOBS_SCRIPT, 2, "delayed", "waiting"))
     assert sorted(found for worker in workers for found in worker.replies(5_000)) == [0, 150]
     assert sorted(int(message) for _, _, message in subscriber.replies()) == [0, 150]
-    assert answer(workers[0], "LRANGE", "waiting", 0, -1) == [b"%d" % job for job in reversed(range(150))]
-    assert [answer(workers[1], "HGET", f"job:{job}", "promoted") for job in (0, 75, 149)] == [b"1"] * 3
+    assert call_and_wait(workers[0], "LRANGE", "waiting", 0, -1) == [b"%d" % job for job in reversed(range(150))]
+    assert [call_and_wait(workers[1], "HGET", f"job:{job}", "promoted") for job in (0, 75, 149)] == [b"1"] * 3
 
 
 @pytest.mark.sources
@@ -70,13 +70,13 @@ def test_slow_scripts_on_the_same_key_do_not_starve_each_other(monkeypatch: pyte
     """Each script run and each commit outlasts the key reservation of a small transaction."""
     clients = Clients(3)
     workers = [clients.client(node) for node in (1, 2, 3)]
-    delay(workers[0], 300)
+    add_delayed_jobs(workers[0], 300)
     monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 60_000)  # Here, three nodes share one processor's time.
     pause = ScriptCalls.pause
     monkeypatch.setattr(ScriptCalls, "pause", lambda self: pause(self, 15))
     monkeypatch.setattr(clients.cluster, "one_way_ms", lambda sender, target: 100)
     for worker in workers:
-        worker.send(("EVAL", PROMOTE, 2, "delayed", "waiting"))
+        worker.send(("EVAL", PROMOTE_JOBS_SCRIPT, 2, "delayed", "waiting"))
     clients.cluster.world.run(60_000)
     assert sorted(map(str, [found for worker in workers for found in worker.replies()])) == ["0", "0", "300"]
 
@@ -85,7 +85,7 @@ def test_slow_scripts_on_the_same_key_do_not_starve_each_other(monkeypatch: pyte
 def test_other_writers_wait_for_a_slow_script_and_continue_after_it(monkeypatch: pytest.MonkeyPatch) -> None:
     clients, run_ms = Clients(3), 10_000
     world, workers = clients.cluster.world, [clients.client(node) for node in (1, 2, 3)]
-    delay(workers[0], 400)
+    add_delayed_jobs(workers[0], 400)
     run, large_runs = Scripts.run_in_steps, []
 
     async def slowly(self: Scripts, digest: bytes, body: bytes, invocation: Any, commands: ScriptCalls) -> bytes:
@@ -98,7 +98,7 @@ def test_other_writers_wait_for_a_slow_script_and_continue_after_it(monkeypatch:
     monkeypatch.setattr(Scripts, "run_in_steps", slowly)
     unused = [f"unused{number}" for number in range(12)]
     for worker in workers:
-        worker.send(("EVAL", PROMOTE, 14, "delayed", "waiting", *unused))
+        worker.send(("EVAL", PROMOTE_JOBS_SCRIPT, 14, "delayed", "waiting", *unused))
         world.run(100)
     world.run(run_ms + 200)
     producers = [clients.client(node) for node in (1, 2, 3)]
@@ -119,9 +119,9 @@ def test_other_writers_wait_for_a_slow_script_and_continue_after_it(monkeypatch:
 def test_a_script_with_many_undeclared_keys_needs_few_reruns(nodes: int) -> None:
     clients = Clients(nodes)
     client, database = clients.client(), clients.servers[1].database
-    assert answer(client, "EVAL", "for n = 1, 200 do redis.call('SET', 'k' .. n, n) end return 1", 0) == 1
+    assert call_and_wait(client, "EVAL", "for n = 1, 200 do redis.call('SET', 'k' .. n, n) end return 1", 0) == 1
     assert database.workspaces < 15
-    assert answer(client, "MGET", "k1", "k200") == [b"1", b"200"]
+    assert call_and_wait(client, "MGET", "k1", "k200") == [b"1", b"200"]
 
 
 def test_a_script_reads_current_values_of_undeclared_keys_even_if_the_local_copy_is_stale() -> None:
@@ -129,13 +129,13 @@ def test_a_script_reads_current_values_of_undeclared_keys_even_if_the_local_copy
     client, database = clients.client(), clients.servers[1].database
     clients.cluster.nodes[1].transactions().group_for = lambda keys: ()
     read, add = "return redis.call('GET', 'job')", "return redis.call('INCR', 'job')"
-    assert (answer(client, "EVAL", add, 1, "queue"), database.workspaces) == (1, 1)
+    assert (call_and_wait(client, "EVAL", add, 1, "queue"), database.workspaces) == (1, 1)
     for script, wanted in ((read, b"2"), (add, 4)):
         clients.cluster.isolate(1)
-        answer(clients.client(2), "INCR", "job")
+        call_and_wait(clients.client(2), "INCR", "job")
         clients.cluster.heal()
         clients.cluster.world.run(1_000)
-        assert answer(client, "EVAL", script, 0) == wanted
+        assert call_and_wait(client, "EVAL", script, 0) == wanted
 
 
 @pytest.mark.parametrize("astray", ["redis.call('GET', 'plain:k')", "for n = 1, 1e9 do redis.call('GET', n) end"])
@@ -143,13 +143,13 @@ def test_a_script_succeeds_although_a_speculative_read_of_an_undeclared_key_was_
     clients = Clients()
     clients.cluster.nodes[1].transactions().read_speculatively = lambda key: None  # So missing keys count as absent.
     client = clients.client()
-    answer(client, "KV.BUCKET", "plain", "conflicts=lww")
+    call_and_wait(client, "KV.BUCKET", "plain", "conflicts=lww")
     client.call("SET", "b", 1)
     script = f"redis.call('GET', 'a') if not redis.call('GET', 'b') then {astray} end return 1"
-    assert answer(client, "EVAL", script, 0) == 1
+    assert call_and_wait(client, "EVAL", script, 0) == 1
     assert clients.servers[1].database.workspaces < 10
     real = "for _, name in ipairs(ARGV) do redis.call('GET', name) end"
-    assert "conflicts=none" in answer(client, "EVAL", real, 0, "a", "b", "plain:k")
+    assert "conflicts=none" in call_and_wait(client, "EVAL", real, 0, "a", "b", "plain:k")
 
 
 def test_other_scripts_run_during_a_long_one_and_do_not_see_its_writes(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -164,7 +164,7 @@ def test_other_scripts_run_during_a_long_one_and_do_not_see_its_writes(monkeypat
     monkeypatch.setattr(Scripts, "run", noting)
     # Bypass the leader, whose declined attempt would add a script run.
     clients.cluster.nodes[1].transactions().group_for = lambda keys: ()
-    script = "redis.setresp(3) " + COUNT + "return redis.call('GET', KEYS[2]) == nil and ARGV[1]"
+    script = "redis.setresp(3) " + INCREMENT_LOOP_SCRIPT + "return redis.call('GET', KEYS[2]) == nil and ARGV[1]"
     long.send(("EVAL", script, 2, "n", "none", "own"))
     other.send(("GET", "n"), ("EVAL", "return {redis.call('GET', KEYS[1]) == false, ARGV[1]}", 1, "k", "other"))
     assert other.replies() == [None, [1, b"other"]]
@@ -177,13 +177,19 @@ def test_long_scripts_beyond_the_concurrency_limit_wait() -> None:
     clients = Clients()
     everyone = [clients.client() for _ in range(limits.LONG_SCRIPTS_MAX + 2)]
     for number, client in enumerate(everyone):
-        client.send(("EVAL", COUNT + "return redis.call('GET', KEYS[1])", 1, number))
+        client.send(("EVAL", INCREMENT_LOOP_SCRIPT + "return redis.call('GET', KEYS[1])", 1, number))
     assert [client.replies(500) for client in everyone] == [[b"300"]] * len(everyone)
 
 
 def test_a_long_script_that_fails_keeps_its_writes_as_in_redis() -> None:
     client = Clients().client()
-    error = answer(client, "EVAL", COUNT + "\npcall(redis.call, 'INCR', KEYS[1])\nredis.call('LPOP', KEYS[1])", 1, "n")
+    error = call_and_wait(
+        client,
+        "EVAL",
+        INCREMENT_LOOP_SCRIPT + "\npcall(redis.call, 'INCR', KEYS[1])\nredis.call('LPOP', KEYS[1])",
+        1,
+        "n",
+    )
     assert error.startswith("WRONGTYPE") and error.endswith("@user_script:3.")
     assert client.call("GET", "n") == b"301"
 
@@ -191,7 +197,7 @@ def test_a_long_script_that_fails_keeps_its_writes_as_in_redis() -> None:
 @pytest.mark.extended
 def test_a_long_script_works_in_a_transaction_and_in_another_database() -> None:
     client = Clients().client()
-    script = COUNT + "redis.call('SELECT', 1) return redis.call('INCR', KEYS[1])"
+    script = INCREMENT_LOOP_SCRIPT + "redis.call('SELECT', 1) return redis.call('INCR', KEYS[1])"
     batch = (("MULTI",), ("INCR", "n"), ("EVAL", script, 1, "n"), ("INCR", "n"), ("EXEC",))
     assert client.together(*batch)[-1] == [1, 1, 302]
 
@@ -222,9 +228,9 @@ def test_a_long_script_that_is_stopped_changes_nothing(rest: str, monkeypatch: p
         monkeypatch.setattr(sandbox, "LONG_SCRIPT_MS_MAX", 1_000)
     client = Clients().client()
     cause = "transaction_bytes_max" if "large" in rest else "the script has run for too long"
-    assert cause in answer(client, "EVAL", COUNT + rest, 1, "n")
+    assert cause in call_and_wait(client, "EVAL", INCREMENT_LOOP_SCRIPT + rest, 1, "n")
     assert client.call("GET", "n") is None
-    assert answer(client, "EVAL", COUNT + "return 1", 1, "n") == 1
+    assert call_and_wait(client, "EVAL", INCREMENT_LOOP_SCRIPT + "return 1", 1, "n") == 1
 
 
 @pytest.mark.sources
@@ -235,7 +241,7 @@ def test_the_size_of_a_scripts_command_arguments_is_checked_before_they_are_copi
     called, reply_to = [], ScriptCalls.reply_to
     monkeypatch.setattr(ScriptCalls, "reply_to", lambda *given: called.append(1) or reply_to(*given))
     script = "local all = {('x'):rep(2^20)} for n = 2, 70 do all[n] = all[1] end redis.call('ECHO', unpack(all))"
-    assert "transaction_bytes_max" in answer(Clients().client(), "EVAL", script, 0)
+    assert "transaction_bytes_max" in call_and_wait(Clients().client(), "EVAL", script, 0)
     assert not called
 
 
@@ -243,22 +249,26 @@ def test_the_size_of_a_scripts_command_arguments_is_checked_before_they_are_copi
 def test_a_long_script_cannot_fill_the_memory_with_short_commands(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "TRANSACTION_BYTES_MAX", 10_000)
     client, keys = Clients().client(), [f"k{number}" for number in range(20)]
-    script = COUNT + "for n = 2, #KEYS do redis.call('SETRANGE', KEYS[n], 1000, 'x') end return 1"
-    assert "writes at most" in answer(client, "EVAL", script, 20, *keys)
+    script = INCREMENT_LOOP_SCRIPT + "for n = 2, #KEYS do redis.call('SETRANGE', KEYS[n], 1000, 'x') end return 1"
+    assert "writes at most" in call_and_wait(client, "EVAL", script, 20, *keys)
     assert client.call("EXISTS", *keys) == 0
-    assert answer(client, "EVAL", script, 20, "n", *["same"] * 19) == 1
+    assert call_and_wait(client, "EVAL", script, 20, "n", *["same"] * 19) == 1
 
 
 def test_speculative_reads_of_a_script_stop_at_the_transaction_size_limit(monkeypatch: pytest.MonkeyPatch) -> None:
     client, guessed, read_speculatively = Clients().client(), [], lookahead.Lookahead._read_speculatively
     client.together(*[("SET", f"k{number}", "x" * 1_000) for number in range(100)])
     client.connection.server.database.transaction_bytes_max = 10_000
-    assert "transaction_bytes_max" in answer(client, "EVAL", "for n = 0, 49 do redis.call('STRLEN', 'k' .. n) end", 0)
+    assert "transaction_bytes_max" in call_and_wait(
+        client, "EVAL", "for n = 0, 49 do redis.call('STRLEN', 'k' .. n) end", 0
+    )
     monkeypatch.setattr(Attempts, "read_immediately", lambda *given: None)
     monkeypatch.setattr(
         lookahead.Lookahead, "_read_speculatively", lambda *given: guessed.append(1) or read_speculatively(*given)
     )
-    assert "transaction_bytes_max" in answer(client, "EVAL", "for n = 0, 99 do redis.call('STRLEN', 'k' .. n) end", 0)
+    assert "transaction_bytes_max" in call_and_wait(
+        client, "EVAL", "for n = 0, 99 do redis.call('STRLEN', 'k' .. n) end", 0
+    )
     assert 0 < len(guessed) < 50
 
 
@@ -279,12 +289,15 @@ def test_a_script_yields_the_event_loop_in_any_kind_of_computation(
     pauses, pause = [], ScriptCalls.pause
     monkeypatch.setattr(ScriptCalls, "pause", lambda self: pauses.append(1) or pause(self))
     work = "local function work() for _ = 1, 50000 do end redis.call('SET', KEYS[1], 'done') end "
-    assert answer(Clients().client(), "EVAL", f"{work}{wrapped} return redis.call('GET', KEYS[1])", 1, "k") == b"done"
+    assert (
+        call_and_wait(Clients().client(), "EVAL", f"{work}{wrapped} return redis.call('GET', KEYS[1])", 1, "k")
+        == b"done"
+    )
     assert len(pauses) > 5
 
 
 def test_many_script_arguments_are_loaded_in_steps() -> None:
-    assert answer(Clients().client(), "EVAL", "return {#ARGV, ARGV[5000]}", 0, *range(5_000)) == [5_000, b"4999"]
+    assert call_and_wait(Clients().client(), "EVAL", "return {#ARGV, ARGV[5000]}", 0, *range(5_000)) == [5_000, b"4999"]
 
 
 @pytest.mark.sources
@@ -310,11 +323,14 @@ def test_only_its_own_user_or_an_admin_can_kill_a_script(monkeypatch: pytest.Mon
 
 def test_a_long_script_can_yield_the_event_loop_after_selecting_another_database() -> None:
     client = Clients().client()
-    script = COUNT + "redis.call('SELECT', 1) redis.pcall('SADD', 's', unpack(ARGV)) redis.call('COPY', 's', 't') "
+    script = (
+        INCREMENT_LOOP_SCRIPT
+        + "redis.call('SELECT', 1) redis.pcall('SADD', 's', unpack(ARGV)) redis.call('COPY', 's', 't') "
+    )
     script += "local all = redis.pcall('SORT', 't') return all.err or #all"
     with pytest.MonkeyPatch.context() as patch:
         patch.setattr(sandbox, "SCRIPT_COMMANDS_MS_MAX", 0)
-        assert answer(client, "EVAL", script, 1, "n", *range(4_200)) == 4_200
+        assert call_and_wait(client, "EVAL", script, 1, "n", *range(4_200)) == 4_200
     assert client.together(("EXISTS", "t"), ("SELECT", 1), ("SCARD", "t")) == [0, b"OK", 4_200]
 
 
@@ -337,7 +353,12 @@ def short_commands_on_the_thread(monkeypatch: pytest.MonkeyPatch) -> list[bool]:
 @pytest.mark.sources
 def test_most_short_commands_of_a_long_script_run_on_the_scripts_own_thread(short_commands_on_the_thread) -> None:
     client = Clients(1).client()
-    assert answer(client, "EVAL", f"for _ = 1, 1e5 do end {COUNT} return redis.call('GET', KEYS[1])", 1, "n") == b"300"
+    assert (
+        call_and_wait(
+            client, "EVAL", f"for _ = 1, 1e5 do end {INCREMENT_LOOP_SCRIPT} return redis.call('GET', KEYS[1])", 1, "n"
+        )
+        == b"300"
+    )
     assert 200 < sum(short_commands_on_the_thread) < 300
 
 
@@ -348,5 +369,5 @@ def test_short_commands_of_a_long_script_count_towards_the_transaction_limits(ke
     clients = Clients(1)
     clients.servers[1].database.limit_transactions(keys_max, bytes_max)
     script = "for _ = 1, 1e5 do end for i = 1, 40 do redis.pcall('SET', 'k' .. i, ARGV[1]) end"
-    assert "nothing was changed" in str(answer(clients.client(), "EVAL", script, 0, "v" * 100))
-    assert answer(clients.client(), "DBSIZE") == 0
+    assert "nothing was changed" in str(call_and_wait(clients.client(), "EVAL", script, 0, "v" * 100))
+    assert call_and_wait(clients.client(), "DBSIZE") == 0

@@ -17,10 +17,10 @@ from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 
 KIB = 1024
-NOTHING = Invocation([], [], False, 0)
+EMPTY_INVOCATION = Invocation([], [], False, 0)
 
 
-def reply(arguments, resp3):
+def large_reply(arguments, resp3):
     return b"$%d\r\n%b\r\n" % (400 * KIB, b"x" * 400 * KIB)
 
 
@@ -49,7 +49,7 @@ def test_a_lua_state_at_its_memory_limit_refuses_further_scripts(small_state):
     ids=["large argument", "many arguments", "large reply"],
 )
 def test_data_that_exceeds_lua_memory_fails_only_the_script(small_state, body, arguments):
-    outcome = small_state.run(small_state.compile(body), NOTHING._replace(arguments=arguments), reply)
+    outcome = small_state.run(small_state.compile(body), EMPTY_INVOCATION._replace(arguments=arguments), large_reply)
     assert outcome[:2] == (False, b"ERR not enough memory")
 
 
@@ -140,7 +140,7 @@ def test_a_lua_state_is_freed_without_garbage_collection():
     gc.disable()
     try:
         state = sandbox.LuaSandbox()
-        state.run(state.compile(b"return redis.call('GET', 'k')"), NOTHING, reply)
+        state.run(state.compile(b"return redis.call('GET', 'k')"), EMPTY_INVOCATION, large_reply)
         reference = weakref.ref(state)
         del state
         assert reference() is None
@@ -183,7 +183,10 @@ def test_runaway_recursion_is_reported_at_the_line_of_the_script():
     ],
 )
 def test_a_result_conversion_that_exceeds_memory_fails_only_the_script(small_state, body):
-    assert small_state.run(small_state.compile(body.encode()), NOTHING, reply)[:2] == (False, b"ERR not enough memory")
+    assert small_state.run(small_state.compile(body.encode()), EMPTY_INVOCATION, large_reply)[:2] == (
+        False,
+        b"ERR not enough memory",
+    )
 
 
 @pytest.mark.parametrize("convert", ["cjson.encode(t)", "cmsgpack.pack(t)", "cjson.decode(ARGV[1])"])
@@ -193,8 +196,8 @@ def test_a_long_conversion_of_a_script_result_is_interrupted(convert, monkeypatc
         b"local t = {} for _ = 1, 14 do t = {t, t, t, t} end pcall(function() %b end)" % convert.encode()
     )
     monkeypatch.setattr(sandbox, "thread_time", lambda: next(ticks) * 0.001)
-    given = NOTHING._replace(arguments=[b"[%b]" % b",".join([b"[1]"] * 100_000)])
-    assert state.run(script, given, reply)[:2] == (False, state.LATE)
+    given = EMPTY_INVOCATION._replace(arguments=[b"[%b]" % b",".join([b"[1]"] * 100_000)])
+    assert state.run(script, given, large_reply)[:2] == (False, state.LATE)
 
 
 def test_a_table_that_contains_itself_ends_in_an_error_as_in_redis():

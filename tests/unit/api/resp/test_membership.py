@@ -16,22 +16,22 @@ from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
 from quorate.dynamo.ring.transition import Side, StagedRing, staged
 from quorate.interface.store import MembershipChange
 from quorate.metadata.contents import read_ring
-from quorate.metadata.placement.stages import abort, begin, next_stage
-from tests.unit.fake_store import members_of
+from quorate.metadata.placement.stages import abort, begin_plan, next_stage
+from tests.unit.fake_store import members_with_ports
 from tests.unit.resp_session import Session
 
-JOIN = {"kind": "join", "node": "n4"}
+JOIN_CHANGE = {"kind": "join", "node": "n4"}
 
 
-def changing(session: Session) -> StagedRing:
+def ring_during_change(session: Session) -> StagedRing:
     """Return a ring in which n4 joins and takes over the partitions of n1, which leaves."""
     ring = staged(session.store.ring())
-    *_, newcomer = members_of([7401, 7402, 7403, 7404])
+    *_, newcomer = members_with_ports([7401, 7402, 7403, 7404])
     owners = [4 if owner == 1 else owner for owner in ring.owners]
-    return begin(ring, "plan", Side([*ring.members[1:], newcomer], owners), [])
+    return begin_plan(ring, "plan", Side([*ring.members[1:], newcomer], owners), [])
 
 
-def ports(session: Session) -> set[int]:
+def advertised_ports(session: Session) -> set[int]:
     """Return the client ports of all nodes that CLUSTER SLOTS names."""
     return {node[1] for _, _, node in session.call("CLUSTER", "SLOTS")}
 
@@ -39,10 +39,10 @@ def ports(session: Session) -> set[int]:
 def test_a_membership_plan_can_be_previewed_started_and_aborted() -> None:
     session = Session()
     session.store.data.candidates.append("n4")
-    planned = json.loads(session.call("KV.PLAN", json.dumps(JOIN)))
+    planned = json.loads(session.call("KV.PLAN", json.dumps(JOIN_CHANGE)))
     assert session.store.requests == [MembershipChange("join", "n4")]
     assert json.loads(session.call("KV.TRANSFERS"))["plan"] is None
-    begun = json.loads(session.call("KV.COMMIT", planned["id"], json.dumps(JOIN)))
+    begun = json.loads(session.call("KV.COMMIT", planned["id"], json.dumps(JOIN_CHANGE)))
     assert begun["plan"] == planned["id"]
     assert json.loads(session.call("KV.TRANSFERS")) == begun
     assert json.loads(session.call("KV.ABORT"))["plan"] is None
@@ -66,7 +66,7 @@ def test_members_are_listed_and_lost_ones_can_be_forced_out() -> None:
 
 
 @pytest.mark.parametrize(
-    "command", [["KV.PLAN", json.dumps(JOIN)], ["KV.ABORT"], ["KV.FORCE", '["n1"]'], ["KV.MEMBERS"]]
+    "command", [["KV.PLAN", json.dumps(JOIN_CHANGE)], ["KV.ABORT"], ["KV.FORCE", '["n1"]'], ["KV.MEMBERS"]]
 )
 def test_membership_commands_report_failures_of_the_store(command: list[str]) -> None:
     session = Session()
@@ -90,8 +90,8 @@ def test_membership_commands_report_failures_of_the_store(command: list[str]) ->
         (["KV.PLAN", '{"kind": "replace", "node": "n4"}'], "'by' must be a node's name"),
         (["KV.PLAN", json.dumps({"kind": "join", "node": "n" * (NAME_BYTES_MAX + 1)})], "'node' must be a node's name"),
         (["KV.PLAN", " " * (CHANGE_BYTES_MAX + 1)], f"at most {CHANGE_BYTES_MAX} bytes"),
-        (["KV.COMMIT", "", json.dumps(JOIN)], "the id that KV.PLAN returned"),
-        (["KV.COMMIT", "x" * 65, json.dumps(JOIN)], "the id that KV.PLAN returned"),
+        (["KV.COMMIT", "", json.dumps(JOIN_CHANGE)], "the id that KV.PLAN returned"),
+        (["KV.COMMIT", "x" * 65, json.dumps(JOIN_CHANGE)], "the id that KV.PLAN returned"),
         (["KV.COMMIT", "abc"], "wrong number of arguments"),
         (["KV.FORCE", "n1"], "the lost members, such as"),
         (["KV.FORCE", "[]"], "the names of the lost members"),
@@ -111,22 +111,22 @@ def test_invalid_input_is_named_in_the_error_and_not_passed_to_the_store(argumen
 
 def test_during_a_membership_change_redis_clients_see_the_replicas_that_serve_reads() -> None:
     session = Session()
-    ring = changing(session)
+    ring = ring_during_change(session)
     session.store.data.ring = ring
     assert len(ring.members) == 4
-    assert ports(session) == {7401, 7402, 7403}, "n4 is being filled, and nobody reads from it"
+    assert advertised_ports(session) == {7401, 7402, 7403}, "n4 is being filled, and nobody reads from it"
     assert session.call("CLUSTER", "NODES").count(b"\n") == 3
     session.store.data.ring = next_stage(ring)
-    assert ports(session) == {7402, 7403, 7404}
+    assert advertised_ports(session) == {7402, 7403, 7404}
     session.store.data.ring = next_stage(next_stage(ring))
-    assert ports(session) == {7402, 7403, 7404}
+    assert advertised_ports(session) == {7402, 7403, 7404}
     session.store.data.ring = abort(ring)
-    assert ports(session) == {7401, 7402, 7403}
+    assert advertised_ports(session) == {7401, 7402, 7403}
 
 
 def test_cluster_slots_follow_the_replicas_that_serve_reads() -> None:
     session = Session()
-    for ring in (changing(session), next_stage(changing(session))):
+    for ring in (ring_during_change(session), next_stage(ring_during_change(session))):
         session.store.data.ring = ring
         slots: Counter[int] = Counter()
         for first, last, node in session.call("CLUSTER", "SLOTS"):
@@ -139,7 +139,7 @@ def test_cluster_slots_follow_the_replicas_that_serve_reads() -> None:
 def test_a_node_reports_its_own_id_while_joining_and_after_leaving(number: int) -> None:
     session = Session()
     session.store.number = number
-    ring = changing(session)
+    ring = ring_during_change(session)
     for stage in (ring, next_stage(ring), next_stage(next_stage(ring))):
         session.store.data.ring = stage
         assert session.call("CLUSTER", "MYID") == f"{number:032x}".encode().ljust(40, b"0")
@@ -147,7 +147,7 @@ def test_a_node_reports_its_own_id_while_joining_and_after_leaving(number: int) 
 
 def test_the_ring_is_returned_with_the_plan_and_the_defaults() -> None:
     session = Session()
-    session.store.data.ring = changing(session)
+    session.store.data.ring = ring_during_change(session)
     session.store.data.buckets = BucketTable(buckets={b"default": BucketSettings(n=1)})
     told: dict[str, Any] = json.loads(session.call("KV.RING"))
     assert told["transition"]["plan"] == "plan"

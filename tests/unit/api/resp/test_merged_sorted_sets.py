@@ -20,11 +20,13 @@ class Clients:
 
     def __init__(self) -> None:
         self.cluster = SmallCluster(size=5)
-        self._clients = {node: ClusterClient(self.cluster, server_of(self.cluster, node)) for node in (LEFT, RIGHT)}
+        self._client_by_node = {
+            node: ClusterClient(self.cluster, server_of(self.cluster, node)) for node in (LEFT, RIGHT)
+        }
 
     def call(self, node: int, *arguments: bytes | str | float) -> Any:
         """Send a command to this node, and return its reply."""
-        return self._clients[node].call(*arguments)
+        return self._client_by_node[node].call(*arguments)
 
     def start_partition(self) -> None:
         for one in (1, 2):

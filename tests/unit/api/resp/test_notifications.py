@@ -12,21 +12,21 @@ from quorate.data.database import Database
 from quorate.data.session import Session
 from quorate.data.types import strings
 from quorate.interface.store import MembershipChange
-from quorate.node.queries.notifications.expiries import ROWS
+from quorate.node.queries.notifications.expiries import ROW_KEY_PREFIX
 from quorate.node.queries.notifications.service import LEASE_MS
 from tests.unit.api.resp.three_servers import Client, RedisServers
 
 BOTH_KINDS = pytest.mark.parametrize("conflicts", ["siblings", "none"])
 
 
-def subscriber(cluster: RedisServers, classes: str = "EA") -> Client:
+def subscribe_to_events(cluster: RedisServers, classes: str = "EA") -> Client:
     return cluster.client(2, f"CONFIG SET notify-keyspace-events {classes}", "PSUBSCRIBE __keyevent@*")
 
 
 @BOTH_KINDS
 def test_keyspace_events_of_writes_through_other_nodes_arrive_in_order(conflicts: Any) -> None:
     cluster = RedisServers(conflicts)
-    listener, writer = subscriber(cluster), cluster.client(1)
+    listener, writer = subscribe_to_events(cluster), cluster.client(1)
     for line in ("SET a:k 1 EX 100", "INCR n", "HSET h f 1", "HDEL h f", "KV.PUT p 1", "RENAME p q", "DEL q absent"):
         writer.call(line)
     assert listener.events() == [
@@ -65,7 +65,7 @@ def test_writes_through_other_protocols_and_databases_publish_keyspace_events() 
 
 def test_racing_transactions_publish_their_events_once_and_only_if_they_commit() -> None:
     cluster = RedisServers()
-    listener, writers = subscriber(cluster), [cluster.client(node) for node in (1, 2, 3)]
+    listener, writers = subscribe_to_events(cluster), [cluster.client(node) for node in (1, 2, 3)]
     for writer in writers:
         writer.send(*["MULTI", "INCR a", "RPUSH b x", "EXEC"] * 4)
     assert sorted(listener.events(3_000)) == ["incrby a"] * 12 + ["rpush b"] * 12
@@ -78,7 +78,7 @@ def test_racing_transactions_publish_their_events_once_and_only_if_they_commit()
 def test_each_expiry_event_is_published_once_and_not_early(conflicts: Any) -> None:
     cluster = RedisServers(conflicts)
     writer = cluster.client(1, "SET gone 1 PX 1", "SET older 1 PX 1500")
-    listener = subscriber(cluster, "Ex")
+    listener = subscribe_to_events(cluster, "Ex")
     for line in ("SET short 1 PX 1", "SADD set m", "PEXPIRE set 300", "SET longer 1 PX 300", "PEXPIRE longer 2500"):
         writer.call(line)
     for line in ("SET kept 1 PX 300", "PERSIST kept", "SET deleted 1 PX 300", "DEL deleted"):
@@ -90,7 +90,7 @@ def test_each_expiry_event_is_published_once_and_not_early(conflicts: Any) -> No
 
 def test_hash_fields_publish_their_own_keyspace_events() -> None:
     cluster = RedisServers()
-    listener = subscriber(cluster)
+    listener = subscribe_to_events(cluster)
     cluster.client(1, "HSET h a 1 b 2", "HPEXPIRE h 300 FIELDS 1 a", "HPEXPIRE h 700 FIELDS 1 b")
     assert listener.events(1_000) == ["hset h", "hexpire h", "hexpire h", "hexpired h", "hexpired h", "del h"]
 
@@ -99,7 +99,7 @@ def test_hash_fields_publish_their_own_keyspace_events() -> None:
 def test_a_large_hash_publishes_an_event_for_each_expired_field() -> None:
     cluster = RedisServers()
     writer = cluster.client(1, "HSET h " + " ".join(f"f{number} v" for number in range(3_000)))
-    listener = subscriber(cluster)
+    listener = subscribe_to_events(cluster)
     for number in (1, 2, 3):
         writer.call(f"HPEXPIRE h {500 * number} FIELDS 1 f{number}")
     assert listener.events(2_500) == ["hexpire h"] * 3 + ["hexpired h"] * 3
@@ -109,7 +109,7 @@ def test_a_large_hash_publishes_an_event_for_each_expired_field() -> None:
 @BOTH_KINDS
 def test_expiry_events_survive_a_node_failure_and_rebalancing_publishes_none(conflicts: Any) -> None:
     cluster = RedisServers(conflicts, anti_entropy=True)
-    listener, writer = subscriber(cluster), cluster.client(1)
+    listener, writer = subscribe_to_events(cluster), cluster.client(1)
     for number in range(30):
         writer.call(f"SET k{number} 1 PX {1_000 + 4_000 * (number % 2)}")
         writer.call(f"SET lasting{number} 1")
@@ -125,7 +125,7 @@ def test_expiry_events_survive_a_node_failure_and_rebalancing_publishes_none(con
 
 def test_a_replica_that_missed_a_new_ttl_publishes_no_expiry_event() -> None:
     cluster = RedisServers("siblings")
-    listener, writer = subscriber(cluster, "Ex"), cluster.client(1)
+    listener, writer = subscribe_to_events(cluster, "Ex"), cluster.client(1)
     for number in range(12):
         writer.call(f"SET k{number} 1 PX 1000")
     cluster.cut(1, 3)
@@ -136,12 +136,13 @@ def test_a_replica_that_missed_a_new_ttl_publishes_no_expiry_event() -> None:
 
 def test_no_events_are_kept_or_sent_after_the_last_subscriber_has_left() -> None:
     cluster = RedisServers()
-    listener = subscriber(cluster)
+    listener = subscribe_to_events(cluster)
     cluster.client(1, "SET k 1 EX 1000")
 
     def rows() -> int:
         return sum(
-            len(list(one.ports.engine.scan(Space.META, ROWS, prefix_end(ROWS)))) for one in cluster.nodes.values()
+            len(list(one.ports.engine.scan(Space.META, ROW_KEY_PREFIX, prefix_end(ROW_KEY_PREFIX))))
+            for one in cluster.nodes.values()
         )
 
     listener.pushes()

@@ -12,7 +12,7 @@ from quorate.base import limits
 from tests.unit.resp_session import command
 
 
-def parse(data: bytes, **bounds: int) -> list[list[bytes]]:
+def parse_commands(data: bytes, **bounds: int) -> list[list[bytes]]:
     parser = RequestParser(**bounds)
     parser.feed(data)
     found = []
@@ -39,7 +39,7 @@ def parse(data: bytes, **bounds: int) -> list[list[bytes]]:
     ],
 )
 def test_valid_requests_are_parsed_into_commands(data: bytes, commands: list[list[bytes]]) -> None:
-    assert parse(data) == commands
+    assert parse_commands(data) == commands
 
 
 @pytest.mark.parametrize(
@@ -61,23 +61,23 @@ def test_valid_requests_are_parsed_into_commands(data: bytes, commands: list[lis
 )
 def test_malformed_requests_are_refused(data: bytes, message: str) -> None:
     with pytest.raises(ProtocolError, match=re.escape(message)) as raised:
-        parse(data)
+        parse_commands(data)
     assert str(raised.value).startswith("Protocol error: ")
 
 
 def test_the_size_limit_applies_to_the_whole_command() -> None:
     """Each argument is within the bound and all together are not; that is seen before the last one arrives."""
     fitting = command("a" * 30, "b" * 70)
-    assert len(parse(fitting, bytes_max=100)) == 1
+    assert len(parse_commands(fitting, bytes_max=100)) == 1
     with pytest.raises(ProtocolError, match="at most 99 bytes"):
-        parse(fitting, bytes_max=99)
+        parse_commands(fitting, bytes_max=99)
     with pytest.raises(ProtocolError, match="at most 99 bytes"):
-        parse(b"*3\r\n$60\r\n" + b"a" * 60 + b"\r\n$60\r\n", bytes_max=99)
+        parse_commands(b"*3\r\n$60\r\n" + b"a" * 60 + b"\r\n$60\r\n", bytes_max=99)
 
 
 def test_the_size_limit_applies_to_each_command_separately() -> None:
     data = command("a" * 60) * 5
-    assert len(parse(data, bytes_max=100)) == 5
+    assert len(parse_commands(data, bytes_max=100)) == 5
     parser = RequestParser(bytes_max=100)
     found = 0
     for at in range(len(data)):
@@ -87,18 +87,18 @@ def test_the_size_limit_applies_to_each_command_separately() -> None:
 
 
 def test_arguments_are_bounded_in_number_and_in_declared_size() -> None:
-    assert len(parse(command(*["a"] * 20), arguments_max=20)[0]) == 20
+    assert len(parse_commands(command(*["a"] * 20), arguments_max=20)[0]) == 20
     with pytest.raises(ProtocolError, match="21 arguments are too many"):
-        parse(command(*["a"] * 21), arguments_max=20)
+        parse_commands(command(*["a"] * 21), arguments_max=20)
     with pytest.raises(ProtocolError, match="50000 arguments are too many"):
-        parse(b"*50000\r\n", bytes_max=limits.UNAUTHENTICATED_BYTES_MAX)
+        parse_commands(b"*50000\r\n", bytes_max=limits.UNAUTHENTICATED_BYTES_MAX)
 
 
 @pytest.mark.parametrize("data", [b"*1\r\n$%d\r\nabc" % (60 * limits.MIB), b"*60000\r\n$3\r\nabc\r\n"])
 def test_the_parser_allocates_no_memory_for_a_length_that_is_only_declared(data: bytes) -> None:
     tracemalloc.start()
     try:
-        assert parse(data) == []
+        assert parse_commands(data) == []
         _, peak_bytes = tracemalloc.get_traced_memory()
     finally:
         tracemalloc.stop()

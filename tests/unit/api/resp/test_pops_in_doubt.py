@@ -11,9 +11,9 @@ from quorate.node.consistent.transactions.committer import Committer
 from tests.unit.api.resp.outages import KEY, Outage
 from tests.unit.transaction_cluster import Client, TransactionCluster
 
-ONE_KEY = ("BLPOP", KEY, 0)
-TWO_KEYS = ("BLPOP", "b:empty", KEY, 0)
-MOVE = ("BLMOVE", KEY, "b:work", "LEFT", "LEFT", 0)
+POP_FROM_ONE_KEY = ("BLPOP", KEY, 0)
+POP_FROM_TWO_KEYS = ("BLPOP", "b:empty", KEY, 0)
+BLOCKING_MOVE = ("BLMOVE", KEY, "b:work", "LEFT", "LEFT", 0)
 
 
 @pytest.fixture(autouse=True, params=["at the leader", "at the client's node"])
@@ -23,7 +23,7 @@ def place(request, monkeypatch):
         monkeypatch.setattr(Committer, "group_for", lambda self, keys: ())
 
 
-def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCluster, Client, Outage]:
+def start_pop_in_outage(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCluster, Client, Outage]:
     cluster = TransactionCluster()
     # With a tombstone in its first key, a pop needs only one request.
     for command in ("SET b:empty 1", "DEL b:empty", *(before or [f"RPUSH {KEY} job"])):
@@ -35,10 +35,10 @@ def begin(pop: tuple[Any, ...], done: bool, *before: str) -> tuple[TransactionCl
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS, MOVE])
+@pytest.mark.parametrize("pop", [POP_FROM_ONE_KEY, POP_FROM_TWO_KEYS, BLOCKING_MOVE])
 @pytest.mark.parametrize("done", [False, True])
 def test_an_element_popped_during_a_long_outage_is_delivered_exactly_once(pop: tuple[Any, ...], done: bool) -> None:
-    cluster, worker, outage = begin(pop, done)
+    cluster, worker, outage = start_pop_in_outage(pop, done)
     other = cluster.client(2)
     worker.hang_up()
     cluster.world.run(limits.COMMIT_RECORD_KEPT_MS + 3_000)
@@ -54,9 +54,9 @@ def test_an_element_popped_during_a_long_outage_is_delivered_exactly_once(pop: t
     assert delivered == ([None, b"job", None, None] if done else [b"job", None, None, None])
 
 
-@pytest.mark.parametrize("pop", [ONE_KEY, TWO_KEYS])
+@pytest.mark.parametrize("pop", [POP_FROM_ONE_KEY, POP_FROM_TWO_KEYS])
 def test_a_pop_that_arrives_after_its_client_has_left_removes_nothing(pop: tuple[Any, ...]) -> None:
-    cluster, worker, outage = begin(pop, done=False)
+    cluster, worker, outage = start_pop_in_outage(pop, done=False)
     worker.hang_up()
     outage.end()
     cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
@@ -68,7 +68,7 @@ def test_a_popped_element_is_put_back_if_its_client_was_told_that_the_outcome_is
     monkeypatch: pytest.MonkeyPatch,
 ) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 500)
-    cluster, worker, outage = begin(ONE_KEY, done=True)
+    cluster, worker, outage = start_pop_in_outage(POP_FROM_ONE_KEY, done=True)
     assert str(worker.reply()).startswith("UNKNOWN")
     outage.end()
     cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
@@ -78,7 +78,7 @@ def test_a_popped_element_is_put_back_if_its_client_was_told_that_the_outcome_is
 def test_a_node_that_gives_up_on_a_pop_does_not_duplicate_the_element(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 500)
     monkeypatch.setattr(limits, "ABANDONED_POP_MS_MAX", 1_000)
-    cluster, worker, outage = begin(ONE_KEY, done=False)
+    cluster, worker, outage = start_pop_in_outage(POP_FROM_ONE_KEY, done=False)
     worker.hang_up()
     assert cluster.client(2).call("LPOP", KEY) == b"job"
     cluster.world.run(1_800)
@@ -102,7 +102,7 @@ PLAIN_POPS = {
 @pytest.mark.parametrize("pop", PLAIN_POPS)
 @pytest.mark.parametrize("done", [False, True])
 def test_a_non_blocking_pop_waits_until_its_outcome_is_known(pop: str, done: bool) -> None:
-    cluster, worker, outage = begin(tuple(pop.split()), done, PLAIN_POPS[pop])
+    cluster, worker, outage = start_pop_in_outage(tuple(pop.split()), done, PLAIN_POPS[pop])
     cluster.world.run(3_000)
     assert not worker.has_reply()
     outage.end()
@@ -118,7 +118,7 @@ def test_a_pop_whose_client_has_stopped_waiting_leaves_the_key_unchanged(
     pop: str, done: bool, end: str, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 2_000)
-    cluster, worker, outage = begin(tuple(pop.split()), done, PLAIN_POPS[pop], f"EXPIRE {KEY} 1000")
+    cluster, worker, outage = start_pop_in_outage(tuple(pop.split()), done, PLAIN_POPS[pop], f"EXPIRE {KEY} 1000")
     cluster.world.run(1_000)
     if end == "time limit":
         assert str(worker.reply()).startswith("UNKNOWN")
@@ -144,7 +144,7 @@ def test_a_client_that_closes_its_side_after_a_pop_gets_the_element() -> None:
 @pytest.mark.parametrize("pop", ["LPOP", "RPOP"])
 def test_many_undelivered_elements_are_put_back_in_order(pop: str) -> None:
     jobs = [b"%d" % number for number in range(200)]
-    cluster, worker, outage = begin((pop, KEY, 150), True, f"RPUSH {KEY} {b' '.join(jobs).decode()}")
+    cluster, worker, outage = start_pop_in_outage((pop, KEY, 150), True, f"RPUSH {KEY} {b' '.join(jobs).decode()}")
     worker.hang_up()
     outage.end()
     cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
@@ -153,7 +153,7 @@ def test_many_undelivered_elements_are_put_back_in_order(pop: str) -> None:
 
 def test_undelivered_stream_entries_return_to_their_consumer_group() -> None:
     read = ("XREADGROUP", "GROUP", "g", "c", "NOACK", "STREAMS", KEY, ">")
-    cluster, worker, outage = begin(read, True, f"XADD {KEY} 1-1 name job", f"XGROUP CREATE {KEY} g 0")
+    cluster, worker, outage = start_pop_in_outage(read, True, f"XADD {KEY} 1-1 name job", f"XGROUP CREATE {KEY} g 0")
     worker.hang_up()
     outage.end()
     cluster.run_until(lambda: not cluster.server(1).pops_in_flight)
@@ -162,7 +162,7 @@ def test_undelivered_stream_entries_return_to_their_consumer_group() -> None:
 
 @pytest.mark.parametrize("done", [False, True])
 def test_getdel_waits_until_its_outcome_is_known(done: bool) -> None:
-    cluster, worker, outage = begin(("GETDEL", KEY), done, f"SET {KEY} job")
+    cluster, worker, outage = start_pop_in_outage(("GETDEL", KEY), done, f"SET {KEY} job")
     cluster.world.run(limits.COMMIT_RECORD_KEPT_MS + 3_000)
     assert not worker.has_reply()
     outage.end()
@@ -182,7 +182,7 @@ def test_repeated_getdels_drain_a_busy_counter_exactly() -> None:
 
 
 POP_AND_COUNT = "redis.call('INCR', KEYS[2]) return redis.call('LPOP', KEYS[1])"
-TRANSACTIONS = {
+TRANSACTIONS_WITH_POPS = {
     "one key": [("MULTI",), ("LPOP", KEY), ("LLEN", KEY), ("EXEC",)],
     "two keys": [("MULTI",), ("LPOP", KEY), ("INCR", "b:count"), ("EXEC",)],
     "watched": [("WATCH", KEY), ("MULTI",), ("LPOP", KEY), ("INCR", "b:count"), ("EXEC",)],
@@ -191,14 +191,14 @@ TRANSACTIONS = {
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize("name", TRANSACTIONS)
+@pytest.mark.parametrize("name", TRANSACTIONS_WITH_POPS)
 @pytest.mark.parametrize("done", [False, True])
 def test_a_transaction_that_pops_waits_for_its_outcome_and_runs_once(name: str, done: bool) -> None:
     cluster = TransactionCluster()
     other = cluster.client(2)
     other.call("RPUSH", KEY, "job", "next")
     worker, outage = cluster.client(1), Outage(cluster, done)
-    worker.send(*TRANSACTIONS[name])
+    worker.send(*TRANSACTIONS_WITH_POPS[name])
     cluster.world.run(limits.COMMIT_RECORD_KEPT_MS + 3_000)
     assert not worker.has_reply() and not cluster.pending()
     outage.end()
@@ -227,7 +227,7 @@ def test_a_transaction_retried_after_an_outage_still_detects_a_change_of_its_wat
     other = cluster.client(2)
     other.call("RPUSH", KEY, "job", "next")
     worker, outage = cluster.client(1), Outage(cluster, done=False)
-    worker.send(*TRANSACTIONS["watched"])
+    worker.send(*TRANSACTIONS_WITH_POPS["watched"])
     cluster.world.run(8_000)
     assert other.call("LPOP", KEY) == b"job"
     outage.end()
@@ -235,7 +235,7 @@ def test_a_transaction_retried_after_an_outage_still_detects_a_change_of_its_wat
 
 
 def test_a_transaction_with_an_unknown_outcome_is_not_repeated_after_its_client_disconnects() -> None:
-    cluster, worker, outage = begin(("EVAL", POP_AND_COUNT, 2, KEY, "b:count"), done=False)
+    cluster, worker, outage = start_pop_in_outage(("EVAL", POP_AND_COUNT, 2, KEY, "b:count"), done=False)
     cluster.world.run(8_000)
     worker.close_its_side()
     outage.end()
@@ -259,5 +259,5 @@ def test_a_pop_waits_through_a_stall_of_the_other_replicas() -> None:
 
 def test_a_pop_does_not_wait_forever(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(limits, "REQUEUE_MS_MAX", 2_000)
-    _, worker, _ = begin(("LPOP", KEY), done=True)
+    _, worker, _ = start_pop_in_outage(("LPOP", KEY), done=True)
     assert str(worker.reply()).startswith("UNKNOWN")

@@ -32,10 +32,10 @@ from tests.unit.redis_cluster import (
 )
 from tests.unit.resp_session import Session
 
-POPS = [("SADD @", "{}", "SPOP @", "SCARD @"), ("ZADD @", "1 {}", "ZPOPMIN @", "ZCARD @")]
+POP_CASES = [("SADD @", "{}", "SPOP @", "SCARD @"), ("ZADD @", "1 {}", "ZPOPMIN @", "ZCARD @")]
 
 
-def leave_during(cluster: RedisCluster, node: int, take: str) -> Session:
+def disconnect_during_pop(cluster: RedisCluster, node: int, take: str) -> Session:
     """Start a pop, and return once it is stored and its client has closed the connection."""
     cluster.sent.clear()
     client = send(cluster, node, on_key(take))
@@ -46,13 +46,13 @@ def leave_during(cluster: RedisCluster, node: int, take: str) -> Session:
     return client
 
 
-def size_after(cluster: RedisCluster, client: Session, size: str) -> Any:
+def size_after_pop_ends(cluster: RedisCluster, client: Session, size: str) -> Any:
     cluster.run_until(lambda: not client.server.pops_in_flight, "the pop ends")
     return cluster.call(cluster.second, on_key(f"wait 3000; {size}"))
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
+@pytest.mark.parametrize(("add", "member", "take", "size"), POP_CASES)
 @pytest.mark.parametrize(("origin", "strict"), [("second", "false"), ("fallback", "false"), ("fallback", "true")])
 @pytest.mark.parametrize("count", [1, 2_000])
 def test_an_undelivered_element_is_put_back_regardless_of_when_the_fault_begins(
@@ -64,16 +64,16 @@ def test_an_undelivered_element_is_put_back_regardless_of_when_the_fault_begins(
     cluster.call(node, on_key(f"{add} {members}; EXPIRE @ 5000; wait 10; PING"))
     for name, (begin, end) in faults_of(cluster, node).items():
         for delay_ms in range(30):
-            client = leave_during(cluster, node, take)
+            client = disconnect_during_pop(cluster, node, take)
             cluster.world.run(delay_ms)
             if not client.server.pops_in_flight:
                 break
             begin()
             cluster.world.run(1_100)
             end()
-            assert size_after(cluster, client, size) == count, (name, delay_ms)
+            assert size_after_pop_ends(cluster, client, size) == count, (name, delay_ms)
             assert 0 < cluster.call(node, on_key("TTL @")) < 5_000, (name, delay_ms)
-        assert delay_ms and size_after(cluster, client, size) == count, "the faults have met every step"
+        assert delay_ms and size_after_pop_ends(cluster, client, size) == count, "the faults have met every step"
 
 
 @pytest.mark.extended
@@ -82,13 +82,13 @@ def test_an_undelivered_element_is_put_back_regardless_of_when_the_fault_begins(
 def test_a_node_keeps_an_undelivered_element_through_a_long_partition(delay_ms: int) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
-    client = leave_during(cluster, cluster.second, "SPOP @")
+    client = disconnect_during_pop(cluster, cluster.second, "SPOP @")
     cluster.world.run(delay_ms)
     for other in set(cluster.nodes) - {cluster.second}:
         cluster.cut(cluster.second, other)
     cluster.world.run(REQUEUE_MS_MAX + 10_000)
     cluster.heal()
-    assert size_after(cluster, client, "SCARD @") == 1
+    assert size_after_pop_ends(cluster, client, "SCARD @") == 1
 
 
 def outside_its_region() -> tuple[RedisCluster, int]:
@@ -103,7 +103,7 @@ def without_a_replica() -> tuple[RedisCluster, int]:
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("add", "member", "take", "size"), POPS)
+@pytest.mark.parametrize(("add", "member", "take", "size"), POP_CASES)
 @pytest.mark.parametrize("setting", [outside_its_region, without_a_replica])
 @pytest.mark.parametrize("lost", [FarWrite, WriteReply])
 def test_a_non_replica_that_retries_putting_an_element_back_does_not_undo_a_later_removal(
@@ -111,7 +111,7 @@ def test_a_non_replica_that_retries_putting_an_element_back_does_not_undo_a_late
 ) -> None:
     cluster, node = setting()
     cluster.call(node, on_key(f"{add} {member.format('job')}; EXPIRE @ 5000; wait 500; PING"))
-    client = leave_during(cluster, node, take)
+    client = disconnect_during_pop(cluster, node, take)
     transmit = cluster.transmit
     cluster.transmit = lambda *sent: None if node in sent[:2] and isinstance(sent[2], lost) else transmit(*sent)
     cluster.world.run(REQUEUE_MS_MAX + 10_000)
@@ -143,10 +143,10 @@ def test_putting_back_an_undelivered_element_keeps_a_write_made_since_the_pop(
     node = getattr(cluster, origin)
     cluster.call(node, on_key("ZADD @ 1 job; EXPIRE @ 5000; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, ForwardReply)
-    client = leave_during(cluster, node, "ZPOPMIN @")
+    client = disconnect_during_pop(cluster, node, "ZPOPMIN @")
     cluster.call(cluster.first, on_key(meanwhile))
     let_go()
-    assert size_after(cluster, client, read) == wanted
+    assert size_after_pop_ends(cluster, client, read) == wanted
 
 
 @pytest.mark.sample(2)
@@ -158,10 +158,10 @@ def test_members_that_have_expired_since_the_pop_stay_expired(origin, lifetime, 
     node = getattr(cluster, origin)
     cluster.call(node, on_key(f"ZADD @ 1 job 2 expired; {lifetime}; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, ForwardReply)
-    client = leave_during(cluster, node, "ZPOPMIN @")
+    client = disconnect_during_pop(cluster, node, "ZPOPMIN @")
     cluster.call(cluster.first, on_key(f"PEXPIRE @ 5; wait 20; {then}"))
     let_go()
-    assert size_after(cluster, client, "ZRANGE @ 0 -1") == wanted
+    assert size_after_pop_ends(cluster, client, "ZRANGE @ 0 -1") == wanted
 
 
 @pytest.mark.sample(2)
@@ -172,7 +172,7 @@ def test_putting_an_element_back_late_does_not_revive_expired_members(origin: st
     node = getattr(cluster, origin)
     cluster.call(node, on_key("ZADD @ 1 job 2 expired; wait 10; PING"))
     let_go = hold_back(cluster, cluster.first, ForwardReply)
-    client = leave_during(cluster, node, "ZPOPMIN @")
+    client = disconnect_during_pop(cluster, node, "ZPOPMIN @")
     cluster.world.run(20)
     let_go()
     for other in set(cluster.nodes) - {node}:
@@ -180,7 +180,7 @@ def test_putting_an_element_back_late_does_not_revive_expired_members(origin: st
     assert cluster.call(cluster.first, on_key("ZADD @ 2 expired; wait 11000; ZCARD @")) == 0
     cluster.call(cluster.first, on_key(meanwhile))
     cluster.heal()
-    assert size_after(cluster, client, "ZRANGE @ 0 -1") == [b"job", *[b"new"] * (meanwhile != "PING")]
+    assert size_after_pop_ends(cluster, client, "ZRANGE @ 0 -1") == [b"job", *[b"new"] * (meanwhile != "PING")]
 
 
 @pytest.mark.sample(2)
@@ -219,7 +219,7 @@ def test_an_undelivered_element_is_not_put_back_into_a_deleted_bucket(properties
     cluster.world.run(1_000)
     assert client.server.pops_in_flight
     cluster.transmit = transmit
-    assert size_after(cluster, client, "EXISTS @") == (not is_deleted)
+    assert size_after_pop_ends(cluster, client, "EXISTS @") == (not is_deleted)
 
 
 def test_a_deleted_element_does_not_return_while_a_node_keeps_retrying_to_put_it_back() -> None:
@@ -227,7 +227,7 @@ def test_a_deleted_element_does_not_return_while_a_node_keeps_retrying_to_put_it
     cluster = RedisCluster(anti_entropy=False, options=options)
     (first, _, _), (node,) = cluster.preference_list(b"{k}")
     cluster.call(first, on_key("KV.BUCKET b strict=true; wait 1000; SADD @ job; wait 10; PING"))
-    client = leave_during(cluster, node, "SPOP @")
+    client = disconnect_during_pop(cluster, node, "SPOP @")
     transmit = cluster.transmit
     cluster.transmit = lambda *sent: None if sent[1] == node and isinstance(sent[2], WriteReply) else transmit(*sent)
     assert cluster.call(first, on_key("wait 500; SPOP @")) == b"job"
@@ -257,32 +257,32 @@ def test_an_undelivered_element_is_not_put_back_until_its_bucket_is_writable_aga
     cluster.transmit = transmit
     assert cluster.call(cluster.first, on_key("wait 5000; SCARD @")) == 0
     cluster.call(cluster.first, "KV.BUCKET b read_only=false")
-    assert size_after(cluster, client, "SCARD @") == 1
+    assert size_after_pop_ends(cluster, client, "SCARD @") == 1
 
 
-def held_in_memory() -> tuple[RedisCluster, Session, Callable[[], None]]:
+def start_stalled_put_back() -> tuple[RedisCluster, Session, Callable[[], None]]:
     """Start putting an element back, but keep its record from all replicas until the returned function is called."""
     cluster, node = without_a_replica()
     cluster.call(node, on_key("SADD @ job; wait 500; PING"))
-    client, transmit = leave_during(cluster, node, "SPOP @"), cluster.transmit
+    client, transmit = disconnect_during_pop(cluster, node, "SPOP @"), cluster.transmit
     cluster.transmit = lambda *sent: None if isinstance(sent[2], FarWrite) else transmit(*sent)
     cluster.world.run(1_000)
     return cluster, client, lambda: setattr(cluster, "transmit", transmit)
 
 
 def test_a_bucket_conversion_waits_until_an_undelivered_element_is_put_back() -> None:
-    cluster, client, let_go = held_in_memory()
+    cluster, client, let_go = start_stalled_put_back()
     send(cluster, cluster.first, "KV.BUCKET b conflicts=none")
     cluster.world.run(20_000)
     let_go()
     cluster.until_steady()
-    assert size_after(cluster, client, "SCARD @") == 1
+    assert size_after_pop_ends(cluster, client, "SCARD @") == 1
     assert cluster.nodes[cluster.first].view.bucket(b"b").serialised
 
 
 @pytest.mark.extended
 def test_a_leaving_node_puts_an_undelivered_element_back_before_it_exits() -> None:
-    cluster, client, let_go = held_in_memory()
+    cluster, client, let_go = start_stalled_put_back()
     change = MembershipChange("leave", f"n{cluster.fallback}")
     node = cluster.nodes[cluster.second]
     plan = cluster._call(partial(node.plan, change)).document
@@ -290,4 +290,4 @@ def test_a_leaving_node_puts_an_undelivered_element_back_before_it_exits() -> No
     cluster.world.run(30_000)
     assert not cluster.nodes[cluster.fallback].view.is_member
     let_go()
-    assert size_after(cluster, client, "SCARD @") == 1
+    assert size_after_pop_ends(cluster, client, "SCARD @") == 1

@@ -9,28 +9,28 @@ from quorate.base.limits import KEY_BYTES_MAX
 from tests.unit.api.resp.user_sessions import session_of
 from tests.unit.resp_session import Session, command
 
-EVENTS = [f"events:{{alice}}{day:02}" for day in range(1, 8)]
+EVENT_KEYS = [f"events:{{alice}}{day:02}" for day in range(1, 8)]
 
 
-def stocked() -> Session:
+def session_with_events() -> Session:
     session = Session()
-    for name in EVENTS:
+    for name in EVENT_KEYS:
         session.call("SET", name, name[-2:])
     session.call("SET", "events:{bob}03", "v")
     session.call("SET", "{alice}03", "v")
     return session
 
 
-def names(*numbers: int) -> list[bytes]:
-    return [EVENTS[number - 1].encode() for number in numbers]
+def event_keys(*numbers: int) -> list[bytes]:
+    return [EVENT_KEYS[number - 1].encode() for number in numbers]
 
 
 def test_a_range_read_applies_its_from_to_and_rev_options() -> None:
-    session = stocked()
-    assert session.call("KV.RANGE", "events:{alice}") == [b"", names(1, 2, 3, 4, 5, 6, 7)]
-    assert session.call("KV.RANGE", "events:{alice}", "FROM", "03", "TO", "05") == [b"", names(3, 4)]
-    assert session.call("KV.RANGE", "events:{alice}", "TO", "03", "REV") == [b"", names(2, 1)]
-    assert session.call("KV.RANGE", "events:{alice}0", "FROM", "6") == [b"", names(6, 7)]
+    session = session_with_events()
+    assert session.call("KV.RANGE", "events:{alice}") == [b"", event_keys(1, 2, 3, 4, 5, 6, 7)]
+    assert session.call("KV.RANGE", "events:{alice}", "FROM", "03", "TO", "05") == [b"", event_keys(3, 4)]
+    assert session.call("KV.RANGE", "events:{alice}", "TO", "03", "REV") == [b"", event_keys(2, 1)]
+    assert session.call("KV.RANGE", "events:{alice}0", "FROM", "6") == [b"", event_keys(6, 7)]
     assert session.call("KV.RANGE", "{alice}") == [b"", [b"{alice}03"]]
 
 
@@ -44,18 +44,18 @@ def test_a_hash_tag_can_be_part_of_the_bucket_name() -> None:
 
 
 def test_a_page_continues_where_the_previous_one_ended() -> None:
-    session = stocked()
+    session = session_with_events()
     cursor, found = session.call("KV.RANGE", "events:{alice}", "FROM", "02", "LIMIT", 4, "REV")
-    assert found == names(7, 6, 5, 4)
+    assert found == event_keys(7, 6, 5, 4)
     rest = session.call("KV.RANGE", "events:{alice}", "FROM", "02", "LIMIT", 4, "REV", "CURSOR", cursor)
-    assert rest == [b"", names(3, 2)]
+    assert rest == [b"", event_keys(3, 2)]
 
 
 def test_range_values_have_the_same_form_as_a_get_reply() -> None:
-    session = stocked()
-    session.call("KV.PUT", EVENTS[1], "beside", "CTX", "")
+    session = session_with_events()
+    session.call("KV.PUT", EVENT_KEYS[1], "beside", "CTX", "")
     _, entries = session.call("KV.RANGE", "events:{alice}", "TO", "03", "VALUES")
-    assert entries == [[name, session.call("KV.GET", name)] for name in names(1, 2)]
+    assert entries == [[name, session.call("KV.GET", name)] for name in event_keys(1, 2)]
     assert len(entries[1][1][1]) == 2
 
 
@@ -89,16 +89,16 @@ def test_a_range_needs_the_right_to_read_the_bucket() -> None:
 def test_a_range_includes_earlier_writes_of_the_same_connection() -> None:
     session = Session()
     session.store.mode = "held"
-    session.receive(command("SET", EVENTS[0], "v") + command("KV.RANGE", "events:{alice}"))
+    session.receive(command("SET", EVENT_KEYS[0], "v") + command("KV.RANGE", "events:{alice}"))
     assert len(session.store.held) == 1
     for _ in range(2):
         session.store.release()
         session.scheduler.run()
-    assert session.replies() == [b"OK", [b"", names(1)]]
+    assert session.replies() == [b"OK", [b"", event_keys(1)]]
 
 
 def test_cluster_clients_send_a_range_to_the_replicas_of_its_keys() -> None:
     session = Session()
     [[_, _, _, first, last, step, *_]] = session.call("COMMAND", "INFO", "KV.RANGE")
     assert (first, last, step) == (1, 1, 1)
-    assert slot_of_name(b"events:{alice}") == slot_of_name(names(3)[0])
+    assert slot_of_name(b"events:{alice}") == slot_of_name(event_keys(3)[0])

@@ -14,23 +14,23 @@ from tests.unit.resp_session import Session
 from tests.unit.small_cluster import SmallCluster
 
 
-def relayed(cluster, name, command):
+def relay_command(cluster, name, command):
     relays = [CommandRelay(node.coordinator, partial(run_relayed, Session().server)) for node in cluster.nodes.values()]
     return cluster.call(partial(relays[0].send, name, command.split()))
 
 
 @pytest.mark.parametrize("name", ["n1", "n2"])
 def test_a_member_answers_a_relayed_command(name):
-    assert json.loads(relayed(SmallCluster(3), name, b"kv.compact START").splitlines()[1])["state"] == "done"
+    assert json.loads(relay_command(SmallCluster(3), name, b"kv.compact START").splitlines()[1])["state"] == "done"
 
 
 @pytest.mark.parametrize("command", [b"GET k", b"KV.RELAY n1 KV.COMPACT START", b"KV.REPAIR START a b", b"KV.REPAIR x"])
 def test_relay_refuses_other_commands_and_wrong_arguments(command):
-    assert relayed(SmallCluster(3), "n2", command).startswith(b"-ERR")
+    assert relay_command(SmallCluster(3), "n2", command).startswith(b"-ERR")
 
 
 @pytest.mark.parametrize(("name", "level"), [("n9", 11), ("n2", 10)])
 def test_no_command_is_relayed_to_an_unknown_or_older_member(name, level):
     cluster = SmallCluster(3, level=level)
-    assert relayed(cluster, name, b"KV.COMPACT START").kind == "caller"
+    assert relay_command(cluster, name, b"KV.COMPACT START").kind == "caller"
     assert not any(isinstance(message, RelayAsk) for _, _, message in cluster.sent)

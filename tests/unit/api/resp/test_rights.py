@@ -10,16 +10,16 @@ import hiredis
 import pytest
 
 from quorate.api.resp.commands import ALL_COMMANDS
-from quorate.api.resp.rights import NEEDS
+from quorate.api.resp.rights import NEEDS_BY_COMMAND
 from quorate.data.rights import Need
 from quorate.dynamo.requests import GetRequest
 from quorate.metadata.users import UserChange
 from quorate.values.requests import PutRequest
-from tests.unit.api.resp.user_sessions import OPERATORS, key_commands, session_of
+from tests.unit.api.resp.user_sessions import OPERATOR_COMMANDS, key_commands, session_of
 from tests.unit.resp_session import Session, command
-from tests.unit.user_examples import PASSWORD, SHOP, as_argument, hashed, user
+from tests.unit.user_examples import PASSWORD, SHOP_USER, as_argument, make_password_hash, user
 
-ROUTING = {
+ROUTING_COMMANDS = {
     ("KV.RING",),
     ("KV.CLUSTER",),
     ("KV.BUCKETS",),
@@ -33,19 +33,19 @@ ROUTING = {
 
 def test_every_command_has_a_declared_right() -> None:
     without_keys = {entry.name for entry in ALL_COMMANDS.values() if not entry.first_key}
-    assert without_keys - set(NEEDS) == set(), "declare in api/resp/rights.py what these commands need"
-    assert set(NEEDS) - without_keys == set(), "there are no such commands"
+    assert without_keys - set(NEEDS_BY_COMMAND) == set(), "declare in api/resp/rights.py what these commands need"
+    assert set(NEEDS_BY_COMMAND) - without_keys == set(), "there are no such commands"
     on_keys = [entry for entry in ALL_COMMANDS.values() if entry.first_key]
     assert [entry.name for entry in on_keys if ("readonly" in entry.flags) == ("write" in entry.flags)] == []
 
 
 def test_the_command_lists_in_this_test_file_cover_every_command() -> None:
     """Each command that needs an admin, whatever its arguments, is tried below."""
-    for_admins = {name.upper() for name, need in NEEDS.items() if need in (Need.ADMIN, Need.ACTION)}
-    assert for_admins - {words[0] for words in OPERATORS} == set()
+    for_admins = {name.upper() for name, need in NEEDS_BY_COMMAND.items() if need in (Need.ADMIN, Need.ACTION)}
+    assert for_admins - {words[0] for words in OPERATOR_COMMANDS} == set()
 
 
-@pytest.mark.parametrize("words", sorted(OPERATORS), ids=" ".join)
+@pytest.mark.parametrize("words", sorted(OPERATOR_COMMANDS), ids=" ".join)
 def test_operator_commands_need_admin_rights(words: tuple[str, ...]) -> None:
     session = session_of()
     assert session.error(*words).startswith("NOPERM user 'shop' is no admin")
@@ -54,7 +54,7 @@ def test_operator_commands_need_admin_rights(words: tuple[str, ...]) -> None:
     assert not str(reply).startswith("NOPERM")
 
 
-@pytest.mark.parametrize("words", sorted(ROUTING), ids=" ".join)
+@pytest.mark.parametrize("words", sorted(ROUTING_COMMANDS), ids=" ".join)
 def test_every_user_may_run_the_routing_commands(words: tuple[str, ...]) -> None:
     assert not isinstance(session_of().call(*words), hiredis.ReplyError)
 
@@ -106,7 +106,7 @@ def test_listings_show_only_the_buckets_that_a_user_may_read() -> None:
 def test_a_scan_cursor_works_only_for_the_user_who_got_it() -> None:
     """A cursor marks a position between two keys. Another user could guess their names by adding keys around it."""
     hr = session_of()
-    hr.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
+    hr.server.logins.renew({"shop": SHOP_USER, "hr": user(write=("payroll",))})
     shop = Session(server=hr.server)
     assert hr.call("AUTH", "hr", PASSWORD) == shop.call("AUTH", "shop", PASSWORD) == b"OK"
     for key in ("payroll:a", "payroll:b", "payroll:c"):
@@ -135,13 +135,13 @@ def test_changed_rights_apply_to_open_connections() -> None:
 
 def test_removing_a_password_closes_only_the_connections_that_used_it() -> None:
     session = session_of()
-    second = hashed("another password", 2)
-    both, new = [*SHOP.passwords, second], [second]
-    session.server.logins.renew({"shop": type(SHOP)(SHOP.read, SHOP.write, False, both)})
+    second = make_password_hash("another password", 2)
+    both, new = [*SHOP_USER.passwords, second], [second]
+    session.server.logins.renew({"shop": type(SHOP_USER)(SHOP_USER.read, SHOP_USER.write, False, both)})
     newer = Session(server=session.server)
     assert newer.call("AUTH", "shop", "another password") == b"OK"
     assert session.call("PING") == b"PONG"
-    session.server.logins.renew({"shop": type(SHOP)(SHOP.read, SHOP.write, False, new)})
+    session.server.logins.renew({"shop": type(SHOP_USER)(SHOP_USER.read, SHOP_USER.write, False, new)})
     assert session.transport.closed and not newer.transport.closed
     assert newer.call("SET", "carts:a", "v") == b"OK"
 
@@ -151,7 +151,7 @@ def test_commands_pipelined_after_auth_wait_for_the_login_to_finish() -> None:
     session = Session(password="sesame")
     held: list[Any] = []
     session.server.logins._worker = lambda work, done: held.append(lambda: done(work()))
-    session.server.logins.renew({"shop": SHOP})
+    session.server.logins.renew({"shop": SHOP_USER})
     session.receive(command("AUTH", "shop", PASSWORD) + command("SET", "carts:a", "v") + command("ACL", "WHOAMI"))
     assert session.replies() == [] and not session.transport.reading
     session.receive(command("GET", "payroll:x"))
@@ -166,7 +166,7 @@ def test_commands_pipelined_after_auth_wait_for_the_login_to_finish() -> None:
 def test_a_queued_command_runs_with_the_rights_of_the_user_who_sent_it() -> None:
     """Another user may log in, or the client may log out, before the command starts."""
     session = session_of()
-    session.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
+    session.server.logins.renew({"shop": SHOP_USER, "hr": user(write=("payroll",))})
     session.store.mode = "held"
     session.replies()
     as_hr, as_shop = command("AUTH", "hr", PASSWORD), command("AUTH", "shop", PASSWORD)
@@ -190,7 +190,7 @@ def test_a_queued_command_runs_with_the_rights_of_the_user_who_sent_it() -> None
 
 def test_a_forbidden_set_is_not_coalesced_with_another_users_queued_set() -> None:
     session = session_of()
-    session.server.logins.renew({"shop": SHOP, "hr": user(write=("payroll",))})
+    session.server.logins.renew({"shop": SHOP_USER, "hr": user(write=("payroll",))})
     session.store.mode = "held"
     session.replies()
     sets = command("AUTH", "hr", PASSWORD) + command("SET", "payroll:x", "1") + command("SET", "payroll:x", "2")
@@ -204,7 +204,7 @@ def test_a_forbidden_set_is_not_coalesced_with_another_users_queued_set() -> Non
 
 def test_hello_can_authenticate_a_user() -> None:
     session = Session(password="sesame")
-    session.server.logins.renew({"shop": SHOP})
+    session.server.logins.renew({"shop": SHOP_USER})
     assert session.error("HELLO", 3, "AUTH", "shop", "wrong").startswith("WRONGPASS")
     assert session.error("ACL", "WHOAMI").startswith("NOAUTH")
     session.call("HELLO", 3, "AUTH", "shop", PASSWORD)
@@ -215,13 +215,13 @@ def test_hello_can_authenticate_a_user() -> None:
 
 def test_only_admins_can_change_users() -> None:
     session = session_of("anna")
-    digest = as_argument(hashed())
+    digest = as_argument(make_password_hash())
     change = json.dumps({"read": ["logs*"]})
     assert json.loads(session.call("KV.USER", "SET", "ops", change, digest))["ops"]["read"] == ["logs*"]
     assert "hash" in session.error("KV.USER", "SET", "ops", change, "password")
     assert "JSON" in session.error("KV.USER", "SET", "ops", '{"reads": []}')
     assert "ops" not in json.loads(session.call("KV.USER", "DELETE", "ops"))
-    assert session.store.data.users["shop"] == SHOP
+    assert session.store.data.users["shop"] == SHOP_USER
     assert UserChange().read is None
 
 
@@ -244,7 +244,7 @@ def test_the_audit_log_shows_no_value_of_an_unknown_setting(caplog: pytest.LogCa
 def test_operators_actions_are_logged_with_their_result(caplog: pytest.LogCaptureFixture) -> None:
     caplog.set_level(logging.INFO)
     session = session_of("anna")
-    digest = as_argument(hashed())
+    digest = as_argument(make_password_hash())
     caplog.clear()
     session.call("KV.BUCKET", "carts", "ttl=9")
     session.call("KV.BUCKET", "carts")

@@ -11,10 +11,10 @@ from quorate.api.resp.scan_cursors import CURSOR_CHANNEL, ScanCursors
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.user_examples import PASSWORD, user
 
-NAMES = sorted(b"%b%d" % (bucket, number) for bucket in (b"", b"carts:", b"stock:") for number in range(12))
+KEY_NAMES = sorted(b"%b%d" % (bucket, number) for bucket in (b"", b"carts:", b"stock:") for number in range(12))
 
 
-def scanned(clients: list[Client], *command: Any) -> list[bytes]:
+def scan_through_clients(clients: list[Client], *command: Any) -> list[bytes]:
     """Run a scan, sending the request for each page through the next client in turn."""
     cursor, found = b"0", []
     for client in cycle(clients):
@@ -28,16 +28,16 @@ def scanned(clients: list[Client], *command: Any) -> list[bytes]:
 @pytest.fixture
 def clients() -> Clients:
     clients = Clients(3)
-    assert clients.client().call("MSET", *[part for name in NAMES for part in (name, 1)]) == b"OK"
+    assert clients.client().call("MSET", *[part for name in KEY_NAMES for part in (name, 1)]) == b"OK"
     return clients
 
 
 def test_each_scan_page_can_come_from_a_different_node(clients: Clients) -> None:
     everyone = [clients.client(node) for node in (1, 2, 3)]
-    assert scanned(everyone, "SCAN") == NAMES
+    assert scan_through_clients(everyone, "SCAN") == KEY_NAMES
     members = sorted(b"%d" % number for number in range(400))
     everyone[0].call("SADD", "set", *members)
-    assert scanned(everyone, "SSCAN", "set") == members
+    assert scan_through_clients(everyone, "SSCAN", "set") == members
 
 
 def test_a_node_that_does_not_know_a_cursor_fetches_it_from_its_peers(clients: Clients) -> None:
@@ -55,14 +55,14 @@ def test_a_cluster_client_can_get_each_key_once(clients: Clients) -> None:
     everyone = [clients.client(node) for node in (1, 2, 3)]
     for client in everyone:
         client.call("CLIENT", "SETNAME", "shop@slots")
-    parts = [scanned([client], "SCAN") for client in everyone]
-    assert all(parts) and sorted(name for part in parts for name in part) == NAMES
+    parts = [scan_through_clients([client], "SCAN") for client in everyone]
+    assert all(parts) and sorted(name for part in parts for name in part) == KEY_NAMES
 
 
 def test_a_user_limited_to_some_buckets_gets_full_scan_pages(clients: Clients) -> None:
     clients.servers[1].logins.renew({"shop": user(read=("carts", "empty", "stock"))})
     client = clients.client()
     client.call("AUTH", "shop", PASSWORD)
-    assert scanned([client], "SCAN") == [name for name in NAMES if b":" in name]
+    assert scan_through_clients([client], "SCAN") == [name for name in KEY_NAMES if b":" in name]
     assert len(client.call("SCAN", 0, "COUNT", 15)[1]) == 15
     assert len(client.call("SCAN", 0, "MATCH", "st*", "COUNT", 12)[1]) == 12

@@ -15,7 +15,9 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from tests.unit.isolated_sessions import Clients
 from tests.unit.user_examples import PASSWORD, user
 
-COUNT = "local n = redis.call('GET', KEYS[1]) or 0 redis.call('SET', KEYS[1], n + ARGV[1]) return tonumber(n) + ARGV[1]"
+INCREMENT_SCRIPT = (
+    "local n = redis.call('GET', KEYS[1]) or 0 redis.call('SET', KEYS[1], n + ARGV[1]) return tonumber(n) + ARGV[1]"
+)
 """A script that would lose increments if it were not atomic."""
 
 
@@ -28,7 +30,7 @@ def sha1(body: str) -> str:
     return hashlib.sha1(body.encode()).hexdigest()
 
 
-def evaluate(body: str, *keys_and_arguments: Any) -> Any:
+def run_script(body: str, *keys_and_arguments: Any) -> Any:
     return Clients().client().call("EVAL", body, *(keys_and_arguments or (0,)))
 
 
@@ -36,7 +38,7 @@ def test_concurrent_scripts_lose_no_update() -> None:
     clients = Clients(3)
     everyone = [clients.client(node) for node in (1, 2, 3) for _ in range(4)]
     for client in everyone:
-        client.send(("EVAL", COUNT, 1, "n", 2), ("EVAL", COUNT, 1, "n", 1))
+        client.send(("EVAL", INCREMENT_SCRIPT, 1, "n", 2), ("EVAL", INCREMENT_SCRIPT, 1, "n", 1))
     answers = [reply for client in everyone for reply in client.replies(3_000)]
     assert len(set(answers)) == 2 * len(everyone) and max(answers) == 3 * len(everyone)
     assert clients.client(2).call("GET", "n") == b"%d" % max(answers)
@@ -66,7 +68,7 @@ def test_the_number_and_size_of_cached_scripts_are_limited(monkeypatch: pytest.M
 
 def test_scripts_need_buckets_without_conflicts() -> None:
     plain = Clients(defaults=BucketProperties(n=1, r=1, w=1)).client()
-    assert "quorate bucket set carts conflicts=none" in plain.call("EVAL", COUNT, 1, "carts:k", 1)
+    assert "quorate bucket set carts conflicts=none" in plain.call("EVAL", INCREMENT_SCRIPT, 1, "carts:k", 1)
     assert "quorate bucket set carts conflicts=none" in plain.call("EVAL", "redis.pcall('DEL', 'carts:k')", 0)
 
 
@@ -101,7 +103,7 @@ def test_a_script_can_list_keys() -> None:
     assert client.call("EVAL", "return redis.call('GET', ARGV[1])", 0, "x" * 9_999).startswith("ERR a key has")
 
 
-SWEEP = """local cursor, removed = '0', 0
+SCAN_AND_DELETE_SCRIPT = """local cursor, removed = '0', 0
 repeat
   local page = redis.call('SCAN', cursor, 'MATCH', ARGV[1])
   cursor = page[1]
@@ -115,7 +117,7 @@ def test_a_script_can_delete_the_keys_that_it_scans_over_several_pages(monkeypat
     monkeypatch.setattr("quorate.api.resp.commands.script_calls._SCANNED_MIN", 2)
     client = Clients().client()
     client.call("MSET", *[part for number in range(25) for part in (f"pages:{number}", 1)], "other:c", 1)
-    assert client.call("EVAL", SWEEP, 0, "pages:*") == 25
+    assert client.call("EVAL", SCAN_AND_DELETE_SCRIPT, 0, "pages:*") == 25
     assert client.call("KEYS", "*") == [b"other:c"]
 
 
@@ -152,10 +154,12 @@ def test_the_commands_of_a_script_need_the_rights_of_its_user() -> None:
     clients.servers[1].logins.renew({"shop": user(read=("carts", "stock"), write=("carts",))})
     client = clients.client()
     assert client.call("AUTH", "shop", PASSWORD) == b"OK"
-    assert client.call("EVAL", COUNT, 1, "carts:n", 1) == 1
-    assert client.call("EVAL", COUNT, 1, "stock:n", 1).startswith("NOPERM user 'shop' may not write bucket 'stock'")
+    assert client.call("EVAL", INCREMENT_SCRIPT, 1, "carts:n", 1) == 1
+    assert client.call("EVAL", INCREMENT_SCRIPT, 1, "stock:n", 1).startswith(
+        "NOPERM user 'shop' may not write bucket 'stock'"
+    )
     assert client.call("EVAL_RO", "return redis.call('EXISTS', KEYS[1])", 1, "stock:n") == 0
-    assert client.call("EVAL_RO", COUNT, 1, "payroll:n", 1).startswith("NOPERM")
+    assert client.call("EVAL_RO", INCREMENT_SCRIPT, 1, "payroll:n", 1).startswith("NOPERM")
 
 
 def test_a_failed_script_keeps_its_earlier_writes_as_in_redis() -> None:
@@ -167,7 +171,7 @@ def test_a_failed_script_keeps_its_earlier_writes_as_in_redis() -> None:
 
 def test_a_script_inside_multi_is_part_of_the_transaction() -> None:
     client = Clients().client()
-    batch = (("SET", "k", 5), ("EVAL", COUNT, 1, "k", 2), ("INCR", "k"), ("EVAL", "return 1", 0))
+    batch = (("SET", "k", 5), ("EVAL", INCREMENT_SCRIPT, 1, "k", 2), ("INCR", "k"), ("EVAL", "return 1", 0))
     assert client.together(("WATCH", "k"), ("MULTI",), *batch, ("EXEC",))[-1] == [b"OK", 7, 8, 1]
 
 
@@ -239,7 +243,7 @@ def test_a_script_that_exceeds_its_memory_fails_without_ending_the_node(body: st
     ],
 )
 def test_the_sandbox_confines_scripts(body: str, error: str) -> None:
-    answer = evaluate(body)
+    answer = run_script(body)
     assert answer is None if not error else error in answer
 
 
@@ -258,7 +262,7 @@ def test_the_sandbox_confines_scripts(body: str, error: str) -> None:
     ],
 )
 def test_a_library_call_that_would_take_long_is_interrupted(body: str) -> None:
-    error = evaluate(body)
+    error = run_script(body)
     assert "the script has run for too long" in error or "not enough memory" in error
 
 
@@ -272,15 +276,15 @@ def test_a_library_call_that_would_take_long_is_interrupted(body: str) -> None:
     ],
 )
 def test_a_library_call_on_a_long_string_finishes(body: str, wanted: object) -> None:
-    assert evaluate(body) == wanted
+    assert run_script(body) == wanted
 
 
 def test_common_lua_patterns_work_on_long_strings() -> None:
     split = "local count = 0 for word in string.gmatch(ARGV[1], '([^,]+)') do count = count + 1 end return count"
-    assert evaluate(split, 0, "word," * 5_000) == 5_000
-    assert evaluate("return ARGV[1]:match('^%s*(.-)%s*$')", 0, "  a b  ") == b"a b"
-    assert evaluate("return {ARGV[1]:match('(%w+)=(%w+)')}", 0, "," * 2_000 + "key=value") == [b"key", b"value"]
-    assert evaluate("return ARGV[1]:find('needle', 1, true)", 0, "x" * 1_000_000 + "needle") == 1_000_001
+    assert run_script(split, 0, "word," * 5_000) == 5_000
+    assert run_script("return ARGV[1]:match('^%s*(.-)%s*$')", 0, "  a b  ") == b"a b"
+    assert run_script("return {ARGV[1]:match('(%w+)=(%w+)')}", 0, "," * 2_000 + "key=value") == [b"key", b"value"]
+    assert run_script("return ARGV[1]:find('needle', 1, true)", 0, "x" * 1_000_000 + "needle") == 1_000_001
 
 
 def test_other_threads_do_not_use_up_a_scripts_time_limit() -> None:
@@ -307,7 +311,9 @@ def test_random_numbers_differ_between_script_calls_but_not_between_reruns_of_on
     assert len(names) > 1 and set(client.call("KEYS", "*")) == names
 
 
-PUBLISH = "local n = redis.call('INCR', 'n') redis.call('PUBLISH', 'news', n) redis.call('INCR', 'other') return n"
+PUBLISH_SCRIPT = (
+    "local n = redis.call('INCR', 'n') redis.call('PUBLISH', 'news', n) redis.call('INCR', 'other') return n"
+)
 
 
 def test_a_script_publishes_once_however_often_it_is_rerun() -> None:
@@ -316,7 +322,7 @@ def test_a_script_publishes_once_however_often_it_is_rerun() -> None:
     subscriber.call("SUBSCRIBE", "news")
     everyone = [clients.client(node) for node in (1, 2, 3) for _ in range(3)]
     for client in everyone:
-        client.send(("EVAL", PUBLISH, 0))
+        client.send(("EVAL", PUBLISH_SCRIPT, 0))
     assert sorted(int(message) for _, _, message in subscriber.replies(5_000)) == list(range(1, 10))
     assert clients.client(2).call("EVAL", "return redis.call('PUBLISH', 'news', 1)", 0) == 1
 
@@ -330,7 +336,7 @@ def test_a_script_that_does_not_commit_publishes_nothing() -> None:
     assert "read-only" in client.call("EVAL_RO", "redis.call('PUBLISH', 'news', 0)", 0)
     client.call("WATCH", "watched")
     clients.client(2).call("SET", "watched", 1)
-    batch = (("MULTI",), ("EVAL", PUBLISH, 0), ("EVAL", PUBLISH, 0), ("EXEC",))
+    batch = (("MULTI",), ("EVAL", PUBLISH_SCRIPT, 0), ("EVAL", PUBLISH_SCRIPT, 0), ("EXEC",))
     assert client.together(*batch)[-1] is None
     assert subscriber.replies() == []
     assert client.together(*batch)[-1] == [1, 2]
@@ -341,12 +347,12 @@ def test_a_script_that_does_not_commit_publishes_nothing() -> None:
 
 
 def test_scripts_can_use_time_and_json() -> None:
-    assert evaluate("return #redis.call('TIME')") == 2
+    assert run_script("return #redis.call('TIME')") == 2
     body = """local all = cjson.decode(ARGV[1]) all.n = all.n + 1 all.list[3] = cjson.null return cjson.encode(all)"""
     import json
 
     given = {"n": 1, "list": ['\u00e9\n"/', {"deep": [True, False]}], "text": "\U0001f600", "none": None}
-    answer = json.loads(evaluate(body, 0, json.dumps(given)))
+    answer = json.loads(run_script(body, 0, json.dumps(given)))
     assert answer == {**given, "n": 2, "list": [*given["list"], None]}  # type: ignore[misc]
 
 

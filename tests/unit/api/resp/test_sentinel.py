@@ -26,18 +26,18 @@ def cluster():
     return servers
 
 
-def address(node):
+def host_and_port_of(node):
     return member(node).client_address.encode().split(b":")
 
 
-def masters(cluster, *nodes):
+def reported_masters(cluster, *nodes):
     return [cluster.client(node).call("SENTINEL get-master-addr-by-name mymaster") for node in nodes]
 
 
 def test_all_nodes_report_the_leader_as_the_sentinel_master(cluster):
     cluster.client(2, "SET k v")
     (leader,) = [number for number, node in cluster.nodes.items() if node.groups.report()["leading"]]
-    assert masters(cluster, 1, 2, 3) == [address(leader)] * 3
+    assert reported_masters(cluster, 1, 2, 3) == [host_and_port_of(leader)] * 3
 
 
 @pytest.mark.parametrize("fault", FAULTS)
@@ -47,36 +47,36 @@ def test_the_other_nodes_announce_a_master_switch_once(cluster, fault):
     FAULTS[fault](cluster)
     for listener in listeners:
         assert [(one[-2], one[-1].split()) for one in listener.pushes(2_500)] == [
-            (b"+sdown", [b"master", b"mymaster", *address(1)]),
-            (b"+switch-master", [b"mymaster", *address(1), *address(2)]),
+            (b"+sdown", [b"master", b"mymaster", *host_and_port_of(1)]),
+            (b"+switch-master", [b"mymaster", *host_and_port_of(1), *host_and_port_of(2)]),
         ]
-    assert masters(cluster, 2, 3) == [address(2)] * 2
+    assert reported_masters(cluster, 2, 3) == [host_and_port_of(2)] * 2
 
 
 def test_the_sentinel_master_is_replaced_as_soon_as_its_connection_breaks(cluster):
-    assert masters(cluster, 2, 3) == [address(1)] * 2
+    assert reported_masters(cluster, 2, 3) == [host_and_port_of(1)] * 2
     cluster.kill(1)
-    assert masters(cluster, 2, 3) == [address(2)] * 2
+    assert reported_masters(cluster, 2, 3) == [host_and_port_of(2)] * 2
 
 
 def test_an_isolated_node_disconnects_its_sentinel_clients_until_it_returns(cluster):
-    assert masters(cluster, 3) == [address(1)]
+    assert reported_masters(cluster, 3) == [host_and_port_of(1)]
     client = cluster.client(1)
     cluster.isolate(1)
     client.wait(3_000)
     assert client.connection.transport.closed
-    assert not isinstance(masters(cluster, 1)[0], list)
+    assert not isinstance(reported_masters(cluster, 1)[0], list)
     assert b"s_down,master,disconnected" in cluster.client(1).call("SENTINEL MASTER mymaster")
     cluster.heal()
     cluster.world.run(6_000)
-    assert masters(cluster, 1, 2, 3) == [address(1)] * 3
+    assert reported_masters(cluster, 1, 2, 3) == [host_and_port_of(1)] * 3
 
 
 def test_only_the_configured_master_name_is_known(cluster):
     cluster.servers[2].sentinel.name = "jobs"
     client = cluster.client(2, resp3=False)
     assert client.call("SENTINEL MASTERS") == [client.call("SENTINEL MASTER jobs")]
-    assert [one[3:6:2] for one in client.call("SENTINEL SENTINELS jobs")] == [address(1), address(3)]
+    assert [one[3:6:2] for one in client.call("SENTINEL SENTINELS jobs")] == [host_and_port_of(1), host_and_port_of(3)]
     assert client.call("SENTINEL REPLICAS jobs") == []
     for wrong in ("MASTER mymaster", "MASTER", "FAILOVER jobs"):
         assert client.call(f"SENTINEL {wrong}").word == "ERR"

@@ -9,7 +9,7 @@ import pytest
 
 from quorate.interface.reports.activity import NodeHistory, TopDocument
 from quorate.interface.reports.bucket_sizes import BucketSize, SizesPage, SizesRequest
-from quorate.interface.reports.command_log import ARGUMENTS_MAX, CommandLog
+from quorate.interface.reports.command_log import LOGGED_ARGUMENTS_MAX, CommandLog
 from quorate.node.admin.reports.activity_survey import ActivityReports
 from quorate.values.requests import PutRequest
 from tests.unit.api.resp.user_sessions import session_of
@@ -51,7 +51,7 @@ def test_the_slow_log_is_bounded_and_has_no_passwords() -> None:
     entries = session.call("SLOWLOG", "GET", -1)
     assert len(entries) == 3
     assert "sesame" not in str(entries)
-    assert len(entries[1][3]) == ARGUMENTS_MAX
+    assert len(entries[1][3]) == LOGGED_ARGUMENTS_MAX
     assert max(map(len, entries[1][3])) < 200
 
 

@@ -7,14 +7,14 @@ import pytest
 from quorate.values.collections import members
 from tests.unit.isolated_sessions import Clients
 
-SIZE = 2_000
+LARGE_SET_SIZE = 2_000
 
 
 @pytest.fixture(scope="module")
 def client():
     client = Clients().client()
-    client.call("SADD", "large", *range(SIZE))
-    client.call("ZADD", "ranked", *[number for number in range(SIZE) for _ in "12"])
+    client.call("SADD", "large", *range(LARGE_SET_SIZE))
+    client.call("ZADD", "ranked", *[number for number in range(LARGE_SET_SIZE) for _ in "12"])
     client.call("SADD", "small", 7, 1_500, "other")
     return client
 
@@ -37,9 +37,9 @@ def test_combining_a_small_and_a_large_set_does_not_read_all_of_the_large_one(cl
     rows, bounded = [], members.bounded
     monkeypatch.setattr(members, "bounded", lambda found: (rows.append(row) or row for row in bounded(found)))
     assert client.call(*line.split()) == reply
-    assert len(rows) < (SIZE // 3 if "LIMIT" in line else 10)
+    assert len(rows) < (LARGE_SET_SIZE // 3 if "LIMIT" in line else 10)
 
 
 def test_commands_that_need_the_whole_large_collection_still_see_all_its_members(client):
-    assert len(client.call("SDIFF", "large", "small")) == SIZE - 2
-    assert client.call("ZINTERCARD", 2, "large", "ranked") == SIZE
+    assert len(client.call("SDIFF", "large", "small")) == LARGE_SET_SIZE - 2
+    assert client.call("ZINTERCARD", 2, "large", "ranked") == LARGE_SET_SIZE

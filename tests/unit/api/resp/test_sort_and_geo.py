@@ -18,7 +18,7 @@ def test_the_ranges_of_a_geo_search_cover_its_area_at_the_edges_of_the_map():
         center = geo.Point(random.choice((-180, 179.99, 0, 180)), random.choice((-85.05, -60, 0, 85.05)))
         size = 10 ** random.uniform(0, 8)
         how = geo.Search(center, size, random.choice((None, size / 9, size * 9)))
-        ranges = geo._ranges(center, size, how.height or size)
+        ranges = geo._score_ranges_for_box(center, size, how.height or size)
         assert len(ranges) <= 20
         for _ in range(10):
             east, north = [random.gauss(0, size / 50_000) * random.choice((0, 0.1, 1, 10)) for _ in "xy"]

@@ -14,27 +14,27 @@ from tests.unit.user_examples import PASSWORD, user
 
 KEY = "carts:events"
 STREAM_CONTENT_TYPE = "application/vnd.quorate.stream+json"
-SOON_MS = 40
-READ_NEW = ("XREADGROUP", "GROUP", "g", "ann", "BLOCK", 0, "COUNT", 1, "STREAMS", KEY, ">")
+SHORT_WAIT_MS = 40
+READ_NEW_ENTRY_COMMAND = ("XREADGROUP", "GROUP", "g", "ann", "BLOCK", 0, "COUNT", 1, "STREAMS", KEY, ">")
 
 
-def entry(number: int) -> list[Any]:
+def expected_entry(number: int) -> list[Any]:
     return [b"%d-0" % number, [b"n", b"%d" % number]]
 
 
-def add(client: Client, *numbers: int) -> None:
+def add_entries(client: Client, *numbers: int) -> None:
     client.together(("MULTI",), *[("XADD", KEY, number, "n", number) for number in numbers], ("EXEC",))
 
 
-def waiting(client: Client, *command: Any) -> Client:
+def start_blocking_command(client: Client, *command: Any) -> Client:
     client.send(command)
-    assert client.replies(SOON_MS) == []
+    assert client.replies(SHORT_WAIT_MS) == []
     return client
 
 
 def with_group(client: Client) -> Client:
     """Create a stream with the entries 1 and 3, and a group for which those and the deleted entry 2 are pending."""
-    add(client, 1, 2, 3)
+    add_entries(client, 1, 2, 3)
     client.together(
         ("XGROUP", "CREATE", KEY, b"g\xff", 0),
         ("XREADGROUP", "GROUP", b"g\xff", "ann", "STREAMS", KEY, ">"),
@@ -49,14 +49,15 @@ def test_a_new_stream_entry_wakes_all_readers_and_one_consumer_of_each_group() -
     producer = clients.client(4)
     producer.together(("XGROUP", "CREATE", KEY, "g", "$", "MKSTREAM"), ("XGROUP", "CREATE", KEY, "h", "$"))
     readers = [
-        waiting(clients.client(node), "XREAD", "BLOCK", 0, "STREAMS", "other", KEY, "$", "$") for node in (1, 1, 2)
+        start_blocking_command(clients.client(node), "XREAD", "BLOCK", 0, "STREAMS", "other", KEY, "$", "$")
+        for node in (1, 1, 2)
     ]
-    ahead = waiting(clients.client(), "XREAD", "BLOCK", 0, "STREAMS", KEY, 1)
-    first, second = [waiting(clients.client(node), *READ_NEW) for node in (3, 1)]
-    other = waiting(clients.client(), "XREADGROUP", "GROUP", "h", "bob", "BLOCK", 0, "STREAMS", KEY, ">")
+    ahead = start_blocking_command(clients.client(), "XREAD", "BLOCK", 0, "STREAMS", KEY, 1)
+    first, second = [start_blocking_command(clients.client(node), *READ_NEW_ENTRY_COMMAND) for node in (3, 1)]
+    other = start_blocking_command(clients.client(), "XREADGROUP", "GROUP", "h", "bob", "BLOCK", 0, "STREAMS", KEY, ">")
     for number, woken in ((1, [*readers, first, other]), (2, [ahead, second])):
-        add(producer, number)
-        assert [client.replies(0) for client in woken] == [[[[KEY.encode(), [entry(number)]]]]] * len(woken)
+        add_entries(producer, number)
+        assert [client.replies(0) for client in woken] == [[[[KEY.encode(), [expected_entry(number)]]]]] * len(woken)
 
 
 def test_blocked_stream_consumers_cause_no_writes() -> None:
@@ -64,7 +65,9 @@ def test_blocked_stream_consumers_cause_no_writes() -> None:
     producer = clients.client()
     for node in (1, 2):
         producer.call("XGROUP", "CREATE", KEY, node, "$", "MKSTREAM")
-        waiting(clients.client(node), "XREADGROUP", "GROUP", node, "ann", "BLOCK", 0, "STREAMS", KEY, ">")
+        start_blocking_command(
+            clients.client(node), "XREADGROUP", "GROUP", node, "ann", "BLOCK", 0, "STREAMS", KEY, ">"
+        )
     before = producer.call("KV.GET", KEY)
     producer.replies(3_000)
     assert producer.call("KV.GET", KEY) == before
@@ -75,7 +78,7 @@ def test_blocked_stream_consumers_cause_no_writes() -> None:
 def test_consumers_stop_waiting_when_their_group_is_gone(ending: tuple[Any, ...]) -> None:
     clients = Clients(3)
     clients.client().call("XGROUP", "CREATE", KEY, "g", "$", "MKSTREAM")
-    consumers = [waiting(clients.client(node), *READ_NEW) for node in (1, 1, 2)]
+    consumers = [start_blocking_command(clients.client(node), *READ_NEW_ENTRY_COMMAND) for node in (1, 1, 2)]
     clients.client(3).call(*ending)
     assert all(consumer.replies(1_100)[0].startswith("NOGROUP") for consumer in consumers)
 
@@ -84,13 +87,13 @@ def test_consumers_stop_waiting_when_their_group_is_gone(ending: tuple[Any, ...]
 def test_an_entry_that_cannot_be_delivered_goes_to_the_next_consumer(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     leaving, other = clients.client(), clients.client(2)
-    add(other, 1)
+    add_entries(other, 1)
     other.call("XGROUP", "CREATE", KEY, "g", 0)
     monkeypatch.setattr(leaving.connection, "flush_soon", lambda: None)
-    leaving.together(READ_NEW)
-    waiting(other, *READ_NEW)
+    leaving.together(READ_NEW_ENTRY_COMMAND)
+    start_blocking_command(other, *READ_NEW_ENTRY_COMMAND)
     leaving.connection.connection_lost(None)
-    assert other.replies() == [[[KEY.encode(), [entry(1)]]]]
+    assert other.replies() == [[[KEY.encode(), [expected_entry(1)]]]]
 
 
 def test_stream_ids_increase_although_the_clock_of_a_node_is_behind() -> None:
@@ -103,7 +106,10 @@ def test_stream_ids_increase_although_the_clock_of_a_node_is_behind() -> None:
 def test_a_script_can_use_streams_and_a_streams_expiry_removes_its_groups() -> None:
     client = with_group(Clients(3).client())
     script = "redis.call('XADD', KEYS[1], 'MAXLEN', 1, 4, 'n', 4) return redis.call('XREAD', 'STREAMS', KEYS[1], 0)"
-    assert client.together(("PEXPIRE", KEY, 500), ("EVAL", script, 1, KEY)) == [1, [[KEY.encode(), [entry(4)]]]]
+    assert client.together(("PEXPIRE", KEY, 500), ("EVAL", script, 1, KEY)) == [
+        1,
+        [[KEY.encode(), [expected_entry(4)]]],
+    ]
     client.replies(500)
     assert client.together(("XADD", KEY, 1, "n", 1), ("XINFO", "GROUPS", KEY), ("TTL", KEY)) == [b"1-0", [], -1]
 
@@ -170,13 +176,17 @@ def test_rights_apply_to_every_stream_that_a_command_names() -> None:
     client = clients.client()
     client.call("AUTH", "shop", PASSWORD)
     assert client.call("XREAD", "COUNT", 1, "STREAMS", KEY, 0) is None
-    for command in (("XREAD", "STREAMS", KEY, "secret:s", 0, 0), READ_NEW, ("XINFO", "STREAM", "secret:s")):
+    for command in (
+        ("XREAD", "STREAMS", KEY, "secret:s", 0, 0),
+        READ_NEW_ENTRY_COMMAND,
+        ("XINFO", "STREAM", "secret:s"),
+    ):
         assert client.call(*command).startswith("NOPERM")
 
 
 def test_an_approximate_trim_removes_entries_in_multiples_of_100() -> None:
     client = Clients().client()
-    add(client, *range(1, 351))
+    add_entries(client, *range(1, 351))
     assert client.call("XTRIM", KEY, "MAXLEN", "~", 5, "LIMIT", 150) == 100
     assert client.call("XTRIM", KEY, "MAXLEN", "~", 5) == 200
 
@@ -194,7 +204,7 @@ def test_large_stream_removals_run_in_several_steps(
     command: tuple[Any, ...], reply: Any, length: int, pending: int, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     client = Clients().client()
-    add(client, *range(1, 8))
+    add_entries(client, *range(1, 8))
     client.together(("XGROUP", "CREATE", KEY, "g", 0), ("XREADGROUP", "GROUP", "g", "ann", "STREAMS", KEY, ">"))
     for module in (entries, groups):
         monkeypatch.setattr(module, "STEP_ENTRIES_MAX", 2)

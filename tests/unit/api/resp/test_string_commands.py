@@ -11,10 +11,10 @@ from quorate.api.resp.call import handler_of
 from quorate.base import limits
 from quorate.base.failure import Failure
 from quorate.interface.store import ExpiryRequest
-from quorate.values.pages.selections import BEING_SELECTED
+from quorate.values.pages.selections import BEING_FILTERED_ERROR
 from tests.unit.resp_session import Session, command
 
-FAILURE = Failure("unavailable", "1 of 2 replicas answered", ["n2"])
+UNAVAILABLE_FAILURE = Failure("unavailable", "1 of 2 replicas answered", ["n2"])
 
 
 def values_of(session: Session, name: str) -> list[bytes]:
@@ -121,7 +121,7 @@ def test_a_write_is_retried_while_its_collection_is_busy_but_not_after_an_unknow
     session = Session()
     session.store.fail_next = [Failure("unknown", "may be done")]
     assert session.error(*arguments) == "UNKNOWN may be done"
-    session.store.fail_next = [Failure("overloaded", BEING_SELECTED)] * 3
+    session.store.fail_next = [Failure("overloaded", BEING_FILTERED_ERROR)] * 3
     assert session.call(*arguments) == (b"OK" if arguments[0] == "SET" else 1)
     assert len(session.store.requests) == 5
 
@@ -242,7 +242,7 @@ def test_an_mget_that_exceeds_the_reply_size_limit_is_refused(monkeypatch: pytes
 def test_a_multi_key_write_that_partly_fails_has_an_unknown_outcome() -> None:
     """Some keys were written and others were not, so neither success nor failure would be accurate."""
     session = Session()
-    session.store.fail_next = [FAILURE]
+    session.store.fail_next = [UNAVAILABLE_FAILURE]
     assert session.error("MSET", "a", 1).startswith("UNAVAILABLE")
     session.store._answer = _fail_second()  # type: ignore[method-assign]
     error = session.error("MSET", "a", 1, "b", 2)
@@ -261,7 +261,7 @@ def _fail_second() -> Any:
 
 def test_a_multi_key_command_requests_no_more_keys_after_a_failure() -> None:
     session = Session()
-    session.store.fail_next = [FAILURE]
+    session.store.fail_next = [UNAVAILABLE_FAILURE]
     session.error("MSET", *[part for i in range(10) for part in (f"k{i}", i)])
     assert len(session.store.requests) == 1
 
@@ -280,9 +280,9 @@ def test_a_key_named_twice_is_deleted_once() -> None:
 
 def test_a_multi_key_read_fails_if_reading_any_key_fails() -> None:
     session = Session()
-    session.store.fail_next = [FAILURE]
+    session.store.fail_next = [UNAVAILABLE_FAILURE]
     assert session.error("MGET", "a", "b").startswith("UNAVAILABLE")
-    session.store.fail_next = [FAILURE]
+    session.store.fail_next = [UNAVAILABLE_FAILURE]
     assert session.error("EXISTS", "a", "b").startswith("UNAVAILABLE")
 
 
@@ -353,7 +353,7 @@ def test_getex_returns_the_value_and_changes_its_ttl() -> None:
 def test_a_failed_ttl_change_is_reported(arguments: list[Any]) -> None:
     session = Session()
     session.call("SET", "k", "v", "EX", 100)
-    session.store.fail_next = [FAILURE, Failure("unknown", "may be done")]
+    session.store.fail_next = [UNAVAILABLE_FAILURE, Failure("unknown", "may be done")]
     assert session.error(*arguments).startswith("UNAVAILABLE")
     assert session.error(*arguments) == "UNKNOWN may be done"
 
@@ -371,7 +371,7 @@ def test_failures_of_getdel_and_getset_are_reported() -> None:
     for arguments in (["GETDEL", "k"], ["EXPIRE", "k", 0], ["SET", "k", "w", "GET"], ["DEL", "k"]):
         session = Session()
         session.call("SET", "k", "v", "EX", 100)
-        session.store.fail_next = [FAILURE]
+        session.store.fail_next = [UNAVAILABLE_FAILURE]
         assert session.error(*arguments).startswith("UNAVAILABLE"), arguments
         session.store.fail_next = [Failure("unknown", "may be done")]
         assert session.error(*arguments) == "UNKNOWN may be done", arguments

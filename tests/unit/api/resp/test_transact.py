@@ -6,7 +6,7 @@ import pytest
 
 from tests.unit.resp_session import Session
 from tests.unit.transaction_cluster import TransactionCluster
-from tests.unit.user_examples import PASSWORD, SHOP
+from tests.unit.user_examples import PASSWORD, SHOP_USER
 
 
 def new_session(**options: object) -> Session:
@@ -51,7 +51,7 @@ def test_a_transaction_with_an_invalid_clause_writes_nothing(clause: tuple[str |
 )
 def test_conditions_need_the_right_to_read_and_writes_the_right_to_write(clause: tuple[str], allowed: bool) -> None:
     session = new_session(password="sesame")
-    session.server.logins.renew({"shop": SHOP})
+    session.server.logins.renew({"shop": SHOP_USER})
     session.call("AUTH", "shop", PASSWORD)
     reply = session.raw("KV.TRANSACT", "PUT", "carts:b", "x", "", -1, *clause)
     assert reply.startswith(b"+OK" if allowed else b"-NOPERM")

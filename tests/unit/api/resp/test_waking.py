@@ -12,10 +12,10 @@ from quorate.node.consistent.messages import AwaitWaiters, KeyAwaited, KeyChange
 from tests.unit.isolated_sessions import Client, Clients
 from tests.unit.transaction_cluster import TransactionCluster
 
-SOON_MS = 40
+SHORT_WAIT_MS = 40
 """Virtual time that is enough for many messages, and much less than any polling interval."""
-JOB = [b"jobs", b"a"]
-WRITES: dict[str, list[tuple[Any, ...]]] = {
+POPPED_JOB_REPLY = [b"jobs", b"a"]
+WAKING_WRITES: dict[str, list[tuple[Any, ...]]] = {
     "push": [("RPUSH", "jobs", "a")],
     "transaction": [("MULTI",), ("SET", "count", 1), ("RPUSH", "jobs", "a"), ("EXEC",)],
     "script": [("EVAL", "return redis.call('RPUSH', KEYS[1], 'a')", 1, "jobs")],
@@ -23,28 +23,28 @@ WRITES: dict[str, list[tuple[Any, ...]]] = {
 }
 
 
-def waiting(clients: Clients, node: int, *command: Any) -> Client:
+def start_blocked_worker(clients: Clients, node: int, *command: Any) -> Client:
     worker = clients.client(node)
     worker.send(command)
-    assert worker.replies(SOON_MS) == []
+    assert worker.replies(SHORT_WAIT_MS) == []
     return worker
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("write", WAKING_WRITES)
 def test_a_write_through_one_node_wakes_a_client_of_any_other(write: str) -> None:
     clients = Clients(5)
     for node in clients.servers:
-        worker = waiting(clients, node, "BLPOP", "other", "jobs", 0)
-        clients.client(node % 5 + 1).send(*WRITES[write])
-        assert worker.replies(SOON_MS) == [JOB]
+        worker = start_blocked_worker(clients, node, "BLPOP", "other", "jobs", 0)
+        clients.client(node % 5 + 1).send(*WAKING_WRITES[write])
+        assert worker.replies(SHORT_WAIT_MS) == [POPPED_JOB_REPLY]
         assert not clients.servers[node].database.lines.open
 
 
 @pytest.mark.parametrize("together", [False, True])
 def test_clients_of_all_nodes_are_served_in_the_order_of_their_arrival(together: bool) -> None:
     clients = Clients(5)
-    workers = [waiting(clients, node, "BLPOP", "jobs", 0) for node in (4, 2, 4, 5, 1, 3, 2, 1)]
+    workers = [start_blocked_worker(clients, node, "BLPOP", "jobs", 0) for node in (4, 2, 4, 5, 1, 3, 2, 1)]
     producer = clients.client(3)
     for numbers in [range(7)] if together else [[number] for number in range(7)]:
         producer.call("RPUSH", "jobs", *numbers)
@@ -53,12 +53,18 @@ def test_clients_of_all_nodes_are_served_in_the_order_of_their_arrival(together:
 
 def test_blocked_clients_that_leave_or_time_out_lose_their_place_in_the_queue() -> None:
     clients = Clients(3)
-    leaving, impatient = waiting(clients, 1, "BLPOP", "jobs", 0), waiting(clients, 1, "BLPOP", "jobs", 0.2)
-    second, last = waiting(clients, 2, "BRPOPLPUSH", "jobs", "done", 0), waiting(clients, 1, "BLPOP", "jobs", 0)
+    leaving, impatient = (
+        start_blocked_worker(clients, 1, "BLPOP", "jobs", 0),
+        start_blocked_worker(clients, 1, "BLPOP", "jobs", 0.2),
+    )
+    second, last = (
+        start_blocked_worker(clients, 2, "BRPOPLPUSH", "jobs", "done", 0),
+        start_blocked_worker(clients, 1, "BLPOP", "jobs", 0),
+    )
     leaving.connection.connection_lost(None)
     assert impatient.replies(200) == [None]
     clients.client(3).send(("RPUSH", "jobs", "a"))
-    assert second.replies(SOON_MS) == [b"a"] and last.replies() == []
+    assert second.replies(SHORT_WAIT_MS) == [b"a"] and last.replies() == []
 
 
 def until_acknowledged(clients: Clients, node: int, *commands: tuple[Any, ...]) -> int:
@@ -73,15 +79,15 @@ def until_acknowledged(clients: Clients, node: int, *commands: tuple[Any, ...]) 
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("write", WRITES)
+@pytest.mark.parametrize("write", WAKING_WRITES)
 def test_a_chain_of_blocked_moves_completes_before_the_push_is_acknowledged(write: str) -> None:
     clients = Clients(4)
     for pusher, first, second in [(1, 1, 1), (2, 3, 4), (3, 4, 3), (4, 2, 2)]:
         movers = [
-            waiting(clients, first, "BRPOPLPUSH", "jobs", "next", 0),
-            waiting(clients, second, "BRPOPLPUSH", "next", "done", 0),
+            start_blocked_worker(clients, first, "BRPOPLPUSH", "jobs", "next", 0),
+            start_blocked_worker(clients, second, "BRPOPLPUSH", "next", "done", 0),
         ]
-        assert until_acknowledged(clients, pusher, *WRITES[write]) < limits.WATCH_WAKE_MS
+        assert until_acknowledged(clients, pusher, *WAKING_WRITES[write]) < limits.WATCH_WAKE_MS
         assert [mover.replies(0) for mover in movers] == [[b"a"], [b"a"]]
 
 
@@ -96,7 +102,7 @@ def test_a_chain_of_blocked_moves_completes_before_the_push_is_acknowledged(writ
 def test_blocked_clients_of_all_nodes_have_popped_when_the_push_is_acknowledged(blocked: str, write: str) -> None:
     clients = Clients(3)
     clients.client().call("XGROUP", "CREATE", "s", "g", "$", "MKSTREAM")
-    workers = [waiting(clients, node, *blocked.split()) for node in (1, 2, 3)]
+    workers = [start_blocked_worker(clients, node, *blocked.split()) for node in (1, 2, 3)]
     for worker in workers[:1] if "PUSH" in write else workers:
         assert until_acknowledged(clients, 2, tuple(write.split())) < limits.WATCH_WAKE_MS
         assert len(worker.replies(0)) == 1
@@ -105,16 +111,16 @@ def test_blocked_clients_of_all_nodes_have_popped_when_the_push_is_acknowledged(
 def test_a_push_does_not_wait_long_for_a_node_that_has_stalled() -> None:
     clients = Clients(4)
     (stalled,) = set(clients.servers) - set(replicas_of(clients, b"jobs"))
-    waiting(clients, stalled, "BLPOP", "jobs", 0)
+    start_blocked_worker(clients, stalled, "BLPOP", "jobs", 0)
     clients.cluster.muted.add(stalled)
-    assert until_acknowledged(clients, stalled % 4 + 1, *WRITES["push"]) < limits.PUSH_WAIT_MS
+    assert until_acknowledged(clients, stalled % 4 + 1, *WAKING_WRITES["push"]) < limits.PUSH_WAIT_MS
 
 
 @pytest.mark.parametrize(("level", "key"), [(10, "other"), (9, "jobs")])
 def test_a_push_sends_no_wakeup_without_waiters_or_at_an_old_feature_level(level: int, key: str) -> None:
     cluster = TransactionCluster(level=level)
     cluster.client(1).send(("BLPOP", key, 0))
-    cluster.world.run(SOON_MS)
+    cluster.world.run(SHORT_WAIT_MS)
     for node in cluster.nodes:
         cluster.client(node).call("RPUSH", "jobs", "a")
     unwanted = AwaitWaiters if level == 10 else (AwaitWaiters, KeyAwaited)
@@ -142,35 +148,38 @@ def test_a_blocked_pop_is_still_served_after_the_replica_that_it_watches_dies() 
     coordinator = clients.cluster.nodes[1].coordinator
     replica = coordinator.place(coordinator.view.bucket(b"default"), b"default", b"jobs")[1].read_replicas[0]
     node = replica % 4 + 1
-    worker = waiting(clients, node, "BLPOP", "jobs", 0)
+    worker = start_blocked_worker(clients, node, "BLPOP", "jobs", 0)
     clients.cluster.kill(replica)
-    assert worker.replies(SOON_MS) == []
+    assert worker.replies(SHORT_WAIT_MS) == []
     clients.client(node).send(("RPUSH", "jobs", "a"))
-    assert worker.replies(SOON_MS) == [JOB]
+    assert worker.replies(SHORT_WAIT_MS) == [POPPED_JOB_REPLY]
 
 
 def test_a_lost_wakeup_message_only_delays_a_blocked_client(monkeypatch: pytest.MonkeyPatch) -> None:
     clients = Clients(3)
     transmit = clients.cluster.transmit
     monkeypatch.setattr(clients.cluster, "transmit", lambda *sent: isinstance(sent[2], KeyChanged) or transmit(*sent))
-    workers = [waiting(clients, node, "BLPOP", "jobs", 0) for node in clients.servers]
-    assert until_acknowledged(clients, 1, ("RPUSH", "jobs", "a", "a", "a")) < limits.PUSH_WAIT_MS + SOON_MS
-    assert [worker.replies(limits.WATCH_RENEWAL_MS) for worker in workers] == [[JOB]] * 3
+    workers = [start_blocked_worker(clients, node, "BLPOP", "jobs", 0) for node in clients.servers]
+    assert until_acknowledged(clients, 1, ("RPUSH", "jobs", "a", "a", "a")) < limits.PUSH_WAIT_MS + SHORT_WAIT_MS
+    assert [worker.replies(limits.WATCH_RENEWAL_MS) for worker in workers] == [[POPPED_JOB_REPLY]] * 3
 
 
 def test_a_client_keeps_waiting_while_its_key_has_another_type() -> None:
     clients = Clients(3)
-    worker, producer = waiting(clients, 1, "BLPOP", "jobs", 0), clients.client(2)
-    ranked = waiting(clients, 1, "BZPOPMIN", "jobs", 0)
+    worker, producer = start_blocked_worker(clients, 1, "BLPOP", "jobs", 0), clients.client(2)
+    ranked = start_blocked_worker(clients, 1, "BZPOPMIN", "jobs", 0)
     producer.call("SET", "jobs", "text")
     producer.together(("DEL", "jobs"), ("ZADD", "jobs", 1, "a"))
-    assert ranked.replies() == [[*JOB, b"1"]] and worker.replies() == []
+    assert ranked.replies() == [[*POPPED_JOB_REPLY, b"1"]] and worker.replies() == []
     producer.call("RPUSH", "jobs", "a")
-    assert worker.replies() == [JOB]
+    assert worker.replies() == [POPPED_JOB_REPLY]
 
 
 def test_blocking_commands_do_not_block_inside_transactions_and_scripts() -> None:
     client = Clients(3).client()
     assert client.together(("MULTI",), ("BLPOP", "jobs", 0), ("EXEC",))[-1] == [None]
-    assert client.together(("MULTI",), ("RPUSH", "jobs", "a"), ("BLPOP", "jobs", 0), ("EXEC",))[-1] == [1, JOB]
+    assert client.together(("MULTI",), ("RPUSH", "jobs", "a"), ("BLPOP", "jobs", 0), ("EXEC",))[-1] == [
+        1,
+        POPPED_JOB_REPLY,
+    ]
     assert client.call("EVAL", "return redis.call('BRPOP', KEYS[1], 0)", 1, "jobs") is None

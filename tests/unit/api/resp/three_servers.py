@@ -5,7 +5,7 @@ from __future__ import annotations
 from typing import Any
 
 from quorate.dynamo.ring.buckets import BucketProperties
-from tests.oracle.replies import Replies, Typed
+from tests.oracle.replies import ReplyParser, TypedReply
 from tests.unit.cluster_client import REPLY_MS_MAX, server_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import FakeTransport, command
@@ -33,7 +33,7 @@ class Client:
     """A Redis client of one node, which also receives pushed messages."""
 
     def __init__(self, cluster: RedisServers, node: int) -> None:
-        self._cluster, self._transport, self._parser = cluster, FakeTransport(), Replies()
+        self._cluster, self._transport, self._parser = cluster, FakeTransport(), ReplyParser()
         self.connection = cluster.servers[node].connect()
         self.connection.connection_made(self._transport)
         self.received: list[Any] = []
@@ -55,13 +55,13 @@ class Client:
             for place, one in enumerate(self.received):
                 if not _is_push(one) or one.content[0].endswith(b"subscribe"):
                     del self.received[place]
-                    return one.content if isinstance(one, Typed) else one
+                    return one.content if isinstance(one, TypedReply) else one
         raise AssertionError("there is no reply")
 
     def pushes(self, milliseconds: float = 300) -> list[Any]:
         self.wait(milliseconds)
         found, self.received = self.received, []
-        return [one.content if isinstance(one, Typed) else one for one in found]
+        return [one.content if isinstance(one, TypedReply) else one for one in found]
 
     def invalidated(self, milliseconds: float = 300) -> list[Any]:
         """Return the names of the invalidated keys, and "all" for each flush."""
@@ -74,4 +74,4 @@ class Client:
 
 
 def _is_push(reply: Any) -> bool:
-    return isinstance(reply, Typed) and reply.type == ">"
+    return isinstance(reply, TypedReply) and reply.type == ">"

@@ -4,9 +4,9 @@ from __future__ import annotations
 
 from quorate.api.resp.commands import ALL_COMMANDS
 from tests.unit.resp_session import Session
-from tests.unit.user_examples import PASSWORD, SHOP, user
+from tests.unit.user_examples import PASSWORD, SHOP_USER, user
 
-OPERATORS = {
+OPERATOR_COMMANDS = {
     ("CLIENT", "KILL", "ID", "9"),
     ("CLIENT", "LIST"),
     ("CONFIG", "RESETSTAT"),
@@ -47,7 +47,7 @@ OPERATORS = {
     ("KV.USERS",),
 }
 """Commands that an application user may not run."""
-WELL_FORMED = {
+WELL_FORMED_ARGUMENTS = {
     "xread": "STREAMS {} 0",
     "xreadgroup": "GROUP g c STREAMS {} >",
     "xgroup": "CREATE {} g 0",
@@ -61,7 +61,7 @@ WELL_FORMED = {
 def session_of(name: str = "shop") -> Session:
     """A session that `name` has logged in to."""
     session = Session(password="sesame")
-    session.store.data.users = {"shop": SHOP, "anna": user(admin=True)}
+    session.store.data.users = {"shop": SHOP_USER, "anna": user(admin=True)}
     session.server.logins.renew(session.store.data.users)
     assert session.call("AUTH", name, PASSWORD) == b"OK"
     return session
@@ -72,8 +72,8 @@ def key_commands(bucket: str) -> list[tuple[str, ...]]:
     found = []
     for entry in dict.fromkeys(ALL_COMMANDS.values()):
         key = f"{bucket}:key"
-        if entry.name in WELL_FORMED:
-            found.append((entry.name, *WELL_FORMED[entry.name].format(key).split()))
+        if entry.name in WELL_FORMED_ARGUMENTS:
+            found.append((entry.name, *WELL_FORMED_ARGUMENTS[entry.name].format(key).split()))
         elif entry.count_at:
             destination = ["carts:ok"] * (entry.count_at - 1)
             found.append((entry.name, *destination, "2", "carts:ok", key))

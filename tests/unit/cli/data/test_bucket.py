@@ -12,11 +12,11 @@ from quorate.cli.connections import cluster_link
 from quorate.cli.main import run
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.plans.succession import PLAN_RUNNING_TEXT
-from tests.unit.cli.scripted_cluster import ScriptedCluster, bulk, in_progress, steady
+from tests.unit.cli.scripted_cluster import ScriptedCluster, encode_json_reply, report_with_plan, report_without_plan
 
-ONE = BucketProperties(n=1, r=1, w=1)
-THREE = BucketProperties()
-CHANGE = {"bucket": "carts", "before": {"n": 1, "r": 1, "w": 1}, "after": {"n": 3, "r": 2, "w": 2}}
+ONE_REPLICA = BucketProperties(n=1, r=1, w=1)
+THREE_REPLICAS = BucketProperties()
+QUORUM_CHANGE = {"bucket": "carts", "before": {"n": 1, "r": 1, "w": 1}, "after": {"n": 3, "r": 2, "w": 2}}
 
 
 class ScriptedBuckets(ScriptedCluster):
@@ -24,17 +24,17 @@ class ScriptedBuckets(ScriptedCluster):
 
     def __init__(self) -> None:
         super().__init__()
-        self.property_replies: list[dict[str, Any] | str] = [THREE.with_pending_change(THREE)]
+        self.property_replies: list[dict[str, Any] | str] = [THREE_REPLICAS.with_pending_change(THREE_REPLICAS)]
         self.reports: list[dict[str, int]] = []
         """The member's reports in KV.STATUS, in order. The last one is repeated."""
 
     def answer(self, index: int, command: list[bytes]) -> bytes:
         if command[0] == b"KV.STATUS":
             report = self.reports.pop(0) if len(self.reports) > 1 else self.reports[0]
-            return bulk({"ring_version": 4, "members": [{"name": "n3", "report": report}]})
+            return encode_json_reply({"ring_version": 4, "members": [{"name": "n3", "report": report}]})
         if command[0] in (b"KV.BUCKET", b"KV.DEFAULTS"):
             found = self.property_replies.pop(0) if len(self.property_replies) > 1 else self.property_replies[0]
-            return b"-ERR %b\r\n" % found.encode() if isinstance(found, str) else bulk(found)
+            return b"-ERR %b\r\n" % found.encode() if isinstance(found, str) else encode_json_reply(found)
         if command[0] == b"KV.KEYS":
             return b"*2\r\n$0\r\n\r\n" + (b"*0\r\n" if command[1] == b"empty" else b"*1\r\n$1\r\nk\r\n")
         return super().answer(index, command)
@@ -94,8 +94,15 @@ def test_siblings_are_dropped_only_after_confirmation(
 def test_the_command_waits_for_a_change_that_moves_data(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.property_replies = [ONE.with_pending_change(THREE), THREE.with_pending_change(THREE)]
-    cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), in_progress(3, "p", "read new", left=0), steady(4)]
+    cluster.property_replies = [
+        ONE_REPLICA.with_pending_change(THREE_REPLICAS),
+        THREE_REPLICAS.with_pending_change(THREE_REPLICAS),
+    ]
+    cluster.transfers = [
+        report_with_plan(2, "p", buckets=[QUORUM_CHANGE]),
+        report_with_plan(3, "p", "read new", left=0),
+        report_without_plan(4),
+    ]
     assert run_bucket_command(cluster, "set", "carts", "n=3") == 0
     assert capfd.readouterr().out.startswith("n=3\n")
     assert len(cluster.sent(b"KV.BUCKET")) == 2
@@ -107,8 +114,8 @@ def test_a_change_to_conflicts_none_succeeds_only_when_every_member_uses_it(
 ) -> None:
     monkeypatch.setattr("quorate.cli.data.bucket.CONFIRMATION_S", patience_s)
     none = BucketProperties(conflicts="none", strict=True)
-    cluster.property_replies = [THREE.with_pending_change(none), none.with_pending_change(none)]
-    cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), steady(4)]
+    cluster.property_replies = [THREE_REPLICAS.with_pending_change(none), none.with_pending_change(none)]
+    cluster.transfers = [report_with_plan(2, "p", buckets=[QUORUM_CHANGE]), report_without_plan(4)]
     cluster.reports = [{"ring_version": 2}, {}, last]
     assert run_bucket_command(cluster, "set", "carts", "conflicts=none") == code
     assert code or len(cluster.sent(b"KV.STATUS")) == 3
@@ -117,7 +124,7 @@ def test_a_change_to_conflicts_none_succeeds_only_when_every_member_uses_it(
 def test_the_no_wait_option_prints_the_pending_properties(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.property_replies = [ONE.with_pending_change(THREE)]
+    cluster.property_replies = [ONE_REPLICA.with_pending_change(THREE_REPLICAS)]
     assert run_bucket_command(cluster, "set", "--no-wait", "--defaults", "n=3") == 0
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS", b"n=3"]]
     said = capfd.readouterr()
@@ -127,8 +134,11 @@ def test_the_no_wait_option_prints_the_pending_properties(
 def test_an_aborted_change_is_reported_as_a_failure(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.property_replies = [ONE.with_pending_change(THREE), ONE.with_pending_change(ONE)]
-    cluster.transfers = [in_progress(2, "p", buckets=[CHANGE]), steady(3)]
+    cluster.property_replies = [
+        ONE_REPLICA.with_pending_change(THREE_REPLICAS),
+        ONE_REPLICA.with_pending_change(ONE_REPLICA),
+    ]
+    cluster.transfers = [report_with_plan(2, "p", buckets=[QUORUM_CHANGE]), report_without_plan(3)]
     assert run_bucket_command(cluster, "set", "carts", "n=3") == 1
     assert "was aborted" in capfd.readouterr().err
 
@@ -136,11 +146,14 @@ def test_an_aborted_change_is_reported_as_a_failure(
 def test_the_command_waits_for_another_change_in_progress_but_fails_on_invalid_input(
     cluster: ScriptedBuckets, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.property_replies = [f"{PLAN_RUNNING_TEXT} p is under way", THREE.with_pending_change(THREE)]
-    cluster.transfers = [in_progress(2, "p", joining=[], buckets=[CHANGE]), steady(3)]
+    cluster.property_replies = [
+        f"{PLAN_RUNNING_TEXT} p is under way",
+        THREE_REPLICAS.with_pending_change(THREE_REPLICAS),
+    ]
+    cluster.transfers = [report_with_plan(2, "p", joining=[], buckets=[QUORUM_CHANGE]), report_without_plan(3)]
     assert run_bucket_command(cluster, "set", "carts", "n=3") == 0
     assert "carts changes from n=1 r=1 w=1 to n=3 r=2 w=2" in capfd.readouterr().err
-    cluster.property_replies, cluster.transfers = ["n must be a whole number"], [in_progress(2, "p")]
+    cluster.property_replies, cluster.transfers = ["n must be a whole number"], [report_with_plan(2, "p")]
     assert run_bucket_command(cluster, "set", "carts", "n=many") == 1
     assert "n must be a whole number" in capfd.readouterr().err
 

@@ -12,24 +12,24 @@ import pytest
 
 from quorate.base.errors import CallerError
 from quorate.cli.common.retry import RetryWindow
-from quorate.cli.data.bucket_load import LoadBlocks
+from quorate.cli.data.bucket_load import BlockLoader
 from quorate.cli.import_export.export_format import Value
 from quorate.cli.import_export.rows import Row
 from quorate.client.wire.protocol import Command
-from tests.unit.bucket_commands import admin_document, step
+from tests.unit.bucket_commands import admin_document, run_load_step
 from tests.unit.cluster_client import call, session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command
 
 
-class Load:
+class BulkLoad:
     """A load of the bucket `b` through node 1."""
 
     def __init__(self, cluster: MembershipCluster) -> None:
         self.cluster = cluster
-        self.staged_epoch = admin_document(step(cluster, "stage"))["staged"]
+        self.staged_epoch = admin_document(run_load_step(cluster, "stage"))["staged"]
         access: Any = SimpleNamespace(calls=self)
-        self.blocks = LoadBlocks(access, b"b", self.staged_epoch, RetryWindow())
+        self.blocks = BlockLoader(access, b"b", self.staged_epoch, RetryWindow())
 
     async def execute(self, sent: Command, bucket: bytes, timeout_ms: None) -> bytes:
         return self.send(sent.head)
@@ -49,7 +49,7 @@ class Load:
         return asyncio.run(self.blocks.store(list(rows)))
 
 
-def row(line: int, key: bytes, data: bytes = b"v", content_type: str = "", expires_ms: int | None = None) -> Row:
+def make_row(line: int, key: bytes, data: bytes = b"v", content_type: str = "", expires_ms: int | None = None) -> Row:
     return Row(line, key, [Value(data, content_type, expires_ms)])
 
 
@@ -59,13 +59,13 @@ def test_a_bulk_load_gives_each_key_its_last_row_and_leaves_it_writable(conflict
     cluster = MembershipCluster(4)
     admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts, "ttl": "500"})))
     cluster.until_steady()
-    load = Load(cluster)
-    first = [row(line, b"k%d" % line) for line in range(300)]
-    last = [row(300, b"k0", b"older"), row(301, b"k0", b"7"), row(302, b"kept", expires_ms=0)]
-    last.append(row(303, b"own", expires_ms=cluster.ports[1].wall_ms() + 100_000_000_000))
+    load = BulkLoad(cluster)
+    first = [make_row(line, b"k%d" % line) for line in range(300)]
+    last = [make_row(300, b"k0", b"older"), make_row(301, b"k0", b"7"), make_row(302, b"kept", expires_ms=0)]
+    last.append(make_row(303, b"own", expires_ms=cluster.ports[1].wall_ms() + 100_000_000_000))
     assert load.store(*first) == load.store(*last) == []
     assert asyncio.run(load.blocks.unconfirmed_rows(first + last)) == [first[0], last[0]]
-    admin_document(step(cluster, "swap", load.staged_epoch))
+    admin_document(run_load_step(cluster, "swap", load.staged_epoch))
     assert (cluster.values(2, b"k0"), call(cluster, "DBSIZE")) == ([b"7"], 302)
     by_bucket, never, own = (call(cluster, "TTL", name) for name in ("b:k1", "b:kept", "b:own"))
     assert 400 < by_bucket <= 500 < own and never == -1
@@ -73,10 +73,10 @@ def test_a_bulk_load_gives_each_key_its_last_row_and_leaves_it_writable(conflict
 
 
 def test_a_bulk_load_overwrites_a_key_that_was_put_before() -> None:
-    load = Load(MembershipCluster())
-    collection, later = row(1, b"k", b"[]", "application/vnd.quorate.set+json"), row(3, b"k")
-    assert load.store(collection, row(2, b"plain")) == [collection]
-    assert load.store(later, row(4, b"plain")) == [later]
+    load = BulkLoad(MembershipCluster())
+    collection, later = make_row(1, b"k", b"[]", "application/vnd.quorate.set+json"), make_row(3, b"k")
+    assert load.store(collection, make_row(2, b"plain")) == [collection]
+    assert load.store(later, make_row(4, b"plain")) == [later]
 
 
 @pytest.mark.sample(2)
@@ -84,18 +84,18 @@ def test_a_bulk_load_overwrites_a_key_that_was_put_before() -> None:
 def test_a_bulk_load_falls_back_to_puts_if_a_block_cannot_reach_every_replica(obstacle: str) -> None:
     regions = ("eu", "us") if obstacle == "regions" else ("",)
     cluster = MembershipCluster(3 * len(regions), regions=regions)
-    load = Load(cluster)
+    load = BulkLoad(cluster)
     if obstacle == "killed":
         cluster.kill(3)
     elif obstacle == "silent":
         cluster.muted.add(3)
-    rows = [row(1, b"k", content_type="\n" * (obstacle == "bad row"))]
+    rows = [make_row(1, b"k", content_type="\n" * (obstacle == "bad row"))]
     assert load.store(*rows) == rows
 
 
 @pytest.mark.parametrize("rows", [b"\xc1", [(b"k" * 100_000, b"v", b"", None)], [(b"k", b"v", b"", -1)], [b"k"]])
 def test_a_bulk_load_refuses_an_invalid_block(rows: Any) -> None:
-    load = Load(MembershipCluster(1))
+    load = BulkLoad(MembershipCluster(1))
     packed = rows if isinstance(rows, bytes) else msgspec.msgpack.encode(rows)
     for words in (("ROWS", "b", load.staged_epoch, 1, 1), ("CHECK", "b", load.staged_epoch)):
         with pytest.raises(CallerError):

@@ -13,44 +13,46 @@ from quorate.base.errors import CallerError
 from quorate.cli.import_export.csv_header import Layout
 from quorate.cli.import_export.saved_files import open_import_file
 
-ITEMS = [b'{"Item":{"id":{"N":"%d"}}}' % number for number in range(3)]
-FOLDER = "prefix/AWSDynamoDB/0169-03"
+ITEM_LINES = [b'{"Item":{"id":{"N":"%d"}}}' % number for number in range(3)]
+EXPORT_FOLDER = "prefix/AWSDynamoDB/0169-03"
 
 
 def write_export(folder, **summary):
     (folder / "data").mkdir(parents=True)
     lines = []
     for name, body, count in (
-        ("a", b"%b\n%b" % (ITEMS[0], ITEMS[1]), 2),
+        ("a", b"%b\n%b" % (ITEM_LINES[0], ITEM_LINES[1]), 2),
         ("empty", b"", 0),
-        ("b", ITEMS[2] + b"\n", 1),
+        ("b", ITEM_LINES[2] + b"\n", 1),
     ):
         packed = gzip.compress(body)
         (folder / "data" / f"{name}.json.gz").write_bytes(packed)
         checksum = b64encode(hashlib.md5(packed).digest()).decode()
-        lines.append({"itemCount": count, "md5Checksum": checksum, "dataFileS3Key": f"{FOLDER}/data/{name}.json.gz"})
+        lines.append(
+            {"itemCount": count, "md5Checksum": checksum, "dataFileS3Key": f"{EXPORT_FOLDER}/data/{name}.json.gz"}
+        )
     (folder / "manifest-files.json").write_text("".join(json.dumps(line) + "\n" for line in lines))
     (folder / "manifest-summary.json").write_text(
         json.dumps({"itemCount": 3, "outputFormat": "DYNAMODB_JSON", **summary})
     )
 
 
-def lines_of(path):
+def read_export_lines(path):
     with open_import_file(path, Layout()) as file:
         return file.read().splitlines()
 
 
 @pytest.mark.parametrize("name", [".", "..", "../../..", "data", "manifest-summary.json", "manifest-files.json"])
 def test_a_dynamodb_export_can_be_named_by_any_of_its_paths(tmp_path, name):
-    write_export(tmp_path / FOLDER)
-    assert lines_of(tmp_path / FOLDER / name) == ITEMS
+    write_export(tmp_path / EXPORT_FOLDER)
+    assert read_export_lines(tmp_path / EXPORT_FOLDER / name) == ITEM_LINES
 
 
 @pytest.mark.parametrize(
     ("name", "body", "cause"),
     [
         ("data/b.json.gz", None, "missing"),
-        ("data/b.json.gz", gzip.compress(ITEMS[0], mtime=0), "checksum"),
+        ("data/b.json.gz", gzip.compress(ITEM_LINES[0], mtime=0), "checksum"),
         ("manifest-files.json", b"", "0 items"),
         ("manifest-files.json", b'{"itemCount"', "damaged"),
         ("manifest-files.json", None, "missing"),
@@ -65,7 +67,7 @@ def test_an_export_that_lacks_items_is_refused(tmp_path, name, body, cause):
     if body is not None:
         (tmp_path / name).write_bytes(body)
     with pytest.raises(CallerError) as refused:
-        lines_of(tmp_path)
+        read_export_lines(tmp_path)
     assert cause in str(refused.value).replace(str(tmp_path), "")
 
 
@@ -73,4 +75,4 @@ def test_a_folder_with_several_exports_is_refused(tmp_path):
     write_export(tmp_path / "monday")
     write_export(tmp_path / "tuesday")
     with pytest.raises(CallerError, match="2 DynamoDB exports"):
-        lines_of(tmp_path)
+        read_export_lines(tmp_path)

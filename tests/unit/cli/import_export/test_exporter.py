@@ -35,7 +35,7 @@ class FakeSource:
 
     def __init__(self, bad: bool) -> None:
         self.bad = bad
-        self.running = self.most_in_flight = 0
+        self.gets_in_flight = self.most_in_flight = 0
 
     async def page(self, cursor: str):
         first = int(cursor or 0)
@@ -43,8 +43,8 @@ class FakeSource:
         return rows, str(first + 30) if first < 90 else ""
 
     async def get(self, key: str) -> list[Value]:
-        self.running += 1
-        self.most_in_flight = max(self.most_in_flight, self.running)
+        self.gets_in_flight += 1
+        self.most_in_flight = max(self.most_in_flight, self.gets_in_flight)
         try:
             for _ in range(1 + int(key) % 4):
                 await asyncio.sleep(0)
@@ -52,7 +52,7 @@ class FakeSource:
                 raise CallerError("bad")
             return [] if key.endswith("7") else [Value(key.encode(), "", 0)]
         finally:
-            self.running -= 1
+            self.gets_in_flight -= 1
 
 
 def test_an_export_has_every_key_and_reads_only_a_few_at_a_time() -> None:

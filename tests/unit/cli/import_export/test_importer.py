@@ -35,22 +35,22 @@ class FakeSink:
         self.rows: dict[bytes, dict[int, Value]] = {}
         """Maps each key to its values, by operation id."""
         self.operation_ids_by_row: dict[tuple[bytes, bytes], set[int]] = {}
-        self.faults = faults or {}
-        self.calls = 0
+        self.fault_by_put_number = faults or {}
+        self.put_count = 0
         self.replaced = 0
         """Puts that replaced other values."""
         self.most_in_flight = 0
-        self._running = 0
+        self._puts_in_flight = 0
 
     async def put(self, key: bytes, value: Value, operation: int, context: str | None, age_ms: float) -> str:
-        self.calls += 1
-        fault = self.faults.get(self.calls)
-        self._running += 1
-        self.most_in_flight = max(self.most_in_flight, self._running)
+        self.put_count += 1
+        fault = self.fault_by_put_number.get(self.put_count)
+        self._puts_in_flight += 1
+        self.most_in_flight = max(self.most_in_flight, self._puts_in_flight)
         # Puts finish in a different order than they began.
         for _ in range(1 + sum(key) % 4):
             await asyncio.sleep(0)
-        self._running -= 1
+        self._puts_in_flight -= 1
         self.operation_ids_by_row.setdefault((key, value.data), set()).add(operation)
         if isinstance(fault, CallerError):
             raise fault
@@ -81,7 +81,7 @@ def rejected_lines(folder: Path) -> list[int]:
     return [json.loads(line)["line"] for line in path.read_text().splitlines()] if path.exists() else []
 
 
-def sample(count: int, bad: set[int]) -> bytes:
+def sample_file_body(count: int, bad: set[int]) -> bytes:
     return b"".join(b"oops\n" if n in bad else json.dumps({"id": f"k{n}"}).encode() + b"\n" for n in range(count))
 
 
@@ -103,7 +103,7 @@ def test_an_import_can_be_interrupted_anywhere_and_resumed(
     tmp_path_factory: pytest.TempPathFactory, count: int, bad: set[int], cuts: list[tuple[int, bool]]
 ) -> None:
     folder = tmp_path_factory.mktemp("import")
-    body = sample(count, bad)
+    body = sample_file_body(count, bad)
     stored = FakeSink()
     for cut, saved in [*cuts, (0, True)]:
         before = (folder / "journal").read_bytes() if (folder / "journal").exists() else None
@@ -175,7 +175,7 @@ def test_values_that_have_expired_since_the_export_are_not_stored(tmp_path: Path
 
 def test_rows_that_the_cluster_refuses_are_reported_and_the_rest_is_imported(tmp_path: Path) -> None:
     sink = FakeSink({2: CallerError("a value has at most 5 bytes; this one has 6")})
-    run_import(tmp_path, sample(5, set()), sink, concurrency=1)
+    run_import(tmp_path, sample_file_body(5, set()), sink, concurrency=1)
     assert set(sink.rows) == {b"k0", b"k2", b"k3", b"k4"}
     (report,) = [json.loads(line) for line in (tmp_path / "rejects").read_text().splitlines()]
     assert (report["line"], report["reason"]) == (2, "a value has at most 5 bytes; this one has 6")
@@ -184,14 +184,14 @@ def test_rows_that_the_cluster_refuses_are_reported_and_the_rest_is_imported(tmp
 def test_an_import_waits_for_an_unreachable_cluster(tmp_path: Path) -> None:
     faults: dict[int, Exception] = {n: Unavailable("down") if n % 2 else OutcomeUnknown("lost") for n in range(3, 30)}
     sink = FakeSink(faults)
-    journal = run_import(tmp_path, sample(20, set()), sink)
+    journal = run_import(tmp_path, sample_file_body(20, set()), sink)
     assert len(sink.rows) == 20
     assert journal.progress.imported == 20
     assert all(len(found) == 1 for found in sink.operation_ids_by_row.values())
 
 
 def test_the_import_gives_up_after_its_timeout_and_keeps_the_journal(tmp_path: Path) -> None:
-    body = sample(20, {0})
+    body = sample_file_body(20, {0})
     sink = FakeSink({n: Unavailable("no node answers") for n in range(6, 100_000)})
     with pytest.raises(Unavailable, match="nothing succeeded for 0 s; the last error: no node answers"):
         run_import(tmp_path, body, sink, patience_s=0.0, concurrency=1)
@@ -206,8 +206,8 @@ def test_requests_in_flight_and_the_bytes_of_a_batch_are_bounded(
     monkeypatch.setattr(importer, "BATCH_ROWS_PER_REQUEST", 1_000)
     monkeypatch.setattr(importer, "BATCH_BYTES_MAX", 100)
     sink, seen = FakeSink(), []
-    journal = open_journal(tmp_path, sample(200, set()))
-    rows = open_rows(Path("f.jsonl"), io.BytesIO(sample(200, set())), "id")
+    journal = open_journal(tmp_path, sample_file_body(200, set()))
+    rows = open_rows(Path("f.jsonl"), io.BytesIO(sample_file_body(200, set())), "id")
     on_progress = lambda progress: seen.append(progress.offset)  # noqa: E731
     asyncio.run(Importer(rows, sink, journal, RetryWindow(), 3, on_progress).run())
     assert (len(sink.rows), sink.most_in_flight) == (200, 3)
@@ -228,7 +228,7 @@ def test_a_resumed_import_reports_each_rejected_row_only_once(tmp_path: Path, ke
 
 
 def test_a_journal_is_valid_only_for_its_own_file_bucket_key_field_and_cluster(tmp_path: Path) -> None:
-    body = sample(3, set())
+    body = sample_file_body(3, set())
     open_journal(tmp_path, body, cluster="one").save()
     assert open_journal(tmp_path, body, cluster="one").progress.run
     for changed, message in (
@@ -266,12 +266,14 @@ def test_operation_ids_have_nineteen_digits_and_tell_values_apart() -> None:
 
 def test_a_user_who_may_not_write_the_bucket_gets_one_error_instead_of_rejected_rows(tmp_path: Path) -> None:
     with pytest.raises(Forbidden, match="may not write"):
-        run_import(tmp_path, sample(20, set()), FakeSink({1: Forbidden("user 'shop' may not write bucket 'b'")}))
+        run_import(
+            tmp_path, sample_file_body(20, set()), FakeSink({1: Forbidden("user 'shop' may not write bucket 'b'")})
+        )
     assert rejected_lines(tmp_path) == []
 
 
 def test_an_import_refused_before_its_first_row_leaves_no_journal_that_blocks_the_next(tmp_path: Path) -> None:
-    body = sample(20, set())
+    body = sample_file_body(20, set())
     with pytest.raises(Forbidden):
         run_import(tmp_path, body, FakeSink({call: Forbidden("no") for call in range(1, 21)}))
     assert open_journal(tmp_path, body, bucket="other").progress.sent_line == 0
@@ -281,7 +283,7 @@ def test_an_import_refused_before_its_first_row_leaves_no_journal_that_blocks_th
 def test_a_refused_import_keeps_its_journal_if_a_row_may_have_been_stored(
     tmp_path: Path, earlier: dict[int, Exception]
 ) -> None:
-    body = sample(20, set())
+    body = sample_file_body(20, set())
     for faults in ({**earlier, 2: Forbidden("no")}, {1: Forbidden("no")}):
         with pytest.raises(Forbidden):
             run_import(tmp_path, body, FakeSink(faults), concurrency=1)

@@ -14,8 +14,8 @@ from quorate.cli.import_export.redis.contents import plans
 from quorate.cli.import_export.redis.servers import PageSizer, Server
 from quorate.cli.import_export.redis.source import HealthWatcher, ReplyLimits, wait_for_primary
 
-CACHE = {"maxmemory": 100 * MIB, "used_memory": 96 * MIB, "maxmemory_policy": "allkeys-lru", "evicted_keys": 7}
-REPLICA = {"role": "slave", "master_link_status": "up", "slave_repl_offset": 14}
+CACHE_INFO = {"maxmemory": 100 * MIB, "used_memory": 96 * MIB, "maxmemory_policy": "allkeys-lru", "evicted_keys": 7}
+REPLICA_INFO = {"role": "slave", "master_link_status": "up", "slave_repl_offset": 14}
 
 
 class ScriptedRedis(Server):
@@ -33,37 +33,37 @@ class ScriptedRedis(Server):
         return iter([self.replies.get(command[0]) for command in self.sent_pipelines[-1]])
 
 
-def checked(**changes):
-    server = ScriptedRedis(CACHE, CACHE | changes)
+def check_health(**changes):
+    server = ScriptedRedis(CACHE_INFO, CACHE_INFO | changes)
     return HealthWatcher(server.info()).check(server)
 
 
 def test_requests_to_redis_are_sized_to_fit_its_free_memory():
-    room = checked()
+    room = check_health()
     assert 2 * room.page_bytes < room.element_bytes_max < 4 * MIB
-    assert checked(maxmemory=0) == ReplyLimits()
+    assert check_health(maxmemory=0) == ReplyLimits()
 
 
 def test_a_redis_at_its_memory_limit_is_imported_only_if_reading_it_evicts_no_key():
     with pytest.raises(CallerError, match="full"):
-        checked(used_memory=100 * MIB)
-    assert checked(used_memory=101 * MIB, maxmemory_policy="noeviction").page_bytes > 0
-    assert checked(used_memory=101 * MIB, **REPLICA).page_bytes > 0
+        check_health(used_memory=100 * MIB)
+    assert check_health(used_memory=101 * MIB, maxmemory_policy="noeviction").page_bytes > 0
+    assert check_health(used_memory=101 * MIB, **REPLICA_INFO).page_bytes > 0
 
 
 def test_an_eviction_or_a_lost_primary_ends_the_import():
     with pytest.raises(CallerError, match="evicted 1 "):
-        checked(evicted_keys=8)
+        check_health(evicted_keys=8)
     with pytest.raises(Unavailable, match="replica"):
-        checked(role="slave", master_link_status="down")
+        check_health(role="slave", master_link_status="down")
 
 
 def test_an_import_from_a_redis_replica_requires_recent_data_from_its_primary(monkeypatch):
     monkeypatch.setattr(source_module, "time", SimpleNamespace(monotonic=count().__next__))
     monkeypatch.setattr(source_module, "pause", lambda: None)
-    wait_for_primary(ScriptedRedis(*[REPLICA] * 10, REPLICA | {"slave_repl_offset": 28}), 0)
+    wait_for_primary(ScriptedRedis(*[REPLICA_INFO] * 10, REPLICA_INFO | {"slave_repl_offset": 28}), 0)
     with pytest.raises(Unavailable, match="nothing"):
-        wait_for_primary(ScriptedRedis(REPLICA), 0)
+        wait_for_primary(ScriptedRedis(REPLICA_INFO), 0)
 
 
 def test_the_import_limits_the_redis_replies_in_flight():
@@ -75,7 +75,7 @@ def test_the_import_limits_the_redis_replies_in_flight():
 
 @pytest.mark.parametrize("sizes", [[MIB // 2] * 50, [10] * 20_000 + [MIB // 2] * 50, [MIB // 2] * 50 + [10] * 20_000])
 def test_pages_read_from_redis_stay_small_wherever_the_large_elements_are(sizes):
-    pace, done, pages = PageSizer(left=len(sizes), left_bytes=sum(sizes)), 0, []
+    pace, done, pages = PageSizer(left=len(sizes), unread_bytes=sum(sizes)), 0, []
     while page := sizes[done : done + pace.count]:
         pages.append(sum(page))
         done += len(page)

@@ -8,28 +8,32 @@ import hiredis
 import pytest
 
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, MIB
-from quorate.cli.import_export.redis.servers import FIRST_COUNT, Command, PageSizer, Server, pages
-from quorate.values.collections.members import TOO_MUCH
+from quorate.cli.import_export.redis.servers import FIRST_PAGE_ELEMENTS, Command, PageSizer, Server, pages
+from quorate.values.collections.members import READ_TOO_LARGE_ERROR
 
-LARGE = bytes(4 * MIB)
+LARGE_ELEMENT = bytes(4 * MIB)
 
 
-class OneList(Server):
+class RedisWithOneList(Server):
     def __init__(self, elements: list[bytes]) -> None:
         self.elements = elements
 
     def ask(self, *words: bytes) -> Any:
         page = self.elements[int(words[0]) :][: int(words[1])]
-        return hiredis.ReplyError(f"ERR {TOO_MUCH}") if sum(map(len, page)) > COLLECTION_READ_BYTES_MAX else page
+        return (
+            hiredis.ReplyError(f"ERR {READ_TOO_LARGE_ERROR}")
+            if sum(map(len, page)) > COLLECTION_READ_BYTES_MAX
+            else page
+        )
 
 
-def request(done: int, last: Any, count: int) -> Command:
+def page_request(done: int, last: Any, count: int) -> Command:
     return b"%d" % done, b"%d" % count
 
 
-@pytest.mark.parametrize(("small", "large"), [(0, 0), (FIRST_COUNT, 0), (2_000, 0), (0, 40), (700, 40)])
+@pytest.mark.parametrize(("small", "large"), [(0, 0), (FIRST_PAGE_ELEMENTS, 0), (2_000, 0), (0, 40), (700, 40)])
 def test_paged_reads_from_redis_return_every_element_once(small: int, large: int) -> None:
-    server = OneList([b"%d" % number for number in range(small)] + [LARGE] * large)
-    found = list(pages(server, server.ask(*request(0, None, FIRST_COUNT)), request, PageSizer()))
+    server = RedisWithOneList([b"%d" % number for number in range(small)] + [LARGE_ELEMENT] * large)
+    found = list(pages(server, server.ask(*page_request(0, None, FIRST_PAGE_ELEMENTS)), page_request, PageSizer()))
     assert [element for page in found for element in page] == server.elements
     assert len(found) < 40 + small // 100 + large

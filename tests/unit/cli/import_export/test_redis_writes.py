@@ -2,11 +2,11 @@
 
 from __future__ import annotations
 
-from quorate.cli.import_export.redis.copier import KEY_WORDS_MAX, _Writes
+from quorate.cli.import_export.redis.copier import KEY_ARGUMENTS_MAX, _WritePipeline
 from quorate.cli.import_export.redis.servers import Server
 
 
-class Recorder(Server):
+class PipelineRecorder(Server):
     def __init__(self):
         self.sent_pipelines = []
 
@@ -16,9 +16,9 @@ class Recorder(Server):
 
 
 def test_the_writes_of_a_large_key_are_sent_a_few_at_a_time():
-    target = Recorder()
-    writes = _Writes(target)
-    page = (b"SADD", b"large", *[b"member"] * KEY_WORDS_MAX)
+    target = PipelineRecorder()
+    writes = _WritePipeline(target)
+    page = (b"SADD", b"large", *[b"member"] * KEY_ARGUMENTS_MAX)
     writes.add(b"large", [page] * 5)
     for number in range(100):
         writes.add(b"%d" % number, [(b"SADD", b"%d" % number, *[b"member"] * 20)])

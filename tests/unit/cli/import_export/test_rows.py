@@ -44,7 +44,7 @@ def check_resuming(name: str, body: bytes) -> None:
         assert list(rows) == whole[count:]
 
 
-def summary(rows: list[Row | Rejected]) -> list[tuple[int, str]]:
+def summarise_rows(rows: list[Row | Rejected]) -> list[tuple[int, str]]:
     return [(row.line, row.key.decode() if isinstance(row, Row) else row.reason) for row in rows]
 
 
@@ -62,7 +62,7 @@ def test_invalid_json_rows_are_rejected_by_line_number_and_the_import_continues(
         b'{"id": 7}\n\nnot json\n[1]\n"x"\n{"no": 1}\n{"id": true}\n{"id": null}\n{"id": ""}\n{"id": "%b"}\n'
         b'{"id": "\xff"}\n{"id": "last"}' % (b"k" * 4097)
     )
-    found = summary(read_json(text))
+    found = summarise_rows(read_json(text))
     assert [line for line, _ in found] == [1, 3, 4, 5, 6, 7, 8, 9, 10, 11, 12]
     assert found[0] == (1, "7")
     assert found[-1] == (12, "last")
@@ -76,12 +76,12 @@ def test_invalid_json_rows_are_rejected_by_line_number_and_the_import_continues(
 def test_an_endless_line_is_skipped_within_bounded_memory(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(Rows, "bytes_max", 64)
     text = '{"id": "a"}\n' + '{"id": "' + "x" * 500 + '"}\n{"id": "b"}\n'
-    assert summary(read_json(text)) == [(1, "a"), (2, "the row exceeds the limit of 64 bytes"), (3, "b")]
+    assert summarise_rows(read_json(text)) == [(1, "a"), (2, "the row exceeds the limit of 64 bytes"), (3, "b")]
 
 
 def test_a_byte_order_mark_is_not_part_of_the_first_row() -> None:
-    assert summary(read_json(b'\xef\xbb\xbf{"id": "a"}')) == [(1, "a")]
-    assert summary(read_csv(b"\xef\xbb\xbfid,x\na,1\n")) == [(2, "a")]
+    assert summarise_rows(read_json(b'\xef\xbb\xbf{"id": "a"}')) == [(1, "a")]
+    assert summarise_rows(read_csv(b"\xef\xbb\xbfid,x\na,1\n")) == [(2, "a")]
 
 
 def test_csv_rows_are_imported_as_json_objects() -> None:
@@ -94,7 +94,7 @@ def test_csv_rows_are_imported_as_json_objects() -> None:
 
 def test_each_malformed_csv_row_is_rejected_individually() -> None:
     text = b'id,name\na,1\nb,"x"y\nc,1,2\nd\n\n\xff,1\n,1\ne,"never closed\nf,1\n'
-    found = summary(read_csv(text))
+    found = summarise_rows(read_csv(text))
     assert [line for line, _ in found] == [2, 3, 4, 5, 7, 8, 9, 10]
     assert found[0] == (2, "a")
     assert found[-1] == (10, "f")
@@ -180,7 +180,7 @@ def test_import_reads_what_export_writes(exported: list[tuple[bytes, list[Value]
     assert [(row.key, row.values) for row in found if isinstance(row, Row)] == exported
 
 
-lines = st.lists(
+input_lines = st.lists(
     st.one_of(
         st.builds(lambda key: json.dumps({"id": key}), st.text(max_size=5)),
         st.text('{}[]",a1\r', max_size=12),
@@ -190,7 +190,7 @@ lines = st.lists(
 
 
 @pytest.mark.extended
-@given(lines, st.sampled_from(["\n", "\r\n"]), st.booleans(), st.sampled_from(["", "\ufeff"]))
+@given(input_lines, st.sampled_from(["\n", "\r\n"]), st.booleans(), st.sampled_from(["", "\ufeff"]))
 @examples(40)
 def test_a_json_import_can_resume_at_any_row(written: list[str], end: str, final: bool, mark: str) -> None:
     check_resuming("f.jsonl", (mark + end.join(written) + (end if final else "")).encode())

@@ -20,33 +20,33 @@ from quorate.cli.import_export.rows import Row, open_rows
 from quorate.cli.import_export.saved_files import open_import_file
 
 ROWS = [{"sku": "a1", "city": "Köln"}, {"sku": "b2", "city": "Oslo"}]
-CSV = "sku,city\na1,Köln\nb2,Oslo\n"
-LINES = "".join(json.dumps(row, ensure_ascii=False) + "\n" for row in ROWS)
-TABLES = [
-    *[CSV.replace(",", delimiter) for delimiter in ";\t|"],
-    *[CSV.replace("\n", end) for end in ("\r", "\r\n", "\r\r\n", ",\n", ",,\n", "\n,\n", "\n \n")],
-    "sep=:\n" + CSV.replace(",", ":"),
-    "Stock by sku\n\n" + CSV,
-    "Stock,\n,\n" + CSV,
-    CSV.replace("sku,city", " SKU , city "),
+CSV_TEXT = "sku,city\na1,Köln\nb2,Oslo\n"
+JSON_LINES_TEXT = "".join(json.dumps(row, ensure_ascii=False) + "\n" for row in ROWS)
+CSV_VARIANTS = [
+    *[CSV_TEXT.replace(",", delimiter) for delimiter in ";\t|"],
+    *[CSV_TEXT.replace("\n", end) for end in ("\r", "\r\n", "\r\r\n", ",\n", ",,\n", "\n,\n", "\n \n")],
+    "sep=:\n" + CSV_TEXT.replace(",", ":"),
+    "Stock by sku\n\n" + CSV_TEXT,
+    "Stock,\n,\n" + CSV_TEXT,
+    CSV_TEXT.replace("sku,city", " SKU , city "),
     "city, sku\nKöln, a1\nOslo, b2",
     'sku, city\na1, "Köln"\nb2, Oslo',
-    CSV.replace(",", " , "),
-    CSV.replace("\n", "  \n"),
-    CSV.replace("b2", "\ufeffsku,city\r\nb2"),
+    CSV_TEXT.replace(",", " , "),
+    CSV_TEXT.replace("\n", "  \n"),
+    CSV_TEXT.replace("b2", "\ufeffsku,city\r\nb2"),
     ",,\n,sku,city\n,a1,Köln\n,b2,Oslo\n\x1a",
     'sku,city\r"a1",Köln\nb2,"Oslo",\r\n',
 ]
-DOCUMENTS = [
+JSON_VARIANTS = [
     json.dumps(ROWS),
     json.dumps(ROWS, indent=2, ensure_ascii=False),
     "".join(json.dumps(row, indent=2) for row in ROWS),
-    LINES.replace("\n", "\r"),
-    LINES.replace("{", "\ufeff{"),
+    JSON_LINES_TEXT.replace("\n", "\r"),
+    JSON_LINES_TEXT.replace("{", "\ufeff{"),
 ]
 
 
-def read(path: Path, data: bytes | None, **layout: Any) -> list[Any]:
+def read_rows(path: Path, data: bytes | None, **layout: Any) -> list[Any]:
     if data is not None:
         path.write_bytes(data)
     with open_import_file(path, Layout(**layout)) as file:
@@ -55,33 +55,33 @@ def read(path: Path, data: bytes | None, **layout: Any) -> list[Any]:
 
 
 @pytest.mark.sample(8)
-@pytest.mark.parametrize("text", [CSV, LINES, *TABLES, *DOCUMENTS])
+@pytest.mark.parametrize("text", [CSV_TEXT, JSON_LINES_TEXT, *CSV_VARIANTS, *JSON_VARIANTS])
 def test_every_file_encoding_gives_the_same_rows(tmp_path: Path, text: str, monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(saved_files, "_READ_BYTES", 3)
     for encoding in ("utf-8", "utf-8-sig", "utf-16", "utf-16-be"):
-        assert read(tmp_path / "rows", text.encode(encoding)) == ROWS
+        assert read_rows(tmp_path / "rows", text.encode(encoding)) == ROWS
     for compress in (gzip.compress, bz2.compress):
-        assert read(tmp_path / "rows", compress(text.encode())) == ROWS
+        assert read_rows(tmp_path / "rows", compress(text.encode())) == ROWS
 
 
 def test_a_pipe_is_read_like_a_file() -> None:
     reading, writing = os.pipe()
-    os.write(writing, lzma.compress(CSV.encode(), preset=0))
+    os.write(writing, lzma.compress(CSV_TEXT.encode(), preset=0))
     os.close(writing)
-    assert read(Path(f"/dev/fd/{reading}"), None) == ROWS
+    assert read_rows(Path(f"/dev/fd/{reading}"), None) == ROWS
     os.close(reading)
 
 
 @pytest.mark.parametrize(
     ("data", "advice", "layout"),
     [
-        (CSV.encode("cp1252"), "--encoding", {"encoding": "cp1252"}),
-        (b"Date,2030\n" + CSV.encode(), "--header-line", {"header_line": 2}),
-        (CSV.replace(",", "^").encode(), "--delimiter", {"delimiter": "^"}),
+        (CSV_TEXT.encode("cp1252"), "--encoding", {"encoding": "cp1252"}),
+        (b"Date,2030\n" + CSV_TEXT.encode(), "--header-line", {"header_line": 2}),
+        (CSV_TEXT.replace(",", "^").encode(), "--delimiter", {"delimiter": "^"}),
         (b"a;sku;b|sku\n", "--delimiter", None),
         (b"SKU,Sku\n1,2\n", "--key", None),
         (b"name,kind\nx,sku\ny,z\n", "--key", None),
-        (gzip.compress(CSV.encode(), mtime=0)[:-5], "gzip", None),
+        (gzip.compress(CSV_TEXT.encode(), mtime=0)[:-5], "gzip", None),
         (json.dumps(ROWS, indent=1).encode()[:-9], "array", None),
         (tarfile.TarInfo("rows.csv").tobuf() + b"city,sku\nOslo,b2\n", "tar archive", None),
         (b"REDIS0011\xfa", "redis://", None),
@@ -91,19 +91,19 @@ def test_a_file_with_an_ambiguous_encoding_is_refused(
     tmp_path: Path, data: bytes, advice: str, layout: dict[str, Any] | None
 ) -> None:
     with pytest.raises(CallerError, match=advice):
-        read(tmp_path / "rows", data)
-    assert layout is None or read(tmp_path / "rows", data, **layout) == ROWS
+        read_rows(tmp_path / "rows", data)
+    assert layout is None or read_rows(tmp_path / "rows", data, **layout) == ROWS
 
 
 def test_files_that_earlier_releases_could_read_still_give_the_same_rows(tmp_path: Path) -> None:
     path = tmp_path / "rows.csv"
-    assert read(path, b'sku,note\na ," x\ry"\n') == [{"sku": "a ", "note": " x\ry"}]
-    assert read(path, b"sku, note\na, x\n", trim=False) == [{"sku": "a", " note": " x"}]
-    assert read(path, b",sku\n,a\n1,b\n") == [{"": "", "sku": "a"}, {"": "1", "sku": "b"}]
-    assert read(path, b"sku\na;b\n") == [{"sku": "a;b"}]
+    assert read_rows(path, b'sku,note\na ," x\ry"\n') == [{"sku": "a ", "note": " x\ry"}]
+    assert read_rows(path, b"sku, note\na, x\n", trim=False) == [{"sku": "a", " note": " x"}]
+    assert read_rows(path, b",sku\n,a\n1,b\n") == [{"": "", "sku": "a"}, {"": "1", "sku": "b"}]
+    assert read_rows(path, b"sku\na;b\n") == [{"sku": "a;b"}]
     for bad in ("{oops", "[oops", "oops"):
-        assert read(tmp_path / "rows.txt", f"{bad}\n{LINES}".encode()) == [1, *ROWS]
+        assert read_rows(tmp_path / "rows.txt", f"{bad}\n{JSON_LINES_TEXT}".encode()) == [1, *ROWS]
 
 
 def test_json_in_a_csv_cell_stays_text(tmp_path: Path) -> None:
-    assert read(tmp_path / "rows.tsv", b'note\tsku\n{"a": 1}\ta1\n') == [{"note": '{"a": 1}', "sku": "a1"}]
+    assert read_rows(tmp_path / "rows.tsv", b'note\tsku\n{"a": 1}\ta1\n') == [{"note": '{"a": 1}', "sku": "a1"}]

@@ -22,9 +22,9 @@ from quorate.cli.import_export.rows import open_rows
 from tests.unit.resp_session import Session
 from tests.unit.transaction_cluster import TransactionCluster
 
-LIMIT = 16 * 1024
+VALUE_SIZE_LIMIT = 16 * 1024
 SET_CONTENT_TYPE = "application/vnd.quorate.set+json"
-WRITES = {
+ADD_COMMAND_BY_TYPE = {
     "hash": lambda number, member: ("HSET", "b:k", number, member),
     "list": lambda number, member: ("RPUSH", "b:k", member),
     "set": lambda number, member: ("SADD", "b:k", member),
@@ -33,16 +33,16 @@ WRITES = {
 }
 
 
-def limit_values(cluster):
-    cluster.server(1).value_bytes_max = cluster.server(1).database.value_bytes_max = LIMIT
+def lower_value_size_limit(cluster):
+    cluster.server(1).value_bytes_max = cluster.server(1).database.value_bytes_max = VALUE_SIZE_LIMIT
 
 
-class Calls:
+class SimulatedCalls:
     """Sends an import's commands to a simulated node, and drops the reply to KV.PUTPART number `lost`."""
 
     def __init__(self, cluster, lost):
-        self._cluster, self._lost = cluster, lost
-        limit_values(cluster)
+        self._cluster, self._parts_until_lost_reply = cluster, lost
+        lower_value_size_limit(cluster)
         self._session = Session(server=cluster.server(1))
 
     async def execute(self, asked, bucket, timeout_ms):
@@ -51,19 +51,19 @@ class Calls:
         (reply,) = self._session.replies()
         if isinstance(reply, Exception):
             raise reply_error(str(reply))
-        self._lost -= b"KV.PUTPART" in asked.head
-        if self._lost == 0:
-            self._lost = -1
+        self._parts_until_lost_reply -= b"KV.PUTPART" in asked.head
+        if self._parts_until_lost_reply == 0:
+            self._parts_until_lost_reply = -1
             raise OutcomeUnknown("the connection was lost")
         return reply
 
 
-def copied(tmp_path, kind, members, lost=-1, consumers=("ann",)):
+def export_and_import(tmp_path, kind, members, lost=-1, consumers=("ann",)):
     """Export and import a collection, and return the values of the original and of the copy."""
     cluster = TransactionCluster(1)
     client = cluster.client(1)
     for number, member in enumerate(members):
-        client.call(*WRITES[kind](number, member))
+        client.call(*ADD_COMMAND_BY_TYPE[kind](number, member))
     if kind == "stream":
         for group in ("workers", "auditors"):
             client.call("XGROUP", "CREATE", "b:k", group, 0)
@@ -73,39 +73,42 @@ def copied(tmp_path, kind, members, lost=-1, consumers=("ann",)):
     ((data, content_type, *_),) = client.call("KV.GET", "b:k")[1]
     rows = open_rows(Path("f"), io.BytesIO(write_line(b"copy", [read_value(data, content_type, 0)])), None)
     journal = Journal.open(tmp_path / "journal", tmp_path / "rejects", Progress("b", None, "", 0, 0))
-    sink = BucketSink(SimpleNamespace(calls=Calls(cluster, lost)), b"b")
+    sink = BucketSink(SimpleNamespace(calls=SimulatedCalls(cluster, lost)), b"b")
     asyncio.run(Importer(rows, sink, journal, RetryWindow()).run())
     assert not journal.progress.rejected, journal.rejects_path.read_text()
     return data, client.call("KV.GET", "b:copy")[1][0][0]
 
 
-@pytest.mark.parametrize("kind", WRITES)
+@pytest.mark.parametrize("kind", ADD_COMMAND_BY_TYPE)
 @pytest.mark.parametrize("lost", [-1, 2])
 def test_a_large_collection_is_split_until_its_parts_fit(tmp_path, kind, lost):
     members = [random.randbytes(500) + 'é"\\'.encode() + b"x" * 15_000 for _ in range(11)]
-    original, copy = copied(tmp_path, kind, members, lost)
-    assert len(original) > 6 * LIMIT and copy == original
+    original, copy = export_and_import(tmp_path, kind, members, lost)
+    assert len(original) > 6 * VALUE_SIZE_LIMIT and copy == original
 
 
-@pytest.mark.parametrize("kind", WRITES)
+@pytest.mark.parametrize("kind", ADD_COMMAND_BY_TYPE)
 def test_the_largest_binary_member_can_be_imported(tmp_path, kind):
-    original, copy = copied(tmp_path, kind, [b"\xff" * LIMIT, b"\0" * LIMIT])
-    assert len(original) > 12 * LIMIT and copy == original
+    original, copy = export_and_import(tmp_path, kind, [b"\xff" * VALUE_SIZE_LIMIT, b"\0" * VALUE_SIZE_LIMIT])
+    assert len(original) > 12 * VALUE_SIZE_LIMIT and copy == original
 
 
 def test_the_pending_entries_of_a_large_stream_are_split_into_parts(tmp_path):
-    original, copy = copied(tmp_path, "stream", [b"x"] * 20, consumers=("a" * 5_000, "b" * 5_000, "idle"))
-    assert len(original) > 12 * LIMIT and copy == original
+    original, copy = export_and_import(tmp_path, "stream", [b"x"] * 20, consumers=("a" * 5_000, "b" * 5_000, "idle"))
+    assert len(original) > 12 * VALUE_SIZE_LIMIT and copy == original
 
 
 @pytest.mark.parametrize(
     ("value", "content_type"),
-    [(b"\\u0000" * LIMIT, "text/plain"), (b" " * (2 * LIMIT + ELEMENT_NAME_BYTES_MAX), SET_CONTENT_TYPE)],
+    [
+        (b"\\u0000" * VALUE_SIZE_LIMIT, "text/plain"),
+        (b" " * (2 * VALUE_SIZE_LIMIT + ELEMENT_NAME_BYTES_MAX), SET_CONTENT_TYPE),
+    ],
     ids=["text", "set"],
 )
 def test_an_oversized_value_that_is_not_a_collection_aborts_its_transaction(value, content_type):
     cluster = TransactionCluster(1)
-    limit_values(cluster)
+    lower_value_size_limit(cluster)
     commands = [("MULTI",), ("KV.PUT", "b:k", value, "TYPE", content_type), ("EXEC",)]
     client = cluster.client(1)
     assert "EXECABORT" in str([client.call(*words) for words in commands][-1])

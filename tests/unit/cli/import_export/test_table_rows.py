@@ -19,9 +19,9 @@ from quorate.cli.import_export.export_format import JSON_TYPE, Value, write_line
 from quorate.cli.import_export.rows import Row
 from quorate.data.tables.table import DESCRIPTION_KEY, Attribute, Index, KeySchema, Stream, Table
 
-SCHEMA = KeySchema((Attribute("id", "S"),), (Attribute("n", "N"),))
+KEY_SCHEMA = KeySchema((Attribute("id", "S"),), (Attribute("n", "N"),))
 BY_AGE = Index("by_age", KeySchema((Attribute("age", "N"),)), False, "ALL")
-TABLE = Table("t", "1", 0, SCHEMA, (BY_AGE,), ttl_attribute="ends")
+TABLE = Table("t", "1", 0, KEY_SCHEMA, (BY_AGE,), ttl_attribute="ends")
 KEY = {"id": {"S": "a"}, "n": {"N": "1"}}
 
 
@@ -37,11 +37,11 @@ def target():
     return make
 
 
-def added(target, name, body, key_field=None):
+def read_rows_to_add(target, name, body, key_field=None):
     return list(target.rows_to_add(Path(name), io.BytesIO(body), key_field, Layout()))
 
 
-def export_of(table):
+def make_table_export(table):
     item = write_line(table.key_of({**KEY, "other": {"S": "x"}})[1], [Value(b"{}", JSON_TYPE, 0)])
     return item + write_line(DESCRIPTION_KEY, [Value(msgspec.json.encode(table), JSON_TYPE, 0)])
 
@@ -60,14 +60,14 @@ def export_of(table):
     ],
 )
 def test_an_imported_row_becomes_a_table_item(target, name, body, attributes):
-    (row,) = added(target(), name, body.encode())
+    (row,) = read_rows_to_add(target(), name, body.encode())
     assert row.key == TABLE.key_of(KEY)[1]
     assert json.loads(row.values[0].data) == {**KEY, **attributes}
 
 
 def test_rows_that_are_not_items_are_rejected_one_by_one(target):
     rows = ['{"id": "a"}', '{"id": 1, "n": 1}', '{"id": "a", "n": "x"}', '{"id": "a", "n": 1e999}', "[]", "{"]
-    found = added(target(), "f.jsonl", "\n".join([*rows, '{"id": "a", "n": 1}']).encode())
+    found = read_rows_to_add(target(), "f.jsonl", "\n".join([*rows, '{"id": "a", "n": 1}']).encode())
     assert [isinstance(row, Row) for row in found] == [False] * len(rows) + [True]
 
 
@@ -83,7 +83,7 @@ def test_rows_that_are_not_items_are_rejected_one_by_one(target):
         (TABLE, write_line(b"a", [Value(b"{}", JSON_TYPE, 0)]), None, "export of a bucket"),
         (
             TABLE,
-            export_of(replace(TABLE, schema=KeySchema((Attribute("other", "S"),)))),
+            make_table_export(replace(TABLE, schema=KeySchema((Attribute("other", "S"),)))),
             None,
             "a different key schema",
         ),
@@ -91,20 +91,20 @@ def test_rows_that_are_not_items_are_rejected_one_by_one(target):
 )
 def test_importing_a_file_that_holds_no_table_items_into_a_table_is_refused(target, table, body, key_field, cause):
     with pytest.raises(CallerError, match=cause):
-        added(target(table), "f", body, key_field)
+        read_rows_to_add(target(table), "f", body, key_field)
 
 
 def test_a_table_export_can_be_imported_only_into_a_bucket_that_can_hold_a_table(target):
-    body = export_of(TABLE)
-    assert len(added(target(None), "f", body)) == len(added(target(), "f", body)) == 2
-    assert len(added(target(), "f", body.splitlines()[0])) == 1
+    body = make_table_export(TABLE)
+    assert len(read_rows_to_add(target(None), "f", body)) == len(read_rows_to_add(target(), "f", body)) == 2
+    assert len(read_rows_to_add(target(), "f", body.splitlines()[0])) == 1
     with pytest.raises(CallerError, match="conflicts=none"):
-        added(target(None, "siblings"), "f", body)
+        read_rows_to_add(target(None, "siblings"), "f", body)
 
 
 def test_only_a_table_export_can_replace_a_table(target):
-    assert len(list(target().rows_to_load(Path("f"), io.BytesIO(export_of(TABLE)), None))) == 2
-    without_description = export_of(TABLE).splitlines()[0]
+    assert len(list(target().rows_to_load(Path("f"), io.BytesIO(make_table_export(TABLE)), None))) == 2
+    without_description = make_table_export(TABLE).splitlines()[0]
     for body, key_field in ((b"id,n\na,1\n", "id"), (without_description, None), (b"", None)):
         with pytest.raises(CallerError, match="replaces the table's definition"):
             target().rows_to_load(Path("f"), io.BytesIO(body), key_field)

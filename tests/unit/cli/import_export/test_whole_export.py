@@ -14,7 +14,7 @@ from quorate.base.errors import Overloaded, Unavailable
 from quorate.cli.common.retry import RetryWindow
 from quorate.cli.connections.link import reply_error
 from quorate.cli.import_export import exporter
-from quorate.cli.import_export.bulk_client import OldNode
+from quorate.cli.import_export.bulk_client import NodeTooOld
 from quorate.cli.import_export.export_format import read_line
 from tests.unit.transaction_cluster import TransactionCluster
 
@@ -122,5 +122,5 @@ def test_a_node_of_an_earlier_release_is_refused(monkeypatch: pytest.MonkeyPatch
 
     scene = SimulatedAccess(monkeypatch)
     scene.before_each_command = refuse
-    with pytest.raises(OldNode):
+    with pytest.raises(NodeTooOld):
         scene.export()

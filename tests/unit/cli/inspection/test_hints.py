@@ -11,28 +11,33 @@ from quorate.cli.main import run
 from quorate.cli.output.tables import size_text
 from tests.unit.cli.scripted_node import ScriptedNode
 
-BOUND = 1 << 30
+HINT_BYTES_LIMIT = 1 << 30
 COMPARED = {"partitions": 64, "compared": 64, "all_compared_within_s": 72}
 
 
-def member(name: str, **report: Any) -> dict[str, Any]:
+def member_status(name: str, **report: Any) -> dict[str, Any]:
     return {"name": name, "host": "h", "client_address": f"{name}:7401", "tokens": 16, "report": report}
 
 
-def report_of(homes: dict[str, dict[str, int]], **more: Any) -> dict[str, Any]:
+def report_with_hints(homes: dict[str, dict[str, int]], **more: Any) -> dict[str, Any]:
     size_bytes = sum(count["bytes"] for count in homes.values())
-    return {"state": "up", "reason": "", "hints": {"bytes": size_bytes, "bytes_max": BOUND, "homes": homes}, **more}
+    return {
+        "state": "up",
+        "reason": "",
+        "hints": {"bytes": size_bytes, "bytes_max": HINT_BYTES_LIMIT, "homes": homes},
+        **more,
+    }
 
 
-STATUS = {
+STATUS_DOCUMENT = {
     "cluster_id": "c",
     "ring_version": 1,
     "partitions": 64,
     "seen_by": "n1",
     "members": [
-        member(
+        member_status(
             "n1",
-            **report_of(
+            **report_with_hints(
                 {"n3": {"hints": 2, "bytes": 3000}, "n4": {"hints": 1, "bytes": 100}},
                 in_flight_requests=7,
                 requests_in_flight_max=320,
@@ -44,9 +49,9 @@ STATUS = {
                 },
             ),
         ),
-        member("n2", **report_of({"n3": {"hints": 4, "bytes": 500}})),
-        member("n3", state="unreachable", reason="no connection"),
-        member("n4", **report_of({})),
+        member_status("n2", **report_with_hints({"n3": {"hints": 4, "bytes": 500}})),
+        member_status("n3", state="unreachable", reason="no connection"),
+        member_status("n4", **report_with_hints({})),
     ],
 }
 
@@ -55,7 +60,11 @@ STATUS = {
 def asked(request: pytest.FixtureRequest) -> ScriptedNode:
     """The scripted node that the commands query."""
     freshness = {"n": 3, "r": 1, "w": 1, "ready": False, "reason": "not enough measurements yet (2 of 1000)"}
-    documents = {b"KV.STATUS": STATUS, b"KV.TRANSFERS": {"ring_version": 1, "plan": None}, b"KV.STALENESS": freshness}
+    documents = {
+        b"KV.STATUS": STATUS_DOCUMENT,
+        b"KV.TRANSFERS": {"ring_version": 1, "plan": None},
+        b"KV.STALENESS": freshness,
+    }
 
     def script(command: list[bytes]) -> bytes:
         body = json.dumps(documents[command[0]]).encode()
@@ -74,7 +83,7 @@ def test_hints_are_summed_by_replica_and_a_silent_node_is_not_counted_as_empty(
     assert (found["hints"], found["bytes"]) == (7, 3600)
     assert found["homes"] == {"n3": {"hints": 6, "bytes": 3500}, "n4": {"hints": 1, "bytes": 100}}
     assert found["nodes"]["n3"] is None
-    assert found["nodes"]["n4"] == {"bytes": 0, "bytes_max": BOUND, "homes": {}}
+    assert found["nodes"]["n4"] == {"bytes": 0, "bytes_max": HINT_BYTES_LIMIT, "homes": {}}
     assert asked.commands == [[b"KV.STATUS"]]
 
 
@@ -114,14 +123,21 @@ def test_status_reports_a_plan_lagging_rings_and_mixed_versions(
     reports[1]["sweep"], reports[2]["sweep"] = {"waits_for": ["n9"]}, {"waits_for": ["n8", "n9"]}
     figures = {"in_flight_requests": 8192, "requests_in_flight_max": 8192, "background_rate_per_s": 1250}
     figures |= {"uptime_s": 5000, "disk_free_fraction": 0.31}
-    members = [member(f"n{n}", **report_of({}, **figures, **report)) for n, report in enumerate(reports, start=1)]
+    members = [
+        member_status(f"n{n}", **report_with_hints({}, **figures, **report))
+        for n, report in enumerate(reports, start=1)
+    ]
     opinion = {"state": "up", "reason": "", "latency_ms": 102.5}
     members[0]["report"]["peers"] = {"n2": opinion, "n3": opinion}
     transfers = {"ring_version": 7, "plan": "p9", "joining": [], "leaving": ["n3"], "stage": "read old"}
 
     freshness = {"n": 3, "r": 1, "w": 1, "ready": False, "reason": "not enough measurements yet (2 of 1000)"}
     documents = {
-        b"KV.STATUS": {**STATUS, "members": members, "awaited": {"members": ["n8", "n9"], "remedy": "run `this`"}},
+        b"KV.STATUS": {
+            **STATUS_DOCUMENT,
+            "members": members,
+            "awaited": {"members": ["n8", "n9"], "remedy": "run `this`"},
+        },
         b"KV.TRANSFERS": transfers,
         b"KV.STALENESS": freshness,
     }
@@ -162,7 +178,7 @@ def test_the_strict_bucket_property_can_be_set(
 
 @pytest.mark.parametrize(
     ("size_bytes", "text"),
-    [(0, "0 bytes"), (1023, "1023 bytes"), (1536, "1.5 KiB"), (5 << 20, "5.0 MiB"), (BOUND, "1.0 GiB")],
+    [(0, "0 bytes"), (1023, "1023 bytes"), (1536, "1.5 KiB"), (5 << 20, "5.0 MiB"), (HINT_BYTES_LIMIT, "1.0 GiB")],
 )
 def test_sizes_are_formatted_with_units(size_bytes: int, text: str) -> None:
     assert size_text(size_bytes) == text

@@ -5,15 +5,15 @@ from __future__ import annotations
 from quorate.cli.inspection.problems import problems_of
 
 
-def lines(**backlogs: int) -> list[str]:
+def problems_with_backlogs(**backlogs: int) -> list[str]:
     members = [{"name": name, "report": {"sweep": {"backlog": count}}} for name, count in backlogs.items()]
     return problems_of({"seen_by": "n1", "members": [*members, {"name": "older", "report": {"sweep": {}}}]})
 
 
 def test_status_shows_the_removal_backlog_with_its_size_and_its_nodes() -> None:
-    (line,) = lines(n1=30_000, n2=0, n3=12_000)
+    (line,) = problems_with_backlogs(n1=30_000, n2=0, n3=12_000)
     assert "42,000" in line and "n1, n3" in line
 
 
 def test_a_few_overdue_keys_are_not_reported_as_a_problem() -> None:
-    assert lines(n1=5) == []
+    assert problems_with_backlogs(n1=5) == []

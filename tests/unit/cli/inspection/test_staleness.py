@@ -9,14 +9,14 @@ import pytest
 
 from quorate.cli.inspection.staleness import share_text, staleness_text
 from quorate.cli.main import run
-from quorate.node.admin.reports.staleness.trials import TIMES_MS
+from quorate.node.admin.reports.staleness.trials import REPORTED_DELAYS_MS
 from tests.unit.cli.scripted_node import ScriptedNode
 
-NOTHING = {"p50": 0.0, "p99": 0.0, "p999": 0.0}
+ZERO_LATENCIES = {"p50": 0.0, "p99": 0.0, "p999": 0.0}
 
 
-def cell(r: int, w: int, shares: dict[float, float], **more: Any) -> dict[str, Any]:
-    fresh = [max((share for at, share in shares.items() if at <= after), default=1.0) for after in TIMES_MS]
+def quorum_estimate(r: int, w: int, shares: dict[float, float], **more: Any) -> dict[str, Any]:
+    fresh = [max((share for at, share in shares.items() if at <= after), default=1.0) for after in REPORTED_DELAYS_MS]
     return {
         "r": r,
         "w": w,
@@ -25,18 +25,18 @@ def cell(r: int, w: int, shares: dict[float, float], **more: Any) -> dict[str, A
         "fresh": fresh,
         "fresh_elsewhere": fresh,
         "fresh_within_ms": {"p99": 1.0, "p999": 7.5, "p9999": 20.0},
-        "read_wait_ms": NOTHING,
+        "read_wait_ms": ZERO_LATENCIES,
         "write_wait_ms": {"p50": 0.52, "p99": 3.25, "p999": 8.0},
         **more,
     }
 
 
-def document(r: int = 1, w: int = 1) -> dict[str, Any]:
+def staleness_document(r: int = 1, w: int = 1) -> dict[str, Any]:
     cells = [
-        cell(1, 1, {0.0: 0.4, 1.0: 0.99234, 10.0: 0.99996}),
-        cell(1, 2, {0.0: 0.95, 1.0: 1.0}),
-        cell(2, 1, {0.0: 0.97, 1.0: 1.0}, read_wait_ms=None),
-        cell(2, 2, {}),
+        quorum_estimate(1, 1, {0.0: 0.4, 1.0: 0.99234, 10.0: 0.99996}),
+        quorum_estimate(1, 2, {0.0: 0.95, 1.0: 1.0}),
+        quorum_estimate(2, 1, {0.0: 0.97, 1.0: 1.0}, read_wait_ms=None),
+        quorum_estimate(2, 2, {}),
     ]
     for found in cells:
         found["current"] = (found["r"], found["w"]) == (r, w)
@@ -53,12 +53,12 @@ def document(r: int = 1, w: int = 1) -> dict[str, Any]:
         "computed_s_ago": 1.0,
         "trials": 10_000,
         "resolution": 0.0003,
-        "times_ms": list(TIMES_MS),
+        "times_ms": list(REPORTED_DELAYS_MS),
         "configurations": cells,
     }
 
 
-IDLE = {**document(), "ready": False, "reason": "not enough measurements yet (12 of 1000)"}
+UNMEASURED_DOCUMENT = {**staleness_document(), "ready": False, "reason": "not enough measurements yet (12 of 1000)"}
 
 
 @pytest.mark.parametrize(
@@ -82,19 +82,20 @@ def test_a_probability_is_rounded_down_and_never_exceeds_what_was_measured(
 
 def test_status_summarises_the_staleness_of_the_current_quorums_in_one_line() -> None:
     expected = "n=3 r=1 w=1: 40% of reads fresh immediately after the ack, 99.2% within 1 ms, >99.97% within 10 ms"
-    assert staleness_text(document()) == expected
+    assert staleness_text(staleness_document()) == expected
     sure = "n=3 r=2 w=2: every read sees every acknowledged write, unless a fallback replaces a replica"
-    assert staleness_text(document(2, 2)) == sure
-    assert staleness_text(IDLE) == "n=3 r=1 w=1: not enough measurements yet (12 of 1000)"
-    assert staleness_text({**IDLE, "r": 2, "w": 2}) == sure, "that needs no measurement"
+    assert staleness_text(staleness_document(2, 2)) == sure
+    assert staleness_text(UNMEASURED_DOCUMENT) == "n=3 r=1 w=1: not enough measurements yet (12 of 1000)"
+    assert staleness_text({**UNMEASURED_DOCUMENT, "r": 2, "w": 2}) == sure, "that needs no measurement"
     assert (
-        staleness_text({**document(), "configurations": [], "replicas": 2}) == "n=3 r=1 w=1: there are only 2 replicas"
+        staleness_text({**staleness_document(), "configurations": [], "replicas": 2})
+        == "n=3 r=1 w=1: there are only 2 replicas"
     )
 
 
 @pytest.fixture
 def node(request: pytest.FixtureRequest) -> ScriptedNode:
-    answers = {1: document(), 2: IDLE}
+    answers = {1: staleness_document(), 2: UNMEASURED_DOCUMENT}
 
     def script(command: list[bytes]) -> bytes:
         assert command[0] == b"KV.STALENESS"
@@ -125,4 +126,4 @@ def test_staleness_can_be_queried_for_a_bucket_that_has_no_measurements(
     assert "n=3 r=1 w=1: not enough measurements yet (12 of 1000)" in capfd.readouterr().out
     assert node.commands == [[b"KV.STALENESS", b"carts"]]
     assert run(["staleness", "--json", "--node", node.address]) == 0
-    assert json.loads(capfd.readouterr().out) == document()
+    assert json.loads(capfd.readouterr().out) == staleness_document()

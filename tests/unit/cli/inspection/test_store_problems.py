@@ -6,7 +6,7 @@ import pytest
 
 from quorate.cli.inspection.problems import problems_of
 
-HEALTHY = {
+HEALTHY_REPORT = {
     "state": "up",
     "disk_free_fraction": 0.5,
     "trees": {"damaged_records": 0},
@@ -14,7 +14,7 @@ HEALTHY = {
 }
 
 
-def lines(report):
+def problem_lines(report):
     return problems_of({"seen_by": "n1", "members": [{"name": "n1", "report": report}]})
 
 
@@ -27,6 +27,6 @@ def lines(report):
     ],
 )
 def test_status_prints_one_line_with_the_nodes_name_for_each_storage_problem(problem):
-    assert lines(HEALTHY) == []
-    (line,) = lines(HEALTHY | problem)
+    assert problem_lines(HEALTHY_REPORT) == []
+    (line,) = problem_lines(HEALTHY_REPORT | problem)
     assert "n1" in line

@@ -16,7 +16,15 @@ from quorate.cli.connections.link import Link
 from quorate.cli.main import run
 from quorate.cli.membership import changes
 from tests.free_ports import held_port
-from tests.unit.cli.scripted_cluster import CLUSTER_ID, JOIN, ScriptedCluster, bulk, in_progress, run_command, steady
+from tests.unit.cli.scripted_cluster import (
+    CLUSTER_ID,
+    JOIN_CHANGE,
+    ScriptedCluster,
+    encode_json_reply,
+    report_with_plan,
+    report_without_plan,
+    run_command,
+)
 
 
 @pytest.fixture
@@ -44,7 +52,7 @@ def test_plan_only_shows_the_plan_and_changes_nothing(
         in out
     )
     assert "warning: mind this" in out
-    assert cluster.sent(b"KV.PLAN") == [[b"KV.PLAN", json.dumps(JOIN).encode()]]
+    assert cluster.sent(b"KV.PLAN") == [[b"KV.PLAN", json.dumps(JOIN_CHANGE).encode()]]
     assert not cluster.commits
     assert run_command(cluster, "join", "n4", "--plan-only", "--json") == 0
     assert json.loads(capfd.readouterr().out)["id"] == "p1"
@@ -83,10 +91,10 @@ def test_a_membership_command_starts_a_plan_and_follows_it_to_its_end(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.after_commit = [
-        in_progress(2, "p1"),
-        in_progress(2, "p1", left=0),
-        in_progress(3, "p1", "read new"),
-        steady(4),
+        report_with_plan(2, "p1"),
+        report_with_plan(2, "p1", left=0),
+        report_with_plan(3, "p1", "read new"),
+        report_without_plan(4),
     ]
     assert run_command(cluster, "join", "n4", "--yes") == 0
     assert cluster.commits == [b"p1"]
@@ -96,9 +104,9 @@ def test_a_membership_command_starts_a_plan_and_follows_it_to_its_end(
 def test_with_json_only_the_final_document_is_printed(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
+    cluster.after_commit = [report_with_plan(2, "p1"), report_without_plan(4)]
     assert run_command(cluster, "join", "n4", "--yes", "--json") == 0
-    assert json.loads(capfd.readouterr().out) == steady(4)
+    assert json.loads(capfd.readouterr().out) == report_without_plan(4)
 
 
 @pytest.mark.parametrize("arguments", [["join", "n4"], ["force", "--lost", "n2"], ["join", "n4", "--json"]])
@@ -118,7 +126,7 @@ def test_no_membership_plan_starts_without_the_users_confirmation(
     assert run_command(cluster, "join", "n4") == 1
     assert "nothing was changed" in capfd.readouterr().err
     assert not cluster.commits
-    cluster.after_commit = [steady(2)]
+    cluster.after_commit = [report_without_plan(2)]
     terminal.append("y")
     assert run_command(cluster, "join", "n4") == 0
     assert cluster.commits == [b"p1"]
@@ -127,7 +135,7 @@ def test_no_membership_plan_starts_without_the_users_confirmation(
 def test_an_aborted_plan_is_distinguished_from_a_completed_one(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.after_commit = [in_progress(2, "p1"), steady(3)]
+    cluster.after_commit = [report_with_plan(2, "p1"), report_without_plan(3)]
     cluster.names_after = ["n1", "n2", "n3"]
     assert run_command(cluster, "join", "n4", "--yes") == 1
     assert "plan p1 was aborted" in capfd.readouterr().err
@@ -136,9 +144,9 @@ def test_an_aborted_plan_is_distinguished_from_a_completed_one(
 def test_the_command_waits_for_a_change_in_progress(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.transfers = [in_progress(2, "other"), in_progress(3, "other", "read new"), steady(4)]
+    cluster.transfers = [report_with_plan(2, "other"), report_with_plan(3, "other", "read new"), report_without_plan(4)]
     cluster.version = 4
-    cluster.after_commit = [in_progress(5, "p4"), steady(7)]
+    cluster.after_commit = [report_with_plan(5, "p4"), report_without_plan(7)]
     assert run_command(cluster, "join", "n4", "--yes") == 0
     out, err = capfd.readouterr()
     assert "plan other is in progress: n4 joins (ring version 2); waiting for it to finish" in err
@@ -149,13 +157,13 @@ def test_the_command_waits_for_a_change_in_progress(
 def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.after_commit = [in_progress(4, "p2"), steady(6)]
+    cluster.after_commit = [report_with_plan(4, "p2"), report_without_plan(6)]
     plan = cluster.plan
 
     def overtaken(command: list[bytes]) -> bytes:
         reply = plan(command)
         cluster.version = 2
-        cluster.transfers = [steady(2)]
+        cluster.transfers = [report_without_plan(2)]
         return reply
 
     cluster.plan = overtaken  # type: ignore[method-assign]
@@ -166,8 +174,14 @@ def test_the_plan_is_made_again_if_the_ring_changes_before_the_commit(
 
 def test_a_join_waits_for_a_competing_change_that_its_node_sees_late_and_replans(cluster: ScriptedCluster) -> None:
     """Two operators act at once. The second waits for the first, and then plans again."""
-    cluster.after_commit = [in_progress(4, "p3"), steady(6)]
-    cluster.transfers = [steady(1), steady(1), in_progress(2, "other"), in_progress(2, "other"), steady(3)]
+    cluster.after_commit = [report_with_plan(4, "p3"), report_without_plan(6)]
+    cluster.transfers = [
+        report_without_plan(1),
+        report_without_plan(1),
+        report_with_plan(2, "other"),
+        report_with_plan(2, "other"),
+        report_without_plan(3),
+    ]
     begin = cluster.commit
 
     def refuse_once(command: list[bytes]) -> bytes:
@@ -193,7 +207,7 @@ def test_the_command_follows_a_plan_that_has_already_begun(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     begin = cluster.commit
-    cluster.after_commit = [in_progress(2, "p1"), in_progress(2, "p1"), steady(4)]
+    cluster.after_commit = [report_with_plan(2, "p1"), report_with_plan(2, "p1"), report_without_plan(4)]
     cluster.commit = lambda command: begin(command) and b"-ERR plan p1 has begun already\r\n"  # type: ignore[method-assign]
     assert run_command(cluster, "join", "n4", "--yes") == 0
     assert "ring version 4" in capfd.readouterr().out
@@ -211,12 +225,12 @@ def test_a_refused_membership_change_is_not_retried(
 
 def test_an_outdated_progress_report_from_another_member_is_ignored(cluster: ScriptedCluster) -> None:
     cluster.after_commit = [
-        in_progress(2, "p1"),
-        steady(1),
-        steady(1),
-        in_progress(3, "p1", "read new"),
-        steady(2),
-        steady(4),
+        report_with_plan(2, "p1"),
+        report_without_plan(1),
+        report_without_plan(1),
+        report_with_plan(3, "p1", "read new"),
+        report_without_plan(2),
+        report_without_plan(4),
     ]
     assert run_command(cluster, "join", "n4", "--yes") == 0
     assert len(cluster.transfers) == 1, "steady before the plan had begun does not end it"
@@ -226,11 +240,11 @@ def test_the_command_looks_up_the_result_of_a_commit_with_an_unknown_outcome(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     begin = cluster.commit
-    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
+    cluster.after_commit = [report_with_plan(2, "p1"), report_without_plan(4)]
     cluster.commit = lambda command: begin(command) and b"-UNKNOWN no majority in time\r\n"  # type: ignore[method-assign]
     assert run_command(cluster, "join", "n4", "--yes") == 0
     cluster.commit = lambda command: b"-UNKNOWN no majority in time\r\n"  # type: ignore[method-assign]
-    cluster.transfers = [steady(1)]
+    cluster.transfers = [report_without_plan(1)]
     assert run_command(cluster, "join", "n4", "--yes") == 6
     assert "no majority in time" in capfd.readouterr().err
 
@@ -238,7 +252,7 @@ def test_the_command_looks_up_the_result_of_a_commit_with_an_unknown_outcome(
 def test_the_plan_continues_after_the_command_is_interrupted(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    cluster.after_commit = [in_progress(2, "p1")]
+    cluster.after_commit = [report_with_plan(2, "p1")]
 
     def interrupt(seconds: float) -> None:
         raise KeyboardInterrupt
@@ -252,7 +266,7 @@ def test_the_plan_continues_after_the_command_is_interrupted(
 def test_the_transfers_command_shows_bootstrapping_nodes_and_what_the_plan_waits_for(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.transfers = [in_progress(3, "p1")]
+    cluster.transfers = [report_with_plan(3, "p1")]
     assert run_command(cluster, "transfers") == 0
     out = capfd.readouterr().out
     rows = [line.split() for line in out.splitlines()]
@@ -278,7 +292,7 @@ def test_the_transfers_command_shows_bootstrapping_nodes_and_what_the_plan_waits
     assert [*row, "2"] in rows
     assert "waiting: n4 to be filled" in out
     assert "n4: partitions 0-3 7 from n1: it is overloaded" in out
-    silent = in_progress(3, "p1")
+    silent = report_with_plan(3, "p1")
     silent["members"][0]["confirmed"] = None
     silent["members"][0]["waits_for"] = [{"partitions": "", "members": ["n1"], "reason": "it does not answer"}]
     cluster.transfers = [silent]
@@ -286,13 +300,13 @@ def test_the_transfers_command_shows_bootstrapping_nodes_and_what_the_plan_waits
     out = capfd.readouterr().out
     assert "n1: it does not answer" in out
     assert "None" not in out
-    cluster.transfers = [steady(9)]
+    cluster.transfers = [report_without_plan(9)]
     assert run_command(cluster, "transfers", "--watch") == 0
     assert "no change in progress (ring version 9)" in capfd.readouterr().out
 
 
 def test_the_watch_option_exits_when_the_plan_ends(cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]) -> None:
-    cluster.transfers = [in_progress(2, "p1"), in_progress(2, "p1"), in_progress(3, "p2")]
+    cluster.transfers = [report_with_plan(2, "p1"), report_with_plan(2, "p1"), report_with_plan(3, "p2")]
     assert run_command(cluster, "transfers", "--watch", "--json") == 0
     assert json.loads(capfd.readouterr().out)["plan"] == "p2", "another plan is the end of this one"
 
@@ -300,7 +314,7 @@ def test_the_watch_option_exits_when_the_plan_ends(cluster: ScriptedCluster, cap
 def test_the_abort_command_undoes_a_membership_plan(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.transfers = [in_progress(2, "p1"), steady(3)]
+    cluster.transfers = [report_with_plan(2, "p1"), report_without_plan(3)]
     assert run_command(cluster, "abort") == 0
     assert "plan p1 was aborted" in capfd.readouterr().out
     assert len(cluster.sent(b"KV.ABORT")) == 1
@@ -326,7 +340,7 @@ def test_force_requires_typing_a_specific_confirmation_word(
     cluster: ScriptedCluster, terminal: list[str], capfd: pytest.CaptureFixture[str], typed: str, code: int
 ) -> None:
     terminal.append(typed)
-    cluster.transfers = [{**steady(1 << 20), "forced": True}]
+    cluster.transfers = [{**report_without_plan(1 << 20), "forced": True}]
     assert run_command(cluster, "force", "--lost", "n2", "--lost", "n3") == code
     out, err = capfd.readouterr()
     assert "THIS CAN LOSE ACKNOWLEDGED WRITES" in err
@@ -381,7 +395,7 @@ def test_the_ring_command_shows_the_old_and_new_owners_during_a_plan(
     both = [member(1, 2), member(2, 1), member(3, 2)]
     transition = {"plan": "p1", "stage": 1, "before": before, "after": after}
     ring = {"cluster_id": "c", "version": 2, "members": both, "owners": before["owners"], "transition": transition}
-    cluster.ring = lambda command: bulk(ring)  # type: ignore[method-assign]
+    cluster.ring = lambda command: encode_json_reply(ring)  # type: ignore[method-assign]
     assert run_command(cluster, "ring") == 0
     out = capfd.readouterr().out
     rows = {line.split()[0]: line.split() for line in out.splitlines() if line.strip().startswith("n")}

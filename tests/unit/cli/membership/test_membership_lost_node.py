@@ -6,17 +6,17 @@ import pytest
 
 from quorate.cli.connections import cluster_link
 from quorate.cli.membership import changes
-from tests.unit.cli.scripted_cluster import ScriptedCluster, in_progress, run_command, steady
+from tests.unit.cli.scripted_cluster import ScriptedCluster, report_with_plan, report_without_plan, run_command
 
 
 def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
     cluster.after_commit = [
-        in_progress(2, "p1"),
-        in_progress(2, "p1", left=0),
-        in_progress(3, "p1", "read new"),
-        steady(4),
+        report_with_plan(2, "p1"),
+        report_with_plan(2, "p1", left=0),
+        report_with_plan(3, "p1", "read new"),
+        report_without_plan(4),
     ]
     begun = cluster.commit
 
@@ -36,7 +36,7 @@ def test_the_command_keeps_following_a_plan_after_the_contacted_node_dies(
 def test_the_command_continues_if_the_contacted_node_dies_before_the_plan_starts(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str]
 ) -> None:
-    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
+    cluster.after_commit = [report_with_plan(2, "p1"), report_without_plan(4)]
     cluster.dies_at = (0, b"KV.PLAN")
     assert run_command(cluster, "join", "n4", "--yes") == 0
     assert cluster.dead == {0}
@@ -47,7 +47,7 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_prompt(
     cluster: ScriptedCluster, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     """No request reached the dead node, so the command starts the plan through another member."""
-    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
+    cluster.after_commit = [report_with_plan(2, "p1"), report_without_plan(4)]
     gone = cluster.nodes[0]
     gone.last_words = b"KV.PLAN"
 
@@ -67,7 +67,7 @@ def test_the_command_continues_if_the_contacted_node_dies_during_the_commit(
 ) -> None:
     """The error must not advise starting a cluster, because the other nodes know the outcome."""
     cluster.dead = set() if others else {1, 2}
-    cluster.after_commit = [in_progress(2, "p1"), steady(4)]
+    cluster.after_commit = [report_with_plan(2, "p1"), report_without_plan(4)]
     commit = cluster.commit
 
     def last_words(command: list[bytes]) -> bytes:
@@ -86,7 +86,7 @@ def test_the_command_reports_when_no_node_is_left_to_follow_the_plan(
     cluster: ScriptedCluster, capfd: pytest.CaptureFixture[str], monkeypatch: pytest.MonkeyPatch
 ) -> None:
     monkeypatch.setattr(cluster_link, "RECONNECT_TIMEOUT_S", 0.0)
-    cluster.transfers = [in_progress(2, "p1")]
+    cluster.transfers = [report_with_plan(2, "p1")]
     for index in range(3):
         cluster.dead.add(index)
     cluster.dead.remove(0)

@@ -4,23 +4,23 @@ from __future__ import annotations
 
 from typing import Any
 
-from quorate.cli.membership.transfers import PlanProgress, is_granted, waits_of
-from tests.unit.cli.scripted_cluster import JOIN, in_progress
+from quorate.cli.membership.transfers import PlanProgress, describe_waits, has_taken_effect
+from tests.unit.cli.scripted_cluster import JOIN_CHANGE, report_with_plan
 
 
 def test_the_progress_of_a_membership_change_is_shown_as_numbers_and_text() -> None:
     progress = PlanProgress()
-    assert progress.update(in_progress(2, "p", left=50), 0.0) == (
+    assert progress.update(report_with_plan(2, "p", left=50), 0.0) == (
         0.75,
         "n4: 50 partitions left, 1.0 MiB/s, about 1.5 min left",
     )
-    assert progress.update(in_progress(2, "p", left=0), 1.0) == (1.0, "stage 1 of 2, n4 to be filled")
-    assert progress.update(in_progress(3, "p", "read new"), 2.0)[0] == 1.0
+    assert progress.update(report_with_plan(2, "p", left=0), 1.0) == (1.0, "stage 1 of 2, n4 to be filled")
+    assert progress.update(report_with_plan(3, "p", "read new"), 2.0)[0] == 1.0
 
 
 def test_the_progress_estimate_counts_finished_members_and_needs_no_reported_times() -> None:
     def two(left: int, other_left: int) -> dict[str, Any]:
-        document = in_progress(2, "p", left=left)
+        document = report_with_plan(2, "p", left=left)
         fields = {"filled": other_left == 0, "partitions": 100 if other_left else 0, "partitions_left": other_left}
         document["members"].append({**document["members"][1], "name": "n5", **fields, "seconds_left": None})
         return document
@@ -35,9 +35,9 @@ def test_the_progress_estimate_counts_finished_members_and_needs_no_reported_tim
 
 
 def test_long_lists_of_partitions_are_shortened() -> None:
-    long = in_progress(2, "p", left=50)
+    long = report_with_plan(2, "p", left=50)
     long["members"][1]["waits_for"][0]["partitions"] = "0 3 6 9 12 " * 50
-    (_, wait) = waits_of(long)
+    (_, wait) = describe_waits(long)
     assert wait.startswith("n4: partitions 0 3 6")
     assert "… from n1" in wait
     assert len(wait) < 120
@@ -51,18 +51,20 @@ def test_the_description_of_a_finished_change_is_derived_from_the_member_list() 
         return {side: [{"name": name, "id": name * 2}] for side, name in names.items()}
 
     join = plan(joining="n4")
-    assert is_granted(JOIN, join, members(n4="stays"))
-    assert is_granted(JOIN, join, members(n4="leaves")), "and another plan lets it go"
-    assert not is_granted(JOIN, join, members(n4="joins")), "by another plan"
-    assert not is_granted(JOIN, join, members(n1="stays"))
+    assert has_taken_effect(JOIN_CHANGE, join, members(n4="stays"))
+    assert has_taken_effect(JOIN_CHANGE, join, members(n4="leaves")), "and another plan lets it go"
+    assert not has_taken_effect(JOIN_CHANGE, join, members(n4="joins")), "by another plan"
+    assert not has_taken_effect(JOIN_CHANGE, join, members(n1="stays"))
     for kind in ("leave", "replace"):
         change = {"kind": kind, "node": "n1"}
-        assert is_granted(change, plan(leaving="n1"), members(n2="stays"))
-        assert not is_granted(change, plan(leaving="n1"), members(n1="stays"))
-    assert is_granted({"kind": "weight", "node": "n1", "weight": 2}, {}, members(n1="stays"))
+        assert has_taken_effect(change, plan(leaving="n1"), members(n2="stays"))
+        assert not has_taken_effect(change, plan(leaving="n1"), members(n1="stays"))
+    assert has_taken_effect({"kind": "weight", "node": "n1", "weight": 2}, {}, members(n1="stays"))
     relocate = {"kind": "relocate", "node": "n1", "host": "", "zone": "b"}
     there = {"members": [{"name": "n1", "id": "1", "side": "stays", "weight": 1, "host": "h", "zone": "b"}]}
-    assert is_granted(relocate, {}, there)
-    assert not is_granted({**relocate, "host": "h2"}, {}, there)
-    assert is_granted({"kind": "weight", "node": "n1n1", "weight": 2}, {}, members(n1="stays")), "called by its id"
-    assert not is_granted({"kind": "weight", "node": "n1", "weight": 3}, {}, members(n1="stays"))
+    assert has_taken_effect(relocate, {}, there)
+    assert not has_taken_effect({**relocate, "host": "h2"}, {}, there)
+    assert has_taken_effect({"kind": "weight", "node": "n1n1", "weight": 2}, {}, members(n1="stays")), (
+        "called by its id"
+    )
+    assert not has_taken_effect({"kind": "weight", "node": "n1", "weight": 3}, {}, members(n1="stays"))

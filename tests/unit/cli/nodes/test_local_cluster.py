@@ -12,16 +12,16 @@ from quorate.base.errors import StartupError
 from quorate.cli.nodes.local_cluster import (
     NODES_MAX,
     PROCESSES_MAX,
-    _members,
-    _refuse_orphans,
-    _suggestions,
+    _example_commands,
+    _make_members,
+    _refuse_orphaned_data,
     base_port,
     plan_cluster,
 )
 from quorate.cli.nodes.supervisor import Supervisor
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.server.cluster.cluster_file import write_cluster_file
-from quorate.server.cluster.identity import establish, identify
+from quorate.server.cluster.identity import determine_identity, write_identity
 from quorate.server.configuration import NodeConfiguration
 from quorate.server.directory.data_directory import DataDirectory, Retirement
 from tests.conftest import plan_on_free_ports
@@ -43,7 +43,7 @@ def test_node_ports_are_derived_from_the_base_port(tmp_path: Path) -> None:
 def test_a_new_cluster_can_have_conflicts_none_as_its_default(tmp_path: Path) -> None:
     plan = plan_on_free_ports(tmp_path, nodes=3, partitions=16, conflicts="none")
     for cluster in (plan.cluster, plan_cluster(tmp_path).cluster, plan_cluster(tmp_path, conflicts="none").cluster):
-        properties = of_value(cluster.founding()).buckets.properties(b"jobs")
+        properties = decode_ring_value(cluster.founding()).buckets.properties(b"jobs")
         assert (properties.conflicts, properties.n, properties.w) == ("none", 3, 2)
     with pytest.raises(StartupError, match="--conflicts none"):
         plan_cluster(tmp_path, conflicts="lww")
@@ -66,7 +66,7 @@ def test_workers_get_ports_by_their_number_and_are_grouped_by_host(tmp_path: Pat
 
 def test_no_two_processes_share_a_port() -> None:
     for nodes in range(1, NODES_MAX + 1):
-        members = _members(nodes, PROCESSES_MAX // nodes, 7400)
+        members = _make_members(nodes, PROCESSES_MAX // nodes, 7400)
         ports = [port for one in members for port in (one.client_address, one.http_address, one.peer_address)]
         assert len(set(ports)) == 3 * len(members)
 
@@ -101,7 +101,7 @@ def test_the_error_for_a_missing_cluster_file_suggests_the_newest_copy_that_a_no
     (tmp_path / "n3" / "cluster.json").write_text("damaged")
     plan.cluster_path.unlink()
     with pytest.raises(StartupError, match=r"n2/cluster\.json"):
-        _refuse_orphans(tmp_path)
+        _refuse_orphaned_data(tmp_path)
 
 
 def test_no_cluster_is_created_over_nodes_that_lost_their_cluster_file(tmp_path: Path) -> None:
@@ -109,7 +109,7 @@ def test_no_cluster_is_created_over_nodes_that_lost_their_cluster_file(tmp_path:
     plan = plan_on_free_ports(tmp_path, nodes=1, partitions=16)
     directory = DataDirectory.open(tmp_path / "n1")
     configuration = NodeConfiguration(name="n1", cluster=str(plan.cluster_path))
-    establish(identify(configuration, directory), directory)
+    write_identity(determine_identity(configuration, directory), directory)
     directory.close()
     plan.cluster_path.unlink()
     with pytest.raises(StartupError, match=r"holds the data of n1 but no cluster\.json; copy it back from"):
@@ -120,7 +120,7 @@ def test_no_cluster_is_created_over_nodes_that_lost_their_cluster_file(tmp_path:
 
 def test_a_single_nodes_directory_is_not_mistaken_for_a_cluster_directory(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path)
-    establish(identify(NodeConfiguration(new_cluster=True), directory), directory)
+    write_identity(determine_identity(NodeConfiguration(new_cluster=True), directory), directory)
     directory.close()
     for _ in ("with its copy of the cluster file", "and without"):
         with pytest.raises(StartupError, match="is the data directory of one node; start it with: quorate start"):
@@ -132,12 +132,14 @@ def test_a_cluster_directory_is_not_mistaken_for_a_node_directory(tmp_path: Path
     plan = plan_on_free_ports(tmp_path, nodes=2, partitions=16)
     for name in ("n1", "n2"):
         directory = DataDirectory.open(tmp_path / name)
-        establish(identify(NodeConfiguration(name=name, cluster=str(plan.cluster_path)), directory), directory)
+        write_identity(
+            determine_identity(NodeConfiguration(name=name, cluster=str(plan.cluster_path)), directory), directory
+        )
         directory.close()
     directory = DataDirectory.open(tmp_path)
     try:
         with pytest.raises(StartupError, match=r"holds the nodes n1, n2 of a whole cluster; .*--data .*/n1` starts"):
-            identify(NodeConfiguration(), directory)
+            determine_identity(NodeConfiguration(), directory)
     finally:
         directory.close()
 
@@ -146,10 +148,10 @@ def test_a_node_that_has_left_the_cluster_is_not_started_again(tmp_path: Path) -
     plan = plan_on_free_ports(tmp_path, nodes=2, partitions=16)
     configuration = NodeConfiguration(name="n2", cluster=str(plan.cluster_path))
     directory = DataDirectory.open(tmp_path / "n2")
-    establish(identify(configuration, directory), directory)
+    write_identity(determine_identity(configuration, directory), directory)
     directory.retire(Retirement("n2", "has left cluster c", "2026-01-01T00:00:00Z"))
     with pytest.raises(StartupError, match=r"node n2 in .* has left cluster c \(2026.*\) and cannot rejoin. Remove"):
-        identify(configuration, directory)
+        determine_identity(configuration, directory)
     directory.close()
     supervisor = Supervisor(plan.specs(), "node", {}, lambda children: None, as_events=False)
     assert [spec.name for spec in supervisor.nodes_to_start()] == ["n1"]
@@ -163,5 +165,5 @@ def test_an_invalid_partition_count_is_refused(tmp_path: Path, partitions: int) 
 
 
 def test_suggested_commands_ask_for_the_password_if_there_is_one() -> None:
-    assert not [line for line in _suggestions("127.0.0.1:7401", has_password=False) if "pass" in line]
-    assert not [line for line in _suggestions("127.0.0.1:7401", has_password=True) if "pass" not in line]
+    assert not [line for line in _example_commands("127.0.0.1:7401", has_password=False) if "pass" in line]
+    assert not [line for line in _example_commands("127.0.0.1:7401", has_password=True) if "pass" not in line]

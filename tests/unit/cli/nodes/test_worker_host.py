@@ -16,13 +16,13 @@ from quorate.base.limits import WORKERS_MAX
 from quorate.cli.nodes.local_cluster import plan_cluster
 from quorate.cli.nodes.worker_host import WorkerHost, has_workers
 from quorate.server.cluster.cluster_file import mark_served, read_cluster_file, write_cluster_file
-from quorate.server.cluster.identity import establish, identify
+from quorate.server.cluster.identity import determine_identity, write_identity
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from quorate.server.directory.data_directory import Candidate, DataDirectory
 from tests.conftest import plan_on_free_ports
 from tests.free_ports import free_ports
 
-JOIN = "127.0.0.1:7601"
+JOIN_ADDRESS = "127.0.0.1:7601"
 
 
 @pytest.fixture
@@ -34,7 +34,7 @@ def made() -> Iterator[list[WorkerHost]]:
         host.directory.close()
 
 
-def listens() -> dict[str, str]:
+def listen_addresses() -> dict[str, str]:
     """Return the three listen addresses, each followed by ports that are probably free for further workers."""
     ports = free_ports(30)
     return {"client_listen": f"127.0.0.1:{ports[0]}", "http_listen": f"127.0.0.1:{ports[10]}",
@@ -56,7 +56,7 @@ def worker_options(host: WorkerHost, index: int) -> dict[str, str]:
     return dict(zip(found[::2], found[1::2], strict=True))
 
 
-def port(address: str) -> int:
+def port_of(address: str) -> int:
     return int(address.rpartition(":")[2])
 
 
@@ -65,12 +65,12 @@ def become_member(host: WorkerHost, index: int) -> None:
     given = worker_options(host, index)
     directory = DataDirectory.open(Path(given["--data"]))
     configuration = NodeConfiguration(name=given["--name"], cluster=given["--cluster"])
-    establish(identify(configuration, directory), directory)
+    write_identity(determine_identity(configuration, directory), directory)
     directory.close()
 
 
 def test_a_new_host_creates_a_cluster_from_its_workers(tmp_path: Path, made: list[WorkerHost]) -> None:
-    flags = {"name": "n4", "workers": 3, "host": "box", "zone": "z", "weight": 2, **listens()}
+    flags = {"name": "n4", "workers": 3, "host": "box", "zone": "z", "weight": 2, **listen_addresses()}
     with pytest.raises(StartupError, match="holds no node"):
         host_in(tmp_path, made, **flags)
     assert [entry.name for entry in tmp_path.iterdir()] == ["lock"]
@@ -81,9 +81,13 @@ def test_a_new_host_creates_a_cluster_from_its_workers(tmp_path: Path, made: lis
         (i, f"n4.{i}", "box", "z", 2) for i in (1, 2, 3)
     ]
     for kind in ("client", "http", "peer"):
-        first = port(flags[f"{kind}_listen"])
-        assert [port(getattr(one, f"{kind}_address")) for one in cluster.ring.members] == [first, first + 1, first + 2]
-        assert port(worker_options(host, 3)[f"--{kind}-listen"]) == first + 2
+        first = port_of(flags[f"{kind}_listen"])
+        assert [port_of(getattr(one, f"{kind}_address")) for one in cluster.ring.members] == [
+            first,
+            first + 1,
+            first + 2,
+        ]
+        assert port_of(worker_options(host, 3)[f"--{kind}-listen"]) == first + 2
     assert "--new-cluster" not in host.options(3), "it is made already"
     third = worker_options(host, 3)
     assert (third["--name"], third["--data"]) == ("n4.3", str(tmp_path / "n4.3"))
@@ -92,7 +96,7 @@ def test_a_new_host_creates_a_cluster_from_its_workers(tmp_path: Path, made: lis
 
 
 def test_a_host_restarts_with_its_existing_workers(tmp_path: Path, made: list[WorkerHost]) -> None:
-    first = host_in(tmp_path, made, name="n4", workers=2, new_cluster=True, **listens())
+    first = host_in(tmp_path, made, name="n4", workers=2, new_cluster=True, **listen_addresses())
     cluster = read_cluster_file(tmp_path / "cluster.json")
     become_member(first, 1)
     assert has_workers(NodeConfiguration(data=str(tmp_path)))
@@ -115,22 +119,22 @@ def test_a_host_restarts_with_its_existing_workers(tmp_path: Path, made: list[Wo
 def test_a_host_start_that_died_before_creating_the_cluster_can_be_repeated(
     tmp_path: Path, made: list[WorkerHost]
 ) -> None:
-    host_in(tmp_path, made, workers=2, new_cluster=True, **listens())
+    host_in(tmp_path, made, workers=2, new_cluster=True, **listen_addresses())
     host_in(tmp_path, made, new_cluster=True)
     (tmp_path / "cluster.json").unlink()
-    host_in(tmp_path, made, new_cluster=True, **listens())
+    host_in(tmp_path, made, new_cluster=True, **listen_addresses())
     assert read_cluster_file(tmp_path / "cluster.json") is not None
 
 
 def test_each_joining_worker_is_a_new_node_with_its_own_ports(tmp_path: Path, made: list[WorkerHost]) -> None:
-    flags = {"name": "n4", "workers": 2, "join": JOIN, "secret": "s" * 16, "zone": "z", **listens()}
+    flags = {"name": "n4", "workers": 2, "join": JOIN_ADDRESS, "secret": "s" * 16, "zone": "z", **listen_addresses()}
     host = host_in(tmp_path, made, **flags)
     assert not (tmp_path / "cluster.json").exists()
     first, second = worker_options(host, 1), worker_options(host, 2)
-    assert first["--join"] == second["--join"] == JOIN
+    assert first["--join"] == second["--join"] == JOIN_ADDRESS
     assert first["--zone"] == "z" and "--secret" not in first, "others see command lines"
     assert first["--client-listen"] == flags["client_listen"]
-    assert port(second["--client-listen"]) == port(flags["client_listen"]) + 1
+    assert port_of(second["--client-listen"]) == port_of(flags["client_listen"]) + 1
     del flags["client_listen"], flags["http_listen"], flags["peer_listen"]
     again = worker_options(host_in(tmp_path, made, **flags), 2)
     assert (again["--client-listen"], again["--http-listen"], again["--peer-listen"]) == (
@@ -142,33 +146,33 @@ def test_workers_create_a_cluster_together_with_the_workers_of_other_hosts(
     tmp_path: Path, made: list[WorkerHost]
 ) -> None:
     """Each worker is started with the addresses of all, and its own among them."""
-    here = listens()
+    here = listen_addresses()
     flags = {"workers": 2, "secret": "s" * 16, "peers": f"{here['peer_listen']},192.0.2.77:7601", **here}
     host = host_in(tmp_path, made, **flags)
     assert host.name == socket.gethostname()
     first, second = worker_options(host, 1), worker_options(host, 2)
-    own = port(here["peer_listen"])
+    own = port_of(here["peer_listen"])
     assert first["--peers"] == second["--peers"]
     assert first["--peers"] == f"127.0.0.1:{own},127.0.0.1:{own + 1},192.0.2.77:7601,192.0.2.77:7602"
     assert second["--peer-advertise"] == second["--peer-listen"] == f"127.0.0.1:{own + 1}"
-    assert port(second["--client-listen"]) == port(here["client_listen"]) + 1
+    assert port_of(second["--client-listen"]) == port_of(here["client_listen"]) + 1
 
 
 def test_a_worker_whose_directory_is_lost_returns_as_the_same_member(tmp_path: Path, made: list[WorkerHost]) -> None:
     """The worker neither creates its own cluster nor asks to join as a new node, whatever the flags are."""
-    flags = {"name": "n4", "workers": 2, **listens()}
+    flags = {"name": "n4", "workers": 2, **listen_addresses()}
     host = host_in(tmp_path, made, **flags, new_cluster=True)
     for index in (1, 2):
         become_member(host, index)
     (tmp_path / "cluster.json").unlink()
     shutil.rmtree(tmp_path / "n4.2")
-    again = worker_options(host_in(tmp_path, made, **flags, join=JOIN), 2)
+    again = worker_options(host_in(tmp_path, made, **flags, join=JOIN_ADDRESS), 2)
     assert (again["--cluster"], again["--join"]) == (str(tmp_path / "n4.1" / "cluster.json"), "")
 
 
 def test_a_lost_worker_starts_from_the_newest_cluster_file(tmp_path: Path, made: list[WorkerHost]) -> None:
     """The host's own file keeps the secrets from before a rotation."""
-    flags = {"name": "n4", "workers": 2, **listens()}
+    flags = {"name": "n4", "workers": 2, **listen_addresses()}
     become_member(host_in(tmp_path, made, **flags, new_cluster=True), 1)
     sibling = tmp_path / "n4.1" / "cluster.json"
     cluster = read_cluster_file(sibling)
@@ -179,7 +183,7 @@ def test_a_lost_worker_starts_from_the_newest_cluster_file(tmp_path: Path, made:
 def test_a_worker_that_is_not_a_member_yet_refuses_to_start_without_the_join_option(
     tmp_path: Path, made: list[WorkerHost]
 ) -> None:
-    flags = {"name": "n4", "workers": 2, "join": JOIN, "secret": "s" * 16, **listens()}
+    flags = {"name": "n4", "workers": 2, "join": JOIN_ADDRESS, "secret": "s" * 16, **listen_addresses()}
     host_in(tmp_path, made, **flags)
     waiting = DataDirectory.open(tmp_path / "n4.1")
     waiting.save_candidate(Candidate("a" * 32, "n4.1"))
@@ -193,11 +197,11 @@ def test_directories_of_other_hosts_or_nodes_are_refused(tmp_path: Path, made: l
     with pytest.raises(StartupError, match=r"holds a whole cluster .* `quorate up` starts it"):
         host_in(tmp_path / "up", made, workers=2)
     node = DataDirectory.open(tmp_path / "node")
-    establish(identify(NodeConfiguration(name="n1", cluster=str(plan.cluster_path)), node), node)
+    write_identity(determine_identity(NodeConfiguration(name="n1", cluster=str(plan.cluster_path)), node), node)
     node.close()
     with pytest.raises(StartupError, match="is the data directory of one node, which cannot be split"):
         host_in(tmp_path / "node", made, workers=2)
-    host_in(tmp_path / "host", made, workers=2, new_cluster=True, **listens())
+    host_in(tmp_path / "host", made, workers=2, new_cluster=True, **listen_addresses())
     with pytest.raises(StartupError, match="holds the workers of one host; start them with: quorate start --data"):
         plan_cluster(tmp_path / "host")
     with pytest.raises(StartupError, match="is in use by process"):
@@ -220,5 +224,5 @@ def test_invalid_options_are_refused_before_anything_is_created(
     tmp_path: Path, made: list[WorkerHost], flags: dict[str, Any], words: str
 ) -> None:
     with pytest.raises(StartupError, match=words):
-        host_in(tmp_path, made, **{**listens(), **flags})
+        host_in(tmp_path, made, **{**listen_addresses(), **flags})
     assert {entry.name for entry in tmp_path.iterdir()} <= {"lock"}

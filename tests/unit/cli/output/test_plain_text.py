@@ -8,28 +8,40 @@ import subprocess
 
 import pytest
 
-from quorate.base.plain_text import operands, printable_json
-from quorate.base.saved_text import saved_text
+from quorate.base.plain_text import printable_json, quote_operands
+from quorate.base.saved_text import decode_saved_text
 from quorate.cli.main import run
 from quorate.cli.output.tables import show_document, show_line, show_table
-from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.dynamo.ring.buckets import needs_consensus_message
 
-NAMES = ["a b;c", "it's", "$HOME", "[/red]", ":smile:", "\x1b[2J", "\x9b1m", "a\nb", "\u202eabc", "\udcff", "zoë"]
+HOSTILE_NAMES = [
+    "a b;c",
+    "it's",
+    "$HOME",
+    "[/red]",
+    ":smile:",
+    "\x1b[2J",
+    "\x9b1m",
+    "a\nb",
+    "\u202eabc",
+    "\udcff",
+    "zoë",
+]
 
 
 def test_suggested_arguments_are_quoted_so_that_a_shell_reads_them_unchanged() -> None:
-    script = f"printf '%s\\0' {operands(*NAMES)}"
+    script = f"printf '%s\\0' {quote_operands(*HOSTILE_NAMES)}"
     printed = subprocess.run(["bash", "-c", script], capture_output=True, check=True).stdout
-    assert printed.split(b"\0")[:-1] == [os.fsencode(name) for name in NAMES]
+    assert printed.split(b"\0")[:-1] == [os.fsencode(name) for name in HOSTILE_NAMES]
     assert script.isprintable()
-    assert "`quorate bucket set -- '-a b' conflicts=none`" in needs_serialised(b"-a b")
+    assert "`quorate bucket set -- '-a b' conflicts=none`" in needs_consensus_message(b"-a b")
 
 
 def test_output_has_no_control_characters_and_no_markup(capsys: pytest.CaptureFixture[str]) -> None:
-    for name in NAMES:
+    for name in HOSTILE_NAMES:
         show_line(name)
-    show_table(["[bold]name"], [[name] for name in NAMES])
-    show_document({"names": NAMES}, False, lambda document: print(*document["names"]))
+    show_table(["[bold]name"], [[name] for name in HOSTILE_NAMES])
+    show_document({"names": HOSTILE_NAMES}, False, lambda document: print(*document["names"]))
     run(["get", "b", "k", "\x1b[2J"])
     shown = "".join(capsys.readouterr())
     assert shown.replace("\n", "").isprintable()
@@ -37,12 +49,12 @@ def test_output_has_no_control_characters_and_no_markup(capsys: pytest.CaptureFi
 
 
 def test_escaped_json_output_parses_to_the_same_document() -> None:
-    text = printable_json(json.dumps(NAMES, ensure_ascii=False))
+    text = printable_json(json.dumps(HOSTILE_NAMES, ensure_ascii=False))
     assert text.isprintable()
-    assert json.loads(text) == NAMES
+    assert json.loads(text) == HOSTILE_NAMES
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-8-sig", "utf-16", "utf-16-le", "utf-16-be", "utf-32"])
 @pytest.mark.parametrize("end", ["\n", "\r\n", "\r"])
 def test_saving_text_from_the_editor_stores_what_it_shows(encoding: str, end: str) -> None:
-    assert saved_text(f"name = 'zoë'{end}n = 3{end}".encode(encoding)) == "name = 'zoë'\nn = 3\n"
+    assert decode_saved_text(f"name = 'zoë'{end}n = 3{end}".encode(encoding)) == "name = 'zoë'\nn = 3\n"

@@ -16,62 +16,65 @@ from tests.sampling import examples
 from tests.unit.cli.scripted_node import ScriptedNode
 
 NODES = 30
-DOMAIN = ".quorate.production.svc.cluster.local"
-NAMES = [f"quorate-{number}{DOMAIN}" for number in range(NODES)]
-DOWN = NAMES[17], NAMES[23]
-ID = f"{7:032x}"
+DOMAIN_SUFFIX = ".quorate.production.svc.cluster.local"
+NODE_NAMES = [f"quorate-{number}{DOMAIN_SUFFIX}" for number in range(NODES)]
+DOWN_NODES = NODE_NAMES[17], NODE_NAMES[23]
+SAMPLE_ID = f"{7:032x}"
 
 
 def node_report(name: str) -> dict[str, Any]:
-    if name in DOWN:
+    if name in DOWN_NODES:
         return {"name": name, "state": "unreachable", "reason": "no connection"}
     figures = {"p50": 0.25, "p99": 12.5, "p999": 104.0}
     results = {"ok": 123_456_789, "siblings": 0, "not_found": 1_000, "unavailable": 12}
     opinions = {
         other: {
-            "state": "down" if other in DOWN else "up",
-            "reason": "connection lost" * (other in DOWN),
+            "state": "down" if other in DOWN_NODES else "up",
+            "reason": "connection lost" * (other in DOWN_NODES),
             "latency_ms": 1.2,
         }
-        for other in NAMES
+        for other in NODE_NAMES
         if other != name
     }
     return {
         "name": name, "state": "up", "reason": "", "version": "0.1.0", "uptime_s": 86_400 * 12.5, "ring_version": 42,
         "in_flight_requests": 117, "requests_in_flight_max": 8_192, "requests": {"get": results, "put": results},
         "latency_ms": {"get": figures, "put": figures}, "disk_free_fraction": 0.31, "peers": opinions,
-        "connected_to": [other for other in opinions if other not in DOWN], "background_rate_per_s": 1_000,
-        "hints": {"bytes": 9, "bytes_max": 99, "homes": {DOWN[0]: {"hints": 12_345, "bytes": 9}}},
+        "connected_to": [other for other in opinions if other not in DOWN_NODES], "background_rate_per_s": 1_000,
+        "hints": {"bytes": 9, "bytes_max": 99, "homes": {DOWN_NODES[0]: {"hints": 12_345, "bytes": 9}}},
         "anti_entropy": {"all_compared_within_s": 75.0, "compared": 100, "partitions": 100},
-        "sweep": {"waits_for": list(DOWN)},
+        "sweep": {"waits_for": list(DOWN_NODES)},
     }  # fmt: skip
 
 
 MEMBERS = [
     {
-        "name": name, "number": number, "id": ID, "host": name, "zone": f"zone-{number % 3}", "weight": 1, "tokens": 34,
+        "name": name, "number": number, "id": SAMPLE_ID, "host": name, "zone": f"zone-{number % 3}",
+        "weight": 1, "tokens": 34,
         "owns": 34, "client_address": f"{name}:7401", "peer_address": f"{name}:7601", "side": "stays", "confirmed": 42,
-        "state": "down" if name in DOWN else "up", "reason": "connection lost" * (name in DOWN), "software": "0.1.0",
+        "state": "down" if name in DOWN_NODES else "up", "reason": "connection lost" * (name in DOWN_NODES),
+        "software": "0.1.0",
         "filled": number != 5, "partitions": 100, "partitions_left": 40, "received_records": 123_456, "waits_for": [],
         "received_bytes": 12_345_678, "bytes_per_s": 1_234_567, "seconds_left": 90,
     }
-    for number, name in enumerate(NAMES, start=1)
+    for number, name in enumerate(NODE_NAMES, start=1)
 ]  # fmt: skip
-REMEDY = f"If it will not come back, run `quorate leave {DOWN[0]} --stopped --node {NAMES[0]}:7401`."
-DOCUMENTS: dict[bytes, dict[str, Any]] = {
+REMEDY_TEXT = f"If it will not come back, run `quorate leave {DOWN_NODES[0]} --stopped --node {NODE_NAMES[0]}:7401`."
+DOCUMENT_BY_COMMAND: dict[bytes, dict[str, Any]] = {
     b"KV.STATUS": {
-        "cluster_id": ID, "ring_version": 42, "partitions": 1_024, "seen_by": NAMES[0], "awaited": None,
+        "cluster_id": SAMPLE_ID, "ring_version": 42, "partitions": 1_024, "seen_by": NODE_NAMES[0], "awaited": None,
         "members": [{**member, "report": node_report(str(member["name"]))} for member in MEMBERS],
-        "warnings": [{"bucket": "carts", "text": "two of its hosts are down", "remedy": REMEDY, "refused": False}],
+        "warnings": [{"bucket": "carts", "text": "two of its hosts are down", "remedy": REMEDY_TEXT, "refused": False}],
     },
     b"KV.TRANSFERS": {
-        "ring_version": 42, "forced": 0, "plan": "0123456789abcdef", "stage": "read old", "joining": [NAMES[4]],
-        "leaving": [], "waiting": [f"{NAMES[4]} to be filled"], "members": MEMBERS,
-        "blocked": [f"{DOWN[0]} has to confirm ring version 42, and cannot be reached"],
+        "ring_version": 42, "forced": 0, "plan": "0123456789abcdef", "stage": "read old", "joining": [NODE_NAMES[4]],
+        "leaving": [], "waiting": [f"{NODE_NAMES[4]} to be filled"], "members": MEMBERS,
+        "blocked": [f"{DOWN_NODES[0]} has to confirm ring version 42, and cannot be reached"],
     },
     b"KV.STALENESS": {"n": 3, "r": 2, "w": 2, "ready": True},
     b"KV.MEMBERS": {"ring_version": 42, "members": MEMBERS, "departed": [], "candidates": []},
-    b"KV.RING": {"cluster_id": ID, "version": 42, "members": MEMBERS, "owners": [1 + n % NODES for n in range(1_024)]},
+    b"KV.RING": {"cluster_id": SAMPLE_ID, "version": 42, "members": MEMBERS,
+                 "owners": [1 + n % NODES for n in range(1_024)]},
 }  # fmt: skip
 
 
@@ -80,7 +83,7 @@ def show(monkeypatch: pytest.MonkeyPatch, capfd: pytest.CaptureFixture[str]) -> 
     """Run a command on a screen of some width (None: into a file), and return its output."""
 
     def answer(command: list[bytes]) -> bytes:
-        body = json.dumps(DOCUMENTS[command[0]]).encode()
+        body = json.dumps(DOCUMENT_BY_COMMAND[command[0]]).encode()
         return b"$%d\r\n%b\r\n" % (len(body), body)
 
     node = ScriptedNode(answer)
@@ -106,11 +109,11 @@ def rows_of(text: str) -> list[list[str]]:
 def test_status_shows_each_node_on_one_line_of_80_characters(command: str, show: Callable[..., str]) -> None:
     text = show(command)
     rows = rows_of(text)
-    assert sorted(row[0] for row in rows) == sorted(name.removesuffix(DOMAIN) for name in NAMES)
+    assert sorted(row[0] for row in rows) == sorted(name.removesuffix(DOMAIN_SUFFIX) for name in NODE_NAMES)
     assert len({len(row) for row in rows}) <= 3, "no cell is folded"
     too_long = [line for line in text.splitlines() if len(line) > 80]
     assert all("`" in line for line in too_long), "only commands to copy may be longer"
-    assert f"Names are shown without {DOMAIN}" in text
+    assert f"Names are shown without {DOMAIN_SUFFIX}" in text
     assert "More columns in a wider window, or with --json: " in text
 
 
@@ -121,7 +124,7 @@ def test_status_shows_problems_first(show: Callable[..., str]) -> None:
     assert "quorate-17, quorate-23 are unreachable: no connection" in before
     assert "quorate-0 sees quorate-17, quorate-23 as down: connection lost" in before
     assert "warning: " in before
-    assert f"`quorate leave {DOWN[0]} --stopped --node {NAMES[0]}:7401`" in before, (
+    assert f"`quorate leave {DOWN_NODES[0]} --stopped --node {NODE_NAMES[0]}:7401`" in before, (
         "a command is whole, with full names"
     )
     assert [row[:2] for row in rows_of(table)][:3] == [
@@ -140,8 +143,11 @@ def test_wide_terminals_get_more_columns_and_pipes_get_all_of_them(show: Callabl
         narrow, wide, whole = (show(command, columns) for columns in (80, 250, None))
         assert len(rows_of(narrow)[-1]) < len(rows_of(wide)[-1]) == len(rows_of(whole)[-1])
         assert "More columns" not in wide + whole
-        assert all(f" {name} " in whole for name in NAMES), "names are not shortened there"
-        assert json.loads(show(command, 80, "--json")).keys() >= DOCUMENTS[f"KV.{command.upper()}".encode()].keys()
+        assert all(f" {name} " in whole for name in NODE_NAMES), "names are not shortened there"
+        assert (
+            json.loads(show(command, 80, "--json")).keys()
+            >= DOCUMENT_BY_COMMAND[f"KV.{command.upper()}".encode()].keys()
+        )
 
 
 @pytest.mark.parametrize(

@@ -15,9 +15,9 @@ from quorate.base.keyspace import storage_key
 from quorate.base.options import NodeOptions
 from quorate.cli.recovery import restore
 from quorate.cli.recovery.restore_checks import (
+    MergeSources,
     PartialTransactionChecks,
     SkippedBuckets,
-    Sources,
     check_no_bucket_is_revived,
     check_tombstones_are_kept,
 )
@@ -30,7 +30,7 @@ from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster
 
 
-def check(regions: set[str], traces: dict[bytes, int], copied: bool = False, **state: Any) -> None:
+def check_regional_restore(regions: set[str], traces: dict[bytes, int], copied: bool = False, **state: Any) -> None:
     """Check a restore from a backup of `regions`. The buckets `eu` and `us` are each stored only in the region of that
     name, unless `copied` from eu to us."""
     cluster = MembershipCluster(6, regions=("eu", "us"))
@@ -57,16 +57,16 @@ def check(regions: set[str], traces: dict[bytes, int], copied: bool = False, **s
 def test_restoring_a_regional_backup_is_refused_if_it_may_lack_writes_of_another_region(
     traces: dict[bytes, int], copied: bool
 ) -> None:
-    check({"eu", "us"}, traces, copied)
+    check_regional_restore({"eu", "us"}, traces, copied)
     with pytest.raises(CallerError, match="may lack"):
-        check({"us" if copied else "eu"}, traces, copied)
+        check_regional_restore({"us" if copied else "eu"}, traces, copied)
 
 
 @pytest.mark.extended
 def test_a_merging_restore_refuses_to_load_only_one_of_two_buckets_that_share_transactions() -> None:
-    check({"eu", "us"}, {b"eu": WRITTEN, b"us": ANY}, read_only=[b"us".hex()])
+    check_regional_restore({"eu", "us"}, {b"eu": WRITTEN, b"us": ANY}, read_only=[b"us".hex()])
     with pytest.raises(CallerError, match="bucket 'us', which this command does not load"):
-        check({"eu", "us"}, {b"eu": ANY, b"us": ANY}, read_only=[b"us".hex()])
+        check_regional_restore({"eu", "us"}, {b"eu": ANY, b"us": ANY}, read_only=[b"us".hex()])
 
 
 def backup_and_state(**more: Any) -> tuple[Backup, dict[str, Any]]:
@@ -148,13 +148,18 @@ def test_a_record_that_is_too_large_fails_the_restore(
     left_out = SkippedBuckets(backup.newest.cluster(), {}, resumes=False)
     whole = PartialTransactionChecks(backup, b"", b"", left_out, accepted=False)
     job = SimpleNamespace(
-        backup=backup, target=b"", left_out=left_out, sources=Sources(backup, []), whole=whole, incomplete=incomplete
+        backup=backup,
+        target=b"",
+        left_out=left_out,
+        sources=MergeSources(backup, []),
+        whole=whole,
+        incomplete=incomplete,
     )
     records = [
         (storage_key(1, b"b", key), encode_record(Record({1: 1}, [Sibling(1, 1, 1, value)])))
         for key, value in ((b"large", bytes(100)), (b"small", b"v"))
     ]
-    loader = restore._Loader(SimpleNamespace(records=lambda: records), job, 0)
+    loader = restore._RecordLoader(SimpleNamespace(records=lambda: records), job, 0)
     assert [count for _, count, _ in loader._batches()] == [1]
     assert "b:large" in capfd.readouterr().err
     with nullcontext() if incomplete else pytest.raises(CallerError, match="--incomplete"):

@@ -9,12 +9,12 @@ from typing import Any
 import pytest
 
 from quorate.cli.main import run
-from quorate.cli.recovery.maintenance import progress_of
-from tests.unit.cli.scripted_cluster import bulk
+from quorate.cli.recovery.maintenance import repair_progress
+from tests.unit.cli.scripted_cluster import encode_json_reply
 from tests.unit.cli.scripted_node import ScriptedNode
 
 
-def document_of(state: str, complete: bool = True, **more: Any) -> dict[str, Any]:
+def repair_document(state: str, complete: bool = True, **more: Any) -> dict[str, Any]:
     peers = {"n2": {"state": "done", "shared": 8, "compared": 8, "differed": 1, "received": 3, "sent": 2}}
     found = {"state": state, "reason": "", "partitions": 8, "verified": 8, "damaged": 1, "peers": peers}
     return {**found, "received": 3, "sent": 2, "complete": complete, **more}
@@ -36,13 +36,13 @@ def node() -> Iterator[Callable[..., ScriptedNode]]:
                 members = [
                     {"name": f"n{place}", "client_address": address} for place, address in enumerate(addresses, 1)
                 ]
-                return bulk({"members": members})
+                return encode_json_reply({"members": members})
             if command[0] == b"KV.RELAY":
                 return b"-UNKNOWN n2 did not answer\r\n"
             if command[1] == b"START":
                 asked = 0
             asked += 1
-            return bulk(end if asked > 2 else document_of("verifying", complete=False))
+            return encode_json_reply(end if asked > 2 else repair_document("verifying", complete=False))
 
         made.append(ScriptedNode(script))
         return made[0]
@@ -55,7 +55,7 @@ def node() -> Iterator[Callable[..., ScriptedNode]]:
 def test_the_repair_command_polls_each_node_until_its_pass_ends(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    scripted = node(document_of("done"))
+    scripted = node(repair_document("done"))
     assert run(["repair", "carts", "--json", "--node", scripted.address]) == 0
     status = [b"KV.REPAIR", b"STATUS"]
     assert scripted.commands == [[b"KV.RING"], [b"KV.REPAIR", b"START", b"carts"], status, status]
@@ -67,7 +67,7 @@ def test_the_repair_command_polls_each_node_until_its_pass_ends(
 def test_the_repair_result_is_shown_as_a_table(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    scripted = node(document_of("done"))
+    scripted = node(repair_document("done"))
     assert run(["repair", "--node", scripted.address]) == 0
     assert scripted.commands[1] == [b"KV.REPAIR", b"START"]
     out = capfd.readouterr().out
@@ -80,7 +80,7 @@ def test_the_repair_result_is_shown_as_a_table(
 def test_an_unreachable_node_is_named_and_the_others_are_still_repaired(
     node: Callable[..., ScriptedNode], capfd: pytest.CaptureFixture[str]
 ) -> None:
-    scripted = node(document_of("done"), "127.0.0.1:1")
+    scripted = node(repair_document("done"), "127.0.0.1:1")
     assert run(["repair", "--json", "--node", scripted.address]) == 5
     found = json.loads(capfd.readouterr().out)
     assert not found["complete"]
@@ -93,12 +93,12 @@ def test_an_unreachable_node_is_named_and_the_others_are_still_repaired(
     ("end", "code", "said"),
     [
         (
-            document_of("failed", complete=False, reason="this node's disk failed", peers={}),
+            repair_document("failed", complete=False, reason="this node's disk failed", peers={}),
             1,
             "this node's disk failed",
         ),
         (
-            document_of("done", complete=False, peers={"n9": {"state": "unreachable", "reason": "not connected"}}),
+            repair_document("done", complete=False, peers={"n9": {"state": "unreachable", "reason": "not connected"}}),
             5,
             "n1 with n9: unreachable: not connected",
         ),
@@ -116,8 +116,8 @@ def test_an_incomplete_repair_pass_reports_the_reason(
 def test_repair_progress_includes_both_the_scan_and_the_comparisons() -> None:
     waiting = {"n2": {"state": "waiting"}, "n3": {"state": "waiting"}}
     half = {"n2": {"state": "done"}, "n3": {"state": "comparing", "shared": 8, "compared": 4}}
-    assert progress_of(document_of("verifying", verified=0, peers=waiting)) == 0.0
-    assert progress_of(document_of("verifying", verified=4, peers=waiting)) == 0.25
-    assert progress_of(document_of("comparing", peers=half)) == 0.875
-    assert progress_of(document_of("done")) == 1.0
-    assert progress_of(document_of("done", peers={})) == 1.0
+    assert repair_progress(repair_document("verifying", verified=0, peers=waiting)) == 0.0
+    assert repair_progress(repair_document("verifying", verified=4, peers=waiting)) == 0.25
+    assert repair_progress(repair_document("comparing", peers=half)) == 0.875
+    assert repair_progress(repair_document("done")) == 1.0
+    assert repair_progress(repair_document("done", peers={})) == 1.0

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 
 from quorate.cli.recovery.restore_checks import SkippedBuckets
-from quorate.metadata.bucket_epochs import wildcard
+from quorate.metadata.bucket_epochs import wildcard_name
 from tests.unit.transaction_cluster import TransactionCluster
 
 
@@ -13,7 +13,7 @@ def test_a_merging_restore_skips_buckets_that_were_flushed_after_the_backup():
     cluster = TransactionCluster(1)
     node = cluster.nodes[1]
     backed_up = node.view.metadata
-    cluster.call(partial(node.flush_buckets, [wildcard(b"app")], spared=[b"app-kept"]))
+    cluster.call(partial(node.flush_buckets, [wildcard_name(b"app")], spared=[b"app-kept"]))
     state = cluster.call(partial(node.begin_restore, b"", 0)).document
     left_out = SkippedBuckets(backed_up, state, resumes=False)
     assert list(filter(left_out.is_replaced, [b"app", b"apple", b"app-kept", b"other"])) == [b"app", b"apple"]

@@ -14,7 +14,7 @@ from quorate.cli.connections.cluster_link import ClusterLink
 from quorate.cli.connections.link import Cluster as Address
 from quorate.cli.recovery.restored_properties import restore_properties, set_after_swap
 from quorate.dynamo.ring.buckets import BucketSettings, BucketTable
-from tests.unit.cli.scripted_cluster import bulk
+from tests.unit.cli.scripted_cluster import encode_json_reply
 from tests.unit.cli.scripted_node import ScriptedNode
 
 TABLE = BucketTable(
@@ -33,11 +33,11 @@ class BucketTableNode(ScriptedNode):
     def reply_to(self, command: list[bytes]) -> bytes:
         if command[0] == b"KV.BUCKETS":
             found = self.table.all_properties()
-            return bulk({name.decode(): msgspec.to_builtins(found[name]) for name in found if name})
+            return encode_json_reply({name.decode(): msgspec.to_builtins(found[name]) for name in found if name})
         bucket, changes = (b"", command[1:]) if command[0] == b"KV.DEFAULTS" else (command[1], command[2:])
         texts = dict(change.decode().split("=") for change in changes)
         self.table = self.table.changed(bucket, texts)
-        return bulk(msgspec.to_builtins(self.table.properties(bucket)))
+        return encode_json_reply(msgspec.to_builtins(self.table.properties(bucket)))
 
 
 @pytest.fixture

@@ -13,9 +13,9 @@ from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.redis_settings import RedisSettings
 from quorate.metadata.users import User
 from quorate.values.indexes.declarations import Index
-from tests.unit.server.backups.backup_nodes import metadata
+from tests.unit.server.backups.backup_nodes import make_metadata
 
-RESTORED = {
+RESTORED_FIELDS_BY_TYPE = {
     ClusterMetadata: "buckets users used_indexes used_redis",
     RedisSettings: "as_redis events",
     BucketTable: "defaults buckets",
@@ -23,7 +23,7 @@ RESTORED = {
     User: "read write admin passwords",
     Index: "name field type attributes is_feed",
 }
-EXEMPT = {
+EXEMPT_FIELDS_BY_TYPE = {
     ClusterMetadata: {
         "ring past secrets raised_level": "The new cluster has its own.",
         "former used_switching last_conversion": "They describe changes of the old cluster.",
@@ -35,9 +35,11 @@ EXEMPT = {
 }
 
 
-@pytest.mark.parametrize("kind", RESTORED)
+@pytest.mark.parametrize("kind", RESTORED_FIELDS_BY_TYPE)
 def test_every_metadata_field_is_either_restored_or_explicitly_exempt(kind):
-    assert set(kind.__struct_fields__) == set(" ".join([RESTORED[kind], *EXEMPT.get(kind, {})]).split())
+    assert set(kind.__struct_fields__) == set(
+        " ".join([RESTORED_FIELDS_BY_TYPE[kind], *EXEMPT_FIELDS_BY_TYPE.get(kind, {})]).split()
+    )
 
 
 @pytest.mark.parametrize(
@@ -46,6 +48,6 @@ def test_every_metadata_field_is_either_restored_or_explicitly_exempt(kind):
 )
 def test_a_restore_applies_or_reports_each_setting_that_differs(present, applies, is_set, is_named, capsys):
     link = Mock(command=Mock(return_value=[b"notify-keyspace-events", present]))
-    restore_settings(replace(metadata(), used_redis=RedisSettings(events="xE")), link, applies)
+    restore_settings(replace(make_metadata(), used_redis=RedisSettings(events="xE")), link, applies)
     assert (link.command.call_args.args == ("CONFIG", "SET", "notify-keyspace-events", "xE")) == is_set
     assert ("xE" in capsys.readouterr().err) == is_named

@@ -20,7 +20,7 @@ json_documents = st.recursive(
 )
 
 
-def outcome(decode: Any, data: bytes) -> Any:
+def decode_or_error(decode: Any, data: bytes) -> Any:
     try:
         return decode(data)
     except ValueError:
@@ -40,14 +40,14 @@ def test_valid_and_invalid_text_is_parsed_like_the_json_module_does(
 ):
     data = json.dumps(document, indent=indent).encode()
     with patch.object(long_json, "_SHORT_BYTES", 0):
-        assert json.loads(finished(long_json.encoded(document))) == document
+        assert json.loads(finished(long_json.encode_in_steps(document))) == document
         for given_data in (data, data[:at] + damage + data[at + 1 :], data + damage, data.decode().encode("utf-16")):
-            in_steps = outcome(lambda one: finished(long_json.decoded(one, 100)), given_data)
-            assert in_steps == outcome(json.loads, given_data)
+            in_steps = decode_or_error(lambda one: finished(long_json.decoded(one, 100)), given_data)
+            assert in_steps == decode_or_error(json.loads, given_data)
 
 
 def test_long_json_is_parsed_in_many_steps_unless_it_has_too_many_items():
     document = {"entries": [[str(number), ["\udcff" * 20]] for number in range(3_000)]}
-    assert len(list(long_json.encoded(document))) > 1
+    assert len(list(long_json.encode_in_steps(document))) > 1
     assert len(list(long_json.decoded(json.dumps(document).encode(), 10))) > 10
     assert finished(long_json.decoded(json.dumps([0] * 200_000).encode(), 10)) == [0] * 11

@@ -12,24 +12,24 @@ from hypothesis import given
 from hypothesis import strategies as st
 
 from quorate.base.errors import CallerError
-from quorate.base.hyperloglog import REGISTERS, registers_of
+from quorate.base.hyperloglog import REGISTER_COUNT, registers_of
 from quorate.base.steps import finished
-from quorate.client.asynchronous_collections import _decode_field, _stored
+from quorate.client.asynchronous_collections import _decode_field, _encode_field_value
 from quorate.data.typed.typed_values import MEDIA_TYPES, as_typed_put, siblings_of
 from quorate.dynamo.requests import Collection, GetResult
 from quorate.dynamo.versions.record_types import Context
 from quorate.storage.element_types import Element
 from quorate.values.elements.changes import ASSIGN, CLEAR, Change
-from quorate.values.elements.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, score_of
+from quorate.values.elements.elements import EXPIRY, HASH, HYPERLOGLOG, SET, SORTED_SET, encode_score
 from quorate.values.expiry.fields import assignments
 from quorate.values.requests import PutRequest
 from tests.sampling import examples
 
 ACTOR = 1 << 48
-VALUES = {HASH: st.binary(), SET: st.none(), SORTED_SET: st.floats(allow_nan=False).map(score_of)}
+VALUES = {HASH: st.binary(), SET: st.none(), SORTED_SET: st.floats(allow_nan=False).map(encode_score)}
 
 
-def result_of(kind: bytes, found: dict[bytes, Any]) -> GetResult:
+def make_get_result(kind: bytes, found: dict[bytes, Any]) -> GetResult:
     elements = [Element(kind + name, ACTOR, 7, 5 << 16, value) for name, value in sorted(found.items())]
     return GetResult(Context({ACTOR: 7}), [], Collection(tuple(elements), 0, 5 << 16))
 
@@ -42,7 +42,7 @@ def put_of(media_type: str, value: bytes, ttl_ms: int = -1) -> PutRequest:
 @given(st.sampled_from([HASH, SET, SORTED_SET]), st.data())
 def test_a_value_that_was_read_can_be_written_back(kind: bytes, data: st.DataObject) -> None:
     found = data.draw(st.dictionaries(st.binary(), VALUES[kind], min_size=1, max_size=5))
-    result = result_of(kind, found)
+    result = make_get_result(kind, found)
     (sibling,) = siblings_of(result)
     clear, *changes = put_of(sibling.content_type, sibling.value).changes
     assert clear.action == CLEAR
@@ -55,13 +55,15 @@ def test_a_value_that_was_read_can_be_written_back(kind: bytes, data: st.DataObj
 def test_a_hyperloglog_that_was_read_can_be_written_back() -> None:
     for elements, size_max in ((3, 120), (100_000, 12_000)):
         registers = registers_of(b"%d" % number for number in range(elements))
-        (sibling,) = siblings_of(result_of(HYPERLOGLOG, {b"": registers}))
+        (sibling,) = siblings_of(make_get_result(HYPERLOGLOG, {b"": registers}))
         assert put_of(sibling.content_type, sibling.value).changes[1] == Change(ASSIGN, HYPERLOGLOG, registers)
         assert msgspec.json.decode(sibling.value)["count"] == pytest.approx(elements, rel=0.03)
         assert len(sibling.value) < size_max
 
 
-@pytest.mark.parametrize("registers", [b"", bytes(REGISTERS - 1), bytes(REGISTERS * 100), b"\xff" * REGISTERS])
+@pytest.mark.parametrize(
+    "registers", [b"", bytes(REGISTER_COUNT - 1), bytes(REGISTER_COUNT * 100), b"\xff" * REGISTER_COUNT]
+)
 def test_an_invalid_hyperloglog_is_refused(registers: bytes) -> None:
     document = {"registers": b64encode(compress(registers)).decode()}
     with pytest.raises(CallerError, match="exactly as it was read"):
@@ -117,20 +119,25 @@ json_values = st.recursive(
 @examples(30)
 @given(json_values | st.sampled_from(["3", "-", "007", "null", "NaN", "-Infinity", '"', " 1", "[", "1e5", "1" * 5_000]))
 def test_map_values_round_trip_unchanged(value: Any) -> None:
-    data = _stored(None, value)
+    data = _encode_field_value(None, value)
     assert _decode_field(None, data) == value
     assert type(_decode_field(None, data)) is type(value)
 
 
 def test_a_map_stores_text_and_numbers_as_redis_clients_expect_them() -> None:
-    assert [_stored(None, value) for value in ("red", 3, 0.5, {"a": 1})] == [b"red", b"3", b"0.5", b'{"a":1}']
-    assert _stored(None, "3") == b'"3"'
+    assert [_encode_field_value(None, value) for value in ("red", 3, 0.5, {"a": 1})] == [
+        b"red",
+        b"3",
+        b"0.5",
+        b'{"a":1}',
+    ]
+    assert _encode_field_value(None, "3") == b'"3"'
     with pytest.raises(CallerError, match="pass a codec"):
-        _stored(None, b"red")
+        _encode_field_value(None, b"red")
 
 
 def test_the_json_of_a_hash_is_readable() -> None:
-    (sibling,) = siblings_of(result_of(HASH, {b"name": "Jürgen".encode(), b"visits": b"3"}))
+    (sibling,) = siblings_of(make_get_result(HASH, {b"name": "Jürgen".encode(), b"visits": b"3"}))
     assert msgspec.json.decode(sibling.value) == {"name": "Jürgen", "visits": "3"}
 
 

@@ -11,18 +11,18 @@ from quorate.data.types import lists
 from quorate.values.elements.elements import LIST
 from tests.unit.paged_cluster import client, cluster_of
 
-PATTERNS: dict[str, Callable[[int, random.Random], int]] = {
+INSERT_POSITION_BY_PATTERN: dict[str, Callable[[int, random.Random], int]] = {
     "after one pivot": lambda size, rng: 1,
     "before one pivot": lambda size, rng: size - 1,
     "anywhere": lambda size, rng: rng.randrange(1, size),
 }
 
 
-@pytest.mark.parametrize("pattern", PATTERNS)
+@pytest.mark.parametrize("pattern", INSERT_POSITION_BY_PATTERN)
 def test_list_position_keys_stay_short_and_ordered_after_inserts(pattern: str) -> None:
     rng, names = random.Random(1), [LIST + place.to_bytes(8, "big") for place in (255, 256)]
     for _ in range(2_000):
-        at = PATTERNS[pattern](len(names), rng)
+        at = INSERT_POSITION_BY_PATTERN[pattern](len(names), rng)
         names.insert(at, lists.name_between(names[at - 1], names[at]))
     assert names == sorted(set(names))
     assert max(map(len, names)) <= 21

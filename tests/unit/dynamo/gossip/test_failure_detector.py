@@ -6,10 +6,10 @@ from __future__ import annotations
 import itertools
 
 from quorate.dynamo.gossip.failure_detector import (
-    FAILURES_MIN,
     PROBE_INTERVAL_MAX_MS,
     PROBE_INTERVAL_MIN_MS,
-    SLOW_MS,
+    SLOW_ANSWER_MS,
+    SUSPICION_TIMEOUTS_MIN,
     TICK_INTERVAL_MS,
     FailureDetector,
 )
@@ -18,22 +18,22 @@ from quorate.net.requests import RequestTable
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
 
-def detector_with(*peers: int) -> FailureDetector:
+def detector_with_peers(*peers: int) -> FailureDetector:
     detector = FailureDetector()
     for peer in peers:
         detector.on_connected(peer, 0.0)
     return detector
 
 
-def suspect(detector: FailureDetector, peer: int, now_ms: float = 1_000.0) -> None:
-    for _ in range(int(FAILURES_MIN)):
+def make_suspected(detector: FailureDetector, peer: int, now_ms: float = 1_000.0) -> None:
+    for _ in range(int(SUSPICION_TIMEOUTS_MIN)):
         detector.on_timeout(peer, 100.0, now_ms)
     assert peer in detector.suspects
 
 
 def test_suspecting_a_peer_needs_evidence_and_reports_its_reason() -> None:
-    detector = detector_with(2)
-    for _ in range(int(FAILURES_MIN) - 1):
+    detector = detector_with_peers(2)
+    for _ in range(int(SUSPICION_TIMEOUTS_MIN) - 1):
         detector.on_timeout(2, 100.0, 1_000.0)
         assert detector.view(2, 1_000.0).state == "up"
     detector.on_timeout(2, 100.0, 1_000.0)
@@ -43,7 +43,7 @@ def test_suspecting_a_peer_needs_evidence_and_reports_its_reason() -> None:
 
 
 def test_a_busy_peer_that_fails_now_and_then_is_not_suspected() -> None:
-    detector = detector_with(2)
+    detector = detector_with_peers(2)
     for _ in range(100):
         detector.on_answer(2, 1.0)
         detector.on_timeout(2, 100.0, 1_000.0)
@@ -53,12 +53,12 @@ def test_a_busy_peer_that_fails_now_and_then_is_not_suspected() -> None:
 
 
 def test_one_timely_answer_clears_suspicion_and_a_slow_one_does_not() -> None:
-    detector = detector_with(2)
+    detector = detector_with_peers(2)
     detector.on_answer(2, 1.0)
-    suspect(detector, 2)
-    detector.on_answer(2, SLOW_MS)
+    make_suspected(detector, 2)
+    detector.on_answer(2, SLOW_ANSWER_MS)
     assert detector.suspects
-    detector.on_answer(2, SLOW_MS - 1)
+    detector.on_answer(2, SLOW_ANSWER_MS - 1)
     assert not detector.suspects
     assert detector.view(2, 1_000.0).state == "up"
     detector.on_timeout(2, 100.0, 1_000.0)
@@ -67,18 +67,18 @@ def test_one_timely_answer_clears_suspicion_and_a_slow_one_does_not() -> None:
 
 def test_a_peer_that_answers_everything_long_after_its_timeout_is_suspected() -> None:
     """A slow node does answer, but too late to be useful."""
-    detector = detector_with(2)
+    detector = detector_with_peers(2)
     for _ in range(1_000):
         detector.on_answer(2, 1.0)
     for now_ms in range(0, 20_000, 100):
-        detector.on_answer(2, SLOW_MS + 50)
+        detector.on_answer(2, SLOW_ANSWER_MS + 50)
         detector.on_timeout(2, 100.0, now_ms)
         detector.tick(now_ms)
     assert 2 in detector.suspects
 
 
 def test_old_timeouts_count_less_towards_suspecting_a_peer() -> None:
-    detector = detector_with(2)
+    detector = detector_with_peers(2)
     detector.tick(1_000.0)
     detector.on_timeout(2, 100.0, 1_000.0)
     detector.on_timeout(2, 100.0, 1_000.0)
@@ -91,17 +91,17 @@ def test_old_timeouts_count_less_towards_suspecting_a_peer() -> None:
 
 
 def test_a_stalled_node_does_not_blame_peers_for_requests_in_flight() -> None:
-    detector = detector_with(2)
+    detector = detector_with_peers(2)
     detector.on_own_stall(5_000.0)
     for _ in range(10):
         detector.on_timeout(2, 100.0, 5_099.0)
     assert detector.view(2, 5_099.0).failures == 0
-    suspect(detector, 2, 5_100.0)
+    make_suspected(detector, 2, 5_100.0)
 
 
 def test_probe_intervals_for_a_suspect_double_up_to_a_bound_and_reset_after_recovery() -> None:
-    detector = detector_with(2, 3)
-    suspect(detector, 2, 1_000.0)
+    detector = detector_with_peers(2, 3)
+    make_suspected(detector, 2, 1_000.0)
     probed = [now for now in range(0, 60_000, 50) if detector.due_probes(1_000.0 + now) == [2]]
     gaps = [after - before for before, after in itertools.pairwise(probed)]
     assert probed[0] == PROBE_INTERVAL_MIN_MS
@@ -109,13 +109,13 @@ def test_probe_intervals_for_a_suspect_double_up_to_a_bound_and_reset_after_reco
     assert max(gaps) == gaps[-1] == PROBE_INTERVAL_MAX_MS
     detector.on_answer(2, 1.0)
     assert detector.due_probes(100_000.0) == []
-    suspect(detector, 2, 100_000.0)
+    make_suspected(detector, 2, 100_000.0)
     assert detector.due_probes(100_000.0 + PROBE_INTERVAL_MIN_MS) == [2]
 
 
 def test_a_connection_opening_or_closing_clears_the_suspicion() -> None:
-    detector = detector_with(2)
-    suspect(detector, 2)
+    detector = detector_with_peers(2)
+    make_suspected(detector, 2)
     detector.on_disconnected(2, 1_000.0)
     assert not detector.suspects
     assert detector.view(2, 1_000.0).state == "down"
@@ -128,7 +128,7 @@ def test_a_connection_opening_or_closing_clears_the_suspicion() -> None:
 
 
 def test_a_peer_counts_as_slow_only_relative_to_the_other_peers() -> None:
-    detector = detector_with(2, 3, 4)
+    detector = detector_with_peers(2, 3, 4)
     detector.on_answer(4, 1.0)
     for _ in range(200):
         for peer, latency_ms in ((2, 1.0), (3, 2.0), (4, 100.0)):

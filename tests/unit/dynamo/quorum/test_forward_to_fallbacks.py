@@ -22,14 +22,14 @@ def silent() -> SmallCluster:
     return cluster
 
 
-def outsider(cluster: SmallCluster) -> int:
+def first_non_replica(cluster: SmallCluster) -> int:
     return cluster.preference_list(KEY)[1][0]
 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("w", [1, 2])
 def test_an_idempotent_write_goes_to_fallbacks_if_the_replicas_are_silent(silent: SmallCluster, w: int) -> None:
-    node = outsider(silent)
+    node = first_non_replica(silent)
     assert isinstance(silent.put(node, KEY, b"v", operation=7, w=w), PutResult)
     silent.muted = set()
     silent.world.run(10_000)
@@ -43,7 +43,7 @@ def test_an_idempotent_write_goes_to_fallbacks_if_the_replicas_are_silent(silent
 def test_a_non_idempotent_write_does_not_go_to_fallbacks_if_the_replicas_are_silent(
     silent: SmallCluster, more: dict[str, int]
 ) -> None:
-    result = silent.put(outsider(silent), KEY, b"v", w=1, **more)
+    result = silent.put(first_non_replica(silent), KEY, b"v", w=1, **more)
     assert isinstance(result, Failure)
     assert result.kind == "unknown"
     assert silent.hints() == {}
@@ -69,4 +69,4 @@ def test_a_write_that_may_have_been_done_elsewhere_is_never_reported_as_not_done
 
 def test_a_read_waits_for_silent_replicas_instead_of_trusting_fallbacks(silent: SmallCluster) -> None:
     """A key that a fallback lacks is not proven absent."""
-    assert not isinstance(silent.get(outsider(silent), KEY), GetResult)
+    assert not isinstance(silent.get(first_non_replica(silent), KEY), GetResult)

@@ -12,7 +12,7 @@ from quorate.net.requests import TICK_MS
 from tests.unit.small_cluster import SmallCluster
 
 RETRY_MS = NodeOptions().retry_ms
-LATE_MS = 2 * TICK_MS + 1
+TIMER_SLACK_MS = 2 * TICK_MS + 1
 """A timer may fire late by the granularity of the timer wheel, but never early."""
 
 
@@ -26,7 +26,7 @@ def start_get(cluster: SmallCluster, timeout_ms: int = 1_000, r: int = 2) -> lis
     return replies
 
 
-def asked(cluster: SmallCluster) -> list[int]:
+def nodes_sent_reads(cluster: SmallCluster) -> list[int]:
     return [target for _, target, message in cluster.sent if isinstance(message, Read | HintedRead)]
 
 
@@ -37,10 +37,10 @@ def test_a_hedged_read_is_sent_after_the_95th_percentile_latency_and_the_first_a
     cluster.delay_ms = {2: 60, 3: 60}
     replies = start_get(cluster)
     cluster.world.run(29)
-    assert len(asked(cluster)) == 1
+    assert len(nodes_sent_reads(cluster)) == 1
     cluster.delay_ms = {}
-    cluster.world.run(LATE_MS)
-    assert len(asked(cluster)) == len(set(asked(cluster))) == 2
+    cluster.world.run(TIMER_SLACK_MS)
+    assert len(nodes_sent_reads(cluster)) == len(set(nodes_sent_reads(cluster))) == 2
     assert isinstance(replies[0], GetResult)
     assert cluster.counter("reads_hedged") == 1
     cluster.world.run(500)
@@ -53,10 +53,10 @@ def test_a_read_without_hedging_budget_asks_another_replica_later_from_the_retry
     node = cluster.nodes[1]
     node.load.hedges.tokens = 0.0
     replies = start_get(cluster)
-    cluster.muted = {asked(cluster)[0]}
+    cluster.muted = {nodes_sent_reads(cluster)[0]}
     cluster.world.run(RETRY_MS - 1)
-    assert len(asked(cluster)) == 1
-    cluster.world.run(LATE_MS + 3)
+    assert len(nodes_sent_reads(cluster)) == 1
+    cluster.world.run(TIMER_SLACK_MS + 3)
     assert isinstance(replies[0], GetResult)
     assert (cluster.counter("reads_hedged"), cluster.counter("reads_retried")) == (0, 1)
 
@@ -67,10 +67,10 @@ def test_a_read_waits_for_its_deadline_if_the_hedging_and_retry_budgets_are_empt
     node = cluster.nodes[1]
     node.load.hedges.tokens = node.load.retries.tokens = 0.0
     replies = start_get(cluster)
-    cluster.muted = {asked(cluster)[0]}
+    cluster.muted = {nodes_sent_reads(cluster)[0]}
     cluster.world.run(999)
-    assert (len(asked(cluster)), replies) == (1, [])
-    cluster.world.run(LATE_MS)
+    assert (len(nodes_sent_reads(cluster)), replies) == (1, [])
+    cluster.world.run(TIMER_SLACK_MS)
     assert isinstance(replies[0], Failure)
     assert replies[0].kind == "unavailable"
 
@@ -83,7 +83,7 @@ def test_deadlines_are_exact_to_the_timer_wheel_and_never_early(timeout_ms: int)
     replies = start_get(cluster, timeout_ms)
     cluster.world.run(timeout_ms - 0.5)
     assert replies == []
-    cluster.world.run(LATE_MS)
+    cluster.world.run(TIMER_SLACK_MS)
     assert isinstance(replies[0], Failure)
     assert {"n2", "n3"} >= set(replies[0].missing) > set()
     assert not cluster.nodes[1].peers.requests.pending
@@ -95,8 +95,8 @@ def test_with_no_replica_left_to_ask_a_read_sends_no_more_and_keeps_its_deadline
     cluster.muted = {2, 3}
     replies = start_get(cluster, 950, r=3)
     cluster.world.run(949)
-    assert (sorted(asked(cluster)), replies) == ([2, 3], [])
-    cluster.world.run(LATE_MS)
+    assert (sorted(nodes_sent_reads(cluster)), replies) == ([2, 3], [])
+    cluster.world.run(TIMER_SLACK_MS)
     assert isinstance(replies[0], Failure)
 
 
@@ -114,11 +114,11 @@ def test_a_hedged_read_waits_again_before_it_asks_each_further_replica() -> None
     counts = []
     for _ in range(4):
         cluster.world.run(RETRY_MS)
-        counts.append(len(asked(cluster)))
+        counts.append(len(nodes_sent_reads(cluster)))
     assert counts == sorted(counts)
     assert counts[-1] == 4, "one home and three fallbacks that may hold hints"
-    assert len(set(asked(cluster))) == 4
-    assert asked(cluster)[0] == write_replicas[2]
+    assert len(set(nodes_sent_reads(cluster))) == 4
+    assert nodes_sent_reads(cluster)[0] == write_replicas[2]
 
 
 def test_an_unresponsive_replica_is_detected_although_hedged_reads_succeed() -> None:
@@ -128,7 +128,7 @@ def test_an_unresponsive_replica_is_detected_although_hedged_reads_succeed() -> 
     cluster.muted = cluster.talking = {2}
     for _ in range(12):
         assert isinstance(cluster.get(1, b"k"), GetResult)
-    cluster.world.run(RETRY_MS + LATE_MS)
+    cluster.world.run(RETRY_MS + TIMER_SLACK_MS)
     assert 2 in cluster.nodes[1].peers.detector.suspects
 
 
@@ -149,7 +149,7 @@ def test_under_heavy_load_hedges_stay_within_5_percent_and_all_extra_requests_wi
         cluster.world.run(1)
     cluster.world.run(2_000)
     assert len(replies) == reads
-    messages = len(asked(cluster))
+    messages = len(nodes_sent_reads(cluster))
     assert reads <= messages <= 1.1 * reads + 2
     assert cluster.counter("reads_hedged") <= 0.05 * reads + 1
     assert node.load.in_flight == 0
@@ -163,4 +163,4 @@ def test_reads_rotate_among_the_replicas() -> None:
     cluster.sent.clear()
     for _ in range(10):
         assert isinstance(cluster.get(1, b"k"), GetResult)
-    assert sorted(asked(cluster)) == [2] * 5 + [3] * 5
+    assert sorted(nodes_sent_reads(cluster)) == [2] * 5 + [3] * 5

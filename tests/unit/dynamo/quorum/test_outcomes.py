@@ -18,7 +18,7 @@ from quorate.replica.retries.recent_operations import GENERATION_ENTRIES_MAX
 from quorate.values.elements.changes import ADD, IF_ABSENT, IF_PRESENT, Change
 from quorate.values.elements.elements import COUNTER
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, collect_tombstones
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.outcome_cluster import (
     KEY,
@@ -192,7 +192,7 @@ def test_a_retry_does_not_revive_a_key_whose_tombstone_was_collected(conflicts: 
     cluster.delete(1, KEY, None)
     cluster.world.run(300)
     cluster.wait(GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.bodies(KEY) == [None] * 3
     assert kind_of(cluster.put(1, KEY, b"first", operation=7, repeated=True)) == "unknown"
     assert cluster.values(1, KEY) == []
@@ -470,7 +470,7 @@ def test_a_first_attempt_from_a_fast_clock_does_not_undo_a_later_write(
 def test_tombstone_collection_also_removes_a_delayed_first_attempt_of_the_deleted_put() -> None:
     cluster = with_late_attempt("lww", None, options=OPTIONS)
     cluster.wait(GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.bodies(KEY) == [None] * 3
 
 

@@ -13,7 +13,7 @@ from tests.unit.small_cluster import SmallCluster
 KEY = b"k"
 
 
-def planned(cluster: SmallCluster, coordinator: int, strict: bool = False) -> PutPlan:
+def make_put_plan(cluster: SmallCluster, coordinator: int, strict: bool = False) -> PutPlan:
     return plan_put(cluster.nodes[coordinator].peers, placement_at(cluster, coordinator), strict)
 
 
@@ -25,7 +25,7 @@ def placement_at(cluster: SmallCluster, coordinator: int) -> Placement:
 def test_a_healthy_cluster_writes_only_to_the_replicas() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, _ = cluster.preference_list(KEY)
-    plan = planned(cluster, write_replicas[0])
+    plan = make_put_plan(cluster, write_replicas[0])
     assert (plan.direct, plan.hinted, plan.replicas_without_fallback, plan.copies) == (
         tuple(write_replicas[1:]),
         {},
@@ -38,14 +38,14 @@ def test_each_unreachable_replica_is_replaced_by_the_next_fallback_on_the_ring()
     cluster = SmallCluster(size=6)
     write_replicas, fallbacks = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
-    plan = planned(cluster, write_replicas[0])
+    plan = make_put_plan(cluster, write_replicas[0])
     assert plan.hinted == {fallbacks[0]: write_replicas[1]}
     cluster.kill(write_replicas[2])
-    plan = planned(cluster, write_replicas[0])
+    plan = make_put_plan(cluster, write_replicas[0])
     assert (plan.direct, plan.hinted) == ((), {fallbacks[0]: write_replicas[1], fallbacks[1]: write_replicas[2]})
     assert plan.copies == (3,)
     cluster.kill(fallbacks[0])
-    assert planned(cluster, write_replicas[0]).hinted == {
+    assert make_put_plan(cluster, write_replicas[0]).hinted == {
         fallbacks[1]: write_replicas[1],
         fallbacks[2]: write_replicas[2],
     }
@@ -55,7 +55,7 @@ def test_a_put_plans_one_copy_fewer_if_an_unreachable_replica_has_no_fallback() 
     cluster = SmallCluster(size=3)
     write_replicas, _ = cluster.preference_list(KEY)
     cluster.kill(write_replicas[1])
-    plan = planned(cluster, write_replicas[0])
+    plan = make_put_plan(cluster, write_replicas[0])
     assert (plan.replicas_without_fallback, plan.copies) == ([write_replicas[1]], (2,))
 
 
@@ -65,9 +65,9 @@ def test_a_put_replaces_a_suspected_replica_by_a_fallback_or_else_sends_to_it_an
     detector = cluster.nodes[write_replicas[0]].peers.detector
     for _ in range(3):
         detector.on_timeout(write_replicas[1], 1.0, 1_000.0)
-    assert planned(cluster, write_replicas[0]).hinted == {fallbacks[0]: write_replicas[1]}
+    assert make_put_plan(cluster, write_replicas[0]).hinted == {fallbacks[0]: write_replicas[1]}
     cluster.kill(fallbacks[0])
-    plan = planned(cluster, write_replicas[0])
+    plan = make_put_plan(cluster, write_replicas[0])
     assert (sorted(plan.direct), plan.hinted, plan.replicas_without_fallback) == (sorted(write_replicas[1:]), {}, [])
 
 
@@ -78,7 +78,7 @@ def test_a_strict_put_asks_only_replicas_and_keeps_hints_for_unreachable_ones() 
     for _ in range(3):
         detector.on_timeout(write_replicas[1], 1.0, 1_000.0)
     cluster.kill(write_replicas[2])
-    plan = planned(cluster, write_replicas[0], strict=True)
+    plan = make_put_plan(cluster, write_replicas[0], strict=True)
     assert (plan.direct, plan.hinted, plan.replicas_without_fallback, plan.copies) == (
         (write_replicas[1],),
         {},
@@ -104,7 +104,7 @@ def test_a_coordinating_fallback_stands_in_for_the_first_unreachable_replica_its
     write_replicas, fallbacks = cluster.preference_list(KEY)
     for home in write_replicas:
         cluster.kill(home)
-    plan = planned(cluster, fallbacks[0])
+    plan = make_put_plan(cluster, fallbacks[0])
     assert (plan.own_replica, plan.replicas_without_fallback) == (write_replicas[0], [write_replicas[2]])
     assert plan.hinted == {fallbacks[1]: write_replicas[1]}
     assert plan.copies == (2,)
@@ -113,7 +113,7 @@ def test_a_coordinating_fallback_stands_in_for_the_first_unreachable_replica_its
 def test_a_fallback_that_coordinates_a_put_plans_a_hint_and_sends_to_all_replicas() -> None:
     cluster = SmallCluster(size=5)
     write_replicas, fallbacks = cluster.preference_list(KEY)
-    plan = planned(cluster, fallbacks[0])
+    plan = make_put_plan(cluster, fallbacks[0])
     assert (plan.own_replica, plan.replicas_without_fallback) == (write_replicas[0], [])
     assert sorted(plan.direct) == sorted(write_replicas)
 

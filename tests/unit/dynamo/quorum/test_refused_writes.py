@@ -10,7 +10,7 @@ from tests.planted_bugs import caught
 from tests.unit.redis_cluster import RedisCluster
 
 # Each case lists what the coordinator holds, the write that it misses, and the command that must fail.
-REFUSALS = [
+REFUSED_WRITE_CASES = [
     ("EXISTS b:k", "KV.PUT b:k text TYPE text/plain", "HSET b:k a 1"),
     ("SET b:k 5", "KV.PUT b:k text TYPE text/plain", "INCR b:k"),
     ("INCRBY b:k 5", "KV.PUT b:k text TYPE text/plain", "INCR b:k"),
@@ -35,7 +35,7 @@ def assert_refused_and_not_stored(cluster: RedisCluster, line: str) -> None:
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize(("before", "missed", "line"), REFUSALS)
+@pytest.mark.parametrize(("before", "missed", "line"), REFUSED_WRITE_CASES)
 def test_a_coordinator_that_was_cut_off_reads_before_it_writes(before: str, missed: str, line: str) -> None:
     cluster = RedisCluster()
     cluster.call(cluster.first, before)
@@ -46,7 +46,7 @@ def test_a_coordinator_that_was_cut_off_reads_before_it_writes(before: str, miss
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize(("before", "missed", "line"), REFUSALS)
+@pytest.mark.parametrize(("before", "missed", "line"), REFUSED_WRITE_CASES)
 def test_a_coordinator_that_missed_a_write_still_refuses_a_command_that_it_makes_invalid(
     before: str, missed: str, line: str
 ) -> None:
@@ -59,7 +59,7 @@ def test_a_coordinator_that_missed_a_write_still_refuses_a_command_that_it_makes
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize(("before", "missed", "line"), REFUSALS[2:])
+@pytest.mark.parametrize(("before", "missed", "line"), REFUSED_WRITE_CASES[2:])
 def test_a_write_found_invalid_only_after_it_was_stored_is_unknown_and_replaces_nothing(
     before: str, missed: str, line: str
 ) -> None:

@@ -23,7 +23,7 @@ from tests.unit.small_cluster import SmallCluster
 KEY = b"k"
 
 
-def revive(cluster: SmallCluster) -> None:
+def revive_all_nodes(cluster: SmallCluster) -> None:
     cluster.muted = set()
     cluster.heal()
     for number in cluster.nodes:
@@ -48,7 +48,7 @@ def test_with_two_replicas_down_a_put_succeeds_is_readable_and_is_delivered_late
     assert isinstance(cluster.put(write_replicas[0], KEY, b"v", w=3), PutResult)
     assert cluster.hints() == {fallbacks[0]: {write_replicas[1]: 1}, fallbacks[1]: {write_replicas[2]: 1}}
     assert cluster.values(write_replicas[0], KEY, r=3) == [b"v"]
-    revive(cluster)
+    revive_all_nodes(cluster)
     assert replicas_agree(cluster)
     assert cluster.hints() == {}
 
@@ -62,7 +62,7 @@ def test_with_one_node_left_a_put_with_w_1_succeeds_and_reaches_its_replicas(sur
             cluster.kill(number)
     assert isinstance(cluster.put(survivor, KEY, b"v", w=1), PutResult)
     assert cluster.values(survivor, KEY, r=1) == [b"v"]
-    revive(cluster)
+    revive_all_nodes(cluster)
     assert replicas_agree(cluster)
     assert cluster.hints() == {}
 
@@ -114,9 +114,9 @@ def test_a_fallback_does_not_reuse_an_actor_from_a_hint_that_lacks_some_of_its_w
         cluster.cut(coordinator, home)
     first = cluster.put(coordinator, KEY, b"1", w=1)
     assert isinstance(first, PutResult)
-    _, actor = node.storage.hints.held(write_replicas, next_key(cluster, coordinator), write_replicas[0])
+    _, actor = node.storage.hints.held(write_replicas, first_hinted_key(cluster, coordinator), write_replicas[0])
     assert member_of(actor) == coordinator
-    _, other = node.storage.hints.held(write_replicas, next_key(cluster, coordinator), write_replicas[1])
+    _, other = node.storage.hints.held(write_replicas, first_hinted_key(cluster, coordinator), write_replicas[1])
     assert other == 0, "the hint for this home may be older"
     cluster.cut_links -= {(coordinator, write_replicas[0]), (write_replicas[0], coordinator)}
     del node.peers.disconnected[write_replicas[0]]  # The replica is usable again, and the hint is not delivered yet.
@@ -131,7 +131,7 @@ def test_a_fallback_does_not_reuse_an_actor_from_a_hint_that_lacks_some_of_its_w
     assert len(new) == 2, "another home's hint: another actor"
 
 
-def next_key(cluster: SmallCluster, holder: int) -> bytes:
+def first_hinted_key(cluster: SmallCluster, holder: int) -> bytes:
     return next(key for space, key in sorted(cluster.engines[holder].data) if space == Space.HINTS)[2:]
 
 
@@ -144,7 +144,7 @@ def test_the_last_write_on_each_side_of_a_partition_is_kept() -> None:
             cluster.cut(one, other)
     for coordinator in (*left, *right):
         assert isinstance(cluster.put(coordinator, KEY, b"n%d" % coordinator, w=2), PutResult)
-    revive(cluster)
+    revive_all_nodes(cluster)
     assert replicas_agree(cluster)
     assert cluster.values(write_replicas[0], KEY, r=3) == sorted(b"n%d" % side[-1] for side in (left, right))
     for body in cluster.bodies(KEY):
@@ -215,7 +215,7 @@ def test_a_fallback_replaces_a_slow_replica_after_the_retry_delay_if_the_retry_b
     assert cluster.hints()[write_replicas[0]] == dict.fromkeys(sorted(write_replicas[1:]), 1), "so the hints are here"
     cluster.world.run(1_000)
     assert node.load.in_flight_bytes == node.load.in_flight == 0
-    revive(cluster)
+    revive_all_nodes(cluster)
     assert replicas_agree(cluster)
     assert cluster.hints() == {}
 
@@ -260,7 +260,7 @@ def test_after_a_put_every_replica_that_did_not_acknowledge_has_a_hint_somewhere
     node = cluster.nodes[write_replicas[0]]
     assert node.load.in_flight_bytes == node.load.in_flight == 0
     assert not any(isinstance(operation, PutOperation) for operation in node.peers.requests.pending.values())
-    revive(cluster)
+    revive_all_nodes(cluster)
     assert cluster.values(write_replicas[2], KEY, r=1) == [b"w"]
 
 

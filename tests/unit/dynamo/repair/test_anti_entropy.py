@@ -13,26 +13,34 @@ from quorate.dynamo.gossip.gossip import GossipSyn
 from quorate.dynamo.repair.anti_entropy import MANY_RECORDS_MOVED
 from quorate.dynamo.repair.messages import TreeRoots
 from quorate.net.waits import Wait, admission, pause, run, together
-from quorate.node.upkeep.repair.anti_entropy import ranges_text
-from tests.unit.exchange_cluster import ROOTS, damage_record, names, plant, record_of, sent_messages, stored_bodies
+from quorate.node.upkeep.repair.anti_entropy import format_ranges
+from tests.unit.exchange_cluster import (
+    ROOT_HASH_MESSAGES,
+    damage_record,
+    numbered_keys,
+    plant_record,
+    record_of,
+    sent_messages,
+    stored_bodies,
+)
 from tests.unit.small_cluster import SmallCluster
 
 
-def alike(cluster: SmallCluster) -> bool:
+def replicas_agree(cluster: SmallCluster) -> bool:
     return all(stored_bodies(cluster, number) == stored_bodies(cluster, 1) for number in cluster.nodes)
 
 
 @pytest.mark.extended
 def test_replicas_converge_automatically_and_then_exchange_only_root_hashes() -> None:
     cluster = SmallCluster(anti_entropy=True)
-    for index, key in enumerate(names(300)):
-        plant(cluster, 1 + index % 3, key, record_of(b"v"))
+    for index, key in enumerate(numbered_keys(300)):
+        plant_record(cluster, 1 + index % 3, key, record_of(b"v"))
     cluster.world.run(30_000)
-    assert alike(cluster)
+    assert replicas_agree(cluster)
     cluster.world.run(30_000)
     cluster.sent.clear()
     cluster.world.run(100_000)
-    assert {type(message) for _, _, message in cluster.sent} == {*ROOTS, GossipSyn}
+    assert {type(message) for _, _, message in cluster.sent} == {*ROOT_HASH_MESSAGES, GossipSyn}
     assert 3 * 6 <= len(sent_messages(cluster, TreeRoots)) <= 3 * 21, (
         "one in an interval of 10 s, jittered, on each node"
     )
@@ -68,11 +76,11 @@ def test_anti_entropy_skips_an_unusable_peer() -> None:
 def test_a_large_difference_between_replicas_triggers_another_repair_exchange_immediately() -> None:
     cluster = SmallCluster(options=NodeOptions(anti_entropy_interval_ms=1_000_000), anti_entropy=True)
     cluster.world.run(10_000)
-    for index, key in enumerate(names(6 * MANY_RECORDS_MOVED)):
-        plant(cluster, 1 + index % 2, key, record_of(b"v"))
+    for index, key in enumerate(numbered_keys(6 * MANY_RECORDS_MOVED)):
+        plant_record(cluster, 1 + index % 2, key, record_of(b"v"))
     cluster.nodes[3].anti_entropy._due_ms = 0.0
     cluster.world.run(30_000)
-    assert alike(cluster)
+    assert replicas_agree(cluster)
 
 
 @pytest.mark.extended
@@ -96,8 +104,8 @@ def test_the_report_shows_when_each_partition_was_compared_and_what_differed() -
     assert (report["partitions"], report["compared"], report["all_compared_within_s"]) == (16, 0, None)
     cluster.join(2)
     cluster.join(3)
-    for key in names(3):
-        plant(cluster, 2, key, record_of(b"v"))
+    for key in numbered_keys(3):
+        plant_record(cluster, 2, key, record_of(b"v"))
     cluster.world.run(60_000)
     report = json.loads(json.dumps(cluster.nodes[1].inspection.report()["anti_entropy"]))
     assert (report["partitions"], report["compared"], report["trees_being_built"]) == (16, 16, 0)
@@ -118,7 +126,7 @@ def test_the_report_shows_when_each_partition_was_compared_and_what_differed() -
     ("numbers", "text"), [([], ""), ([4], "4"), ([1, 2, 3, 7], "1-3 7"), ([0, 2, 3, 5], "0 2-3 5"), ([1, 2], "1-2")]
 )
 def test_partitions_are_summarised_as_ranges(numbers: list[int], text: str) -> None:
-    assert ranges_text(numbers) == text
+    assert format_ranges(numbers) == text
 
 
 # --- repair ---
@@ -126,12 +134,12 @@ def test_partitions_are_summarised_as_ranges(numbers: list[int], text: str) -> N
 
 def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> None:
     cluster = SmallCluster(partitions=8)
-    for key in names(40):
+    for key in numbered_keys(40):
         cluster.put(1, key, b"v", w=3)
-    for key in names(5, b"x"):
-        plant(cluster, 1, key, record_of(b"v"))
-    for key in names(7, b"y"):
-        plant(cluster, 3, key, record_of(b"v"))
+    for key in numbered_keys(5, b"x"):
+        plant_record(cluster, 1, key, record_of(b"v"))
+    for key in numbered_keys(7, b"y"):
+        plant_record(cluster, 3, key, record_of(b"v"))
     damage_record(cluster, 1, b"k00011")
     cluster.world.run(10)
     begun = cluster.call(lambda reply: cluster.nodes[1].repair(b"", reply)).document
@@ -151,7 +159,7 @@ def test_repair_verifies_and_compares_everything_and_reports_its_progress() -> N
     json.dumps(document)
     cluster.nodes[2].repair(b"", lambda result: None)
     cluster.world.run(10_000)
-    assert alike(cluster), "what node 3 alone had came to node 1 after that had compared with node 2"
+    assert replicas_agree(cluster), "what node 3 alone had came to node 1 after that had compared with node 2"
 
 
 def test_a_repair_without_a_reachable_peer_is_reported_as_incomplete() -> None:
@@ -181,8 +189,8 @@ def test_repair_waits_for_a_peer_that_is_rebuilding_its_trees() -> None:
 def test_a_repair_of_one_bucket_leaves_the_others_alone_and_runs_one_at_a_time() -> None:
     cluster = SmallCluster(size=2, partitions=4)
     for bucket in (b"carts", b"other"):
-        for key in names(20):
-            plant(cluster, 2, key, record_of(b"v"), bucket)
+        for key in numbered_keys(20):
+            plant_record(cluster, 2, key, record_of(b"v"), bucket)
     cluster.nodes[1].repair(b"carts", lambda result: None)
     cluster.nodes[1].repair(b"", lambda result: None)
     cluster.world.run(10_000)
@@ -260,9 +268,9 @@ def test_parallel_steps_all_finish_and_return_their_results_in_order() -> None:
     assert not done
     resumes[0](0)
     assert done == [[0, 1, 2]]
-    run(together_of_none(), done.append)
+    run(run_no_steps_in_parallel(), done.append)
     assert done[1] == []
 
 
-async def together_of_none() -> list[int]:
+async def run_no_steps_in_parallel() -> list[int]:
     return await together([])

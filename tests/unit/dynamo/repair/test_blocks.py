@@ -14,7 +14,7 @@ from quorate.base.limits import BLOCK_RECORDS_MAX, BLOCKS_WAITING_MAX, EXCHANGE_
 from quorate.base.ports import Space
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.dynamo.quorum.messages import Read, Write
-from quorate.dynamo.repair.exchange import FILL_SETTLE_PARTITIONS_MIN, SETTLE_MS
+from quorate.dynamo.repair.exchange import SETTLE_MS, SHORT_SETTLE_PARTITIONS_MIN
 from quorate.dynamo.repair.messages import FillKeys, LeafKeysReply, TreeRoots
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.dynamo.versions.record import decode_record, encode_record
@@ -25,21 +25,21 @@ from quorate.node.messages import CODEC
 from quorate.node.upkeep.restore.messages import BlockReply, WriteBlock
 from tests.unit.bootstrap_cluster import restart_with_empty_disk, until_filled
 from tests.unit.bucket_commands import restore
-from tests.unit.exchange_cluster import damage_record, plant, record_of, sent_messages, stored_bodies, stored_key
+from tests.unit.exchange_cluster import damage_record, plant_record, record_of, sent_messages, stored_bodies, stored_key
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.small_cluster import SmallCluster, messages_of
 from tests.unit.tree_model import digests_in, mismatched_trees
 
 KEYS = [b"k%d" % number for number in range(700)]
-BODY = encode_record(record_of(b"v"))
+RECORD_BODY = encode_record(record_of(b"v"))
 
 
-def joining(**more: Any) -> MembershipCluster:
+def cluster_during_replacement(**more: Any) -> MembershipCluster:
     """Return a cluster whose plan has just begun to replace node 2, which holds all `KEYS`, with node 3."""
     cluster = MembershipCluster(2, partitions=2, defaults=BucketProperties(n=2, r=1, w=2), **more)
     for key in KEYS:
         for number in (1, 2):
-            plant(cluster, number, key, record_of(b"v"))
+            plant_record(cluster, number, key, record_of(b"v"))
     cluster.wait_to_join(3)
     cluster.begin(1, MembershipChange("replace", "n2", by="n3"))
     return cluster
@@ -63,7 +63,7 @@ def wait_for_block_reply(cluster: SmallCluster) -> Any:
 
 @pytest.mark.extended
 def test_a_new_member_is_filled_with_blocks_of_records() -> None:
-    cluster = joining()
+    cluster = cluster_during_replacement()
     cluster.until_steady()
     assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1) and len(stored_bodies(cluster, 3)) == len(KEYS)
     assert trees_are_exact(cluster, 3)
@@ -74,7 +74,7 @@ def test_a_new_member_is_filled_with_blocks_of_records() -> None:
 @pytest.mark.extended
 def test_a_new_member_fetches_records_from_replicas_that_send_no_blocks() -> None:
 
-    cluster = joining(drops=messages_of(FillKeys), anti_entropy=True)
+    cluster = cluster_during_replacement(drops=messages_of(FillKeys), anti_entropy=True)
     cluster.world.run(30_000)
     assert any(target == 3 and isinstance(message, TreeRoots) for _, target, message in cluster.sent)
     assert not stored_bodies(cluster, 3)
@@ -83,7 +83,7 @@ def test_a_new_member_fetches_records_from_replicas_that_send_no_blocks() -> Non
 def test_a_new_region_is_filled_with_blocks_of_records() -> None:
     cluster = MembershipCluster(1, partitions=2, regions=("eu",), defaults=BucketProperties(n=1, r=1, w=1))
     for key in KEYS:
-        plant(cluster, 1, key, record_of(b"v"))
+        plant_record(cluster, 1, key, record_of(b"v"))
     cluster.wait_to_join(2, region="us")
     cluster.begin(1, MembershipChange("join", "n2"))
     cluster.until_steady()
@@ -93,10 +93,10 @@ def test_a_new_region_is_filled_with_blocks_of_records() -> None:
 
 @pytest.mark.extended
 def test_an_empty_disk_is_refilled_in_blocks_without_the_usual_repair_delay() -> None:
-    cluster = SmallCluster(partitions=FILL_SETTLE_PARTITIONS_MIN, anti_entropy=True)
+    cluster = SmallCluster(partitions=SHORT_SETTLE_PARTITIONS_MIN, anti_entropy=True)
     for key in KEYS:
         for number in (1, 2):
-            plant(cluster, number, key, record_of(b"v"))
+            plant_record(cluster, number, key, record_of(b"v"))
     restart_with_empty_disk(cluster, 3)
     assert until_filled(cluster, 3) < SETTLE_MS
     assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1)
@@ -105,7 +105,7 @@ def test_an_empty_disk_is_refilled_in_blocks_without_the_usual_repair_delay() ->
 
 @pytest.mark.extended
 def test_a_block_transfer_keeps_newer_writes_and_skips_damaged_records() -> None:
-    cluster = joining()
+    cluster = cluster_during_replacement()
     damage_record(cluster, 1, KEYS[0])
     damage_record(cluster, 2, KEYS[1])
     genuine = cluster.transmit
@@ -114,7 +114,7 @@ def test_a_block_transfer_keeps_newer_writes_and_skips_damaged_records() -> None
     def transmit(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, LeafKeysReply) and target == 3 and len(message.records) > EXCHANGE_RECORDS_MAX:
             overtaken.append(message.records[0][0])
-            plant(cluster, 3, overtaken[-1][4:], record_of(b"concurrent", member=2))
+            plant_record(cluster, 3, overtaken[-1][4:], record_of(b"concurrent", member=2))
         genuine(sender, target, message)
 
     cluster.transmit = transmit  # type: ignore[method-assign]
@@ -131,7 +131,7 @@ def test_a_block_transfer_keeps_newer_writes_and_skips_damaged_records() -> None
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_a_restore_reads_back_only_the_keys_that_already_existed(conflicts: Any) -> None:
     cluster = SmallCluster(4, defaults=BucketProperties(conflicts=conflicts, strict=True))
-    records = [(b"b", key, BODY) for key in KEYS[:100]]
+    records = [(b"b", key, RECORD_BODY) for key in KEYS[:100]]
     assert restore(cluster, records[:99]) == Admin({"restored": 99})
     assert sent_messages(cluster, WriteBlock) and not sent_messages(cluster, Write, Read)
     assert sum(len(stored_bodies(cluster, number)) for number in cluster.nodes) == 3 * 99
@@ -143,7 +143,7 @@ def test_a_restore_reads_back_only_the_keys_that_already_existed(conflicts: Any)
 def test_two_records_of_one_key_in_the_same_block_are_merged() -> None:
     cluster = SmallCluster()
     key = stored_key(cluster, b"k")
-    send_block(cluster, [(key, BODY), (key, encode_record(record_of(b"other", member=2)))])
+    send_block(cluster, [(key, RECORD_BODY), (key, encode_record(record_of(b"other", member=2)))])
     assert wait_for_block_reply(cluster).status == Status.OK
     assert len(decode_record(stored_bodies(cluster, 1)[key]).siblings) == 2
     assert trees_are_exact(cluster, 1)
@@ -151,7 +151,7 @@ def test_two_records_of_one_key_in_the_same_block_are_merged() -> None:
 
 def test_an_unreadable_record_fails_its_block_but_not_the_other_records() -> None:
     cluster = SmallCluster()
-    send_block(cluster, [(stored_key(cluster, b"bad"), b"no record"), (stored_key(cluster, b"good"), BODY)])
+    send_block(cluster, [(stored_key(cluster, b"bad"), b"no record"), (stored_key(cluster, b"good"), RECORD_BODY)])
     assert wait_for_block_reply(cluster).status != Status.OK
     assert list(stored_bodies(cluster, 1)) == [stored_key(cluster, b"good")]
 
@@ -163,16 +163,16 @@ def test_a_block_of_records_is_stored_even_if_a_local_table_file_is_damaged() ->
         raise DamagedBlock("block checksum mismatch", "000007.sst")
 
     cluster.engines[1].get_many = get_many  # type: ignore[method-assign]
-    send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
+    send_block(cluster, [(stored_key(cluster, b"k"), RECORD_BODY)])
     assert wait_for_block_reply(cluster) == BlockReply(7, Status.OK, [0])
-    assert list(stored_bodies(cluster, 1).values()) == [BODY]
+    assert list(stored_bodies(cluster, 1).values()) == [RECORD_BODY]
 
 
 @pytest.mark.parametrize("failure", [None, StorageError("Input/output error")])
 def test_a_block_of_records_is_acknowledged_only_after_its_fsync(failure: StorageError | None) -> None:
     cluster = SmallCluster(defaults=BucketProperties(durability="fsync"))
     syncs = cluster.engines[1].held_syncs = []
-    send_block(cluster, [(stored_key(cluster, key), BODY) for key in KEYS[:50]])
+    send_block(cluster, [(stored_key(cluster, key), RECORD_BODY) for key in KEYS[:50]])
     cluster.world.run(20)
     assert not sent_messages(cluster, BlockReply)
     (done,) = syncs
@@ -180,11 +180,11 @@ def test_a_block_of_records_is_acknowledged_only_after_its_fsync(failure: Storag
     assert (wait_for_block_reply(cluster).status == Status.OK) == (failure is None)
 
 
-def _next_ring(cluster: SmallCluster) -> None:
+def _advance_ring_version(cluster: SmallCluster) -> None:
     cluster.nodes[1].view.version += 1
 
 
-def _deadline_passes(cluster: SmallCluster) -> None:
+def _pass_deadline(cluster: SmallCluster) -> None:
     cluster.ports[1].frozen_ms -= 1_000
 
 
@@ -192,16 +192,16 @@ def _hold_back_partition(cluster: SmallCluster) -> None:
     cluster.nodes[1].bootstrap.held_back[stored_key(cluster, b"k")[1]] = True
 
 
-def _disk_fails(cluster: SmallCluster) -> None:
+def _fail_disk(cluster: SmallCluster) -> None:
     cluster.nodes[1].on_disk_failed(StorageError("Input/output error"))
 
 
-@pytest.mark.parametrize("event", [_next_ring, _deadline_passes, _hold_back_partition, _disk_fails])
+@pytest.mark.parametrize("event", [_advance_ring_version, _pass_deadline, _hold_back_partition, _fail_disk])
 def test_a_queued_block_of_records_is_refused_if_the_node_can_no_longer_accept_it(
     event: Callable[[SmallCluster], None],
 ) -> None:
     cluster = SmallCluster()
-    send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
+    send_block(cluster, [(stored_key(cluster, b"k"), RECORD_BODY)])
     event(cluster)
     assert wait_for_block_reply(cluster).status != Status.OK
     assert not stored_bodies(cluster, 1)
@@ -217,13 +217,15 @@ def test_a_block_is_no_larger_on_the_wire_than_its_estimate() -> None:
 def test_the_number_of_queued_record_blocks_is_limited() -> None:
     cluster = SmallCluster()
     for _ in range(BLOCKS_WAITING_MAX + 1):
-        send_block(cluster, [(stored_key(cluster, b"k"), BODY)])
+        send_block(cluster, [(stored_key(cluster, b"k"), RECORD_BODY)])
     cluster.world.run(20)
     statuses = [reply.status for reply in sent_messages(cluster, BlockReply)]
     assert statuses == [Status.OVERLOADED] + [Status.OK] * BLOCKS_WAITING_MAX
 
 
-@pytest.mark.parametrize("block", [[(b"\xff\xff\x01bk", BODY)], [(b"\0\0\x01bk", BODY)] * (BLOCK_RECORDS_MAX + 1), [1]])
+@pytest.mark.parametrize(
+    "block", [[(b"\xff\xff\x01bk", RECORD_BODY)], [(b"\0\0\x01bk", RECORD_BODY)] * (BLOCK_RECORDS_MAX + 1), [1]]
+)
 def test_an_invalid_block_closes_the_peers_connection(block: Any) -> None:
     with pytest.raises(PeerError):
         send_block(SmallCluster(), block)
@@ -233,5 +235,5 @@ def test_a_restore_fails_if_too_few_replicas_store_their_blocks() -> None:
     cluster = SmallCluster()
     for number in (2, 3):
         cluster.engines[number].failure = StorageError("Input/output error")
-    answer = restore(cluster, [(b"b", key, BODY) for key in KEYS[:10]])
+    answer = restore(cluster, [(b"b", key, RECORD_BODY) for key in KEYS[:10]])
     assert isinstance(answer, Failure) and answer.kind == "unavailable"

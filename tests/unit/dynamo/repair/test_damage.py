@@ -6,25 +6,25 @@ from quorate.base.errors import DamagedRecord
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import encode_record
 from quorate.storage.envelope import digest_of
-from tests.unit.exchange_cluster import damage_record, plant, record_of, run_exchange, start_exchange, stored_key
+from tests.unit.exchange_cluster import damage_record, plant_record, record_of, run_exchange, start_exchange, stored_key
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"k"
 
 
-def damaged_at_3(holders: tuple[int, ...]) -> SmallCluster:
+def cluster_with_damage_at_n3(holders: tuple[int, ...]) -> SmallCluster:
     """Return a cluster in which node 3 has found its copy damaged, and the nodes in `holders` have an intact copy."""
     cluster = SmallCluster()
     for number in (*holders, 3):
-        plant(cluster, number, KEY, record_of(b"v"))
+        plant_record(cluster, number, KEY, record_of(b"v"))
     cluster.world.run(100)
     damage_record(cluster, 3, KEY)
-    notice(cluster)
+    read_damaged_record(cluster)
     cluster.world.run(2_000)  # The tree is rebuilt.
     return cluster
 
 
-def notice(cluster: SmallCluster) -> None:
+def read_damaged_record(cluster: SmallCluster) -> None:
     try:
         cluster.nodes[3].storage.records.read(stored_key(cluster, KEY))
     except DamagedRecord:
@@ -38,7 +38,7 @@ def bytes_at_3(cluster: SmallCluster) -> bytes | None:
 
 
 def test_a_damaged_record_is_removed_only_after_all_other_replicas_are_found_to_lack_it() -> None:
-    cluster = damaged_at_3(holders=())
+    cluster = cluster_with_damage_at_n3(holders=())
     run_exchange(cluster, 3, 1)
     assert bytes_at_3(cluster) is not None, "node 2 may have it"
     run_exchange(cluster, 3, 1)
@@ -50,7 +50,7 @@ def test_a_damaged_record_is_removed_only_after_all_other_replicas_are_found_to_
 
 
 def test_a_damaged_record_is_restored_from_any_replica_that_has_it() -> None:
-    cluster = damaged_at_3(holders=(2,))
+    cluster = cluster_with_damage_at_n3(holders=(2,))
     run_exchange(cluster, 3, 1)
     run_exchange(cluster, 3, 2)
     stored = cluster.nodes[3].storage.records.read(stored_key(cluster, KEY))
@@ -60,12 +60,12 @@ def test_a_damaged_record_is_restored_from_any_replica_that_has_it() -> None:
 def test_an_exchange_that_began_before_damage_was_found_does_not_clear_it() -> None:
     cluster = SmallCluster()
     for number in (1, 2, 3):
-        plant(cluster, number, KEY, record_of(b"v"))
+        plant_record(cluster, number, KEY, record_of(b"v"))
     cluster.world.run(100)
     damage_record(cluster, 3, KEY)
     under_way = [start_exchange(cluster, 3, 1)]
     cluster.world.run(1)
-    notice(cluster)
+    read_damaged_record(cluster)
     under_way[0].finish()
     cluster.world.run(2_000)
     for number in (1, 2):

@@ -19,13 +19,13 @@ from quorate.dynamo.versions.record import Record, Sibling, decode_record
 from quorate.net.messages import PeerMessage
 from quorate.values.versions.algebra import sync
 from tests.unit.exchange_cluster import (
-    MOVED,
-    ROOTS,
-    clocks,
+    KEY_TRANSFER_MESSAGES,
+    ROOT_HASH_MESSAGES,
     damage_record,
     diverged_replicas,
-    names,
-    plant,
+    encoded_size,
+    numbered_keys,
+    plant_record,
     put_raw,
     record_of,
     run_exchange,
@@ -33,7 +33,7 @@ from tests.unit.exchange_cluster import (
     start_exchange,
     stored_bodies,
     stored_key,
-    weight,
+    version_vectors,
 )
 from tests.unit.small_cluster import SmallCluster
 
@@ -53,20 +53,20 @@ def test_replicas_that_differ_in_every_way_end_identical_without_new_versions(se
     assert figures.received > 0
     assert figures.sent > 0
     assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
-    assert clocks(cluster, 1) == {key: record.clock for key, record in sorted(expected.items())}
+    assert version_vectors(cluster, 1) == {key: record.clock for key, record in sorted(expected.items())}
     again = run_exchange(cluster, 2, 1)
     assert (again.complete, again.differed, again.received, again.sent) == (True, 0, 0, 0)
 
 
 def test_equal_replicas_exchange_only_root_hashes() -> None:
     cluster = SmallCluster(size=3)
-    for key in names(50):
+    for key in numbered_keys(50):
         cluster.put(1, key, b"v")
     cluster.world.run(50)
     cluster.sent.clear()
     figures = run_exchange(cluster, 1, 3)
     assert (figures.complete, figures.compared, figures.differed) == (True, 16, 0)
-    assert [type(message) for _, _, message in cluster.sent] == list(ROOTS)
+    assert [type(message) for _, _, message in cluster.sent] == list(ROOT_HASH_MESSAGES)
 
 
 @pytest.mark.slow
@@ -74,17 +74,17 @@ def test_repair_traffic_is_proportional_to_the_difference_between_replicas() -> 
     moved: dict[int, int] = {}
     for lost in (5, 50):
         cluster = SmallCluster(size=2, partitions=64)
-        for key in names(2_000):
+        for key in numbered_keys(2_000):
             for number in (1, 2):
-                plant(cluster, number, key, record_of(b"v" * 50))
+                plant_record(cluster, number, key, record_of(b"v" * 50))
         cluster.world.run(10)
-        for key in names(lost, b"x"):
-            plant(cluster, 2, key, record_of(b"v" * 50))
+        for key in numbered_keys(lost, b"x"):
+            plant_record(cluster, 2, key, record_of(b"v" * 50))
         cluster.world.run(10)
         cluster.sent.clear()
         figures = run_exchange(cluster, 1, 2)
         assert figures.received == lost
-        moved[lost] = weight([message for _, _, message in cluster.sent])
+        moved[lost] = encoded_size([message for _, _, message in cluster.sent])
         assert 0.5 < figures.payload_bytes / moved[lost] < 1.5, "the counter tells about what moves"
     # The root hashes are always sent, but the 2,000 records of 100 bytes are not.
     assert moved[5] < 10_000
@@ -93,13 +93,13 @@ def test_repair_traffic_is_proportional_to_the_difference_between_replicas() -> 
 
 def test_a_repair_exchange_ignores_writes_in_flight() -> None:
     cluster = SmallCluster(size=2)
-    plant(cluster, 2, b"late", record_of(b"v"))
+    plant_record(cluster, 2, b"late", record_of(b"v"))
     under_way = start_exchange(cluster, 1, 2)
     cluster.world.run(SETTLE_MS / 2)
-    plant(cluster, 1, b"late", record_of(b"v"))
+    plant_record(cluster, 1, b"late", record_of(b"v"))
     figures = under_way.finish()
     assert (figures.complete, figures.differed) == (True, 0)
-    assert not sent_messages(cluster, TreeSums, *MOVED)
+    assert not sent_messages(cluster, TreeSums, *KEY_TRANSFER_MESSAGES)
 
 
 @pytest.mark.extended
@@ -111,7 +111,7 @@ def test_no_write_is_lost_during_a_repair_exchange() -> None:
         cluster.world.run(5)
         step += 1
         assert step < 5_000
-        plant(cluster, 1 + step % 2, b"k%05d" % (step % 500), record_of(b"during", member=3, counter=1 + step))
+        plant_record(cluster, 1 + step % 2, b"k%05d" % (step % 500), record_of(b"during", member=3, counter=1 + step))
     run_exchange(cluster, 1, 2)
     assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
 
@@ -119,9 +119,9 @@ def test_no_write_is_lost_during_a_repair_exchange() -> None:
 @pytest.mark.extended
 def test_a_wiped_replica_gets_all_records_in_an_exchange() -> None:
     cluster = SmallCluster(size=3, partitions=8)
-    for key in names(600):
+    for key in numbered_keys(600):
         cluster.put(1, key, b"v", w=3)
-    before = clocks(cluster, 1)
+    before = version_vectors(cluster, 1)
     cluster.wipe(3)
     cluster.join(3)
     cluster.world.run(20)
@@ -130,15 +130,15 @@ def test_a_wiped_replica_gets_all_records_in_an_exchange() -> None:
     assert figures.complete, figures.ended_because
     assert figures.received == 600
     assert stored_bodies(cluster, 3) == stored_bodies(cluster, 1)
-    assert clocks(cluster, 3) == before
+    assert version_vectors(cluster, 3) == before
     assert not sent_messages(cluster, TreeSums), "an empty tree differs everywhere"
     assert all(len(reply.records) <= EXCHANGE_RECORDS_MAX for reply in sent_messages(cluster, LeafKeysReply))
 
 
 def test_an_exchange_sends_all_records_to_a_wiped_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    for key in names(1_500):
-        plant(cluster, 1, key, record_of(b"v"))
+    for key in numbered_keys(1_500):
+        plant_record(cluster, 1, key, record_of(b"v"))
     in_flight = most = 0
     genuine = cluster.transmit
 
@@ -160,8 +160,8 @@ def test_an_exchange_sends_all_records_to_a_wiped_peer() -> None:
 def test_truncated_repair_answers_are_continued() -> None:
     """Both replicas hold many different records of one partition, so each answer soon reaches its size limit."""
     cluster = SmallCluster(size=2, partitions=2)
-    for index, key in enumerate(names(900)):
-        plant(cluster, 1 + index % 2, key, record_of(b"v" * 8_000))
+    for index, key in enumerate(numbered_keys(900)):
+        plant_record(cluster, 1 + index % 2, key, record_of(b"v" * 8_000))
     figures = run_exchange(cluster, 1, 2)
     assert (figures.complete, figures.received, figures.sent) == (True, 450, 450)
     assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
@@ -173,7 +173,7 @@ def test_truncated_repair_answers_are_continued() -> None:
 
 def test_a_damaged_record_is_reported_and_repaired_within_one_exchange() -> None:
     cluster = SmallCluster(size=3)
-    for key in names(30):
+    for key in numbered_keys(30):
         cluster.put(1, key, b"v", w=3)
     before = stored_bodies(cluster, 1)
     damage_record(cluster, 2, b"k00007")
@@ -188,9 +188,9 @@ def test_a_damaged_record_is_reported_and_repaired_within_one_exchange() -> None
 
 def test_an_exchange_also_repairs_a_damaged_record_on_the_responding_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    for key in names(30):
+    for key in numbered_keys(30):
         for number in (1, 2):
-            plant(cluster, number, key, record_of(b"v"))
+            plant_record(cluster, number, key, record_of(b"v"))
     before = stored_bodies(cluster, 1)
     damage_record(cluster, 2, b"k00007")
     cluster.nodes[2].storage.trees.rebuild_all()
@@ -206,8 +206,8 @@ def test_an_unreadable_record_does_not_block_others() -> None:
     for node, peer in ((1, 2), (2, 1)):
         cluster = SmallCluster(size=2, partitions=2)
         put_raw(cluster, 2, b"k00003", b"\xc1 this is no record")
-        for key in names(800, b"x"):
-            plant(cluster, 2, key, record_of(b"v"))
+        for key in numbered_keys(800, b"x"):
+            plant_record(cluster, 2, key, record_of(b"v"))
         figures = run_exchange(cluster, node, peer)
         assert (figures.received + figures.sent, figures.failed, figures.complete) == (800, 1, False)
         assert figures.ended_because == ""
@@ -274,18 +274,18 @@ def test_buckets_with_another_replica_count_are_compared_on_their_own_replicas()
     cluster.world.run(3_000)
     shared = cluster.nodes[1]
     assert shared.storage.trees.schemes() == [3, 2]
-    for index, key in enumerate(names(200)):
+    for index, key in enumerate(numbered_keys(200)):
         bucket = (b"b", b"two")[index % 2]
         place = stored_key(cluster, key, bucket)
         replicas = shared.view.bucket(bucket).placements[place[0] << 8 | place[1]].read_replicas
-        plant(cluster, replicas[index % len(replicas)], key, record_of(b"v"), bucket)
+        plant_record(cluster, replicas[index % len(replicas)], key, record_of(b"v"), bucket)
     cluster.world.run(10)
     for node in cluster.nodes:
         for peer in cluster.nodes:
             if node < peer:
                 figures = run_exchange(cluster, node, peer)
                 assert figures.complete, figures.ended_because
-    for index, key in enumerate(names(200)):
+    for index, key in enumerate(numbered_keys(200)):
         bucket = (b"b", b"two")[index % 2]
         place = stored_key(cluster, key, bucket)
         replicas = shared.view.bucket(bucket).placements[place[0] << 8 | place[1]].read_replicas
@@ -296,9 +296,9 @@ def test_a_bucket_where_the_last_write_wins_ends_with_one_value_everywhere() -> 
     cluster = SmallCluster(size=2)
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": "lww"}, reply))
     cluster.world.run(100)
-    for key in names(40):
-        plant(cluster, 1, key, record_of(b"early", member=1, counter=1))
-        plant(cluster, 2, key, record_of(b"late", member=2, counter=2))
+    for key in numbered_keys(40):
+        plant_record(cluster, 1, key, record_of(b"early", member=1, counter=1))
+        plant_record(cluster, 2, key, record_of(b"late", member=2, counter=2))
     assert run_exchange(cluster, 1, 2).complete
     assert stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
     for body in stored_bodies(cluster, 1).values():
@@ -310,8 +310,8 @@ def test_a_bucket_where_the_last_write_wins_ends_with_one_value_everywhere() -> 
 def test_a_repair_of_one_bucket_repairs_only_that_bucket() -> None:
     cluster = SmallCluster(size=2, partitions=4)
     for bucket in (b"carts", b"cart", b"cartt", b"cas\xff", b"z"):
-        for index, key in enumerate(names(60)):
-            plant(cluster, 1 + index % 2, key, record_of(b"v"), bucket)
+        for index, key in enumerate(numbered_keys(60)):
+            plant_record(cluster, 1 + index % 2, key, record_of(b"v"), bucket)
     cluster.world.run(10)
     figures = run_exchange(cluster, 1, 2, b"carts")
     assert (figures.complete, figures.received, figures.sent) == (True, 30, 30)
@@ -330,10 +330,10 @@ def test_an_exchange_keeps_siblings_from_two_epochs_of_the_same_member() -> None
     """A member writes under a new epoch after a wipe. That sibling is merged with its earlier one, and does not replace
     it."""
     cluster = SmallCluster(size=2, partitions=2)
-    plant(cluster, 1, b"k", record_of(b"first life", member=1))
+    plant_record(cluster, 1, b"k", record_of(b"first life", member=1))
     second = record_of(b"second life", member=1)
     actor = next(iter(second.clock)) + 1
-    plant(cluster, 2, b"k", Record({actor: 1}, [Sibling(actor, 1, 5 << 16, b"second life")]))
+    plant_record(cluster, 2, b"k", Record({actor: 1}, [Sibling(actor, 1, 5 << 16, b"second life")]))
     assert run_exchange(cluster, 1, 2).complete
     (body,) = stored_bodies(cluster, 1).values()
     assert sorted(sibling.value for sibling in decode_record(body).siblings) == [b"first life", b"second life"]

@@ -35,8 +35,8 @@ from quorate.storage.envelope import unpack
 from tests.unit.exchange_cluster import (
     damage_record,
     diverged_replicas,
-    names,
-    plant,
+    numbered_keys,
+    plant_record,
     record_of,
     run_exchange,
     sent_messages,
@@ -106,7 +106,7 @@ def test_only_partitions_that_a_node_replicates_are_compared() -> None:
 
 def test_a_repair_answer_includes_records_written_in_the_same_loop_turn() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    plant(cluster, 1, b"k", record_of(b"v"))
+    plant_record(cluster, 1, b"k", record_of(b"v"))
     partition = stored_key(cluster, b"k")[1]
     reply = keys_reply(cluster, 1, LeafKeys(1, 1_000, 1, 2, partition, ALL_LEAVES, b"", b"", []))
     assert reply.records == [(stored_key(cluster, b"k"), encode_record(record_of(b"v")))]
@@ -119,9 +119,9 @@ def test_a_repair_answer_has_only_keys_with_the_requested_replica_count() -> Non
     version = cluster.nodes[1].ring().version
     partition = stored_key(cluster, b"k")[1]
     number = cluster.nodes[1].view.placements_of(1)[partition].read_replicas[0]
-    key = next(key for key in names(99) if stored_key(cluster, key, b"one")[1] == partition)
-    plant(cluster, number, b"k", record_of(b"v"))
-    plant(cluster, number, key, record_of(b"v"), b"one")
+    key = next(key for key in numbered_keys(99) if stored_key(cluster, key, b"one")[1] == partition)
+    plant_record(cluster, number, b"k", record_of(b"v"))
+    plant_record(cluster, number, key, record_of(b"v"), b"one")
     for n, bucket, held_key in ((2, b"b", b"k"), (1, b"one", key)):
         reply = keys_reply(cluster, number, LeafKeys(1, 1_000, version, n, partition, ALL_LEAVES, b"", b"", []))
         assert [found for found, _ in reply.records] == [stored_key(cluster, held_key, bucket)]
@@ -129,7 +129,7 @@ def test_a_repair_answer_has_only_keys_with_the_requested_replica_count() -> Non
 
 def test_damage_that_a_scan_finds_is_reported_and_requested_from_the_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    plant(cluster, 1, b"k", record_of(b"v"))
+    plant_record(cluster, 1, b"k", record_of(b"v"))
     damage_record(cluster, 1, b"k")
     place = stored_key(cluster, b"k")
     reply = keys_reply(cluster, 1, LeafKeys(1, 1_000, 1, 2, place[1], ALL_LEAVES, b"", b"", [(place, 5)]))
@@ -139,8 +139,8 @@ def test_damage_that_a_scan_finds_is_reported_and_requested_from_the_peer() -> N
 
 def test_comparing_a_partition_is_spread_over_several_event_loop_iterations() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    for key in names(2_000):
-        plant(cluster, 1, key, record_of(b"v"))
+    for key in numbered_keys(2_000):
+        plant_record(cluster, 1, key, record_of(b"v"))
     cluster.world.run(10)
     engine = cluster.engines[1]
     genuine = engine.scan
@@ -163,7 +163,7 @@ def test_comparing_a_partition_is_spread_over_several_event_loop_iterations() ->
 def test_records_are_in_the_senders_log_before_they_are_sent() -> None:
     """This includes records that were written in the loop turn in which they are sent."""
     cluster = SmallCluster(size=2, partitions=2)
-    plant(cluster, 1, b"k", record_of(b"listed"))
+    plant_record(cluster, 1, b"k", record_of(b"listed"))
     place = stored_key(cluster, b"k")
     newer = record_of(b"of this turn", counter=2)
     node = cluster.nodes[1]
@@ -172,7 +172,7 @@ def test_records_are_in_the_senders_log_before_they_are_sent() -> None:
 
     def on_message(member: int, message: PeerMessage, age_ms: float) -> None:
         if isinstance(message, LeafKeysReply):
-            plant(cluster, 1, b"k", newer)
+            plant_record(cluster, 1, b"k", newer)
         receive(member, message, age_ms)
 
     def leaves(sender: int, target: int, message: PeerMessage) -> None:
@@ -190,7 +190,7 @@ def test_records_are_in_the_senders_log_before_they_are_sent() -> None:
 @pytest.mark.sources
 def test_requests_above_the_limit_are_refused_immediately_and_the_others_answered() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    plant(cluster, 1, b"k", record_of(b"v"))
+    plant_record(cluster, 1, b"k", record_of(b"v"))
     background = cluster.nodes[1].load.background
     admit = background.take
     background.take = lambda wanted, now_ms: 0  # type: ignore[method-assign]
@@ -211,8 +211,8 @@ def test_requests_above_the_limit_are_refused_immediately_and_the_others_answere
 @pytest.mark.parametrize("holder", [1, 2])
 def test_an_exchange_is_paced_by_the_budget_for_background_work(holder: int) -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    for key in names(300):
-        plant(cluster, holder, key, record_of(b"v"))
+    for key in numbered_keys(300):
+        plant_record(cluster, holder, key, record_of(b"v"))
     cluster.world.run(10)
     begin_ms = cluster.world.now_ms
     for node in cluster.nodes.values():
@@ -239,8 +239,8 @@ def test_an_exchange_is_paced_by_the_budget_for_background_work(holder: int) -> 
 
 def test_repair_bytes_in_flight_are_bounded_like_writes() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    for key in names(12):
-        plant(cluster, 1, key, record_of(b"v" * (EXCHANGE_BYTES_MAX // 3)))
+    for key in numbered_keys(12):
+        plant_record(cluster, 1, key, record_of(b"v" * (EXCHANGE_BYTES_MAX // 3)))
     cluster.world.run(10)
     transmit = cluster.transmit
     sizes: list[int] = []
@@ -269,10 +269,10 @@ def with_answers(
     """Return a cluster and its storage keys. Node 1 holds `keys` keys and node 2 half of them. `change` alters the
     answers of node 2."""
     cluster = SmallCluster(size=2, partitions=2)
-    for index, key in enumerate(names(keys)):
-        plant(cluster, 1, key, record_of(b"v"))
+    for index, key in enumerate(numbered_keys(keys)):
+        plant_record(cluster, 1, key, record_of(b"v"))
         if index % 2:
-            plant(cluster, 2, key, record_of(b"v"))
+            plant_record(cluster, 2, key, record_of(b"v"))
     cluster.world.run(10)
     places = sorted(stored_bodies(cluster, 1))
     genuine = cluster.transmit
@@ -320,8 +320,8 @@ def test_an_exchange_does_not_send_a_key_that_the_peer_requests_but_was_never_of
 
 def test_a_record_received_in_an_exchange_is_not_sent_back_to_the_peer() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    plant(cluster, 1, b"k", record_of(b"old"))
-    plant(cluster, 2, b"k", record_of(b"new", counter=2))
+    plant_record(cluster, 1, b"k", record_of(b"old"))
+    plant_record(cluster, 2, b"k", record_of(b"new", counter=2))
     figures = run_exchange(cluster, 1, 2)
     assert (figures.complete, figures.received, figures.sent) == (True, 1, 0)
     assert not sent_messages(cluster, Write)
@@ -329,8 +329,8 @@ def test_a_record_received_in_an_exchange_is_not_sent_back_to_the_peer() -> None
 
 def test_repair_of_a_partition_is_postponed_if_one_of_its_writes_is_refused() -> None:
     cluster = SmallCluster(size=2, partitions=2)
-    for key in names(20):
-        plant(cluster, 1, key, record_of(b"v"))
+    for key in numbered_keys(20):
+        plant_record(cluster, 1, key, record_of(b"v"))
     genuine = cluster.transmit
 
     def refuse(sender: int, target: int, message: PeerMessage) -> None:
@@ -346,7 +346,7 @@ def test_repair_of_a_partition_is_postponed_if_one_of_its_writes_is_refused() ->
 # --- what ends an exchange on this side ---
 
 
-def interrupted(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster, str]:
+def interrupt_exchange(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster, str]:
     """Interrupt an exchange half way, and return its reported reason for ending. It must send nothing afterwards."""
     cluster = diverged_replicas(seed=4, count=200)
     under_way = start_exchange(cluster, 1, 2)
@@ -361,12 +361,12 @@ def interrupted(interrupt: Callable[[SmallCluster], None]) -> tuple[SmallCluster
 
 
 def test_a_stopping_node_sends_no_more_repair_messages() -> None:
-    _, reason = interrupted(lambda cluster: cluster.nodes[1].ports.tasks.stop())
+    _, reason = interrupt_exchange(lambda cluster: cluster.nodes[1].ports.tasks.stop())
     assert reason == "this node is stopping"
 
 
 def test_a_fenced_node_sends_no_more_repair_messages() -> None:
-    _, reason = interrupted(lambda cluster: cluster.nodes[1].on_disk_failed(StorageError("Input/output error")))
+    _, reason = interrupt_exchange(lambda cluster: cluster.nodes[1].on_disk_failed(StorageError("Input/output error")))
     assert reason == "this node is in read-only mode"
 
 
@@ -374,5 +374,5 @@ def test_a_node_restarts_the_exchange_when_its_ring_changes() -> None:
     def change(cluster: SmallCluster) -> None:
         cluster.nodes[1].view.version += 1
 
-    _, reason = interrupted(change)
+    _, reason = interrupt_exchange(change)
     assert reason == "the ring has changed"

@@ -15,7 +15,7 @@ from quorate.dynamo.ring.buckets import (
 from quorate_testing.sim.cluster.cluster import bucket_table_with_defaults
 
 
-def quorum(table: BucketTable, bucket: bytes) -> tuple[int, int, int]:
+def n_r_w_of_bucket(table: BucketTable, bucket: bytes) -> tuple[int, int, int]:
     found = table.properties(bucket)
     return found.n, found.r, found.w
 
@@ -29,20 +29,20 @@ def test_a_bucket_follows_the_defaults_for_every_unset_property() -> None:
     table = BucketTable(1).changed(b"a", {"ttl": "9"}).changed(b"b", {"n": "5"}).changed(b"c", {"w": "1"})
     for copies, a, c in ((1, (1, 1, 1), (1, 1, 1)), (3, (3, 2, 2), (3, 2, 1))):
         now = BucketTable(copies, table.defaults, table.buckets)
-        assert (quorum(now, b"a"), quorum(now, b"b"), quorum(now, b"c")) == (a, (5, 3, 3), c)
+        assert (n_r_w_of_bucket(now, b"a"), n_r_w_of_bucket(now, b"b"), n_r_w_of_bucket(now, b"c")) == (a, (5, 3, 3), c)
         assert now.properties(b"a").ttl == 9
     durable = table.changed(DEFAULTS, {"durability": "fsync", "n": "4"})
     assert durable.properties(b"a").durability == "fsync"
-    assert (quorum(durable, b"a"), quorum(durable, b"c")) == ((4, 3, 3), (4, 3, 1))
+    assert (n_r_w_of_bucket(durable, b"a"), n_r_w_of_bucket(durable, b"c")) == ((4, 3, 3), (4, 3, 1))
 
 
 def test_setting_a_bucket_property_to_the_word_default_resets_it() -> None:
     table = BucketTable(3).changed(b"a", {"n": "1", "ttl": "9"}).changed(DEFAULTS, {"n": "2", "r": "1"})
-    assert quorum(table, b"a") == (1, 1, 1) and quorum(table, b"other") == (2, 1, 2)
+    assert n_r_w_of_bucket(table, b"a") == (1, 1, 1) and n_r_w_of_bucket(table, b"other") == (2, 1, 2)
     table = table.changed(b"a", {"n": "default"})
-    assert quorum(table, b"a") == (2, 1, 2) and table.buckets == {b"a": BucketSettings(ttl=9)}
+    assert n_r_w_of_bucket(table, b"a") == (2, 1, 2) and table.buckets == {b"a": BucketSettings(ttl=9)}
     assert table.changed(b"a", {"ttl": "default"}).buckets == {}
-    assert quorum(table.changed(DEFAULTS, {"n": "default", "r": "default"}), b"a") == (3, 2, 2)
+    assert n_r_w_of_bucket(table.changed(DEFAULTS, {"n": "default", "r": "default"}), b"a") == (3, 2, 2)
 
 
 @pytest.mark.parametrize(

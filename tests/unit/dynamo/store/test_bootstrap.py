@@ -37,7 +37,7 @@ def acknowledged_by_two(cluster: SmallCluster, first: int, second: int, third: i
     assert isinstance(cluster.put(first, key, b"v", w=2), PutResult)
     cluster.world.run(50)
     cluster.wipe(first)  # The hint for the third replica is lost too.
-    assert not cluster.nodes[second].storage.hints.by_replica
+    assert not cluster.nodes[second].storage.hints.backlog_by_replica
 
 
 def reply_of(cluster: SmallCluster, number: int, message: Read | Scan) -> ReadReply | ScanReply:

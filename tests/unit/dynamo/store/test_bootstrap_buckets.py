@@ -17,7 +17,7 @@ from tests.unit.bootstrap_cluster import (
     trees_equal,
     until_filled,
 )
-from tests.unit.exchange_cluster import plant, record_of, run_exchange
+from tests.unit.exchange_cluster import plant_record, record_of, run_exchange
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -32,7 +32,9 @@ def test_a_key_with_one_replica_is_served_during_a_bootstrap() -> None:
     cluster.world.run(10)
     assert not filled(cluster, 2)
     owned = [
-        key for key in KEYS if cluster.nodes[2].coordinator.place(_view(cluster, 2, b"one"), b"one", key)[1].stores
+        key
+        for key in KEYS
+        if cluster.nodes[2].coordinator.place(_bucket_view(cluster, 2, b"one"), b"one", key)[1].stores
     ]
     assert owned
     for key in owned:
@@ -46,7 +48,7 @@ def test_a_key_with_one_replica_is_served_during_a_bootstrap() -> None:
     assert not filled(cluster, 2)
 
 
-def _view(cluster: SmallCluster, number: int, bucket: bytes) -> BucketView:
+def _bucket_view(cluster: SmallCluster, number: int, bucket: bytes) -> BucketView:
     return cluster.nodes[number].view.bucket(bucket)
 
 
@@ -99,7 +101,7 @@ def test_a_bootstrap_finishes_after_lowering_n_makes_some_of_its_partitions_unne
 def test_a_bootstrap_finds_differences_by_comparing_trees() -> None:
     """A peer that was empty when asked, and has received data since, must not mark a store as complete."""
     cluster = SmallCluster(anti_entropy=True)
-    plant(cluster, 2, b"k", record_of(b"v"))
+    plant_record(cluster, 2, b"k", record_of(b"v"))
     cluster.world.run(10)
     restart_with_empty_disk(cluster, 3)
     cluster.world.run(20)

@@ -102,16 +102,16 @@ def test_peers_with_full_disks_can_bootstrap_an_empty_disk() -> None:
     assert all(cluster.values(3, key) == [b"v-" + key] for key in KEYS)
 
 
-def disk_fails(cluster: SmallCluster, number: int) -> None:
+def fail_disk(cluster: SmallCluster, number: int) -> None:
     cluster.nodes[number].on_disk_failed(StorageError("input/output error"))
 
 
-def stops_answering(cluster: SmallCluster, number: int) -> None:
+def mute_node(cluster: SmallCluster, number: int) -> None:
     cluster.muted.add(number)
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("trouble", [disk_fails, stops_answering])
+@pytest.mark.parametrize("trouble", [fail_disk, mute_node])
 def test_a_bootstrap_names_a_connected_but_failing_peer(trouble: Callable[[SmallCluster, int], None]) -> None:
     cluster = cluster_with_data()
     trouble(cluster, 1)

@@ -20,7 +20,7 @@ from tests.unit.small_cluster import DictEngine, Ports, World
 KEY = b"\x00\x01\x01bkey"
 
 
-def record(actor: int, counter: int = 1, value: bytes = b"v") -> bytes:
+def encoded_record(actor: int, counter: int = 1, value: bytes = b"v") -> bytes:
     return encode_record(Record({actor: counter}, [Sibling(actor, counter, counter << 16, value)]))
 
 
@@ -41,7 +41,7 @@ class HintStoreFixture:
         self.store = HintStore(ports, self.commits, Values())
 
     def keep(self, home: int, key: bytes = KEY, body: bytes | None = None, actor: int = 0) -> None:
-        self.store.keep(home, key, body if body is not None else record(7), 0, actor)
+        self.store.keep(home, key, body if body is not None else encoded_record(7), 0, actor)
         self.world.run(1)
 
     def stored_bytes(self) -> int:
@@ -67,33 +67,33 @@ def test_a_hint_is_packed_with_its_key_and_every_flipped_bit_is_detected() -> No
 
 def test_later_writes_are_merged_into_the_existing_hint() -> None:
     bench = HintStoreFixture()
-    bench.keep(3, body=record(7))
-    bench.keep(3, body=record(8))
-    bench.keep(3, body=record(7))
+    bench.keep(3, body=encoded_record(7))
+    bench.keep(3, body=encoded_record(8))
+    bench.keep(3, body=encoded_record(7))
     ((stored_key, stored),) = bench.store.page(3, b"", 10)
     hint = unpack_hint(stored_key, stored)
     assert decode_record(hint.body).clock == {7: 1, 8: 1}
-    assert bench.store.by_replica[3].hints == 1
+    assert bench.store.backlog_by_replica[3].hints == 1
 
 
 def test_hint_counts_are_exact_and_survive_a_restart() -> None:
     bench = HintStoreFixture()
     for home in (3, 4):
         for index in range(5):
-            bench.keep(home, KEY + b"%d" % index, record(1 + index, value=b"v" * index))
-    bench.keep(3, KEY + b"0", record(9, value=b"w" * 100))
+            bench.keep(home, KEY + b"%d" % index, encoded_record(1 + index, value=b"v" * index))
+    bench.keep(3, KEY + b"0", encoded_record(9, value=b"w" * 100))
     for stored_key, stored in bench.store.page(4, b"", 3):
         assert bench.store.remove_if_unchanged(stored_key, stored)
     bench.world.run(1)
-    counts = {home: (count.hints, count.size_bytes) for home, count in bench.store.by_replica.items()}
+    counts = {home: (count.hints, count.size_bytes) for home, count in bench.store.backlog_by_replica.items()}
     assert (counts[3][0], counts[4][0]) == (5, 2)
     assert bench.store.size_bytes == bench.stored_bytes() == counts[3][1] + counts[4][1]
     bench.restart()
-    assert {home: (count.hints, count.size_bytes) for home, count in bench.store.by_replica.items()} == counts
+    assert {home: (count.hints, count.size_bytes) for home, count in bench.store.backlog_by_replica.items()} == counts
     for home in (3, 4):
         for stored_key, stored in bench.store.page(home, b"", 10):
             bench.store.remove_if_unchanged(stored_key, stored)
-    assert (bench.store.by_replica, bench.store.size_bytes) == ({}, 0)
+    assert (bench.store.backlog_by_replica, bench.store.size_bytes) == ({}, 0)
 
 
 def test_the_byte_limit_is_exact_and_hints_above_it_are_refused_and_counted() -> None:
@@ -108,7 +108,7 @@ def test_the_byte_limit_is_exact_and_hints_above_it_are_refused_and_counted() ->
     assert refused.value.retry_after_ms > 0
     assert bench.counted["hints_refused"] == 1
     with pytest.raises(Overloaded):
-        bench.keep(3, body=record(8))
+        bench.keep(3, body=encoded_record(8))
     bench.keep(3)  # Storing the same hint again adds nothing.
     assert (bench.store.size_bytes, bench.stored_bytes()) == (2 * size, 2 * size)
     bench.restart()
@@ -122,14 +122,16 @@ def test_a_hint_that_was_updated_during_its_delivery_is_not_removed() -> None:
     bench = HintStoreFixture()
     bench.keep(3)
     ((stored_key, stored),) = bench.store.page(3, b"", 10)
-    bench.store.keep(3, KEY, record(8), 0, 0)  # The hint was written in this turn, and is not in the engine yet.
+    bench.store.keep(
+        3, KEY, encoded_record(8), 0, 0
+    )  # The hint was written in this turn, and is not in the engine yet.
     assert not bench.store.remove_if_unchanged(stored_key, stored)
     bench.world.run(1)
     assert not bench.store.remove_if_unchanged(stored_key, stored)
     ((_, changed),) = bench.store.page(3, b"", 10)
     assert bench.store.remove_if_unchanged(stored_key, changed)
     assert not bench.store.remove_if_unchanged(stored_key, changed), "once"
-    assert bench.store.by_replica == {}
+    assert bench.store.backlog_by_replica == {}
 
 
 def test_hint_pages_are_in_key_order_and_cover_one_replica_each() -> None:
@@ -149,17 +151,17 @@ def test_hint_pages_are_in_key_order_and_cover_one_replica_each() -> None:
 
 def test_a_damaged_hint_is_reported_never_used_and_replaced_by_the_next() -> None:
     bench = HintStoreFixture()
-    bench.keep(3, body=record(7))
+    bench.keep(3, body=encoded_record(7))
     place = (Space.HINTS, hint_key(3, KEY))
     bench.engine.data[place] = bench.engine.data[place][:-1] + b"?"
     bench.restart()
     assert bench.store.held([3], KEY) == (None, 0)
     assert "hints_damaged" in bench.counted
-    bench.keep(3, body=record(8))
+    bench.keep(3, body=encoded_record(8))
     found, _ = bench.store.held([3], KEY)
     assert found is not None
     assert found.clock == {8: 1}
-    assert (bench.store.by_replica[3].hints, bench.store.size_bytes) == (1, bench.stored_bytes())
+    assert (bench.store.backlog_by_replica[3].hints, bench.store.size_bytes) == (1, bench.stored_bytes())
 
 
 def test_a_fallback_merges_its_hints_for_one_key_across_replicas_and_reuses_one_actor_id() -> None:
@@ -167,22 +169,22 @@ def test_a_fallback_merges_its_hints_for_one_key_across_replicas_and_reuses_one_
     bench = HintStoreFixture()
     early, late, elsewhere = make_actor(1, 7), make_actor(1, 8), make_actor(2, 9)
     assert bench.store.held([3, 4], KEY) == (None, 0)
-    bench.keep(3, body=record(early), actor=early)
-    bench.keep(4, body=record(late), actor=late)
+    bench.keep(3, body=encoded_record(early), actor=early)
+    bench.keep(4, body=encoded_record(late), actor=late)
     for home, actor in ((3, 0), (4, late), (5, 0), (0, 0)):
         found, got = bench.store.held([3, 4, 5], KEY, home)
         assert found is not None
         assert (found.clock, got) == ({early: 1, late: 1}, actor)
-    bench.keep(3, body=record(elsewhere))
+    bench.keep(3, body=encoded_record(elsewhere))
     assert bench.store.held([3], KEY, 3)[1] == early, "another coordinator's write is merged in; the actor stays"
-    bench.keep(3, body=record(late, 2))
+    bench.keep(3, body=encoded_record(late, 2))
     assert bench.store.held([3], KEY, 3)[1] == 0, "this node has issued events that the hint did not know"
 
 
 def test_a_new_hint_for_a_key_is_visible_in_the_same_loop_turn() -> None:
     bench = HintStoreFixture()
     assert not bench.store.holds(KEY)
-    bench.store.keep(3, KEY, record(7), 0, 0)
+    bench.store.keep(3, KEY, encoded_record(7), 0, 0)
     assert bench.store.holds(KEY) and not bench.store.holds(KEY + b"2")
     bench.world.run(1)
     bench.store.remove_if_unchanged(*bench.store.page(3, b"", 1)[0])

@@ -12,12 +12,12 @@ from quorate.base.limits import JOURNAL_SEGMENTS_MAX
 from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.repair.messages import ChosenKeys, LeafKeys, RecentKeys
-from quorate.dynamo.store.journal import PREFIX, ROWS
+from quorate.dynamo.store.journal import JOURNAL_ROW_PREFIX, PREFIX
 from quorate.dynamo.versions.record import encode_record
-from quorate.storage.documents import sealed
+from quorate.storage.documents import add_checksum
 from tests.unit.exchange_cluster import (
-    names,
-    plant,
+    numbered_keys,
+    plant_record,
     put_raw,
     record_of,
     run_exchange,
@@ -31,16 +31,16 @@ from tests.unit.tree_model import digests_in, mismatched_trees
 PARTITIONS = 2
 
 
-def filled(keys, size=2, partitions=PARTITIONS, **more):
+def cluster_with_keys(keys, size=2, partitions=PARTITIONS, **more):
     cluster = SmallCluster(size, partitions, NodeOptions(journal_bytes_max=4_096, record_cache_bytes=0), **more)
-    write(cluster, cluster.nodes, names(keys))
+    plant_records(cluster, cluster.nodes, numbered_keys(keys))
     return cluster
 
 
-def write(cluster, numbers, keys, counter=1):
+def plant_records(cluster, numbers, keys, counter=1):
     for count, key in enumerate(keys, 1):
         for number in numbers:
-            plant(cluster, number, key, record_of(b"v", counter=counter))
+            plant_record(cluster, number, key, record_of(b"v", counter=counter))
         if count % 20 == 0 or count == len(keys):
             cluster.world.run(1)
 
@@ -62,11 +62,11 @@ def count_reads(engine):
     return reads
 
 
-def rows(cluster, prefix):
+def metadata_rows(cluster, prefix):
     return sorted(place for place in cluster.engines[1].data if place[0] == Space.META and place[1].startswith(prefix))
 
 
-def crash(cluster):
+def crash_and_restart(cluster):
     cluster.kill(1)
     cluster.boot(1)
 
@@ -78,7 +78,7 @@ def is_exact(cluster):
 
 @pytest.mark.parametrize("keys", [510, pytest.param(5_100, marks=pytest.mark.extended)])
 def test_recovery_from_a_power_failure_reads_no_records(keys):
-    cluster = filled(keys, anti_entropy=True)
+    cluster = cluster_with_keys(keys, anti_entropy=True)
     cluster.world.run(5_000)
     cluster.kill(1)
     cluster.engines[1].lose_power()
@@ -93,84 +93,84 @@ def test_recovery_from_a_power_failure_reads_no_records(keys):
 @pytest.mark.parametrize("seed", range(3))
 @pytest.mark.extended
 def test_hash_trees_match_the_records_after_a_crash_at_any_step_of_a_checkpoint(seed):
-    cluster, rng = filled(0, size=1, partitions=64), random.Random(seed)
+    cluster, rng = cluster_with_keys(0, size=1, partitions=64), random.Random(seed)
     for counter in range(1, 150):
-        for key in rng.sample(names(200), 10):
-            plant(cluster, 1, key, record_of(b"v", counter=counter))
+        for key in rng.sample(numbered_keys(200), 10):
+            plant_record(cluster, 1, key, record_of(b"v", counter=counter))
         cluster.world.step()
         if rng.random() < 0.1:
-            crash(cluster)
+            crash_and_restart(cluster)
             assert is_exact(cluster)
 
 
 def test_the_size_of_the_hash_tree_journal_stays_bounded():
-    cluster = filled(4_000, size=1)
-    assert len(rows(cluster, ROWS)) < 10
-    assert len(rows(cluster, PREFIX)) < 10 + PARTITIONS * (JOURNAL_SEGMENTS_MAX + 1)
+    cluster = cluster_with_keys(4_000, size=1)
+    assert len(metadata_rows(cluster, JOURNAL_ROW_PREFIX)) < 10
+    assert len(metadata_rows(cluster, PREFIX)) < 10 + PARTITIONS * (JOURNAL_SEGMENTS_MAX + 1)
 
 
 @pytest.mark.parametrize("damage", ["damaged row", "missing row", "salvaged store"])
 def test_trees_are_rebuilt_if_the_journal_cannot_be_trusted(damage):
-    cluster = filled(60, size=1)
-    engine, row = cluster.engines[1], rows(cluster, ROWS)[0]
+    cluster = cluster_with_keys(60, size=1)
+    engine, row = cluster.engines[1], metadata_rows(cluster, JOURNAL_ROW_PREFIX)[0]
     if damage == "damaged row":
         engine.data[row] = engine.data[row][:-1]
     elif damage == "missing row":
         del engine.data[row]
     else:
-        lost = stored_key(cluster, names(1)[0])
+        lost = stored_key(cluster, numbered_keys(1)[0])
         engine.data = {place: value for place, value in engine.data.items() if place[1] != lost}
-    crash(cluster)
+    crash_and_restart(cluster)
     cluster.world.run(1_000)
     assert is_exact(cluster)
-    crash(cluster)
+    crash_and_restart(cluster)
     assert is_exact(cluster), "the rebuilt trees were saved"
 
 
 @pytest.mark.parametrize("stops_cleanly", [True, False])
 def test_trees_include_writes_made_during_a_rollback_to_release_0_11(stops_cleanly):
-    cluster = filled(300, size=1, level=10)
+    cluster = cluster_with_keys(300, size=1, level=10)
     cluster.kill(1)
     engine, trees = cluster.engines[1], cluster.nodes[1].trees
-    for place in rows(cluster, b"tree:"):
+    for place in metadata_rows(cluster, b"tree:"):
         del engine.data[place]
     put_raw(cluster, 1, b"written by 0.11", encode_record(record_of(b"v")))
     if stops_cleanly:
         saved = {b"tree:\0\0\0\1\0%c" % one: trees.tree(one, 1).leaves.tobytes() for one in range(PARTITIONS)}
         saved[b"tree:head"] = msgspec.msgpack.encode([3, [PARTITIONS, trees.leaf_count, 1, {}], PARTITIONS, []])
-        engine.write([(Space.META, row, sealed(document, row)) for row, document in saved.items()])
+        engine.write([(Space.META, row, add_checksum(document, row)) for row, document in saved.items()])
         engine.close()
     cluster.boot(1)
     assert is_exact(cluster) == stops_cleanly
     cluster.world.run(1_000)
-    crash(cluster)
+    crash_and_restart(cluster)
     assert is_exact(cluster)
 
 
 def test_a_start_does_not_read_a_large_backlog_of_hints():
-    cluster = filled(0)
+    cluster = cluster_with_keys(0)
     cluster.kill(2)
     hints = cluster.nodes[1].storage.hints
-    for key in names(30):
+    for key in numbered_keys(30):
         hints.keep(2, stored_key(cluster, key), encode_record(record_of(bytes(50_000))), 0, 0)
     cluster.world.run(1)
     reads, size_bytes = count_reads(cluster.engines[1]), hints.size_bytes
-    crash(cluster)
+    crash_and_restart(cluster)
     hints = cluster.nodes[1].storage.hints
-    assert (reads[Space.HINTS], hints.by_replica[2].hints, hints.size_bytes) == (0, 30, size_bytes)
+    assert (reads[Space.HINTS], hints.backlog_by_replica[2].hints, hints.size_bytes) == (0, 30, size_bytes)
     for hint in hints.page(2, b"", 30):
         hints.remove_if_unchanged(*hint)
     cluster.world.run(1)
-    crash(cluster)
-    assert not cluster.nodes[1].storage.hints.by_replica
+    crash_and_restart(cluster)
+    assert not cluster.nodes[1].storage.hints.backlog_by_replica
 
 
 @pytest.mark.parametrize("keys", [1_000, pytest.param(10_000, marks=pytest.mark.extended)])
 def test_repair_reads_only_a_few_records_per_missed_write_at_any_store_size(keys):
-    cluster = filled(keys)
-    write(cluster, [1], names(10) + names(10, b"only on 1"), counter=2)
-    write(cluster, [2], names(20)[10:] + names(10, b"only on 2"), counter=2)
-    write(cluster, [1, 2], names(500, b"later"))
+    cluster = cluster_with_keys(keys)
+    plant_records(cluster, [1], numbered_keys(10) + numbered_keys(10, b"only on 1"), counter=2)
+    plant_records(cluster, [2], numbered_keys(20)[10:] + numbered_keys(10, b"only on 2"), counter=2)
+    plant_records(cluster, [1, 2], numbered_keys(500, b"later"))
     cluster.kill(1)
     cluster.join(1)
     cluster.world.run(100)
@@ -181,10 +181,10 @@ def test_repair_reads_only_a_few_records_per_missed_write_at_any_store_size(keys
 
 
 def test_repair_of_recent_writes_never_waits_for_a_slow_disk():
-    cluster = filled(300)
-    write(cluster, [1], names(40), counter=2)
-    write(cluster, [2], names(80)[40:], counter=2)
-    write(cluster, [1, 2], names(300, b"later"))
+    cluster = cluster_with_keys(300)
+    plant_records(cluster, [1], numbered_keys(40), counter=2)
+    plant_records(cluster, [2], numbered_keys(80)[40:], counter=2)
+    plant_records(cluster, [1, 2], numbered_keys(300, b"later"))
     for engine in cluster.engines.values():
         engine.reads.set_latency(5)
     assert run_exchange(cluster, 1, 2).complete
@@ -193,16 +193,16 @@ def test_repair_of_recent_writes_never_waits_for_a_slow_disk():
 
 
 def test_a_difference_that_is_older_than_the_journal_is_found_by_a_scan():
-    cluster = filled(10)
-    write(cluster, [2], [b"old"])
-    write(cluster, [1, 2], names(3_000, b"later"))
-    write(cluster, [2], names(5, b"new"))
+    cluster = cluster_with_keys(10)
+    plant_records(cluster, [2], [b"old"])
+    plant_records(cluster, [1, 2], numbered_keys(3_000, b"later"))
+    plant_records(cluster, [2], numbered_keys(5, b"new"))
     assert run_exchange(cluster, 1, 2).complete and stored_bodies(cluster, 1) == stored_bodies(cluster, 2)
     assert sent_messages(cluster, LeafKeys)
 
 
 def test_repair_sends_no_new_message_types_before_the_feature_level_is_raised():
-    cluster = filled(50, level=10)
-    write(cluster, [2], [b"missed"])
+    cluster = cluster_with_keys(50, level=10)
+    plant_records(cluster, [2], [b"missed"])
     assert run_exchange(cluster, 1, 2).received == 1
     assert not sent_messages(cluster, RecentKeys, ChosenKeys)

@@ -25,11 +25,11 @@ KEYS = [b"\x00\x01\x01b%d" % number for number in range(6)]
 """Keys of partition 1, in order."""
 
 
-def ignore(argument: Any, durable: bool) -> None:
+def ignore_result(argument: Any, durable: bool) -> None:
     pass
 
 
-def body(value: bytes) -> bytes:
+def encoded_record(value: bytes) -> bytes:
     return encode_record(Record({9: 1}, [Sibling(9, 1, 1 << 16, value)]))
 
 
@@ -51,7 +51,7 @@ class TreeFixture:
     def write(self, key: bytes, value: bytes) -> None:
         """Queue a record that replaces any existing one, without a merge."""
         records = self.node.storage.records
-        records.write(key, body(value), 0, False, ignore, None, records.previous(key)[2])
+        records.write(key, encoded_record(value), 0, False, ignore_result, None, records.previous(key)[2])
 
     def fill(self) -> None:
         for key in KEYS:
@@ -63,7 +63,7 @@ class TreeFixture:
         self.run(100)
         assert self.trees.report()["ready"] == PARTITIONS
 
-    def walk_past(self, count: int) -> None:
+    def rebuild_partly(self, count: int) -> None:
         """Start to rebuild partition 1, and stop after the first `count` records."""
         self.trees.rebuild(1)
         while self.trees._partitions_to_rebuild[1] < KEYS[count - 1]:
@@ -186,7 +186,7 @@ def test_a_damaged_saved_hash_tree_is_rebuilt_with_a_single_scan(bench: TreeFixt
 
 @pytest.mark.sources
 def test_an_unfinished_hash_tree_is_not_saved(bench: TreeFixture) -> None:
-    bench.walk_past(2)
+    bench.rebuild_partly(2)
     bench.restart()
     assert not bench.trees.ready(1, 1)
     assert bench.trees.ready(0, 1)
@@ -221,7 +221,7 @@ def test_a_store_that_cannot_remove_its_saved_trees_accepts_no_writes(bench: Tre
 def test_a_write_during_a_tree_scan_is_hashed_into_the_tree_once(bench: TreeFixture, written: int) -> None:
     """The key is behind, at or ahead of the scan, and is written in the same turn or long before the next step."""
     for turns in (0, 1):
-        bench.walk_past(3)
+        bench.rebuild_partly(3)
         bench.write(KEYS[written], b"second")
         if turns:
             bench.node.storage.commits.flush()
@@ -239,10 +239,10 @@ def test_removing_a_record_updates_the_hash_tree(bench: TreeFixture) -> None:
     records, commits = bench.node.storage.records, bench.node.storage.commits
     digest = records.previous(KEYS[1])[2]
     done: list[tuple[Any, bool]] = []
-    assert not records.remove(KEYS[1], digest + 1, ignore, None)
+    assert not records.remove(KEYS[1], digest + 1, ignore_result, None)
     assert records.remove(KEYS[1], digest, lambda argument, durable: done.append((argument, durable)), "removed")
     assert commits.get(KEYS[1]) is None and not bench.read(KEYS[1])
-    assert not records.remove(KEYS[1], digest, ignore, None), "it is gone already"
+    assert not records.remove(KEYS[1], digest, ignore_result, None), "it is gone already"
     assert done == []
     assert bench.are_trees_exact()
     assert done == [("removed", True)]
@@ -253,8 +253,8 @@ def test_removing_a_record_updates_the_hash_tree(bench: TreeFixture) -> None:
 def test_a_removal_during_a_tree_scan_leaves_the_tree_exact(bench: TreeFixture) -> None:
     records = bench.node.storage.records
     for place in (0, 2, 4):
-        bench.walk_past(3) if place < 4 else bench.trees.rebuild(1)
-        assert records.remove(KEYS[place], records.previous(KEYS[place])[2], ignore, None)
+        bench.rebuild_partly(3) if place < 4 else bench.trees.rebuild(1)
+        assert records.remove(KEYS[place], records.previous(KEYS[place])[2], ignore_result, None)
         assert bench.are_trees_exact()
         bench.fill()
 
@@ -277,7 +277,7 @@ def test_each_step_of_a_hash_tree_scan_reads_a_limited_number_of_bytes(
 ) -> None:
     monkeypatch.setattr(trees_module, "SCAN_RECORDS_PER_OPERATION", 1_000)
     monkeypatch.setattr(trees_module, "STEP_BYTES_MAX", 60)
-    bench.walk_past(2)
+    bench.rebuild_partly(2)
     assert bench.are_trees_exact()
 
 
@@ -288,7 +288,7 @@ def test_each_step_of_a_hash_tree_scan_reads_a_limited_number_of_bytes(
 @pytest.mark.parametrize("walked", [0, 2, 4])
 def test_a_damaged_record_counts_as_absent_at_any_stage_of_a_tree_scan(bench: TreeFixture, walked: int) -> None:
     if walked:
-        bench.walk_past(walked)
+        bench.rebuild_partly(walked)
     bench.damage(KEYS[2])
     assert not bench.read(KEYS[2])
     assert not bench.trees.ready(1, 1)
@@ -306,7 +306,7 @@ def test_a_record_that_repair_writes_over_a_damaged_one_is_included_in_the_tree(
     if not at_once:
         assert not bench.read(KEYS[2])
         bench.settle()
-    bench.node.storage.records.merge(KEYS[2], body(b"from a peer"), False, False, ignore, None)
+    bench.node.storage.records.merge(KEYS[2], encoded_record(b"from a peer"), False, False, ignore_result, None)
     assert bench.are_trees_exact()
     assert bench.read(KEYS[2])
     assert bench.trees.report()["damaged_records"] == 0

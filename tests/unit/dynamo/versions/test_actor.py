@@ -8,8 +8,8 @@ from hypothesis import strategies as st
 
 from quorate.base.errors import StartupError
 from quorate.dynamo.versions.actor import (
-    BIRTH_RANDOM_BITS,
     EPOCH_MASK,
+    FIRST_EPOCH_RANDOM_BITS,
     EpochCounter,
     epoch_of,
     first_epoch,
@@ -78,13 +78,13 @@ def test_no_actor_id_is_issued_twice_over_any_number_of_crashes(incarnations: li
 
 
 def test_a_new_store_starts_above_every_epoch_of_the_nodes_former_incarnation() -> None:
-    former = first_epoch(NOW_MS, (1 << BIRTH_RANDOM_BITS) - 1)
+    former = first_epoch(NOW_MS, (1 << FIRST_EPOCH_RANDOM_BITS) - 1)
     assert first_epoch(NOW_MS + 2_000, 0) > former + 100_000
 
 
 def test_the_epochs_of_two_stores_created_in_one_second_differ_only_in_the_random_bits() -> None:
-    births = {first_epoch(NOW_MS, bits) for bits in range(1 << BIRTH_RANDOM_BITS)}
-    assert len(births) == 1 << BIRTH_RANDOM_BITS
+    births = {first_epoch(NOW_MS, bits) for bits in range(1 << FIRST_EPOCH_RANDOM_BITS)}
+    assert len(births) == 1 << FIRST_EPOCH_RANDOM_BITS
     assert max(births) < first_epoch(NOW_MS + 1_000, 0)
 
 

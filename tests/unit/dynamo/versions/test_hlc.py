@@ -12,7 +12,7 @@ SKEW_MAX_MS = 60_000
 NOW_MS = 1_750_000_000_000
 HOUR_MS = 3_600_000
 
-walls = st.integers(NOW_MS - 2 * HOUR_MS, NOW_MS + 2 * HOUR_MS) | st.sampled_from([0, NOW_MS, 2 * NOW_MS])
+wall_clock_times = st.integers(NOW_MS - 2 * HOUR_MS, NOW_MS + 2 * HOUR_MS) | st.sampled_from([0, NOW_MS, 2 * NOW_MS])
 
 
 def test_a_clock_tick_follows_the_wall_clock_when_that_advances() -> None:
@@ -66,7 +66,7 @@ def test_an_older_timestamp_from_a_peer_does_not_change_the_clock() -> None:
 
 
 @examples(25)
-@given(st.lists(st.tuples(st.integers(0, 2), walls, st.integers(0, 9), st.booleans()), max_size=40))
+@given(st.lists(st.tuples(st.integers(0, 2), wall_clock_times, st.integers(0, 9), st.booleans()), max_size=40))
 def test_an_event_is_later_than_all_that_it_has_seen_whatever_the_wall_clocks_do(
     steps: list[tuple[int, int, int, bool]],
 ) -> None:

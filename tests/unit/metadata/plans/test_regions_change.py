@@ -14,11 +14,11 @@ from tests.property.transition_model import member
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
-JOIN = MembershipChange("join", region="us")
-LEAVE = MembershipChange("leave", region="us")
+JOIN_US_REGION = MembershipChange("join", region="us")
+LEAVE_US_REGION = MembershipChange("leave", region="us")
 
 
-def names(cluster: MembershipCluster) -> list[str]:
+def member_names(cluster: MembershipCluster) -> list[str]:
     return [member.name for member in cluster.ring_now().members]
 
 
@@ -31,7 +31,7 @@ def with_waiting_region() -> MembershipCluster:
     return cluster
 
 
-def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
+def plan_refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
     result = cluster.call(lambda reply: cluster.nodes[1].plan(change, reply))
     assert isinstance(result, Failure) and result.kind == "caller", result
     return result.message
@@ -41,20 +41,20 @@ def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
 def test_a_region_joins_in_one_plan_and_leaves_in_one_plan() -> None:
     cluster = with_waiting_region()
     cluster.wait_to_join(7, region="ap")
-    plan = cluster.plan(1, JOIN)
+    plan = cluster.plan(1, JOIN_US_REGION)
     assert [one["name"] for one in plan["joining"]] == ["n4", "n5", "n6"]
     assert plan["consequences"] == ["us gets a copy of all data. Until it is complete, eu serves the clients in us"]
-    cluster.begin(1, JOIN)
+    cluster.begin(1, JOIN_US_REGION)
     cluster.check_all()
-    assert names(cluster) == ["n1", "n2", "n3", "n4", "n5", "n6"]
-    plan = cluster.plan(2, LEAVE)
+    assert member_names(cluster) == ["n1", "n2", "n3", "n4", "n5", "n6"]
+    plan = cluster.plan(2, LEAVE_US_REGION)
     assert [one["name"] for one in plan["leaving"]] == ["n4", "n5", "n6"]
     assert plan["consequences"] == [
         "All data stays in eu. Connect the clients in us to another region before the nodes there stop"
     ]
-    cluster.begin(2, LEAVE)
+    cluster.begin(2, LEAVE_US_REGION)
     cluster.until_steady()
-    assert names(cluster) == ["n1", "n2", "n3"]
+    assert member_names(cluster) == ["n1", "n2", "n3"]
     cluster.check_data(KEYS, lambda key: b"v-" + key)
 
 
@@ -74,7 +74,7 @@ def test_a_region_cannot_leave_while_it_alone_stores_a_bucket() -> None:
         cluster.until_steady()
         set_bucket(cluster, b"carts", regions="eu")
         cluster.until_steady()
-        message = refusal(cluster, leaving)
+        message = plan_refusal(cluster, leaving)
         assert "only eu stores bucket 'carts'" in message
         assert "`quorate bucket set carts regions=us`" in message
         set_bucket(cluster, b"carts", regions="us")
@@ -87,25 +87,25 @@ def test_a_region_cannot_leave_while_it_alone_stores_a_bucket() -> None:
 def test_a_region_does_not_leave_if_the_others_are_too_small_for_the_data() -> None:
     cluster = MembershipCluster(3, regions=["eu"])
     cluster.wait_to_join(4, region="us")
-    plan = cluster.plan(1, JOIN)
+    plan = cluster.plan(1, JOIN_US_REGION)
     assert plan["consequences"] == [
         "us stores no data yet: n=3 needs 3 nodes in a region, and it has 1. eu serves the clients in us"
     ]
-    cluster.begin(1, JOIN)
+    cluster.begin(1, JOIN_US_REGION)
     cluster.until_steady()
-    assert "n=3 needs 3 nodes in a region, and us has 1. Add nodes there" in refusal(
+    assert "n=3 needs 3 nodes in a region, and us has 1. Add nodes there" in plan_refusal(
         cluster, MembershipChange("leave", region="eu")
     )
 
 
 def test_unknown_regions_are_refused_with_their_name() -> None:
     cluster = with_waiting_region()
-    assert "no node in region 'ap' is waiting to join (waiting nodes: n4 in us" in refusal(
+    assert "no node in region 'ap' is waiting to join (waiting nodes: n4 in us" in plan_refusal(
         cluster, MembershipChange("join", region="ap")
     )
-    assert "no member is in region 'us'. Regions: eu" in refusal(cluster, LEAVE)
-    assert "cannot change its region" in refusal(cluster, MembershipChange("relocate", "n1", region="us"))
-    assert "not both" in refusal(cluster, MembershipChange("join", "n4", region="us"))
+    assert "no member is in region 'us'. Regions: eu" in plan_refusal(cluster, LEAVE_US_REGION)
+    assert "cannot change its region" in plan_refusal(cluster, MembershipChange("relocate", "n1", region="us"))
+    assert "not both" in plan_refusal(cluster, MembershipChange("join", "n4", region="us"))
 
 
 @pytest.mark.parametrize(
@@ -133,11 +133,11 @@ def test_a_region_that_is_lost_for_good_is_removed_as_a_whole() -> None:
     for number in (2, 5, 8):
         cluster.kill(number)
     cluster.world.run(5_000)
-    (warning,) = cluster.plan(1, LEAVE)["warnings"]
+    (warning,) = cluster.plan(1, LEAVE_US_REGION)["warnings"]
     assert "add --stopped" in warning
     cluster.begin(1, MembershipChange("leave", region="us", stopped=True))
     cluster.until_steady()
-    assert names(cluster) == ["n1", "n3", "n4", "n6", "n7", "n9"]
+    assert member_names(cluster) == ["n1", "n3", "n4", "n6", "n7", "n9"]
     cluster.check_data(KEYS, lambda key: b"v-" + key)
 
 

@@ -10,7 +10,7 @@ from quorate.interface.store import Admin
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.plans.risks import RISKS_MAX, permanently_refused, risks
+from quorate.metadata.plans.risks import RISKS_MAX, find_risks, permanently_refused
 from quorate.metadata.plans.succession import advance_stage, with_buckets, with_changes
 from tests.property.transition_model import member
 from tests.unit.bootstrap_cluster import cluster_with_data, restart_with_empty_disk
@@ -22,51 +22,54 @@ def metadata_with_hosts(hosts: str, table: BucketTable) -> ClusterMetadata:
     return ClusterMetadata(staged(create_ring("c" * 32, members, 16)), table)
 
 
-def found(metadata: ClusterMetadata) -> list[tuple[str | None, str, str]]:
+def risks_found(metadata: ClusterMetadata) -> list[tuple[str | None, str, str]]:
     placements = JointPlacements(metadata.ring)
-    return [(risk.bucket, risk.text, risk.remedy) for risk in risks(metadata, placements)]
+    return [(risk.bucket, risk.text, risk.remedy) for risk in find_risks(metadata, placements)]
 
 
 def test_the_defaults_of_a_cluster_of_several_hosts_are_safe() -> None:
     for hosts, copies in (("ab", 2), ("abc", 3), ("abcde", 3), ("aabbcc", 3)):
-        assert found(metadata_with_hosts(hosts, BucketTable(copies))) == []
+        assert risks_found(metadata_with_hosts(hosts, BucketTable(copies))) == []
 
 
 def test_each_durability_risk_is_named_with_its_remedy() -> None:
-    ((bucket, text, remedy),) = found(metadata_with_hosts("a", BucketTable(1)))
+    ((bucket, text, remedy),) = risks_found(metadata_with_hosts("a", BucketTable(1)))
     assert (bucket, text) == (None, "a single copy") and "quorate start --join" in remedy
-    assert found(metadata_with_hosts("aaa", BucketTable()))[0][1] == "all copies are on one host"
-    assert found(metadata_with_hosts("aab", BucketTable()))[0][1] == "2 of 3 copies share a host, and w=2"
+    assert risks_found(metadata_with_hosts("aaa", BucketTable()))[0][1] == "all copies are on one host"
+    assert risks_found(metadata_with_hosts("aab", BucketTable()))[0][1] == "2 of 3 copies share a host, and w=2"
     table = BucketTable(
         buckets={b"one": BucketSettings(n=1), b"a b": BucketSettings(w=1), b"like all": BucketSettings(ttl=1)}
     )
-    assert [(bucket, remedy) for bucket, _, remedy in found(metadata_with_hosts("abcd", table))] == [
+    assert [(bucket, remedy) for bucket, _, remedy in risks_found(metadata_with_hosts("abcd", table))] == [
         ("one", "Run `quorate bucket set one n=default`."),
         ("a b", "Run `quorate bucket set 'a b' w=2`."),
     ]
-    assert found(metadata_with_hosts("abc", BucketTable(1)))[0][2] == "Run `quorate bucket set --defaults n=default`."
+    assert (
+        risks_found(metadata_with_hosts("abc", BucketTable(1)))[0][2]
+        == "Run `quorate bucket set --defaults n=default`."
+    )
 
 
 def test_following_the_suggested_remedy_removes_a_durability_risk() -> None:
     for table in (BucketTable(1), BucketTable(defaults=BucketSettings(w=1))):
         present = metadata_with_hosts("abc", table)
-        name, _, value = found(present)[0][2].strip("`.").split()[-1].partition("=")
+        name, _, value = risks_found(present)[0][2].strip("`.").split()[-1].partition("=")
         changed = with_buckets(present, with_changes(present, DEFAULTS, {name: value}))
         while changed.ring.transition is not None:
             changed = advance_stage(changed)
-        assert found(changed) == []
+        assert risks_found(changed) == []
 
 
 def test_copies_that_are_still_being_made_do_not_count_towards_durability() -> None:
     present = metadata_with_hosts("abc", BucketTable(1))
     begun = with_buckets(present, BucketTable(3))
-    assert found(begun)[0][1] == "copies are still being made"
-    assert found(advance_stage(begun)) == []
+    assert risks_found(begun)[0][1] == "copies are still being made"
+    assert risks_found(advance_stage(begun)) == []
 
 
 def test_the_risk_report_for_many_buckets_takes_few_lines() -> None:
     table = BucketTable(buckets={b"b%d" % number: BucketSettings(w=1) for number in range(100)})
-    rows = found(metadata_with_hosts("abc", table))
+    rows = risks_found(metadata_with_hosts("abc", table))
     assert len(rows) == RISKS_MAX + 1 and rows[-1][1] == f"{100 - RISKS_MAX} more buckets are at risk"
 
 
@@ -89,7 +92,7 @@ def test_an_explicitly_set_n_can_be_reset() -> None:
     """Nodes on one machine count as one host here, but separately for the default n."""
     table = BucketTable(2, defaults=BucketSettings(n=1))
     for hosts in ("aa", "ab"):
-        assert found(metadata_with_hosts(hosts, table)) == [
+        assert risks_found(metadata_with_hosts(hosts, table)) == [
             (None, "n=1 keeps a single copy", "Run `quorate bucket set --defaults n=default`.")
         ]
 
@@ -125,8 +128,8 @@ def test_durability_risks_count_hosts_within_each_region() -> None:
     ]
     table = BucketTable(buckets={b"safe": BucketSettings(regions="eu"), b"there": BucketSettings(regions="us")})
     present = ClusterMetadata(staged(create_ring("c" * 32, members, 16)), table)
-    assert [risk[:2] for risk in found(present)] == [
+    assert [risk[:2] for risk in risks_found(present)] == [
         (None, "all copies are on one host in us"),
         ("there", "all copies are on one host in us"),
     ]
-    assert "`quorate start --region us --join HOST:PEERPORT`" in found(present)[0][2]
+    assert "`quorate start --region us --join HOST:PEERPORT`" in risks_found(present)[0][2]

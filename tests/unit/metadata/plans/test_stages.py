@@ -16,14 +16,14 @@ from quorate.dynamo.ring.transition import Stage, StagedRing, staged
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
 from quorate.metadata.placement.stages import LONG_AGO_MS, abort, next_stage, steady_ring, with_connect_stage
-from quorate.metadata.plans.advance import Waiting, may_advance
+from quorate.metadata.plans.advance import StageBlocker, may_advance
 from quorate.metadata.plans.plan import Plan, plan_join, plan_leave, plan_replace, plan_weight, start
 from tests.property.transition_model import Model, State, member, ring_chain
-from tests.unit.dynamo.ring.staged_rings import DEFAULT, ring_of, through
+from tests.unit.dynamo.ring.staged_rings import DEFAULT_QUORUM, finish_plan, ring_of
 
 
-def joined(ring: StagedRing, number: int) -> StagedRing:
-    return through(start(ring, plan_join(ring, [member(number)], [DEFAULT])))
+def ring_after_join(ring: StagedRing, number: int) -> StagedRing:
+    return finish_plan(start(ring, plan_join(ring, [member(number)], [DEFAULT_QUORUM])))
 
 
 # Stages.
@@ -31,7 +31,7 @@ def joined(ring: StagedRing, number: int) -> StagedRing:
 
 def test_a_join_advances_the_ring_by_three_versions() -> None:
     ring = ring_of(3)
-    plan = plan_join(ring, [member(4)], [DEFAULT])
+    plan = plan_join(ring, [member(4)], [DEFAULT_QUORUM])
     first = start(ring, plan)
     assert first.transition is not None
     assert (first.version, first.transition.stage, first.owners) == (2, Stage.READ_OLD, ring.owners)
@@ -47,15 +47,15 @@ def test_a_join_advances_the_ring_by_three_versions() -> None:
 
 
 def test_a_staged_ring_is_sent_and_stored_completely() -> None:
-    ring = start(ring_of(4), plan_leave(ring_of(4), [2], [DEFAULT], stopped=True))
+    ring = start(ring_of(4), plan_leave(ring_of(4), [2], [DEFAULT_QUORUM], stopped=True))
     assert msgspec.msgpack.decode(msgspec.msgpack.encode(ring), type=StagedRing) == ring
 
 
 def test_a_leaving_member_takes_part_until_the_plan_ends() -> None:
     ring = ring_of(4)
-    first = start(ring, plan_leave(ring, [2], [DEFAULT]))
+    first = start(ring, plan_leave(ring, [2], [DEFAULT_QUORUM]))
     assert [one.number for one in first.members] == [1, 2, 3, 4]
-    last = through(first)
+    last = finish_plan(first)
     assert [one.number for one in last.members] == [1, 3, 4]
     assert last.departed == [Departed(2, f"{2:032x}")]
     assert 2 not in last.owners
@@ -63,32 +63,32 @@ def test_a_leaving_member_takes_part_until_the_plan_ends() -> None:
 
 def test_a_member_number_is_not_reused_after_its_member_has_left() -> None:
     ring = ring_of(4)
-    gone = through(start(ring, plan_leave(ring, [4], [DEFAULT])))
-    heavier = through(start(gone, plan_weight(gone, [1], 2, [DEFAULT])))
+    gone = finish_plan(start(ring, plan_leave(ring, [4], [DEFAULT_QUORUM])))
+    heavier = finish_plan(start(gone, plan_weight(gone, [1], 2, [DEFAULT_QUORUM])))
     assert heavier.last_number == 4
     with pytest.raises(CallerError, match="the next free one is 5"):
-        plan_join(heavier, [clone(member(4), id="f" * 32)], [DEFAULT])
+        plan_join(heavier, [copy_member(member(4), id="f" * 32)], [DEFAULT_QUORUM])
 
 
 def test_an_aborted_plan_leaves_the_ring_as_it_was() -> None:
     ring = ring_of(3)
-    back = abort(start(ring, plan_join(ring, [member(4)], [DEFAULT])))
+    back = abort(start(ring, plan_join(ring, [member(4)], [DEFAULT_QUORUM])))
     assert (back.version, back.members, back.owners, back.transition) == (3, ring.members, ring.owners, None)
     assert back.departed == [Departed(4, member(4).id, LONG_AGO_MS)], "it may have taken writes"
     with pytest.raises(CallerError, match="the next free one is 5"):
-        plan_join(back, [clone(member(4), id="f" * 32)], [DEFAULT])
-    assert plan_join(back, [member(5)], [DEFAULT])
+        plan_join(back, [copy_member(member(4), id="f" * 32)], [DEFAULT_QUORUM])
+    assert plan_join(back, [member(5)], [DEFAULT_QUORUM])
 
 
 def test_a_joining_node_that_never_connected_is_not_recorded_as_departed() -> None:
     ring = ring_of(3)
-    back = abort(with_connect_stage(start(ring, plan_join(ring, [member(4)], [DEFAULT]))))
+    back = abort(with_connect_stage(start(ring, plan_join(ring, [member(4)], [DEFAULT_QUORUM]))))
     assert back.departed == [], "it may try again"
 
 
 def test_a_plan_cannot_be_aborted_once_reads_have_moved() -> None:
     ring = ring_of(3)
-    reading_new = next_stage(start(ring, plan_join(ring, [member(4)], [DEFAULT])))
+    reading_new = next_stage(start(ring, plan_join(ring, [member(4)], [DEFAULT_QUORUM])))
     with pytest.raises(CallerError, match="can no longer be aborted"):
         abort(reading_new)
     with pytest.raises(CallerError, match="no plan is in progress"):
@@ -97,7 +97,7 @@ def test_a_plan_cannot_be_aborted_once_reads_have_moved() -> None:
 
 def test_a_change_that_moves_no_replica_takes_one_ring_version() -> None:
     ring = ring_of(3)
-    plan = plan_weight(ring, [2], 1, [DEFAULT])
+    plan = plan_weight(ring, [2], 1, [DEFAULT_QUORUM])
     after = start(ring, plan)
     assert (after.version, after.transition, after.owners) == (2, None, ring.owners)
     assert plan.moves == [] and plan.copied == {3: 0}
@@ -106,11 +106,11 @@ def test_a_change_that_moves_no_replica_takes_one_ring_version() -> None:
 def test_a_weight_change_is_staged_even_if_every_member_already_stores_every_partition() -> None:
     """With n=3, nothing moves among three nodes, but a bucket with n=1 may be created at any time."""
     ring = ring_of(3)
-    plan = plan_weight(ring, [2], 2, [DEFAULT])
+    plan = plan_weight(ring, [2], 2, [DEFAULT_QUORUM])
     assert plan.moves and plan.copied == {3: 0}
     first = start(ring, plan)
     assert first.transition is not None
-    assert may_advance(JointPlacements(first), {}, {}, [DEFAULT]) is None, "nobody has to be waited for"
+    assert may_advance(JointPlacements(first), {}, {}, [DEFAULT_QUORUM]) is None, "nobody has to be waited for"
 
 
 # Plans.
@@ -118,7 +118,7 @@ def test_a_weight_change_is_staged_even_if_every_member_already_stores_every_par
 
 def test_a_plan_lists_the_data_that_will_move_between_members() -> None:
     ring = ring_of(3, 64)
-    plan = plan_join(ring, [member(4)], [DEFAULT, Quorum(1, 1, 1)])
+    plan = plan_join(ring, [member(4)], [DEFAULT_QUORUM, Quorum(1, 1, 1)])
     assert plan.fewest_moves == len(plan.moves) == 16
     assert {move.target for move in plan.moves} == {4}
     assert plan.copied[1] == 16 and plan.copied[3] >= 48
@@ -131,33 +131,33 @@ def test_a_plan_lists_the_data_that_will_move_between_members() -> None:
 def test_equal_changes_give_the_same_plan_id_and_different_ones_do_not() -> None:
     ring = ring_of(4)
     ids = [
-        plan_leave(ring, [2], [DEFAULT]).id,
-        plan_leave(ring, [3], [DEFAULT]).id,
-        plan_leave(ring, [2], [DEFAULT], stopped=True).id,
-        plan_leave(msgspec.structs.replace(ring, version=2), [2], [DEFAULT]).id,
+        plan_leave(ring, [2], [DEFAULT_QUORUM]).id,
+        plan_leave(ring, [3], [DEFAULT_QUORUM]).id,
+        plan_leave(ring, [2], [DEFAULT_QUORUM], stopped=True).id,
+        plan_leave(msgspec.structs.replace(ring, version=2), [2], [DEFAULT_QUORUM]).id,
     ]
     assert len(dict.fromkeys(ids)) == 4
-    assert plan_leave(ring, [2], [DEFAULT]).id == ids[0]
+    assert plan_leave(ring, [2], [DEFAULT_QUORUM]).id == ids[0]
 
 
 def test_a_plan_is_valid_for_one_version_of_the_ring() -> None:
     """If two joins are planned at the same time, the second is planned again when the first has finished."""
     ring = ring_of(3)
-    one, other = plan_join(ring, [member(4)], [DEFAULT]), plan_join(ring, [member(5)], [DEFAULT])
+    one, other = plan_join(ring, [member(4)], [DEFAULT_QUORUM]), plan_join(ring, [member(5)], [DEFAULT_QUORUM])
     under_way = start(ring, one)
     with pytest.raises(CallerError, match="is in progress"):
         start(under_way, other)
     with pytest.raises(CallerError, match="is in progress"):
-        plan_join(under_way, [member(5)], [DEFAULT])
-    done = through(under_way)
+        plan_join(under_way, [member(5)], [DEFAULT_QUORUM])
+    done = finish_plan(under_way)
     with pytest.raises(CallerError, match="Make a new plan"):
         start(done, other)
-    assert len(joined(done, 5).members) == 5
+    assert len(ring_after_join(done, 5).members) == 5
 
 
 def test_a_newcomer_of_the_same_weight_takes_exactly_the_tokens_of_the_one_it_replaces() -> None:
     ring = ring_of(4)
-    plan = plan_replace(ring, [2], [member(5)], [DEFAULT])
+    plan = plan_replace(ring, [2], [member(5)], [DEFAULT_QUORUM])
     assert plan.after.owners == [5 if owner == 2 else owner for owner in ring.owners]
 
 
@@ -167,62 +167,68 @@ def on_host(number: int, host: str) -> Member:
 
 def test_invalid_changes_are_refused() -> None:
     ring = ring_of(3)
-    four = joined(ring, 4)
-    gone = through(start(four, plan_leave(four, [2], [DEFAULT])))
+    four = ring_after_join(ring, 4)
+    gone = finish_plan(start(four, plan_leave(four, [2], [DEFAULT_QUORUM])))
     lone = ring_of(1)
     refusals: list[tuple[str, Callable[[], Plan]]] = [
-        ("n=3 needs 3 nodes, and only 2 would remain", lambda: plan_leave(ring, [2], [DEFAULT])),
-        ("n=3 needs 3 hosts, and only 2 would remain", lambda: plan_replace(ring, [2], [on_host(4, "h1")], [DEFAULT])),
-        ("was removed from this cluster", lambda: plan_join(gone, [clone(member(5), id=f"{2:032x}")], [DEFAULT])),
-        ("cannot be reused", lambda: plan_join(gone, [clone(member(2), id="f" * 32)], [DEFAULT])),
-        ("is already a member", lambda: plan_join(ring, [clone(member(4), id=f"{2:032x}")], [DEFAULT])),
+        ("n=3 needs 3 nodes, and only 2 would remain", lambda: plan_leave(ring, [2], [DEFAULT_QUORUM])),
+        (
+            "n=3 needs 3 hosts, and only 2 would remain",
+            lambda: plan_replace(ring, [2], [on_host(4, "h1")], [DEFAULT_QUORUM]),
+        ),
+        (
+            "was removed from this cluster",
+            lambda: plan_join(gone, [copy_member(member(5), id=f"{2:032x}")], [DEFAULT_QUORUM]),
+        ),
+        ("cannot be reused", lambda: plan_join(gone, [copy_member(member(2), id="f" * 32)], [DEFAULT_QUORUM])),
+        ("is already a member", lambda: plan_join(ring, [copy_member(member(4), id=f"{2:032x}")], [DEFAULT_QUORUM])),
         (
             "exists; start the new node with another",
-            lambda: plan_replace(ring, [2], [clone(member(4), name="n2")], [DEFAULT]),
+            lambda: plan_replace(ring, [2], [copy_member(member(4), name="n2")], [DEFAULT_QUORUM]),
         ),
-        ("no member has the number 9", lambda: plan_leave(ring, [9], [DEFAULT])),
+        ("no member has the number 9", lambda: plan_leave(ring, [9], [DEFAULT_QUORUM])),
         ("the only member", lambda: plan_leave(lone, [1], [Quorum(1, 1, 1)])),
-        ("weight must be from 1 to 1000", lambda: plan_weight(ring, [1], 0, [DEFAULT])),
-        ("weight must be from 1 to 1000", lambda: plan_weight(ring, [1], 1_001, [DEFAULT])),
+        ("weight must be from 1 to 1000", lambda: plan_weight(ring, [1], 0, [DEFAULT_QUORUM])),
+        ("weight must be from 1 to 1000", lambda: plan_weight(ring, [1], 1_001, [DEFAULT_QUORUM])),
     ]
     for text, plan in refusals:
         with pytest.raises(CallerError, match=text):
             plan()
 
 
-def clone(original: Member, **changes: str) -> Member:
+def copy_member(original: Member, **changes: str) -> Member:
     return msgspec.structs.replace(original, **changes)
 
 
 def test_a_small_cluster_may_grow_even_if_it_still_has_too_few_hosts() -> None:
     ring = ring_of(2)
-    assert len(joined(ring, 3).members) == 3
-    assert plan_join(ring, [on_host(3, "h1")], [DEFAULT]).moves
+    assert len(ring_after_join(ring, 3).members) == 3
+    assert plan_join(ring, [on_host(3, "h1")], [DEFAULT_QUORUM]).moves
 
 
 def test_data_that_only_a_stopped_member_has_is_reported() -> None:
     ring = ring_of(4)
-    plan = plan_replace(ring, [2], [member(5)], [Quorum(1, 1, 1), DEFAULT], stopped=True)
+    plan = plan_replace(ring, [2], [member(5)], [Quorum(1, 1, 1), DEFAULT_QUORUM], stopped=True)
     assert plan.warnings == [f"in buckets with n=1, all data of {ring.owners.count(2)} partitions is lost with n2"]
 
 
 def test_a_plan_lists_the_source_and_target_of_each_transfer() -> None:
     ring = ring_of(3, 64)
-    flows = plan_join(ring, [member(4)], [DEFAULT]).flows()
+    flows = plan_join(ring, [member(4)], [DEFAULT_QUORUM]).flows()
     assert list(flows) == [(1, 4), (2, 4), (3, 4)] and sum(flows.values()) == 16
-    assert plan_replace(ring, [2], [member(4)], [DEFAULT]).flows() == {(2, 4): ring.owners.count(2)}
+    assert plan_replace(ring, [2], [member(4)], [DEFAULT_QUORUM]).flows() == {(2, 4): ring.owners.count(2)}
 
 
 def test_different_changes_on_one_ring_give_different_plans() -> None:
     ring = ring_of(4)
     elsewhere = msgspec.structs.replace(member(5), peer_address="p:2")
     ids = [
-        plan_join(ring, [member(5)], [DEFAULT]).id,
-        plan_join(ring, [elsewhere], [DEFAULT]).id,
-        plan_replace(ring, [4], [member(5)], [DEFAULT]).id,
-        plan_replace(ring, [4], [member(5)], [DEFAULT], stopped=True).id,
-        plan_weight(ring, [4], 2, [DEFAULT]).id,
-        plan_weight(ring, [4], 3, [DEFAULT]).id,
+        plan_join(ring, [member(5)], [DEFAULT_QUORUM]).id,
+        plan_join(ring, [elsewhere], [DEFAULT_QUORUM]).id,
+        plan_replace(ring, [4], [member(5)], [DEFAULT_QUORUM]).id,
+        plan_replace(ring, [4], [member(5)], [DEFAULT_QUORUM], stopped=True).id,
+        plan_weight(ring, [4], 2, [DEFAULT_QUORUM]).id,
+        plan_weight(ring, [4], 3, [DEFAULT_QUORUM]).id,
     ]
     assert len(dict.fromkeys(ids)) == len(ids)
 
@@ -243,46 +249,46 @@ def test_a_membership_plan_reports_what_it_is_waiting_for() -> None:
     first, second = ring_chain((1, 2, 3), (4, 1, 2))[1:3]
     names = {number: f"n{number}" for number in range(1, 5)}
     placements = JointPlacements(first)
-    waiting = may_advance(placements, {1: 2, 2: 2}, {4: 1}, [DEFAULT])
+    waiting = may_advance(placements, {1: 2, 2: 2}, {4: 1}, [DEFAULT_QUORUM])
     assert waiting is not None
     assert waiting.text(names) == "1 partition waits until n4 holds all data of the old replicas"
-    waiting = may_advance(placements, {1: 2}, {4: 2}, [DEFAULT])
+    waiting = may_advance(placements, {1: 2}, {4: 2}, [DEFAULT_QUORUM])
     assert waiting is not None
     assert waiting.text(names) == "1 partition waits until 1 of n2, n3 confirms the ring"
-    assert may_advance(placements, {1: 2, 3: 2}, {4: 2}, [DEFAULT]) is None
-    waiting = may_advance(JointPlacements(second), {1: 3, 2: 2, 3: 2}, {4: 2}, [DEFAULT])
+    assert may_advance(placements, {1: 2, 3: 2}, {4: 2}, [DEFAULT_QUORUM]) is None
+    waiting = may_advance(JointPlacements(second), {1: 3, 2: 2, 3: 2}, {4: 2}, [DEFAULT_QUORUM])
     assert waiting is not None and (waiting.members, waiting.missing) == ((2, 3), 1)
 
 
 @pytest.mark.parametrize(
     ("waiting", "text"),
     [
-        (Waiting("bootstrap", (3,), 1, 7), "7 partitions wait until n3 holds all data of the old replicas"),
-        (Waiting("bootstrap", (3, 5), 2, 7), "7 partitions wait until n3, n5 hold all data of the old replicas"),
-        (Waiting("confirmation", (3,), 1, 7), "7 partitions wait until n3 confirms the ring"),
-        (Waiting("confirmation", (3, 5), 2, 1), "1 partition waits until n3, n5 confirm the ring"),
-        (Waiting("confirmation", (3, 4, 5), 2, 7), "7 partitions wait until 2 of n3, n4, n5 confirm the ring"),
-        (Waiting("confirmation", (3, 9), 1, 7), "7 partitions wait until 1 of n3, member 9 confirms the ring"),
+        (StageBlocker("bootstrap", (3,), 1, 7), "7 partitions wait until n3 holds all data of the old replicas"),
+        (StageBlocker("bootstrap", (3, 5), 2, 7), "7 partitions wait until n3, n5 hold all data of the old replicas"),
+        (StageBlocker("confirmation", (3,), 1, 7), "7 partitions wait until n3 confirms the ring"),
+        (StageBlocker("confirmation", (3, 5), 2, 1), "1 partition waits until n3, n5 confirm the ring"),
+        (StageBlocker("confirmation", (3, 4, 5), 2, 7), "7 partitions wait until 2 of n3, n4, n5 confirm the ring"),
+        (StageBlocker("confirmation", (3, 9), 1, 7), "7 partitions wait until 1 of n3, member 9 confirms the ring"),
     ],
 )
-def test_wait_messages_use_the_right_singular_and_plural(waiting: Waiting, text: str) -> None:
+def test_wait_messages_use_the_right_singular_and_plural(waiting: StageBlocker, text: str) -> None:
     assert waiting.text({3: "n3", 4: "n4", 5: "n5"}) == text
 
 
 def test_a_plan_waits_for_confirmations_only_for_buckets_whose_r_and_w_overlap() -> None:
     second = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[2])
     confirmed = {1: 3, 2: 3}
-    assert may_advance(second, confirmed, {}, [DEFAULT, Quorum(3, 1, 1)]) is None
-    waiting = may_advance(second, confirmed, {}, [DEFAULT, Quorum(3, 1, 3)])
+    assert may_advance(second, confirmed, {}, [DEFAULT_QUORUM, Quorum(3, 1, 1)]) is None
+    waiting = may_advance(second, confirmed, {}, [DEFAULT_QUORUM, Quorum(3, 1, 3)])
     assert waiting is not None and waiting.members == (3,)
 
 
 def test_a_joining_node_syncs_with_all_reachable_replicas_and_waits_for_enough_of_them() -> None:
     placed = JointPlacements(ring_chain((1, 2, 3), (4, 1, 2))[1]).of(0, 3)
-    assert sources_awaited(placed.sides[0], [], [], [], [DEFAULT]) == [1, 2, 3]
-    assert sources_awaited(placed.sides[0], [1, 2], [], [], [DEFAULT]) == [3], "3 can be asked, so it is"
-    assert sources_awaited(placed.sides[0], [1, 2], [], [3], [DEFAULT]) == []
-    assert sources_awaited(placed.sides[0], [1], [], [2, 3], [DEFAULT]) == [2, 3], (
+    assert sources_awaited(placed.sides[0], [], [], [], [DEFAULT_QUORUM]) == [1, 2, 3]
+    assert sources_awaited(placed.sides[0], [1, 2], [], [], [DEFAULT_QUORUM]) == [3], "3 can be asked, so it is"
+    assert sources_awaited(placed.sides[0], [1, 2], [], [3], [DEFAULT_QUORUM]) == []
+    assert sources_awaited(placed.sides[0], [1], [], [2, 3], [DEFAULT_QUORUM]) == [2, 3], (
         "one is too few, and the others are down"
     )
     assert sources_awaited(placed.sides[0], [1, 2], [], [3], [Quorum(3, 3, 1)]) == [3]
@@ -310,7 +316,7 @@ def test_a_new_replica_is_complete_when_it_has_every_surviving_write(n: int) -> 
 # Races, written as sequences of steps in the model.
 
 
-def play(model: Model, state: State, *steps: tuple[str, int, int]) -> State:
+def play_steps(model: Model, state: State, *steps: tuple[str, int, int]) -> State:
     """Run steps in the model. Every step must be possible, and no read may miss the writes after any of them."""
     for action in steps:
         reached = model.step(state, action)
@@ -320,15 +326,21 @@ def play(model: Model, state: State, *steps: tuple[str, int, int]) -> State:
     return state
 
 
-DECIDE = ("decide", 0, 0)
-TO_READ_NEW = [DECIDE, *[("adopt", node, 1) for node in (1, 2, 3, 4)], ("compare", 4, 1), ("compare", 4, 2), DECIDE]
+DECIDE_STEP = ("decide", 0, 0)
+STEPS_TO_READ_NEW = [
+    DECIDE_STEP,
+    *[("adopt", node, 1) for node in (1, 2, 3, 4)],
+    ("compare", 4, 1),
+    ("compare", 4, 2),
+    DECIDE_STEP,
+]
 
 
 def test_a_late_write_reaches_a_quorum_of_the_new_replicas_or_is_not_acknowledged() -> None:
     """A write that was sent under the old ring arrives during the switch, and counts on a replica that reads no longer
     use. Compare scylladb#5252."""
-    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT)
-    state = play(model, model.start((0, 0)), ("deliver", 0, 3), ("deliver", 0, 2), *TO_READ_NEW)
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT_QUORUM)
+    state = play_steps(model, model.start((0, 0)), ("deliver", 0, 3), ("deliver", 0, 2), *STEPS_TO_READ_NEW)
     _, accepted, held = state.writes[0]
     assert model.acknowledged(0, accepted)
     assert held == 1 << 2 | 1 << 3 | 1 << 4, "the newcomer has got it from 2"
@@ -338,12 +350,12 @@ def test_a_late_write_reaches_a_quorum_of_the_new_replicas_or_is_not_acknowledge
 
 def test_a_read_under_the_old_ring_sees_writes_under_the_new_one_or_fails() -> None:
     """This reproduces the race of scylladb#6128."""
-    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT)
-    state = play(model, model.start((3,)), *TO_READ_NEW)
-    assert model.step(state, DECIDE) is None, "nobody has confirmed READ_NEW"
-    state = play(model, state, ("adopt", 1, 1))
-    assert model.step(state, DECIDE) is None, "2 and 3 would still answer by READ_OLD"
-    state = play(model, state, ("adopt", 2, 1), DECIDE, ("deliver", 0, 4), ("deliver", 0, 1))
+    model = Model(ring_chain((1, 2, 3), (4, 1, 2)), DEFAULT_QUORUM)
+    state = play_steps(model, model.start((3,)), *STEPS_TO_READ_NEW)
+    assert model.step(state, DECIDE_STEP) is None, "nobody has confirmed READ_NEW"
+    state = play_steps(model, state, ("adopt", 1, 1))
+    assert model.step(state, DECIDE_STEP) is None, "2 and 3 would still answer by READ_OLD"
+    state = play_steps(model, state, ("adopt", 2, 1), DECIDE_STEP, ("deliver", 0, 4), ("deliver", 0, 1))
     assert model.acknowledged(3, state.writes[0][1])
     assert state.versions[3] == 1, "3 alone lags, and is no read quorum"
 
@@ -393,16 +405,16 @@ def test_writes_continue_if_the_joining_node_dies() -> None:
     assert joint_put_of_four((1, 2)) == SUCCEED, "two nodes hold it"
     assert joint_put_of_four((1, 2, 3)) == FAIL
     joint = ring_chain((1, 2, 3, 5), (4, 1, 2, 5))[1]
-    waiting = may_advance(JointPlacements(joint), dict.fromkeys((1, 2, 3, 5), 2), {}, [DEFAULT])
+    waiting = may_advance(JointPlacements(joint), dict.fromkeys((1, 2, 3, 5), 2), {}, [DEFAULT_QUORUM])
     assert waiting is not None and waiting.members == (4,), "no stage comes that would read the dead joiner"
     assert JointPlacements(abort(joint)).of(0, 3).sides == ((1, 2, 3),)
 
 
 def test_no_two_replicas_share_a_host_at_any_plan_stage() -> None:
     ring = staged(create_ring("c" * 32, [on_host(number, f"h{(number + 1) // 2}") for number in range(1, 7)], 32))
-    plan = plan_replace(ring, [1], [on_host(7, "h1")], [DEFAULT])
+    plan = plan_replace(ring, [1], [on_host(7, "h1")], [DEFAULT_QUORUM])
     reading_old = start(ring, plan)
-    for stage in (ring, reading_old, next_stage(reading_old), through(reading_old)):
+    for stage in (ring, reading_old, next_stage(reading_old), finish_plan(reading_old)):
         hosts = {one.number: one.host for one in stage.members}
         placements = JointPlacements(stage)
         for partition in range(32):
@@ -413,8 +425,8 @@ def test_no_two_replicas_share_a_host_at_any_plan_stage() -> None:
 def test_a_join_keeps_n_read_replicas_and_adds_the_new_node_only_once_it_has_the_data() -> None:
     """The preference list must not be empty just after a join, as it was in riak_core#228."""
     ring = ring_of(3)
-    reading_old = start(ring, plan_join(ring, [member(4)], [DEFAULT]))
-    for stage in (ring, reading_old, next_stage(reading_old), through(reading_old)):
+    reading_old = start(ring, plan_join(ring, [member(4)], [DEFAULT_QUORUM]))
+    for stage in (ring, reading_old, next_stage(reading_old), finish_plan(reading_old)):
         placements = JointPlacements(stage)
         for partition in range(16):
             placed = placements.of(partition, 3)
@@ -428,7 +440,7 @@ def test_a_join_keeps_n_read_replicas_and_adds_the_new_node_only_once_it_has_the
 def test_a_joining_node_is_not_counted_among_the_old_replicas_even_if_there_are_fewer_than_n() -> None:
     """With two nodes and n=3, the old replica list has a free place, but the newcomer must not take it."""
     ring = ring_of(2)
-    placements = JointPlacements(start(ring, plan_join(ring, [member(3)], [DEFAULT])))
+    placements = JointPlacements(start(ring, plan_join(ring, [member(3)], [DEFAULT_QUORUM])))
     for partition in range(16):
         placed = placements.of(partition, 3)
         assert (sorted(placed.sides[0]), sorted(placed.sides[1])) == ([1, 2], [1, 2, 3])
@@ -436,5 +448,5 @@ def test_a_joining_node_is_not_counted_among_the_old_replicas_even_if_there_are_
 
 def test_a_ring_change_without_a_plan_keeps_the_list_of_departed_members() -> None:
     ring = msgspec.structs.replace(ring_of(3), departed=[Departed(9, "9" * 32)])
-    side = plan_weight(ring, [1], 3, [DEFAULT]).after
+    side = plan_weight(ring, [1], 3, [DEFAULT_QUORUM]).after
     assert steady_ring(ring, side).departed == ring.departed

@@ -7,46 +7,46 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.contents import of_value, without_secrets
+from quorate.metadata.contents import decode_ring_value, without_secrets
 from quorate.metadata.users import PasswordHash, UserChange
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.user_examples import hashed
+from tests.unit.user_examples import make_password_hash
 
 
 def set_user(
     cluster: MembershipCluster, node: int, name: str, change: UserChange | None = None, password: int = 1
 ) -> Admin | Failure:
-    new: PasswordHash | None = hashed(salt=password) if password else None
+    new: PasswordHash | None = make_password_hash(salt=password) if password else None
     result: Admin | Failure = cluster.call(
         lambda reply: cluster.nodes[node].set_user(name, change or UserChange(), new, reply)
     )
     return result
 
 
-def names(cluster: MembershipCluster, node: int) -> list[str]:
+def user_names(cluster: MembershipCluster, node: int) -> list[str]:
     return sorted(cluster.nodes[node].view.metadata.users)
 
 
 def test_a_user_change_applies_on_all_nodes_by_the_time_it_is_answered() -> None:
     cluster = MembershipCluster(3)
     seen: list[int] = []
-    cluster.nodes[3].watch_ring(lambda _: seen.append(len(names(cluster, 3))))
+    cluster.nodes[3].watch_ring(lambda _: seen.append(len(user_names(cluster, 3))))
     assert isinstance(set_user(cluster, 1, "shop"), Admin)
-    assert [names(cluster, number) for number in (1, 2, 3)] == [["shop"]] * 3
+    assert [user_names(cluster, number) for number in (1, 2, 3)] == [["shop"]] * 3
     assert seen == [0, 1]
     deleted = cluster.call(lambda reply: cluster.nodes[2].delete_user("shop", reply))
     assert isinstance(deleted, Admin) and deleted.document == {}
-    assert [names(cluster, number) for number in (1, 2, 3)] == [[]] * 3
+    assert [user_names(cluster, number) for number in (1, 2, 3)] == [[]] * 3
 
 
 def test_two_concurrent_changes_both_succeed() -> None:
     cluster = MembershipCluster(3)
     replies: list[Admin | Failure] = []
     for node, name in ((1, "shop"), (2, "ops")):
-        cluster.nodes[node].set_user(name, UserChange(), hashed(), replies.append)
+        cluster.nodes[node].set_user(name, UserChange(), make_password_hash(), replies.append)
     cluster.run_until(lambda: len(replies) == 2, "both are answered")
     assert all(isinstance(reply, Admin) for reply in replies)
-    assert names(cluster, 3) == ["ops", "shop"]
+    assert user_names(cluster, 3) == ["ops", "shop"]
 
 
 @pytest.mark.extended
@@ -66,7 +66,7 @@ def test_users_survive_all_other_metadata_changes(end: str) -> None:
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "2", "ttl": "9"}, reply))
     cluster.run_until(lambda: cluster.ring_now().transition is None, "the buckets have changed")
     assert cluster.nodes[1].bucket_properties(b"b") == BucketProperties(2, 2, 2, ttl=9)
-    assert names(cluster, 1) == ["ops", "shop"]
+    assert user_names(cluster, 1) == ["ops", "shop"]
 
 
 def test_a_minority_cannot_change_users() -> None:
@@ -75,11 +75,11 @@ def test_a_minority_cannot_change_users() -> None:
     cluster.kill(3)
     refused = set_user(cluster, 1, "shop")
     assert isinstance(refused, Failure) and refused.kind == "unavailable"
-    assert names(cluster, 1) == []
+    assert user_names(cluster, 1) == []
 
 
 def test_a_non_member_gets_no_password_hashes() -> None:
     cluster = MembershipCluster(3)
     set_user(cluster, 1, "shop")
-    told = of_value(without_secrets(cluster.nodes[1].rings.chain.confirmed))
+    told = decode_ring_value(without_secrets(cluster.nodes[1].rings.chain.confirmed))
     assert list(told.users) == ["shop"] and told.users["shop"].passwords == []

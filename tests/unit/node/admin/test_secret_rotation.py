@@ -9,19 +9,19 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.cli.inspection.problems import problems_of
 from quorate.interface.store import Admin, MembershipChange, RotationStep
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.paxos.protocol import Announcement, RingAsk
-from quorate.metadata.secrets import ClusterSecret, id_of_key
+from quorate.metadata.secrets import ClusterSecret, node_id_of_key
 from tests.unit.membership_cluster import MembershipCluster, ask, candidacy
 from tests.unit.small_cluster import SECRET
 
 
-def take(cluster: MembershipCluster, step: RotationStep, node: int = 1) -> Admin | Failure:
+def run_rotation_step(cluster: MembershipCluster, step: RotationStep, node: int = 1) -> Admin | Failure:
     result: Admin | Failure = cluster.call(lambda reply: cluster.nodes[node].rotate_secret(step, reply))
     return result
 
 
-def document(result: Admin | Failure) -> dict[str, Any]:
+def admin_document(result: Admin | Failure) -> dict[str, Any]:
     assert isinstance(result, Admin), result
     return result.document
 
@@ -32,13 +32,13 @@ def secrets_of(cluster: MembershipCluster, number: int) -> list[ClusterSecret]:
 
 def test_all_members_accept_both_secrets_before_the_old_one_is_dropped() -> None:
     cluster = MembershipCluster()
-    assert document(take(cluster, "status")) == {"ring_version": 1, "rotating": False}
-    begun = document(take(cluster, "begin"))
+    assert admin_document(run_rotation_step(cluster, "status")) == {"ring_version": 1, "rotating": False}
+    begun = admin_document(run_rotation_step(cluster, "begin"))
     assert begun["rotating"] and begun["missing"] in ([], ["n2", "n3"])
     cluster.world.run(50)
     (old, new), *others = [secrets_of(cluster, number) for number in (1, 2, 3)]
     assert old == SECRET and new != SECRET and others == [[old, new]] * 2
-    assert document(take(cluster, "finish", node=2)) == {"ring_version": 3, "rotating": False}
+    assert admin_document(run_rotation_step(cluster, "finish", node=2)) == {"ring_version": 3, "rotating": False}
     cluster.world.run(50)
     assert [secrets_of(cluster, number) for number in (1, 2, 3)] == [[new]] * 3
 
@@ -47,7 +47,7 @@ def test_status_shows_an_unfinished_secret_rotation() -> None:
     cluster = MembershipCluster()
     shown = []
     for step in ("status", "begin", "finish"):
-        take(cluster, step)  # type: ignore[arg-type]
+        run_rotation_step(cluster, step)  # type: ignore[arg-type]
         cluster.world.run(50)
         status = cluster.call(cluster.nodes[2].status).document
         shown.append([line for line in problems_of(status) if "`quorate secret rotate`" in line])
@@ -57,38 +57,38 @@ def test_status_shows_an_unfinished_secret_rotation() -> None:
 def test_each_rotation_step_can_be_repeated() -> None:
     cluster = MembershipCluster()
     for step in ("finish", "begin", "begin", "finish", "finish"):
-        result = take(cluster, step)  # type: ignore[arg-type]
+        result = run_rotation_step(cluster, step)  # type: ignore[arg-type]
         cluster.world.run(50)
-        document(result)
+        admin_document(result)
     assert cluster.ring_now().version == 3
 
 
 def test_a_secret_rotation_waits_for_a_member_that_is_down() -> None:
     cluster = MembershipCluster()
     cluster.kill(3)
-    take(cluster, "begin")
+    run_rotation_step(cluster, "begin")
     cluster.world.run(50)
-    assert document(take(cluster, "status"))["missing"] == ["n3"]
-    refused = take(cluster, "finish")
+    assert admin_document(run_rotation_step(cluster, "status"))["missing"] == ["n3"]
+    refused = run_rotation_step(cluster, "finish")
     assert isinstance(refused, Failure) and refused.kind == "caller" and "still needed by n3" in refused.message
     cluster.come_back(3)
     cluster.world.run(50)
-    assert not document(take(cluster, "finish"))["rotating"]
+    assert not admin_document(run_rotation_step(cluster, "finish"))["rotating"]
 
 
 def test_an_operator_can_finish_a_rotation_without_a_member_that_is_down() -> None:
     cluster = MembershipCluster()
     cluster.kill(3)
-    take(cluster, "begin")
+    run_rotation_step(cluster, "begin")
     cluster.world.run(50)
-    assert not document(take(cluster, "finish now"))["rotating"]
+    assert not admin_document(run_rotation_step(cluster, "finish now"))["rotating"]
 
 
 def test_a_secret_rotation_changes_nothing_without_a_majority() -> None:
     cluster = MembershipCluster()
     cluster.kill(2)
     cluster.kill(3)
-    refused = take(cluster, "begin")
+    refused = run_rotation_step(cluster, "begin")
     assert isinstance(refused, Failure) and refused.kind == "unavailable"
     assert secrets_of(cluster, 1) == [SECRET]
 
@@ -98,14 +98,14 @@ def test_a_node_that_has_left_gets_no_new_secrets() -> None:
     cluster = MembershipCluster(4)
     cluster.begin(1, MembershipChange("leave", "n4"))
     cluster.run_until(lambda: 4 not in cluster.nodes[1].view.names, "it has left")
-    take(cluster, "begin")
+    run_rotation_step(cluster, "begin")
     cluster.world.run(50)
     cluster.sent.clear()
     cluster.nodes[1].on_message(4, RingAsk(0, 1), 0.0)
     (answer,) = [message for sender, to, message in cluster.sent if (sender, to) == (1, 4)]
-    assert isinstance(answer, Announcement) and of_value(answer.ring).secrets == [SECRET]
+    assert isinstance(answer, Announcement) and decode_ring_value(answer.ring).secrets == [SECRET]
     assert cluster.linked(1, 4)
-    assert not document(take(cluster, "finish now"))["rotating"]
+    assert not admin_document(run_rotation_step(cluster, "finish now"))["rotating"]
     cluster.run_until(lambda: not cluster.linked(1, 4), "it would be sent the new secret as well", 100)
 
 
@@ -113,15 +113,15 @@ def test_a_node_that_has_left_gets_no_new_secrets() -> None:
 def test_only_a_member_that_proves_its_id_is_sent_the_secrets(key: str) -> None:
     cluster = MembershipCluster()
     for index in (2, 7):
-        assert of_value(ask(cluster, candidacy(index, key=key)).ring).secrets == []
+        assert decode_ring_value(ask(cluster, candidacy(index, key=key)).ring).secrets == []
 
 
 def test_a_newly_joined_node_is_sent_the_secrets() -> None:
     cluster = MembershipCluster()
-    newcomer = cluster.wait_to_join(4, id=id_of_key("its key"))
+    newcomer = cluster.wait_to_join(4, id=node_id_of_key("its key"))
     cluster.begin(1, MembershipChange("join", newcomer.name))
     cluster.run_until(lambda: 4 in cluster.nodes[1].view.names, "it is a member")
-    found = of_value(ask(cluster, candidacy(4, id=newcomer.id, key="its key")).ring)
+    found = decode_ring_value(ask(cluster, candidacy(4, id=newcomer.id, key="its key")).ring)
     assert found.secrets == [SECRET]
 
 
@@ -134,5 +134,5 @@ def test_a_departed_node_is_disconnected_by_a_member_that_missed_the_start_of_th
     service = cluster.nodes[1].ring_service
     service._secrets = [SECRET.derived("before")]
     assert cluster.linked(1, 5)
-    service._follow_members()
+    service._update_transport_members()
     cluster.run_until(lambda: not cluster.linked(1, 5), "it would be sent the new secret", 100)

@@ -23,7 +23,7 @@ from tests.unit.register_cluster import proposals_to, put, read_values, register
 from tests.unit.small_cluster import SmallCluster, messages_of
 
 
-def configure(cluster: SmallCluster, node: int, **changes: str) -> None:
+def configure_bucket(cluster: SmallCluster, node: int, **changes: str) -> None:
     assert isinstance(cluster.call(lambda reply: cluster.nodes[node].set_bucket(b"b", changes, reply)), Admin)
     cluster.world.run(50)
 
@@ -34,10 +34,10 @@ def configure(cluster: SmallCluster, node: int, **changes: str) -> None:
 def test_writes_made_while_a_bucket_was_temporarily_always_writable_are_not_lost(between: str, delete: bool) -> None:
     cluster = SmallCluster(3)
     first, second, third = cluster.preference_list(b"k")[0]
-    configure(cluster, first, conflicts="none")
+    configure_bucket(cluster, first, conflicts="none")
     put(cluster, first, b"1")
     cluster.world.run(50)
-    configure(cluster, first, conflicts=between)
+    configure_bucket(cluster, first, conflicts=between)
     for other in (first, second):
         cluster.cut(third, other)
     seen = cluster.get(first, b"k").context  # type: ignore[union-attr]
@@ -46,7 +46,7 @@ def test_writes_made_while_a_bucket_was_temporarily_always_writable_are_not_lost
     bodies = [body for body in cluster.bodies(b"k") if body is not None]
     assert decode_register(merge_encoded(bodies)).siblings == decode_register(bodies[second - 1]).siblings
     cluster.heal(introduced=True)
-    configure(cluster, second, conflicts="none")
+    configure_bucket(cluster, second, conflicts="none")
     cluster.kill(first)
     assert read_values(cluster, third) == ([] if delete else [b"2"])
 
@@ -54,7 +54,7 @@ def test_writes_made_while_a_bucket_was_temporarily_always_writable_are_not_lost
 def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_none() -> None:
     cluster = SmallCluster(3, anti_entropy=True)
     first, second, third = cluster.preference_list(b"k")[0]
-    configure(cluster, first, r="3", w="1")
+    configure_bucket(cluster, first, r="3", w="1")
     cluster.world.run(5_000)
     for other in (first, second):
         cluster.cut(third, other)
@@ -66,7 +66,7 @@ def test_a_bucket_with_w_below_a_majority_is_filled_before_it_becomes_conflicts_
     refused = cluster.call(lambda reply: cluster.nodes[first].set_bucket(b"b", changes, reply))
     assert isinstance(refused, Failure), "only the third replica has the write"
     cluster.come_back(third)
-    configure(cluster, first, **changes)
+    configure_bucket(cluster, first, **changes)
     assert cluster.nodes[first].view.bucket(b"b").properties == BucketProperties(conflicts="none", strict=True)
     assert put(cluster, first, changes=(Change(ADD, COUNTER, 1),)).outcomes == (6,)
 
@@ -101,7 +101,7 @@ def test_a_write_delayed_past_a_conversion_to_conflicts_none_is_not_acknowledged
 def test_the_second_round_of_a_put_writes_nothing_if_it_arrives_after_a_bucket_conversion() -> None:
     cluster = SmallCluster(3)
     first = cluster.preference_list(b"k")[0][0]
-    configure(cluster, first, conflicts="none")
+    configure_bucket(cluster, first, conflicts="none")
     seen = put(cluster, first, b"1").context
     cluster.world.run(50)
     coordinator, body = cluster.nodes[first].coordinator, cluster.bodies(b"k")[first - 1]
@@ -126,7 +126,7 @@ def test_waiting_conditional_writes_are_not_ignored_when_the_bucket_becomes_alwa
     add = (Change(ADD, COUNTER, 1),)
     cluster.nodes[first].put(PutRequest(b"b", b"k", changes=add, condition=IF_ABSENT, timeout_ms=2_000), answers.append)
     cluster.nodes[first].get(GetRequest(b"b", b"k", timeout_ms=2_000), answers.append)
-    configure(cluster, second, conflicts="lww")
+    configure_bucket(cluster, second, conflicts="lww")
     cluster.world.run(1_000)
     assert [answer.kind for answer in answers] == ["unavailable"] * 3
 
@@ -135,7 +135,7 @@ def test_waiting_conditional_writes_are_not_ignored_when_the_bucket_becomes_alwa
 @pytest.mark.parametrize("number", [1, 2, 3, 4])
 def test_a_write_that_fails_during_a_conversion_names_the_conversion_as_the_cause(number: int) -> None:
     cluster = SmallCluster(4, anti_entropy=True)
-    configure(cluster, 1, conflicts="none")
+    configure_bucket(cluster, 1, conflicts="none")
     put(cluster, 1, b"1")
     cluster.world.run(3_000)
     node, answers = cluster.nodes[number], list[Any]()

@@ -12,20 +12,20 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.metadata.current_ring import LEDGER_KEY
 from quorate.metadata.paxos.ledger import LedgerState, Memory
 from quorate.node.admin.peers.known_incarnations import INCARNATIONS_KEY
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.values.requests import PutRequest
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.register_cluster import put, read_values
 from tests.unit.small_cluster import SmallCluster
 
 
-def detached(cluster: SmallCluster, node: int) -> dict[Any, bytes]:
+def detached_store_copy(cluster: SmallCluster, node: int) -> dict[Any, bytes]:
     """A copy of a store that remembers no votes."""
     data = dict(cluster.engines[node].data)
-    ledger = opened(data[Space.META, LEDGER_KEY])
+    ledger = strip_checksum(data[Space.META, LEDGER_KEY])
     assert ledger is not None
     ring = msgspec.msgpack.decode(ledger, type=LedgerState).ring
-    data[Space.META, LEDGER_KEY] = sealed(msgspec.msgpack.encode(LedgerState(ring, Memory.LOST)))
+    data[Space.META, LEDGER_KEY] = add_checksum(msgspec.msgpack.encode(LedgerState(ring, Memory.LOST)))
     data.pop((Space.META, INCARNATIONS_KEY), None)
     return data
 
@@ -42,11 +42,11 @@ def test_disks_copied_at_different_times_are_repaired_against_each_other_before_
     first, second, third = cluster.preference_list(b"k")[0]
     put(cluster, first, b"1")
     cluster.world.run(50)
-    copies = {node: detached(cluster, node) for node in (first, third)}
+    copies = {node: detached_store_copy(cluster, node) for node in (first, third)}
     for node in (second, third, second):  # Each put needs a greater ballot.
         assert put_at(cluster, node, b"2").done
     cluster.world.run(50)
-    copies[second] = detached(cluster, second)
+    copies[second] = detached_store_copy(cluster, second)
     for node, data in copies.items():
         cluster.kill(node)
         cluster.set_back(node, data, machine_restarts=True)

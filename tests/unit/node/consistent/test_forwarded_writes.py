@@ -20,7 +20,7 @@ from quorate.values.registers.registers import decode_register
 from quorate.values.requests import Delivery, ForwardPut, PutRequest
 from tests.unit.small_cluster import SmallCluster
 
-INCREMENT = PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),))
+INCREMENT_REQUEST = PutRequest(b"b", b"k", changes=(Change(ADD, COUNTER, 1),))
 
 
 class ForwardingScenario:
@@ -65,8 +65,8 @@ class ForwardingScenario:
 def test_each_forwarded_increment_counts_once_and_gets_its_own_reply(size: int, how: str, after_ms: int) -> None:
     scene = ForwardingScenario(size)
     for _ in range(150):
-        scene.send(INCREMENT)
-        scene.send(INCREMENT, scene.second_replica)
+        scene.send(INCREMENT_REQUEST)
+        scene.send(INCREMENT_REQUEST, scene.second_replica)
     scene.fail(how, after_ms)
     assert [reply for reply in scene.replies if isinstance(reply, Failure)] == []
     assert sorted(reply.outcomes[0] for reply in scene.replies) == list(range(1, 301))
@@ -106,10 +106,10 @@ def test_a_forwarded_ttl_change_reports_the_previous_ttl(after_ms: int, strings_
 @pytest.mark.parametrize("later_writes", [0, 100])
 def test_a_first_attempt_that_arrives_after_its_retry_is_not_applied(later_writes: int) -> None:
     scene = ForwardingScenario()
-    scene.send(INCREMENT)
+    scene.send(INCREMENT_REQUEST)
     scene.fail("pause", 0)
     for _ in range(later_writes):
-        assert isinstance(scene.cluster.put(scene.origin, b"k", changes=INCREMENT.changes), PutResult)
+        assert isinstance(scene.cluster.put(scene.origin, b"k", changes=INCREMENT_REQUEST.changes), PutResult)
     scene.replay_first_attempt()
     assert scene.value() == [b"%d" % (1 + later_writes)]
 
@@ -121,7 +121,7 @@ def test_a_write_forwarded_by_a_node_that_has_left_is_not_applied_twice(attempt:
     version = scene.cluster.nodes[scene.proposer].view.version
     first = Delivery(member=9, incarnation=1, number=1, floor=1, ring_version=version)
     for delivery in (first, replace(first, attempt=attempt, ring_version=version - rings_ago)):
-        scene.send(replace(INCREMENT, delivery=delivery), scene.proposer)
+        scene.send(replace(INCREMENT_REQUEST, delivery=delivery), scene.proposer)
         scene.cluster.world.run(100)
     assert (scene.replies[0].outcomes, scene.replies[1].kind) == ((1,), "unknown")
     assert scene.value() == [b"1"]
@@ -147,7 +147,7 @@ def test_a_retry_gets_its_original_reply_unless_its_bucket_was_converted(bucket,
     change(b"table", {"conflicts": "siblings"})
     version = cluster.nodes[scene.proposer].view.version
     first = Delivery(member=scene.origin, incarnation=1, number=1, floor=1, ring_version=version)
-    scene.send(replace(INCREMENT, delivery=first), scene.proposer)
+    scene.send(replace(INCREMENT_REQUEST, delivery=first), scene.proposer)
     cluster.world.run(100)
     for changes in settings:
         change(bucket, changes)
@@ -156,7 +156,7 @@ def test_a_retry_gets_its_original_reply_unless_its_bucket_was_converted(bucket,
         cluster.join(scene.proposer)
         cluster.world.run(5_000)
     assert cluster.nodes[scene.proposer].view.version > version + 1
-    scene.send(replace(INCREMENT, delivery=replace(first, attempt=1)), scene.proposer)
+    scene.send(replace(INCREMENT_REQUEST, delivery=replace(first, attempt=1)), scene.proposer)
     cluster.world.run(100)
     repeat = scene.replies[1]
     assert repeat.outcomes == (1,) if is_known else repeat.kind == "unknown"
@@ -178,7 +178,7 @@ def test_a_key_keeps_one_completion_record_per_forwarding_node_even_after_that_n
     scene = ForwardingScenario()
     for _ in range(2):
         for _ in range(20):
-            assert isinstance(scene.cluster.put(scene.origin, b"k", changes=INCREMENT.changes), PutResult)
+            assert isinstance(scene.cluster.put(scene.origin, b"k", changes=INCREMENT_REQUEST.changes), PutResult)
         scene.cluster.kill(scene.origin)
         scene.cluster.come_back(scene.origin)
         scene.cluster.world.run(3_000)
@@ -190,9 +190,9 @@ def test_a_key_keeps_one_completion_record_per_forwarding_node_even_after_that_n
 
 def test_a_write_from_a_non_replica_succeeds_once_when_the_leader_is_paused() -> None:
     scene = ForwardingScenario(5)
-    scene.send(INCREMENT)
+    scene.send(INCREMENT_REQUEST)
     scene.cluster.world.run(500)
-    scene.send(INCREMENT)
+    scene.send(INCREMENT_REQUEST)
     scene.fail("pause", 0)
     assert [reply.outcomes for reply in scene.replies] == [(1,), (2,)]
 
@@ -209,7 +209,7 @@ def test_a_retry_has_an_unknown_outcome_if_the_reply_was_too_large_to_store() ->
 
 def test_a_forwarded_write_without_a_majority_has_an_unknown_outcome() -> None:
     scene = ForwardingScenario()
-    scene.send(INCREMENT)
+    scene.send(INCREMENT_REQUEST)
     scene.cluster.kill(scene.second_replica)
     scene.fail("kill", 1)
     assert [reply.kind for reply in scene.replies] == ["unknown"]
@@ -220,7 +220,7 @@ def test_competing_proposers_both_finish_while_the_third_replica_is_paused(apart
     scene = ForwardingScenario()
     scene.cluster.muted.add(scene.proposer)
     for node in (scene.second_replica, scene.origin):
-        scene.cluster.nodes[node].coordinator.put(INCREMENT, scene.replies.append, remaining_ms=1_000)
+        scene.cluster.nodes[node].coordinator.put(INCREMENT_REQUEST, scene.replies.append, remaining_ms=1_000)
         scene.cluster.world.run(apart_ms)
     scene.cluster.world.run(500)
     assert sorted(reply.outcomes for reply in scene.replies) == [(1,), (2,)]

@@ -17,7 +17,7 @@ from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin, KeysRequest, MembershipChange
 from tests.unit.bootstrap_cluster import set_bucket
 from tests.unit.membership_cluster import MembershipCluster
-from tests.unit.register_cluster import cut_off, lose
+from tests.unit.register_cluster import cut_off, kill_and_wait
 
 EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
 KEYS = [b"k%d" % index for index in range(10)]
@@ -32,32 +32,32 @@ def cluster_with_values(
     cluster.world.run(2_000)
     set_bucket(cluster, b"b", conflicts="none", **({"regions": named} if named else {}))
     cluster.until_steady()
-    write(cluster, 2, b"first")
+    write_all_keys(cluster, 2, b"first")
     return cluster
 
 
-def write(cluster: MembershipCluster, node: int, value: bytes) -> None:
+def write_all_keys(cluster: MembershipCluster, node: int, value: bytes) -> None:
     for key in KEYS:
         assert isinstance(cluster.put(node, key, value), PutResult)
     cluster.world.run(250)  # Other regions get a write at the next checkpoint.
 
 
-def check(cluster: MembershipCluster, value: bytes) -> None:
+def check_all_keys(cluster: MembershipCluster, value: bytes) -> None:
     for node in [one.number for one in cluster.ring_now().members]:
         assert [cluster.values(node, key) for key in KEYS] == [[value]] * len(KEYS), node
 
 
-def holders(cluster: MembershipCluster) -> set[int]:
+def nodes_with_data(cluster: MembershipCluster) -> set[int]:
     running = cluster.running()
     return {node for node in running if any(split_storage_key(key)[1] == b"b" for key in cluster.held(node))}
 
 
-def same_everywhere(cluster: MembershipCluster) -> bool:
+def replicas_agree(cluster: MembershipCluster) -> bool:
     return all(len(set(cluster.bodies(key))) == 1 for key in KEYS)
 
 
-def force(cluster: MembershipCluster, node: int, numbers: Sequence[int]) -> dict[str, Any]:
-    lose(cluster, numbers)
+def kill_and_force_out(cluster: MembershipCluster, node: int, numbers: Sequence[int]) -> dict[str, Any]:
+    kill_and_wait(cluster, numbers)
     result = cluster.call(lambda reply: cluster.nodes[node].force([f"n{number}" for number in numbers], reply))
     assert isinstance(result, Admin), result
     cluster.until_steady()
@@ -78,7 +78,7 @@ def add_region(cluster: MembershipCluster, region: str, count: int = 3) -> Membe
 @pytest.mark.extended
 def test_other_regions_copy_decided_writes_but_do_not_answer_reads() -> None:
     cluster = cluster_with_values()
-    assert same_everywhere(cluster)
+    assert replicas_agree(cluster)
     cut_off(cluster, EU)
     assert isinstance(cluster.get(US[0], KEYS[0]), Failure)
     assert isinstance(cluster.put(US[0], KEYS[0], b"second"), Failure)
@@ -91,10 +91,10 @@ def test_hints_deliver_the_last_of_several_writes_to_other_regions(away: Sequenc
     cluster = cluster_with_values()
     cut_off(cluster, away)
     for node, value in ((1, b"second"), (4, b"third"), (7, b"last")):
-        write(cluster, node, value)
+        write_all_keys(cluster, node, value)
     cluster.heal()
-    cluster.run_until(lambda: same_everywhere(cluster) and not cluster.hints(), "hints are delivered", step_ms=200)
-    check(cluster, b"last")
+    cluster.run_until(lambda: replicas_agree(cluster) and not cluster.hints(), "hints are delivered", step_ms=200)
+    check_all_keys(cluster, b"last")
 
 
 @pytest.mark.extended
@@ -117,9 +117,9 @@ def test_restored_records_reach_the_copies_in_other_regions(node: int) -> None:
     cluster.until_steady()
     assert isinstance(cluster.call(lambda reply: cluster.nodes[node].restore(records, reply)), Admin)
     cluster.world.run(100)
-    assert same_everywhere(cluster)
-    force(cluster, 2, EU)
-    check(cluster, b"first")
+    assert replicas_agree(cluster)
+    kill_and_force_out(cluster, 2, EU)
+    check_all_keys(cluster, b"first")
 
 
 @pytest.mark.extended
@@ -133,7 +133,7 @@ def test_a_node_in_another_region_refuses_a_copied_record_if_its_disk_is_failing
     cluster = cluster_with_values()
     with monkeypatch.context() as patches:
         patches.setattr(cluster.nodes[US[0]].storage.registers, "held", fail)
-        write(cluster, 1, b"second")
+        write_all_keys(cluster, 1, b"second")
     assert [cluster.values(1, key) for key in KEYS] == [[b"second"]] * len(KEYS)
 
 
@@ -142,7 +142,7 @@ def test_a_deleted_key_is_collected_in_all_regions() -> None:
     cluster = cluster_with_values(6, ("eu", "us"), options=options, anti_entropy=True)
     for key in KEYS:
         assert isinstance(cluster.delete(2, key, None), PutResult)
-    cluster.run_until(lambda: not holders(cluster), "tombstones are collected", step_ms=500)
+    cluster.run_until(lambda: not nodes_with_data(cluster), "tombstones are collected", step_ms=500)
 
 
 @pytest.mark.extended
@@ -152,10 +152,10 @@ def test_a_bucket_is_stored_only_in_the_regions_that_its_properties_name(named: 
     cluster = cluster_with_values(anti_entropy=True)
     set_bucket(cluster, b"b", regions=named)
     cluster.until_steady()
-    write(cluster, 3, b"second")
+    write_all_keys(cluster, 3, b"second")
     expected = set(EU if named == "eu" else US + AP)
-    cluster.run_until(lambda: holders(cluster) == expected, "other regions drop their copies", step_ms=500)
-    check(cluster, b"second")
+    cluster.run_until(lambda: nodes_with_data(cluster) == expected, "other regions drop their copies", step_ms=500)
+    check_all_keys(cluster, b"second")
 
 
 @pytest.mark.extended
@@ -164,33 +164,33 @@ def test_a_bucket_is_stored_only_in_the_regions_that_its_properties_name(named: 
 def test_losing_the_deciding_region_keeps_the_latest_copy_from_any_other_region(forced: bool) -> None:
     cluster = cluster_with_values()
     cut_off(cluster, US)
-    write(cluster, 1, b"only ap has a copy")
-    lose(cluster, EU)
+    write_all_keys(cluster, 1, b"only ap has a copy")
+    kill_and_wait(cluster, EU)
     cluster.heal()
     if forced:
-        document = force(cluster, 2, EU)
+        document = kill_and_force_out(cluster, 2, EU)
     else:
         document = cluster.plan(2, LOST_EU)
         cluster.begin(2, LOST_EU)
         cluster.until_steady()
     assert losses_by_bucket(document)["b"] == "last_writes" and "'b'" in str(document["warnings"])
-    check(cluster, b"only ap has a copy")
-    write(cluster, 3, b"second")
-    check(cluster, b"second")
+    check_all_keys(cluster, b"only ap has a copy")
+    write_all_keys(cluster, 3, b"second")
+    check_all_keys(cluster, b"second")
 
 
 @pytest.mark.extended
 def test_a_region_that_is_too_small_does_not_become_the_deciding_region() -> None:
     cluster = cluster_with_values(7, ("eu", "af", "us", "eu", "us", "eu", "us"))
-    force(cluster, 3, (1, 4, 6))
-    check(cluster, b"first")
+    kill_and_force_out(cluster, 3, (1, 4, 6))
+    check_all_keys(cluster, b"first")
 
 
 @pytest.mark.extended
 def test_another_region_takes_over_from_one_that_has_too_few_nodes_left() -> None:
     cluster = cluster_with_values()
-    assert losses_by_bucket(force(cluster, 2, EU[:2]))["b"] == "last_writes"
-    check(cluster, b"first")
+    assert losses_by_bucket(kill_and_force_out(cluster, 2, EU[:2]))["b"] == "last_writes"
+    check_all_keys(cluster, b"first")
 
 
 @pytest.mark.slow
@@ -205,12 +205,12 @@ def test_force_reports_which_data_each_bucket_loses() -> None:
     }.items():
         set_bucket(cluster, name, **changes)
         cluster.until_steady()
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     version = cluster.ring_now().version
     preview = cluster.call(lambda reply: cluster.nodes[2].preview_force([f"n{one}" for one in EU], reply)).document
     assert cluster.ring_now().version == version
     assert sum("regions=eu," in warning for warning in preview["warnings"]) == 2
-    document = force(cluster, 2, EU)
+    document = kill_and_force_out(cluster, 2, EU)
     assert preview.items() <= document.items()
     assert losses_by_bucket(document) == {None: "last_writes", "b": "last_writes", "confined": "all", "carts": "all"}
 
@@ -224,18 +224,18 @@ def test_a_deciding_region_that_lost_all_disks_is_refilled_from_other_regions() 
         cluster.join(number)
     cluster.run_until(lambda: isinstance(cluster.get(2, KEYS[0]), GetResult), "eu votes again", step_ms=500)
     cluster.world.run(10_000)
-    check(cluster, b"first")
+    check_all_keys(cluster, b"first")
 
 
 @pytest.mark.extended
 def test_a_wiped_node_in_another_region_does_not_wait_for_the_deciding_region() -> None:
     cluster = cluster_with_values(anti_entropy=True)
-    lose(cluster, EU)
+    kill_and_wait(cluster, EU)
     cluster.wipe(US[0])
     cluster.join(US[0])
     node = cluster.nodes[US[0]]
     cluster.run_until(lambda: node.view.serves and not node.coordinator.bootstrap.partitions, "filled", step_ms=500)
-    assert US[0] in holders(cluster)
+    assert US[0] in nodes_with_data(cluster)
 
 
 @pytest.mark.extended
@@ -244,12 +244,12 @@ def test_a_wiped_node_in_another_region_does_not_wait_for_the_deciding_region() 
 def test_a_second_region_gets_copies_of_conflicts_none_keys_and_serves_them_after_a_force(bucket: bytes) -> None:
     cluster = MembershipCluster(3, regions=["eu"])
     set_bucket(cluster, bucket, conflicts="none")
-    write(cluster, 1, b"first")
+    write_all_keys(cluster, 1, b"first")
     cluster.begin(1, add_region(cluster, "ap"))
     cluster.until_steady()
-    assert holders(cluster) == {1, 2, 3, 4, 5, 6}
-    force(cluster, 4, (1, 2, 3))
-    check(cluster, b"first")
+    assert nodes_with_data(cluster) == {1, 2, 3, 4, 5, 6}
+    kill_and_force_out(cluster, 4, (1, 2, 3))
+    check_all_keys(cluster, b"first")
 
 
 @pytest.mark.slow
@@ -260,9 +260,9 @@ def test_the_deciding_region_leaves_cleanly_with_all_its_writes() -> None:
     for stage in (Stage.READ_OLD, Stage.READ_NEW, None):
         cluster.until_stage(stage)
         cluster.world.run(10)
-        write(cluster, 3, b"%r" % stage)
+        write_all_keys(cluster, 3, b"%r" % stage)
     cluster.until_steady()
-    check(cluster, b"None")
+    check_all_keys(cluster, b"None")
 
 
 @pytest.mark.slow
@@ -270,8 +270,8 @@ def test_the_deciding_region_leaves_cleanly_with_all_its_writes() -> None:
 @pytest.mark.parametrize("named", ["eu", "eu,af"])
 def test_a_lost_region_that_a_bucket_names_can_be_rebuilt(named: str, aborted: bool) -> None:
     cluster = cluster_with_values(10, ("eu", "us", "ap") * 3 + ("af",), named)
-    force(cluster, 2, (*EU, 10))
-    write(cluster, 2, b"second")
+    kill_and_force_out(cluster, 2, (*EU, 10))
+    write_all_keys(cluster, 2, b"second")
     cluster.in_haste = False
     cluster.begin(2, add_region(cluster, "eu"))
     cluster.until_stage(Stage.READ_OLD)
@@ -282,7 +282,7 @@ def test_a_lost_region_that_a_bucket_names_can_be_rebuilt(named: str, aborted: b
         cluster.world.run(1_000)
     else:
         cluster.until_steady()
-    check(cluster, b"second")
+    check_all_keys(cluster, b"second")
     assert cluster.values(2, b"during") == [b"the plan"]
 
 
@@ -295,4 +295,4 @@ def test_a_region_is_renamed_without_moving_anything(region: str) -> None:
     cluster.begin(1, MembershipChange("rename", region=region, by="af"))
     cluster.until_steady()
     assert cluster.ring_now().version == version + 1
-    check(cluster, b"first")
+    check_all_keys(cluster, b"first")

@@ -22,11 +22,11 @@ from tests.unit.exchange_cluster import damage_record
 from tests.unit.register_cluster import put, read_values
 from tests.unit.small_cluster import SmallCluster
 
-SERIALISED = BucketProperties(conflicts="none", strict=True)
+CONFLICTS_NONE = BucketProperties(conflicts="none", strict=True)
 
 
 def new_cluster(size: int = 3, **more: Any) -> SmallCluster:
-    return SmallCluster(size, defaults=SERIALISED, **more)
+    return SmallCluster(size, defaults=CONFLICTS_NONE, **more)
 
 
 def test_each_put_replaces_the_previous_one_whichever_node_coordinates() -> None:

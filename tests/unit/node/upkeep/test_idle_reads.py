@@ -13,9 +13,17 @@ from quorate.base.options import NodeOptions
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import TOMBSTONE, Element, Record, Sibling, encode_record
 from quorate.replica.tombstones.permanent import is_permanent
-from quorate.values.pages.page_set import PAGES
+from quorate.values.pages.page_set import PAGE_KEY_PREFIX
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, put_and_delete, sweep
+from tests.unit.collecting import (
+    GRACE_HOURS,
+    OPTIONS,
+    QUIET_MS,
+    collect_tombstones,
+    is_gone_everywhere,
+    put_and_delete,
+    sweep,
+)
 from tests.unit.redis_cluster import RedisCluster
 from tests.unit.small_cluster import SmallCluster
 
@@ -38,18 +46,18 @@ def count_reads(engine) -> Counter:
     return reads
 
 
-def due_rows(cluster, number=1):
+def expiry_timer_rows(cluster, number=1):
     return [key for space, key in cluster.engines[number].data if space == Space.META and key.startswith(b"due ")]
 
 
-def filled(keys):
+def cluster_with_keys(keys):
     cluster = SmallCluster(size=1, options=OPTIONS)
     for number in range(keys):
         cluster.put(1, b"%d" % number, b"v")
     return cluster
 
 
-def idle_reads(keys):
+def count_idle_reads(keys):
     cluster = SmallCluster(options=NodeOptions(sweep_interval_ms=60_000), anti_entropy=True)
     for number in range(keys):
         cluster.put(1, b"plain%d" % number, b"v")
@@ -63,8 +71,8 @@ def idle_reads(keys):
 
 @pytest.mark.extended
 def test_an_idle_node_reads_no_more_in_a_store_ten_times_as_large():
-    small = idle_reads(20)
-    assert small == idle_reads(200)
+    small = count_idle_reads(20)
+    assert small == count_idle_reads(200)
     assert small[Space.DATA] == 0 < small[Space.META]
 
 
@@ -83,22 +91,22 @@ def test_only_a_record_with_one_plain_value_and_no_ttl_is_exempt_from_expiry_swe
 
 
 def test_a_put_without_a_ttl_writes_no_expiry_timer():
-    assert not due_rows(filled(3))
+    assert not expiry_timer_rows(cluster_with_keys(3))
 
 
 def test_an_expiry_timer_survives_a_restart_and_is_removed_with_its_key():
-    cluster = filled(0)
+    cluster = cluster_with_keys(0)
     cluster.put(1, b"k", b"v", ttl_ms=50 * HOUR_MS)
     sweep(cluster)
     cluster.kill(1)
     cluster.come_back(1)
     cluster.wait(hours=GRACE_HOURS + 49.9)
-    collect(cluster)
-    assert not gone(cluster)
+    collect_tombstones(cluster)
+    assert not is_gone_everywhere(cluster)
     cluster.wait(hours=0.2)
-    collect(cluster)
+    collect_tombstones(cluster)
     sweep(cluster)
-    assert gone(cluster) and not due_rows(cluster)
+    assert is_gone_everywhere(cluster) and not expiry_timer_rows(cluster)
 
 
 def test_a_tombstone_that_a_bootstrap_has_copied_is_collected():
@@ -108,8 +116,8 @@ def test_a_tombstone_that_a_bootstrap_has_copied_is_collected():
     cluster.come_back(first)
     cluster.run_until(lambda: None not in cluster.bodies(b"k"), "the tombstone is copied", 60_000)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
 
 
 def test_tombstones_and_ttls_from_an_older_release_are_collected():
@@ -119,20 +127,20 @@ def test_tombstones_and_ttls_from_an_older_release_are_collected():
     cluster.world.run(100)
     for number in cluster.nodes:
         cluster.kill(number)
-        for row in [b"scrub", *due_rows(cluster, number)]:
+        for row in [b"scrub", *expiry_timer_rows(cluster, number)]:
             del cluster.engines[number].data[Space.META, row]
     cluster.come_back(1, 2, 3)
     cluster.wait(hours=GRACE_HOURS + 1)
     cluster.world.run(65_000 + QUIET_MS)
-    assert gone(cluster) and not gone(cluster, b"later")
+    assert is_gone_everywhere(cluster) and not is_gone_everywhere(cluster, b"later")
     cluster.wait(hours=10)
-    collect(cluster)
-    assert gone(cluster, b"later")
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster, b"later")
 
 
 @pytest.mark.extended
 def test_the_scrub_runs_weekly_and_resumes_after_a_restart():
-    cluster = filled(1_000)
+    cluster = cluster_with_keys(1_000)
     cluster.wait(hours=5 * 24)
     cluster.world.run(61_000)
     assert cluster.nodes[1].scrub.passes == 0
@@ -149,7 +157,7 @@ def test_the_scrub_runs_weekly_and_resumes_after_a_restart():
 
 
 def test_the_scrub_gets_past_an_unreadable_partition():
-    cluster = filled(50)
+    cluster = cluster_with_keys(50)
     scan = cluster.engines[1].scan
 
     def failing(space, start, *arguments, **options):
@@ -176,7 +184,7 @@ def test_expired_fields_leave_the_disk_although_no_client_reads_the_hash(fields)
     cluster.call(cluster.first, f"HSET b:k token secret {pairs}; HEXPIRE b:k 3600 FIELDS 1 token")
     cluster.world.run(15_000)
     sweep(cluster)
-    assert b"secret" in stored() and (PAGES in stored() or fields == 3)
+    assert b"secret" in stored() and (PAGE_KEY_PREFIX in stored() or fields == 3)
     before = cluster.bodies(b"k")
     cluster.wait(hours=GRACE_HOURS + 2)
     sweep(cluster)

@@ -19,10 +19,10 @@ from quorate.server.backups.parts import Part, StoredFile
 from quorate.server.backups.writer import PartWriter, Progress
 from tests.unit.small_cluster import member
 
-IDS = [f"202612{day}T000000Z" for day in (10, 11, 12, 13)]
+BACKUP_IDS = [f"202612{day}T000000Z" for day in (10, 11, 12, 13)]
 
 
-def metadata(nodes: int = 1, table: BucketTable | None = None) -> ClusterMetadata:
+def make_metadata(nodes: int = 1, table: BucketTable | None = None) -> ClusterMetadata:
     ring = create_ring("c" * 32, [member(number) for number in range(1, nodes + 1)], 16)
     return ClusterMetadata(staged(ring), table or BucketTable(min(nodes, 3)))
 
@@ -33,7 +33,7 @@ class Node:
     def __init__(self, path: Path, number: int = 1, nodes: int = 1) -> None:
         self.name = f"n{number}"
         self.number = number
-        self.metadata = metadata(nodes)
+        self.metadata = make_metadata(nodes)
         self.cluster_id = "c" * 32
         self.copy = path / f"{self.name}-copy"
         """The folder into which a backup copies the store."""

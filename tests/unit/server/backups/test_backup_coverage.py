@@ -12,18 +12,18 @@ from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties, BucketSettings, BucketTable
 from quorate.interface.backups.coverage import straddles_conversion, uncovered_partitions
 from quorate.server.backups.service import _PartState
-from tests.unit.server.backups.backup_nodes import IDS, metadata
+from tests.unit.server.backups.backup_nodes import BACKUP_IDS, make_metadata
 from tests.unit.small_cluster import SmallCluster
 
 PARTITIONS = 16
-STRICT = BucketTable(defaults=BucketSettings(strict=True))
+STRICT_BUCKETS = BucketTable(defaults=BucketSettings(strict=True))
 
 
-def uncovered(
+def find_uncovered(
     table: BucketTable | None, *missing: int, nodes: int = 5, receiving: tuple[int, ...] = (), **unfilled: list[int]
 ) -> int:
     copies = {number: unfilled.get(f"n{number}", []) for number in range(1, nodes + 1) if number not in missing}
-    return uncovered_partitions(metadata(nodes, table), copies, receiving)
+    return uncovered_partitions(make_metadata(nodes, table), copies, receiving)
 
 
 def test_a_backup_without_the_fallbacks_is_reported_as_possibly_incomplete() -> None:
@@ -49,33 +49,33 @@ def test_a_backup_without_the_fallbacks_is_reported_as_possibly_incomplete() -> 
 def test_backup_coverage_assumes_that_any_node_may_be_a_fallback(n: int, w: int, may_be_missing: int) -> None:
     table = BucketTable(buckets={b"b": BucketSettings(n=n, r=1, w=w)}, defaults=BucketSettings(n=5, r=1, w=5))
     missing = range(1, may_be_missing + 2)
-    assert uncovered(table, *missing[:-1], nodes=8) == 0
-    assert uncovered(table, *missing, nodes=8) == PARTITIONS
+    assert find_uncovered(table, *missing[:-1], nodes=8) == 0
+    assert find_uncovered(table, *missing, nodes=8) == PARTITIONS
 
 
 def test_backup_coverage_counts_only_replicas_if_there_are_no_fallbacks() -> None:
-    assert [uncovered(STRICT, missing) for missing in range(1, 6)] == [0] * 5
-    assert 0 < uncovered(STRICT, 1, 2) < PARTITIONS, "w=2, and some keys are on both"
-    assert uncovered(STRICT, 1, 2, 3, 4) == PARTITIONS
-    careless = msgspec.structs.replace(STRICT, buckets={b"b": BucketSettings(w=1)})
-    assert 0 < uncovered(careless, 1) < PARTITIONS, "an acknowledged write may be on one node"
-    sloppy = msgspec.structs.replace(STRICT, buckets={b"b": BucketSettings(strict=False)})
-    assert uncovered(sloppy, 1, 2) == PARTITIONS
-    assert uncovered(BucketTable(2), 1, nodes=2) == 0, "no other node can be a fallback"
-    assert uncovered(BucketTable(3), 1, nodes=3) == 0
-    assert uncovered(BucketTable(3), 1, 2, nodes=3) == PARTITIONS
+    assert [find_uncovered(STRICT_BUCKETS, missing) for missing in range(1, 6)] == [0] * 5
+    assert 0 < find_uncovered(STRICT_BUCKETS, 1, 2) < PARTITIONS, "w=2, and some keys are on both"
+    assert find_uncovered(STRICT_BUCKETS, 1, 2, 3, 4) == PARTITIONS
+    careless = msgspec.structs.replace(STRICT_BUCKETS, buckets={b"b": BucketSettings(w=1)})
+    assert 0 < find_uncovered(careless, 1) < PARTITIONS, "an acknowledged write may be on one node"
+    sloppy = msgspec.structs.replace(STRICT_BUCKETS, buckets={b"b": BucketSettings(strict=False)})
+    assert find_uncovered(sloppy, 1, 2) == PARTITIONS
+    assert find_uncovered(BucketTable(2), 1, nodes=2) == 0, "no other node can be a fallback"
+    assert find_uncovered(BucketTable(3), 1, nodes=3) == 0
+    assert find_uncovered(BucketTable(3), 1, 2, nodes=3) == PARTITIONS
 
 
 def test_a_node_that_lacks_writes_counts_as_missing_from_a_backup() -> None:
     everything = list(range(PARTITIONS))
-    assert uncovered(STRICT, n1=everything) == 0
-    assert uncovered(STRICT, 2, n1=everything) == uncovered(STRICT, 1, 2)
-    assert uncovered(None, n1=[7]) == 0
-    assert uncovered(None, 2, n1=[7]) == PARTITIONS, "the hints on its lost disk were for any partition"
-    assert uncovered(None, receiving=(1,)) == 0
-    assert uncovered(None, 2, receiving=(1,)) == PARTITIONS, "a hint may be delivered between two copies"
-    assert uncovered(None, 1, receiving=(1,)) == 0
-    assert uncovered(STRICT, 2, receiving=(1,)) == 0
+    assert find_uncovered(STRICT_BUCKETS, n1=everything) == 0
+    assert find_uncovered(STRICT_BUCKETS, 2, n1=everything) == find_uncovered(STRICT_BUCKETS, 1, 2)
+    assert find_uncovered(None, n1=[7]) == 0
+    assert find_uncovered(None, 2, n1=[7]) == PARTITIONS, "the hints on its lost disk were for any partition"
+    assert find_uncovered(None, receiving=(1,)) == 0
+    assert find_uncovered(None, 2, receiving=(1,)) == PARTITIONS, "a hint may be delivered between two copies"
+    assert find_uncovered(None, 1, receiving=(1,)) == 0
+    assert find_uncovered(STRICT_BUCKETS, 2, receiving=(1,)) == 0
 
 
 def test_a_backup_part_records_that_its_node_was_receiving_hints() -> None:
@@ -86,10 +86,10 @@ def test_a_backup_part_records_that_its_node_was_receiving_hints() -> None:
     assert cluster.hints()
     cluster.join(1)
     cluster.world.run(2)
-    parts = [_PartState("", IDS[0], node, regional=False) for node in cluster.nodes.values()]
+    parts = [_PartState("", BACKUP_IDS[0], node, regional=False) for node in cluster.nodes.values()]
     assert [part.receives_hints for part in parts] == [True, False, False, False]
     cluster.world.run(10_000)
-    assert not _PartState("", IDS[0], cluster.nodes[1], regional=False).receives_hints
+    assert not _PartState("", BACKUP_IDS[0], cluster.nodes[1], regional=False).receives_hints
 
 
 def test_a_regional_backup_covers_all_writes_that_the_region_acknowledged() -> None:

@@ -12,7 +12,7 @@ from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.service import BackupService
 from quorate.server.backups.writer import prune
-from tests.unit.server.backups.backup_nodes import IDS, Node
+from tests.unit.server.backups.backup_nodes import BACKUP_IDS, Node
 
 MEMBERS = ["n1", "n2", "n3"]
 
@@ -36,7 +36,7 @@ def back_up(nodes, backup_id):
         node.back_up(backup_id)
 
 
-def removed(node, keep, good_id):
+def prune_backups(node, keep, good_id):
     if node.s3 is not None:
         return S3Archive(node.s3).prune(node.name, keep, MEMBERS)
     return prune(node.folder, node.name, keep, *filter(None, [good_id]))
@@ -45,34 +45,34 @@ def removed(node, keep, good_id):
 @pytest.mark.parametrize("named", [True, pytest.param(False, id="command line of 0.10", marks=pytest.mark.extended)])
 def test_failed_backups_do_not_displace_good_ones(nodes, named):
     found = []
-    for backup_id in IDS:
-        is_good = backup_id != IDS[1]
+    for backup_id in BACKUP_IDS:
+        is_good = backup_id != BACKUP_IDS[1]
         back_up(nodes if is_good else nodes[:1], backup_id)
         if is_good:
-            found.append(removed(nodes[0], 2, backup_id if named else None))
-    assert found == [[], [], IDS[:2]]
+            found.append(prune_backups(nodes[0], 2, backup_id if named else None))
+    assert found == [[], [], BACKUP_IDS[:2]]
 
 
 @pytest.mark.extended
 def test_a_later_partial_backup_does_not_cause_the_current_backup_to_be_pruned(nodes):
-    back_up(nodes, IDS[0])
-    back_up(nodes, IDS[1])
-    back_up(nodes[:1], IDS[2])
-    assert removed(nodes[0], 1, IDS[1]) == IDS[:1]
+    back_up(nodes, BACKUP_IDS[0])
+    back_up(nodes, BACKUP_IDS[1])
+    back_up(nodes[:1], BACKUP_IDS[2])
+    assert prune_backups(nodes[0], 1, BACKUP_IDS[1]) == BACKUP_IDS[:1]
 
 
-def panic(*_):
+def raise_panic(*_):
     raise BaseException("a panic")
 
 
 def test_a_panic_in_a_native_library_fails_the_backup_part():
-    written = SimpleNamespace(backup_id=IDS[0], began_s=0, ended=False)
-    BackupService._write(SimpleNamespace(_copy=None), written, SimpleNamespace(write=panic))
+    written = SimpleNamespace(backup_id=BACKUP_IDS[0], began_s=0, ended=False)
+    BackupService._write_part(SimpleNamespace(_copy=None), written, SimpleNamespace(write=raise_panic))
     assert written.ended and "a panic" in written.problem
 
 
 def test_a_panic_in_a_backup_thread_is_returned_as_an_error():
     replies = queue.Queue()
     service = SimpleNamespace(_scheduler=SimpleNamespace(deliver=lambda callback: callback()))
-    BackupService._in_thread(service, panic, "cannot prune", replies.put)
+    BackupService._reply_from_thread(service, raise_panic, "cannot prune", replies.put)
     assert replies.get(timeout=2).kind == "unavailable"

@@ -24,13 +24,13 @@ from quorate.server.backups.reader import BackupReader, read_records
 from quorate.storage.envelope import digest_of, pack
 from quorate.values.pages.layout import unpaged
 from quorate.values.transactions.traces import ANY, Traces
-from tests.unit.paged_cluster import busy_hash, entries_of, pages_of
-from tests.unit.server.backups.backup_nodes import IDS, Node, metadata
+from tests.unit.paged_cluster import cluster_with_busy_hash, page_keys_at, page_log_keys_at
+from tests.unit.server.backups.backup_nodes import BACKUP_IDS, Node, make_metadata
 
 A, B, C = storage_key(1, b"b", b"a"), storage_key(2, b"b", b"b"), storage_key(2, b"other", b"c")
 
 
-def body(actor: int, value: bytes = b"v") -> bytes:
+def encoded_record(actor: int, value: bytes = b"v") -> bytes:
     return encode_record(Record({actor: 1}, [Sibling(actor, 1, actor << 16, value)]))
 
 
@@ -38,7 +38,7 @@ def store_record(node: Node, key: bytes, record: bytes) -> None:
     node.engine.write([(Space.DATA, key, pack(digest_of(key, record), 0, record))])
 
 
-def hint(node: Node, home: int, key: bytes, record: bytes) -> None:
+def store_hint(node: Node, home: int, key: bytes, record: bytes) -> None:
     stored_key = hint_key(home, key)
     node.engine.write([(Space.HINTS, stored_key, pack_hint(stored_key, Hint(0, 0, record)))])
 
@@ -51,10 +51,10 @@ def nodes(tmp_path: Path) -> Iterator[list[Node]]:
         node.engine.close()
 
 
-def read(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, bytes], int]:
+def read_backup(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, bytes], int]:
     """Return the contents of a backup of these nodes, and its damaged copies."""
     for node in nodes:
-        node.back_up(IDS[0])
+        node.back_up(BACKUP_IDS[0])
     reader = BackupReader(chosen_backup(nodes[0].folder, None), bucket)
     found = list(reader.records())
     reader.close()
@@ -67,25 +67,25 @@ def read(nodes: list[Node], bucket: bytes = b"") -> tuple[dict[bytes, bytes], in
 @pytest.mark.parametrize("bucket", [b"", b"b"])
 def test_a_restore_reads_a_hint_that_is_the_only_copy_of_a_write(nodes: list[Node], bucket: bytes) -> None:
     one, other = nodes
-    store_record(one, A, body(1))
-    store_record(other, C, body(1))
-    hint(one, 3, B, body(1))
-    hint(one, 9, A, body(2))
-    hint(other, 3, A, body(3))
+    store_record(one, A, encoded_record(1))
+    store_record(other, C, encoded_record(1))
+    store_hint(one, 3, B, encoded_record(1))
+    store_hint(one, 9, A, encoded_record(2))
+    store_hint(other, 3, A, encoded_record(3))
     merged = Record({1: 1, 2: 1, 3: 1}, [Sibling(actor, 1, actor << 16, b"v") for actor in (1, 2, 3)])
-    expected = {A: encode_record(merged), B: body(1), C: body(1)}
+    expected = {A: encode_record(merged), B: encoded_record(1), C: encoded_record(1)}
     if bucket:
         del expected[C]
-    assert read(nodes, bucket) == (expected, 0)
+    assert read_backup(nodes, bucket) == (expected, 0)
 
 
 @pytest.mark.extended
 def test_a_restore_rebuilds_pages_from_the_page_log(nodes: list[Node]) -> None:
-    cluster, (first, *_) = busy_hash("siblings")
-    assert entries_of(cluster, first)
+    cluster, (first, *_) = cluster_with_busy_hash("siblings")
+    assert page_log_keys_at(cluster, first)
     key, disk = cluster.nodes[first].pages(b"b", b"k").key, cluster.engines[first].data
-    nodes[0].engine.write([(Space.DATA, one, disk[Space.DATA, one]) for one in pages_of(cluster, first)])
-    nodes[0].back_up(IDS[0])
+    nodes[0].engine.write([(Space.DATA, one, disk[Space.DATA, one]) for one in page_keys_at(cluster, first)])
+    nodes[0].back_up(BACKUP_IDS[0])
     record = decode_record(cluster.bodies(b"k")[0])
     reader = BackupReader(chosen_backup(nodes[0].folder, None), b"")
     elements = unpaged(reader._stored_pages.of(key), record).elements
@@ -93,7 +93,7 @@ def test_a_restore_rebuilds_pages_from_the_page_log(nodes: list[Node]) -> None:
     assert [element.value for element in elements[1:]] == [b"logged"] * 40 + [b"v"] * 160
 
 
-def flip(table: Path, place: float) -> None:
+def flip_bit(table: Path, place: float) -> None:
     content = bytearray(table.read_bytes())
     content[int(len(content) * place)] ^= 1
     table.write_bytes(content)
@@ -107,7 +107,7 @@ def test_a_backup_that_verifies_can_be_read_completely(
 ) -> None:
     """Each damaged table has one flipped bit. Two nodes that lack the same keys may be all that acknowledged them."""
     rng = random.Random(1)
-    records = {storage_key(3, b"b", b"%d" % number): body(1, rng.randbytes(200)) for number in range(500)}
+    records = {storage_key(3, b"b", b"%d" % number): encoded_record(1, rng.randbytes(200)) for number in range(500)}
     for number in range(3):
         node = Node(tmp_path, number + 1, nodes=3)
         for key, record in records.items():
@@ -115,12 +115,12 @@ def test_a_backup_that_verifies_can_be_read_completely(
         node.engine.purge(Space.DATA)
         if before_the_backup and number < len(places):
             tables = node.engine.tables()
-            flip(tmp_path / node.name / "rocksdb" / max(tables, key=tables.__getitem__), places[number])
-        node.back_up(IDS[0])
+            flip_bit(tmp_path / node.name / "rocksdb" / max(tables, key=tables.__getitem__), places[number])
+        node.back_up(BACKUP_IDS[0])
         node.engine.close()
         if not before_the_backup and number < len(places):
-            copies = (node.folder / IDS[0] / node.name).glob("store/*.sst")
-            flip(max(copies, key=lambda table: table.stat().st_size), places[number])
+            copies = (node.folder / BACKUP_IDS[0] / node.name).glob("store/*.sst")
+            flip_bit(max(copies, key=lambda table: table.stat().st_size), places[number])
     backup = chosen_backup(node.folder, None)
     verify(backup)
     read_records(backup)
@@ -137,9 +137,9 @@ def test_verify_fails_for_a_record_that_no_restore_can_load(nodes, monkeypatch, 
     """One of three parts is missing, which alone gives exit code 5."""
     monkeypatch.setattr(reader_module, "RESTORE_RECORD_BYTES_MAX", limit)
     for node in nodes:
-        store_record(node, A, body(1, bytes(200)))
-        store_record(node, B, body(1))
-        node.back_up(IDS[0])
+        store_record(node, A, encoded_record(1, bytes(200)))
+        store_record(node, B, encoded_record(1))
+        node.back_up(BACKUP_IDS[0])
     result = CliRunner().invoke(verify_command, [str(nodes[0].folder), "--json"], standalone_mode=False)
     assert (result.return_value, json.loads(result.stdout)["too_large"]) == (code, names)
 
@@ -147,10 +147,10 @@ def test_verify_fails_for_a_record_that_no_restore_can_load(nodes, monkeypatch, 
 @pytest.mark.extended
 def test_a_restore_skips_a_damaged_copy_of_a_record(nodes: list[Node]) -> None:
     for node in nodes:
-        store_record(node, A, body(1))
-    damaged = pack(digest_of(A, body(1)), 0, body(1))[:-1] + b"x"
+        store_record(node, A, encoded_record(1))
+    damaged = pack(digest_of(A, encoded_record(1)), 0, encoded_record(1))[:-1] + b"x"
     nodes[0].engine.write([(Space.DATA, A, damaged), (Space.HINTS, hint_key(3, B), b"no hint")])
-    assert read(nodes) == ({A: body(1)}, 2)
+    assert read_backup(nodes) == ({A: encoded_record(1)}, 2)
 
 
 @pytest.mark.sample(1)
@@ -169,10 +169,10 @@ def test_a_backup_from_feature_level_2_is_treated_as_possibly_holding_transactio
 ) -> None:
     """Raising the feature level is recorded on the nodes, and leaves no trace in the records."""
     for node in nodes:
-        node.metadata = metadata(3, BucketTable(3).changed(b"b", {"conflicts": "none"})).at_level(level)
-        store_record(node, A, body(1))
-        store_record(node, C, body(1))
-        node.back_up(IDS[0])
+        node.metadata = make_metadata(3, BucketTable(3).changed(b"b", {"conflicts": "none"})).at_level(level)
+        store_record(node, A, encoded_record(1))
+        store_record(node, C, encoded_record(1))
+        node.back_up(BACKUP_IDS[0])
     backup = chosen_backup(nodes[0].folder, None)
     for name, part in backup.parts.items():
         backup.parts[name] = replace(part, feature_level=level, traces=msgspec.msgpack.encode(noted).hex())

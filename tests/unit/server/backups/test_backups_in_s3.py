@@ -40,7 +40,7 @@ def nodes(store, tmp_path):
         node.engine.close()
 
 
-def faults(store, backup_id, tmp_path):
+def nodes_with_bad_parts(store, backup_id, tmp_path):
     """The nodes whose parts are missing or damaged."""
     archive, folder = S3Archive(store), tmp_path / "download"
     backup = chosen_backup(archive, backup_id)
@@ -63,7 +63,7 @@ def test_a_file_is_uploaded_once_and_outlives_the_backup_that_uploaded_it(store,
         node.back_up(SECOND)
     assert [S3Archive(store).prune(node.name, 1, ["n1", "n2"]) for node in nodes] == [[FIRST], []]
     assert backups_by_table_file(store, "n1") == backups_by_table_file(store, "n2") == [FIRST, SECOND]
-    assert not faults(store, SECOND, tmp_path)
+    assert not nodes_with_bad_parts(store, SECOND, tmp_path)
     assert store.size("files/n1/notes.txt") == 4
 
     nodes[0].back_up(THIRD, full=True)
@@ -84,7 +84,7 @@ def test_pruning_spares_the_files_that_another_member_is_uploading(store, nodes,
     monkeypatch.setattr(store, "upload", upload_and_prune)
     nodes[1].write(b"second")
     nodes[1].back_up(SECOND)
-    assert S3Archive(store).ids() == [SECOND] and not faults(store, SECOND, tmp_path)
+    assert S3Archive(store).ids() == [SECOND] and not nodes_with_bad_parts(store, SECOND, tmp_path)
 
 
 def test_an_interrupted_backup_part_does_not_count_and_its_files_are_removed(store, nodes, tmp_path, monkeypatch):
@@ -100,17 +100,17 @@ def test_an_interrupted_backup_part_does_not_count_and_its_files_are_removed(sto
     with monkeypatch.context() as patch, pytest.raises(Unavailable):
         patch.setattr(store, "upload", fail_at_the_list)
         nodes[1].back_up(SECOND)
-    assert faults(store, SECOND, tmp_path) == ["n2"]
+    assert nodes_with_bad_parts(store, SECOND, tmp_path) == ["n2"]
     nodes[1].back_up(THIRD)
     assert backups_by_table_file(store, "n2") == [FIRST, THIRD]
 
 
 def test_a_backup_file_that_is_missing_from_s3_is_reported_and_uploaded_again(store, nodes, tmp_path):
     store.delete(f"files/n1/{name}" for name, _ in store.sizes("files/n1") if name.endswith(".sst"))
-    assert faults(store, FIRST, tmp_path) == ["n1"]
+    assert nodes_with_bad_parts(store, FIRST, tmp_path) == ["n1"]
     for node in nodes:
         node.back_up(SECOND)
-    assert not faults(store, SECOND, tmp_path)
+    assert not nodes_with_bad_parts(store, SECOND, tmp_path)
 
 
 def test_no_file_is_pruned_while_a_file_list_is_unreadable(store, nodes):
@@ -213,7 +213,7 @@ def test_leftovers_that_cannot_be_deleted_do_not_block_a_backup(store, nodes, tm
         patch.setattr(store, "delete", Mock(side_effect=error("refused")))
         for node in nodes:
             node.back_up(THIRD)
-    assert not faults(store, THIRD, tmp_path)
+    assert not nodes_with_bad_parts(store, THIRD, tmp_path)
     S3Archive(store).prune("n1", 7, ["n1", "n2"])
     assert SECOND not in backups_by_table_file(store, "n1")
 

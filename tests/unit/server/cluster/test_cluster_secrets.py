@@ -9,10 +9,16 @@ from quorate.base.errors import PeerError, StartupError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import staged
-from quorate.metadata.contents import ClusterMetadata, as_detached_cluster, of_value, to_value, without_secrets
+from quorate.metadata.contents import (
+    ClusterMetadata,
+    as_detached_cluster,
+    decode_ring_value,
+    encode_metadata,
+    without_secrets,
+)
 from quorate.metadata.paxos.protocol import RingValue
 from quorate.metadata.placement.create import create_ring
-from quorate.metadata.secrets import ClusterSecret, id_of_key
+from quorate.metadata.secrets import ClusterSecret, node_id_of_key
 from quorate.net.handshake import Credentials
 from quorate.server.cluster.ring_followers import SecretsInUse, credentials_of
 from tests.peer_cluster import CLUSTER_ID, make_member
@@ -20,39 +26,39 @@ from tests.peer_cluster import CLUSTER_ID, make_member
 OLD, NEW = ClusterSecret("an old secret of the cluster", "0a" * 32), ClusterSecret("0b" * 32, "0c" * 32)
 
 
-def ring_with(*secrets: ClusterSecret) -> RingValue:
+def ring_with_secrets(*secrets: ClusterSecret) -> RingValue:
     ring = staged(create_ring(CLUSTER_ID, [make_member(1), make_member(2)], 8, 1))
-    return to_value(ClusterMetadata(ring, BucketTable(), secrets=list(secrets)).at_level(FEATURE_LEVEL_MAX), 0)
+    return encode_metadata(ClusterMetadata(ring, BucketTable(), secrets=list(secrets)).at_level(FEATURE_LEVEL_MAX), 0)
 
 
 def test_a_non_member_gets_a_ring_without_secrets() -> None:
-    whole = ring_with(OLD, NEW)
+    whole = ring_with_secrets(OLD, NEW)
     told = without_secrets(whole)
-    assert of_value(told) == msgspec.structs.replace(of_value(whole), secrets=[])
+    assert decode_ring_value(told) == msgspec.structs.replace(decode_ring_value(whole), secrets=[])
     assert OLD.secret.encode() not in told.body and NEW.membership_key.encode() not in told.body
     assert without_secrets(told) is told
 
 
 def test_a_logged_ring_contains_no_secrets() -> None:
-    text = repr(of_value(ring_with(OLD, NEW)))
+    text = repr(decode_ring_value(ring_with_secrets(OLD, NEW)))
     assert OLD.secret not in text and NEW.membership_key not in text and "ClusterSecret" in text
 
 
 def test_a_ring_holds_at_most_two_secrets() -> None:
     with pytest.raises(PeerError, match="cannot read"):
-        of_value(ring_with(OLD, NEW, OLD))
+        decode_ring_value(ring_with_secrets(OLD, NEW, OLD))
 
 
 def test_detached_clones_of_a_cluster_derive_different_secrets_from_the_old_ones() -> None:
-    copies = [of_value(as_detached_cluster(ring_with(OLD), "e" * 32, {})).secrets for _ in range(2)]
-    elsewhere = of_value(as_detached_cluster(ring_with(OLD), "f" * 32, {})).secrets
+    copies = [decode_ring_value(as_detached_cluster(ring_with_secrets(OLD), "e" * 32, {})).secrets for _ in range(2)]
+    elsewhere = decode_ring_value(as_detached_cluster(ring_with_secrets(OLD), "f" * 32, {})).secrets
     assert copies[0] == copies[1] != elsewhere
     assert {OLD.secret, OLD.membership_key}.isdisjoint({copies[0][0].secret, copies[0][0].membership_key})
 
 
 def test_a_node_id_is_derived_from_its_key() -> None:
-    assert id_of_key("a") == id_of_key("a") != id_of_key("b")
-    assert len(id_of_key("a")) == 32
+    assert node_id_of_key("a") == node_id_of_key("a") != node_id_of_key("b")
+    assert len(node_id_of_key("a")) == 32
 
 
 @pytest.mark.parametrize("source", ["QUORATE_SECRET in the environment", "`secret` in the file of --config"])
@@ -64,12 +70,12 @@ def test_a_member_uses_the_secrets_of_its_ring(
         monkeypatch.setenv("QUORATE_SECRET", OLD.secret)
     used: list[Credentials] = []
     in_use = SecretsInUse(OLD.secret, "/srv/my node", used.append)
-    in_use.on_ring(ring_with(OLD))
-    in_use.on_ring(ring_with(OLD))
+    in_use.on_ring(ring_with_secrets(OLD))
+    in_use.on_ring(ring_with_secrets(OLD))
     assert used == [credentials_of([OLD])] and caplog.messages == []
-    in_use.on_ring(ring_with(OLD, NEW))
+    in_use.on_ring(ring_with_secrets(OLD, NEW))
     assert used[-1].secrets == (OLD.secret.encode(), bytes.fromhex(NEW.secret)) and caplog.messages == []
-    in_use.on_ring(ring_with(NEW))
+    in_use.on_ring(ring_with_secrets(NEW))
     assert used[-1] == Credentials((bytes.fromhex(NEW.secret),), (bytes.fromhex(NEW.membership_key),))
     (warning,) = caplog.messages
     assert warning.startswith(source) and "`quorate secret show --data '/srv/my node'`" in warning

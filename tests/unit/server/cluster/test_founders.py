@@ -17,24 +17,34 @@ import pytest
 from quorate.metadata.messages import Candidacy
 from quorate.server.cluster.founders import Founders
 
-PEERS = ["h1:7601", "h2:7601", "h3:7601"]
+PEER_ADDRESSES = ["h1:7601", "h2:7601", "h3:7601"]
 
 
-def candidacy(host: int, **changes: Any) -> Candidacy:
+def make_candidacy(host: int, **changes: Any) -> Candidacy:
     name = f"h{host}"
     own = Candidacy(
-        f"{host:032x}", name, name, "", 1, f"{name}:7601", f"{name}:7401", f"{name}:7501", "1", "rocksdb", PEERS
+        f"{host:032x}",
+        name,
+        name,
+        "",
+        1,
+        f"{name}:7601",
+        f"{name}:7401",
+        f"{name}:7501",
+        "1",
+        "rocksdb",
+        PEER_ADDRESSES,
     )
     return msgspec.structs.replace(own, **changes)
 
 
 def deliver_answer(founders: Founders, host: int, asked_s: float, now_s: float, **changes: Any) -> str:
-    return founders.on_answer(f"h{host}:7601", candidacy(host, **changes), asked_s, now_s)
+    return founders.on_answer(f"h{host}:7601", make_candidacy(host, **changes), asked_s, now_s)
 
 
 def test_the_first_node_creates_the_cluster_when_all_others_have_answered_twice() -> None:
-    first = Founders(candidacy(1))
-    assert first.missing == PEERS[1:]
+    first = Founders(make_candidacy(1))
+    assert first.missing == PEER_ADDRESSES[1:]
     deliver_answer(first, 2, 0, 1)
     deliver_answer(first, 3, 0, 2)
     assert (first.missing, first.founding_members()) == ([], []), "h2 may have become a member since"
@@ -45,7 +55,7 @@ def test_the_first_node_creates_the_cluster_when_all_others_have_answered_twice(
 
 
 def test_only_the_first_listed_node_creates_the_cluster() -> None:
-    second = Founders(candidacy(2))
+    second = Founders(make_candidacy(2))
     for asked_s in (0, 2):
         deliver_answer(second, 1, asked_s, asked_s + 1)
         deliver_answer(second, 3, asked_s, asked_s + 1)
@@ -54,7 +64,7 @@ def test_only_the_first_listed_node_creates_the_cluster() -> None:
 
 @pytest.mark.parametrize("changes", [{"id": "f" * 32}, {"weight": 2}])
 def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[str, Any]) -> None:
-    first = Founders(candidacy(1))
+    first = Founders(make_candidacy(1))
     for host in (2, 3):
         deliver_answer(first, host, 0, 1)
     deliver_answer(first, 2, 2, 3)
@@ -73,8 +83,11 @@ def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[
 @pytest.mark.parametrize(
     ("changes", "words"),
     [
-        ({"peers": [*PEERS[:2], "h4:7601"]}, "only h3 has h4:7601, and only h1 has h3:7601. Start all nodes with the"),
-        ({"peers": PEERS[:2]}, "only h3 has nothing, and only h1 has h3:7601"),
+        (
+            {"peers": [*PEER_ADDRESSES[:2], "h4:7601"]},
+            "only h3 has h4:7601, and only h1 has h3:7601. Start all nodes with the",
+        ),
+        ({"peers": PEER_ADDRESSES[:2]}, "only h3 has nothing, and only h1 has h3:7601"),
         ({"weight": 0}, "cannot be a member: a weight must be from 1"),
         ({"peer_address": "h4:7601"}, "is h3, whose address is h4:7601"),
         ({"name": "h1"}, "has the same name as h1:7601: 'h1'. Start one of them with another --name"),
@@ -82,7 +95,7 @@ def test_a_changed_or_missing_answer_restarts_the_founding_rounds(changes: dict[
     ],
 )
 def test_founders_with_mismatched_settings_name_them_and_create_no_cluster(changes: dict[str, Any], words: str) -> None:
-    first = Founders(candidacy(1))
+    first = Founders(make_candidacy(1))
     for asked_s in (0, 2):
         assert deliver_answer(first, 2, asked_s, asked_s + 1) == ""
         assert words in deliver_answer(first, 3, asked_s, asked_s + 1, **changes)
@@ -108,7 +121,7 @@ class Host:
 
     @property
     def candidacy(self) -> Candidacy:
-        return candidacy(self.number, id=f"{self.number * 1000 + self.life:032x}")
+        return make_candidacy(self.number, id=f"{self.number * 1000 + self.life:032x}")
 
     def stop(self) -> None:
         self.runs, self.founders, self.asked, self.answers = False, None, {}, {}
@@ -143,9 +156,9 @@ class Machines:
                 other.founders.on_asked(host.candidacy, self.now_s)
             host.answers[to] = (other.cluster or other.candidacy) if other.runs else None
         elif kind == "hear" and to in host.answers:
-            self._hear(host, to, host.answers.pop(to), host.asked.pop(to))
+            self._receive_answer(host, to, host.answers.pop(to), host.asked.pop(to))
 
-    def _hear(self, host: Host, to: int, said: int | Candidacy | None, asked_s: float) -> None:
+    def _receive_answer(self, host: Host, to: int, said: int | Candidacy | None, asked_s: float) -> None:
         founders = host.founders
         assert founders is not None
         if isinstance(said, Candidacy):
@@ -158,7 +171,7 @@ class Machines:
         if said is not None and founders.accepts_reply(asked_s):
             host.join_cluster(said)  # The ring lists the host by its id, or by its name if its disk was lost.
 
-    def on_disks(self) -> set[int]:
+    def clusters_on_disks(self) -> set[int]:
         return {host.cluster for host in self.hosts.values() if host.cluster}
 
     def run(self, history: str) -> None:
@@ -179,7 +192,7 @@ def machines() -> Machines:
     for _ in range(2):
         for other in (2, 3):
             made.talk(1, other)
-    assert made.on_disks() == {1} and made.hosts[1].cluster == 1
+    assert made.clusters_on_disks() == {1} and made.hosts[1].cluster == 1
     return made
 
 
@@ -202,7 +215,7 @@ def test_a_founder_creates_a_new_cluster_if_no_node_knows_its_old_one(machines: 
     machines.run("lose disk 1 1, start 1 1")
     for other in (2, 3, 2, 3):
         machines.talk(1, other)
-    assert machines.hosts[1].cluster == 2 and machines.on_disks() == {2}
+    assert machines.hosts[1].cluster == 2 and machines.clusters_on_disks() == {2}
 
 
 def test_a_cluster_is_founded_only_while_all_founders_are_waiting_at_the_same_time(machines: Machines) -> None:
@@ -212,7 +225,7 @@ def test_a_cluster_is_founded_only_while_all_founders_are_waiting_at_the_same_ti
     machines.talk(2, 3)
     machines.run("lose disk 3 3, start 3 3")
     machines.talk(1, 3)
-    assert machines.on_disks() == {1} and machines.founded_count == 1, "the second host is a member by now"
+    assert machines.clusters_on_disks() == {1} and machines.founded_count == 1, "the second host is a member by now"
 
 
 def test_a_late_answer_from_a_vanished_cluster_does_not_make_the_node_a_member(machines: Machines) -> None:
@@ -220,12 +233,12 @@ def test_a_late_answer_from_a_vanished_cluster_does_not_make_the_node_a_member(m
     for other in (2, 3, 2, 3):
         machines.talk(1, other)
     machines.run("hear 2 1")
-    assert machines.on_disks() == {2}
+    assert machines.clusters_on_disks() == {2}
     machines.talk(2, 1)
     assert machines.hosts[2].cluster == 2
 
 
-STEPS = [*["ask", "answer", "hear"] * 25, *["start"] * 8, "crash", "lose disk"]
+WEIGHTED_STEPS = [*["ask", "answer", "hear"] * 25, *["start"] * 8, "crash", "lose disk"]
 
 
 @pytest.mark.slow
@@ -234,7 +247,7 @@ def test_founding_never_creates_two_clusters() -> None:
     for seed in range(200):
         machines, choices = Machines(), random.Random(seed)
         for _ in range(1_500):
-            machines.step(choices.choice(STEPS), choices.randint(1, 3), choices.randint(1, 3))
-            assert len(machines.on_disks()) <= 1, f"two clusters of one list, with seed {seed}"
+            machines.step(choices.choice(WEIGHTED_STEPS), choices.randint(1, 3), choices.randint(1, 3))
+            assert len(machines.clusters_on_disks()) <= 1, f"two clusters of one list, with seed {seed}"
         founded += machines.founded_count
     assert founded > 50, "else this has proved nothing"

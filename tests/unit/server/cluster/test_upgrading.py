@@ -32,12 +32,12 @@ from quorate.dynamo.ring.buckets import BucketTable
 from quorate.dynamo.ring.transition import side_of, staged
 from quorate.dynamo.store.hint import split_hint_key, unpack_hint
 from quorate.dynamo.versions.record import decode_record
-from quorate.metadata.contents import ClusterMetadata, of_value, to_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value, encode_metadata
 from quorate.metadata.paxos.ledger import LedgerState
 from quorate.metadata.placement.create import create_ring
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.placement.stages import begin, next_stage
-from quorate.metadata.secrets import id_of_key
+from quorate.metadata.placement.stages import begin_plan, next_stage
+from quorate.metadata.secrets import node_id_of_key
 from quorate.replica.tombstones.stamp_store import PREFIX as STAMPS_PREFIX
 from quorate.replica.tombstones.stamps import CollectionStamps
 from quorate.server.backups.parts import Part, chosen_backup, verify
@@ -56,31 +56,41 @@ from quorate.server.directory.data_directory import DataDirectory, Identity
 from quorate.server.directory.json_files import read_as, write_document
 from quorate.server.doctor import run_checks
 from quorate.server.process import run_node
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.storage.envelope import unpack
 from tests.live_copies import copy_at_rest
 from tests.unit.compat import format_1
-from tests.unit.compat.format_1 import A, files_of, hint, key_of, ledger_row, record, record_row, ring, sibling
+from tests.unit.compat.format_1 import (
+    A,
+    files_of,
+    hint_row,
+    ledger_row,
+    record,
+    record_row,
+    ring,
+    sibling,
+    storage_key_of,
+)
 
-PEER = format_1.member(2)["peer_address"]
+PEER_ADDRESS = format_1.member(2)["peer_address"]
 MEMBERS = [msgspec.convert(format_1.member(number), Member) for number in (1, 2, 3)]
 DAY_MS = 86_400_000
 NOW_MS = 1_800_000_000_000
-ONE = record({A: 1}, sibling(A, 1, b"one"))
-TWO = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
-RENAMED = [b":1:cache", b"default:x", b"x" * 65 + b":y"]
-CONTENT = [
+ONE_SIBLING = record({A: 1}, sibling(A, 1, b"one"))
+TWO_SIBLINGS = record({A: 2}, sibling(A, 1, b"one"), sibling(A, 2, b"two"))
+RENAMED_KEYS = [b":1:cache", b"default:x", b"x" * 65 + b":y"]
+OLD_STORE_ROWS = [
     ledger_row(ring(4, version=7, buckets={b"b": {"ttl": 5}}), accepted=ring(4, version=8)),
-    (Space.META, b"incarnation", sealed(bytes(8))),
+    (Space.META, b"incarnation", add_checksum(bytes(8))),
     (Space.META, b"tree:head", b"outdated"),
-    *[record_row(key_of(b"b", b"%d" % number), TWO) for number in range(3)],
-    hint(2, key_of(b"b", b"hinted"), TWO),
-    record_row(key_of(b"default", RENAMED[0]), ONE),
-    hint(2, key_of(b"default", RENAMED[0]), TWO),
+    *[record_row(storage_key_of(b"b", b"%d" % number), TWO_SIBLINGS) for number in range(3)],
+    hint_row(2, storage_key_of(b"b", b"hinted"), TWO_SIBLINGS),
+    record_row(storage_key_of(b"default", RENAMED_KEYS[0]), ONE_SIBLING),
+    hint_row(2, storage_key_of(b"default", RENAMED_KEYS[0]), TWO_SIBLINGS),
 ]
 
 
-def upgrade(path, **settings):
+def upgrade_directory(path, **settings):
     """Run all steps of a node's start that change the directory's files."""
     configuration = NodeConfiguration(data=str(path), **settings)
     directory = DataDirectory.open(path, prepare=lambda locked: upgrading.upgrade_directory(configuration, locked))
@@ -105,8 +115,8 @@ def read_store(path):
         snapshot.close()
 
 
-def ledger_in(path):
-    return msgspec.msgpack.decode(opened(read_store(path)[Space.META][b"ring"]), type=LedgerState)
+def read_ledger(path):
+    return msgspec.msgpack.decode(strip_checksum(read_store(path)[Space.META][b"ring"]), type=LedgerState)
 
 
 def sibling_values(body):
@@ -115,14 +125,14 @@ def sibling_values(body):
 
 @pytest.mark.extended
 def test_an_upgrade_converts_the_ring_votes_records_and_hints(tmp_path):
-    path = format_1.directory(tmp_path / "n1", CONTENT)
-    upgrade(path)
-    found, state = read_store(path), ledger_in(path)
+    path = format_1.write_data_directory(tmp_path / "n1", OLD_STORE_ROWS)
+    upgrade_directory(path)
+    found, state = read_store(path), read_ledger(path)
     assert read_cluster_file(path / "cluster.json").founding() == state.ring
-    assert of_value(state.ring).buckets.properties(b"b").ttl == 5
-    assert of_value(state.accepted.value).secrets == of_value(state.ring).secrets
+    assert decode_ring_value(state.ring).buckets.properties(b"b").ttl == 5
+    assert decode_ring_value(state.accepted.value).secrets == decode_ring_value(state.ring).secrets
     assert sorted(found[Space.META]) == sorted([GENERATION_KEY, b"ring"])
-    key = key_of(b"b", b"0")
+    key = storage_key_of(b"b", b"0")
     _, marker, body = unpack(key, found[Space.DATA][key])
     assert (marker, sibling_values(body)) == (0, [b"one", b"two"])
     assert all(sibling_values(unpack_hint(*pair).body) == [b"one", b"two"] for pair in found[Space.HINTS].items())
@@ -130,15 +140,17 @@ def test_an_upgrade_converts_the_ring_votes_records_and_hints(tmp_path):
     engine.close()
     assert (engine.report.may_have_lost_writes, engine.report.witness) == (False, Witness.AGREES)
     before = files_of(path / "store")
-    upgrade(path)
+    upgrade_directory(path)
     assert files_of(path / "store") == before
 
 
-@pytest.mark.parametrize("key", RENAMED)
+@pytest.mark.parametrize("key", RENAMED_KEYS)
 def test_a_key_whose_name_changes_in_an_upgrade_goes_to_all_replicas_of_its_new_partition(tmp_path, key):
-    path = format_1.directory(tmp_path / "n1", [ledger_row(ring(5)), record_row(key_of(b"default", key), ONE)])
-    upgrade(path)
-    found, present = read_store(path), of_value(ledger_in(path).ring).ring
+    path = format_1.write_data_directory(
+        tmp_path / "n1", [ledger_row(ring(5)), record_row(storage_key_of(b"default", key), ONE_SIBLING)]
+    )
+    upgrade_directory(path)
+    found, present = read_store(path), decode_ring_value(read_ledger(path).ring).ring
     partition = present.partition_of_slot(slot_of_name(canonical_name(b"default", key)))
     copies = [(1, at) for at in found[Space.DATA]] + [split_hint_key(at) for at in found[Space.HINTS]]
     assert sorted(number for number, _ in copies) == sorted(JointPlacements(present).of(partition, 3).write_replicas)
@@ -149,7 +161,7 @@ def test_a_key_whose_name_changes_in_an_upgrade_goes_to_all_replicas_of_its_new_
 def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkeypatch):
     """Before each write, the directory is copied: that is what a kill at this moment would leave."""
     monkeypatch.setattr(old_store, "BATCH_OPERATIONS_MAX", 2)
-    whole = format_1.directory(tmp_path / "whole", CONTENT, state="open")
+    whole = format_1.write_data_directory(tmp_path / "whole", OLD_STORE_ROWS, state="open")
     copies = []
 
     def after_a_copy(function):
@@ -162,10 +174,10 @@ def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkey
     with monkeypatch.context() as patched:
         for owner, name in ((RocksDbEngine, "write"), (Path, "replace"), (Path, "unlink")):
             patched.setattr(owner, name, after_a_copy(getattr(owner, name)))
-        upgrade(whole)
+        upgrade_directory(whole)
     assert len(copies) >= 10
     for path in copies:
-        upgrade(path)
+        upgrade_directory(path)
         assert read_store(path) == read_store(whole)
         assert (path / "cluster.json").read_bytes() == (whole / "cluster.json").read_bytes()
         assert read_marker(path / "store").suspect, "the unclean stop is remembered"
@@ -175,27 +187,29 @@ def test_an_upgrade_that_is_killed_at_any_write_can_be_repeated(tmp_path, monkey
 @pytest.mark.extended
 def test_nodes_with_different_rings_and_files_derive_the_same_secrets(tmp_path):
     """In the old cluster, a secret in the configuration overruled the one in the cluster file."""
-    first = format_1.directory(tmp_path / "n1", [ledger_row(ring(version=1))])
-    second = format_1.directory(tmp_path / "n2", [ledger_row(ring(version=5))], number=2)
+    first = format_1.write_data_directory(tmp_path / "n1", [ledger_row(ring(version=1))])
+    second = format_1.write_data_directory(tmp_path / "n2", [ledger_row(ring(version=5))], number=2)
     given = tmp_path / "cluster.json"
     write_document(given, {**read_as(second / "cluster.json", dict, "", ""), "secret": "AB" * 16})
-    upgrade(first, secret="ab" * 16)
-    upgrade(second, cluster=str(given))
-    rings = [ledger_in(first).ring, ledger_in(second).ring]
+    upgrade_directory(first, secret="ab" * 16)
+    upgrade_directory(second, cluster=str(given))
+    rings = [read_ledger(first).ring, read_ledger(second).ring]
     rings += [read_cluster_file(path).founding() for path in (given, first / "cluster.json", second / "cluster.json")]
-    assert {pair for value in rings for pair in of_value(value).secrets} == {of_value(rings[0]).secrets[0]}
-    assert of_value(rings[0]).secrets[0].secret == "ab" * 16
+    assert {pair for value in rings for pair in decode_ring_value(value).secrets} == {
+        decode_ring_value(rings[0]).secrets[0]
+    }
+    assert decode_ring_value(rings[0]).secrets[0].secret == "ab" * 16
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize("source", ["configuration", "cluster file"])
 @pytest.mark.parametrize("wrong", ["cd" * 16, ""])
 def test_an_upgrade_with_a_wrong_or_missing_secret_is_corrected_by_the_next_start(tmp_path, wrong, source):
-    right, mistaken = (format_1.directory(tmp_path / name, CONTENT, state="open") for name in "ab")
-    upgrade(right, secret="ef" * 16)
-    upgrade(mistaken, secret=wrong)
-    assert ledger_in(mistaken) != ledger_in(right)
-    upgrade(
+    right, mistaken = (format_1.write_data_directory(tmp_path / name, OLD_STORE_ROWS, state="open") for name in "ab")
+    upgrade_directory(right, secret="ef" * 16)
+    upgrade_directory(mistaken, secret=wrong)
+    assert read_ledger(mistaken) != read_ledger(right)
+    upgrade_directory(
         mistaken, **{"secret": "ef" * 16} if source == "configuration" else {"cluster": str(right / "cluster.json")}
     )
     assert read_store(mistaken) == read_store(right)
@@ -206,33 +220,33 @@ def test_an_upgrade_with_a_wrong_or_missing_secret_is_corrected_by_the_next_star
 @pytest.mark.extended
 @pytest.mark.parametrize("rotated", [False, True])
 def test_a_restart_after_an_upgrade_does_not_overwrite_a_rotated_or_unconfigured_secret(tmp_path, rotated):
-    path = format_1.directory(tmp_path / "n1", CONTENT)
-    upgrade(path, secret="ef" * 16)
+    path = format_1.write_data_directory(tmp_path / "n1", OLD_STORE_ROWS)
+    upgrade_directory(path, secret="ef" * 16)
     if rotated:
         file = path / "cluster.json"
         copy_secrets_into(
             file, msgspec.structs.replace(read_cluster_file(file), secret="01" * 16, membership_key="02" * 32)
         )
     before = files_of(path)
-    upgrade(path, secret="cd" * 16 if rotated else "")
+    upgrade_directory(path, secret="cd" * 16 if rotated else "")
     assert files_of(path) == before
 
 
 def test_a_secret_rotation_updates_the_cluster_file_of_an_upgraded_cluster(tmp_path):
-    shared = format_1.directory(tmp_path / "n1", CONTENT) / "cluster.json"
+    shared = format_1.write_data_directory(tmp_path / "n1", OLD_STORE_ROWS) / "cluster.json"
     rotated = msgspec.structs.replace(read_cluster_file(shared), secret="01" * 16, membership_key="02" * 32)
     copy_secrets_into(shared, rotated)
-    assert of_value(read_cluster_file(shared).founding()).secrets[0].membership_key == "02" * 32
+    assert decode_ring_value(read_cluster_file(shared).founding()).secrets[0].membership_key == "02" * 32
 
 
 @pytest.mark.extended
 @pytest.mark.parametrize(("down_days", "misses"), [(0, False), (0.4, False), (2, True)])
 def test_a_node_that_was_down_during_tombstone_collection_detects_that_after_an_upgrade(tmp_path, down_days, misses):
     def stamps(name, **times_ms):
-        signs = [(Space.META, key.encode(), sealed(ms.to_bytes(8, "big"))) for key, ms in times_ms.items()]
-        path = format_1.directory(tmp_path / name, [ledger_row(ring()), *signs])
-        upgrade(path)
-        return {0: tuple(msgspec.msgpack.decode(opened(read_store(path)[Space.META][STAMPS_PREFIX + b"\0\0"])))}
+        signs = [(Space.META, key.encode(), add_checksum(ms.to_bytes(8, "big"))) for key, ms in times_ms.items()]
+        path = format_1.write_data_directory(tmp_path / name, [ledger_row(ring()), *signs])
+        upgrade_directory(path)
+        return {0: tuple(msgspec.msgpack.decode(strip_checksum(read_store(path)[Space.META][STAMPS_PREFIX + b"\0\0"])))}
 
     collector, other = stamps("a", alive=NOW_MS, collected=NOW_MS), stamps("b", alive=NOW_MS - int(down_days * DAY_MS))
     own = CollectionStamps(other)
@@ -244,24 +258,24 @@ def test_a_node_that_was_down_during_tombstone_collection_detects_that_after_an_
 @pytest.mark.extended
 @pytest.mark.parametrize("detached", [False, True])
 def test_an_upgraded_cluster_remembers_the_release_that_created_it(tmp_path, detached):
-    path = format_1.directory(tmp_path / "n1", CONTENT)
+    path = format_1.write_data_directory(tmp_path / "n1", OLD_STORE_ROWS)
     if detached:
         detach(path, "copy", {})
     else:
-        upgrade(path)
+        upgrade_directory(path)
     cluster = read_cluster_file(path / "cluster.json")
     assert cluster.feature_level == MIGRATING_LEVEL
     assert upgrading.needs_upgrade(DataDirectory.open_read_only(path)[0]) == detached
     assert DataDirectory.open_read_only(path)[0].identity().from_first_release
-    for metadata in map(of_value, (cluster.founding(), ledger_in(path).ring)):
+    for metadata in map(decode_ring_value, (cluster.founding(), read_ledger(path).ring)):
         assert (metadata.level, metadata.first_release_names) == (MIGRATING_LEVEL, True)
 
 
 def test_a_node_that_is_waiting_to_join_gets_a_verifiable_id_in_an_upgrade(tmp_path):
     write_document(tmp_path / "candidate.json", {"node_id": "a" * 32, "name": "n4"})
-    upgrade(tmp_path)
+    upgrade_directory(tmp_path)
     candidate = DataDirectory.open_read_only(tmp_path)[0].candidate()
-    assert (candidate.name, candidate.node_id) == ("n4", id_of_key(public_key(candidate.key)))
+    assert (candidate.name, candidate.node_id) == ("n4", node_id_of_key(public_key(candidate.key)))
 
 
 def damage_a_table(path):
@@ -271,13 +285,15 @@ def damage_a_table(path):
 
 @pytest.mark.parametrize("fault", ["ring", "table", "name", "old peer"])
 def test_a_directory_that_cannot_be_upgraded_is_left_untouched(tmp_path, running, fault):
-    path = format_1.directory(tmp_path / "n1", [*CONTENT, *[(Space.META, b"ring", b"damaged")] * (fault == "ring")])
+    path = format_1.write_data_directory(
+        tmp_path / "n1", [*OLD_STORE_ROWS, *[(Space.META, b"ring", b"damaged")] * (fault == "ring")]
+    )
     if fault == "table":
         damage_a_table(path)
-    running[PEER] = 1 if fault == "old peer" else FEATURE_LEVEL_MIN
+    running[PEER_ADDRESS] = 1 if fault == "old peer" else FEATURE_LEVEL_MIN
     before = files_of(path)
     with pytest.raises(StartupError):
-        upgrade(path, name="n2" if fault == "name" else "")
+        upgrade_directory(path, name="n2" if fault == "name" else "")
     assert files_of(path) == before
 
 
@@ -304,7 +320,7 @@ def directory_at(path, level, metadata=None):
         format_1.CLUSTER_ID, MEMBERS, NodeConfiguration(partitions=16, engine="memory", conflicts="lww")
     )
     if metadata is not None:
-        value = to_value(replace(metadata, secrets=of_value(cluster.founding()).secrets), 0)
+        value = encode_metadata(replace(metadata, secrets=decode_ring_value(cluster.founding()).secrets), 0)
         cluster = replace(cluster, ring=metadata.ring, decided=msgspec.msgpack.encode(value).hex())
     write_cluster_file(path / "cluster.json", replace(cluster, feature_level=level))
     identity = Identity(format_1.CLUSTER_ID, MEMBERS[0].id, "n1", 1, "memory", level)
@@ -324,7 +340,7 @@ def test_earlier_releases_cannot_open_a_directory_until_its_migration_is_complet
     directory.require_level(MIGRATING_LEVEL)
     assert json.loads(directory.identity_path.read_text())["format"] == FEATURE_LEVEL_MAX
     assert upgrading.needs_upgrade(directory) and stored_cluster_file(path / "cluster.json") == before
-    upgrade(path)
+    upgrade_directory(path)
     assert json.loads(directory.identity_path.read_text())["format"] == FEATURE_LEVEL_MIN
     assert not upgrading.needs_upgrade(directory) and not directory.identity().from_first_release
 
@@ -333,11 +349,11 @@ def test_earlier_releases_cannot_open_a_directory_until_its_migration_is_complet
 @pytest.mark.parametrize("level", [2, 9])
 def test_a_node_does_not_start_in_a_cluster_of_a_lower_level(tmp_path, running, start, level):
     path = directory_at(tmp_path / "n1", level)
-    empty = {"cluster": {"cluster": str(path / "cluster.json")}, "join": {"join": [PEER]}}.get(start)
-    running[PEER] = level
+    empty = {"cluster": {"cluster": str(path / "cluster.json")}, "join": {"join": [PEER_ADDRESS]}}.get(start)
+    running[PEER_ADDRESS] = level
     before = files_of(path)
     with pytest.raises(StartupError, match=UPGRADE_ADVICE):
-        upgrade(tmp_path / "empty", name="n1", **empty) if empty else upgrade(path)
+        upgrade_directory(tmp_path / "empty", name="n1", **empty) if empty else upgrade_directory(path)
     assert files_of(path) == before
     assert DataDirectory.open_read_only(tmp_path / "empty")[0].made, "a later start may still found a cluster there"
 
@@ -346,14 +362,14 @@ def test_an_upgrade_is_refused_during_an_incompatible_plan_unless_a_peer_has_mig
     members = [replace(MEMBERS[0], number=n, region=region) for n, region in enumerate("aaabccc", 1)]
     members[1:] = [replace(one, id=f"{one.number:032x}", name=f"n{one.number}") for one in members[1:]]
     before, after = (create_ring(format_1.CLUSTER_ID, found, 16) for found in (members, members[3:]))
-    ring = next_stage(begin(staged(before), "plan", side_of(after), []))
+    ring = next_stage(begin_plan(staged(before), "plan", side_of(after), []))
     path = directory_at(tmp_path, 1, ClusterMetadata(ring, BucketTable(3).changed(b"locks", {"conflicts": "none"})))
     untouched = files_of(path)
     with pytest.raises(StartupError, match="locks"):
-        upgrade(path)
+        upgrade_directory(path)
     assert files_of(path) == untouched
-    running[PEER] = FEATURE_LEVEL_MIN
-    upgrade(path)
+    running[PEER_ADDRESS] = FEATURE_LEVEL_MIN
+    upgrade_directory(path)
 
 
 def make_newer(path, what):
@@ -370,8 +386,8 @@ def make_newer(path, what):
 @pytest.mark.extended
 @pytest.mark.parametrize("what", ["identity.json", "cluster.json", "marker", "family"])
 def test_every_command_refuses_newer_data_and_leaves_it_untouched(tmp_path, what):
-    path = format_1.directory(tmp_path / "n1", CONTENT)
-    upgrade(path)
+    path = format_1.write_data_directory(tmp_path / "n1", OLD_STORE_ROWS)
+    upgrade_directory(path)
     make_newer(path, what)
     before, umask = files_of(tmp_path), os.umask(0o022)
     configuration = NodeConfiguration(data=str(path))
@@ -396,7 +412,7 @@ def test_a_backup_in_a_newer_format_is_refused_rather_than_skipped(tmp_path):
         shutil.copytree(store, path / "store")
         write_document(path / "part.json", Part(backup_id, "c", "n1", 1, "", "", ["n1"], "", [], False, 0, []), level)
 
-    node = format_1.directory(tmp_path / "n1", CONTENT)
+    node = format_1.write_data_directory(tmp_path / "n1", OLD_STORE_ROWS)
     store = node / "store" / "rocksdb"
     part("20260101T000000Z", 1)
     make_newer(node, "family")

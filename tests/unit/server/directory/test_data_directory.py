@@ -20,8 +20,8 @@ from quorate.server.cluster.cluster_file import (
     read_cluster_file,
     write_cluster_file,
 )
-from quorate.server.cluster.identity import StartupIdentity, establish, identify
-from quorate.server.cluster.joining import check_membership, prepare
+from quorate.server.cluster.identity import StartupIdentity, determine_identity, write_identity
+from quorate.server.cluster.joining import check_membership, prepare_application
 from quorate.server.configuration import NodeConfiguration, load_configuration
 from quorate.server.directory import json_files
 from quorate.server.directory.data_directory import Candidate, DataDirectory
@@ -29,23 +29,23 @@ from tests.free_ports import free_ports
 from tests.unit.server.cluster_files import cluster_of, member
 
 
-def begin(configuration: NodeConfiguration, directory: DataDirectory) -> StartupIdentity:
-    standing = identify(configuration, directory)
-    establish(standing, directory)
+def identify_and_establish(configuration: NodeConfiguration, directory: DataDirectory) -> StartupIdentity:
+    standing = determine_identity(configuration, directory)
+    write_identity(standing, directory)
     return standing
 
 
-def born(path: Path, **settings: object) -> None:
+def create_node_directory(path: Path, **settings: object) -> None:
     directory = DataDirectory.open(path)
-    begin(NodeConfiguration(**settings), directory)  # type: ignore[arg-type]
+    identify_and_establish(NodeConfiguration(**settings), directory)  # type: ignore[arg-type]
     directory.close()
 
 
-def settle_error(path: Path, **settings: object) -> str:
+def identify_error_message(path: Path, **settings: object) -> str:
     directory = DataDirectory.open(path)
     try:
         with pytest.raises(StartupError) as caught:
-            identify(NodeConfiguration(**settings), directory)  # type: ignore[arg-type]
+            determine_identity(NodeConfiguration(**settings), directory)  # type: ignore[arg-type]
     finally:
         directory.close()
     return str(caught.value)
@@ -53,8 +53,8 @@ def settle_error(path: Path, **settings: object) -> str:
 
 def test_an_empty_directory_becomes_a_one_node_cluster_and_stays_one(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path / "n1")
-    first = begin(NodeConfiguration(new_cluster=True), directory)
-    again = begin(NodeConfiguration(), directory)
+    first = identify_and_establish(NodeConfiguration(new_cluster=True), directory)
+    again = identify_and_establish(NodeConfiguration(), directory)
     directory.close()
     stored = msgspec.structs.replace(first.identity, feature_level=first.cluster.feature_level)
     assert (stored, first.cluster, first.is_new) == (again.identity, again.cluster, not again.is_new)
@@ -65,10 +65,10 @@ def test_an_empty_directory_becomes_a_one_node_cluster_and_stays_one(tmp_path: P
 
 def test_a_changed_password_is_remembered_by_a_later_start_that_configures_none(tmp_path: Path) -> None:
     """Otherwise nodes that join with this node's cluster file would also accept the old password."""
-    born(tmp_path, new_cluster=True, password="first")
-    born(tmp_path, password="second")
+    create_node_directory(tmp_path, new_cluster=True, password="first")
+    create_node_directory(tmp_path, password="second")
     directory = DataDirectory.open(tmp_path)
-    assert begin(NodeConfiguration(), directory).cluster.password == "second"
+    assert identify_and_establish(NodeConfiguration(), directory).cluster.password == "second"
     directory.close()
 
 
@@ -78,26 +78,28 @@ def test_an_empty_directory_becomes_a_cluster_only_on_request(tmp_path: Path) ->
     data = tmp_path / "n1"
     data.mkdir()
     for settings in ({}, {"name": "n1", "client_listen": "127.0.0.1:7401"}):
-        text = settle_error(data, **settings)
+        text = identify_error_message(data, **settings)
         assert "holds no node. If it should, check that its volume is mounted" in text
         assert all(flag in text for flag in ("--new-cluster", "--join HOST:PORT", "under its old --name"))
     assert [entry.name for entry in data.iterdir()] == ["lock"]
-    born(data, new_cluster=True)
-    born(data)
+    create_node_directory(data, new_cluster=True)
+    create_node_directory(data)
 
 
 def test_a_directory_left_by_a_failed_first_start_can_still_become_a_new_cluster(tmp_path: Path) -> None:
     data = tmp_path / "n1"
     DataDirectory.open(data).close()  # This start failed, perhaps because its port was in use.
-    born(data)
+    create_node_directory(data)
 
 
 def test_a_new_cluster_is_created_only_once(tmp_path: Path) -> None:
     """The flag must not stay in a service file, where it would create a new cluster on the day the volume is
     missing."""
-    born(tmp_path / "n1", new_cluster=True)
+    create_node_directory(tmp_path / "n1", new_cluster=True)
     mark_served(tmp_path / "n1" / "cluster.json")
-    assert "already belongs to a cluster: remove --new-cluster" in settle_error(tmp_path / "n1", new_cluster=True)
+    assert "already belongs to a cluster: remove --new-cluster" in identify_error_message(
+        tmp_path / "n1", new_cluster=True
+    )
     (tmp_path / "n.toml").write_text("new_cluster = true")
     with pytest.raises(StartupError, match="remove it, and use --new-cluster for the first start only"):
         load_configuration(tmp_path / "n.toml", {})
@@ -109,14 +111,14 @@ def test_a_new_cluster_is_created_only_once(tmp_path: Path) -> None:
 def test_a_node_becomes_the_member_that_has_its_name_in_the_cluster_file(tmp_path: Path) -> None:
     write_cluster_file(tmp_path / "cluster.json", cluster_of(3))
     directory = DataDirectory.open(tmp_path / "n2")
-    standing = begin(NodeConfiguration(name="n2", cluster=str(tmp_path / "cluster.json")), directory)
+    standing = identify_and_establish(NodeConfiguration(name="n2", cluster=str(tmp_path / "cluster.json")), directory)
     directory.close()
     assert (standing.identity.number, standing.identity.node_id) == (2, f"{2:032x}")
     assert standing.listen == {"client": "127.0.0.1:7402", "http": "127.0.0.1:7502", "peer": "127.0.0.1:7602"}
     # From then on, the node starts from its directory alone.
     directory = DataDirectory.open(tmp_path / "n2")
     stored = msgspec.structs.replace(standing.identity, feature_level=standing.cluster.feature_level)
-    assert identify(NodeConfiguration(), directory).identity == stored
+    assert determine_identity(NodeConfiguration(), directory).identity == stored
     directory.close()
 
 
@@ -131,7 +133,7 @@ def test_a_copied_cluster_file_does_not_give_a_node_the_addresses_of_another(
     write_cluster_file(copy, msgspec.structs.replace(cluster_of(2), addresses=moved))
     configuration = NodeConfiguration(name="n2", cluster="" if in_directory else str(copy))
     directory = DataDirectory.open(data)
-    standings = [begin(configuration, directory) for _ in range(2)]
+    standings = [identify_and_establish(configuration, directory) for _ in range(2)]
     directory.close()
     assert [standing.own for standing in standings] == [member(2)] * 2
 
@@ -143,19 +145,23 @@ def test_a_directory_with_another_name_cluster_id_or_engine_is_refused(tmp_path:
     stranger.ring.members[1] = member(9)
     write_cluster_file(tmp_path / "stranger.json", stranger)
     data = tmp_path / "n2"
-    born(data, name="n2", cluster=str(tmp_path / "one.json"))
+    create_node_directory(data, name="n2", cluster=str(tmp_path / "one.json"))
     before = (data / "identity.json").read_bytes()
-    assert "belongs to node n2, not to n3" in settle_error(data, name="n3", cluster=str(tmp_path / "one.json"))
-    assert "belongs to cluster cccc" in settle_error(data, cluster=str(tmp_path / "other.json"))
-    assert "which the cluster file does not know" in settle_error(data, cluster=str(tmp_path / "stranger.json"))
-    assert "uses the engine rocksdb" in settle_error(data, engine="memory")
+    assert "belongs to node n2, not to n3" in identify_error_message(
+        data, name="n3", cluster=str(tmp_path / "one.json")
+    )
+    assert "belongs to cluster cccc" in identify_error_message(data, cluster=str(tmp_path / "other.json"))
+    assert "which the cluster file does not know" in identify_error_message(
+        data, cluster=str(tmp_path / "stranger.json")
+    )
+    assert "uses the engine rocksdb" in identify_error_message(data, engine="memory")
     assert (data / "identity.json").read_bytes() == before
 
 
 def test_the_error_for_an_unknown_node_name_lists_the_known_names(tmp_path: Path) -> None:
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
-    assert "only n1, n2" in settle_error(tmp_path / "x", name="n7", cluster=str(tmp_path / "cluster.json"))
-    assert "one of: n1, n2" in settle_error(tmp_path / "x", cluster=str(tmp_path / "cluster.json"))
+    assert "only n1, n2" in identify_error_message(tmp_path / "x", name="n7", cluster=str(tmp_path / "cluster.json"))
+    assert "one of: n1, n2" in identify_error_message(tmp_path / "x", cluster=str(tmp_path / "cluster.json"))
     assert not (tmp_path / "x" / "identity.json").exists()
 
 
@@ -168,7 +174,7 @@ def test_every_flipped_byte_or_truncation_of_an_identity_file_is_refused_and_nam
     # Skip the syncs: there are a thousand writes, and no power failure.
     monkeypatch.setattr(os, "fsync", lambda descriptor: None)
     data = tmp_path / "n1"
-    born(data, partitions=1, new_cluster=True)
+    create_node_directory(data, partitions=1, new_cluster=True)
     path = data / file_name
     whole = path.read_bytes()
     accepted = []
@@ -177,22 +183,24 @@ def test_every_flipped_byte_or_truncation_of_an_identity_file_is_refused_and_nam
             path.write_bytes(damaged)
             directory = DataDirectory.open(data)
             try:
-                identify(NodeConfiguration(), directory)
+                determine_identity(NodeConfiguration(), directory)
                 accepted.append(damaged)
             except StartupError as error:
                 assert file_name in str(error)
             finally:
                 directory.close()
     path.write_bytes(whole)
-    born(data)
+    create_node_directory(data)
     assert accepted == [whole[:-1]], "only the final newline may go"
 
 
 def test_determining_a_nodes_identity_writes_nothing(tmp_path: Path) -> None:
     """A start that fails for another reason, such as a port in use, must not leave an identity in the directory."""
     directory = DataDirectory.open(tmp_path)
-    identify(NodeConfiguration(name="one", client_listen="127.0.0.1:1001", new_cluster=True), directory)
-    again = begin(NodeConfiguration(name="two", client_listen="127.0.0.1:1002", new_cluster=True), directory)
+    determine_identity(NodeConfiguration(name="one", client_listen="127.0.0.1:1001", new_cluster=True), directory)
+    again = identify_and_establish(
+        NodeConfiguration(name="two", client_listen="127.0.0.1:1002", new_cluster=True), directory
+    )
     directory.close()
     assert (again.identity.name, again.cluster.ring.members[0].client_address) == ("two", "127.0.0.1:1002")
 
@@ -200,11 +208,11 @@ def test_determining_a_nodes_identity_writes_nothing(tmp_path: Path) -> None:
 # Joining nodes, nodes that create a cluster, and nodes that have moved or left.
 
 
-def prepare_error(path: Path, **settings: object) -> str:
+def prepare_error_message(path: Path, **settings: object) -> str:
     directory = DataDirectory.open(path)
     try:
         with pytest.raises(StartupError) as caught:
-            prepare(NodeConfiguration(**{"join": ["127.0.0.1:1"], **settings}), directory)  # type: ignore[arg-type]
+            prepare_application(NodeConfiguration(**{"join": ["127.0.0.1:1"], **settings}), directory)  # type: ignore[arg-type]
     finally:
         directory.close()
     assert [entry.name for entry in path.iterdir()] == ["lock"], "nothing was written"
@@ -213,13 +221,13 @@ def prepare_error(path: Path, **settings: object) -> str:
 
 def test_the_missing_settings_of_a_joining_node_are_named(tmp_path: Path) -> None:
     secret = "a long and random secret"
-    assert "Set QUORATE_SECRET in the environment" in prepare_error(tmp_path, name="n4")
-    assert "use --new-cluster instead" in prepare_error(tmp_path, secret=secret, join=[], peers=["127.0.0.1:1"])
-    exposed = prepare_error(tmp_path, name="n4", secret=secret, peer_listen="0.0.0.0:7699")
+    assert "Set QUORATE_SECRET in the environment" in prepare_error_message(tmp_path, name="n4")
+    assert "use --new-cluster instead" in prepare_error_message(tmp_path, secret=secret, join=[], peers=["127.0.0.1:1"])
+    exposed = prepare_error_message(tmp_path, name="n4", secret=secret, peer_listen="0.0.0.0:7699")
     assert "without a password: anyone" in exposed
     with socket.create_server(("127.0.0.1", 0)) as taken:
         address = f"127.0.0.1:{taken.getsockname()[1]}"
-        assert "is in use" in prepare_error(tmp_path, name="n4", secret=secret, client_listen=address)
+        assert "is in use" in prepare_error_message(tmp_path, name="n4", secret=secret, client_listen=address)
 
 
 @pytest.mark.parametrize("members", [1, 3])
@@ -230,7 +238,7 @@ def test_a_member_starts_even_if_its_join_addresses_do_not_answer(
     because it may have been meant to join them."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(members))
     directory = DataDirectory.open(tmp_path / "n1")
-    standing = begin(NodeConfiguration(name="n1", cluster=str(tmp_path / "cluster.json")), directory)
+    standing = identify_and_establish(NodeConfiguration(name="n1", cluster=str(tmp_path / "cluster.json")), directory)
     directory.close()
     check_membership([f"127.0.0.1:{free_ports(1)[0]}"], standing.identity, standing.cluster, make_tls())
     assert ("n1 is the only member of its cluster and keeps running alone" in caplog.text) == (members == 1)
@@ -244,12 +252,12 @@ def test_a_joining_node_keeps_its_id_across_restarts_and_uses_the_cluster_file_s
     settings = NodeConfiguration(name="n4", join="127.0.0.1:7601", cluster=str(tmp_path / "cluster.json"))
     settings = msgspec.structs.replace(settings, **listen)
     directory = DataDirectory.open(tmp_path / "n4")
-    first = prepare(settings, directory)
+    first = prepare_application(settings, directory)
     assert (first.settings.secret, first.settings.engine) == (cluster.secret, "rocksdb")
     assert first.cluster_id == cluster.cluster_id
     assert (first.candidacy.peer_address, first.candidacy.name) == (listen["peer_listen"], "n4")
     directory.save_candidate(Candidate(first.candidacy.id, "n4", first.candidacy.key))
-    again = prepare(msgspec.structs.replace(settings, name=""), directory)
+    again = prepare_application(msgspec.structs.replace(settings, name=""), directory)
     assert again.candidacy == first.candidacy
     directory.close()
 
@@ -258,7 +266,7 @@ def test_a_node_that_waits_to_join_does_not_become_a_cluster_of_its_own(tmp_path
     directory = DataDirectory.open(tmp_path)
     directory.save_candidate(Candidate("ca" * 16, "n4"))
     directory.close()
-    assert "is still waiting to join a cluster; start it with --join" in settle_error(tmp_path)
+    assert "is still waiting to join a cluster; start it with --join" in identify_error_message(tmp_path)
     assert not (tmp_path / "identity.json").exists()
 
 
@@ -266,13 +274,13 @@ def test_only_a_node_that_creates_its_cluster_is_marked_as_new(tmp_path: Path) -
     """A new directory alone proves nothing, because a member's disk may have been replaced."""
     write_cluster_file(tmp_path / "cluster.json", cluster_of(1))
     directory = DataDirectory.open(tmp_path / "member")
-    given = begin(NodeConfiguration(name="n1", cluster=str(tmp_path / "cluster.json")), directory)
+    given = identify_and_establish(NodeConfiguration(name="n1", cluster=str(tmp_path / "cluster.json")), directory)
     directory.identity_path.unlink()
-    resumed = begin(NodeConfiguration(name="n1"), directory)
+    resumed = identify_and_establish(NodeConfiguration(name="n1"), directory)
     directory.close()
     directory = DataDirectory.open(tmp_path / "alone")
-    alone = begin(NodeConfiguration(new_cluster=True), directory)
-    again = begin(NodeConfiguration(), directory)
+    alone = identify_and_establish(NodeConfiguration(new_cluster=True), directory)
+    again = identify_and_establish(NodeConfiguration(), directory)
     directory.close()
     assert [standing.newborn for standing in (given, resumed, alone, again)] == [False, False, True, False]
 
@@ -299,7 +307,9 @@ def test_a_node_keeps_its_last_configured_addresses(tmp_path: Path) -> None:
     directory = DataDirectory.open(tmp_path / "n2")
 
     def own(**settings: str) -> tuple[str, str, list[str]]:
-        standing = begin(NodeConfiguration(cluster=str(tmp_path / "cluster.json"), **settings), directory)  # type: ignore[arg-type]
+        standing = identify_and_establish(
+            NodeConfiguration(cluster=str(tmp_path / "cluster.json"), **settings), directory
+        )  # type: ignore[arg-type]
         return standing.own.peer_address, standing.listen["peer"], standing.warnings
 
     assert own(name="n2") == ("127.0.0.1:7602", "127.0.0.1:7602", [])
@@ -320,7 +330,7 @@ def test_a_member_with_a_lost_disk_regains_its_identity_even_if_it_first_asked_t
     write_cluster_file(tmp_path / "cluster.json", cluster_of(2))
     directory = DataDirectory.open(tmp_path / "n2")
     directory.save_candidate(Candidate("f" * 32, "n2"))
-    standing = begin(NodeConfiguration(name="n2", cluster=str(tmp_path / "cluster.json")), directory)
+    standing = identify_and_establish(NodeConfiguration(name="n2", cluster=str(tmp_path / "cluster.json")), directory)
     assert (standing.identity.number, standing.newborn) == (2, False)
     assert directory.candidate() is None
     directory.close()
@@ -330,15 +340,15 @@ def test_a_member_with_a_lost_disk_regains_its_identity_even_if_it_first_asked_t
 def test_a_damaged_marker_is_never_mistaken_for_a_missing_one(tmp_path: Path, file_name: str) -> None:
     """A node that has left must not come back because a byte has flipped."""
     (tmp_path / file_name).write_bytes(b"{}")
-    assert file_name in settle_error(tmp_path)
+    assert file_name in identify_error_message(tmp_path)
     json_files.write_document(tmp_path / file_name, {"format": "x"})
-    assert file_name in settle_error(tmp_path)
+    assert file_name in identify_error_message(tmp_path)
 
 
 def test_a_store_without_an_identity_is_not_adopted(tmp_path: Path) -> None:
     (tmp_path / "store").mkdir()
     (tmp_path / "store" / "000001.sst").write_bytes(b"someone's data")
-    assert "holds a store but no identity.json" in settle_error(tmp_path)
+    assert "holds a store but no identity.json" in identify_error_message(tmp_path)
 
 
 @pytest.mark.extended
@@ -400,12 +410,12 @@ def test_a_first_start_that_a_disk_error_interrupted_can_be_repeated(
 
     monkeypatch.setattr("quorate.server.directory.data_directory.write_document", full)
     with pytest.raises(StartupError, match="the disk is full; make room"):
-        begin(NodeConfiguration(new_cluster=True), directory)
+        identify_and_establish(NodeConfiguration(new_cluster=True), directory)
     monkeypatch.undo()
     cluster = read_cluster_file(tmp_path / "cluster.json")
     assert cluster is not None
     for again in (True, False):
-        assert identify(NodeConfiguration(new_cluster=again), directory).cluster == cluster
+        assert determine_identity(NodeConfiguration(new_cluster=again), directory).cluster == cluster
     directory.close()
 
 

@@ -22,7 +22,7 @@ from quorate.server.network.certificates import ClientTls, PeerCertificate, read
 from quorate.server.settings.reloading import ConfigurationReloader
 from tests.certificates import DAY_S, Authority
 
-LOCAL = "127.0.0.1:7501"
+LOOPBACK_ADDRESS = "127.0.0.1:7501"
 
 
 @pytest.fixture
@@ -43,9 +43,9 @@ def test_a_certificate_is_valid_only_for_the_names_in_it(authority: Authority, t
     authority.issue(path, "10.0.0.1", "::1", "N1.example.org", "*.quorate.svc")
     found = read_certificate(NodeConfiguration(tls_certificate=str(path)))
     for host in ("10.0.0.1", "0:0::1", "n1.example.org.", "N1.EXAMPLE.ORG", "n2.quorate.svc"):
-        assert found.is_for(host), host
+        assert found.is_valid_for(host), host
     for host in ("10.0.0.2", "example.org", "n1.example.com", "a.n2.quorate.svc", "quorate.svc", ""):
-        assert not found.is_for(host), host
+        assert not found.is_valid_for(host), host
 
 
 def test_files_that_cannot_be_used_are_refused_with_the_reason(
@@ -71,12 +71,12 @@ def test_certificate_problems_that_clients_would_refuse_are_reported_at_startup(
     configuration: NodeConfiguration, authority: Authority
 ) -> None:
     tls = ClientTls(configuration)
-    assert tls.fault("10.0.0.1:7401", LOCAL) == ""
+    assert tls.fault("10.0.0.1:7401", LOOPBACK_ADDRESS) == ""
     assert tls.fault("n1.example.org:7401", "10.0.0.1:7501") == ""
-    assert "clients connect to 10.0.0.2." in tls.fault("10.0.0.2:7401", LOCAL)
+    assert "clients connect to 10.0.0.2." in tls.fault("10.0.0.2:7401", LOOPBACK_ADDRESS)
     assert "clients connect to 10.0.0.3." in tls.fault("10.0.0.1:7401", "10.0.0.3:7501")
     authority.issue(Path(configuration.tls_certificate), "10.0.0.1", expires_in_s=-DAY_S)
-    assert "expired on" in ClientTls(configuration).fault("10.0.0.1:7401", LOCAL)
+    assert "expired on" in ClientTls(configuration).fault("10.0.0.1:7401", LOOPBACK_ADDRESS)
 
 
 def test_an_invalid_new_certificate_leaves_the_old_one_in_use(
@@ -113,7 +113,7 @@ def test_a_certificate_that_is_about_to_expire_is_reported_each_day(
         for day, lines in ((0.0, 0), (0.9, 0), (1.1, 1), (1.2, 1), (2.2, 2), (9.0, 3)):
             now_then = now + day * DAY_S
             monkeypatch.setattr(certificates.time, "time", lambda now_then=now_then: now_then)
-            tls._warn()
+            tls._warn_if_expiring()
             assert len(caplog.records) == lines, day
     assert "expires on" in caplog.records[0].message
     assert "expired on" in caplog.records[2].message

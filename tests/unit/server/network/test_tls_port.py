@@ -84,7 +84,7 @@ class EchoPort:
                 lambda: self.allows_plain_text,
                 b"no",
                 lambda event: self.event_counts.update([event]),
-                arriving_max=2,
+                handshakes_max=2,
             )
             try:
                 async with asyncio.timeout(EVENT_TIMEOUT_S):

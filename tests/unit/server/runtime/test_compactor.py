@@ -34,7 +34,7 @@ def compactor(engine: RocksDbEngine, monkeypatch: pytest.MonkeyPatch) -> Compact
     return Compactor(engine.space())
 
 
-def fill(engine: RocksDbEngine, compactor: Compactor, space: Space = Space.DATA) -> None:
+def fill_and_flush(engine: RocksDbEngine, compactor: Compactor, space: Space = Space.DATA) -> None:
     engine.write([(space, key, VALUE) for key in KEYS])
 
     def flushed() -> bool:
@@ -48,7 +48,7 @@ def fill(engine: RocksDbEngine, compactor: Compactor, space: Space = Space.DATA)
 
 @pytest.mark.extended
 def test_disk_space_is_reclaimed_after_records_are_removed(engine: RocksDbEngine, compactor: Compactor) -> None:
-    fill(engine, compactor)
+    fill_and_flush(engine, compactor)
     engine.write([(Space.DATA, key, None) for key in KEYS[4:]])
     compactor.check()
     assert compactor.usage.disk_bytes < 3 * MIB
@@ -57,7 +57,7 @@ def test_disk_space_is_reclaimed_after_records_are_removed(engine: RocksDbEngine
 
 @pytest.mark.extended
 def test_disk_space_is_reclaimed_after_hints_are_delivered(engine: RocksDbEngine, compactor: Compactor) -> None:
-    fill(engine, compactor, Space.HINTS)
+    fill_and_flush(engine, compactor, Space.HINTS)
     engine.write([(Space.HINTS, key, None) for key in KEYS])
     compactor.check()
     assert compactor.usage.disk_bytes < MIB
@@ -67,7 +67,7 @@ def test_disk_space_is_reclaimed_after_hints_are_delivered(engine: RocksDbEngine
 def test_removing_internal_bookkeeping_does_not_trigger_a_rewrite_of_records(
     engine: RocksDbEngine, compactor: Compactor
 ) -> None:
-    fill(engine, compactor)
+    fill_and_flush(engine, compactor)
     records = {name for name, size_bytes in engine.tables().items() if size_bytes > MIB}
     for value in (b"row", None):
         engine.write([(Space.META, b"%d" % number, value) for number in range(100)])
@@ -79,7 +79,7 @@ def test_removing_internal_bookkeeping_does_not_trigger_a_rewrite_of_records(
 
 @pytest.mark.extended
 def test_disk_space_of_deleted_values_is_reclaimed_after_a_sweep(engine: RocksDbEngine, compactor: Compactor) -> None:
-    fill(engine, compactor)
+    fill_and_flush(engine, compactor)
     compactor.on_sweep(len(KEYS) * len(VALUE))
     compactor.check()
     assert compactor.compactions == 0
@@ -91,7 +91,7 @@ def test_disk_space_of_deleted_values_is_reclaimed_after_a_sweep(engine: RocksDb
 
 @pytest.mark.extended
 def test_a_compaction_request_is_run_and_reported(engine: RocksDbEngine, compactor: Compactor) -> None:
-    fill(engine, compactor)
+    fill_and_flush(engine, compactor)
     engine.write([(Space.DATA, key, b"tombstone") for key in KEYS])
     assert compactor.progress()["state"] == "idle"
     for _ in range(2):
@@ -106,7 +106,7 @@ def test_a_compaction_request_is_run_and_reported(engine: RocksDbEngine, compact
 def test_a_compaction_without_room_is_refused(
     engine: RocksDbEngine, compactor: Compactor, monkeypatch: pytest.MonkeyPatch
 ) -> None:
-    fill(engine, compactor)
+    fill_and_flush(engine, compactor)
     real = rocksdb_space.shutil.disk_usage(".")
     monkeypatch.setattr(rocksdb_space.shutil, "disk_usage", lambda path: real._replace(free=MIB))
     compactor.request()

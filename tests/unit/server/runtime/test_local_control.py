@@ -10,13 +10,13 @@ import msgspec
 import pytest
 
 from quorate.api.http.problems import TYPE_PREFIX
-from quorate.cli.nodes.supervisor import Control, state_of
-from quorate.interface.local_control import MAY_FOLLOW, LocalNode, LocalNodes, LocalRefusal
-from quorate.server.runtime.supervision import QUESTIONS_MAX, TIMEOUT_MS, Supervision
+from quorate.cli.nodes.supervisor import FaultControl, state_of
+from quorate.interface.local_control import ALLOWED_ACTIONS_BY_STATE, LocalNode, LocalNodes, LocalRefusal
+from quorate.server.runtime.supervision import PENDING_REQUESTS_MAX, TIMEOUT_MS, Supervision
 from tests.peer_cluster import ManualTime
 from tests.unit.http_session import Session, run
 
-ALL = LocalNodes([LocalNode("n1", "running"), LocalNode("n2", "paused")])
+ALL_NODES = LocalNodes([LocalNode("n1", "running"), LocalNode("n2", "paused")])
 
 
 class Node:
@@ -47,23 +47,23 @@ def test_a_control_request_is_forwarded_to_the_supervisor_and_answered() -> None
         {"event": "control", "id": 2, "node": "n2", "action": "kill"},
     ]
     node.receive_line({"id": 2, "refusal": {"kind": "refused", "message": "no"}})
-    node.receive_line({"id": 1, "answer": ALL})
-    node.receive_line({"id": 1, "answer": ALL})
-    assert node.replies == [LocalRefusal("refused", "no"), ALL], "each is answered once"
+    node.receive_line({"id": 1, "answer": ALL_NODES})
+    node.receive_line({"id": 1, "answer": ALL_NODES})
+    assert node.replies == [LocalRefusal("refused", "no"), ALL_NODES], "each is answered once"
     node.time.advance(2 * TIMEOUT_MS)
     assert len(node.replies) == 2
 
 
 def test_a_silent_supervisor_times_out_and_pending_requests_are_bounded() -> None:
     node = Node()
-    for _ in range(QUESTIONS_MAX + 1):
+    for _ in range(PENDING_REQUESTS_MAX + 1):
         node.supervision.nodes(node.replies.append)
-    assert len(node.events) == QUESTIONS_MAX
+    assert len(node.events) == PENDING_REQUESTS_MAX
     assert [reply.kind for reply in node.replies if isinstance(reply, LocalRefusal)] == ["unavailable"]
     node.time.advance(TIMEOUT_MS)
     assert [reply.kind for reply in node.replies if isinstance(reply, LocalRefusal)] == ["unavailable"] * 17
     node.supervision.nodes(node.replies.append)
-    assert len(node.events) == QUESTIONS_MAX + 1, "there is room again"
+    assert len(node.events) == PENDING_REQUESTS_MAX + 1, "there is room again"
 
 
 @pytest.mark.parametrize("action", ["pause", "kill"])
@@ -88,7 +88,7 @@ def test_the_supervisor_can_isolate_a_node_and_reconnect_it() -> None:
     assert node.isolation_changes == [True, False]
 
 
-class Pipe:
+class FakePipe:
     def __init__(self) -> None:
         self.lines: list[Any] = []
 
@@ -99,9 +99,9 @@ class Pipe:
         self.lines.append(msgspec.json.decode(line))
 
 
-class Process:
-    def __init__(self, child: Child) -> None:
-        self.stdin = Pipe()
+class FakeProcess:
+    def __init__(self, child: FakeChild) -> None:
+        self.stdin = FakePipe()
         self.signals: list[signal.Signals] = []
         self._child = child
 
@@ -112,9 +112,9 @@ class Process:
         self._child.ended.set()
 
 
-class Child:
+class FakeChild:
     def __init__(self, state: str = "running") -> None:
-        self.process: Any = Process(self)
+        self.process: Any = FakeProcess(self)
         self.ready = state != "starting"
         self.ended = asyncio.Event()
         self.paused = state == "paused"
@@ -124,14 +124,14 @@ class Child:
             self.ended.set()
 
 
-def request_action(state: str, action: str, name: str = "n2") -> tuple[dict[str, Child], Any]:
+def request_action(state: str, action: str, name: str = "n2") -> tuple[dict[str, FakeChild], Any]:
     """Let n1 request `action` while n2 is in `state`. Returns the supervised processes and the supervisor's reply."""
-    children = {"n1": Child(), "n2": Child(state)}
+    children = {"n1": FakeChild(), "n2": FakeChild(state)}
 
     async def start(name: str) -> None:
-        children[name] = Child("starting")
+        children[name] = FakeChild("starting")
 
-    control = Control(children, start, lambda text: None)
+    control = FaultControl(children, start, lambda text: None)
     asyncio.run(control.answer(children["n1"], {"id": 7, "node": name, "action": action}))
     (line,) = children["n1"].process.stdin.lines
     assert line["id"] == 7
@@ -156,9 +156,9 @@ def test_a_valid_control_action_is_performed(state: str, action: str, after: str
     assert line["answer"]["nodes"] == [{"name": "n1", "state": "running"}, {"name": "n2", "state": after}]
 
 
-@pytest.mark.parametrize("state", list(MAY_FOLLOW))
+@pytest.mark.parametrize("state", list(ALLOWED_ACTIONS_BY_STATE))
 def test_an_invalid_control_action_is_refused(state: str) -> None:
-    for action in {"pause", "resume", "kill", "start", "cut", "heal"} - set(MAY_FOLLOW[state]):
+    for action in {"pause", "resume", "kill", "start", "cut", "heal"} - set(ALLOWED_ACTIONS_BY_STATE[state]):
         children, line = request_action(state, action)
         assert line["refusal"]["kind"] == "refused"
         assert state_of(children["n2"]) == state
@@ -172,17 +172,17 @@ def test_an_unknown_node_or_action_is_reported(name: str, action: str) -> None:
 
 class FakeControl:
     def nodes(self, reply: Any) -> None:
-        reply(ALL)
+        reply(ALL_NODES)
 
     def act(self, node: str, action: str, reply: Any) -> None:
         kinds: dict[str, Any] = {"n9": "unknown", "n1": "refused", "n3": "unavailable"}
-        reply(LocalRefusal(kinds[node], "because") if node in kinds else ALL)
+        reply(LocalRefusal(kinds[node], "because") if node in kinds else ALL_NODES)
 
 
 def test_control_actions_work_over_http() -> None:
     async def story(http: Session) -> None:
-        assert (await http.get("/v1/local")).json() == msgspec.to_builtins(ALL)
-        assert (await http.post("/v1/local/n2/pause", {})).json() == msgspec.to_builtins(ALL)
+        assert (await http.get("/v1/local")).json() == msgspec.to_builtins(ALL_NODES)
+        assert (await http.post("/v1/local/n2/pause", {})).json() == msgspec.to_builtins(ALL_NODES)
         for path, status, kind in (
             ("n9/pause", 404, "not-found"), ("n1/pause", 409, "refused"), ("n3/pause", 503, "unavailable"),
             ("n2/explode", 400, "bad-request"),

@@ -9,11 +9,11 @@ import pytest
 
 from quorate.base.errors import StartupError
 from quorate.server.configuration import NodeConfiguration
-from quorate.server.settings.own_addresses import own_entry, with_derived_addresses
+from quorate.server.settings.own_addresses import own_peers_entry, with_derived_addresses
 
-ELSEWHERE = "198.51.100.7:7601"
+FOREIGN_ADDRESS = "198.51.100.7:7601"
 """A documentation address (RFC 5737): no machine has it."""
-NAMES = {"db1": ["127.0.1.1"], "db1.example.com": ["127.0.1.1"], "db2": ["198.51.100.2"], "six": ["::1"]}
+ADDRESSES_BY_HOST = {"db1": ["127.0.1.1"], "db1.example.com": ["127.0.1.1"], "db2": ["198.51.100.2"], "six": ["::1"]}
 
 
 @pytest.fixture(autouse=True)
@@ -23,9 +23,9 @@ def names(monkeypatch: pytest.MonkeyPatch) -> None:
     def getaddrinfo(host: str, *_: Any, **__: Any) -> list[Any]:
         if host[0].isdigit() or ":" in host:
             return [(0, 0, 0, "", (host, 0))]
-        if host not in NAMES:
+        if host not in ADDRESSES_BY_HOST:
             raise socket.gaierror("not known")
-        return [(0, 0, 0, "", (address, 0)) for address in NAMES[host]]
+        return [(0, 0, 0, "", (address, 0)) for address in ADDRESSES_BY_HOST[host]]
 
     monkeypatch.setattr(socket, "getaddrinfo", getaddrinfo)
     monkeypatch.setattr(socket, "gethostname", lambda: "db1")
@@ -38,28 +38,29 @@ def configuration_with_peers(*peers: str, **more: Any) -> NodeConfiguration:
 @pytest.mark.parametrize(
     ("peers", "more", "entry"),
     [
-        (("127.0.0.1:7601", ELSEWHERE), {}, "127.0.0.1:7601"),
+        (("127.0.0.1:7601", FOREIGN_ADDRESS), {}, "127.0.0.1:7601"),
         (("db2:7601", "db1:7601"), {}, "db1:7601"),
         (("db2:7601", "db1.cluster.local:7601"), {}, "db1.cluster.local:7601"),
         (("127.0.0.1:7601", "127.0.0.1:7602"), {"peer_listen": "127.0.0.1:7602"}, "127.0.0.1:7602"),
         (("127.0.0.1:7601", "127.0.0.1:7602"), {"peer_listen": "0.0.0.0:7602"}, "127.0.0.1:7602"),
         (("127.0.0.1:7601", "127.0.0.2:7601"), {"peer_listen": "127.0.0.2:7601"}, "127.0.0.2:7601"),
-        (("db2:7601", ELSEWHERE), {"peer_advertise": ELSEWHERE}, ELSEWHERE),
+        (("db2:7601", FOREIGN_ADDRESS), {"peer_advertise": FOREIGN_ADDRESS}, FOREIGN_ADDRESS),
     ],
 )
 def test_a_node_finds_its_own_entry_in_the_list_of_nodes(
     peers: tuple[str, ...], more: dict[str, Any], entry: str
 ) -> None:
-    assert own_entry(configuration_with_peers(*peers, **more)) == entry
+    assert own_peers_entry(configuration_with_peers(*peers, **more)) == entry
 
 
 @pytest.mark.parametrize(
     ("peers", "more", "words"),
     [
-        (("db2:7601", ELSEWHERE, "unknown:7601"), {}, r"address or a name of this machine \(db1\)"),
-        (("db1:7601", ELSEWHERE), {"peer_listen": "0.0.0.0:7602"}, "no entry of --peers"),
+        (("db2:7601", FOREIGN_ADDRESS, "unknown:7601"), {}, r"address or a name of this machine \(db1\)"),
+        (("db1:7601", FOREIGN_ADDRESS), {"peer_listen": "0.0.0.0:7602"}, "no entry of --peers"),
         (("127.0.0.1:7601", "127.0.0.1:7602"), {}, "several entries of --peers are this machine: 127.0.0.1:7601, 127"),
-        (("db1:7601", ELSEWHERE), {"peer_advertise": "db3:7601"}, "does not include this node's --peer-advertise"),
+        (("db1:7601", FOREIGN_ADDRESS), {"peer_advertise": "db3:7601"},
+         "does not include this node's --peer-advertise"),
     ],
 )  # fmt: skip
 def test_a_node_that_is_missing_from_the_peer_list_or_listed_twice_gets_an_error(
@@ -83,9 +84,9 @@ def test_a_node_that_is_missing_from_the_peer_list_or_listed_twice_gets_an_error
             ["0.0.0.0:7601", "db1:7601", "127.0.0.1:9000", "", "0.0.0.0:9100", "db1:9100"],
         ),
         (
-            ELSEWHERE,
-            {"peer_advertise": ELSEWHERE, "client_advertise": "db.example.com:1"},
-            ["0.0.0.0:7601", ELSEWHERE, "0.0.0.0:7401", "db.example.com:1", "", ""],
+            FOREIGN_ADDRESS,
+            {"peer_advertise": FOREIGN_ADDRESS, "client_advertise": "db.example.com:1"},
+            ["0.0.0.0:7601", FOREIGN_ADDRESS, "0.0.0.0:7401", "db.example.com:1", "", ""],
         ),
     ],
 )

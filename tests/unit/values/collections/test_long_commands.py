@@ -18,12 +18,12 @@ from quorate.node.available.plain.replacing import begin_second_round
 from quorate.replica.pages.messages import PagesOffer
 from quorate.replica.registers.messages import Accept
 from quorate.values.crdt.sums import observed_resets_in
-from quorate.values.elements.changes import ASSIGN, Change, adopts
+from quorate.values.elements.changes import ASSIGN, Change, adopts_tree
 from quorate.values.elements.elements import HASH
 from quorate.values.registers.registers import decode_register
 from quorate.values.requests import PutRequest
-from tests.unit.long_commands import Longest, coordinated, while_running
-from tests.unit.paged_cluster import both_kinds, client, cluster_of, field_arguments, held_fields
+from tests.unit.long_commands import PageCounter, put_at_coordinator, while_running
+from tests.unit.paged_cluster import both_bucket_kinds, client, cluster_of, count_local_fields, field_arguments
 
 
 def as_dict(flat: list[bytes]) -> dict[bytes, bytes]:
@@ -32,9 +32,9 @@ def as_dict(flat: list[bytes]) -> dict[bytes, bytes]:
 
 @pytest.mark.slow
 @pytest.mark.sources
-@both_kinds
+@both_bucket_kinds
 def test_no_single_loop_turn_processes_most_of_a_large_collection(
-    conflicts: Conflicts, pages_per_turn: Longest, monkeypatch
+    conflicts: Conflicts, pages_per_turn: PageCounter, monkeypatch
 ):
     monkeypatch.setattr("quorate.values.collections.members._CHUNK_MEMBERS_MAX", 64)
     cluster, names = cluster_of(conflicts, fanout=4), [f"m{number:04}" for number in range(1_200)]
@@ -56,7 +56,7 @@ def test_no_single_loop_turn_processes_most_of_a_large_collection(
 
 
 @pytest.mark.slow
-@both_kinds
+@both_bucket_kinds
 def test_long_writes_give_the_same_replies_with_and_without_pages(conflicts: Conflicts):
     many = [f"m{number * 37 % 400}" for number in range(500)]
     commands = [
@@ -110,7 +110,7 @@ def test_a_large_rename_shows_the_old_value_or_the_new_one_and_loses_no_write(
 
 
 @pytest.mark.extended
-@both_kinds
+@both_bucket_kinds
 def test_repeated_copy_commands_keep_the_version_vector_short_and_replicas_converge(conflicts: Conflicts):
     cluster = cluster_of(conflicts, anti_entropy=True)
     redis = client(cluster, 1)
@@ -127,7 +127,7 @@ def test_repeated_copy_commands_keep_the_version_vector_short_and_replicas_conve
     cluster.come_back(3)
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
     cluster.world.run(3 * PAGES_KEPT_MS)
-    assert [held_fields(cluster, node) for node in cluster.nodes] == [16] * 3
+    assert [count_local_fields(cluster, node) for node in cluster.nodes] == [16] * 3
 
 
 def test_a_copy_command_does_not_replace_a_target_that_was_created_meanwhile():
@@ -155,7 +155,9 @@ def test_a_transaction_can_rename_large_collections_and_keep_using_them():
     entries = [entry for _, _, one in cluster.sent if isinstance(one, Accept) for entry in one.entries]
     registers = [decode_register(body) for entry in entries for body in entry.records.values()]
     intents = [one.pending.intent.write for one in registers if one.pending and one.pending.intent]
-    assert intents and not any(adopts(msgpack.decode(write, type=PutRequest).changes) for write in intents if write)
+    assert intents and not any(
+        adopts_tree(msgpack.decode(write, type=PutRequest).changes) for write in intents if write
+    )
 
 
 def test_a_large_list_is_not_renamed_into_an_always_writable_bucket():
@@ -170,7 +172,7 @@ def test_a_large_list_is_not_renamed_into_an_always_writable_bucket():
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_very_different_replicas_of_a_collection_are_merged_in_steps_while_both_change(pages_per_turn: Longest):
+def test_very_different_replicas_of_a_collection_are_merged_in_steps_while_both_change(pages_per_turn: PageCounter):
     cluster = cluster_of("siblings", fanout=4, anti_entropy=True)
     clients = [client(cluster, node) for node in (1, 3)]
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"w": "1", "r": "1"}, reply))
@@ -188,12 +190,12 @@ def test_very_different_replicas_of_a_collection_are_merged_in_steps_while_both_
         assert clients[number % 2].call("HSET", "b:k", f"later{number}", 1) == 1
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
     assert max(counts) < 150  # The tree has more than 300 pages.
-    assert held_fields(cluster, 3) == 1_015
+    assert count_local_fields(cluster, 3) == 1_015
 
 
 @pytest.mark.sources
 def test_a_script_past_its_time_slice_reads_a_large_set_a_few_pages_per_loop_turn(
-    pages_per_turn: Longest, monkeypatch: pytest.MonkeyPatch
+    pages_per_turn: PageCounter, monkeypatch: pytest.MonkeyPatch
 ):
     cluster = cluster_of("none", fanout=4)
     redis = client(cluster, 1)
@@ -210,7 +212,7 @@ def test_a_script_past_its_time_slice_reads_a_large_set_a_few_pages_per_loop_tur
 @pytest.mark.sources
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 def test_a_delete_with_an_old_context_reads_few_pages_per_loop_turn_also_when_retried(
-    conflicts: Conflicts, pages_per_turn: Longest
+    conflicts: Conflicts, pages_per_turn: PageCounter
 ):
     cluster = cluster_of(conflicts, fanout=4)
     redis = client(cluster, 1)
@@ -219,7 +221,7 @@ def test_a_delete_with_an_old_context_reads_few_pages_per_loop_turn_also_when_re
     redis.call("HSET", "b:k", *field_arguments(range(1, 2_400, 2)))
     counts = pages_per_turn(cluster)
     for _ in range(2):
-        done = coordinated(cluster, 2, PutRequest(b"b", b"k", context=context, delete=True, operation=7))
+        done = put_at_coordinator(cluster, 2, PutRequest(b"b", b"k", context=context, delete=True, operation=7))
         assert isinstance(done, PutResult)
     assert isinstance(cluster.delete(3, b"k", done.context), PutResult)
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
@@ -229,22 +231,22 @@ def test_a_delete_with_an_old_context_reads_few_pages_per_loop_turn_also_when_re
 
 def test_the_context_returned_by_a_retried_delete_does_not_cover_members_added_since():
     cluster = cluster_of("siblings")
-    put = coordinated(cluster, 1, PutRequest(b"b", b"k", b"value"))
+    put = put_at_coordinator(cluster, 1, PutRequest(b"b", b"k", b"value"))
     assert isinstance(put, PutResult)
     delete = PutRequest(b"b", b"k", delete=True, context=put.context, operation=7)
-    assert isinstance(coordinated(cluster, 1, delete), PutResult)
+    assert isinstance(put_at_coordinator(cluster, 1, delete), PutResult)
     for node in (1, 2, 3):
         changes = tuple([Change(ASSIGN, HASH + b"%d-%d" % (node, number), b"v") for number in range(20)])
-        assert isinstance(coordinated(cluster, node, PutRequest(b"b", b"k", changes=changes)), PutResult)
+        assert isinstance(put_at_coordinator(cluster, node, PutRequest(b"b", b"k", changes=changes)), PutResult)
         cluster.world.run(50)
-    done = coordinated(cluster, 1, msgspec.structs.replace(delete, repeated=True))
+    done = put_at_coordinator(cluster, 1, msgspec.structs.replace(delete, repeated=True))
     assert isinstance(done, PutResult) and isinstance(cluster.delete(1, b"k", done.context), PutResult)
     assert client(cluster, 1).call("HLEN", "b:k") == 60
 
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_a_put_over_a_missed_collection_reads_its_counters_a_few_pages_per_loop_turn(pages_per_turn: Longest):
+def test_a_put_over_a_missed_collection_reads_its_counters_a_few_pages_per_loop_turn(pages_per_turn: PageCounter):
     cluster = cluster_of("siblings", fanout=4)
     cluster.kill(3)
     redis = client(cluster, 1)
@@ -253,7 +255,7 @@ def test_a_put_over_a_missed_collection_reads_its_counters_a_few_pages_per_loop_
     counts = pages_per_turn(cluster)
     cluster.come_back(3)
     assert cluster.bodies(b"k").count(None) == 1
-    assert isinstance(coordinated(cluster, 3, PutRequest(b"b", b"k", b"value", operation=7)), PutResult)
+    assert isinstance(put_at_coordinator(cluster, 3, PutRequest(b"b", b"k", b"value", operation=7)), PutResult)
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
     assert cluster.counter("puts_in_two_rounds") and max(counts) < 150  # The tree has 400 pages.
     marks = observed_resets_in(decode_record(cluster.bodies(b"k")[0]).elements)
@@ -263,10 +265,10 @@ def test_a_put_over_a_missed_collection_reads_its_counters_a_few_pages_per_loop_
 
 @pytest.mark.extended
 @pytest.mark.sources
-def test_the_second_round_of_a_write_reads_a_large_collection_a_few_pages_per_loop_turn(pages_per_turn: Longest):
+def test_the_second_round_of_a_write_reads_a_large_collection_a_few_pages_per_loop_turn(pages_per_turn: PageCounter):
     cluster = cluster_of("siblings", fanout=4)
     redis, coordinator = client(cluster, 1), cluster.nodes[1].coordinator
-    assert isinstance(coordinated(cluster, 1, PutRequest(b"b", b"k", delete=True, operation=7)), PutResult)
+    assert isinstance(put_at_coordinator(cluster, 1, PutRequest(b"b", b"k", delete=True, operation=7)), PutResult)
     cluster.world.run(50)
     key, sent = cluster.nodes[1].pages(b"b", b"k").key, cluster.bodies(b"k")[0]
     redis.call("HSET", "b:k", *field_arguments(range(1_200)))

@@ -17,8 +17,15 @@ from quorate.dynamo.versions.record import decode_record
 from quorate.interface.store import MembershipChange
 from quorate.replica.pages.messages import PagesAsk
 from quorate.values.pages.layout import is_paged
-from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGES
-from tests.unit.paged_cluster import both_kinds, client, cluster_of, field_arguments, held_fields, pages_of
+from quorate.values.pages.page_set import ID_BYTES, LEAF, PAGE_KEY_PREFIX
+from tests.unit.paged_cluster import (
+    both_bucket_kinds,
+    client,
+    cluster_of,
+    count_local_fields,
+    field_arguments,
+    page_keys_at,
+)
 
 
 def random_commands(rng: random.Random, with_lists: bool) -> list[list[Any]]:
@@ -64,7 +71,7 @@ def random_commands(rng: random.Random, with_lists: bool) -> list[list[Any]]:
 
 
 @pytest.mark.slow
-@both_kinds
+@both_bucket_kinds
 def test_paged_collections_give_the_same_replies_as_unpaged_ones_through_every_node(conflicts: Conflicts):
     """Each key has two nodes that are not its replicas, and must fetch the pages that they read."""
     clusters, rng = [cluster_of(conflicts, 5, fanout) for fanout in (2, 0)], random.Random(1)
@@ -73,27 +80,27 @@ def test_paged_collections_give_the_same_replies_as_unpaged_ones_through_every_n
         words, node = rng.choice(random_commands(rng, conflicts == "none")), rng.randrange(5)
         paged, plain = [repr(of_cluster[node].call(*words)) for of_cluster in clients]
         assert paged == plain, words
-    assert all(pages_of(clusters[0], node) and not pages_of(clusters[1], node) for node in range(1, 6))
+    assert all(page_keys_at(clusters[0], node) and not page_keys_at(clusters[1], node) for node in range(1, 6))
 
 
 @pytest.mark.extended
-@both_kinds
+@both_bucket_kinds
 def test_a_change_of_a_large_collection_sends_and_stores_only_a_few_pages(conflicts: Conflicts):
     cluster = cluster_of(conflicts, fanout=32)
     redis = client(cluster, 1)
     assert redis.call("HSET", "b:k", *field_arguments(range(10_000))) == 10_000
     cluster.world.run(50)
     cluster.sent.clear()
-    before = len(pages_of(cluster, 2))
+    before = len(page_keys_at(cluster, 2))
     assert redis.call("HSET", "b:k", "f05000", "new") == 0
     assert redis.call("HGET", "b:k", "f05000") == b"new"
     assert sum(len(msgspec.msgpack.encode(message)) for _, _, message in cluster.sent) < 40_000
     assert not any(isinstance(message, PagesAsk) for _, _, message in cluster.sent)
-    assert 0 < len(pages_of(cluster, 2)) - before < 8
+    assert 0 < len(page_keys_at(cluster, 2)) - before < 8
 
 
 @pytest.mark.extended
-@both_kinds
+@both_bucket_kinds
 def test_changing_one_member_reads_no_page_from_disk_and_evicts_no_other_page(conflicts: Conflicts):
     cluster, read = cluster_of(conflicts, fanout=32), list[bytes]()
     redis = client(cluster, cluster.preference_list(b"k")[0][0])
@@ -105,7 +112,7 @@ def test_changing_one_member_reads_no_page_from_disk_and_evicts_no_other_page(co
     for number in range(PAGE_CACHE_BYTES // 200_000 + 5):
         assert redis.call("HSET", "b:k", "f00500", f"{number:0200000}") == 0
     assert redis.call("HSET", "b:k", "f00001", "new") == 0
-    assert not [key for key in read if key.startswith(PAGES)]
+    assert not [key for key in read if key.startswith(PAGE_KEY_PREFIX)]
 
 
 def test_a_record_is_refused_when_its_root_page_has_been_removed():
@@ -134,7 +141,7 @@ def test_the_next_write_splits_a_large_unpaged_record_into_pages():
     cluster = cluster_of("none", fanout=0)
     redis = client(cluster, 1)
     redis.call("RPUSH", "b:k", *range(100))
-    assert not any(pages_of(cluster, node) for node in cluster.nodes)
+    assert not any(page_keys_at(cluster, node) for node in cluster.nodes)
     for node in cluster.nodes.values():
         node.ports.options = NodeOptions(page_fanout=2)
     cluster.world.run(100)
@@ -144,7 +151,7 @@ def test_the_next_write_splits_a_large_unpaged_record_into_pages():
 
 
 @pytest.mark.sample(2)
-@both_kinds
+@both_bucket_kinds
 @pytest.mark.parametrize("loses_disk", [False, True])
 def test_a_returning_replica_fetches_the_pages_that_it_lacks(conflicts: Conflicts, loses_disk: bool):
     cluster = cluster_of(conflicts, anti_entropy=True)
@@ -154,10 +161,10 @@ def test_a_returning_replica_fetches_the_pages_that_it_lacks(conflicts: Conflict
     assert redis.call("HSET", "b:k", *field_arguments(range(290, 310), "w")) == 10
     cluster.come_back(3)
     cluster.run_until(lambda: len(set(cluster.bodies(b"k"))) == 1, "the replicas agree")
-    assert held_fields(cluster, 3) == 310
+    assert count_local_fields(cluster, 3) == 310
 
 
-@both_kinds
+@both_bucket_kinds
 @pytest.mark.slow
 def test_a_page_transfer_finishes_although_it_is_slow_and_the_collection_keeps_changing(conflicts: Conflicts):
     cluster, rng = cluster_of(conflicts, anti_entropy=True), random.Random(1)
@@ -173,7 +180,7 @@ def test_a_page_transfer_finishes_although_it_is_slow_and_the_collection_keeps_c
         at = rng.randrange(1_400)
         assert redis.call("HSET", "b:k", *field_arguments(range(at, at + 100), f"{at}")) == 0
         cluster.world.run(1_000)
-    assert cluster.world.now_ms - began_ms > 2 * PAGES_KEPT_MS and held_fields(cluster, slow) == 1_500
+    assert cluster.world.now_ms - began_ms > 2 * PAGES_KEPT_MS and count_local_fields(cluster, slow) == 1_500
 
 
 def test_both_sides_of_a_partition_keep_their_changes():
@@ -190,7 +197,7 @@ def test_both_sides_of_a_partition_keep_their_changes():
     cluster.run_until(
         lambda: not any(cluster.hints().values()) and len({*cluster.bodies(b"k")} - {None}) == 1, "the replicas agree"
     )
-    assert [held_fields(cluster, node) for node in (first, second, third)] == [58] * 3
+    assert [count_local_fields(cluster, node) for node in (first, second, third)] == [58] * 3
 
 
 @pytest.mark.extended
@@ -204,26 +211,26 @@ def test_a_very_large_collection_is_copied_to_a_fallback_only_if_the_write_quoru
     cluster.kill(third)
     assert redis.call("HSET", "b:k", "one is down", 1) == 1
     cluster.world.run(500)
-    assert not any(pages_of(cluster, node) for node in fallbacks)
+    assert not any(page_keys_at(cluster, node) for node in fallbacks)
     cluster.kill(second)
     assert redis.call("HSET", "b:k", "two are down", 1) == 1
     cluster.come_back(second, third)
     cluster.run_until(lambda: not any(cluster.hints().values()), "the hints are delivered")
-    assert [held_fields(cluster, node) for node in (second, third)] == [92, 92]
+    assert [count_local_fields(cluster, node) for node in (second, third)] == [92, 92]
 
 
 @pytest.mark.slow
-@both_kinds
+@both_bucket_kinds
 def test_pages_are_transferred_and_removed_together_with_their_record(conflicts: Conflicts):
     cluster = cluster_of(conflicts, 4)
     client(cluster, 1).call("HSET", "b:k", *field_arguments(range(100)))
     (leaver, *stayers), (heir,) = cluster.preference_list(b"k")
     cluster.begin(heir, MembershipChange("leave", f"n{leaver}"))
     cluster.until_steady()
-    assert held_fields(cluster, heir) == 100
+    assert count_local_fields(cluster, heir) == 100
     assert client(cluster, heir).call("DEL", "b:k") == 1
     cluster.run_until(
-        lambda: not any(pages_of(cluster, node) for node in (heir, *stayers)),
+        lambda: not any(page_keys_at(cluster, node) for node in (heir, *stayers)),
         "no page is left",
         2 * PAGES_STAGED_MS,
         1_000,
@@ -232,22 +239,24 @@ def test_pages_are_transferred_and_removed_together_with_their_record(conflicts:
 
 @pytest.mark.extended
 @pytest.mark.sources
-@both_kinds
+@both_bucket_kinds
 def test_the_replaced_pages_of_a_collection_are_removed(conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch):
     monkeypatch.setattr("quorate.replica.pages.page_logs._BUSY_WRITES", 1_000)  # `test_page_logs` has logged writes.
     cluster = cluster_of(conflicts)
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", *field_arguments(range(30), "v" * 200))
-    needed = len(pages_of(cluster, 1))
+    needed = len(page_keys_at(cluster, 1))
     for number in range(60):
         redis.call("HSET", "b:k", "f00007", f"{number:200}")
-    assert len(pages_of(cluster, 1)) > 3 * needed
+    assert len(page_keys_at(cluster, 1)) > 3 * needed
     cluster.world.run(3 * PAGES_KEPT_MS)
-    assert [(len(pages_of(cluster, node)), held_fields(cluster, node)) for node in cluster.nodes] == [(needed, 30)] * 3
+    assert [(len(page_keys_at(cluster, node)), count_local_fields(cluster, node)) for node in cluster.nodes] == [
+        (needed, 30)
+    ] * 3
 
 
 @pytest.mark.sample(2)
-@both_kinds
+@both_bucket_kinds
 @pytest.mark.parametrize("is_lost", [False, True])
 def test_a_damaged_page_comes_back_from_another_replica(conflicts: Conflicts, is_lost: bool):
     cluster = cluster_of(conflicts)
@@ -256,7 +265,7 @@ def test_a_damaged_page_comes_back_from_another_replica(conflicts: Conflicts, is
     cluster.world.run(50)
     cluster.apply_tails()
     cluster.kill(victim)
-    disk, leaf = cluster.engines[victim].data, pages_of(cluster, victim)[-1]
+    disk, leaf = cluster.engines[victim].data, page_keys_at(cluster, victim)[-1]
     intact = disk.pop((Space.DATA, leaf))
     assert leaf[-ID_BYTES] == LEAF
     if is_lost:  # Only a salvaged or exchanged disk lacks single rows. A power failure loses whole batches.
@@ -282,7 +291,7 @@ def test_a_paged_collection_survives_conversion_in_both_directions():
     assert redis.call("HLEN", "b:k") == 32
 
 
-@both_kinds
+@both_bucket_kinds
 def test_another_region_receives_the_pages_of_a_collection(conflicts: Conflicts):
     cluster = cluster_of(conflicts, 6, regions=("eu", "us"))
     near, far = client(cluster, 1), client(cluster, 2)
@@ -303,7 +312,7 @@ def test_a_put_with_an_old_context_keeps_the_members_that_it_has_not_seen():
     assert redis.call("HKEYS", "b:k") == [b"f%05d" % number for number in range(10, 16)]
 
 
-@both_kinds
+@both_bucket_kinds
 @pytest.mark.sources
 def test_a_collection_at_its_size_limit_refuses_only_writes_that_grow_it(
     conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch

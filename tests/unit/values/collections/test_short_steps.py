@@ -14,20 +14,20 @@ from quorate.net.waits import pause
 from quorate.values.crdt.sums import observed_resets_in
 from quorate.values.elements.elements import HASH
 from tests.unit.cluster_client import ClusterClient
-from tests.unit.long_commands import Longest, calls_per_turn, while_running
-from tests.unit.paged_cluster import both_kinds, client, cluster_of, field_arguments
+from tests.unit.long_commands import PageCounter, calls_per_turn, while_running
+from tests.unit.paged_cluster import both_bucket_kinds, client, cluster_of, field_arguments
 from tests.unit.resp_session import command, parse_replies
 from tests.unit.small_cluster import SmallCluster
 
 pytestmark = pytest.mark.sources
 
-SIZE = 800
-SHORT = 130
-"""The most pages that one step may touch. A tree of `SIZE` members has about 270."""
+COLLECTION_SIZE = 800
+PAGES_PER_STEP_MAX = 130
+"""The most pages that one step may touch. A tree of `COLLECTION_SIZE` members has about 270."""
 
 
 @pytest.fixture
-def watch(pages_per_turn: Longest) -> Longest:
+def watch(pages_per_turn: PageCounter) -> PageCounter:
     """A short name for the fixture `pages_per_turn`."""
     return pages_per_turn
 
@@ -37,7 +37,7 @@ def slow_down(monkeypatch: pytest.MonkeyPatch, module: str, step_ms: int) -> Non
     monkeypatch.setattr(f"{module}.pause", lambda ports, _: pause(ports, step_ms))
 
 
-def transaction(cluster: SmallCluster, redis: ClusterClient, commands: list[list[Any]]) -> list[Any]:
+def run_transaction(cluster: SmallCluster, redis: ClusterClient, commands: list[list[Any]]) -> list[Any]:
     """Run the commands in MULTI, and return EXEC's replies. A command pipelined after EXEC must not overtake it."""
     words = [["MULTI"], *commands, ["EXEC"], ["EXISTS", commands[-1][1]]]
     redis._connection.data_received(b"".join([command(*map(str, one)) for one in words]))
@@ -49,43 +49,43 @@ def transaction(cluster: SmallCluster, redis: ClusterClient, commands: list[list
     return replies
 
 
-def scored(prefix: str, count: int) -> list[Any]:
+def zadd_arguments(prefix: str, count: int) -> list[Any]:
     return [word for number in range(count) for word in (number * 7 % count, f"{number:04}{prefix}")]
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("at_replica", [True, False])
-def test_rewriting_an_expired_collection_does_not_block_the_event_loop(at_replica: bool, watch: Longest):
+def test_rewriting_an_expired_collection_does_not_block_the_event_loop(at_replica: bool, watch: PageCounter):
     cluster = cluster_of("siblings", 4, fanout=4)
     redis = client(cluster, cluster.preference_list(b"k")[not at_replica][0])
-    redis.call("ZADD", "b:k", *scored("old", 60))
+    redis.call("ZADD", "b:k", *zadd_arguments("old", 60))
     redis.call("PEXPIRE", "b:k", 50)
     cluster.world.run(100)
     counts = watch(cluster)
-    assert redis.call("ZADD", "b:k", *scored("new", 400)) == redis.call("ZCARD", "b:k") == 400
+    assert redis.call("ZADD", "b:k", *zadd_arguments("new", 400)) == redis.call("ZCARD", "b:k") == 400
     assert redis.call("ZREM", "b:k", "0000new") == 1
     before = len(counts)
     assert redis.call("ZRANK", "b:k", "0001new") == 6
-    assert sum(counts[before:]) < SHORT  # Only the changed pages are read.
+    assert sum(counts[before:]) < PAGES_PER_STEP_MAX  # Only the changed pages are read.
     cluster.wait(0.2)
     assert redis.call("ZADD", "b:k", -1, "last") == 1
     assert decode_record(cluster.bodies(b"k")[0]).elements[-1].value.count == redis.call("ZCARD", "b:k") == 400
-    assert max(counts) < SHORT
+    assert max(counts) < PAGES_PER_STEP_MAX
 
 
-RESETS = [["DEL"], ["EXPIRE", 100], ["SET", "text"], ["KV.DEL", "OP", "one"], ["KV.DEL", "CTX"]]
+RESET_COMMANDS = [["DEL"], ["EXPIRE", 100], ["SET", "text"], ["KV.DEL", "OP", "one"], ["KV.DEL", "CTX"]]
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("words", RESETS, ids=str)
+@pytest.mark.parametrize("words", RESET_COMMANDS, ids=str)
 def test_resetting_a_collection_with_another_nodes_counters_does_not_block_the_event_loop(
-    words: list[Any], watch: Longest, monkeypatch
+    words: list[Any], watch: PageCounter, monkeypatch
 ):
     cluster = cluster_of("siblings", fanout=4)
     first, second, _ = cluster.preference_list(b"k")[0]
     cluster.kill(first)
-    client(cluster, second).call("HSET", "b:k", *field_arguments(range(SIZE)))
+    client(cluster, second).call("HSET", "b:k", *field_arguments(range(COLLECTION_SIZE)))
     for number in (1, 400, 799):
         client(cluster, second).call("HINCRBY", "b:k", f"f{number:05}n", 5)
     cluster.come_back(first)
@@ -99,13 +99,15 @@ def test_resetting_a_collection_with_another_nodes_counters_does_not_block_the_e
     counts = watch(cluster)
     assert isinstance(redis.call(words[0], "b:k", *words[1:]), int | bytes)
     assert [mark.amount for mark in observed_resets_in(decode_record(cluster.bodies(b"k")[0]).elements)] == [5, 5, 5]
-    assert max(counts) < SHORT
+    assert max(counts) < PAGES_PER_STEP_MAX
     if "CTX" in words:
         assert redis.call("HKEYS", "b:k") == [b"unseen"]
 
 
-@both_kinds
-def test_a_large_write_at_an_outdated_coordinator_does_not_block_the_event_loop(conflicts: Conflicts, watch: Longest):
+@both_bucket_kinds
+def test_a_large_write_at_an_outdated_coordinator_does_not_block_the_event_loop(
+    conflicts: Conflicts, watch: PageCounter
+):
     cluster = cluster_of(conflicts, fanout=4)
     first, second, third = cluster.preference_list(b"k")[0]
     redis = client(cluster, first)
@@ -117,67 +119,73 @@ def test_a_large_write_at_an_outdated_coordinator_does_not_block_the_event_loop(
     cluster.heal()
     cluster.run_until(lambda: cluster.nodes[first].peers.usable(second), "they are connected")
     counts = watch(cluster)
-    assert redis.call("HSET", "b:k", *field_arguments(range(SIZE), "new")) == SIZE - 10
-    assert max(counts) < SHORT
+    assert redis.call("HSET", "b:k", *field_arguments(range(COLLECTION_SIZE), "new")) == COLLECTION_SIZE - 10
+    assert max(counts) < PAGES_PER_STEP_MAX
 
 
 @pytest.mark.slow
 def test_merging_a_large_write_with_writes_from_two_regions_does_not_block_the_event_loop(
-    watch: Longest, monkeypatch: pytest.MonkeyPatch
+    watch: PageCounter, monkeypatch: pytest.MonkeyPatch
 ):
     cluster = cluster_of("siblings", 6, fanout=4, regions=("eu", "us"))
     near, far = client(cluster, 1), client(cluster, 2)
     near.call("HSET", "b:k", *field_arguments(range(5)))
     slow_down(monkeypatch, "quorate.node.common.pages.incremental_writes", 1)
     counts, increments = watch(cluster), 0
-    for _ in while_running(cluster, near, "HSET", "b:k", *field_arguments(range(SIZE))):
+    for _ in while_running(cluster, near, "HSET", "b:k", *field_arguments(range(COLLECTION_SIZE))):
         increments += 1
         assert far.call("HINCRBY", "b:k", "n", 1) == increments
-    assert near.receive() == SIZE - 5
+    assert near.receive() == COLLECTION_SIZE - 5
     for _ in range(10):
         increments += 1
         assert far.call("HINCRBY", "b:k", "n", 1) == increments
     cluster.world.run(1_000)
     for redis in (near, far):
-        assert (redis.call("HLEN", "b:k"), int(redis.call("HGET", "b:k", "n"))) == (SIZE + 1, increments)
-    assert max(counts) < SHORT
+        assert (redis.call("HLEN", "b:k"), int(redis.call("HGET", "b:k", "n"))) == (COLLECTION_SIZE + 1, increments)
+    assert max(counts) < PAGES_PER_STEP_MAX
 
 
 @pytest.mark.extended
 def test_a_transaction_with_large_writes_of_several_keys_does_not_block_the_event_loop(
-    watch: Longest, monkeypatch: pytest.MonkeyPatch
+    watch: PageCounter, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
     slow_down(monkeypatch, "quorate.node.common.pages.incremental_writes", 20)  # Longer than most requests may take.
     cluster = cluster_of("none", fanout=4)
     redis, keys = client(cluster, 1), ["b:a", "b:c"]
     counts = watch(cluster)
-    assert transaction(cluster, redis, [["HSET", key, *field_arguments(range(SIZE))] for key in keys]) == [SIZE, SIZE]
-    assert [redis.call("HLEN", key) for key in keys] == [SIZE, SIZE]
-    assert max(counts) < SHORT
+    assert run_transaction(
+        cluster, redis, [["HSET", key, *field_arguments(range(COLLECTION_SIZE))] for key in keys]
+    ) == [COLLECTION_SIZE, COLLECTION_SIZE]
+    assert [redis.call("HLEN", key) for key in keys] == [COLLECTION_SIZE, COLLECTION_SIZE]
+    assert max(counts) < PAGES_PER_STEP_MAX
 
 
 def test_a_large_write_after_many_small_ones_in_a_transaction_does_not_block_the_event_loop(
-    watch: Longest, monkeypatch: pytest.MonkeyPatch
+    watch: PageCounter, monkeypatch: pytest.MonkeyPatch
 ):
     monkeypatch.setattr("quorate.data.workspaces.drafts._READ_PER_STEP", 64)
     monkeypatch.setattr("quorate.data.workspaces.workspace.PAGE_FANOUT", 4)
     cluster = cluster_of("none", fanout=4)
     redis, counts = client(cluster, 1), watch(cluster)
-    commands = [["SADD", "b:k", *range(begin, begin + 100)] for begin in range(0, SIZE, 100)]
+    commands = [["SADD", "b:k", *range(begin, begin + 100)] for begin in range(0, COLLECTION_SIZE, 100)]
     commands += [["SREM", "b:k", *range(300)], ["SCARD", "b:k"]]
-    assert transaction(cluster, redis, commands)[-2:] == [300, redis.call("SCARD", "b:k")] == [300, SIZE - 300]
-    assert max(counts) < SHORT
+    assert (
+        run_transaction(cluster, redis, commands)[-2:]
+        == [300, redis.call("SCARD", "b:k")]
+        == [300, COLLECTION_SIZE - 300]
+    )
+    assert max(counts) < PAGES_PER_STEP_MAX
 
 
-def test_a_large_write_of_an_expired_conflicts_none_key_does_not_block_the_event_loop(watch: Longest):
+def test_a_large_write_of_an_expired_conflicts_none_key_does_not_block_the_event_loop(watch: PageCounter):
     cluster = cluster_of("none", fanout=4)
     redis = client(cluster, 1)
     redis.call("SET", "b:k", "text", "PX", 10)
     cluster.world.run(20)
     counts = watch(cluster)
-    assert redis.call("HSET", "b:k", *field_arguments(range(SIZE))) == SIZE
-    assert max(counts) < SHORT
+    assert redis.call("HSET", "b:k", *field_arguments(range(COLLECTION_SIZE))) == COLLECTION_SIZE
+    assert max(counts) < PAGES_PER_STEP_MAX
 
 
 @pytest.mark.extended
@@ -189,12 +197,12 @@ def test_a_transaction_of_many_commands_does_not_block_the_event_loop(monkeypatc
     redis = client(cluster, 1)
     redis.call("HSET", "b:k", 0, 0)
     commands = [["HINCRBY", "b:k", number, 2] for number in range(600)] + [["INCR", "b:n"]] * 300
-    assert transaction(cluster, redis, commands) == [2] * 600 + list(range(1, 301))
+    assert run_transaction(cluster, redis, commands) == [2] * 600 + list(range(1, 301))
     assert (redis.call("HVALS", "b:k"), redis.call("GET", "b:n")) == ([b"2"] * 600, b"300")
     assert max(planned) == 100 and 0 < max(looked_up) <= 256
 
 
-@both_kinds
+@both_bucket_kinds
 def test_a_batch_of_many_commands_is_divided_and_measured_in_steps(
     conflicts: Conflicts, monkeypatch: pytest.MonkeyPatch
 ):
@@ -202,7 +210,7 @@ def test_a_batch_of_many_commands_is_divided_and_measured_in_steps(
     cluster = cluster_of(conflicts, fanout=32)
     counts = calls_per_turn(cluster, monkeypatch, "quorate.api.resp.batches", "held_bytes_of", "_key_usage_of")
     commands = [["ECHO", "between"], ["INCR", "b:n"]] * 450
-    found = transaction(cluster, client(cluster, 1), commands)
+    found = run_transaction(cluster, client(cluster, 1), commands)
     assert (found[::2], found[1::2]) == ([b"between"] * 450, list(range(1, 451)))
     assert 100 <= max(counts) <= 201
 

@@ -14,10 +14,12 @@ from quorate.values.expiry import key_epochs
 
 NOW_MS = 100
 EARLY, LATE = 10 << LOGICAL_BITS, 60 << LOGICAL_BITS
-LIFETIMES = [Expiry(*one) for one in product((EARLY, LATE), (0, 50, NOW_MS, 150, 200), (False, True), (False, True))]
+SAMPLE_EXPIRIES = [
+    Expiry(*one) for one in product((EARLY, LATE), (0, 50, NOW_MS, 150, 200), (False, True), (False, True))
+]
 
 
-def shown(record: Record) -> list[object]:
+def key_epoch_fields(record: Record) -> list[object]:
     found = key_epochs.key_epoch_of(record, NOW_MS)
     return [getattr(found, name) for name in found.__slots__]
 
@@ -30,11 +32,11 @@ def test_the_key_epoch_fast_path_gives_the_same_result_as_the_full_rules(
 ):
     values = (Element(b"ha", 1, 1, EARLY, b"1"), Element(b"hb", 1, 2, LATE, b"2"))
     records = []
-    for claims in product(LIFETIMES, repeat=len(names)):
+    for claims in product(SAMPLE_EXPIRIES, repeat=len(names)):
         heads = [
             Element(name, actor, 3, LATE, claim) for actor, name, claim in zip((1, 2), names, claims, strict=False)
         ]
         records.append(Record({1: 3, 2: 3}, [], (*heads, *values)))
-    short = list(map(shown, records))
+    short = list(map(key_epoch_fields, records))
     monkeypatch.setattr(key_epochs, "_only_deciding_interval", lambda heads: None)
-    assert list(map(shown, records)) == short
+    assert list(map(key_epoch_fields, records)) == short

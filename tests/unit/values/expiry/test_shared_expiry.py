@@ -8,38 +8,38 @@ import pytest
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import BY_BUCKET, TOMBSTONE, VALUE, Record, Sibling
 from quorate.node.upkeep.tombstones.rules import after_collection
-from quorate.values.expiry.strings import as_blind, with_bucket_expiry, with_own_expiry
+from quorate.values.expiry.strings import with_blind_flag, with_bucket_expiry, with_own_expiry
 from quorate.values.versions.algebra import live_siblings
 
 
-def written(actor: int, at_ms: int, kind: int, expiry_ms: int = 0) -> Sibling:
+def make_sibling(actor: int, at_ms: int, kind: int, expiry_ms: int = 0) -> Sibling:
     return Sibling(actor, 1, at_ms << LOGICAL_BITS, b"", kind=kind, expiry_ms=expiry_ms)
 
 
 @pytest.mark.parametrize(
     "newer",
     [
-        written(2, 20, as_blind(VALUE), 100),
-        written(2, 20, as_blind(BY_BUCKET), 100),
-        with_own_expiry(written(2, 20, as_blind(BY_BUCKET)), 100, now_ms=0),
-        with_bucket_expiry(written(2, 20, as_blind(BY_BUCKET)), 100),
+        make_sibling(2, 20, with_blind_flag(VALUE), 100),
+        make_sibling(2, 20, with_blind_flag(BY_BUCKET), 100),
+        with_own_expiry(make_sibling(2, 20, with_blind_flag(BY_BUCKET)), 100, now_ms=0),
+        with_bucket_expiry(make_sibling(2, 20, with_blind_flag(BY_BUCKET)), 100),
     ],
 )
 def test_an_older_value_is_collected_together_with_the_expired_value_that_replaced_it(newer: Sibling) -> None:
-    record = Record({1: 1, 2: 1}, [written(1, 10, as_blind(BY_BUCKET)), newer])
+    record = Record({1: 1, 2: 1}, [make_sibling(1, 10, with_blind_flag(BY_BUCKET)), newer])
     assert (len(live_siblings(record, 99)), live_siblings(record, 100)) == (2, [])
     assert after_collection(record, 100) is record
     assert after_collection(record, 101) is None
 
 
 def test_the_expiry_of_an_older_value_keeps_the_newer_one() -> None:
-    newer = written(2, 20, as_blind(BY_BUCKET))
-    record = Record({1: 1, 2: 1}, [written(1, 10, as_blind(VALUE), 100), newer])
+    newer = make_sibling(2, 20, with_blind_flag(BY_BUCKET))
+    record = Record({1: 1, 2: 1}, [make_sibling(1, 10, with_blind_flag(VALUE), 100), newer])
     assert live_siblings(record, 100) == [newer]
     assert after_collection(record, 101) == Record(record.clock, [newer])
 
 
 def test_the_grace_period_of_a_backdated_tombstone_counts_from_the_delete() -> None:
-    record = Record({1: 1}, [written(1, 10, TOMBSTONE, 500)])
+    record = Record({1: 1}, [make_sibling(1, 10, TOMBSTONE, 500)])
     assert after_collection(record, 500) is record
     assert after_collection(record, 501) is None

@@ -22,7 +22,7 @@ NUMBERS = (
 )
 
 
-def place(index: Index, value: object, key: bytes) -> bytes:
+def index_sort_key(index: Index, value: object, key: bytes) -> bytes:
     term = term_of(index, value if isinstance(value, bytes) else str(value).encode())
     assert term is not None
     return term + key
@@ -33,13 +33,17 @@ def place(index: Index, value: object, key: bytes) -> bytes:
 def test_numeric_index_terms_sort_by_value_and_then_by_key(
     one: Decimal, other: Decimal, key: bytes, other_key: bytes
 ) -> None:
-    assert (place(NUMBER, one, key) < place(NUMBER, other, other_key)) == ((one, key) < (other, other_key))
+    assert (index_sort_key(NUMBER, one, key) < index_sort_key(NUMBER, other, other_key)) == (
+        (one, key) < (other, other_key)
+    )
 
 
 @examples(30)
 @given(*[st.lists(st.sampled_from([0, 1, 2, 255]), max_size=3).map(bytes)] * 4)
 def test_text_index_terms_sort_by_bytes_and_then_by_key(one: bytes, other: bytes, key: bytes, other_key: bytes) -> None:
-    assert (place(TEXT, one, key) < place(TEXT, other, other_key)) == ((one, key) < (other, other_key))
+    assert (index_sort_key(TEXT, one, key) < index_sort_key(TEXT, other, other_key)) == (
+        (one, key) < (other, other_key)
+    )
 
 
 @pytest.mark.parametrize(

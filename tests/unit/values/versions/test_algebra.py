@@ -8,7 +8,7 @@ from quorate.base.limits import ENDED_MAX
 from quorate.dynamo.versions.actor import make_actor
 from quorate.dynamo.versions.dotted_version_vectors import winner
 from quorate.dynamo.versions.record import EMPTY_CONTEXT, TOMBSTONE, VALUE, Context, Record, Sibling
-from quorate.dynamo.versions.version_vectors import BLOCK
+from quorate.dynamo.versions.version_vectors import COUNTERS_PER_PUT
 from quorate.values.versions.algebra import live_siblings, resolve_last_write_wins, sync, update
 from quorate.values.versions.attempts import has_ended, has_operation
 from quorate.values.versions.contexts import context_after, context_of, with_all_attempts
@@ -36,9 +36,9 @@ def test_a_put_replaces_what_its_context_covers_and_nothing_else() -> None:
     second = put(first, EMPTY_CONTEXT, B, 11)
     assert [sibling.dot for sibling in second.siblings] == [(A, 1), (B, 1)]
     third = put(second, context_of(first), A, 12)
-    assert [sibling.dot for sibling in third.siblings] == [(A, BLOCK + 1), (B, 1)]
+    assert [sibling.dot for sibling in third.siblings] == [(A, COUNTERS_PER_PUT + 1), (B, 1)]
     fourth = put(third, context_of(third), B, 13)
-    assert [sibling.dot for sibling in fourth.siblings] == [(B, BLOCK + 1)]
+    assert [sibling.dot for sibling in fourth.siblings] == [(B, COUNTERS_PER_PUT + 1)]
     for record in (first, second, third, fourth):
         check(record)
 
@@ -58,8 +58,8 @@ def test_a_context_that_covers_a_put_also_replaces_its_second_round() -> None:
 
 
 def test_a_put_keeps_context_entries_that_its_coordinator_has_not_seen() -> None:
-    record = put(put(None, EMPTY_CONTEXT, B, 5), Context({A: BLOCK, B: 1}, 20), A, 21)
-    assert record == Record({A: BLOCK + 1, B: 1}, [Sibling(A, BLOCK + 1, 21, b"21")])
+    record = put(put(None, EMPTY_CONTEXT, B, 5), Context({A: COUNTERS_PER_PUT, B: 1}, 20), A, 21)
+    assert record == Record({A: COUNTERS_PER_PUT + 1, B: 1}, [Sibling(A, COUNTERS_PER_PUT + 1, 21, b"21")])
 
 
 def test_a_put_does_not_modify_its_arguments() -> None:
@@ -109,7 +109,7 @@ def test_a_tombstone_is_stored_but_not_returned() -> None:
     value = put(None, EMPTY_CONTEXT, A, 10)
     deleted = update(value, context_of(value), A, 11, b"", "", TOMBSTONE, 0, 0)
     assert live_siblings(deleted, 0) == []
-    assert context_of(deleted) == Context({A: BLOCK + 1}, 11)
+    assert context_of(deleted) == Context({A: COUNTERS_PER_PUT + 1}, 11)
 
 
 def test_an_expired_value_is_hidden_from_its_expiry_time_on() -> None:
@@ -121,8 +121,10 @@ def test_an_expired_value_is_hidden_from_its_expiry_time_on() -> None:
 def test_a_write_that_was_retried_at_another_node_is_shown_once() -> None:
     once = put(None, EMPTY_CONTEXT, B, 10, operation=77)
     again = put(put(once, EMPTY_CONTEXT, A, 11, operation=77), EMPTY_CONTEXT, A, 12)
-    assert [sibling.dot for sibling in again.siblings] == [(A, 1), (A, BLOCK + 1), (B, 1)]
-    assert [sibling.dot for sibling in live_siblings(again, 0)] == [(B, 1), (A, BLOCK + 1)], "the oldest first"
+    assert [sibling.dot for sibling in again.siblings] == [(A, 1), (A, COUNTERS_PER_PUT + 1), (B, 1)]
+    assert [sibling.dot for sibling in live_siblings(again, 0)] == [(B, 1), (A, COUNTERS_PER_PUT + 1)], (
+        "the oldest first"
+    )
 
 
 def test_a_context_that_covers_one_attempt_of_a_write_covers_them_all() -> None:

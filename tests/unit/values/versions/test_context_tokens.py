@@ -22,8 +22,8 @@ from quorate.values.versions.old_numbers import renumbered_context
 from tests.sampling import examples
 
 URL_SAFE = set(string.ascii_letters + string.digits + "-_")
-A = make_actor(1, 17 << 40)
-B = make_actor(2, 17 << 40)
+ACTOR_A = make_actor(1, 17 << 40)
+ACTOR_B = make_actor(2, 17 << 40)
 
 contexts = st.builds(
     Context,
@@ -32,7 +32,7 @@ contexts = st.builds(
 )
 
 
-def forged(payload: bytes) -> str:
+def forge_token(payload: bytes) -> str:
     """Return a token with a valid checksum, whatever its content."""
     return (
         b2a_base64(payload + xxh32_digest(payload), newline=False)
@@ -43,7 +43,7 @@ def forged(payload: bytes) -> str:
 
 
 def forged_context(document: object) -> str:
-    return forged(b"\x01" + msgspec.msgpack.encode(document))
+    return forge_token(b"\x01" + msgspec.msgpack.encode(document))
 
 
 @examples(30)
@@ -68,7 +68,7 @@ def test_the_empty_context_is_the_empty_token() -> None:
 
 
 def test_equal_contexts_have_equal_tokens() -> None:
-    assert encode_context(Context({A: 1, B: 2}, 3)) == encode_context(Context({B: 2, A: 1}, 3))
+    assert encode_context(Context({ACTOR_A: 1, ACTOR_B: 2}, 3)) == encode_context(Context({ACTOR_B: 2, ACTOR_A: 1}, 3))
 
 
 def test_the_largest_context_fits_in_a_token() -> None:
@@ -90,14 +90,14 @@ def test_a_token_of_the_first_version_stays_readable() -> None:
 
 
 def test_every_truncation_of_a_token_is_detected() -> None:
-    token = encode_context(Context({A: 3, B: 1}, 99 << 16))
+    token = encode_context(Context({ACTOR_A: 3, ACTOR_B: 1}, 99 << 16))
     for length in range(1, len(token)):
         with pytest.raises(CallerError, match="malformed context"):
             decode_context(token[:length])
 
 
 def test_every_changed_character_of_a_token_is_detected() -> None:
-    context = Context({A: 3, B: 1}, 99 << 16)
+    context = Context({ACTOR_A: 3, ACTOR_B: 1}, 99 << 16)
     token = encode_context(context)
     harmless = 0
     for position in range(len(token)):
@@ -132,7 +132,7 @@ def test_a_garbage_token_is_refused_and_never_crashes(token: str | bytes) -> Non
 @given(st.binary(max_size=60))
 def test_a_random_token_with_a_correct_checksum_is_either_refused_or_decodes_to_a_valid_context(packed: bytes) -> None:
     try:
-        context = decode_context(forged(b"\x01" + packed))
+        context = decode_context(forge_token(b"\x01" + packed))
     except CallerError:
         return
     assert all(1 <= actor <= ACTOR_MAX and 1 <= counter <= COUNTER_MAX for actor, counter in context.clock.items())
@@ -146,25 +146,25 @@ def test_the_size_of_a_token_is_checked_before_anything_else() -> None:
 
 def test_a_token_of_another_version_is_refused_with_its_version() -> None:
     with pytest.raises(CallerError, match="version"):
-        decode_context(forged(b"\x02" + msgspec.msgpack.encode([{A: 1}, 5])))
+        decode_context(forge_token(b"\x02" + msgspec.msgpack.encode([{ACTOR_A: 1}, 5])))
 
 
 @pytest.mark.parametrize(
     ("document", "reason"),
     [
-        ([{A: 0}, 5], "clock and a time"),
-        ([{A: -1}, 5], "clock and a time"),
-        ([{A: COUNTER_MAX + 1}, 5], "clock and a time"),
+        ([{ACTOR_A: 0}, 5], "clock and a time"),
+        ([{ACTOR_A: -1}, 5], "clock and a time"),
+        ([{ACTOR_A: COUNTER_MAX + 1}, 5], "clock and a time"),
         ([{0: 1}, 5], "clock and a time"),
         ([{-1: 1}, 5], "clock and a time"),
-        ([{A: 1}, -1], "clock and a time"),
-        ([{A: 1}, TIME_MAX + 1], "clock and a time"),
+        ([{ACTOR_A: 1}, -1], "clock and a time"),
+        ([{ACTOR_A: 1}, TIME_MAX + 1], "clock and a time"),
         ([{}, 5], "0 actors"),
         ([dict.fromkeys(range(1, CONTEXT_ENTRIES_MAX + 2), 1), 5], "actors, but must have"),
         ([{"a": 1}, 5], "clock and a time"),
-        ([{A: 1.5}, 5], "clock and a time"),
-        ([[A, 1], 5], "clock and a time"),
-        ({"clock": {A: 1}}, "clock and a time"),
+        ([{ACTOR_A: 1.5}, 5], "clock and a time"),
+        ([[ACTOR_A, 1], 5], "clock and a time"),
+        ({"clock": {ACTOR_A: 1}}, "clock and a time"),
         ([], "clock and a time"),
         (7, "clock and a time"),
     ],

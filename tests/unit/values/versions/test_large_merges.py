@@ -7,7 +7,7 @@ from random import Random
 import pytest
 
 from quorate.dynamo.versions.record import Element, Elements, Record
-from quorate.values.elements.merge import place_of, sync_elements
+from quorate.values.elements.merge import element_sort_key, sync_elements
 
 ACTORS = [1 << 48, 2 << 48, 3 << 48]
 
@@ -17,11 +17,11 @@ def random_element(random: Random, size: int) -> Element:
     return Element(b"s%05d" % random.randrange(size), random.choice(ACTORS), counter, counter)
 
 
-def version(elements: list[Element], random: Random, changes: int) -> Record:
+def random_version(elements: list[Element], random: Random, changes: int) -> Record:
     """Return a version that lacks some of `elements`, and has some others."""
     kept = set(elements) - set(random.sample(elements, min(changes, len(elements))))
     kept |= {random_element(random, len(elements) + 1) for _ in range(changes)}
-    return Record({actor: random.randrange(1, 10) for actor in ACTORS}, [], tuple(sorted(kept, key=place_of)))
+    return Record({actor: random.randrange(1, 10) for actor in ACTORS}, [], tuple(sorted(kept, key=element_sort_key)))
 
 
 def merged_one_by_one(left: Record, right: Record) -> Elements:
@@ -29,7 +29,7 @@ def merged_one_by_one(left: Record, right: Record) -> Elements:
     found = set(left.elements) & set(right.elements)
     for record, other in ((left, right), (right, left)):
         found |= {element for element in record.elements if element.counter > other.clock[element.actor]}
-    return tuple(sorted(found, key=place_of))
+    return tuple(sorted(found, key=element_sort_key))
 
 
 @pytest.mark.sample(8)
@@ -39,7 +39,7 @@ def test_the_optimised_element_merge_equals_the_element_by_element_merge_at_any_
     for seed in range(10):
         random = Random(seed)
         elements = list(dict.fromkeys([random_element(random, size + 1) for _ in range(size)]))
-        left, right = version(elements, random, changes), version(elements, random, changes)
+        left, right = random_version(elements, random, changes), random_version(elements, random, changes)
         merged = sync_elements(left, right)
         assert merged == merged_one_by_one(left, right) == sync_elements(right, left)
         if merged == left.elements:

@@ -10,7 +10,7 @@ from aiohttp import web
 
 from quorate.api.bucket_sizes import permitted_bucket_sizes
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, answer_of, await_or_raise, json_answer
+from quorate.api.http.call import Call, await_callback, await_or_raise, json_response
 from quorate.api.http.documents import Name, RangeEntry, Seconds, name_of
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem, problem_of_failure
@@ -114,7 +114,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
     store, cursor = call.store, call.options.get("cursor", "")
     page: SizesPage | Failure = SizesPage([], "")
     if not call.options.get("configured"):
-        page = await answer_of(permitted_bucket_sizes, store, call.account, SizesRequest(cursor=cursor))
+        page = await await_callback(permitted_bucket_sizes, store, call.account, SizesRequest(cursor=cursor))
     if isinstance(page, Failure):
         if cursor:
             raise problem_of_failure(page, "bad-request")
@@ -127,7 +127,7 @@ async def list_buckets(call: Call) -> web.StreamResponse:
         for name in sorted(sizes)
     ]
     more, incomplete = page.cursor or msgspec.UNSET, not page.complete or msgspec.UNSET
-    return json_answer(BucketsDocument(found, store.bucket_properties(DEFAULTS), more, incomplete))
+    return json_response(BucketsDocument(found, store.bucket_properties(DEFAULTS), more, incomplete))
 
 
 async def delete_bucket(call: Call) -> web.StreamResponse:
@@ -139,26 +139,26 @@ async def delete_bucket(call: Call) -> web.StreamResponse:
 
 async def get_bucket(call: Call) -> web.StreamResponse:
     bucket = call.path["bucket"]
-    return json_answer(
+    return json_response(
         BucketDocument(name_of(bucket), *_current_and_pending_properties(call, bucket), _may_write(call, bucket))
     )
 
 
 async def put_bucket(call: Call) -> web.StreamResponse:
-    await _change(call, call.path["bucket"])
+    await _change_properties(call, call.path["bucket"])
     return await get_bucket(call)
 
 
 async def get_defaults(call: Call) -> web.StreamResponse:
-    return json_answer(DefaultsDocument(*_current_and_pending_properties(call, DEFAULTS)))
+    return json_response(DefaultsDocument(*_current_and_pending_properties(call, DEFAULTS)))
 
 
 async def put_defaults(call: Call) -> web.StreamResponse:
-    await _change(call, DEFAULTS)
+    await _change_properties(call, DEFAULTS)
     return await get_defaults(call)
 
 
-async def _change(call: Call, bucket: bytes) -> None:
+async def _change_properties(call: Call, bucket: bytes) -> None:
     changes = await read_document(call, BucketChanges)
     texts = {
         name: _format_property(value)
@@ -171,7 +171,7 @@ async def _change(call: Call, bucket: bytes) -> None:
     await await_or_raise(call.store.set_bucket, bucket, texts)
 
 
-def _page_request(call: Call) -> KeysRequest:
+def _build_keys_request(call: Call) -> KeysRequest:
     option = call.options.get
     return KeysRequest(
         call.path["bucket"],
@@ -186,18 +186,18 @@ def _page_request(call: Call) -> KeysRequest:
 
 
 async def list_keys(call: Call) -> web.StreamResponse:
-    page = await call.perform(lambda session: session.keys(_page_request(call)))
-    return json_answer(KeysDocument([name_of(key) for key in page.keys], page.cursor or None))
+    page = await call.perform(lambda session: session.keys(_build_keys_request(call)))
+    return json_response(KeysDocument([name_of(key) for key in page.keys], page.cursor or None))
 
 
 async def get_range(call: Call) -> web.StreamResponse:
-    request = _page_request(call)
+    request = _build_keys_request(call)
     check_tag(request.bucket, request.prefix)
     page = await call.perform(lambda session: session.keys(request))
     if request.values:
         page = await call.perform(partial(typed_reads.with_whole_values, bucket=request.bucket, page=page))
     entries = entries_of(page, request.values)
-    return json_answer(RangeDocument(entries, page.cursor or None))
+    return json_response(RangeDocument(entries, page.cursor or None))
 
 
 def entries_of(page: KeysPage, with_values: bool) -> list[RangeEntry]:

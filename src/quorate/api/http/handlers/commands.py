@@ -13,7 +13,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, json_answer
+from quorate.api.http.call import Call, json_response
 from quorate.api.http.documents import Name, bytes_of, name_of
 from quorate.api.http.problems import Problem
 from quorate.api.resp import replies
@@ -21,7 +21,7 @@ from quorate.api.resp.command import BLOCKING, CommandTable
 from quorate.base.errors import CallerError
 
 REPLY_BYTES_MAX: Final = 256 * 1024
-_REFUSED: Final = {
+_REFUSAL_REASONS: Final = {
     **dict.fromkeys(
         (b"SUBSCRIBE", b"PSUBSCRIBE", b"SSUBSCRIBE"), "it waits for messages. Use a Redis client, such as redis-cli"
     ),
@@ -29,7 +29,7 @@ _REFUSED: Final = {
     b"CLIENT REPLY": "every command gets a reply there",
     b"CLIENT TRACKING": "invalidations need a lasting connection. Use a Redis client",
 }
-_BLOCKS: Final = "it waits for a write. Use its form that does not block, or a Redis client, such as redis-cli"
+_BLOCKING_REASON: Final = "it waits for a write. Use its form that does not block, or a Redis client, such as redis-cli"
 
 
 class CommandsRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True):
@@ -46,7 +46,7 @@ class RepliesDocument(msgspec.Struct, frozen=True):
     truncated: bool
 
 
-class _Collector(asyncio.Transport):
+class _ReplyCollector(asyncio.Transport):
     """A fake transport that collects the Redis server's replies, up to a size limit."""
 
     def __init__(self, peer: Any) -> None:
@@ -80,7 +80,7 @@ async def run_commands(call: Call) -> web.StreamResponse:
         raise Problem("unavailable", "this server does not run Redis commands", {"Retry-After": "1"})
     for arguments in commands:
         _check_command_allowed(server.commands, arguments)
-    connection, transport = server.connect(), _Collector(call.request.get_extra_info("peername"))
+    connection, transport = server.connect(), _ReplyCollector(call.request.get_extra_info("peername"))
     try:
         connection.connection_made(transport)
         if connection.closing:
@@ -96,16 +96,16 @@ async def run_commands(call: Call) -> web.StreamResponse:
     finally:
         connection.connection_lost(None)
     is_whole = len(transport.data) <= REPLY_BYTES_MAX and transport.data.endswith(replies.OK)
-    return json_answer(RepliesDocument(name_of(bytes(transport.data[: -len(replies.OK)])), not is_whole))
+    return json_response(RepliesDocument(name_of(bytes(transport.data[: -len(replies.OK)])), not is_whole))
 
 
 def _check_command_allowed(table: CommandTable, arguments: list[bytes]) -> None:
     """Raise `CallerError` for a command that needs a lasting connection."""
     words, command = [argument.upper() for argument in arguments], table.find(arguments[0])
-    reason = _REFUSED.get(words[0]) or _REFUSED.get(b" ".join(words[:2]))
+    reason = _REFUSAL_REASONS.get(words[0]) or _REFUSAL_REASONS.get(b" ".join(words[:2]))
     if command is not None and BLOCKING in command.flags:
         after_block = words[words.index(b"BLOCK") :] if b"BLOCK" in words else []
         if not command.name.startswith("xread") or b"STREAMS" in after_block:
-            reason = _BLOCKS
+            reason = _BLOCKING_REASON
     if reason:
         raise CallerError(f"{words[0].decode()} cannot run here, because {reason}")

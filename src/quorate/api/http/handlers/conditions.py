@@ -25,26 +25,26 @@ from quorate.base.errors import CallerError
 from quorate.data.typed import typed_reads
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult, PutResult
-from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.dynamo.versions.record import Context
 from quorate.values.elements.changes import IF_ABSENT, IF_PRESENT, IF_UNCHANGED
 from quorate.values.versions.context_tokens import decode_context, encode_context
 
-CONDITIONS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
+CONDITION_HEADERS: Final = ("If-Match", "If-None-Match", "If-Unmodified-Since")
 ATTEMPTS_MAX: Final = 8
 
 
 def is_conditional(call: Call) -> bool:
     """True if the write has a condition. Raises `Problem` if its conditions cannot be checked."""
     options = call.options
-    if all(options.get(name) is None for name in CONDITIONS):
+    if all(options.get(name) is None for name in CONDITION_HEADERS):
         return False
     if "Quorate-Context" in options:
-        _refuse("send either Quorate-Context or an If-… condition, not both")
+        _refuse_condition("send either Quorate-Context or an If-… condition, not both")
     if not call.has_conditions and call.store.serves:  # A node that is not serving replies "unavailable" instead.
-        _refuse(needs_serialised(call.path["bucket"]))
+        _refuse_condition(needs_consensus_message(call.path["bucket"]))
     if all(name in options for name in ("If-Match", "If-None-Match", "Quorate-Operation")):
-        _refuse("with Quorate-Operation, send either If-Match or If-None-Match, not both")
+        _refuse_condition("with Quorate-Operation, send either If-Match or If-None-Match, not both")
     return True
 
 
@@ -104,12 +104,12 @@ def refuse_ignored_fields(call: Call) -> None:
     if "Content-Range" in headers:
         detail = "partial writes (Content-Range) are not supported; send the whole value"
         raise Problem("bad-request", detail, close=True, outcome="not done")
-    for name in CONDITIONS:
+    for name in CONDITION_HEADERS:
         if name in headers and name not in call.options:
-            _refuse(f"{name} works only when you write a whole value. Read the key, and PUT it with If-Match")
+            _refuse_condition(f"{name} works only when you write a whole value. Read the key, and PUT it with If-Match")
 
 
-def _refuse(detail: str) -> None:
+def _refuse_condition(detail: str) -> None:
     raise Problem("no-compare-and-set", detail, close=True, outcome="not done")
 
 

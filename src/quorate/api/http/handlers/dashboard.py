@@ -14,7 +14,7 @@ from aiohttp import web
 from quorate.api.http.call import Call
 from quorate.api.http.problems import Problem
 
-_HEADERS = {
+_ASSET_HEADERS = {
     "Content-Security-Policy": (
         "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; connect-src 'self'; "
         "base-uri 'none'; form-action 'none'; frame-ancestors 'none'"
@@ -36,7 +36,7 @@ async def get_asset(call: Call) -> web.StreamResponse:
     asset = call.server.assets.get(call.path.get("file", ""))
     if asset is None:
         raise Problem("not-found", "the dashboard has no such file. Open /ui/")
-    headers = {**_HEADERS, "ETag": asset.etag}
+    headers = {**_ASSET_HEADERS, "ETag": asset.etag}
     known = call.request.headers.get("If-None-Match", "").split(",")
     if asset.etag in [tag.strip().removeprefix("W/") for tag in known]:
         return web.Response(status=304, headers=headers)

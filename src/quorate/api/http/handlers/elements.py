@@ -16,7 +16,7 @@ from multidict import CIMultiDict
 from quorate.api.http.bodies import read_body, send
 from quorate.api.http.call import Call, Result
 from quorate.api.http.documents import name_of
-from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, SAFE_HEADERS
+from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, VALUE_SECURITY_HEADERS
 from quorate.api.http.problems import Problem
 from quorate.base.numbers import NUMBER_BYTES_MAX, Number, number_of, text_of
 from quorate.data import paged_reads
@@ -24,9 +24,9 @@ from quorate.data.session import Operation, Session
 from quorate.data.ttls import BUCKET, expiry_after
 from quorate.data.types import counters, elements, hashes, sorted_sets
 from quorate.storage.element_types import Elements, ElementValue
-from quorate.values.elements.elements import COUNTER, HASH, SET, SORTED_SET, score_of, value_of, wrong_type
+from quorate.values.elements.elements import COUNTER, HASH, SET, SORTED_SET, encode_score, value_of, wrong_type_message
 
-TYPES: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
+COLLECTION_TYPES_BY_NAME: Final = {"hash": HASH, "set": SET, "sorted-set": SORTED_SET}
 _TEXT_TYPE: Final = "text/plain; charset=utf-8"
 
 
@@ -34,7 +34,7 @@ async def get_element(call: Call) -> web.StreamResponse:
     async def read(session: Session) -> tuple[bytes, Elements]:
         result = await session.get(call.key)
         if result.collection is None:
-            return COUNTER if result.siblings else _kind(call), ()
+            return COUNTER if result.siblings else _requested_type(call), ()
         kind = result.collection.elements[0].name[:1]
         return kind, await paged_reads.read_collection(
             session, call.key, result, lambda one: one.named(kind + call.path["cell"])
@@ -43,8 +43,8 @@ async def get_element(call: Call) -> web.StreamResponse:
     kind, found = await call.perform(read)
     if kind == COUNTER:
         raise Problem("wrong-type", "the key holds a plain value, which has no fields or members. GET the key itself")
-    if "type" in call.options and kind != _kind(call):
-        raise Problem("wrong-type", wrong_type(kind, _kind(call)))
+    if "type" in call.options and kind != _requested_type(call):
+        raise Problem("wrong-type", wrong_type_message(kind, _requested_type(call)))
     if not found:
         raise Problem("not-found", "the key has no such field or member")
     if "If-Match" in call.options and not call.options["If-Match"].wildcard:
@@ -52,12 +52,12 @@ async def get_element(call: Call) -> web.StreamResponse:
             "condition-not-met", "a single field or member has no ETag. Use If-Match with a GET of the whole key"
         )
     if "If-None-Match" in call.options and call.options["If-None-Match"].wildcard:
-        return web.Response(status=304, headers=SAFE_HEADERS)
+        return web.Response(status=304, headers=VALUE_SECURITY_HEADERS)
     return await _send_element_value(call, value_of(found))
 
 
 async def put_element(call: Call) -> web.StreamResponse:
-    kind = _kind(call)
+    kind = _requested_type(call)
     body = await read_body(call, call.server.value_bytes_max)
     value: ElementValue = body
     if kind == SET:
@@ -65,7 +65,7 @@ async def put_element(call: Call) -> web.StreamResponse:
             raise Problem("bad-request", "members of a set have no value: send an empty body, or ?type=hash")
         value = None
     elif kind == SORTED_SET:
-        value = score_of(float(_number(body)))
+        value = encode_score(float(_parse_number(body)))
     member = (call.path["cell"], value)
     await _write_with_ttl(
         call, lambda session, expiry_ms: elements.assign(session, call.key, kind, [member], expiry_ms=expiry_ms)
@@ -74,7 +74,7 @@ async def put_element(call: Call) -> web.StreamResponse:
 
 
 async def delete_element(call: Call) -> web.StreamResponse:
-    kind, member = _kind(call), call.path["cell"]
+    kind, member = _requested_type(call), call.path["cell"]
     await _write_with_ttl(
         call, lambda session, expiry_ms: elements.remove(session, call.key, kind, [member], expiry_ms)
     )
@@ -82,10 +82,10 @@ async def delete_element(call: Call) -> web.StreamResponse:
 
 
 async def add_to_element(call: Call) -> web.StreamResponse:
-    kind = _kind(call)
+    kind = _requested_type(call)
     if kind == SET:
         raise Problem("bad-request", "members of a set have no number to add to: choose ?type=hash or ?type=sorted-set")
-    key, member, amount = call.key, call.path["cell"], await _amount(call)
+    key, member, amount = call.key, call.path["cell"], await _read_increment(call)
     total: ElementValue
     if kind == HASH:
         total = await _write_with_ttl(
@@ -99,13 +99,13 @@ async def add_to_element(call: Call) -> web.StreamResponse:
 
 
 async def add_to_value(call: Call) -> web.StreamResponse:
-    amount = await _amount(call)
+    amount = await _read_increment(call)
     total = await _write_with_ttl(call, lambda session, expiry_ms: counters.add(session, call.key, amount, expiry_ms))
     return await _send_element_value(call, total)
 
 
-async def _amount(call: Call) -> float:
-    number = _number(await read_body(call, NUMBER_BYTES_MAX))
+async def _read_increment(call: Call) -> float:
+    number = _parse_number(await read_body(call, NUMBER_BYTES_MAX))
     return number if isinstance(number, int) else float(number)
 
 
@@ -115,11 +115,11 @@ async def _write_with_ttl(call: Call, operation: Callable[[Session, int], Operat
     return await call.perform(lambda session: operation(session, expiry_after(ttl_ms, session.now_ms())))
 
 
-def _kind(call: Call) -> bytes:
-    return TYPES[call.options.get("type", "hash")]
+def _requested_type(call: Call) -> bytes:
+    return COLLECTION_TYPES_BY_NAME[call.options.get("type", "hash")]
 
 
-def _number(body: bytes) -> Number:
+def _parse_number(body: bytes) -> Number:
     number = number_of(body)
     if number is None:
         raise Problem("bad-request", "the body must be a number, such as 1 or -0.5")
@@ -129,7 +129,7 @@ def _number(body: bytes) -> Number:
 async def _send_element_value(call: Call, value: ElementValue) -> web.StreamResponse:
     """Respond with an element's value. A number is sent as text."""
     body = _text_of_number(value) if isinstance(value, int | float) else value or b""
-    headers = CIMultiDict(SAFE_HEADERS)
+    headers = CIMultiDict(VALUE_SECURITY_HEADERS)
     headers["Content-Type"] = _TEXT_TYPE if isinstance(name_of(body), str) else CONTENT_TYPE_DEFAULT
     return await send(call, 200, headers, body)
 

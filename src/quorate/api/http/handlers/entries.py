@@ -15,9 +15,9 @@ from msgspec.structs import replace
 from quorate.api.arguments import content_type
 from quorate.api.http import parameters as p
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, json_answer
+from quorate.api.http.call import Call, json_response
 from quorate.api.http.documents import Name, Seconds, SiblingDocument, bytes_of, name_of
-from quorate.api.http.handlers.elements import TYPES
+from quorate.api.http.handlers.elements import COLLECTION_TYPES_BY_NAME
 from quorate.api.http.handlers.siblings import documents_of
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
@@ -166,11 +166,11 @@ async def list_entries(call: Call) -> web.StreamResponse:
     wanted = option("prefix", b""), option("limit", ROWS_DEFAULT), option("cursor", "")
 
     async def read(session: Session) -> EntriesDocument:
-        return await _entries_document(
+        return await _summarise_keys(
             session, *await entries.keys(session, call.path["bucket"], option("match", b"*"), *wanted)
         )
 
-    return json_answer(await call.perform(read))
+    return json_response(await call.perform(read))
 
 
 async def find_entries(call: Call) -> web.StreamResponse:
@@ -181,25 +181,25 @@ async def find_entries(call: Call) -> web.StreamResponse:
 
     async def read(session: Session) -> EntriesDocument:
         names, cursor = await listing.scan(session, pattern, option("cursor", ""), option("limit", ROWS_DEFAULT), "")
-        return await _entries_document(session, list(map(split_name, names)), cursor)
+        return await _summarise_keys(session, list(map(split_name, names)), cursor)
 
-    return json_answer(await call.perform(read))
+    return json_response(await call.perform(read))
 
 
-async def _entries_document(session: Session, keys: list[Key], cursor: str) -> EntriesDocument:
-    found = await for_each(session, keys, partial(_summary, session))
+async def _summarise_keys(session: Session, keys: list[Key], cursor: str) -> EntriesDocument:
+    found = await for_each(session, keys, partial(_summarise_key, session))
     return EntriesDocument([one for one in found if one.type != "none"], cursor or None)
 
 
-async def _summary(session: Session, key: Key) -> EntrySummary:
+async def _summarise_key(session: Session, key: Key) -> EntrySummary:
     found = await session.get(key)
     kind, size_bytes, expiry_ms = summary_of(key[1], found)
     preview = found.siblings[-1].value[:PREVIEW_BYTES].decode(errors="replace") if found.siblings else ""
-    ttl_ms, names = _ttl_ms(session, expiry_ms), (name_of(key[0]), name_of(canonical_name(*key)))
+    ttl_ms, names = _remaining_ttl_ms(session, expiry_ms), (name_of(key[0]), name_of(canonical_name(*key)))
     return EntrySummary(name_of(key[1]), kind, size_bytes, ttl_ms, len(found.siblings), preview, *names)
 
 
-def _ttl_ms(session: Session, expiry_ms: int) -> int | None:
+def _remaining_ttl_ms(session: Session, expiry_ms: int) -> int | None:
     return max(0, expiry_ms - session.now_ms()) if expiry_ms else None
 
 
@@ -216,26 +216,26 @@ async def get_entry(call: Call) -> web.StreamResponse:
         return EntryDocument(
             kind,
             size_bytes,
-            _ttl_ms(session, expiry_ms),
+            _remaining_ttl_ms(session, expiry_ms),
             encode_context(found.context),
             page.total,
-            _documents_of(found.siblings),
-            [_row(row) for row in page.rows],
+            _sibling_documents(found.siblings),
+            [_to_member_row(row) for row in page.rows],
             None if page.after is None else name_of(page.after),
             name_of(canonical_name(*key)),
         )
 
-    return json_answer(await call.perform(read))
+    return json_response(await call.perform(read))
 
 
-def _documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
+def _sibling_documents(siblings: list[Sibling]) -> list[SiblingDocument]:
     """Convert siblings to documents. A missing content type is not replaced by the default, because the dashboard would
     then store that default when it saves an edit."""
     pairs = zip(documents_of(siblings), siblings, strict=True)
     return [replace(document, content_type=sibling.content_type) for document, sibling in pairs]
 
 
-def _row(row: entries.Row) -> MemberRow:
+def _to_member_row(row: entries.Row) -> MemberRow:
     name, value = name_of(row.name), row.value
     if isinstance(value, list):
         return MemberRow(name, [name_of(part) for part in value])
@@ -245,13 +245,13 @@ def _row(row: entries.Row) -> MemberRow:
 
 async def edit_entry(call: Call) -> web.StreamResponse:
     request = await read_document(call, EditRequest, 2 * call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
-    if not await call.perform(lambda session: _apply(session, _requested_key(call), request.edit)):
+    if not await call.perform(lambda session: _apply_edit(session, _requested_key(call), request.edit)):
         detail = "the key already exists, or has changed or expired since it was read. Read it again"
         raise Problem("condition-not-met", detail, outcome="not done")
     return web.Response(status=204)
 
 
-async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
+async def _apply_edit(session: Session, key: Key, edit: _Edit) -> bool:
     """Apply an edit. Returns False if the key is not in the state that the edit expects."""
     match edit:
         case SaveEdit():
@@ -264,14 +264,18 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
             value = None if edit.value is None else _validate_value(session, edit.value)
             return await entries.change_element(session, key, b"%d" % edit.index, bytes_of(edit.seen), value)
         case SetEdit():
-            return await entries.run_if_existence_matches(session, key, edit.exists, partial(_set, key, edit))
+            return await entries.run_if_existence_matches(
+                session, key, edit.exists, partial(_apply_set_edit, key, edit)
+            )
         case AppendEdit():
-            return await entries.run_if_existence_matches(session, key, edit.exists, partial(_append, key, edit))
+            return await entries.run_if_existence_matches(
+                session, key, edit.exists, partial(_apply_append_edit, key, edit)
+            )
         case RemoveEdit(type="stream"):
             ids = [parse_id(bytes_of(edit.name))]
             await access.update(session, key, lambda stream: stream_entries.delete(stream, ids))
         case RemoveEdit():
-            await elements.remove(session, key, TYPES[edit.type], [bytes_of(edit.name)])
+            await elements.remove(session, key, COLLECTION_TYPES_BY_NAME[edit.type], [bytes_of(edit.name)])
         case ExpireEdit():
             await expiry.change(session, key, edit.ttl and session.now_ms() + 1000 * edit.ttl)
         case _:
@@ -279,17 +283,17 @@ async def _apply(session: Session, key: Key, edit: _Edit) -> bool:
     return True
 
 
-async def _set(key: Key, edit: SetEdit, session: Session) -> bool:
+async def _apply_set_edit(key: Key, edit: SetEdit, session: Session) -> bool:
     name = bytes_of(edit.name)
     if edit.type == "hyperloglog":
         return await entries.add_element(session, key, name, edit.exists)
-    kind = TYPES[edit.type]
+    kind = COLLECTION_TYPES_BY_NAME[edit.type]
     seen = None if edit.seen is None else bytes_of(edit.seen)
     value = None if kind == SET else _validate_value(session, edit.value)
     return await entries.set_member(session, key, kind, name, value, seen, edit.exists)
 
 
-async def _append(key: Key, edit: AppendEdit, session: Session) -> bool:
+async def _apply_append_edit(key: Key, edit: AppendEdit, session: Session) -> bool:
     values = [_validate_value(session, one) for one in edit.values]
     if edit.type == "list":
         await lists.push(session, key, values, left=False)

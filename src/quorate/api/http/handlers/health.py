@@ -12,7 +12,7 @@ from typing import Literal
 import msgspec
 from aiohttp import web
 
-from quorate.api.http.call import Call, json_answer, problem_answer
+from quorate.api.http.call import Call, json_response, problem_response
 from quorate.api.http.problems import Problem
 
 
@@ -23,15 +23,15 @@ class HealthDocument(msgspec.Struct, frozen=True):
 
 
 async def healthz(call: Call) -> web.StreamResponse:
-    return json_answer(HealthDocument("ok"))
+    return json_response(HealthDocument("ok"))
 
 
 async def readyz(call: Call) -> web.StreamResponse:
     lacking = "this node is stopping" if call.server.closing else call.store.lacking()
     if lacking:
         # Return the problem instead of raising it, which would log every probe.
-        return problem_answer(Problem("unavailable", lacking, {"Retry-After": "1"}), call.request_id)
-    return json_answer(HealthDocument("ok"))
+        return problem_response(Problem("unavailable", lacking, {"Retry-After": "1"}), call.request_id)
+    return json_response(HealthDocument("ok"))
 
 
 async def get_metrics(call: Call) -> web.StreamResponse:

@@ -8,7 +8,7 @@ import msgspec
 from aiohttp import web
 
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, await_or_raise, json_answer
+from quorate.api.http.call import Call, await_or_raise, json_response
 from quorate.api.http.documents import RangeEntry
 from quorate.api.http.handlers.buckets import entries_of
 from quorate.api.http.parameters import Parameter
@@ -41,7 +41,7 @@ class QueryDocument(msgspec.Struct, frozen=True):
 
 
 async def list_indexes(call: Call) -> web.StreamResponse:
-    return json_answer(await await_or_raise(call.store.indexes.progress, call.path["bucket"]))
+    return json_response(await await_or_raise(call.store.indexes.progress, call.path["bucket"]))
 
 
 async def put_index(call: Call) -> web.StreamResponse:
@@ -49,12 +49,12 @@ async def put_index(call: Call) -> web.StreamResponse:
     index = Index(call.path["index"], wanted.field, wanted.type)
     index.check()
     change = IndexChange(call.path["bucket"], create=[index])
-    return json_answer(await await_or_raise(call.store.indexes.change, change, refused="refused"))
+    return json_response(await await_or_raise(call.store.indexes.change, change, refused="refused"))
 
 
 async def delete_index(call: Call) -> web.StreamResponse:
     change = IndexChange(call.path["bucket"], drop=[call.path["index"]])
-    return json_answer(await await_or_raise(call.store.indexes.change, change, refused="refused"))
+    return json_response(await await_or_raise(call.store.indexes.change, change, refused="refused"))
 
 
 async def query_index(call: Call) -> web.StreamResponse:
@@ -72,4 +72,4 @@ async def query_index(call: Call) -> web.StreamResponse:
         options.get("partial", False),
     )
     page = await call.perform(partial(indexes.query, node=call.store, request=request))
-    return json_answer(QueryDocument(entries_of(page, request.values), page.cursor or None, page.incomplete))
+    return json_response(QueryDocument(entries_of(page, request.values), page.cursor or None, page.incomplete))

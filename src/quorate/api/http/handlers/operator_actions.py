@@ -16,7 +16,7 @@ from msgspec import UNSET, convert, structs
 from xxhash import xxh3_64_hexdigest
 
 from quorate.api.http.bodies import read_document
-from quorate.api.http.call import Call, await_or_raise, json_answer
+from quorate.api.http.call import Call, await_or_raise, json_response
 from quorate.api.http.problems import Problem
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
@@ -25,8 +25,8 @@ from quorate.interface.store import MembershipChange, Remedy
 from quorate.metadata.plans.losses import Loss
 from quorate.metadata.workers import nodes_named
 
-ACCEPTED = 202
-_REFUSED = "refused"
+STATUS_ACCEPTED = 202
+_REFUSED_PROBLEM = "refused"
 
 NodeName = Annotated[str, msgspec.Meta(min_length=1, max_length=256)]
 Label = Annotated[str, msgspec.Meta(max_length=MEMBER_TEXT_CHARACTERS_MAX)]
@@ -133,7 +133,7 @@ class ForceRequest(MayLoseData, frozen=True, kw_only=True):
 
 async def join_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, JoinRequest)
-    return await _grant(call, MembershipChange("join", *_target_node_or_region(request)), request.commit)
+    return await _plan_or_commit(call, MembershipChange("join", *_target_node_or_region(request)), request.commit)
 
 
 async def remove_node(call: Call) -> web.StreamResponse:
@@ -150,19 +150,19 @@ async def _plan_or_commit_removal(
     call: Call, change: MembershipChange, how: LeaveRequest | ReplaceRequest
 ) -> web.StreamResponse:
     change = structs.replace(change, stopped=how.stopped, even_if_running=how.even_if_running, remedy=_remedy_of(how))
-    return await _grant(call, change, how.commit)
+    return await _plan_or_commit(call, change, how.commit)
 
 
 async def weight(call: Call) -> web.StreamResponse:
     """Plan or commit a change of a member's weight."""
     request = await read_document(call, WeightRequest)
-    return await _grant(call, MembershipChange("weight", request.node, weight=request.weight), request.commit)
+    return await _plan_or_commit(call, MembershipChange("weight", request.node, weight=request.weight), request.commit)
 
 
 async def relocate_node(call: Call) -> web.StreamResponse:
     request = await read_document(call, RelocateRequest)
     change = MembershipChange("relocate", request.node, host=request.host, zone=request.zone)
-    return await _grant(call, change, request.commit)
+    return await _plan_or_commit(call, change, request.commit)
 
 
 async def start_repair(call: Call) -> web.StreamResponse:
@@ -174,22 +174,24 @@ async def start_repair(call: Call) -> web.StreamResponse:
     warning = f"this node is now checking every record {what}. Send the same request to each other node"
     intent = _make_plan(call, "repair", [bucket.hex()], [warning])
     if request.commit is None:
-        return json_answer(intent)
-    _check_commit(request.commit, intent)
-    return json_answer((await await_or_raise(call.store.repair, bucket, refused=_REFUSED)).document, ACCEPTED)
+        return json_response(intent)
+    _check_plan_id(request.commit, intent)
+    return json_response(
+        (await await_or_raise(call.store.repair, bucket, refused=_REFUSED_PROBLEM)).document, STATUS_ACCEPTED
+    )
 
 
 async def abort_change(call: Call) -> web.StreamResponse:
     request = await read_document(call, AbortRequest)
     plan = (await await_or_raise(call.store.transfers)).document["plan"]
     if plan is None:
-        raise Problem(_REFUSED, "no membership change is in progress")
+        raise Problem(_REFUSED_PROBLEM, "no membership change is in progress")
     warning = f"plan {plan} was aborted, and the data that was copied for it is discarded"
     intent = _make_plan(call, "abort", [plan], [warning], versioned=False)
     if request.commit is None:
-        return json_answer(intent)
-    _check_commit(request.commit, intent)
-    return json_answer((await await_or_raise(call.store.abort, refused=_REFUSED)).document, ACCEPTED)
+        return json_response(intent)
+    _check_plan_id(request.commit, intent)
+    return json_response((await await_or_raise(call.store.abort, refused=_REFUSED_PROBLEM)).document, STATUS_ACCEPTED)
 
 
 async def force_removal(call: Call) -> web.StreamResponse:
@@ -199,7 +201,7 @@ async def force_removal(call: Call) -> web.StreamResponse:
     found = {name: nodes_named(members, name) for name in lost}
     unknown = [name for name in lost if not found[name]]
     if unknown:
-        raise Problem(_REFUSED, f"no member is named '{unknown[0]}'. GET /v1/cluster/members lists them")
+        raise Problem(_REFUSED_PROBLEM, f"no member is named '{unknown[0]}'. GET /v1/cluster/members lists them")
     gone = [member.number for those in found.values() for member in those]
     staying = [member.name for member in members if member.number not in gone]
     warnings = [
@@ -212,13 +214,15 @@ async def force_removal(call: Call) -> web.StreamResponse:
         call, "force", [*lost, str(even_if_running), *([] if remedy == Remedy() else [repr(remedy)])], warnings
     )
     if request.commit is None:
-        cost = (await await_or_raise(partial(call.store.preview_force, remedy=remedy), lost, refused=_REFUSED)).document
+        cost = (
+            await await_or_raise(partial(call.store.preview_force, remedy=remedy), lost, refused=_REFUSED_PROBLEM)
+        ).document
         intent = structs.replace(intent, blocked=cost.get("blocked", UNSET))
         losses = convert(cost["losses"], list[Loss])
-        return json_answer(structs.replace(intent, warnings=[*warnings, *cost["warnings"]], losses=losses))
-    _check_commit(request.commit, intent)
+        return json_response(structs.replace(intent, warnings=[*warnings, *cost["warnings"]], losses=losses))
+    _check_plan_id(request.commit, intent)
     begin = partial(call.store.force, even_if_running=even_if_running, remedy=remedy)
-    return json_answer((await await_or_raise(begin, lost, refused=_REFUSED)).document, ACCEPTED)
+    return json_response((await await_or_raise(begin, lost, refused=_REFUSED_PROBLEM)).document, STATUS_ACCEPTED)
 
 
 def _remedy_of(request: MayLoseData) -> Remedy:
@@ -238,10 +242,12 @@ def _target_node_or_region(request: JoinRequest | LeaveRequest) -> tuple[str, st
     )
 
 
-async def _grant(call: Call, change: MembershipChange, plan_id: str | None) -> web.StreamResponse:
+async def _plan_or_commit(call: Call, change: MembershipChange, plan_id: str | None) -> web.StreamResponse:
     if plan_id is None:
-        return json_answer((await await_or_raise(call.store.plan, change, refused=_REFUSED)).document)
-    return json_answer((await await_or_raise(call.store.commit, change, plan_id, refused=_REFUSED)).document, ACCEPTED)
+        return json_response((await await_or_raise(call.store.plan, change, refused=_REFUSED_PROBLEM)).document)
+    return json_response(
+        (await await_or_raise(call.store.commit, change, plan_id, refused=_REFUSED_PROBLEM)).document, STATUS_ACCEPTED
+    )
 
 
 def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], versioned: bool = True) -> IntentDocument:
@@ -251,6 +257,6 @@ def _make_plan(call: Call, kind: str, parts: list[str], warnings: list[str], ver
     return IntentDocument(xxh3_64_hexdigest(text.encode()), kind, version, warnings)
 
 
-def _check_commit(plan_id: str, intent: IntentDocument) -> None:
+def _check_plan_id(plan_id: str, intent: IntentDocument) -> None:
     if plan_id != intent.id:
-        raise Problem(_REFUSED, f"plan {plan_id} is outdated, or belongs to another request. Make a new plan")
+        raise Problem(_REFUSED_PROBLEM, f"plan {plan_id} is outdated, or belongs to another request. Make a new plan")

@@ -25,7 +25,7 @@ from xxhash import xxh3_64_hexdigest
 from quorate.api.http.bodies import send
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.documents import SiblingDocument, SiblingsDocument
-from quorate.api.http.preconditions import byte_range, is_unchanged
+from quorate.api.http.preconditions import is_unchanged, parse_byte_range
 from quorate.api.http.problems import Problem
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.requests import GetResult
@@ -34,7 +34,7 @@ from quorate.values.versions.context_tokens import encode_context
 
 MULTIPART_TYPE: Final = "multipart/mixed"
 CONTENT_TYPE_DEFAULT: Final = "application/octet-stream"
-SAFE_HEADERS: Final = {
+VALUE_SECURITY_HEADERS: Final = {
     "Cache-Control": "no-cache",
     "X-Content-Type-Options": "nosniff",
     "Content-Security-Policy": "sandbox; default-src 'none'",
@@ -42,7 +42,7 @@ SAFE_HEADERS: Final = {
 }
 
 
-async def answer(call: Call, result: GetResult) -> web.StreamResponse:
+async def respond_to_get(call: Call, result: GetResult) -> web.StreamResponse:
     """The response to a get that has returned `result`. Raises `Problem` if the key has no value."""
     siblings = siblings_of(result)
     token = encode_context(result.context)
@@ -52,8 +52,8 @@ async def answer(call: Call, result: GetResult) -> web.StreamResponse:
             detail = "the key was deleted, or its value has expired"
         raise Problem("not-found", detail, {"Quorate-Context": token}, context=token)
     multipart = len(siblings) > 1 and _prefers_multipart(call.request.headers.get("Accept", ""))
-    tag = token if call.has_conditions and len(siblings) == 1 else _tag(result.context, siblings, multipart)
-    headers = CIMultiDict(SAFE_HEADERS)
+    tag = token if call.has_conditions and len(siblings) == 1 else _entity_tag(result.context, siblings, multipart)
+    headers = CIMultiDict(VALUE_SECURITY_HEADERS)
     headers["Quorate-Context"] = token
     headers["ETag"] = f'"{tag}"'
     modified_ms = max([sibling.time for sibling in siblings]) >> 16
@@ -86,7 +86,7 @@ async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> we
     part = None
     if "Range" in call.options and call.request.method == "GET":
         tag = headers["ETag"].encode()
-        part = byte_range(call.options["Range"], len(value)) if call.options.get("If-Range", tag) == tag else None
+        part = parse_byte_range(call.options["Range"], len(value)) if call.options.get("If-Range", tag) == tag else None
     if part is None:
         return await send(call, 200, headers, value)
     if not part:
@@ -100,7 +100,7 @@ async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> we
     return await send(call, 206, headers, value[part.start : part.stop])
 
 
-def timestamp(unix_ms: int) -> str:
+def format_timestamp(unix_ms: int) -> str:
     """Format a time as in RFC 3339, with milliseconds."""
     moment = datetime.fromtimestamp(unix_ms / 1000, UTC)
     return moment.isoformat(timespec="milliseconds").replace("+00:00", "Z")
@@ -111,7 +111,7 @@ def documents_of(siblings: list[Sibling]) -> list[SiblingDocument]:
     documents = []
     for sibling in siblings:
         content_type = sibling.content_type or CONTENT_TYPE_DEFAULT
-        changed = timestamp(sibling.time >> 16)
+        changed = format_timestamp(sibling.time >> 16)
         try:
             documents.append(SiblingDocument(content_type, changed, value=sibling.value.decode()))
         except UnicodeDecodeError:
@@ -146,7 +146,7 @@ def http_date(unix_s: int) -> str:
     return formatdate(unix_s, usegmt=True)
 
 
-def _tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
+def _entity_tag(context: Context, siblings: list[Sibling], multipart: bool) -> str:
     """The entity tag of a response. It ignores the context fields that later releases added, so that all releases
     compute the same tag."""
     token = encode_context(replace(context, shown=None, operations=(), since=0, unread=()))
@@ -163,11 +163,11 @@ def _prefers_multipart(accept: str) -> bool:
         media, *parameters = [piece.strip().lower() for piece in part.split(";")]
         form = {MULTIPART_TYPE: "multipart", "multipart/*": "multipart", JSON_TYPE: "json"}.get(media)
         if form is not None:
-            quality[form] = max(quality[form], _quality(parameters))
+            quality[form] = max(quality[form], _parse_accept_quality(parameters))
     return quality["multipart"] > 0 and quality["multipart"] >= quality["json"]
 
 
-def _quality(parameters: list[str]) -> float:
+def _parse_accept_quality(parameters: list[str]) -> float:
     for parameter in parameters:
         name, _, value = parameter.partition("=")
         if name.strip() == "q":

@@ -59,7 +59,7 @@ class TransactionRequest(msgspec.Struct, frozen=True, forbid_unknown_fields=True
 
 async def transact(call: Call) -> web.StreamResponse:
     document = await read_document(call, TransactionRequest, call.server.value_bytes_max + HTTP_DOCUMENT_BYTES_MAX)
-    conditions = [_condition(_parse_key(call, one), one) for one in document.conditions]
+    conditions = [_parse_condition(_parse_key(call, one), one) for one in document.conditions]
     writes = [_parse_write(_parse_key(call, one), one) for one in document.writes]
     _check_rights(call, Need.READ, {condition.key[0] for condition in conditions})
     _check_rights(call, Need.WRITE, {write.bucket for write in writes})
@@ -83,7 +83,7 @@ def _parse_key(call: Call, document: ConditionDocument | WriteDocument) -> Key:
     return bucket, key
 
 
-def _condition(key: Key, document: ConditionDocument) -> Condition:
+def _parse_condition(key: Key, document: ConditionDocument) -> Condition:
     if (document.context is UNSET) == (document.exists is UNSET):
         raise CallerError("each condition needs either `context` or `exists`, not both")
     if isinstance(document.context, str):

@@ -16,7 +16,7 @@ from quorate.api.arguments import content_type
 from quorate.api.http.bodies import read_body
 from quorate.api.http.call import Call
 from quorate.api.http.handlers.conditions import is_conditional, precondition_problem, write_if_met
-from quorate.api.http.handlers.siblings import answer
+from quorate.api.http.handlers.siblings import respond_to_get
 from quorate.api.http.problems import Problem
 from quorate.data.keys import condition_of_context
 from quorate.data.session import Session
@@ -33,7 +33,7 @@ _DELETE_BODY_BYTES_MAX = 64 * 1024
 
 
 async def get_value(call: Call) -> web.StreamResponse:
-    return await answer(call, await call.perform(lambda session: typed_reads.get_whole(session, call.key)))
+    return await respond_to_get(call, await call.perform(lambda session: typed_reads.get_whole(session, call.key)))
 
 
 async def put_value(call: Call) -> web.StreamResponse:
@@ -41,7 +41,9 @@ async def put_value(call: Call) -> web.StreamResponse:
     kind = content_type(call.request.headers.get("Content-Type", "").encode("utf-8", "surrogateescape"), "Content-Type")
     value = await read_body(call, call.server.value_bytes_max)
     ttl_ms, operation = call.options.get("ttl", BUCKET), call.options.get("Quorate-Operation", 0)
-    return await _put(call, PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation), conditional)
+    return await _write_and_respond(
+        call, PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation), conditional
+    )
 
 
 async def delete_value(call: Call) -> web.StreamResponse:
@@ -49,7 +51,7 @@ async def delete_value(call: Call) -> web.StreamResponse:
     if call.request.body_exists:
         await read_body(call, _DELETE_BODY_BYTES_MAX)
     operation = call.options.get("Quorate-Operation", 0)
-    return await _put(call, PutRequest(*call.key, operation=operation, delete=True), conditional)
+    return await _write_and_respond(call, PutRequest(*call.key, operation=operation, delete=True), conditional)
 
 
 async def _put_typed(session: Session, request: PutRequest) -> PutResult:
@@ -57,7 +59,7 @@ async def _put_typed(session: Session, request: PutRequest) -> PutResult:
     return await typed_reads.with_whole_before(session, (request.bucket, request.key), result)
 
 
-async def _put(call: Call, request: PutRequest, conditional: bool) -> web.StreamResponse:
+async def _write_and_respond(call: Call, request: PutRequest, conditional: bool) -> web.StreamResponse:
     typed = is_typed(request.content_type)
 
     async def write(condition: int, context: Context | None) -> PutResult:

@@ -35,13 +35,23 @@ from quorate.api.resp.commands.discovery import cluster, sentinel
 from quorate.api.resp.leader.programs import at_leader
 from quorate.api.resp.sequences import handler_in_sequence
 
-_TYPES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
-_KEYS = (expiry, generic, all_keys)
+_TYPE_MODULES = (strings, bitmaps, hashes, sets, sorted_sets, geo, lists, blocking, streams, hyperloglogs)
+_KEY_MODULES = (expiry, generic, all_keys)
 _CONNECTION_MODULES = (clients, cluster, sentinel, connection)
-_MODULES = (native, *_TYPES, *_KEYS, *_CONNECTION_MODULES, transactions, scripts, pubsub, introspection, info)
+_COMMAND_MODULES = (
+    native,
+    *_TYPE_MODULES,
+    *_KEY_MODULES,
+    *_CONNECTION_MODULES,
+    transactions,
+    scripts,
+    pubsub,
+    introspection,
+    info,
+)
 
 
-_AT_LEADER = (
+_COMMANDS_RUN_AT_LEADER = (
     *("lpush", "rpush", "lpushx", "rpushx", "lset", "ltrim", "lrem", "linsert"),
     *("xadd", "xack", "xdel", "xtrim", "xclaim", "xautoclaim"),
     *("zremrangebyscore", "zremrangebyrank", "zremrangebylex"),
@@ -51,7 +61,9 @@ race. Pops, `MULTI` and scripts run there too, but have their own code for that.
 
 
 def _build_command_table(commands: list[Command]) -> dict[bytes, Command]:
-    table = {one.name.upper().encode(): at_leader(one) if one.name in _AT_LEADER else one for one in commands}
+    table = {
+        one.name.upper().encode(): at_leader(one) if one.name in _COMMANDS_RUN_AT_LEADER else one for one in commands
+    }
     assert len(table) == len(commands), "each command has one definition"
     for command in table.values():
         if command.run is not None and command.first_key and BLOCKING not in command.flags:
@@ -60,7 +72,7 @@ def _build_command_table(commands: list[Command]) -> dict[bytes, Command]:
 
 
 ALL_COMMANDS = {
-    **_build_command_table([command for module in _MODULES for command in module.COMMANDS]),
+    **_build_command_table([command for module in _COMMAND_MODULES for command in module.COMMANDS]),
     **connection.HTTP_TRAP_COMMANDS,
 }
 """All commands, by name in upper case."""

@@ -34,7 +34,7 @@ from quorate.interface.reports.bucket_sizes import CountRequest
 LISTED_KEYS_MAX: Final = 10_000
 """DBSIZE counts up to this many keys by listing them with quorum reads. Beyond that, it asks the replicas for
 counts."""
-_OWN_SLOTS: Final = b"@slots"
+_OWN_SLOTS_SUFFIX: Final = b"@slots"
 """A client whose name has this suffix gets only the keys in this node's slots from SCAN."""
 
 
@@ -42,7 +42,7 @@ def _selected_database(call: Call) -> int:
     return call.connection.database if call.selected is None else call.selected
 
 
-def _pattern(call: Call, text: bytes = b"*") -> KeyPattern:
+def _key_pattern(call: Call, text: bytes = b"*") -> KeyPattern:
     return KeyPattern(text, _selected_database(call))
 
 
@@ -50,7 +50,7 @@ def _names_for_client(call: Call, names: list[bytes]) -> list[bytes]:
     return call.connection.shown(names, _selected_database(call))
 
 
-def _own_slots(call: Call) -> bytes:
+def _own_slot_flags(call: Call) -> bytes:
     """Return one byte per slot, which is 1 if CLUSTER SLOTS assigns the slot to this node."""
     server, owned = call.connection.server, bytearray(SLOTS)
     for found in server.topology.view().ranges_of(server.store.self_number()):
@@ -63,9 +63,9 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
     connection = call.connection
     begin = parse_integer(arguments[1], "the cursor", 0, CURSOR_MAX, "invalid cursor")
     options = parse_options(arguments, 2, SCAN_OPTIONS)
-    pattern = _pattern(call, options.get(b"MATCH", b"*"))
+    pattern = _key_pattern(call, options.get(b"MATCH", b"*"))
     type_name = options.get(b"TYPE", b"").decode("latin-1").lower()
-    owned = _own_slots(call) if connection.name.endswith(_OWN_SLOTS) else b""
+    owned = _own_slot_flags(call) if connection.name.endswith(_OWN_SLOTS_SUFFIX) else b""
     # The cursor becomes invalid if the slots change, because continuing would miss keys.
     cursors, subject = connection.server.scan_cursors, b"*%d %d" % (_selected_database(call), xxh3_64_intdigest(owned))
     cursor = await cursors.position_of(call, subject, begin)
@@ -76,11 +76,11 @@ async def scan(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def keys(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.bulks(_names_for_client(call, await listing.names(call, _pattern(call, arguments[1]))))
+    return replies.bulks(_names_for_client(call, await listing.names(call, _key_pattern(call, arguments[1]))))
 
 
 async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
-    pattern = _pattern(call)
+    pattern = _key_pattern(call)
 
     def counts(bucket: bytes) -> bool:
         return pattern.lists(bucket) and call.account.reads(bucket)
@@ -93,7 +93,7 @@ async def dbsize(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def randomkey(call: Call, arguments: list[bytes]) -> bytes:
-    name = await listing.random_name(call, _pattern(call))
+    name = await listing.random_name(call, _key_pattern(call))
     return replies.null(call.resp3) if name is None else replies.bulk(*_names_for_client(call, [name]))
 
 
@@ -102,11 +102,11 @@ async def flush(call: Call, arguments: list[bytes]) -> bytes:
     if len(arguments) == 2 and arguments[1].upper() not in (b"ASYNC", b"SYNC"):
         raise CallerError("syntax error; expected ASYNC or SYNC")
     connection, user = call.connection, call.account.name
-    pattern = KeyPattern(b"*", None) if arguments[0].upper() == b"FLUSHALL" else _pattern(call)
+    pattern = KeyPattern(b"*", None) if arguments[0].upper() == b"FLUSHALL" else _key_pattern(call)
     deleted = await call.outcome(Flush(call, connection.server.store, pattern).run())
     result = deleted.message if isinstance(deleted, Failure) else f"ok: {deleted.keys} keys deleted"
     if not isinstance(deleted, Failure) and deleted.buckets:
-        result += ", and the buckets " + ", ".join([replies.shown(name or b"*") for name in deleted.buckets])
+        result += ", and the buckets " + ", ".join([replies.quotable_text(name or b"*") for name in deleted.buckets])
     connection.server.logins.audit.action(user, connection.address, arguments[0].decode().upper(), result)
     return replies.failure(deleted) if isinstance(deleted, Failure) else replies.OK
 

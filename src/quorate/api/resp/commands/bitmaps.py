@@ -11,109 +11,109 @@ from quorate.api.arguments import parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
-from quorate.api.resp.options import integer_amount
+from quorate.api.resp.options import parse_int64
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.types import bitmaps
 from quorate.data.types.bitmaps import BitRange, Field
 
 _GROUP: Final = "bitmap"
-_OFFSET_MAX: Final = (1 << 32) - 1
-_OPERATIONS: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor, b"NOT": None}
-_OVERFLOWS: Final[dict[bytes, Literal["wrap", "saturate", "fail"]]] = {
+_BIT_OFFSET_MAX: Final = (1 << 32) - 1
+_BITOP_OPERATORS: Final = {b"AND": operator.and_, b"OR": operator.or_, b"XOR": operator.xor, b"NOT": None}
+_OVERFLOW_MODES: Final[dict[bytes, Literal["wrap", "saturate", "fail"]]] = {
     b"WRAP": "wrap",
     b"SAT": "saturate",
     b"FAIL": "fail",
 }
-_LENGTHS: Final = {b"GET": 3, b"SET": 4, b"INCRBY": 4, b"OVERFLOW": 2}
-_TYPE: Final = re.compile(rb"([iu])([1-9][0-9]?)")
+_BITFIELD_CLAUSE_LENGTHS: Final = {b"GET": 3, b"SET": 4, b"INCRBY": 4, b"OVERFLOW": 2}
+_FIELD_TYPE_PATTERN: Final = re.compile(rb"([iu])([1-9][0-9]?)")
 
 
-def _offset(text: bytes, unit: int = 1) -> int:
+def _parse_bit_offset(text: bytes, unit: int = 1) -> int:
     return unit * parse_integer(
-        text, "the offset", 0, _OFFSET_MAX // unit, "bit offset is not an integer or out of range"
+        text, "the offset", 0, _BIT_OFFSET_MAX // unit, "bit offset is not an integer or out of range"
     )
 
 
 async def getbit(call: Call, arguments: list[bytes]) -> bytes:
-    (bit,) = await bitmaps.apply(call, call.key(arguments[1]), [Field("get", _offset(arguments[2]), 1)])
+    (bit,) = await bitmaps.apply(call, call.key(arguments[1]), [Field("get", _parse_bit_offset(arguments[2]), 1)])
     return replies.encode(bit, call.resp3)
 
 
 async def setbit(call: Call, arguments: list[bytes]) -> bytes:
-    offset = _offset(arguments[2])
+    offset = _parse_bit_offset(arguments[2])
     bit = parse_integer(arguments[3], "the bit", 0, 1, "bit is not an integer or out of range")
     (old,) = await bitmaps.apply(call, call.key(arguments[1]), [Field("set", offset, 1, amount=bit)])
     return replies.encode(old, call.resp3)
 
 
-def _span(arguments: list[bytes]) -> BitRange:
+def _parse_bit_range(arguments: list[bytes]) -> BitRange:
     """Parse `[start [end [BYTE | BIT]]]`."""
     unit = arguments[2].upper() if len(arguments) > 2 else b"BYTE"
     if len(arguments) > 3 or unit not in (b"BYTE", b"BIT"):
         raise CallerError("syntax error; only BYTE or BIT may follow the start and the end")
-    first = integer_amount(arguments[0]) if arguments else 0
-    return BitRange(first, integer_amount(arguments[1]) if len(arguments) > 1 else -1, unit == b"BIT")
+    first = parse_int64(arguments[0]) if arguments else 0
+    return BitRange(first, parse_int64(arguments[1]) if len(arguments) > 1 else -1, unit == b"BIT")
 
 
 async def bitcount(call: Call, arguments: list[bytes]) -> bytes:
     """BITCOUNT key [start end [BYTE | BIT]]"""
     if len(arguments) == 3:
         raise CallerError("syntax error; expected an end after the start")
-    return replies.integer(await bitmaps.count(call, call.key(arguments[1]), _span(arguments[2:])))
+    return replies.integer(await bitmaps.count(call, call.key(arguments[1]), _parse_bit_range(arguments[2:])))
 
 
 async def bitpos(call: Call, arguments: list[bytes]) -> bytes:
     """BITPOS key bit [start [end [BYTE | BIT]]]"""
-    bit = integer_amount(arguments[2])
+    bit = parse_int64(arguments[2])
     if bit not in (0, 1):
         raise CallerError("The bit argument must be 1 or 0.")
-    key, span = call.key(arguments[1]), _span(arguments[3:])
+    key, span = call.key(arguments[1]), _parse_bit_range(arguments[3:])
     return replies.integer(await bitmaps.position(call, key, bit, span, open_ended=len(arguments) < 5))
 
 
 async def bitop(call: Call, arguments: list[bytes]) -> bytes:
     """BITOP AND | OR | XOR | NOT destination key [key …]"""
     name = arguments[1].upper()
-    if name not in _OPERATIONS:
+    if name not in _BITOP_OPERATORS:
         raise CallerError("syntax error; the operations are AND, OR, XOR and NOT")
     if name == b"NOT" and len(arguments) > 4:
         raise CallerError("BITOP NOT must be called with a single source key.")
     target, *sources = map(call.key, arguments[2:])
-    return replies.integer(await bitmaps.combine(call, target, sources, _OPERATIONS[name]))
+    return replies.integer(await bitmaps.combine(call, target, sources, _BITOP_OPERATORS[name]))
 
 
-def _fields(arguments: list[bytes]) -> Iterator[Field]:
-    overflow, at = _OVERFLOWS[b"WRAP"], 2
+def _parse_bitfield_clauses(arguments: list[bytes]) -> Iterator[Field]:
+    overflow, at = _OVERFLOW_MODES[b"WRAP"], 2
     while at < len(arguments):
         verb = arguments[at].upper()
-        end = at + _LENGTHS.get(verb, len(arguments))
+        end = at + _BITFIELD_CLAUSE_LENGTHS.get(verb, len(arguments))
         if end > len(arguments):
             raise CallerError("syntax error; use GET type offset, SET or INCRBY type offset number, or OVERFLOW mode")
         given, at = arguments[at + 1 : end], end
         if verb != b"OVERFLOW":
-            yield _field(verb, given)._replace(overflow=overflow)
-        elif given[0].upper() in _OVERFLOWS:
-            overflow = _OVERFLOWS[given[0].upper()]
+            yield _parse_bitfield_clause(verb, given)._replace(overflow=overflow)
+        elif given[0].upper() in _OVERFLOW_MODES:
+            overflow = _OVERFLOW_MODES[given[0].upper()]
         else:
             raise CallerError("Invalid OVERFLOW type specified: use WRAP, SAT or FAIL")
 
 
-def _field(verb: bytes, given: list[bytes]) -> Field:
-    found = _TYPE.fullmatch(given[0])
+def _parse_bitfield_clause(verb: bytes, given: list[bytes]) -> Field:
+    found = _FIELD_TYPE_PATTERN.fullmatch(given[0])
     signed, width = (found[1] == b"i", int(found[2])) if found else (False, 0)
     if not 0 < width <= 63 + signed:
         raise CallerError(
             "Invalid bitfield type. Use something like i16 u8. Note that u64 is not supported but i64 is."
         )
-    offset = _offset(given[1][1:], width) if given[1].startswith(b"#") else _offset(given[1])
+    offset = _parse_bit_offset(given[1][1:], width) if given[1].startswith(b"#") else _parse_bit_offset(given[1])
     if verb == b"GET":
         return Field("get", offset, width, signed)
-    return Field("set" if verb == b"SET" else "add", offset, width, signed, integer_amount(given[2]))
+    return Field("set" if verb == b"SET" else "add", offset, width, signed, parse_int64(given[2]))
 
 
 async def bitfield(call: Call, arguments: list[bytes]) -> bytes:
-    fields = await slices.collected(call, _fields(arguments), bitmaps.FIELDS_PER_STEP)
+    fields = await slices.collect_in_steps(call, _parse_bitfield_clauses(arguments), bitmaps.FIELDS_PER_STEP)
     if arguments[0].upper() == b"BITFIELD_RO" and any(field.action != "get" for field in fields):
         raise CallerError("BITFIELD_RO only supports the GET subcommand")
     results = await bitmaps.apply(call, call.key(arguments[1]), fields)

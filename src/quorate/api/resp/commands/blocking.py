@@ -10,7 +10,7 @@ from math import isfinite
 from typing import Final
 
 from quorate.api.resp import replies
-from quorate.api.resp.blocked import Request, blocking_command, popping
+from quorate.api.resp.blocked import Request, blocking_command, make_pop_request
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands.sorted_sets import pairs_reply
@@ -21,7 +21,7 @@ from quorate.data.types import lists, queues
 from quorate.values.elements.elements import LIST, SORTED_SET
 
 _TIMEOUT_S_MAX: Final = 1e9
-_ENDS: Final = {LIST: (b"LEFT", b"RIGHT"), SORTED_SET: (b"MIN", b"MAX")}
+_END_NAMES_BY_TYPE: Final = {LIST: (b"LEFT", b"RIGHT"), SORTED_SET: (b"MIN", b"MAX")}
 Encode = Callable[[queues.Popped, bool], list[bytes]]
 """Encodes the parts of a pop's reply that follow the key's name. The second argument selects RESP3."""
 
@@ -39,13 +39,13 @@ def _parse_timeout_ms(text: bytes) -> float:
 
 
 def _parse_pop_end(text: bytes, kind: bytes) -> bool:
-    first, last = _ENDS[kind]
+    first, last = _END_NAMES_BY_TYPE[kind]
     if text.upper() not in (first, last):
         raise CallerError(f"syntax error; expected {first.decode()} or {last.decode()}")
     return text.upper() == last
 
 
-def _positive(text: bytes, name: str) -> int:
+def _parse_positive_integer(text: bytes, name: str) -> int:
     if not (text.isdigit() and len(text) < 20 and 0 < int(text) <= INTEGER_MAX):
         raise CallerError(f"{name} should be greater than 0")
     return int(text)
@@ -64,7 +64,7 @@ def _encode_many_members(taken: queues.Popped, resp3: bool) -> list[bytes]:
     return [pairs_reply(taken.entries, resp3)]
 
 
-def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, encode: Encode) -> Request:
+def _build_pop_request(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, encode: Encode) -> Request:
     """Build a pop from the first of these keys that has elements. It does not block until it is given a timeout."""
     named = [call.key(name) for name in names]
     name_of = dict(zip(reversed(named), reversed(names), strict=True))
@@ -72,14 +72,14 @@ def _pop(call: Call, names: list[bytes], kind: bytes, last: bool, count: int, en
     def reply_of(taken: queues.Popped) -> bytes:
         return replies.array([replies.bulk(name_of[taken.key]), *encode(taken, call.resp3)])
 
-    return popping(queues.Take(list(dict.fromkeys(named)), kind, last, count), reply_of)
+    return make_pop_request(queues.PopRequest(list(dict.fromkeys(named)), kind, last, count), reply_of)
 
 
 def _single_pop_command(name: str, kind: bytes, last: bool, which: str) -> Command:
     """Define a command of the form `BLPOP key [key …] timeout`."""
 
     def parse(call: Call, arguments: list[bytes]) -> Request:
-        return _pop(call, arguments[1:-1], kind, last, 1, _encode_one_member)._replace(
+        return _build_pop_request(call, arguments[1:-1], kind, last, 1, _encode_one_member)._replace(
             timeout_ms=_parse_timeout_ms(arguments[-1])
         )
 
@@ -89,15 +89,15 @@ def _single_pop_command(name: str, kind: bytes, last: bool, which: str) -> Comma
 
 def _parse_multi_pop(call: Call, arguments: list[bytes], kind: bytes) -> Request:
     """Parse `numkeys key [key …] end [COUNT n]`."""
-    at = 1 + _positive(arguments[0], "numkeys")
+    at = 1 + _parse_positive_integer(arguments[0], "numkeys")
     if at >= len(arguments):
         raise CallerError("syntax error; fewer keys were given than numkeys specifies")
     last, options = _parse_pop_end(arguments[at], kind), arguments[at + 1 :]
     counted = len(options) > 1 and options[0].upper() == b"COUNT"
-    count = _positive(options[1], "count") if counted else 1
+    count = _parse_positive_integer(options[1], "count") if counted else 1
     if len(options) != 2 * counted:
         raise CallerError("syntax error; the only option is COUNT")
-    return _pop(call, arguments[1:at], kind, last, count, _encode_many_members)
+    return _build_pop_request(call, arguments[1:at], kind, last, count, _encode_many_members)
 
 
 def _multi_pop_command(name: str, kind: bytes, summary: str, group: str) -> Command:
@@ -112,19 +112,19 @@ def _multi_pop_command(name: str, kind: bytes, summary: str, group: str) -> Comm
 async def lmpop(call: Call, arguments: list[bytes]) -> bytes:
     """LMPOP numkeys key [key …] LEFT | RIGHT [COUNT n]"""
     request = _parse_multi_pop(call, arguments[1:], LIST)
-    lists.require_order(call, request.keys)
+    lists.require_list_support(call, request.keys)
     assert request.pop is not None
     take, encode = request.pop
     taken = await run_take(call, take)
     return replies.null_array(call.resp3) if taken is None else encode(taken).reply
 
 
-def _move(call: Call, arguments: list[bytes]) -> Request:
+def _parse_blocking_move(call: Call, arguments: list[bytes]) -> Request:
     """BLMOVE source destination LEFT | RIGHT LEFT | RIGHT timeout, or BRPOPLPUSH source destination timeout"""
     from_last, to_last = [_parse_pop_end(text, LIST) for text in arguments[3:-1]] or (True, False)
     source, target = call.key(arguments[1]), call.key(arguments[2])
-    take = queues.Take([source], LIST, from_last, 1, target, to_last)
-    return popping(take, lambda moved: replies.bulk(moved.value), _parse_timeout_ms(arguments[-1]))
+    take = queues.PopRequest([source], LIST, from_last, 1, target, to_last)
+    return make_pop_request(take, lambda moved: replies.bulk(moved.value), _parse_timeout_ms(arguments[-1]))
 
 
 COMMANDS = [
@@ -136,9 +136,21 @@ COMMANDS = [
     _multi_pop_command("blmpop", LIST, "LMPOP, and wait for an element if there is none", "list"),
     _multi_pop_command("bzmpop", SORTED_SET, "ZMPOP, and wait for a member if there is none", "sorted-set"),
     blocking_command(
-        "blmove", _move, (6, 6), "LMOVE, and wait for an element if there is none", WRITE, "list", (1, 2, 1)
+        "blmove",
+        _parse_blocking_move,
+        (6, 6),
+        "LMOVE, and wait for an element if there is none",
+        WRITE,
+        "list",
+        (1, 2, 1),
     ),
     blocking_command(
-        "brpoplpush", _move, (4, 4), "RPOPLPUSH, and wait if there is no element", WRITE, "list", (1, 2, 1)
+        "brpoplpush",
+        _parse_blocking_move,
+        (4, 4),
+        "RPOPLPUSH, and wait if there is no element",
+        WRITE,
+        "list",
+        (1, 2, 1),
     ),
 ]

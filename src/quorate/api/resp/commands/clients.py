@@ -16,24 +16,24 @@ from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
-from quorate.api.resp.options import INTEGER_MAX, clauses, integer_amount
+from quorate.api.resp.options import INTEGER_MAX, parse_int64, split_clauses
 from quorate.api.resp.subscriptions import CHANNEL, PATTERN, SHARDED
-from quorate.api.resp.tracking import Tracker, member_of
+from quorate.api.resp.tracking import Tracker, member_of_client
 from quorate.base import limits, steps
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import CLIENT_NAME_BYTES_MAX
 from quorate.interface.notifications.protocol import TRACKS
 
-_FILTERS: Final = dict.fromkeys((b"ID", b"TYPE", b"USER", b"ADDR", b"LADDR", b"SKIPME", b"MAXAGE"), 1)
-_TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
+_KILL_FILTERS: Final = dict.fromkeys((b"ID", b"TYPE", b"USER", b"ADDR", b"LADDR", b"SKIPME", b"MAXAGE"), 1)
+_CLIENT_TYPES: Final = (b"normal", b"pubsub", b"master", b"replica", b"slave")
 _UNBLOCKED: Final = replies.error("UNBLOCKED", "client unblocked via CLIENT UNBLOCK")
 _NO_SUCH_CLIENT: Final = replies.error("ERR", "No such client")
-_SUPPORTED: Final = (
+_SUPPORTED_SUBCOMMANDS: Final = (
     "SETINFO, SETNAME, GETNAME, ID, INFO, LIST, KILL, UNBLOCK, REPLY, TRACKING, CACHING, NO-EVICT, NO-TOUCH"
 )
 _TRACKING_FLAGS: Final = (b"BCAST", b"OPTIN", b"OPTOUT", b"NOLOOP")
-_NO_TARGET: Final = "The client ID you want redirect to does not exist, or belongs to another user"
+_NO_REDIRECT_TARGET: Final = "The client ID you want redirect to does not exist, or belongs to another user"
 _DISABLE_TRACKING_FIRST: Final = (
     "before disabling tracking for this client, and then re-enabling it with a different mode"
 )
@@ -46,15 +46,15 @@ def client(connection: RespConnection, arguments: list[bytes]) -> None:
         case [b"TRACKING", mode, *options] if mode.upper() == b"ON":
             _start_tracking(connection, options)
         case [b"LIST", *_] as question:
-            _on_all_nodes(connection, question, lambda lines: replies.bulk(b"".join(lines)))
+            _run_on_all_nodes(connection, question, lambda lines: replies.bulk(b"".join(lines)))
         case [b"KILL", address]:
             question = [b"KILL", b"ADDR", address, b"SKIPME", b"no"]
-            _on_all_nodes(connection, question, lambda killed: replies.OK if killed else _NO_SUCH_CLIENT)
+            _run_on_all_nodes(connection, question, lambda killed: replies.OK if killed else _NO_SUCH_CLIENT)
         case [b"KILL", _, *_] as question:
-            _on_all_nodes(connection, question, _encode_client_count)
+            _run_on_all_nodes(connection, question, _encode_client_count)
         case [b"UNBLOCK", number, *how] if len(how) <= 1:
             user = b"" if account.everything else account.name.encode()
-            _on_all_nodes(connection, [b"UNBLOCK", number, b"".join(how).upper(), user], _encode_client_count)
+            _run_on_all_nodes(connection, [b"UNBLOCK", number, b"".join(how).upper(), user], _encode_client_count)
         case _:
             connection.reply(_run_local_subcommand(connection, arguments[1], arguments[2:]))
 
@@ -63,7 +63,9 @@ def _encode_client_count(clients: list[bytes]) -> bytes:
     return replies.integer(len(clients))
 
 
-def _on_all_nodes(connection: RespConnection, question: list[bytes], encode: Callable[[list[bytes]], bytes]) -> None:
+def _run_on_all_nodes(
+    connection: RespConnection, question: list[bytes], encode: Callable[[list[bytes]], bytes]
+) -> None:
     own, pending = answer_client_query(connection.server, question, connection), connection.pending_reply()
     connection.server.ask(question, pending.unless_failed(lambda others: pending.fill(encode(own + others))))
 
@@ -78,9 +80,9 @@ def answer_client_query(
         case [b"LIST", *options]:
             return list(map(_client_info_line, _select_for_list(clients, options)))
         case [b"KILL", *options]:
-            return _kill(clients, options, caller)
+            return _kill_clients(clients, options, caller)
         case [b"UNBLOCK", number, how, user]:
-            return _unblock(clients.get(integer_amount(number)), how, user)
+            return _unblock_client(clients.get(parse_int64(number)), how, user)
         case [b"USER", number] if int(number) in clients:
             return [clients[int(number)].account.name.encode()]
         case [b"INVALIDATE", number, *names]:
@@ -93,7 +95,7 @@ def _run_local_subcommand(connection: RespConnection, action: bytes, rest: list[
         case [b"SETINFO", field, text] if field.upper() in (b"LIB-NAME", b"LIB-VER"):
             connection.library[field.lower()] = re.sub(rb"[^!-~]", b"_", text[:CLIENT_NAME_BYTES_MAX]).decode()
         case [b"SETNAME", name]:
-            connection.name = checked_name(name)
+            connection.name = validate_client_name(name)
         case [b"GETNAME"]:
             return replies.optional(connection.name or None, connection.resp3)
         case [b"ID"]:
@@ -105,23 +107,24 @@ def _run_local_subcommand(connection: RespConnection, action: bytes, rest: list[
         case [b"CACHING", choice]:
             _set_caching(connection.tracker, choice.upper())
         case [b"GETREDIR"]:
-            return replies.integer(_redirect_of(connection.tracker))
+            return replies.integer(_redirect_id_of(connection.tracker))
         case [b"TRACKINGINFO"]:
             return replies.encode(_tracking_info(connection.tracker), connection.resp3)
         case [b"REPLY", mode] if mode.upper() in replies.REPLY_MODES:
-            connection.muting = connection.muting or replies.Muting()
+            connection.muting = connection.muting or replies.ReplyFilter()
             return replies.REPLY_MODES[mode.upper()]
         case [b"NO-EVICT" | b"NO-TOUCH", _] | [b"SETINFO", _, _]:
             pass
         case _:
-            shown = replies.shown(action)
+            shown = replies.quotable_text(action)
             raise CallerError(
-                f"'CLIENT {shown}' with {len(rest)} arguments is not supported. Supported subcommands: {_SUPPORTED}"
+                f"'CLIENT {shown}' with {len(rest)} arguments is not supported. Supported subcommands: "
+                f"{_SUPPORTED_SUBCOMMANDS}"
             )
     return replies.OK
 
 
-def checked_name(name: bytes) -> bytes:
+def validate_client_name(name: bytes) -> bytes:
     if len(name) > CLIENT_NAME_BYTES_MAX or not all(0x20 < byte < 0x7F for byte in name):
         raise CallerError(
             f"a client name must have at most {CLIENT_NAME_BYTES_MAX} printable characters, and no spaces"
@@ -129,7 +132,7 @@ def checked_name(name: bytes) -> bytes:
     return name
 
 
-def _age_s(connection: RespConnection) -> int:
+def _connection_age_s(connection: RespConnection) -> int:
     return int(connection.server.now_ms - connection.connected_ms) // 1000
 
 
@@ -147,14 +150,14 @@ def _client_info_line(connection: RespConnection) -> bytes:
     flags += "t" * (connection.tracker is not None)
     return (
         f"id={connection.number} addr={connection.address} laddr={_local_address(connection)} "
-        f"name={connection.name.decode()} age={_age_s(connection)} idle={int(connection.idle_ms() / 1000)} "
+        f"name={connection.name.decode()} age={_connection_age_s(connection)} idle={int(connection.idle_ms() / 1000)} "
         f"flags={flags or 'N'} db={connection.database} sub={subscribed[CHANNEL]} psub={subscribed[PATTERN]} "
         f"ssub={subscribed[SHARDED]} multi={-1 if queued is None else len(queued.commands)} "
         f"watch={len(connection.watched)} qbuf=0 qbuf-free=0 "
         f"argv-mem=0 multi-mem={0 if queued is None else queued.held_bytes} obl=0 oll={len(connection.pending)} "
         f"omem={connection.held_bytes} tot-mem={connection.waiting_bytes()} "
         f"cmd={'NULL' if usage is None else usage.name} user={connection.account.name} "
-        f"redir={_redirect_of(connection.tracker)} resp={3 if connection.resp3 else 2} "
+        f"redir={_redirect_id_of(connection.tracker)} resp={3 if connection.resp3 else 2} "
         f"lib-name={connection.library.get(b'lib-name', '')} lib-ver={connection.library.get(b'lib-ver', '')}\n"
     ).encode()
 
@@ -162,7 +165,7 @@ def _client_info_line(connection: RespConnection) -> bytes:
 def _select_for_list(clients: dict[int, RespConnection], options: list[bytes]) -> list[RespConnection]:
     """Select the clients for CLIENT LIST [TYPE type | ID id …]."""
     if len(options) < 2 or options[0].upper() != b"ID":
-        return _matching_clients(clients, dict(clauses(options, 0, {b"TYPE": 1})))
+        return _matching_clients(clients, dict(split_clauses(options, 0, {b"TYPE": 1})))
     numbers = dict.fromkeys([parse_integer(text, "an id", 0, INTEGER_MAX, "Invalid client ID") for text in options[1:]])
     return [clients[number] for number in numbers if number in clients]
 
@@ -177,28 +180,30 @@ def _matching_clients(
             found = [one for one in found if one.number == number]
         elif name == b"MAXAGE":
             age_s = parse_integer(text, "MAXAGE", 0, INTEGER_MAX)
-            found = [one for one in found if _age_s(one) >= age_s]
+            found = [one for one in found if _connection_age_s(one) >= age_s]
         elif name == b"TYPE":
-            if text.lower() not in _TYPES:
-                raise CallerError(f"Unknown client type '{replies.shown(text)}'")
-            found = [one for one in found if _TYPES[one.subscriber is not None] == text.lower()]
+            if text.lower() not in _CLIENT_TYPES:
+                raise CallerError(f"Unknown client type '{replies.quotable_text(text)}'")
+            found = [one for one in found if _CLIENT_TYPES[one.subscriber is not None] == text.lower()]
         elif name == b"SKIPME":
             if text.lower() not in (b"yes", b"no"):
                 raise CallerError("syntax error; SKIPME takes yes or no")
             found = [one for one in found if one is not caller or text.lower() == b"no"]
         else:
-            found = [one for one in found if _field(one, name).encode() == text]
+            found = [one for one in found if _filtered_field_of(one, name).encode() == text]
     return found
 
 
-def _field(connection: RespConnection, name: bytes) -> str:
+def _filtered_field_of(connection: RespConnection, name: bytes) -> str:
     if name == b"USER":
         return connection.account.name
     return connection.address if name == b"ADDR" else _local_address(connection)
 
 
-def _kill(clients: dict[int, RespConnection], options: list[bytes], caller: RespConnection | None) -> list[bytes]:
-    found = _matching_clients(clients, {b"SKIPME": [b"yes"], **dict(clauses(options, 0, _FILTERS))}, caller)
+def _kill_clients(
+    clients: dict[int, RespConnection], options: list[bytes], caller: RespConnection | None
+) -> list[bytes]:
+    found = _matching_clients(clients, {b"SKIPME": [b"yes"], **dict(split_clauses(options, 0, _KILL_FILTERS))}, caller)
     for other in found:
         if other is caller:
             other.server.scheduler.call_soon(other.close_after_replies)
@@ -207,7 +212,7 @@ def _kill(clients: dict[int, RespConnection], options: list[bytes], caller: Resp
     return [b"OK"] * len(found)
 
 
-def _unblock(other: RespConnection | None, how: bytes, user: bytes) -> list[bytes]:
+def _unblock_client(other: RespConnection | None, how: bytes, user: bytes) -> list[bytes]:
     """End a client's blocking command, if the client belongs to `user`. An empty `user` matches every client."""
     if how not in (b"", b"TIMEOUT", b"ERROR"):
         raise CallerError("CLIENT UNBLOCK reason should be TIMEOUT or ERROR")
@@ -223,7 +228,7 @@ def _unblock(other: RespConnection | None, how: bytes, user: bytes) -> list[byte
 def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
     """CLIENT TRACKING ON [REDIRECT id] [PREFIX prefix …] [BCAST] [OPTIN | OPTOUT] [NOLOOP]"""
     server = connection.server
-    given = list(clauses(words, 0, {b"REDIRECT": 1, b"PREFIX": 1, **dict.fromkeys(_TRACKING_FLAGS, 0)}))
+    given = list(split_clauses(words, 0, {b"REDIRECT": 1, b"PREFIX": 1, **dict.fromkeys(_TRACKING_FLAGS, 0)}))
     options = {name for name, _ in given if name in _TRACKING_FLAGS}
     redirects = [
         parse_integer(values[0], "the client id", 1, INTEGER_MAX) for name, values in given if name == b"REDIRECT"
@@ -240,11 +245,11 @@ def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
 
     async def start() -> bytes:
         if redirects:
-            users = await _user_of(server, redirects[0])
+            users = await _look_up_client_user(server, redirects[0])
             if isinstance(users, Failure):
                 return replies.failure(users)
             if not (connection.open and users and (account.everything or users == [account.name.encode()])):
-                return replies.error("ERR", _NO_TARGET)
+                return replies.error("ERR", _NO_REDIRECT_TARGET)
         tracker = connection.tracker = server.tracking.trackers.setdefault(connection.number, Tracker(connection))
         tracker.options, tracker.prefixes, tracker.redirect = options, prefixes, sum(redirects)
         if prefixes:
@@ -256,9 +261,9 @@ def _start_tracking(connection: RespConnection, words: list[bytes]) -> None:
     steps.run(start(), finish)
 
 
-async def _user_of(server: RespListener, number: int) -> list[bytes] | Failure:
+async def _look_up_client_user(server: RespListener, number: int) -> list[bytes] | Failure:
     """Look up the user of client `number` on that client's node. The list is empty if there is no such client."""
-    question, member = [b"USER", b"%d" % number], member_of(number)
+    question, member = [b"USER", b"%d" % number], member_of_client(number)
     if member == server.store.self_number():
         return server.answer(question)
     return await steps.Wait[list[bytes] | Failure](partial(server.store.notifications.ask, question, member=member))
@@ -286,7 +291,9 @@ def _checked_prefixes(tracker: Tracker | None, options: set[bytes], added: list[
         )
     for shorter, longer in pairwise(prefixes):
         if longer.startswith(shorter):
-            raise CallerError(f"Prefix '{replies.shown(longer)}' overlaps with '{replies.shown(shorter)}'")
+            raise CallerError(
+                f"Prefix '{replies.quotable_text(longer)}' overlaps with '{replies.quotable_text(shorter)}'"
+            )
     return prefixes or [b""] * (b"BCAST" in options)
 
 
@@ -300,7 +307,7 @@ def _set_caching(tracker: Tracker | None, choice: bytes) -> None:
     tracker.caching = True
 
 
-def _redirect_of(tracker: Tracker | None) -> int:
+def _redirect_id_of(tracker: Tracker | None) -> int:
     return -1 if tracker is None else tracker.redirect
 
 
@@ -310,7 +317,7 @@ def _tracking_info(tracker: Tracker | None) -> dict[str, object]:
         return {"flags": ["off"], "redirect": -1, "prefixes": []}
     flags = [b"on", *[flag.lower() for flag in _TRACKING_FLAGS if flag in tracker.options]]
     flags += [b"caching-yes" if b"OPTIN" in tracker.options else b"caching-no"] * tracker.caching
-    flags += [b"broken_redirect"] * tracker.is_broken
+    flags += [b"broken_redirect"] * tracker.is_redirect_broken
     return {"flags": flags, "redirect": tracker.redirect, "prefixes": tracker.prefixes}
 
 

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.api.arguments import NEGATIVE, NOT_AN_INTEGER, Convert, integer_option, parse_integer
+from quorate.api.arguments import MUST_BE_POSITIVE, NOT_AN_INTEGER, Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, DataCommand
 from quorate.api.resp.options import INTEGER_MAX, SCAN_OPTIONS, counted_keys, flag, parse_options
@@ -18,7 +18,7 @@ from quorate.data.slices import ITEMS_PER_STEP
 from quorate.data.types import algebra, elements
 from quorate.values.elements.elements import HASH, values
 
-_PAGE_MIN: Final = 128
+_SCAN_PAGE_MIN: Final = 128
 """As in Redis, a scan returns a small collection whole, whatever COUNT says."""
 _PATTERN_BYTES_MAX: Final = 1024
 
@@ -64,12 +64,12 @@ def random_member_command(
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         with_values = encode is not None and len(arguments) == 4 and arguments[3].upper() == option
-        count = count_of(arguments[:3] if with_values else arguments, -ELEMENTS_MAX)
+        count = parse_optional_count(arguments[:3] if with_values else arguments, -ELEMENTS_MAX)
         found = await elements.random_members(call, call.key(arguments[1]), kind, 1 if count is None else count)
         if count is None:
             return replies.optional(found[0][0] if found else None, call.resp3)
         if count < 0:  # Only a sample with repetitions can be larger than the collection that was read.
-            await _check_sizes(call, found, with_values)
+            await _check_reply_size(call, found, with_values)
         if encode is None or not with_values:
             return await long_replies.array(call, found, lambda one: replies.bulk(one[0]))
         return await long_replies.pairs(call, found, lambda one: replies.bulk(one[0]) + encode(one[1], call.resp3))
@@ -77,7 +77,7 @@ def random_member_command(
     return run
 
 
-async def _check_sizes(call: Call, found: list[elements.Member], with_values: bool) -> None:
+async def _check_reply_size(call: Call, found: list[elements.Member], with_values: bool) -> None:
     members_bytes = values_bytes = 0
     for begin in range(0, len(found), ITEMS_PER_STEP):
         if begin:
@@ -86,16 +86,16 @@ async def _check_sizes(call: Call, found: list[elements.Member], with_values: bo
         members_bytes += sum([len(member) for member, _ in part])
         if with_values:
             values_bytes += sum([len(value) for _, value in part if isinstance(value, bytes)])
-    replies.check_total(members_bytes)
-    replies.check_total(values_bytes)
+    replies.check_total_size(members_bytes)
+    replies.check_total_size(values_bytes)
 
 
-def count_of(arguments: list[bytes], least: int) -> int | None:
+def parse_optional_count(arguments: list[bytes], least: int) -> int | None:
     """Parse the optional count in `command key [count]`."""
     if len(arguments) > 3:
         raise CallerError("syntax error; only a count may follow the key")
-    wording = NOT_AN_INTEGER if least else NEGATIVE
-    beyond = "value is out of range" if least else NEGATIVE
+    wording = NOT_AN_INTEGER if least else MUST_BE_POSITIVE
+    beyond = "value is out of range" if least else MUST_BE_POSITIVE
     return (
         parse_integer(arguments[2], "the count", least, INTEGER_MAX, wording, beyond) if len(arguments) == 3 else None
     )
@@ -108,10 +108,10 @@ def scan_command(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None
         cursors, subject = call.connection.server.scan_cursors, kind + canonical_name(*call.key(arguments[1]))
         begin = parse_integer(arguments[2], "the cursor", 0, CURSOR_MAX, "invalid cursor")
         after = (await cursors.position_of(call, subject, begin)).encode("latin-1")
-        options = parse_options(arguments, 3, _ELEMENT_SCAN)
+        options = parse_options(arguments, 3, _ELEMENT_SCAN_OPTIONS)
         if b"NOVALUES" in options and kind != HASH:
             raise CallerError("NOVALUES option can only be used in HSCAN")
-        pattern, count = options.get(b"MATCH"), min(max(_PAGE_MIN, options.get(b"COUNT", 0)), ELEMENTS_MAX)
+        pattern, count = options.get(b"MATCH"), min(max(_SCAN_PAGE_MIN, options.get(b"COUNT", 0)), ELEMENTS_MAX)
         page, last = await elements.page(call, call.key(arguments[1]), kind, after, count)
         parts = []
         for member, value in values(page):
@@ -125,7 +125,7 @@ def scan_command(kind: bytes, encode: Callable[[Any, bool], bytes] | None = None
     return run
 
 
-def _pattern(text: bytes) -> Glob:
+def _parse_match_pattern(text: bytes) -> Glob:
     if len(text) > _PATTERN_BYTES_MAX:
         raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes; this one has {len(text)}")
     return compile_glob(text)
@@ -134,4 +134,8 @@ def _pattern(text: bytes) -> Glob:
 _LIMIT_OPTION: Final[dict[bytes, Convert]] = {
     b"LIMIT": integer_option("LIMIT", 0, INTEGER_MAX, "LIMIT can't be negative")
 }
-_ELEMENT_SCAN: Final[dict[bytes, Convert]] = {b"MATCH": _pattern, b"COUNT": SCAN_OPTIONS[b"COUNT"], b"NOVALUES": flag}
+_ELEMENT_SCAN_OPTIONS: Final[dict[bytes, Convert]] = {
+    b"MATCH": _parse_match_pattern,
+    b"COUNT": SCAN_OPTIONS[b"COUNT"],
+    b"NOVALUES": flag,
+}

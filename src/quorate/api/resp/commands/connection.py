@@ -9,19 +9,19 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any
 
-from quorate.api.logins import FREE_FAILURES, Login, Outcome
+from quorate.api.logins import FAILURES_WITHOUT_DELAY, Login, Outcome
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.command import ANY_NUMBER, CONNECTION, Command
-from quorate.api.resp.commands.clients import checked_name
+from quorate.api.resp.commands.clients import validate_client_name
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.options import database_number
+from quorate.api.resp.options import parse_database_number
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 
 REDIS_VERSION = "7.4.0"
 """The Redis version that the node reports. Clients choose their commands by it."""
-_USER = b"default"
-_TOO_MANY = "too many wrong passwords on this connection"
+_DEFAULT_USER = b"default"
+_TOO_MANY_FAILURES = "too many wrong passwords on this connection"
 _REFUSAL_DELAY_MS = 5.0
 """Delays refusals, so that a client that keeps guessing passwords cannot keep the event loop busy."""
 
@@ -35,7 +35,7 @@ def hello(connection: RespConnection, arguments: list[bytes]) -> None:
             connection.reply(replies.error("NOPROTO", "unsupported protocol version; use 2 or 3"))
             return
         resp3 = arguments[1] == b"3"
-    credentials, name = _hello_options(arguments)
+    credentials, name = _parse_hello_options(arguments)
     if credentials is None and not connection.authenticated:
         connection.reply(replies.error("NOAUTH", "Authentication required: send HELLO with AUTH user password"))
         return
@@ -61,7 +61,7 @@ def hello(connection: RespConnection, arguments: list[bytes]) -> None:
         _log_in(connection, *credentials, greet)
 
 
-def _hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, bytes | None]:
+def _parse_hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, bytes | None]:
     credentials = name = None
     at = 2
     while at < len(arguments):
@@ -70,7 +70,7 @@ def _hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, 
             credentials = (arguments[at + 1], arguments[at + 2])
             at += 3
         elif option == b"SETNAME" and at + 1 < len(arguments):
-            name = checked_name(arguments[at + 1])
+            name = validate_client_name(arguments[at + 1])
             at += 2
         else:
             # Do not quote the unknown option in the error: it may be a password whose AUTH keyword is missing.
@@ -79,7 +79,7 @@ def _hello_options(arguments: list[bytes]) -> tuple[tuple[bytes, bytes] | None, 
 
 
 def auth(connection: RespConnection, arguments: list[bytes]) -> None:
-    user, password = (_USER, arguments[1]) if len(arguments) == 2 else (arguments[1], arguments[2])
+    user, password = (_DEFAULT_USER, arguments[1]) if len(arguments) == 2 else (arguments[1], arguments[2])
     if connection.server.logins.initial is not None and len(arguments) == 2:
         raise CallerError("AUTH <password> called without any password configured for the default user")
     _log_in(connection, user, password, lambda: replies.OK)
@@ -105,10 +105,10 @@ def _log_in(connection: RespConnection, user: bytes, password: bytes, accepted: 
 
     def turn_away() -> None:
         connection.runs_alone = False
-        logins.audit.login(user.decode(errors="backslashreplace"), connection.address, _TOO_MANY)
-        pending.fill(replies.error("WRONGPASS", f"{_TOO_MANY}: this one was not checked. Reconnect"))
+        logins.audit.login(user.decode(errors="backslashreplace"), connection.address, _TOO_MANY_FAILURES)
+        pending.fill(replies.error("WRONGPASS", f"{_TOO_MANY_FAILURES}: this one was not checked. Reconnect"))
 
-    if connection.failed_logins < FREE_FAILURES:
+    if connection.failed_logins < FAILURES_WITHOUT_DELAY:
         logins.check(user, password, connection.address, judged)
     else:
         connection.server.scheduler.call_later(_REFUSAL_DELAY_MS, turn_away)
@@ -129,9 +129,9 @@ def reply_ok(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def select(connection: RespConnection, arguments: list[bytes]) -> None:
     try:
-        number = database_number(arguments[1])
+        number = parse_database_number(arguments[1])
     except CallerError:
-        connection.hold("the last SELECT was refused; send a valid SELECT to continue", _AFTER_SELECT)
+        connection.hold("the last SELECT was refused; send a valid SELECT to continue", _ALLOWED_AFTER_BAD_SELECT)
         raise
     connection.release()
     _reply_in_database(connection, number, replies.OK)
@@ -164,7 +164,7 @@ def quit_(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.close_after_replies()
 
 
-def not_http(connection: RespConnection, arguments: list[bytes]) -> None:
+def refuse_http_request(connection: RespConnection, arguments: list[bytes]) -> None:
     """Close a connection that sends an HTTP request. A web page can make a browser send one, and its body must not run
     as commands."""
     connection.reply(replies.error("ERR", "this is the Redis protocol port; HTTP has its own port"))
@@ -182,9 +182,9 @@ ALWAYS_ALLOWED = {
 }
 """The commands that work in every state of a connection."""
 _SELECT = Command("select", select, 2, 2, "Choose a database", CONNECTION, group="connection")
-_AFTER_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ALWAYS_ALLOWED}
+_ALLOWED_AFTER_BAD_SELECT: dict[bytes, Command] = {b"SELECT": _SELECT, **ALWAYS_ALLOWED}
 HTTP_TRAP_COMMANDS: dict[bytes, Command] = {
-    name: Command("http", not_http, 1, ANY_NUMBER, "Refuse an HTTP request on this port")
+    name: Command("http", refuse_http_request, 1, ANY_NUMBER, "Refuse an HTTP request on this port")
     for name in (b"POST", b"HOST:")
 }
 COMMANDS = [

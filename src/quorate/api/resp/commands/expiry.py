@@ -20,35 +20,38 @@ from quorate.data.types import expiry, strings
 from quorate.values.elements.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 
 _GROUP: Final = "generic"
-_ABSENT: Final = -2
-_FOR_EVER: Final = -1
-_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
+_TTL_OF_MISSING_KEY: Final = -2
+_TTL_OF_PERSISTENT_KEY: Final = -1
+_EXPIRE_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
 
-UNITS_MS: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
+UNIT_MS_BY_OPTION: Final = {b"EX": 1000, b"PX": 1, b"EXAT": 1000, b"PXAT": 1}
 
 
-def invalid_time(command: bytes) -> str:
+def invalid_ttl_message(command: bytes) -> str:
     """Return Redis's error text for a TTL that is out of range."""
     return f"invalid expire time in '{command.decode().lower()}' command"
 
 
 def ttl_options(command: bytes) -> dict[bytes, Convert]:
-    beyond = invalid_time(command)
-    return {name: integer_option(name.decode(), 1, INTEGER_MAX // ms, beyond=beyond) for name, ms in UNITS_MS.items()}
+    beyond = invalid_ttl_message(command)
+    return {
+        name: integer_option(name.decode(), 1, INTEGER_MAX // ms, beyond=beyond)
+        for name, ms in UNIT_MS_BY_OPTION.items()
+    }
 
 
 _GETEX_OPTIONS: Final[dict[bytes, Convert]] = {**ttl_options(b"getex"), b"PERSIST": flag}
-_EXCLUSIVE: Final = [*UNITS_MS, b"KEEPTTL", b"PERSIST"]
+_EXCLUSIVE_TTL_OPTIONS: Final = [*UNIT_MS_BY_OPTION, b"KEEPTTL", b"PERSIST"]
 
 
 def ttl_of(options: dict[bytes, Any], now_ms: int) -> int:
     """Return the TTL in milliseconds that the options of SET or GETEX request, or `NEVER` or `BUCKET`."""
-    given = [name for name in _EXCLUSIVE if name in options]
+    given = [name for name in _EXCLUSIVE_TTL_OPTIONS if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: options {given[0].decode()} and {given[1].decode()} cannot be combined")
-    if not given or given[0] not in UNITS_MS:
+    if not given or given[0] not in UNIT_MS_BY_OPTION:
         return NEVER if b"PERSIST" in options else BUCKET
-    amount_ms: int = options[given[0]] * UNITS_MS[given[0]]
+    amount_ms: int = options[given[0]] * UNIT_MS_BY_OPTION[given[0]]
     return ttl_until(amount_ms, now_ms) if given[0].endswith(b"AT") else min(amount_ms, TTL_MS_MAX)
 
 
@@ -62,34 +65,34 @@ async def show_ttl(call: Call, arguments: list[bytes], shown: Callable[[int, int
     """TTL and its variants. For a key that expires, it replies with `shown(expiry_ms, now_ms)`."""
     expiry_ms = await expiry.get(call, call.key(arguments[1]))
     if expiry_ms is None:
-        return replies.integer(_ABSENT)
-    return replies.integer(_FOR_EVER if expiry_ms == NEVER else shown(expiry_ms, call.now_ms()))
+        return replies.integer(_TTL_OF_MISSING_KEY)
+    return replies.integer(_TTL_OF_PERSISTENT_KEY if expiry_ms == NEVER else shown(expiry_ms, call.now_ms()))
 
 
 def _make_expire_command(unit_ms: int, absolute: bool) -> DataCommand:
     most = INTEGER_MAX // unit_ms
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        key, conditions = call.key(arguments[1]), _conditions(arguments[3:])
-        amount = parse_integer(arguments[2], "the TTL", -most, most, beyond=invalid_time(arguments[0]))
+        key, conditions = call.key(arguments[1]), _parse_expire_conditions(arguments[3:])
+        amount = parse_integer(arguments[2], "the TTL", -most, most, beyond=invalid_ttl_message(arguments[0]))
         expiry_ms = unit_ms * amount + (0 if absolute else call.now_ms())
         if expiry_ms > INTEGER_MAX:
-            raise CallerError(invalid_time(arguments[0]))
+            raise CallerError(invalid_ttl_message(arguments[0]))
         return replies.integer(await expiry.expire_at(call, key, expiry_ms, conditions))
 
     return run
 
 
-def _conditions(options: list[bytes]) -> int:
+def _parse_expire_conditions(options: list[bytes]) -> int:
     given = {option.upper() for option in options}
-    unknown = [option for option in options if option.upper() not in _CONDITIONS]
+    unknown = [option for option in options if option.upper() not in _EXPIRE_CONDITIONS]
     if unknown:
         raise CallerError(f"Unsupported option {unknown[0][:32].decode('latin-1')}")
     if b"NX" in given and len(given) > 1:
         raise CallerError("NX and XX, GT or LT options at the same time are not compatible")
     if b"GT" in given and b"LT" in given:
         raise CallerError("GT and LT options at the same time are not compatible")
-    return sum([_CONDITIONS[option] for option in given])
+    return sum([_EXPIRE_CONDITIONS[option] for option in given])
 
 
 async def persist(call: Call, arguments: list[bytes]) -> bytes:

@@ -8,7 +8,7 @@ from quorate.api.arguments import Convert, content_type, integer_option, parse_i
 from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
-from quorate.api.resp.options import INTEGER_MAX, database_number, flag, integer_amount, parse_options, sort_clauses
+from quorate.api.resp.options import INTEGER_MAX, flag, parse_database_number, parse_int64, parse_options, sort_clauses
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import split_name
 from quorate.data import slices
@@ -18,14 +18,14 @@ from quorate.data.types import generic, sorting
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 
 _GROUP: Final = "generic"
-_COPY_OPTIONS: Final[dict[bytes, Convert]] = {b"DB": database_number, b"REPLACE": flag}
+_COPY_OPTIONS: Final[dict[bytes, Convert]] = {b"DB": parse_database_number, b"REPLACE": flag}
 _RESTORE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"REPLACE": flag,
     b"ABSTTL": flag,
     b"IDLETIME": integer_option("IDLETIME", 0, INTEGER_MAX, beyond="Invalid IDLETIME value, must be >= 0"),
     b"FREQ": integer_option("FREQ", 0, 255, beyond="Invalid FREQ value, must be >= 0 and <= 255"),
 }
-_ENCODINGS: Final = {
+_ENCODINGS_BY_TYPE: Final = {
     "hash": b"hashtable",
     "set": b"hashtable",
     "zset": b"skiplist",
@@ -84,10 +84,10 @@ async def sort(call: Call, arguments: list[bytes]) -> bytes:
     """SORT key [BY pattern] [LIMIT offset count] [GET pattern …] [ASC | DESC] [ALPHA] [STORE destination]"""
     given = sort_clauses(arguments)
     options, orders = dict(given), [name for name, _ in given if name in (b"ASC", b"DESC")]
-    offset, count = map(integer_amount, options.get(b"LIMIT", [b"0", b"-1"]))
+    offset, count = map(parse_int64, options.get(b"LIMIT", [b"0", b"-1"]))
     by, get = options[b"BY"][0] if b"BY" in options else None, [values[0] for name, values in given if name == b"GET"]
     descending, in_script = orders[-1:] == [b"DESC"], call.selected is not None
-    how = sorting.Sort(call.key, by, get, offset, count, descending, b"ALPHA" in options, in_script)
+    how = sorting.SortOptions(call.key, by, get, offset, count, descending, b"ALPHA" in options, in_script)
     source = call.key(arguments[1])
     if b"STORE" in options:
         return replies.integer(await sorting.store(call, call.key(options[b"STORE"][0]), source, how))
@@ -123,7 +123,7 @@ async def object_(call: Call, arguments: list[bytes]) -> bytes:
     if action == b"FREQ":
         raise CallerError("An LFU maxmemory policy is not selected, access frequency not tracked.")
     if action == b"ENCODING":
-        return replies.bulk(_ENCODINGS.get(generic.type_in(found), b"raw"))
+        return replies.bulk(_ENCODINGS_BY_TYPE.get(generic.type_in(found), b"raw"))
     idle_ms = call.now_ms() - ((found.collection or found.siblings[-1]).time >> LOGICAL_BITS)
     return replies.integer(1 if action == b"REFCOUNT" else max(0, idle_ms // 1000))
 

@@ -10,35 +10,35 @@ from quorate.api.resp import long_replies, replies
 from quorate.api.resp.call import Call, on_key, on_keys, with_optional_target
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.commands.sorted_sets import parse_score, zadd
-from quorate.api.resp.options import INTEGER_MAX, clauses
+from quorate.api.resp.options import INTEGER_MAX, split_clauses
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.types import geo, sorted_sets
 from quorate.data.types.geo import Hit, Point, Search
 
 _GROUP: Final = "geo"
-_UNITS_M: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
-_EXTRAS: Final = (b"WITHDIST", b"WITHHASH", b"WITHCOORD")
-_SEARCH_OPTIONS: Final = {b"COUNT": 1, **dict.fromkeys((b"ANY", b"ASC", b"DESC", *_EXTRAS), 0)}
+_METRES_BY_UNIT: Final = {b"m": 1.0, b"km": 1000.0, b"ft": 0.3048, b"mi": 1609.34}
+_WITH_OPTIONS: Final = (b"WITHDIST", b"WITHHASH", b"WITHCOORD")
+_SEARCH_OPTIONS: Final = {b"COUNT": 1, **dict.fromkeys((b"ANY", b"ASC", b"DESC", *_WITH_OPTIONS), 0)}
 """The options of all searches, each with the number of its values."""
-_AREAS: Final = {**_SEARCH_OPTIONS, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
-_STORES: Final = {**_SEARCH_OPTIONS, b"STORE": 1, b"STOREDIST": 1}
+_GEOSEARCH_OPTIONS: Final = {**_SEARCH_OPTIONS, b"FROMMEMBER": 1, b"FROMLONLAT": 2, b"BYRADIUS": 2, b"BYBOX": 3}
+_GEORADIUS_STORE_OPTIONS: Final = {**_SEARCH_OPTIONS, b"STORE": 1, b"STOREDIST": 1}
 _ENCODED_PER_STEP: Final = 512
 
 Options = dict[bytes, list[bytes]]
 
 
-def _point(longitude: bytes, latitude: bytes) -> Point:
+def _parse_point(longitude: bytes, latitude: bytes) -> Point:
     point = Point(parse_score(longitude), parse_score(latitude))
     if abs(point.longitude) > geo.LONGITUDE_MAX or abs(point.latitude) > geo.LATITUDE_MAX:
         raise CallerError(f"invalid longitude,latitude pair {point.longitude:f},{point.latitude:f}")
     return point
 
 
-def _unit_m(text: bytes) -> float:
-    if text.lower() not in _UNITS_M:
+def _parse_unit_in_metres(text: bytes) -> float:
+    if text.lower() not in _METRES_BY_UNIT:
         raise CallerError("unsupported unit provided. please use M, KM, FT, MI")
-    return _UNITS_M[text.lower()]
+    return _METRES_BY_UNIT[text.lower()]
 
 
 def _encode_coordinates(score: float, resp3: bool) -> bytes:
@@ -56,10 +56,10 @@ async def geoadd(call: Call, arguments: list[bytes]) -> bytes:
 
     def pairs() -> Iterator[bytes]:
         for place in range(at, len(arguments), 3):
-            yield b"%d" % geo.geohash(_point(arguments[place], arguments[place + 1]))
+            yield b"%d" % geo.geohash(_parse_point(arguments[place], arguments[place + 1]))
             yield arguments[place + 2]
 
-    return await zadd(call, arguments[:at] + await slices.collected(call, pairs(), _ENCODED_PER_STEP))
+    return await zadd(call, arguments[:at] + await slices.collect_in_steps(call, pairs(), _ENCODED_PER_STEP))
 
 
 async def geopos(call: Call, arguments: list[bytes]) -> bytes:
@@ -82,14 +82,14 @@ async def geodist(call: Call, arguments: list[bytes]) -> bytes:
     """GEODIST key member member [unit]"""
     if len(arguments) > 5:
         raise CallerError("syntax error; only a unit may follow the two members")
-    unit_m = _unit_m(arguments[4]) if len(arguments) == 5 else 1.0
+    unit_m = _parse_unit_in_metres(arguments[4]) if len(arguments) == 5 else 1.0
     one, other = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:4])
     if one is None or other is None:
         return replies.null(call.resp3)
     return replies.bulk(b"%.4f" % (geo.distance(geo.point_of(one), geo.point_of(other)) / unit_m))
 
 
-def _search(name: str, options: Options) -> tuple[Search, float]:
+def _parse_search(name: str, options: Options) -> tuple[Search, float]:
     """Return the search that the options describe, and its unit in metres."""
     if (b"FROMMEMBER" in options and b"FROMLONLAT" in options) or (b"BYRADIUS" in options and b"BYBOX" in options):
         raise CallerError("syntax error; give exactly one centre and one shape")
@@ -97,36 +97,36 @@ def _search(name: str, options: Options) -> tuple[Search, float]:
         raise CallerError(f"exactly one of FROMMEMBER or FROMLONLAT can be specified for {name}")
     if not options.keys() & {b"BYRADIUS", b"BYBOX"}:
         raise CallerError(f"exactly one of BYRADIUS and BYBOX can be specified for {name}")
-    center = options[b"FROMMEMBER"][0] if b"FROMMEMBER" in options else _point(*options[b"FROMLONLAT"])
+    center = options[b"FROMMEMBER"][0] if b"FROMMEMBER" in options else _parse_point(*options[b"FROMLONLAT"])
     *texts, unit = options.get(b"BYBOX") or options[b"BYRADIUS"]
     is_box = b"BYBOX" in options
     names = ("width", "height") if is_box else ("radius",)
     sizes = [parse_score(text, f"need numeric {what}") for text, what in zip(texts, names, strict=True)]
     if min(sizes) < 0:
         raise CallerError(f"{' or '.join(reversed(names))} cannot be negative")
-    unit_m, count = _unit_m(unit), None
+    unit_m, count = _parse_unit_in_metres(unit), None
     if b"COUNT" in options:
         count = parse_integer(options[b"COUNT"][0], "COUNT", 1, INTEGER_MAX, beyond="COUNT must be > 0")
     elif b"ANY" in options:
         raise CallerError("the ANY argument requires COUNT argument")
     width, height = (sizes[0] * unit_m, sizes[1] * unit_m) if is_box else (2 * sizes[0] * unit_m, None)
-    descending = _last_of(options, b"ASC", b"DESC") == b"DESC"
+    descending = _last_given_option(options, b"ASC", b"DESC") == b"DESC"
     return Search(center, width, height, descending, count, b"ANY" in options), unit_m
 
 
-def _last_of(options: Options, *names: bytes) -> bytes | None:
+def _last_given_option(options: Options, *names: bytes) -> bytes | None:
     return next((name for name in reversed(options) if name in names), None)
 
 
 async def _run_search(call: Call, name: bytes, source: bytes, options: Options, target: bytes | None = None) -> bytes:
     """Run a search, and return its members, or store them in `target`."""
-    how, unit_m = _search(name.decode(), options)
-    extras = [extra for extra in _EXTRAS if extra in options]
+    how, unit_m = _parse_search(name.decode(), options)
+    extras = [extra for extra in _WITH_OPTIONS if extra in options]
     if target is not None:
         if extras:
             what = "GEOSEARCHSTORE" if name.upper() == b"GEOSEARCHSTORE" else "STORE option in GEORADIUS"
             raise CallerError(f"{what} is not compatible with WITHDIST, WITHHASH and WITHCOORD options")
-        scored_in = unit_m if _last_of(options, b"STORE", b"STOREDIST") == b"STOREDIST" else None
+        scored_in = unit_m if _last_given_option(options, b"STORE", b"STOREDIST") == b"STOREDIST" else None
         return replies.integer(await geo.store(call, call.key(target), call.key(source), how, scored_in))
 
     def encode(hit: Hit) -> bytes:
@@ -143,21 +143,21 @@ async def _run_search(call: Call, name: bytes, source: bytes, options: Options, 
 
 
 async def geosearch(call: Call, arguments: list[bytes]) -> bytes:
-    return await _run_search(call, arguments[0], arguments[1], dict(clauses(arguments, 2, _AREAS)))
+    return await _run_search(call, arguments[0], arguments[1], dict(split_clauses(arguments, 2, _GEOSEARCH_OPTIONS)))
 
 
 async def geosearchstore(call: Call, arguments: list[bytes]) -> bytes:
-    options = dict(clauses(arguments, 3, {**_AREAS, b"STOREDIST": 0}))
+    options = dict(split_clauses(arguments, 3, {**_GEOSEARCH_OPTIONS, b"STOREDIST": 0}))
     return await _run_search(call, arguments[0], arguments[2], options, arguments[1])
 
 
 def _georadius_command(name: str, center: bytes, may_store: bool) -> Command:
     """Define a variant of GEORADIUS. It takes the values of GEOSEARCH's options `center` and BYRADIUS by position."""
-    start = 4 + _AREAS[center]
+    start = 4 + _GEOSEARCH_OPTIONS[center]
 
     def parse(arguments: list[bytes]) -> tuple[Options, bytes | None]:
-        options = dict(clauses(arguments, start, _STORES if may_store else _SEARCH_OPTIONS))
-        store = _last_of(options, b"STORE", b"STOREDIST")
+        options = dict(split_clauses(arguments, start, _GEORADIUS_STORE_OPTIONS if may_store else _SEARCH_OPTIONS))
+        store = _last_given_option(options, b"STORE", b"STOREDIST")
         options |= {center: arguments[2 : start - 2], b"BYRADIUS": arguments[start - 2 : start]}
         return options, None if store is None else options[store][0]
 

@@ -19,8 +19,8 @@ from quorate.api.resp.commands.collections import (
     remove_command,
     scan_command,
 )
-from quorate.api.resp.commands.expiry import UNITS_MS, invalid_time
-from quorate.api.resp.options import INTEGER_MAX, flag, float_amount, integer_amount, parse_options
+from quorate.api.resp.commands.expiry import UNIT_MS_BY_OPTION, invalid_ttl_message
+from quorate.api.resp.options import INTEGER_MAX, flag, parse_finite_float, parse_int64, parse_options
 from quorate.base.errors import CallerError
 from quorate.data.ttls import NEVER
 from quorate.data.types import hashes
@@ -31,9 +31,11 @@ from quorate.values.expiry.fields import EXPIRY_MS_MAX
 _GROUP: Final = "hash"
 _ABSENT, _FOR_EVER, _NOT_MET, _DONE, _DELETED = -2, -1, 0, 1, 2
 """The per-field reply codes of HEXPIRE, HTTL and related commands."""
-_NEGATIVE: Final = "invalid expire time, must be >= 0"
-_TIMES: Final = {name: integer_option(name.decode(), 0, INTEGER_MAX, beyond=_NEGATIVE) for name in UNITS_MS}
-_CONDITIONS: Final[dict[bytes, Callable[[int, int], bool]]] = {
+_NEGATIVE_TTL_MESSAGE: Final = "invalid expire time, must be >= 0"
+_EXPIRY_OPTIONS: Final = {
+    name: integer_option(name.decode(), 0, INTEGER_MAX, beyond=_NEGATIVE_TTL_MESSAGE) for name in UNIT_MS_BY_OPTION
+}
+_EXPIRE_CONDITIONS: Final[dict[bytes, Callable[[int, int], bool]]] = {
     b"NX": lambda old_ms, _: not old_ms,
     b"XX": lambda old_ms, _: bool(old_ms),
     b"GT": lambda old_ms, new_ms: 0 < old_ms < new_ms,
@@ -58,7 +60,7 @@ async def hsetnx(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await hashes.assign_if_absent(call, call.key(arguments[1]), arguments[2], arguments[3]))
 
 
-async def hincrby(call: Call, arguments: list[bytes], parse: Callable[[bytes], float] = integer_amount) -> bytes:
+async def hincrby(call: Call, arguments: list[bytes], parse: Callable[[bytes], float] = parse_int64) -> bytes:
     total = await hashes.add(call, call.key(arguments[1]), arguments[2], parse(arguments[3]))
     return replies.encode(total, call.resp3)
 
@@ -69,10 +71,10 @@ async def hget(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def hmget(call: Call, arguments: list[bytes]) -> bytes:
-    return await _values(call, await hashes.get(call, call.key(arguments[1]), arguments[2:]))
+    return await _encode_values(call, await hashes.get(call, call.key(arguments[1]), arguments[2:]))
 
 
-async def _values(call: Call, found: list[bytes | None]) -> bytes:
+async def _encode_values(call: Call, found: list[bytes | None]) -> bytes:
     replies.check_size(found)
     return await long_replies.array(call, found, lambda value: replies.optional(value, call.resp3))
 
@@ -113,12 +115,12 @@ def _parse_options_and_fields(
     return options, arguments[at + 2 :]
 
 
-def _expiry(command: bytes, options: dict[bytes, Any], now_ms: int) -> int:
+def _requested_expiry_ms(command: bytes, options: dict[bytes, Any], now_ms: int) -> int:
     """Return the expiry that EX, PX, EXAT or PXAT requests, or `NEVER`."""
-    for name in options.keys() & UNITS_MS:
-        expiry_ms: int = options[name] * UNITS_MS[name] + (0 if name.endswith(b"AT") else now_ms)
+    for name in options.keys() & UNIT_MS_BY_OPTION:
+        expiry_ms: int = options[name] * UNIT_MS_BY_OPTION[name] + (0 if name.endswith(b"AT") else now_ms)
         if expiry_ms > EXPIRY_MS_MAX:
-            raise CallerError(invalid_time(command))
+            raise CallerError(invalid_ttl_message(command))
         return max(1, expiry_ms)
     return NEVER
 
@@ -135,15 +137,15 @@ def _make_hexpire_command(unit: bytes) -> DataCommand:
     """Build a variant of `HEXPIRE key time [NX | XX | GT | LT] FIELDS count field …`."""
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        time = {unit: _TIMES[unit](arguments[2])}
-        conditions, names = _parse_options_and_fields(arguments, 3, dict.fromkeys(_CONDITIONS, flag))
+        time = {unit: _EXPIRY_OPTIONS[unit](arguments[2])}
+        conditions, names = _parse_options_and_fields(arguments, 3, dict.fromkeys(_EXPIRE_CONDITIONS, flag))
 
         def editor(fields: Fields, now_ms: int) -> Iterator[int]:
-            expiry_ms = _expiry(arguments[0], time, now_ms)
+            expiry_ms = _requested_expiry_ms(arguments[0], time, now_ms)
             for name in names:
                 if name not in fields:
                     yield _ABSENT
-                elif all(_CONDITIONS[one](fields[name].expiry_ms, expiry_ms) for one in conditions):
+                elif all(_EXPIRE_CONDITIONS[one](fields[name].expiry_ms, expiry_ms) for one in conditions):
                     yield _set_field_unless_expired(fields, name, fields[name].value, expiry_ms, now_ms)
                 else:
                     yield _NOT_MET
@@ -171,13 +173,13 @@ async def hpersist(call: Call, arguments: list[bytes]) -> bytes:
 def _field_ttl_command(unit: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         _, names = _parse_options_and_fields(arguments, 2)
-        fields = await hashes.with_ttls(call, call.key(arguments[1]), names)
+        fields = await hashes.get_with_ttls(call, call.key(arguments[1]), names)
         since_ms = 0 if unit.endswith(b"AT") else call.now_ms()
 
         def reply(name: bytes) -> bytes:
             if name not in fields or not fields[name].expiry_ms:
                 return replies.integer(_FOR_EVER if name in fields else _ABSENT)
-            return replies.integer(max(0, ceil((fields[name].expiry_ms - since_ms) / UNITS_MS[unit])))
+            return replies.integer(max(0, ceil((fields[name].expiry_ms - since_ms) / UNIT_MS_BY_OPTION[unit])))
 
         return await long_replies.array(call, names, reply)
 
@@ -186,17 +188,17 @@ def _field_ttl_command(unit: bytes) -> DataCommand:
 
 async def hgetex(call: Call, arguments: list[bytes]) -> bytes:
     """HGETEX key [EX s | PX ms | EXAT s | PXAT ms | PERSIST] FIELDS count field …"""
-    options, names = _parse_options_and_fields(arguments, 2, {**_TIMES, b"PERSIST": flag})
+    options, names = _parse_options_and_fields(arguments, 2, {**_EXPIRY_OPTIONS, b"PERSIST": flag})
 
     def editor(fields: Fields, now_ms: int) -> Iterator[bytes | None]:
-        expiry_ms = _expiry(arguments[0], options, now_ms)
+        expiry_ms = _requested_expiry_ms(arguments[0], options, now_ms)
         for name in names:
             field = fields.get(name)
             if field is not None and options and field.expiry_ms != expiry_ms:
                 _set_field_unless_expired(fields, name, field.value, expiry_ms, now_ms)
             yield None if field is None else field.value
 
-    return await _values(call, await hashes.edit(call, call.key(arguments[1]), names, editor))
+    return await _encode_values(call, await hashes.edit(call, call.key(arguments[1]), names, editor))
 
 
 async def hgetdel(call: Call, arguments: list[bytes]) -> bytes:
@@ -205,18 +207,18 @@ async def hgetdel(call: Call, arguments: list[bytes]) -> bytes:
     def editor(fields: Fields, _: int) -> Iterator[bytes | None]:
         return (fields.pop(name).value if name in fields else None for name in names)
 
-    return await _values(call, await hashes.edit(call, call.key(arguments[1]), names, editor, "HGETDEL needs"))
+    return await _encode_values(call, await hashes.edit(call, call.key(arguments[1]), names, editor, "HGETDEL needs"))
 
 
 async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
     """HSETEX key [FNX | FXX] [EX s | PX ms | EXAT s | PXAT ms | KEEPTTL] FIELDS count field value …"""
     options, words = _parse_options_and_fields(
-        arguments, 2, {**_TIMES, b"KEEPTTL": flag}, {b"FNX": flag, b"FXX": flag}, width=2
+        arguments, 2, {**_EXPIRY_OPTIONS, b"KEEPTTL": flag}, {b"FNX": flag, b"FXX": flag}, width=2
     )
     names = words[::2]
 
     def editor(fields: Fields, now_ms: int) -> Iterator[int]:
-        expiry_ms = _expiry(arguments[0], options, now_ms)
+        expiry_ms = _requested_expiry_ms(arguments[0], options, now_ms)
         if (b"FNX" in options and fields) or (b"FXX" in options and len(fields) < len(set(names))):
             return
         for name, value in zip(names, words[1::2], strict=True):
@@ -226,7 +228,7 @@ async def hsetex(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(bool(await hashes.edit(call, call.key(arguments[1]), names, editor)))
 
 
-_hincrbyfloat: Final = partial(hincrby, parse=float_amount)
+_hincrbyfloat: Final = partial(hincrby, parse=parse_finite_float)
 _hrandfield: Final = random_member_command(HASH, b"WITHVALUES", replies.optional)
 _hscan: Final = scan_command(HASH, replies.optional)
 

@@ -19,7 +19,7 @@ from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.listener import RespListener
 from quorate.base import steps
-from quorate.base.databases import NUMBERS
+from quorate.base.databases import NUMBER_BY_BUCKET
 from quorate.interface.reports.bucket_sizes import BucketSize
 from quorate.metadata.users import Account
 from quorate.net.address import split_address
@@ -53,7 +53,7 @@ def _server_section(server: RespListener, account: Account) -> Fields:
     return fields
 
 
-def _clients(server: RespListener, account: Account) -> Fields:
+def _clients_section(server: RespListener, account: Account) -> Fields:
     clients = [one for one in server.connections.values() if isinstance(one, RespConnection)]
     return {
         "connected_clients": len(server.connections),
@@ -65,7 +65,7 @@ def _clients(server: RespListener, account: Account) -> Fields:
     }
 
 
-def _memory(server: RespListener, account: Account) -> Fields:
+def _memory_section(server: RespListener, account: Account) -> Fields:
     resident = resident_bytes()
     sizes = {"used_memory": resident, "used_memory_rss": resident, "used_memory_peak": peak_memory_bytes()}
     sizes["used_memory_peak"] = max(sizes.values())
@@ -82,7 +82,7 @@ def _memory(server: RespListener, account: Account) -> Fields:
     }
 
 
-def _persistence(server: RespListener, account: Account) -> Fields:
+def _persistence_section(server: RespListener, account: Account) -> Fields:
     """Return the persistence section. Every write is stored before its reply, so there is no RDB or AOF file."""
     return {
         "loading": 0,
@@ -95,7 +95,7 @@ def _persistence(server: RespListener, account: Account) -> Fields:
     }
 
 
-def _counts(server: RespListener) -> dict[str, float]:
+def _read_counters(server: RespListener) -> dict[str, float]:
     """Return the node's counters, which never decrease."""
     counts: dict[str, float] = {"connections": server.connections_made, "refused": server.connections_rejected}
     for name, usage in server.command_log.usages.items():
@@ -108,15 +108,15 @@ def _counts(server: RespListener) -> dict[str, float]:
 
 def reset_counts(server: RespListener) -> None:
     """CONFIG RESETSTAT. It affects only INFO, because the node's metrics must keep growing."""
-    server.counts_at_reset = _counts(server)
+    server.counts_at_reset = _read_counters(server)
 
 
-def _since_reset(server: RespListener) -> dict[str, float]:
-    return {name: count - server.counts_at_reset.get(name, 0) for name, count in _counts(server).items()}
+def _counters_since_reset(server: RespListener) -> dict[str, float]:
+    return {name: count - server.counts_at_reset.get(name, 0) for name, count in _read_counters(server).items()}
 
 
-def _stats(server: RespListener, account: Account) -> Fields:
-    counts, names = _since_reset(server), server.command_log.usages
+def _stats_section(server: RespListener, account: Account) -> Fields:
+    counts, names = _counters_since_reset(server), server.command_log.usages
     channels, patterns, sharded = map(len, server.subscriptions.subscribers)
     fields: Fields = {
         "total_connections_received": counts["connections"],
@@ -135,13 +135,13 @@ def _stats(server: RespListener, account: Account) -> Fields:
     return fields
 
 
-def _processor(server: RespListener, account: Account) -> Fields:
+def _cpu_section(server: RespListener, account: Account) -> Fields:
     times = os.times()
     return {"used_cpu_sys": f"{times.system:.6f}", "used_cpu_user": f"{times.user:.6f}"}
 
 
-def _commands(server: RespListener, account: Account) -> Fields:
-    counts, fields = _since_reset(server), Fields()
+def _commandstats_section(server: RespListener, account: Account) -> Fields:
+    counts, fields = _counters_since_reset(server), Fields()
     for name in sorted(server.command_log.usages):
         calls, rejected = counts[f"calls {name}"], counts[f"rejected {name}"]
         total_us = 1000 * counts[f"total_ms {name}"]
@@ -153,12 +153,12 @@ def _commands(server: RespListener, account: Account) -> Fields:
     return fields
 
 
-def _keyspace(server: RespListener, account: Account) -> Fields:
+def _keyspace_section(server: RespListener, account: Account) -> Fields:
     """Return the key counts of each database, across the cluster, for the buckets that the user may read."""
     databases: dict[int, list[BucketSize]] = {}
     for size in server.key_counts.sizes:
         if account.reads(size.name):
-            databases.setdefault(NUMBERS.get(size.name, 0), []).append(size)
+            databases.setdefault(NUMBER_BY_BUCKET.get(size.name, 0), []).append(size)
     fields: Fields = {}
     for number, sizes in sorted(databases.items()):
         expiring = sum([size.expiring for size in sizes])
@@ -169,15 +169,15 @@ def _keyspace(server: RespListener, account: Account) -> Fields:
 
 _SECTIONS: Final[dict[str, Callable[[RespListener, Account], Fields]]] = {
     "Server": _server_section,
-    "Clients": _clients,
-    "Memory": _memory,
-    "Persistence": _persistence,
-    "Stats": _stats,
+    "Clients": _clients_section,
+    "Memory": _memory_section,
+    "Persistence": _persistence_section,
+    "Stats": _stats_section,
     "Replication": lambda server, account: {"role": "master", "connected_slaves": 0, "master_repl_offset": 0},
-    "CPU": _processor,
-    "Commandstats": _commands,
+    "CPU": _cpu_section,
+    "Commandstats": _commandstats_section,
     "Cluster": lambda server, account: {"cluster_enabled": int(not server.as_redis)},
-    "Keyspace": _keyspace,
+    "Keyspace": _keyspace_section,
 }
 
 
@@ -190,11 +190,11 @@ async def info(call: Call, arguments: list[bytes]) -> bytes:
     if "Keyspace" in chosen:
         patience_ms = _COUNT_WAIT_IF_ASKED_MS if "Keyspace" in named else _KEY_COUNT_WAIT_MS
         await steps.Wait[None](lambda resume: server.key_counts.refresh(patience_ms, partial(resume, None)))
-    sections = [_section(title, _SECTIONS[title](server, call.account)) for title in chosen]
+    sections = [_format_section(title, _SECTIONS[title](server, call.account)) for title in chosen]
     return replies.bulk("\r\n".join(sections).encode())
 
 
-def _section(title: str, fields: Fields) -> str:
+def _format_section(title: str, fields: Fields) -> str:
     return f"# {title}\r\n" + "".join(f"{name}:{value}\r\n" for name, value in fields.items())
 
 

@@ -12,7 +12,7 @@ from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, CONNECTION, READ, Command
 from quorate.api.resp.commands.connection import REDIS_VERSION
 from quorate.api.resp.commands.info import reset_counts
-from quorate.api.resp.commands.refused import REASONS
+from quorate.api.resp.commands.refused import REASONS_BY_COMMAND
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.options import INTEGER_MAX
 from quorate.base.databases import DATABASES
@@ -20,31 +20,31 @@ from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.data.glob import compile_glob, matches
-from quorate.interface.reports.command_log import ENTRIES_MAX, CommandLog
-from quorate.metadata.redis_settings import ALL_CLASSES
+from quorate.interface.reports.command_log import SLOW_LOG_LENGTH_MAX, CommandLog
+from quorate.metadata.redis_settings import ALL_EVENT_CLASSES
 from quorate.values.key_summary import summary_of
 
 _PATTERN_BYTES_MAX = 256
 _PATTERNS_MAX = 64
-_ENTRIES_MAX = 4_096
+_CACHED_DESCRIPTIONS_MAX = 4_096
 """Size of the cache of encoded command descriptions. Each cluster client requests all of them when it connects."""
 
 
 _KEYSPACE_EVENTS: Final = "notify-keyspace-events"
-_THRESHOLD: Final = "slowlog-log-slower-than"
-_LENGTH: Final = "slowlog-max-len"
+_SLOWLOG_THRESHOLD: Final = "slowlog-log-slower-than"
+_SLOWLOG_LENGTH: Final = "slowlog-max-len"
 _AS_REDIS: Final = "as_redis"
-_SWITCHES: Final = {"yes": True, "true": True, "no": False, "false": False}
-_NO_EVICTION: Final = "give keys or buckets a TTL instead. Data lives on disk, and there is no eviction"
-_ALWAYS_SAVED: Final = "use `quorate backup` for snapshots. Every write is already stored on disk"
+_BOOLEANS_BY_WORD: Final = {"yes": True, "true": True, "no": False, "false": False}
+_NO_EVICTION_ADVICE: Final = "give keys or buckets a TTL instead. Data lives on disk, and there is no eviction"
+_ALWAYS_SAVED_ADVICE: Final = "use `quorate backup` for snapshots. Every write is already stored on disk"
 _FIXED_SETTINGS: Final = {
-    "maxmemory": ("0", _NO_EVICTION),
-    "maxmemory-policy": ("noeviction", _NO_EVICTION),
-    "save": ("", _ALWAYS_SAVED),
-    "appendonly": ("no", _ALWAYS_SAVED),
+    "maxmemory": ("0", _NO_EVICTION_ADVICE),
+    "maxmemory-policy": ("noeviction", _NO_EVICTION_ADVICE),
+    "save": ("", _ALWAYS_SAVED_ADVICE),
+    "appendonly": ("no", _ALWAYS_SAVED_ADVICE),
 }
 """Redis settings whose value is fixed in Quorate, each with the advice for a client that tries to change it."""
-_REFUSED = {name.decode().lower(): reason for name, reason in REASONS.items()}
+_UNSUPPORTED_REASONS = {name.decode().lower(): reason for name, reason in REASONS_BY_COMMAND.items()}
 
 
 def command(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -53,24 +53,24 @@ def command(connection: RespConnection, arguments: list[bytes]) -> None:
     Unsupported commands are listed too, and DOCS gives the reason.
     """
     table = {entry.name: entry for name, entry in connection.commands.items() if name.lower() == entry.name.encode()}
-    known: dict[str, Command | None] = {**table, **dict.fromkeys(_REFUSED)}
+    known: dict[str, Command | None] = {**table, **dict.fromkeys(_UNSUPPORTED_REASONS)}
     subcommand = arguments[1].upper() if len(arguments) > 1 else b""
     named = [name.decode("latin-1").lower() for name in arguments[2:]]
     answer: Any
     if subcommand in (b"", b"INFO"):
         null = replies.null(connection.resp3)
-        entries = [_entry(name, known[name]) if name in known else null for name in named or known]
+        entries = [_encode_command_info(name, known[name]) if name in known else null for name in named or known]
         connection.reply(replies.array(entries))
         return
     match subcommand:
         case b"DOCS":
-            answer = {name: _docs(name, known[name]) for name in named or known if name in known}
+            answer = {name: _command_docs(name, known[name]) for name in named or known if name in known}
         case b"COUNT":
             answer = len(known)
         case b"LIST":
             answer = _filter_command_names(list(known), named)
         case b"GETKEYS" | b"GETKEYSANDFLAGS":
-            answer = _keys_of(table.get(named[0]) if named else None, arguments[2:])
+            answer = _command_getkeys(table.get(named[0]) if named else None, arguments[2:])
         case _:
             raise CallerError("unknown COMMAND subcommand; use INFO, DOCS, COUNT, LIST or GETKEYS")
     connection.reply(replies.encode(answer, connection.resp3))
@@ -87,8 +87,8 @@ def _filter_command_names(names: list[str], options: list[str]) -> list[str]:
             raise CallerError("COMMAND LIST takes FILTERBY PATTERN pattern, or nothing")
 
 
-@lru_cache(maxsize=_ENTRIES_MAX)
-def _entry(name: str, entry: Command | None) -> bytes:
+@lru_cache(maxsize=_CACHED_DESCRIPTIONS_MAX)
+def _encode_command_info(name: str, entry: Command | None) -> bytes:
     """Encode a command's description. An unsupported command (`entry` is None) is described as having a key. Otherwise
     cluster clients would not send it, and their users would never see the error that explains why it is unsupported."""
     about: list[Any] = [name, -1, [], 1, 1, 1]
@@ -97,14 +97,16 @@ def _entry(name: str, entry: Command | None) -> bytes:
     return replies.encode([*about, [], [], [], []], resp3=False)  # This encoding is valid in both protocols.
 
 
-def _docs(name: str, entry: Command | None) -> dict[str, Any]:
+def _command_docs(name: str, entry: Command | None) -> dict[str, Any]:
     summary, group = (
-        (f"Not supported: {_REFUSED[name]}", "unsupported") if entry is None else (entry.summary, entry.group)
+        (f"Not supported: {_UNSUPPORTED_REASONS[name]}", "unsupported")
+        if entry is None
+        else (entry.summary, entry.group)
     )
     return {"summary": summary, "since": REDIS_VERSION, "group": group}
 
 
-def _keys_of(entry: Command | None, arguments: list[bytes]) -> list[bytes]:
+def _command_getkeys(entry: Command | None, arguments: list[bytes]) -> list[bytes]:
     if entry is None or not entry.arguments_min <= len(arguments) <= entry.arguments_max:
         raise CallerError("invalid command or number of arguments")
     if not entry.first_key:
@@ -118,7 +120,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
     if action == b"SET" and len(arguments) > 3 and len(arguments) % 2 == 0:
         texts = [argument.decode("utf-8", "replace") for argument in arguments[2:]]
         changes = {name.lower(): value for name, value in zip(texts[::2], texts[1::2], strict=True)}
-        _change_settings(connection, _without_fixed(changes))
+        _change_settings(connection, _drop_fixed_settings(changes))
         return
     if action == b"RESETSTAT" and len(arguments) == 2:
         reset_counts(server)
@@ -130,7 +132,7 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         )
     known = {
         **{name.encode(): value.encode() for name, value in server.settings().items()},
-        **{name.encode(): b"%d" % value for name, value in _log_settings(server.command_log).items()},
+        **{name.encode(): b"%d" % value for name, value in _slowlog_settings(server.command_log).items()},
         _KEYSPACE_EVENTS.encode(): server.store.notifications.settings.shown_events.encode(),
         _AS_REDIS.encode(): b"yes" if server.as_redis else b"no",
         **{name.encode(): value.encode() for name, (value, _) in _FIXED_SETTINGS.items()},
@@ -140,11 +142,11 @@ def config(connection: RespConnection, arguments: list[bytes]) -> None:
         b"timeout": b"%d" % (connection.server.timeouts.idle_ms // 1000),
         b"proto-max-bulk-len": b"%d" % COMMAND_BYTES_MAX,
     }
-    found = _config_matches(known, arguments[2:])
+    found = _matching_setting_names(known, arguments[2:])
     connection.reply(replies.encode({name: known[name] for name in found}, connection.resp3))
 
 
-def _without_fixed(changes: dict[str, str]) -> dict[str, str]:
+def _drop_fixed_settings(changes: dict[str, str]) -> dict[str, str]:
     """Drop the changes that set a fixed setting to its current value. Raises `CallerError` for any other value."""
     for name, (value, advice) in _FIXED_SETTINGS.items():
         if changes.pop(name, value).lower() != value:
@@ -152,7 +154,7 @@ def _without_fixed(changes: dict[str, str]) -> dict[str, str]:
     return changes
 
 
-def _config_matches(names: Iterable[bytes], patterns: list[bytes]) -> list[bytes]:
+def _matching_setting_names(names: Iterable[bytes], patterns: list[bytes]) -> list[bytes]:
     if any(len(pattern) > _PATTERN_BYTES_MAX for pattern in patterns):
         raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes")
     globs = [compile_glob(pattern.lower()) for pattern in patterns]
@@ -193,18 +195,18 @@ def slowlog(connection: RespConnection, arguments: list[bytes]) -> None:
         raise CallerError("use SLOWLOG GET [count], SLOWLOG LEN or SLOWLOG RESET")
 
 
-def _log_settings(log: CommandLog) -> dict[str, int]:
+def _slowlog_settings(log: CommandLog) -> dict[str, int]:
     """Return the slow log's settings, for CONFIG GET."""
-    return {_THRESHOLD: round(1000 * log.slow_ms), _LENGTH: log.entries_max}
+    return {_SLOWLOG_THRESHOLD: round(1000 * log.slow_ms), _SLOWLOG_LENGTH: log.entries_max}
 
 
 def _change_settings(connection: RespConnection, changes: dict[str, str]) -> None:
     """Apply CONFIG SET, and reply. It changes all the settings, or raises `CallerError` and changes none."""
     server, log = connection.server, connection.server.command_log
-    own, shared = _log_settings(log), _shared_settings(changes)
+    own, shared = _slowlog_settings(log), _extract_cluster_settings(changes)
     wanted = {name: changes.pop(name, str(value)).encode() for name, value in own.items()}
-    threshold_us = parse_integer(wanted[_THRESHOLD], _THRESHOLD, -1, INTEGER_MAX)
-    length = parse_integer(wanted[_LENGTH], _LENGTH, 0, ENTRIES_MAX)
+    threshold_us = parse_integer(wanted[_SLOWLOG_THRESHOLD], _SLOWLOG_THRESHOLD, -1, INTEGER_MAX)
+    length = parse_integer(wanted[_SLOWLOG_LENGTH], _SLOWLOG_LENGTH, 0, SLOW_LOG_LENGTH_MAX)
     if changes:
         server.change_settings(changes)
     log.slow_ms = threshold_us / 1000
@@ -222,19 +224,19 @@ def _change_settings(connection: RespConnection, changes: dict[str, str]) -> Non
         on_result(None)
 
 
-def _shared_settings(changes: dict[str, str]) -> dict[str, object]:
+def _extract_cluster_settings(changes: dict[str, str]) -> dict[str, object]:
     """Remove the cluster-wide settings from `changes`, and return them as fields of `RedisSettings`."""
     letters, switch = changes.pop(_KEYSPACE_EVENTS, None), changes.pop(_AS_REDIS, None)
     shared: dict[str, object] = {}
     if letters is not None:
-        letters = letters.replace("A", ALL_CLASSES)
-        if set(letters) - set(ALL_CLASSES + "KE"):
-            raise CallerError(f"Invalid event class character. Use 'A{ALL_CLASSES}KE'; n and m are not supported")
-        shared["events"] = "".join([letter for letter in ALL_CLASSES + "KE" if letter in letters])
+        letters = letters.replace("A", ALL_EVENT_CLASSES)
+        if set(letters) - set(ALL_EVENT_CLASSES + "KE"):
+            raise CallerError(f"Invalid event class character. Use 'A{ALL_EVENT_CLASSES}KE'; n and m are not supported")
+        shared["events"] = "".join([letter for letter in ALL_EVENT_CLASSES + "KE" if letter in letters])
     if switch is not None:
-        if switch.lower() not in _SWITCHES:
+        if switch.lower() not in _BOOLEANS_BY_WORD:
             raise CallerError(f"{_AS_REDIS} takes yes or no")
-        shared[_AS_REDIS] = _SWITCHES[switch.lower()]
+        shared[_AS_REDIS] = _BOOLEANS_BY_WORD[switch.lower()]
     if shared and changes:
         raise CallerError(f"{_KEYSPACE_EVENTS} and {_AS_REDIS} apply to all nodes; set them in a command of their own")
     return shared

@@ -5,7 +5,7 @@ from __future__ import annotations
 from functools import partial
 from typing import Final
 
-from quorate.api.arguments import NEGATIVE, Convert, integer_option, parse_integer
+from quorate.api.arguments import MUST_BE_POSITIVE, Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
@@ -15,28 +15,28 @@ from quorate.data.types import lists, queues
 from quorate.values.elements.elements import LIST
 
 _GROUP: Final = "list"
-_POSITION_OPTIONS: Final[dict[bytes, Convert]] = {
+_LPOS_OPTIONS: Final[dict[bytes, Convert]] = {
     b"RANK": integer_option("RANK", -INTEGER_MAX, INTEGER_MAX),
     b"COUNT": integer_option("COUNT", 0, INTEGER_MAX, "COUNT can't be negative"),
     b"MAXLEN": integer_option("MAXLEN", 0, INTEGER_MAX, "MAXLEN can't be negative"),
 }
 
 
-def _signed(text: bytes, name: str = "an index") -> int:
+def _parse_signed_integer(text: bytes, name: str = "an index") -> int:
     return parse_integer(text, name, -INTEGER_MAX, INTEGER_MAX)
 
 
-async def _index(call: Call, arguments: list[bytes]) -> int:
+async def _parse_list_index(call: Call, arguments: list[bytes]) -> int:
     """Parse the index of LINDEX or LSET. As in Redis, an invalid index is an error only if the list exists."""
     try:
-        return _signed(arguments[2], "the index")
+        return _parse_signed_integer(arguments[2], "the index")
     except CallerError:
         if await lists.length(call, call.key(arguments[1])):
             raise
         return INTEGER_MAX
 
 
-def _push(left: bool, only_existing: bool) -> DataCommand:
+def _make_push_command(left: bool, only_existing: bool) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         return replies.integer(await lists.push(call, call.key(arguments[1]), arguments[2:], left, only_existing))
 
@@ -46,7 +46,7 @@ def _push(left: bool, only_existing: bool) -> DataCommand:
 async def pop(call: Call, arguments: list[bytes], left: bool) -> bytes:
     """LPOP or RPOP key [count]"""
     counted = len(arguments) == 3
-    count = parse_integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
+    count = parse_integer(arguments[2], "the count", 0, INTEGER_MAX, MUST_BE_POSITIVE) if counted else 1
     key = call.key(arguments[1])
     if not count:
         return replies.bulks([]) if await lists.length(call, key) else replies.null_array(call.resp3)
@@ -57,17 +57,19 @@ async def pop(call: Call, arguments: list[bytes], left: bool) -> bytes:
 
 
 async def lset(call: Call, arguments: list[bytes]) -> bytes:
-    await lists.assign(call, call.key(arguments[1]), await _index(call, arguments), arguments[3])
+    await lists.assign(call, call.key(arguments[1]), await _parse_list_index(call, arguments), arguments[3])
     return replies.OK
 
 
 async def ltrim(call: Call, arguments: list[bytes]) -> bytes:
-    await lists.trim(call, call.key(arguments[1]), _signed(arguments[2]), _signed(arguments[3]))
+    await lists.trim(
+        call, call.key(arguments[1]), _parse_signed_integer(arguments[2]), _parse_signed_integer(arguments[3])
+    )
     return replies.OK
 
 
 async def lrem(call: Call, arguments: list[bytes]) -> bytes:
-    count = _signed(arguments[2], "the count")
+    count = _parse_signed_integer(arguments[2], "the count")
     return replies.integer(await lists.remove(call, call.key(arguments[1]), arguments[3], count))
 
 
@@ -85,18 +87,20 @@ async def llen(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def lindex(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.optional(await lists.get(call, call.key(arguments[1]), await _index(call, arguments)), call.resp3)
+    return replies.optional(
+        await lists.get(call, call.key(arguments[1]), await _parse_list_index(call, arguments)), call.resp3
+    )
 
 
 async def lrange(call: Call, arguments: list[bytes]) -> bytes:
     key = call.key(arguments[1])
-    found = await lists.in_range(call, key, _signed(arguments[2]), _signed(arguments[3]))
+    found = await lists.read_range(call, key, _parse_signed_integer(arguments[2]), _parse_signed_integer(arguments[3]))
     return await long_replies.array(call, found, replies.bulk)
 
 
 async def lpos(call: Call, arguments: list[bytes]) -> bytes:
     """LPOS key element [RANK n] [COUNT n] [MAXLEN n]"""
-    options = parse_options(arguments, 3, _POSITION_OPTIONS)
+    options = parse_options(arguments, 3, _LPOS_OPTIONS)
     rank, count = options.get(b"RANK", 1), options.get(b"COUNT")
     if not rank:
         raise CallerError(
@@ -104,7 +108,7 @@ async def lpos(call: Call, arguments: list[bytes]) -> bytes:
             "or use negative to start from the end of the list"
         )
     key, needed = call.key(arguments[1]), 0 if count == 0 else abs(rank) - 1 + (count or 1)
-    found = await lists.positions(call, key, arguments[2], rank < 0, options.get(b"MAXLEN", 0), needed)
+    found = await lists.find_indexes(call, key, arguments[2], rank < 0, options.get(b"MAXLEN", 0), needed)
     found = found[abs(rank) - 1 :]
     if count is None:
         return replies.integer(found[0]) if found else replies.null(call.resp3)
@@ -120,15 +124,15 @@ async def lmove(call: Call, arguments: list[bytes]) -> bytes:
     from_left, to_left = ends[0] == b"LEFT", ends[1] == b"LEFT"
     if not pops.will_undo(call, [source, target]):
         return replies.optional(await lists.move(call, source, target, from_left, to_left), call.resp3)
-    moved = await pops.run_take(call, queues.Take([source], LIST, not from_left, 1, target, not to_left))
+    moved = await pops.run_take(call, queues.PopRequest([source], LIST, not from_left, 1, target, not to_left))
     return replies.optional(moved.value if isinstance(moved, queues.Moved) else None, call.resp3)
 
 
 COMMANDS = [
-    on_key("lpush", _push(True, False), 3, VERY_MANY, "Add elements in front of a list", WRITE, _GROUP),
-    on_key("rpush", _push(False, False), 3, VERY_MANY, "Add elements to the end of a list", WRITE, _GROUP),
-    on_key("lpushx", _push(True, True), 3, ANY_NUMBER, "LPUSH, only if the list exists", WRITE, _GROUP),
-    on_key("rpushx", _push(False, True), 3, ANY_NUMBER, "RPUSH, only if the list exists", WRITE, _GROUP),
+    on_key("lpush", _make_push_command(True, False), 3, VERY_MANY, "Add elements in front of a list", WRITE, _GROUP),
+    on_key("rpush", _make_push_command(False, False), 3, VERY_MANY, "Add elements to the end of a list", WRITE, _GROUP),
+    on_key("lpushx", _make_push_command(True, True), 3, ANY_NUMBER, "LPUSH, only if the list exists", WRITE, _GROUP),
+    on_key("rpushx", _make_push_command(False, True), 3, ANY_NUMBER, "RPUSH, only if the list exists", WRITE, _GROUP),
     on_key("lpop", partial(pop, left=True), 2, 3, "Remove and return the first elements of a list", WRITE, _GROUP),
     on_key("rpop", partial(pop, left=False), 2, 3, "Remove and return the last elements of a list", WRITE, _GROUP),
     on_key("lset", lset, 4, 4, "Replace an element of a list", WRITE, _GROUP),

@@ -18,12 +18,12 @@ from quorate.base.failure import Failure
 from quorate.data.ttls import BUCKET
 from quorate.data.types.counters import addition
 from quorate.data.types.elements import WRONG_TYPE
-from quorate.data.types.hashes import assignment
+from quorate.data.types.hashes import make_assign_request
 from quorate.dynamo.requests import GetRequest, GetResult, PutReply, PutResult
 from quorate.values.elements.changes import ADDED
 from quorate.values.requests import PutRequest
 
-_UNITS_MS: Final = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
+_UNIT_MS_BY_OPTION: Final = {b"EX": 1000, b"ex": 1000, b"PX": 1, b"px": 1}
 _DIGITS_MAX: Final = 9
 """A number with at most this many digits is always a valid increment, and a valid TTL in seconds or milliseconds."""
 
@@ -120,7 +120,7 @@ def in_sequence(name: str, general: Handler) -> Handler:
     )
 
 
-def _put(connection: RespConnection, request: PutRequest, reply: PutReply, is_in_sequence: bool) -> None:
+def _start_put(connection: RespConnection, request: PutRequest, reply: PutReply, is_in_sequence: bool) -> None:
     if is_in_sequence:
         put_in_sequence(connection, request, reply)
     else:
@@ -142,7 +142,7 @@ def fast_set_handler(general: Handler, is_in_sequence: bool = False) -> Handler:
         pending = PendingSet(connection, connection.resp3, size)
         connection.pending.append(pending)
         pending.request = request = PutRequest(bucket, key, value, "", None, 0, ttl_ms)
-        _put(connection, request, pending.on_result, is_in_sequence)
+        _start_put(connection, request, pending.on_result, is_in_sequence)
 
     return handler
 
@@ -151,14 +151,14 @@ def fast_increment_handler(sign: int, general: Handler, is_in_sequence: bool = F
     """Return the handler of INCR and INCRBY, or of DECR and DECRBY if `sign` is -1. Unusual amounts go to `general`."""
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
-        amount = 1 if len(arguments) == 2 else _small_number(arguments[2])
+        amount = 1 if len(arguments) == 2 else _parse_small_number(arguments[2])
         if not amount:
             general(connection, arguments)
             return
         request = addition(connection.key(arguments[1]), sign * amount)
         pending = PendingChange(connection, request, True, 0)
         connection.pending.append(pending)
-        _put(connection, request, pending.on_result, is_in_sequence)
+        _start_put(connection, request, pending.on_result, is_in_sequence)
 
     return handler
 
@@ -168,7 +168,7 @@ def fast_hset_handler(general: Handler, is_in_sequence: bool = False) -> Handler
 
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         field, value = arguments[2], arguments[3]
-        request = assignment(connection.key(arguments[1]), field, value) if len(arguments) == 4 else None
+        request = make_assign_request(connection.key(arguments[1]), field, value) if len(arguments) == 4 else None
         if request is None:
             general(connection, arguments)
             return
@@ -176,16 +176,16 @@ def fast_hset_handler(general: Handler, is_in_sequence: bool = False) -> Handler
         connection.held_bytes += size
         pending = PendingChange(connection, request, False, size)
         connection.pending.append(pending)
-        _put(connection, request, pending.on_result, is_in_sequence)
+        _start_put(connection, request, pending.on_result, is_in_sequence)
 
     return handler
 
 
 def _simple_ttl_ms(arguments: list[bytes]) -> int:
     """Return the TTL if a valid EX or PX is the only option of this SET, or else 0."""
-    return _UNITS_MS.get(arguments[3], 0) * _small_number(arguments[4]) if len(arguments) == 5 else 0
+    return _UNIT_MS_BY_OPTION.get(arguments[3], 0) * _parse_small_number(arguments[4]) if len(arguments) == 5 else 0
 
 
-def _small_number(text: bytes) -> int:
+def _parse_small_number(text: bytes) -> int:
     """Parse a positive number of a few digits. Returns 0 for any other text."""
     return int(text) if len(text) <= _DIGITS_MAX and text.isdigit() and not text.startswith(b"0") else 0

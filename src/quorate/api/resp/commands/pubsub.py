@@ -23,7 +23,7 @@ from quorate.api.resp.subscriptions import (
     SHARDED,
     Subscriber,
     check_channel,
-    readable,
+    may_read_channel,
 )
 from quorate.api.sockets import keep_alive
 from quorate.base import steps
@@ -49,7 +49,7 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
     subscriptions = connection.server.subscriptions
     subscriber = connection.subscriber or Subscriber(connection)
     subscriptions.check_room(subscriber, kind, arguments[1:])
-    form, confirmations = _confirmation(connection, arguments[0]), []
+    form, confirmations = _confirmation_template(connection, arguments[0]), []
     for name in arguments[1:]:
         subscriptions.add(subscriber, kind, name)
         confirmations.append(form % (replies.bulk(name), subscriber.count(kind)))
@@ -59,7 +59,7 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
         keep_alive(connection.transport)
     connection.subscriber = subscriber
     if not connection.resp3:
-        connection.hold(_SUBSCRIBED_ERROR_TEXT, _WHILE_SUBSCRIBED)
+        connection.hold(_SUBSCRIBED_ERROR_TEXT, _ALLOWED_WHILE_SUBSCRIBED)
     pending = connection.pending_reply()
     # Once the subscription is confirmed, the client must get the events of all later writes, through any node.
     connection.runs_alone = True
@@ -69,12 +69,12 @@ def _subscribe(kind: int, connection: RespConnection, arguments: list[bytes]) ->
         pending.fill(b"".join(confirmations))
 
     confirm_when_counted = partial(connection.server.subscriber_counts.when_counted, confirm)
-    connection.server.store.notifications.listen(SUBSCRIBES * bool(subscriptions.to_keyspace), confirm_when_counted)
+    connection.server.store.notifications.listen(SUBSCRIBES * bool(subscriptions.keyspace_count), confirm_when_counted)
 
 
 def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) -> None:
     subscriber = connection.subscriber or Subscriber(connection)
-    form, confirmations = _confirmation(connection, arguments[0]), []
+    form, confirmations = _confirmation_template(connection, arguments[0]), []
     for name in arguments[1:] or list(subscriber.names[kind]):
         connection.server.subscriptions.remove(subscriber, kind, name)
         confirmations.append(form % (replies.bulk(name), subscriber.count(kind)))
@@ -85,14 +85,14 @@ def _unsubscribe(kind: int, connection: RespConnection, arguments: list[bytes]) 
     connection.reply(b"".join(confirmations))
 
 
-def _confirmation(connection: RespConnection, command: bytes) -> bytes:
+def _confirmation_template(connection: RespConnection, command: bytes) -> bytes:
     """Return a template for subscription confirmations, with placeholders for the encoded name and the count.
     `replies.encode` is too slow for thousands of channels."""
     form = replies.array([replies.bulk(command.lower()), b"%b", b":%d\r\n"])
     return replies.push(form) if connection.resp3 else form
 
 
-def _ping(connection: RespConnection, arguments: list[bytes]) -> None:
+def _ping_while_subscribed(connection: RespConnection, arguments: list[bytes]) -> None:
     """Reply to PING with an array, which is all that a subscribed RESP2 client expects."""
     connection.reply(replies.encode([b"pong", *(arguments[1:] or [b""])], resp3=False))
 
@@ -107,15 +107,15 @@ async def _pubsub(call: Call, arguments: list[bytes]) -> bytes:
         others: list[bytes] | Failure = await steps.Wait(partial(server.ask, question))
         if isinstance(others, Failure):
             raise Failed(others)
-        return answer(server, question) + others
+        return answer_pubsub_query(server, question) + others
 
     found: Any
     match subcommand:
         case b"CHANNELS" | b"SHARDCHANNELS" if len(rest) <= 1:
-            names = dict.fromkeys(await ask(b"CHANNELS", kind, _short(rest[0]) if rest else b"*"))
-            found = [name for name in names if readable(call.account, kind, name)]
+            names = dict.fromkeys(await ask(b"CHANNELS", kind, _validate_pattern(rest[0]) if rest else b"*"))
+            found = [name for name in names if may_read_channel(call.account, kind, name)]
         case b"NUMSUB" | b"SHARDNUMSUB":
-            shown = [name for name in rest if readable(call.account, kind, name)]
+            shown = [name for name in rest if may_read_channel(call.account, kind, name)]
             counts = list(map(int, await ask(b"NUMSUB", kind, *shown)))
             found = [part for at, name in enumerate(shown) for part in (name, sum(counts[at :: len(shown)]))]
         case b"NUMPAT" if not rest:
@@ -128,25 +128,25 @@ async def _pubsub(call: Call, arguments: list[bytes]) -> bytes:
     return replies.encode(found, call.resp3)
 
 
-def answer(server: RespListener, question: list[bytes]) -> list[bytes]:
+def answer_pubsub_query(server: RespListener, question: list[bytes]) -> list[bytes]:
     """Return this node's part of the answer to a PUBSUB."""
     match question:
         case [b"CHANNELS", b"0" | b"1" | b"2" as kind, pattern]:
-            glob = compile_glob(_short(pattern))
+            glob = compile_glob(_validate_pattern(pattern))
             return [name for name in server.subscriptions.subscribers[int(kind)] if matches(glob, name)]
         case [b"NUMSUB", b"0" | b"2" as kind, *names]:
             return [b"%d" % len(server.subscriptions.subscribers[int(kind)].get(name, ())) for name in names]
     return []
 
 
-def _short(pattern: bytes) -> bytes:
+def _validate_pattern(pattern: bytes) -> bytes:
     if len(pattern) > _PATTERN_BYTES_MAX:
         raise CallerError(f"a pattern has at most {_PATTERN_BYTES_MAX} bytes")
     return pattern
 
 
 _pubsub_command: Final = partial(Command, group=_GROUP)
-_SUBSCRIPTIONS: Final = [
+_SUBSCRIPTION_COMMANDS: Final = [
     _pubsub_command(
         "subscribe", partial(_subscribe, CHANNEL), 2, ANY_NUMBER, "Subscribe to channels", _SUBSCRIBE_FLAGS
     ),
@@ -170,14 +170,14 @@ _SUBSCRIBED_ERROR_TEXT: Final = (
     "while it is subscribed, a RESP2 connection only executes (P|S)SUBSCRIBE, (P|S)UNSUBSCRIBE, PING, \
 QUIT and RESET"
 )
-_WHILE_SUBSCRIBED: Final[dict[bytes, Command]] = {
-    **{command.name.upper().encode(): command for command in _SUBSCRIPTIONS},
-    b"PING": Command("ping", _ping, 1, 2, ""),
+_ALLOWED_WHILE_SUBSCRIBED: Final[dict[bytes, Command]] = {
+    **{command.name.upper().encode(): command for command in _SUBSCRIPTION_COMMANDS},
+    b"PING": Command("ping", _ping_while_subscribed, 1, 2, ""),
     **ALWAYS_ALLOWED,
     **HTTP_TRAP_COMMANDS,
 }
 COMMANDS = [
-    *_SUBSCRIPTIONS,
+    *_SUBSCRIPTION_COMMANDS,
     _pubsub_command(
         "publish", partial(_publish, False), 3, 3, "Send a message to the subscribers of a channel", _PUBLISH_FLAGS
     ),

@@ -7,7 +7,7 @@ from __future__ import annotations
 
 from quorate.api.resp import replies
 
-_GROUPS: dict[str, str] = {
+_COMMANDS_BY_REASON: dict[str, str] = {
     "use SET for each key, inside MULTI if they must change together": "MSETEX",
     "use COPY with DB, and then DEL": "SWAPDB MOVE",
     "use the quorate command to manage nodes": (
@@ -17,13 +17,13 @@ _GROUPS: dict[str, str] = {
     "SLOWLOG and `quorate top` show slow commands and hot keys": "LATENCY MONITOR",
     "use DUMP and RESTORE for a key, or `quorate export` and `quorate import` for a bucket": "MIGRATE RESTORE-ASKING",
 }
-REASONS = {name.encode(): reason for reason, names in _GROUPS.items() for name in names.split()}
+REASONS_BY_COMMAND = {name.encode(): reason for reason, names in _COMMANDS_BY_REASON.items() for name in names.split()}
 
 
 def unsupported_command_error(name: bytes) -> bytes:
-    reason = REASONS.get(name.upper())
+    reason = REASONS_BY_COMMAND.get(name.upper())
     if reason is None:
         return replies.error(
-            "ERR", f"unknown command '{replies.shown(name)}'; see COMMAND LIST for the supported commands"
+            "ERR", f"unknown command '{replies.quotable_text(name)}'; see COMMAND LIST for the supported commands"
         )
-    return replies.error("ERR", f"'{replies.shown(name)}' is not supported: {reason}")
+    return replies.error("ERR", f"'{replies.quotable_text(name)}' is not supported: {reason}")

@@ -9,7 +9,7 @@ from typing import Final
 from quorate.api.resp import replies
 from quorate.api.resp.call import Call, DataCommand, execute
 from quorate.api.resp.command import Command
-from quorate.api.resp.options import database_number
+from quorate.api.resp.options import parse_database_number
 from quorate.api.resp.scripting.sandbox import NEEDS_STEPS
 from quorate.api.resp.subscriptions import check_channel
 from quorate.base import steps
@@ -22,7 +22,7 @@ from quorate.data.transactions.lookahead import Lookahead
 from quorate.metadata.users import Account
 
 _RERUN_SCRIPT: Final = replies.error("ERR", "the script needs data that is not loaded yet, and will run again")
-_WITHOUT_KEYS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
+_KEYLESS_COMMANDS: Final = frozenset((b"TIME", b"PING", b"ECHO"))
 _SCANNED_MIN: Final = 1_000
 """The minimum size of a SCAN page inside a script. It is large, because the script is restarted for each page."""
 _KEYS_PER_STEP: Final = 512
@@ -44,7 +44,7 @@ class ScriptCalls:
         self._read_only = read_only
         call.selected = call.connection.database
         self._published_bytes = 0
-        self._random_keys = 0
+        self._randomkey_calls = 0
         self._is_killed = False
 
     def limit_by(self, is_late: Callable[[], bool]) -> None:
@@ -113,17 +113,17 @@ class ScriptCalls:
         name = arguments[0].upper()
         command = call.connection.server.commands.find(name)
         if command is None:
-            return replies.error("ERR", f"Unknown Redis command called from script: '{replies.shown(name)}'")
+            return replies.error("ERR", f"Unknown Redis command called from script: '{replies.quotable_text(name)}'")
         if not command.arguments_min <= len(arguments) <= command.arguments_max:
             return replies.error("ERR", "Wrong number of args calling Redis command from script")
         # Check this before any key is read.
         denied = call.connection.denial(command, arguments, call.account, call.selected)
         if denied:
             return denied
-        if name in _WITHOUT_KEYS:
-            return _without_keys(call, name, arguments)
+        if name in _KEYLESS_COMMANDS:
+            return _run_keyless_command(call, name, arguments)
         if name == b"SELECT":
-            call.selected = database_number(arguments[1])
+            call.selected = parse_database_number(arguments[1])
             return replies.OK
         if command.run is not None and not command.first_key:
             return self._read_outside_transaction(command.run, arguments)
@@ -139,11 +139,11 @@ class ScriptCalls:
         names = call.connection.key_names(command, arguments, call.selected)
         keys = [split_name(one) for one in names]
         if len(keys) > _KEYS_PER_STEP:
-            return NEEDS_STEPS if call.in_script else self._in_steps(command, arguments, keys)
+            return NEEDS_STEPS if call.in_script else self._load_keys_and_run(command, arguments, keys)
         session = self._lookahead.session_for(call, keys)
         return _RERUN_SCRIPT if session is None else execute(session, command, arguments)
 
-    async def _in_steps(self, command: Command, arguments: list[bytes], keys: list[Key]) -> bytes:
+    async def _load_keys_and_run(self, command: Command, arguments: list[bytes], keys: list[Key]) -> bytes:
         """Load a command's many keys a slice at a time, and then run it."""
         for at in range(0, len(keys), _KEYS_PER_STEP):
             self._lookahead.session_for(self._call, keys[at : at + _KEYS_PER_STEP])
@@ -169,8 +169,8 @@ class ScriptCalls:
                 return [replies.caller_error(error)]
 
         is_random = arguments[0].upper() == b"RANDOMKEY"
-        self._random_keys += is_random
-        name = (call.account.name, call.selected, call.resp3, is_random and self._random_keys, *arguments)
+        self._randomkey_calls += is_random
+        name = (call.account.name, call.selected, call.resp3, is_random and self._randomkey_calls, *arguments)
         reply = call.workspace.listing(name, read)
         return _RERUN_SCRIPT if reply is None else reply[0]
 
@@ -190,7 +190,7 @@ class ScriptCalls:
         )
 
 
-def _without_keys(call: Call, name: bytes, arguments: list[bytes]) -> bytes:
+def _run_keyless_command(call: Call, name: bytes, arguments: list[bytes]) -> bytes:
     if name == b"TIME":
         return replies.time(call.database.clock.wall_ms())
     return replies.bulk(arguments[1]) if len(arguments) > 1 else replies.PONG

@@ -18,12 +18,12 @@ from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, Command
 from quorate.api.resp.commands.script_calls import ScriptCalls
 from quorate.api.resp.leader import programs
 from quorate.api.resp.leader.programs import Declined
-from quorate.api.resp.options import flag, integer_amount, parse_options
+from quorate.api.resp.options import flag, parse_int64, parse_options
 from quorate.api.resp.pops import run_until_outcome_known
 from quorate.api.resp.scripting import libraries
 from quorate.api.resp.scripting.libraries import Library
 from quorate.api.resp.scripting.sandbox import Invocation
-from quorate.api.resp.scripting.scripts import CHANNEL, MISSING, ScriptIsLong, flags_of
+from quorate.api.resp.scripting.scripts import NOSCRIPT_ERROR, SCRIPT_CHANNEL, ScriptIsLong, parse_script_flags
 from quorate.base.errors import CallerError
 from quorate.data.glob import compile_glob, matches
 from quorate.data.keys import Key, require_no_conflicts
@@ -33,7 +33,7 @@ from quorate.data.typed import dumps
 
 _GROUP: Final = "scripting"
 _DUMP_CONTENT_TYPE: Final = b"application/vnd.quorate.functions+json"
-_POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")
+_RESTORE_POLICIES: Final = (b"APPEND", b"REPLACE", b"FLUSH")
 _PATTERN_BYTES_MAX: Final = 1024
 _FUNCTION_USAGE: Final = (
     "use FUNCTION LOAD [REPLACE] code, DELETE library, FLUSH, LIST [LIBRARYNAME pattern] [WITHCODE], DUMP, "
@@ -47,7 +47,7 @@ def _eval_command(name: str, summary: str, read_only: bool) -> Command:
 
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         scripts = call.connection.server.scripts
-        count = integer_amount(arguments[2], "Bad number of keys provided" if is_function else NOT_AN_INTEGER)
+        count = parse_int64(arguments[2], "Bad number of keys provided" if is_function else NOT_AN_INTEGER)
         if count < 0:
             raise CallerError("Number of keys can't be negative")
         if count > len(arguments) - 3:
@@ -66,9 +66,9 @@ def _eval_command(name: str, summary: str, read_only: bool) -> Command:
             digest = arguments[1].lower() if by_digest else await _load_script(call, arguments[1])
             source = scripts.body_of(digest) if by_digest else arguments[1]
             if source is None:
-                return MISSING
-            only_reads = read_only or b"no-writes" in flags_of(source)
-        there = partial(_at_leader, keys, digest, arguments, only_reads)
+                return NOSCRIPT_ERROR
+            only_reads = read_only or b"no-writes" in parse_script_flags(source)
+        there = partial(_run_script_at_leader, keys, digest, arguments, only_reads)
         return await run_until_outcome_known(
             call, keys, _ScriptRuns(digest, source, invocation, only_reads).run, there=there
         )
@@ -77,7 +77,9 @@ def _eval_command(name: str, summary: str, read_only: bool) -> Command:
     return on_keys(name, run, 3, ANY_NUMBER, summary, flags, _GROUP, (3, 3, 1), count_at=2)
 
 
-async def _at_leader(keys: list[Key], digest: bytes, arguments: list[bytes], only_reads: bool, call: Call) -> bytes:
+async def _run_script_at_leader(
+    keys: list[Key], digest: bytes, arguments: list[bytes], only_reads: bool, call: Call
+) -> bytes:
     server, now_ms = call.connection.server, call.database.clock.monotonic_ms()
     scripts, is_function = server.scripts, arguments[0][:1] in b"fF"
     if scripts.was_declined(digest, now_ms) or not programs.group_for(call, keys):
@@ -93,7 +95,7 @@ async def _at_leader(keys: list[Key], digest: bytes, arguments: list[bytes], onl
         if (source := scripts.body_of(digest)) is not None:
             scripts.declined_ms[digest] = call.database.clock.monotonic_ms()
             if not is_function:
-                server.store.publish(CHANNEL, source, True)  # The leader may not have the script.
+                server.store.publish(SCRIPT_CHANNEL, source, True)  # The leader may not have the script.
         raise
 
 
@@ -105,7 +107,7 @@ class _ScriptRuns:
         self._script = (digest, source, invocation)
         self._only_reads = only_reads
         self._long_run: ScriptCalls | None = None
-        self._misses = 0
+        self._lookahead_misses = 0
 
     async def run(self, call: Call) -> bytes:
         scripts, workspace = call.connection.server.scripts, call.workspace
@@ -114,7 +116,7 @@ class _ScriptRuns:
         # Yield between scripts, or a pipeline of short ones would stall the node. A leader already yields elsewhere.
         if long_steps.is_spent and not workspace.at_leader:
             await long_steps.wait()
-        lookahead, began_ms = Lookahead(workspace, self._misses), clock.monotonic_ms()
+        lookahead, began_ms = Lookahead(workspace, self._lookahead_misses), clock.monotonic_ms()
         try:
             if self._long_run is not None:
                 await self._long_run.pause()  # This raises if the script was killed.
@@ -125,13 +127,13 @@ class _ScriptRuns:
                 except ScriptIsLong:
                     if workspace.at_leader:
                         await call.pause()
-                    lookahead = Lookahead(workspace, self._misses)
+                    lookahead = Lookahead(workspace, self._lookahead_misses)
                 finally:
                     long_steps.record_duration(clock.monotonic_ms() - began_ms)
             self._long_run = ScriptCalls(call.fork(), self._only_reads, lookahead)
             return await scripts.run_in_steps(*self._script, self._long_run)
         finally:
-            self._misses += lookahead.has_missed
+            self._lookahead_misses += lookahead.has_missed_key
 
 
 async def _load_script(call: Call, body: bytes) -> bytes:
@@ -151,11 +153,11 @@ async def _load_script(call: Call, body: bytes) -> bytes:
     finally:
         long_steps.record_duration(clock.monotonic_ms() - began_ms)
     if new:
-        server.store.publish(CHANNEL, body, True)
+        server.store.publish(SCRIPT_CHANNEL, body, True)
     return digest
 
 
-async def _script(call: Call, arguments: list[bytes]) -> bytes:
+async def _run_script_subcommand(call: Call, arguments: list[bytes]) -> bytes:
     """SCRIPT LOAD script | EXISTS sha1 … | FLUSH [ASYNC | SYNC] | KILL"""
     action, rest = arguments[1].upper(), arguments[2:]
     scripts = call.connection.server.scripts
@@ -167,17 +169,17 @@ async def _script(call: Call, arguments: list[bytes]) -> bytes:
         scripts.clear()
         return replies.OK
     if action == b"KILL" and not rest:
-        return _kill(call)
+        return _kill_long_scripts(call)
     raise CallerError("use SCRIPT LOAD script, SCRIPT EXISTS sha1 …, SCRIPT FLUSH or SCRIPT KILL")
 
 
-def _kill(call: Call) -> bytes:
+def _kill_long_scripts(call: Call) -> bytes:
     running = call.connection.server.scripts.long_runs
     killed = [one.kill(call.account) for one in running if isinstance(one, ScriptCalls)]
     return replies.OK if any(killed) else replies.error("NOTBUSY", "No scripts in execution right now.")
 
 
-async def _function(call: Call, arguments: list[bytes]) -> bytes:
+async def _run_function_subcommand(call: Call, arguments: list[bytes]) -> bytes:
     action, rest, stored = arguments[1].upper(), arguments[2:], call.connection.server.libraries
     options = [word[:16].upper() for word in rest]
     if action == b"LOAD" and rest and options[:-1] in ([], [b"REPLACE"]):
@@ -188,14 +190,14 @@ async def _function(call: Call, arguments: list[bytes]) -> bytes:
         return await _list_libraries(call, arguments)
     if action == b"DUMP" and not rest:
         codes = [one.code for one in await libraries.read_libraries(call)]
-        return replies.bulk(dumps.payload(_DUMP_CONTENT_TYPE, msgspec.json.encode(codes)))
+        return replies.bulk(dumps.encode_payload(_DUMP_CONTENT_TYPE, msgspec.json.encode(codes)))
     if action == b"STATS" and not rest:
         found = await libraries.read_libraries(Session(call.database))
         counts = {"libraries_count": len(found), "functions_count": sum([len(one.functions) for one in found])}
         return replies.encode({"running_script": None, "engines": {"LUA": counts}}, call.resp3)
     if action == b"KILL" and not rest:
-        return _kill(call)
-    if action == b"RESTORE" and rest and len(options) <= 2 and set(options[1:]).issubset(_POLICIES):
+        return _kill_long_scripts(call)
+    if action == b"RESTORE" and rest and len(options) <= 2 and set(options[1:]).issubset(_RESTORE_POLICIES):
         await _load_libraries(call, _library_sources_in(rest[0]), options[1] if rest[1:] else b"APPEND")
     elif action == b"DELETE" and len(rest) == 1:
         await stored.change(call, partial(_without_library, rest[0], _may_be_applied_already(call)))
@@ -275,7 +277,21 @@ COMMANDS = [
     _eval_command("fcall", "Run a function of a library", read_only=False),
     _eval_command("fcall_ro", "Run a function that only reads", read_only=True),
     Command(
-        "script", handler_of(_script), 2, ANY_NUMBER, "Load, flush or kill Lua scripts", ("noscript",), group=_GROUP
+        "script",
+        handler_of(_run_script_subcommand),
+        2,
+        ANY_NUMBER,
+        "Load, flush or kill Lua scripts",
+        ("noscript",),
+        group=_GROUP,
     ),
-    Command("function", handler_of(_function), 2, 6, "Manage libraries of Lua functions", ("noscript",), group=_GROUP),
+    Command(
+        "function",
+        handler_of(_run_function_subcommand),
+        2,
+        6,
+        "Manage libraries of Lua functions",
+        ("noscript",),
+        group=_GROUP,
+    ),
 ]

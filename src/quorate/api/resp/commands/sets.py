@@ -10,8 +10,8 @@ from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE
 from quorate.api.resp.commands.collections import (
     contains_command,
     count_command,
-    count_of,
     intercard_command,
+    parse_optional_count,
     random_member_command,
     remove_command,
     scan_command,
@@ -38,7 +38,7 @@ async def smismember(call: Call, arguments: list[bytes]) -> bytes:
 
 async def spop(call: Call, arguments: list[bytes]) -> bytes:
     """SPOP key [count]"""
-    count = count_of(arguments, 0)
+    count = parse_optional_count(arguments, 0)
     found = await pops.pop_from_first_nonempty(
         call, [call.key(arguments[1])], SET, False, 1 if count is None else count
     )
@@ -54,7 +54,7 @@ async def smove(call: Call, arguments: list[bytes]) -> bytes:
 
 def _combine_command(operator: Operator) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
-        found = await algebra.of_names(call, [call.key(name) for name in arguments[1:]], SET, operator)
+        found = await algebra.combine_names(call, [call.key(name) for name in arguments[1:]], SET, operator)
         return await long_replies.members(call, found)
 
     return run
@@ -68,7 +68,7 @@ def _store_command(operator: Operator) -> DataCommand:
     return run
 
 
-_ANY: Final = ANY_NUMBER
+_ANY_COUNT: Final = ANY_NUMBER
 _sintercard: Final = intercard_command(SET)
 
 COMMANDS = [
@@ -77,18 +77,28 @@ COMMANDS = [
     on_key("smembers", smembers, 2, 2, "All members of a set", READ, _GROUP),
     on_key("scard", count_command(SET), 2, 2, "How many members a set has", READ, _GROUP),
     on_key("sismember", contains_command(SET), 3, 3, "Whether a set has a member", READ, _GROUP),
-    on_key("smismember", smismember, 3, _ANY, "Which of these members a set has", READ, _GROUP),
-    on_key("srandmember", random_member_command(SET), 2, _ANY, "Random members of a set", READ, _GROUP),
-    on_key("spop", spop, 2, _ANY, "Remove and return random members of a set", WRITE, _GROUP),
+    on_key("smismember", smismember, 3, _ANY_COUNT, "Which of these members a set has", READ, _GROUP),
+    on_key("srandmember", random_member_command(SET), 2, _ANY_COUNT, "Random members of a set", READ, _GROUP),
+    on_key("spop", spop, 2, _ANY_COUNT, "Remove and return random members of a set", WRITE, _GROUP),
     on_keys("smove", smove, 4, 4, "Move a member to another set", WRITE, _GROUP, (1, 2, 1)),
-    on_key("sscan", scan_command(SET), 3, _ANY, "A page of a set's members", READ, _GROUP),
-    on_keys("sinter", _combine_command(Operator.INTERSECTION), 2, _ANY, "The intersection of sets", READ, _GROUP),
-    on_keys("sunion", _combine_command(Operator.UNION), 2, _ANY, "The union of sets", READ, _GROUP),
-    on_keys("sdiff", _combine_command(Operator.DIFFERENCE), 2, _ANY, "The difference of sets", READ, _GROUP),
+    on_key("sscan", scan_command(SET), 3, _ANY_COUNT, "A page of a set's members", READ, _GROUP),
+    on_keys("sinter", _combine_command(Operator.INTERSECTION), 2, _ANY_COUNT, "The intersection of sets", READ, _GROUP),
+    on_keys("sunion", _combine_command(Operator.UNION), 2, _ANY_COUNT, "The union of sets", READ, _GROUP),
+    on_keys("sdiff", _combine_command(Operator.DIFFERENCE), 2, _ANY_COUNT, "The difference of sets", READ, _GROUP),
     on_keys(
-        "sinterstore", _store_command(Operator.INTERSECTION), 3, _ANY, "Store the intersection of sets", WRITE, _GROUP
+        "sinterstore",
+        _store_command(Operator.INTERSECTION),
+        3,
+        _ANY_COUNT,
+        "Store the intersection of sets",
+        WRITE,
+        _GROUP,
     ),
-    on_keys("sunionstore", _store_command(Operator.UNION), 3, _ANY, "Store the union of sets", WRITE, _GROUP),
-    on_keys("sdiffstore", _store_command(Operator.DIFFERENCE), 3, _ANY, "Store the difference of sets", WRITE, _GROUP),
-    on_keys("sintercard", _sintercard, 3, _ANY, "The size of the intersection of sets", READ, _GROUP, (2, 2, 1), 1),
+    on_keys("sunionstore", _store_command(Operator.UNION), 3, _ANY_COUNT, "Store the union of sets", WRITE, _GROUP),
+    on_keys(
+        "sdiffstore", _store_command(Operator.DIFFERENCE), 3, _ANY_COUNT, "Store the difference of sets", WRITE, _GROUP
+    ),
+    on_keys(
+        "sintercard", _sintercard, 3, _ANY_COUNT, "The size of the intersection of sets", READ, _GROUP, (2, 2, 1), 1
+    ),
 ]

@@ -10,7 +10,7 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.api.arguments import NEGATIVE, Convert, integer_option, parse_integer
+from quorate.api.arguments import MUST_BE_POSITIVE, Convert, integer_option, parse_integer
 from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, DataCommand, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
@@ -29,13 +29,13 @@ from quorate.data.failures import Failed
 from quorate.data.keys import refuse_during_conversion
 from quorate.data.types import sorted_sets
 from quorate.data.types.algebra import Operator
-from quorate.values.collections.sorted_sets import Entry, Place
+from quorate.values.collections.sorted_sets import Entry, RangeBound
 from quorate.values.elements.changes import IF_ABSENT, IF_GREATER, IF_LESS, IF_PRESENT
 from quorate.values.elements.elements import SORTED_SET
 from quorate.values.elements.rescoring import Aggregate, total
 
 _GROUP: Final = "sorted-set"
-_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
+_ZADD_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT, b"GT": IF_GREATER, b"LT": IF_LESS}
 _COUNT_OPTION: Final[dict[bytes, Convert]] = {
     b"COUNT": integer_option("COUNT", 1, INTEGER_MAX, "count should be greater than 0")
 }
@@ -71,23 +71,23 @@ async def _members_reply(call: Call, entries: list[Entry], with_scores: bool) ->
     """Encode members, optionally with their scores. If `entries` is long, the list is emptied as it is encoded."""
     if not with_scores:
         return await long_replies.array(call, entries, lambda entry: replies.bulk(entry[1]))
-    return await long_replies.pairs(call, entries, lambda entry: b"".join(_pair(*entry, call.resp3)))
+    return await long_replies.pairs(call, entries, lambda entry: b"".join(_encode_member_and_score(*entry, call.resp3)))
 
 
 def pairs_reply(entries: Sequence[Entry], resp3: bool) -> bytes:
     """Encode an array of [member, score] arrays."""
-    return replies.array([replies.array(_pair(number, member, resp3)) for number, member in entries])
+    return replies.array([replies.array(_encode_member_and_score(number, member, resp3)) for number, member in entries])
 
 
-def _pair(number: float, member: bytes, resp3: bool) -> tuple[bytes, bytes]:
+def _encode_member_and_score(number: float, member: bytes, resp3: bool) -> tuple[bytes, bytes]:
     return replies.bulk(member), replies.double(number, resp3)
 
 
 async def zadd(call: Call, arguments: list[bytes]) -> bytes:
     """ZADD key [NX | XX] [GT | LT] [CH] [INCR] score member [score member …]"""
     conditions, options, at = 0, set(), 2
-    while at < len(arguments) and (option := arguments[at].upper()) in (*_CONDITIONS, b"CH", b"INCR"):
-        conditions |= _CONDITIONS.get(option, 0)
+    while at < len(arguments) and (option := arguments[at].upper()) in (*_ZADD_CONDITIONS, b"CH", b"INCR"):
+        conditions |= _ZADD_CONDITIONS.get(option, 0)
         options.add(option)
         at += 1
     given = arguments[at:]
@@ -101,28 +101,30 @@ async def zadd(call: Call, arguments: list[bytes]) -> bytes:
     if b"INCR" in options:
         if len(given) > 2:
             raise CallerError("INCR option supports a single increment-element pair")
-        return _score(await sorted_sets.add(call, key, given[1], parse_score(given[0]), conditions), call.resp3)
-    entries = await slices.collected(call, zip(map(parse_score, given[::2]), given[1::2], strict=True))
+        return _encode_optional_score(
+            await sorted_sets.add(call, key, given[1], parse_score(given[0]), conditions), call.resp3
+        )
+    entries = await slices.collect_in_steps(call, zip(map(parse_score, given[::2]), given[1::2], strict=True))
     added, changed = await sorted_sets.assign(call, key, entries, conditions)
     return replies.integer(added + changed if b"CH" in options else added)
 
 
 async def zincrby(call: Call, arguments: list[bytes]) -> bytes:
     amount = parse_score(arguments[2])
-    return _score(await sorted_sets.add(call, call.key(arguments[1]), arguments[3], amount), call.resp3)
+    return _encode_optional_score(await sorted_sets.add(call, call.key(arguments[1]), arguments[3], amount), call.resp3)
 
 
 async def zscore(call: Call, arguments: list[bytes]) -> bytes:
     (score,) = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
-    return _score(score, call.resp3)
+    return _encode_optional_score(score, call.resp3)
 
 
 async def zmscore(call: Call, arguments: list[bytes]) -> bytes:
     found = await sorted_sets.scores(call, call.key(arguments[1]), arguments[2:])
-    return await long_replies.array(call, found, lambda score: _score(score, call.resp3))
+    return await long_replies.array(call, found, lambda score: _encode_optional_score(score, call.resp3))
 
 
-def _score(score: float | None, resp3: bool) -> bytes:
+def _encode_optional_score(score: float | None, resp3: bool) -> bytes:
     return replies.null(resp3) if score is None else replies.double(score, resp3)
 
 
@@ -135,18 +137,18 @@ async def zrank(call: Call, arguments: list[bytes], reverse: bool = False) -> by
     if found is None:
         return replies.null_array(call.resp3) if with_score else replies.null(call.resp3)
     place = replies.integer(found[0])
-    return replies.array([place, _score(found[1], call.resp3)]) if with_score else place
+    return replies.array([place, _encode_optional_score(found[1], call.resp3)]) if with_score else place
 
 
 async def zpop(call: Call, arguments: list[bytes], highest: bool = False) -> bytes:
     """ZPOPMIN or ZPOPMAX key [count]"""
     counted = len(arguments) == 3
-    count = parse_integer(arguments[2], "the count", 0, INTEGER_MAX, NEGATIVE) if counted else 1
+    count = parse_integer(arguments[2], "the count", 0, INTEGER_MAX, MUST_BE_POSITIVE) if counted else 1
     taken = await pops.pop_from_first_nonempty(call, [call.key(arguments[1])], SORTED_SET, highest, count)
     entries = list(taken.entries if taken else ())
     if counted:
         return await _members_reply(call, entries, True)
-    return replies.array([part for entry in entries for part in _pair(*entry, call.resp3)])
+    return replies.array([part for entry in entries for part in _encode_member_and_score(*entry, call.resp3)])
 
 
 async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
@@ -177,25 +179,25 @@ async def zmpop(call: Call, arguments: list[bytes]) -> bytes:
 # Ranges.
 
 
-def _signed(text: bytes) -> int:
+def _parse_rank(text: bytes) -> int:
     return parse_integer(text, "a rank", -INTEGER_MAX - 1, INTEGER_MAX)
 
 
-def _parse_score_bound(text: bytes, high: bool) -> Place:
+def _parse_score_bound(text: bytes, high: bool) -> RangeBound:
     """Parse the low or `high` bound of a range of scores. `5` is inclusive, and `(5` is exclusive."""
     exclusive = text.startswith(b"(")
-    return Place(parse_score(text[1:] if exclusive else text, "min or max is not a float"), exclusive != high)
+    return RangeBound(parse_score(text[1:] if exclusive else text, "min or max is not a float"), exclusive != high)
 
 
-def _parse_lex_bound(text: bytes, high: bool) -> Place:
+def _parse_lex_bound(text: bytes, high: bool) -> RangeBound:
     """Parse a bound of a range of names. `[a` is inclusive, `(a` is exclusive, and `-` and `+` are unbounded."""
     if text == b"-":
-        return Place(b"", after=False)
+        return RangeBound(b"", after=False)
     if text == b"+":
-        return Place(None, after=True)
+        return RangeBound(None, after=True)
     if text[:1] not in (b"[", b"("):
         raise CallerError("min or max not valid string range item")
-    return Place(text[1:], (text[:1] == b"(") != high)
+    return RangeBound(text[1:], (text[:1] == b"(") != high)
 
 
 def _parse_range(arguments: list[bytes], known: Names, implied: Names) -> tuple[sorted_sets.Range, bool]:
@@ -214,7 +216,7 @@ def _parse_range(arguments: list[bytes], known: Names, implied: Names) -> tuple[
         if name == _LIMIT:
             if at + 2 >= len(rest):
                 raise CallerError("syntax error; LIMIT needs an offset and a count")
-            offset, limit = _signed(rest[at + 1]), _signed(rest[at + 2])
+            offset, limit = _parse_rank(rest[at + 1]), _parse_rank(rest[at + 2])
             at += 2
         at += 1
     by_score, by_name, reverse = _BY_SCORE in options, _BY_NAME in options, _REVERSE in options
@@ -225,23 +227,23 @@ def _parse_range(arguments: list[bytes], known: Names, implied: Names) -> tuple[
     if _WITH_SCORES in options and by_name:
         raise CallerError("syntax error, WITHSCORES not supported in combination with BYLEX")
     if not (by_score or by_name):
-        return sorted_sets.ByRank(_signed(first), _signed(last), reverse), _WITH_SCORES in options
+        return sorted_sets.ByRank(_parse_rank(first), _parse_rank(last), reverse), _WITH_SCORES in options
     low, high = (last, first) if reverse else (first, last)
     place = _parse_lex_bound if by_name else _parse_score_bound
     chosen = sorted_sets.Between(place(low, False), place(high, True), by_name, reverse, offset, limit)
     return chosen, _WITH_SCORES in options
 
 
-def _reader(name: str, summary: str, known: Names, implied: Names = ()) -> Command:
+def _range_command(name: str, summary: str, known: Names, implied: Names = ()) -> Command:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, with_scores = _parse_range(arguments[2:], known, implied)
-        found = await sorted_sets.entries_in(call, call.key(arguments[1]), chosen)
+        found = await sorted_sets.read_range(call, call.key(arguments[1]), chosen)
         return await _members_reply(call, found, with_scores)
 
     return on_key(name, run, 4, ANY_NUMBER, summary, READ, _GROUP)
 
 
-def _count_range(*implied: bytes) -> DataCommand:
+def _make_count_command(*implied: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, _ = _parse_range(arguments[2:], (), implied)
         return replies.integer(len(await sorted_sets.read_sorted_set(call, call.key(arguments[1]), chosen.span)))
@@ -249,7 +251,7 @@ def _count_range(*implied: bytes) -> DataCommand:
     return run
 
 
-def _remove_range(*implied: bytes) -> DataCommand:
+def _make_remove_range_command(*implied: bytes) -> DataCommand:
     async def run(call: Call, arguments: list[bytes]) -> bytes:
         chosen, _ = _parse_range(arguments[2:], (), implied)
         return replies.integer(await sorted_sets.remove_range(call, call.key(arguments[1]), chosen))
@@ -264,7 +266,7 @@ async def zrangestore(call: Call, arguments: list[bytes]) -> bytes:
     return replies.integer(await sorted_sets.store_range(call, target, source, chosen))
 
 
-_ALL: Final = (_BY_SCORE, _BY_NAME, _REVERSE, _LIMIT, _WITH_SCORES)
+_ZRANGE_OPTIONS: Final = (_BY_SCORE, _BY_NAME, _REVERSE, _LIMIT, _WITH_SCORES)
 _SCORE_RANGE_OPTIONS: Final = (_LIMIT, _WITH_SCORES)
 
 
@@ -317,10 +319,10 @@ def _store_command(name: str, operator: Operator, summary: str) -> Command:
     return on_keys(name, run, 4, ANY_NUMBER, summary, WRITE, _GROUP, (1, 3, 2), count_at=2)
 
 
-_ANY: Final = ANY_NUMBER
+_ANY_COUNT: Final = ANY_NUMBER
 _zrandmember: Final = random_member_command(SORTED_SET, b"WITHSCORES", replies.double)
 _zscan: Final = scan_command(SORTED_SET, replies.double)
-_zintercard: Final = intercard_command(sorted_sets.COMBINABLE)
+_zintercard: Final = intercard_command(sorted_sets.COMBINABLE_KINDS)
 
 
 COMMANDS = [
@@ -328,39 +330,67 @@ COMMANDS = [
     on_key("zincrby", zincrby, 4, 4, "Add to a member's score", WRITE, _GROUP),
     on_key("zrem", remove_command(SORTED_SET), 3, VERY_MANY, "Remove members of a sorted set", WRITE, _GROUP),
     on_key("zscore", zscore, 3, 3, "The score of a member", READ, _GROUP),
-    on_key("zmscore", zmscore, 3, _ANY, "The scores of several members", READ, _GROUP),
+    on_key("zmscore", zmscore, 3, _ANY_COUNT, "The scores of several members", READ, _GROUP),
     on_key("zcard", count_command(SORTED_SET), 2, 2, "How many members a sorted set has", READ, _GROUP),
     on_key("zrank", zrank, 3, 4, "The rank of a member, from the lowest score", READ, _GROUP),
     on_key(
         "zrevrank", partial(zrank, reverse=True), 3, 4, "The rank of a member, from the highest score", READ, _GROUP
     ),
     on_key("zrandmember", _zrandmember, 2, 4, "Random members of a sorted set", READ, _GROUP),
-    on_key("zscan", _zscan, 3, _ANY, "A page of members with their scores", READ, _GROUP),
+    on_key("zscan", _zscan, 3, _ANY_COUNT, "A page of members with their scores", READ, _GROUP),
     on_key("zpopmin", zpop, 2, 3, "Take the members with the lowest scores", WRITE, _GROUP),
     on_key("zpopmax", partial(zpop, highest=True), 2, 3, "Take the members with the highest scores", WRITE, _GROUP),
-    on_keys("zmpop", zmpop, 4, _ANY, "Take members of the first sorted set that has any", WRITE, _GROUP, (2, 2, 1), 1),
-    _reader("zrange", "Members in a range of ranks, scores or names", _ALL),
-    _reader("zrevrange", "Members in a range of ranks, the highest first", (_WITH_SCORES,), (_REVERSE,)),
-    _reader("zrangebyscore", "Members in a range of scores", _SCORE_RANGE_OPTIONS, (_BY_SCORE,)),
-    _reader(
+    on_keys(
+        "zmpop", zmpop, 4, _ANY_COUNT, "Take members of the first sorted set that has any", WRITE, _GROUP, (2, 2, 1), 1
+    ),
+    _range_command("zrange", "Members in a range of ranks, scores or names", _ZRANGE_OPTIONS),
+    _range_command("zrevrange", "Members in a range of ranks, the highest first", (_WITH_SCORES,), (_REVERSE,)),
+    _range_command("zrangebyscore", "Members in a range of scores", _SCORE_RANGE_OPTIONS, (_BY_SCORE,)),
+    _range_command(
         "zrevrangebyscore",
         "Members in a range of scores, the highest first",
         _SCORE_RANGE_OPTIONS,
         (_BY_SCORE, _REVERSE),
     ),
-    _reader("zrangebylex", "Members in a range of names", (_LIMIT,), (_BY_NAME,)),
-    _reader("zrevrangebylex", "Members in a range of names, the last first", (_LIMIT,), (_BY_NAME, _REVERSE)),
-    on_key("zcount", _count_range(_BY_SCORE), 4, 4, "How many members have a score in this range", READ, _GROUP),
-    on_key("zlexcount", _count_range(_BY_NAME), 4, 4, "How many members have a name in this range", READ, _GROUP),
+    _range_command("zrangebylex", "Members in a range of names", (_LIMIT,), (_BY_NAME,)),
+    _range_command("zrevrangebylex", "Members in a range of names, the last first", (_LIMIT,), (_BY_NAME, _REVERSE)),
+    on_key("zcount", _make_count_command(_BY_SCORE), 4, 4, "How many members have a score in this range", READ, _GROUP),
+    on_key(
+        "zlexcount", _make_count_command(_BY_NAME), 4, 4, "How many members have a name in this range", READ, _GROUP
+    ),
     on_keys("zrangestore", zrangestore, 5, ANY_NUMBER, "Store a range of members", WRITE, _GROUP, (1, 2, 1)),
-    on_key("zremrangebyrank", _remove_range(), 4, 4, "Remove members in a range of ranks", WRITE, _GROUP),
-    on_key("zremrangebyscore", _remove_range(_BY_SCORE), 4, 4, "Remove members in a range of scores", WRITE, _GROUP),
-    on_key("zremrangebylex", _remove_range(_BY_NAME), 4, 4, "Remove members in a range of names", WRITE, _GROUP),
+    on_key("zremrangebyrank", _make_remove_range_command(), 4, 4, "Remove members in a range of ranks", WRITE, _GROUP),
+    on_key(
+        "zremrangebyscore",
+        _make_remove_range_command(_BY_SCORE),
+        4,
+        4,
+        "Remove members in a range of scores",
+        WRITE,
+        _GROUP,
+    ),
+    on_key(
+        "zremrangebylex",
+        _make_remove_range_command(_BY_NAME),
+        4,
+        4,
+        "Remove members in a range of names",
+        WRITE,
+        _GROUP,
+    ),
     _combine_command("zunion", Operator.UNION, "The union of sorted sets"),
     _combine_command("zinter", Operator.INTERSECTION, "The intersection of sorted sets"),
     _combine_command("zdiff", Operator.DIFFERENCE, "The difference of sorted sets"),
     on_keys(
-        "zintercard", _zintercard, 3, _ANY, "The size of the intersection of sorted sets", READ, _GROUP, (2, 2, 1), 1
+        "zintercard",
+        _zintercard,
+        3,
+        _ANY_COUNT,
+        "The size of the intersection of sorted sets",
+        READ,
+        _GROUP,
+        (2, 2, 1),
+        1,
     ),
     _store_command("zunionstore", Operator.UNION, "Store the union of sorted sets"),
     _store_command("zinterstore", Operator.INTERSECTION, "Store the intersection of sorted sets"),

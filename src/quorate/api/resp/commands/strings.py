@@ -12,8 +12,8 @@ from quorate.api.resp import long_replies, pops, replies
 from quorate.api.resp.call import Call, handler_of, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, VERY_MANY, WRITE, Command
 from quorate.api.resp.commands import plain
-from quorate.api.resp.commands.expiry import expiry_of, invalid_time, ttl_of, ttl_options
-from quorate.api.resp.options import INTEGER_MAX, clauses, flag, float_amount, integer_amount, parse_options
+from quorate.api.resp.commands.expiry import expiry_of, invalid_ttl_message, ttl_of, ttl_options
+from quorate.api.resp.options import INTEGER_MAX, flag, parse_finite_float, parse_int64, parse_options, split_clauses
 from quorate.base.errors import CallerError
 from quorate.data import slices
 from quorate.data.keys import Key
@@ -22,7 +22,7 @@ from quorate.data.types import counters, generic, strings, subsequences
 from quorate.values.elements.changes import ALWAYS, IF_ABSENT, IF_PRESENT
 
 _GROUP: Final = "string"
-_RUNS_PER_STEP: Final = 512
+_LCS_MATCHES_PER_STEP: Final = 512
 
 
 async def get(call: Call, arguments: list[bytes]) -> bytes:
@@ -57,20 +57,20 @@ async def set_(call: Call, arguments: list[bytes]) -> bytes:
     options = parse_options(arguments, 3, _SET_OPTIONS)
     now_ms = call.now_ms()
     ttl_ms, expiry_ms = ttl_of(options, now_ms), expiry_of(options, now_ms)
-    given = [name for name in (*_CONDITIONS, *_COMPARISONS) if name in options]
+    given = [name for name in (*_SET_CONDITIONS, *_COMPARISON_OPTIONS) if name in options]
     if len(given) > 1:
         raise CallerError(f"syntax error: {given[0].decode()} and {given[1].decode()} cannot be combined")
-    condition = _CONDITIONS.get(given[0], ALWAYS) if given else ALWAYS
+    condition = _SET_CONDITIONS.get(given[0], ALWAYS) if given else ALWAYS
     chosen = strings.SetOptions(
         ttl_ms, b"KEEPTTL" in options, condition, _parse_value_condition(options), b"GET" in options, expiry_ms
     )
-    result = await strings.put_with(call, key, arguments[2], chosen)
+    result = await strings.put_with_options(call, key, arguments[2], chosen)
     return replies.OK if result is True else replies.optional(None if result is False else result, call.resp3)
 
 
 def _parse_value_condition(options: dict[bytes, Any]) -> strings.ValueCondition | None:
     """Return the test of the current value that IFEQ, IFNE, IFDEQ or IFDNE requests, if any."""
-    name = next((name for name in _COMPARISONS if name in options), None)
+    name = next((name for name in _COMPARISON_OPTIONS if name in options), None)
     if name is None:
         return None
     wanted, equal = options[name], name.endswith(b"EQ")
@@ -86,12 +86,14 @@ async def setnx(call: Call, arguments: list[bytes]) -> bytes:
 async def setex(call: Call, arguments: list[bytes]) -> bytes:
     """SETEX key seconds value, or PSETEX key milliseconds value"""
     unit_ms, unit = (1000, "seconds") if arguments[0].upper() == b"SETEX" else (1, "ms")
-    ttl = parse_integer(arguments[2], f"the TTL ({unit})", 1, INTEGER_MAX // unit_ms, beyond=invalid_time(arguments[0]))
+    ttl = parse_integer(
+        arguments[2], f"the TTL ({unit})", 1, INTEGER_MAX // unit_ms, beyond=invalid_ttl_message(arguments[0])
+    )
     await strings.put(call, call.key(arguments[1]), arguments[3], min(unit_ms * ttl, TTL_MS_MAX))
     return replies.OK
 
 
-def _pairs(call: Call, arguments: list[bytes]) -> dict[Key, bytes]:
+def _parse_key_value_pairs(call: Call, arguments: list[bytes]) -> dict[Key, bytes]:
     """Parse `key value [key value …]`. If a key is named twice, its last value wins."""
     if len(arguments) % 2 == 0:
         raise CallerError(f"wrong number of arguments for '{arguments[0].decode().lower()}' command")
@@ -99,12 +101,12 @@ def _pairs(call: Call, arguments: list[bytes]) -> dict[Key, bytes]:
 
 
 async def mset(call: Call, arguments: list[bytes]) -> bytes:
-    await strings.put_many(call, _pairs(call, arguments))
+    await strings.put_many(call, _parse_key_value_pairs(call, arguments))
     return replies.OK
 
 
 async def msetnx(call: Call, arguments: list[bytes]) -> bytes:
-    return replies.integer(await strings.put_many_if_absent(call, _pairs(call, arguments)))
+    return replies.integer(await strings.put_many_if_absent(call, _parse_key_value_pairs(call, arguments)))
 
 
 async def getset(call: Call, arguments: list[bytes]) -> bytes:
@@ -117,7 +119,7 @@ async def getdel(call: Call, arguments: list[bytes]) -> bytes:
 
 async def delex(call: Call, arguments: list[bytes]) -> bytes:
     """DELEX key [IFEQ value | IFNE value | IFDEQ digest | IFDNE digest]"""
-    test = _parse_value_condition(parse_options(arguments, 2, _COMPARISONS))
+    test = _parse_value_condition(parse_options(arguments, 2, _COMPARISON_OPTIONS))
     key = call.key(arguments[1])
     return replies.integer(await (generic.delete(call, [key]) if test is None else strings.delete_if(call, key, test)))
 
@@ -133,12 +135,12 @@ async def setrange(call: Call, arguments: list[bytes]) -> bytes:
 
 async def lcs(call: Call, arguments: list[bytes]) -> bytes:
     """LCS key key [LEN] [IDX] [MINMATCHLEN n] [WITHMATCHLEN]"""
-    options = dict(clauses(arguments, 3, {b"LEN": 0, b"IDX": 0, b"MINMATCHLEN": 1, b"WITHMATCHLEN": 0}))
-    size_min = integer_amount(options.get(b"MINMATCHLEN", [b"0"])[0])
+    options = dict(split_clauses(arguments, 3, {b"LEN": 0, b"IDX": 0, b"MINMATCHLEN": 1, b"WITHMATCHLEN": 0}))
+    size_min = parse_int64(options.get(b"MINMATCHLEN", [b"0"])[0])
     if b"LEN" in options and b"IDX" in options:
         raise CallerError("If you want both the length and indexes, please just use IDX.")
     first, second = await strings.get_pair(call, call.key(arguments[1]), call.key(arguments[2]))
-    found = await slices.stepped(call, subsequences.matches(first, second))
+    found = await slices.run_in_steps(call, subsequences.find_matches(first, second))
     if b"LEN" not in options and b"IDX" not in options:
         return replies.bulk(b"".join([first[at : at + size] for at, _, size in reversed(found)]))
     length = sum([match.size for match in found])
@@ -149,28 +151,30 @@ async def lcs(call: Call, arguments: list[bytes]) -> bytes:
         ranges = [[at, at + match.size - 1] for at in match[:2]]
         return replies.encode([*ranges, match.size] if b"WITHMATCHLEN" in options else ranges, call.resp3)
 
-    runs = await long_replies.array(call, [one for one in found if one.size >= size_min], encode, step=_RUNS_PER_STEP)
+    runs = await long_replies.array(
+        call, [one for one in found if one.size >= size_min], encode, step=_LCS_MATCHES_PER_STEP
+    )
     return replies.pairs([replies.bulk(b"matches"), runs, replies.bulk(b"len"), replies.integer(length)], call.resp3)
 
 
-_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT}
-_COMPARISONS: Final[dict[bytes, Convert]] = dict.fromkeys((b"IFDEQ", b"IFDNE", b"IFEQ", b"IFNE"), bytes)
+_SET_CONDITIONS: Final = {b"NX": IF_ABSENT, b"XX": IF_PRESENT}
+_COMPARISON_OPTIONS: Final[dict[bytes, Convert]] = dict.fromkeys((b"IFDEQ", b"IFDNE", b"IFEQ", b"IFNE"), bytes)
 _SET_OPTIONS: Final[dict[bytes, Convert]] = {
-    **_COMPARISONS,
+    **_COMPARISON_OPTIONS,
     **ttl_options(b"set"),
-    **dict.fromkeys((b"KEEPTTL", b"GET", *_CONDITIONS), flag),
+    **dict.fromkeys((b"KEEPTTL", b"GET", *_SET_CONDITIONS), flag),
 }
 
 
 async def increment(call: Call, arguments: list[bytes], sign: int) -> bytes:
-    amount = sign * (integer_amount(arguments[2]) if len(arguments) > 2 else 1)
+    amount = sign * (parse_int64(arguments[2]) if len(arguments) > 2 else 1)
     if amount > INTEGER_MAX:
         raise CallerError("decrement would overflow")
     return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
 
 
 async def incrbyfloat(call: Call, arguments: list[bytes]) -> bytes:
-    amount = float_amount(arguments[2], "increment would produce NaN or Infinity")
+    amount = parse_finite_float(arguments[2], "increment would produce NaN or Infinity")
     return replies.encode(await counters.add(call, call.key(arguments[1]), amount), call.resp3)
 
 

@@ -29,7 +29,7 @@ _GROUP: Final = "transactions"
 
 def _multi(connection: RespConnection, arguments: list[bytes]) -> None:
     transaction = Transaction()
-    connection.hold("a transaction has begun", _IN_TRANSACTION)
+    connection.hold("a transaction has begun", _UNQUEUED_COMMANDS)
     connection.transaction = transaction
     if len(arguments) > 1 or connection.unordered:
         transaction.refuse()
@@ -49,7 +49,7 @@ def _exec(connection: RespConnection, arguments: list[bytes]) -> None:
         run_batch(connection, transaction.commands, watched)
 
 
-def _next_reply(connection: RespConnection, arguments: list[bytes]) -> None:
+def _send_prepared_reply(connection: RespConnection, arguments: list[bytes]) -> None:
     """Handle EXEC without MULTI. That is an error, unless `batches` has inserted it to fetch a prepared reply."""
     if not connection.prepared:
         raise CallerError("EXEC without MULTI")
@@ -81,7 +81,7 @@ def _unwatch(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.OK)
 
 
-def _error(text: str) -> Handler:
+def _refusing_handler(text: str) -> Handler:
     def handler(connection: RespConnection, arguments: list[bytes]) -> None:
         raise CallerError(text)
 
@@ -89,8 +89,10 @@ def _error(text: str) -> Handler:
 
 
 _MULTI: Final = Command("multi", _multi, 1, ANY_NUMBER, "Begin a batch of commands", CONNECTION, group=_GROUP)
-_EXEC: Final = Command("exec", _next_reply, 1, 1, "Execute the batch", CONNECTION, group=_GROUP)
-_DISCARD: Final = Command("discard", _error("DISCARD without MULTI"), 1, 1, "Drop the batch", CONNECTION, group=_GROUP)
+_EXEC: Final = Command("exec", _send_prepared_reply, 1, 1, "Execute the batch", CONNECTION, group=_GROUP)
+_DISCARD: Final = Command(
+    "discard", _refusing_handler("DISCARD without MULTI"), 1, 1, "Drop the batch", CONNECTION, group=_GROUP
+)
 _WATCH: Final = Command(
     "watch",
     handler_of(_watch),
@@ -105,11 +107,11 @@ _WATCH: Final = Command(
     lists=True,  # WATCH must wait for earlier commands, and later ones for it.
 )
 
-_IN_TRANSACTION: Final[dict[bytes, Command]] = {
+_UNQUEUED_COMMANDS: Final[dict[bytes, Command]] = {
     b"EXEC": _EXEC.handled_by(_exec),
     b"DISCARD": _DISCARD.handled_by(_discard),
-    b"MULTI": _MULTI.handled_by(_error("MULTI calls can not be nested")),
-    b"WATCH": _WATCH.handled_by(_error("WATCH inside MULTI is not allowed")),
+    b"MULTI": _MULTI.handled_by(_refusing_handler("MULTI calls can not be nested")),
+    b"WATCH": _WATCH.handled_by(_refusing_handler("WATCH inside MULTI is not allowed")),
     **ALWAYS_ALLOWED,
     **HTTP_TRAP_COMMANDS,
 }

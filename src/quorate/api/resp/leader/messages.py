@@ -8,7 +8,7 @@ from typing import Final
 import msgspec
 
 from quorate.data.keys import Key
-from quorate.data.types.queues import Moved, Popped, Take
+from quorate.data.types.queues import Moved, Popped, PopRequest
 from quorate.data.types.streams.undelivered import Deliveries
 from quorate.dynamo.versions.record import Context
 from quorate.interface.notifications.protocol import Event
@@ -21,7 +21,7 @@ class Program(msgspec.Struct, array_like=True, gc=False):
     """Work for the leader: a pop, the commands of a `MULTI`, or a single command whose rights check and statistics the
     client's node has already handled."""
 
-    take: Take | None = None
+    take: PopRequest | None = None
     """The pop to run, if the program is one."""
     commands: Sequence[list[bytes]] = ()
     command: list[bytes] | None = None

@@ -22,9 +22,9 @@ from quorate.data import events
 from quorate.data.keys import Key
 from quorate.data.session import Failed
 from quorate.data.transactions import outbox
-from quorate.data.transactions.outbox import COMMITS, READS, WRITES, Submission
+from quorate.data.transactions.outbox import PROGRAM_COMMITS, PROGRAM_READS, PROGRAM_WRITES, Submission
 from quorate.data.transactions.runner import WatchedKeyChanged
-from quorate.data.types.queues import Take
+from quorate.data.types.queues import PopRequest
 from quorate.dynamo.versions.record import Context
 from quorate.values.transactions.protocol import Group
 
@@ -64,7 +64,7 @@ async def run_commands(
     return ran.replies
 
 
-async def run_take(call: Call, take: Take, may_wait: bool = False) -> Ran:
+async def run_take(call: Call, take: PopRequest, may_wait: bool = False) -> Ran:
     """Run a pop at the leader. With `may_wait`, it waits there for up to `POP_WAIT_MS` for an element."""
     command = list(call.command) if call.connection.announces else None
     return await _send_alone(call, take.all_keys, False, Program(take, command=command), may_wait)
@@ -81,7 +81,9 @@ async def run_in_sequence(call: Call, keys: Sequence[Key], arguments: list[bytes
     """Run a command at the leader, after its connection's earlier commands. If `keys` is empty, this only waits for the
     command's turn, and then raises `Declined`."""
     keys = keys if len(arguments) <= _ARGUMENTS_MAX else ()
-    return await _send(call, call.connection.sequence, keys, only_reads, Program(command=arguments if keys else None))
+    return await _send_program(
+        call, call.connection.sequence, keys, only_reads, Program(command=arguments if keys else None)
+    )
 
 
 def at_leader(command: Command) -> Command:
@@ -116,12 +118,12 @@ async def _send_alone(
     if not (group := group_for(call, keys)):
         raise Declined
     sequence = outbox.Sequence(call.connection.sequence.outbox)
-    ran = await _send(call, sequence, keys, only_reads, program, group, may_wait)
+    ran = await _send_program(call, sequence, keys, only_reads, program, group, may_wait)
     call.database.store.count("transaction_aborts" if ran.is_aborted else "transaction_commits")
     return ran
 
 
-async def _send(
+async def _send_program(
     call: Call,
     sequence: outbox.Sequence,
     keys: Sequence[Key],
@@ -142,10 +144,10 @@ async def _send(
         keys = group = ()
     keeps_resolving = call.keeps_resolving
     if call.on_pop is not None:
-        call.keeps_resolving = partial(_keeps_resolving, call, program, keeps_resolving)
-    kind = READS if only_reads else COMMITS if has_script or len(keys) > 1 else WRITES
+        call.keeps_resolving = partial(_should_keep_resolving, call, program, keeps_resolving)
+    kind = PROGRAM_READS if only_reads else PROGRAM_COMMITS if has_script or len(keys) > 1 else PROGRAM_WRITES
 
-    def submit(resume: outbox.Resume) -> None:
+    def submit(resume: outbox.ResultCallback) -> None:
         submission = Submission(call, list(keys), _encode(program), kind, resume)
         submission.group, submission.may_wait = group, may_wait
         sequence.submit(submission)
@@ -158,14 +160,14 @@ async def _send(
         raise Failed(result)
     ran: Ran = _decode_ran(result)
     if ran.published or server.announces:
-        _publish(call, ran, keys if not (program.announces or only_reads) else ())
+        _publish_effects(call, ran, keys if not (program.announces or only_reads) else ())
     if ran.pushed:
         call.pushed.update(dict.fromkeys(ran.pushed))
         await call.await_waiters()
     return ran
 
 
-def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
+def _publish_effects(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
     """Publish the events and messages in a program's result. If the leader was not asked to collect events,
     `unannounced` lists the keys that may have been written. They are invalidated in case a client has turned on
     tracking since the program was sent."""
@@ -181,7 +183,7 @@ def _publish(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
             call.note(key, events.UNNAMED)
 
 
-def _keeps_resolving(call: Call, program: Program, otherwise: Callable[[], bool]) -> bool:
+def _should_keep_resolving(call: Call, program: Program, otherwise: Callable[[], bool]) -> bool:
     """True if the node should keep trying to learn a program's unknown outcome. A program that may pop gets the longer
     time limit of a pop."""
     if call.on_pop is not None and any(map(call.connection.server.may_pop, program.all_commands())):

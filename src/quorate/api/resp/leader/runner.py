@@ -8,21 +8,21 @@ from typing import Final
 import msgspec
 
 from quorate.api.resp import replies
-from quorate.api.resp.call import Call, encoded, execute
+from quorate.api.resp.call import Call, encode_result, execute
 from quorate.api.resp.command import BLOCKING
 from quorate.api.resp.connection import RespConnection
 from quorate.api.resp.leader.messages import Program, Ran
 from quorate.api.resp.leader.single_requests import GET_MARKER, PUT_MARKER, run_request
-from quorate.api.resp.scripting.scripts import MISSING
+from quorate.api.resp.scripting.scripts import NOSCRIPT_ERROR
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.data import events
 from quorate.data.keys import Key, is_same_version
 from quorate.data.session import Failed, Session
 from quorate.data.transactions.at_leader import LeaderWorkspace, run_program
-from quorate.data.types.queues import Moved, Popped, Take
+from quorate.data.types.queues import Moved, Popped, PopRequest
 from quorate.data.types.streams.undelivered import Deliveries
-from quorate.metadata.users import EVERYTHING, Account
+from quorate.metadata.users import ADMIN_ACCOUNT, Account
 from quorate.values.transactions.protocol import LeaderKeys
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -46,7 +46,7 @@ class _LeaderCall(Call):
         """Return a new session for the same program."""
         twin = _LeaderCall(self.connection, self._leader_workspace, self.account, self._program)
         twin.published = self.published
-        return self.copied_to(twin)
+        return self.copy_state_to(twin)
 
     def hold(self, size: int) -> None:
         """Do not account for memory, because a program is small and never waits."""
@@ -83,13 +83,13 @@ class ProgramRunner:
         """`connection` has no socket. It substitutes for the connections of the clients whose programs run here."""
         self._server, self._connection = connection.server, connection
         self._connection.set_unordered(True)
-        self._fed: tuple[LeaderKeys | None, set[Key]] = (None, set())
+        self._keys_pushed_by_batch: tuple[LeaderKeys | None, set[Key]] = (None, set())
         """The leader's latest batch of programs, and the keys with blocked clients to which that batch has pushed."""
 
     def run(self, encoded_program: bytes, keys: LeaderKeys) -> bytes | None:
         """Run a program, and return its encoded result, or None to decline
         (`values.transactions.protocol.RunProgram`)."""
-        server, connection, account = self._server, self._connection, EVERYTHING
+        server, connection, account = self._server, self._connection, ADMIN_ACCOUNT
         try:
             if encoded_program[:1] in (GET_MARKER, PUT_MARKER):
                 return run_request(encoded_program, keys)
@@ -104,18 +104,27 @@ class ProgramRunner:
         workspace = LeaderWorkspace(server.store, keys, server.database.random)
         call = _LeaderCall(connection, workspace, account, program)
         try:
-            if self._fed[0] is keys and self._fed[1] and self._overtakes_waiters(program):
+            if (
+                self._keys_pushed_by_batch[0] is keys
+                and self._keys_pushed_by_batch[1]
+                and self._overtakes_waiters(program)
+            ):
                 keys.postpone()
                 return None
-            ran = run_program(workspace, _run(call, program) if program.take is None else _take(call, program.take))
+            ran = run_program(
+                workspace, _run_program(call, program) if program.take is None else _run_pop(call, program.take)
+            )
         except (Failed, CallerError):
             return None
-        if ran is None or MISSING in ran.replies:
+        if ran is None or NOSCRIPT_ERROR in ran.replies:
             return None
         call.add_effects(ran, keys)
         if call.pushed:
             fed = {*ran.pushed, *filter(server.store.transactions().has_waiting_pop, call.pushed)}
-            self._fed = keys, (fed | self._fed[1] if self._fed[0] is keys else fed)
+            self._keys_pushed_by_batch = (
+                keys,
+                (fed | self._keys_pushed_by_batch[1] if self._keys_pushed_by_batch[0] is keys else fed),
+            )
         return None if ran.published and not program.may_publish else _encode(ran)
 
     def _overtakes_waiters(self, program: Program) -> bool:
@@ -125,10 +134,10 @@ class ProgramRunner:
         command, connection = self._server.commands.all[program.command[0].upper()], self._connection
         if "readonly" not in command.flags and not self._server.may_pop(program.command):
             return False
-        return not self._fed[1].isdisjoint(map(connection.key, command.keys(program.command)))
+        return not self._keys_pushed_by_batch[1].isdisjoint(map(connection.key, command.keys(program.command)))
 
 
-async def _run(call: Call, program: Program) -> Ran | None:
+async def _run_program(call: Call, program: Program) -> Ran | None:
     assert call.workspace is not None
     table, clock = call.connection.server.commands, call.database.clock
     if program.watched and not all(
@@ -139,7 +148,7 @@ async def _run(call: Call, program: Program) -> Ran | None:
         command = table.all[program.command[0].upper()]
         assert command.run is not None, "only data commands are sent"
         call.taken = None if command.group == "scripting" else []
-        ran = Ran([encoded(await call.outcome(command.run(call, program.command)))])
+        ran = Ran([encode_result(await call.outcome(command.run(call, program.command)))])
         if BLOCKING in command.flags:
             call.pushed.clear()  # XREADGROUP writes its own keys, and must not wait for itself to read them.
         if BLOCKING in command.flags and ran.replies[0] == replies.null_array(call.resp3):
@@ -155,7 +164,7 @@ async def _run(call: Call, program: Program) -> Ran | None:
     return ran
 
 
-async def _take(call: Call, take: Take) -> Ran:
+async def _run_pop(call: Call, take: PopRequest) -> Ran:
     assert call.workspace is not None
     taken = await take.run(call)
     for key in take.keys if call.pushed else ():

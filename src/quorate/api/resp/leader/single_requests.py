@@ -15,7 +15,7 @@ import msgspec
 from quorate.api.resp.connection import RespConnection
 from quorate.base.failure import Failure
 from quorate.data.keys import Key
-from quorate.data.transactions.outbox import READS, WRITES, Result, Submission
+from quorate.data.transactions.outbox import PROGRAM_READS, PROGRAM_WRITES, Result, Submission
 from quorate.dynamo.requests import GetRequest, GetResult, Outcomes, PutReply, PutResult
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT, Sibling
 from quorate.values.requests import PutRequest
@@ -36,23 +36,27 @@ _decode_outcomes: Final = msgspec.msgpack.Decoder(Outcomes).decode
 
 
 def get_in_sequence(connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None]) -> None:
-    submission = Submission(None, [key], GET_MARKER + _encode(key), READS, partial(_on_got, connection, key, reply))
+    submission = Submission(
+        None, [key], GET_MARKER + _encode(key), PROGRAM_READS, partial(_on_get_result, connection, key, reply)
+    )
     connection.sequence.submit(submission)
 
 
 def put_in_sequence(connection: RespConnection, request: PutRequest, reply: PutReply) -> None:
-    keys, resume = [(request.bucket, request.key)], partial(_on_put, connection, request, reply)
-    connection.sequence.submit(Submission(None, keys, PUT_MARKER + _encode(request), WRITES, resume))
+    keys, resume = [(request.bucket, request.key)], partial(_on_put_result, connection, request, reply)
+    connection.sequence.submit(Submission(None, keys, PUT_MARKER + _encode(request), PROGRAM_WRITES, resume))
 
 
-def _on_got(connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None], result: Result) -> None:
+def _on_get_result(
+    connection: RespConnection, key: Key, reply: Callable[[GetResult | Failure], None], result: Result
+) -> None:
     if result is None:
         connection.store.get(GetRequest(*key), reply)
     else:
         reply(GetResult(EMPTY_CONTEXT, _decode_siblings(result)) if isinstance(result, bytes) else result)
 
 
-def _on_put(connection: RespConnection, request: PutRequest, reply: PutReply, result: Result) -> None:
+def _on_put_result(connection: RespConnection, request: PutRequest, reply: PutReply, result: Result) -> None:
     if result is None:
         connection.store.put(request, reply)
     else:

@@ -59,8 +59,8 @@ class Topology:
 
     def __init__(self, store: Store) -> None:
         self._store = store
-        self._key: tuple[int, BucketProperties, tuple[bool, ...]] | None = None
-        self._view: View | None = None
+        self._view_cache_key: tuple[int, BucketProperties, tuple[bool, ...]] | None = None
+        self._cached_view: View | None = None
         self._cached_preference_lists: tuple[int, PreferenceLists] | None = None
 
     def view(self) -> View:
@@ -70,16 +70,16 @@ class Topology:
         ring = in_region(ring, region_of(ring, store.self_number()))
         bucket = store.bucket_properties(DEFAULT_BUCKET)
         up = tuple([store.reachable(member.number) for member in ring.members])
-        if self._view is None or self._key != (ring.version, bucket, up):
+        if self._cached_view is None or self._view_cache_key != (ring.version, bucket, up):
             reachable = frozenset(member.number for member, is_up in zip(ring.members, up, strict=True) if is_up)
-            self._view = View(
+            self._cached_view = View(
                 ring,
                 self._compute_slot_ranges(ring, bucket, reachable),
                 reachable,
                 self._master_candidates(ring, bucket),
             )
-            self._key = (ring.version, bucket, up)
-        return self._view
+            self._view_cache_key = (ring.version, bucket, up)
+        return self._cached_view
 
     def own_id(self) -> str:
         """Return this node's id, even if the node is still joining or has already left."""
@@ -92,19 +92,21 @@ class Topology:
                 return node_id(known)
         raise CallerError("this node is not a member of the cluster; use another node")
 
-    def _lists_of(self, ring: Ring) -> PreferenceLists:
+    def _preference_lists_of(self, ring: Ring) -> PreferenceLists:
         if self._cached_preference_lists is None or self._cached_preference_lists[0] != ring.version:
             self._cached_preference_lists = (ring.version, PreferenceLists(ring))
         return self._cached_preference_lists[1]
 
     def _master_candidates(self, ring: Ring, bucket: BucketProperties) -> list[Member]:
-        replicas = self._lists_of(ring).of(placement_partition(bucket.pin, 0, ring.partitions), bucket.n).replicas
+        replicas = (
+            self._preference_lists_of(ring).of(placement_partition(bucket.pin, 0, ring.partitions), bucket.n).replicas
+        )
         members = {member.number: member for member in ring.members}
         leaders = [members.pop(number) for number in in_leader_order(tuple(sorted(replicas)))]
         return leaders + list(members.values())
 
     def _compute_slot_ranges(self, ring: Ring, bucket: BucketProperties, reachable: frozenset[int]) -> list[SlotRange]:
-        lists = self._lists_of(ring)
+        lists = self._preference_lists_of(ring)
         members = {member.number: member for member in ring.members}
         slots_each = SLOTS // ring.partitions
         ranges: list[SlotRange] = []

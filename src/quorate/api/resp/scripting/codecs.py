@@ -20,24 +20,25 @@ import msgspec
 from quorate.base.errors import CallerError
 from quorate.base.limits import KIB, SCRIPT_DATA_BYTES_MAX, SCRIPT_MEMORY_BYTES_MAX
 
-NO_MEMORY: Final = "not enough memory"
-NESTED: Final = "Found too many nested data structures"
-_MISSING: Final = "Missing bytes in input."
-_BAD: Final = "Bad data format in input."
+OUT_OF_MEMORY_MESSAGE: Final = "not enough memory"
+TOO_DEEP_MESSAGE: Final = "Found too many nested data structures"
+_TRUNCATED_MESSAGE: Final = "Missing bytes in input."
+_BAD_FORMAT_MESSAGE: Final = "Bad data format in input."
 _UTF_8: Final = ("utf-8", "surrogateescape")
-_FEW_VALUES: Final = 32
+_VALUES_PER_CHECK: Final = 32
 _VALUE_BYTES: Final = 16
-_BYTES_PER_LIMIT_CHECK: Final = _FEW_VALUES * _VALUE_BYTES
+_BYTES_PER_LIMIT_CHECK: Final = _VALUES_PER_CHECK * _VALUE_BYTES
 """How many bytes are converted between two checks of the script's time and memory limits."""
 _TABLES_MAX: Final = SCRIPT_MEMORY_BYTES_MAX // 32
 """More tables than this cannot fit into a Lua state."""
 _UNCHECKED_INPUT_BYTES_MAX: Final = 256 * KIB
 _PACKED_DEPTH_MAX: Final = 16
 """Tables nested deeper than this are encoded as nil in MessagePack, which also stops cyclic tables."""
-_NUMBERS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
-_SIZES: Final = {217 + at: struct.Struct(f">{letter}") for at, letter in enumerate("BHIHIHI")}
-"""The formats of what follows a MessagePack marker: a number (`_NUMBERS`), or the size of a string, array or map."""
-_SHORT_STRINGS: Final = [bytes((160 + size,) if size < 32 else (217, size)) for size in range(256)]
+_NUMBER_FORMATS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
+_SIZE_FORMATS: Final = {217 + at: struct.Struct(f">{letter}") for at, letter in enumerate("BHIHIHI")}
+"""The formats of what follows a MessagePack marker: a number (`_NUMBER_FORMATS`), or the size of a string, array or
+map."""
+_SHORT_STRING_HEADERS: Final = [bytes((160 + size,) if size < 32 else (217, size)) for size in range(256)]
 _lenient_json: Final = json.JSONDecoder(parse_int=float, strict=False).decode
 
 
@@ -70,11 +71,11 @@ class Conversion:
         if value is None or kind is bool:
             return self._lua_null if value is None else value
         if kind is not list and kind is not dict:
-            raise CallerError(_BAD)
+            raise CallerError(_BAD_FORMAT_MESSAGE)
         if not depth:
-            raise CallerError(NESTED)
+            raise CallerError(TOO_DEEP_MESSAGE)
         convert, depth, began = self._to_lua, depth - 1, self._converted_bytes
-        if len(value) > _FEW_VALUES:
+        if len(value) > _VALUES_PER_CHECK:
             # Add the items one by one, to check the time limit in between: Lua is slow to add many similar strings.
             table = self._make_table()
             for key, item in enumerate(value, 1) if kind is list else value.items():
@@ -93,7 +94,7 @@ class Conversion:
             small if self._converted_bytes - began < _BYTES_PER_LIMIT_CHECK else self._make_table(small, recursive=True)
         )
 
-    def _entries(self, table: Any) -> list[tuple[Any, Any]]:
+    def _table_entries(self, table: Any) -> list[tuple[Any, Any]]:
         """Copy a table's keys and values. Their size is limited, as a table can refer to one long string many times."""
         entries = []
         for entry in table.items():
@@ -103,7 +104,7 @@ class Conversion:
             )
             if self._converted_bytes > self._next_check_bytes:
                 if self._converted_bytes > SCRIPT_MEMORY_BYTES_MAX:
-                    raise CallerError(NO_MEMORY)
+                    raise CallerError(OUT_OF_MEMORY_MESSAGE)
                 self._count_bytes(0)
             entries.append(entry)
         return entries
@@ -112,7 +113,7 @@ class Conversion:
         self._lua_null = null
         if len(text) > _UNCHECKED_INPUT_BYTES_MAX:
             if len(text) > SCRIPT_DATA_BYTES_MAX or text.count(b"[") + text.count(b"{") > _TABLES_MAX:
-                raise CallerError(NO_MEMORY)
+                raise CallerError(OUT_OF_MEMORY_MESSAGE)
             self._check_limits()
         try:
             try:
@@ -125,17 +126,17 @@ class Conversion:
 
     def to_json(self, value: Any, depth_max: int, digits: int, invalid: bool | bytes) -> list[bytes]:
         # Strings pass through msgspec as Latin-1. The bytes that are escaped below can occur only inside strings.
-        text = msgspec.json.encode(self._for_json(value, 1, (depth_max, digits, invalid)))
+        text = msgspec.json.encode(self._prepare_for_json(value, 1, (depth_max, digits, invalid)))
         if len(text) > SCRIPT_MEMORY_BYTES_MAX:
-            raise CallerError(NO_MEMORY)
+            raise CallerError(OUT_OF_MEMORY_MESSAGE)
         return [text.decode().encode("latin-1").replace(b"/", b"\\/").replace(b"\x7f", b"\\u007f")]
 
-    def _for_json(self, value: Any, depth: int, settings: tuple[int, int, bool | bytes]) -> Any:
+    def _prepare_for_json(self, value: Any, depth: int, settings: tuple[int, int, bool | bytes]) -> Any:
         kind = type(value)
         if kind is bytes:
             return value.decode("latin-1")
         if kind is int or kind is float:
-            return msgspec.Raw(_json_number(value, settings))
+            return msgspec.Raw(_encode_json_number(value, settings))
         if kind is bool or value is None or (lua_type := self._lua_type(value)) == "userdata":
             return value if kind is bool else None
         if lua_type != "table":
@@ -144,15 +145,15 @@ class Conversion:
             raise CallerError(f"Cannot serialise, excessive nesting ({depth})")
         items: dict[Any, Any] = {}
         length = 0
-        for place, (key, item) in enumerate(self._entries(value), 1):
-            if not place % _FEW_VALUES:
+        for place, (key, item) in enumerate(self._table_entries(value), 1):
+            if not place % _VALUES_PER_CHECK:
                 self._check_limits()
             if type(key) is int:
                 length = max(length, key) if key > 0 and length >= 0 else -1
-                items[key] = self._for_json(item, depth + 1, settings)
+                items[key] = self._prepare_for_json(item, depth + 1, settings)
             else:
                 length = -1
-                items[_json_key(key, settings)] = self._for_json(item, depth + 1, settings)
+                items[_encode_json_key(key, settings)] = self._prepare_for_json(item, depth + 1, settings)
         if length > 10 and length > 2 * len(items):
             raise CallerError("Cannot serialise table: excessively sparse array")
         return list(map(items.get, range(1, length + 1))) if length > 0 else items
@@ -179,7 +180,7 @@ class Conversion:
                 value, at = self._unpack_msgpack(text, at)
                 values.append(value)
         except (IndexError, struct.error):
-            raise CallerError(_MISSING) from None
+            raise CallerError(_TRUNCATED_MESSAGE) from None
         return [-1 if at == len(text) else at, *values]
 
     def _unpack_msgpack(self, text: bytes, at: int) -> tuple[Any, int]:
@@ -189,16 +190,16 @@ class Conversion:
             return marker if marker < 128 else marker - 256, at
         if marker in (192, 194, 195):
             return None if marker == 192 else marker == 195, at
-        if marker in _NUMBERS:
-            return float(_NUMBERS[marker].unpack_from(text, at)[0]), at + _NUMBERS[marker].size
+        if marker in _NUMBER_FORMATS:
+            return float(_NUMBER_FORMATS[marker].unpack_from(text, at)[0]), at + _NUMBER_FORMATS[marker].size
         if marker < 192:
             size = marker & (15 if marker < 160 else 31)
-        elif marker in _SIZES:
-            size, at = _SIZES[marker].unpack_from(text, at)[0], at + _SIZES[marker].size
+        elif marker in _SIZE_FORMATS:
+            size, at = _SIZE_FORMATS[marker].unpack_from(text, at)[0], at + _SIZE_FORMATS[marker].size
         else:
-            raise CallerError(_BAD)
+            raise CallerError(_BAD_FORMAT_MESSAGE)
         if at + size > len(text):
-            raise CallerError(_MISSING)
+            raise CallerError(_TRUNCATED_MESSAGE)
         if 160 <= marker < 220:
             return text[at : at + size], at + size
         table = self._make_table()
@@ -222,26 +223,28 @@ class Conversion:
         return [float(int.from_bytes(packed, "big", signed=letter.islower()))]
 
     def to_msgpack(self, values: Any, count: int) -> list[bytes]:
-        given = dict(self._entries(values))
+        given = dict(self._table_entries(values))
         return [b"".join([self._pack_msgpack(given.get(place), 0) for place in range(1, count + 1)])]
 
     def _pack_msgpack(self, value: Any, depth: int) -> bytes:
         kind = type(value)
         if type(value) is bytes:
             size = len(value)
-            return (_SHORT_STRINGS[size] if size < 256 else _header(size, 160, 32, 218)) + value
+            return (_SHORT_STRING_HEADERS[size] if size < 256 else _msgpack_header(size, 160, 32, 218)) + value
         if kind is float and array("f", [value])[0] == value:
             return struct.pack(">Bf", 202, value)
         if kind is int or kind is float or kind is bool:
             return msgspec.msgpack.encode(value)
         if depth == _PACKED_DEPTH_MAX or self._lua_type(value) != "table":
             return b"\xc0"
-        entries = self._entries(value)
+        entries = self._table_entries(value)
         is_array = all(type(key) is int and 0 < key <= len(entries) for key, _ in entries)
-        parts = [_header(len(entries), 144, 16, 220) if is_array else _header(len(entries), 128, 16, 222)]
+        parts = [
+            _msgpack_header(len(entries), 144, 16, 220) if is_array else _msgpack_header(len(entries), 128, 16, 222)
+        ]
         for part in map(itemgetter(1), sorted(entries)) if is_array else chain.from_iterable(entries):
             parts.append(self._pack_msgpack(part, depth + 1))
-            if not len(parts) % _FEW_VALUES:
+            if not len(parts) % _VALUES_PER_CHECK:
                 self._check_limits()
         return b"".join(parts)
 
@@ -252,13 +255,13 @@ def _validate_table_key(key: Any) -> Any:
     return key
 
 
-def _json_key(key: Any, settings: tuple[int, int, bool | bytes]) -> str:
+def _encode_json_key(key: Any, settings: tuple[int, int, bool | bytes]) -> str:
     if type(key) is not bytes and type(key) is not float:
         raise CallerError("Cannot serialise table: table key must be a number or string")
-    return (key if isinstance(key, bytes) else _json_number(key, settings)).decode("latin-1")
+    return (key if isinstance(key, bytes) else _encode_json_number(key, settings)).decode("latin-1")
 
 
-def _json_number(number: float, settings: tuple[int, int, bool | bytes]) -> bytes:
+def _encode_json_number(number: float, settings: tuple[int, int, bool | bytes]) -> bytes:
     _, digits, invalid = settings
     if isfinite(number) or invalid is True:
         return b"%.*g" % (digits, number)
@@ -267,7 +270,7 @@ def _json_number(number: float, settings: tuple[int, int, bool | bytes]) -> byte
     return b"null"
 
 
-def _header(size: int, short: int, short_sizes: int, long: int) -> bytes:
+def _msgpack_header(size: int, short: int, short_sizes: int, long: int) -> bytes:
     """Encode a MessagePack header. A size below `short_sizes` is added to the marker `short`. `long` is the marker for
     a two-byte size.
     """

@@ -1,7 +1,8 @@
 """Stores the libraries of FUNCTION LOAD, as the fields of one hash in a `conflicts=none` bucket of their own.
 
 So they are replicated and backed up like all keys, and the rights to that bucket decide who may read and change them.
-A node caches them for `_LEASE_MS`. A change waits that long before it replies, so no later call runs the old code.
+A node caches them for `_CACHE_LEASE_MS`. A change waits that long before it replies, so no later call runs the old
+code.
 """
 
 from __future__ import annotations
@@ -16,8 +17,8 @@ import msgspec
 
 from quorate.api.resp import replies
 from quorate.api.resp.scripting.sandbox import digest_of
-from quorate.api.resp.scripting.scripts import FLAGS, Scripts
-from quorate.base.databases import FUNCTIONS
+from quorate.api.resp.scripting.scripts import SCRIPT_FLAGS, Scripts
+from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.limits import MIB, SCRIPTS_BYTES_MAX
 from quorate.data.database import Database
@@ -30,9 +31,9 @@ from quorate.dynamo.versions.record import Context
 from quorate.interface.store import Store
 from quorate.values.elements.elements import HASH
 
-_KEY: Final = (FUNCTIONS, b"libraries")
-_LEASE_MS: Final = 100
-_NAME: Final = re.compile(rb"\w{1,256}")
+_LIBRARIES_KEY: Final = (FUNCTIONS_BUCKET, b"libraries")
+_CACHE_LEASE_MS: Final = 100
+_VALID_NAME_PATTERN: Final = re.compile(rb"\w{1,256}")
 _NAME_RULE: Final = "can only contain letters, numbers, or underscores(_) and must be at least one character long"
 
 
@@ -52,7 +53,7 @@ class Library(msgspec.Struct, frozen=True):
     functions: list[Function]
 
 
-_decode: Final = msgspec.json.Decoder(Library).decode
+_decode_library: Final = msgspec.json.Decoder(Library).decode
 
 
 def compile_library(scripts: Scripts, code: bytes) -> Library:
@@ -61,15 +62,15 @@ def compile_library(scripts: Scripts, code: bytes) -> Library:
         raise CallerError("Missing library metadata")
     engine, *options = code.partition(b"\n")[0][:1024].split()
     if engine.lower() != b"#!lua":
-        raise CallerError(f"Engine '{replies.shown(engine[2:])}' not found")
+        raise CallerError(f"Engine '{replies.quotable_text(engine[2:])}' not found")
     if len(options) != 1 or not options[0].startswith(b"name="):
         raise CallerError("Library name was not given, or other metadata was; begin with `#!lua name=mylib`")
     name = options[0].removeprefix(b"name=").strip(b'"')
-    if not _NAME.fullmatch(name):
+    if not _VALID_NAME_PATTERN.fullmatch(name):
         raise CallerError(f"Library names {_NAME_RULE}")
     reader = hiredis.Reader()
     reader.feed(scripts.list_functions(code))
-    functions = [_function(*one) for one in reader.gets()]
+    functions = [_validate_function(*one) for one in reader.gets()]
     if not functions:
         raise CallerError("No functions registered")
     if len({one.name.lower() for one in functions}) < len(functions):
@@ -77,14 +78,14 @@ def compile_library(scripts: Scripts, code: bytes) -> Library:
     return Library(name.decode(), code, functions)
 
 
-def _function(name: bytes, description: Any, flags: Any) -> Function:
-    if not _NAME.fullmatch(name):
+def _validate_function(name: bytes, description: Any, flags: Any) -> Function:
+    if not _VALID_NAME_PATTERN.fullmatch(name):
         raise CallerError(f"Function names {_NAME_RULE}")
     if not isinstance(description, bytes | None):
         raise CallerError("description argument given to redis.register_function must be a string")
-    if not isinstance(flags, list) or not all(flag in FLAGS for flag in flags):
-        raise CallerError(f"unknown flag given; flags is a table with any of {b', '.join(FLAGS).decode()}")
-    return Function(name.decode(), description, [flag.decode() for flag in FLAGS if flag in flags])
+    if not isinstance(flags, list) or not all(flag in SCRIPT_FLAGS for flag in flags):
+        raise CallerError(f"unknown flag given; flags is a table with any of {b', '.join(SCRIPT_FLAGS).decode()}")
+    return Function(name.decode(), description, [flag.decode() for flag in SCRIPT_FLAGS if flag in flags])
 
 
 class Libraries:
@@ -92,40 +93,40 @@ class Libraries:
 
     def __init__(self, store: Store, database: Database) -> None:
         self._store, self._database = store, database
-        self._read_ms = -inf
-        self._version: Context | None = None
-        self._functions: dict[bytes, tuple[Function, bytes, bytes]] = {}
+        self._last_read_ms = -inf
+        self._cached_version: Context | None = None
+        self._functions_by_name: dict[bytes, tuple[Function, bytes, bytes]] = {}
 
     async def function(self, name: bytes, code_id: bytes = b"") -> tuple[Function, bytes, bytes]:
         """Return a function, the id of its library in the script cache, and the library's code. Any user may call it.
 
         On a leader, `code_id` is the id that the client's node looked up. If that code is cached, no read is needed.
         """
-        read_ms, known = self._database.clock.monotonic_ms(), self._functions.get(name.lower())
+        read_ms, known = self._database.clock.monotonic_ms(), self._functions_by_name.get(name.lower())
         if known is not None and known[1] == code_id:
             return known
         if code_id:  # Load the code in the background for later calls. The pause makes the leader decline this call.
             session = Session(self._database)
             session.run(self.function(name), lambda _: None)
             await session.pause()
-        if read_ms - self._read_ms >= _LEASE_MS:
+        if read_ms - self._last_read_ms >= _CACHE_LEASE_MS:
             session = Session(self._database)
-            version, functions = (await session.get(_KEY)).context, self._functions
-            if version != self._version:
+            version, functions = (await session.get(_LIBRARIES_KEY)).context, self._functions_by_name
+            if version != self._cached_version:
                 functions = {}
                 for library in await read_libraries(session):
                     # EVALSHA looks up only lower-case ids, so it cannot run a library.
                     digest = b"FUNCTION " + digest_of(library.code)
                     functions |= {one.name.lower().encode(): (one, digest, library.code) for one in library.functions}
-            if read_ms >= self._read_ms:
-                self._read_ms, self._version, self._functions = read_ms, version, functions
-        if name.lower() not in self._functions:
+            if read_ms >= self._last_read_ms:
+                self._last_read_ms, self._cached_version, self._functions_by_name = read_ms, version, functions
+        if name.lower() not in self._functions_by_name:
             raise CallerError("Function not found")
-        return self._functions[name.lower()]
+        return self._functions_by_name[name.lower()]
 
     def cached_code(self, name: bytes) -> bytes | None:
         """The code of a function's library, as this node last read it."""
-        found = self._functions.get(name.lower())
+        found = self._functions_by_name.get(name.lower())
         return None if found is None else found[2]
 
     async def change(self, session: Session, change: Callable[[Sequence[Library]], list[Library]] | None) -> None:
@@ -136,20 +137,21 @@ class Libraries:
             after = [] if change is None else _check_libraries(change(before))
             if not after or sorted(after, key=lambda one: one.name) != before:
                 fields: list[elements.Member] = [(one.name.encode(), msgspec.json.encode(one)) for one in after]
-                await elements.replace(inside, _KEY, HASH, fields, NEVER)
+                await elements.replace(inside, _LIBRARIES_KEY, HASH, fields, NEVER)
 
-        await Catalog(self._store).prepare_bucket(session, FUNCTIONS)
-        await atomically(session, [_KEY], body)
-        await session.pause(_LEASE_MS)
+        await Catalog(self._store).prepare_bucket(session, FUNCTIONS_BUCKET)
+        await atomically(session, [_LIBRARIES_KEY], body)
+        await session.pause(_CACHE_LEASE_MS)
 
 
 async def read_libraries(session: Session) -> list[Library]:
     """Return all libraries, ordered by name."""
     try:
-        return [_decode(value) for _, value in await hashes.items(session, _KEY)]
+        return [_decode_library(value) for _, value in await hashes.items(session, _LIBRARIES_KEY)]
     except msgspec.DecodeError:
         raise CallerError(
-            f"the key {FUNCTIONS.decode()}:libraries does not hold function libraries; run FUNCTION FLUSH to reset it"
+            f"the key {FUNCTIONS_BUCKET.decode()}:libraries does not hold function libraries; run FUNCTION FLUSH to "
+            "reset it"
         ) from None
 
 

@@ -24,8 +24,8 @@ from time import perf_counter, thread_time
 from typing import Any, Final, NamedTuple, Protocol
 
 from quorate.api.resp import replies
-from quorate.api.resp.scripting.codecs import NESTED, NO_MEMORY, Conversion
-from quorate.api.resp.scripting.source import checked_text, with_safe_functions
+from quorate.api.resp.scripting.codecs import OUT_OF_MEMORY_MESSAGE, TOO_DEEP_MESSAGE, Conversion
+from quorate.api.resp.scripting.source import validate_script, with_safe_functions
 from quorate.base.errors import CallerError
 from quorate.base.limits import (
     ISOLATED_STEP_MS,
@@ -51,10 +51,10 @@ Outcome = tuple[bool, bytes, int]
 NEEDS_STEPS: Final = replies.error("ERR", "the script runs again, in steps")
 """An internal reply for a command that would block the event loop for too long. It restarts the script in the mode that
 can pause."""
-_FILES: Final = ("bounds", "codecs", "patterns", "random", "replies", "struct")
+_LUA_MODULE_NAMES: Final = ("bounds", "codecs", "patterns", "random", "replies", "struct")
 _STATE_BYTES_MAX: Final = 2 * SCRIPT_MEMORY_BYTES_MAX
 """The memory limit of a Lua state. It includes garbage, which Lua 5.1 does not collect when an allocation fails."""
-_ROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX
+_HEADROOM_BYTES: Final = SCRIPT_DATA_BYTES_MAX + 2 * _STATE_BYTES_MAX
 """The extra memory that Lua may use while Python code runs: enough for the largest reply, even if Lua's stack and
 string table double."""
 _NAMES_BYTES: Final = 4 * MIB
@@ -64,16 +64,16 @@ _COPIES_OF_DATA: Final = 3
 _UNLIMITED: Final = 0
 _ARGUMENTS_PER_TIME_CHECK: Final = 32
 """How many arguments are passed to Lua between two checks of the time."""
-_TOO_LONG: Final = b"the script has run for too long"
-_NO_MEMORY: Final = b"ERR " + NO_MEMORY.encode()
+_TIMEOUT_MESSAGE: Final = b"the script has run for too long"
+_OUT_OF_MEMORY_ERROR: Final = b"ERR " + OUT_OF_MEMORY_MESSAGE.encode()
 _SMALL_REPLY_BYTES: Final = 4 * KIB
 """The largest reply that needs no extra memory. It fits into a Lua state that is at most a quarter full, even if the
 state's stack and string table double."""
 _STEP_S: Final = ISOLATED_STEP_MS / 1000
-_STOP: Final = replies.error("ERR", "the script was stopped")
+_STOPPED_REPLY: Final = replies.error("ERR", "the script was stopped")
 _THREAD_STACK_BYTES: Final = 16 * MIB
 """Lua's deepest recursion in C needs about 2 MiB, and some systems give a thread less by default."""
-_MASK: Final = (1 << 32) - 1
+_UINT32_MASK: Final = (1 << 32) - 1
 
 
 class _Request(NamedTuple):
@@ -84,22 +84,22 @@ class _Request(NamedTuple):
     resp3: bool
 
 
-class _Coroutine:
+class _ScriptThread:
     """Runs `work` on a thread that alternates with the event loop."""
 
-    def __init__(self, work: Callable[[_Coroutine], Outcome]) -> None:
+    def __init__(self, work: Callable[[_ScriptThread], Outcome]) -> None:
         self._requests: SimpleQueue[_Request | Outcome | Exception] = SimpleQueue()
         self._replies: SimpleQueue[bytes] = SimpleQueue()
         self.is_stopped = False
         usual_bytes = threading.stack_size(_THREAD_STACK_BYTES)
         try:
-            threading.Thread(target=self._run, args=(work,), name="script", daemon=True).start()
+            threading.Thread(target=self._thread_main, args=(work,), name="script", daemon=True).start()
         except RuntimeError as error:
             raise CallerError(f"the node cannot run a long script now: {error}") from None
         finally:
             threading.stack_size(usual_bytes)
 
-    def _run(self, work: Callable[[_Coroutine], Outcome]) -> None:
+    def _thread_main(self, work: Callable[[_ScriptThread], Outcome]) -> None:
         self._replies.get()
         try:
             self._requests.put(work(self))
@@ -109,7 +109,7 @@ class _Coroutine:
     def ask(self, request: _Request) -> bytes:
         """Hand control to the event loop, and return its reply. Called on the script's thread."""
         if self.is_stopped:
-            return _STOP
+            return _STOPPED_REPLY
         self._requests.put(request)
         return self._replies.get()
 
@@ -130,14 +130,14 @@ class _Coroutine:
     def stop(self) -> None:
         """Have the thread unwind its script and end. This does not wait, because the garbage collector may call it."""
         self.is_stopped = True
-        self._replies.put(_STOP)
+        self._replies.put(_STOPPED_REPLY)
 
 
 class LuaSandbox:
     """One Lua state in which scripts run. Once `spent` is True, it should be replaced with a new one."""
 
-    LATE: Final = b"ERR " + _TOO_LONG
-    STOPPED: Final = (LATE, _NO_MEMORY)
+    LATE: Final = b"ERR " + _TIMEOUT_MESSAGE
+    STOPPED: Final = (LATE, _OUT_OF_MEMORY_ERROR)
     """The errors of a script that has exceeded a limit."""
 
     def __init__(self, state_bytes_max: int = _STATE_BYTES_MAX, data_bytes_max: int = TRANSACTION_BYTES_MAX) -> None:
@@ -150,11 +150,11 @@ class LuaSandbox:
             encoding=None,
             register_eval=False,
             register_builtins=False,
-            attribute_filter=_no_attributes,
+            attribute_filter=_refuse_attribute_access,
             unpack_returned_tuples=True,
             max_memory=_UNLIMITED,
         )
-        self._command_runner: Call = _no_command
+        self._command_runner: Call = _refuse_command
         self._long_command_runner: Call | None = None
         """Runs the commands of a long script, and is None otherwise. An empty command only pauses the script."""
         self.spent = self.has_sent_too_much = False
@@ -162,9 +162,9 @@ class LuaSandbox:
         self._needs_steps = False
         self._memory_scale = 1.0
         """The factor by which the memory limits are multiplied. It grows with the largest input of a long script."""
-        self._own_end = self._whole_end = 0.0
+        self._lua_deadline = self._total_deadline = 0.0
         """Two deadlines, in the thread's CPU time: one for the Lua code alone, and one that includes its commands."""
-        self._check_at = 0.0
+        self._next_time_check = 0.0
         """When a conversion next reads the processor time, which takes a system call."""
         # A reference cycle through Lua would keep a discarded state alive until Python's next full garbage collection.
         weak = weakref.proxy(self)
@@ -173,17 +173,17 @@ class LuaSandbox:
             b"convert": partial(LuaSandbox._convert, weak),
             b"clock": perf_counter,
             b"seconds_left": partial(LuaSandbox._seconds_left, weak),
-            b"limit_memory": partial(LuaSandbox._allow, weak, state_bytes_max),
-            b"make_room": partial(LuaSandbox._allow, weak, state_bytes_max + _ROOM_BYTES),
+            b"limit_memory": partial(LuaSandbox._set_memory_limit, weak, state_bytes_max),
+            b"make_room": partial(LuaSandbox._set_memory_limit, weak, state_bytes_max + _HEADROOM_BYTES),
             b"memory_scale": partial(getattr, weak, "_scale"),
             b"sent_too_much": partial(setattr, weak, "has_sent_too_much", True),
             b"sha1": digest_of,
-            b"bits": _bits,
+            b"bits": _run_bit_operation,
         }
-        self._compile, self._run = self._load_lua_file("sandbox")(
+        self._lua_compile, self._lua_run = self._load_lua_file("sandbox")(
             self._runtime.table_from(called),
-            self._runtime.table_from({name.encode(): self._load_lua_file(name) for name in _FILES}),
-            _TOO_LONG,
+            self._runtime.table_from({name.encode(): self._load_lua_file(name) for name in _LUA_MODULE_NAMES}),
+            _TIMEOUT_MESSAGE,
             _STEP_S,
             SCRIPT_MEMORY_BYTES_MAX // KIB,
             SCRIPT_COMMANDS_MAX,
@@ -198,14 +198,16 @@ class LuaSandbox:
 
     def compile(self, body: bytes) -> Any:
         """Compile a script to a Lua function. Raises `CallerError`."""
-        text = checked_text(body)
+        text = validate_script(body)
         function, safe_text = self._compile_text(text), with_safe_functions(text)
         return function if safe_text is text else self._compile_text(safe_text)
 
     def _compile_text(self, text: bytes) -> Any:
-        function, problem = self._timed(_no_command, SCRIPT_LOAD_MS_MAX, self._protected, self._compile, text)[:2]
+        function, problem = self._run_with_deadline(
+            _refuse_command, SCRIPT_LOAD_MS_MAX, self._call_entry_point, self._lua_compile, text
+        )[:2]
         if not function:
-            if _TOO_LONG in problem:
+            if _TIMEOUT_MESSAGE in problem:
                 problem = b"it takes more than %d ms to compile; pass its data as arguments" % SCRIPT_LOAD_MS_MAX
             reason = problem.removeprefix(b"ERR ").decode(errors="replace")
             raise CallerError(f"Error compiling script (new function): {reason}")
@@ -216,15 +218,15 @@ class LuaSandbox:
         if invocation.size_bytes() > SCRIPT_DATA_BYTES_MAX:
             return False, self.LATE, 0
         self._needs_steps = False
-        outcome = self._timed(
+        outcome = self._run_with_deadline(
             call, SCRIPT_TIME_MS_MAX, self._invoke_script, function, invocation, SCRIPT_INSTRUCTIONS_MAX
         )
         return (False, self.LATE, 0) if self._needs_steps else outcome
 
     def list_functions(self, library: Any) -> Outcome:
         """Run a library's own code. The reply has the name, description and flags of each of its functions."""
-        return self._timed(
-            _no_command, SCRIPT_LOAD_MS_MAX, self._invoke_script, library, Invocation([], [], False, 0, b""), inf
+        return self._run_with_deadline(
+            _refuse_command, SCRIPT_LOAD_MS_MAX, self._invoke_script, library, Invocation([], [], False, 0, b""), inf
         )
 
     async def run_in_steps(self, function: Any, invocation: Invocation, commands: Commands) -> Outcome:
@@ -234,8 +236,8 @@ class LuaSandbox:
         self._data_bytes_max = most = max(SCRIPT_DATA_BYTES_MAX, commands.data_bytes_max())
         if (size_bytes := invocation.size_bytes()) > most:
             return False, b"ERR the arguments of a script have at most %d MiB" % (most // MIB), 0
-        self._grow_for(size_bytes)
-        thread = _Coroutine(lambda thread: self._run_in_thread(thread, function, invocation, commands))
+        self._scale_memory_for(size_bytes)
+        thread = _ScriptThread(lambda thread: self._run_in_thread(thread, function, invocation, commands))
         began = paused_at = thread_time()
         elements = 0
         try:
@@ -257,7 +259,9 @@ class LuaSandbox:
         finally:
             thread.stop()
 
-    def _run_in_thread(self, thread: _Coroutine, function: Any, invocation: Invocation, commands: Commands) -> Outcome:
+    def _run_in_thread(
+        self, thread: _ScriptThread, function: Any, invocation: Invocation, commands: Commands
+    ) -> Outcome:
         began, step_ends = thread_time(), 0.0
 
         def ask(arguments: list[bytes], resp3: bool) -> bytes:
@@ -270,21 +274,23 @@ class LuaSandbox:
             return reply
 
         self._command_runner, self._long_command_runner = ask, ask
-        self._own_end, self._whole_end = began + _STEP_S, inf
+        self._lua_deadline, self._total_deadline = began + _STEP_S, inf
         try:
             return self._invoke_script(function, invocation, inf)
         finally:
-            self._command_runner, self._long_command_runner = _no_command, None
+            self._command_runner, self._long_command_runner = _refuse_command, None
 
     def _invoke_script(self, function: Any, invocation: Invocation, instructions_max: float) -> Outcome:
         keys, arguments, resp3, random, name = invocation
-        tables = self._table_of(keys), self._table_of(arguments)
+        tables = self._to_lua_table(keys), self._to_lua_table(arguments)
         if len(keys) + len(arguments) > _ARGUMENTS_PER_TIME_CHECK and self._seconds_left() <= 0:
             self.spent = True
             return False, self.LATE, 0
-        return self._protected(self._run, instructions_max, function, *tables, resp3, int(random * (1 << 48)), name)
+        return self._call_entry_point(
+            self._lua_run, instructions_max, function, *tables, resp3, int(random * (1 << 48)), name
+        )
 
-    def _table_of(self, texts: Sequence[bytes]) -> Any:
+    def _to_lua_table(self, texts: Sequence[bytes]) -> Any:
         return self._runtime.table_from(
             texts if len(texts) <= _ARGUMENTS_PER_TIME_CHECK else self._yield_until_deadline(texts)
         )
@@ -297,50 +303,50 @@ class LuaSandbox:
                 return
             yield from texts[begin : begin + _ARGUMENTS_PER_TIME_CHECK]
 
-    def _timed(self, call: Call, own_ms: int, action: Callable[..., Outcome], *arguments: Any) -> Outcome:
+    def _run_with_deadline(self, call: Call, own_ms: int, action: Callable[..., Outcome], *arguments: Any) -> Outcome:
         """Run `action` on this thread. `own_ms` limits its time, not counting that of its commands."""
         self._command_runner = call
         collects = gc.isenabled()
         gc.disable()  # A collection of the whole heap would count against the script's time limit.
         try:
             began = thread_time()
-            self._own_end = began + own_ms / 1000
-            self._whole_end = began + max(own_ms, SCRIPT_TIME_MS_MAX + SCRIPT_COMMANDS_MS_MAX) / 1000
+            self._lua_deadline = began + own_ms / 1000
+            self._total_deadline = began + max(own_ms, SCRIPT_TIME_MS_MAX + SCRIPT_COMMANDS_MS_MAX) / 1000
             return action(*arguments)
         finally:
-            self._command_runner = _no_command
+            self._command_runner = _refuse_command
             if collects:
                 gc.enable()
 
-    def _protected(self, entry: Callable[..., Outcome], *arguments: Any) -> Outcome:
+    def _call_entry_point(self, entry: Callable[..., Outcome], *arguments: Any) -> Outcome:
         """Call an entry point of `sandbox.lua`, and lift the memory limit that it sets."""
         try:
             result = entry(*arguments)
         except self._lua_error as error:
             self.spent = True
-            result = False, self.LATE if _TOO_LONG.decode() in str(error) else _NO_MEMORY, 0
+            result = False, self.LATE if _TIMEOUT_MESSAGE.decode() in str(error) else _OUT_OF_MEMORY_ERROR, 0
         finally:
-            self._allow(_UNLIMITED)
+            self._set_memory_limit(_UNLIMITED)
         if self._runtime.get_memory_used() > SCRIPT_MEMORY_BYTES_MAX // 2:
             self.spent = True
         return result
 
     def is_late(self) -> bool:
         """True if the running script will be stopped when its present command ends."""
-        return thread_time() > self._whole_end
+        return thread_time() > self._total_deadline
 
-    def _allow(self, state_bytes: int) -> None:
+    def _set_memory_limit(self, state_bytes: int) -> None:
         self._runtime.set_max_memory(int(state_bytes * self._memory_scale))
 
-    def _grow_for(self, data_bytes: int) -> None:
+    def _scale_memory_for(self, data_bytes: int) -> None:
         self._memory_scale = max(self._memory_scale, 1 + _COPIES_OF_DATA * data_bytes / SCRIPT_MEMORY_BYTES_MAX)
 
     def _seconds_left(self) -> float:
         """Return the time until the script must stop. A script that runs in steps pauses here instead."""
-        left_s = min(self._own_end, self._whole_end) - thread_time()
-        if left_s > 0 or self._long_command_runner is None or self._long_command_runner([], False) is _STOP:
+        left_s = min(self._lua_deadline, self._total_deadline) - thread_time()
+        if left_s > 0 or self._long_command_runner is None or self._long_command_runner([], False) is _STOPPED_REPLY:
             return left_s
-        self._own_end = thread_time() + _STEP_S
+        self._lua_deadline = thread_time() + _STEP_S
         return _STEP_S
 
     def _on_call(self, resp3: bool, *given: Any) -> tuple[bytes, float]:
@@ -355,14 +361,14 @@ class LuaSandbox:
             reply = replies.error("ERR", f"an internal error has ended the command: {type(error).__name__}")
         now = perf_counter()
         if self._long_command_runner is None:  # Otherwise the command has run on another thread.
-            self._own_end += now - began
+            self._lua_deadline += now - began
         self._needs_steps = self._needs_steps or reply is NEEDS_STEPS or len(reply) > self._data_bytes_max
         if len(reply) > self._data_bytes_max:
             return replies.error("ERR", f"a script gets replies of at most {self._data_bytes_max // MIB} MiB"), now
         if len(reply) > _SMALL_REPLY_BYTES:
             if self._long_command_runner is not None:
-                self._grow_for(len(reply))
-            self._allow(self._state_bytes_max + _ROOM_BYTES)
+                self._scale_memory_for(len(reply))
+            self._set_memory_limit(self._state_bytes_max + _HEADROOM_BYTES)
         return reply, now
 
     def _convert(self, method: bytes, *arguments: Any) -> Any:
@@ -372,16 +378,16 @@ class LuaSandbox:
             results = getattr(conversion, method.decode())(*arguments)
             return self._runtime.table_from([len(results), *results], recursive=True)
         except Exception as error:
-            return (NESTED if isinstance(error, RecursionError) else str(error)).encode()
+            return (TOO_DEEP_MESSAGE if isinstance(error, RecursionError) else str(error)).encode()
 
     def _check_limits(self) -> None:
         if self._runtime.get_memory_used() > self._state_bytes_max * self._memory_scale:
-            raise CallerError(NO_MEMORY)
-        if perf_counter() >= self._check_at:
+            raise CallerError(OUT_OF_MEMORY_MESSAGE)
+        if perf_counter() >= self._next_time_check:
             left_s = self._seconds_left()
             if left_s <= 0:
-                raise CallerError(_TOO_LONG.decode())
-            self._check_at = perf_counter() + min(left_s, _STEP_S / 4)
+                raise CallerError(_TIMEOUT_MESSAGE.decode())
+            self._next_time_check = perf_counter() + min(left_s, _STEP_S / 4)
 
 
 def _element_count(reply: bytes) -> int:
@@ -389,11 +395,11 @@ def _element_count(reply: bytes) -> int:
     return int(reply[1 : reply.index(b"\r")]) if reply.startswith((b"*", b"~", b"%")) else 0
 
 
-def _no_command(arguments: list[bytes], resp3: bool) -> bytes:
+def _refuse_command(arguments: list[bytes], resp3: bool) -> bytes:
     return replies.error("ERR", "no script is running")
 
 
-def _no_attributes(found: object, name: object, is_setting: bool) -> str:
+def _refuse_attribute_access(found: object, name: object, is_setting: bool) -> str:
     raise AttributeError("scripts cannot access Python objects")
 
 
@@ -401,9 +407,9 @@ def digest_of(text: bytes) -> bytes:
     return hashlib.sha1(text, usedforsecurity=False).hexdigest().encode()
 
 
-def _bits(name: bytes, left: float, right: float) -> int:
+def _run_bit_operation(name: bytes, left: float, right: float) -> int:
     """Run an operation of Lua's library `bit`, on 32 bits with a signed result."""
-    one, other = int(left) & _MASK, int(right) & _MASK
+    one, other = int(left) & _UINT32_MASK, int(right) & _UINT32_MASK
     by = other & 31
     match name:
         case b"band":
@@ -426,7 +432,7 @@ def _bits(name: bytes, left: float, right: float) -> int:
             one = one >> by | one << (32 - by)
         case b"bswap":
             one = int.from_bytes(one.to_bytes(4, "little"), "big")
-    one &= _MASK
+    one &= _UINT32_MASK
     return one - ((one & 1 << 31) << 1)
 
 

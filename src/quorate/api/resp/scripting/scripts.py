@@ -18,19 +18,21 @@ from quorate.api.resp.scripting.source import check_size
 from quorate.base import limits
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
-from quorate.data.database import too_many_bytes
+from quorate.data.database import too_many_bytes_error
 from quorate.data.failures import Failed
 
-CHANNEL: Final = b"\0script"
+SCRIPT_CHANNEL: Final = b"\0script"
 """The channel on which nodes publish new scripts. A client that publishes there only loads a script."""
-FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
-MISSING: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
+SCRIPT_FLAGS: Final = (b"no-writes", b"allow-oom", b"allow-stale", b"no-cluster", b"allow-cross-slot-keys")
+NOSCRIPT_ERROR: Final = replies.error("NOSCRIPT", "No matching script. Please use EVAL.")
 _DECLINED_MS: Final = 1_000
 """After a leader has declined a script, the script runs on the client's node for this long."""
 _FIRST_LINE_BYTES_MAX: Final = 1024
-_LOCATION: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
+_SANDBOX_LOCATION_PATTERN: Final = re.compile(r"^(?:sandbox|bounds|codecs|patterns|random|replies|struct):\d+:")
 """The start of an error that arose in one of the sandbox's own Lua files, which mean nothing to a script's author."""
-_BUSY: Final = Failure("overloaded", "not done: this node is running too many long scripts; try again", [], 10)
+_TOO_MANY_LONG_SCRIPTS: Final = Failure(
+    "overloaded", "not done: this node is running too many long scripts; try again", [], 10
+)
 
 
 class ScriptIsLong(CallerError):
@@ -38,7 +40,7 @@ class ScriptIsLong(CallerError):
     pauses."""
 
 
-def flags_of(body: bytes) -> list[bytes]:
+def parse_script_flags(body: bytes) -> list[bytes]:
     """Parse the flags in a first line such as `#!lua flags=no-writes`. Raises `CallerError`."""
     if not body.startswith(b"#!"):
         return []
@@ -47,15 +49,15 @@ def flags_of(body: bytes) -> list[bytes]:
         raise CallerError("Invalid script shebang")
     engine, *options = body[:end].split()
     if engine != b"#!lua":
-        raise CallerError(f"Unexpected engine in script shebang: {replies.shown(engine)}")
+        raise CallerError(f"Unexpected engine in script shebang: {replies.quotable_text(engine)}")
     flags = []
     for option in options:
         if not option.startswith(b"flags="):
-            raise CallerError(f"Unknown lua shebang option: {replies.shown(option)}")
+            raise CallerError(f"Unknown lua shebang option: {replies.quotable_text(option)}")
         flags += [flag for flag in option.removeprefix(b"flags=").split(b",") if flag]
     for flag in flags:
-        if flag not in FLAGS:
-            raise CallerError(f"Unexpected flag in script shebang: {replies.shown(flag)}")
+        if flag not in SCRIPT_FLAGS:
+            raise CallerError(f"Unexpected flag in script shebang: {replies.quotable_text(flag)}")
     return flags
 
 
@@ -66,7 +68,7 @@ class Scripts:
         self._bodies: dict[bytes, bytes] = {}
         """The scripts by their SHA-1, least recently used first."""
         self._cached_bytes = 0
-        self._functions: dict[bytes, Any] = {}
+        self._compiled_by_digest: dict[bytes, Any] = {}
         """The scripts that have been compiled in the current Lua state."""
         self._sandbox: LuaSandbox | None = None
         self.long_runs: list[Commands] = []
@@ -82,7 +84,7 @@ class Scripts:
         return digest in self.declined_ms and now_ms < self.declined_ms[digest] + _DECLINED_MS
 
     def is_compiled(self, digest: bytes) -> bool:
-        return digest in self._functions
+        return digest in self._compiled_by_digest
 
     def body_of(self, digest: bytes) -> bytes | None:
         return self._bodies.get(digest)
@@ -92,7 +94,7 @@ class Scripts:
         digest = digest_of(body)
         new = digest not in self._bodies
         if new:
-            flags_of(body)
+            parse_script_flags(body)
             check_size(body)
             self._cache_body(digest, body)
         return digest, new
@@ -100,7 +102,7 @@ class Scripts:
     def check(self, digest: bytes, body: bytes) -> None:
         """Compile a script that `add` has stored. If it is invalid, drop it and raise `CallerError`."""
         try:
-            self._compile(digest, body)
+            self._compile_cached(digest, body)
         except CallerError:
             self._remove_script(digest)
             raise
@@ -112,7 +114,7 @@ class Scripts:
 
     def list_functions(self, code: bytes) -> bytes:
         """Return the reply of `LuaSandbox.list_functions` for a library's code. Raises `CallerError`."""
-        library = self._compile(b"", code)
+        library = self._compile_cached(b"", code)
         assert self._sandbox is not None, "it has compiled the library"
         done, reply, _ = self._sandbox.list_functions(library)
         if not done:
@@ -122,7 +124,7 @@ class Scripts:
 
     def clear(self) -> None:
         self._bodies.clear()
-        self._functions.clear()
+        self._compiled_by_digest.clear()
         self.declined_ms.clear()
         self._cached_bytes = 0
         self._sandbox = None
@@ -136,7 +138,7 @@ class Scripts:
         if digest in self._bodies:
             self._bodies[digest] = self._bodies.pop(digest)  # Move it to the end of the eviction order.
 
-        function = self._compile(digest, body)
+        function = self._compile_cached(digest, body)
         sandbox = self._sandbox
         assert sandbox is not None, "it has compiled the script"
         commands.limit_by(sandbox.is_late)
@@ -147,29 +149,29 @@ class Scripts:
         waited_ms = 0
         while len(self.long_runs) >= limits.LONG_SCRIPTS_MAX:
             if waited_ms >= limits.ISOLATED_MS_MAX:
-                raise Failed(_BUSY)
-            await commands.pause(_BUSY.retry_after_ms)
-            waited_ms += _BUSY.retry_after_ms
+                raise Failed(_TOO_MANY_LONG_SCRIPTS)
+            await commands.pause(_TOO_MANY_LONG_SCRIPTS.retry_after_ms)
+            waited_ms += _TOO_MANY_LONG_SCRIPTS.retry_after_ms
         self.long_runs.append(commands)
         try:
             await commands.pause()
             sandbox = LuaSandbox(data_bytes_max=max(commands.data_bytes_max(), limits.TRANSACTION_BYTES_MAX))
             outcome = await sandbox.run_in_steps(sandbox.compile(body), invocation, commands)
             if sandbox.has_sent_too_much:
-                raise too_many_bytes("writes", commands.data_bytes_max())
+                raise too_many_bytes_error("writes", commands.data_bytes_max())
             return _encode_outcome(sandbox, digest, invocation, *outcome)
         finally:
             self.long_runs.remove(commands)
 
-    def _compile(self, digest: bytes, body: bytes) -> Any:
+    def _compile_cached(self, digest: bytes, body: bytes) -> Any:
         if self._sandbox is None or self._sandbox.spent:
             self._sandbox = LuaSandbox()
-            self._functions.clear()
-        function = self._functions.get(digest)
+            self._compiled_by_digest.clear()
+        function = self._compiled_by_digest.get(digest)
         if function is None:
             function = self._sandbox.compile(body)
             if digest in self._bodies:
-                self._functions[digest] = function
+                self._compiled_by_digest[digest] = function
         return function
 
     def _cache_body(self, digest: bytes, body: bytes) -> None:
@@ -180,7 +182,7 @@ class Scripts:
 
     def _remove_script(self, digest: bytes) -> None:
         self._cached_bytes -= len(self._bodies.pop(digest, b""))
-        self._functions.pop(digest, None)
+        self._compiled_by_digest.pop(digest, None)
         self.declined_ms.pop(digest, None)
 
 
@@ -191,7 +193,10 @@ def _encode_outcome(
         return reply
     code, _, message = reply.decode(errors="replace").partition(" ")
     place = f"user_script:{line}" if line > 0 else "user_script"
-    message = f"{_LOCATION.sub(f'{place}:', message)} script: {(invocation.function or digest).decode()}, on @{place}."
+    message = (
+        f"{_SANDBOX_LOCATION_PATTERN.sub(f'{place}:', message)} script: {(invocation.function or digest).decode()}, on "
+        f"@{place}."
+    )
     if invocation.function:
         message = message.replace("user_script", "user_function")
     if reply in sandbox.STOPPED:

@@ -18,13 +18,13 @@ from typing import Any, NamedTuple
 
 from xxhash import xxh3_128_intdigest
 
-from quorate.base.hyperloglog import REGISTER_MAX, REGISTERS
+from quorate.base.hyperloglog import REGISTER_COUNT, REGISTER_MAX
 from quorate.base.limits import VALUE_BYTES_CEILING
 from quorate.cli.import_export.redis import streams
 from quorate.cli.import_export.redis.servers import (
-    COUNT_MAX,
-    FIRST_COUNT,
+    FIRST_PAGE_ELEMENTS,
     PAGE_BYTES,
+    PAGE_ELEMENTS_MAX,
     Command,
     KeyRefused,
     PageSizer,
@@ -34,15 +34,15 @@ from quorate.cli.import_export.redis.servers import (
 )
 from quorate.cli.import_export.redis.source import ReplyLimits, Shard
 
-_SCANS = {b"hash": (b"HSCAN", b"HSET"), b"set": (b"SSCAN", b"SADD"), b"zset": (b"ZSCAN", b"ZADD")}
-_WORDS_OF_MEMBER = {b"HSET": 2, b"SADD": 1, b"ZADD": 2, b"RPUSH": 1}
-_COLLECTIONS = (*_SCANS, b"list", b"stream")
-_COLLECTION_TYPES = b"application/vnd.quorate."
-_LENGTHS = {b"hash": b"HLEN", b"set": b"SCARD", b"zset": b"ZCARD", b"list": b"LLEN", b"stream": b"XLEN"}
-_SAMPLES = b"10000"
+_SCAN_AND_ADD_BY_TYPE = {b"hash": (b"HSCAN", b"HSET"), b"set": (b"SSCAN", b"SADD"), b"zset": (b"ZSCAN", b"ZADD")}
+_ARGUMENTS_PER_MEMBER = {b"HSET": 2, b"SADD": 1, b"ZADD": 2, b"RPUSH": 1}
+_COLLECTION_KINDS = (*_SCAN_AND_ADD_BY_TYPE, b"list", b"stream")
+_COLLECTION_TYPE_PREFIX = b"application/vnd.quorate."
+_LENGTH_COMMANDS_BY_TYPE = {b"hash": b"HLEN", b"set": b"SCARD", b"zset": b"ZCARD", b"list": b"LLEN", b"stream": b"XLEN"}
+_MEMORY_USAGE_SAMPLES = b"10000"
 """MEMORY USAGE measures this many elements and estimates the rest. Measuring all could block Redis for long."""
 _HYPERLOGLOG_TYPE = b"application/vnd.quorate.hyperloglog+json"
-_HEADER_BYTES = 16
+_HYPERLOGLOG_HEADER_BYTES = 16
 _DENSE, _SPARSE = b"HYLL\0\0\0\0", b"HYLL\1\0\0\0"
 
 
@@ -63,41 +63,41 @@ def read_keys(shard: Shard, keys: list[bytes]) -> Iterator[KeyContent]:
     heads = list(server.pipeline_commands((verb, key) for key in keys for verb in (b"TYPE", lifetime)))
     kinds = dict(zip(keys, heads[::2], strict=True))
     planned = plans(server, kinds, room)
-    requests = ((_first_page(kinds[key], key, plan), plan.reply_bytes) for key, plan in planned.items())
+    requests = ((_first_page_command(kinds[key], key, plan), plan.reply_bytes) for key, plan in planned.items())
     for key, left, page in zip(keys, heads[1::2], server.pipeline_within(requests, room.page_bytes), strict=True):
-        commands = _commands(server, key, (kinds[key], left, page), planned[key], shard.has_field_ttls)
+        commands = _rebuild_key(server, key, (kinds[key], left, page), planned[key], shard.has_field_ttls)
         yield KeyContent(key, kinds[key], _expiry_ms(left, now_ms), commands)
 
 
 def read_copies(server: Server, kinds: dict[bytes, Any], field_ttls: bool, keys: list[bytes]) -> Iterator[KeyContent]:
     """Read the copies of `keys` from Quorate. It trusts the types in `kinds`, to save a quorum read per key."""
-    replies = server.pipeline_commands(command for key in keys for command in _reads_of_copy(kinds[key], key))
+    replies = server.pipeline_commands(command for key in keys for command in _copy_read_commands(kinds[key], key))
     for key in keys:
         kind, reply = kinds[key], next(replies)
-        if kind in _COLLECTIONS:
-            commands = _commands(server, key, (kind, reply, next(replies)), _plan_of_copy(kind), field_ttls)
+        if kind in _COLLECTION_KINDS:
+            commands = _rebuild_key(server, key, (kind, reply, next(replies)), _plan_of_copy(kind), field_ttls)
             yield KeyContent(key, kind, _expiry_ms(reply, 0), commands)
         else:
             expires_ms = reply[1][-1][3] if isinstance(reply, list) and reply[1] else 0
-            yield KeyContent(key, kind, expires_ms, _values(server, key, reply))
+            yield KeyContent(key, kind, expires_ms, _rebuild_siblings(server, key, reply))
 
 
-def _plan_of_copy(kind: Any) -> Plan:
+def _plan_of_copy(kind: Any) -> ReadPlan:
     """Plan how to read a key from Quorate. The key's size is not needed, because nodes limit their reply sizes."""
-    return Plan(PageSizer(first_count(kind)))
+    return ReadPlan(PageSizer(first_page_size(kind)))
 
 
-def _reads_of_copy(kind: Any, key: bytes) -> list[Command]:
-    if kind in _COLLECTIONS:
-        return [(b"PEXPIRETIME", key), _first_page(kind, key, _plan_of_copy(kind))]
+def _copy_read_commands(kind: Any, key: bytes) -> list[Command]:
+    if kind in _COLLECTION_KINDS:
+        return [(b"PEXPIRETIME", key), _first_page_command(kind, key, _plan_of_copy(kind))]
     return [(b"KV.GET", key)]
 
 
-def _values(server: Server, key: bytes, reply: Any) -> Iterator[Command]:
+def _rebuild_siblings(server: Server, key: bytes, reply: Any) -> Iterator[Command]:
     for value, content_type, *_ in server.raise_if_error(reply)[1]:
         if content_type == _HYPERLOGLOG_TYPE:
-            yield _put_registers(key, zlib.decompress(b64decode(json.loads(value)["registers"])))
-        elif content_type.startswith(_COLLECTION_TYPES):
+            yield _hyperloglog_put_command(key, zlib.decompress(b64decode(json.loads(value)["registers"])))
+        elif content_type.startswith(_COLLECTION_TYPE_PREFIX):
             raise KeyRefused("the key has a different type in Quorate than in Redis")
         else:
             yield b"SET", key, value
@@ -107,20 +107,20 @@ def _expiry_ms(reply: Any, now_ms: int) -> int:
     return now_ms + reply if isinstance(reply, int) and reply >= 0 else 0
 
 
-def _first_page(kind: Any, key: bytes, plan: Plan) -> Command:
+def _first_page_command(kind: Any, key: bytes, plan: ReadPlan) -> Command:
     if plan.refusal:
         return b"EXISTS", key
-    if kind in _SCANS:
-        return _SCANS[kind][0], key, b"0", b"COUNT", b"%d" % plan.pace.count
+    if kind in _SCAN_AND_ADD_BY_TYPE:
+        return _SCAN_AND_ADD_BY_TYPE[kind][0], key, b"0", b"COUNT", b"%d" % plan.pace.count
     if kind == b"list":
-        return _elements_after(key, 0, None, plan.pace.count)
+        return _next_lrange_command(key, 0, None, plan.pace.count)
     if kind == b"stream":
         return streams.first_page_command(key, plan.pace.count)
     return (b"GET" if kind == b"string" else b"EXISTS"), key
 
 
-def _commands(
-    server: Server, key: bytes, replies: tuple[Any, Any, Any], plan: Plan, field_ttls: bool
+def _rebuild_key(
+    server: Server, key: bytes, replies: tuple[Any, Any, Any], plan: ReadPlan, field_ttls: bool
 ) -> Iterator[Command]:
     kind, left, page = server.raise_if_error(replies[0]), server.raise_if_error(replies[1]), replies[2]
     if kind == b"none" or left == -2:
@@ -129,33 +129,35 @@ def _commands(
         raise KeyRefused(plan.refusal)
     if kind == b"string":
         if server.raise_if_error(page) is not None:
-            registers = registers_in(page)
-            yield (b"SET", key, page) if registers is None else _put_registers(key, registers)
-    elif kind in _SCANS:
-        yield from _members(server, key, kind, server.raise_if_error(page), plan.pace, field_ttls and kind == b"hash")
+            registers = decode_hyperloglog(page)
+            yield (b"SET", key, page) if registers is None else _hyperloglog_put_command(key, registers)
+    elif kind in _SCAN_AND_ADD_BY_TYPE:
+        yield from _rebuild_members(
+            server, key, kind, server.raise_if_error(page), plan.pace, field_ttls and kind == b"hash"
+        )
     elif kind == b"list":
-        for elements in pages(server, page, partial(_elements_after, key), plan.pace):
-            yield from _writes(b"RPUSH", key, elements)
+        for elements in pages(server, page, partial(_next_lrange_command, key), plan.pace):
+            yield from _split_into_writes(b"RPUSH", key, elements)
     elif kind == b"stream":
         yield from streams.rebuild_stream(server, key, page, plan.pace)
     else:
         raise KeyRefused(f"Quorate does not support the Redis type {kind.decode(errors='replace')}")
 
 
-def _put_registers(key: bytes, registers: bytes) -> Command:
+def _hyperloglog_put_command(key: bytes, registers: bytes) -> Command:
     document = b'{"registers":"%b"}' % b64encode(zlib.compress(registers))
     return b"KV.PUT", key, document, b"TYPE", _HYPERLOGLOG_TYPE
 
 
-def _members(
+def _rebuild_members(
     server: Server, key: bytes, kind: bytes, page: Any, pace: PageSizer, field_ttls: bool
 ) -> Iterator[Command]:
-    scan, add = _SCANS[kind]
+    scan, add = _SCAN_AND_ADD_BY_TYPE[kind]
     while True:
         cursor, words = page
         if kind == b"zset":
             words[::2], words[1::2] = [repr(float(score) + 0.0).encode() for score in words[1::2]], words[::2]
-        yield from _writes(add, key, words)
+        yield from _split_into_writes(add, key, words)
         if field_ttls and (fields := words[::2]):
             expiries = server.call(b"HPEXPIRETIME", key, b"FIELDS", b"%d" % len(fields), *fields)
             for field, expiry_ms in zip(fields, expiries, strict=True):
@@ -164,21 +166,21 @@ def _members(
                     yield b"HPEXPIREAT", key, b"%d" % max(0, expiry_ms), b"FIELDS", b"1", field
         if cursor == b"0":
             return
-        pace.received(len(words) // _WORDS_OF_MEMBER[add], words)
+        pace.received(len(words) // _ARGUMENTS_PER_MEMBER[add], words)
         page = server.call(scan, key, cursor, b"COUNT", b"%d" % pace.count)
 
 
-def _elements_after(key: bytes, done: int, _last: Any, count: int) -> Command:
+def _next_lrange_command(key: bytes, done: int, _last: Any, count: int) -> Command:
     return b"LRANGE", key, b"%d" % done, b"%d" % (done + count - 1)
 
 
-def _writes(verb: bytes, key: bytes, words: list[bytes]) -> Iterator[Command]:
-    width = _WORDS_OF_MEMBER[verb]
+def _split_into_writes(verb: bytes, key: bytes, words: list[bytes]) -> Iterator[Command]:
+    width = _ARGUMENTS_PER_MEMBER[verb]
     count = len(words) // width
-    if count > COUNT_MAX or (count > 1 and sum(map(len, words)) > PAGE_BYTES):
+    if count > PAGE_ELEMENTS_MAX or (count > 1 and sum(map(len, words)) > PAGE_BYTES):
         middle = count // 2 * width
-        yield from _writes(verb, key, words[:middle])
-        yield from _writes(verb, key, words[middle:])
+        yield from _split_into_writes(verb, key, words[:middle])
+        yield from _split_into_writes(verb, key, words[middle:])
     elif count:
         yield verb, key, *words
 
@@ -188,7 +190,7 @@ def digest(content: KeyContent) -> int:
     total = position = 0
     for command in content.commands:
         verb = command[0]
-        width = _WORDS_OF_MEMBER.get(verb)
+        width = _ARGUMENTS_PER_MEMBER.get(verb)
         if width is None:
             total += xxh3_128_intdigest(encode(streams.comparable_form(command)))
             continue
@@ -198,7 +200,7 @@ def digest(content: KeyContent) -> int:
     return total
 
 
-class Plan(NamedTuple):
+class ReadPlan(NamedTuple):
     """How to read one key from Redis within its memory limits."""
 
     pace: PageSizer
@@ -208,15 +210,15 @@ class Plan(NamedTuple):
     """Why the key cannot be read safely, or empty if it can."""
 
 
-def first_count(kind: Any) -> int:
+def first_page_size(kind: Any) -> int:
     """Return the size of the first page for a key of type `kind`.
 
     Lists and streams start small, because Quorate refuses a range read that is too large. A scan is only shortened.
     """
-    return FIRST_COUNT if kind in (b"list", b"stream") else COUNT_MAX
+    return FIRST_PAGE_ELEMENTS if kind in (b"list", b"stream") else PAGE_ELEMENTS_MAX
 
 
-def plans(server: Server, kinds: dict[bytes, Any], room: ReplyLimits) -> dict[bytes, Plan]:
+def plans(server: Server, kinds: dict[bytes, Any], room: ReplyLimits) -> dict[bytes, ReadPlan]:
     """Measure the keys in `kinds`, which maps them to their types, and return a plan for reading each.
 
     The plans keep every reply small enough to fit into Redis's free memory.
@@ -227,37 +229,37 @@ def plans(server: Server, kinds: dict[bytes, Any], room: ReplyLimits) -> dict[by
 
 
 def _size_queries(kind: Any, key: bytes) -> list[Command]:
-    if kind in _LENGTHS:
-        return [(b"MEMORY", b"USAGE", key, b"SAMPLES", _SAMPLES), (_LENGTHS[kind], key)]
+    if kind in _LENGTH_COMMANDS_BY_TYPE:
+        return [(b"MEMORY", b"USAGE", key, b"SAMPLES", _MEMORY_USAGE_SAMPLES), (_LENGTH_COMMANDS_BY_TYPE[kind], key)]
     return [(b"STRLEN", key)] if kind == b"string" else []
 
 
-def _plan_read(kind: Any, replies: list[Any], room: ReplyLimits) -> Plan:
+def _plan_read(kind: Any, replies: list[Any], room: ReplyLimits) -> ReadPlan:
     if not replies:
-        return Plan(PageSizer())
+        return ReadPlan(PageSizer())
     if not all(isinstance(reply, int) for reply in replies):  # Some hosted services disable MEMORY.
-        return Plan(PageSizer(1, room.page_bytes), room.page_bytes)
+        return ReadPlan(PageSizer(1, room.page_bytes), room.page_bytes)
     size_bytes, length = replies[0], 1 if kind == b"string" else max(1, replies[1])
     if kind == b"string" and size_bytes > VALUE_BYTES_CEILING:
-        return Plan(PageSizer(), refusal=f"Quorate cannot store a string of {size_bytes} bytes")
+        return ReadPlan(PageSizer(), refusal=f"Quorate cannot store a string of {size_bytes} bytes")
     if size_bytes // length > room.element_bytes_max:
         refusal = f"Redis would evict other keys to send {size_bytes // length} bytes at once. Raise its maxmemory"
-        return Plan(PageSizer(), refusal=refusal)
+        return ReadPlan(PageSizer(), refusal=refusal)
     # Any page may hold the large elements. So keep all pages short if the key is larger than Redis's free memory.
-    count_max = FIRST_COUNT if size_bytes > room.element_bytes_max else COUNT_MAX
-    return Plan(PageSizer(first_count(kind), room.page_bytes, length, size_bytes, count_max), size_bytes)
+    count_max = FIRST_PAGE_ELEMENTS if size_bytes > room.element_bytes_max else PAGE_ELEMENTS_MAX
+    return ReadPlan(PageSizer(first_page_size(kind), room.page_bytes, length, size_bytes, count_max), size_bytes)
 
 
-def registers_in(value: bytes) -> bytes | None:
+def decode_hyperloglog(value: bytes) -> bytes | None:
     """Decode a Redis HyperLogLog into one byte for each register. Return None if `value` is an ordinary string."""
-    if value.startswith(_DENSE) and len(value) == _HEADER_BYTES + REGISTERS * 6 // 8:
-        words = (int.from_bytes(value[at : at + 3], "little") for at in range(_HEADER_BYTES, len(value), 3))
+    if value.startswith(_DENSE) and len(value) == _HYPERLOGLOG_HEADER_BYTES + REGISTER_COUNT * 6 // 8:
+        words = (int.from_bytes(value[at : at + 3], "little") for at in range(_HYPERLOGLOG_HEADER_BYTES, len(value), 3))
         registers = bytes(word >> shift & 63 for word in words for shift in (0, 6, 12, 18))
     elif value.startswith(_SPARSE):
-        registers = _expand_sparse_registers(value[_HEADER_BYTES:])
+        registers = _expand_sparse_registers(value[_HYPERLOGLOG_HEADER_BYTES:])
     else:
         return None
-    return registers if len(registers) == REGISTERS and max(registers) <= REGISTER_MAX else None
+    return registers if len(registers) == REGISTER_COUNT and max(registers) <= REGISTER_MAX else None
 
 
 def _expand_sparse_registers(runs: bytes) -> bytes:
@@ -271,6 +273,6 @@ def _expand_sparse_registers(runs: bytes) -> bytes:
             registers += bytes([(code >> 2 & 31) + 1]) * ((code & 3) + 1)
         else:
             registers += bytes(((code & 63) << 8 | next(codes, 0) if code & 0x40 else code) + 1)
-        if len(registers) > REGISTERS:
+        if len(registers) > REGISTER_COUNT:
             break
     return bytes(registers)

@@ -20,14 +20,14 @@ from quorate.cli.import_export.redis.source import Shard
 
 WRITE_BYTES_MAX = 2 * MIB
 WRITE_COMMANDS_MAX = 512
-KEY_WORDS_MAX = 1_000
+KEY_ARGUMENTS_MAX = 1_000
 """The most arguments in the pipelined commands for one key. The node runs them in order, within one time limit."""
 ESTIMATED_EXPIRY_ERROR_MS = 2_000
 _DATABASE_PREFIXES = tuple(name + b":" for name in BUCKETS.values())
 T = TypeVar("T")
 
 
-class Summary(NamedTuple):
+class KeySummary(NamedTuple):
     kind: Any
     digest: int | None
     """The hash of the key's content, or None if the key cannot be read."""
@@ -56,19 +56,19 @@ class Copier:
         return {key: reason for key, reason in reasons.items() if reason}
 
     def differing_keys(self, keys: list[bytes]) -> list[bytes]:
-        original = self._retry_remaining_keys(keys, partial(_summarise, self._read_from_redis))
+        original = self._retry_remaining_keys(keys, partial(_summarise_keys, self._read_from_redis))
         kinds = {key: summary.kind for key, summary in original.items()}
         read_copies = partial(contents.read_copies, self.target, kinds, self.shard.has_field_ttls)
-        copied = self._retry_remaining_keys(keys, partial(_summarise, read_copies))
-        return [key for key in keys if not self._same(original[key], copied[key])]
+        copied = self._retry_remaining_keys(keys, partial(_summarise_keys, read_copies))
+        return [key for key in keys if not self._are_identical(original[key], copied[key])]
 
     def remove_deleted(self, keys: list[bytes]) -> int:
         """Delete those of `keys` that Redis no longer has. Returns how many the cluster still had."""
-        exists = self._retry_remaining_keys(keys, partial(_ask_each, self.shard.server, b"EXISTS"))
+        exists = self._retry_remaining_keys(keys, partial(_run_on_each_key, self.shard.server, b"EXISTS"))
         gone = [key for key in exists if not exists[key] and not self._names_another_database(key)]
         if gone:
             self.check_source()  # Check before deleting: the keys may be missing because Redis has evicted them.
-        return sum(self._retry_remaining_keys(gone, partial(_ask_each, self.target, b"DEL")).values())
+        return sum(self._retry_remaining_keys(gone, partial(_run_on_each_key, self.target, b"DEL")).values())
 
     def libraries(self) -> dict[bytes, bytes]:
         """Return the code of each function library of Redis, by name. Raises `Forbidden`."""
@@ -87,7 +87,7 @@ class Copier:
         """Raise an error if Redis is evicting keys, or has lost its primary (see `Health.check`)."""
         self._request_with_retries(partial(self.shard.health.check, self.shard.server))
 
-    def _same(self, original: Summary, copied: Summary) -> bool:
+    def _are_identical(self, original: KeySummary, copied: KeySummary) -> bool:
         if original.digest is None or original.digest != copied.digest:
             return False
         error_ms = 0 if self.shard.has_expiry_times else ESTIMATED_EXPIRY_ERROR_MS
@@ -105,7 +105,7 @@ class Copier:
             )
 
     def _copy(self, persist: bool, keys: list[bytes], reasons: dict[bytes, str]) -> None:
-        writes = _Writes(self.target)
+        writes = _WritePipeline(self.target)
         try:
             for content in self._read_from_redis(keys):
                 writes.add(content.key, _replacement_commands(content, persist))
@@ -114,7 +114,7 @@ class Copier:
             reasons.update(dict.fromkeys(writes.stored, ""))
         # Delete refused keys that were partly written, so that no partial copy remains.
         partial_keys = [key for key in writes.refused if key in writes.begun]
-        _ask_each(self.target, b"DEL", partial_keys, {})
+        _run_on_each_key(self.target, b"DEL", partial_keys, {})
         reasons.update(writes.refused)
         if writes.failure is not None:
             raise writes.failure
@@ -153,7 +153,7 @@ def _refuse_name() -> Command:
     raise KeyRefused("in Quorate, this name refers to a key in another database. Rename the key in Redis")
 
 
-def _ask_each(server: Server, verb: bytes, keys: list[bytes], results: dict[bytes, int]) -> None:
+def _run_on_each_key(server: Server, verb: bytes, keys: list[bytes], results: dict[bytes, int]) -> None:
     for key, reply in zip(keys, server.pipeline_commands((verb, key) for key in keys), strict=True):
         try:
             results[key] = server.raise_if_error(reply)
@@ -161,15 +161,15 @@ def _ask_each(server: Server, verb: bytes, keys: list[bytes], results: dict[byte
             results[key] = int(verb == b"EXISTS")
 
 
-def _summarise(
-    read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes], results: dict[bytes, Summary]
+def _summarise_keys(
+    read: Callable[[list[bytes]], Iterator[KeyContent]], keys: list[bytes], results: dict[bytes, KeySummary]
 ) -> None:
     for content in read(keys):
         try:
             digest = contents.digest(content)
         except KeyRefused:  # Ignore the refusal here: copying the key again will report the reason.
             digest = None
-        results[content.key] = Summary(content.kind, digest, content.expires_ms)
+        results[content.key] = KeySummary(content.kind, digest, content.expires_ms)
 
 
 def _replacement_commands(content: KeyContent, persist: bool) -> Iterator[Command]:
@@ -192,15 +192,15 @@ def _replacement_commands(content: KeyContent, persist: bool) -> Iterator[Comman
         yield b"PERSIST", key
 
 
-class _Writes:
+class _WritePipeline:
     """Pipelines a bounded number of writes, and records which keys failed. Commands on one key take effect in order."""
 
     def __init__(self, target: Server) -> None:
         self._target = target
-        self._queue: list[tuple[bytes, Command]] = []
+        self._queued_commands: list[tuple[bytes, Command]] = []
         self._queued_bytes = 0
-        self._complete: list[bytes] = []
-        self._failed: set[bytes] = set()
+        self._fully_queued_keys: list[bytes] = []
+        self._failed_keys: set[bytes] = set()
         self.begun: set[bytes] = set()
         """The keys for which at least one write has succeeded."""
         self.stored: list[bytes] = []
@@ -211,36 +211,36 @@ class _Writes:
         words = 0
         try:
             for command in commands:
-                self._queue.append((key, command))
+                self._queued_commands.append((key, command))
                 self._queued_bytes += sum(map(len, command))
                 words += len(command)
                 if (
                     self._queued_bytes >= WRITE_BYTES_MAX
-                    or len(self._queue) >= WRITE_COMMANDS_MAX
-                    or words >= KEY_WORDS_MAX
+                    or len(self._queued_commands) >= WRITE_COMMANDS_MAX
+                    or words >= KEY_ARGUMENTS_MAX
                 ):
                     self.flush()
                     words = 0
-                if key in self._failed:
+                if key in self._failed_keys:
                     return
         except KeyRefused as error:
             self.refused[key] = str(error)
         else:
-            self._complete.append(key)
+            self._fully_queued_keys.append(key)
 
     def flush(self) -> None:
-        replies = self._target.pipeline_commands((command for _, command in self._queue), WRITE_BYTES_MAX)
-        for (key, _), reply in zip(self._queue, replies, strict=True):
+        replies = self._target.pipeline_commands((command for _, command in self._queued_commands), WRITE_BYTES_MAX)
+        for (key, _), reply in zip(self._queued_commands, replies, strict=True):
             try:
                 self._target.raise_if_error(reply)
                 self.begun.add(key)
             except KeyRefused as error:
                 # Keep only a key's first failure, because it may be the cause of later refusals.
-                if key not in self._failed:
+                if key not in self._failed_keys:
                     self.refused[key] = str(error)
-                self._failed.add(key)
+                self._failed_keys.add(key)
             except Unavailable as error:
                 self.failure = error
-                self._failed.add(key)
-        self.stored += [key for key in self._complete if key not in self._failed]
-        self._queue, self._queued_bytes, self._complete = [], 0, []
+                self._failed_keys.add(key)
+        self.stored += [key for key in self._fully_queued_keys if key not in self._failed_keys]
+        self._queued_commands, self._queued_bytes, self._fully_queued_keys = [], 0, []

@@ -29,16 +29,16 @@ from quorate.cli.exit_codes import ERROR, OK
 from quorate.cli.import_export.bulk_client import ClusterAccess
 from quorate.cli.import_export.journal import (
     REJECTS_SHOWN_MAX,
-    RESTART,
+    RESTART_ADVICE,
+    ImportSettings,
     RedisTls,
-    Settings,
     append_durably,
     check_output_paths,
     read_journal,
     writing_journal,
 )
 from quorate.cli.import_export.redis.copier import Copier
-from quorate.cli.import_export.redis.servers import RESHARDED, RESTARTED, Command, KeyRefused, Server
+from quorate.cli.import_export.redis.servers import RESHARDED_MESSAGE, RESTARTED_ADVICE, Command, KeyRefused, Server
 from quorate.cli.import_export.redis.source import Shard, Source, wait_for_primary
 from quorate.cli.output.json_values import key_fields
 from quorate.cli.output.tables import progress_bar
@@ -48,7 +48,9 @@ from quorate.server.directory.json_files import raise_os_errors_as, write_docume
 
 KEYS_PER_REQUEST = 4
 """A batch has this many keys for each concurrent request that --batch allows."""
-STILL_DIFFERS = "the key differs after it was copied again. Stop the clients that write it, and run the import again"
+STILL_DIFFERS_REASON = (
+    "the key differs after it was copied again. Stop the clients that write it, and run the import again"
+)
 
 
 class Position(msgspec.Struct):
@@ -74,24 +76,28 @@ class Journal:
     def __init__(self, path: Path, wanted: Position, restart: bool) -> None:
         found = None if restart else read_journal(path, Position)
         if found is not None and (found.cluster_id, found.database) != (wanted.cluster_id, wanted.database):
-            raise CallerError(f"{path} records an import into another cluster, or of another database: {RESTART}")
+            raise CallerError(
+                f"{path} records an import into another cluster, or of another database: {RESTART_ADVICE}"
+            )
         if found is not None and found.run_ids != wanted.run_ids:
-            raise CallerError(f"Redis has restarted or failed over since the import that {path} records. {RESTARTED}")
+            raise CallerError(
+                f"Redis has restarted or failed over since the import that {path} records. {RESTARTED_ADVICE}"
+            )
         self.path, self.position, self.resumed = path, found or wanted, found is not None
-        self._names = path.with_name(path.name + ".keys")
+        self._key_names_path = path.with_name(path.name + ".keys")
         self.save()
 
     def save(self, database: int = 0, keys: list[bytes] | None = None) -> None:
         lines = b"".join(b"%d %b\n" % (database, key.hex().encode()) for key in keys or ())
         with writing_journal(self.path):
-            if self._names.exists() and self._names.stat().st_size > self.position.names_bytes:
-                os.truncate(self._names, self.position.names_bytes)
-            self.position.names_bytes = append_durably(self._names, lines)
+            if self._key_names_path.exists() and self._key_names_path.stat().st_size > self.position.names_bytes:
+                os.truncate(self._key_names_path, self.position.names_bytes)
+            self.position.names_bytes = append_durably(self._key_names_path, lines)
             write_document(self.path, self.position)
 
     def names(self, count: int) -> Iterator[tuple[int, list[bytes]]]:
         """Yield the copied keys as (database, keys), in batches of at most `count`."""
-        with self._names.open() as file:
+        with self._key_names_path.open() as file:
             for database, rows in groupby((line.split(" ") for line in file), itemgetter(0)):
                 while batch := list(islice(rows, count)):
                     yield int(database), [bytes.fromhex(name) for _, name in batch]
@@ -116,21 +122,23 @@ class Result(msgspec.Struct):
     """For each library that was not copied, the reason."""
 
 
-def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> int:
+def import_redis(url: str, tls: RedisTls, settings: ImportSettings, as_json: bool) -> int:
     began = time.monotonic()
     with closing(Source(url, tls)) as source, ExitStack() as stack:
         wait_for_primary(source.shards[0].server, settings.patience_s)
         name = "-".join(map(str, ["redis", *source.address, *([] if source.database is None else [source.database])]))
-        wanted = Position(asyncio.run(_cluster_id(settings)), source.run_ids, source.database)
+        wanted = Position(asyncio.run(_fetch_cluster_id(settings)), source.run_ids, source.database)
         journal_path, rejects_path = settings.journal_and_report_paths(Path(name))
         check_output_paths(journal_path, rejects_path, [path for path in tls if path])
         journal = Journal(journal_path, wanted, settings.restart)
         if journal.resumed:
             click.echo(f"resuming after {journal.position.copied} keys ({journal.path})", err=True)
-        targets = {shard.database: _target(settings, shard.database) for shard in source.shards}
+        targets = {shard.database: _connect_to_target(settings, shard.database) for shard in source.shards}
         for target in targets.values():
             stack.callback(target.close)
-        migration = _Migration(source, targets, journal, settings, stack.enter_context(_report(rejects_path)))
+        migration = _Migration(
+            source, targets, journal, settings, stack.enter_context(_open_rejects_file(rejects_path))
+        )
         try:
             result = migration.run()
         except Unavailable as error:
@@ -140,16 +148,16 @@ def import_redis(url: str, tls: RedisTls, settings: Settings, as_json: bool) -> 
         result.rejects_file = str(rejects_path)
     elif rejects_path.is_file():
         rejects_path.unlink()
-    _summarise(result, migration.examples, as_json)
+    _print_summary(result, migration.examples, as_json)
     return ERROR if result.rejected or result.rejected_libraries else OK
 
 
-async def _cluster_id(settings: Settings) -> str:
+async def _fetch_cluster_id(settings: ImportSettings) -> str:
     async with ClusterAccess(*settings.cluster, CONNECT_TIMEOUT_S * 1000) as access:
         return access.calls.cluster_id
 
 
-def _target(settings: Settings, database: int) -> Server:
+def _connect_to_target(settings: ImportSettings, database: int) -> Server:
     """Connect to Quorate as an ordinary Redis client, so that key names mean what they will mean to the application."""
     addresses = cycle([each.strip() for each in settings.cluster.node.split(",")])
 
@@ -163,7 +171,7 @@ def _target(settings: Settings, database: int) -> Server:
     return Server(f"Quorate at {settings.cluster.node}", connect, [*greeting, (b"SELECT", b"%d" % database)])
 
 
-def _report(path: Path) -> IO[str]:
+def _open_rejects_file(path: Path) -> IO[str]:
     with raise_os_errors_as(CallerError, f"cannot write {path}", "Choose another file with --rejects"):
         path.touch(mode=0o600)
         return path.open("w", encoding="utf-8")
@@ -171,13 +179,15 @@ def _report(path: Path) -> IO[str]:
 
 class _Migration:
     def __init__(
-        self, source: Source, targets: dict[int, Server], journal: Journal, settings: Settings, report: IO[str]
+        self, source: Source, targets: dict[int, Server], journal: Journal, settings: ImportSettings, report: IO[str]
     ) -> None:
         self._source = source
         self._journal = journal
-        self._report = report
-        self._batch = settings.concurrency * KEYS_PER_REQUEST
-        self._copiers = {shard: Copier(shard, targets[shard.database], settings.patience_s) for shard in source.shards}
+        self._rejects_file = report
+        self._batch_size = settings.concurrency * KEYS_PER_REQUEST
+        self._copiers_by_shard = {
+            shard: Copier(shard, targets[shard.database], settings.patience_s) for shard in source.shards
+        }
         self._result = Result()
         self.examples: list[str] = []
 
@@ -192,18 +202,18 @@ class _Migration:
         with progress_bar(total, time_left=True) as show:
             self._remove_deleted(show)
             for shard in shards:
-                self._compare(shard, show)
+                self._compare_shard(shard, show)
         if self._source.read_slots() != self._source.slots:
-            raise PeerError(RESHARDED)
+            raise PeerError(RESHARDED_MESSAGE)
         for shard in shards:
-            self._copiers[shard].check_source()
+            self._copiers_by_shard[shard].check_source()
         self._check_databases(shards)
         self._copy_libraries()
         return self._result
 
     def _copy_libraries(self) -> None:
         database = self._source.database or 0
-        primaries = [copier for shard, copier in self._copiers.items() if shard.database == database]
+        primaries = [copier for shard, copier in self._copiers_by_shard.items() if shard.database == database]
         try:
             found = [copier.libraries() for copier in primaries]
         except Forbidden as error:  # A user who may only read keys can still import them, without the libraries.
@@ -232,10 +242,10 @@ class _Migration:
         self._result.other_databases = numbers
 
     def _copy_shard(self, shard: Shard, show: Callable[[float, str], None]) -> None:
-        position, copier = self._journal.position, self._copiers[shard]
+        position, copier = self._journal.position, self._copiers_by_shard[shard]
         name = f"{shard.address[0]}:{shard.address[1]}/{shard.database}"
         while (cursor := position.cursors.get(name, "0")) is not None:
-            following, keys = copier.scan(cursor, self._batch)
+            following, keys = copier.scan(cursor, self._batch_size)
             self._journal.save(shard.database, keys)
             position.copied += len(keys) - len(copier.copy(keys))
             position.cursors[name] = None if following == "0" else following
@@ -243,35 +253,39 @@ class _Migration:
         self._journal.save()
 
     def _remove_deleted(self, show: Callable[[float, str], None]) -> None:
-        for database, keys in self._journal.names(self._batch):
+        for database, keys in self._journal.names(self._batch_size):
             by_shard: dict[Shard, list[bytes]] = {}
             for key in keys:
                 by_shard.setdefault(self._source.shard_of(database, key), []).append(key)
-            self._result.deleted += sum(self._copiers[shard].remove_deleted(own) for shard, own in by_shard.items())
+            self._result.deleted += sum(
+                self._copiers_by_shard[shard].remove_deleted(own) for shard, own in by_shard.items()
+            )
             show(0, f"looking for deleted keys: {self._result.deleted} found")
 
-    def _compare(self, shard: Shard, show: Callable[[float, str], None]) -> None:
-        result, copier, cursor = self._result, self._copiers[shard], ""
+    def _compare_shard(self, shard: Shard, show: Callable[[float, str], None]) -> None:
+        result, copier, cursor = self._result, self._copiers_by_shard[shard], ""
         while cursor != "0":
-            cursor, keys = copier.scan(cursor or "0", self._batch)
+            cursor, keys = copier.scan(cursor or "0", self._batch_size)
             if changed := copier.differing_keys(keys):
                 self._journal.save(shard.database, changed)
                 reasons = copier.copy(changed, persist=True)
-                reasons |= dict.fromkeys(copier.differing_keys([k for k in changed if k not in reasons]), STILL_DIFFERS)
+                reasons |= dict.fromkeys(
+                    copier.differing_keys([k for k in changed if k not in reasons]), STILL_DIFFERS_REASON
+                )
                 result.updated += len(changed) - len(reasons)
                 for key, why in reasons.items():
-                    self._reject(shard.database, key, why)
+                    self._record_rejected_key(shard.database, key, why)
             result.compared += len(keys)
             show(result.compared, f"{result.compared} keys compared")
 
-    def _reject(self, database: int, key: bytes, why: str) -> None:
+    def _record_rejected_key(self, database: int, key: bytes, why: str) -> None:
         self._result.rejected += 1
-        self._report.write(json.dumps({"database": database, **key_fields(key), "reason": why}) + "\n")
+        self._rejects_file.write(json.dumps({"database": database, **key_fields(key), "reason": why}) + "\n")
         if len(self.examples) < REJECTS_SHOWN_MAX:
             self.examples.append(f"  {printable_line(key[:200])}: {printable_line(why)}")
 
 
-def _summarise(result: Result, examples: list[str], as_json: bool) -> None:
+def _print_summary(result: Result, examples: list[str], as_json: bool) -> None:
     if others := ", ".join(map(str, result.other_databases)):
         click.echo(
             f"warning: these databases have keys too, and were not copied: {others}. To copy all, remove the database "

@@ -26,12 +26,12 @@ READ_WINDOW_BYTES = 32 * 1024
 REPLY_TIMEOUT_S = 90.0
 _RECEIVE_BYTES = 256 * 1024
 # The alias has a wider type, because hiredis's type stub allows only commands of one word.
-_pack: Callable[[Any], bytes] = hiredis.pack_command
-_TEMPORARY = ("LOADING", "BUSY", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN")
-RESHARDED = "slots of the Redis Cluster have moved. When the resharding is complete, run the same command again"
-RESTARTED = "Check that it still has its data, and start over with --restart"
-FIRST_COUNT = 32
-COUNT_MAX = 500
+_pack_command: Callable[[Any], bytes] = hiredis.pack_command
+_TEMPORARY_ERROR_CODES = ("LOADING", "BUSY", "TRYAGAIN", "CLUSTERDOWN", "MASTERDOWN")
+RESHARDED_MESSAGE = "slots of the Redis Cluster have moved. When the resharding is complete, run the same command again"
+RESTARTED_ADVICE = "Check that it still has its data, and start over with --restart"
+FIRST_PAGE_ELEMENTS = 32
+PAGE_ELEMENTS_MAX = 500
 PAGE_BYTES = MIB
 
 NextPageCommand = Callable[[int, Any, int], Command]
@@ -67,7 +67,7 @@ class Server:
 
     def ask(self, *words: bytes) -> Any:
         """Send one command, and return its reply, even if that is an error."""
-        (reply,) = self._exchange("single", encode(words), 1)
+        (reply,) = self._send_and_receive("single", encode(words), 1)
         return reply
 
     def pipeline_commands(self, commands: Iterable[Command], window_bytes: int = READ_WINDOW_BYTES) -> Iterator[Any]:
@@ -78,10 +78,10 @@ class Server:
             window += encode(command)
             count += 1
             if len(window) >= window_bytes:
-                yield from self._exchange("pipeline", window, count)
+                yield from self._send_and_receive("pipeline", window, count)
                 window, count = bytearray(), 0
         if count:
-            yield from self._exchange("pipeline", window, count)
+            yield from self._send_and_receive("pipeline", window, count)
 
     def pipeline_within(self, requests: Iterable[tuple[Command, int]], reply_bytes_max: int) -> Iterator[Any]:
         """Pipeline `requests`, which are pairs of a command and the expected size of its reply.
@@ -106,7 +106,7 @@ class Server:
         """Return `reply` unless it is an error. Raises `KeyRefused`, `Unavailable` if a retry may help, or a fatal
         error."""
         if isinstance(reply, hiredis.ReplyError):
-            raise self._error(str(reply))
+            raise self._translate_error(str(reply))
         return reply
 
     def close(self) -> None:
@@ -114,18 +114,18 @@ class Server:
         while self._connections_by_role:
             self._connections_by_role.popitem()[1][0].close()
 
-    def _error(self, text: str) -> QuorateError:
+    def _translate_error(self, text: str) -> QuorateError:
         code = text.partition(" ")[0]
         if code in ("MOVED", "ASK"):
-            return PeerError(RESHARDED)
+            return PeerError(RESHARDED_MESSAGE)
         if code in ("NOAUTH", "WRONGPASS", "NOPERM"):
             return Forbidden(f"{self.name} refuses access: {text}")
         error = reply_error(text)
-        if code in _TEMPORARY or isinstance(error, Unavailable | OutcomeUnknown):
+        if code in _TEMPORARY_ERROR_CODES or isinstance(error, Unavailable | OutcomeUnknown):
             return Unavailable(f"{self.name}: {text}")
         return KeyRefused(str(error))
 
-    def _exchange(self, role: str, payload: bytes | bytearray, count: int) -> Iterator[Any]:
+    def _send_and_receive(self, role: str, payload: bytes | bytearray, count: int) -> Iterator[Any]:
         try:
             if role not in self._connections_by_role:
                 self._open_connection(role)
@@ -156,15 +156,15 @@ class Server:
     def _open_connection(self, role: str) -> None:
         self._connections_by_role[role] = self.connect(), hiredis.Reader()
         try:
-            self._greet(role)
+            self._send_greeting(role)
         except QuorateError:
             # Close the connection, or the next command would run without the login, or in the wrong database.
             self._connections_by_role.pop(role)[0].close()
             raise
 
-    def _greet(self, role: str) -> None:
+    def _send_greeting(self, role: str) -> None:
         for command in self.greeting:
-            (reply,) = self._exchange(role, encode(command), 1)
+            (reply,) = self._send_and_receive(role, encode(command), 1)
             try:
                 self.raise_if_error(reply)
             except KeyRefused as error:
@@ -172,42 +172,42 @@ class Server:
                 cause = str(error).partition(", with args")[0]
                 raise CallerError(f"{self.name} refuses {command[0].decode()}: {cause}") from None
         if self.run_id:
-            (info,) = self._exchange(role, encode((b"INFO", b"server")), 1)
+            (info,) = self._send_and_receive(role, encode((b"INFO", b"server")), 1)
             if self.run_id.encode() not in self.raise_if_error(info):
-                raise CallerError(f"{self.name} has restarted or failed over during the import. {RESTARTED}")
+                raise CallerError(f"{self.name} has restarted or failed over during the import. {RESTARTED_ADVICE}")
 
 
 def encode(command: Command) -> bytes:
-    return _pack(tuple(command))
+    return _pack_command(tuple(command))
 
 
 @dataclass
 class PageSizer:
     """Chooses `count`, the number of elements in the next page, from the size of the last page.
 
-    `left` and `left_bytes` describe the unread part of the collection, if they are known.
+    `left` and `unread_bytes` describe the unread part of the collection, if they are known.
     """
 
-    count: int = FIRST_COUNT
+    count: int = FIRST_PAGE_ELEMENTS
     page_bytes: int = PAGE_BYTES
     left: int = 0
     """The number of unread elements, if it is known."""
-    left_bytes: int = 0
-    count_max: int = COUNT_MAX
+    unread_bytes: int = 0
+    count_max: int = PAGE_ELEMENTS_MAX
 
     def __post_init__(self) -> None:
         # Start a large collection with one element, because the first elements may be the large ones.
-        if self.left_bytes > self.page_bytes:
+        if self.unread_bytes > self.page_bytes:
             self.count = 1
 
     def received(self, elements: int, page: Any) -> None:
         """Adjust `count` after a `page` with this many `elements` has arrived."""
-        size_bytes = _size_of(page)
-        self.left, self.left_bytes = self.left - elements, self.left_bytes - size_bytes
+        size_bytes = _reply_bytes(page)
+        self.left, self.unread_bytes = self.left - elements, self.unread_bytes - size_bytes
         like_the_last = self.page_bytes * max(1, elements) // (1 + size_bytes)
         count = min(self.count_max, 2 * self.count, like_the_last)
-        if self.left > 0 and self.left_bytes > self.page_bytes:
-            count = min(count, self.page_bytes * self.left // self.left_bytes)
+        if self.left > 0 and self.unread_bytes > self.page_bytes:
+            count = min(count, self.page_bytes * self.left // self.unread_bytes)
         self.count = max(1, count)
 
 
@@ -227,5 +227,5 @@ def pages(server: Server, reply: Any, request: NextPageCommand, pace: PageSizer)
         reply = server.ask(*request(done, last, pace.count))
 
 
-def _size_of(reply: Any) -> int:
-    return len(reply) if isinstance(reply, bytes) else sum(map(_size_of, reply)) if isinstance(reply, list) else 0
+def _reply_bytes(reply: Any) -> int:
+    return len(reply) if isinstance(reply, bytes) else sum(map(_reply_bytes, reply)) if isinstance(reply, list) else 0

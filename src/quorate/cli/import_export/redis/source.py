@@ -73,10 +73,10 @@ class Source:
         is_encrypted = parts.scheme in ("rediss", "valkeys")
         if any(tls) and not is_encrypted:
             raise CallerError("--redis-ca and --redis-certificate need a URL that begins with rediss://")
-        self._tls = client_context(*tls, option="--redis-") if is_encrypted else None
+        self._tls_context = client_context(*tls, option="--redis-") if is_encrypted else None
         password = unquote_to_bytes(parts.password or "") or os.fsencode(os.environ.get("REDISCLI_AUTH", ""))
         user = [unquote_to_bytes(parts.username)] if parts.username else []
-        self._login: list[Command] = [(b"AUTH", *user, password)] if password else []
+        self._login_commands: list[Command] = [(b"AUTH", *user, password)] if password else []
         self.slots = self.read_slots()
         self.run_ids: list[str] = []
         """The run id of each primary. It changes when a primary restarts or is replaced, which invalidates its
@@ -87,7 +87,7 @@ class Source:
 
     def read_slots(self) -> list[tuple[int, int, Address]]:
         """Return the first slot, last slot and primary of each slot range. The list is empty without Redis Cluster."""
-        with closing(self._server(self.address, 0)) as server:
+        with closing(self._make_server(self.address, 0)) as server:
             _refuse_quorate(server)
             info = server.info()
             if "sentinel" in (info.get("redis_mode"), info.get("server_mode")):
@@ -109,7 +109,7 @@ class Source:
         """Return the primary and number of each database that has keys now."""
         used: set[tuple[Address, int]] = set()
         for address in {shard.address for shard in self.shards}:
-            with closing(self._server(address, 0)) as server:
+            with closing(self._make_server(address, 0)) as server:
                 used |= {(address, database) for database in _used_databases(server.info())}
         return used
 
@@ -118,7 +118,7 @@ class Source:
             shard.server.close()
 
     def _add_shards(self, address: Address) -> None:
-        with closing(self._server(address, 0)) as server:
+        with closing(self._make_server(address, 0)) as server:
             info = server.info()
         self.run_ids.append(info.get("run_id", ""))
         wanted = _used_databases(info) if self.database is None else {self.database}
@@ -133,20 +133,20 @@ class Source:
         for database in range(DATABASES) if self.database is None else wanted:
             counts = dict(pair.split("=", 1) for pair in info.get(f"db{database}", "keys=0").split(","))
             expiring_fields = any(counts.get(name, "0") != "0" for name in _HASHES_WITH_TTLS)
-            server = self._server(address, database, self.run_ids[-1])
+            server = self._make_server(address, database, self.run_ids[-1])
             self.shards.append(Shard(address, database, server, health, int(counts["keys"]), recent, expiring_fields))
 
-    def _server(self, address: Address, database: int, run_id: str = "") -> Server:
-        greeting = [*self._login, (b"SELECT", b"%d" % database)] if database else self._login
-        advice = _MAY_NEED_CERTIFICATE if self._tls else _MAY_NEED_TLS
+    def _make_server(self, address: Address, database: int, run_id: str = "") -> Server:
+        greeting = [*self._login_commands, (b"SELECT", b"%d" % database)] if database else self._login_commands
+        advice = _MAY_NEED_CERTIFICATE if self._tls_context else _MAY_NEED_TLS
         return Server(_label_of(address), partial(self._connect, address), greeting, run_id, advice)
 
     def _connect(self, address: Address) -> socket.socket:
         connected = socket.create_connection(address, CONNECT_TIMEOUT_S)
-        if self._tls is None:
+        if self._tls_context is None:
             return connected
         try:
-            return self._tls.wrap_socket(connected, server_hostname=address[0])
+            return self._tls_context.wrap_socket(connected, server_hostname=address[0])
         except ssl.SSLCertVerificationError as error:
             raise CallerError(
                 f"the TLS certificate of {_label_of(address)} was refused: {error.verify_message}. Name its CA with "
@@ -190,7 +190,7 @@ class HealthWatcher:
     """Watches one Redis process for evictions and broken replication. `info` is its INFO before the import."""
 
     def __init__(self, info: Info) -> None:
-        self._evicted = int(info.get("evicted_keys", 0))
+        self._evicted_keys_at_start = int(info.get("evicted_keys", 0))
 
     def check(self, server: Server) -> ReplyLimits:
         """Return the current limits for requests to `server`.
@@ -198,11 +198,11 @@ class HealthWatcher:
         Raises `CallerError` if Redis evicts keys or is about to, and `Unavailable` if it has lost its primary.
         """
         info = server.info()
-        _check_link(server, info)
+        _check_replication_link(server, info)
         limit = int(info.get("maxmemory", 0))
         used = int(info.get("used_memory", 0)) - int(info.get("mem_not_counted_for_evict", 0))
         advice = f"Raise its limit (`CONFIG SET maxmemory {max(limit, used) * 5 // 4 // MIB + 16}mb`), and run again"
-        if (evicted := int(info.get("evicted_keys", 0)) - self._evicted) > 0:
+        if (evicted := int(info.get("evicted_keys", 0)) - self._evicted_keys_at_start) > 0:
             raise CallerError(f"{server.name} has evicted {evicted} keys during the import, which stopped. {advice}")
         if not limit:
             return ReplyLimits()
@@ -224,28 +224,28 @@ def wait_for_primary(server: Server, patience_s: float) -> None:
     info = server.info()
     if not _is_replica(info):
         return
-    _check_link(server, info)
+    _check_replication_link(server, info)
     click.echo(f"{server.name} is a replica: waiting for a heartbeat of its primary", err=True)
     wait_s = max(HEARTBEAT_WAIT_S_MIN, patience_s)
     offset, deadline = info.get("slave_repl_offset"), time.monotonic() + wait_s
     while offset is not None and info.get("slave_repl_offset") == offset:
         if time.monotonic() > deadline:
-            raise _cut_off(server, f"has received nothing from its primary for {wait_s:.0f} s")
+            raise _stale_replica_error(server, f"has received nothing from its primary for {wait_s:.0f} s")
         sleep_poll_interval()
         info = server.info()
-        _check_link(server, info)
+        _check_replication_link(server, info)
 
 
 def _is_replica(info: Info) -> bool:
     return info.get("role") in ("slave", "replica")
 
 
-def _check_link(server: Server, info: Info) -> None:
+def _check_replication_link(server: Server, info: Info) -> None:
     if _is_replica(info) and info.get("master_link_status", "up") != "up":
-        raise _cut_off(server, "is not connected to its primary")
+        raise _stale_replica_error(server, "is not connected to its primary")
 
 
-def _cut_off(server: Server, problem: str) -> Unavailable:
+def _stale_replica_error(server: Server, problem: str) -> Unavailable:
     return Unavailable(
         f"{server.name} is a replica that {problem}, so its data may be outdated. Import from the primary. If that is "
         "lost for good, promote the replica with `REPLICAOF NO ONE`"

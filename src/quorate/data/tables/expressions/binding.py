@@ -12,13 +12,13 @@ from quorate.data.tables.expressions import syntax
 from quorate.data.tables.expressions.reserved_words import RESERVED_WORDS
 from quorate.data.tables.expressions.syntax import Action, BadExpression, Call, Constant, Node, Path
 from quorate.data.tables.values import (
-    SCALARS,
-    SETS,
+    SCALAR_TYPES,
+    SET_TYPES,
     TYPES,
     Value,
     canonical_value,
     check_name,
-    comparable,
+    comparable_bytes,
     item_size,
     kind_of,
     text_size,
@@ -36,20 +36,20 @@ _PREDICATES: Final = {
 """The functions that are conditions, each with its number of operands."""
 _CONDITION_FUNCTIONS: Final = {**_PREDICATES, "size": 1}
 _UPDATE_FUNCTIONS: Final = {"if_not_exists": 2, "list_append": 2}
-_NEED_A_PATH: Final = ("attribute_exists", "attribute_not_exists", "if_not_exists")
+_FUNCTIONS_ON_PATHS: Final = ("attribute_exists", "attribute_not_exists", "if_not_exists")
 _NEED_DISTINCT_OPERANDS: Final = (*syntax.COMPARATORS, "begins_with", "contains")
 """The operators and functions whose two operands must not be the same path."""
-_OPERAND_TYPES: Final[dict[str, tuple[str, ...]]] = {
-    **dict.fromkeys(("<", "<=", ">", ">=", "BETWEEN"), SCALARS),
+_OPERAND_TYPES_BY_OPERATOR: Final[dict[str, tuple[str, ...]]] = {
+    **dict.fromkeys(("<", "<=", ">", ">=", "BETWEEN"), SCALAR_TYPES),
     **dict.fromkeys(("+", "-"), ("N",)),
     "begins_with": ("S", "B"),
-    "size": ("S", "B", "L", "M", *SETS),
+    "size": ("S", "B", "L", "M", *SET_TYPES),
     "list_append": ("L",),
 }
 _TYPE_NAMES: Final = {"S": "STRING", "N": "NUMBER", "B": "BINARY", "L": "LIST", "M": "MAP", "BOOL": "BOOLEAN"}
-_ANY_TYPE: Final = "{NS,SS,L,BS,N,M,B,BOOL,NULL,S}"
-_PLACEHOLDER: Final = re.compile(r"[A-Za-z0-9_]+")
-_WRONG_TYPE: Final = "Incorrect operand type for operator or function; "
+_ALL_TYPES_TEXT: Final = "{NS,SS,L,BS,N,M,B,BOOL,NULL,S}"
+_PLACEHOLDER_PATTERN: Final = re.compile(r"[A-Za-z0-9_]+")
+_WRONG_TYPE_ERROR: Final = "Incorrect operand type for operator or function; "
 
 
 class Bindings:
@@ -58,28 +58,30 @@ class Bindings:
     def __init__(self, names: Mapping[str, str] | None, values: Mapping[str, Any] | None) -> None:
         _check_placeholders("ExpressionAttributeNames", "#", names)
         _check_placeholders("ExpressionAttributeValues", ":", values)
-        self._names = names or {}
-        self._values: dict[str, Value] = {}
+        self._names_by_placeholder = names or {}
+        self._values_by_placeholder: dict[str, Value] = {}
         self._used_placeholders: dict[str, None] = {}
-        for key, name in self._names.items():
+        for key, name in self._names_by_placeholder.items():
             if not name:
                 raise invalid(f"ExpressionAttributeNames contains invalid value: Empty attribute name for key {key}")
             check_name(name)
         for key, value in (values or {}).items():
             try:
-                self._values[key] = canonical_value(value)
+                self._values_by_placeholder[key] = canonical_value(value)
             except TableError as error:
                 if error.kind == "ValidationException":
                     error.formerly(
                         f"ExpressionAttributeValues contains invalid value: {error.older_wording} for key {key}"
                     )
                 raise
-        size = item_size(self._values) + sum([len(key) + text_size(name) for key, name in self._names.items()])
+        size = item_size(self._values_by_placeholder) + sum(
+            [len(key) + text_size(name) for key, name in self._names_by_placeholder.items()]
+        )
         if size > limits.SUBSTITUTED_BYTES_MAX:
             raise invalid("Combined size of ExpressionAttributeNames and ExpressionAttributeValues exceeds max size")
 
     def condition(self, parameter: str, text: str) -> Node:
-        return _bind_parameter(parameter, lambda: self._condition(syntax.parse_condition(text)))
+        return _bind_parameter(parameter, lambda: self._bind_condition(syntax.parse_condition(text)))
 
     def projection(self, text: str) -> list[Path]:
         return _bind_parameter(
@@ -87,38 +89,38 @@ class Bindings:
         )
 
     def update(self, text: str) -> list[Action]:
-        return _bind_parameter("UpdateExpression", lambda: self._update(syntax.parse_update(text)))
+        return _bind_parameter("UpdateExpression", lambda: self._bind_actions(syntax.parse_update(text)))
 
     def check_all_used(self) -> None:
-        for parameter, given in (("Names", self._names), ("Values", self._values)):
+        for parameter, given in (("Names", self._names_by_placeholder), ("Values", self._values_by_placeholder)):
             if unused := [key for key in given if key not in self._used_placeholders]:
                 keys = ", ".join(unused)[:1024]
                 raise invalid(
                     f"Value provided in ExpressionAttribute{parameter} unused in expressions: keys: {{{keys}}}"
                 )
 
-    def _condition(self, node: Node) -> Node:
+    def _bind_condition(self, node: Node) -> Node:
         assert isinstance(node, Call), "the parser accepts no other condition"
-        if node.name in syntax.LOGICAL:
-            return Call(node.name, tuple(map(self._condition, node.operands)))
+        if node.name in syntax.LOGICAL_OPERATORS:
+            return Call(node.name, tuple(map(self._bind_condition, node.operands)))
         if node.name == "size":
             raise _misuse_error(node.name)
         return self._bind_call(node, _CONDITION_FUNCTIONS)
 
-    def _update(self, actions: Sequence[Action]) -> list[Action]:
+    def _bind_actions(self, actions: Sequence[Action]) -> list[Action]:
         bound = []
         for verb, path, operand in actions:
-            action = Action(verb, self._bind_path(path), operand and self._operand(operand, _UPDATE_FUNCTIONS))
+            action = Action(verb, self._bind_path(path), operand and self._bind_operand(operand, _UPDATE_FUNCTIONS))
             if verb != "SET" and isinstance(action.operand, Constant):
                 kind = kind_of(action.operand.value)
-                if kind not in SETS and (verb, kind) != ("ADD", "N"):
+                if kind not in SET_TYPES and (verb, kind) != ("ADD", "N"):
                     found = f"operator: {verb}, operand type: {_TYPE_NAMES.get(kind, kind)}"
-                    raise BadExpression(f"{_WRONG_TYPE}{found}, typeSet: ALLOWED_FOR_{verb}_OPERAND")
+                    raise BadExpression(f"{_WRONG_TYPE_ERROR}{found}, typeSet: ALLOWED_FOR_{verb}_OPERAND")
             bound.append(action)
         _check_no_overlap([action.path for action in bound])
         return bound
 
-    def _operand(self, node: Node, functions: Mapping[str, int]) -> Node:
+    def _bind_operand(self, node: Node, functions: Mapping[str, int]) -> Node:
         if isinstance(node, Path):
             return self._bind_path(node)
         if isinstance(node, Call):
@@ -127,11 +129,11 @@ class Bindings:
             return self._bind_call(node, functions)
         if isinstance(node, Constant):
             return node
-        if node.name not in self._values:
+        if node.name not in self._values_by_placeholder:
             undefined = "An expression attribute value used in expression is not defined"
             raise BadExpression(f"{undefined}; attribute value: {node.name}")
         self._used_placeholders[node.name] = None
-        return Constant(self._values[node.name])
+        return Constant(self._values_by_placeholder[node.name])
 
     def _bind_call(self, node: Call, functions: Mapping[str, int]) -> Call:
         name, count = node.name, len(node.operands)
@@ -140,18 +142,18 @@ class Bindings:
                 place = "a condition" if name in _UPDATE_FUNCTIONS else "an update"
                 raise BadExpression(f"The function is not allowed in {place} expression; function: {name}")
             raise BadExpression(f"Invalid function name; function: {name}")
-        call = Call(name, tuple([self._operand(operand, functions) for operand in node.operands]))
+        call = Call(name, tuple([self._bind_operand(operand, functions) for operand in node.operands]))
         if count != functions.get(name, count):
             wrong = "Incorrect number of operands for operator or function"
             raise BadExpression(f"{wrong}; operator or function: {name}, number of operands: {count}")
         if name == "IN" and count - 1 > limits.IN_OPERANDS_MAX:
             raise BadExpression(f"The IN operator is provided with too many operands; number of operands: {count - 1}")
-        if name in _NEED_A_PATH and not isinstance(call.operands[0], Path):
+        if name in _FUNCTIONS_ON_PATHS and not isinstance(call.operands[0], Path):
             raise BadExpression(f"Operator or function requires a document path; operator or function: {name}")
         first = call.operands[0]
         if name in _NEED_DISTINCT_OPERANDS and isinstance(first, Path) and first == call.operands[1]:
             wrong = "The first operand must be distinct from the remaining operands for this operator or function"
-            raise BadExpression(f"{wrong}; operator: {name}, first operand: {_shown_path(first)}")
+            raise BadExpression(f"{wrong}; operator: {name}, first operand: {_format_path(first)}")
         _check_types(call)
         return call
 
@@ -163,14 +165,14 @@ class Bindings:
             if name.upper() in RESERVED_WORDS:
                 raise BadExpression(f"Attribute name is a reserved keyword; reserved keyword: {name}")
             return name
-        if name not in self._names:
+        if name not in self._names_by_placeholder:
             undefined = "An expression attribute name used in the document path is not defined"
             raise BadExpression(f"{undefined}; attribute name: {name}")
         self._used_placeholders[name] = None
-        return self._names[name]
+        return self._names_by_placeholder[name]
 
 
-class Literals(Bindings):
+class PartiqlValidator(Bindings):
     """Validates the trees of a PartiQL statement, which have no placeholders and no reserved words."""
 
     def __init__(self) -> None:
@@ -179,8 +181,8 @@ class Literals(Bindings):
     def check(self, condition: Node | None, actions: Sequence[Action]) -> None:
         """Validate a tree. Raises `BadExpression`."""
         if condition is not None:
-            self._condition(condition)
-        self._update(actions)
+            self._bind_condition(condition)
+        self._bind_actions(actions)
 
     def _resolve_name(self, name: str) -> str:
         return name
@@ -200,7 +202,7 @@ def _check_placeholders(parameter: str, sigil: str, given: Mapping[str, Any] | N
         if len(key) > limits.PLACEHOLDER_BYTES_MAX:
             too_long = f"The expression attribute map contains a key that is too long; size of key: {len(key)}"
             raise invalid(f"{parameter} contains invalid key: {too_long}")
-        if key[:1] != sigil or not _PLACEHOLDER.fullmatch(key, 1):
+        if key[:1] != sigil or not _PLACEHOLDER_PATTERN.fullmatch(key, 1):
             raise invalid(f'{parameter} contains invalid key: Syntax error; key: "{key}"')
 
 
@@ -217,14 +219,14 @@ def _known_type(node: Node) -> str:
 
 def _check_types(call: Call) -> None:
     name, operands = call.name, call.operands
-    allowed = _OPERAND_TYPES.get(name, TYPES)
+    allowed = _OPERAND_TYPES_BY_OPERATOR.get(name, TYPES)
     if name == "attribute_type":
         allowed, operands = ("S",), operands[1:]
         if isinstance(operands[0], Path):
-            raise BadExpression(f"{_WRONG_TYPE}operator or function: {name}, operand type: {_ANY_TYPE}")
+            raise BadExpression(f"{_WRONG_TYPE_ERROR}operator or function: {name}, operand type: {_ALL_TYPES_TEXT}")
     for kind in map(_known_type, operands):
         if kind and kind not in allowed:
-            raise BadExpression(f"{_WRONG_TYPE}operator or function: {name}, operand type: {kind}")
+            raise BadExpression(f"{_WRONG_TYPE_ERROR}operator or function: {name}, operand type: {kind}")
     values = [operand.value for operand in call.operands[1:] if isinstance(operand, Constant)]
     if name == "attribute_type" and values and values[0]["S"] not in TYPES:
         valid = "valid types: {B,NULL,SS,BOOL,L,BS,N,NS,S,M}"
@@ -232,12 +234,12 @@ def _check_types(call: Call) -> None:
     if name == "BETWEEN" and len(values) == 2:
         low, high = values
         if kind_of(low) != kind_of(high):
-            raise _bad_bounds("same data type for lower and upper bounds", low, high)
-        if comparable(low) > comparable(high):
-            raise _bad_bounds("upper bound to be greater than or equal to lower bound", low, high)
+            raise _between_bounds_error("same data type for lower and upper bounds", low, high)
+        if comparable_bytes(low) > comparable_bytes(high):
+            raise _between_bounds_error("upper bound to be greater than or equal to lower bound", low, high)
 
 
-def _bad_bounds(rule: str, *bounds: Value) -> BadExpression:
+def _between_bounds_error(rule: str, *bounds: Value) -> BadExpression:
     low, high = [f"AttributeValue: {{{kind}:{text[:1024]}}}" for bound in bounds for kind, text in bound.items()]
     return BadExpression(
         f"The BETWEEN operator requires {rule}; lower bound operand: {low}, upper bound operand: {high}"
@@ -263,8 +265,8 @@ def _check_no_overlap(paths: list[Path]) -> list[Path]:
 
 def _overlap_error(verb: str, one: Path, other: Path) -> BadExpression:
     advice = f"Two document paths {verb} with each other; must remove or rewrite one of these paths"
-    return BadExpression(f"{advice}; path one: {_shown_path(one)}, path two: {_shown_path(other)}")
+    return BadExpression(f"{advice}; path one: {_format_path(one)}, path two: {_format_path(other)}")
 
 
-def _shown_path(path: Path) -> str:
+def _format_path(path: Path) -> str:
     return f"[{', '.join([part if isinstance(part, str) else f'[{part}]' for part in path.parts])}]"

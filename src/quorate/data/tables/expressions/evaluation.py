@@ -9,10 +9,10 @@ from typing import Any, Final
 
 from quorate.base.steps import Divided
 from quorate.data.tables.expressions.syntax import Call, Constant, Node, Path
-from quorate.data.tables.values import SCALARS, Item, Value, comparable, kind_of
+from quorate.data.tables.values import SCALAR_TYPES, Item, Value, comparable_bytes, kind_of
 
-_FEW_PATHS: Final = 8
-_ORDERS: Final[dict[str, Callable[[bytes, bytes], bool]]] = {
+_ONE_STEP_PATHS_MAX: Final = 8
+_COMPARISON_BY_OPERATOR: Final[dict[str, Callable[[bytes, bytes], bool]]] = {
     "<": operator.lt,
     "<=": operator.le,
     ">": operator.gt,
@@ -44,20 +44,20 @@ def paths_in(node: Node) -> Iterator[Path]:
             waiting += reversed(node.operands)
 
 
-def holds(condition: Node, item: Item) -> bool:
+def is_condition_met(condition: Node, item: Item) -> bool:
     """True if the item meets the condition. Pass an empty item for an absent one. A comparison with a missing
     attribute, or of different types, is false, except for `<>`."""
     assert isinstance(condition, Call), "a condition is an operator or a function"
     name, operands = condition.name, condition.operands
     if name == "NOT":
-        return not holds(operands[0], item)
+        return not is_condition_met(operands[0], item)
     if name in ("AND", "OR"):
         decisive = name == "OR"
         for operand in operands:
-            if holds(operand, item) == decisive:
+            if is_condition_met(operand, item) == decisive:
                 return decisive
         return not decisive
-    first, *others = [_operand(operand, item) for operand in operands]
+    first, *others = [_evaluate_operand(operand, item) for operand in operands]
     if first is None:
         return name in ("attribute_not_exists", "<>")
     if not others:
@@ -65,34 +65,34 @@ def holds(condition: Node, item: Item) -> bool:
     if name in ("=", "IN", "<>"):
         return (first in others) != (name == "<>")
     if name == "BETWEEN":
-        return _relates(">=", first, others[0]) and _relates("<=", first, others[1])
-    return _relates(name, first, others[0])
+        return _is_relation_true(">=", first, others[0]) and _is_relation_true("<=", first, others[1])
+    return _is_relation_true(name, first, others[0])
 
 
-def holds_in_steps(condition: Node, item: Item) -> Divided[bool]:
+def evaluate_in_steps(condition: Node, item: Item) -> Divided[bool]:
     """Evaluate the condition, and yield before each comparison, because one comparison may scan the whole item."""
     assert isinstance(condition, Call), "a condition is an operator or a function"
     name, operands = condition.name, condition.operands
     if name == "NOT":
-        return not (yield from holds_in_steps(operands[0], item))
+        return not (yield from evaluate_in_steps(operands[0], item))
     if name == "IN" and any(isinstance(operand, Path) for operand in operands[1:]):
         name, operands = "OR", tuple([Call("=", (operands[0], other)) for other in operands[1:]])
     if name not in ("AND", "OR"):
         yield
-        return holds(condition, item)
+        return is_condition_met(condition, item)
     decisive = name == "OR"
     for operand in operands:
-        if (yield from holds_in_steps(operand, item)) == decisive:
+        if (yield from evaluate_in_steps(operand, item)) == decisive:
             return decisive
     return not decisive
 
 
 def is_long(condition: Node) -> bool:
-    """True if the condition has so many operands that it needs `holds_in_steps`."""
-    return next(islice(paths_in(condition), _FEW_PATHS, None), None) is not None
+    """True if the condition has so many operands that it needs `evaluate_in_steps`."""
+    return next(islice(paths_in(condition), _ONE_STEP_PATHS_MAX, None), None) is not None
 
 
-def _relates(name: str, one: Value, other: Value | None) -> bool:
+def _is_relation_true(name: str, one: Value, other: Value | None) -> bool:
     if other is None:
         return False
     kind, other_kind = kind_of(one), kind_of(other)
@@ -102,26 +102,26 @@ def _relates(name: str, one: Value, other: Value | None) -> bool:
         return other in one[kind]
     if name == "contains" and kind == other_kind + "S":
         return other[other_kind] in one[kind]
-    if kind != other_kind or kind not in SCALARS:
+    if kind != other_kind or kind not in SCALAR_TYPES:
         return False
-    left, right = comparable(one), comparable(other)
-    if name in _ORDERS:
-        return _ORDERS[name](left, right)
+    left, right = comparable_bytes(one), comparable_bytes(other)
+    if name in _COMPARISON_BY_OPERATOR:
+        return _COMPARISON_BY_OPERATOR[name](left, right)
     return kind != "N" and (right in left if name == "contains" else left.startswith(right))
 
 
-def _operand(node: Node, item: Item) -> Value | None:
+def _evaluate_operand(node: Node, item: Item) -> Value | None:
     if isinstance(node, Constant):
         return node.value
     if isinstance(node, Path):
         return find(item, node.parts)
     assert isinstance(node, Call), "only `size` is left"
-    value = _operand(node.operands[0], item)
+    value = _evaluate_operand(node.operands[0], item)
     if value is None or (kind := kind_of(value)) in ("N", "BOOL", "NULL"):
         return None
     if kind == "S":
         return {"N": str(len(value[kind].encode("utf-16-le")) // 2)}
-    return {"N": str(len(comparable(value) if kind == "B" else value[kind]))}
+    return {"N": str(len(comparable_bytes(value) if kind == "B" else value[kind]))}
 
 
 def project(item: Item, paths: Sequence[Path]) -> Item:

@@ -58,31 +58,31 @@ class BadExpression(Exception):
 
 
 COMPARATORS: Final = ("=", "<>", "<", "<=", ">", ">=")
-LOGICAL: Final = ("AND", "OR", "NOT")
-OPERATORS: Final = (*COMPARATORS, *LOGICAL, "BETWEEN", "IN")
-_VERBS: Final = ("SET", "REMOVE", "ADD", "DELETE")
-_KEYWORDS: Final = (*LOGICAL, "BETWEEN", "IN", "SET", "ADD", "DELETE")
+LOGICAL_OPERATORS: Final = ("AND", "OR", "NOT")
+OPERATORS: Final = (*COMPARATORS, *LOGICAL_OPERATORS, "BETWEEN", "IN")
+_UPDATE_VERBS: Final = ("SET", "REMOVE", "ADD", "DELETE")
+_KEYWORDS: Final = (*LOGICAL_OPERATORS, "BETWEEN", "IN", "SET", "ADD", "DELETE")
 _PRECEDENCE: Final = {"OR": 1, "AND": 2, **dict.fromkeys((*COMPARATORS, "BETWEEN", "IN"), 4)}
 _NOT_PRECEDENCE: Final = 3
-_TOKEN: Final = re.compile(r"[#:][A-Za-z0-9_]+|[A-Za-z][A-Za-z0-9_]*|0|[1-9][0-9]*|<>|<=|>=|[^ \t\r\n]")
-_END: Final = "<EOF>"
-_INDEX_MAX: Final = 2**31 - 1
-_CACHED: Final = 256
+_TOKEN_PATTERN: Final = re.compile(r"[#:][A-Za-z0-9_]+|[A-Za-z][A-Za-z0-9_]*|0|[1-9][0-9]*|<>|<=|>=|[^ \t\r\n]")
+_END_TOKEN: Final = "<EOF>"
+_LIST_INDEX_MAX: Final = 2**31 - 1
+_CACHED_EXPRESSIONS_MAX: Final = 256
 
 
-@lru_cache(_CACHED)
+@lru_cache(_CACHED_EXPRESSIONS_MAX)
 def parse_condition(text: str) -> Node:
     parser = _Parser(text)
     return parser.expect_end(parser.parse_condition(0))
 
 
-@lru_cache(_CACHED)
+@lru_cache(_CACHED_EXPRESSIONS_MAX)
 def parse_projection(text: str) -> tuple[Path, ...]:
     parser = _Parser(text)
     return parser.expect_end(parser.parse_comma_separated(parser.parse_path))
 
 
-@lru_cache(_CACHED)
+@lru_cache(_CACHED_EXPRESSIONS_MAX)
 def parse_update(text: str) -> tuple[Action, ...]:
     return _Parser(text).parse_update()
 
@@ -91,9 +91,9 @@ def _is_word(token: str) -> bool:
     return token[0].isalpha() and token.isascii() and token.upper() not in _KEYWORDS
 
 
-def _check_bounds(tokens: list[str]) -> None:
+def _check_complexity(tokens: list[str]) -> None:
     operators = depth = 0
-    for before, token in zip([_END, *tokens], tokens, strict=False):
+    for before, token in zip([_END_TOKEN, *tokens], tokens, strict=False):
         is_function = token == "(" and _is_word(before)
         operators += is_function or token in ("+", "-") or token.upper() in OPERATORS
         depth += (token == "(") - (token == ")")
@@ -110,15 +110,15 @@ class _Parser:
         if not text:
             raise BadExpression("The expression can not be empty;")
         self._text = text
-        self._matches = list(_TOKEN.finditer(text))
-        self._tokens = [*[match[0] for match in self._matches], _END]
+        self._token_matches = list(_TOKEN_PATTERN.finditer(text))
+        self._tokens = [*[match[0] for match in self._token_matches], _END_TOKEN]
         self._position = 0
         self._last_parenthesised: Node | None = None
         """The tree inside the last closed parentheses. It is kept to detect redundant parentheses."""
-        _check_bounds(self._tokens)
+        _check_complexity(self._tokens)
 
     def expect_end(self, parsed: T) -> T:
-        self._expect(_END)
+        self._expect(_END_TOKEN)
         return parsed
 
     def parse_comma_separated(self, parse: Callable[[], T]) -> tuple[T, ...]:
@@ -134,73 +134,75 @@ class _Parser:
         elif self._accept("("):
             left = self._close_parenthesis(self.parse_condition(0, may_be_operand=True))
         else:
-            left = self._operand()
+            left = self._parse_operand()
         while _PRECEDENCE.get(operator := self._tokens[self._position].upper(), 0) > binding:
             is_condition = isinstance(left, Call) and left.name in OPERATORS
-            if not isinstance(left, Call) if operator in LOGICAL else is_condition:
-                raise self._error()
+            if not isinstance(left, Call) if operator in LOGICAL_OPERATORS else is_condition:
+                raise self._syntax_error()
             self._position += 1
             right = (
-                (self.parse_condition(_PRECEDENCE[operator]),) if operator in LOGICAL else self._compared_with(operator)
+                (self.parse_condition(_PRECEDENCE[operator]),)
+                if operator in LOGICAL_OPERATORS
+                else self._parse_right_operands(operator)
             )
             left = Call(operator, (left, *right))
         if not (may_be_operand or isinstance(left, Call)):
-            raise self._error()
+            raise self._syntax_error()
         return left
 
-    def _compared_with(self, operator: str) -> tuple[Node, ...]:
+    def _parse_right_operands(self, operator: str) -> tuple[Node, ...]:
         if operator == "IN":
-            return self._arguments()
-        first = self._operand()
+            return self._parse_arguments()
+        first = self._parse_operand()
         if operator != "BETWEEN":
             return (first,)
         self._expect("AND")
-        return first, self._operand()
+        return first, self._parse_operand()
 
     def parse_update(self) -> tuple[Action, ...]:
         sections: dict[str, tuple[Action, ...]] = {}
-        while not sections or self._tokens[self._position] != _END:
+        while not sections or self._tokens[self._position] != _END_TOKEN:
             verb = self._tokens[self._position].upper()
-            if verb not in _VERBS:
-                raise self._error()
+            if verb not in _UPDATE_VERBS:
+                raise self._syntax_error()
             self._position += 1
-            actions = self.parse_comma_separated(lambda: self._action(verb))  # noqa: B023
+            actions = self.parse_comma_separated(lambda: self._parse_action(verb))  # noqa: B023
             if verb in sections:
                 raise BadExpression(f'The "{verb}" section can only be used once in an update expression;')
             sections[verb] = actions
         return tuple([action for actions in sections.values() for action in actions])
 
-    def _action(self, verb: str) -> Action:
+    def _parse_action(self, verb: str) -> Action:
         path = self.parse_path()
         if verb == "REMOVE":
             return Action(verb, path)
         if verb != "SET":
-            return Action(verb, path, self._placeholder())
+            return Action(verb, path, self._parse_placeholder())
         self._expect("=")
         return Action(verb, path, self._parse_sum())
 
     def _parse_sum(self) -> Node:
-        left = self._close_parenthesis(self._parse_sum()) if self._accept("(") else self._operand()
+        left = self._close_parenthesis(self._parse_sum()) if self._accept("(") else self._parse_operand()
         operator = self._tokens[self._position]
         if operator not in ("+", "-") or (isinstance(left, Call) and left.name in ("+", "-")):
             return left
         self._position += 1
-        return Call(operator, (left, self._operand()))
+        return Call(operator, (left, self._parse_operand()))
 
-    def _operand(self) -> Node:
+    def _parse_operand(self) -> Node:
         token = self._tokens[self._position]
         if self._accept("("):
-            return self._close_parenthesis(self._operand())
+            return self._close_parenthesis(self._parse_operand())
         if token[0] == ":":
-            return self._placeholder()
+            return self._parse_placeholder()
         if _is_word(token) and self._tokens[self._position + 1] == "(":
             self._position += 1
-            return Call(token, self._arguments())
+            return Call(token, self._parse_arguments())
         return self.parse_path()
 
-    def _arguments(self) -> tuple[Node, ...]:
+    def _parse_arguments(self) -> tuple[Node, ...]:
         self._expect("(")
-        operands = self.parse_comma_separated(self._operand)
+        operands = self.parse_comma_separated(self._parse_operand)
         self._expect(")")
         return operands
 
@@ -211,38 +213,38 @@ class _Parser:
         self._last_parenthesised = inner
         return inner
 
-    def _placeholder(self) -> Placeholder:
+    def _parse_placeholder(self) -> Placeholder:
         token = self._tokens[self._position]
         if token[0] != ":" or len(token) == 1:
-            raise self._error()
+            raise self._syntax_error()
         self._position += 1
         return Placeholder(token)
 
     def parse_path(self) -> Path:
-        parts: list[str | int] = [self._name()]
+        parts: list[str | int] = [self._parse_name()]
         while True:
             if self._accept("."):
-                parts.append(self._name())
+                parts.append(self._parse_name())
             elif self._accept("["):
-                parts.append(self._index())
+                parts.append(self._parse_list_index())
                 self._expect("]")
             elif len(parts) > limits.NESTING_MAX:
                 raise BadExpression(f"The document path has too many nesting levels; nesting levels: {len(parts)}")
             else:
                 return Path(tuple(parts))
 
-    def _name(self) -> str:
+    def _parse_name(self) -> str:
         token = self._tokens[self._position]
         if not _is_word(token) and (token[0] != "#" or len(token) == 1):
-            raise self._error()
+            raise self._syntax_error()
         self._position += 1
         return token
 
-    def _index(self) -> int:
+    def _parse_list_index(self) -> int:
         token = self._tokens[self._position]
         if not (token.isascii() and token.isdigit()):
-            raise self._error()
-        if len(token) > len(str(_INDEX_MAX)) or int(token) > _INDEX_MAX:
+            raise self._syntax_error()
+        if len(token) > len(str(_LIST_INDEX_MAX)) or int(token) > _LIST_INDEX_MAX:
             raise BadExpression(f"List index is not within the allowable range; index: [{token}]")
         self._position += 1
         return int(token)
@@ -254,9 +256,9 @@ class _Parser:
 
     def _expect(self, token: str) -> None:
         if not self._accept(token):
-            raise self._error()
+            raise self._syntax_error()
 
-    def _error(self) -> BadExpression:
-        around = self._matches[max(0, self._position - 1) : self._position + 2]
+    def _syntax_error(self) -> BadExpression:
+        around = self._token_matches[max(0, self._position - 1) : self._position + 2]
         near = self._text[around[0].start() : around[-1].end()] if around else ""
         return BadExpression(f'Syntax error; token: "{self._tokens[self._position]}", near: "{near}"')

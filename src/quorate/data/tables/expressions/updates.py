@@ -11,10 +11,10 @@ from quorate.data.tables.errors import TableError, invalid
 from quorate.data.tables.expressions.evaluation import find
 from quorate.data.tables.expressions.syntax import Action, Call, Constant, Node, Path
 from quorate.data.tables.limits import ITEM_BYTES_MAX, NESTING_MAX
-from quorate.data.tables.values import TOO_DEEP, Item, Value, depth_of, kind_of, set_of, value_size
+from quorate.data.tables.values import TOO_DEEP_ERROR, Item, Value, depth_of, kind_of, make_set_value, value_size
 
-TOO_LARGE: Final = "Item size to update has exceeded the maximum allowed size"
-_BAD_PATH: Final = "The document path provided in the update expression is invalid for update"
+UPDATE_TOO_LARGE_ERROR: Final = "Item size to update has exceeded the maximum allowed size"
+_BAD_PATH_ERROR: Final = "The document path provided in the update expression is invalid for update"
 
 
 class WrongOperandType(TableError):
@@ -32,32 +32,32 @@ def apply_actions(item: Item, actions: Sequence[Action]) -> Item:
     for action in actions:
         parts = action.path.parts
         before = find(item, parts)
-        value = _result(action, before, item)
+        value = _value_after_action(action, before, item)
         parent = find(item, parts[:-1])
         if parent is None or kind_of(parent) != ("L" if isinstance(parts[-1], int) else "M"):
-            raise invalid(_BAD_PATH)
+            raise invalid(_BAD_PATH_ERROR)
         if value is not None:
             assigned_bytes += value_size(value)
             if assigned_bytes > ITEM_BYTES_MAX:  # Stop early, because each action can copy the largest attribute.
-                raise invalid(TOO_LARGE)
+                raise invalid(UPDATE_TOO_LARGE_ERROR)
             if len(parts) - 1 + depth_of(value) > NESTING_MAX:
-                raise invalid(TOO_DEEP)
+                raise invalid(TOO_DEEP_ERROR)
             assigned.append((parts, value))
         elif before is not None:
             removed.append(parts)
     after = dict(item)
     for parts, value in sorted(assigned, key=lambda pair: pair[0]):
-        container = _own_container(after, parts)
+        container = _copy_parent_container(after, parts)
         if isinstance(parts[-1], int) and parts[-1] >= len(container):
             container.append(value)
         else:
             container[parts[-1]] = value
     for parts in sorted(removed, reverse=True):
-        del _own_container(after, parts)[parts[-1]]
+        del _copy_parent_container(after, parts)[parts[-1]]
     return after
 
 
-def _own_container(item: Item, parts: tuple[Any, ...]) -> Any:
+def _copy_parent_container(item: Item, parts: tuple[Any, ...]) -> Any:
     """The map or list that contains the path's last part. Values are shared, so it and its parents are copied."""
     container: Any = item
     for part in parts[:-1]:
@@ -67,7 +67,7 @@ def _own_container(item: Item, parts: tuple[Any, ...]) -> Any:
     return container
 
 
-def _result(action: Action, before: Value | None, item: Item) -> Value | None:
+def _value_after_action(action: Action, before: Value | None, item: Item) -> Value | None:
     """The value at the action's path after the update, or None if the action removes it."""
     if action.operand is None:
         return None
@@ -84,7 +84,7 @@ def _result(action: Action, before: Value | None, item: Item) -> Value | None:
     if kind == "L":  # Only `AttributeUpdates` adds to lists.
         return {kind: before[kind] + operand[kind]}
     if action.verb == "ADD":
-        return set_of(kind, before[kind] + operand[kind])
+        return make_set_value(kind, before[kind] + operand[kind])
     deleted = set(operand[kind])
     left = [member for member in before[kind] if member not in deleted]
     return {kind: left} if left else None
@@ -110,5 +110,5 @@ def _evaluate(node: Node, item: Item) -> Value:
     if kind == "N":
         return {kind: (numbers.add if node.name == "+" else numbers.subtract)(left[kind], right[kind])}
     if len(left[kind]) + len(right[kind]) > ITEM_BYTES_MAX:
-        raise invalid(TOO_LARGE)
+        raise invalid(UPDATE_TOO_LARGE_ERROR)
     return {kind: left[kind] + right[kind]}

@@ -18,33 +18,33 @@ from quorate.data.session import Session
 from quorate.data.transactions.runner import atomically
 from quorate.data.types import elements
 from quorate.data.types.streams.stored import ID_MAX, Entry, Id, Stream
-from quorate.values.collections.members import TOO_MUCH
+from quorate.values.collections.members import READ_TOO_LARGE_ERROR
 from quorate.values.elements.elements import STREAM
 
 T = TypeVar("T")
 
 ENTRIES_PER_STEP: Final = 1_024
-_ENTRY_BYTES: Final = 32
+_ENTRY_OVERHEAD_BYTES: Final = 32
 """The bytes that each entry counts towards the limit of a read, beyond its fields."""
 
 
-Function = Callable[[Stream], Divided[T] | T]
+StreamFunction = Callable[[Stream], Divided[T] | T]
 
 
-async def read(session: Session, key: Key, function: Function[T]) -> T:
+async def read(session: Session, key: Key, function: StreamFunction[T]) -> T:
     require_streams(session.database.store, [key])
-    return (await _run(session, key, function))[0]
+    return (await _run_on_stream(session, key, function))[0]
 
 
-async def _run(session: Session, key: Key, function: Function[T]) -> tuple[T, Stream]:
-    members = elements.open_value(session, key, STREAM) or await elements.members_of(session, key, STREAM)
+async def _run_on_stream(session: Session, key: Key, function: StreamFunction[T]) -> tuple[T, Stream]:
+    members = elements.open_value(session, key, STREAM) or await elements.open_members(session, key, STREAM)
     while True:
         try:
             stream = Stream(members, session.now_ms())
             result = function(stream)
             # `isinstance` with the abstract class is slow, and most results are tuples or numbers.
             if not isinstance(result, (tuple, int)) and isinstance(result, Generator):
-                return await slices.stepped(session, result), stream
+                return await slices.run_in_steps(session, result), stream
             return result, stream
         except StorageError as error:
             missing = error
@@ -56,20 +56,22 @@ async def entries(
 ) -> list[Entry] | None:
     """Read a range of entries, in steps if it is long. Returns None if the stream does not exist."""
     require_streams(session.database.store, [key])
-    members = await elements.members_of(session, key, STREAM)
+    members = await elements.open_members(session, key, STREAM)
     if not members:
         return None
     stream, found, size_bytes = Stream(members, 0), list[Entry](), 0
     step = min(ENTRIES_PER_STEP, members.chunk_members())
     while True:
         count = step if limit < 0 else min(step, limit - len(found))
-        part = await paged_reads.fetching(session.store, partial(stream.entries, first, last, count, reverse))
+        part = await paged_reads.read_fetching_pages(
+            session.store, partial(stream.entries, first, last, count, reverse)
+        )
         found += part
         if len(part) < step or len(found) == limit:
             return found
-        size_bytes += sum([_ENTRY_BYTES + sum(map(len, fields)) for _, fields in part])
+        size_bytes += sum([_ENTRY_OVERHEAD_BYTES + sum(map(len, fields)) for _, fields in part])
         if size_bytes > COLLECTION_READ_BYTES_MAX:
-            raise CallerError(TOO_MUCH)
+            raise CallerError(READ_TOO_LARGE_ERROR)
         first, last = (first, part[-1][0] - 1) if reverse else (part[-1][0] + 1, last)
         await session.pause()
 
@@ -77,8 +79,8 @@ async def entries(
 @overload
 async def update(session: Session, key: Key, function: Callable[[Stream], Divided[T]]) -> T: ...
 @overload
-async def update(session: Session, key: Key, function: Function[T]) -> T: ...
-async def update(session: Session, key: Key, function: Function[T]) -> T:
+async def update(session: Session, key: Key, function: StreamFunction[T]) -> T: ...
+async def update(session: Session, key: Key, function: StreamFunction[T]) -> T:
     """Run `function`, and store its changes atomically."""
     require_streams(session.database.store, [key])
     if session.workspace is not None:
@@ -86,15 +88,15 @@ async def update(session: Session, key: Key, function: Function[T]) -> T:
     return await atomically(session, [key], partial(_update, key, function))
 
 
-async def _update(key: Key, function: Function[T], session: Session) -> T:
-    result, stream = await _run(session, key, function)
+async def _update(key: Key, function: StreamFunction[T], session: Session) -> T:
+    result, stream = await _run_on_stream(session, key, function)
     if changes := stream.changes():
         await elements.change(session, key, changes)
         session.note(key, stream.effects)
     return result
 
 
-async def remove_in_steps(session: Session, key: Key, step: Function[tuple[int, bool]]) -> int:
+async def remove_in_steps(session: Session, key: Key, step: StreamFunction[tuple[int, bool]]) -> int:
     """Repeat `step`, which returns how much it has removed and whether more is left. Returns the total."""
     total, more = 0, True
     while more:

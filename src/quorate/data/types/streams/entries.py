@@ -8,12 +8,12 @@ from typing import Final, NamedTuple
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data import events
-from quorate.data.types.streams.stored import ID_MAX, PART_MAX, STEP_ENTRIES_MAX, Head, Id, Stream, each
+from quorate.data.types.streams.stored import ID_MAX, ID_PART_MAX, STEP_ENTRIES_MAX, Head, Id, Stream, each
 
-_BLOCK: Final = 100
+_TRIM_BLOCK_ENTRIES: Final = 100
 """An approximate trim removes entries in multiples of this number, as Redis does by default. So most appends remove
 nothing."""
-_NOT_GREATER: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
+_ID_TOO_SMALL_ERROR: Final = "The ID specified in XADD is equal or smaller than the target stream top item"
 
 
 class NewId(NamedTuple):
@@ -23,7 +23,7 @@ class NewId(NamedTuple):
     sequence: int | None = None
 
 
-class Trim(NamedTuple):
+class TrimOptions(NamedTuple):
     """The options of a trim: keep the last `length` entries, or else those from the id `first` on."""
 
     length: int | None
@@ -42,9 +42,9 @@ def add(stream: Stream, wanted: NewId, fields: list[bytes]) -> Id:
     elif wanted.sequence is not None:
         entry_id = wanted.ms << 64 | wanted.sequence
     else:
-        entry_id = min(max(wanted.ms << 64, head.last + 1), wanted.ms << 64 | PART_MAX)
+        entry_id = min(max(wanted.ms << 64, head.last + 1), wanted.ms << 64 | ID_PART_MAX)
     if entry_id <= head.last:
-        raise CallerError(_NOT_GREATER)
+        raise CallerError(_ID_TOO_SMALL_ERROR)
     stream.set_entry(entry_id, fields)
     stream.set_head(Head(entry_id, head.deleted_max, head.added + 1))
     return entry_id
@@ -65,7 +65,7 @@ def delete(stream: Stream, ids: Sequence[Id]) -> Divided[int]:
     return len(found)
 
 
-def trim(stream: Stream, how: Trim, added: Id | None = None) -> tuple[int, bool]:
+def trim(stream: Stream, how: TrimOptions, added: Id | None = None) -> tuple[int, bool]:
     """Do one step of a trim. Returns how many entries it has removed, and whether more must go.
 
     `added` is the entry that the same command has added, which the stream's counts do not include yet.
@@ -78,7 +78,7 @@ def trim(stream: Stream, how: Trim, added: Id | None = None) -> tuple[int, bool]
         excess = stream.length(how.first - 1) + sum([entry_id < how.first for entry_id in new])
     if how.approximate:
         excess = min(excess, how.limit or excess, STEP_ENTRIES_MAX)
-        excess -= 0 if excess == length else excess % _BLOCK
+        excess -= 0 if excess == length else excess % _TRIM_BLOCK_ENTRIES
     count = min(excess, STEP_ENTRIES_MAX)
     for entry_id in [*stream.first_ids(count), *new][:count]:
         stream.set_entry(entry_id, None)

@@ -24,12 +24,12 @@ from quorate.data.types.streams.stored import (
     each,
 )
 
-_SEEN_STEP_MS: Final = 1_000
+_IDLE_UPDATE_INTERVAL_MS: Final = 1_000
 """A read of pending entries updates its consumer's idle time only this often, because that needs a write."""
 _SCANNED_PER_CLAIM: Final = 10
 
 
-class Progress:
+class GroupProgress:
     """Computes how many entries a group has read, and its lag. Deleted entries can make both unknown."""
 
     def __init__(self, stream: Stream) -> None:
@@ -41,28 +41,28 @@ class Progress:
         """Return how many entries the group has not read, or None if that is unknown."""
         if not self._length:
             return 0
-        if group.last < self.first and not self._has_gap(0):
+        if group.last < self.first and not self._has_deletions_since(0):
             return self._length
-        read = group.read if self._can_count(group.read, group.last) else self._added_until(group.last)
+        read = group.read if self._is_read_count_exact(group.read, group.last) else self._count_added_until(group.last)
         return None if read == UNKNOWN else self._head.added - read
 
     def advanced(self, group: Group, entry_id: Id) -> Group:
         """Return the group's state after it has read its next entry, `entry_id`."""
         # A trim may have removed entries that the group has not read.
-        counts = group.last >= self.first and self._can_count(group.read, group.last)
-        return Group(entry_id, group.read + 1 if counts else self._added_until(entry_id))
+        counts = group.last >= self.first and self._is_read_count_exact(group.read, group.last)
+        return Group(entry_id, group.read + 1 if counts else self._count_added_until(entry_id))
 
-    def _has_gap(self, since: Id) -> bool:
+    def _has_deletions_since(self, since: Id) -> bool:
         return self._length > 0 and self._head.deleted_max >= max(self.first, since, 1)
 
-    def _can_count(self, read: int, since: Id) -> bool:
-        return read != UNKNOWN and not self._has_gap(since)
+    def _is_read_count_exact(self, read: int, since: Id) -> bool:
+        return read != UNKNOWN and not self._has_deletions_since(since)
 
-    def _added_until(self, entry_id: Id) -> int:
+    def _count_added_until(self, entry_id: Id) -> int:
         head = self._head
         if not head.added or entry_id == head.last or (entry_id < head.last and not self._length):
             return head.added
-        if entry_id > min(head.last, self.first) or self._has_gap(0):
+        if entry_id > min(head.last, self.first) or self._has_deletions_since(0):
             return UNKNOWN
         return head.added - self._length + (entry_id == self.first)
 
@@ -77,7 +77,7 @@ class Delivery(NamedTuple):
     """The pending state of each of the entries. None if they need no acknowledgement (NOACK)."""
 
 
-class Claim(NamedTuple):
+class ClaimOptions(NamedTuple):
     """The options of XCLAIM and XAUTOCLAIM, with which a consumer takes over pending entries."""
 
     consumer: bytes
@@ -95,7 +95,7 @@ class Claim(NamedTuple):
     """The option LASTID: the group's last id is raised to this."""
 
 
-def existing(stream: Stream, name: bytes) -> Group:
+def existing_group(stream: Stream, name: bytes) -> Group:
     group = stream.group(name)
     assert group is not None, "the caller has checked it"
     return group
@@ -149,7 +149,7 @@ def _note_seen(stream: Stream, group: bytes, name: bytes) -> None:
     consumer = stream.consumer(group, name)
     if consumer is None:
         stream.effects.append(events.CONSUMER_CREATED)
-    if consumer is None or stream.now_ms - consumer.seen_ms >= _SEEN_STEP_MS:
+    if consumer is None or stream.now_ms - consumer.seen_ms >= _IDLE_UPDATE_INTERVAL_MS:
         stream.set_consumer(group, name, Consumer(stream.now_ms, UNKNOWN if consumer is None else consumer.active_ms))
 
 
@@ -164,11 +164,11 @@ def deliver(stream: Stream, name: bytes, consumer: bytes, count: int, acknowledg
 
     As in Redis 7.0, a read that finds nothing writes nothing, not even a new consumer.
     """
-    before = after = existing(stream, name)
+    before = after = existing_group(stream, name)
     entries = yield from stream.entries_in_steps(before.last + 1, min(count, STEP_ENTRIES_MAX))
     if not entries:
         return None
-    progress, pending = Progress(stream), None if acknowledged else Pending(consumer, stream.now_ms, 1)
+    progress, pending = GroupProgress(stream), None if acknowledged else Pending(consumer, stream.now_ms, 1)
     for entry_id, _ in entries:
         after = progress.advanced(after, entry_id)
     if pending is not None:
@@ -178,7 +178,7 @@ def deliver(stream: Stream, name: bytes, consumer: bytes, count: int, acknowledg
     return Delivery(entries, before, after, pending)
 
 
-def take_back(stream: Stream, name: bytes, delivery: Delivery) -> Divided[None]:
+def undo_delivery(stream: Stream, name: bytes, delivery: Delivery) -> Divided[None]:
     """Undo `deliver`. This does nothing if the group has delivered further entries since, or no longer exists."""
     if stream.group(name) != delivery.after:
         return
@@ -217,8 +217,8 @@ def acknowledge(stream: Stream, group: bytes, ids: Sequence[Id]) -> Divided[int]
     return sum((yield from each(ids, remove)))
 
 
-def claim(stream: Stream, name: bytes, how: Claim, ids: Sequence[Id]) -> Divided[list[Entry]]:
-    group = existing(stream, name)
+def claim(stream: Stream, name: bytes, how: ClaimOptions, ids: Sequence[Id]) -> Divided[list[Entry]]:
+    group = existing_group(stream, name)
     if how.last > group.last:
         stream.set_group(name, group._replace(last=how.last))
     claimed = yield from each(ids, lambda entry_id: (entry_id, _claim_one(stream, name, how, entry_id)))
@@ -226,7 +226,7 @@ def claim(stream: Stream, name: bytes, how: Claim, ids: Sequence[Id]) -> Divided
 
 
 def claim_idle(
-    stream: Stream, group: bytes, how: Claim, first: Id, count: int
+    stream: Stream, group: bytes, how: ClaimOptions, first: Id, count: int
 ) -> Divided[tuple[Id, list[Entry], list[Id]]]:
     """Run XAUTOCLAIM. Returns the next cursor (0 at the end), the claimed entries, and the ids of deleted ones."""
     claimed: list[Entry] = []
@@ -245,7 +245,7 @@ def claim_idle(
     return 0, claimed, deleted
 
 
-def _claim_one(stream: Stream, group: bytes, how: Claim, entry_id: Id) -> list[bytes] | None:
+def _claim_one(stream: Stream, group: bytes, how: ClaimOptions, entry_id: Id) -> list[bytes] | None:
     """Claim one entry, and return its fields, or None if it cannot be claimed. A deleted entry stops being pending."""
     pending, fields, now_ms = stream.pending(group, entry_id), stream.fields(entry_id), stream.now_ms
     if fields is None:

@@ -22,7 +22,7 @@ from quorate.base.errors import CallerError
 from quorate.base.limits import COLLECTION_READ_BYTES_MAX, ELEMENTS_MAX
 from quorate.base.steps import Divided
 from quorate.storage.element_types import Element
-from quorate.values.collections.members import TOO_MUCH, Members
+from quorate.values.collections.members import READ_TOO_LARGE_ERROR, Members
 from quorate.values.elements.changes import ASSIGN, REMOVE, Change
 from quorate.values.elements.elements import STREAM
 from quorate.values.pages.layout import size_of
@@ -32,7 +32,7 @@ U = TypeVar("U")
 
 Id = int
 """A stream id, with milliseconds in the upper 64 bits and a sequence number in the lower."""
-PART_MAX: Final = (1 << 64) - 1
+ID_PART_MAX: Final = (1 << 64) - 1
 ID_MAX: Final = (1 << 128) - 1
 UNKNOWN: Final = -1
 """Stands for a count or a time that is not known."""
@@ -40,12 +40,12 @@ STEP_ENTRIES_MAX: Final = ELEMENTS_MAX // 10
 """How many entries one write delivers, claims or trims. Each takes up to three changes."""
 VISITS_PER_STEP: Final = 256
 """How many entries a command processes before it lets other requests run."""
-INVALID_ID: Final = "Invalid stream ID specified as stream command argument"
+INVALID_ID_ERROR: Final = "Invalid stream ID specified as stream command argument"
 _ID_BYTES: Final = 16
 _CONSUMER, _ENTRY, _GROUP, HEAD, _OWNED, _PENDING = [STREAM + role for role in (b"c", b"e", b"g", b"h", b"o", b"p")]
-ENTRIES: Final = (_ENTRY, STREAM + b"f")
+ENTRY_NAME_BOUNDS: Final = (_ENTRY, STREAM + b"f")
 """The stored names of all entries lie between these two."""
-_CHUNK: Final = 256
+_ENTRIES_PER_READ: Final = 256
 
 Entry = tuple[Id, list[bytes]]
 """An entry's id, and its alternating fields and values."""
@@ -85,14 +85,14 @@ class Pending(NamedTuple):
 
 
 def id_text(entry_id: Id) -> bytes:
-    return b"%d-%d" % (entry_id >> 64, entry_id & PART_MAX)
+    return b"%d-%d" % (entry_id >> 64, entry_id & ID_PART_MAX)
 
 
 def parse_id(text: bytes, sequence: int = 0) -> Id:
     """Parse an id. `sequence` is the default for a missing second part. Raises `CallerError`."""
     parts = text.split(b"-", 1)
-    if len(text) > 127 or not all(part.isdigit() and int(part) <= PART_MAX for part in parts):
-        raise CallerError(INVALID_ID)
+    if len(text) > 127 or not all(part.isdigit() and int(part) <= ID_PART_MAX for part in parts):
+        raise CallerError(INVALID_ID_ERROR)
     return int(parts[0]) << 64 | (int(parts[1]) if len(parts) > 1 else sequence)
 
 
@@ -113,70 +113,75 @@ class Stream:
         self.effects: list[bytes] = []
         """The keyspace events (`data.events`) that cannot be derived from `changes`, such as a trim."""
         self._members = members
-        self._changed: dict[bytes, bytes | None] = {}
+        self._changed_values_by_name: dict[bytes, bytes | None] = {}
         self.now_ms = now_ms
         self.exists = bool(members)
 
     def changes(self) -> list[Change]:
         """Return the collected changes. Assignments come first, so that the key is never empty in between."""
-        assigned = [Change(ASSIGN, name, value) for name, value in self._changed.items() if value is not None]
-        return assigned + [Change(REMOVE, name) for name, value in self._changed.items() if value is None]
+        assigned = [
+            Change(ASSIGN, name, value) for name, value in self._changed_values_by_name.items() if value is not None
+        ]
+        return assigned + [
+            Change(REMOVE, name) for name, value in self._changed_values_by_name.items() if value is None
+        ]
 
     # The head and the entries.
 
     def head(self) -> Head:
         found = self._get(HEAD)
-        return Head() if found is None else Head(_id(found[0]), _id(found[1]), found[2])
+        return Head() if found is None else Head(_id_in_name(found[0]), _id_in_name(found[1]), found[2])
 
     def set_head(self, head: Head) -> None:
-        self._set(HEAD, (_packed(head.last), _packed(head.deleted_max), head.added))
+        self._write_element(HEAD, (_encode_id(head.last), _encode_id(head.deleted_max), head.added))
 
     def length(self, last: Id = ID_MAX) -> int:
         """Count the entries up to and including the id `last`."""
         return self._count_up_to_id(_ENTRY, last)
 
     def fields(self, entry_id: Id) -> list[bytes] | None:
-        return self._get(_ENTRY + _packed(entry_id))
+        return self._get(_ENTRY + _encode_id(entry_id))
 
     def entries(self, first: Id = 0, last: Id = ID_MAX, limit: int = -1, reverse: bool = False) -> list[Entry]:
         return [
-            (_id(element.name), _decode_value(element)) for element in self._range(_ENTRY, first, last, limit, reverse)
+            (_id_in_name(element.name), _decode_value(element))
+            for element in self._elements_in_id_range(_ENTRY, first, last, limit, reverse)
         ]
 
     def entries_in_steps(self, first: Id, limit: int) -> Divided[list[Entry]]:
         """Read up to `limit` entries from `first` on, in steps. Raises `CallerError` if they are too large for one
         command."""
-        found, size_bytes, step = list[Entry](), 0, min(_CHUNK, self._members.chunk_members())
+        found, size_bytes, step = list[Entry](), 0, min(_ENTRIES_PER_READ, self._members.chunk_members())
         while True:
-            elements = self._range(_ENTRY, first, ID_MAX, min(step, limit - len(found)))
-            found += [(_id(element.name), _decode_value(element)) for element in elements]
+            elements = self._elements_in_id_range(_ENTRY, first, ID_MAX, min(step, limit - len(found)))
+            found += [(_id_in_name(element.name), _decode_value(element)) for element in elements]
             if len(elements) < step:
                 return found
             first, size_bytes = found[-1][0] + 1, size_bytes + size_of(elements)
             if size_bytes > COLLECTION_READ_BYTES_MAX:
-                raise CallerError(TOO_MUCH)
+                raise CallerError(READ_TOO_LARGE_ERROR)
             yield
 
     def first_ids(self, count: int) -> list[Id]:
-        return [_id(element.name) for element in self._range(_ENTRY, 0, ID_MAX, count)]
+        return [_id_in_name(element.name) for element in self._elements_in_id_range(_ENTRY, 0, ID_MAX, count)]
 
     def set_entry(self, entry_id: Id, fields: list[bytes] | None) -> None:
-        self._set(_ENTRY + _packed(entry_id), fields)
+        self._write_element(_ENTRY + _encode_id(entry_id), fields)
 
     # Groups and consumers.
 
     def group(self, name: bytes) -> Group | None:
         found = self._get(_GROUP + name)
-        return None if found is None else Group(_id(found[0]), found[1])
+        return None if found is None else Group(_id_in_name(found[0]), found[1])
 
     def groups(self) -> list[tuple[bytes, Group]]:
         found = [
             (element.name[len(_GROUP) :], _decode_value(element)) for element in self._members.between(_GROUP, HEAD)
         ]
-        return [(name, Group(_id(value[0]), value[1])) for name, value in found]
+        return [(name, Group(_id_in_name(value[0]), value[1])) for name, value in found]
 
     def set_group(self, name: bytes, group: Group | None) -> None:
-        self._set(_GROUP + name, None if group is None else (_packed(group.last), group.read))
+        self._write_element(_GROUP + name, None if group is None else (_encode_id(group.last), group.read))
 
     def consumer(self, group: bytes, name: bytes) -> Consumer | None:
         found = self._get(_CONSUMER + _length_prefixed(group) + name)
@@ -184,65 +189,67 @@ class Stream:
 
     def consumers(self, group: bytes, limit: int = -1) -> list[tuple[bytes, Consumer]]:
         prefix = _CONSUMER + _length_prefixed(group)
-        found = self._members.between(prefix, _after(prefix), limit)
+        found = self._members.between(prefix, _prefix_end(prefix), limit)
         return [(element.name[len(prefix) :], Consumer(*_decode_value(element)[:2])) for element in found]
 
     def set_consumer(self, group: bytes, name: bytes, consumer: Consumer | None) -> None:
-        self._set(_CONSUMER + _length_prefixed(group) + name, consumer)
+        self._write_element(_CONSUMER + _length_prefixed(group) + name, consumer)
 
     # Pending entries.
 
     def pending(self, group: bytes, entry_id: Id) -> Pending | None:
-        found = self._get(_PENDING + _length_prefixed(group) + _packed(entry_id))
+        found = self._get(_PENDING + _length_prefixed(group) + _encode_id(entry_id))
         return None if found is None else Pending(*found[:3])
 
     def pending_count(self, group: bytes, consumer: bytes | None = None) -> int:
         return self._count_up_to_id(_pending_prefix(group, consumer), ID_MAX)
 
     def last_pending(self, group: bytes) -> Id:
-        return _id(self._range(_pending_prefix(group, None), 0, ID_MAX, 1, True)[0].name)
+        return _id_in_name(self._elements_in_id_range(_pending_prefix(group, None), 0, ID_MAX, 1, True)[0].name)
 
     def each_pending(
         self, group: bytes, consumer: bytes | None = None, first: Id = 0, last: Id = ID_MAX
     ) -> Iterator[tuple[Id, Pending]]:
         """Iterate lazily over the pending entries of a group, or of one of its consumers."""
         prefix, limit = _pending_prefix(group, consumer), 8
-        while found := self._range(prefix, first, last, limit):
+        while found := self._elements_in_id_range(prefix, first, last, limit):
             for element in found:
-                entry_id = _id(element.name)
+                entry_id = _id_in_name(element.name)
                 pending = Pending(*_decode_value(element)[:3]) if consumer is None else self.pending(group, entry_id)
                 if pending is not None:
                     yield entry_id, pending
-            first, limit = _id(found[-1].name) + 1, min(2 * limit, _CHUNK)
+            first, limit = _id_in_name(found[-1].name) + 1, min(2 * limit, _ENTRIES_PER_READ)
 
     def set_pending(self, group: bytes, entry_id: Id, pending: Pending | None) -> None:
-        before, packed = self.pending(group, entry_id), _packed(entry_id)
+        before, packed = self.pending(group, entry_id), _encode_id(entry_id)
         if before is not None:
-            self._set(_pending_prefix(group, before.consumer) + packed, None)
+            self._write_element(_pending_prefix(group, before.consumer) + packed, None)
         if pending is not None:
-            self._set(_pending_prefix(group, pending.consumer) + packed, ())
-        self._set(_pending_prefix(group, None) + packed, pending)
+            self._write_element(_pending_prefix(group, pending.consumer) + packed, ())
+        self._write_element(_pending_prefix(group, None) + packed, pending)
 
     # Access to single elements and ranges.
 
     def _get(self, name: bytes) -> list[Any] | None:
         """Return the decoded value of the element `name`, including any collected change, or None."""
-        if name in self._changed:
-            value = self._changed[name]
+        if name in self._changed_values_by_name:
+            value = self._changed_values_by_name[name]
             return None if value is None else cast(list[Any], msgpack.decode(value))
         found = self._members.named(name)
         return _decode_value(found[-1]) if found else None
 
-    def _set(self, name: bytes, value: Sequence[Any] | None) -> None:
-        self._changed[name] = None if value is None else msgpack.encode(value)
+    def _write_element(self, name: bytes, value: Sequence[Any] | None) -> None:
+        self._changed_values_by_name[name] = None if value is None else msgpack.encode(value)
 
-    def _range(self, prefix: bytes, first: Id, last: Id, limit: int, reverse: bool = False) -> Sequence[Element]:
+    def _elements_in_id_range(
+        self, prefix: bytes, first: Id, last: Id, limit: int, reverse: bool = False
+    ) -> Sequence[Element]:
         if first > last or not limit:
             return ()
-        return self._members.between(prefix + _packed(first), prefix + _packed(last) + b"\0", limit, reverse)
+        return self._members.between(prefix + _encode_id(first), prefix + _encode_id(last) + b"\0", limit, reverse)
 
     def _count_up_to_id(self, prefix: bytes, last: Id) -> int:
-        return 0 if last < 0 else self._members.index(prefix + _packed(last) + b"\0") - self._members.index(prefix)
+        return 0 if last < 0 else self._members.index(prefix + _encode_id(last) + b"\0") - self._members.index(prefix)
 
 
 def _pending_prefix(group: bytes, consumer: bytes | None) -> bytes:
@@ -257,17 +264,17 @@ def _length_prefixed(name: bytes) -> bytes:
     return len(name).to_bytes(4, "big") + name
 
 
-def _after(prefix: bytes) -> bytes:
+def _prefix_end(prefix: bytes) -> bytes:
     """Return the smallest name that is greater than all names with this prefix."""
     kept = prefix.rstrip(b"\xff")
     return kept[:-1] + bytes([kept[-1] + 1])
 
 
-def _packed(entry_id: Id) -> bytes:
+def _encode_id(entry_id: Id) -> bytes:
     return entry_id.to_bytes(_ID_BYTES, "big")
 
 
-def _id(name: bytes) -> Id:
+def _id_in_name(name: bytes) -> Id:
     return int.from_bytes(name[-_ID_BYTES:], "big")
 
 

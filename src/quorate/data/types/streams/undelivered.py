@@ -21,8 +21,8 @@ class Deliveries(NamedTuple):
     async def requeue(self, session: Session) -> Failure | None:
         """Return the entries to their groups. If that fails, they stay pending, and other consumers can claim them."""
         for key, delivery in self.by_key:
-            take_back = partial(groups.take_back, name=self.group, delivery=delivery)
+            take_back = partial(groups.undo_delivery, name=self.group, delivery=delivery)
             undo = partial(access.update, key=key, function=take_back)
-            if failure := await queues.persistently(session, [key], undo):
+            if failure := await queues.retry_undo(session, [key], undo):
                 return failure
         return None

@@ -27,28 +27,28 @@ from quorate.base.limits import SCAN_PARTITIONS_MAX
 from quorate.dynamo.gossip.answers import answers, with_request_id
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketProperties, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
-from quorate.interface.partial_transactions import moves_any
+from quorate.interface.partial_transactions import is_affected_bucket_moving
 from quorate.interface.store import Admin
-from quorate.metadata.bucket_epochs import UNUSED
+from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.placement.regions import largest_region_size, regions_of
 from quorate.metadata.plans.succession import (
+    begin_conflicts_switch,
     begin_conversion,
     check_during_conversion,
-    switch_begun,
-    switch_ended,
+    end_conflicts_switch,
     with_buckets,
     with_changes,
 )
-from quorate.metadata.table_names import is_for_tables
+from quorate.metadata.table_names import is_dynamodb_bucket
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, together
 from quorate.node.admin.reports.inspection import status_reports
 from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.confirmation import known_everywhere, members_behind
+from quorate.node.common.ring.confirmation import members_behind, wait_until_ring_spreads
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.node.common.ring.obstacles import no_majority, removal_of
+from quorate.node.common.ring.obstacles import removal_command, wait_for_majority
 from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.node.queries.listing.messages import Scan, ScannedPartition, ScanPosition
 from quorate.node.queries.listing.scanner import Scanner
@@ -56,23 +56,23 @@ from quorate.node.queries.listing.scanner import Scanner
 PLAN_WAIT_MS: Final = 1_000.0
 """How long a request waits for plans before it replies: first for any plan that is already running, then for its
 own."""
-ROUND_TRIPS: Final = 8
+PLAN_ROUND_TRIPS: Final = 8
 """The deadline grows by this many round trips to the farthest member, because a plan needs several rounds of votes."""
 CONVERSION_WAIT_MS: Final = 2_500.0
 """Extra waiting time for a change of `conflicts`, since applications rely on the new mode as soon as they get the
 reply. The total must stay below the clients' timeout of 5 s."""
 CONFIRMATION_MS_MIN: Final = 500.0
 """The least time that members get to confirm `conflicts=none`, even if the plan has used up the deadline."""
-ABANDONED_MS: Final = 10_000
+SWITCH_ABANDONED_MS: Final = 10_000
 """A member cancels a switch of `conflicts` that is still unfinished after this long, plus a random delay of up to the
 same length."""
-ASK_INTERVAL_MS: Final = 20.0
+RESURVEY_DELAY_MS: Final = 20.0
 SURVEY_INTERVAL_MS: Final = 200.0
 SURVEY_TIMEOUT_MS: Final = 1_000
 CHANGES_SHOWN_MAX: Final = 64
 
 
-class Survey(NamedTuple):
+class EmptinessSurvey(NamedTuple):
     """The members' answer to whether a bucket is empty. If it is, `conflicts` can change without a conversion."""
 
     absent: list[int]
@@ -87,60 +87,62 @@ class BucketChanges(Component):
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, scanner: Scanner, traces: TraceSurvey) -> None:
         super().__init__(node)
-        self._traces = traces
+        self._trace_survey = traces
         self._scanner = scanner
         self._decisions = decisions
-        self._watches_switches = False
+        self._has_switch_timer = False
 
     def on_ring(self) -> None:
         """Start a timer that cancels an unfinished change of `conflicts`, in case its proposer has died. Call this with
         each new ring.
         """
         switching = self._view.metadata.switching
-        if switching and not self._watches_switches:
-            self._watches_switches = True
-            delay_ms = ABANDONED_MS + self._ports.rng.below(ABANDONED_MS)
+        if switching and not self._has_switch_timer:
+            self._has_switch_timer = True
+            delay_ms = SWITCH_ABANDONED_MS + self._ports.rng.below(SWITCH_ABANDONED_MS)
             self._ports.scheduler.call_later(delay_ms, partial(self._cancel_abandoned_switches, switching))
 
     def _cancel_abandoned_switches(self, seen: Mapping[bytes, int]) -> None:
         for bucket, since in seen.items():
             if self._view.serves and self._view.metadata.switching.get(bucket) == since:
-                self._decisions.decide(partial(switch_ended, bucket=bucket, since=since, buckets=None), lambda _: None)
-        self._watches_switches = False
+                self._decisions.decide(
+                    partial(end_conflicts_switch, bucket=bucket, since=since, buckets=None), lambda _: None
+                )
+        self._has_switch_timer = False
         self.on_ring()
 
     def set(self, bucket: bytes, changes: Mapping[str, str], reply: Reply) -> None:
         """Change properties of a bucket, as described for `interface.store.Store.set_bucket`."""
-        run_command(self._set(bucket, changes), reply)
+        run_command(self._set_properties(bucket, changes), reply)
 
-    async def _set(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
+    async def _set_properties(self, bucket: bytes, changes: Mapping[str, str]) -> Admin | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         way_ms = self._peers.patience_ms(self._view.other_numbers)
-        ends_ms = self._ports.clock.monotonic_ms() + PLAN_WAIT_MS + ROUND_TRIPS * way_ms
+        ends_ms = self._ports.clock.monotonic_ms() + PLAN_WAIT_MS + PLAN_ROUND_TRIPS * way_ms
         if "conflicts" in changes:
             ends_ms += CONVERSION_WAIT_MS
         if bucket != DEFAULTS:
             check_bucket_name(bucket)
         # Refuse an invalid change first, even if no majority is reachable.
         before, table = self._view.metadata.buckets, _table_after(self._view.metadata, bucket, changes)
-        if stuck := await no_majority(self._node) or await self._incomplete_data_failure(before, table):
+        if stuck := await wait_for_majority(self._node) or await self._incomplete_data_failure(before, table):
             return stuck
         while True:
             version = self._view.version
-            found = await self._survey(bucket, changes)
+            found = await self._survey_if_conversion(bucket, changes)
             if found is not None and (refusal := self._absent_members_failure(bucket, changes, found)):
                 return refusal
-            failure = await self._decide(bucket, changes, found, ends_ms)
+            failure = await self._decide_change(bucket, changes, found, ends_ms)
             if failure is None:
                 break
-            if failure.kind != "caller" or not await self._newer(version, ends_ms):
+            if failure.kind != "caller" or not await self._wait_for_newer_ring(version, ends_ms):
                 return failure
         plan = self._view.ring.transition
         if found is not None and plan is not None and plan.reads_before and "becomes" not in self.document(bucket):
             plan = None  # The running plan belongs to another change, so do not wait for it.
         while plan is not None and (now := self._view.ring.transition) is not None and now.plan == plan.plan:
-            if not await self._newer(self._view.version, ends_ms):
+            if not await self._wait_for_newer_ring(self._view.version, ends_ms):
                 break
         return await self._wait_and_reply(bucket, changes, table.properties(bucket), found is not None, ends_ms)
 
@@ -149,39 +151,45 @@ class BucketChanges(Component):
         After members have lost their disks, a bucket may hold only some of a transaction's writes
         (`interface.partial_transactions`).
         """
-        lost = await self._traces.lost_disks() if moves_any(before, after, UNUSED, None, 0) else None
+        lost = (
+            await self._trace_survey.lost_disks()
+            if is_affected_bucket_moving(before, after, NO_BUCKET_EPOCHS, None, 0)
+            else None
+        )
         if lost is None or not lost.emptied:
             return None
         present = self._view.metadata
-        if not moves_any(before, after, present.bucket_epochs, lost.exposure(present).names, lost.version):
+        if not is_affected_bucket_moving(
+            before, after, present.bucket_epochs, lost.exposure(present).names, lost.version
+        ):
             return None
         return Failure("caller", f"nothing was changed: {lost.notice(present)}")
 
-    async def _decide(
-        self, bucket: bytes, changes: Mapping[str, str], found: Survey | None, ends_ms: float
+    async def _decide_change(
+        self, bucket: bytes, changes: Mapping[str, str], found: EmptinessSurvey | None, ends_ms: float
     ) -> Failure | None:
         changed = partial(_metadata_after, bucket, changes, found)
         refusal = self._decisions.refusal(changed)
         if refusal is None:
             return await self._decisions.decided(changed)
         is_empty, in_time = found is not None and found.empty, self._ports.clock.monotonic_ms() < ends_ms
-        if is_empty and in_time and self._decisions.refusal(partial(_without_plan, bucket, changes)) is None:
+        if is_empty and in_time and self._decisions.refusal(partial(_metadata_without_plan, bucket, changes)) is None:
             return await self._switch_without_plan(bucket, changes, refusal)
         return refusal
 
     async def _switch_without_plan(self, bucket: bytes, changes: Mapping[str, str], refusal: Failure) -> Failure | None:
         """Change `conflicts` without a plan: first make the bucket's writes need a majority, then change the mode.
         Returns `refusal` if the bucket cannot be confirmed as empty between the two steps."""
-        failure = await self._decisions.decided(partial(switch_begun, bucket=bucket))
+        failure = await self._decisions.decided(partial(begin_conflicts_switch, bucket=bucket))
         since = self._view.metadata.switching.get(bucket)
         if failure is not None or since is None:
             return failure or refusal
         failure = refusal
-        found = None if await self._lagging_members(bucket, 0) else await self._survey(bucket, changes)
+        found = None if await self._lagging_members(bucket, 0) else await self._survey_if_conversion(bucket, changes)
         if found is not None and found.empty and not found.absent:
             failure = await self._decisions.decided(partial(_metadata_after_switch, bucket, changes, since))
         if self._view.metadata.switching.get(bucket) == since:
-            await self._decisions.decided(partial(switch_ended, bucket=bucket, since=since, buckets=None))
+            await self._decisions.decided(partial(end_conflicts_switch, bucket=bucket, since=since, buckets=None))
         return failure
 
     async def _wait_and_reply(
@@ -189,7 +197,7 @@ class BucketChanges(Component):
     ) -> Admin | Failure:
         """Wait until the other members know of a decided change, and build the reply."""
         if not converts or not self._view.bucket(bucket).serialised:
-            await known_everywhere(self._node, self._view.version)
+            await wait_until_ring_spreads(self._node, self._view.version)
         elif lagging := await self._lagging_members(bucket, ends_ms):
             text = f"the change is decided, but {', '.join(lagging)} has not confirmed it"
             return Failure(
@@ -208,7 +216,9 @@ class BucketChanges(Component):
         A member that does not know of `conflicts=none` would run a MULTI without isolation.
         """
         members = [
-            member for member in self._view.other_numbers if self._peers.usable(member) or not is_for_tables(bucket)
+            member
+            for member in self._view.other_numbers
+            if self._peers.usable(member) or not is_dynamodb_bucket(bucket)
         ]
         ends_ms = max(ends_ms, self._ports.clock.monotonic_ms() + CONFIRMATION_MS_MIN)
         return self._peers.names(await members_behind(self._node, members, self._view.version, ends_ms))
@@ -216,35 +226,39 @@ class BucketChanges(Component):
     def _is_conversion(self, bucket: bytes, changes: Mapping[str, str]) -> bool:
         """True if `changes` are valid, and change `conflicts`."""
         try:
-            return _converts(self._view.metadata, _table_after(self._view.metadata, bucket, changes), bucket)
+            return _changes_conflicts_mode(
+                self._view.metadata, _table_after(self._view.metadata, bucket, changes), bucket
+            )
         except CallerError:
             return False
 
-    async def _survey(self, bucket: bytes, changes: Mapping[str, str]) -> Survey | None:
+    async def _survey_if_conversion(self, bucket: bytes, changes: Mapping[str, str]) -> EmptinessSurvey | None:
         """Ask the members whether the bucket is empty. None if `changes` leave `conflicts` as it is."""
         if not self._is_conversion(bucket, changes):
             return None
         ends_ms = self._ports.clock.monotonic_ms() + PLAN_WAIT_MS
         while True:
             version = self._view.version
-            found = await survey(self._node, self._scanner, bucket)
+            found = await survey_emptiness(self._node, self._scanner, bucket)
             suffices = found.empty is not None or self._view.metadata.ring.transition is None
             if (suffices and not self._blocking_members(bucket, found)) or self._ports.clock.monotonic_ms() >= ends_ms:
                 return found
-            await pause(self._ports, SURVEY_INTERVAL_MS if self._view.version == version else ASK_INTERVAL_MS)
+            await pause(self._ports, SURVEY_INTERVAL_MS if self._view.version == version else RESURVEY_DELAY_MS)
 
-    def _blocking_members(self, bucket: bytes, found: Survey) -> list[int]:
+    def _blocking_members(self, bucket: bytes, found: EmptinessSurvey) -> list[int]:
         """The unreachable members that block a change of `conflicts`. The list is empty for a new DynamoDB table in an
         empty bucket."""
         is_new_table = _is_new_table(self._view.metadata, bucket)
         return [] if is_new_table and found.empty else found.absent
 
-    def _absent_members_failure(self, bucket: bytes, changes: Mapping[str, str], found: Survey) -> Failure | None:
+    def _absent_members_failure(
+        self, bucket: bytes, changes: Mapping[str, str], found: EmptinessSurvey
+    ) -> Failure | None:
         """The failure to report if absent members prevent a change of `conflicts`."""
         if not self._is_conversion(bucket, changes) or not self._blocking_members(bucket, found):
             return None
         # Refuse even if the bucket looks empty: the absent member may hold a w=1 write or an undecided Paxos proposal.
-        names, way_out = self._peers.names(found.absent), removal_of(self._view, found.absent)
+        names, way_out = self._peers.names(found.absent), removal_command(self._view, found.absent)
         text = f"nothing was changed. Changing conflicts needs every member, and {', '.join(names)} did not answer"
         return Failure("unavailable", f"{text}. Start it, or if it is lost for good, run {way_out}", names)
 
@@ -254,11 +268,11 @@ class BucketChanges(Component):
         after = view.metadata.buckets.properties(bucket)
         return {"bucket": bucket.decode(errors="replace"), **view.bucket(bucket).properties.with_pending_change(after)}
 
-    def _newer(self, version: int, ends_ms: float) -> Wait[bool]:
+    def _wait_for_newer_ring(self, version: int, ends_ms: float) -> Wait[bool]:
         return self._rings.newer(version, ends_ms - self._ports.clock.monotonic_ms())
 
 
-async def survey(node: NodeContext, scanner: Scanner, bucket: bytes) -> Survey:
+async def survey_emptiness(node: NodeContext, scanner: Scanner, bucket: bytes) -> EmptinessSurvey:
     """Ask all reachable members whether `bucket` is empty. `DEFAULTS` asks about all buckets."""
     view, peers, storage = node.view, node.peers, node.storage
     reports = await status_reports(peers, list(filter(peers.usable, view.other_numbers)), SURVEY_TIMEOUT_MS)
@@ -268,41 +282,41 @@ async def survey(node: NodeContext, scanner: Scanner, bucket: bytes) -> Survey:
     if table.keeps_several(bucket) or (view.bucket(bucket).serialised and changed > view.drained_version):
         # Count the bucket as not empty: a running bulk load, or a recent replacement or deletion of its contents, may
         # have left records that the scan below would miss.
-        return Survey(absent, False)
+        return EmptinessSurvey(absent, False)
     # Check hints before records. A hint that is delivered between the two checks is then seen at least once.
-    awaiting = peers.names(list(storage.hints.by_replica))
+    awaiting = peers.names(list(storage.hints.backlog_by_replica))
     awaiting += [name for report in reports.values() for name in report["hints"]["homes"]]
     if not set(awaiting) <= set(peers.names(absent)):
-        return Survey(absent, None)
+        return EmptinessSurvey(absent, None)
     listed, partitions = ALL_BUCKETS if bucket == DEFAULTS else table.live(bucket), view.ring.partitions
     scans = []
     for first in range(0, partitions, SCAN_PARTITIONS_MAX):
         positions = [ScanPosition(one, b"") for one in range(first, min(first + SCAN_PARTITIONS_MAX, partitions))]
         scans.append(Scan(0, SURVEY_TIMEOUT_MS, view.version, listed, b"", positions, 1))
     if not await storage.tails.applied(listed):
-        return Survey(absent, None)
+        return EmptinessSurvey(absent, None)
     try:
         for scan in scans:
-            if not _lists_nothing(scan, scanner.scan(scan)):
-                return Survey(absent, False)
+            if not _is_scan_empty(scan, scanner.scan(scan)):
+                return EmptinessSurvey(absent, False)
             await pause(node.ports, 0)
     except StorageError:
-        return Survey(absent, None)
+        return EmptinessSurvey(absent, None)
     found = await together(
         answers(peers, list(reports), partial(with_request_id, scan), SURVEY_TIMEOUT_MS) for scan in scans
     )
     answered = [
-        _lists_nothing(scan, reply.partitions)
+        _is_scan_empty(scan, reply.partitions)
         for scan, replies in zip(scans, found, strict=True)
         for reply in replies.values()
         if reply.status == Status.OK
     ]
     if all(answered) and len(answered) < len(scans) * len(reports):
-        return Survey(absent, None)
-    return Survey(absent, all(answered))
+        return EmptinessSurvey(absent, None)
+    return EmptinessSurvey(absent, all(answered))
 
 
-def _lists_nothing(scan: Scan, found: list[ScannedPartition]) -> bool:
+def _is_scan_empty(scan: Scan, found: list[ScannedPartition]) -> bool:
     return len(found) == len(scan.positions) and all(one.complete and not one.keys for one in found)
 
 
@@ -320,8 +334,8 @@ def changing_buckets(metadata: ClusterMetadata) -> list[dict[str, Any]]:
     found = [
         {
             "bucket": None if name == DEFAULTS else name.decode(errors="backslashreplace"),
-            "before": _quorum(quorum.before, quorum, regions) | mode(former, name),
-            "after": _quorum(quorum, quorum.before, regions) | mode(metadata.buckets, name),
+            "before": _describe_quorum(quorum.before, quorum, regions) | mode(former, name),
+            "after": _describe_quorum(quorum, quorum.before, regions) | mode(metadata.buckets, name),
         }
         for name, quorum in quorums.items()
         if name == converted or (quorum.former is not None and (name == DEFAULTS or quorum != followed))
@@ -329,7 +343,7 @@ def changing_buckets(metadata: ClusterMetadata) -> list[dict[str, Any]]:
     return found[:CHANGES_SHOWN_MAX]
 
 
-def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
+def _describe_quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, Any]:
     """Describe `quorum` by its n, r and w. Regions and placement are listed only if `other` has different ones."""
     found: dict[str, Any] = {"n": quorum.n, "r": quorum.r, "w": quorum.w}
     if quorum.regions != other.regions:
@@ -340,12 +354,12 @@ def _quorum(quorum: Quorum, other: Quorum, regions: Sequence[str]) -> dict[str, 
 
 
 def _metadata_after(
-    bucket: bytes, changes: Mapping[str, str], found: Survey | None, present: ClusterMetadata
+    bucket: bytes, changes: Mapping[str, str], found: EmptinessSurvey | None, present: ClusterMetadata
 ) -> ClusterMetadata:
     """The metadata after `changes`, which may begin a plan. Raises `CallerError`."""
     table = _table_after(present, bucket, changes)
     check_during_conversion(present, table)
-    if not _converts(present, table, bucket):
+    if not _changes_conflicts_mode(present, table, bucket):
         return with_buckets(present, table)
     if found is None:
         raise CallerError("another client changed conflicts at the same time; repeat the command")
@@ -357,7 +371,7 @@ def _metadata_after(
     return begin_conversion(present, table, bucket)
 
 
-def _without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:
+def _metadata_without_plan(bucket: bytes, changes: Mapping[str, str], present: ClusterMetadata) -> ClusterMetadata:
     """The metadata after `changes` to an empty bucket, which needs no plan. Raises `CallerError`."""
     table = _table_after(present, bucket, changes)
     check_during_conversion(present, table)
@@ -368,14 +382,14 @@ def _metadata_after_switch(
     bucket: bytes, changes: Mapping[str, str], since: int, present: ClusterMetadata
 ) -> ClusterMetadata:
     """The metadata after the second step of a switch of `conflicts`. Ring version `since` made the first step."""
-    return switch_ended(present, bucket, since, _without_plan(bucket, changes, present).buckets)
+    return end_conflicts_switch(present, bucket, since, _metadata_without_plan(bucket, changes, present).buckets)
 
 
 def _is_new_table(present: ClusterMetadata, bucket: bytes) -> bool:
-    return is_for_tables(bucket) and not present.read_table().properties(bucket).serialised
+    return is_dynamodb_bucket(bucket) and not present.read_table().properties(bucket).serialised
 
 
-def _converts(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bool:
+def _changes_conflicts_mode(present: ClusterMetadata, table: BucketTable, bucket: bytes) -> bool:
     return table.properties(bucket).conflicts != present.buckets.properties(bucket).conflicts
 
 

@@ -13,20 +13,20 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from quorate.base.databases import FUNCTIONS
+from quorate.base.databases import FUNCTIONS_BUCKET
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import ALL_BUCKETS, check_bucket_name
 from quorate.dynamo.gossip.answers import answers
-from quorate.dynamo.ring.buckets import DEFAULTS, is_read_only, majority
+from quorate.dynamo.ring.buckets import DEFAULTS, majority, read_only_message
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.partial_transactions import LostDisks
 from quorate.interface.store import Admin, BucketEpochStep
-from quorate.metadata.bucket_epochs import BucketEpochs, is_wildcard, matching
+from quorate.metadata.bucket_epochs import BucketEpochs, is_wildcard, names_matching
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk
-from quorate.metadata.placement.regions import shown_region
+from quorate.metadata.placement.regions import format_region
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
 from quorate.node.admin.reports.inspection import status_reports
@@ -35,12 +35,12 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.write_holds import WriteHolds
 from quorate.node.common.ring.confirmation import members_behind
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.node.common.ring.obstacles import no_majority
+from quorate.node.common.ring.obstacles import wait_for_majority
 from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 from quorate.replica.late_write_rules import REPLY_DELAY_MS, could_acknowledge
 
-CHANGED: Final = "the bucket has been deleted or replaced in the meantime"
-COULD_WRITE: Final = (
+BUCKET_CHANGED_TEXT: Final = "the bucket has been deleted or replaced in the meantime"
+WRITES_AT_RISK_TEXT: Final = (
     "nothing was changed: unreachable members could still acknowledge writes, which this change would lose. Start "
     "them, or repeat the command with --force if they are stopped"
 )
@@ -57,7 +57,7 @@ class BucketEpochChanges(Component):
 
     def __init__(self, node: NodeContext, decisions: RingDecisions, traces: TraceSurvey) -> None:
         super().__init__(node)
-        self._traces = traces
+        self._trace_survey = traces
         self._decisions = decisions
 
     def delete(self, buckets: Sequence[bytes], reply: Reply, if_live: int | None = None, force: bool = False) -> None:
@@ -67,37 +67,37 @@ class BucketEpochChanges(Component):
             _check_names(buckets)
             table = present.bucket_epochs
             if if_live is not None and any(table.entry(name).live != if_live for name in buckets):
-                raise CallerError(CHANGED)
+                raise CallerError(BUCKET_CHANGED_TEXT)
             return table.deleted(buckets, version, _read_only_buckets(present, buckets))
 
-        run_command(self._decided(buckets, deleted, force), reply)
+        run_command(self._decide_change(buckets, deleted, force), reply)
 
     def flush(self, holds: WriteHolds, buckets: Sequence[bytes], reply: Reply, spared: Sequence[bytes] = ()) -> None:
         """Empty buckets for a client, as described for `interface.store.ClusterAdmin.flush_buckets`."""
 
         def flushed(present: ClusterMetadata, version: int) -> BucketEpochs:
             _check_names([name for name in buckets if present.level < LEVEL_0_12 or not is_wildcard(name)])
-            functions = [FUNCTIONS] if FUNCTIONS in present.buckets.buckets else []
+            functions = [FUNCTIONS_BUCKET] if FUNCTIONS_BUCKET in present.buckets.buckets else []
             return present.bucket_epochs.flushed(
                 buckets, version, [*_read_only_buckets(present, buckets), *functions, *spared]
             )
 
         async def everywhere() -> Admin | Failure:
-            kinds = _kinds(self._view, buckets, spared)
+            kinds = _replication_kinds(self._view, buckets, spared)
             needs_all = not all(one.serialised and not one.converting for one in kinds)
-            away = await self._away()
+            away = await self._unreachable_members()
             if away and (needs_all or could_acknowledge(away, _write_quorums(self._view, kinds))):
                 return self._peers.failure("unavailable", "nothing was deleted: too many members are away", away)
-            if holds.holds_any([*buckets, *matching(buckets, holds.until_ms)]):
+            if holds.holds_any([*buckets, *names_matching(buckets, holds.until_ms)]):
                 return Failure("unavailable", "a backup is being restored")
-            result = await self._decided(buckets, flushed, spared=spared)
+            result = await self._decide_change(buckets, flushed, spared=spared)
             if needs_all and isinstance(result, Admin) and result.document["unreached"]:
                 return Failure("unknown", f"the flush has not reached {', '.join(result.document['unreached'])} yet")
             return result
 
         run_command(everywhere(), reply)
 
-    async def _away(self) -> list[int]:
+    async def _unreachable_members(self) -> list[int]:
         usable = list(filter(self._peers.usable, self._view.other_numbers))
         found = await answers(self._peers, usable, StandingAsk, ASK_TIMEOUT_MS)
         return [member for member in self._view.other_numbers if member not in found]
@@ -117,7 +117,7 @@ class BucketEpochChanges(Component):
                 case "cancel":
                     return table.without_staged(bucket, staged, version)
                 case "rollback" if staged and table.entry(bucket).changed != staged:
-                    raise CallerError(CHANGED)
+                    raise CallerError(BUCKET_CHANGED_TEXT)
                 case "rollback":
                     return _require_whole_transactions(present, table.rolled_back(bucket, version), lost)
                 case "prune":
@@ -126,14 +126,14 @@ class BucketEpochChanges(Component):
         async def taken() -> Admin | Failure:
             nonlocal lost
             if step == "rollback":
-                lost = await self._traces.lost_disks()
+                lost = await self._trace_survey.lost_disks()
             if self._view.region_of and step in ("stage", "swap"):
                 failure = self._unreachable_region_failure(bucket) or (
                     await self._lagging_region_failure() if step == "swap" else None
                 )
                 if failure is not None:
                     return failure
-            return await self._decided([bucket], changed, force or step in ("cancel", "prune"))
+            return await self._decide_change([bucket], changed, force or step in ("cancel", "prune"))
 
         run_command(taken(), reply)
 
@@ -146,7 +146,7 @@ class BucketEpochChanges(Component):
         all_replicas = sorted({member for placement in placements for member in placement.all_replicas})
         reached = {view.region, *(view.region_of.get(member) for member in all_replicas if self._peers.usable(member))}
         if away := [member for member in all_replicas if view.region_of.get(member) not in reached]:
-            region = shown_region(view.region_of[away[0]])
+            region = format_region(view.region_of[away[0]])
             return self._peers.failure(
                 "unavailable", f"a load needs every region, and {region} cannot be reached", away
             )
@@ -160,7 +160,7 @@ class BucketEpochChanges(Component):
         members = [*filter(peers.usable, view.other_numbers)]
         reports = await status_reports(peers, members, ASK_TIMEOUT_MS)
         owed = {member: report["hints"]["homes"] for member, report in reports.items()}
-        owed[self._ports.number] = peers.names(list(self._storage.hints.by_replica))
+        owed[self._ports.number] = peers.names(list(self._storage.hints.backlog_by_replica))
         behind = [
             member
             for member in (self._ports.number, *members)
@@ -171,7 +171,7 @@ class BucketEpochChanges(Component):
             return peers.failure("unavailable", "another region is still receiving the load", sorted(set(behind)))
         return None
 
-    async def _decided(
+    async def _decide_change(
         self, buckets: Sequence[bytes], change: Change, force: bool = False, spared: Sequence[bytes] = ()
     ) -> Admin | Failure:
         view = self._view
@@ -184,15 +184,19 @@ class BucketEpochChanges(Component):
 
         def replaced_kinds() -> list[BucketView]:
             names = [name for name in buckets if name == ALL_BUCKETS or before.live(name) != decided.live(name)]
-            return _kinds(view, names, spared)
+            return _replication_kinds(view, names, spared)
 
         if not view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
-        if failure := self._decisions.refusal(following) or await no_majority(self._node):
+        if failure := self._decisions.refusal(following) or await wait_for_majority(self._node):
             return failure
-        away = await self._away()
-        if away and not force and could_acknowledge(away, _write_quorums(view, _kinds(view, buckets, spared))):
-            return self._peers.failure("unavailable", COULD_WRITE, away)
+        away = await self._unreachable_members()
+        if (
+            away
+            and not force
+            and could_acknowledge(away, _write_quorums(view, _replication_kinds(view, buckets, spared)))
+        ):
+            return self._peers.failure("unavailable", WRITES_AT_RISK_TEXT, away)
         reached = [member for member in view.other_numbers if member not in away]
         if any(one.serialised for one in replaced_kinds()):
             await self._node.pause_leaders(reached)
@@ -213,11 +217,11 @@ def _check_names(buckets: Sequence[bytes]) -> None:
             check_bucket_name(name)
 
 
-def _kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequence[bytes]) -> list[BucketView]:
+def _replication_kinds(view: NodeView, buckets: Sequence[bytes], spared: Sequence[bytes]) -> list[BucketView]:
     """Group the buckets by how they are replicated, and return one representative of each group."""
     exceptions = set(spared)
     names = [DEFAULTS if is_wildcard(name) else name for name in buckets]
-    names += [name for name in matching(buckets, view.named()) if name not in exceptions]
+    names += [name for name in names_matching(buckets, view.named()) if name not in exceptions]
     return list({(one.scheme, one.serialised, one.converting): one for one in map(view.bucket, names)}.values())
 
 
@@ -255,5 +259,5 @@ def _read_only_buckets(present: ClusterMetadata, buckets: Sequence[bytes]) -> li
     `buckets`."""
     read_only = [name for name, settings in present.buckets.buckets.items() if settings.read_only]
     if named := [name for name in read_only if name in buckets]:
-        raise CallerError(is_read_only(named[0]))
+        raise CallerError(read_only_message(named[0]))
     return read_only

@@ -5,13 +5,13 @@ vectors. Often the node detects the restore itself (`base.ports.Witness`). Other
 the incarnations that it has met, and reports them in a *greeting* when it connects (`incarnations`). A store that may
 have been restored therefore:
 
-- serves once any peer is connected, or after `PEER_WAIT_MS` without one. The transport refuses a copy that runs beside
-  its original.
+- serves once any peer is connected, or after `FIRST_PEER_WAIT_MS` without one. The transport refuses a copy that runs
+  beside its original.
 - reuses its actor ids once more than half of the other members know of no later incarnation. If a later incarnation had
   reused the ids, one of those members would have met it. Until then, each key that it writes gets a new actor.
-- votes once a majority, including itself, has known of no later incarnation for `SETTLED_MS`. Members that were not
+- votes once a majority, including itself, has known of no later incarnation for `VOTE_DELAY_MS`. Members that were not
   connected when its disk was last written may be outdated too. If the majority depends on them, it waits
-  `OUTDATED_CHECKS` times as long, unless all voters agree.
+  `CHECKS_IF_OUTDATED` times as long, unless all voters agree.
 
 If a peer does know a later incarnation, the store was restored. It then uses new actor ids, treats its votes as lost,
 and copies its data from the other replicas before it answers reads.
@@ -52,14 +52,14 @@ from quorate.node.admin.peers.incarnations import (
 )
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.storage.documents import load_whole, sealed
+from quorate.storage.documents import add_checksum, load_if_intact
 
 log = logging.getLogger(__name__)
 
 INCARNATIONS_KEY: Final = b"incarnations"
-PEER_WAIT_MS: Final = 5_000.0
-NEVER: Final = -1.0
-RECENT_MS: Final = 10_000.0
+FIRST_PEER_WAIT_MS: Final = 5_000.0
+NEVER_MS: Final = -1.0
+RECENTLY_CONNECTED_MS: Final = 10_000.0
 """A member that disconnected this recently is still saved as connected. Otherwise a clean shutdown, which closes its
 connections first, would save no members at all."""
 RIVAL_TIMEOUT_MS: Final = 4_000.0
@@ -70,17 +70,17 @@ GAP_MAX_MS: Final = 2_500.0
 """If a timer is this late, or the wall clock jumps this far, the process or its machine is assumed to have been
 suspended."""
 assert CHECK_INTERVAL_MS + GAP_MAX_MS + PEER_SILENCE_TIMEOUT_MS < COEXISTENCE_MS
-SETTLED_MS: Final = 5_000.0
+VOTE_DELAY_MS: Final = 5_000.0
 """How long a possibly restored store waits before it votes. If it is a copy of a running store, the peers refuse it
 within this time."""
-OUTDATED_CHECKS: Final = 3
+CHECKS_IF_OUTDATED: Final = 3
 
 
 OTHER_CLUSTER_TEXT: Final = (
     "one of the two nodes belongs to a copy of the cluster, and a copy cannot merge with its original. Stop the "
     "copies, or turn them into a separate cluster with `quorate detach`"
 )
-RESUMED: Final = (
+RESUMED_TEXT: Final = (
     "the machine was restored from a snapshot that includes its memory. The node resets its state, and reconnects"
 )
 
@@ -114,12 +114,12 @@ class _PeerHistory:
     """The member's very first incarnation."""
     received: int = 0
     """The transport's count of frames from the member at `met_ms`. Later frames are counted from this baseline."""
-    met_ms: float = NEVER
+    met_ms: float = NEVER_MS
     """When this process first connected to the member's latest incarnation. `joined_ms` and `left_ms` are when it last
     connected and disconnected.
     """
-    joined_ms: float = NEVER
-    left_ms: float = NEVER
+    joined_ms: float = NEVER_MS
+    left_ms: float = NEVER_MS
     connected: bool = False
 
     def lasted_until(self, now_ms: float) -> int:
@@ -141,26 +141,26 @@ class Incarnations(Component):
         """`_began_ms` is when the current incarnation began. `_watching_ms` is the start of this process's current run
         without a stall.
         """
-        self._clocks = (self._began_ms, node.ports.clock.wall_ms())
+        self._clocks_at_last_check = (self._began_ms, node.ports.clock.wall_ms())
         """The monotonic clock and the wall clock at the last check."""
         self._check_count = 0
         # A damaged record of incarnations is treated as missing. That is safe, because the peers remember them too.
-        raw = load_whole(node.ports.engine, INCARNATIONS_KEY)
+        raw = load_if_intact(node.ports.engine, INCARNATIONS_KEY)
         stored = _StoredIncarnations([], {}) if raw is None else msgspec.msgpack.decode(raw, type=_StoredIncarnations)
-        self._last = stored
+        self._stored_at_start = stored
         self._incarnations = [*stored.incarnations, node.storage.epochs.born][-INCARNATIONS_MAX:]
-        self._disk = stored.disk or self._incarnations[0]
+        self._disk_id = stored.disk or self._incarnations[0]
         self._peer_histories = {member: _PeerHistory(*met) for member, met in stored.met.items()}
         self.on_restarted: Callable[[], None] = lambda: None
         """Called when a peer has a new incarnation, and has therefore lost whatever it kept only in memory."""
-        self._attested: dict[int, bool] = {}
+        self._attested_by_member: dict[int, bool] = {}
         """Maps each member that has sent a greeting to True if that member knows of no later incarnation of this
         store."""
         self._attested_checks = int(not node.view.other_numbers)
         """The number of consecutive checks in which a majority had no sign that this store was restored."""
-        self._recent = stored.recent
+        self._recently_connected = stored.recent
         node.ports.tasks.add("incarnations", self._periodic_check, CHECK_INTERVAL_MS)
-        node.ports.tasks.add("restored-disk-check", self._allow_votes, SETTLED_MS)
+        node.ports.tasks.add("restored-disk-check", self._allow_votes, VOTE_DELAY_MS)
         self._save_incarnations()
 
     @property
@@ -168,11 +168,11 @@ class Incarnations(Component):
         return self._incarnations[-1]
 
     def start(self) -> None:
-        """Check whether this store may have been restored. If so, serve after `PEER_WAIT_MS` at the latest."""
+        """Check whether this store may have been restored. If so, serve after `FIRST_PEER_WAIT_MS` at the latest."""
         self._allow_actor_reuse()
         self._allow_votes()
         if self._rings.may_be_restored:
-            self._ports.scheduler.call_later(PEER_WAIT_MS, self._serve)
+            self._ports.scheduler.call_later(FIRST_PEER_WAIT_MS, self._start_serving)
 
     def save(self) -> None:
         """Save the record of incarnations at shutdown, with the latest message counts and durations."""
@@ -183,12 +183,12 @@ class Incarnations(Component):
     def greet(self, member: int) -> bytes:
         """Return the encoded `Greeting` to send to `member` in the handshake."""
         self._check_clocks()
-        contacts = self._contacts()
+        contacts = self._build_contacts()
         latest = sorted(contacts, key=lambda number: (number != member, contacts[number].last_ms))
         known = self._peer_histories.get(member)
         told = {number: contacts[number] for number in latest[:CONTACTS_MAX]}
         now_ms = self._ports.clock.monotonic_ms()
-        greeting = Greeting(int(now_ms - self._watching_ms), told, disk=self._disk)
+        greeting = Greeting(int(now_ms - self._watching_ms), told, disk=self._disk_id)
         if known is not None:
             greeting = replace(greeting, met=known.incarnations, lasted_ms=known.lasted_until(now_ms))
         return encode_greeting(greeting)
@@ -205,7 +205,13 @@ class Incarnations(Component):
         others = any(known.connected for number, known in self._peer_histories.items() if number != member)
         watching_ms = int(self._ports.clock.monotonic_ms() - self._watching_ms)
         own = OwnHistory(
-            self._ports.number, self._incarnations, watching_ms, self._contacts(), others, self._last.age_ms, self._disk
+            self._ports.number,
+            self._incarnations,
+            watching_ms,
+            self._build_contacts(),
+            others,
+            self._stored_at_start.age_ms,
+            self._disk_id,
         )
         verdict = check_greeting(own, member, incarnation, greeting, self._ports.transport.exchanged(member)[0])
         if verdict is Verdict.OTHER_CLUSTER:
@@ -213,11 +219,11 @@ class Incarnations(Component):
             return OTHER_CLUSTER_TEXT
         if verdict is Verdict.RESUMED:
             self._start_new_incarnation(member, greeting.met)
-            return RESUMED
+            return RESUMED_TEXT
         self._record_incarnation(member, incarnation, greeting.disk)
         if verdict is Verdict.SET_BACK:
-            self._set_back(member, greeting.met)
-        self._attested[member] = verdict is Verdict.CONSISTENT
+            self._on_restore_detected(member, greeting.met)
+        self._attested_by_member[member] = verdict is Verdict.CONSISTENT
         self._allow_actor_reuse()
         return ""
 
@@ -231,7 +237,7 @@ class Incarnations(Component):
         if known is not None and not known.connected:
             known.connected, known.joined_ms = True, self._ports.clock.monotonic_ms()
             self._save_if_changed()
-        self._serve()
+        self._start_serving()
 
     def on_disconnected(self, member: int) -> None:
         known = self._peer_histories.get(member)
@@ -242,7 +248,7 @@ class Incarnations(Component):
 
     # --- internals ---
 
-    def _serve(self) -> None:
+    def _start_serving(self) -> None:
         """Start serving after the wait for peers. If the store is known to have been restored, `voter_recovery` starts
         serving instead.
         """
@@ -259,14 +265,14 @@ class Incarnations(Component):
                 [*before, incarnation][-INCARNATIONS_MET_MAX:], disk=disk
             )
             self._save_incarnations()
-        if known.met_ms == NEVER:
+        if known.met_ms == NEVER_MS:
             known.met_ms = known.left_ms = self._ports.clock.monotonic_ms()
             known.received = self._ports.transport.exchanged(member)[1]
 
     def _allow_actor_reuse(self) -> None:
         """Let the store reuse its actor ids if more than half of the other members know of no later incarnation."""
         others = self._view.other_numbers
-        if 2 * sum(self._attested.get(number, False) for number in others) > len(others):
+        if 2 * sum(self._attested_by_member.get(number, False) for number in others) > len(others):
             self._storage.epochs.restore_floor()
 
     def _allow_votes(self) -> float | None:
@@ -275,17 +281,17 @@ class Incarnations(Component):
             return None
         voters = self._rings.chain.ring.voters
         others = [number for number in voters if number != self._ports.number]
-        attesting = [number for number in others if self._attested.get(number, False)]
-        witnesses = 1 + sum(number in self._last.recent for number in attesting)
+        attesting = [number for number in others if self._attested_by_member.get(number, False)]
+        witnesses = 1 + sum(number in self._stored_at_start.recent for number in attesting)
         are_current = len(attesting) == len(others) or witnesses >= majority(voters)
         enough = are_current or (1 + len(attesting) >= majority(voters) and self._view.level >= LEVEL_0_12)
         self._attested_checks = self._attested_checks + 1 if enough else 0
-        if self._attested_checks > (1 if are_current else OUTDATED_CHECKS):
+        if self._attested_checks > (1 if are_current else CHECKS_IF_OUTDATED):
             self._rings.trust()
             return None
-        return SETTLED_MS
+        return VOTE_DELAY_MS
 
-    def _set_back(self, member: int, met: list[int]) -> None:
+    def _on_restore_detected(self, member: int, met: list[int]) -> None:
         """Handle proof that this store was restored from an older copy.
 
         `met` lists the incarnations of this store that `member` remembers.
@@ -310,7 +316,7 @@ class Incarnations(Component):
             "memory. The node resets its state without a restart",
             self._peers.names([member])[0],
         )
-        self._forget_times()
+        self._forget_connect_times()
         self._began_ms = self._watching_ms
         self._incarnations = sorted({*self._incarnations, *met, self._distrust_store(met)})[-INCARNATIONS_MAX:]
         self._save_incarnations()
@@ -318,8 +324,8 @@ class Incarnations(Component):
     def _distrust_store(self, met: list[int]) -> int:
         """Stop trusting this store's Paxos votes, actor ids and data, after a restore. Returns a new incarnation
         number."""
-        self._attested.clear()
-        self._last.age_ms = -1
+        self._attested_by_member.clear()
+        self._stored_at_start.age_ms = -1
         self._rings.forget()
         try:
             self._storage.completions.assume_records_lost()
@@ -329,19 +335,21 @@ class Incarnations(Component):
             self._on_failure(error)
         return self._storage.epochs.raise_floor(max(*self._incarnations, *met))
 
-    def _contacts(self) -> dict[int, Contact]:
+    def _build_contacts(self) -> dict[int, Contact]:
         now_ms = self._ports.clock.monotonic_ms()
         contacts = {}
         for member, known in self._peer_histories.items():
             since_ms = last_ms = 0
-            if known.met_ms != NEVER:
+            if known.met_ms != NEVER_MS:
                 since_ms = max(1, int(now_ms - known.met_ms))
                 last_ms = 0 if known.connected else int(now_ms - known.left_ms)
-            contacts[member] = Contact(known.incarnation, self._frames(member, known), since_ms, last_ms, known.disk)
+            contacts[member] = Contact(
+                known.incarnation, self._count_frames_from(member, known), since_ms, last_ms, known.disk
+            )
         return contacts
 
-    def _frames(self, member: int, known: _PeerHistory) -> int:
-        if known.met_ms == NEVER:
+    def _count_frames_from(self, member: int, known: _PeerHistory) -> int:
+        if known.met_ms == NEVER_MS:
             return known.frames
         return known.frames + self._ports.transport.exchanged(member)[1] - known.received
 
@@ -358,15 +366,15 @@ class Incarnations(Component):
         Otherwise a peer that restarted during the gap would look like a second copy that ran beside the first.
         """
         monotonic_ms, wall_ms = self._ports.clock.monotonic_ms(), self._ports.clock.wall_ms()
-        passed_ms, moved_ms = monotonic_ms - self._clocks[0], wall_ms - self._clocks[1]
-        self._clocks = (monotonic_ms, wall_ms)
+        passed_ms, moved_ms = monotonic_ms - self._clocks_at_last_check[0], wall_ms - self._clocks_at_last_check[1]
+        self._clocks_at_last_check = (monotonic_ms, wall_ms)
         if passed_ms > CHECK_INTERVAL_MS + GAP_MAX_MS or abs(moved_ms - passed_ms) > GAP_MAX_MS:
-            self._forget_times()
+            self._forget_connect_times()
 
-    def _forget_times(self) -> None:
+    def _forget_connect_times(self) -> None:
         self._watching_ms = self._ports.clock.monotonic_ms()
         for member, known in self._peer_histories.items():
-            known.frames, known.met_ms = self._frames(member, known), NEVER
+            known.frames, known.met_ms = self._count_frames_from(member, known), NEVER_MS
             if known.connected:
                 self._record_incarnation(member, known.incarnation, known.disk)
 
@@ -376,20 +384,22 @@ class Incarnations(Component):
         recent = [
             member
             for member, known in self._peer_histories.items()
-            if known.connected or (known.left_ms != NEVER and now_ms - known.left_ms < RECENT_MS)
+            if known.connected or (known.left_ms != NEVER_MS and now_ms - known.left_ms < RECENTLY_CONNECTED_MS)
         ]
-        if always or recent != self._recent:
-            self._recent = recent
+        if always or recent != self._recently_connected:
+            self._recently_connected = recent
             self._save_incarnations()
 
     def _save_incarnations(self) -> None:
         now_ms = self._ports.clock.monotonic_ms()
         met = {
-            member: (known.incarnations, self._frames(member, known), known.lasted_until(now_ms), known.disk)
+            member: (known.incarnations, self._count_frames_from(member, known), known.lasted_until(now_ms), known.disk)
             for member, known in self._peer_histories.items()
         }
-        stored = _StoredIncarnations(self._incarnations, met, int(now_ms - self._began_ms), self._recent, self._disk)
+        stored = _StoredIncarnations(
+            self._incarnations, met, int(now_ms - self._began_ms), self._recently_connected, self._disk_id
+        )
         try:
-            self._ports.engine.write([(Space.META, INCARNATIONS_KEY, sealed(msgspec.msgpack.encode(stored)))])
+            self._ports.engine.write([(Space.META, INCARNATIONS_KEY, add_checksum(msgspec.msgpack.encode(stored)))])
         except StorageError as error:
             self._on_failure(error)

@@ -31,7 +31,7 @@ _RING_CARRYING_MESSAGES: Final = (
     consensus.RecoveryAnswer,
 )
 """The messages that can carry a ring."""
-_HARMLESS: Final = (
+_HARMLESS_MESSAGES: Final = (
     consensus.RingAsk,
     consensus.RecoveryQuestion,
     gossip.GossipSyn,
@@ -52,11 +52,11 @@ class Newcomers(Component):
         super().__init__(node)
         self._introduce = introduce
         self._dispatch = node.peers.dispatch
-        self._introductions: dict[int, tuple[PeerMessage, float]] = {}
+        self._deferred_introductions: dict[int, tuple[PeerMessage, float]] = {}
         """The latest `Introduction` from each peer that is not yet a member, with the message's age. It is handled once
         the peer is in the ring.
         """
-        node.peers.dispatch.refuses_newcomer = self._refuses
+        node.peers.dispatch.refuses_newcomer = self._refuse_if_restricted
 
     def on_connected(self, member: int) -> None:
         view = self._rings.view
@@ -65,12 +65,12 @@ class Newcomers(Component):
 
     def on_disconnected(self, member: int) -> None:
         self._dispatch.newcomers.pop(member, None)
-        self._introductions.pop(member, None)
+        self._deferred_introductions.pop(member, None)
 
     def on_member(self, member: int) -> None:
         """Lift the restrictions on a connected peer that the ring now contains."""
         self._dispatch.newcomers.pop(member, None)
-        introduction = self._introductions.pop(member, None)
+        introduction = self._deferred_introductions.pop(member, None)
         if introduction is not None:
             self._dispatch.deliver(member, *introduction)
         self._introduce(member)
@@ -80,17 +80,17 @@ class Newcomers(Component):
         over."""
         for gone in self._rings.view.ring.departed:
             self._dispatch.newcomers.pop(gone.number, None)
-            self._introductions.pop(gone.number, None)
+            self._deferred_introductions.pop(gone.number, None)
 
-    def _refuses(self, member: int, message: Any, age_ms: float) -> bool:
-        if isinstance(message, _HARMLESS):
+    def _refuse_if_restricted(self, member: int, message: Any, age_ms: float) -> bool:
+        if isinstance(message, _HARMLESS_MESSAGES):
             return False
         if not isinstance(message, (Introduction, *_RING_CARRYING_MESSAGES)):
             return bool(getattr(message, "ring_version", 0) <= self._rings.view.version)
         if not self._reaches_voter_majority():
             return False
         if isinstance(message, Introduction):
-            self._introductions[member] = (message, age_ms)
+            self._deferred_introductions[member] = (message, age_ms)
             return True
         self._ports.count("rings_of_newcomers_not_believed")
         for other in self._rings.view.other_numbers:

@@ -16,7 +16,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.introductions.messages import Published
 
-Deliver = Callable[[bytes, bytes, bool], None]
+DeliverMessage = Callable[[bytes, bytes, bool], None]
 """Called with a published message's channel, its payload, and whether the channel is sharded."""
 
 
@@ -25,7 +25,7 @@ class Publisher(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._deliver: Deliver = lambda channel, message, sharded: None
+        self._deliver: DeliverMessage = lambda channel, message, sharded: None
         node.peers.dispatch.register({Published: self._on_published})
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
@@ -37,7 +37,7 @@ class Publisher(Component):
             if transport.waiting_bytes(member) > PUBLISHED_WAITING_BYTES_MAX or not transport.send(member, published):
                 self._ports.count("published_messages_dropped")
 
-    def receive(self, deliver: Deliver) -> None:
+    def receive(self, deliver: DeliverMessage) -> None:
         """Set the function that receives the messages published on other nodes."""
         self._deliver = deliver
 

@@ -22,7 +22,7 @@ PROBE_WAIT_MS: Final = 500
 """How long a stopping node waits for its peers to answer the probe. It then waits as long again for running
 requests."""
 POLL_INTERVAL_MS: Final = 2
-AVOIDED_MS: Final = 5_000
+STOPPING_PEER_AVOIDED_MS: Final = 5_000
 """A peer that is still connected this long after announcing its stop is used again."""
 
 
@@ -32,15 +32,15 @@ class OrderlyStop(Component):
     def __init__(self, node: NodeContext, introductions: Introductions, has_moves: Callable[[], bool]) -> None:
         """`has_moves()` returns whether a RENAME or SMOVE still holds a lock on this node."""
         super().__init__(node)
-        self._has_moves = has_moves
+        self._has_running_moves = has_moves
         self._introductions = introductions
         node.peers.dispatch.register({Stopping: self._on_stopping})
 
     def announce(self, done: Callable[[None], None]) -> None:
         """Tell the peers that this node is stopping, and call `done` when their connections may be closed."""
-        run(self._announce(), done)
+        run(self._announce_and_drain(), done)
 
-    async def _announce(self) -> None:
+    async def _announce_and_drain(self) -> None:
         peers, clock = self._peers, self._ports.clock
         told = [
             member for member in self._view.other_numbers if peers.usable(member) and peers.send(member, Stopping())
@@ -48,15 +48,15 @@ class OrderlyStop(Component):
         await answers(peers, told, Probe, PROBE_WAIT_MS)
         ends_ms = clock.monotonic_ms() + PROBE_WAIT_MS + peers.patience_ms(told)
         parked = self._storage.cold_reads.requests
-        while (self._load.in_flight or parked or self._has_moves()) and clock.monotonic_ms() < ends_ms:
+        while (self._load.in_flight or parked or self._has_running_moves()) and clock.monotonic_ms() < ends_ms:
             await pause(self._ports, POLL_INTERVAL_MS)
 
     def _on_stopping(self, member: int, message: Stopping, age_ms: float) -> None:
         """Send no new requests to `member`, which is shutting down. Replies to earlier requests are still accepted."""
         if self._peers.connected(member):
             self._peers.on_disconnected(member, self._ports.clock.monotonic_ms())
-            self._ports.scheduler.call_later(AVOIDED_MS, lambda: self._use_again(member))
+            self._ports.scheduler.call_later(STOPPING_PEER_AVOIDED_MS, lambda: self._stop_avoiding(member))
 
-    def _use_again(self, member: int) -> None:
+    def _stop_avoiding(self, member: int) -> None:
         if self._ports.transport.connected(member) and not self._peers.connected(member):
             self._introductions.begin(member)

@@ -21,23 +21,23 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.limits import MEMBER_TEXT_CHARACTERS_MAX, MEMBER_WEIGHT_MAX, WORKERS_MAX
 from quorate.base.members import Member
-from quorate.base.plain_text import shell_word
+from quorate.base.plain_text import quote_shell_word
 from quorate.metadata.contents import without_secrets
 from quorate.metadata.messages import Candidacy, CandidacyReply
-from quorate.metadata.secrets import id_of_key
+from quorate.metadata.secrets import node_id_of_key
 from quorate.metadata.workers import nodes_named
 from quorate.net.address import split_address
 from quorate.net.waits import run
 from quorate.node.admin.plans.reachable_members import find_reachable
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.obstacles import removal_of
+from quorate.node.common.ring.obstacles import removal_command
 
 log = logging.getLogger(__name__)
 
 CANDIDATES_MAX: Final = 64
-SILENT_AFTER_MS: Final = 15_000.0
-_ID_DIGITS: Final = 32
+CANDIDATE_EXPIRY_MS: Final = 15_000.0
+_NODE_ID_DIGITS: Final = 32
 assert WORKERS_MAX <= CANDIDATES_MAX, "all workers of a host can wait to be joined by one plan"
 
 
@@ -53,7 +53,7 @@ class Candidates(Component):
         members = self._view.ring.members
         known = any(member.id == message.id for member in members)
         ring = self._rings.chain.confirmed
-        if not known or message.id != id_of_key(message.key):
+        if not known or message.id != node_id_of_key(message.key):
             ring = without_secrets(ring)
         reply = CandidacyReply(ring, self._rejection_reason(message), self._ports.options.grace_ms // 1000)
         former = next((member for member in members if member.name == message.name), None)
@@ -71,7 +71,7 @@ class Candidates(Component):
         self._announcements = {
             id: found
             for id, found in self._announcements.items()
-            if now_ms - found[1] <= SILENT_AFTER_MS and id not in members
+            if now_ms - found[1] <= CANDIDATE_EXPIRY_MS and id not in members
         }
         return list(self._announcements.values())
 
@@ -95,7 +95,7 @@ class Candidates(Component):
             known = ", ".join(candidate.name for candidate in present) or "none"
             raise CallerError(
                 f"no node named '{name}' is waiting to join (waiting nodes: {known}); start it with `quorate start "
-                f"--name {shell_word(name)} --data DIR --join {self._own_peer_address()}`"
+                f"--name {quote_shell_word(name)} --data DIR --join {self._own_peer_address()}`"
             )
         return found
 
@@ -142,7 +142,7 @@ class Candidates(Component):
             text = (
                 f"only {tried} of the {others} other members can be reached, and more than half must confirm that the "
                 f"old {former.name} has stopped. Start the others. If they are lost for good, run "
-                f"{removal_of(self._view, down, may_plan=False)}"
+                f"{removal_command(self._view, down, may_plan=False)}"
             )
             return replace(reply, waits_for=text)
         if elsewhere := [member for member in members if member.number in down and member.host != former.host]:
@@ -150,7 +150,7 @@ class Candidates(Component):
             text = (
                 f"{missing} cannot be reached either, so the network may be split, and {former.name} may still run."
                 f" Start {missing}. If it is lost for good, run"
-                f" {removal_of(self._view, [member.number for member in elsewhere])}"
+                f" {removal_command(self._view, [member.number for member in elsewhere])}"
             )
             return replace(reply, waits_for=text)
         log.info(
@@ -185,7 +185,7 @@ class Candidates(Component):
 def invalid_reason(message: Candidacy) -> str:
     """Return the reason why a candidate's description of itself is invalid, or "" if it is valid."""
     texts = (message.name, message.host, message.zone, message.region, message.software, message.engine)
-    if len(message.id) != _ID_DIGITS or not message.name or max(map(len, texts)) > MEMBER_TEXT_CHARACTERS_MAX:
+    if len(message.id) != _NODE_ID_DIGITS or not message.name or max(map(len, texts)) > MEMBER_TEXT_CHARACTERS_MAX:
         return "the joining node sent a malformed description of itself"
     if not 1 <= message.weight <= MEMBER_WEIGHT_MAX:
         return f"a weight must be from 1 to {MEMBER_WEIGHT_MAX}; the joining node has {message.weight}"

@@ -6,7 +6,7 @@ keeps running for a while: it delivers its hints and records, forwards requests,
 The node always waits until its hints are delivered. How long it waits for its records depends on how it left:
 
 - If it took part in the *plan* (the staged ring change) that removed it, the records have been copied. It stops after
-  `STALLED_MS` without progress.
+  `HANDOVER_STALL_MS` without progress.
 - If it was removed while unreachable, or left with its whole region, it may hold the only copy. It waits until all
   records are delivered.
 
@@ -27,7 +27,7 @@ from quorate.node.common.context import NodeContext
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
-STALLED_MS: Final = 15_000.0
+HANDOVER_STALL_MS: Final = 15_000.0
 LINGER_MIN_MS: Final = 2.0 * RING_POLL_INTERVAL_MS
 """How long a removed node keeps running at least, so that every client has time to fetch the new ring."""
 
@@ -40,22 +40,22 @@ class Departure(Component):
         self.left: Callable[[], int] = lambda: 0
         """Returns the number of partitions of which this node still holds records. `Node` sets it."""
         self._on_departed = on_departed
-        self._leaving = False
-        self._took_part = False
+        self._is_leaving = False
+        self._took_part_in_plan = False
         """True if this node took part in the plan that removes it, so that its records have been copied."""
         self.ended = False
         """True once this node has finished leaving the cluster."""
         self._began_ms = self._progressed_ms = 0.0
-        self._handed_over = 0
+        self._records_handed_over = 0
         self._task = node.ports.tasks.add(
-            "departure", self._leave, progress=lambda: f"records handed over: {self._handed_over:,}"
+            "departure", self._advance_departure, progress=lambda: f"records handed over: {self._records_handed_over:,}"
         )
 
     def on_ring(self) -> None:
         """Begin the departure if the new ring no longer contains this node."""
         plan, me = self._view.ring.transition, self._ports.number
         if self._view.is_member:
-            self._took_part = plan is not None and (me in plan.joining or self._has_copied_own_data(plan))
+            self._took_part_in_plan = plan is not None and (me in plan.joining or self._has_copied_own_data(plan))
         else:
             self._task.wake()
 
@@ -65,23 +65,23 @@ class Departure(Component):
         moved = plan.stage == Stage.READ_NEW and me in plan.leaving and me not in plan.stopped
         return moved and any(member.region == self._view.region for member in plan.after.members)
 
-    def _leave(self) -> float | None:
+    def _advance_departure(self) -> float | None:
         version, hints, now_ms = self._view.version, self._storage.hints, self._ports.clock.monotonic_ms()
-        if self.ended or (self._view.is_member and not self._leaving):
+        if self.ended or (self._view.is_member and not self._is_leaving):
             return None
-        if not self._leaving:
+        if not self._is_leaving:
             if not self._view.serves:
                 return CHECK_INTERVAL_MS
             log.warning("this node has left the cluster (ring version %d); it hands over its hints and stops", version)
-            self._leaving, self._began_ms, self._progressed_ms = True, now_ms, now_ms
+            self._is_leaving, self._began_ms, self._progressed_ms = True, now_ms, now_ms
         # Ask for newer rings, because this node is no longer a member and is not told of them.
         for number in filter(self._peers.connected, self._view.other_numbers):
             self._rings.ask(number)
         count = self._ports.counters.get("strays_handed_over", 0)
-        if count != self._handed_over or hints.by_replica:
-            self._handed_over, self._progressed_ms = count, now_ms
-        given = not self.left() or (self._took_part and now_ms - self._progressed_ms >= STALLED_MS)
-        is_busy = hints.by_replica or hints.in_memory or self._load.in_flight
+        if count != self._records_handed_over or hints.backlog_by_replica:
+            self._records_handed_over, self._progressed_ms = count, now_ms
+        given = not self.left() or (self._took_part_in_plan and now_ms - self._progressed_ms >= HANDOVER_STALL_MS)
+        is_busy = hints.backlog_by_replica or hints.keys_resent_from_memory or self._load.in_flight
         if not given or is_busy or now_ms - self._began_ms < LINGER_MIN_MS:
             return CHECK_INTERVAL_MS
         self.ended = True

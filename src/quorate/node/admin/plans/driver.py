@@ -33,12 +33,12 @@ from quorate.dynamo.gossip.gossiper import GossipRounds
 from quorate.dynamo.ring.transition import Stage
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.messages import StandingAsk, StandingReply
-from quorate.metadata.plans.advance import Waiting, may_advance, unreachable_readers
+from quorate.metadata.plans.advance import StageBlocker, may_advance, unreachable_readers
 from quorate.metadata.plans.succession import abort_plan, advance_stage
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.node.common.ring.obstacles import blocked_by
+from quorate.node.common.ring.obstacles import advice_on_blockers
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 
 log = logging.getLogger(__name__)
@@ -53,13 +53,13 @@ CHECK_INTERVAL_MS: Final = 500.0
 CHECK_SOON_MS: Final = 1.0
 """The delay between a member's progress report and the next check of the plan. It lets several reports share a
 check."""
-UNSOLICITED: Final = 0
+UNSOLICITED_REPORT_ID: Final = 0
 """The `id` of a progress report that a member sends without being asked."""
 VETO: Final = (COUNT_MAX, 0)
 """A member vetoes the next stage by sending this as `StandingReply.bootstrapped`. It matches no real plan, so it never
 counts as a finished bootstrap."""
-RANK_DELAY_MS: Final = 2_000.0
-STANDING_TIMEOUT_MS: Final = 1_000
+DELAY_PER_VOTER_RANK_MS: Final = 2_000.0
+PROGRESS_TIMEOUT_MS: Final = 1_000
 LEAVER_WAIT_MS: Final = 60_000.0
 """How long the last stage waits for an unreachable member that the plan removes."""
 NEWCOMER_WAIT_MS: Final = 10_000.0
@@ -80,28 +80,28 @@ class PlanDriver(Component):
         self._decisions = decisions
         self._gossip = gossip
         self._plan_bootstrap = plan_bootstrap
-        self._emptied = node.storage.emptied
+        self._emptied_note = node.storage.emptied
         self.undrained: Callable[[], list[tuple[int, ...]]] = list
         """Returns the replica groups that still have to hand over keys that the plan assigns to other groups."""
         self._vetoing_members: tuple[int, ...] = ()
         """The members that vetoed the next stage when this node last asked."""
-        self._may_since_ms: float | None = None
+        self._may_advance_since_ms: float | None = None
         """The monotonic time since which gossip has suggested that the next stage may begin, or None if it does not."""
         self._plan_id = ""
         self._plan_since_ms = 0.0
-        self._blocked: list[str] = []
+        self._blocking_reasons: list[str] = []
         self._blocked_since_ms = 0.0
-        """When the list of reasons why the plan is blocked (`_blocked`) last changed. Set to infinity once the list is
-        logged, so that it is logged only once.
+        """When the list of reasons why the plan is blocked (`_blocking_reasons`) last changed. Set to infinity once the
+        list is logged, so that it is logged only once.
         """
         self._all_usable_ms = 0.0
         """When a check last found no unreachable member during a change of a bucket's `conflicts` mode. The change is
         aborted if this is more than `CONVERSION_WAIT_MS` ago.
         """
-        self._task = node.ports.tasks.add("plan-driver", self._tick, 0)
+        self._task = node.ports.tasks.add("plan-driver", self._check_periodically, 0)
         self._member_reports: dict[int, StandingReply] = {}
         """The members' latest reports on the current plan."""
-        node.peers.dispatch.register({StandingAsk: self._on_ask, StandingReply: self._on_progress_report})
+        node.peers.dispatch.register({StandingAsk: self._on_progress_ask, StandingReply: self._on_progress_report})
 
     def on_ring(self) -> None:
         """Report this node's progress after it has switched to a newer ring, since that ring may begin a new stage."""
@@ -122,11 +122,11 @@ class PlanDriver(Component):
         if first == self._ports.number:
             self._task.hurry(CHECK_SOON_MS)
         elif first:
-            self._ports.transport.send(first, self._own_progress(UNSOLICITED))
+            self._ports.transport.send(first, self._own_progress(UNSOLICITED_REPORT_ID))
 
     def _on_progress_report(self, member: int, message: StandingReply, age_ms: float) -> None:
         """Handle an answer to a `StandingAsk`, or a member's own report of its progress."""
-        if message.id != UNSOLICITED:
+        if message.id != UNSOLICITED_REPORT_ID:
             self._peers.dispatch.on_reply(member, message, age_ms)
         elif member in self._view.names:
             self._member_reports[member] = message
@@ -135,7 +135,7 @@ class PlanDriver(Component):
     def obstacles(self) -> list[str]:
         """Return advice for the operator about the unreachable members that block the current plan."""
         newcomers_are_late = self._plan_age_ms() >= NEWCOMER_WAIT_MS
-        return blocked_by(self._node, self._unreachable_leavers(), newcomers_are_late)
+        return advice_on_blockers(self._node, self._unreachable_leavers(), newcomers_are_late)
 
     def _plan_age_ms(self) -> float:
         """Return how long this node has known of the current plan."""
@@ -145,16 +145,18 @@ class PlanDriver(Component):
             self._plan_id, self._plan_since_ms = plan, now_ms
         return now_ms - self._plan_since_ms
 
-    def waiting(self) -> Waiting | None:
+    def waiting(self) -> StageBlocker | None:
         """Return what the next stage of the current plan is waiting for, as far as this node knows, or None."""
         barred = (
-            Waiting("remedy", self._vetoing_members, len(self._vetoing_members), 0) if self._vetoing_members else None
+            StageBlocker("remedy", self._vetoing_members, len(self._vetoing_members), 0)
+            if self._vetoing_members
+            else None
         )
         return self._next_stage_blocker({}) or barred
 
-    def _on_ask(self, member: int, message: StandingAsk, age_ms: float) -> None:
+    def _on_progress_ask(self, member: int, message: StandingAsk, age_ms: float) -> None:
         standing = self._own_progress(message.id)
-        if self._emptied.blocks_ring_change():
+        if self._emptied_note.blocks_ring_change():
             standing = replace(standing, bootstrapped=VETO)
         self._ports.transport.send(member, standing)
 
@@ -164,7 +166,7 @@ class PlanDriver(Component):
         bootstrapped = self._plan_bootstrap.bootstrapped if serves else (0, 0)
         return StandingReply(number, confirmed, bootstrapped)
 
-    def _next_stage_blocker(self, answers: dict[int, Any]) -> Waiting | None:
+    def _next_stage_blocker(self, answers: dict[int, Any]) -> StageBlocker | None:
         """Return what the next stage is waiting for, or None. The members' direct `answers` take precedence over gossip
         and their earlier reports.
         """
@@ -187,15 +189,15 @@ class PlanDriver(Component):
         if waiting is None and self._view.converting is not None and joint.transition is not None:
             walking = tuple(number for number in self._view.names if bootstrapped.get(number) != joint.transition.began)
             if walking:
-                return Waiting("bootstrap", walking, len(walking), self._view.ring.partitions)
+                return StageBlocker("bootstrap", walking, len(walking), self._view.ring.partitions)
         if waiting is None and joint.transition is not None and joint.transition.stage == Stage.READ_OLD:
             return unreachable_readers(joint, down, quorums)
         if not joint.reads_before and (groups := self.undrained()):
             voters = tuple(sorted({voter for group in groups for voter in group} - set(self._view.ring.stopped)))
-            return waiting or Waiting("handover", voters, len(voters), 0)
+            return waiting or StageBlocker("handover", voters, len(voters), 0)
         return waiting
 
-    async def _tick(self) -> float:
+    async def _check_periodically(self) -> float:
         await self._check_plan()
         return CHECK_INTERVAL_MS
 
@@ -207,36 +209,36 @@ class PlanDriver(Component):
         voters = sorted(self._rings.chain.ring.voters)
         may_drive = self._view.serves and self._ports.number in voters
         if self._view.ring.transition is None or not may_drive:
-            self._may_since_ms = None
+            self._may_advance_since_ms = None
             return
         usable = [member for member in voters if self._peers.usable(member)]
         rank = usable.index(self._ports.number) if self._ports.number in usable else len(usable)
         waiting = self._next_stage_blocker({})
         if waiting is not None:
-            self._may_since_ms = None
+            self._may_advance_since_ms = None
             self._log_obstacles()
-            if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * RANK_DELAY_MS:
+            if waiting.what == "connection" and age_ms >= CONNECT_TIMEOUT_MS + rank * DELAY_PER_VOTER_RANK_MS:
                 why = f"did not connect within {CONNECT_TIMEOUT_MS / 1000:.0f} s. Start it and run `quorate join` again"
                 await self._abort_plan(Stage.CONNECT, list(waiting.members), why)
-            elif away and now_ms - self._all_usable_ms >= CONVERSION_WAIT_MS + rank * RANK_DELAY_MS:
+            elif away and now_ms - self._all_usable_ms >= CONVERSION_WAIT_MS + rank * DELAY_PER_VOTER_RANK_MS:
                 await self._abort_plan(Stage.READ_OLD, away, "did not answer. Start it and change conflicts again")
             return
-        if self._may_since_ms is None:
-            self._may_since_ms = now_ms
-        waited_ms = now_ms - self._may_since_ms
+        if self._may_advance_since_ms is None:
+            self._may_advance_since_ms = now_ms
+        waited_ms = now_ms - self._may_advance_since_ms
         if waited_ms < LEAVER_WAIT_MS and not self._view.joint.reads_before and self._unreachable_leavers():
             # Wait for unreachable leaving members before the plan ends and removes them: they may still hold hints.
             return
-        if waited_ms >= rank * RANK_DELAY_MS:
-            await self._advance()
-            self._may_since_ms = None
+        if waited_ms >= rank * DELAY_PER_VOTER_RANK_MS:
+            await self._advance_stage()
+            self._may_advance_since_ms = None
 
     def _log_obstacles(self) -> None:
         """Log the unreachable members that block the plan, once that list has been unchanged for a while."""
         now_ms = self._ports.clock.monotonic_ms()
         blocked = self.obstacles() if self._peers.unusable() else []
-        if blocked != self._blocked:
-            self._blocked, self._blocked_since_ms = blocked, now_ms
+        if blocked != self._blocking_reasons:
+            self._blocking_reasons, self._blocked_since_ms = blocked, now_ms
         elif now_ms - self._blocked_since_ms >= NEWCOMER_WAIT_MS:
             self._blocked_since_ms = math.inf
             for obstacle in blocked:
@@ -254,12 +256,12 @@ class PlanDriver(Component):
         leaving = [] if transition is None else [one for one in transition.leaving if one not in transition.stopped]
         return [number for number in leaving if not self._peers.usable(number)]
 
-    async def _advance(self) -> None:
+    async def _advance_stage(self) -> None:
         """Ask the members directly, and propose the next stage if their answers allow it."""
-        found = await answers(self._peers, self._view.other_numbers, StandingAsk, STANDING_TIMEOUT_MS)
+        found = await answers(self._peers, self._view.other_numbers, StandingAsk, PROGRESS_TIMEOUT_MS)
         transition = self._view.ring.transition
         barring = [number for number, answer in found.items() if answer.bootstrapped == VETO]
-        barring += [self._ports.number] * self._emptied.blocks_ring_change()
+        barring += [self._ports.number] * self._emptied_note.blocks_ring_change()
         self._vetoing_members = tuple(sorted(set(barring) - set(self._view.ring.stopped)))
         if transition is None or self._vetoing_members or self._next_stage_blocker(found) is not None:
             return

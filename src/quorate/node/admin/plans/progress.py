@@ -18,13 +18,13 @@ from quorate.node.admin.plans.driver import PlanDriver
 from quorate.node.admin.reports.inspection import status_reports
 from quorate.node.common.component import Reply
 from quorate.node.common.context import NodeContext
-from quorate.node.upkeep.repair.anti_entropy import ranges_text
+from quorate.node.upkeep.repair.anti_entropy import format_ranges
 from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 
 STAGE_NAMES: Final = {Stage.CONNECT: "connect", Stage.READ_OLD: "read old", Stage.READ_NEW: "read new"}
 
 
-class Progress:
+class ProgressReports:
     """Builds the reports on the members, and on the progress of the current plan."""
 
     def __init__(
@@ -70,15 +70,18 @@ class Progress:
         }
         reports = await status_reports(self._peers, view.other_numbers, self._ports.options.request_timeout_ms // 2)
         reports[self._ports.number] = {"transfer": self._plan_bootstrap.report()}
-        needy = self._newcomers()
-        rows = [self._row(member, reports.get(member.number), member.number in needy) for member in view.ring.members]
+        needy = self._new_replicas()
+        rows = [
+            self._transfer_row(member, reports.get(member.number), member.number in needy)
+            for member in view.ring.members
+        ]
         return Admin({**document, "members": rows})
 
-    def _row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:
+    def _transfer_row(self, member: Member, report: dict[str, Any] | None, newcomer: bool) -> dict[str, Any]:
         transition = self._view.ring.transition
         facts = self._gossip.facts_of(member.number)
         own: dict[str, Any] = (report or {}).get("transfer") or {}
-        waits = [{**row, "partitions": ranges_text(row["partitions"])} for row in own.get("waits_for", [])]
+        waits = [{**row, "partitions": format_ranges(row["partitions"])} for row in own.get("waits_for", [])]
         if report is None and transition is not None:
             waits = [{"partitions": "", "members": [member.name], "reason": "it does not answer"}]
         needs = bool(own.get("partitions")) or newcomer
@@ -95,7 +98,7 @@ class Progress:
             "waits_for": waits,
         }
 
-    def _newcomers(self) -> list[int]:
+    def _new_replicas(self) -> list[int]:
         """Return the members that become a replica of any partition, whether or not they are new to the cluster."""
         joint = self._view.joint
         changes = [change for quorum in self._view.quorums for change in joint.changes(quorum.scheme)]

@@ -19,7 +19,7 @@ from quorate.node.common.context import NodeContext
 
 PROBE_TIMEOUT_MS: Final = 700
 """A member that takes longer to answer a probe counts as unreachable."""
-TIMEOUT_MS: Final = 1_200
+SURVEY_TIMEOUT_MS: Final = 1_200
 
 ProbeResults = dict[int, list[int]]
 """Maps each probed member that is running to the members whose probes it answered."""
@@ -28,8 +28,10 @@ ProbeResults = dict[int, list[int]]
 async def find_reachable(node: NodeContext, members: list[int]) -> tuple[ProbeResults, int]:
     """Have all nodes probe `members`. Returns those that answered, and the number of nodes that took part."""
     others = [number for number in node.view.other_numbers if number not in members]
-    question = partial(ReachableAsk, remaining_ms=TIMEOUT_MS, members=members)
-    replies = await answers_with_own(node.peers, others, question, TIMEOUT_MS, partial(probe_members, node.peers))
+    question = partial(ReachableAsk, remaining_ms=SURVEY_TIMEOUT_MS, members=members)
+    replies = await answers_with_own(
+        node.peers, others, question, SURVEY_TIMEOUT_MS, partial(probe_members, node.peers)
+    )
     present: ProbeResults = {}
     for listener, reply in replies.items():
         for member in reply.answering:

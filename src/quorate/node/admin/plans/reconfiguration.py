@@ -18,13 +18,13 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.members import Member
-from quorate.base.plain_text import shell_word
+from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.ring.buckets import DEFAULTS, BucketTable
 from quorate.dynamo.ring.schemes import Quorum
 from quorate.dynamo.ring.transition import StagedRing, side_of
-from quorate.interface.partial_transactions import Survey, apply_remedy, refusal, remedy_warnings
+from quorate.interface.partial_transactions import Survey, apply_remedy, refusal_reasons, remedy_warnings
 from quorate.interface.store import NO_REMEDY, Admin, MembershipChange, Remedy
-from quorate.metadata.contents import ClusterMetadata, of_value
+from quorate.metadata.contents import ClusterMetadata, decode_ring_value
 from quorate.metadata.placement.stages import move_member
 from quorate.metadata.plans.losses import displacement_warnings, loss_warnings, losses
 from quorate.metadata.plans.plan import (
@@ -36,24 +36,29 @@ from quorate.metadata.plans.plan import (
     plan_replace,
     plan_weight,
 )
-from quorate.metadata.plans.region_changes import check_kept, check_no_bucket_names_region, consequences, members_in
+from quorate.metadata.plans.region_changes import (
+    check_buckets_keep_a_region,
+    check_no_bucket_names_region,
+    consequences,
+    members_in,
+)
 from quorate.metadata.plans.risks import balance_warnings, permanently_refused
-from quorate.metadata.plans.succession import abort_plan, forced, plan_with_copies, started
+from quorate.metadata.plans.succession import abort_plan, metadata_after_force, plan_with_bucket_table, started
 from quorate.metadata.workers import nodes_named
 from quorate.net.waits import run
 from quorate.node.admin.plans.candidates import Candidates, as_member
-from quorate.node.admin.plans.progress import Progress
+from quorate.node.admin.plans.progress import ProgressReports
 from quorate.node.admin.plans.reachable_members import find_reachable
 from quorate.node.common.component import Component, Reply, run_command
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.node.common.ring.obstacles import no_majority, obstructs, removal_of
+from quorate.node.common.ring.obstacles import plan_obstacles, removal_command, wait_for_majority
 from quorate.node.consistent.transactions.trace_survey import TraceSurvey
 
 log = logging.getLogger(__name__)
 
 
-MOVE_RETRY_MS: Final = 5_000.0
+ADDRESS_RETRY_MS: Final = 5_000.0
 
 
 class Reconfiguration(Component):
@@ -64,31 +69,33 @@ class Reconfiguration(Component):
         node: NodeContext,
         decisions: RingDecisions,
         candidates: Candidates,
-        progress: Progress,
+        progress: ProgressReports,
         survey: TraceSurvey,
     ) -> None:
         super().__init__(node)
         self._decisions = decisions
         self._candidates = candidates
-        self._progress = progress
-        self._survey = survey
+        self._progress_reports = progress
+        self._trace_survey = survey
 
     # --- commands ---
 
     def plan(self, change: MembershipChange, reply: Reply) -> None:
         """Reply with what `change` would do, and with anything that would block it. Nothing is changed."""
-        run_command(self._preview(change), reply)
+        run_command(self._preview_plan(change), reply)
 
-    async def _preview(self, change: MembershipChange) -> Admin | Failure:
-        if failure := await no_majority(self._node):
+    async def _preview_plan(self, change: MembershipChange) -> Admin | Failure:
+        if failure := await wait_for_majority(self._node):
             return failure
-        survey = await self._survey_for(change)
+        survey = await self._survey_traces_for(change)
         present = self._view.metadata
         found, buckets = self._plan(present, change)
-        document = self._document(found, buckets)
+        document = self._plan_document(found, buckets)
         begun = started(present, found, buckets)
         apply_remedy(begun, change.remedy)
-        document["blocked"] = obstructs(self._view, self._peers, begun, change) + refusal(begun, survey, change.remedy)
+        document["blocked"] = plan_obstacles(self._view, self._peers, begun, change) + refusal_reasons(
+            begun, survey, change.remedy
+        )
         document["warnings"] += [*self._liveness_warnings(change), *remedy_warnings(change.remedy)]
         if len(found.after.members) > len(present.ring.members):
             document["warnings"] += balance_warnings(present.ring.partitions, len(found.after.members))
@@ -102,7 +109,7 @@ class Reconfiguration(Component):
         if change.stopped and not change.even_if_running:
             advice = "Stop it first, or leave out --stopped so that it hands over its data"
             await self._check_stopped(self._resolve_members(change), advice)
-        survey = await self._survey_for(change)
+        survey = await self._survey_traces_for(change)
         made: list[tuple[ClusterMetadata, ClusterMetadata]] = []
 
         def begun(present: ClusterMetadata) -> ClusterMetadata:
@@ -118,25 +125,25 @@ class Reconfiguration(Component):
                 made[:] = [(present, _apply_and_check_remedy(started(present, found, buckets), survey, change.remedy))]
             return made[0][1]
 
-        return await self._change(begun)
+        return await self._decide_and_report(begun)
 
     def abort(self, reply: Reply) -> None:
         """Abort the current plan, unless reads have already moved to the new replicas."""
-        run(self._change(abort_plan), reply)
+        run(self._decide_and_report(abort_plan), reply)
 
     def force(self, lost: list[str], reply: Reply, even_if_running: bool = False, remedy: Remedy = NO_REMEDY) -> None:
         """Remove the `lost` members without a majority. Refuses if any of them answers, unless `even_if_running`."""
-        run_command(self._force(lost, even_if_running, remedy), reply)
+        run_command(self._force_removal(lost, even_if_running, remedy), reply)
 
-    async def _force(self, lost: list[str], even_if_running: bool, remedy: Remedy) -> Admin | Failure:
+    async def _force_removal(self, lost: list[str], even_if_running: bool, remedy: Remedy) -> Admin | Failure:
         numbers = self._lost_members(lost)
         if not even_if_running:
             await self._check_stopped(numbers, "Use `quorate leave`, or stop it first")
-        survey = await self._survey.run_survey(numbers, remedy)
-        after, cost = _forced_with_cost(of_value(self._rings.chain.ring), numbers, remedy)
+        survey = await self._trace_survey.run_survey(numbers, remedy)
+        after, cost = _forced_metadata_and_loss(decode_ring_value(self._rings.chain.ring), numbers, remedy)
         if failure := await self._decisions.force(_apply_and_check_remedy(after, survey, remedy)):
             return failure
-        progress = await self._progress.report_plan_progress()
+        progress = await self._progress_reports.report_plan_progress()
         return Admin(progress.document | cost) if cost["warnings"] else progress
 
     def preview_force(self, lost: list[str], reply: Reply, remedy: Remedy = NO_REMEDY) -> None:
@@ -145,15 +152,15 @@ class Reconfiguration(Component):
 
     async def _preview_force(self, lost: list[str], remedy: Remedy) -> Admin:
         numbers = self._lost_members(lost)
-        after, cost = _forced_with_cost(self._view.metadata, numbers, remedy)
+        after, cost = _forced_metadata_and_loss(self._view.metadata, numbers, remedy)
         apply_remedy(after, remedy)
-        blocked = refusal(after, await self._survey.run_survey(numbers, remedy), remedy)
+        blocked = refusal_reasons(after, await self._trace_survey.run_survey(numbers, remedy), remedy)
         return Admin({**cost, "blocked": blocked} if blocked else cost)
 
-    async def _survey_for(self, change: MembershipChange) -> Survey:
+    async def _survey_traces_for(self, change: MembershipChange) -> Survey:
         change.check()
         lost = self._resolve_members(change) if change.stopped and change.kind in ("leave", "replace") else []
-        return await self._survey.run_survey(lost, change.remedy)
+        return await self._trace_survey.run_survey(lost, change.remedy)
 
     def _lost_members(self, lost: list[str]) -> list[int]:
         """Return the member numbers for the names in `lost`. Raises `CallerError` if there are none, or one is this
@@ -179,32 +186,32 @@ class Reconfiguration(Component):
         if not self._view.is_member:
             return None
         if not self._view.serves:
-            return MOVE_RETRY_MS / 10
+            return ADDRESS_RETRY_MS / 10
         told = self._view.ring.member(self._ports.number)
         wanted = replace(
             told, peer_address=own.peer_address, client_address=own.client_address, http_address=own.http_address
         )
         if wanted == told:
             return None
-        failure = await self._decisions.decided(partial(_with_member_moved, wanted))
+        failure = await self._decisions.decided(partial(_with_new_addresses, wanted))
         if failure is None:
             log.info("the cluster now uses this node's new address %s", wanted.peer_address)
             return None
         log.warning("the cluster has not accepted this node's new address yet: %s", failure.message)
-        return MOVE_RETRY_MS
+        return ADDRESS_RETRY_MS
 
-    async def _change(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Admin | Failure:
+    async def _decide_and_report(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> Admin | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
-        failure = await no_majority(self._node) or await self._decisions.decided(change)
-        return failure or await self._progress.report_plan_progress()
+        failure = await wait_for_majority(self._node) or await self._decisions.decided(change)
+        return failure or await self._progress_reports.report_plan_progress()
 
     # --- plans ---
 
     def _plan(self, present: ClusterMetadata, change: MembershipChange) -> tuple[Plan, BucketTable]:
         """Return the plan for `change`, and the bucket table after it. Raises `CallerError`."""
         change.check()
-        found, buckets = plan_with_copies(present, lambda used: self._make_plan(present.ring, change, used))
+        found, buckets = plan_with_bucket_table(present, lambda used: self._make_plan(present.ring, change, used))
         if change.kind == "rename":
             check_no_bucket_names_region(change.region or "", buckets)
             # Refuse the new name if a bucket still lists a lost region of that name: the bucket would be assigned to
@@ -212,7 +219,7 @@ class Reconfiguration(Component):
             if present.ring.further:
                 check_no_bucket_names_region(change.by, buckets)
         else:
-            check_kept(present, found.after, buckets, change.stopped)
+            check_buckets_keep_a_region(present, found.after, buckets, change.stopped)
         return found, buckets
 
     def _make_plan(self, ring: StagedRing, change: MembershipChange, used: Sequence[Quorum]) -> Plan:
@@ -241,7 +248,7 @@ class Reconfiguration(Component):
         if change.stopped or not away:
             return []
         down = self._peers.unusable()
-        way_out = "add --stopped" if down == sorted(away) else f"run {removal_of(self._view, down)}"
+        way_out = "add --stopped" if down == sorted(away) else f"run {removal_command(self._view, down)}"
         them = "them" if len(away) > 1 else "it"
         return [
             f"{', '.join(self._peers.names(away))}: not answering, and the plan waits for {them}. If"
@@ -255,7 +262,7 @@ class Reconfiguration(Component):
         elif change.kind == "join":
             candidates = self._candidates.candidates_named(change.node)
         else:
-            leave = f"`quorate leave {shell_word(change.node)}{' --stopped' if change.stopped else ''}`"
+            leave = f"`quorate leave {quote_shell_word(change.node)}{' --stopped' if change.stopped else ''}`"
             candidates = self._candidates.candidates_named(change.by, f". To remove {change.node}, run {leave}")
         return [as_member(found, last_number + place) for place, found in enumerate(candidates, start=1)]
 
@@ -272,7 +279,7 @@ class Reconfiguration(Component):
             raise CallerError(f"no member is named '{name}'. Members: {', '.join(one.name for one in members)}")
         return [member.number for member in found]
 
-    def _document(self, plan: Plan, buckets: BucketTable) -> dict[str, Any]:
+    def _plan_document(self, plan: Plan, buckets: BucketTable) -> dict[str, Any]:
         view = self._view
         after = {member.number: member for member in plan.after.members}
         before = {member.number: member for member in view.ring.members}
@@ -289,8 +296,8 @@ class Reconfiguration(Component):
         return {
             "id": plan.id,
             "kind": plan.kind,
-            "joining": _identities(one for one in plan.after.members if one.number not in before),
-            "leaving": _identities(one for one in view.ring.members if one.number not in after),
+            "joining": _describe_members(one for one in plan.after.members if one.number not in before),
+            "leaving": _describe_members(one for one in view.ring.members if one.number not in after),
             "ring_version": plan.version,
             "partitions_moved": len(plan.moves),
             "fewest_moves": plan.fewest_moves,
@@ -319,7 +326,7 @@ class Reconfiguration(Component):
         }
 
 
-def _with_member_moved(member: Member, present: ClusterMetadata) -> ClusterMetadata:
+def _with_new_addresses(member: Member, present: ClusterMetadata) -> ClusterMetadata:
     return replace(present, ring=move_member(present.ring, member))
 
 
@@ -330,19 +337,19 @@ def _apply_and_check_remedy(begun: ClusterMetadata, survey: Survey, remedy: Reme
     Raises `CallerError` if removing lost members could leave transactions half-applied, and `remedy` does not cover
     that.
     """
-    if blocked := refusal(begun, survey, remedy):
+    if blocked := refusal_reasons(begun, survey, remedy):
         raise CallerError(f"nothing was changed: {blocked[0]}")
     return apply_remedy(begun, remedy)
 
 
-def _forced_with_cost(
+def _forced_metadata_and_loss(
     present: ClusterMetadata, lost: list[int], remedy: Remedy
 ) -> tuple[ClusterMetadata, dict[str, Any]]:
     """Return the metadata after `quorate force` removes the `lost` members, and a report of the data that this loses.
 
     Raises `CallerError`.
     """
-    after, warnings = forced(present, lost)
+    after, warnings = metadata_after_force(present, lost)
     assert after.ring.transition is not None, "a force begins a plan"
     at_risk = losses(after, after.ring.transition.before, after.ring.stopped)
     warnings += [*loss_warnings(at_risk), *remedy_warnings(remedy)]
@@ -353,5 +360,5 @@ def _forced_with_cost(
     return after, {"warnings": warnings, "losses": msgspec.to_builtins(at_risk)}
 
 
-def _identities(members: Iterable[Member]) -> list[dict[str, str]]:
+def _describe_members(members: Iterable[Member]) -> list[dict[str, str]]:
     return [{"name": member.name, "id": member.id} for member in members]

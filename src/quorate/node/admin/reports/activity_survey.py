@@ -8,15 +8,15 @@ from typing import Final, TypeVar
 import msgspec
 
 from quorate.base.keyspace import bucket_name
-from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.interface.reports.activity import (
-    TOP_MAX,
+    TOP_ENTRIES_MAX,
     HistoryDocument,
     HotKey,
     NodeHistory,
     SlowEntry,
     TopDocument,
-    merged_top,
+    merge_top_documents,
     text_of,
 )
 from quorate.interface.reports.command_log import CommandLog
@@ -29,7 +29,7 @@ from quorate.node.common.context import NodeContext
 
 T = TypeVar("T")
 
-TIMEOUT_MS: Final = 3_000
+SURVEY_TIMEOUT_MS: Final = 3_000
 
 
 class ActivityReports(Component):
@@ -38,10 +38,10 @@ class ActivityReports(Component):
 
     def __init__(self, node: NodeContext, log: CommandLog, own_history: Callable[[int], NodeHistory]) -> None:
         super().__init__(node)
-        self._log = log
+        self._slow_log = log
         self._own_history = own_history
         self._large_keys = LargeKeys(node)
-        serve(self._peers, ActivityAsk, self._answer_activity_ask)
+        serve_questions(self._peers, ActivityAsk, self._answer_activity_ask)
 
     def end_period(self) -> None:
         """End the current sampling period for hot and large keys. Call this every `STEP_MS`."""
@@ -50,29 +50,32 @@ class ActivityReports(Component):
 
     def top(self, reply: Callable[[TopDocument], None]) -> None:
         """Reply with the hot keys, large keys and slow commands of all members."""
-        run(self._gather(TopDocument, True, 0), lambda parts: reply(merged_top(*parts)))
+        run(self._gather_from_members(TopDocument, True, 0), lambda parts: reply(merge_top_documents(*parts)))
 
     def history(self, since_ms: int, reply: Callable[[HistoryDocument], None]) -> None:
         """Reply with each member's history since the Unix time `since_ms`."""
         now_ms = self._ports.clock.wall_ms()
-        run(self._gather(NodeHistory, False, since_ms), lambda parts: reply(HistoryDocument(now_ms, *parts)))
+        run(
+            self._gather_from_members(NodeHistory, False, since_ms),
+            lambda parts: reply(HistoryDocument(now_ms, *parts)),
+        )
 
-    async def _gather(self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
+    async def _gather_from_members(self, kind: type[T], top: bool, since_ms: int) -> tuple[dict[str, T], list[str]]:
         """Ask all members for their part. Returns the parts by node name, and the names of the nodes that sent none."""
         view, peers = self._view, self._peers
         asked = [one for one in view.other_numbers if peers.usable(one)]
 
         replies = await answers_with_own(
-            peers, asked, lambda id: ActivityAsk(id, top, since_ms), TIMEOUT_MS, self._answer_activity_ask
+            peers, asked, lambda id: ActivityAsk(id, top, since_ms), SURVEY_TIMEOUT_MS, self._answer_activity_ask
         )
         parts = {peers.names([one])[0]: msgspec.json.decode(replies[one].report, type=kind) for one in sorted(replies)}
         return parts, peers.names([one for one in view.other_numbers if one not in replies])
 
     async def _answer_activity_ask(self, ask: ActivityAsk) -> ActivityReply:
-        part = await self._own_top() if ask.top else self._own_history(ask.since_ms)
+        part = await self._own_top_document() if ask.top else self._own_history(ask.since_ms)
         return ActivityReply(ask.id, Status.OK, msgspec.json.encode(part))
 
-    async def _own_top(self) -> TopDocument:
+    async def _own_top_document(self) -> TopDocument:
         clock, name = self._ports.clock, self._peers.names([self._ports.number])[0]
         hot = [
             HotKey(text_of(bucket_name(bucket)), text_of(key), key, reads, writes)
@@ -80,7 +83,7 @@ class ActivityReports(Component):
         ]
         slow = [
             SlowEntry(name, one.unix_ms, one.duration_us / 1000, [text_of(part) for part in one.arguments], one.address)
-            for one in self._log.slowest(clock.wall_ms(), TOP_MAX)
+            for one in self._slow_log.slowest(clock.wall_ms(), TOP_ENTRIES_MAX)
         ]
         large = await self._large_keys.largest()
         return TopDocument(hot, large, slow, self._large_keys.searched)

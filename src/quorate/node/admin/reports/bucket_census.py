@@ -24,7 +24,7 @@ from quorate.base.keyspace import bucket_name, prefix_end
 from quorate.base.limits import MIB, SCAN_CHUNK_BYTES, SCAN_WAIT_MS_MAX
 from quorate.base.ports import Space
 from quorate.base.ranges import STORED_BUCKET_BYTES_MAX
-from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, BucketSize, SizesPage, SizesRequest
@@ -35,7 +35,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.bucket_ranges import bucket_prefix, first_bucket
 from quorate.storage.envelope import unpack
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanSlice
 from quorate.values.expiry.key_epochs import key_epoch_of
 from quorate.values.pages.layout import member_bytes
 from quorate.values.versions.algebra import live_siblings
@@ -53,12 +53,12 @@ SEEK_RECORDS: Final = 32
 """When deciding whether to yield to the event loop, one seek counts as much work as reading this many records."""
 PAGE_MS: Final = 500
 """The time for which a member counts before it returns a page."""
-TIMEOUT_MS: Final = 15_000
+CENSUS_TIMEOUT_MS: Final = 15_000
 """The time limit is long, because a member needs two seeks in each of its partitions, and the disk may be slow."""
-RUNNING_MAX: Final = 16
+RUNNING_COUNTS_MAX: Final = 16
 
 
-class _Tally:
+class _BucketTally:
     """A member's running counts for one bucket."""
 
     def __init__(self) -> None:
@@ -134,9 +134,9 @@ class BucketCensus(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._running = 0
-        self._work_done = 0
-        serve(self._peers, CensusAsk, self._answer_census_ask)
+        self._running_counts = 0
+        self._records_since_yield = 0
+        serve_questions(self._peers, CensusAsk, self._answer_census_ask)
 
     def page(self, request: SizesRequest, reply: Callable[[SizesPage | Failure], None]) -> None:
         """Reply with one page of sizes, as described for `interface.store.ClusterAdmin.bucket_sizes`."""
@@ -149,14 +149,14 @@ class BucketCensus(Component):
         elif not self._view.serves:
             reply(Failure("unavailable", self._rings.why_not_serving))
         else:
-            run(self._page(request.bucket, after, min(max(1, request.limit), BUCKETS_PER_PAGE_MAX)), reply)
+            run(self._collect_page(request.bucket, after, min(max(1, request.limit), BUCKETS_PER_PAGE_MAX)), reply)
 
-    async def _page(self, only: bytes, after: bytes, limit: int) -> SizesPage | Failure:
+    async def _collect_page(self, only: bytes, after: bytes, limit: int) -> SizesPage | Failure:
         view, own = self._view, self._ports.number
         others = [member for member in view.other_numbers if self._peers.usable(member)]
 
         question = partial(CensusAsk, members=[own, *others], bucket=only, after=after, limit=limit)
-        found = await answers_with_own(self._peers, others, question, TIMEOUT_MS, self._answer_census_ask)
+        found = await answers_with_own(self._peers, others, question, CENSUS_TIMEOUT_MS, self._answer_census_ask)
         replies = {member: one for member, one in found.items() if one.status == Status.OK}
         if missing := [member for member in (own, *others) if member not in replies]:
             return self._peers.failure("unavailable", "counting the keys timed out; try again", missing)
@@ -178,18 +178,18 @@ class BucketCensus(Component):
         return SizesPage([sums[one] for one in live], upto[1:].hex(), complete)
 
     async def _answer_census_ask(self, ask: CensusAsk) -> CensusReply:
-        if self._running >= RUNNING_MAX:
+        if self._running_counts >= RUNNING_COUNTS_MAX:
             return CensusReply(ask.id, Status.OVERLOADED, [], b"")
-        self._running += 1
+        self._running_counts += 1
         try:
             await self._storage.tails.applied(ask.bucket)  # Include the latest writes of `conflicts=none` keys.
-            return await self._sizes(ask)
+            return await self._count_own_share(ask)
         except StorageError:
             return CensusReply(ask.id, Status.FENCED, [], b"")
         finally:
-            self._running -= 1
+            self._running_counts -= 1
 
-    async def _sizes(self, ask: CensusAsk) -> CensusReply:
+    async def _count_own_share(self, ask: CensusAsk) -> CensusReply:
         """Count this node's share of one page. Raises `StorageError`."""
         clock, table = self._ports.clock, self._view.bucket_epochs
         ends_ms = clock.monotonic_ms() + PAGE_MS
@@ -201,21 +201,21 @@ class BucketCensus(Component):
         heads: list[tuple[bytes, int]] = []
         views = self._view.listed(ask.bucket)
         for partition in range(self._view.ring.partitions):
-            if any(self._counts(view.placements[partition], ask) for view in views):
-                await self._seek(heads, partition, start, end)
+            if any(self._is_counted_here(view.placements[partition], ask) for view in views):
+                await self._seek_next_bucket(heads, partition, start, end)
         sizes: list[tuple[bytes, int, int]] = []
         ttls: list[tuple[int, int]] = []
         listed = 0
         while heads:
-            position, tally = heads[0][0], _Tally()
+            position, tally = heads[0][0], _BucketTally()
             stored = position[1:]
             placements = self._view.bucket(stored).placements if table.is_live(stored) else []
             while heads and heads[0][0] == position:
                 partition = heapq.heappop(heads)[1]
-                if placements and self._counts(placements[partition], ask) and not tally.may_skip_partition():
+                if placements and self._is_counted_here(placements[partition], ask) and not tally.may_skip_partition():
                     await self._count_range(heads, partition, position, end, tally)
                 else:
-                    await self._seek(heads, partition, prefix_end(position), end)
+                    await self._seek_next_bucket(heads, partition, prefix_end(position), end)
             if tally.live:
                 sizes.append((stored, *tally.estimate_size()))
                 ttls.append(tally.estimate_ttls())
@@ -226,25 +226,25 @@ class BucketCensus(Component):
                 return CensusReply(ask.id, Status.OK, sizes, stored, ttls)
         return CensusReply(ask.id, Status.OK, sizes, b"", ttls)
 
-    def _counts(self, placement: Placement, ask: CensusAsk) -> bool:
+    def _is_counted_here(self, placement: Placement, ask: CensusAsk) -> bool:
         return next((member for member in placement.all_replicas if member in ask.members), 0) == self._ports.number
 
-    async def _seek(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
+    async def _seek_next_bucket(self, heads: list[tuple[bytes, int]], partition: int, start: bytes, end: bytes) -> None:
         """Find the partition's first bucket at or after `start`, and push it onto the heap `heads`."""
         begin = partition.to_bytes(2, "big")
-        time = Slice(self._ports.engine)
+        time = ScanSlice(self._ports.engine)
         if start < end and (prefix := first_bucket(self._ports.engine, begin + start, begin + end)):
             heapq.heappush(heads, (prefix[2:], partition))
         await self._yield_after_work(SEEK_RECORDS, time)
 
-    async def _yield_after_work(self, records: int, time: Slice) -> None:
-        self._work_done += records
-        if self._work_done >= CHUNK_RECORDS or time.rest_ms():
-            self._work_done = 0
+    async def _yield_after_work(self, records: int, time: ScanSlice) -> None:
+        self._records_since_yield += records
+        if self._records_since_yield >= CHUNK_RECORDS or time.rest_ms():
+            self._records_since_yield = 0
             await pause(self._ports, min(time.rest_ms(), SCAN_WAIT_MS_MAX))
 
     async def _count_range(
-        self, heads: list[tuple[bytes, int]], partition: int, position: bytes, end: bytes, tally: _Tally
+        self, heads: list[tuple[bytes, int]], partition: int, position: bytes, end: bytes, tally: _BucketTally
     ) -> None:
         """Count one bucket's records in one partition. Then push the partition's next bucket onto the heap `heads`."""
         tally.partitions += 1
@@ -252,16 +252,16 @@ class BucketCensus(Component):
         start = prefix = begin + position
         while start.startswith(prefix):
             records, size_bytes = tally.records, tally.size_bytes
-            time = Slice(self._ports.engine)
+            time = ScanSlice(self._ports.engine)
             start = self._count_chunk(prefix, start, begin + end, tally, time)
             in_bytes = (tally.size_bytes - size_bytes) * CHUNK_RECORDS // SCAN_CHUNK_BYTES
             await self._yield_after_work(SEEK_RECORDS + max(tally.records - records, in_bytes), time)
         if following := bucket_prefix(start):
             heapq.heappush(heads, (following[2:], partition))
         elif start:
-            await self._seek(heads, partition, start[2:], end)
+            await self._seek_next_bucket(heads, partition, start[2:], end)
 
-    def _count_chunk(self, prefix: bytes, start: bytes, end: bytes, tally: _Tally, time: Slice) -> bytes:
+    def _count_chunk(self, prefix: bytes, start: bytes, end: bytes, tally: _BucketTally, time: ScanSlice) -> bytes:
         """Count one chunk of the records under `prefix`. Returns the key at which to continue, which may be in the next
         bucket. Empty if no key is left before `end`."""
         now_ms, bytes_max = self._ports.clock.wall_ms(), tally.size_bytes + SCAN_CHUNK_BYTES

@@ -11,7 +11,7 @@ from quorate import __version__
 from quorate.base.errors import DamagedRecord, StorageError
 from quorate.base.feature_level import FEATURE_LEVEL_MAX
 from quorate.base.keyspace import canonical_name, slot_of_name, storage_key
-from quorate.dynamo.gossip.answers import Answers, GatherOperation, answers, serve
+from quorate.dynamo.gossip.answers import Answers, GatherOperation, answers, serve_questions
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.quorum.messages import Read, ReadReply
 from quorate.dynamo.ring.buckets import DEFAULTS
@@ -19,14 +19,14 @@ from quorate.dynamo.versions.actor import epoch_of, member_of
 from quorate.dynamo.versions.record import TOMBSTONE, Actor, Record, decode_record
 from quorate.interface.store import Admin
 from quorate.metadata.placement.regions import tokens_by_member
-from quorate.metadata.plans.risks import Risk, risks
+from quorate.metadata.plans.risks import Risk, find_risks
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
 from quorate.node.admin.reports.messages import StatusReply, StatusRequest
 from quorate.node.admin.reports.region_lag import region_lags, regions_document
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.obstacles import removal_of
+from quorate.node.common.ring.obstacles import removal_command
 from quorate.storage.envelope import digest_of
 from quorate.values.elements.elements import COUNTER, HASH, HYPERLOGLOG, LIST, SET, SORTED_SET, STREAM, elements_of_type
 from quorate.values.expiry.key_epochs import key_epoch_of
@@ -34,9 +34,9 @@ from quorate.values.pages.layout import are_paged, paged_in
 
 POSSIBLY_LOST_MS: Final = 60_000.0
 """A member that is unreachable for this long is reported as possibly lost. A restart takes less."""
-EARLIER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
+OLD_COUNTER_NAMES: Final = {"writes_to_fallbacks": "writes_stood_in", "former_incarnations_found": "former_lives_found"}
 """Maps a counter's name to its name in the first release. Reports include both, for compatibility."""
-ELEMENT_TYPES: Final = {
+TYPE_NAMES_BY_KIND: Final = {
     COUNTER: "counter",
     HASH: "hash",
     HYPERLOGLOG: "HyperLogLog",
@@ -45,7 +45,7 @@ ELEMENT_TYPES: Final = {
     SORTED_SET: "sorted set",
     STREAM: "stream",
 }
-_STATES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"}
+_REPLICA_STATE_NAMES: Final = {int(Status.OK): "holds", int(Status.NOT_READY): "being filled"}
 
 
 async def status_reports(peers: Peers, members: Sequence[int], timeout_ms: int) -> dict[int, dict[str, Any]]:
@@ -69,8 +69,8 @@ class Inspection(Component):
         super().__init__(node)
         self._anti_entropy = anti_entropy
         self._sweep = sweep
-        self._transfer = transfer
-        self._out_of_touch = out_of_touch
+        self._page_transfer = transfer
+        self._out_of_touch_advice = out_of_touch
         self._not_ready_reason = lacking
         self.last_backup_s = 0
         """When the last backup that contains every acknowledged write began, in Unix seconds, or 0. Set by the
@@ -79,18 +79,18 @@ class Inspection(Component):
         """Returns the part of the report that describes the replica groups that this node leads."""
         self._started_ms = node.ports.clock.monotonic_ms()
         self._risks: list[Risk] = []
-        self._risks_of = -1
+        self._risks_ring_version = -1
         """The ring version for which `_risks` was computed."""
-        serve(node.peers, StatusRequest, self._answer_status_request)
+        serve_questions(node.peers, StatusRequest, self._answer_status_request)
 
     def report(self) -> dict[str, Any]:
         """This node's report about itself."""
         now_ms = self._ports.clock.monotonic_ms()
-        state = "fenced" if self._read_only_mode.no_growth else "up" if self._view.is_member else "left"
-        reason = self._read_only_mode.no_growth
+        state = "fenced" if self._read_only_mode.no_growth_reason else "up" if self._view.is_member else "left"
+        reason = self._read_only_mode.no_growth_reason
         if state == "up" and not self._view.serves:
             state, reason = "waiting", self._rings.why_not_serving
-        reason = "; ".join(filter(None, [reason, self._out_of_touch(), self._peers.clocks.notice]))
+        reason = "; ".join(filter(None, [reason, self._out_of_touch_advice(), self._peers.clocks.notice]))
         regions = region_lags(self._node)
         connected = [number for number in self._view.other_numbers if self._ports.transport.connected(number)]
         return {
@@ -106,7 +106,7 @@ class Inspection(Component):
             "in_flight_requests": self._load.in_flight,
             "requests": self._load.measures.requests(),
             "latency_ms": {kind: recent.describe(now_ms) for kind, recent in self._load.measures.recent.items()},
-            "disk_free_fraction": self._free_fraction(),
+            "disk_free_fraction": self._free_disk_fraction(),
             "disk_wait_s": round(self._ports.engine.reads.waited_ms / 1000, 3),
             "connected_to": self._peers.names(connected),
             "peers": self._peers_document(),
@@ -120,7 +120,7 @@ class Inspection(Component):
             **({"emptied_by_ring_version": emptied} if (emptied := self._storage.emptied.version) else {}),
             "anti_entropy": self._anti_entropy(),
             "sweep": self._sweep(),
-            "transfer": self._transfer(),
+            "transfer": self._page_transfer(),
             "change_in_progress": self._view.ring.transition is not None,
             "data_bytes": self._ports.engine.data_bytes(),
             "requests_in_flight_max": self._load.concurrency.limit,
@@ -135,7 +135,7 @@ class Inspection(Component):
             **({"last_backup_s": self.last_backup_s} if self.last_backup_s else {}),
         }
 
-    def _free_fraction(self) -> float:
+    def _free_disk_fraction(self) -> float:
         try:
             return round(self._ports.engine.free_fraction(), 4)
         except StorageError:
@@ -145,7 +145,7 @@ class Inspection(Component):
         """The hints that this node holds, by the name of the replica that they are for."""
         by_name = {
             self._peers.names([replica])[0]: {"hints": count.hints, "bytes": count.size_bytes}
-            for replica, count in sorted(self._storage.hints.by_replica.items())
+            for replica, count in sorted(self._storage.hints.backlog_by_replica.items())
         }
         return {
             "bytes": self._storage.hints.size_bytes,
@@ -168,9 +168,12 @@ class Inspection(Component):
     def status(self, reply: Callable[[Admin], None]) -> None:
         """Reply with the report of every member, or with the reason why it sent none."""
         timeout_ms = self._ports.options.request_timeout_ms // 2
-        run(status_reports(self._peers, self._view.other_numbers, timeout_ms), lambda found: reply(self._status(found)))
+        run(
+            status_reports(self._peers, self._view.other_numbers, timeout_ms),
+            lambda found: reply(self._status_document(found)),
+        )
 
-    def _status(self, reports: dict[int, dict[str, Any]]) -> Admin:
+    def _status_document(self, reports: dict[int, dict[str, Any]]) -> Admin:
         ring, tokens = self._view.ring, tokens_by_member(self._view.ring)
         members = []
         for member in ring.members:
@@ -200,13 +203,13 @@ class Inspection(Component):
         return Admin(document)
 
     def _warnings(self, members: list[dict[str, Any]]) -> list[Risk]:
-        """Warnings about what the failure of one host could cost (`metadata.plans.risks`), each with a
+        """Warnings about what the failure of one host could cost (`metadata.plans.find_risks`), each with a
         remedy."""
         view = self._view
         if not view.serves:
             return []  # Give no warnings: a node that is not serving may have an outdated ring.
-        if self._risks_of != view.version:
-            self._risks_of, self._risks = view.version, risks(view.metadata, view.joint)
+        if self._risks_ring_version != view.version:
+            self._risks_ring_version, self._risks = view.version, find_risks(view.metadata, view.joint)
         hollow = [member["name"] for member in members if member["report"].get("partitions_being_filled")]
         if not hollow:
             return self._risks
@@ -236,7 +239,7 @@ class Inspection(Component):
             return None  # `quorate transfers` already shows what a running membership change waits for.
         return {
             "members": [member["name"] for member in members if member["name"] in names],
-            "remedy": f"run {removal_of(self._view, lost, may_plan=majority)}",
+            "remedy": f"run {removal_command(self._view, lost, may_plan=majority)}",
         }
 
     async def _answer_status_request(self, question: StatusRequest) -> StatusReply:
@@ -252,7 +255,7 @@ class Inspection(Component):
         def done(answers: Answers) -> None:
             replicas = []
             for number in members:
-                held = self._describe(answers[number]) if number in answers else {"state": "no answer"}
+                held = self._describe_replica_record(answers[number]) if number in answers else {"state": "no answer"}
                 region = {"region": region_of[number]} if region_of else {}
                 replicas.append({"node": self._view.names[number], **region, **held})
             document = {
@@ -288,8 +291,8 @@ class Inspection(Component):
         status = Status.NOT_READY if may_lack_writes else Status.OK
         return ReadReply(0, status, digest_of(stored_key, stored[2]), stored[2])
 
-    def _describe(self, answer: ReadReply) -> dict[str, Any]:
-        state = _STATES.get(answer.status) or Status(answer.status).name.lower().replace("_", " ")
+    def _describe_replica_record(self, answer: ReadReply) -> dict[str, Any]:
+        state = _REPLICA_STATE_NAMES.get(answer.status) or Status(answer.status).name.lower().replace("_", " ")
         if not answer.body:
             return {"state": state}
         record = decode_record(answer.body)
@@ -326,11 +329,11 @@ def _describe_elements(record: Record) -> list[dict[str, Any]]:
             "unix_ms": max([element.time for element in found]) >> 16,
             "expiry_ms": key_epoch_of(record, 0).expiry_ms,
         }
-        for kind, name in ELEMENT_TYPES.items()
+        for kind, name in TYPE_NAMES_BY_KIND.items()
         if (found := elements_of_type(record.elements, kind))
     ]
 
 
 def _with_earlier_names(counters: dict[str, int]) -> dict[str, int]:
-    earlier = {EARLIER_NAMES[name]: count for name, count in counters.items() if name in EARLIER_NAMES}
+    earlier = {OLD_COUNTER_NAMES[name]: count for name, count in counters.items() if name in OLD_COUNTER_NAMES}
     return dict(sorted((counters | earlier).items()))

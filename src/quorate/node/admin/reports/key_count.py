@@ -25,7 +25,7 @@ from quorate.base.keyspace import (
     storage_key,
 )
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.answers import answer, serve, with_request_id
+from quorate.dynamo.gossip.answers import answer, serve_questions, with_request_id
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import decode_record
@@ -38,18 +38,18 @@ from quorate.node.common.context import NodeContext
 from quorate.replica.bucket_ranges import first_bucket
 from quorate.replica.tombstones.permanent import is_permanent
 from quorate.storage.envelope import unpack
-from quorate.storage.scans import Cursor, Slice
-from quorate.values.expiry.key_epochs import lives
+from quorate.storage.scans import Cursor, ScanSlice
+from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.versions.algebra import resolve_last_write_wins
 
 CHUNK_RECORDS: Final = 256
 PAGE_MS: Final = 250
 """The time for which a member counts before it returns a page."""
-TIMEOUT_MS: Final = 4_000
-RUNNING_MAX: Final = 16
+COUNT_TIMEOUT_MS: Final = 4_000
+RUNNING_COUNTS_MAX: Final = 16
 
 
-class _Tally:
+class _KeyTally:
     """A member's running key counts for one reply."""
 
     def __init__(self) -> None:
@@ -64,8 +64,8 @@ class KeyCount(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._running = 0
-        serve(self._peers, CountAsk, self._page)
+        self._running_counts = 0
+        serve_questions(self._peers, CountAsk, self._count_own_page)
 
     def count(self, request: CountRequest, reply: Callable[[int | None], None]) -> None:
         """Reply with the number of keys, or None, as described for `interface.store.ClusterAdmin.count_keys`."""
@@ -103,9 +103,9 @@ class KeyCount(Component):
         total = fingerprint = 0
         while request.is_wanted():
             if member == self._ports.number:
-                page = await self._page(ask)
+                page = await self._count_own_page(ask)
             else:
-                page = await answer(self._peers, member, partial(with_request_id, ask), TIMEOUT_MS)
+                page = await answer(self._peers, member, partial(with_request_id, ask), COUNT_TIMEOUT_MS)
             if page is None or page.status != Status.OK:
                 break
             total += sum([keys for stored, keys in page.counts if request.counts(bucket_name(stored))])
@@ -126,19 +126,19 @@ class KeyCount(Component):
         rank = min(ask.rank, bucket.r - 1) if bucket.serialised else 0
         return asked[rank] if rank < len(asked) else 0
 
-    async def _page(self, ask: CountAsk) -> CountReply:
-        if self._running >= RUNNING_MAX:
+    async def _count_own_page(self, ask: CountAsk) -> CountReply:
+        if self._running_counts >= RUNNING_COUNTS_MAX:
             return CountReply(ask.id, Status.OVERLOADED, [], b"", 0)
-        self._running += 1
+        self._running_counts += 1
         try:
             if not await self._storage.tails.applied(ask.bucket or ALL_BUCKETS):
                 return CountReply(ask.id, Status.NOT_READY, [], b"", 0)
-            tally = _Tally()
+            tally = _KeyTally()
             start, ends_ms = ask.start, self._ports.clock.monotonic_ms() + PAGE_MS
             self._storage.commits.flush()
             while self._view.serves and self._view.version == ask.ring_version and not self._bootstrap.lacks_writes():
-                time = Slice(self._ports.engine)
-                start = self._step(ask, start, tally)
+                time = ScanSlice(self._ports.engine)
+                start = self._count_some_keys(ask, start, tally)
                 is_full = len(tally.counts) >= BUCKETS_PER_PAGE_MAX
                 if not start or is_full or self._ports.clock.monotonic_ms() >= ends_ms:
                     return CountReply(ask.id, Status.OK, list(tally.counts.items()), start, tally.fingerprint)
@@ -146,10 +146,10 @@ class KeyCount(Component):
         except (StorageError, msgspec.DecodeError):
             pass  # Fail the count rather than skip an unreadable record: the key may be live on another replica.
         finally:
-            self._running -= 1
+            self._running_counts -= 1
         return CountReply(ask.id, Status.FENCED, [], b"", 0)
 
-    def _step(self, ask: CountAsk, start: bytes, tally: _Tally) -> bytes:
+    def _count_some_keys(self, ask: CountAsk, start: bytes, tally: _KeyTally) -> bytes:
         """Count some keys of one bucket in one partition. Returns where to continue; empty at the end."""
         view = self._view
         if tally.cursor is not None:
@@ -168,7 +168,7 @@ class KeyCount(Component):
             return prefix_end(prefix)
         return self._count_chunk(Cursor(self._ports.engine, Space.DATA, max(start, prefix), prefix_end(prefix)), tally)
 
-    def _count_chunk(self, cursor: Cursor, tally: _Tally) -> bytes:
+    def _count_chunk(self, cursor: Cursor, tally: _KeyTally) -> bytes:
         name, now_ms = bucket_of_storage_key(cursor.position), self._ports.clock.wall_ms()
         bucket = self._view.bucket(name)
         live = [key for key, stored in cursor.read(CHUNK_RECORDS) if _is_live(unpack(key, stored)[2], bucket, now_ms)]
@@ -182,4 +182,4 @@ def _is_live(body: bytes, bucket: BucketView, now_ms: int) -> bool:
     if is_permanent(body):
         return True
     record = decode_record(body)
-    return lives(resolve_last_write_wins(record) if bucket.last_write_wins else record, now_ms)
+    return has_live_value(resolve_last_write_wins(record) if bucket.last_write_wins else record, now_ms)

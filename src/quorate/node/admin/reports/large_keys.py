@@ -18,7 +18,7 @@ from quorate.base.keyspace import bucket_name, bucket_of_storage_key, split_stor
 from quorate.base.limits import MIB
 from quorate.base.ports import Space
 from quorate.dynamo.versions.record import decode_record
-from quorate.interface.reports.activity import TOP_MAX, LargeKey, text_of
+from quorate.interface.reports.activity import TOP_ENTRIES_MAX, LargeKey, text_of
 from quorate.net.waits import pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -31,7 +31,7 @@ CHUNK_PAUSE_MS: Final = 5
 SEARCH_VALID_MS: Final = 60_000
 SEARCH_PAUSE_FACTOR: Final = 20
 """The pause between two searches is at least this many times as long as the last search took."""
-CHECK_VALID_MS: Final = 2_000
+SIZE_CHECK_VALID_MS: Final = 2_000
 GROWN_BYTES_MAX: Final = 2 * MIB
 """Maximum bytes read in one call of `check_grown`."""
 
@@ -43,13 +43,15 @@ class LargeKeys(Component):
         super().__init__(node)
         self._largest_keys: dict[bytes, KeySummary] = {}
         """The largest keys found so far, by storage key."""
-        self._floor_bytes = 0
-        self._reach: list[int] = []
-        self._contents: object = None
+        self._size_threshold_bytes = 0
+        self._reachable_at_search: list[int] = []
+        self._store_state_at_search: object = None
         """A summary of the store's state at the last search. Another search is due only if this has changed, through a
         write, an expiry or a new ring."""
         self._streamer = RangeStreamer(node.parts)
-        self._task = node.ports.tasks.add("large-keys", self._search, progress=lambda: f"{self.searched:.0%} searched")
+        self._task = node.ports.tasks.add(
+            "large-keys", self._search_and_reschedule, progress=lambda: f"{self.searched:.0%} searched"
+        )
         self._search_due_ms = self._check_due_ms = 0.0
         self.searched = 0.0
         """The share of the partitions that the current search, or the last one, has covered."""
@@ -61,16 +63,16 @@ class LargeKeys(Component):
         # covers.
         reach = [one for one in self._view.other_numbers if self._peers.usable(one)]
         contents = self._storage.commits.data_writes, self._view.version, len(self._largest_keys)
-        is_due = now_ms >= self._search_due_ms and contents != self._contents
-        if self._task.state == "idle" and self._view.serves and (is_due or reach != self._reach):
-            self._reach, self._contents = reach, contents
+        is_due = now_ms >= self._search_due_ms and contents != self._store_state_at_search
+        if self._task.state == "idle" and self._view.serves and (is_due or reach != self._reachable_at_search):
+            self._reachable_at_search, self._store_state_at_search = reach, contents
             self.searched = 0.0
             self._task.wake()
         if now_ms >= self._check_due_ms:
-            self._check_due_ms = now_ms + CHECK_VALID_MS
+            self._check_due_ms = now_ms + SIZE_CHECK_VALID_MS
             await self.check_grown()
             for key in list(self._largest_keys):
-                await self._check(key)
+                await self._measure_key(key)
                 await pause(self._ports, 0)
         found = []
         for stored_key, summary in self._largest_keys.items():
@@ -83,43 +85,46 @@ class LargeKeys(Component):
         grown, self._load.traffic.grown = self._load.traffic.grown, {}
         size_bytes = 0
         for place, name in enumerate(sorted(grown, key=lambda one: -grown[one])):
-            size_bytes += await self._check(storage_key(*name))
+            size_bytes += await self._measure_key(storage_key(*name))
             if size_bytes > GROWN_BYTES_MAX:
                 return
             if place % 64 == 63:
                 await pause(self._ports, 0)
 
-    async def _check(self, key: bytes) -> int:
+    async def _measure_key(self, key: bytes) -> int:
         """Measure a key again, and return the number of bytes read."""
         await self._storage.cold_reads.rows(Space.DATA, [key])
         if self._largest_keys.pop(key, None) is not None:
-            self._floor_bytes = 0
+            self._size_threshold_bytes = 0
         try:
             stored = None if self._streamer.stopped else self._ports.engine.get(Space.DATA, key)
             if stored is None:
                 return 0
-            self._consider(key, unpack(key, stored)[2])
+            self._keep_if_large(key, unpack(key, stored)[2])
         except StorageError:
             return 0
         return len(stored)
 
-    def _consider(self, key: bytes, body: bytes) -> None:
+    def _keep_if_large(self, key: bytes, body: bytes) -> None:
         try:
             record = decode_record(body)
         except msgspec.DecodeError:
             return  # Skip the undecodable record. `node.upkeep.scrub` reports it.
-        if not record.elements and len(key) + sum([len(one.value) for one in record.siblings]) <= self._floor_bytes:
+        if (
+            not record.elements
+            and len(key) + sum([len(one.value) for one in record.siblings]) <= self._size_threshold_bytes
+        ):
             return
         _, bucket, name = split_storage_key(key)
         summary = summary_of(name, got(record, 0, self._ports.clock.wall_ms()))
-        if summary.size_bytes <= self._floor_bytes or not self._view.bucket_epochs.is_live(bucket):
+        if summary.size_bytes <= self._size_threshold_bytes or not self._view.bucket_epochs.is_live(bucket):
             return
         found = self._largest_keys
         found[key] = summary
-        if len(found) > TOP_MAX:
-            self._floor_bytes = found.pop(min(found, key=lambda one: found[one].size_bytes)).size_bytes
+        if len(found) > TOP_ENTRIES_MAX:
+            self._size_threshold_bytes = found.pop(min(found, key=lambda one: found[one].size_bytes)).size_bytes
 
-    async def _search(self) -> None:
+    async def _search_and_reschedule(self) -> None:
         begun_ms = self._ports.clock.monotonic_ms()
         await self._search_partitions()
         now_ms = self._ports.clock.monotonic_ms()
@@ -131,13 +136,15 @@ class LargeKeys(Component):
         partitions = self._view.ring.partitions
         with suppress(StorageError):
             for partition in range(partitions):
-                async for chunk in self._streamer.snapshot(partition_range(partition, partition + 1), self._pace):
+                async for chunk in self._streamer.snapshot(
+                    partition_range(partition, partition + 1), self._pause_after_chunk
+                ):
                     for bucket, copies in groupby(chunk.copies, lambda copy: bucket_of_storage_key(copy.key)):
                         for copy in copies if self._is_first_replica(partition, bucket) else ():
-                            self._consider(copy.key, copy.body)
+                            self._keep_if_large(copy.key, copy.body)
                 self.searched = (partition + 1) / partitions
 
-    async def _pace(self, chunk: Chunk) -> None:
+    async def _pause_after_chunk(self, chunk: Chunk) -> None:
         await (self._streamer.throttle(1, CHUNK_PAUSE_MS) if chunk.is_full else self._streamer.throttle(0, 1))
 
     def _is_first_replica(self, partition: int, bucket: bytes) -> bool:

@@ -22,10 +22,10 @@ from quorate.node.consistent.groups.service import Groups
 
 MEMBER_WAIT_MS: Final = 5_000.0
 """How long a node waits for members that may hold hints for it, after it starts or regains its first connection."""
-LONG_WAIT_MS: Final = 40_000.0
+STARTUP_WAIT_MS: Final = 40_000.0
 """How long a starting node waits until it can vote in its replica groups, and for members that have DNS names.
 Kubernetes caches those names for 30 s."""
-_CHECK_MS: Final = 500.0
+_CHECK_INTERVAL_MS: Final = 500.0
 
 
 class Readiness(Component):
@@ -33,7 +33,7 @@ class Readiness(Component):
 
     def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None], groups: Groups) -> None:
         super().__init__(node)
-        self._facts_of = facts_of
+        self._gossip_facts_of = facts_of
         self._groups = groups
         self._was_ready = False
         """True once the node has been ready. It stays true, so that the checks made at startup do not make it unready
@@ -56,7 +56,7 @@ class Readiness(Component):
         """Check readiness periodically until the node is ready. The check also makes the node catch up, so it must not
         depend on a load balancer's probes.
         """
-        return _CHECK_MS if self.lacking() and not self._was_ready else None
+        return _CHECK_INTERVAL_MS if self.lacking() and not self._was_ready else None
 
     def lacking(self) -> str:
         """The reason why clients should use another node; empty if this one is ready."""
@@ -71,12 +71,14 @@ class Readiness(Component):
         if self._view.level < FEATURE_LEVEL_MIN:
             return "the migration from an earlier release needs a majority of the members. Start them with this version"
         if self._is_cut_off():
-            return f"too few replicas can be reached. Not connected: {self._names(self._peers.disconnected)}"
+            return (
+                f"too few replicas can be reached. Not connected: {self._format_member_names(self._peers.disconnected)}"
+            )
         waited_ms = self._ports.clock.monotonic_ms() - self._began_ms
         if self._awaited_members and waited_ms < self._wait_ms():
-            awaited = self._names(self._awaited_members)
+            awaited = self._format_member_names(self._awaited_members)
             return f"this node has just connected, and is waiting briefly for {awaited}, which may have writes for it"
-        missed = self._missed_writes() if self._may_become_unready() else ""
+        missed = self._missed_writes_reason() if self._may_become_unready() else ""
         if not missed and self._awaits_votes(waited_ms):
             return "this node may have lost `conflicts=none` writes, and is waiting for the other replicas"
         self._was_ready = self._was_ready or not missed
@@ -89,30 +91,33 @@ class Readiness(Component):
         addresses = [
             member.peer_address for member in self._view.ring.members if member.number in self._awaited_members
         ]
-        return LONG_WAIT_MS if not self._was_ready and any(map(_needs_dns, addresses)) else MEMBER_WAIT_MS
+        return STARTUP_WAIT_MS if not self._was_ready and any(map(_needs_dns, addresses)) else MEMBER_WAIT_MS
 
     def _awaits_votes(self, waited_ms: float) -> bool:
         """True while a starting node cannot vote in its replica groups. If it can serve some keys anyway, it waits at
-        most `LONG_WAIT_MS`."""
+        most `STARTUP_WAIT_MS`."""
         # Also wait for the bootstrap. If all nodes bootstrap together, as after a start from copied directories, each
         # needs all the others to stay up until it has finished.
         is_comparing = bool(self._bootstrap.partitions) and not self._peers.disconnected
         if self._was_ready or not self._view.has_registers or (self._groups.can_vote() and not is_comparing):
             return False
         serves_nothing = self._view.bucket(DEFAULTS).serialised and not self._groups.takes_part()
-        return not self._read_only_mode.no_growth and (serves_nothing or waited_ms < LONG_WAIT_MS)
+        return not self._read_only_mode.no_growth_reason and (serves_nothing or waited_ms < STARTUP_WAIT_MS)
 
-    def _missed_writes(self) -> str:
+    def _missed_writes_reason(self) -> str:
         if not self._bootstrap.lacks_writes():
             # `conflicts=none` writes leave no hints, so only a comparison with other replicas finds the missed ones. Do
             # not wait for them if the disk is too full to store them.
-            if self._was_ready or self._read_only_mode.no_growth or not self._groups.loads.is_catching_up():
+            if self._was_ready or self._read_only_mode.no_growth_reason or not self._groups.loads.is_catching_up():
                 return ""
             self._groups.loads.compare_soon()
             return "this node is fetching the `conflicts=none` writes that it has missed"
         if self._bootstrap.partitions:
             return f"{len(self._bootstrap.partitions)} partitions are being filled from the other replicas"
-        return f"{self._names(self._bootstrap.peers_with_hints)} is still delivering writes that this node has missed"
+        return (
+            f"{self._format_member_names(self._bootstrap.peers_with_hints)} is still delivering writes that this node "
+            "has missed"
+        )
 
     def _is_cut_off(self) -> bool:
         """True if, in every partition that this node coordinates, too few replicas are connected for a read with the
@@ -134,11 +139,11 @@ class Readiness(Component):
         gossip, lack no writes."""
         whole = 0
         for number in self._view.other_numbers:
-            facts = self._facts_of(number)
+            facts = self._gossip_facts_of(number)
             whole += self._peers.connected(number) and not (facts is not None and facts.lacks_writes)
         return whole > 0 and 2 * whole >= len(self._view.other_numbers)
 
-    def _names(self, numbers: Iterable[int]) -> str:
+    def _format_member_names(self, numbers: Iterable[int]) -> str:
         return ", ".join(self._peers.names(sorted(numbers)))
 
 

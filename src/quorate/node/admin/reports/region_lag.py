@@ -20,12 +20,12 @@ def region_lags(node: NodeContext) -> dict[str, Document]:
     """Return the lag of each other region: how long a write takes to reach it (`delay_ms`, None if unknown), how many
     `hints` this node holds for it, and the age of the oldest hint (`hints_s`).
     """
-    return {region: _lag_of(node, region) for region in node.view.regions if region != node.view.region}
+    return {region: _region_lag(node, region) for region in node.view.regions if region != node.view.region}
 
 
-def _lag_of(node: NodeContext, region: str) -> Document:
+def _region_lag(node: NodeContext, region: str) -> Document:
     members = [number for number, name in node.view.region_of.items() if name == region]
-    confirmed_ms, hints = node.cross_region.delays_ms, node.storage.hints.by_replica
+    confirmed_ms, hints = node.cross_region.delays_ms, node.storage.hints.backlog_by_replica
     measured = [number for number in members if number in confirmed_ms and node.peers.usable(number)]
     delays = [max(0.0, confirmed_ms[number] - node.peers.detector.distance_ms(number) / 2) for number in measured]
     kept = [hints[number] for number in members if number in hints]

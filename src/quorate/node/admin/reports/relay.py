@@ -8,7 +8,7 @@ from functools import partial
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.limits import REQUEST_TIMEOUT_MAX_MS
-from quorate.dynamo.gossip.answers import Wait, answer, run, serve
+from quorate.dynamo.gossip.answers import Wait, answer, run, serve_questions
 from quorate.net.messages import Status
 from quorate.node.admin.reports.messages import RelayAsk, RelayReply
 from quorate.node.common.component import Component
@@ -21,7 +21,7 @@ class CommandRelay(Component):
     def __init__(self, node: NodeContext, execute: Callable[[list[bytes], Callable[[bytes], None]], None]) -> None:
         super().__init__(node)
         self._execute = execute
-        serve(self._peers, RelayAsk, self._run_relayed_command)
+        serve_questions(self._peers, RelayAsk, self._run_relayed_command)
 
     def send(self, name: str, command: list[bytes], reply: Callable[[bytes | Failure], None]) -> None:
         """Run `command` on the member called `name`, and reply with its encoded result."""

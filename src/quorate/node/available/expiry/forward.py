@@ -12,7 +12,7 @@ from typing import Any
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.dynamo.quorum.forward import ForwardOperation, reachable
+from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
 from quorate.dynamo.requests import GetResult, PlainPutRequest, PutReply
@@ -23,7 +23,7 @@ from quorate.node.available.expiry.messages import ForwardExpiry
 from quorate.node.common.context import NodeContext
 
 
-class _ExpiryRepeats(RepeatPolicy):
+class _ExpiryRepeatPolicy(RepeatPolicy):
     """The forwarding policy for a TTL change: never send it twice. The replica answers with the key's value."""
 
     def __init__(self, request: ExpiryRequest) -> None:
@@ -46,17 +46,19 @@ def forward_expiry(
 
     def fail(job: Put) -> None:
         why = "no replica of this key can be reached. Check `quorate status`"
-        reply(node.load.put_failed(peers.failure("unavailable", why, list(job.placement.read_replicas))))
+        reply(node.load.count_failed_put(peers.failure("unavailable", why, list(job.placement.read_replicas))))
 
     def restart(again: PlainPutRequest, _: PutReply) -> None:
         node.change_expiry(replace(request, timeout_ms=again.timeout_ms), reply)
 
     put = Put(node.view.bucket(request.bucket), PlainPutRequest(request.bucket, request.key), done, timeout_ms)
-    targets = reachable(peers, peers.in_order(put.placement.read_replicas), False)
-    ForwardOperation(node.parts, put, targets, _ExpiryRepeats(request)).start(fail, restart)
+    targets = reachable_replicas(peers, peers.in_order(put.placement.read_replicas), False)
+    ForwardOperation(node.parts, put, targets, _ExpiryRepeatPolicy(request)).start(fail, restart)
 
 
-def serve_forwarded(node: NodeContext, request: ExpiryRequest, remaining_ms: int, reply: Callable[[Any], None]) -> None:
+def serve_forwarded_expiry(
+    node: NodeContext, request: ExpiryRequest, remaining_ms: int, reply: Callable[[Any], None]
+) -> None:
     def done(result: ExpiryResult | Failure) -> None:
         reply(result if isinstance(result, Failure) else GetResult(EMPTY_CONTEXT, result.siblings, result.collection))
 

@@ -31,8 +31,8 @@ from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.available.expiry.forward import forward_expiry
-from quorate.node.available.leases.quorum_lease import OVERTAKEN, Grantor, QuorumLease
-from quorate.node.available.plain.put import ExtendedPut, lacks_replica
+from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, Grantor, QuorumLease
+from quorate.node.available.plain.put import ExtendedPut, too_few_replicas_failure
 from quorate.node.common.context import NodeContext
 from quorate.replica.lease_table import EXPIRE
 from quorate.values.elements.changes import GET_AND_EXPIRE, IF_KEY_PRESENT, SWAP_EXPIRY, Change
@@ -44,7 +44,7 @@ from quorate.values.versions.losers import without_losers
 
 ExpiryReply = Callable[[ExpiryResult | Failure], None]
 
-TOO_LATE: Final = "the ring changed while the TTL was being changed, and no time was left to retry"
+NO_TIME_TO_RETRY: Final = "the ring changed while the TTL was being changed, and no time was left to retry"
 
 
 class ExpiryOperation:
@@ -60,9 +60,9 @@ class ExpiryOperation:
         self._reply = reply
 
     def start(self) -> None:
-        run(self._run(), self._reply)
+        run(self._change_ttl(), self._reply)
 
-    async def _run(self) -> ExpiryResult | Failure:
+    async def _change_ttl(self) -> ExpiryResult | Failure:
         node, request = self._node, self._request
         while True:
             partition, placement = node.place(node.view.bucket(request.bucket), request.bucket, request.key)
@@ -74,13 +74,15 @@ class ExpiryOperation:
             lease = QuorumLease(self._grantor, key, EXPIRE)
             await lease.wait_acquire(self._left_ms())
             result = (
-                node.load.put_failed(lease.refusal) if lease.refusal else await self._read_and_change_ttl(key, lease)
+                node.load.count_failed_put(lease.refusal)
+                if lease.refusal
+                else await self._read_and_change_ttl(key, lease)
             )
             lease.release()
             if result is not None:
                 return result
             if self._left_ms() <= 1:
-                return node.load.put_failed(Failure("unavailable", TOO_LATE))
+                return node.load.count_failed_put(Failure("unavailable", NO_TIME_TO_RETRY))
 
     def _route_again(self) -> Wait[ExpiryResult | Failure]:
         """Hand the request back to the router, because its bucket was deleted or has changed to `conflicts=none`."""
@@ -104,7 +106,7 @@ class ExpiryOperation:
             return None
         record, found = decode_record(get.merged), ExpiryResult(read.siblings, read.collection)
         if all(one in get.tally.incomplete for one in get.tally.answers) and self._needs_replica(record):
-            return lacks_replica(node, get.placement)
+            return too_few_replicas_failure(node, get.placement)
         if has_data_elements(record.elements):
             lease.release()  # The key's coordinator takes its own lease for this write.
             return await self._change_elements(found)
@@ -114,7 +116,7 @@ class ExpiryOperation:
         written: PutResult | Failure = await Wait(partial(self._write_record, bucket, get.placement, key, changed))
         if isinstance(written, Failure):
             return written
-        return found if await lease.wait_end(self._left_ms()) else OVERTAKEN
+        return found if await lease.wait_end(self._left_ms()) else LEASE_LOST_FAILURE
 
     def _new_get(self, key: bytes, bucket: BucketView, lease: QuorumLease) -> GetOperation:
         placement, r = bucket.placement_of(key), bucket.properties.r_before_write
@@ -162,7 +164,7 @@ class ExpiryOperation:
                 f"changing the TTL needs {bucket.w} nodes, but only {bucket.w - lacking} can be reached. Check "
                 "`quorate status`"
             )
-            reply(node.load.put_failed(node.peers.failure("unavailable", message, plan.unusable)))
+            reply(node.load.count_failed_put(node.peers.failure("unavailable", message, plan.unusable)))
             return
         result = PutResult(context_of(record), len(without_losers(record.siblings)))
         new = NewRecord(bucket, placement, key, body, NO_PREVIOUS)

@@ -11,17 +11,17 @@ from quorate.dynamo.ring.buckets import majority
 from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait
 from quorate.node.available.leases.messages import CompletionsAsk, CompletionsReply, CompletionsWrite
-from quorate.node.available.leases.quorum_lease import Sides, are_majorities
+from quorate.node.available.leases.quorum_lease import ReplicaSets, are_majorities
 from quorate.node.common.context import NodeContext
 from quorate.values.crdt.takes import CompletionRecord
 
-_ASK_MS: Final = 500
+_ASK_TIMEOUT_MS: Final = 500
 _OK: Final = int(Status.OK)
 _NOT_READY: Final = int(Status.NOT_READY)
 _REFUSED: Final = int(Status.FENCED)
 
 
-class RecordsLost(Exception):
+class CompletionsLost(Exception):
     """Too many replicas may have lost completion records for a read to be complete."""
 
 
@@ -34,7 +34,7 @@ class Completions:
         dispatch.register({CompletionsWrite: self._on_request, CompletionsAsk: self._on_request})
         dispatch.register({CompletionsReply: dispatch.on_reply})
 
-    async def store(self, key: bytes, completions: list[CompletionRecord], sides: Sides, timeout_ms: int) -> bool:
+    async def store(self, key: bytes, completions: list[CompletionRecord], sides: ReplicaSets, timeout_ms: int) -> bool:
         """Store the records on a majority of each replica set. Returns False if that fails."""
 
         def are_stored(answers: Answers) -> bool:
@@ -44,12 +44,12 @@ class Completions:
         return are_stored(await self._ask_replica_sets(sides, write, timeout_ms, are_stored))
 
     async def read(
-        self, key: bytes, names: list[bytes], since_ms: float, sides: Sides, others: tuple[int, ...]
+        self, key: bytes, names: list[bytes], since_ms: float, sides: ReplicaSets, others: tuple[int, ...]
     ) -> list[CompletionRecord] | None:
         """Read all completion records that were stored since `since_ms` on a majority of any replica set in `sides`.
 
         `others` are further members that may have been replicas under a ring that this node missed. Returns None if too
-        few answer, and raises `RecordsLost` if too many may have lost records.
+        few answer, and raises `CompletionsLost` if too many may have lost records.
         """
         node = self._node
         groups = [(side, majority(len(side))) for side in sides]
@@ -63,19 +63,23 @@ class Completions:
 
         # A replica measures `age_ms` back from the request's arrival, so add the request's longest time in transit.
         asked = [*sides, others]
-        way_ms = _ASK_MS + node.peers.patience_ms([member for side in asked for member in side])
+        way_ms = _ASK_TIMEOUT_MS + node.peers.patience_ms([member for side in asked for member in side])
         age_ms = int(node.ports.clock.monotonic_ms() - since_ms + way_ms)
         question = partial(CompletionsAsk, key=key, names=names, age_ms=age_ms)
-        answers = await self._ask_replica_sets(asked, question, _ASK_MS, is_complete)
+        answers = await self._ask_replica_sets(asked, question, _ASK_TIMEOUT_MS, is_complete)
         if is_complete(answers):
             return [completion for one in answers.values() for completion in one.completions]
         lost = [member for member, one in answers.items() if one.status == _NOT_READY]
         if may_hide_a_record(lambda member: member in lost or member not in node.view.names):
-            raise RecordsLost
+            raise CompletionsLost
         return None
 
     def _ask_replica_sets(
-        self, sides: Sides, question: Callable[[int], PeerMessage], timeout_ms: int, suffice: Callable[[Answers], bool]
+        self,
+        sides: ReplicaSets,
+        question: Callable[[int], PeerMessage],
+        timeout_ms: int,
+        suffice: Callable[[Answers], bool],
     ) -> Wait[Answers]:
         """Ask all members of the replica sets `sides`, which may include this node, until the answers `suffice`."""
         ports, peers = self._node.ports, self._node.peers

@@ -23,13 +23,13 @@ from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import Placement
 from quorate.dynamo.write_flags import FLAG_MAJORITY
-from quorate.metadata.placement.regions import shown_region
+from quorate.metadata.placement.regions import format_region
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, run, together
 from quorate.node.available.leases.completions import Completions
 from quorate.node.available.leases.quorum_lease import (
     ASK_AGAIN_MS,
-    OVERTAKEN,
+    LEASE_LOST_FAILURE,
     Grantor,
     QuorumLease,
     are_majorities,
@@ -44,17 +44,19 @@ from quorate.values.crdt.takes import CompletionRecord
 from quorate.values.leased_writes import may_read_and_reset
 from quorate.values.requests import PutRequest
 
-OPEN_MS: Final = 100
+LEASE_SHARING_MS: Final = 100
 """After a lease is acquired, further commands for the same key can share it for this long."""
-RETRY_MS: Final = 20
+LEASE_LINGER_MS: Final = 20
 """If a lease took at least this long to acquire, it is kept for this long after a reply. A pop that lost a race can
 then retry without acquiring the lease again.
 """
 
-_BUSY: Final = Failure("overloaded", "too many pops or moves are waiting for this key; try again later", [], 100)
+_QUEUE_FULL_FAILURE: Final = Failure(
+    "overloaded", "too many pops or moves are waiting for this key; try again later", [], 100
+)
 
 
-def _distant_first_sides(placement: Placement) -> list[tuple[int, ...]]:
+def _distant_replica_sets(placement: Placement) -> list[tuple[int, ...]]:
     """The first region's replica sets, except those that a write in this region waits for anyway."""
     return [side for side in placement.first_sides if side not in (placement.read_replicas, *placement.sides)]
 
@@ -65,7 +67,7 @@ class FirstRegionSession:
 
     def __init__(self, region: FirstRegion, key: bytes, hold_ms: int = HOLD_MS) -> None:
         self.lease = QuorumLease(region.grantor, key, TAKE, hold_ms, first_region_replicas)
-        self._region = region
+        self._first_region = region
         self._node = region.grantor.node
         self._key = key
         self._ends_ms = 0.0
@@ -79,7 +81,7 @@ class FirstRegionSession:
         outcome is unknown if the lease is lost (`node.available.leases.origin_nodes`).
         """
         self.lease.is_in_doubt = have_prepares
-        self._region.sessions[self._key] = self
+        self._first_region.sessions[self._key] = self
 
     async def begin(self, timeout_ms: int) -> Failure | None:
         """Acquire the lease, and merge what earlier holders have written into this node's record."""
@@ -127,12 +129,12 @@ class FirstRegionSession:
         self.lease.release()
 
     def _stop_using(self) -> None:
-        if self._region.sessions.get(self._key) is self:
-            del self._region.sessions[self._key]
+        if self._first_region.sessions.get(self._key) is self:
+            del self._first_region.sessions[self._key]
 
     async def _store_completions(self) -> bool:
         sides, records = first_region_replicas(self._placement()), self.completions
-        return not records or await self._region.completions.store(self._key, records, sides, self._left_ms())
+        return not records or await self._first_region.completions.store(self._key, records, sides, self._left_ms())
 
     async def _read_majority(self, side: tuple[int, ...]) -> bytes | None:
         """This node's record merged with those of a majority of the replicas `side`, or None if too few answer."""
@@ -163,7 +165,7 @@ class FirstRegionSession:
         node, placement = self._node, self._placement()
         view = node.view
         version, bucket = view.version, view.bucket_of(self._key)
-        sides = _distant_first_sides(placement)
+        sides = _distant_replica_sets(placement)
         if not sides:
             return True
         body = await self._read_majority(placement.read_replicas)
@@ -171,12 +173,12 @@ class FirstRegionSession:
             return None if version != view.version else body == b""
 
         for side in sides:
-            status = await self._send(side, body, version)
+            status = await self._send_to_one_replica(side, body, version)
             if status != Status.OK:
                 return None if status == Status.STALE_RING or version != view.version else False
         return True
 
-    async def _send(self, side: tuple[int, ...], body: bytes, version: int) -> int:
+    async def _send_to_one_replica(self, side: tuple[int, ...], body: bytes, version: int) -> int:
         """Send the record `body` to one replica in `side`, trying reachable ones first. Returns the status."""
         peers = self._node.peers
         for member in sorted(side, key=lambda one: not peers.usable(one)):
@@ -191,7 +193,7 @@ class FirstRegionSession:
         placement = self._placement()
         side = (placement.first_sides or (placement.read_replicas,))[0]
         region = self._node.view.region_of.get(side[0])
-        where = "" if region is None else f" in {shown_region(region)}"
+        where = "" if region is None else f" in {format_region(region)}"
         return no_majority_to_take(self._node, side, where, is_reset)
 
     def _placement(self) -> Placement:
@@ -210,62 +212,62 @@ class FirstRegion:
         self.sessions: dict[bytes, FirstRegionSession] = {}
         """The sessions in use, by storage key."""
         self._node = grantor.node
-        self._waiting: dict[bytes, list[WaitingRequest]] = {}
+        self._waiting_by_key: dict[bytes, list[WaitingRequest]] = {}
 
     def submit(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: Callable[..., None]) -> None:
         self.add(key, WaitingRequest(self._node.parts, request, w, timeout_ms, reply))
 
     def add(self, key: bytes, one: WaitingRequest) -> None:
         """Queue a request for the key's lease. The request must not have written anything yet."""
-        is_first = key not in self._waiting
-        if not is_first and len(self._waiting[key]) >= CHANGES_WAITING_MAX:
-            one.answer(self._node.load.put_failed(_BUSY))
+        is_first = key not in self._waiting_by_key
+        if not is_first and len(self._waiting_by_key[key]) >= CHANGES_WAITING_MAX:
+            one.answer(self._node.load.count_failed_put(_QUEUE_FULL_FAILURE))
             return
         one.hold()
-        self._waiting.setdefault(key, []).append(one)
+        self._waiting_by_key.setdefault(key, []).append(one)
         if is_first:
-            run(self._serve(key))
+            run(self._serve_waiting(key))
 
-    async def _serve(self, key: bytes) -> None:
+    async def _serve_waiting(self, key: bytes) -> None:
         clock = self._node.ports.clock
         try:
-            while asking := [one for one in self._waiting[key] if not one.answered]:
-                self._waiting[key] = asking.copy()
+            while asking := [one for one in self._waiting_by_key[key] if not one.answered]:
+                self._waiting_by_key[key] = asking.copy()
                 session, began_ms = FirstRegionSession(self, key), clock.monotonic_ms()
                 if failure := await session.begin(self._left_ms(asking)):
                     for one in asking:
                         needs_advice = failure.kind == "unavailable" and may_read_and_reset(one.request.changes)
                         refusal = session.unreachable_failure(is_reset=True) if needs_advice else failure
-                        one.answer(self._node.load.put_failed(refusal))
+                        one.answer(self._node.load.count_failed_put(refusal))
                 else:
-                    await self._serve_in_session(key, session, clock.monotonic_ms() - began_ms >= RETRY_MS)
+                    await self._serve_in_session(key, session, clock.monotonic_ms() - began_ms >= LEASE_LINGER_MS)
         except Exception:  # A bug must not block later commands for this key.
-            del self._waiting[key]
+            del self._waiting_by_key[key]
             raise
-        del self._waiting[key]
+        del self._waiting_by_key[key]
 
     async def _serve_in_session(self, key: bytes, session: FirstRegionSession, was_slow: bool) -> None:
         ports = self._node.ports
-        closes_ms = ports.clock.monotonic_ms() + OPEN_MS
+        closes_ms = ports.clock.monotonic_ms() + LEASE_SHARING_MS
         written: list[WaitingRequest] = []
         session.use_for_writes(True)
         while True:
-            requests, self._waiting[key] = [one for one in self._waiting[key] if not one.answered], []
+            requests, self._waiting_by_key[key] = [one for one in self._waiting_by_key[key] if not one.answered], []
             await together([Wait[None](partial(self._run_in_region, key, one)) for one in requests])
             session.is_in_doubt |= any(_may_be_in_doubt(one.outcome) for one in requests)
             written += requests
-            retry_ends_ms = min(closes_ms, ports.clock.monotonic_ms() + RETRY_MS)
+            retry_ends_ms = min(closes_ms, ports.clock.monotonic_ms() + LEASE_LINGER_MS)
             if not was_slow or not any(one.answered for one in requests):
                 break
-            while not self._waiting[key] and ports.clock.monotonic_ms() < retry_ends_ms:
+            while not self._waiting_by_key[key] and ports.clock.monotonic_ms() < retry_ends_ms:
                 await pause(ports, ASK_AGAIN_MS)
-            if not self._waiting[key] or ports.clock.monotonic_ms() >= closes_ms:
+            if not self._waiting_by_key[key] or ports.clock.monotonic_ms() >= closes_ms:
                 break
         served = [one for one in written if not one.answered]
         lasted = bool(served) and await session.end(self._left_ms(served))
-        session.release(any(isinstance(one.outcome, PutResult) and _has_taken(one.outcome) for one in written))
+        session.release(any(isinstance(one.outcome, PutResult) and _has_removed_data(one.outcome) for one in written))
         for one in served:
-            one.answer(one.outcome if lasted else OVERTAKEN)
+            one.answer(one.outcome if lasted else LEASE_LOST_FAILURE)
 
     def _run_in_region(self, key: bytes, one: WaitingRequest, done: Callable[[None], None]) -> None:
         """Run the request in this region. If it fails or removes no data, answer it without waiting for the key to be
@@ -274,7 +276,7 @@ class FirstRegion:
 
         def on_result(result: PutResult | Failure) -> None:
             one.outcome = result
-            if isinstance(result, Failure) or not _has_taken(result):
+            if isinstance(result, Failure) or not _has_removed_data(result):
                 one.answer(result)
             done(None)
 
@@ -285,7 +287,7 @@ class FirstRegion:
         return max(1, int(max([one.ends_ms for one in requests]) - self._node.ports.clock.monotonic_ms()))
 
 
-def _has_taken(result: PutResult) -> bool:
+def _has_removed_data(result: PutResult) -> bool:
     return any(outcome not in (None, 0) for outcome in result.outcomes)
 
 

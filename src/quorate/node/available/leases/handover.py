@@ -20,14 +20,14 @@ from quorate.interface.store import KEEPS_CHANGING
 from quorate.node.available.leases.in_doubt import PreparedTake
 from quorate.node.available.leases.lease_rules import Refusal
 from quorate.node.available.leases.messages import TakePrepare
-from quorate.node.available.leases.quorum_lease import OVERTAKEN, QuorumLease, region_replicas, take_replicas
+from quorate.node.available.leases.quorum_lease import LEASE_LOST_FAILURE, QuorumLease, region_replicas, take_replicas
 from quorate.node.available.leases.service import Leases
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.values.crdt.taken_versions import TakeTracker, completion_of
 from quorate.values.crdt.takes import CompletionRecord, Take
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.changes import EXCHANGE
-from quorate.values.leased_writes import is_of_move, takes_data
+from quorate.values.leased_writes import is_part_of_move, takes_data
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.requests import OriginNode
 
@@ -36,11 +36,11 @@ PREPARES_MAX: Final = 3
 request fails and removes nothing.
 """
 
-_NO_ORIGIN: Final = Failure(
+_NO_ORIGIN_FAILURE: Final = Failure(
     "unavailable", "the client's node did not answer the key's coordinator, and nothing was removed; try again"
 )
 
-_Taking = tuple[tuple[Outcome, ...], Take]
+_PlannedTake = tuple[tuple[Outcome, ...], Take]
 """The outcomes of a request, and the versions that it removes."""
 
 
@@ -52,19 +52,19 @@ class Handover:
         self._leases = leases
         self._key = key
         self._lease = lease
-        self._first = leases.first_region.sessions.get(key)
+        self._first_region_session = leases.first_region.sessions.get(key)
         self.prepares = Prepares(leases, key)
-        self._takings: TakeTracker | None = None
-        self._takes: dict[WaitingRequest, Take] = {}
+        self._take_tracker: TakeTracker | None = None
+        self._takes_by_request: dict[WaitingRequest, Take] = {}
         self._vague_requests: list[WaitingRequest] = []
-        self._has_left_out = False
+        self._has_dropped_request = False
         """True if a request was dropped from the write after the data that it would remove may have been announced to
         its client's node.
         """
 
     def reset(self) -> None:
         """Discard the tracked removals, because the write is about to be computed again."""
-        self._takings, self._takes, self._vague_requests = None, {}, []
+        self._take_tracker, self._takes_by_request, self._vague_requests = None, {}, []
 
     def begin(
         self,
@@ -74,9 +74,9 @@ class Handover:
         requests: Sequence[WaitingRequest],
     ) -> None:
         """Start tracking which versions of `record` the requests remove. Call this before applying them to `write`."""
-        self._has_left_out = self.prepares.covers_dropped_request(requests)
-        if any(one.request.origin_node is not None or any(self._needs(one)) for one in requests):
-            self._takings = TakeTracker(
+        self._has_dropped_request = self.prepares.covers_dropped_request(requests)
+        if any(one.request.origin_node is not None or any(self._completions_needed(one)) for one in requests):
+            self._take_tracker = TakeTracker(
                 write.event, record, incremental.spans if incremental and write.precomputed else None
             )
 
@@ -84,60 +84,64 @@ class Handover:
         """True if the write may be stored now. If not, the caller must first announce the data to be removed, with
         `Prepares.send`.
         """
-        self._inspect_outcomes(requests)
-        is_allowed = self.prepares.allow(requests, self._takes)
+        self._record_takes(requests)
+        is_allowed = self.prepares.allow(requests, self._takes_by_request)
         if self._lease is not None:
             self._lease.is_in_doubt = self.prepares.has_undelivered_data(())
         return is_allowed
 
     async def end(self, requests: list[WaitingRequest], timeout_ms: int) -> None:
         """Store any required completion records after the write. If that fails, those requests end as unknown."""
-        self._inspect_outcomes(requests)
+        self._record_takes(requests)
         node, is_in_doubt = self._leases.node, self.prepares.has_undelivered_data(requests)
         if self._lease is not None:
             self._lease.is_in_doubt = is_in_doubt
-        if self._first is not None:
-            self._first.is_in_doubt |= is_in_doubt
+        if self._first_region_session is not None:
+            self._first_region_session.is_in_doubt |= is_in_doubt
         placement = node.view.placement_of(self._key)
         sides, due = list(region_replicas(placement)), dict[WaitingRequest, CompletionRecord]()
         for one in requests:
-            here, first = self._needs(one)
-            completion = self._completion(one) if here or first else None
+            here, first = self._completions_needed(one)
+            completion = self._completion_record(one) if here or first else None
             if completion is None:
                 continue
-            if first and self._first is not None:
-                self._first.completions.append(completion)
+            if first and self._first_region_session is not None:
+                self._first_region_session.completions.append(completion)
             elif first:
                 here, sides = True, take_replicas(placement)
             if here:
                 due[one] = completion
         if due and not await self._leases.completions.store(self._key, list(due.values()), sides, timeout_ms):
             for one in due:
-                one.outcome = OVERTAKEN
+                one.outcome = LEASE_LOST_FAILURE
 
-    def _inspect_outcomes(self, requests: Sequence[WaitingRequest]) -> None:
-        takings, self._takings = self._takings, None
+    def _record_takes(self, requests: Sequence[WaitingRequest]) -> None:
+        takings, self._take_tracker = self._take_tracker, None
         for one in requests:
             if takings is not None and type(one.outcome) is tuple:
-                self._takes[one], is_vague = takings.next(one.request.changes, one.outcome)
+                self._takes_by_request[one], is_vague = takings.next(one.request.changes, one.outcome)
                 self._vague_requests += [one] * is_vague
 
-    def _completion(self, one: WaitingRequest) -> CompletionRecord | None:
-        completion = completion_of(self._takes[one], one in self._vague_requests) if one in self._takes else None
+    def _completion_record(self, one: WaitingRequest) -> CompletionRecord | None:
+        completion = (
+            completion_of(self._takes_by_request[one], one in self._vague_requests)
+            if one in self._takes_by_request
+            else None
+        )
         return None if completion is None else replace(completion, origin_node=one.request.origin_node)
 
-    def _needs(self, one: WaitingRequest) -> tuple[bool, bool]:
+    def _completions_needed(self, one: WaitingRequest) -> tuple[bool, bool]:
         """Return two flags: whether the request needs a completion record in this region, and in the first region."""
         leases, changes = self._leases, one.request.changes
-        is_move = is_of_move(changes)
+        is_move = is_part_of_move(changes)
         if is_move and one.request.origin_node is not None:  # `InDoubtTake` stores the completion record itself.
             return False, False
         has_lease = self._lease is not None and self._lease.is_held and self._lease.needs_completions
-        here = self._has_left_out or (leases.locks.needs_completions(self._key) if is_move else has_lease)
+        here = self._has_dropped_request or (leases.locks.needs_completions(self._key) if is_move else has_lease)
         is_exclusive = is_move or takes_data(changes) or one.has_first_region_lease
         if not is_exclusive or not leases.node.view.placement_of(self._key).first_sides:
             return here, False
-        return here, self._first is None or self._first.lease.needs_completions
+        return here, self._first_region_session is None or self._first_region_session.lease.needs_completions
 
 
 class Prepares:
@@ -147,83 +151,87 @@ class Prepares:
         self._node = leases.node
         self._origin_nodes = leases.origin_nodes
         self._key = key
-        self._sent: dict[OriginNode, _Taking] = {}
-        self._accepted: dict[OriginNode, _Taking] = {}
-        self._counts: dict[OriginNode, int] = {}
-        self._due: dict[OriginNode, tuple[WaitingRequest, _Taking]] = {}
+        self._sent_by_origin: dict[OriginNode, _PlannedTake] = {}
+        self._accepted_by_origin: dict[OriginNode, _PlannedTake] = {}
+        self._prepare_counts: dict[OriginNode, int] = {}
+        self._due_prepares: dict[OriginNode, tuple[WaitingRequest, _PlannedTake]] = {}
 
     def allow(self, requests: Sequence[WaitingRequest], takes: Mapping[WaitingRequest, Take]) -> bool:
         """True if each request's origin node has accepted a prepare for exactly the data that the request removes.
         Otherwise the caller must call `send`."""
         for one in requests:
             origin_node = one.request.origin_node
-            if origin_node is None or not _takes(one):
+            if origin_node is None or not _removes_data(one):
                 continue
             taking = (one.outcome, takes[one])
-            if self._accepted.get(origin_node) == taking:
+            if self._accepted_by_origin.get(origin_node) == taking:
                 continue
-            self._sent[origin_node] = taking
+            self._sent_by_origin[origin_node] = taking
             is_here = origin_node.member == self._node.ports.number
-            if is_here and self._origin_nodes.accept(origin_node, PreparedTake(*taking, self._sides())):
-                self._accepted[origin_node] = taking
+            if is_here and self._origin_nodes.accept(origin_node, PreparedTake(*taking, self._granting_replica_sets())):
+                self._accepted_by_origin[origin_node] = taking
             else:
-                self._due[origin_node] = one, taking
-        return not self._due
+                self._due_prepares[origin_node] = one, taking
+        return not self._due_prepares
 
     @property
     def are_due(self) -> bool:
         """True if some prepares must still be sent before the write may be stored."""
-        return bool(self._due)
+        return bool(self._due_prepares)
 
     def covers_dropped_request(self, requests: Sequence[WaitingRequest]) -> bool:
         """True if a prepare may have been sent for a request that is no longer among `requests`."""
-        return bool(self._sent) and not self._sent.keys() <= {one.request.origin_node for one in requests}
+        return bool(self._sent_by_origin) and not self._sent_by_origin.keys() <= {
+            one.request.origin_node for one in requests
+        }
 
     def has_undelivered_data(self, done: Sequence[WaitingRequest]) -> bool:
         """True if some data that was announced for removal may not have reached its client. That is the case if its
         request is not among the finished requests `done`, or ended with another outcome.
         """
         outcomes = {one.request.origin_node: one.outcome for one in done}
-        return any(outcomes.get(origin_node) != taking[0] for origin_node, taking in self._sent.items())
+        return any(outcomes.get(origin_node) != taking[0] for origin_node, taking in self._sent_by_origin.items())
 
     def send(self, timeout_ms: int, done: Callable[[Refusal | None], None]) -> None:
         """Send the prepares that have not been accepted yet. `done` receives the requests that must fail, with their
         error, or None. The caller then recomputes the write for the remaining requests."""
-        peers, counts = self._node.peers, self._counts
-        if spent := [one for origin_node, (one, _) in self._due.items() if counts.get(origin_node, 0) >= PREPARES_MAX]:
-            self._due = {}
+        peers, counts = self._node.peers, self._prepare_counts
+        if spent := [
+            one for origin_node, (one, _) in self._due_prepares.items() if counts.get(origin_node, 0) >= PREPARES_MAX
+        ]:
+            self._due_prepares = {}
             done((spent, KEEPS_CHANGING))
             return
 
         def on_answers(answers: Answers) -> None:
-            due, self._due = self._due, {}
+            due, self._due_prepares = self._due_prepares, {}
             for answer in answers.values():
                 for origin_node in answer.accepted:
                     if origin_node in due:
-                        self._accepted[origin_node] = due.pop(origin_node)[1]
+                        self._accepted_by_origin[origin_node] = due.pop(origin_node)[1]
                         counts[origin_node] = counts.get(origin_node, 0) + 1
             silent = [one for one, _ in due.values()]
-            done((silent, self._node.load.put_failed(_NO_ORIGIN)) if silent else None)
+            done((silent, self._node.load.count_failed_put(_NO_ORIGIN_FAILURE)) if silent else None)
 
-        way_ms = peers.patience_ms([origin_node.member for origin_node in self._due])
+        way_ms = peers.patience_ms([origin_node.member for origin_node in self._due_prepares])
         gather = GatherOperation(peers, timeout_ms + way_ms, on_answers)
-        gather.send(self._messages(gather.id))
+        gather.send(self._build_prepares(gather.id))
 
-    def _messages(self, number: int) -> dict[int, TakePrepare]:
+    def _build_prepares(self, number: int) -> dict[int, TakePrepare]:
         prepares: dict[int, TakePrepare] = {}
-        for origin_node, (_, (outcomes, take)) in self._due.items():
+        for origin_node, (_, (outcomes, take)) in self._due_prepares.items():
             if origin_node.member != self._node.ports.number:
-                sides = [list(side) for side in self._sides()]
+                sides = [list(side) for side in self._granting_replica_sets()]
                 prepare = prepares.setdefault(origin_node.member, TakePrepare(number, [], [], sides))
                 prepare.takes.append((origin_node, outcomes))
                 prepare.versions.append(take)
         return prepares
 
-    def _sides(self) -> list[tuple[int, ...]]:
+    def _granting_replica_sets(self) -> list[tuple[int, ...]]:
         return take_replicas(self._node.view.placement_of(self._key))
 
 
-def _takes(one: WaitingRequest) -> bool:
+def _removes_data(one: WaitingRequest) -> bool:
     """True if the request removes data. A GETDEL that finds nothing can still remove an expired value."""
     changes = one.request.changes
     return takes_data(changes) and type(one.outcome) is tuple and (changes[0].action == EXCHANGE or any(one.outcome))

@@ -20,16 +20,16 @@ from quorate.dynamo.ring.transition import StagedRing
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.interface.store import TAKEN_BY_ANOTHER
 from quorate.net.waits import Wait, pause
-from quorate.node.available.leases.completions import Completions, RecordsLost
-from quorate.node.available.leases.quorum_lease import Sides, take_replicas
+from quorate.node.available.leases.completions import Completions, CompletionsLost
+from quorate.node.available.leases.quorum_lease import ReplicaSets, take_replicas
 from quorate.node.common.context import NodeContext
-from quorate.values.crdt.takes import CompletionRecord, Take, is_known, removal_of, rivals_of, share_of
+from quorate.values.crdt.takes import CompletionRecord, Take, is_known, removal_of, rivals_of, unclaimed_share_of
 from quorate.values.elements.changes import EXCHANGE, LOCK_SOURCE, RELEASE, Change
 from quorate.values.requests import OriginNode, PutRequest
 
-_PAUSE_MS: Final = 20
-_PAUSE_MAX_MS: Final = 500
-_COMPLETION_MS: Final = 500
+_RETRY_PAUSE_MS: Final = 20
+_RETRY_PAUSE_MAX_MS: Final = 500
+_COMPLETION_TIMEOUT_MS: Final = 500
 _TWO_PLANS_VERSIONS: Final = 6
 """Two membership changes take at least this many ring versions. If the ring has advanced that far, this node may have
 missed one of the key's replica sets."""
@@ -37,7 +37,7 @@ _CLIENT_DISCONNECTED: Final = Failure(
     "unknown", "the client has disconnected, and the key may or may not have been deleted"
 )
 
-HasLeft = Callable[[], bool]
+HasClientLeft = Callable[[], bool]
 """Returns True once the client no longer waits for its reply."""
 
 
@@ -46,30 +46,30 @@ class PreparedTake(NamedTuple):
 
     outcomes: tuple[Outcome, ...]
     take: Take
-    sides: Sides
+    sides: ReplicaSets
     """The replica sets that granted the coordinator its leases."""
 
 
 @dataclass
-class Attempt:
+class TakeAttempt:
     """One attempt at a pop or GETDEL, at its origin node. `since_ms` and `ring` are from when it began."""
 
     request: PutRequest
-    has_left: HasLeft
+    has_left: HasClientLeft
     since_ms: float
     ring: StagedRing
     prepared: PreparedTake | None = None
     """The coordinator's latest report of what this attempt will remove, if any."""
 
 
-class _Undecidable(Exception):
+class _OutcomeUndecidable(Exception):
     """No retry can determine the outcome of the pop or GETDEL."""
 
 
 class InDoubtTake:
     """Finds the outcome of one pop or GETDEL that failed after its prepare. It runs on the client's node."""
 
-    def __init__(self, node: NodeContext, completions: Completions, attempt: Attempt) -> None:
+    def __init__(self, node: NodeContext, completions: Completions, attempt: TakeAttempt) -> None:
         request, prepared = attempt.request, attempt.prepared
         assert request.origin_node is not None and prepared is not None
         self._node = node
@@ -82,7 +82,7 @@ class InDoubtTake:
         self._removal = removal_of(prepared.take)
         partition = node.place(node.view.bucket(request.bucket), request.bucket, request.key)[0]
         self._key = storage_key(partition, request.bucket, request.key)
-        self._sides = dict.fromkeys(prepared.sides)
+        self._replica_sets = dict.fromkeys(prepared.sides)
         """Every replica set that may have received completion records since the request began."""
 
     async def resolve(self) -> PutResult | Failure | None:
@@ -96,12 +96,12 @@ class InDoubtTake:
             try:
                 lock = await self._write_changes((Change(LOCK_SOURCE, b"", token),))
                 result = await self._complete_removal(attempt) if isinstance(lock, PutResult) else None
-            except (_Undecidable, RecordsLost):
-                await self._release(token)
+            except (_OutcomeUndecidable, CompletionsLost):
+                await self._release_lock(token)
                 return None
-            if await self._release(token) and result is not None:
+            if await self._release_lock(token) and result is not None:
                 return result
-            await pause(ports, min(_PAUSE_MS * attempt, _PAUSE_MAX_MS))
+            await pause(ports, min(_RETRY_PAUSE_MS * attempt, _RETRY_PAUSE_MAX_MS))
         return None
 
     async def _complete_removal(self, attempt: int) -> PutResult | Failure | None:
@@ -112,19 +112,19 @@ class InDoubtTake:
             return None
         completions, placement = self._completions, self._node.view.placement_of(self._key)
         sides = take_replicas(placement)
-        self._sides.update(dict.fromkeys(sides))
+        self._replica_sets.update(dict.fromkeys(sides))
         names = [change.name for change in self._removal]
         found = await completions.read(
-            self._key, names, self._attempt.since_ms, list(self._sides), self._possible_replicas()
+            self._key, names, self._attempt.since_ms, list(self._replica_sets), self._possible_replicas()
         )
         if found is None:
             return None
         rivals = rivals_of(self._origin, found)
-        outcomes, ranges = share_of(self._request.changes, self._outcomes, self._take, rivals)
+        outcomes, ranges = unclaimed_share_of(self._request.changes, self._outcomes, self._take, rivals)
         if ranges and any(one.is_vague for one in rivals):
-            raise _Undecidable
+            raise _OutcomeUndecidable
         if not await completions.store(
-            self._key, [CompletionRecord(ranges, self._origin, attempt)], sides, _COMPLETION_MS
+            self._key, [CompletionRecord(ranges, self._origin, attempt)], sides, _COMPLETION_TIMEOUT_MS
         ):
             return None
         return TAKEN_BY_ANOTHER if outcomes is None else PutResult(EMPTY_CONTEXT, 0, outcomes)
@@ -151,20 +151,20 @@ class InDoubtTake:
         return is_known(self._take, result.context.clock)
 
     async def _write_changes(self, changes: tuple[Change, ...]) -> PutResult | Failure:
-        """Write `changes` to the key. Raises `_Undecidable` if no retry can succeed."""
+        """Write `changes` to the key. Raises `_OutcomeUndecidable` if no retry can succeed."""
         view = self._node.view
         if view.bucket_of(self._key).serialised or view.is_retired(self._key):
-            raise _Undecidable
-        result = await self._put(changes)
+            raise _OutcomeUndecidable
+        result = await self._send_put(changes)
         if isinstance(result, Failure) and result.kind == "caller":
-            raise _Undecidable
+            raise _OutcomeUndecidable
         return result
 
-    async def _release(self, token: int) -> bool:
+    async def _release_lock(self, token: int) -> bool:
         """Release the key's lock. Returns True if the lock was still held."""
-        result = await self._put((Change(RELEASE, b"", token),))
+        result = await self._send_put((Change(RELEASE, b"", token),))
         return isinstance(result, PutResult) and bool(result.outcomes[0])
 
-    def _put(self, changes: tuple[Change, ...]) -> Wait[PutResult | Failure]:
+    def _send_put(self, changes: tuple[Change, ...]) -> Wait[PutResult | Failure]:
         request = PutRequest(self._request.bucket, self._request.key, changes=changes, origin_node=self._origin)
         return Wait(partial(self._node.put, request))

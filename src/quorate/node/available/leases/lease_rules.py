@@ -23,7 +23,7 @@ from quorate.values.elements.elements import COUNTER
 from quorate.values.leased_writes import may_read_and_reset, needs_lease, takes_data
 from quorate.values.requests import PutRequest
 
-_NO_MAJORITY: Final = (
+_NO_MAJORITY_TEXT: Final = (
     "editing a string in an lww bucket needs a majority of its replicas, and nothing was written. Check `quorate "
     "status`"
 )
@@ -35,7 +35,7 @@ Refusal = tuple[list[WaitingRequest], Failure]
 def refusal_without_lease(node: NodeContext, requests: list[WaitingRequest], failure: Failure) -> Refusal | None:
     """The requests to refuse if a majority is reachable, but has not granted the lease."""
     refused = [one for one in requests if needs_lease(one.request.changes)]
-    return (refused, node.load.put_failed(failure)) if refused else None
+    return (refused, node.load.count_failed_put(failure)) if refused else None
 
 
 def takes_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
@@ -44,7 +44,7 @@ def takes_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     if not refused:
         return None
     failure = no_majority_to_take(node, node.view.placement_of(key).read_replicas)
-    return refused, node.load.put_failed(failure)
+    return refused, node.load.count_failed_put(failure)
 
 
 def edits_without_majority(node: NodeContext, key: bytes, requests: list[WaitingRequest]) -> Refusal | None:
@@ -55,7 +55,7 @@ def edits_without_majority(node: NodeContext, key: bytes, requests: list[Waiting
     if not refused or not bucket.last_write_wins:
         return None
     missing = [member for member in bucket.placement_of(key).other_read_replicas if not peers.usable(member)]
-    return refused, node.load.put_failed(peers.failure("unavailable", _NO_MAJORITY, missing))
+    return refused, node.load.count_failed_put(peers.failure("unavailable", _NO_MAJORITY_TEXT, missing))
 
 
 def refused_resets(placement: Placement, requests: list[WaitingRequest], lacks_majority: bool) -> list[WaitingRequest]:

@@ -60,26 +60,26 @@ from quorate.values.elements.changes import (
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.leased_writes import may_read_and_reset, takes_data
 from quorate.values.pages.layout import ELEMENT_BYTES, is_paged, paged_in
-from quorate.values.pages.selections import foreign_sums
+from quorate.values.pages.selections import count_foreign_shards
 from quorate.values.requests import ForwardPut, PutRequest
 from quorate.values.versions.contexts import context_of
 
-HOLD_MS: Final = 1_000
+LOCK_HOLD_MS: Final = 1_000
 """How long a lock makes others wait. The limit exists because its holder may have died."""
 LEASE_MS: Final = 500
 """How long a lock's lease lasts. It is shorter than a request's timeout, so a request can wait for it to expire."""
-KEPT_MS: Final = 60_000
+IDLE_LOCK_KEPT_MS: Final = 60_000
 """How long a lock lasts if no request waits for it."""
 LOCKS_MAX: Final = 10_000
 ASK_AGAIN_MS: Final = 5
 
-_BUSY: Final = Failure(
+_LOCK_BUSY_FAILURE: Final = Failure(
     "overloaded", "another client is moving this key, or too many moves are in progress; try again", [], 10
 )
 _LOCK_EXPIRED: Final = Failure("caller", LOCK_LAPSED)
-_WAIT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
-_YES: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
-_NO: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
+_MUST_WAIT_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (None,), done=False)
+_YES_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (1,))
+_NO_RESULT: Final = PutResult(EMPTY_CONTEXT, 0, (0,))
 
 
 def is_lock_request(request: object) -> bool:
@@ -102,7 +102,7 @@ def needs_one_coordinator(request: PutRequest) -> bool:
     return is_pop or is_guard or request.lock_token != 0 or keeps_expiry(changes) or is_lock_request(request)
 
 
-def first_region_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
+def first_region_extra_ms(node: NodeContext, request: PutRequest, placement: Placement) -> int:
     """Return how much longer the timeout must be if the request may need a lease from another region
     (`node.available.leases.first_region`).
     """
@@ -123,7 +123,7 @@ def may_wait(request: PutRequest) -> bool:
     return waits and request.step is None
 
 
-class _Lock:
+class _MoveLock:
     """One move's lock on one key, with its lease. A source may need a second lease, in another region."""
 
     def __init__(self, first_region: FirstRegion, key: bytes, change: Change, since_ms: float) -> None:
@@ -131,7 +131,7 @@ class _Lock:
         self.token: object = change.value
         self.is_source = change.action == LOCK_SOURCE
         self.since_ms = since_ms
-        self.holds_ms = HOLD_MS
+        self.holds_ms = LOCK_HOLD_MS
         # Extend the lease by a round trip to the farthest region, since the move waits for its copy to arrive there.
         self._lease_ms = LEASE_MS + int(node.peers.patience_ms(node.view.placement_of(key).all_replicas))
         self.lease = QuorumLease(first_region.grantor, key, MOVE, self._lease_ms)
@@ -174,7 +174,7 @@ class MoveLocks:
     def __init__(self, first_region: FirstRegion) -> None:
         self._first_region = first_region
         self._node = first_region.grantor.node
-        self._locks: dict[bytes, _Lock] = {}
+        self._locks: dict[bytes, _MoveLock] = {}
         """The locks by storage key, oldest first."""
 
     def following_up(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
@@ -185,7 +185,7 @@ class MoveLocks:
         return self._with_release_on_all_replicas(request, reply) if request.changes[0].action == RELEASE else reply
 
     def _with_retries(self, request: PutRequest, timeout_ms: int, reply: PutReply) -> PutReply:
-        """Wrap `reply` so that the request is retried as long as the coordinator answers `_WAIT`."""
+        """Wrap `reply` so that the request is retried as long as the coordinator answers `_MUST_WAIT_RESULT`."""
         ports = self._node.ports
         ends_ms = ports.clock.monotonic_ms() + timeout_ms
 
@@ -194,10 +194,10 @@ class MoveLocks:
             if left_ms > ASK_AGAIN_MS:
                 self._node.put(replace(request, timeout_ms=left_ms), reply)
             else:
-                reply(_BUSY)
+                reply(_LOCK_BUSY_FAILURE)
 
         def on_result(result: PutResult | Failure) -> None:
-            if result == _WAIT:
+            if result == _MUST_WAIT_RESULT:
                 ports.scheduler.call_later(ASK_AGAIN_MS, again)
             else:
                 reply(result)
@@ -210,17 +210,17 @@ class MoveLocks:
         node, view = self._node, self._node.view
 
         def on_answers(answers: Answers) -> None:
-            reply(_YES if any(answer.result == _YES for answer in answers.values()) else _NO)
+            reply(_YES_RESULT if any(answer.result == _YES_RESULT for answer in answers.values()) else _NO_RESULT)
 
         def on_result(result: PutResult | Failure) -> None:
             bucket = view.bucket(request.bucket)
-            if result != _NO or bucket.serialised:
+            if result != _NO_RESULT or bucket.serialised:
                 reply(result)
                 return
             partition, placement = node.place(bucket, request.bucket, request.key)
             key = storage_key(partition, request.bucket, request.key)
             if key in self._locks and self._locks[key].token == request.changes[0].value:
-                self.intercepts(key, request, bucket.w, LEASE_MS, reply)
+                self.handle_if_lock_related(key, request, bucket.w, LEASE_MS, reply)
             else:
                 release = partial(ForwardPut, remaining_ms=LEASE_MS, ring_version=view.version, request=request)
                 ask(node.peers, placement.other_read_replicas, release, LEASE_MS, on_answers)
@@ -233,7 +233,7 @@ class MoveLocks:
         lock = self._locks.get(key)
         return lock is None or not lock.lease.is_held or lock.lease.needs_completions
 
-    def awaits_release(self) -> bool:
+    def has_unexpired_lock(self) -> bool:
         newest = next(reversed(self._locks.values()), None)
         return newest is not None and self._node.ports.clock.monotonic_ms() < newest.since_ms + newest.holds_ms
 
@@ -241,13 +241,13 @@ class MoveLocks:
         """True if the caller should go on with the write. False if the request has been handled here, because it locks
         or unlocks its key, or conflicts with a lock.
         """
-        if self.intercepts(put.key, request, put.w, put.timeout_ms, put.reply):
+        if self.handle_if_lock_related(put.key, request, put.w, put.timeout_ms, put.reply):
             return False
         if request.lock_token:
             put.reply = self.extend_during_write(put.key, put.timeout_ms, put.reply)
         return True
 
-    def intercepts(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
+    def handle_if_lock_related(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> bool:
         """Handle `request` if it takes, releases or conflicts with a lock. Returns False if the caller should write it
         as usual.
         """
@@ -255,21 +255,21 @@ class MoveLocks:
         is_held = lock is not None and is_lock_request(request) and lock.token == change.value
         if change.action == RELEASE:
             if is_held:
-                run(self._locks.pop(key).end(timeout_ms), lambda lasted: reply(_YES if lasted else _NO))
+                run(self._locks.pop(key).end(timeout_ms), lambda lasted: reply(_YES_RESULT if lasted else _NO_RESULT))
             else:
-                reply(_NO)
+                reply(_NO_RESULT)
             return True
         if request.lock_token and (lock is None or lock.token != request.lock_token):
             reply(_LOCK_EXPIRED)
             return True
-        if lock is not None and not is_held and _conflicts(request, lock):
+        if lock is not None and not is_held and _conflicts_with_lock(request, lock):
             if self._node.ports.clock.monotonic_ms() < lock.since_ms + lock.holds_ms:
-                reply(_WAIT)
+                reply(_MUST_WAIT_RESULT)
                 return True
-            self._drop(key)
+            self._drop_lock(key)
         if not is_lock_request(request):
             return False
-        self._grant(key, request, w, timeout_ms, reply)
+        self._grant_lock(key, request, w, timeout_ms, reply)
         return True
 
     def extend_during_write(self, key: bytes, timeout_ms: int, reply: PutReply) -> PutReply:
@@ -278,26 +278,26 @@ class MoveLocks:
         lock, clock = self._locks[key], self._node.ports.clock
 
         def on_result(result: PutResult | Failure) -> None:
-            lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + HOLD_MS
+            lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + LOCK_HOLD_MS
             reply(result)
 
         lock.holds_ms = int(clock.monotonic_ms() - lock.since_ms) + timeout_ms
         return on_result
 
-    def _grant(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
+    def _grant_lock(self, key: bytes, request: PutRequest, w: int, timeout_ms: int, reply: PutReply) -> None:
         node, change = self._node, request.changes[0]
         now_ms = node.ports.clock.monotonic_ms()
         oldest = next(iter(self._locks), None)
-        if oldest is not None and oldest != key and self._locks[oldest].since_ms + KEPT_MS < now_ms:
-            self._drop(oldest)
+        if oldest is not None and oldest != key and self._locks[oldest].since_ms + IDLE_LOCK_KEPT_MS < now_ms:
+            self._drop_lock(oldest)
         if len(self._locks) >= LOCKS_MAX:
-            reply(_BUSY)
+            reply(_LOCK_BUSY_FAILURE)
             return
         if change.action == LOCK_SOURCE and (refusal := self._removal_failure(key)):
             reply(refusal)
             return
-        self._drop(key)  # Replace the lock of an earlier attempt.
-        lock = self._locks[key] = _Lock(self._first_region, key, change, now_ms)
+        self._drop_lock(key)  # Replace the lock of an earlier attempt.
+        lock = self._locks[key] = _MoveLock(self._first_region, key, change, now_ms)
         behind = PutRequest(request.bucket, request.key, changes=(change,))
 
         def left_ms() -> int:
@@ -305,9 +305,9 @@ class MoveLocks:
 
         def on_acquired(refusal: Failure | None) -> None:
             if self._locks.get(key) is not lock:
-                reply(_BUSY)
+                reply(_LOCK_BUSY_FAILURE)
             elif refusal is not None:
-                self._drop(key)
+                self._drop_lock(key)
                 reply(refusal)
             elif result := self._grant_reply(key, lock):
                 reply(result)
@@ -315,18 +315,18 @@ class MoveLocks:
                 node.queues.do(key, behind, w, left_ms(), reply)
 
         if not node.view.bucket_of(key).serialised:
-            lock.holds_ms += first_region_ms(node, request, node.view.placement_of(key))
+            lock.holds_ms += first_region_extra_ms(node, request, node.view.placement_of(key))
             run(lock.acquire(left_ms), on_acquired)
         else:
             on_acquired(None)
 
-    def _grant_reply(self, key: bytes, lock: _Lock) -> PutResult | None:
+    def _grant_reply(self, key: bytes, lock: _MoveLock) -> PutResult | None:
         """The reply that grants `lock`. None if the coordinator must first read the replicas or finish a running
         write."""
         if lock.is_source and key in self._node.queues.waiting:
             return None
         if not (lock.is_source and lock.lease.is_held):
-            return _YES
+            return _YES_RESULT
         agreed = lock.lease.agreed_digest(1)
         try:
             record, _, digest = self._node.storage.records.previous(key)
@@ -335,7 +335,7 @@ class MoveLocks:
         is_agreed = agreed != NO_PREVIOUS and agreed == (ABSENT_DIGEST if record is None else digest)
         return PutResult(context_of(record), 0, (1,)) if is_agreed else None
 
-    def _drop(self, key: bytes) -> None:
+    def _drop_lock(self, key: bytes) -> None:
         if key in self._locks:
             self._locks.pop(key).release()
 
@@ -352,7 +352,9 @@ class MoveLocks:
                 require_room_for_trees(held, held + len(as_resets))
                 for top in [top for top in trees_of(record) if top not in as_resets]:
                     paged = paged_in(top)
-                    require_room_for_resets(foreign_sums(top, actor), paged.size_bytes // paged.count - ELEMENT_BYTES)
+                    require_room_for_resets(
+                        count_foreign_shards(top, actor), paged.size_bytes // paged.count - ELEMENT_BYTES
+                    )
         except CallerError as error:
             return Failure("caller", str(error))
         except StorageError:
@@ -360,7 +362,7 @@ class MoveLocks:
         return None
 
 
-def _conflicts(request: PutRequest, lock: _Lock) -> bool:
+def _conflicts_with_lock(request: PutRequest, lock: _MoveLock) -> bool:
     return is_lock_request(request) or (lock.is_source and may_wait(request) and not _is_repeat(request))
 
 

@@ -25,16 +25,16 @@ from quorate.base.failure import Code, Failure
 from quorate.base.steps import Wait, run
 from quorate.dynamo.requests import Outcome, PutReply, PutResult
 from quorate.node.available.leases.completions import Completions
-from quorate.node.available.leases.in_doubt import Attempt, HasLeft, InDoubtTake, PreparedTake
+from quorate.node.available.leases.in_doubt import HasClientLeft, InDoubtTake, PreparedTake, TakeAttempt
 from quorate.node.available.leases.messages import TakePrepare, TakePrepareReply
 from quorate.node.common.context import NodeContext
 from quorate.values.elements.changes import EXCHANGE, Change
-from quorate.values.elements.elements import score_in
+from quorate.values.elements.elements import decode_score
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import OriginNode, PutRequest
 
-_NOT_PREPARED: Final = "the command timed out, and nothing was removed; try again"
-_UNRESOLVED: Final = Failure(
+_NOTHING_REMOVED_TEXT: Final = "the command timed out, and nothing was removed; try again"
+_UNRESOLVED_FAILURE: Final = Failure(
     "unknown", "the replicas could not determine whether another client received the same data"
 )
 
@@ -48,22 +48,22 @@ class OriginNodes:
     def __init__(self, node: NodeContext, completions: Completions) -> None:
         self._node = node
         self._completions = completions
-        self._last = 0
-        self._attempts: dict[OriginNode, Attempt] = {}
+        self._last_attempt_number = 0
+        self._attempts: dict[OriginNode, TakeAttempt] = {}
         """The attempts in flight. Each has its own id, so a prepare for an earlier attempt is refused."""
-        self._clients: dict[OriginNode, HasLeft] = {}
+        self._clients: dict[OriginNode, HasClientLeft] = {}
         """For each request that `attend` has registered, a function that is True once its client has left."""
         dispatch = node.peers.dispatch
         dispatch.register({TakePrepare: self._on_prepare, TakePrepareReply: dispatch.on_reply})
 
-    def attend(self, request: PutRequest, reply: PutReply, has_left: HasLeft) -> tuple[PutRequest, PutReply]:
+    def attend(self, request: PutRequest, reply: PutReply, has_left: HasClientLeft) -> tuple[PutRequest, PutReply]:
         """Register `has_left` for a pop or GETDEL, so that nothing is taken after its client disconnects.
 
         The returned request carries an id in `origin_node`, by which `open` finds `has_left` for each attempt.
         """
         if not self._needs_prepare(request):
             return request, reply
-        ticket = self._new_id()
+        ticket = self._new_attempt_id()
         self._clients[ticket] = has_left
 
         def close(result: PutResult | Failure) -> None:
@@ -80,9 +80,9 @@ class OriginNodes:
         has_left = (lambda: False) if asked.origin_node is None else self._clients.get(asked.origin_node)
         if has_left is None:  # The client was already answered. No attempt is registered, so nothing can be taken.
             return asked, reply
-        node, origin_node = self._node, self._new_id()
+        node, origin_node = self._node, self._new_attempt_id()
         request = replace(asked, origin_node=origin_node)
-        attempt = self._attempts[origin_node] = Attempt(
+        attempt = self._attempts[origin_node] = TakeAttempt(
             request, has_left, node.ports.clock.monotonic_ms(), node.view.ring
         )
 
@@ -91,12 +91,12 @@ class OriginNodes:
             if isinstance(result, PutResult):
                 reply(result)
             else:
-                run(self._recover(attempt, result, asked, timeout_ms), reply)
+                run(self._recover_failed_attempt(attempt, result, asked, timeout_ms), reply)
 
         return request, close
 
-    async def _recover(
-        self, attempt: Attempt, failure: Failure, asked: PutRequest, timeout_ms: int
+    async def _recover_failed_attempt(
+        self, attempt: TakeAttempt, failure: Failure, asked: PutRequest, timeout_ms: int
     ) -> PutResult | Failure:
         """Handle a failed attempt whose outcome may be unknown. If the coordinator has announced no data to remove,
         retry the request. Otherwise find out which data it removed.
@@ -106,14 +106,14 @@ class OriginNodes:
             return failure
         if prepared is None:
             if asked.timeout_ms or node.ports.clock.monotonic_ms() >= attempt.since_ms + timeout_ms * 2 / 3:
-                return Failure("unavailable", _NOT_PREPARED, failure.missing)
+                return Failure("unavailable", _NOTHING_REMOVED_TEXT, failure.missing)
             # Only a request without an explicit timeout is retried, so setting one makes this the last attempt.
             return await Wait[PutResult | Failure](partial(node.put, replace(asked, timeout_ms=timeout_ms)))
         node.ports.count("takes_in_doubt")
         result = await InDoubtTake(node, self._completions, attempt).resolve()
         if result is None:
             log.error("could not learn the outcome of a pop or GETDEL of %r; its error has the data", asked.key[:128])
-            result = _UNRESOLVED
+            result = _UNRESOLVED_FAILURE
         if isinstance(result, Failure) and result.kind == "unknown":
             # A client that has closed only its sending side can still read this error.
             return replace(result, taken=_taken_data(asked.changes, prepared.outcomes))
@@ -122,9 +122,9 @@ class OriginNodes:
     def _needs_prepare(self, request: PutRequest) -> bool:
         return takes_data(request.changes) and not self._node.view.bucket(request.bucket).serialised
 
-    def _new_id(self) -> OriginNode:
-        self._last += 1
-        return OriginNode(self._node.ports.number, self._node.storage.epochs.born, self._last)
+    def _new_attempt_id(self) -> OriginNode:
+        self._last_attempt_number += 1
+        return OriginNode(self._node.ports.number, self._node.storage.epochs.born, self._last_attempt_number)
 
     def can_resolve(self, request: PutRequest) -> bool:
         """True if this node can learn the outcome of `request` without its coordinator."""
@@ -163,5 +163,5 @@ def _taken_data(changes: tuple[Change, ...], outcomes: tuple[Outcome, ...]) -> t
         if outcome:
             taken.append(change.name[1:])
         if isinstance(outcome, bytes) and len(outcome) == 8:
-            taken.append(repr(score_in(outcome)).removesuffix(".0").encode())
+            taken.append(repr(decode_score(outcome)).removesuffix(".0").encode())
     return tuple(taken)

@@ -30,7 +30,7 @@ from quorate.replica.lease_table import FIRST_REGION_ROUND_TRIPS, HOLD_MS, TAKE,
 from quorate.replica.retries.deduplication import attempts_in_doubt, siblings_in
 
 HOLD_MAX_MS: Final = 5_000
-ROUND_TRIPS: Final = 4
+LEASE_ROUND_TRIPS: Final = 4
 """A lease lasts `HOLD_MS` plus this many round trips."""
 ASK_AGAIN_MS: Final = 5
 REFUSED_WAIT_MS: Final = 20
@@ -39,23 +39,23 @@ SILENT_ROUNDS_MAX: Final = 2
 """After this many unanswered requests for a lease, a w=1 write continues without one. A single timeout proves too
 little, because this node itself may have been paused.
 """
-CONNECTING_MS: Final = 600
+PEER_CONNECT_WAIT_MS: Final = 600
 """A restarted node waits this long for its peers before it continues without a lease."""
 
-_BUSY: Final = Failure(
+_CONTENDED_FAILURE: Final = Failure(
     "overloaded", "another node is writing or moving this key, and nothing was written; try again", [], 10
 )
-_TOO_SLOW: Final = Failure(
+_TOO_SLOW_FAILURE: Final = Failure(
     "unavailable", "too few replicas of this key answered in time, and nothing was written; try again"
 )
-OVERTAKEN: Final = Failure(
+LEASE_LOST_FAILURE: Final = Failure(
     "unknown", "the write is stored, but took so long that another node may have written the key without seeing it"
 )
-_NOT_TAKEN: Final = (
+_NOT_TAKEN_TEXT: Final = (
     "two clients could receive the same data. Nothing was removed: try again later, or read the data and remove it "
     "with DEL, SREM or ZREM"
 )
-_NOT_RESET: Final = (
+_NOT_RESET_TEXT: Final = (
     "two clients could count the same increments. Nothing was written: try again later, or reset the counter with "
     "SET, which needs no majority"
 )
@@ -66,7 +66,7 @@ _OUTBID: Final = int(Status.OUTBID)
 _REFUSED: Final = int(Status.FENCED)
 
 
-Sides = Sequence[tuple[int, ...]]
+ReplicaSets = Sequence[tuple[int, ...]]
 """Replica sets that must each contribute a majority. A moving partition has two: its old and its new replicas."""
 
 
@@ -74,7 +74,10 @@ def no_majority_to_take(
     node: NodeContext, replicas: tuple[int, ...], where: str = "", is_reset: bool = False
 ) -> Failure:
     """The error for a take, or a counter's GETSET (`is_reset`), that cannot reach a majority of `replicas`."""
-    text = f"this command needs a majority of the key's replicas{where}, or {_NOT_RESET if is_reset else _NOT_TAKEN}"
+    text = (
+        f"this command needs a majority of the key's replicas{where}, or "
+        f"{_NOT_RESET_TEXT if is_reset else _NOT_TAKEN_TEXT}"
+    )
     return node.peers.no_majority(text, replicas)
 
 
@@ -86,12 +89,12 @@ def are_majorities(sides: Iterable[tuple[int, ...]], members: Collection[int]) -
     return True
 
 
-def region_replicas(placement: Placement) -> Sides:
+def region_replicas(placement: Placement) -> ReplicaSets:
     """The replica sets that grant this region's leases: one, or the old and the new one while the key is moving."""
-    return placement.sides if placement.sides and not placement.hands_over else (placement.read_replicas,)
+    return placement.sides if placement.sides and not placement.is_changing_region else (placement.read_replicas,)
 
 
-def first_region_replicas(placement: Placement) -> Sides:
+def first_region_replicas(placement: Placement) -> ReplicaSets:
     """The replica sets that grant `TAKE` leases: those of the first region that stores the key."""
     return placement.first_sides or region_replicas(placement)
 
@@ -106,11 +109,11 @@ class Grantor:
 
     def __init__(self, node: NodeContext) -> None:
         self.node = node
-        self._table = LeaseTable()
+        self._lease_table = LeaseTable()
         is_new = node.storage.epochs.is_first_start
         self.restarted_ms = float("-inf") if is_new else node.ports.clock.monotonic_ms()
-        self._table.suspect_all(self.restarted_ms)
-        self._moved_version = 0
+        self._lease_table.suspect_all(self.restarted_ms)
+        self._seen_moved_version = 0
         dispatch = node.peers.dispatch
         dispatch.register({LeaseAsk: self._on_ask, LeaseEnd: self._on_end, LeaseReply: dispatch.on_reply})
 
@@ -133,9 +136,9 @@ class Grantor:
         asked.is_target = message.is_target
         may_have_granted = now_ms < self.restarted_ms + HOLD_MS and bool(node.view.other_numbers)
         round_trip_ms = node.peers.patience_ms((member,))
-        if may_have_granted or not self._table.grants(asked, message.remaining_ms, now_ms, round_trip_ms):
+        if may_have_granted or not self._lease_table.grants(asked, message.remaining_ms, now_ms, round_trip_ms):
             return LeaseReply(number, _OUTBID)
-        time = node.storage.new_versions.time_after(self._table.expired_until)
+        time = node.storage.new_versions.time_after(self._lease_table.expired_until)
         digest = self.digest_of(key)
         if digest == NO_PREVIOUS:
             return LeaseReply(number, _NOT_READY, time, 0, True)
@@ -146,11 +149,11 @@ class Grantor:
         earlier leases, so it answers True.
         """
         node = self.node
-        self._table.suspect_all(node.bootstrap.bootstrapped_ms)
-        if self._moved_version != node.view.moved_version:
-            self._moved_version = node.view.moved_version
-            self._table.suspect_all(now_ms)
-        return self._table.needs_completions(granted, now_ms)
+        self._lease_table.suspect_all(node.bootstrap.bootstrapped_ms)
+        if self._seen_moved_version != node.view.moved_version:
+            self._seen_moved_version = node.view.moved_version
+            self._lease_table.suspect_all(now_ms)
+        return self._lease_table.needs_completions(granted, now_ms)
 
     def digest_of(self, key: bytes) -> int:
         """The digest of this node's record, or `NO_PREVIOUS` if that record cannot count towards a read quorum."""
@@ -173,7 +176,7 @@ class Grantor:
         """End a lease of `member`. The reply is `OK` if the lease was held throughout."""
         node = self.node
         node.storage.hybrid_clock.observe(message.time, node.ports.clock.wall_ms())
-        lasted = self._table.end(member, message.number, message.is_in_doubt, node.ports.clock.monotonic_ms())
+        lasted = self._lease_table.end(member, message.number, message.is_in_doubt, node.ports.clock.monotonic_ms())
         return LeaseReply(message.id, _OK if lasted else _OUTBID)
 
 
@@ -192,7 +195,7 @@ class QuorumLease:
         key: bytes,
         mode: int,
         hold_ms: int = HOLD_MS,
-        replicas: Callable[[Placement], Sides] = region_replicas,
+        replicas: Callable[[Placement], ReplicaSets] = region_replicas,
     ) -> None:
         self._grantor = grantor
         self._node = node = grantor.node
@@ -207,8 +210,8 @@ class QuorumLease:
         """True if the lease is for the destination key of a command such as RENAME (`Grant.is_target`)."""
         self._key = key
         self._mode = mode
-        self._replicas = replicas
-        self._least_ms = hold_ms
+        self._replica_sets_of = replicas
+        self._hold_ms_min = hold_ms
         self._since_ms = node.ports.clock.wall_ms()
         self._done: Callable[[], None] | None = None
         """The callback of the caller that waits for the lease to be acquired or ended."""
@@ -219,16 +222,18 @@ class QuorumLease:
         deadline, even replicas that are suspected to be down.
         """
         self._ends_ms = self._asked_ms = 0.0
-        self._hold_ms = self._version = self._until = self._after = self._contact_ms = self._silent_rounds = 0
-        self._time = 0
+        self._hold_ms = self._ring_version = self._write_time_max = self._must_exceed_time = (
+            self._contact_changed_ms
+        ) = self._silent_rounds = 0
+        self._request_time = 0
         """The HLC time of the last request. Each replica that received it has advanced its clock past it."""
-        self._id = 0
+        self._request_id = 0
         """The id of the request in flight."""
-        self._number = 0
+        self._granted_request_id = 0
         """The id of the request that the replicas have granted."""
-        self._sides: Sides = ()
+        self._replica_sets: ReplicaSets = ()
         self._asked_members: list[int] = []
-        self._awaited: list[int] = []
+        self._awaited_members: list[int] = []
         self._refusing_members: list[int] = []
         self._granted_digests: dict[int, int] = {}
         """The digest that each granting member has reported, or `NO_PREVIOUS`."""
@@ -239,9 +244,9 @@ class QuorumLease:
         """Call `done` when the lease is held or refused, within two thirds of `timeout_ms`. A lease that is already
         held is released, and requested again for longer."""
         if self.is_held:
-            self._least_ms = 2 * self._hold_ms
+            self._hold_ms_min = 2 * self._hold_ms
         self._release_grants(self._asked_members)
-        self._silent_rounds, self.refusal = 0, _TOO_SLOW
+        self._silent_rounds, self.refusal = 0, _TOO_SLOW_FAILURE
         self._begin_wait(timeout_ms * 2 / 3, done)
         self._request_lease()
 
@@ -252,48 +257,55 @@ class QuorumLease:
     def _request_lease(self) -> None:
         node = self._node
         now_ms, placement = node.ports.clock.monotonic_ms(), node.view.placement_of(self._key)
-        self._sides = self._replicas(placement)
-        members = self._reachable(placement)
-        is_cut_off = not are_majorities(self._sides, members) or (
+        self._replica_sets = self._replica_sets_of(placement)
+        members = self._replicas_to_ask(placement)
+        is_cut_off = not are_majorities(self._replica_sets, members) or (
             self._silent_rounds >= SILENT_ROUNDS_MAX and not self._requires_lease
         )
-        if is_cut_off and now_ms >= self._grantor.restarted_ms + CONNECTING_MS:
+        if is_cut_off and now_ms >= self._grantor.restarted_ms + PEER_CONNECT_WAIT_MS:
             self.refusal = None
             self._end_wait()
         elif now_ms >= self._ends_ms:
             self._end_wait()
-        elif are_majorities(self._sides, members):
+        elif are_majorities(self._replica_sets, members):
             self._begin_round(members, now_ms)
         else:
-            self._ask_later()
+            self._retry_later()
 
     def _begin_round(self, members: list[int], now_ms: float) -> None:
         node, peers, own = self._node, self._node.peers, self._node.ports.number
         others = [member for member in members if member != own]
         way_ms = max(peers.patience_ms(others), min([peers.detector.latency_ms(one) for one in others], default=0.0))
-        round_trips = FIRST_REGION_ROUND_TRIPS if self._mode == TAKE else ROUND_TRIPS
-        self._hold_ms = min(self._least_ms + int(round_trips * way_ms), HOLD_MAX_MS)
-        self._version, self._asked_ms, self._is_invalid = node.view.version, now_ms, False
-        self._contact_ms = peers.contact_changed_ms
-        self._time = node.storage.new_versions.time_after(self._after)
-        self._until = min(self._time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
-        self._number = self._open_request(members, min(self._hold_ms, self._ends_ms - now_ms))
+        round_trips = FIRST_REGION_ROUND_TRIPS if self._mode == TAKE else LEASE_ROUND_TRIPS
+        self._hold_ms = min(self._hold_ms_min + int(round_trips * way_ms), HOLD_MAX_MS)
+        self._ring_version, self._asked_ms, self._is_invalid = node.view.version, now_ms, False
+        self._contact_changed_ms = peers.contact_changed_ms
+        self._request_time = node.storage.new_versions.time_after(self._must_exceed_time)
+        self._write_time_max = min(self._request_time + (self._hold_ms << LOGICAL_BITS), TIME_MAX)
+        self._granted_request_id = self._open_request(members, min(self._hold_ms, self._ends_ms - now_ms))
         self._asked_members = members
         message = LeaseAsk(
-            self._id, self._hold_ms, self._version, self._key, self._mode, self._since_ms, self._until, self.is_target
+            self._request_id,
+            self._hold_ms,
+            self._ring_version,
+            self._key,
+            self._mode,
+            self._since_ms,
+            self._write_time_max,
+            self.is_target,
         )
-        self._awaited = [member for member in members if member == own or peers.send(member, message)]
+        self._awaited_members = [member for member in members if member == own or peers.send(member, message)]
         if own in members:
             self._record_reply(own, self._grantor.answer(own, message))
         self._check_majority()
 
-    def _reachable(self, placement: Placement) -> list[int]:
+    def _replicas_to_ask(self, placement: Placement) -> list[int]:
         """The replicas to ask for the lease. Those suspected to be down are left out, unless the write needs them."""
         peers, bucket = self._node.peers, self._node.view.bucket_of(self._key)
-        sides = self._sides
+        sides = self._replica_sets
         members = sides[0] if len(sides) == 1 else tuple(dict.fromkeys([one for side in sides for one in side]))
         usable = [member for member in members if peers.usable(member)]
-        if are_majorities(self._sides, usable):
+        if are_majorities(self._replica_sets, usable):
             return usable
         nodes = len(usable) + len([one for one in placement.fallbacks if peers.usable(one)])
         if nodes >= bucket.w and not (bucket.strict or self._requires_lease):
@@ -301,12 +313,12 @@ class QuorumLease:
         return [member for member in members if peers.connected(member)]
 
     def _open_request(self, members: list[int], remind_ms: float) -> int:
-        self._awaited, self._refusing_members, self._granted_digests = list(members), [], {}
-        self._id = self._node.peers.requests.open(self, remind_ms)
-        return self._id
+        self._awaited_members, self._refusing_members, self._granted_digests = list(members), [], {}
+        self._request_id = self._node.peers.requests.open(self, remind_ms)
+        return self._request_id
 
     def on_reply(self, member: int, message: LeaseReply) -> None:
-        if member not in self._awaited:
+        if member not in self._awaited_members:
             return
         peers, waited_ms = self._node.peers, self._age_ms()
         peers.detector.on_answer(member, waited_ms)
@@ -317,7 +329,7 @@ class QuorumLease:
 
     def _record_reply(self, member: int, reply: LeaseReply) -> None:
         node, status = self._node, reply.status
-        self._awaited.remove(member)
+        self._awaited_members.remove(member)
         if status in (_OK, _NOT_READY):
             self._granted_digests[member] = reply.digest if status == _OK else NO_PREVIOUS
             if not self.is_held:
@@ -329,54 +341,54 @@ class QuorumLease:
     def _check_majority(self) -> None:
         if self._done is None:
             return
-        if are_majorities(self._sides, self._granted_digests):
+        if are_majorities(self._replica_sets, self._granted_digests):
             self.is_held, self.refusal = True, None
             self._end_wait()
-        elif not are_majorities(self._sides, [*self._granted_digests, *self._awaited]):
+        elif not are_majorities(self._replica_sets, [*self._granted_digests, *self._awaited_members]):
             self._fail_round()
         elif not self._is_ending and self._is_contended():
             peers = self._node.peers
-            peers.requests.remind(self._id, REFUSED_WAIT_MS + peers.patience_ms(self._awaited))
+            peers.requests.remind(self._request_id, REFUSED_WAIT_MS + peers.patience_ms(self._awaited_members))
 
     def _is_contended(self) -> bool:
-        return are_majorities(self._sides, [*self._granted_digests, *self._refusing_members])
+        return are_majorities(self._replica_sets, [*self._granted_digests, *self._refusing_members])
 
     def on_disconnected(self, member: int) -> None:
-        if member in self._awaited:
-            self._awaited.remove(member)
+        if member in self._awaited_members:
+            self._awaited_members.remove(member)
             self._check_majority()
 
     def owed(self) -> Iterable[tuple[int, float]]:
         """The members that have yet to answer, each with the time at which it was asked."""
-        return [(member, self._asked_ms) for member in self._awaited]
+        return [(member, self._asked_ms) for member in self._awaited_members]
 
     def on_silent(self, member: int) -> None:
         pass
 
     def on_time(self) -> None:
         node, waited_ms = self._node, self._age_ms()
-        for member in self._awaited:
+        for member in self._awaited_members:
             if waited_ms >= node.ports.options.retry_ms + node.peers.patience_ms((member,)):
                 node.peers.detector.on_timeout(member, waited_ms, self._asked_ms + waited_ms)
         if self._done is None:
-            node.peers.requests.close(self._id)
+            node.peers.requests.close(self._request_id)
             return
         if not self._is_contended():
-            self._least_ms, self._requires_lease = 2 * self._hold_ms, node.view.bucket_of(self._key).w > 1
+            self._hold_ms_min, self._requires_lease = 2 * self._hold_ms, node.view.bucket_of(self._key).w > 1
         self._fail_round()
 
     def _fail_round(self) -> None:
         if self._is_ending:
             self._end_wait()
             return
-        if self._is_contended() or (self._refusing_members and self._age_ms() < HOLD_MS and self._awaited):
-            self._silent_rounds, self.refusal = 0, _BUSY
+        if self._is_contended() or (self._refusing_members and self._age_ms() < HOLD_MS and self._awaited_members):
+            self._silent_rounds, self.refusal = 0, _CONTENDED_FAILURE
         elif self._age_ms() >= HOLD_MS or self._ends_ms > self._node.ports.clock.monotonic_ms():
             self._silent_rounds += 1  # A round that the deadline cut short does not count.
         self._release_grants([member for member in self._asked_members if member not in self._refusing_members])
-        self._ask_later()
+        self._retry_later()
 
-    def _ask_later(self) -> None:
+    def _retry_later(self) -> None:
         done = self._done
 
         def ask() -> None:
@@ -406,7 +418,7 @@ class QuorumLease:
         otherwise `NO_PREVIOUS`. More than two grants prove nothing, because the earliest may predate the last write.
         """
         own, granted = self._node.ports.number, self._granted_digests
-        if not self.is_held or own not in granted or len(self._sides) > 1 or not r <= len(granted) <= 2:
+        if not self.is_held or own not in granted or len(self._replica_sets) > 1 or not r <= len(granted) <= 2:
             return NO_PREVIOUS
         digest = self._grantor.digest_of(self._key)
         return digest if all(found == digest for found in granted.values()) else NO_PREVIOUS
@@ -416,30 +428,30 @@ class QuorumLease:
         if not self.is_held:
             return False
         is_old = self._age_ms() > self._hold_ms - HOLD_MS / 2
-        return is_old or self._is_invalid or self._version != self._node.view.version
+        return is_old or self._is_invalid or self._ring_version != self._node.view.version
 
     def overlaps_current_ring(self) -> bool:
         """True if this lease still excludes others after a ring change: every majority of the current replicas includes
         a member that granted it."""
-        present = self._replicas(self._node.view.placement_of(self._key))
+        present = self._replica_sets_of(self._node.view.placement_of(self._key))
         return any(are_majorities([side], self._granted_digests) for side in present)
 
     def invalidate(self) -> None:
         """Require the lease to be acquired again before the next write."""
         self._is_invalid = True
 
-    def early_time(self) -> int:
+    def conditional_write_time(self) -> int:
         """The HLC time for a conditional write (`values.plain.conditional_writes`), or 0 if the lease must be requested
         again.
 
         If the previous holder's lease expired, that holder may have written after this lease was first requested.
         """
-        return self._time if self.is_held and (self._after or not self.needs_completions) else 0
+        return self._request_time if self.is_held and (self._must_exceed_time or not self.needs_completions) else 0
 
     def allows(self, time: int, is_conditional: bool = False) -> bool:
         """True if the lease covers a write with this HLC time. If not, the lease must be acquired again."""
-        if self.is_held and time > (self._time if is_conditional else self._until):
-            self._after, self._is_invalid = time, True
+        if self.is_held and time > (self._request_time if is_conditional else self._write_time_max):
+            self._must_exceed_time, self._is_invalid = time, True
             return False
         return True
 
@@ -450,7 +462,7 @@ class QuorumLease:
         node, own = self._node, self._node.ports.number
         # A peer that has connected or disconnected may have restarted and forgotten its grant. The lease is then
         # guaranteed only for `HOLD_MS`.
-        certain_ms = self._hold_ms if self._contact_ms == node.peers.contact_changed_ms else HOLD_MS
+        certain_ms = self._hold_ms if self._contact_changed_ms == node.peers.contact_changed_ms else HOLD_MS
         if not self.is_held or self._age_ms() < certain_ms:
             self.release()
             done(True)
@@ -466,7 +478,7 @@ class QuorumLease:
 
         self._begin_wait(timeout_ms, on_answered)
         message = self._end_message(self._open_request(granted, timeout_ms))
-        self._awaited = [member for member in granted if member == own or node.peers.send(member, message)]
+        self._awaited_members = [member for member in granted if member == own or node.peers.send(member, message)]
         if own in granted:
             self._record_reply(own, self._grantor.end(own, message))
         self._check_majority()
@@ -481,11 +493,13 @@ class QuorumLease:
         self._end_wait()
 
     def _end_message(self, number: int) -> LeaseEnd:
-        return LeaseEnd(number, self._number, self._node.storage.new_versions.time_after(0), self.is_in_doubt)
+        return LeaseEnd(
+            number, self._granted_request_id, self._node.storage.new_versions.time_after(0), self.is_in_doubt
+        )
 
     def _release_grants(self, members: list[int]) -> None:
         node = self._node
-        node.peers.requests.close(self._id)
+        node.peers.requests.close(self._request_id)
         self.is_held, self._asked_members = False, []
         if members:
             message = self._end_message(0)

@@ -24,13 +24,13 @@ from quorate.node.common.context import NodeContext
 from quorate.values.crdt.writes import ElementWrite
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.requests import PutRequest
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
-_PART_MEMBERS: Final = 1_000
+_MEMBERS_PER_RECORD_MAX: Final = 1_000
 """The most members in one record. A larger one would hold up the event loop."""
-_ATTEMPT_MS: Final = 2_000
+_ATTEMPT_TIMEOUT_MS: Final = 2_000
 _RETRY_MS: Final = 200
-_NOT_STORED: Final = Failure("unknown", "the write was not confirmed by a majority of the key's replicas")
+_NOT_STORED_FAILURE: Final = Failure("unknown", "the write was not confirmed by a majority of the key's replicas")
 
 
 class Requeuer:
@@ -38,7 +38,7 @@ class Requeuer:
 
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self._in_flight = 0
+        self._requeues_in_flight = 0
 
     async def put(self, key: bytes, request: PutRequest) -> PutResult | Failure:
         """Put back the members in `request.changes`, whose last entry may set the TTL. The result carries no outcomes
@@ -48,17 +48,17 @@ class Requeuer:
         if ttl_ms and not request.expiry_ms:  # Fix the expiry now, so all parts of the write share it.
             request = replace(request, expiry_ms=clock.wall_ms() + ttl_ms)
         members, ttl = (changes[:-1], changes[-1:]) if changes[-1].name == EXPIRY else (changes, ())
-        kept = self._node.storage.hints.in_memory
+        kept = self._node.storage.hints.keys_resent_from_memory
         # Block the purge of the key's tombstones, or a retry could bring back members that were popped since.
         kept[key] += 1
-        self._in_flight += 1
+        self._requeues_in_flight += 1
         try:
-            for at in range(0, len(members), _PART_MEMBERS):
-                part = replace(request, changes=members[at : at + _PART_MEMBERS] + ttl)
+            for at in range(0, len(members), _MEMBERS_PER_RECORD_MAX):
+                part = replace(request, changes=members[at : at + _MEMBERS_PER_RECORD_MAX] + ttl)
                 if not await self._put_part(key, part, began_ms):
-                    return _NOT_STORED
+                    return _NOT_STORED_FAILURE
         finally:
-            self._in_flight -= 1
+            self._requeues_in_flight -= 1
             kept[key] -= 1
             if not kept[key]:
                 del kept[key]
@@ -67,11 +67,11 @@ class Requeuer:
     async def _put_part(self, key: bytes, request: PutRequest, began_ms: float) -> bool:
         view, body = self._node.view, b""
         while view.serves and not (view.bucket_of(key).serialised or view.is_retired(key)):
-            body = body or self._record(request)
+            body = body or self._encode_record(request)
             placement = view.placement_of(key)
-            if body and await self._send(key, body, placement.other_read_replicas):
+            if body and await self._send_to_majority(key, body, placement.other_read_replicas):
                 for write_replicas in placement.far:  # If this fails, anti-entropy delivers the record.
-                    await self._send(key, body, write_replicas)
+                    await self._send_to_majority(key, body, write_replicas)
                 return True
             if not self._has_time_left(began_ms):
                 break
@@ -79,10 +79,14 @@ class Requeuer:
         return False
 
     def _has_time_left(self, began_ms: float) -> bool:
-        most_ms = limits.REQUEUE_MS_MAX if self._in_flight > limits.ABANDONED_POPS_MAX else limits.ABANDONED_POP_MS_MAX
+        most_ms = (
+            limits.REQUEUE_MS_MAX
+            if self._requeues_in_flight > limits.ABANDONED_POPS_MAX
+            else limits.ABANDONED_POP_MS_MAX
+        )
         return self._node.ports.clock.monotonic_ms() - began_ms < most_ms
 
-    def _record(self, request: PutRequest) -> bytes:
+    def _encode_record(self, request: PutRequest) -> bytes:
         """Encode the members as a record by a new actor. Empty if the node cannot create an actor yet."""
         node = self._node
         try:
@@ -90,13 +94,13 @@ class Requeuer:
         except Overloaded:
             return b""
         time = (request.context or EMPTY_CONTEXT).time + 1
-        write = ElementWrite(None, actor, time, node.ports.clock.wall_ms(), Rules())
+        write = ElementWrite(None, actor, time, node.ports.clock.wall_ms(), WriteRules())
         write.apply(request.changes)
         if not write.event.own:
             write.event.expiry_ms, write.event.restarts_ttl = request.expiry_ms, False
         return encode_record(write.result())
 
-    async def _send(self, key: bytes, body: bytes, write_replicas: tuple[int, ...]) -> bool:
+    async def _send_to_majority(self, key: bytes, body: bytes, write_replicas: tuple[int, ...]) -> bool:
         node = self._node
-        timeout_ms = _ATTEMPT_MS + int(2 * node.peers.patience_ms(write_replicas))
+        timeout_ms = _ATTEMPT_TIMEOUT_MS + int(2 * node.peers.patience_ms(write_replicas))
         return await node.cross_region.store_on_majority(key, body, write_replicas, timeout_ms)

@@ -29,7 +29,7 @@ from quorate.node.available.merging.put import ElementPut
 from quorate.node.common.context import NodeContext
 from quorate.values.crdt.messages import ReadAfterPuts
 
-_TIME_SHARE: Final = 4
+_WAIT_TIME_DIVISOR: Final = 4
 """A wait takes at most a quarter of the time that the write has left."""
 
 
@@ -55,7 +55,7 @@ def _add_watcher(callback: Callable[[Any], None], watcher: Callable[[], None]) -
     return watched
 
 
-def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | BatchedPut]:
+def _puts_in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | BatchedPut]:
     """This node's puts of `key` that are in their first round. A put in its second round needs no wait, because it has
     already stored its result on this node."""
     puts: list[PutOperation | BatchedPut] = []
@@ -72,7 +72,7 @@ def _in_first_round(node: NodeContext, key: bytes) -> list[PutOperation | Batche
 
 def _after_own_puts(node: NodeContext, key: bytes, limit_ms: int, then: Callable[[None], None]) -> None:
     """Call `then` once: when this node's open puts of `key` have ended, or after `limit_ms`."""
-    puts = _in_first_round(node, key)
+    puts = _puts_in_first_round(node, key)
     left = len(puts)
 
     def end(count: int) -> None:
@@ -104,11 +104,11 @@ def on_read(node: NodeContext, read: Handler, member: int, message: ReadAfterPut
     _after_own_puts(node, message.key, message.remaining_ms, answer)
 
 
-async def records_after(node: NodeContext, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
+async def read_after_open_puts(node: NodeContext, key: bytes, writers: list[int], left_ms: int) -> list[bytes]:
     """Wait until the members `writers` have finished their puts of `key`. Returns the records of those that are
     replicas of the key, except this node."""
     peers, view = node.peers, node.view
-    limit_ms = max(1, min(int(node.ports.options.retry_ms), left_ms // _TIME_SHARE))
+    limit_ms = max(1, min(int(node.ports.options.retry_ms), left_ms // _WAIT_TIME_DIVISOR))
     if peers.own_number in writers:
         await Wait[None](partial(_after_own_puts, node, key, limit_ms))
     asked = [one for one in view.placement_of(key).write_replicas if one in writers and one != peers.own_number]

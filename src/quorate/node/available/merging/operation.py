@@ -29,7 +29,7 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base.errors import CallerError, Overloaded, PeerError, StorageError
-from quorate.base.failure import WITHOUT_CONFLICTS, Failure
+from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.base.steps import run
 from quorate.dynamo.quorum.get_operation import GetOperation
@@ -38,7 +38,7 @@ from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.dynamo.ring.buckets import majority
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.store.records import Previous
+from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Record, record_of_peer
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.available.leases.lease_rules import (
@@ -47,28 +47,40 @@ from quorate.node.available.leases.lease_rules import (
     refusal_without_lease,
     takes_without_majority,
 )
-from quorate.node.available.leases.quorum_lease import OVERTAKEN, QuorumLease, are_majorities, no_majority_to_take
-from quorate.node.available.merging.open_puts import records_after
-from quorate.node.available.merging.pending_write import MISSED, PendingWrite
-from quorate.node.available.merging.put import ElementPut, put_of
-from quorate.node.available.plain.put import are_out_of_reach, element_coordinator, lacks_replica, witnesses_for
-from quorate.node.common.buckets.live_buckets import RETIRED
-from quorate.node.common.pages.incremental_writes import precompute, select
+from quorate.node.available.leases.quorum_lease import (
+    LEASE_LOST_FAILURE,
+    QuorumLease,
+    are_majorities,
+    no_majority_to_take,
+)
+from quorate.node.available.merging.open_puts import read_after_open_puts
+from quorate.node.available.merging.pending_write import MISSED_WRITES_TEXT, PendingWrite
+from quorate.node.available.merging.put import ElementPut, new_element_put
+from quorate.node.available.plain.put import (
+    are_out_of_reach,
+    element_coordinator,
+    too_few_replicas_failure,
+    witnesses_for,
+)
+from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED_TEXT
+from quorate.node.common.pages.incremental_writes import precompute_write, select_in_background
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.rules import rules_of
 from quorate.storage.commit_queue import no_waiter
-from quorate.values.crdt.missed_writes import need_no_read, put_writers
+from quorate.values.crdt.missed_writes import can_skip_read, put_writers
 from quorate.values.crdt.removals import is_targeted
 from quorate.values.elements.changes import ADD, ASSIGN, is_long, keeps_expiry
-from quorate.values.leased_writes import is_of_move, needs_lease
+from quorate.values.leased_writes import is_part_of_move, needs_lease
 from quorate.values.pages.selections import LongSelection
 from quorate.values.plain.results import written_context
 
-_BROKEN: Final = "internal error during the write; see the node's log for details"
-_NOT_KEPT: Final = "this node cannot store the other replicas' version of the key"
+_INTERNAL_ERROR_TEXT: Final = "internal error during the write; see the node's log for details"
+_CANNOT_STORE_TEXT: Final = "this node cannot store the other replicas' version of the key"
 _NOT_REPLICATED: Final = "too few replicas stored this key's earlier writes in time, and nothing was written; try again"
 _RING_CHANGED: Final = "the ring changed while the key was being read, and no time was left to retry"
-_STORED: Final = "the write is stored, but could not be compared with the other replicas' versions; read the key"
+_NOT_COMPARED_TEXT: Final = (
+    "the write is stored, but could not be compared with the other replicas' versions; read the key"
+)
 
 
 class ElementOperation(PendingWrite):
@@ -85,7 +97,7 @@ class ElementOperation(PendingWrite):
             while self._requests and self._attempt_write():
                 pass
         except Exception:  # End the operation even after a bug, or later writes of this key would wait forever.
-            self._fail_requests(Failure("unknown", _BROKEN))
+            self._fail_requests(Failure("unknown", _INTERNAL_ERROR_TEXT))
             raise
 
     def _attempt_write(self) -> bool:
@@ -95,20 +107,20 @@ class ElementOperation(PendingWrite):
         partition, name, _ = split_storage_key(key)
         bucket = node.view.bucket(name)
         if bucket.serialised:  # The bucket has changed to `conflicts=none` since the requests were queued.
-            self._fail_requests(Failure("unavailable", WITHOUT_CONFLICTS))
+            self._fail_requests(Failure("unavailable", NOW_CONFLICTS_NONE_ERROR))
             return False
         if node.view.has_bucket_epochs and self._path.live_buckets.ends(key, self._requests):
-            self._fail_requests(Failure("unavailable", RETIRED))
+            self._fail_requests(Failure("unavailable", BUCKET_REPLACED_TEXT))
             return False
         placement = bucket.placements[partition]
         strict = bucket.is_strict(placement) or any(one.request.strict for one in self._requests)
-        plan = node.coordinator.plan(bucket, placement, self._w(), strict)
+        plan = node.coordinator.plan(bucket, placement, self._write_quorum(), strict)
         if not isinstance(plan, PutPlan):
             self._fail_requests(plan)
             return False
         is_cut_off = (plan.unusable or not placement.coordinates) and not (strict or self._peer_records)
         self._unwitnessed_removals = self._removals_lacking_replicas(bucket, placement) if is_cut_off else None
-        return not self._awaits_lease() and self._apply(bucket, placement, plan)
+        return not self._awaits_lease() and self._compute_and_send(bucket, placement, plan)
 
     def _removals_lacking_replicas(self, bucket: BucketView, placement: Placement) -> list[WaitingRequest]:
         node = self._node
@@ -119,7 +131,7 @@ class ElementOperation(PendingWrite):
             and are_out_of_reach(node, witnesses_for(node, one.request, bucket, placement, self._key, one.w), placement)
         ]
 
-    def _apply(self, bucket: BucketView, placement: Placement, plan: PutPlan) -> bool:
+    def _compute_and_send(self, bucket: BucketView, placement: Placement, plan: PutPlan) -> bool:
         """Compute and send the new record, or begin the step that must come first. Returns True to try again now."""
         node, key = self._node, self._key
         has_read = self._is_current or self._read_failure is not None
@@ -127,7 +139,7 @@ class ElementOperation(PendingWrite):
         self._usual_coordinator = 0 if is_first else element_coordinator(node, placement)
         # `completes` is true if the write can be corrected afterwards, in a second round, should it have missed earlier
         # writes. That matters even after a read, since the read may have failed.
-        completes = need_no_read(self._changes, is_first or has_read)
+        completes = can_skip_read(self._changes, is_first or has_read)
         if not has_read and (not completes or node.bootstrap.may_lack_writes(key)):
             self._read(bucket, placement)
             return False
@@ -139,10 +151,12 @@ class ElementOperation(PendingWrite):
                 return False
             if is_long(self._changes[0]) and (incremental := self._incremental_write(found, rules)):
                 then = partial(self.advance, self._after_pages)
-                precompute(node, self._pages, incremental, rules, self._requests[0], then)
+                precompute_write(node, self._pages, incremental, rules, self._requests[0], then)
                 return False
             record, marker = (
-                self._run_second_round(found, rules) if self._peer_records else self._changed(found, rules, completes)
+                self._run_second_round(found, rules)
+                if self._peer_records
+                else self._apply_requests(found, rules, completes)
             )
         except Overloaded as error:
             self._fail_requests(Failure("overloaded", str(error), [], error.retry_after_ms))
@@ -152,30 +166,30 @@ class ElementOperation(PendingWrite):
         if self._refused_resets:
             self._drop_resets(self._refused_resets, placement)
             return True
-        if self._unwitnessed_removals and has_read and (missing := self._missing_targets()):
-            self._refuse((missing, lacks_replica(node, placement)))
+        if self._unwitnessed_removals and has_read and (missing := self._removals_without_target()):
+            self._refuse_requests((missing, too_few_replicas_failure(node, placement)))
             return True
         if self._handover is not None and self._handover.prepares.are_due:
             self._replicate_then_prepare(bucket, placement, plan, found)
         elif record is not None:
-            self._send(bucket, placement, plan, found[2], record, marker)
+            self._replicate_record(bucket, placement, plan, found[2], record, marker)
         else:
-            self._confirm(bucket, placement, plan, found)
+            self._finish_unchanged(bucket, placement, plan, found)
         return False
 
-    def _confirm(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
+    def _finish_unchanged(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: PreviousRecord) -> None:
         """Finish a write that changes nothing. The reply is sent only when the local record, `found`, includes all
         acknowledged writes and W nodes hold that record.
         """
         record, marker, digest = found
-        if failure := Failure("unknown", MISSED) if self._peer_records else self._read_failure:
+        if failure := Failure("unknown", MISSED_WRITES_TEXT) if self._peer_records else self._read_failure:
             self._fail_requests(failure)
         elif not self._is_current:
             self._read(bucket, placement)
         elif record is None or self._replicated_digest == digest:
             self._answer_requests(PutResult(written_context(record, key_hash(self._key)), 0))
         else:
-            self._send(bucket, placement, plan, digest, record, marker)
+            self._replicate_record(bucket, placement, plan, digest, record, marker)
 
     def _after_pages(self, failure: Failure | None) -> None:
         if failure is not None:
@@ -183,7 +197,8 @@ class ElementOperation(PendingWrite):
 
     def _wait_for_puts(self, writers: list[int]) -> None:
         run(
-            records_after(self._node, self._key, writers, self._left_ms()), partial(self.advance, self._after_open_puts)
+            read_after_open_puts(self._node, self._key, writers, self._left_ms()),
+            partial(self.advance, self._after_open_puts),
         )
 
     def _after_open_puts(self, bodies: list[bytes]) -> None:
@@ -196,20 +211,22 @@ class ElementOperation(PendingWrite):
                 elif view.placement_of(key).coordinates:
                     records.merge(key, body, bucket.last_write_wins, False, no_waiter, None)
         except (StorageError, PeerError) as error:
-            self._fail_requests(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
+            self._fail_requests(Failure("unavailable", f"{_CANNOT_STORE_TEXT}: {error}"))
 
-    def _replicate_then_prepare(self, bucket: BucketView, placement: Placement, plan: PutPlan, found: Previous) -> None:
+    def _replicate_then_prepare(
+        self, bucket: BucketView, placement: Placement, plan: PutPlan, found: PreviousRecord
+    ) -> None:
         """Replicate the local record `found` to a majority, then send the data to be popped to the clients' nodes. If
         this node fails, those nodes finish the removal, which requires that other replicas hold the data."""
         record, marker, digest = found
         if record is None or self._replicated_digest == digest:
             self._send_prepares()
         else:
-            self._send(bucket, placement, plan, digest, record, marker)
+            self._replicate_record(bucket, placement, plan, digest, record, marker)
 
     def _send_prepares(self) -> None:
         assert self._handover is not None
-        self._handover.prepares.send(-(-self._left_ms() // 2), partial(self.advance, self._refuse))
+        self._handover.prepares.send(-(-self._left_ms() // 2), partial(self.advance, self._refuse_requests))
 
     def _awaits_lease(self) -> bool:
         """Start acquiring the key's lease, if the write needs one and holds no valid one. Returns True if it must
@@ -229,45 +246,45 @@ class ElementOperation(PendingWrite):
     def _after_lease(self, lease: QuorumLease) -> None:
         node, key = self._node, self._key
         if lease.is_held:
-            r = max(node.view.bucket_of(key).properties.r_before_write, self._w(), self._all_replicas())
+            r = max(node.view.bucket_of(key).properties.r_before_write, self._write_quorum(), self._full_read_quorum())
             self._replicated_digest = lease.agreed_digest(r)
             self._is_current = self._replicated_digest != NO_PREVIOUS
         elif lease.refusal is not None:
-            self._refuse(refusal_without_lease(node, self._requests, lease.refusal))
+            self._refuse_requests(refusal_without_lease(node, self._requests, lease.refusal))
         else:
-            self._lose_majority()
-            self._refuse(edits_without_majority(node, key, self._requests))
+            self._go_on_without_majority()
+            self._refuse_requests(edits_without_majority(node, key, self._requests))
 
-    def _lose_majority(self) -> None:
+    def _go_on_without_majority(self) -> None:
         self._lacks_majority = True
-        self._refuse(takes_without_majority(self._node, self._key, self._requests))
+        self._refuse_requests(takes_without_majority(self._node, self._key, self._requests))
 
     def _drop_resets(self, resets: list[WaitingRequest], placement: Placement) -> None:
         """Remove the requests `resets`, which are GETSETs of a counter, from this write. They fail if no majority is
         reachable. Otherwise they wait for the key's cross-region lease (`node.available.leases.first_region`)."""
         node, self._refused_resets = self._node, None
         if self._lacks_majority:
-            self._refuse(
-                (resets, node.load.put_failed(no_majority_to_take(node, placement.read_replicas, is_reset=True)))
+            self._refuse_requests(
+                (resets, node.load.count_failed_put(no_majority_to_take(node, placement.read_replicas, is_reset=True)))
             )
             return
-        self._drop(resets)
+        self._drop_requests(resets)
         if not self._requests:
             assert self._lease is not None
             self._lease.release()
-            self._done(self._key)
+            self._on_done(self._key)
         for one in resets:
             if not one.answered:
                 self._leases.first_region.add(self._key, one)
 
-    def _majority(self, placement: Placement) -> int:
+    def _majority_needed(self, placement: Placement) -> int:
         """The size of a majority of replicas, or 0 if the write needs none. A write under a lease, including a step of
         RENAME, needs one so that the next lease holder sees it."""
-        if self._has_lease() or any(map(is_of_move, self._changes)):
+        if self._has_lease() or any(map(is_part_of_move, self._changes)):
             return majority(len(placement.read_replicas))
         return 0
 
-    def _all_replicas(self) -> int:
+    def _full_read_quorum(self) -> int:
         """Return the number of reachable replicas if a conditional write must read them all to find puts in flight, and
         otherwise 0.
         """
@@ -280,16 +297,16 @@ class ElementOperation(PendingWrite):
         if self._node.storage.cold_pages.warms(error, partial(self.advance, None)):
             return False
         if isinstance(error, LongSelection):
-            select(self._node, error, self._ends_ms, partial(self.advance, self._after_pages))
+            select_in_background(self._node, error, self._ends_ms, partial(self.advance, self._after_pages))
             return False
         if isinstance(error, CallerError):
-            self._refuse((self._requests_to_fail(), Failure("caller", str(error))))
+            self._refuse_requests((self._requests_to_fail(), Failure("caller", str(error))))
             return True
         self._node.storage.pages.restore(error)
         self._fail_requests(Failure("unavailable", f"this node's disk failed: {error}"))
         return False
 
-    def _refuse(self, refusal: Refusal | None) -> None:
+    def _refuse_requests(self, refusal: Refusal | None) -> None:
         """Fail some requests. If none is left, the operation ends."""
         if refusal is None:
             return
@@ -297,19 +314,21 @@ class ElementOperation(PendingWrite):
         if len(refused) == len(self._requests):
             self._fail_requests(failure)
             return
-        self._drop(refused)
+        self._drop_requests(refused)
         for one in refused:
             one.answer(failure)
 
-    def _send(
+    def _replicate_record(
         self, bucket: BucketView, placement: Placement, plan: PutPlan, replaced: int, record: Record, marker: int
     ) -> None:
         """Have W nodes store `record`. `replaced` is the digest of this node's current record."""
-        needed, requests = self._majority(placement), self._requests
-        w = max(self._w(), needed) if placement.sides else self._w()
+        needed, requests = self._majority_needed(placement), self._requests
+        w = max(self._write_quorum(), needed) if placement.sides else self._write_quorum()
         previous = NO_PREVIOUS if self._peer_records else replaced
-        put = put_of(self._node, bucket, placement, plan, self._key, record, previous, w, self._left_ms(), self._on_put)
-        put.push, put.element_coordinator = self._push, self._usual_coordinator
+        put = new_element_put(
+            self._node, bucket, placement, plan, self._key, record, previous, w, self._left_ms(), self._on_put
+        )
+        put.push, put.element_coordinator = self._pages_push, self._usual_coordinator
         self._ask_for_missed_writes(put)
         witnessed = (
             [one for one in requests if one not in self._unwitnessed_removals]
@@ -327,13 +346,13 @@ class ElementOperation(PendingWrite):
         """
         if not self._is_current:
             operation.uncertain_copies = int(self._node.bootstrap.may_lack_writes(self._key))
-        elif self._first is not None and not self._peer_records and self._may_follow_puts():
-            self._first.has_read, operation.is_raced = True, self._is_raced
+        elif self._first_event is not None and not self._peer_records and self._is_plain_add_or_assign():
+            self._first_event.has_read, operation.is_raced = True, self._is_raced
         else:
             return
         operation.report_missed_writes(self._on_conflicts)
 
-    def _may_follow_puts(self) -> bool:
+    def _is_plain_add_or_assign(self) -> bool:
         return self._handover is None and self._changes[0][0].action in (ADD, ASSIGN)
 
     def _is_raced(self, message: Conflict) -> bool:
@@ -344,11 +363,11 @@ class ElementOperation(PendingWrite):
         """Return the members of this region that may have coordinated a put that this write has missed. `held` is a
         replica's record.
         """
-        if self._first is None or not held.siblings or not self._may_follow_puts():
+        if self._first_event is None or not held.siblings or not self._is_plain_add_or_assign():
             return []
-        return [one for one in put_writers(held, self._first.sent.clock) if self._node.view.is_near(one)]
+        return [one for one in put_writers(held, self._first_event.sent.clock) if self._node.view.is_near(one)]
 
-    def _w(self) -> int:
+    def _write_quorum(self) -> int:
         w = 0
         for one in self._requests:
             w = max(w, one.w)
@@ -371,7 +390,7 @@ class ElementOperation(PendingWrite):
         try:
             self._peer_records = [record_of_peer(message.held) for message in conflicts]
         except PeerError as error:
-            self._fail_requests(Failure("unknown", f"{_STORED}: {error}"))
+            self._fail_requests(Failure("unknown", f"{_NOT_COMPARED_TEXT}: {error}"))
             return
         self._is_current = True
         if writers := [one for held in self._peer_records for one in self._missed_put_writers(held)]:
@@ -381,8 +400,8 @@ class ElementOperation(PendingWrite):
 
     def _read(self, bucket: BucketView, placement: Placement) -> None:
         """Read the writes that were acknowledged before this operation began."""
-        w, left_ms = self._w(), self._left_ms()
-        r = max(bucket.properties.r_before_write, w, self._majority(placement), self._all_replicas())
+        w, left_ms = self._write_quorum(), self._left_ms()
+        r = max(bucket.properties.r_before_write, w, self._majority_needed(placement), self._full_read_quorum())
         r = min(r + (not placement.coordinates), bucket.n)
         # A read that needs more nodes than the write gets half the time, so that the write can still run if it fails.
         get = self._node.new_get(bucket, placement, self._key, r, -(-left_ms // 2) if r > w else left_ms)
@@ -395,31 +414,31 @@ class ElementOperation(PendingWrite):
             # would end in an unknown outcome.
             if result.kind != "unavailable" or self._left_ms() <= 1 or (get.bucket.strict and result.retry_after_ms):
                 self._fail_requests(result)
-            elif self._all_replicas():
+            elif self._full_read_quorum():
                 self._reads_all = False
                 return
             else:
-                self._continue_unread(result)
+                self._continue_after_failed_read(result)
         elif is_same_ring:
-            self._count_answers(get)
+            self._check_read_quorums(get)
         elif self._left_ms() <= 1:
             self._fail_requests(Failure("unavailable", _RING_CHANGED))
         if self._requests and is_same_ring:
             try:
                 self._merge_read_records([get.merged] if get.merged else list(get.tally.bodies.values()), get)
             except (StorageError, PeerError) as error:
-                self._fail_requests(Failure("unavailable", f"{_NOT_KEPT}: {error}"))
+                self._fail_requests(Failure("unavailable", f"{_CANNOT_STORE_TEXT}: {error}"))
 
-    def _continue_unread(self, failure: Failure) -> None:
+    def _continue_after_failed_read(self, failure: Failure) -> None:
         """Continue the write after a failed read, so that the bucket stays writable. The nodes that store the write
         will report any writes that it has missed."""
         self._read_failure = failure
         # Fail the edits that keep the TTL, such as APPEND. Without the read, they could write back a stale value or
         # TTL.
-        self._refuse(([one for one in self._requests if keeps_expiry(one.request.changes)], failure))
-        self._lose_majority()
+        self._refuse_requests(([one for one in self._requests if keeps_expiry(one.request.changes)], failure))
+        self._go_on_without_majority()
 
-    def _count_answers(self, get: GetOperation) -> None:
+    def _check_read_quorums(self, get: GetOperation) -> None:
         """Check whether a successful read has reached a majority, and whether W nodes hold what it has found."""
         self._is_current = True
         sides, knowing = (
@@ -430,8 +449,8 @@ class ElementOperation(PendingWrite):
             # A fallback has answered in place of a replica, so the read may have missed the last lease holder's write.
             self._lease.invalidate()
         elif not are_majorities(sides, knowing):
-            self._lose_majority()
-        if len(get.tally.answers) >= self._w() and not get.tally.behind(get.digest):
+            self._go_on_without_majority()
+        if len(get.tally.answers) >= self._write_quorum() and not get.tally.behind(get.digest):
             self._replicated_digest = get.digest if get.placement.coordinates else NO_PREVIOUS
 
     def _merge_read_records(self, bodies: list[bytes], get: GetOperation) -> None:
@@ -449,7 +468,7 @@ class ElementOperation(PendingWrite):
     def _answer_requests(self, result: PutResult) -> None:
         self._node.load.measures.puts["ok"] += len(self._requests) - 1
         if self._handover is None and self._lease is None:
-            self._end(result)
+            self._end_operation(result)
         else:
             run(self._end_with_lease(result))
 
@@ -462,15 +481,15 @@ class ElementOperation(PendingWrite):
         if self._lease is not None and not await self._lease.wait_end(self._left_ms()):
             for one in self._requests:
                 if needs_lease(one.request.changes):
-                    one.outcome = OVERTAKEN
-        self._end(result)
+                    one.outcome = LEASE_LOST_FAILURE
+        self._end_operation(result)
 
     def _fail_requests(self, failure: Failure) -> None:
         if self._peer_records and failure.kind != "unknown":
-            failure = Failure("unknown", f"{_STORED}: {failure.message}", failure.missing)
-        self._end(failure)
+            failure = Failure("unknown", f"{_NOT_COMPARED_TEXT}: {failure.message}", failure.missing)
+        self._end_operation(failure)
 
-    def _end(self, result: PutResult | Failure) -> None:
+    def _end_operation(self, result: PutResult | Failure) -> None:
         """Answer all requests, and start the key's next operation even if a reply raises an exception."""
         requests, self._requests = self._requests, []
         try:
@@ -486,4 +505,4 @@ class ElementOperation(PendingWrite):
                     one.answer(PutResult(result.context, result.siblings, outcome))
         finally:
             if requests:
-                self._done(self._key)
+                self._on_done(self._key)

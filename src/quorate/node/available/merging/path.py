@@ -9,16 +9,16 @@ from __future__ import annotations
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.base.failure import WITH_CONFLICTS, Failure
-from quorate.dynamo.quorum.forward import ForwardOperation, reachable
+from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, Failure
+from quorate.dynamo.quorum.forward import ForwardOperation, reachable_replicas
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.requests import GetRequest
 from quorate.net.waits import run
-from quorate.node.available.leases.move_locks import first_region_ms, needs_one_coordinator
+from quorate.node.available.leases.move_locks import first_region_extra_ms, needs_one_coordinator
 from quorate.node.available.leases.service import Leases
 from quorate.node.available.merging.operation import ElementOperation
-from quorate.node.available.plain.put import are_out_of_reach, lacks_replica, witnesses_for
+from quorate.node.available.plain.put import are_out_of_reach, too_few_replicas_failure, witnesses_for
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.admission import Admission, is_for_register, request_of
 from quorate.node.common.requests.forward import RepeatById
@@ -41,7 +41,7 @@ class MergingPath(Path):
         if not put.is_forwarded:
             request, reply = request_of(put), put.reply
             if not request.timeout_ms:
-                put.timeout_ms += first_region_ms(self.node, request, put.placement)
+                put.timeout_ms += first_region_extra_ms(self.node, request, put.placement)
             if takes_data(request.changes):
                 request, reply = self.leases.origin_nodes.open(request, reply, put.timeout_ms)
             put.request, put.reply = request, self.leases.locks.following_up(request, put.timeout_ms, reply)
@@ -70,10 +70,10 @@ class MergingPath(Path):
     def _new_forward(self, put: Put) -> ForwardOperation:
         request, others = request_of(put), put.placement.other_read_replicas
         replicas = list(others) if needs_one_coordinator(request) else self.peers.in_order(others)
-        targets = reachable(self.peers, replicas, put.bucket.strict or request.strict)
-        forward = ForwardOperation(self.parts, put, targets, _MergingRepeats(put, request, self.leases))
+        targets = reachable_replicas(self.peers, replicas, put.bucket.strict or request.strict)
+        forward = ForwardOperation(self.parts, put, targets, _TakeRepeatPolicy(put, request, self.leases))
         if put.placement.first_sides:
-            forward.patience_ms += first_region_ms(self.node, request, put.placement)
+            forward.patience_ms += first_region_extra_ms(self.node, request, put.placement)
         return forward
 
     def coordinate_put(self, put: Put) -> None:
@@ -82,7 +82,7 @@ class MergingPath(Path):
             return
         witnesses = witnesses_for(node, request, put.bucket, placement, put.key, put.w)
         if are_out_of_reach(node, witnesses, placement) and not is_targeted(request.changes):
-            put.reply(lacks_replica(node, placement))
+            put.reply(too_few_replicas_failure(node, placement))
         elif placement.first_sides and takes_data(request.changes):
             self.leases.first_region.submit(put.key, request, put.w, put.timeout_ms, put.reply)
         else:
@@ -90,18 +90,20 @@ class MergingPath(Path):
 
     def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
         """Apply the waiting writes together. Those that were queued while the bucket had `conflicts=none` fail."""
-        writes = [one for one in requests if _merges(one.request)]
+        writes = [one for one in requests if _is_merging_write(one.request)]
         for one in requests:
             if one not in writes:
-                failed = self.load.get_failed if isinstance(one.request, GetRequest) else self.load.put_failed
-                one.answer(failed(Failure("unavailable", WITH_CONFLICTS)))
+                failed = (
+                    self.load.count_failed_get if isinstance(one.request, GetRequest) else self.load.count_failed_put
+                )
+                one.answer(failed(Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR)))
         if writes:
             ElementOperation(self, self.leases, key, writes, done).advance()
         else:
             done(key)
 
 
-class _MergingRepeats(RepeatById):
+class _TakeRepeatPolicy(RepeatById):
     """The forwarding policy for a pop or GETDEL. It gives up on a coordinator that has stopped responding, because this
     node can learn the outcome from the replicas (`in_doubt`).
     """
@@ -119,7 +121,7 @@ class _MergingRepeats(RepeatById):
         return True
 
 
-def _merges(request: GetRequest | PutRequest) -> bool:
+def _is_merging_write(request: GetRequest | PutRequest) -> bool:
     if not isinstance(request, PutRequest) or is_for_register(request):
         return False
     return bool(request.changes) and not request.condition

@@ -14,8 +14,8 @@ from typing import Final
 from quorate.base.errors import CallerError, WrongType
 from quorate.base.failure import Failure
 from quorate.base.limits import OPEN_PUT_WAITS_MAX
-from quorate.dynamo.store.records import Previous
-from quorate.dynamo.versions.actor import ACTOR_MAX, member_of, remembers
+from quorate.dynamo.store.records import PreviousRecord
+from quorate.dynamo.versions.actor import ACTOR_MAX, includes_own_writes, member_of
 from quorate.dynamo.versions.record import Record
 from quorate.net.messages import NO_PREVIOUS
 from quorate.node.available.leases.handover import Handover
@@ -29,22 +29,24 @@ from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.path import Path
 from quorate.replica.lease_table import WRITE
 from quorate.replica.pages.messages import PagesPush
-from quorate.values.collections.long_writes import adapts
+from quorate.values.collections.long_writes import try_rebase
 from quorate.values.collections.partial_records import PartialRecord, RecordWrite
-from quorate.values.crdt.missed_writes import FirstEvent, Reply, last_writer, replies_of
+from quorate.values.crdt.missed_writes import Reply, UncorrectedWrite, apply_requests, last_writer
 from quorate.values.crdt.removals import misses_target
 from quorate.values.crdt.taken_versions import shows_increments
 from quorate.values.elements.changes import ADD, ASSIGN, DELETE, EXCHANGE, RAISE, Change
 from quorate.values.elements.elements import EXPIRY
 from quorate.values.expiry.key_epochs import holds_values
-from quorate.values.leased_writes import is_of_move
+from quorate.values.leased_writes import is_part_of_move
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.layout import is_paged
 from quorate.values.plain.conditional_writes import is_conditional
 from quorate.values.versions.algebra import resolve_last_write_wins
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 
-MISSED: Final = "the write is stored, but this node had missed other writes of the key, so its result is unknown"
+MISSED_WRITES_TEXT: Final = (
+    "the write is stored, but this node had missed other writes of the key, so its result is unknown"
+)
 
 
 class PendingWrite:
@@ -60,14 +62,14 @@ class PendingWrite:
         self._key = key
         self._requests = requests
         self._changes: list[tuple[Change, ...]] = [one.request.changes for one in requests]
-        self._done = done
+        self._on_done = done
         self._pages = node.storage.pages.of(key, may_wait=True)
         self._pages.selections = {}
-        self._push: PagesPush | None = None
+        self._pages_push: PagesPush | None = None
         self._ends_ms = requests[0].ends_ms
         for one in requests:
             self._ends_ms = max(self._ends_ms, one.ends_ms)
-        self._first: FirstEvent | None = None
+        self._first_event: UncorrectedWrite | None = None
         """The write as it was first sent, kept in case replicas report writes that it has missed. None if it cannot be
         corrected afterwards.
         """
@@ -85,7 +87,7 @@ class PendingWrite:
         """True if a conditional write must read all usable replicas. It is cleared if that read fails."""
         self._usual_coordinator = 0
         """The replica that normally coordinates this key, or 0 if that is this node."""
-        self._incremental_writes = self._put_waits = 0
+        self._precomputation_count = self._open_put_wait_count = 0
         self._lease: QuorumLease | None = None
         self._handover: Handover | None = None
         self._replicated_digest = -1
@@ -100,17 +102,17 @@ class PendingWrite:
         data to remove (`values.crdt.removals`).
         """
 
-    def _merge_records(self, found: Previous, others: list[Record]) -> Previous:
+    def _merge_records(self, found: PreviousRecord, others: list[Record]) -> PreviousRecord:
         record, marker, digest = found
         for other in others:
-            if record is None or not remembers(marker, record.clock, other.clock):
+            if record is None or not includes_own_writes(marker, record.clock, other.clock):
                 marker = 0
             record = other if record is None else self._node.storage.pages.synced(self._key, record, other)
             if self._node.view.bucket_of(self._key).last_write_wins:
                 record = resolve_last_write_wins(record, True)
         return record, marker, digest
 
-    def _changed(self, found: Previous, rules: Rules, completes: bool) -> tuple[Record | None, int]:
+    def _apply_requests(self, found: PreviousRecord, rules: WriteRules, completes: bool) -> tuple[Record | None, int]:
         """Apply the requests to `found`. Returns the new record and its marker. Raises `Overloaded`.
 
         The record is None if nothing has changed, or if a step of `node.available.merging.operation`, such as a read,
@@ -118,7 +120,7 @@ class PendingWrite:
         """
         if self._handover is not None:
             self._handover.reset()
-        elif self._lease is not None or any(map(is_of_move, self._changes)):
+        elif self._lease is not None or any(map(is_part_of_move, self._changes)):
             self._handover = Handover(self._leases, self._key, self._lease)
         if self._removes_nothing(found[0]):
             return None, 0
@@ -131,14 +133,14 @@ class PendingWrite:
         if self._handover is not None:
             self._handover.begin(write, found[0], self._pages.incremental, self._requests)
         has_increments = self._lease is not None and shows_increments(write.event)
-        replies = replies_of(write, self._changes)
+        replies = apply_requests(write, self._changes)
         any_refused = self._set_outcomes(replies)
         if self._is_too_late(write.event.time):
             return None, marker
         if has_increments:
             placement = self._node.view.placement_of(self._key)
             self._refused_resets = refused_resets(placement, self._requests, self._lacks_majority)
-        if self._refused_resets or (self._unwitnessed_removals and self._missing_targets()):
+        if self._refused_resets or (self._unwitnessed_removals and self._removals_without_target()):
             return None, marker
         if not write.changed or (any_refused and not self._is_current and self._read_failure is None):
             return None, marker
@@ -146,10 +148,10 @@ class PendingWrite:
             return None, marker
         record = self._with_stored_pages(whole.result())
         if completes and not any_refused:
-            self._first = FirstEvent(write, found[0] or Record({}, []), record, replies)
+            self._first_event = UncorrectedWrite(write, found[0] or Record({}, []), record, replies)
         return record, marker
 
-    def _missing_targets(self) -> list[WaitingRequest]:
+    def _removals_without_target(self) -> list[WaitingRequest]:
         """Return the `_unwitnessed_removals` that found nothing to remove on this node. The unreachable replicas may
         hold their data.
         """
@@ -190,23 +192,23 @@ class PendingWrite:
             one.outcome = tuple([None if change.action == EXCHANGE else 0 for change in one.request.changes])
         return True
 
-    def _begin_write(self, found: Previous, rules: Rules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
+    def _begin_write(self, found: PreviousRecord, rules: WriteRules, size_bytes: int = -1) -> tuple[RecordWrite, int]:
         node = self._node
         paging = (self._pages, node.ports.options.page_fanout)
         return node.storage.new_versions.change_elements(
-            found, self._changes, rules, paging, size_bytes, self._early_time()
+            found, self._changes, rules, paging, size_bytes, self._conditional_write_time()
         )
 
     def _with_stored_pages(self, record: Record) -> Record:
         has_pages = is_paged(record) or bool(self._pages.shown)
-        self._push = self._node.storage.pages.commit(self._pages, record) if has_pages else None
+        self._pages_push = self._node.storage.pages.commit(self._pages, record) if has_pages else None
         return record
 
-    def _run_second_round(self, found: Previous, rules: Rules) -> tuple[Record | None, int]:
+    def _run_second_round(self, found: PreviousRecord, rules: WriteRules) -> tuple[Record | None, int]:
         """Correct the write for the earlier writes that it has missed. Returns the new record (None if the replies are
         unknown) and its marker.
         """
-        first = self._first
+        first = self._first_event
         if first is None:
             return None, 0
         view = self._node.view
@@ -239,25 +241,25 @@ class PendingWrite:
                 one.outcome = Failure("wrong type" if isinstance(reply, WrongType) else "caller", str(reply))
                 any_refused = True
             else:
-                one.outcome = Failure("unknown", MISSED) if reply is None else reply
+                one.outcome = Failure("unknown", MISSED_WRITES_TEXT) if reply is None else reply
         return any_refused
 
-    def _incremental_write(self, found: Previous, rules: Rules) -> IncrementalWrite | None:
+    def _incremental_write(self, found: PreviousRecord, rules: WriteRules) -> IncrementalWrite | None:
         """Return a task that computes a very large write in short steps, or None if no new task is needed. Raises
         `Overloaded`.
         """
-        if self._peer_records or self._incremental_writes == PRECOMPUTATIONS_MAX:
+        if self._peer_records or self._precomputation_count == PRECOMPUTATIONS_MAX:
             return None
         node, pages, last = self._node, self._pages, self._pages.incremental
         record, marker, _ = found
         new_versions, fanout = node.storage.new_versions, node.ports.options.page_fanout
         actor = new_versions.actor_of(record, marker, 0 if last is None else last.minted)[0]
         is_own = last is not None and last.event[0] == actor
-        if last is not None and is_own and (last.builds_on(record) or adapts(pages, last, record, rules, fanout)):
+        if last is not None and is_own and (last.builds_on(record) or try_rebase(pages, last, record, rules, fanout)):
             return None
-        self._incremental_writes += 1
+        self._precomputation_count += 1
         now_ms = node.ports.clock.wall_ms()
-        event = (actor, new_versions.time_of_event(record, now_ms, self._early_time()), now_ms)
+        event = (actor, new_versions.time_of_event(record, now_ms, self._conditional_write_time()), now_ms)
         incremental = IncrementalWrite(record, self._changes[0], event, False)
         incremental.minted = 0 if actor == marker else actor
         return incremental
@@ -265,12 +267,17 @@ class PendingWrite:
     def _open_put_writers(self, record: Record | None) -> list[int]:
         """The members to wait for, because they may still be coordinating a concurrent put
         (`node.available.merging.open_puts`)."""
-        if record is None or self._peer_records or self._lease is not None or self._put_waits == OPEN_PUT_WAITS_MAX:
+        if (
+            record is None
+            or self._peer_records
+            or self._lease is not None
+            or self._open_put_wait_count == OPEN_PUT_WAITS_MAX
+        ):
             return []
-        if any(map(is_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
+        if any(map(is_part_of_move, self._changes)) or not any(one[0].action in (ADD, ASSIGN) for one in self._changes):
             return []
         del self._node.storage.arrivals.raced[self._key]
-        self._put_waits += 1
+        self._open_put_wait_count += 1
         return [member_of(actor) for actor in record.clock]
 
     def _requests_to_fail(self) -> list[WaitingRequest]:
@@ -282,7 +289,7 @@ class PendingWrite:
         resets = [one for one in resets if one.request.changes[0].name in (b"", EXPIRY)] or resets
         return resets if resets and not self._peer_records else self._requests
 
-    def _drop(self, requests: list[WaitingRequest]) -> None:
+    def _drop_requests(self, requests: list[WaitingRequest]) -> None:
         self._requests = [one for one in self._requests if one not in requests]
         self._changes = [one.request.changes for one in self._requests]
 
@@ -294,8 +301,12 @@ class PendingWrite:
     def _has_lease(self) -> bool:
         return self._lease is not None and self._lease.is_held
 
-    def _early_time(self) -> int:
-        return self._lease.early_time() if self._lease is not None and any(map(is_conditional, self._changes)) else 0
+    def _conditional_write_time(self) -> int:
+        return (
+            self._lease.conditional_write_time()
+            if self._lease is not None and any(map(is_conditional, self._changes))
+            else 0
+        )
 
     def _is_too_late(self, time: int) -> bool:
         """True if the lease does not allow a write with this HLC time. Call it after `_set_outcomes`."""

@@ -95,9 +95,9 @@ class ElementPut(ExtendedPut):
             self._may_be_answered, self.element_coordinator = True, self._early_result[0].member
         super()._send()
 
-    def _first_message(self) -> PeerMessage:
+    def _build_first_message(self) -> PeerMessage:
         if not self.edits:
-            return self._write_message(self.timeout_ms)
+            return self._build_write(self.timeout_ms)
         key, before, after = self.key, self.previous_digest, digest_of(self.key, self.body)
         return PartialWrite(self.id, self.timeout_ms, self.version, key, self.edits, self.flags, before, after)
 
@@ -108,8 +108,8 @@ class ElementPut(ExtendedPut):
             status = _CONFLICT if isinstance(message, Conflict) and self.is_raced(message) else _OK
         if status != _WANTS_WHOLE or not self.body:
             super()._on_status(member, status, message)
-        elif not self.node.ports.transport.send(member, self._write_message(max(1, self._left_ms()))):
-            self._on_lost(member)
+        elif not self.node.ports.transport.send(member, self._build_write(max(1, self._left_ms()))):
+            self._on_member_lost(member)
 
     def _on_forwarder_status(self, forwarder: Forwarder, status: int) -> int:
         """Record whether the forwarding node has replied to its client directly. Returns the status to count for that
@@ -140,7 +140,7 @@ class ElementPut(ExtendedPut):
         return successor
 
 
-def put_of(
+def new_element_put(
     node: NodeContext,
     bucket: BucketView,
     placement: Placement,

@@ -15,7 +15,7 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Record
 from quorate.node.available.plain.replacing import ReplacingPut
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.get import ExtendedGet, result_of, without_unread
+from quorate.node.common.requests.get import ExtendedGet, result_of, without_expired_in_context
 from quorate.replica.retries.deduplication import attempts_in_doubt
 
 
@@ -45,10 +45,10 @@ class PlainOperations(Operations):
 
     def must_resolve(self, bucket: BucketView, record: Record) -> bool:
         """True if the record's siblings must be reduced to one, or may include a late retry."""
-        return bucket.shows_one or bool(attempts_in_doubt(record))
+        return bucket.reads_latest_only or bool(attempts_in_doubt(record))
 
     def batched_result(self, key: bytes, record: Record | None, is_one_value: bool, now_ms: int) -> GetResult:
         result = result_of(record, key, now_ms, False)
         if is_one_value and result.siblings:  # The usual case: nothing has expired.
             return result
-        return without_unread(self._node, key, record, result, now_ms)
+        return without_expired_in_context(self._node, key, record, result, now_ms)

@@ -4,8 +4,8 @@ from __future__ import annotations
 
 from collections.abc import Callable
 
-from quorate.dynamo.store.new_versions import Coordinated
-from quorate.dynamo.store.records import Previous
+from quorate.dynamo.store.new_versions import PreparedPut
+from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.actor import ACTOR_MAX
 from quorate.dynamo.versions.record import (
     Context,
@@ -24,9 +24,9 @@ from quorate.values.elements.merge import clock_excluding
 from quorate.values.pages import layout
 from quorate.values.pages.layout import is_paged, paged_in
 from quorate.values.pages.page_set import PageSet
-from quorate.values.pages.selections import foreign_sums
+from quorate.values.pages.selections import count_foreign_shards
 from quorate.values.requests import PutRequest
-from quorate.values.versions.write_rules import HEALTHY, Rules
+from quorate.values.versions.write_rules import HEALTHY, WriteRules
 
 
 class PagedPuts:
@@ -41,38 +41,45 @@ class PagedPuts:
     def coordinate(
         self,
         key: bytes,
-        found: Previous,
+        found: PreviousRecord,
         request: PutRequest,
         ttl_ms: int,
         last_write_wins: bool,
         first: FirstRound | None = None,
-        rules: Rules = HEALTHY,
-    ) -> Coordinated:
+        rules: WriteRules = HEALTHY,
+    ) -> PreparedPut:
         """Compute the put's new record, as `NodeVersions.coordinate` does. If `first` has the outcome of a first round,
         compute the second (`values.plain.second_round`). May also raise `StorageError`."""
         if first is not None:
-            return self._second_round(key, found, first, last_write_wins)
+            return self._run_second_round(key, found, first, last_write_wins)
         record = found[0]
         if record is None or not record.elements or not is_paged(record):
             return self._new_versions.coordinate(key, found, request, ttl_ms, last_write_wins, rules)
-        return self._first_round(key, record, found, request, ttl_ms, last_write_wins, rules)
+        return self._run_first_round(key, record, found, request, ttl_ms, last_write_wins, rules)
 
-    def _first_round(
-        self, key: bytes, record: Record, found: Previous, request: PutRequest, ttl_ms: int, lww: bool, rules: Rules
-    ) -> Coordinated:
-        def make(partial_record: Record) -> Coordinated:
+    def _run_first_round(
+        self,
+        key: bytes,
+        record: Record,
+        found: PreviousRecord,
+        request: PutRequest,
+        ttl_ms: int,
+        lww: bool,
+        rules: WriteRules,
+    ) -> PreparedPut:
+        def make(partial_record: Record) -> PreparedPut:
             return self._new_versions.coordinate(key, (partial_record, found[1], found[2]), request, ttl_ms, lww, rules)
 
         context = request.context
         if puts.is_done(record, request, lww):
             made = make(puts.unread(record, {} if context is None else context.clock))
             return _with_record(made, puts.with_trees_of(decode_record(made[1]), record))
-        replaced = puts.replaced_by(record, context, lww)
-        has_resets = puts.sums_in(puts.trees_of(record)) or reset_trees.trees_in(record.elements)
+        replaced = puts.clock_of_replaced(record, context, lww)
+        has_resets = puts.count_counter_shards(puts.trees_of(record)) or reset_trees.trees_in(record.elements)
         has_unread = context is not None and puts.unread_stand_ins(record, context.since)
         if descends(replaced, record.clock) and not has_resets and not has_unread:
             return make(record)
-        return self._remove_replaced_elements(self._pages(key), record, found[1], replaced, context, make)
+        return self._remove_replaced_elements(self._pages_of(key), record, found[1], replaced, context, make)
 
     def _remove_replaced_elements(
         self,
@@ -81,21 +88,21 @@ class PagedPuts:
         marker: int,
         replaced: VersionVector,
         context: Context | None,
-        make: Callable[[Record], Coordinated],
-    ) -> Coordinated:
+        make: Callable[[Record], PreparedPut],
+    ) -> PreparedPut:
         """Remove the elements that the clock `replaced` covers. `make` runs the put on a small substitute for
         `record`."""
         since = 0 if context is None else context.since
-        stored, members = puts.staying(pages, record, replaced, since), puts.unread_stand_ins(record, since)
+        stored, members = puts.surviving_trees(pages, record, replaced, since), puts.unread_stand_ins(record, since)
         kept = stored
         if members:  # The put leaves expired members in place, so it must not reset their counters.
             record = puts.without_older(pages, record, since)
-            kept = puts.staying(pages, record, replaced)
-        members += puts.stand_ins(record, kept, replaced)
+            kept = puts.surviving_trees(pages, record, replaced)
+        members += puts.make_stand_ins(record, kept, replaced)
         if context is not None:
             members += puts.load_elements_for_totals(pages, record, kept, context)
 
-        def made_by(actor: int) -> tuple[Coordinated, Elements]:
+        def made_by(actor: int) -> tuple[PreparedPut, Elements]:
             reset_tops = puts.as_reset_tree(record, kept, actor)
             sums = puts.removed_sums(pages, record, replaced, actor, reset_tops)
             observed = puts.load_members_with_resets(
@@ -107,15 +114,17 @@ class PagedPuts:
         # A put must record a reset for each counter that another actor wrote. To need fewer resets, first try to write
         # as this node's earlier actor, `marker`. That is allowed only if the put removes all of that actor's elements.
         trees = puts.trees_of(record)
-        has_sums = sum([foreign_sums(top, marker) for top in trees]) < puts.sums_in(trees)
+        has_sums = sum([count_foreign_shards(top, marker) for top in trees]) < puts.count_counter_shards(trees)
         if has_sums and not any([writer[0] == marker for top in kept for writer in paged_in(top).writers]):  # noqa: C419
             made, resets = made_by(marker)
             if made[2] == marker and decode_record(made[1]).clock.get(marker) != record.clock.get(marker):
-                return self._stored(pages, made, stored, resets)
+                return self._commit_whole_record(pages, made, stored, resets)
         made, resets = made_by(ACTOR_MAX)
-        return self._stored(pages, made, stored, resets)
+        return self._commit_whole_record(pages, made, stored, resets)
 
-    def _second_round(self, key: bytes, found: Previous, first: FirstRound, last_write_wins: bool) -> Coordinated:
+    def _run_second_round(
+        self, key: bytes, found: PreviousRecord, first: FirstRound, last_write_wins: bool
+    ) -> PreparedPut:
         """Repeat a put, to replace values that it had missed (`values.plain.second_round`)."""
         body, told, reset = first
         versions, sent = self._new_versions, decode_record(body)
@@ -124,25 +133,29 @@ class PagedPuts:
         if not paged:
             outcome = versions.second_round(key, found, body, told, last_write_wins)
             return versions.redo(key, found, outcome) if isinstance(outcome, Redo) else outcome
-        pages, fanout = self._pages(key), layout.fanout_of(paged[0])
+        pages, fanout = self._pages_of(key), layout.fanout_of(paged[0])
         if reset is not None:
             here, sent = (
                 self._record_after_reset(pages, here, reset),
                 puts.with_members(sent, reset_trees.trees_in(sent.elements)),
             )
-        record, sent = _with_pages(pages, here, fanout), _with_pages(pages, sent, fanout)
+        record, sent = _with_elements_in_pages(pages, here, fanout), _with_elements_in_pages(pages, sent, fanout)
         spared, seen = puts.trees_of(sent), join(sent.clock, told.clock)
-        replaced = clock_excluding(puts.stand_ins(sent, spared, {}), seen)
-        kept = puts.staying(pages, record, replaced) if reset is None else puts.trees_of(record)
-        members = puts.stand_ins(sent, spared, {sent.siblings[0].actor: sent.siblings[0].counter})
+        replaced = clock_excluding(puts.make_stand_ins(sent, spared, {}), seen)
+        kept = puts.surviving_trees(pages, record, replaced) if reset is None else puts.trees_of(record)
+        members = puts.make_stand_ins(sent, spared, {sent.siblings[0].actor: sent.siblings[0].counter})
         body = encode_record(
             puts.partial_record_of(sent, members + puts.load_members_with_resets(pages, sent, spared, [], told.marks))
         )
-        partial_record = puts.partial_record_of(record, puts.stand_ins(record, kept, seen) + (members if kept else []))
+        partial_record = puts.partial_record_of(
+            record, puts.make_stand_ins(record, kept, seen) + (members if kept else [])
+        )
         held = (None if found[0] is None else partial_record, found[1], found[2])
         outcome = versions.second_round(key, held, body, told, last_write_wins)
         if not isinstance(outcome, Redo):
-            return self._stored(pages, outcome, kept, reset_trees.synced_trees(record, sent, record.elements))
+            return self._commit_whole_record(
+                pages, outcome, kept, reset_trees.synced_trees(record, sent, record.elements)
+            )
         redo = outcome
         replaced = record.clock if redo.keeps is None else redo.keeps
         return self._remove_replaced_elements(
@@ -153,25 +166,27 @@ class PagedPuts:
         """Return `record` without the members that a merge with `reset` would remove. The result keeps the counter
         resets (`reset_trees`) of both records."""
         merged = self._page_store.synced(pages.key, record, reset)
-        members = puts.trees_of(_with_pages(pages, merged, layout.fanout_of(reset)))
+        members = puts.trees_of(_with_elements_in_pages(pages, merged, layout.fanout_of(reset)))
         resets = reset_trees.synced_trees(record, Record({}, [], reset.elements), record.elements)
         return puts.with_members(record, (*resets, *members))
 
-    def _pages(self, key: bytes) -> PageSet:
+    def _pages_of(self, key: bytes) -> PageSet:
         pages = self._page_store.of(key)
         pages.selections = self._page_store.selections(key)
         return pages
 
-    def _stored(self, pages: PageSet, made: Coordinated, kept: list[Element], resets: Elements) -> Coordinated:
+    def _commit_whole_record(
+        self, pages: PageSet, made: PreparedPut, kept: list[Element], resets: Elements
+    ) -> PreparedPut:
         record = puts.whole(pages, decode_record(made[1]), kept, resets)
         self._page_store.commit(pages, record)
         return _with_record(made, record)
 
 
-def _with_pages(pages: PageSet, record: Record, fanout: int) -> Record:
+def _with_elements_in_pages(pages: PageSet, record: Record, fanout: int) -> Record:
     others, trees = layout.split(pages, record.elements, fanout)
-    return Record(record.clock, record.siblings, layout.joined(others, trees.values()))
+    return Record(record.clock, record.siblings, layout.join_elements(others, trees.values()))
 
 
-def _with_record(made: Coordinated, record: Record) -> Coordinated:
+def _with_record(made: PreparedPut, record: Record) -> PreparedPut:
     return made[0], encode_record(record), made[2], made[3], made[4]

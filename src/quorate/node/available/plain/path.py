@@ -15,17 +15,22 @@ from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_operation import NewRecord
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.quorum.repeat_policy import RepeatPolicy
-from quorate.dynamo.store.new_versions import Coordinated
-from quorate.dynamo.store.records import Previous
+from quorate.dynamo.store.new_versions import PreparedPut
+from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.dynamo.write_flags import FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.node.available.leases.requeue import Requeuer
 from quorate.node.available.plain.paged_puts import PagedPuts
-from quorate.node.available.plain.put import are_out_of_reach, element_coordinator, lacks_replica, witnesses_for
+from quorate.node.available.plain.put import (
+    are_out_of_reach,
+    element_coordinator,
+    too_few_replicas_failure,
+    witnesses_for,
+)
 from quorate.node.available.plain.replacing import PlainPut, ReplacingPut, begin_second_round
-from quorate.node.available.plain.rewrites import as_changes, convert_record, hiding_older
+from quorate.node.available.plain.rewrites import as_element_changes, convert_record, hiding_older
 from quorate.node.available.retries import repeat_reads, repeats
-from quorate.node.common.pages.incremental_writes import select
+from quorate.node.common.pages.incremental_writes import select_in_background
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.common.requests.path import Path
@@ -65,18 +70,18 @@ class PlainPath(Path):
         if request.delete:
             plain.witnesses = witnesses_for(node, request, put.bucket, put.placement, put.key, put.w)
             if are_out_of_reach(node, plain.witnesses, put.placement):
-                put.reply(lacks_replica(node, put.placement))
+                put.reply(too_few_replicas_failure(node, put.placement))
                 return
-        if plain.has_caught_up or not self._asks_others_first(plain, request):
+        if plain.has_caught_up or not self._ask_others_if_needed(plain, request):
             super().coordinate_put(put)
 
-    def _asks_others_first(self, put: PlainPut, request: PutRequest) -> bool:
+    def _ask_others_if_needed(self, put: PlainPut, request: PutRequest) -> bool:
         """Start asking other nodes if they may hold an earlier attempt at this put, or data that the put's context
         refers to. Returns True if the put must wait for their answers.
         """
         node, repeated = self.node, request.repeated
         if (repeated or _has_incomplete_context(request)) and repeats.needs_read(node, put.placement, put.key, request):
-            run(repeat_reads.catch_up(node, put, request), partial(self._resume, put))
+            run(repeat_reads.catch_up(node, put, request), partial(self._route_again, put))
             return True
         if put.first_round is None and not repeated:
             return False
@@ -92,24 +97,24 @@ class PlainPath(Path):
             put.timeout_ms, put.has_caught_up = left_ms, True
             self.coordinate_put(put)
 
-    def _resume(self, put: Put, left_ms: int | Failure) -> None:
+    def _route_again(self, put: Put, left_ms: int | Failure) -> None:
         """Route a put again after it has waited, because the ring or the bucket may have changed in the meantime."""
         if isinstance(left_ms, Failure):
             self.refuse(put, left_ms)
         else:
             self.node.put(request_of(put), put.reply, left_ms, True)
 
-    def _add_version(self, put: Put, found: Previous) -> Coordinated | None:
+    def _add_version(self, put: Put, found: PreviousRecord) -> PreparedPut | None:
         node, bucket, placement, key = self.node, put.bucket, put.placement, put.key
         request, first, record = request_of(put), cast(PlainPut, put).first_round, found[0]
         if first is None and _holds_elements(record) and _is_set_or_del(request):
-            node.put(as_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply, 0, True)
+            node.put(as_element_changes(request, node.ports.clock.wall_ms(), put.timeout_ms), put.reply, 0, True)
             return None
         earlier = (
             repeats.earlier_outcome(node, placement, key, found, request, put.timeout_ms) if request.operation else None
         )
         if earlier is None and first is None and request.context is not None:
-            earlier = repeats.lacks_version(node, placement, key, record, request)
+            earlier = repeats.missing_version_failure(node, placement, key, record, request)
         if earlier is not None and isinstance(earlier, Failure):
             self.refuse(put, earlier)
             return None
@@ -119,7 +124,7 @@ class PlainPath(Path):
         )
         if len(made[1]) > RECORD_BYTES_MAX and first is None:
             refuse_growth(record, made[1])
-        if bucket.converting and not made[4] and not bucket.shows_one:
+        if bucket.converting and not made[4] and not bucket.reads_latest_only:
             return made[0], convert_record(made[1], node.ports.clock.wall_ms()), made[2], made[3], made[4]
         if (request.ttl_ms > 0 or request.expiry_ms) and earlier is None and self._must_hide_older(put):
             return made[0], hiding_older(made[1]), made[2], made[3], made[4]
@@ -130,7 +135,7 @@ class PlainPath(Path):
         but this node may not hold them all."""
         if put.placement.coordinates and not self.node.bootstrap.holds_back(put.partition, put.bucket.scheme):
             return False
-        return put.request.context is None and not put.bucket.shows_one
+        return put.request.context is None and not put.bucket.reads_latest_only
 
     def _on_error(self, put: Put, error: CallerError | Overloaded | StorageError) -> None:
         """If replacing a large collection needs a long scan, run that scan in steps and then restart the put."""
@@ -143,13 +148,13 @@ class PlainPath(Path):
         def again(failure: Failure | None) -> None:
             left_ms = max(1, int(ends_ms - clock.monotonic_ms()))
             if first is None or failure is not None:
-                self._resume(put, failure or left_ms)
+                self._route_again(put, failure or left_ms)
             else:
                 begin_second_round(self.node, put.key, first, put.w, left_ms, put.request.strict, put.reply)
 
-        select(self.node, error, ends_ms, again)
+        select_in_background(self.node, error, ends_ms, again)
 
-    def _replicate(self, put: Put, plan: PutPlan, found: Previous, made: Coordinated, flags: int) -> None:
+    def _replicate(self, put: Put, plan: PutPlan, found: PreviousRecord, made: PreparedPut, flags: int) -> None:
         """Replicate the new record, normally with the paper's put. A `ReplacingPut` is used instead if specific
         replicas must acknowledge the write, if this node may lack writes, or if the put replaces a collection.
         """

@@ -9,7 +9,7 @@ from __future__ import annotations
 from typing import ClassVar, Final
 
 from quorate.base.errors import StorageError
-from quorate.base.failure import WITHOUT_CONFLICTS, Failure
+from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.base.limits import CATCH_UP_PAUSE_MS
 from quorate.dynamo.quorum.messages import Conflict, WriteReply
 from quorate.dynamo.quorum.put_operation import NewRecord, PutOperation
@@ -21,10 +21,10 @@ from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.write_flags import FLAG_CHANGES_ELEMENTS, FLAG_KEEPS_ELEMENTS, FLAG_REPLACES_ALL
 from quorate.net.messages import PeerReply, Status
 from quorate.node.available.witnesses import Witnesses, witnesses_of
-from quorate.node.common.buckets.live_buckets import RETIRED
+from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED_TEXT
 from quorate.node.common.context import NodeContext
 from quorate.replica.pages.messages import PagesPush
-from quorate.values.crdt.removals import NEEDS_REPLICA, needs_replica
+from quorate.values.crdt.removals import NEEDS_REPLICA_ERROR, needs_replica
 from quorate.values.requests import PutRequest
 
 _OK: Final = int(Status.OK)
@@ -49,9 +49,9 @@ def are_out_of_reach(node: NodeContext, witnesses: Witnesses | None, placement: 
     return witnesses is not None and not (placement.coordinates and witnesses.may_suffice(node))
 
 
-def lacks_replica(node: NodeContext, placement: Placement) -> Failure:
+def too_few_replicas_failure(node: NodeContext, placement: Placement) -> Failure:
     """The failure for a put that removes data, if too few of the key's replicas can be reached."""
-    return node.load.put_failed(node.peers.no_majority(NEEDS_REPLICA, placement.read_replicas))
+    return node.load.count_failed_put(node.peers.no_majority(NEEDS_REPLICA_ERROR, placement.read_replicas))
 
 
 def element_coordinator(node: NodeContext, placement: Placement) -> int:
@@ -99,10 +99,10 @@ class ExtendedPut(PutOperation):
     def _send(self) -> None:
         super()._send()
         if self.placement.far:
-            done = self._on_region if self.bucket.every_region else None
+            done = self._on_region_answer if self.bucket.every_region else None
             self.node.cross_region.send(self.key, self.body, self.bucket.flags, self.placement, done, self.push)
 
-    def _on_region(self, stored: bool) -> None:
+    def _on_region_answer(self, stored: bool) -> None:
         self._regions_awaited -= 1
         self._regions_missed += not stored
         if self.waits:
@@ -198,21 +198,27 @@ class ExtendedPut(PutOperation):
 
     def _why_no_restart(self, bucket: BucketView) -> str:
         if self.node.view.is_retired(self.key):
-            return RETIRED
-        return f"{WITHOUT_CONFLICTS}; read the key, and repeat the write if it is missing" if bucket.serialised else ""
+            return BUCKET_REPLACED_TEXT
+        return (
+            f"{NOW_CONFLICTS_NONE_ERROR}; read the key, and repeat the write if it is missing"
+            if bucket.serialised
+            else ""
+        )
 
     def _new_attempt(self, record: NewRecord, plan: PutPlan, w: int, timeout_ms: int) -> PutOperation:
         record.flags |= self.flags & (FLAG_REPLACES_ALL | FLAG_KEEPS_ELEMENTS | FLAG_CHANGES_ELEMENTS)
         successor = type(self)(self.node, record, plan, w, timeout_ms, self.result, self.reply)
         successor.uncertain_copies, successor.conflicts = self.uncertain_copies, self.conflicts
         if self._is_paused:  # Count only this node: the peers will report again whether they are bootstrapping.
-            successor.uncertain_copies = int(self.uncertain_copies > self._uncertain_peers and self._may_miss(record))
+            successor.uncertain_copies = int(
+                self.uncertain_copies > self._uncertain_peers and self._may_lack_writes(record)
+            )
         if self.witnesses is not None:
             successor.witnesses = Witnesses(self.node, record.placement, self.key, self.witnesses.needed)
             successor.witnesses.is_complete &= not (self._is_paused and successor.uncertain_copies)
         return successor
 
-    def _may_miss(self, record: NewRecord) -> bool:
+    def _may_lack_writes(self, record: NewRecord) -> bool:
         """True if this node may still lack writes of the key, or now stores something other than `record`."""
         try:
             stored = self.node.storage.records.read(self.key)

@@ -12,9 +12,9 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.errors import PeerError
-from quorate.base.failure import WITHOUT_CONFLICTS, Failure
+from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.base.keyspace import split_storage_key
-from quorate.dynamo.quorum.coordinator import HELD_BACK
+from quorate.dynamo.quorum.coordinator import OUTDATED_DATA_ERROR
 from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.messages import Conflict
 from quorate.dynamo.requests import PutReply, PutResult
@@ -22,17 +22,17 @@ from quorate.dynamo.ring.view import BucketView
 from quorate.dynamo.versions.record import Context, Record, decode_record, encode_record, record_of_peer
 from quorate.node.available.plain.put import ExtendedPut
 from quorate.node.available.witnesses import Witnesses
-from quorate.node.common.buckets.live_buckets import RETIRED
+from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED_TEXT
 from quorate.node.common.context import NodeContext
 from quorate.replica.new_versions import FirstRound
 from quorate.storage.element_types import Paged
-from quorate.values.collections.conflicts import reset_of
+from quorate.values.collections.conflicts import make_follow_up_record
 from quorate.values.pages.layout import roots_of
 from quorate.values.requests import PutRequest
 from quorate.values.versions.contexts import join_contexts
 
-_TOO_LATE: Final = "the write is stored, but timed out before it replaced the older values; read the key"
-_NOT_FETCHED: Final = (
+_TIMED_OUT_TEXT: Final = "the write is stored, but timed out before it replaced the older values; read the key"
+_NOT_FETCHED_TEXT: Final = (
     "the write is stored, but the collection that it replaces could not be fetched from the replicas; read the key"
 )
 
@@ -69,17 +69,17 @@ class ReplacingPut(ExtendedPut):
     def _begin_second_round(self, body: bytes, left_ms: int) -> None:
         """Begin the second round once this node has the pages of the large collections that the put replaces."""
         node, sent, clock = self.node, decode_record(body), self.node.ports.clock
-        reported = merge_reports(sent, [message.others for message in self.conflicts])
+        reported = merge_conflict_reports(sent, [message.others for message in self.conflicts])
         copies = [decode_record(message.held) for message in self.conflicts if message.held]
         ends_ms, waiting = clock.monotonic_ms() + left_ms, [self.reply]
 
         def fail(text: str) -> None:
             if waiting:
-                waiting.pop()(node.load.put_failed(Failure("unknown", text)))
+                waiting.pop()(node.load.count_failed_put(Failure("unknown", text)))
 
         def go_on(reset: Record | None, rest_ms: int) -> None:
             if rest_ms <= 0:
-                fail(_TOO_LATE)
+                fail(_TIMED_OUT_TEXT)
             elif waiting:
                 first = (body, reported, reset)
                 begin_second_round(node, self.key, first, self.tally.needed, rest_ms, self.plan.strict, waiting.pop())
@@ -87,14 +87,14 @@ class ReplacingPut(ExtendedPut):
         if not copies or left_ms <= 0:
             go_on(None, left_ms)
             return
-        reset = reset_of(sent, reported, copies)
-        node.ports.scheduler.call_later(left_ms, lambda: fail(_TOO_LATE))
+        reset = make_follow_up_record(sent, reported, copies)
+        node.ports.scheduler.call_later(left_ms, lambda: fail(_TIMED_OUT_TEXT))
         node.storage.pages.fetched(0, self.key, encode_record(reset)).start(
-            lambda fetched: go_on(reset, int(ends_ms - clock.monotonic_ms())) if fetched else fail(_NOT_FETCHED)
+            lambda fetched: go_on(reset, int(ends_ms - clock.monotonic_ms())) if fetched else fail(_NOT_FETCHED_TEXT)
         )
 
 
-def merge_reports(sent: Record, reports: list[Context]) -> Context:
+def merge_conflict_reports(sent: Record, reports: list[Context]) -> Context:
     """Merge the replicas' reports of versions that the put has missed. The merged list of replaced writes (`ended`) has
     a size limit, but always keeps this put's own id, because that id cancels the second round.
     """
@@ -115,10 +115,12 @@ def begin_second_round(
 
     partition, name, own_key = split_storage_key(key)
     bucket = node.view.bucket(name)
-    obstacle = WITHOUT_CONFLICTS if bucket.serialised else RETIRED if node.view.is_retired(key) else ""
-    obstacle = HELD_BACK if partition in node.bootstrap.held_back else obstacle
+    obstacle = (
+        NOW_CONFLICTS_NONE_ERROR if bucket.serialised else BUCKET_REPLACED_TEXT if node.view.is_retired(key) else ""
+    )
+    obstacle = OUTDATED_DATA_ERROR if partition in node.bootstrap.held_back else obstacle
     if obstacle:
-        or_unknown(node.load.put_failed(Failure("unavailable", obstacle)))
+        or_unknown(node.load.count_failed_put(Failure("unavailable", obstacle)))
         return
     node.ports.count("puts_in_two_rounds")
     if node.on_second_round is not None:

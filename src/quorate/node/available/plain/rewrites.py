@@ -16,13 +16,13 @@ from quorate.values.elements.elements import EXPIRY
 from quorate.values.expiry.strings import resolve_expiry
 from quorate.values.requests import PutRequest
 
-_WOULD_REVIVE: Final = (
+_WOULD_REVIVE_TEXT: Final = (
     "the bucket's conflicts setting is changing, and one more sibling would bring back expired data of this key; "
     "retry later"
 )
 
 
-def as_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
+def as_element_changes(request: PutRequest, now_ms: int, timeout_ms: int) -> PutRequest:
     """Rewrite a SET or DEL of a counter or collection for `node.available.merging.path`, which orders it with the
     increments."""
     changes = [Change(CLEAR, b"")]
@@ -50,5 +50,5 @@ def convert_record(body: bytes, now_ms: int) -> bytes:
     """
     record = converted_record(decode_record(body), "siblings", now_ms)
     if revives_elements(record, now_ms):
-        raise Overloaded(_WOULD_REVIVE, 1_000)
+        raise Overloaded(_WOULD_REVIVE_TEXT, 1_000)
     return encode_record(record)

@@ -26,20 +26,20 @@ from quorate.net.messages import Status
 from quorate.net.waits import Wait, run, together
 from quorate.node.available.retries.repeats import is_repeat, is_within_call, needs_version
 from quorate.node.common.context import NodeContext
-from quorate.node.common.parts.late_attempts import Question
+from quorate.node.common.parts.late_attempts import ReplacementQuestion
 from quorate.replica.new_versions import FirstRound
 from quorate.replica.retries.deduplication import covered_entries, may_have_dropped_since
 from quorate.storage.commit_queue import no_waiter
-from quorate.values.crdt.removals import overlap
+from quorate.values.crdt.removals import replicas_to_overlap
 from quorate.values.pages.layout import may_be_paged
-from quorate.values.plain.operations import FORGOTTEN, shows
+from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR, has_seen_operation
 from quorate.values.requests import PutRequest
 from quorate.values.versions.attempts import name_of_put
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.retention import may_have_dropped
 
-_NOT_LOOKED_UP: Final = "an earlier attempt may have been done, but could not be looked up; retry later"
-_INTERRUPTED: Final = Failure(
+_LOOKUP_FAILED_TEXT: Final = "an earlier attempt may have been done, but could not be looked up; retry later"
+_INTERRUPTED_FAILURE: Final = Failure(
     "unknown", "an earlier attempt may have been done, and the search for it was interrupted; retry later"
 )
 
@@ -56,25 +56,25 @@ async def catch_up(node: NodeContext, put: Put, request: PutRequest) -> int | Fa
     # Give the read only part of the timeout. If the network has just split, the read times out, and the put still needs
     # time to write to fallbacks.
     read_ms = max(1, timeout_ms // (4 if optional else 2))
-    reads = [_read_near(node, put, read_ms)]
+    reads = [_read_own_region(node, put, read_ms)]
     if not optional or _lacks_version(node, key, request):
-        reads += [_read_far(node, put, replicas) for replicas in placement.far]
+        reads += [_read_other_region(node, put, replicas) for replicas in placement.far]
     found = await together([Wait[_ReadOutcome](partial(run, read)) for read in reads])
     paged = [body for bodies, _ in found for body in bodies if may_be_paged(body)]
     await together([node.storage.pages.fetched(0, key, body) for body in paged])
     # Discard the other replicas' records if their pages took too long to fetch. The key may have been deleted and its
     # tombstone purged since, and those records would revive it.
     if paged and clock.monotonic_ms() > ends_ms:
-        return Failure("unknown", f"{_NOT_LOOKED_UP}: fetching the key's collection took too long")
+        return Failure("unknown", f"{_LOOKUP_FAILED_TEXT}: fetching the key's collection took too long")
     try:
         for bodies, _ in found if node.view.version == version else ():
             for body in bodies:
                 node.storage.merge(key, body, bucket, no_waiter, None)
     except (StorageError, PeerError) as error:
-        return Failure("unknown", f"{_NOT_LOOKED_UP}: this node cannot store the other replicas' version: {error}")
+        return Failure("unknown", f"{_LOOKUP_FAILED_TEXT}: this node cannot store the other replicas' version: {error}")
     silent = [member for _, members in found for member in members]
     if silent and not optional:
-        return node.peers.failure("unknown", _NOT_LOOKED_UP, silent)
+        return node.peers.failure("unknown", _LOOKUP_FAILED_TEXT, silent)
     return max(1, int(ends_ms - clock.monotonic_ms()))
 
 
@@ -90,7 +90,7 @@ def _lacks_version(node: NodeContext, key: bytes, request: PutRequest) -> bool:
     return record is None or not descends(record.clock, context.clock)
 
 
-async def _read_near(node: NodeContext, put: Put, timeout_ms: int) -> _ReadOutcome:
+async def _read_own_region(node: NodeContext, put: Put, timeout_ms: int) -> _ReadOutcome:
     """Read the reachable replicas in this region. `repeats.earlier_outcome` accounts for the unreachable ones."""
     usable = node.peers.usable
     r = min(put.bucket.properties.r_before_write, 1 + sum(map(usable, put.placement.other_read_replicas)))
@@ -103,11 +103,11 @@ async def _read_near(node: NodeContext, put: Put, timeout_ms: int) -> _ReadOutco
     return [get.merged] if get.merged else [], list(filter(usable, get.tally.awaited)) if too_few else []
 
 
-async def _read_far(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _ReadOutcome:
+async def _read_other_region(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _ReadOutcome:
     """Read the replicas in another region, whose writes may not have arrived here yet."""
     peers, version = node.peers, node.view.version
     asked = list(filter(peers.usable, replicas))
-    needed = min(len(asked), overlap(len(replicas), put.bucket.w, put.bucket.w))
+    needed = min(len(asked), replicas_to_overlap(len(replicas), put.bucket.w, put.bucket.w))
     work_ms = (put.timeout_ms - peers.patience_ms(asked)) / 2
     if work_ms <= 0:
         return [], asked
@@ -119,7 +119,7 @@ async def _read_far(node: NodeContext, put: Put, replicas: tuple[int, ...]) -> _
 
 def build_retry_question(
     node: NodeContext, placement: Placement, key: bytes, request: PutRequest, first: FirstRound | None
-) -> Question | None:
+) -> ReplacementQuestion | None:
     """Build the question that asks the members whether an earlier attempt at `request` was replaced. None if there is
     no need to ask. Before a second round, `first` is the outcome of the first."""
     if first is None and (placement.coordinates or not is_repeat(request)):
@@ -135,24 +135,24 @@ def build_retry_question(
         return None  # No need to ask: the put will read the same record, and fail with this error.
     here = context_of(held)
     if first is None:
-        is_open = may_have_dropped(here.ended) and not shows(held, request.operation)
-        return Question(key, here.clock, [request.operation]) if is_open else None
+        is_open = may_have_dropped(here.ended) and not has_seen_operation(held, request.operation)
+        return ReplacementQuestion(key, here.clock, [request.operation]) if is_open else None
     body, told, _ = first
     own = decode_record(body).siblings[0]
     if any(may_have_dropped_since(own.ended, one.ended) for one in (told, here)):
-        return Question(key, join(told.clock, here.clock), [name_of_put(own)])
+        return ReplacementQuestion(key, join(told.clock, here.clock), [name_of_put(own)])
     return None
 
 
-async def check_not_replaced(node: NodeContext, question: Question, timeout_ms: int) -> int | Failure:
+async def check_not_replaced(node: NodeContext, question: ReplacementQuestion, timeout_ms: int) -> int | Failure:
     """Ask the members whether the put's first attempt was replaced. Returns the time left if it was not."""
     clock, version = node.ports.clock, node.view.version
     ends_ms = clock.monotonic_ms() + timeout_ms
     await node.late_attempts.ask(question, timeout_ms)
     try:
         if covered_entries(node.storage.deduplication.of(question.key, question.operations[0]), question.clock):
-            return Failure("unknown", FORGOTTEN)
+            return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
     except StorageError:
-        return _INTERRUPTED
+        return _INTERRUPTED_FAILURE
     left_ms = int(ends_ms - clock.monotonic_ms())
-    return left_ms if left_ms > 0 and node.view.version == version else _INTERRUPTED
+    return left_ms if left_ms > 0 and node.view.version == version else _INTERRUPTED_FAILURE

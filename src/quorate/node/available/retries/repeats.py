@@ -15,8 +15,8 @@ from typing import Final
 from quorate.base.failure import Failure
 from quorate.base.keyspace import key_hash, split_storage_key
 from quorate.dynamo.ring.view import Placement
-from quorate.dynamo.store.new_versions import Coordinated
-from quorate.dynamo.store.records import Previous
+from quorate.dynamo.store.new_versions import PreparedPut
+from quorate.dynamo.store.records import PreviousRecord
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Context, Record, encode_record
 from quorate.dynamo.versions.version_vectors import descends
@@ -26,18 +26,26 @@ from quorate.node.common.requests.rules import rules_of
 from quorate.replica.new_versions import result_of_retry
 from quorate.storage.element_types import PARTIAL
 from quorate.values.collections.puts import unread
-from quorate.values.crdt.removals import overlap
+from quorate.values.crdt.removals import replicas_to_overlap
 from quorate.values.elements.elements import has_data_elements
-from quorate.values.plain.operations import AGE_ASSUMED, FORGOTTEN, age_of, done_before, shows
+from quorate.values.plain.operations import (
+    AGE_ASSUMED,
+    OUTCOME_FORGOTTEN_ERROR,
+    age_of,
+    has_seen_operation,
+    sibling_of_earlier_attempt,
+)
 from quorate.values.requests import FIRST_ATTEMPT, PutRequest
 from quorate.values.versions.attempts import has_ended, has_lost
 from quorate.values.versions.contexts import without_unseen_rounds
-from quorate.values.versions.retention import KEY_IS_FULL, has_long_list, is_full, is_long
+from quorate.values.versions.retention import TOO_MANY_RETRIES_ERROR, has_long_ended_list, is_full, is_long
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 
-CUT_OFF: Final = "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
-_NOT_HELD: Final = "no reachable node has the version in this context; read the key again"
-_CALL_MS_MIN: Final = 2_000
+CUT_OFF_TEXT: Final = (
+    "an earlier attempt may have been done, and the nodes that would know cannot be reached; retry later"
+)
+_VERSION_NOT_HELD_TEXT: Final = "no reachable node has the version in this context; read the key again"
+_CLIENT_CALL_MS_MIN: Final = 2_000
 """How long after the first attempt a retry still counts as part of the same client call. Twice the request's timeout
 applies instead if that is longer.
 """
@@ -64,53 +72,53 @@ def is_repeat(request: PutRequest) -> bool:
 
 
 def earlier_outcome(
-    node: NodeContext, placement: Placement, key: bytes, found: Previous, request: PutRequest, left_ms: int
-) -> Coordinated | Failure | None:
+    node: NodeContext, placement: Placement, key: bytes, found: PreviousRecord, request: PutRequest, left_ms: int
+) -> PreparedPut | Failure | None:
     """Return the put's result if an earlier attempt at `request` was applied, or may have been. None means that the put
     must be applied now.
     """
     record, recent = found[0], node.storage.recent
     if placement.coordinates and recent.was_replaced(key, record, request):
         if record is None:
-            return Failure("unknown", FORGOTTEN)
+            return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
         seen = None if request.context is None else without_unseen_rounds(record, request.context)
         result = result_of_retry(unread(record, {} if seen is None else seen.clock), seen, None, key_hash(key))
         return result, encode_record(record), found[1], NO_PREVIOUS, False
     if record is not None and _has_attempt_and_elements(record, request):
-        return Failure("unknown", FORGOTTEN)
+        return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
     if record is not None and has_lost(record, request.operation) and not _may_win_again(request):
-        return Failure("unknown", FORGOTTEN)
+        return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
     if recent.cannot_compare(key, record, (), request):
-        return Failure("unknown", FORGOTTEN)
-    if not request.repeated or shows(record, request.operation):
+        return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
+    if not request.repeated or has_seen_operation(record, request.operation):
         return None
-    if has_long_list(record):
+    if has_long_ended_list(record):
         bucket = node.view.bucket(request.bucket)
         if is_full(record, rules_of(node, bucket, placement)):
-            return Failure("unknown", KEY_IS_FULL)
+            return Failure("unknown", TOO_MANY_RETRIES_ERROR)
     if not is_within_call(request) and _is_cut_off(node, placement, request):
-        return Failure("unknown", CUT_OFF)
+        return Failure("unknown", CUT_OFF_TEXT)
     waited_ms = node.waited_ms(request, left_ms)
     if placement.coordinates and recent.may_be_forgotten(key, record, request, waited_ms):
-        return Failure("unknown", FORGOTTEN)
+        return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
     return None
 
 
-def lacks_version(
+def missing_version_failure(
     node: NodeContext, placement: Placement, key: bytes, record: Record | None, request: PutRequest
 ) -> Failure | None:
     """Return a failure if the put must build on the version that its client read, and `record` lacks that version."""
     context = request.context
     if context is None or not _must_hold_version(node, placement, key, context):
         return None
-    if shows(record, request.operation) or (record and descends(record.clock, context.clock)):
+    if has_seen_operation(record, request.operation) or (record and descends(record.clock, context.clock)):
         return None
     is_old = (context.time >> LOGICAL_BITS) + EXPIRED_KEPT_MS < node.ports.clock.wall_ms()
     if is_old and placement.coordinates and all(map(node.peers.usable, placement.other_read_replicas)):
         # Let the put proceed. The version that was read is old and no replica has it, so it was deleted and purged, and
         # a retry would not find it either.
         return None
-    return Failure("unknown" if is_repeat(request) else "unavailable", _NOT_HELD)
+    return Failure("unknown" if is_repeat(request) else "unavailable", _VERSION_NOT_HELD_TEXT)
 
 
 def _must_hold_version(node: NodeContext, placement: Placement, key: bytes, context: Context) -> bool:
@@ -128,14 +136,14 @@ def _may_miss_a_register(node: NodeContext, placement: Placement, key: bytes, co
     if placement.coordinates and split_storage_key(key)[0] not in node.bootstrap.partitions:
         return False
     written_ms = (context.time >> LOGICAL_BITS) - node.ports.options.clock_skew_max_ms
-    return 0 < node.rings.left_none_ms >= written_ms
+    return 0 < node.rings.left_consensus_mode_ms >= written_ms
 
 
 def _has_attempt_and_elements(record: Record, request: PutRequest) -> bool:
     """True if `record` holds an earlier attempt at `request`, and elements that a retry would remove."""
     if request.context is not None or not has_data_elements(record.elements) or has_ended(record, request.operation):
         return False
-    return done_before(record, request) is not None
+    return sibling_of_earlier_attempt(record, request) is not None
 
 
 def _may_win_again(request: PutRequest) -> bool:
@@ -148,13 +156,13 @@ def is_within_call(request: PutRequest) -> bool:
     """True if the client call that sent the first attempt at `request` has not returned yet."""
     if request.age_ms == FIRST_ATTEMPT or request.age_ms >= AGE_ASSUMED:
         return True
-    return age_of(request) <= max(_CALL_MS_MIN, 2 * request.timeout_ms)
+    return age_of(request) <= max(_CLIENT_CALL_MS_MIN, 2 * request.timeout_ms)
 
 
 def _is_cut_off(node: NodeContext, placement: Placement, request: PutRequest) -> bool:
     """True if unreachable nodes may have acknowledged a write that replaced an earlier attempt."""
     peers, bucket = node.peers, node.view.bucket(request.bucket)
-    needed = overlap(len(placement.read_replicas), bucket.w, request.w or bucket.w)
+    needed = replicas_to_overlap(len(placement.read_replicas), bucket.w, request.w or bucket.w)
     if not placement.coordinates or 1 + sum(map(peers.usable, placement.other_read_replicas)) < needed:
         return True
-    return any(sum(map(peers.usable, far)) < overlap(len(far), bucket.w, bucket.w) for far in placement.far)
+    return any(sum(map(peers.usable, far)) < replicas_to_overlap(len(far), bucket.w, bucket.w) for far in placement.far)

@@ -29,7 +29,7 @@ from quorate.base.keyspace import (
     storage_key,
 )
 from quorate.dynamo.requests import GetRequest
-from quorate.dynamo.ring.buckets import is_read_only
+from quorate.dynamo.ring.buckets import read_only_message
 from quorate.dynamo.versions.record import Context
 from quorate.metadata.table_names import BUCKET_PREFIX
 from quorate.node.common.component import Component
@@ -51,20 +51,20 @@ from quorate.values.transactions.protocol import (
 
 Reply = Callable[[Any], None]
 
-RETIRED: Final = Code.BUCKET_REPLACED.value
+BUCKET_REPLACED_TEXT: Final = Code.BUCKET_REPLACED.value
 RING_DELAY_MS: Final = 50
 """How long a write waits for this node to get a newer ring, after another node has reported the bucket as deleted or
 replaced."""
-CLOSED_WAIT_MS: Final = 2_000
+CLOSED_BUCKET_WAIT_MS: Final = 2_000
 _WRITING_STEPS: Final = (PREPARE, COMMIT, COMMIT_ALL, RUN, RUN_BATCH)
 
 
-def is_refusal(result: object) -> bool:
+def is_replaced_bucket_failure(result: object) -> bool:
     """True if a request did nothing, because its bucket had been deleted or replaced."""
     return isinstance(result, Failure) and result.kind == "unavailable" and result.code is Code.BUCKET_REPLACED
 
 
-def _needs_live(request: GetRequest | PutRequest) -> bool:
+def _needs_live_epoch(request: GetRequest | PutRequest) -> bool:
     """True if the request must be refused once its bucket has been deleted or replaced. False for the steps that finish
     a transaction.
     """
@@ -91,14 +91,16 @@ class LiveBuckets(Component):
         stored = self._view.bucket_epochs.read_as(request.bucket)
         return request if stored is request.bucket else replace(request, bucket=stored)
 
-    def of_put(self, request: PutRequest, reply: Reply, remaining_ms: int) -> tuple[PutRequest, Reply] | None:
+    def direct_put_to_live_epoch(
+        self, request: PutRequest, reply: Reply, remaining_ms: int
+    ) -> tuple[PutRequest, Reply] | None:
         """Direct a put to its bucket's live epoch, and return the put and the callback to use. None if the put has been
         refused, or will start again later."""
         table = self._view.bucket_epochs
-        if not _needs_live(request):
+        if not _needs_live_epoch(request):
             return request, reply
         if table.closed and table.is_closed(request.bucket):
-            self._when_reopened(request, reply, remaining_ms)
+            self._delay_until_reopened(request, reply, remaining_ms)
             return None
         if not table.is_retired(request.bucket):
             return self.with_own_context(request), reply
@@ -106,22 +108,22 @@ class LiveBuckets(Component):
         is_table = request.bucket.startswith(BUCKET_PREFIX)
         stays = may_be_done or (is_table and (remaining_ms > 0 or request.delivery is not None))
         if stays or not is_ordinary(request.step) or request.bucket != bucket_name(request.bucket):
-            reply(Failure("unavailable", RETIRED))
+            reply(Failure("unavailable", BUCKET_REPLACED_TEXT))
             return None
         live = replace(request, bucket=table.live(request.bucket))
         if not is_table:
-            reply = partial(self._on_put, request, live.bucket, reply, remaining_ms, True)
+            reply = partial(self._on_put_result, request, live.bucket, reply, remaining_ms, True)
         return self.with_own_context(live), reply
 
-    def _when_reopened(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
-        """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_WAIT_MS`. Forwarded writes
-        and steps of transactions fail immediately instead."""
+    def _delay_until_reopened(self, request: PutRequest, reply: Reply, remaining_ms: int) -> None:
+        """Delay a write to a closed bucket until the next ring arrives, for at most `CLOSED_BUCKET_WAIT_MS`. Forwarded
+        writes and steps of transactions fail immediately instead."""
 
         def end(is_newer: bool) -> None:
             if is_newer:
                 self._node.put(request, reply)
             else:
-                reply(Failure("unavailable", RETIRED))
+                reply(Failure("unavailable", BUCKET_REPLACED_TEXT))
 
         # A write to a DynamoDB table does not wait either. The table was deleted, and the next ring may remove the
         # `conflicts=none` setting that the write relies on.
@@ -129,7 +131,7 @@ class LiveBuckets(Component):
         if remaining_ms or request.delivery is not None or not is_ordinary(request.step) or is_table:
             end(False)
         else:
-            self._node.rings.newer(self._view.version, CLOSED_WAIT_MS).start(end)
+            self._node.rings.newer(self._view.version, CLOSED_BUCKET_WAIT_MS).start(end)
 
     def has_ended(self, stored: bytes) -> bool:
         """True if no write may begin in this bucket epoch now."""
@@ -141,21 +143,22 @@ class LiveBuckets(Component):
         bulk load, or a step that finishes an earlier write.
         """
         if (put is None or _begins_a_write(put)) and self._view.bucket_epochs.is_live(stored):
-            return Failure("caller", is_read_only(bucket_name(stored)))
+            return Failure("caller", read_only_message(bucket_name(stored)))
         return None
 
     def ends(self, key: bytes, waiting: Sequence[WaitingRequest]) -> bool:
         """True if the bucket of `key` was deleted or replaced. The caller must then fail the `waiting` requests with
-        `RETIRED`. This wraps their reply callbacks, so that requests that had no effect restart in the live epoch."""
+        `BUCKET_REPLACED_TEXT`. This wraps their reply callbacks, so that requests that had no effect restart in the
+        live epoch."""
         if not self._view.bucket_epochs.is_retired(bucket_of_storage_key(key)):
             return False
-        ended = [one for one in waiting if _needs_live(one.request)]
+        ended = [one for one in waiting if _needs_live_epoch(one.request)]
         for one in ended:
             one.reply = partial(self._retry_if_refused, one.request, one.reply)
         return bool(ended)
 
     def _retry_if_refused(self, request: GetRequest | PutRequest, reply: Reply, result: object) -> None:
-        if not is_refusal(result):
+        if not is_replaced_bucket_failure(result):
             reply(result)
         elif isinstance(request, GetRequest):
             self._node.get(request, reply)
@@ -164,13 +167,13 @@ class LiveBuckets(Component):
         else:
             self._node.put(request, reply)
 
-    def _on_put(
+    def _on_put_result(
         self, request: PutRequest, tried: bytes, reply: Reply, remaining_ms: int, may_wait: bool, result: object
     ) -> None:
-        if is_refusal(result) and self.has_ended(tried):
+        if is_replaced_bucket_failure(result) and self.has_ended(tried):
             self._node.put(request, reply, remaining_ms)
-        elif is_refusal(result) and may_wait:
-            again = partial(self._on_put, request, tried, reply, remaining_ms, False, result)
+        elif is_replaced_bucket_failure(result) and may_wait:
+            again = partial(self._on_put_result, request, tried, reply, remaining_ms, False, result)
             self._node.ports.scheduler.call_later(RING_DELAY_MS, again)
         else:
             reply(result)

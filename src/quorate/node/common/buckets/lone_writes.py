@@ -23,7 +23,7 @@ from quorate.node.common.context import NodeContext
 from quorate.replica.late_write_rules import CONTACT_MS
 from quorate.values.requests import PutRequest
 
-ASKED_MAX: Final = 3
+MEMBERS_ASKED_MAX: Final = 3
 ASK_INTERVAL_MS: Final = 100
 WAIT_MS_MAX: Final = 200
 WAITING_MAX: Final = 1_024
@@ -32,7 +32,7 @@ WAITING_MAX: Final = 1_024
 Reply = Callable[[Any], None]
 
 
-class _Waiting(NamedTuple):
+class _WaitingWrite(NamedTuple):
     """A w=1 write that waits until another member of the region answers."""
 
     request: PutRequest
@@ -48,20 +48,22 @@ class LoneWrites(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._clock = node.ports.clock
-        self._spans = node.storage.lone_spans
-        self._contact_until_ms = self._renew_ms = self._ask_ms = float("-inf")
+        self._lone_spans = node.storage.lone_spans
+        self._contact_until_ms = self._renew_due_ms = self._next_ask_ms = float("-inf")
         self._has_stopped_waiting = False
         """True if this node has given up waiting for an answer. Writes then run without delay until contact returns."""
-        self._waiting: list[_Waiting] = []
+        self._waiting_writes: list[_WaitingWrite] = []
         self.on_lone_write: Callable[[], None] = lambda: None
 
     def neighbours(self) -> tuple[int, ...]:
         """The other members of this node's region."""
         return tuple(filter(self._view.is_near, self._view.other_numbers))
 
-    def to_ask(self) -> list[int]:
+    def members_to_ask(self) -> list[int]:
         peers = self._node.peers
-        return [member for member in peers.nearest_first(self.neighbours(), 0) if peers.usable(member)][:ASKED_MAX]
+        return [member for member in peers.nearest_first(self.neighbours(), 0) if peers.usable(member)][
+            :MEMBERS_ASKED_MAX
+        ]
 
     def has_contact(self) -> bool:
         """True if a member answered so recently that this node cannot have missed a completed bucket deletion."""
@@ -70,11 +72,11 @@ class LoneWrites(Component):
     def renew(self) -> None:
         """Ask the nearest members for a sign of contact, unless this node has just done so."""
         now_ms = self._clock.monotonic_ms()
-        if now_ms < self._ask_ms:
+        if now_ms < self._next_ask_ms:
             return
-        members = self.to_ask()
+        members = self.members_to_ask()
         if members:
-            self._ask_ms = now_ms + ASK_INTERVAL_MS
+            self._next_ask_ms = now_ms + ASK_INTERVAL_MS
         # The region's only member needs no contact: no bucket can be deleted or replaced while it is unreachable.
         elif not self.neighbours():
             self._on_contact(now_ms)
@@ -87,29 +89,29 @@ class LoneWrites(Component):
         write, because it has been refused, or queued until a member answers.
         """
         now_ms = self._clock.monotonic_ms()
-        if now_ms < self._renew_ms:
+        if now_ms < self._renew_due_ms:
             return False
         self.renew()
         if now_ms < self._contact_until_ms:
             return False
-        if not self._has_stopped_waiting and len(self._waiting) < WAITING_MAX and self.to_ask():
-            self._waiting.append(_Waiting(request, reply, is_forwarded, caught_up, now_ms + timeout_ms))
-            give_up = partial(self._stop_waiting, self._waiting)
+        if not self._has_stopped_waiting and len(self._waiting_writes) < WAITING_MAX and self.members_to_ask():
+            self._waiting_writes.append(_WaitingWrite(request, reply, is_forwarded, caught_up, now_ms + timeout_ms))
+            give_up = partial(self._give_up_waiting, self._waiting_writes)
             self._node.ports.scheduler.call_later(min(WAIT_MS_MAX, timeout_ms / 2), give_up)
             return True
-        self._stop_waiting(self._waiting)
+        self._give_up_waiting(self._waiting_writes)
         try:
-            self._spans.record_write()
+            self._lone_spans.record_write()
         except Overloaded as error:
-            reply(self._node.load.put_failed(Failure("overloaded", str(error), [], error.retry_after_ms)))
+            reply(self._node.load.count_failed_put(Failure("overloaded", str(error), [], error.retry_after_ms)))
             return True
         self.on_lone_write()
         return False
 
     def _on_answer(self, member: int, asked_ms: float, reply: ContactReply | None) -> None:
         if reply is None:
-            if self._waiting and not self.to_ask():
-                self._stop_waiting(self._waiting)
+            if self._waiting_writes and not self.members_to_ask():
+                self._give_up_waiting(self._waiting_writes)
         elif reply.changed <= self._view.bucket_epochs.changed:
             self._on_contact(asked_ms)
         else:
@@ -119,24 +121,24 @@ class LoneWrites(Component):
 
     def _on_contact(self, asked_ms: float) -> None:
         self._contact_until_ms = max(self._contact_until_ms, asked_ms + CONTACT_MS)
-        self._renew_ms = self._contact_until_ms - CONTACT_MS / 2
+        self._renew_due_ms = self._contact_until_ms - CONTACT_MS / 2
         if self.has_contact():
             self._has_stopped_waiting = False
-            self._start_waiting()
+            self._run_waiting_writes()
 
-    def _stop_waiting(self, waiting: list[_Waiting]) -> None:
-        if waiting is self._waiting and not self.has_contact():
+    def _give_up_waiting(self, waiting: list[_WaitingWrite]) -> None:
+        if waiting is self._waiting_writes and not self.has_contact():
             self._has_stopped_waiting = True
-            self._start_waiting()
+            self._run_waiting_writes()
 
-    def _start_waiting(self) -> None:
+    def _run_waiting_writes(self) -> None:
         node = self._node
-        waiting, self._waiting = self._waiting, []
+        waiting, self._waiting_writes = self._waiting_writes, []
         for one in waiting:
             left_ms = int(one.ends_ms - self._clock.monotonic_ms())
             if left_ms <= 0:
                 one.reply(
-                    node.load.put_failed(Failure("unavailable", "the write timed out before it began; try again"))
+                    node.load.count_failed_put(Failure("unavailable", "the write timed out before it began; try again"))
                 )
             elif one.is_forwarded:
                 node.put(one.request, one.reply, left_ms, one.caught_up)

@@ -35,10 +35,10 @@ class Introductions(Component):
     ) -> None:
         """`state()` describes this node's store. `on_introduced(member)` is called when a member may be used."""
         super().__init__(node)
-        self._state = state
+        self._own_store_state = state
         self._on_introduced = on_introduced
-        self._rounds = 0
-        self._round_of: dict[int, int] = {}
+        self._exchange_count = 0
+        self._exchange_by_peer: dict[int, int] = {}
         """For each peer, the serial number of the `Introduction` exchange in progress. Replies to earlier exchanges are
         ignored.
         """
@@ -47,9 +47,9 @@ class Introductions(Component):
 
     def begin(self, member: int) -> None:
         """Introduce this node to `member`, which has just connected or joined."""
-        self._rounds += 1
-        self._round_of[member] = self._rounds
-        run(self._introduce(member, self._rounds))
+        self._exchange_count += 1
+        self._exchange_by_peer[member] = self._exchange_count
+        run(self._introduce(member, self._exchange_count))
 
     def reintroduce(self) -> None:
         """Repeat the introduction to all connected members, because this node's `StoreState` has changed."""
@@ -58,23 +58,23 @@ class Introductions(Component):
                 self.begin(member)
 
     def on_disconnected(self, member: int) -> None:
-        self._round_of.pop(member, None)
+        self._exchange_by_peer.pop(member, None)
 
     def on_introduction(self, member: int, message: Introduction) -> None:
         self._notify_state(member, message.state)
-        self._ports.transport.send(member, IntroductionReply(message.id, self._state()))
+        self._ports.transport.send(member, IntroductionReply(message.id, self._own_store_state()))
 
     async def _introduce(self, member: int, number: int) -> None:
         """Send an `Introduction` to `member` until it answers, or a newer exchange replaces this one."""
         clock, timeout_ms = self._ports.clock, FIRST_TIMEOUT_MS
-        while self._round_of.get(member) == number:
+        while self._exchange_by_peer.get(member) == number:
             asked_ms = clock.monotonic_ms()
-            reply = await answer(self._peers, member, lambda id: Introduction(id, self._state()), timeout_ms)
+            reply = await answer(self._peers, member, lambda id: Introduction(id, self._own_store_state()), timeout_ms)
             if reply is None:
                 await pause(self._ports, 0 if clock.monotonic_ms() - asked_ms >= timeout_ms else RETRY_DELAY_MS)
                 timeout_ms = min(2 * timeout_ms, TIMEOUT_MAX_MS)
-            elif self._round_of.get(member) == number:
-                del self._round_of[member]
+            elif self._exchange_by_peer.get(member) == number:
+                del self._exchange_by_peer[member]
                 self._notify_state(member, reply.state)
                 self._on_introduced(member)
                 self._peers.detector.on_answer(member, clock.monotonic_ms() - asked_ms)

@@ -15,35 +15,35 @@ from quorate.base.failure import Failure
 from quorate.net.waits import pause, run
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
-from quorate.values.collections.long_writes import precomputing
+from quorate.values.collections.long_writes import precompute_in_steps
 from quorate.values.pages.incremental_write import IncrementalWrite
 from quorate.values.pages.layout import roots_of
 from quorate.values.pages.page_set import PageSet
-from quorate.values.pages.selections import BEING_SELECTED, LongSelection
-from quorate.values.versions.write_rules import Rules
+from quorate.values.pages.selections import BEING_FILTERED_ERROR, LongSelection
+from quorate.values.versions.write_rules import WriteRules
 
 PRECOMPUTATIONS_MAX: Final = 8
 """The most attempts to precompute a write whose record keeps changing. After that, it runs in one long step."""
 _UNSAVED_PAGES_MAX: Final = 1_024
 """Up to this many new pages stay in memory until the write stores its record. If there are more, they are saved
 early."""
-_HOLDER: Final = 0
-_TOO_LATE: Final = Failure(
+_WRITE_HOLDER: Final = 0
+_TIMED_OUT_FAILURE: Final = Failure(
     "unavailable", "the write could not be prepared in time; change fewer members in one command"
 )
-_NOT_SELECTED: Final = Failure("overloaded", BEING_SELECTED, [], 100)
-_BROKEN: Final = Failure("unavailable", "internal error during the write; see the node's log for details")
+_BEING_SELECTED_FAILURE: Final = Failure("overloaded", BEING_FILTERED_ERROR, [], 100)
+_INTERNAL_ERROR: Final = Failure("unavailable", "internal error during the write; see the node's log for details")
 
-_Then = Callable[[Failure | None], None]
+_OnDone = Callable[[Failure | None], None]
 
 
-def precompute(
+def precompute_write(
     node: NodeContext,
     pages: PageSet,
     incremental: IncrementalWrite,
-    rules: Rules,
+    rules: WriteRules,
     one: WaitingRequest | None,
-    then: _Then,
+    then: _OnDone,
 ) -> None:
     """Compute the write `incremental` in short steps, attach the result to `pages`, and call `then`. After a failure,
     nothing has been written.
@@ -61,13 +61,13 @@ def precompute(
             pages.incremental = incremental
             return None  # The write itself will fail with the same error.
         except Exception:  # A bug must not leave the key locked.
-            then(_BROKEN)
+            then(_INTERNAL_ERROR)
             raise
 
     def end(result: Failure | LongSelection | None) -> None:
         if isinstance(result, LongSelection):
             assert one is not None, "only writes of always-writable buckets wait for selections"
-            select(node, result, one.ends_ms, then)
+            select_in_background(node, result, one.ends_ms, then)
         else:
             then(result)
 
@@ -78,16 +78,16 @@ def precompute(
 
 
 async def _precompute(
-    node: NodeContext, pages: PageSet, incremental: IncrementalWrite, rules: Rules, one: WaitingRequest | None
+    node: NodeContext, pages: PageSet, incremental: IncrementalWrite, rules: WriteRules, one: WaitingRequest | None
 ) -> Failure | None:
     ports, base = node.ports, incremental.base
     base_roots = [] if base is None else roots_of(base.elements)
     pages.upcoming = {} if node.storage.cold_reads.is_on else None
-    for roots in precomputing(pages, base, incremental, rules, ports.options.page_fanout):
+    for roots in precompute_in_steps(pages, base, incremental, rules, ports.options.page_fanout):
         if one is not None and (one.answered or ports.clock.monotonic_ms() > one.ends_ms):
-            return _TOO_LATE
+            return _TIMED_OUT_FAILURE
         if len(pages.made) > _UNSAVED_PAGES_MAX:
-            node.storage.pages.save(pages, _HOLDER, [*roots, *base_roots])
+            node.storage.pages.save(pages, _WRITE_HOLDER, [*roots, *base_roots])
         await pause(ports, 0)
         while pages.upcoming:
             await node.storage.cold_reads.warmed(
@@ -97,7 +97,7 @@ async def _precompute(
     return None
 
 
-def select(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _Then) -> None:
+def select_in_background(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _OnDone) -> None:
     """Filter a large collection in the background, as `wanted` describes, and call `then`. Give up after half the time
     until `ends_ms`, to leave the rest for the write itself."""
     waiting = [then]
@@ -108,7 +108,7 @@ def select(node: NodeContext, wanted: LongSelection, ends_ms: float, then: _Then
 
     patience_ms = (ends_ms - node.ports.clock.monotonic_ms()) / 2
     if patience_ms < 1:
-        end(_NOT_SELECTED)
+        end(_BEING_SELECTED_FAILURE)
     else:
-        node.ports.scheduler.call_later(patience_ms, lambda: end(_NOT_SELECTED))
+        node.ports.scheduler.call_later(patience_ms, lambda: end(_BEING_SELECTED_FAILURE))
     node.storage.pages.select(wanted, end)

@@ -36,7 +36,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.replica.pages.messages import PagesAsk, PagesOffer, PagesReply
 from quorate.replica.pages.selections import Selector
-from quorate.values.collections.members import TOO_MUCH
+from quorate.values.collections.members import READ_TOO_LARGE_ERROR
 from quorate.values.pages.missing import LongMerge, PagesMissing
 from quorate.values.pages.page_set import LEAF, PageSet, children_in, id_of, page_key, rows_in
 from quorate.values.pages.selections import LongSelection
@@ -54,7 +54,7 @@ ordinary command misses once on each level of each tree.
 """
 _PREFETCHED_DOUBLINGS_MAX: Final = 10
 
-_Fetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
+_QueuedFetch = tuple[Sequence[bytes], int, Callable[[bool], None], Record | None]
 """A queued fetch: the roots, the member to ask first (0: any), the callback, and any record to merge afterwards."""
 
 
@@ -64,22 +64,22 @@ class PageTransfer(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._page_store = store = node.storage.pages
-        self._waiting: dict[bytes, deque[_Fetch]] = {}
+        self._fetches_by_key: dict[bytes, deque[_QueuedFetch]] = {}
         """The queue of fetches for each storage key. The first one is running."""
         self.fetching: dict[bytes, dict[bytes, None]] = {}
         """For each storage key, the subtrees that its running fetch has completed."""
-        self._disconnections: dict[int, int] = {}
+        self._disconnection_counts: dict[int, int] = {}
         store.may_log = self.may_log
-        store.defer = self._defer
+        store.defer = self._defer_message
         store.fetch = self.fetch
         store.supply = self.supply
         store.select = Selector(node.ports, store, node.storage.cold_reads, self._fetch_for_read).select
-        node.peers.dispatch.register({PagesOffer: self._on_offer})
-        node.peers.dispatch.register({PagesAsk: self._on_ask, PagesReply: node.peers.dispatch.on_reply})
+        node.peers.dispatch.register({PagesOffer: self._on_pages_offer})
+        node.peers.dispatch.register({PagesAsk: self._on_pages_ask, PagesReply: node.peers.dispatch.on_reply})
 
     def on_disconnected(self, member: int) -> None:
         """Drop the waiting messages from `member`, as if they had been lost with the connection."""
-        self._disconnections[member] = self._disconnections.get(member, 0) + 1
+        self._disconnection_counts[member] = self._disconnection_counts.get(member, 0) + 1
 
     # --- sending ---
 
@@ -88,7 +88,7 @@ class PageTransfer(Component):
         they often lack the page that a patch applies to."""
         return not self._view.placement_of(key).far
 
-    def _on_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
+    def _on_pages_ask(self, member: int, message: PagesAsk, age_ms: float) -> None:
         key, found, size_bytes = message.key, list[bytes](), 0
         wanted = list(message.pages)
         try:
@@ -111,7 +111,7 @@ class PageTransfer(Component):
 
     # --- receiving ---
 
-    def _on_offer(self, member: int, message: PagesOffer, age_ms: float) -> None:
+    def _on_pages_offer(self, member: int, message: PagesOffer, age_ms: float) -> None:
         def done(fetched: bool) -> None:
             if fetched:
                 self._page_store.hold(message.key, message.holder, message.roots)
@@ -119,13 +119,13 @@ class PageTransfer(Component):
 
         self.fetch(message.key, message.roots, member, done)
 
-    def _defer(self, member: int, message: PeerMessage, age_ms: float, missing: PagesMissing) -> None:
-        clock, disconnections = self._ports.clock, self._disconnections.get(member)
+    def _defer_message(self, member: int, message: PeerMessage, age_ms: float, missing: PagesMissing) -> None:
+        clock, disconnections = self._ports.clock, self._disconnection_counts.get(member)
         came_ms = clock.monotonic_ms()
 
         def deliver() -> None:
             try:
-                if self._disconnections.get(member) == disconnections:
+                if self._disconnection_counts.get(member) == disconnections:
                     self._peers.dispatch.deliver(member, message, age_ms + clock.monotonic_ms() - came_ms)
             except PeerError as error:
                 log.warning("dropped a message from %s: %s", self._peers.names([member])[0], error)
@@ -151,39 +151,39 @@ class PageTransfer(Component):
         merged: Record | None = None,
     ) -> None:
         """Fetch and store the page trees under `roots`. A key's fetches run in turn, as they need similar pages."""
-        waiting = self._waiting.get(key)
+        waiting = self._fetches_by_key.get(key)
         if waiting is not None:
             waiting.append((roots, member, done, merged))
             if len(waiting) > PAGE_FETCHES_WAITING_MAX:
                 oldest = waiting[1]
                 del waiting[1]
                 oldest[2](False)
-        elif len(self._waiting) >= PAGE_FETCHES_MAX or self._read_only_mode.reason:
+        elif len(self._fetches_by_key) >= PAGE_FETCHES_MAX or self._read_only_mode.reason:
             done(False)
         else:
-            self._waiting[key] = deque([(roots, member, done, merged)])
-            self._ports.scheduler.call_soon(lambda: self._begin(key))
+            self._fetches_by_key[key] = deque([(roots, member, done, merged)])
+            self._ports.scheduler.call_soon(lambda: self._start_next_fetch(key))
 
-    def _begin(self, key: bytes) -> None:
-        roots, member, done, merged = self._waiting[key][0]
+    def _start_next_fetch(self, key: bytes) -> None:
+        roots, member, done, merged = self._fetches_by_key[key][0]
         staged = self.fetching[key] = {}
 
         def end(fetched: bool) -> None:
             self._page_store.stage(key, self.fetching.pop(key), self._page_store.staged(key) if fetched else ())
-            self._waiting[key].popleft()
-            has_more = bool(self._waiting[key])
+            self._fetches_by_key[key].popleft()
+            has_more = bool(self._fetches_by_key[key])
             if not has_more:
-                del self._waiting[key]
+                del self._fetches_by_key[key]
             try:
                 # Call `done` before the next fetch begins. That fetch may change the record, which would make the
                 # waiting message wait again.
                 done(fetched)
             finally:
                 if has_more:
-                    self._ports.scheduler.call_soon(lambda: self._begin(key))
+                    self._ports.scheduler.call_soon(lambda: self._start_next_fetch(key))
 
         async def work() -> bool:
-            if not await self._fetch_trees(key, roots, self._sources(key, member), staged):
+            if not await self._fetch_trees(key, roots, self._source_members(key, member), staged):
                 return False
             try:
                 if not self._read_only_mode.reason:
@@ -207,7 +207,7 @@ class PageTransfer(Component):
                 staged.update(dict.fromkeys([page for page in batch if self._page_store.keeps(key, page)]))
                 while missing := [page for page in batch if page not in staged]:
                     found = {page: encoded for page in missing if (encoded := self._page_store.cached(page))}
-                    found = found or await self._download(key, missing, roots, sources, PAGES_TIMEOUT_MS)
+                    found = found or await self._download_pages(key, missing, roots, sources, PAGES_TIMEOUT_MS)
                     children = [child for encoded in found.values() for child in children_in(encoded)]
                     if not found or not await complete(children) or self._read_only_mode.reason:
                         return False
@@ -227,12 +227,12 @@ class PageTransfer(Component):
         others = [one for one in self._view.placement_of(key).read_replicas if one != self._ports.number]
         return bool(others) and all(map(self._peers.usable, others))
 
-    def _sources(self, key: bytes, first: int) -> list[int]:
+    def _source_members(self, key: bytes, first: int) -> list[int]:
         placement = self._view.placement_of(key)
         members = dict.fromkeys([first, *self._peers.in_order(placement.read_replicas), *placement.all_replicas])
         return [one for one in members if one and one != self._ports.number and self._peers.connected(one)]
 
-    async def _download(
+    async def _download_pages(
         self,
         key: bytes,
         ids: Sequence[bytes],
@@ -266,7 +266,7 @@ class PageTransfer(Component):
         else:
             self._page_store.select(missing, reply)
 
-    async def _are_on_disk(self, pages: PageSet, ids: Sequence[bytes]) -> bool:
+    async def _load_from_disk(self, pages: PageSet, ids: Sequence[bytes]) -> bool:
         """Load the pages `ids` from disk. Returns True if this node stores their tree, so no peer need be asked."""
         try:
             wanted = [*ids, *_neighbour_pages(pages, ids, _DISK_MISSES_BEFORE_PREFETCH)]
@@ -277,15 +277,15 @@ class PageTransfer(Component):
 
     async def _fetch_for_read(self, pages: PageSet, ids: Sequence[bytes]) -> Failure | None:
         pages.misses += 1
-        if pages.is_cold is not None and await self._are_on_disk(pages, ids):
+        if pages.is_cold is not None and await self._load_from_disk(pages, ids):
             return None
-        sources, timeout_ms = self._sources(pages.key, 0), self._ports.options.request_timeout_ms
+        sources, timeout_ms = self._source_members(pages.key, 0), self._ports.options.request_timeout_ms
         # Lists that serve as queues are accessed at their ends, so fetch both ends in one round trip.
         ends = len(ids) == 1 and pages.misses <= _MISSES_BEFORE_PREFETCH
         wanted = [*ids, *_neighbour_pages(pages, ids, _MISSES_BEFORE_PREFETCH)]
         while wanted and pages.fetched_bytes <= 2 * COLLECTION_READ_BYTES_MAX:
             batch = wanted[:PAGES_ASKED_MAX]
-            found = await self._download(pages.key, batch, pages.roots, sources, timeout_ms, ends)
+            found = await self._download_pages(pages.key, batch, pages.roots, sources, timeout_ms, ends)
             if not found:
                 break
             try:
@@ -298,7 +298,11 @@ class PageTransfer(Component):
             wanted[:PAGES_ASKED_MAX] = [page for page in batch if page not in found]
         if all(page in pages.fetched for page in ids):
             return None
-        return Failure("caller", TOO_MUCH) if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX else _PAGES_REMOVED
+        return (
+            Failure("caller", READ_TOO_LARGE_ERROR)
+            if pages.fetched_bytes > 2 * COLLECTION_READ_BYTES_MAX
+            else _PAGES_REMOVED
+        )
 
 
 def _neighbour_pages(pages: PageSet, ids: Sequence[bytes], patience: int) -> list[bytes]:

@@ -20,7 +20,7 @@ from quorate.net.messages import Status
 from quorate.net.waits import pause, run
 from quorate.node.common.context import NodeContext
 from quorate.replica.pages.messages import PagesOffer
-from quorate.values.pages.adoption import BUILDERS, Adoption
+from quorate.values.pages.adoption import BUILDER_MEMBER_NUMBER, Adoption
 from quorate.values.pages.layout import roots_of
 from quorate.values.pages.page_set import PageSet
 
@@ -34,7 +34,7 @@ class TreeBuilder:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
         self.fanout = node.ports.options.page_fanout
-        self._last: dict[bytes, Dot] = {}
+        self._last_dot_by_key: dict[bytes, Dot] = {}
         """The dot (actor and counter) of the last collection built for each key. Its actor is reused, so that the key's
         version vector does not grow.
         """
@@ -42,19 +42,19 @@ class TreeBuilder:
     def begin(self, key: bytes, clock: VersionVector, time: int) -> _NewTree:
         """Begin a new page tree for `key`."""
         node = self._node
-        actor, counter = self._last.pop(key, (0, 0))
+        actor, counter = self._last_dot_by_key.pop(key, (0, 0))
         if actor not in clock or end_of_block(clock[actor]) != end_of_block(counter):
-            actor, counter = make_actor(BUILDERS, node.ports.rng.below(EPOCH_MASK)), 0
+            actor, counter = make_actor(BUILDER_MEMBER_NUMBER, node.ports.rng.below(EPOCH_MASK)), 0
         counter = end_of_block(counter) + 1
-        self._last[key] = (actor, counter)
-        if len(self._last) > PAGED_KEYS_NOTED_MAX:
-            del self._last[next(iter(self._last))]
+        self._last_dot_by_key[key] = (actor, counter)
+        if len(self._last_dot_by_key) > PAGED_KEYS_NOTED_MAX:
+            del self._last_dot_by_key[next(iter(self._last_dot_by_key))]
         return _NewTree(node, key, (actor, counter, node.storage.new_versions.time_after(time)))
 
     def discard(self, key: bytes, refused: Adoption) -> None:
         """Take back the counter of a refused tree, so that the key's next tree can reuse it."""
-        if refused.top is not None and self._last.get(key) == (refused.top.actor, refused.counter):
-            self._last[key] = (refused.top.actor, refused.counter - 1)
+        if refused.top is not None and self._last_dot_by_key.get(key) == (refused.top.actor, refused.counter):
+            self._last_dot_by_key[key] = (refused.top.actor, refused.counter - 1)
 
     def keep(self, pages: PageSet) -> None:
         """Protect the trees that `pages` reads from garbage collection."""
@@ -77,7 +77,7 @@ class _NewTree:
         self.pages = node.storage.pages.of(key)
         self.event = event
         self._unoffered_bytes = 0
-        self._left_out: list[int] = []
+        self._failed_replicas: list[int] = []
 
     def save(self, roots: list[bytes], is_complete: bool, reply: Callable[[str], None]) -> None:
         run(self._save_and_offer(roots, is_complete), reply)
@@ -94,7 +94,7 @@ class _NewTree:
         if self._unoffered_bytes >= (1 if is_complete else PAGES_REPLY_BYTES_MAX):
             self._unoffered_bytes = 0
             peers, replicas = node.peers, node.view.placement_of(key).other_write_replicas
-            asked = [one for one in replicas if one not in self._left_out and peers.usable(one)]
+            asked = [one for one in replicas if one not in self._failed_replicas and peers.usable(one)]
             found = await answers(peers, asked, lambda id_: PagesOffer(id_, key, roots, holder), _OFFER_TIMEOUT_MS)
-            self._left_out += [one for one in asked if one not in found or found[one].status != Status.OK]
+            self._failed_replicas += [one for one in asked if one not in found or found[one].status != Status.OK]
         return ""

@@ -18,7 +18,7 @@ from quorate.base.node_ports import Ports
 from quorate.dynamo.ring.buckets import majority
 from quorate.metadata.view import NodeView
 
-_ADVICE: Final = "Correct the clock, and run chrony or systemd-timesyncd on all hosts"
+_CLOCK_ADVICE: Final = "Correct the clock, and run chrony or systemd-timesyncd on all hosts"
 
 log = logging.getLogger(__name__)
 
@@ -29,27 +29,27 @@ class Clocks:
     def __init__(self, ports: Ports, view: NodeView) -> None:
         self._ports = ports
         self._view = view
-        self._epochs_ms: dict[int, float] = {}
+        self._clock_offsets_ms: dict[int, float] = {}
         """For each connected peer, its wall clock minus this node's monotonic clock."""
         self.notice = ""
         """A warning for `quorate status` if clocks differ, and no majority shows which is right."""
-        ports.tasks.add("clock-check", self._check, ports.options.clock_check_interval_ms or None)
+        ports.tasks.add("clock-check", self._check_own_clock, ports.options.clock_check_interval_ms or None)
 
     def on_time(self, member: int, wall_ms: int) -> None:
         """Record the wall clock that `member` has sent. 0 means that it has sent none."""
         if not wall_ms or not self._ports.options.clock_check_interval_ms:
             return
-        is_first = member not in self._epochs_ms
-        self._epochs_ms[member] = wall_ms - self._ports.clock.monotonic_ms()
+        is_first = member not in self._clock_offsets_ms
+        self._clock_offsets_ms[member] = wall_ms - self._ports.clock.monotonic_ms()
         # Check immediately, so that a node that starts with a wrong clock stops serving before its peers send it
         # requests.
         if is_first:
-            self._check()
+            self._check_own_clock()
 
     def on_disconnected(self, member: int) -> None:
-        self._epochs_ms.pop(member, None)
+        self._clock_offsets_ms.pop(member, None)
 
-    def _check(self) -> float:
+    def _check_own_clock(self) -> float:
         wrong, self.notice = self._clock_problems()
         if wrong and not self._view.wrong_clock:
             log.error("not serving: %s", wrong)
@@ -68,14 +68,14 @@ class Clocks:
         skew_ms, needed = self._ports.options.clock_skew_max_ms, majority(hosts)
         far_ms = sorted([offset_ms for offset_ms in offsets_ms if abs(offset_ms) > skew_ms])
         if shared_ms := _shared_offset_ms(far_ms, skew_ms, needed):
-            return f"its clock is {_difference(shared_ms)} those of most hosts. {_ADVICE}", ""
+            return f"its clock is {_describe_offset(shared_ms)} those of most hosts. {_CLOCK_ADVICE}", ""
         agreeing = 1 + len(offsets_ms) - len(far_ms)
         if agreeing >= needed or (offsets_ms and not far_ms):
             return "", ""
         if self._view.wrong_clock and len(offsets_ms) < hosts - 1:
             # Keep the earlier verdict while some hosts are missing. Losing a peer does not make this clock right.
             return self._view.wrong_clock, ""
-        return "", f"its clock is {_difference(far_ms[0])} that of another host. {_ADVICE}" if far_ms else ""
+        return "", f"its clock is {_describe_offset(far_ms[0])} that of another host. {_CLOCK_ADVICE}" if far_ms else ""
 
     def _offsets_ms(self) -> tuple[list[float], int]:
         """Return how far this clock is ahead of each other host that has sent its time, and the number of hosts.
@@ -87,7 +87,9 @@ class Clocks:
         has_hosts = len({member.host for member in members}) > 1
         host_of = {member.number: member.host if has_hosts else member.name for member in members}
         own_ms = clock.wall_ms() - clock.monotonic_ms()
-        offsets_ms = {host_of[peer]: own_ms - epoch_ms for peer, epoch_ms in self._epochs_ms.items() if peer in host_of}
+        offsets_ms = {
+            host_of[peer]: own_ms - epoch_ms for peer, epoch_ms in self._clock_offsets_ms.items() if peer in host_of
+        }
         offsets_ms.pop(host_of.get(self._ports.number, ""), None)
         return list(offsets_ms.values()), len(set(host_of.values()))
 
@@ -98,5 +100,5 @@ def _shared_offset_ms(offsets_ms: list[float], skew_ms: int, needed: int) -> flo
     return max((lowest for lowest, highest in groups if highest <= lowest + skew_ms), default=0.0)
 
 
-def _difference(offset_ms: float) -> str:
+def _describe_offset(offset_ms: float) -> str:
     return f"{abs(offset_ms) / 1000:,.0f} s {'ahead of' if offset_ms > 0 else 'behind'}"

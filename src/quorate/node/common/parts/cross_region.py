@@ -34,17 +34,17 @@ from quorate.values.pages.layout import may_be_paged
 
 FAR_TIMEOUT_MS: Final = 10_000
 """How long a sender waits for another region."""
-NEAR_TIMEOUT_MS: Final = 2_000
+OWN_REGION_TIMEOUT_MS: Final = 2_000
 """How long a receiver waits for the replicas in its own region."""
 FAR_HINTS_DIVISOR: Final = 2
 """Hints for other regions may use only half of the space for hints."""
-DELAY_WEIGHT: Final = 0.05
+DELAY_SMOOTHING_WEIGHT: Final = 0.05
 
-Done = Callable[[bool], None]
+OnRegionStored = Callable[[bool], None]
 """Called with True if the region has stored the record."""
 
 
-class _Copy:
+class _RegionTransfer:
     """The transfer of one record to another region. It tries that region's replicas in turn."""
 
     __slots__ = (
@@ -69,7 +69,7 @@ class _Copy:
         key: bytes,
         body: bytes,
         flags: int,
-        done: Done | None,
+        done: OnRegionStored | None,
     ) -> None:
         """`write_replicas` are the key's replicas in the target region, and `replica` is the one to ask first."""
         self._cross_region = far
@@ -85,9 +85,9 @@ class _Copy:
         left_ms = int(self.sent_ms + FAR_TIMEOUT_MS - far.ports.clock.monotonic_ms())
         message = FarWrite(self.id, max(1, left_ms), far.view.version, self.key, self.body, self.flags)
         if not far.ports.transport.send(self.replica, message):
-            self._ask_next()
+            self._try_next_replica()
 
-    def _ask_next(self) -> None:
+    def _try_next_replica(self) -> None:
         while self._other_replicas:
             other = self._other_replicas.pop(0)
             if self._cross_region.peers.usable(other):
@@ -100,11 +100,11 @@ class _Copy:
         if member == self.replica and message.status == Status.OK:
             self._cross_region.end(self, True)
         elif member == self.replica:
-            self._ask_next()
+            self._try_next_replica()
 
     def on_disconnected(self, member: int) -> None:
         if member == self.replica:
-            self._ask_next()
+            self._try_next_replica()
 
     def on_time(self) -> None:
         self._cross_region.end(self, False)
@@ -147,7 +147,7 @@ class CrossRegionReplication:
         body: bytes,
         flags: int,
         placement: Placement,
-        done: Done | None = None,
+        done: OnRegionStored | None = None,
         push: PagesPush | None = None,
     ) -> None:
         """Send a stored record to each other region, and call `done` once per region.
@@ -161,7 +161,7 @@ class CrossRegionReplication:
                 if done is not None:
                     done(False)
                 continue
-            copy = _Copy(self, target, write_replicas, key, body, flags, done)
+            copy = _RegionTransfer(self, target, write_replicas, key, body, flags, done)
             self.in_flight_bytes += len(body)
             if push is not None:
                 self.ports.transport.send(target, push)
@@ -185,14 +185,14 @@ class CrossRegionReplication:
         members = sorted(write_replicas, key=lambda one: not peers.usable(one))
         return _is_stored(await answers_until(self.ports, peers, members, write, timeout_ms, _is_stored, hedge_ms))
 
-    def end(self, copy: _Copy, stored: bool) -> None:
+    def end(self, copy: _RegionTransfer, stored: bool) -> None:
         """End the transfer `copy`. If the region has not acknowledged the record, keep a hint for it."""
         self.peers.requests.close(copy.id)
         self.in_flight_bytes -= len(copy.body)
         if stored:
             delay_ms = self.ports.clock.monotonic_ms() - copy.sent_ms
             before_ms = self.delays_ms.get(copy.replica, delay_ms)
-            self.delays_ms[copy.replica] = before_ms + DELAY_WEIGHT * (delay_ms - before_ms)
+            self.delays_ms[copy.replica] = before_ms + DELAY_SMOOTHING_WEIGHT * (delay_ms - before_ms)
         else:
             replica = copy.replica if self.peers.usable(copy.replica) else copy.write_replicas[0]
             self._keep_cross_region_hint(replica, copy.key, copy.body, copy.flags)
@@ -290,12 +290,12 @@ class _RelayedWrite:
         """Pairs of (replicas, acknowledgements needed from them). A moving partition has one pair for its old replicas
         and one for its new."""
         self._is_committed: bool | None = None
-        self.id = far.peers.requests.open(self, NEAR_TIMEOUT_MS)
+        self.id = far.peers.requests.open(self, OWN_REGION_TIMEOUT_MS)
 
     def start(self) -> None:
         """Send the record to the usable replicas, and keep hints for the others."""
         far, message = self._cross_region, self.message
-        write = Write(self.id, NEAR_TIMEOUT_MS, far.view.version, message.key, message.body, self.flags)
+        write = Write(self.id, OWN_REGION_TIMEOUT_MS, far.view.version, message.key, message.body, self.flags)
         for replica in self._awaited.copy():
             if not far.peers.usable(replica) or not far.ports.transport.send(replica, write):
                 self._on_replica_answer(replica, False)

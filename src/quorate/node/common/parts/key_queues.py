@@ -12,17 +12,17 @@ from quorate.base.failure import Failure
 from quorate.base.limits import CHANGES_WAITING_MAX
 from quorate.dynamo.parts import Parts
 from quorate.dynamo.requests import GetRequest
-from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts, is_long
+from quorate.values.elements.changes import ASSIGN, CLEAR, EXCHANGE, PATCH, adopts_tree, is_long
 from quorate.values.leased_writes import takes_data
 from quorate.values.requests import PutRequest
 
-_PATCHES_MAX: Final = 32
+_STRING_EDITS_MAX: Final = 32
 """The most APPENDs and SETRANGEs in one operation. Each copies the whole string, and blocks the event loop."""
-_BUSY: Final = "too many writes are queued for this key; try again later"
-_TOO_LATE: Final = (
+_QUEUE_FULL_TEXT: Final = "too many writes are queued for this key; try again later"
+_TIMED_OUT_QUEUED_TEXT: Final = (
     "the request timed out behind other requests for the same key, whose replicas are busy or not responding"
 )
-_SLOW: Final = "the write was sent but not acknowledged in time, so it may or may not take effect"
+_UNACKNOWLEDGED_TEXT: Final = "the write was sent but not acknowledged in time, so it may or may not take effect"
 
 
 class WaitingRequest:
@@ -50,32 +50,36 @@ class WaitingRequest:
         """True if this node holds the key's cross-region lease for this request
         (`node.available.leases.first_region`)."""
         self.answered = False
-        self._id = 0
+        self._timer_id = 0
 
     def wait(self, timeout_ms: int) -> None:
         """Start the timer that fails this request after `timeout_ms`."""
-        self._id = self._parts.peers.requests.open(self, timeout_ms)
+        self._timer_id = self._parts.peers.requests.open(self, timeout_ms)
 
     def hold(self) -> None:
         """Mark the request as not begun, and start its timer, so that it can wait outside the queue."""
         self.begun = False
-        if not self._id:
+        if not self._timer_id:
             self.wait(max(1, int(self.ends_ms - self._parts.ports.clock.monotonic_ms())))
 
     def answer(self, result: Any) -> None:
         """Send the reply, unless the request has already timed out."""
         if not self.answered:
             self.answered = True
-            self._parts.peers.requests.close(self._id)
+            self._parts.peers.requests.close(self._timer_id)
             self.reply(result)
 
     def on_time(self) -> None:
         load = self._parts.load
         if isinstance(self.request, GetRequest):
-            self.answer(load.get_failed(Failure("unavailable", _TOO_LATE)))
+            self.answer(load.count_failed_get(Failure("unavailable", _TIMED_OUT_QUEUED_TEXT)))
         else:
-            failure = Failure("unknown", _SLOW) if self.begun else Failure("unavailable", _TOO_LATE)
-            self.answer(load.put_failed(failure))
+            failure = (
+                Failure("unknown", _UNACKNOWLEDGED_TEXT)
+                if self.begun
+                else Failure("unavailable", _TIMED_OUT_QUEUED_TEXT)
+            )
+            self.answer(load.count_failed_put(failure))
 
     def on_disconnected(self, member: int) -> None:
         pass
@@ -98,7 +102,7 @@ class KeyQueues:
     ) -> None:
         """`begin(key, requests, done)` serves the requests, and calls `done(key)` once all are answered."""
         self._parts = parts
-        self._begin = begin
+        self._begin_operation = begin
         self.waiting: dict[bytes, list[WaitingRequest]] = {}
         """For each storage key with a running operation, the requests that wait for it to end."""
 
@@ -117,23 +121,23 @@ class KeyQueues:
         waiting = self.waiting.get(key)
         if waiting is None:
             self.waiting[key] = []
-            self._begin(key, [one], self._next)
+            self._begin_operation(key, [one], self._start_next_operation)
         elif len(waiting) < CHANGES_WAITING_MAX:
             waiting.append(one)
             one.wait(timeout_ms)
         else:
-            reply(self._parts.load.put_failed(Failure("overloaded", _BUSY, [], 100)))
+            reply(self._parts.load.count_failed_put(Failure("overloaded", _QUEUE_FULL_TEXT, [], 100)))
 
     def resume(self, key: bytes, requests: list[WaitingRequest]) -> None:
         """Put requests back at the front of the queue, after they have waited outside it (`WaitingRequest.hold`)."""
         is_idle = key not in self.waiting
         self.waiting.setdefault(key, [])[:0] = requests
         if is_idle:
-            self._next(key)
+            self._start_next_operation(key)
 
-    def _next(self, key: bytes) -> None:
+    def _start_next_operation(self, key: bytes) -> None:
         """Start the next operation for `key`, because the previous one has ended."""
-        self._end_overdue(self.waiting[key])
+        self._fail_overdue(self.waiting[key])
         waiting = [one for one in self.waiting[key] if not one.answered]
         if not waiting:
             del self.waiting[key]
@@ -142,9 +146,9 @@ class KeyQueues:
         waiting, self.waiting[key] = waiting[:count], waiting[count:]
         for one in waiting:
             one.begun = True
-        self._begin(key, waiting, self._next)
+        self._begin_operation(key, waiting, self._start_next_operation)
 
-    def _end_overdue(self, waiting: list[WaitingRequest]) -> None:
+    def _fail_overdue(self, waiting: list[WaitingRequest]) -> None:
         """Fail the requests whose deadlines have passed. After a process pause, their timers may not have fired yet."""
         if waiting:
             now_ms = self._parts.ports.clock.monotonic_ms()
@@ -166,7 +170,7 @@ def _count_batchable_requests(waiting: list[WaitingRequest]) -> int:
         if isinstance(request, PutRequest) and (changes := request.changes):
             patches += int(changes[0].action == PATCH)
             count += len(changes)
-            if adopts(changes) or is_long(changes) or patches > _PATCHES_MAX or count > CHANGES_WAITING_MAX:
+            if adopts_tree(changes) or is_long(changes) or patches > _STRING_EDITS_MAX or count > CHANGES_WAITING_MAX:
                 return max(1, place)
             if request.origin_node is None:
                 has_others = True

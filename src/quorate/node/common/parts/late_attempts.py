@@ -30,20 +30,20 @@ from quorate.net.waits import admission, pause
 from quorate.node.common.parts.messages import BacklogAsk
 from quorate.node.common.parts.peers import NodePeers
 from quorate.replica.retries.deduplication import attempts_in_doubt, covered_entries
-from quorate.replica.retries.deduplication_store import ENTRY_ROWS
+from quorate.replica.retries.deduplication_store import ENTRY_ROW_PREFIX
 from quorate.replica.retries.messages import DeduplicationAsk, DeduplicationReply
 from quorate.replica.storage import NodeStorage
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.versions.write_rules import EXPIRED_KEPT_MS
 
 _PASS_INTERVAL_MS: Final = 500
-_BACKGROUND_MS: Final = 5_000
+_BACKGROUND_TIMEOUT_MS: Final = 5_000
 _IDLE_PASSES: Final = 60
 """How many runs of the background check are skipped while the same members stay unreachable."""
 _COLLECT_INTERVAL_MS: Final = EXPIRED_KEPT_MS // 2
 
 
-class Question(NamedTuple):
+class ReplacementQuestion(NamedTuple):
     """Asks whether any of the writes with the ids `operations` was replaced by a write that `clock` covers."""
 
     key: bytes
@@ -53,9 +53,9 @@ class Question(NamedTuple):
     """The dots of the record's siblings. Answers are cached until the dots change. If empty, answers are not cached."""
 
 
-def question_about(key: bytes, record: Record) -> Question:
+def question_about(key: bytes, record: Record) -> ReplacementQuestion:
     operations = [one.operation for one in attempts_in_doubt(record)[:DEDUPLICATION_ASKED_MAX]]
-    return Question(key, record.clock, operations, tuple([one.dot for one in record.siblings]))
+    return ReplacementQuestion(key, record.clock, operations, tuple([one.dot for one in record.siblings]))
 
 
 class LateAttempts:
@@ -76,10 +76,10 @@ class LateAttempts:
         self._peers = peers
         self._load = load
         self._storage = storage
-        self._answers_by_key: dict[bytes, tuple[Question, set[int]]] = {}
+        self._answers_by_key: dict[bytes, tuple[ReplacementQuestion, set[int]]] = {}
         """For each storage key, the last question about it and the members that have answered."""
         self._has_new_keys = self._had_no_backlog = False
-        self._missing_at_pass: list[int] = []
+        self._missing_at_last_pass: list[int] = []
         self._skipped_passes = 0
         self._settle_task = ports.tasks.add("late-retries", self._settle_if_due)
         ports.tasks.add("deduplication-cleanup", self._collect_if_no_backlog, _COLLECT_INTERVAL_MS)
@@ -88,7 +88,7 @@ class LateAttempts:
         storage.deduplication.on_key_in_doubt = self._on_key_in_doubt
         peers.dispatch.register(
             {
-                DeduplicationAsk: self._on_ask,
+                DeduplicationAsk: self._on_deduplication_ask,
                 BacklogAsk: self._on_backlog_ask,
                 DeduplicationReply: peers.dispatch.on_reply,
             }
@@ -106,11 +106,11 @@ class LateAttempts:
         needs `ask` only after contact with a member was lost, because nothing else can make it arrive late.
         """
         attempts = attempts_in_doubt(record)
-        if not attempts or not (any(one.operation in one.ended for one in attempts) or self._was_partitioned()):
+        if not attempts or not (any(one.operation in one.ended for one in attempts) or self._has_lost_contact()):
             return False
         return any(map(self._peers.usable, self._unasked_members(question_about(key, record))))
 
-    async def ask(self, question: Question, left_ms: float) -> bool:
+    async def ask(self, question: ReplacementQuestion, left_ms: float) -> bool:
         """Ask the members, and store the entries that they return. Waits at most half of `left_ms`. True if all
         answered."""
         key, peers = question.key, self._peers
@@ -140,31 +140,31 @@ class LateAttempts:
         question = question_about(key, record)
         if not question.operations:
             return record, True
-        is_complete = await self.ask(question, _BACKGROUND_MS)
+        is_complete = await self.ask(question, _BACKGROUND_TIMEOUT_MS)
         if self._ports.tasks.stopped:
             return record, False
         record = self._storage.deduplication.hide_stale_retries(key, record, self._view.bucket_of(key).last_write_wins)
         left = question_about(key, record).operations
         return record, not left or (is_complete and set(left) <= set(question.operations))
 
-    def _members_that_answered(self, question: Question) -> set[int]:
+    def _members_that_answered(self, question: ReplacementQuestion) -> set[int]:
         last = self._answers_by_key.get(question.key)
         # After a disk failure, the entries that members sent may not be stored, so ask them again.
         if last is None or self._read_only_mode.broken:
             return set()
         return last[1] if (last[0].dots, last[0].operations) == (question.dots, question.operations) else set()
 
-    def _unasked_members(self, question: Question) -> Sequence[int]:
+    def _unasked_members(self, question: ReplacementQuestion) -> Sequence[int]:
         answered = self._members_that_answered(question)
         return [member for member in self._view.other_numbers if member not in answered]
 
-    def _missing(self) -> list[int]:
+    def _unreachable_members(self) -> list[int]:
         return [member for member in self._view.other_numbers if not self._peers.usable(member)]
 
-    def _was_partitioned(self) -> bool:
-        return bool(self._missing()) or self._peers.apart_since_ms((), EXPIRED_KEPT_MS) > 0
+    def _has_lost_contact(self) -> bool:
+        return bool(self._unreachable_members()) or self._peers.apart_since_ms((), EXPIRED_KEPT_MS) > 0
 
-    def _on_ask(self, member: int, message: DeduplicationAsk, age_ms: float) -> None:
+    def _on_deduplication_ask(self, member: int, message: DeduplicationAsk, age_ms: float) -> None:
         try:
             found = [one for asked in message.operations for one in self._storage.deduplication.of(message.key, asked)]
         except StorageError:
@@ -181,26 +181,31 @@ class LateAttempts:
         self._settle_task.wake(_PASS_INTERVAL_MS)
 
     async def _settle_if_due(self) -> float | None:
-        missing = self._missing()
+        missing = self._unreachable_members()
         self._skipped_passes += 1
-        if self._has_new_keys or not missing or missing != self._missing_at_pass or self._skipped_passes > _IDLE_PASSES:
+        if (
+            self._has_new_keys
+            or not missing
+            or missing != self._missing_at_last_pass
+            or self._skipped_passes > _IDLE_PASSES
+        ):
             self._has_new_keys = False
-            self._missing_at_pass = []  # Cleared first, so that a failed pass is retried, not skipped.
-            await self._settle_pass()
-            self._missing_at_pass, self._skipped_passes = missing, 0
+            self._missing_at_last_pass = []  # Cleared first, so that a failed pass is retried, not skipped.
+            await self._settle_keys_in_doubt()
+            self._missing_at_last_pass, self._skipped_passes = missing, 0
         return _PASS_INTERVAL_MS if (self._has_new_keys or self._lacks_answers) and self._may_write() else None
 
-    async def _settle_pass(self) -> None:
+    async def _settle_keys_in_doubt(self) -> None:
         start, lacks_answers = b"", False
         while self._may_write() and (keys := self._storage.deduplication.keys_in_doubt(start, DEDUPLICATION_STEP_ROWS)):
             start = keys[-1] + b"\0"
             for key in keys:
-                lacks_answers |= not (self._may_write() and await self._settle(key))
+                lacks_answers |= not (self._may_write() and await self._settle_key(key))
                 await admission(self._ports, self._load.background, 1)
                 await pause(self._ports, 0)
         self._lacks_answers = lacks_answers
 
-    async def _settle(self, key: bytes) -> bool:
+    async def _settle_key(self, key: bytes) -> bool:
         """Ask the members whether the stored record of `key` holds retries of replaced writes, and hide those. Returns
         False if some members have not answered. Raises `StorageError`.
         """
@@ -241,20 +246,20 @@ class LateAttempts:
         members = self._view.other_numbers
         if self._has_backlog():
             return False
-        replies = await answers(self._peers, members, BacklogAsk, _BACKGROUND_MS)
+        replies = await answers(self._peers, members, BacklogAsk, _BACKGROUND_TIMEOUT_MS)
         return len(replies) == len(members) and all(reply.status == Status.OK for reply in replies.values())
 
     def _has_backlog(self) -> bool:
         """True if this node may still hold an undelivered attempt at a write, for example in a hint."""
         old_ms = self._ports.clock.monotonic_ms() - _COLLECT_INTERVAL_MS
-        has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.by_replica.values())
-        return has_old_hints or self._lacks_answers or bool(self._read_only_mode.reason) or self._was_partitioned()
+        has_old_hints = any(count.since_ms < old_ms for count in self._storage.hints.backlog_by_replica.values())
+        return has_old_hints or self._lacks_answers or bool(self._read_only_mode.reason) or self._has_lost_contact()
 
     def _on_backlog_ask(self, member: int, message: BacklogAsk, age_ms: float) -> None:
         self._peers.send(member, DeduplicationReply(message.id, Status.NOT_READY if self._has_backlog() else Status.OK))
 
     async def _remove_old_entries(self) -> None:
-        start, before = ENTRY_ROWS, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS
+        start, before = ENTRY_ROW_PREFIX, (self._ports.clock.wall_ms() - EXPIRED_KEPT_MS) << LOGICAL_BITS
         while start and self._may_write():
             start = self._storage.deduplication.remove_older(before, start, DEDUPLICATION_STEP_ROWS)
             await admission(self._ports, self._load.background, 1)

@@ -26,18 +26,23 @@ from typing import Final, NamedTuple
 
 from quorate.base.limits import STALENESS_GENERATION_MS
 
-Draw = Callable[[float], float]
+LatencySampler = Callable[[float], float]
 """Maps a random number in [0, 1) to a time in milliseconds: the inverse of a distribution function."""
 
-STEPS: Final = 8
+BUCKETS_PER_DOUBLING: Final = 8
 """The number of histogram buckets for each power of two."""
 LOWEST_EXPONENT: Final = -6
 HIGHEST_EXPONENT: Final = 16
-BUCKETS: Final = (HIGHEST_EXPONENT - LOWEST_EXPONENT) * STEPS
+BUCKETS: Final = (HIGHEST_EXPONENT - LOWEST_EXPONENT) * BUCKETS_PER_DOUBLING
 """The number of buckets in a latency histogram."""
-LOWER_MS: Final[tuple[float, ...]] = (
+BUCKET_LOWER_BOUNDS_MS: Final[tuple[float, ...]] = (
     0.0,
-    *(2.0 ** (LOWEST_EXPONENT + index // STEPS) * (STEPS + index % STEPS) / STEPS for index in range(1, BUCKETS + 1)),
+    *(
+        2.0 ** (LOWEST_EXPONENT + index // BUCKETS_PER_DOUBLING)
+        * (BUCKETS_PER_DOUBLING + index % BUCKETS_PER_DOUBLING)
+        / BUCKETS_PER_DOUBLING
+        for index in range(1, BUCKETS + 1)
+    ),
 )
 """The lower bound of each histogram bucket, followed by the upper bound of the last."""
 
@@ -48,22 +53,22 @@ def bucket_of(milliseconds: float) -> int:
     if scaled < 1.0:
         return 0
     # In the compiled build, this loop finds the power of two faster than `math.frexp` does.
-    for first in range(0, BUCKETS, STEPS):
+    for first in range(0, BUCKETS, BUCKETS_PER_DOUBLING):
         if scaled < 2.0:
-            return first + int((scaled - 1.0) * STEPS)
+            return first + int((scaled - 1.0) * BUCKETS_PER_DOUBLING)
         scaled /= 2
     return BUCKETS - 1
 
 
-def draw_from(counts: Sequence[int], shift_ms: float = 0.0) -> Draw:
-    """Build a sampling function (`Draw`) from a non-empty histogram. Samples are uniform within each bucket, shifted by
-    `shift_ms`, and never negative."""
+def make_sampler(counts: Sequence[int], shift_ms: float = 0.0) -> LatencySampler:
+    """Build a sampling function (`LatencySampler`) from a non-empty histogram. Samples are uniform within each bucket,
+    shifted by `shift_ms`, and never negative."""
     filled = [index for index, count in enumerate(counts) if count]
     assert filled, "nothing can be drawn from nothing"
     ends = list(accumulate(counts[index] for index in filled))
     total = ends[-1]
-    slopes = [(LOWER_MS[index + 1] - LOWER_MS[index]) / counts[index] for index in filled]
-    starts = [LOWER_MS[index] + shift_ms for index in filled]
+    slopes = [(BUCKET_LOWER_BOUNDS_MS[index + 1] - BUCKET_LOWER_BOUNDS_MS[index]) / counts[index] for index in filled]
+    starts = [BUCKET_LOWER_BOUNDS_MS[index] + shift_ms for index in filled]
     befores = [0, *ends]
 
     def draw(chance: float) -> float:
@@ -102,10 +107,10 @@ class RoundTrips:
         self.age_histogram = list(map(add, self.age_histogram, other.age_histogram))
         self.remainder_histogram = list(map(add, self.remainder_histogram, other.remainder_histogram))
 
-    def draws(self) -> tuple[Draw, Draw]:
+    def draws(self) -> tuple[LatencySampler, LatencySampler]:
         """Sampling functions for the two one-way latencies: to the peer, and back."""
         half_ms = self.least_ms / 2
-        return draw_from(self.remainder_histogram, -half_ms), draw_from(self.age_histogram, half_ms)
+        return make_sampler(self.remainder_histogram, -half_ms), make_sampler(self.age_histogram, half_ms)
 
 
 def merge_round_trips(parts: Iterable[RoundTrips]) -> RoundTrips:
@@ -132,17 +137,18 @@ class OneWayLatencies:
     """Records the round trips of this node's requests to each peer, in the current and the previous time window."""
 
     def __init__(self, now_ms: float) -> None:
-        self._now: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
-        """The current window, which began at `_now_ms`: (writes, reads), each with the round trips by peer."""
-        self._before: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
-        self._now_ms = now_ms
-        self._before_ms = now_ms
+        self._current_window: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
+        """The current window, which began at `_current_began_ms`: (writes, reads), each with the round trips by
+        peer."""
+        self._previous_window: tuple[dict[int, RoundTrips], dict[int, RoundTrips]] = ({}, {})
+        self._current_began_ms = now_ms
+        self._previous_began_ms = now_ms
 
     def observe(self, peer: int, read: bool, round_trip_ms: float, age_ms: float, now_ms: float) -> None:
         """Record the round trip of a read or write to `peer`, and the age of its reply."""
-        if now_ms - self._now_ms >= STALENESS_GENERATION_MS:
-            self._next_window(now_ms)
-        by_peer = self._now[read]
+        if now_ms - self._current_began_ms >= STALENESS_GENERATION_MS:
+            self._begin_next_window(now_ms)
+        by_peer = self._current_window[read]
         round_trips = by_peer.get(peer)
         if round_trips is None:
             round_trips = by_peer[peer] = RoundTrips()
@@ -151,9 +157,9 @@ class OneWayLatencies:
     def measured(self, now_ms: float, peers: Sequence[int]) -> LatencySummary:
         """Summarise the current and the previous window. The result has histograms only for `peers`, but its counts
         cover all peers."""
-        if now_ms - self._now_ms >= STALENESS_GENERATION_MS:
-            self._next_window(now_ms)
-        windows = (self._before, self._now)
+        if now_ms - self._current_began_ms >= STALENESS_GENERATION_MS:
+            self._begin_next_window(now_ms)
+        windows = (self._previous_window, self._current_window)
         counts = [
             sum(round_trips.count for both in windows for round_trips in both[kind].values()) for kind in (False, True)
         ]
@@ -161,12 +167,12 @@ class OneWayLatencies:
         for kind in (False, True):
             known = {peer: [both[kind][peer] for both in windows if peer in both[kind]] for peer in peers}
             by_peer.append({peer: merge_round_trips(found) for peer, found in known.items() if found})
-        return LatencySummary(by_peer[0], by_peer[1], counts[0], counts[1], now_ms - self._before_ms)
+        return LatencySummary(by_peer[0], by_peer[1], counts[0], counts[1], now_ms - self._previous_began_ms)
 
-    def _next_window(self, now_ms: float) -> None:
+    def _begin_next_window(self, now_ms: float) -> None:
         """Begin a new window. The current one is kept as the previous, unless it is too old."""
-        fresh = now_ms - self._now_ms < 2 * STALENESS_GENERATION_MS
-        self._before = self._now if fresh else ({}, {})
-        self._before_ms = self._now_ms if fresh else now_ms
-        self._now = ({}, {})
-        self._now_ms = now_ms
+        fresh = now_ms - self._current_began_ms < 2 * STALENESS_GENERATION_MS
+        self._previous_window = self._current_window if fresh else ({}, {})
+        self._previous_began_ms = self._current_began_ms if fresh else now_ms
+        self._current_window = ({}, {})
+        self._current_began_ms = now_ms

@@ -22,11 +22,11 @@ class NodePeers(Peers):
         super().__init__(ports, read_only_mode, view)
         self.clocks = Clocks(ports, view)
         self.latencies = OneWayLatencies(ports.clock.monotonic_ms())
-        self._unusable_ms = 0.0
+        self._became_unusable_ms = 0.0
         self._apart_since_ms = 0
         self._disconnected_members: set[int] = set()
         """The disconnected members that may hold writes for this node. A member that was never connected holds none."""
-        self._suspected: set[int] = set()
+        self._suspected_members: set[int] = set()
         """The members that the failure detector suspects, and whose loss has already been recorded in
         `lost_contact_ms`."""
         self.lost_contact_ms = 0
@@ -51,17 +51,17 @@ class NodePeers(Peers):
         ends or returns.
         """
         suspects = self.detector.suspects
-        if self._suspected:
-            for member in sorted(self._suspected.difference(suspects)):
-                self._suspected.remove(member)
+        if self._suspected_members:
+            for member in sorted(self._suspected_members.difference(suspects)):
+                self._suspected_members.remove(member)
                 if self.connected(member):
                     self.losses.on_returned(member, self._ports.clock.monotonic_ms())
         if (self.disconnected or suspects) and not all(map(self.usable, members)):
             self._record_lost_contact()
-            if new := [member for member in members if member in suspects and member not in self._suspected]:
-                self._suspected.update(new)
+            if new := [member for member in members if member in suspects and member not in self._suspected_members]:
+                self._suspected_members.update(new)
                 self._note_loss(new)
-        elif self._apart_since_ms and self._ports.clock.monotonic_ms() - self._unusable_ms >= after_ms:
+        elif self._apart_since_ms and self._ports.clock.monotonic_ms() - self._became_unusable_ms >= after_ms:
             self._apart_since_ms = 0
         return self._apart_since_ms
 
@@ -99,13 +99,13 @@ class NodePeers(Peers):
 
     def _record_lost_contact(self) -> None:
         clock = self._ports.clock
-        self._unusable_ms = clock.monotonic_ms()
+        self._became_unusable_ms = clock.monotonic_ms()
         self._apart_since_ms = self._apart_since_ms or clock.wall_ms()
 
     def _note_loss(self, members: list[int]) -> None:
         """Record the loss of contact with `members`. `lost_contact_ms` always increases, even if the clock steps
         back."""
         self.lost_contact_ms = max(self._ports.clock.wall_ms(), self.lost_contact_ms + 1, self._apart_since_ms + 1)
-        period, absent = (self.lost_contact_ms, self.lost_contact_ms), self._suspected.union(self.disconnected)
+        period, absent = (self.lost_contact_ms, self.lost_contact_ms), self._suspected_members.union(self.disconnected)
         for member in members:
             self.losses.on_lost(member, period, absent, self._ports.clock.monotonic_ms())

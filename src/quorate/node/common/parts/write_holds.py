@@ -27,8 +27,10 @@ WAIT_MS_MAX: Final = 20_000
 _RESTORE_RUNNING: Final = Failure(
     "unavailable", "a backup is being restored; try again when the restore has finished", [], 1_000
 )
-_BEHIND: Final = Failure("overloaded", "this node's disk cannot keep up with the writes; try again later", [], 100)
-_DISK: Final = b":"
+_DISK_BEHIND_FAILURE: Final = Failure(
+    "overloaded", "this node's disk cannot keep up with the writes; try again later", [], 100
+)
+_DISK_HOLD_KEY: Final = b":"
 """The key in `WriteHolds.until_ms` for the hold caused by a slow disk. No bucket can have this name."""
 
 Reply = Callable[[Any], None]
@@ -44,7 +46,7 @@ class WriteHolds:
         """Maps a bucket to the monotonic time at which its hold ends. The empty name stands for all buckets. The dict
         is usually empty, so most writes only check that it is empty.
         """
-        self._waiting: deque[tuple[float, Put, PutRequest, Reply]] = deque()
+        self._waiting_writes: deque[tuple[float, Put, PutRequest, Reply]] = deque()
         self._waiting_bytes = 0
 
     def hold(self, bucket: bytes, duration_ms: int) -> bool:
@@ -63,14 +65,14 @@ class WriteHolds:
         """Set whether the disk is behind. Call this regularly: it also starts the queued writes once the disk has
         caught up, and refuses those that have waited too long."""
         if behind:
-            self.until_ms[_DISK] = float("inf")
+            self.until_ms[_DISK_HOLD_KEY] = float("inf")
         else:
-            self.until_ms.pop(_DISK, None)
-        while self._waiting and (not behind or self._waiting[0][0] <= self._clock.monotonic_ms()):
-            _, put, request, reply = self._waiting.popleft()
+            self.until_ms.pop(_DISK_HOLD_KEY, None)
+        while self._waiting_writes and (not behind or self._waiting_writes[0][0] <= self._clock.monotonic_ms()):
+            _, put, request, reply = self._waiting_writes.popleft()
             self._waiting_bytes -= len(request.value)
             if behind:
-                reply(_BEHIND)
+                reply(_DISK_BEHIND_FAILURE)
             else:
                 put(request, reply)
 
@@ -79,10 +81,10 @@ class WriteHolds:
         writes with their own deadline are never queued."""
         if request.timeout_ms or request.operation or request.step is not None or request.delivery is not None:
             return False
-        has_room = len(self._waiting) < WAITING_MAX and self._waiting_bytes < WAITING_BYTES_MAX
-        if not has_room or self.refusal(request.bucket) is not _BEHIND:
+        has_room = len(self._waiting_writes) < WAITING_MAX and self._waiting_bytes < WAITING_BYTES_MAX
+        if not has_room or self.refusal(request.bucket) is not _DISK_BEHIND_FAILURE:
             return False
-        self._waiting.append((self._clock.monotonic_ms() + WAIT_MS_MAX, put, request, reply))
+        self._waiting_writes.append((self._clock.monotonic_ms() + WAIT_MS_MAX, put, request, reply))
         self._waiting_bytes += len(request.value)
         return True
 
@@ -91,12 +93,12 @@ class WriteHolds:
         self._drop_expired_holds()
         if bucket_name(bucket) in self.until_ms or b"" in self.until_ms:
             return _RESTORE_RUNNING
-        return _BEHIND if _DISK in self.until_ms else None
+        return _DISK_BEHIND_FAILURE if _DISK_HOLD_KEY in self.until_ms else None
 
     def holds_any(self, buckets: Sequence[bytes]) -> bool:
         """True if a restore is blocking writes to any of `buckets`. The empty name stands for all buckets."""
         self._drop_expired_holds()
-        held = self.until_ms.keys() - {_DISK}
+        held = self.until_ms.keys() - {_DISK_HOLD_KEY}
         return any(name in held or b"" in held or (held and not name) for name in buckets)
 
     def _drop_expired_holds(self) -> None:

@@ -8,9 +8,9 @@ from __future__ import annotations
 
 from typing import Final, cast
 
-from quorate.base.failure import WITH_CONFLICTS, Failure
+from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR, Failure
 from quorate.dynamo.quorum.jobs import Put
-from quorate.dynamo.ring.buckets import needs_serialised
+from quorate.dynamo.ring.buckets import needs_consensus_message
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.context import NodeContext
@@ -54,7 +54,7 @@ class Admission:
         if refusal is not None:
             self._refuse(put, refusal)
             return False
-        if (node.write_holds.until_ms or bucket.read_only) and self._is_held_up(put, request):
+        if (node.write_holds.until_ms or bucket.read_only) and self._delay_or_refuse(put, request):
             return False
         if bucket.converting:
             put.w = max(put.w, bucket.w)
@@ -66,7 +66,7 @@ class Admission:
             return not self._lone_writes.delays(request, put.reply, put.is_forwarded, has_caught_up, put.timeout_ms)
         return True
 
-    def _is_held_up(self, put: Put, request: PutRequest) -> bool:
+    def _delay_or_refuse(self, put: Put, request: PutRequest) -> bool:
         """Delay or refuse `put` during a restore, while the disk lags, or in a read-only bucket. True if it did so."""
         holds, refusal = self.node.write_holds, None
         if holds.until_ms:
@@ -80,13 +80,13 @@ class Admission:
         return refusal is not None
 
     def _refuse(self, put: Put, failure: Failure) -> None:
-        put.reply(self.node.load.put_failed(failure))
+        put.reply(self.node.load.count_failed_put(failure))
 
 
 def _wrong_mode_failure(put: Put, request: PutRequest) -> Failure | None:
     """The failure for a write that needs `conflicts=none` but has reached an always-writable bucket; else None."""
     if request.condition and not put.is_forwarded:
-        return Failure("caller", needs_serialised(request.bucket))
+        return Failure("caller", needs_consensus_message(request.bucket))
     if request.condition or is_for_register(request):
-        return Failure("unavailable", WITH_CONFLICTS)
+        return Failure("unavailable", NOW_ALWAYS_WRITABLE_ERROR)
     return None

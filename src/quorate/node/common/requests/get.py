@@ -29,7 +29,9 @@ def result_of(record: Record | None, key: bytes, now_ms: int, serialised: bool) 
     return got(record, key_hash(key), now_ms, not serialised)
 
 
-def without_unread(node: NodeContext, key: bytes, record: Record | None, result: GetResult, now_ms: int) -> GetResult:
+def without_expired_in_context(
+    node: NodeContext, key: bytes, record: Record | None, result: GetResult, now_ms: int
+) -> GetResult:
     """Return `result` with a context that omits the values that have expired here. Other nodes may have extended their
     TTL, so a put with this context must not replace them.
     """
@@ -69,7 +71,7 @@ class ExtendedGet(GetOperation):
         super().__init__(node.parts, node.coordinator.restart_get, bucket, placement, key, r, timeout_ms, outcomes)
         self.node = node
         self._checked_digest = ABSENT_DIGEST
-        """The digest of the last record that `_checks_retries` has asked the other members about."""
+        """The digest of the last record that `_check_retries_if_needed` has asked the other members about."""
         self._is_checking = False
 
     def _is_usable(self, member: int, message: ReadReply) -> bool:
@@ -81,31 +83,31 @@ class ExtendedGet(GetOperation):
         """Reply with the merged `record`, unless other members must first be asked about retries in it."""
         if record is not None and len(record.siblings) > 1:
             record = self._without_late_retries(record)
-            if self._checks_retries(record):
+            if self._check_retries_if_needed(record):
                 self.tally.decided = False
                 return WAIT
         now_ms = self.node.ports.clock.wall_ms()
         return self._answer(
-            without_unread(self.node, self.key, record, result_of(record, self.key, now_ms, False), now_ms)
+            without_expired_in_context(self.node, self.key, record, result_of(record, self.key, now_ms, False), now_ms)
         )
 
     def _without_late_retries(self, record: Record) -> Record:
         """Apply last-write-wins, and hide retries of replaced puts (`replica.retries.deduplication`)."""
         storage, bucket = self.node.storage, self.bucket
-        if bucket.shows_one:
+        if bucket.reads_latest_only:
             record = storage.values.resolved(record)
         try:
             shown = storage.deduplication.hide_stale_retries(self.key, record, bucket.last_write_wins)
         except StorageError:
-            # This node's record of replaced writes is unreadable, but `_checks_retries` can still ask the other
-            # members.
+            # This node's record of replaced writes is unreadable, but `_check_retries_if_needed` can still ask the
+            # other members.
             return record
         if shown is not record:
             self.merged = encode_record(shown)
             self.digest = digest_of(self.key, self.merged)
         return shown
 
-    def _checks_retries(self, record: Record) -> bool:
+    def _check_retries_if_needed(self, record: Record) -> bool:
         """Ask other members, if needed, whether a retried put in `record` was overwritten. True while the reply must
         wait."""
         late_attempts = self.node.late_attempts

@@ -10,9 +10,9 @@ from quorate.dynamo.quorum.jobs import Put
 from quorate.dynamo.quorum.operations import Operations
 from quorate.dynamo.quorum.put_plan import PutPlan
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.store.records import Previous
-from quorate.metadata.placement.regions import shown_region
-from quorate.node.common.buckets.live_buckets import RETIRED
+from quorate.dynamo.store.records import PreviousRecord
+from quorate.metadata.placement.regions import format_region
+from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED_TEXT
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.values.elements.changes import adds_data
 from quorate.values.transactions.protocol import is_ordinary
@@ -42,7 +42,7 @@ class Path(Coordinator):
         """True if the node's read-only mode forbids `put`. With a nearly full disk, the node still accepts removals,
         and writes that finish a transaction, a pop (LPOP) or a move (RENAME)."""
         mode = self.node.read_only_mode
-        if not mode.no_growth:
+        if not mode.no_growth_reason:
             return False
         request = request_of(put)
         if mode.reason:
@@ -59,12 +59,12 @@ class Path(Coordinator):
             own = view.region or ""
             regions = dict.fromkeys([view.region_of.get(number, own) for number in placement.read_replicas])
             if own not in regions:
-                names = " and ".join(map(shown_region, regions))
+                names = " and ".join(map(format_region, regions))
                 why = f"this key is stored in {names}, where no replica can be reached. Check `quorate status`"
                 return self.peers.failure("unavailable", why, list(placement.read_replicas))
         refusal = super()._refusal_as_fallback(put)
         if refusal is None and not put.bucket.serialised and self.live_buckets.has_ended(put.request.bucket):
-            return Failure("unavailable", RETIRED)
+            return Failure("unavailable", BUCKET_REPLACED_TEXT)
         return refusal
 
     def plan(self, bucket: BucketView, placement: Placement, w: int, strict: bool) -> PutPlan | Failure:
@@ -73,12 +73,12 @@ class Path(Coordinator):
         if bucket.every_region and isinstance(plan, PutPlan):
             for replicas in placement.far:
                 if not self.peers.first_usable(replicas):
-                    region = shown_region(self.node.view.region_of[replicas[0]])
+                    region = format_region(self.node.view.region_of[replicas[0]])
                     message = f"this bucket has w=each, and {region} cannot be reached"
-                    return self.load.put_failed(self.peers.failure("unavailable", message, list(replicas)))
+                    return self.load.count_failed_put(self.peers.failure("unavailable", message, list(replicas)))
         return plan
 
-    def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> Previous:
+    def local_record(self, key: bytes, placement: Placement, plan: PutPlan) -> PreviousRecord:
         """Read the local record. The result includes the version-vector actor to reuse, or 0 for a new one.
 
         While this node is cut off from its peers, it writes only under new actors, from `first_actor` up. If the bucket

@@ -1,4 +1,4 @@
-"""Builds the `Rules` for a write from the bucket's settings and the coordinator's recent contact with replicas."""
+"""Builds the `WriteRules` for a write from the bucket's settings and the coordinator's recent contact with replicas."""
 
 from __future__ import annotations
 
@@ -7,13 +7,13 @@ from functools import partial
 from quorate.dynamo.ring.view import BucketView, Placement
 from quorate.dynamo.versions.record import Context, Record
 from quorate.node.common.context import NodeContext
-from quorate.values.versions.retention import has_long_list
-from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, HEALTHY, Rules
+from quorate.values.versions.retention import has_long_ended_list
+from quorate.values.versions.write_rules import EXPIRED_KEPT_MS, HEALTHY, WriteRules
 
 
-def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rules:
+def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> WriteRules:
     peers = node.peers
-    rules = Rules(bucket.ttl_ms)
+    rules = WriteRules(bucket.ttl_ms)
     rules.apart_since_ms = peers.apart_since_ms(placement.all_replicas, EXPIRED_KEPT_MS)
     if rules.apart_since_ms:
         rules.losses = partial(peers.losses.losses_affecting, placement.all_replicas, node.ports.clock.monotonic_ms())
@@ -25,8 +25,8 @@ def rules_of(node: NodeContext, bucket: BucketView, placement: Placement) -> Rul
 
 def rules_for_put(
     node: NodeContext, bucket: BucketView, placement: Placement, context: Context | None, record: Record | None
-) -> Rules:
-    """The `Rules` for a put of a whole value. Most puts do not depend on which replicas are reachable, and get the
+) -> WriteRules:
+    """The `WriteRules` for a put of a whole value. Most puts do not depend on which replicas are reachable, and get the
     constant `HEALTHY`."""
     spares_expired = context is not None and bool(context.since or context.unread)
-    return rules_of(node, bucket, placement) if spares_expired or has_long_list(record) else HEALTHY
+    return rules_of(node, bucket, placement) if spares_expired or has_long_ended_list(record) else HEALTHY

@@ -18,23 +18,25 @@ from quorate.node.common.context import NodeContext
 
 CONFIRM_TIMEOUT_MS: Final = 3_000
 ASK_TIMEOUT_MS: Final = 500
-BRIEF_TIMEOUT_MS: Final = 200
-ASKED_MAX: Final = 10
+BRIEF_ASK_TIMEOUT_MS: Final = 200
+ASK_ROUNDS_MAX: Final = 10
 ASK_INTERVAL_MS: Final = 20
-NO_MAJORITY: Final = Failure("unavailable", "this node cannot reach a majority of the members. Check `quorate status`")
+NO_MAJORITY_FAILURE: Final = Failure(
+    "unavailable", "this node cannot reach a majority of the members. Check `quorate status`"
+)
 
 
-async def known_everywhere(node: NodeContext, version: int) -> None:
+async def wait_until_ring_spreads(node: NodeContext, version: int) -> None:
     """Wait briefly until all reachable members use ring `version`, so that a client finds its change on any of them."""
-    for _ in range(ASKED_MAX):
-        found = await answers(node.peers, node.view.other_numbers, StandingAsk, BRIEF_TIMEOUT_MS)
+    for _ in range(ASK_ROUNDS_MAX):
+        found = await answers(node.peers, node.view.other_numbers, StandingAsk, BRIEF_ASK_TIMEOUT_MS)
         if all(answer.confirmed[1] >= version for answer in found.values()):
             return
         await pause(node.ports, ASK_INTERVAL_MS)
 
 
 async def members_behind(
-    node: NodeContext, members: list[int], version: int, ends_ms: float, timeout_ms: float = BRIEF_TIMEOUT_MS
+    node: NodeContext, members: list[int], version: int, ends_ms: float, timeout_ms: float = BRIEF_ASK_TIMEOUT_MS
 ) -> list[int]:
     """Wait until `members` use ring `version`, and return those that have not confirmed it by `ends_ms`."""
     while True:
@@ -57,7 +59,7 @@ async def confirm_ring(node: NodeContext) -> Failure | None:
     while len(versions) < majority(voters) or view.version < max(versions.values()):
         asked = [voter for voter in voters if voter not in versions and peers.connected(voter)]
         if ports.clock.monotonic_ms() > ends_ms or len(versions) + len(asked) < majority(voters):
-            return NO_MAJORITY
+            return NO_MAJORITY_FAILURE
         if len(versions) < majority(voters):
             usable = list(filter(peers.usable, asked))
             asked = usable if len(versions) + len(usable) >= majority(voters) else asked

@@ -23,12 +23,18 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, QuorateError, Unavailable
 from quorate.base.failure import Failure
 from quorate.base.feature_level import LEVEL_0_12
-from quorate.base.plain_text import shell_word
-from quorate.metadata.contents import ClusterMetadata, ProposalOutcome, encode_successor, of_value, proposal_outcome
+from quorate.base.plain_text import quote_shell_word
+from quorate.metadata.contents import (
+    ClusterMetadata,
+    ProposalOutcome,
+    decode_ring_value,
+    encode_successor,
+    proposal_outcome,
+)
 from quorate.metadata.paxos.proposer import (
     ATTEMPT_TIMEOUT_MS,
     ATTEMPTS_MAX,
-    End,
+    AttemptEnd,
     Outcome,
     Outgoing,
     Proposer,
@@ -48,8 +54,8 @@ from quorate.metadata.plans.succession import check_succession
 from quorate.net.waits import Wait
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.confirmation import known_everywhere
-from quorate.node.common.ring.obstacles import no_majority
+from quorate.node.common.ring.confirmation import wait_until_ring_spreads
+from quorate.node.common.ring.obstacles import wait_for_majority
 
 log = logging.getLogger(__name__)
 
@@ -58,22 +64,22 @@ WAITING_MAX: Final = 64
 UNFINISHED_AFTER_MS: Final = 3_000.0
 """If this node has voted for a ring that is still undecided after this long, the proposer is assumed to have failed."""
 CHECK_INTERVAL_MS: Final = 500.0
-ROUND_TRIPS: Final = 2
+ATTEMPT_ROUND_TRIPS: Final = 2
 """An attempt's timeout is extended by this many round trips to the farthest member."""
 ABSTENTIONS_MAX: Final = 12
 """A change fails after this many attempts (about ten seconds) if voters abstain because they lost their Paxos state."""
 
 Change = Callable[[ClusterMetadata], ClusterMetadata]
 """Returns the metadata that should follow the given one. Raises `CallerError` if the change does not apply to it."""
-Decided = Callable[[Failure | None], None]
+OnDecided = Callable[[Failure | None], None]
 
 
 @dataclass
-class _Request:
+class _ChangeRequest:
     """One change, and the progress of proposing it."""
 
     change: Change
-    done: Decided
+    done: OnDecided
     awaits_vote: bool
     attempts: int = 0
     sent: bool = False
@@ -91,31 +97,31 @@ class RingDecisions(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._chain = node.rings.chain
-        self._waiting: deque[_Request] = deque()
-        self._current: _Request | None = None
+        self._ring_chain = node.rings.chain
+        self._queued_changes: deque[_ChangeRequest] = deque()
+        self._current_change: _ChangeRequest | None = None
         self._proposer: Proposer | None = None
         self._attempt_number = 0
         self._undecided_ring: RingValue | None = None
         self._unfinished_since_ms = 0.0
-        node.ports.tasks.add("unfinished-ring-votes", self._tick, CHECK_INTERVAL_MS)
+        node.ports.tasks.add("unfinished-ring-votes", self._check_periodically, CHECK_INTERVAL_MS)
 
     # --- proposing ---
 
     @property
     def is_deciding(self) -> bool:
-        return self._current is not None
+        return self._current_change is not None
 
-    def decide(self, change: Change, done: Decided, awaits_vote: bool = False) -> None:
+    def decide(self, change: Change, done: OnDecided, awaits_vote: bool = False) -> None:
         """Propose `change`. Calls `done(None)` once this node uses the resulting ring, or else `done(failure)`.
 
         A rebooted node cannot vote for a while. The change then fails, or with `awaits_vote` waits until it can.
         """
-        if len(self._waiting) >= WAITING_MAX:
+        if len(self._queued_changes) >= WAITING_MAX:
             done(Failure("overloaded", "too many ring changes are queued. Try again later", [], 1_000))
             return
-        self._waiting.append(_Request(change, done, awaits_vote))
-        self._next()
+        self._queued_changes.append(_ChangeRequest(change, done, awaits_vote))
+        self._start_next_change()
 
     def decided(self, change: Change) -> Wait[Failure | None]:
         """Propose `change`, and wait for the result. This is `decide` for coroutines, with `awaits_vote`."""
@@ -125,9 +131,9 @@ class RingDecisions(Component):
         """Decide an operator's `change`, and wait until all reachable members use it."""
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
-        failure = self.refusal(change) or await no_majority(self._node) or await self.decided(change)
+        failure = self.refusal(change) or await wait_for_majority(self._node) or await self.decided(change)
         if failure is None:
-            await known_everywhere(self._node, self._view.version)
+            await wait_until_ring_spreads(self._node, self._view.version)
         return failure
 
     def refusal(self, change: Change) -> Failure | None:
@@ -140,29 +146,29 @@ class RingDecisions(Component):
 
     async def force(self, metadata: ClusterMetadata) -> Failure | None:
         """Adopt and announce `metadata` without a vote, on an operator's order. Raises `CallerError`."""
-        base = self._chain.ring
-        held = self._chain.force(encode_successor(base, metadata, base.forced + 1))
+        base = self._ring_chain.ring
+        held = self._ring_chain.force(encode_successor(base, metadata, base.forced + 1))
         log.warning("ring version %d is forced by an operator, without a majority", metadata.ring.version)
         if not await Wait[bool](lambda end: self._rings.make_durable(held, lambda _: end(True), lambda: end(False))):
             return self._disk_failure(sent=False)
-        self._announce()
+        self._announce_ring()
         return None
 
-    def _next(self) -> None:
-        if self._current is None and self._waiting:
-            self._current = self._waiting.popleft()
-            self._attempt_change(self._current)
+    def _start_next_change(self) -> None:
+        if self._current_change is None and self._queued_changes:
+            self._current_change = self._queued_changes.popleft()
+            self._attempt_change(self._current_change)
 
     def _finish_change(self, failure: Failure | None) -> None:
-        request, self._current, self._proposer = self._current, None, None
+        request, self._current_change, self._proposer = self._current_change, None, None
         assert request is not None
-        self._ports.scheduler.call_soon(self._next)
+        self._ports.scheduler.call_soon(self._start_next_change)
         request.done(failure)
 
-    def _attempt_change(self, request: _Request) -> None:
+    def _attempt_change(self, request: _ChangeRequest) -> None:
         """Make one more attempt at the current change, based on the newest ring."""
-        base = self._chain.ring
-        before = of_value(base)
+        base = self._ring_chain.ring
+        before = decode_ring_value(base)
         fate = proposal_outcome(request.proposed, base, before)
         if request.decided or fate is ProposalOutcome.DECIDED:
             request.decided = True
@@ -186,55 +192,60 @@ class RingDecisions(Component):
             after = request.change(before)
             check_succession(before, after)
             request.proposed = encode_successor(base, after, base.forced)
-            held = self._chain.begin(request.proposed, request.highest)
+            held = self._ring_chain.begin(request.proposed, request.highest)
         except CallerError as error:
             self._fail_change(request, base, Failure("caller", str(error)))
             return
         except Unavailable as error:
-            if request.awaits_vote and self._votes_soon() and request.attempts + 1 < ATTEMPTS_MAX:
+            if request.awaits_vote and self._will_vote_soon() and request.attempts + 1 < ATTEMPTS_MAX:
                 request.attempts += 1
-                self._retry(request)
+                self._retry_change(request)
             else:
                 self._fail_change(request, base, Failure("unavailable", f"{error}{self._advice_after_reboot()}"))
             return
         attempt = self._start_attempt(request)
         self._rings.make_durable(
-            held, lambda proposer: self._on_attempt_begun(attempt, proposer), lambda: self._disk_failed(request)
+            held, lambda proposer: self._on_attempt_begun(attempt, proposer), lambda: self._fail_on_disk_error(request)
         )
 
-    def _start_attempt(self, request: _Request) -> int:
+    def _start_attempt(self, request: _ChangeRequest) -> int:
         """Count a new attempt, start its timeout, and return its number."""
         request.attempts += 1
         self._attempt_number += 1
         attempt = self._attempt_number
         way_ms = self._peers.patience_ms(self._view.other_numbers)
-        self._ports.scheduler.call_later(ATTEMPT_TIMEOUT_MS + ROUND_TRIPS * way_ms, lambda: self._on_timeout(attempt))
+        self._ports.scheduler.call_later(
+            ATTEMPT_TIMEOUT_MS + ATTEMPT_ROUND_TRIPS * way_ms, lambda: self._on_timeout(attempt)
+        )
         return attempt
 
-    def _succeed_once_stored(self, request: _Request, ring: RingValue) -> None:
+    def _succeed_once_stored(self, request: _ChangeRequest, ring: RingValue) -> None:
         """Report that `request` succeeded, as soon as this node has stored a ring that includes the change."""
         assert request.proposed is not None
-        if self._chain.confirmed.position >= request.proposed.position:
+        if self._ring_chain.confirmed.position >= request.proposed.position:
             self._finish_change(None)
             return
         attempt = self._start_attempt(request)
 
         def kept(_: object) -> None:
-            if attempt == self._attempt_number and self._current is request:
+            if attempt == self._attempt_number and self._current_change is request:
                 self._finish_change(None)
 
-        self._rings.make_durable(self._chain.learn(ring), kept, lambda: self._disk_failed(request))
+        self._rings.make_durable(self._ring_chain.learn(ring), kept, lambda: self._fail_on_disk_error(request))
 
-    def _fail_change(self, request: _Request, base: RingValue, failure: Failure) -> None:
+    def _fail_change(self, request: _ChangeRequest, base: RingValue, failure: Failure) -> None:
         """End the current change with `failure`, or as unknown if an earlier proposal of it may still be decided."""
-        if request.sent and proposal_outcome(request.proposed, base, of_value(base)) is not ProposalOutcome.PASSED_OVER:
+        if (
+            request.sent
+            and proposal_outcome(request.proposed, base, decode_ring_value(base)) is not ProposalOutcome.PASSED_OVER
+        ):
             text = f"the change was proposed, and may have been decided before this error: {failure.message}"
             failure = Failure("unknown", text)
         self._finish_change(failure)
 
-    def _disk_failed(self, request: _Request) -> None:
+    def _fail_on_disk_error(self, request: _ChangeRequest) -> None:
         """Fail `request` because the Paxos state cannot be saved. This node stops voting until it restarts."""
-        if self._current is request:
+        if self._current_change is request:
             self._attempt_number += 1
             self._finish_change(self._disk_failure(request.sent))
 
@@ -247,14 +258,14 @@ class RingDecisions(Component):
         return Failure("unavailable", f"{cause}; use --node with another node")
 
     def _on_attempt_begun(self, attempt: int, proposer: Proposer) -> None:
-        if attempt == self._attempt_number and self._current is not None:
+        if attempt == self._attempt_number and self._current_change is not None:
             self._proposer = proposer
-            self._send(proposer.start())
+            self._send_to_voters(proposer.start())
 
-    def _send(self, outgoing: list[Outgoing]) -> None:
+    def _send_to_voters(self, outgoing: list[Outgoing]) -> None:
         proposer = self._proposer
-        if proposer is not None and proposer.has_proposed and self._current is not None:
-            self._current.sent = True
+        if proposer is not None and proposer.has_proposed and self._current_change is not None:
+            self._current_change.sent = True
         for member, message in outgoing:
             if member != self._ports.number:
                 self._ports.transport.send(member, message)
@@ -266,23 +277,23 @@ class RingDecisions(Component):
     def on_reply(self, member: int, reply: Reply) -> None:
         proposer = self._proposer
         if proposer is not None:
-            self._send(proposer.on_reply(member, reply))
+            self._send_to_voters(proposer.on_reply(member, reply))
 
     def _on_timeout(self, attempt: int) -> None:
-        if attempt != self._attempt_number or self._current is None:
+        if attempt != self._attempt_number or self._current_change is None:
             return
         proposer = self._proposer
         if proposer is None:
             # The attempt is still waiting for the disk. Cancel it: if it started after this timeout, nothing would ever
             # end it.
             self._attempt_number += 1
-            self._retry(self._current)
+            self._retry_change(self._current_change)
         elif proposer.outcome is None:
             proposer.on_timeout()
-            self._send([])
+            self._send_to_voters([])
 
     def _on_attempt_ended(self, outcome: Outcome) -> None:
-        request = self._current
+        request = self._current_change
         assert request is not None
         self._proposer = None
         self._attempt_number += 1  # Makes the callbacks that are still pending for this attempt do nothing.
@@ -292,37 +303,37 @@ class RingDecisions(Component):
                 self._finish_change(self._stuck_failure(outcome.abstaining))
             else:
                 request.highest = max(outcome.highest, request.highest)
-                self._retry(request)
+                self._retry_change(request)
             return
-        ours = outcome.end is End.DECIDED and ring == request.proposed
+        ours = outcome.end is AttemptEnd.DECIDED and ring == request.proposed
 
         def learned(_: object) -> None:
-            if outcome.end is End.DECIDED:
-                self._announce()
-            if self._current is not request:
+            if outcome.end is AttemptEnd.DECIDED:
+                self._announce_ring()
+            if self._current_change is not request:
                 return
             if ours:
                 self._finish_change(None)
             else:
-                self._retry(request, soon=True)
+                self._retry_change(request, soon=True)
 
-        self._rings.make_durable(self._chain.learn(ring), learned, lambda: self._disk_failed(request))
+        self._rings.make_durable(self._ring_chain.learn(ring), learned, lambda: self._fail_on_disk_error(request))
 
-    def _retry(self, request: _Request, soon: bool = False) -> None:
+    def _retry_change(self, request: _ChangeRequest, soon: bool = False) -> None:
         """Try again after a random backoff, or `soon`. Fails the change if it has had too many attempts."""
         self._proposer = None
         delay_ms = retry_delay_ms(max(1, request.attempts), self._ports.rng)
         if delay_ms is None:
-            self._finish_change(self._attempts_exhausted(request))
+            self._finish_change(self._exhausted_failure(request))
             return
 
         def again() -> None:
-            if self._current is request and self._proposer is None:
+            if self._current_change is request and self._proposer is None:
                 self._attempt_change(request)
 
         self._ports.scheduler.call_later(0.0 if soon else delay_ms, again)
 
-    def _attempts_exhausted(self, request: _Request) -> Failure:
+    def _exhausted_failure(self, request: _ChangeRequest) -> Failure:
         """Return the failure for a change that has used up its attempts."""
         if request.decided:
             return Failure(
@@ -339,13 +350,13 @@ class RingDecisions(Component):
     def _stuck_failure(self, abstaining: Sequence[int]) -> Failure:
         """Return an error with advice for a change that is blocked because the `abstaining` voters lost their Paxos
         state."""
-        away = [number for number in self._chain.ring.voters if number in self._peers.disconnected]
+        away = [number for number in self._ring_chain.ring.voters if number in self._peers.disconnected]
         forgetful = self._peers.names(list(abstaining))
         stores = "its store was" if len(forgetful) == 1 else "their stores were"
         text = f"{', '.join(forgetful)} cannot vote: {stores} lost, or restored from an earlier copy"
         if away:
             names = ", ".join(self._peers.names(away))
-            lost = " ".join(f"--lost {shell_word(name)}" for name in self._peers.names(away))
+            lost = " ".join(f"--lost {quote_shell_word(name)}" for name in self._peers.names(away))
             text += (
                 f", and only {names} may know its earlier votes. Start {names}; if it is lost for good, run `quorate "
                 f"force {lost}`. After a mere reboot, retry in half a minute instead"
@@ -353,8 +364,8 @@ class RingDecisions(Component):
         else:
             one = forgetful[-1]
             text += (
-                f". Stop {one}, run `quorate force --lost {shell_word(one)}`, and start {one} again, which hands over "
-                "its data and exits. Then add a new node"
+                f". Stop {one}, run `quorate force --lost {quote_shell_word(one)}`, and start {one} again, which hands "
+                "over its data and exits. Then add a new node"
             )
         return Failure("unavailable", f"nothing was changed: {text}")
 
@@ -362,26 +373,28 @@ class RingDecisions(Component):
         """Return extra advice for the error message if this node has rebooted and a voter is down. Below feature level
         11, this node may be unable to vote until that voter returns.
         """
-        away = self._peers.names([number for number in self._chain.ring.voters if number in self._peers.disconnected])
-        if not away or not self._chain.may_be_restored or self._view.level >= LEVEL_0_12:
+        away = self._peers.names(
+            [number for number in self._ring_chain.ring.voters if number in self._peers.disconnected]
+        )
+        if not away or not self._ring_chain.may_be_restored or self._view.level >= LEVEL_0_12:
             return ""
-        lost = " ".join(f"--lost {shell_word(name)}" for name in away)
+        lost = " ".join(f"--lost {quote_shell_word(name)}" for name in away)
         return (
             f". If no node can vote after half a minute, start {', '.join(away)}; if that is impossible, run"
             f" `quorate force {lost}`"
         )
 
-    def _announce(self) -> None:
+    def _announce_ring(self) -> None:
         for member in self._view.other_numbers:
             self._rings.send_ring(member)
 
     # --- voting ---
 
-    def _votes_soon(self) -> bool:
+    def _will_vote_soon(self) -> bool:
         """True if this node has rebooted, and all members are connected and can confirm that its store was not
         restored.
         """
-        return self._chain.may_be_restored and not self._chain.is_recovering and not self._peers.disconnected
+        return self._ring_chain.may_be_restored and not self._ring_chain.is_recovering and not self._peers.disconnected
 
     def vote(self, member: int, message: Prepare | Accept) -> None:
         """Answer the proposer `member`, which may be this node, once the answer is durable."""
@@ -391,29 +404,29 @@ class RingDecisions(Component):
                 self.on_reply(member, answer)
                 return
             if isinstance(answer, Refusal) and answer.ring is not None:
-                answer = replace(answer, ring=self._rings.for_member(member, answer.ring))
-            elif isinstance(answer, Refusal) and answer.reason == Reason.ABSTAINS and self._votes_soon():
+                answer = replace(answer, ring=self._rings.ring_for_member(member, answer.ring))
+            elif isinstance(answer, Refusal) and answer.reason == Reason.ABSTAINS and self._will_vote_soon():
                 # This node will vote again soon, so make the proposer retry instead of reporting a lost disk.
                 answer = replace(answer, reason=Reason.OUTBID)
             self._ports.transport.send(member, answer)
 
-        chain = self._chain
+        chain = self._ring_chain
         held = chain.on_prepare(member, message) if isinstance(message, Prepare) else chain.on_accept(member, message)
         self._rings.make_durable(held, reply)
 
     # --- finishing the proposals of failed proposers ---
 
-    def _tick(self) -> float:
+    def _check_periodically(self) -> float:
         self._finish_undecided_ring()
         return CHECK_INTERVAL_MS
 
     def _finish_undecided_ring(self) -> None:
-        unfinished = self._chain.undecided_ring
+        unfinished = self._ring_chain.undecided_ring
         now_ms = self._ports.clock.monotonic_ms()
         if unfinished is None or unfinished != self._undecided_ring:
             self._undecided_ring, self._unfinished_since_ms = unfinished, now_ms
             return
-        voters = self._chain.ring.voters
+        voters = self._ring_chain.ring.voters
         if self.is_deciding or self._ports.number not in voters:
             return
         if now_ms - self._unfinished_since_ms < UNFINISHED_AFTER_MS * (1 + voters.index(self._ports.number)):
@@ -421,7 +434,7 @@ class RingDecisions(Component):
         self._unfinished_since_ms = now_ms
         log.info("proposing ring version %d again, because its vote was not completed", unfinished.version)
         try:
-            wanted = of_value(unfinished)
+            wanted = decode_ring_value(unfinished)
         except QuorateError as error:
             log.error("cannot read a ring that this node voted for: %s", error)
             return

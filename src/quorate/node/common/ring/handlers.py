@@ -3,7 +3,7 @@
 from __future__ import annotations
 
 from quorate.base.errors import PeerError
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.current_ring import CurrentRing
 from quorate.metadata.paxos import protocol
 from quorate.net.dispatch import Dispatch, ignoring_age
@@ -14,7 +14,7 @@ from quorate.node.common.ring.voter_recovery import VoterRecovery
 def register_paxos(dispatch: Dispatch, rings: CurrentRing, decisions: RingDecisions, recovery: VoterRecovery) -> None:
     def check(*values: protocol.RingValue | None) -> None:
         for value in values:
-            if value is not None and of_value(value).ring.partitions != rings.view.ring.partitions:
+            if value is not None and decode_ring_value(value).ring.partitions != rings.view.ring.partitions:
                 raise PeerError(
                     "a peer sent a ring with a different number of partitions, but that number cannot change"
                 )

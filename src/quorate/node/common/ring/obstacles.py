@@ -12,28 +12,28 @@ from typing import Final
 from msgspec.structs import replace
 
 from quorate.base.failure import Failure
-from quorate.base.plain_text import shell_word
+from quorate.base.plain_text import quote_shell_word
 from quorate.dynamo.gossip.peers import Peers
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import MembershipChange
 from quorate.metadata.contents import ClusterMetadata, quorums
 from quorate.metadata.paxos.protocol import majority
 from quorate.metadata.placement.joint import JointPlacements
-from quorate.metadata.plans.advance import held_up_by
+from quorate.metadata.plans.advance import members_blocking_plan
 from quorate.metadata.plans.removal_advice import removal
 from quorate.metadata.view import NodeView
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
 
-CONNECTING_MS: Final = 1_000.0
+MAJORITY_WAIT_MS: Final = 1_000.0
 """How long to wait for a majority to connect. A node that has just started needs up to this long to reach its peers."""
 POLL_INTERVAL_MS: Final = 50.0
 
 
-async def no_majority(node: NodeContext) -> Failure | None:
+async def wait_for_majority(node: NodeContext) -> Failure | None:
     """Wait briefly for a majority of the voters to be connected. Returns a failure with advice if it is not."""
     ports, peers = node.ports, node.peers
-    ends_ms = ports.clock.monotonic_ms() + CONNECTING_MS
+    ends_ms = ports.clock.monotonic_ms() + MAJORITY_WAIT_MS
     while True:
         voters = node.rings.chain.ring.voters
         away = [number for number in voters if number != ports.number and not peers.connected(number)]
@@ -41,11 +41,11 @@ async def no_majority(node: NodeContext) -> Failure | None:
             return None
         if ports.clock.monotonic_ms() >= ends_ms:
             text = _with_advice(peers, away, "so there is no majority")
-            return Failure("unavailable", f"nothing was changed. {_list(peers, away)}: not answering, {text}")
+            return Failure("unavailable", f"nothing was changed. {_format_members(peers, away)}: not answering, {text}")
         await pause(ports, POLL_INTERVAL_MS)
 
 
-def blocked_by(node: NodeContext, leavers_away: Collection[int], newcomers_are_late: bool) -> list[str]:
+def advice_on_blockers(node: NodeContext, leavers_away: Collection[int], newcomers_are_late: bool) -> list[str]:
     """Return advice about the unreachable members that block the current plan: one message for each kind of problem."""
     view, peers, transition = node.view, node.peers, node.view.ring.transition
     if transition is None:
@@ -55,34 +55,34 @@ def blocked_by(node: NodeContext, leavers_away: Collection[int], newcomers_are_l
     silent = [number for number in voters if number in down]
     if len(voters) - len(silent) < majority(voters):
         text = "so there is no majority to decide the next stage"
-        return [f"{_list(peers, silent)}: not answering, {_with_advice(peers, silent, text)}"]
-    needed = held_up_by(view.joint, down, view.quorums)
+        return [f"{_format_members(peers, silent)}: not answering, {_with_advice(peers, silent, text)}"]
+    needed = members_blocking_plan(view.joint, down, view.quorums)
     newcomers = [number for number in needed if number in transition.joining]
     if newcomers and newcomers_are_late:
         text = "must receive its data first. Start it, or run `quorate abort`"
         if view.joint.connecting:
             text = "has to connect first. Start it; if it does not connect within a minute, the plan is aborted"
-        found.append(f"{_list(peers, newcomers)}: not answering, and {text}")
+        found.append(f"{_format_members(peers, newcomers)}: not answering, and {text}")
     holders = [number for number in needed if number not in newcomers]
     if holders:
-        way_out = removal_of(view, [*holders, *transition.stopped], may_plan=transition.reads_before)
+        way_out = removal_command(view, [*holders, *transition.stopped], may_plan=transition.reads_before)
         if transition.reads_before:
             way_out = f"`quorate abort`, and then {way_out}"
         them, are = ("them", "they are") if len(holders) > 1 else ("it", "it is")
         found.append(
-            f"{_list(peers, holders)}: not answering, and the plan waits for {them}. Start {them}. If {are} lost for"
-            f" good, run {way_out}"
+            f"{_format_members(peers, holders)}: not answering, and the plan waits for {them}. Start {them}. If {are} "
+            f"lost for good, run {way_out}"
         )
     patience = [number for number in leavers_away if number not in holders]
     if patience:
         found.append(
-            f"{_list(peers, patience)}: not answering. The plan waits a minute for it to hand over its data, and then "
-            "continues. If it returns later, it hands over its data then"
+            f"{_format_members(peers, patience)}: not answering. The plan waits a minute for it to hand over its data, "
+            "and then continues. If it returns later, it hands over its data then"
         )
     return found
 
 
-def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
+def plan_obstacles(view: NodeView, peers: Peers, begun: ClusterMetadata, change: MembershipChange) -> list[str]:
     """Return why a proposed plan could not finish with the members that are reachable now, or an empty list.
 
     A plan that cannot finish should not begin: it would have to be aborted, and its joining nodes could then not join
@@ -93,21 +93,23 @@ def obstructs(view: NodeView, peers: Peers, begun: ClusterMetadata, change: Memb
     if transition is None or not down:
         return []
     copying = replace(begun.ring, transition=replace(transition, stage=Stage.READ_OLD))
-    needed = held_up_by(JointPlacements(copying), down, quorums(begun))
+    needed = members_blocking_plan(JointPlacements(copying), down, quorums(begun))
     if not needed:
         return []
     leaves = not change.stopped and all(number in transition.leaving for number in needed)
     way_out = (
-        "add --stopped to accept the loss of data that no other node has" if leaves else f"run {removal_of(view, down)}"
+        "add --stopped to accept the loss of data that no other node has"
+        if leaves
+        else f"run {removal_command(view, down)}"
     )
     them, are = ("them", "they are") if len(needed) > 1 else ("it", "it is")
     return [
-        f"{_list(peers, needed)}: not answering, and this change needs data from {them}. Start {them} first. If {are}"
-        f" lost for good, {way_out}"
+        f"{_format_members(peers, needed)}: not answering, and this change needs data from {them}. Start {them} first. "
+        f"If {are} lost for good, {way_out}"
     ]
 
 
-def removal_of(view: NodeView, lost: Collection[int], may_plan: bool = True) -> str:
+def removal_command(view: NodeView, lost: Collection[int], may_plan: bool = True) -> str:
     """Return the shell command that removes the `lost` members. If the running plan can be aborted, the command is the
     one to run after `quorate abort`."""
     before = view.joint.reads_before
@@ -116,10 +118,10 @@ def removal_of(view: NodeView, lost: Collection[int], may_plan: bool = True) -> 
 
 
 def _with_advice(peers: Peers, away: list[int], text: str) -> str:
-    lost = " ".join(f"--lost {shell_word(name)}" for name in peers.names(away))
+    lost = " ".join(f"--lost {quote_shell_word(name)}" for name in peers.names(away))
     them = "enough of them; if they are" if len(away) > 1 else "it; if it is"
     return f"{text}. Start {them} lost for good, run `quorate force {lost}`"
 
 
-def _list(peers: Peers, numbers: Collection[int]) -> str:
+def _format_members(peers: Peers, numbers: Collection[int]) -> str:
     return ", ".join(peers.names(list(numbers)))

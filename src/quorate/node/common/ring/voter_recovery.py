@@ -3,10 +3,10 @@
 Before the loss, the node may have confirmed a newer ring than it knows now. Serving under an older ring could miss
 writes (`plans.advance`), so the node serves only after it has found the current one.
 
-If some voters stay unreachable for `VOTER_WAIT_MS`, it serves (but does not vote) once a majority reports the same
-ring. Otherwise one lost disk and one node down would block writes. This has a risk. If this node and an unreachable one
-decided a newer ring, that ring stays unknown until the other node returns. Reads under the newer ring may then miss
-writes that were acknowledged in the meantime.
+If some voters stay unreachable for `ABSENT_VOTER_WAIT_MS`, it serves (but does not vote) once a majority reports the
+same ring. Otherwise one lost disk and one node down would block writes. This has a risk. If this node and an
+unreachable one decided a newer ring, that ring stays unknown until the other node returns. Reads under the newer ring
+may then miss writes that were acknowledged in the meantime.
 
 A *wiped* store is one that started empty in an existing cluster. It does not serve while it reaches only other wiped
 stores, because the data may be on members that it does not know.
@@ -30,7 +30,7 @@ log = logging.getLogger(__name__)
 ASK_INTERVAL_MS: Final = 250.0
 ROUNDS_KEPT_MAX: Final = 8
 """Late answers are accepted for this many recent rounds of questions, which span two seconds."""
-VOTER_WAIT_MS: Final = 5_000.0
+ABSENT_VOTER_WAIT_MS: Final = 5_000.0
 WARN_AFTER_MS: Final = 1_000.0
 """A wiped node logs a warning if no member with data has answered after this long. Running members answer sooner."""
 
@@ -40,8 +40,8 @@ class VoterRecovery(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._round: RecoveryRound | None = None
-        self._rounds: dict[int, RecoveryRound] = {}
+        self._current_round: RecoveryRound | None = None
+        self._rounds_by_nonce: dict[int, RecoveryRound] = {}
         """The most recent rounds of questions to the other voters, by each round's nonce."""
         self._began_ms = 0.0
         self._is_asking = False
@@ -62,7 +62,11 @@ class VoterRecovery(Component):
 
     def on_connected(self, member: int) -> None:
         """Send the current question to `member`, which can now be reached."""
-        if self._is_asking and self._round is not None and (question := dict(self._round.questions()).get(member)):
+        if (
+            self._is_asking
+            and self._current_round is not None
+            and (question := dict(self._current_round.questions()).get(member))
+        ):
             self._ports.transport.send(member, question)
 
     def _ask_while_recovering(self) -> float | None:
@@ -73,37 +77,37 @@ class VoterRecovery(Component):
         if chain.memory is Memory.ABSTAINING:
             # Start a new round. To vote again, this node needs all other voters to report in one round that no vote is
             # in progress.
-            self._round = None
-        self._evaluate_round(self._ask_once())
+            self._current_round = None
+        self._evaluate_round(self._ask_voters())
         return ASK_INTERVAL_MS
 
-    def _ask_once(self) -> RecoveryRound:
+    def _ask_voters(self) -> RecoveryRound:
         """Ask the voters of this node's newest ring, and return the round that collects their answers."""
         base = self._rings.chain.ring
-        if self._round is None or self._round.base.id != base.id:
+        if self._current_round is None or self._current_round.base.id != base.id:
             nonce = int.from_bytes(self._ports.rng.token_bytes(NONCE_BYTES), "big") ^ self._ports.rng.below(1 << 62)
-            self._round = RecoveryRound(self._ports.number, base, nonce)
-            self._rounds[nonce] = self._round
-            if len(self._rounds) > ROUNDS_KEPT_MAX:
-                del self._rounds[next(iter(self._rounds))]
-        for member, question in self._round.questions():
+            self._current_round = RecoveryRound(self._ports.number, base, nonce)
+            self._rounds_by_nonce[nonce] = self._current_round
+            if len(self._rounds_by_nonce) > ROUNDS_KEPT_MAX:
+                del self._rounds_by_nonce[next(iter(self._rounds_by_nonce))]
+        for member, question in self._current_round.questions():
             self._ports.transport.send(member, question)
-        return self._round
+        return self._current_round
 
     def on_question(self, member: int, message: RecoveryQuestion) -> None:
         answer = self._rings.chain.on_recovery_question(message)
         if answer.ring is not None:
-            answer = replace(answer, ring=self._rings.for_member(member, answer.ring))
+            answer = replace(answer, ring=self._rings.ring_for_member(member, answer.ring))
         self._ports.transport.send(member, answer)
 
     def on_answer(self, member: int, message: RecoveryAnswer) -> None:
-        recovery = self._rounds.get(message.nonce)
+        recovery = self._rounds_by_nonce.get(message.nonce)
         if recovery is None or not self._is_asking:
             return
         recovery.on_answer(member, message)
         newer = recovery.newer
         if newer is not None:
-            self._round, self._rounds = None, {}
+            self._current_round, self._rounds_by_nonce = None, {}
             self._rings.learn(newer)
             self._ports.scheduler.call_soon(self._ask_about_new_ring)
         else:
@@ -111,8 +115,8 @@ class VoterRecovery(Component):
 
     def _ask_about_new_ring(self) -> None:
         """Ask about a newly learned ring without waiting for the next interval."""
-        if self._is_asking and self._round is None:
-            self._ask_once()
+        if self._is_asking and self._current_round is None:
+            self._ask_voters()
 
     def _evaluate_round(self, recovery: RecoveryRound) -> None:
         if recovery.base.id != self._rings.chain.ring.id:
@@ -124,7 +128,7 @@ class VoterRecovery(Component):
             self._rings.make_durable(self._rings.chain.recover(recovery), self._on_recovered)
         if recovery.memory is None and not self._view.serves and self._view.version == recovery.base.version:
             enough = 1 + recovery.answer_count >= majority(recovery.base.voters)
-            if enough and self._ports.clock.monotonic_ms() - self._began_ms >= VOTER_WAIT_MS:
+            if enough and self._ports.clock.monotonic_ms() - self._began_ms >= ABSENT_VOTER_WAIT_MS:
                 log.warning(
                     "this store is new or was restored, and some members do not answer; serving with the ring that a "
                     "majority reports"

@@ -30,10 +30,10 @@ from quorate.values.versions.contexts import context_of
 
 _BATCH_MS_MAX: Final = 10.0
 """After this long, the remaining programs are left to the next batch, so that other requests can run."""
-_RENEWAL_MS: Final = 10_000
+_TOMBSTONE_RENEWAL_MS: Final = 10_000
 """The tombstone that stores a batch's replies is rewritten at this age, so that garbage collection cannot remove it."""
 
-_decode: Final = msgspec.msgpack.Decoder(Batch).decode
+_decode_batch: Final = msgspec.msgpack.Decoder(Batch).decode
 
 
 class BatchRun:
@@ -47,7 +47,7 @@ class BatchRun:
         self._ends_ms = clock.monotonic_ms() + _BATCH_MS_MAX
         self._outcomes: list[Outcome] = []
         self._has_run = False
-        self._replies_bytes = self._writers = self._readers = 0
+        self._replies_bytes = self._writing_programs = self._reading_programs = 0
         self.is_held = False
         """True if all of the batch's programs come from one connection, and the first must wait for another
         transaction.
@@ -57,7 +57,7 @@ class BatchRun:
         """Run the programs of an encoded batch. Raises `CallerError`. If `keys.cold` then lists any keys, the caller
         should load them from disk, and run the batch again."""
         try:
-            batch: Batch = _decode(encoded)
+            batch: Batch = _decode_batch(encoded)
         except msgspec.DecodeError as error:
             raise CallerError(f"a batch cannot be decoded: {error}") from error
         if sum([len(programs) + 1 for programs in batch]) > 2 * BATCH_PROGRAMS_MAX:
@@ -101,8 +101,8 @@ class BatchRun:
             return None
         keys.keep_program(changed)
         self._has_run = True
-        self._writers += bool(changed)
-        self._readers += not changed
+        self._writing_programs += bool(changed)
+        self._reading_programs += not changed
         self._replies_bytes += len(reply)
         return reply
 
@@ -125,7 +125,7 @@ class BatchRun:
         if not is_valid:
             result, writes = NOT_RUN, writes[:1]
         if self._delivery.attempt or (keys.has_written and result.done):
-            if keys.wall_ms() - (context_of(holder.record).time >> LOGICAL_BITS) > _RENEWAL_MS:
+            if keys.wall_ms() - (context_of(holder.record).time >> LOGICAL_BITS) > _TOMBSTONE_RENEWAL_MS:
                 holder.advance()
             holder.complete(self._delivery, request, result)
         return result, writes
@@ -133,8 +133,8 @@ class BatchRun:
     def count(self, load: Load, writes: list[KeyWrite]) -> None:
         """Count the programs in the request metrics, and pass the keys that may have grown to the large-key report. The
         batch has already been counted as one put."""
-        load.measures.puts["ok"] += max(0, self._writers - 1)
-        load.measures.gets["ok"] += self._readers
+        load.measures.puts["ok"] += max(0, self._writing_programs - 1)
+        load.measures.gets["ok"] += self._reading_programs
         for write in writes[1:]:
             record = write.value.record
             if write.body and record is not None and (record.elements or len(write.body) >= LARGE_PUT_BYTES):

@@ -24,8 +24,8 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.key_writes import KeyWrite
 from quorate.node.consistent.proposals import may_have_dropped_completion
 from quorate.replica.registers.tail import Tail
-from quorate.values.elements.changes import are_possible
-from quorate.values.plain.operations import FORGOTTEN
+from quorate.values.elements.changes import are_well_formed
+from quorate.values.plain.operations import OUTCOME_FORGOTTEN_ERROR
 from quorate.values.registers.register_values import RegisterValue, Result
 from quorate.values.requests import Delivery, PutRequest
 from quorate.values.transactions.intents import Blocked
@@ -37,26 +37,26 @@ NEEDS_INTENTS: Final = PutResult(EMPTY_CONTEXT, 0, (-1,), False)
 Other refusals list the positions of the keys that have changed.
 """
 
-_decode: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode
+_decode_puts: Final = msgspec.msgpack.Decoder(list[PutRequest]).decode
 
 
 def decode_other_puts(node: NodeContext, live_buckets: LiveBuckets, commit: PutRequest) -> dict[bytes, PutRequest]:
     """Decode a commit's puts other than the primary's, by storage key. A `GUARD` put only checks a version."""
     assert commit.step is not None
     try:
-        puts = _decode(commit.step.puts)
+        puts = _decode_puts(commit.step.puts)
     except msgspec.DecodeError as error:
         raise CallerError(f"a commit cannot be decoded: {error}") from error
     view, found = node.view, {}
     for put in puts:
-        if not are_possible(put.changes):
+        if not are_well_formed(put.changes):
             raise CallerError("a commit contains invalid changes")
         key = storage_key(node.place(view.bucket(put.bucket), put.bucket, put.key)[0], put.bucket, put.key)
         found[key] = live_buckets.with_own_context(put) if view.has_bucket_epochs else put
     return found
 
 
-def position_of(tail: Tail) -> int:
+def log_position_hash(tail: Tail) -> int:
     """Return a nonzero hash that identifies the log's last entry. It changes with every write, change of leader and
     ring change.
     """
@@ -72,7 +72,7 @@ def may_commit_together(node: NodeContext, live_buckets: LiveBuckets, key: bytes
     if node.write_holds.until_ms and node.write_holds.refusal(bucket_of_storage_key(key)) is not None:
         return False
     has_ended = node.view.has_bucket_epochs and live_buckets.has_ended(bucket_of_storage_key(key))
-    return not (has_ended or node.read_only_mode.no_growth)
+    return not (has_ended or node.read_only_mode.no_growth_reason)
 
 
 def result_without_running(
@@ -84,7 +84,7 @@ def result_without_running(
     if delivery is None:
         return Failure("caller", "a commit has no number")
     if may_have_dropped_completion(node.view, ring_version, delivery):
-        return Failure("unknown", FORGOTTEN)
+        return Failure("unknown", OUTCOME_FORGOTTEN_ERROR)
     earlier = primary.earlier(delivery)
     if earlier is None and primary.pending is not None and primary.pending.intent is not None:
         return Blocked(primary.pending.intent, None)
@@ -112,7 +112,7 @@ def apply_all(
     if sum([write.size_bytes for write in writes]) > ONE_ROUND_RECORDS_BYTES_MAX:
         refusal = NEEDS_INTENTS
     puts = [replace(commit, step=None, delivery=None), *others.values()]
-    result = refusal or _refusal(puts, writes, locked) or _written(puts, writes)
+    result = refusal or _refusal(puts, writes, locked) or _run_puts(puts, writes)
     is_done = isinstance(result, PutResult) and result.done
     if is_done or delivery.attempt:
         primary.complete(delivery, commit, result)
@@ -132,7 +132,7 @@ def _refusal(puts: list[PutRequest], writes: list[KeyWrite], locked: list[bytes]
     return PutResult(EMPTY_CONTEXT, 0, tuple(changed), False) if changed else None
 
 
-def _written(puts: list[PutRequest], writes: list[KeyWrite]) -> PutResult | Failure:
+def _run_puts(puts: list[PutRequest], writes: list[KeyWrite]) -> PutResult | Failure:
     """Run a commit's puts. The put of the first key (the *primary*) runs last, because that key's record is stored even
     if the commit fails.
     """

@@ -3,10 +3,10 @@
 A late reply does not show that the leader has failed: it may be overloaded, or this node may be the slow one. A new
 leader would help in neither case. So a voter replaces a connected leader only in these cases:
 
-- The leader has sent nothing for `SILENT_MS`, or longer under load, while this node itself ran without a stall.
+- The leader has sent nothing for `LEADER_SILENCE_MS`, or longer under load, while this node itself ran without a stall.
 - The leader refuses work, or makes no progress while a request waits. A voter that has lost the lead *backs off*
   first, for twice as long each time.
-- The voter is the group's first, and has been healthy for `HAND_BACK_MS`. That keeps the leaders spread evenly.
+- The voter is the group's first, and has been healthy for `RETAKE_LEAD_AFTER_MS`. That keeps the leaders spread evenly.
 - Another voter, which is stopping or cannot reach the leader, asks it to take over.
 
 Raft's round of pre-votes is not used. A voter that has lost its link to the leader sends its requests to another voter,
@@ -22,13 +22,13 @@ from quorate.node.common.context import NodeContext
 from quorate.replica.registers.messages import Accept
 from quorate.replica.registers.tail import Tail, is_same_term
 
-SILENT_MS: Final = 300.0
-HAND_BACK_MS: Final = 5_000.0
+LEADER_SILENCE_MS: Final = 300.0
+RETAKE_LEAD_AFTER_MS: Final = 5_000.0
 BACKOFF_MS: Final = 500.0
 BACKOFF_FACTOR_MAX: Final = 16
-BUSY_REQUESTS: Final = 16
-TIMES_USUAL: Final = 4
-CALM_MS: Final = 120_000.0
+BUSY_IN_FLIGHT_MIN: Final = 16
+SILENCE_LATENCY_FACTOR: Final = 4
+BACKOFF_RESET_MS: Final = 120_000.0
 """A voter's backoff is reset once this long has passed since it last lost the lead."""
 
 
@@ -40,75 +40,77 @@ class Election:
         self._ports = node.ports
         self._load = node.load
         self._tail = tail
-        self._prompt_ms = self._deposed_ms = float("-inf")
-        """`_prompt_ms` is when a leader's message last arrived without delay, and `_deposed_ms` when this voter last
-        lost the lead.
+        self._last_prompt_message_ms = self._deposed_ms = float("-inf")
+        """`_last_prompt_message_ms` is when a leader's message last arrived without delay, and `_deposed_ms` when this
+        voter last lost the lead.
         """
         self._backoff_factor = 1
-        self._stable = 0
-        self._progress_ms = float("-inf")
+        self._last_stable_entry = 0
+        self._last_progress_ms = float("-inf")
 
     def on_new_leader(self) -> None:
-        self._prompt_ms = self._progress_ms = self._ports.clock.monotonic_ms()
+        self._last_prompt_message_ms = self._last_progress_ms = self._ports.clock.monotonic_ms()
 
     def on_accept(self, message: Accept, age_ms: float) -> None:
         """Note a message from the leader. New entries alone do not count as progress, because a leader that receives no
         acknowledgements still sends them."""
         now_ms = self._ports.clock.monotonic_ms()
-        if age_ms < SILENT_MS or age_ms < self._silence_ms():
-            self._prompt_ms = now_ms
-        if message.stable != self._stable or message.early_replies or not self._tail.entries:
-            self._stable, self._progress_ms = message.stable, now_ms
+        if age_ms < LEADER_SILENCE_MS or age_ms < self._silence_ms():
+            self._last_prompt_message_ms = now_ms
+        if message.stable != self._last_stable_entry or message.early_replies or not self._tail.entries:
+            self._last_stable_entry, self._last_progress_ms = message.stable, now_ms
 
     def _silence_ms(self) -> float:
         """How long the leader may be silent. Under load, that grows with the time that its replies take."""
-        if self._load.in_flight < BUSY_REQUESTS:
-            return SILENT_MS
+        if self._load.in_flight < BUSY_IN_FLIGHT_MIN:
+            return LEADER_SILENCE_MS
         detector, leader = self._peers.detector, self._tail.promised.proposer
         usual_ms = detector.latency_ms(leader) - self._peers.patience_ms((leader,))
-        return min(max(SILENT_MS, TIMES_USUAL * usual_ms), float(PEER_SILENCE_TIMEOUT_MS))
+        return min(max(LEADER_SILENCE_MS, SILENCE_LATENCY_FACTOR * usual_ms), float(PEER_SILENCE_TIMEOUT_MS))
 
     def is_leader_stuck(self) -> bool:
         patience_ms = self._silence_ms() + self._peers.patience_ms(self._tail.voters)
-        return self._ports.clock.monotonic_ms() - self._progress_ms > 2 * patience_ms
+        return self._ports.clock.monotonic_ms() - self._last_progress_ms > 2 * patience_ms
 
     def has_stuck_entries(self) -> bool:
         return bool(self._tail.entries) and self.is_leader_stuck()
 
     def on_deposed(self) -> None:
         now_ms = self._ports.clock.monotonic_ms()
-        was_calm = now_ms - self._deposed_ms > CALM_MS
+        was_calm = now_ms - self._deposed_ms > BACKOFF_RESET_MS
         self._backoff_factor = 1 if was_calm else min(2 * self._backoff_factor, BACKOFF_FACTOR_MAX)
         self._deposed_ms = now_ms
 
     def has_stalled_within(self, period_ms: float) -> bool:
-        return self._peers.detector.steady_ms(self._ports.clock.monotonic_ms()) < period_ms
+        return self._peers.detector.ms_since_last_stall(self._ports.clock.monotonic_ms()) < period_ms
 
     def leader_answers(self) -> bool:
         """True if another voter leads, and this one has no evidence that it has stopped."""
         peers, voters, leader = self._peers, self._tail.voters, self._tail.promised.proposer
         if leader == self._ports.number or leader not in voters or not peers.connected(leader):
             return False
-        now_ms, heard_ms = self._ports.clock.monotonic_ms(), self._prompt_ms
+        now_ms, heard_ms = self._ports.clock.monotonic_ms(), self._last_prompt_message_ms
         # A voter that suspects most of the others is probably the slow one.
         if peers.usable(leader) or 2 * sum([peers.usable(voter) for voter in voters]) <= len(voters):
             heard_ms = max(heard_ms, self._ports.transport.heard_ms(leader))
-        timeout_ms = max(self._silence_ms(), 0.0 if now_ms - self._deposed_ms > CALM_MS else 2 * SILENT_MS)
+        timeout_ms = max(
+            self._silence_ms(), 0.0 if now_ms - self._deposed_ms > BACKOFF_RESET_MS else 2 * LEADER_SILENCE_MS
+        )
         return now_ms - heard_ms < timeout_ms + peers.patience_ms((leader,)) or self.has_stalled_within(timeout_ms)
 
-    def backs_off(self) -> bool:
+    def is_backing_off(self) -> bool:
         """True if this voter has just stalled or lost the lead. It must then not take over, even from a leader that
         refuses work.
         """
         has_just_lost = self._ports.clock.monotonic_ms() - self._deposed_ms < self._backoff_factor * BACKOFF_MS
-        return (has_just_lost or self.has_stalled_within(2 * SILENT_MS)) and self.leader_answers()
+        return (has_just_lost or self.has_stalled_within(2 * LEADER_SILENCE_MS)) and self.leader_answers()
 
     def may_take_back(self, term_ms: float) -> bool:
         """True if this voter is fit to replace the working leader whose term began at `term_ms`."""
-        tail, wait_ms = self._tail, self._backoff_factor * HAND_BACK_MS
+        tail, wait_ms = self._tail, self._backoff_factor * RETAKE_LEAD_AFTER_MS
         if self._ports.clock.monotonic_ms() - term_ms <= wait_ms or self.has_stalled_within(wait_ms):
             return False
-        is_overloaded = self._silence_ms() > SILENT_MS
+        is_overloaded = self._silence_ms() > LEADER_SILENCE_MS
         return (
             not is_overloaded and is_same_term(tail.last, tail.promised) and all(map(self._peers.usable, tail.voters))
         )

@@ -18,7 +18,7 @@ from quorate.dynamo.versions.actor import EPOCH_MASK
 from quorate.dynamo.versions.record import Actor, Record
 from quorate.node.common.buckets.live_buckets import LiveBuckets
 from quorate.node.common.context import NodeContext
-from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX, precompute
+from quorate.node.common.pages.incremental_writes import PRECOMPUTATIONS_MAX, precompute_write
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.forward import Forwarder
 from quorate.node.consistent.groups.batches import BatchRun
@@ -26,8 +26,8 @@ from quorate.node.consistent.groups.commits import (
     NEEDS_INTENTS,
     apply_all,
     decode_other_puts,
+    log_position_hash,
     may_commit_together,
-    position_of,
     result_without_running,
 )
 from quorate.node.consistent.groups.key_writes import KeyWrite, is_group_ballot, latest_record, mark_transaction
@@ -75,7 +75,7 @@ class Job:
         self.key = key
         self.requests = requests
         self.done = done
-        self.one_by_one = False
+        self.runs_one_by_one = False
         self.pages: PageSet | None = None
         """The pages that were prepared in steps for the first request, a large write."""
         self.precomputations = 0
@@ -91,17 +91,17 @@ def fail(node: NodeContext, requests: list[WaitingRequest], kind: FailureKind, m
         if one.answered:
             continue
         if isinstance(one.request, PutRequest):
-            one.answer(node.load.put_failed(Failure(kind, message)))
+            one.answer(node.load.count_failed_put(Failure(kind, message)))
         else:
-            one.answer(node.load.get_failed(Failure("unavailable", message)))
+            one.answer(node.load.count_failed_get(Failure("unavailable", message)))
 
 
-def lacking_majority(node: NodeContext, missing: list[int]) -> str:
+def no_majority_text(node: NodeContext, missing: list[int]) -> str:
     names = ", ".join(node.peers.names(missing))
     return f"a majority of the key's replicas is needed, and cannot be reached: {names}. Check `quorate status`"
 
 
-def _commit_of(one: WaitingRequest) -> PutRequest | None:
+def _multi_key_request(one: WaitingRequest) -> PutRequest | None:
     """Return the queued request if it is a commit, a batch or a program, which may use several keys. Otherwise None."""
     request = one.request
     if not isinstance(request, PutRequest) or request.step is None:
@@ -124,8 +124,8 @@ class Executor:
         self._live_buckets = live_buckets
         self._lock_table = lock_table
         self._loads = loads
-        self._serves = serves
-        self._resume = resume
+        self._serves_key = serves
+        self._resume_job = resume
         self._registers = node.storage.registers
         self._first_actor: Actor = 0
         self.run_program: RunProgram = lambda program, keys: None
@@ -143,8 +143,13 @@ class Executor:
     def step(self, leader: Leader, job: Job) -> bool:
         """Run the job's next requests. Returns False if the job has paused, and will be resumed."""
         requests, count = job.requests, 1
-        commit = _commit_of(requests[0])
-        while commit is None and not job.one_by_one and count < len(requests) and _commit_of(requests[count]) is None:
+        commit = _multi_key_request(requests[0])
+        while (
+            commit is None
+            and not job.runs_one_by_one
+            and count < len(requests)
+            and _multi_key_request(requests[count]) is None
+        ):
             count += 1
         batch, node = requests[:count], self._node
         if (full := leader.read_only_voters()) and any(isinstance(one.request, PutRequest) for one in batch):
@@ -153,14 +158,14 @@ class Executor:
             return True
         self._may_await_disk = self._cold_reads.is_on and job.disk_waits < _DISK_WAITS_MAX
         try:
-            if not (self._run(leader, job, batch) if commit is None else self._commit(leader, job, commit)):
+            if not (self._run_requests(leader, job, batch) if commit is None else self._commit(leader, job, commit)):
                 return False
         except NeedsSteps:
-            job.one_by_one = True
+            job.runs_one_by_one = True
             return True
         except CallerError as error:
             if count > 1:
-                job.one_by_one = True
+                job.runs_one_by_one = True
                 return True
             fail(node, batch, "caller", str(error))
         except Overloaded as error:
@@ -174,7 +179,7 @@ class Executor:
         job.pages, job.precomputations = None, 0
         return True
 
-    def _run(self, leader: Leader, job: Job, batch: list[WaitingRequest]) -> bool:
+    def _run_requests(self, leader: Leader, job: Job, batch: list[WaitingRequest]) -> bool:
         node, key = self._node, job.key
         held = latest_record(self._registers, leader.tail, leader, key)
         if self._must_load(leader, key, held):
@@ -182,7 +187,7 @@ class Executor:
             return False
         if leader.tail.applied < leader.first and key in leader.tail.recent:
             self._registers.note_inherited(key, held, leader.tail, leader.term)
-        write = self._begin(key, held, [one.request for one in batch], job.pages)
+        write = self._begin_key_write(key, held, [one.request for one in batch], job.pages)
         value, bucket, marker = write.value, node.view.bucket_of(key), write.events.marker
         value.pages.requires_steps = bool(value.fanout) and job.precomputations < PRECOMPUTATIONS_MAX
         try:
@@ -191,7 +196,7 @@ class Executor:
             if len(batch) > 1:
                 raise
             wanted.incremental.minted = 0 if write.events.marker == marker else write.events.marker
-            self._precompute(job, wanted, value.pages)
+            self._precompute_write(job, wanted, value.pages)
             return False
         syncs_step = self._registers.syncs_transactions and any(map(_needs_sync, batch))
         if write.encode(node, leader.ballot):
@@ -212,13 +217,15 @@ class Executor:
         node, step = self._node, request.step
         assert step is not None
         if step.action != COMMIT_ALL:
-            return self._programs(leader, job, request, step)
+            return self._run_programs(leader, job, request, step)
         others = decode_other_puts(node, self._live_buckets, request)
         keys = [job.key, *others]
         refusal = None
-        if not all(may_commit_together(node, self._live_buckets, key) and self._serves(leader, key) for key in keys):
+        if not all(
+            may_commit_together(node, self._live_buckets, key) and self._serves_key(leader, key) for key in keys
+        ):
             keys, refusal = keys[:1], NEEDS_INTENTS
-        if step.log_position and (leader.records or step.log_position != position_of(leader.tail)):
+        if step.log_position and (leader.records or step.log_position != log_position_hash(leader.tail)):
             keys, refusal = keys[:1], NOT_RUN
         if self._may_await_disk and self._awaits_disk(job, keys):
             return False
@@ -226,17 +233,17 @@ class Executor:
         if unloaded := [key for key, held in found.items() if self._must_load(leader, key, held)]:
             self._load(job, unloaded)
             return False
-        writes = [self._begin(key, held, [others.get(key, request)], None) for key, held in found.items()]
-        locked = [key for key in keys if self._lock_table.holds_off(key, step.ticket)]
+        writes = [self._begin_key_write(key, held, [others.get(key, request)], None) for key, held in found.items()]
+        locked = [key for key in keys if self._lock_table.is_locked_by_other(key, step.ticket)]
         result, writes = apply_all(node, leader.term.ring_version, request, others, writes, locked, refusal)
         changed = [write for write in writes if write.value.dot is not None]
         mark_transaction(changed)
-        self._append(leader, job, result, keys, writes)
+        self._append_writes(leader, job, result, keys, writes)
         if changed:
             self._lock_table.release(keys, step.ticket)
         return True
 
-    def _append(
+    def _append_writes(
         self, leader: Leader, job: Job, result: Result | Blocked, keys: list[bytes], writes: list[KeyWrite]
     ) -> None:
         """Append the `writes` of a transaction or batch as one log entry, and hold the reply until that entry is
@@ -257,21 +264,21 @@ class Executor:
 
     # --- programs ---
 
-    def _programs(self, leader: Leader, job: Job, request: PutRequest, step: Step) -> bool:
+    def _run_programs(self, leader: Leader, job: Job, request: PutRequest, step: Step) -> bool:
         """Run a batch, or a program that has arrived alone."""
         node, clock, delivery = self._node, self._node.ports.clock, request.delivery
         if self._programs_ms > _PROGRAMS_MS_MAX:
-            node.ports.scheduler.call_soon(partial(self._resume, job))
+            node.ports.scheduler.call_soon(partial(self._resume_job, job))
             return False
         held = latest_record(self._registers, leader.tail, leader, job.key)
         if self._must_load(leader, job.key, held):
             self._load(job, [job.key])
             return False
         keys = GroupKeys(clock.wall_ms(), partial(self._open, leader, job, request), self._registers.watched)
-        first = self._begin(job.key, held, [request], None, keys)
+        first = self._begin_key_write(job.key, held, [request], None, keys)
         result = result_without_running(node, leader.term.ring_version, delivery, first.value)
         if result is not None:
-            self._append(leader, job, result, [job.key], [first])
+            self._append_writes(leader, job, result, [job.key], [first])
             return True
         assert delivery is not None
         keys.first, began_ms = first, clock.monotonic_ms()
@@ -281,7 +288,7 @@ class Executor:
             reply = self.run_program(step.puts, keys)
         else:
             batch.run(step.puts)
-        self._add_time(clock.monotonic_ms() - began_ms)
+        self._add_program_time(clock.monotonic_ms() - began_ms)
         if keys.cold and self._awaits_disk(job, keys.cold):
             return False
         if (keys.unloaded or (batch or keys).is_held) and job.requests[0].waits < _WAITS_MAX:
@@ -291,7 +298,7 @@ class Executor:
             if self.waiting_pops.hold(job.key, job.requests[0], delivery, read):
                 return True
         result, writes = keys.conclude(request, delivery, reply) if batch is None else batch.conclude(request)
-        self._append(leader, job, result, [write.key for write in writes], writes)
+        self._append_writes(leader, job, result, [write.key for write in writes], writes)
         if batch is not None:
             batch.count(node.load, writes)
         return True
@@ -308,7 +315,7 @@ class Executor:
         node.ports.scheduler.call_later(1 << one.waits, partial(node.queues.resume, job.key, [one]))
         return True
 
-    def _add_time(self, duration_ms: float) -> None:
+    def _add_program_time(self, duration_ms: float) -> None:
         """Add to the time that programs have taken in this iteration of the event loop."""
         if not self._programs_ms:
             self._node.ports.scheduler.call_soon(self._begin_iteration)
@@ -321,12 +328,12 @@ class Executor:
         node, view = self._node, self._node.view
         bucket = view.bucket_epochs.live(name[0]) if view.has_bucket_epochs else name[0]
         key = storage_key(node.place(view.bucket(bucket), bucket, name[1])[0], bucket, name[1])
-        if not (may_commit_together(node, self._live_buckets, key) and self._serves(leader, key)):
+        if not (may_commit_together(node, self._live_buckets, key) and self._serves_key(leader, key)):
             return None
-        keys.is_held = self._lock_table.holds_off(key, 0)
+        keys.is_held = self._lock_table.is_locked_by_other(key, 0)
         if keys.first is not None and key == keys.first.key:
             return None if keys.is_held else keys.first
-        if self._may_await_disk and key not in job.warmed and self._cold_reads.cold_for([key], True):
+        if self._may_await_disk and key not in job.warmed and self._cold_reads.uncached_rows_for([key], True):
             keys.cold.append(key)
             return None
         held = latest_record(self._registers, leader.tail, leader, key)
@@ -334,7 +341,7 @@ class Executor:
         keys.is_held |= pending is not None and pending.intent is not None
         if self._must_load(leader, key, held):
             keys.unloaded.append(key)
-        return None if keys.is_held else self._begin(key, held, [request], None, keys)
+        return None if keys.is_held else self._begin_key_write(key, held, [request], None, keys)
 
     def _hold(
         self,
@@ -352,11 +359,11 @@ class Executor:
             has_written = False
         elif request.step is not None and request.step.action == RESERVE:
             # Send new entries to the transaction's node without delay, as it is about to read its own copies.
-            leader.keep_current(request.step.transaction)
+            leader.send_eagerly_to(request.step.transaction)
         elif request.delivery is not None:
             origin = request.delivery.member
             if request.condition == IF_UNCHANGED and origin != self._node.ports.number:
-                leader.keep_current(origin)
+                leader.send_eagerly_to(origin)
         self._node.load.in_flight += 1
         reply = Reply(key, one, (keys or [key]) if has_written else [])
         reply.sender = _repeating_sender(one)
@@ -367,7 +374,7 @@ class Executor:
     def _awaits_disk(self, job: Job, keys: list[bytes]) -> bool:
         """Pause the job if any of `keys` must be read from disk. The job's own key was loaded on arrival."""
         keys = [key for key in keys if key not in job.warmed]
-        if not self._cold_reads.cold_for(keys, True):
+        if not self._cold_reads.uncached_rows_for(keys, True):
             return False
         job.warmed.update(keys)
         self._cold_reads.records(keys, True).start(partial(self._after_disk, job))
@@ -375,7 +382,7 @@ class Executor:
 
     def _after_disk(self, job: Job, _: bool) -> None:
         job.disk_waits += 1
-        self._node.ports.scheduler.call_soon(partial(self._resume, job))
+        self._node.ports.scheduler.call_soon(partial(self._resume_job, job))
 
     def _must_load(self, leader: Leader, key: bytes, held: Held) -> bool:
         """True if the key must first be read from a majority, because the local record `held` may not be the latest.
@@ -413,14 +420,14 @@ class Executor:
         def on_loaded(missing: list[int]) -> None:
             if missing and node.view.version == version:
                 requests, job.requests = job.requests, []
-                fail(node, requests, "unavailable", lacking_majority(node, missing))
-            node.ports.scheduler.call_soon(partial(self._resume, job))
+                fail(node, requests, "unavailable", no_majority_text(node, missing))
+            node.ports.scheduler.call_soon(partial(self._resume_job, job))
 
         version = node.view.version
         left_ms = max([one.ends_ms for one in job.requests]) - node.ports.clock.monotonic_ms()
         self._loads.load(keys, max(1, int(left_ms)), on_loaded)
 
-    def _begin(
+    def _begin_key_write(
         self, key: bytes, held: Held, requests: list[object], pages: PageSet | None, keys: GroupKeys | None = None
     ) -> KeyWrite:
         """Prepare `key` for running `requests` on its record `held`. A program passes `keys`, whose clock is used."""
@@ -449,10 +456,10 @@ class Executor:
                     found = actor
         return found
 
-    def _precompute(self, job: Job, wanted: NeedsSteps, pages: PageSet) -> None:
+    def _precompute_write(self, job: Job, wanted: NeedsSteps, pages: PageSet) -> None:
         """Compute a large write in steps, without blocking the event loop, and then resume its job."""
         node, one = self._node, job.requests[0]
-        job.pages, job.one_by_one = pages, True
+        job.pages, job.runs_one_by_one = pages, True
         job.precomputations += 1
         # The write of a committed transaction must not time out, because the key is unusable until it is applied.
         is_committed = one.request.step is not None and one.request.step.action == APPLY
@@ -464,9 +471,9 @@ class Executor:
             elif is_committed:
                 more_ms = long_write_ms(node.ports.options.request_timeout_ms, len(wanted.incremental.changes))
                 one.ends_ms = max(one.ends_ms, node.ports.clock.monotonic_ms() + more_ms)
-            node.ports.scheduler.call_soon(partial(self._resume, job))
+            node.ports.scheduler.call_soon(partial(self._resume_job, job))
 
-        precompute(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_precomputed)
+        precompute_write(node, pages, wanted.incremental, wanted.rules, None if is_committed else one, on_precomputed)
 
 
 def _repeating_sender(one: WaitingRequest) -> Forwarder | None:

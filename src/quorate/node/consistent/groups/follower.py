@@ -41,7 +41,7 @@ class Follower:
         self._node = node
         self._store = node.storage.tails
         self._commits = node.storage.commits
-        self._sending: dict[tuple[int, ...], tuple[Ballot, float]] = {}
+        self._last_sent_by_group: dict[tuple[int, ...], tuple[Ballot, float]] = {}
         """For each group, the last term for which this node has sent entries, and when they should have arrived."""
 
     def on_prepare(self, member: int, message: Prepare, tail: Tail) -> None:
@@ -53,10 +53,10 @@ class Follower:
         entries = tail.after(previous.step) if tail.promised == message.term and tail.last > message.last else []
         if entries:  # The candidate repeats its request, so do not resend entries that may still be in transit.
             now_ms = self._node.ports.clock.monotonic_ms()
-            term, due_ms = self._sending.get(tail.voters, (None, 0.0))
+            term, due_ms = self._last_sent_by_group.get(tail.voters, (None, 0.0))
             if term == message.term and now_ms < due_ms:
                 return
-            self._sending[tail.voters] = (message.term, now_ms + weigh_entries(entries) / BYTES_PER_MS_MIN)
+            self._last_sent_by_group[tail.voters] = (message.term, now_ms + weigh_entries(entries) / BYTES_PER_MS_MIN)
         remembers = self._store.counts_in_takeover(tail)
         promise = Promise(message.ring_version, tail.voters, tail.promised, remembers, tail.last, previous, entries)
         self._commits.wait(False, _call_if_stored, partial(self._node.peers.send, member, promise))
@@ -95,7 +95,7 @@ class Follower:
             self._store.raise_floor(tail, message.floor)
         is_whole = tail.last.step >= message.previous.step + len(message.entries)
         if message.early_replies:
-            self._commits.wait(False, self._pass_on_if_stored, (member, message, is_whole))
+            self._commits.wait(False, self._deliver_if_stored, (member, message, is_whole))
         if message.syncs:
             self._store.sync(tail, partial(self._acknowledge, member, message, tail, tail.last))
         elif message.wants_answer or not is_whole:
@@ -103,7 +103,7 @@ class Follower:
         else:
             self._commits.wait(False, no_waiter, None)
 
-    def _pass_on_if_stored(self, accepted: tuple[int, Accept, bool], durable: bool) -> None:
+    def _deliver_if_stored(self, accepted: tuple[int, Accept, bool], durable: bool) -> None:
         member, message, is_whole = accepted
         self.pass_on(member, message, is_whole and durable)
 

@@ -11,29 +11,29 @@ import logging
 from collections.abc import Callable
 from typing import Final
 
-from quorate.base.failure import WITH_CONFLICTS
+from quorate.base.failure import NOW_ALWAYS_WRITABLE_ERROR
 from quorate.base.keyspace import bucket_of_storage_key
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.consistent.groups.election import Election
-from quorate.node.consistent.groups.executor import Executor, Job, fail, lacking_majority
-from quorate.node.consistent.groups.handover import Copier, copy_targets
+from quorate.node.consistent.groups.executor import Executor, Job, fail, no_majority_text
+from quorate.node.consistent.groups.handover import EntryCopier, copy_targets
 from quorate.node.consistent.groups.key_writes import latest_record
-from quorate.node.consistent.groups.leader import Leader, Reply, Round, answer
+from quorate.node.consistent.groups.leader import Leader, Reply, Round, answer_request
 from quorate.node.consistent.lock_table import LockTable
 from quorate.replica.registers.messages import Drained
-from quorate.replica.registers.tail import Fate, Tail
+from quorate.replica.registers.tail import EntryFate, Tail
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.transactions.intents import Blocked
 
 log: Final = logging.getLogger(__name__)
 
-PREPARE_MS: Final = 100.0
+PREPARE_RESEND_MS: Final = 100.0
 """The interval at which a candidate repeats its `Prepare` to the voters that have not answered."""
-TAKEOVER_MS: Final = 5_000.0
+TAKEOVER_TIMEOUT_MS: Final = 5_000.0
 """A takeover is abandoned after this long if no request waits for it. Even the largest tail arrives sooner."""
 _NO_ANSWER: Final = "a majority of the key's replicas did not answer in time"
-_NOT_EVERYWHERE: Final = (
+_NOT_ON_ALL_REPLICAS: Final = (
     "the bucket's conflicts setting is changing, so every replica is needed, but some did not answer in time"
 )
 _FATE_UNKNOWN: Final = "the key's leader changed during the write"
@@ -52,20 +52,20 @@ class Group:
         self._node = node
         self._executor = executor
         self._lock_table = lock_table
-        self._resume = resume
+        self._resume_job = resume
         self._on_drained = on_drained
         self.tail = tail
         self.election = Election(node, tail)
         self.leader: Leader | None = None
-        self._copier: Copier | None = None
+        self._copier: EntryCopier | None = None
         self.parked: list[Job] = []
         """The jobs that wait for this node to take the lead, for room in the log, or for their keys' former group to
         hand them over.
         """
-        self._uncopied: list[tuple[Ballot, Reply]] = []
+        self._uncopied_replies: list[tuple[Ballot, Reply]] = []
         """Decided writes that must reach other replicas before they are answered (`handover`)."""
-        self._orphans: list[tuple[Ballot, Reply]] = []
-        self._draining_for: set[int] = set()
+        self._orphaned_replies: list[tuple[Ballot, Reply]] = []
+        self._drain_waiters: set[int] = set()
         self.term_ms = self.heard_ms = node.ports.clock.monotonic_ms()
         """When the term last changed, and when its leader last sent entries."""
 
@@ -81,7 +81,7 @@ class Group:
         if not leader.is_connected():
             return False
         is_moving = node.view.ring.transition is not None or bool(node.view.metadata.switching)
-        self._copier = Copier(node, leader, self._on_progress) if is_moving else None
+        self._copier = EntryCopier(node, leader, self._on_progress) if is_moving else None
         # While keys move, a write must reach the new replicas before its reply, so there are no early replies.
         leader.answers_early &= not is_moving
         self.leader, self.term_ms = leader, node.ports.clock.monotonic_ms()
@@ -95,10 +95,10 @@ class Group:
         if leader.has_ended or leader.first:
             return
         ports = self._node.ports
-        if not self.parked and ports.clock.monotonic_ms() - self.term_ms > TAKEOVER_MS:
+        if not self.parked and ports.clock.monotonic_ms() - self.term_ms > TAKEOVER_TIMEOUT_MS:
             self.step_down()
         else:
-            ports.scheduler.call_later(PREPARE_MS, lambda: self._prepare(leader))
+            ports.scheduler.call_later(PREPARE_RESEND_MS, lambda: self._prepare(leader))
             leader.prepare()
 
     def on_term(self, term: Ballot) -> None:
@@ -119,25 +119,25 @@ class Group:
         self._executor.waiting_pops.on_term_ended()
         if leader.records or (leader.first and self.tail.stable < self.tail.last.step):
             self._executor.use_new_actors()
-        held = [*self._uncopied, *leader.held()]
-        self._uncopied = []
+        held = [*self._uncopied_replies, *leader.held()]
+        self._uncopied_replies = []
         self._node.load.in_flight -= len(held)
         for ballot, reply in held:
             reply.request.hold()
             if reply.written and ballot != NO_BALLOT:
                 reply.request.begun = True
-                self._orphans.append((ballot, reply))
+                self._orphaned_replies.append((ballot, reply))
             else:
-                self._run_again(reply)
+                self._requeue_request(reply)
         self.unpark()
 
     def abandon(self) -> None:
         """End a group that the ring no longer has. Its unconfirmed writes (*orphans*) fail with an unknown outcome."""
-        orphans, self._orphans = self._orphans, []
+        orphans, self._orphaned_replies = self._orphaned_replies, []
         fail(self._node, [reply.request for _, reply in orphans], "unknown", _FATE_UNKNOWN)
         self._node.storage.tails.abandon(self.tail)
 
-    def _run_again(self, reply: Reply) -> None:
+    def _requeue_request(self, reply: Reply) -> None:
         node = self._node
         reply.request.begun = False
         node.ports.scheduler.call_soon(lambda: node.queues.resume(reply.key, [reply.request]))
@@ -146,14 +146,14 @@ class Group:
         jobs = [job for job in self.parked if is_due(job)]
         self.parked = [job for job in self.parked if not is_due(job)]
         for job in jobs:
-            self._node.ports.scheduler.call_soon(lambda job=job: self._resume(job))  # type: ignore[misc]
+            self._node.ports.scheduler.call_soon(lambda job=job: self._resume_job(job))  # type: ignore[misc]
 
     def hurry(self, member: int) -> None:
         """Take the lead, and get the log entries decided soon, because `member` is waiting for them to be applied or
         handed over.
         """
         if self.take_over() and self.leader is not None:
-            self._draining_for.add(member)
+            self._drain_waiters.add(member)
             self.leader.hurry(member)
             self._on_progress()
 
@@ -166,9 +166,9 @@ class Group:
         ended = leader.advance()
         self.on_stable()
         leader.raise_floor(self.tail.last.step if copier is None else copier.copied)
-        replies = [reply for one in ended for reply in self._answerable(one)]
+        replies = [reply for one in ended for reply in self._answerable_replies(one)]
         if copier is not None:
-            replies += self._copied(copier)
+            replies += self._take_copied_replies(copier)
             copier.go_on()
             self._report_if_drained(leader)
         if self.parked and leader.has_room:
@@ -180,31 +180,31 @@ class Group:
                 node.load.on_answered(now_ms - ended[0].began_ms, now_ms, ())
             self._answer_all(replies)
 
-    def _answerable(self, ended: Round) -> list[Reply]:
+    def _answerable_replies(self, ended: Round) -> list[Reply]:
         if self._copier is None:
             return ended.replies
         view, voters, ready = self._node.view, self.tail.voters, []
         for reply in ended.replies:
             if any(copy_targets(view, key, voters)[1] for key in reply.written):
-                self._uncopied.append((ended.last, reply))
+                self._uncopied_replies.append((ended.last, reply))
             else:
                 ready.append(reply)
-        if self._uncopied and self.leader is not None and self.tail.stable < ended.last.step:
+        if self._uncopied_replies and self.leader is not None and self.tail.stable < ended.last.step:
             self._node.ports.scheduler.call_soon(lambda: self.hurry(self._node.ports.number))
         return ready
 
-    def _copied(self, copier: Copier) -> list[Reply]:
-        replies = [reply for ballot, reply in self._uncopied if ballot.step <= copier.copied]
-        self._uncopied = [one for one in self._uncopied if one[0].step > copier.copied]
+    def _take_copied_replies(self, copier: EntryCopier) -> list[Reply]:
+        replies = [reply for ballot, reply in self._uncopied_replies if ballot.step <= copier.copied]
+        self._uncopied_replies = [one for one in self._uncopied_replies if one[0].step > copier.copied]
         for reply in replies:
             if any(key in copier.given_up for key in reply.written):
-                fail(self._node, [reply.request], "unknown", _NOT_EVERYWHERE)
+                fail(self._node, [reply.request], "unknown", _NOT_ON_ALL_REPLICAS)
         return replies
 
     def _report_if_drained(self, leader: Leader) -> None:
         node = self._node
-        if self._draining_for and self.tail.floor.step >= leader.first and not node.view.joint.reads_before:
-            members, self._draining_for = self._draining_for, set()
+        if self._drain_waiters and self.tail.floor.step >= leader.first and not node.view.joint.reads_before:
+            members, self._drain_waiters = self._drain_waiters, set()
             self._on_drained(self.tail.voters)
             for member in sorted(members - {node.ports.number}):
                 node.peers.send(member, Drained(leader.term.ring_version, self.tail.voters))
@@ -215,19 +215,24 @@ class Group:
         """
         if self._node.storage.tails.readers:
             self._node.storage.tails.wake_readers()
-        if not self._orphans:
+        if not self._orphaned_replies:
             return
-        view, orphans, self._orphans = self._node.view, self._orphans, []
+        view, orphans, self._orphaned_replies = self._node.view, self._orphaned_replies, []
         for ballot, reply in orphans:
             fate, bucket = self.tail.fate_of(ballot), view.bucket_of(reply.key)
-            if fate is Fate.OPEN and not reply.request.answered:
-                self._orphans.append((ballot, reply))
-            elif fate is Fate.LOST:
-                self._run_again(reply)
-            elif fate is Fate.DECIDED and bucket.serialised and not self._may_still_be_lost(ballot, reply.key):
+            if fate is EntryFate.OPEN and not reply.request.answered:
+                self._orphaned_replies.append((ballot, reply))
+            elif fate is EntryFate.LOST:
+                self._requeue_request(reply)
+            elif fate is EntryFate.DECIDED and bucket.serialised and not self._may_still_be_lost(ballot, reply.key):
                 self._node.ports.scheduler.call_soon(lambda reply=reply: self._answer_all([reply]))  # type: ignore[misc]
             else:
-                fail(self._node, [reply.request], "unknown", _FATE_UNKNOWN if bucket.serialised else WITH_CONFLICTS)
+                fail(
+                    self._node,
+                    [reply.request],
+                    "unknown",
+                    _FATE_UNKNOWN if bucket.serialised else NOW_ALWAYS_WRITABLE_ERROR,
+                )
 
     def _may_still_be_lost(self, ballot: Ballot, key: bytes) -> bool:
         """True if a decided write may still be lost. Either its bucket was replaced, perhaps before the write, or it
@@ -253,7 +258,7 @@ class Group:
     def _answer(self, key: bytes, one: WaitingRequest) -> None:
         node, outcome = self._node, one.outcome
         if not isinstance(outcome, Blocked):
-            answer(node, one)
+            answer_request(node, one)
             return
         register = latest_record(node.storage.registers, self.tail, self.leader, key).register
         if register is not None and register.pending is not None and register.pending.intent == outcome.intent:
@@ -265,17 +270,17 @@ class Group:
     def expire(self, now_ms: float) -> bool:
         """Fail the requests whose time is up. Returns True if others are still waiting."""
         node, leader = self._node, self.leader
-        held = [*self._uncopied, *(() if leader is None else leader.held())]
+        held = [*self._uncopied_replies, *(() if leader is None else leader.held())]
         for _, reply in held:
             if reply.request.ends_ms < now_ms and not reply.request.answered:
                 fail(node, [reply.request], "unknown" if reply.written else "unavailable", _NO_ANSWER)
         missing = [voter for voter in self.tail.voters if not node.peers.usable(voter)]
         for job in self.parked:
             late = [one for one in job.requests if one.ends_ms < now_ms]
-            fail(node, late, "unavailable", lacking_majority(node, missing) if missing else _NO_ANSWER)
-        self._orphans = [one for one in self._orphans if not one[1].request.answered]
+            fail(node, late, "unavailable", no_majority_text(node, missing) if missing else _NO_ANSWER)
+        self._orphaned_replies = [one for one in self._orphaned_replies if not one[1].request.answered]
         self.on_stable()
-        is_waiting = bool(held or self._orphans or self.parked)
+        is_waiting = bool(held or self._orphaned_replies or self.parked)
         # Also rerun the first waiting job, so that it asks its keys' former group again to hand them over.
         first = self.parked[0] if self.parked else None
         self.unpark(lambda job: job is first or all(one.answered for one in job.requests))

@@ -56,7 +56,7 @@ def copy_targets(view: NodeView, key: bytes, voters: tuple[int, ...]) -> tuple[t
     return living, min(len(placement.sides[1]) // 2 + 1, len(living))
 
 
-class Copier:
+class EntryCopier:
     """Copies one term's stable entries, in order, to the replicas that need them during a plan (`copy_targets`)."""
 
     def __init__(self, node: NodeContext, leader: Leader, on_progress: Callable[[], None]) -> None:

@@ -5,15 +5,15 @@ entry. Requests run as soon as it has the promises.
 
 *Rounds.* All writes of one iteration of the event loop form one entry. Their replies, and those of reads, are held
 until a majority has answered the next `Accept`. Only as many followers as a majority needs get it immediately. The
-others get several entries together after `LAZY_MS`, or as soon as a round is late.
+others get several entries together after `LAZY_SEND_DELAY_MS`, or as soon as a round is late.
 
 *Early replies.* With three voters, the leader and the follower that has forwarded a request are a majority. So the
 reply travels in the `Accept`, and the follower passes it on once it has stored the entry. That takes two messages in
 all. If the follower cannot accept, it repeats the request.
 
-*Checkpoints.* Every `CHECKPOINT_MS`, the voters apply the stable entries and sync their disks. The applied entries are
-then dropped, which raises the tail's *floor*. Under load the voters have already stored most of the records, a few with
-each new entry (`TailStore.store_ahead`).
+*Checkpoints.* Every `CHECKPOINT_INTERVAL_MS`, the voters apply the stable entries and sync their disks. The applied
+entries are then dropped, which raises the tail's *floor*. Under load the voters have already stored most of the
+records, a few with each new entry (`TailStore.store_ahead`).
 """
 
 from __future__ import annotations
@@ -29,13 +29,13 @@ from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.forward import Forwarder
 from quorate.replica.pages.messages import PagesPush
 from quorate.replica.registers.messages import REPLIES_MAX, Accept, Accepted, Entry, Prepare, Promise
-from quorate.replica.registers.tail import Tail, is_same_term, numbered
+from quorate.replica.registers.tail import Tail, ballot_for_entry, is_same_term
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
 from quorate.values.requests import PutRequest
 
-LATE_MS: Final = 10.0
-LAZY_MS: Final = 40.0
-CHECKPOINT_MS: Final = 100.0
+ROUND_LATE_MS: Final = 10.0
+LAZY_SEND_DELAY_MS: Final = 40.0
+CHECKPOINT_INTERVAL_MS: Final = 100.0
 RESEND_MS: Final = 100.0
 EAGER_MS: Final = 1_000.0
 """After a follower has sent a transaction, it gets each new entry immediately for this long. Its next transaction will
@@ -49,7 +49,7 @@ RESPONSIVE_MS: Final = 250.0
 """For this long after a follower has accepted a message, the leader sends it the replies to its forwarded requests
 along with the entries. Checkpoints renew the period.
 """
-EARLY_BYTES_MAX: Final = 1 * MIB
+EARLY_REPLY_BYTES_MAX: Final = 1 * MIB
 READ_ONLY_MS: Final = 1_000.0
 """For this long after a follower has said that its disk is full, it is sent no new records."""
 
@@ -66,7 +66,7 @@ class Reply:
         """The node that forwarded the request, if that node can safely resend it, and so may get an early reply."""
 
 
-def answer(node: NodeContext, one: WaitingRequest) -> None:
+def answer_request(node: NodeContext, one: WaitingRequest) -> None:
     if not one.answered:  # It may have timed out during its round.
         measures, is_put = node.load.measures, isinstance(one.request, PutRequest)
         (measures.puts if is_put else measures.gets)["ok"] += 1
@@ -136,14 +136,14 @@ class Leader:
         self._unsynced_keys: dict[bytes, int] = {}
         """The keys whose latest record must be synced before anyone sees it, with the number of its entry."""
         self._records_bytes = 0
-        self._needs_sync = self._has_transaction = self._is_open = False
-        self._origin = 0
+        self._needs_sync = self._has_transaction = self._is_entry_open = False
+        self._origin_member = 0
         self.answers_early = self.majority == 2
-        self._pushes: dict[int, list[PagesPush]] = {}
+        self._pushes_by_entry: dict[int, list[PagesPush]] = {}
         """The new pages of large collections, by the number of the entry that needs them. They are sent ahead of that
         entry.
         """
-        self._serial = self._sync_up_to = self._synced_by_majority = self._own_sync = 0
+        self._serial = self._sync_up_to = self._synced_by_majority = self._own_sync_up_to = 0
         self._checkpoint_ms = self._tick_ms = self._read_only_until_ms = 0.0
 
     # --- takeover ---
@@ -183,10 +183,10 @@ class Leader:
                 # entry, and get the tail then.
                 follower.sent = tail.last.step
         self.first, self._promises = tail.last.step + 1, {}
-        self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_MS
-        self._store.append(tail, Entry(numbered(self.term, self.first), {}, True))
+        self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_INTERVAL_MS
+        self._store.append(tail, Entry(ballot_for_entry(self.term, self.first), {}, True))
         self._sync_up_to = self.first
-        self._replicate(self._followers)
+        self._begin_round(self._followers)
 
     def is_connected(self) -> bool:
         """True if this node is connected to enough voters to form a majority."""
@@ -208,7 +208,7 @@ class Leader:
     @property
     def ballot(self) -> Ballot:
         """The ballot of the next entry."""
-        return numbered(self.term, self.tail.last.step + 1)
+        return ballot_for_entry(self.term, self.tail.last.step + 1)
 
     @property
     def has_room(self) -> bool:
@@ -231,7 +231,7 @@ class Leader:
         self._needs_sync |= needs_sync
         self._has_transaction |= in_transaction
         if push is not None:
-            self._pushes.setdefault(self.tail.last.step + 1, []).append(push)
+            self._pushes_by_entry.setdefault(self.tail.last.step + 1, []).append(push)
         self._seal_soon()  # Close the entry soon even if no reply waits for it, so that such writes do not pile up.
 
     def awaits_sync(self, key: bytes) -> bool:
@@ -249,13 +249,13 @@ class Leader:
                 self._unsynced_keys[key] = self.tail.last.step + 1
         else:
             self._replies.append(reply)
-        self._origin = origin or self._origin
+        self._origin_member = origin or self._origin_member
         self._seal_soon()
 
     def _seal_soon(self) -> None:
-        if not self._is_open:
-            self._is_open = True
-            self._node.ports.scheduler.call_soon(self._seal)
+        if not self._is_entry_open:
+            self._is_entry_open = True
+            self._node.ports.scheduler.call_soon(self._seal_entry)
 
     def held(self) -> list[tuple[Ballot, Reply]]:
         """All held replies, each with the ballot of its round's last entry, or `NO_BALLOT` before the round begins."""
@@ -263,7 +263,7 @@ class Leader:
         found = [(one.last, reply) for one in rounds for reply in one.replies]
         return found + [(NO_BALLOT, reply) for reply in [*self._replies, *self._synced_replies]]
 
-    def keep_current(self, member: int) -> None:
+    def send_eagerly_to(self, member: int) -> None:
         for follower in self._followers:
             if follower.number == member:
                 follower.eager_until_ms = self._node.ports.clock.monotonic_ms() + EAGER_MS
@@ -272,16 +272,16 @@ class Leader:
         """Send `member` the entries that it lacks now, because it is about to read them."""
         for follower in self._followers:
             if follower.number == member and self.first and follower.sent < self.tail.last.step:
-                self._send(follower, False, False, wants_answer=False)
+                self._send_accept(follower, False, False, wants_answer=False)
 
-    def _seal(self) -> None:
+    def _seal_entry(self) -> None:
         """Close the next entry, and begin its round."""
         if self.has_ended:
             return
         tail, now_ms = self.tail, self._node.ports.clock.monotonic_ms()
         if self.records:
             if not tail.entries:
-                self._checkpoint_ms = now_ms + CHECKPOINT_MS
+                self._checkpoint_ms = now_ms + CHECKPOINT_INTERVAL_MS
             self._store.append(tail, Entry(self.ballot, self.records, self._needs_sync, self._has_transaction))
         if self.answers_early:
             self._answer_early(now_ms)
@@ -293,9 +293,9 @@ class Leader:
             self._synced_rounds.append(Round(self._serial + 1, tail.last, self._synced_replies, now_ms))
         written, registers = self.records, self._node.storage.registers
         self.records, self._replies, self._synced_replies, self._records_bytes = {}, [], [], 0
-        self._needs_sync = self._has_transaction = self._is_open = False
+        self._needs_sync = self._has_transaction = self._is_entry_open = False
         self._store.store_ahead(tail)
-        self._replicate(self._fastest() if needs_round else [])
+        self._begin_round(self._fastest_followers() if needs_round else [])
         for key in written if registers.watched else ():
             if key in registers.watched:
                 registers.on_watched(key)
@@ -316,18 +316,18 @@ class Leader:
                     continue
                 early = ForwardReply(sender.number, one.outcome)
                 size_bytes += early.weigh()
-                if size_bytes > EARLY_BYTES_MAX or len(follower.replies) == REPLIES_MAX:
+                if size_bytes > EARLY_REPLY_BYTES_MAX or len(follower.replies) == REPLIES_MAX:
                     others.append(reply)
                     continue
                 follower.replies.append(early)
                 sender.has_result = True
                 load.in_flight -= 1
-                answer(self._node, one)
+                answer_request(self._node, one)
             self._replies = others
 
-    def _fastest(self) -> list[_Follower]:
+    def _fastest_followers(self) -> list[_Follower]:
         """Return the followers that are likely to answer first, as many as a majority needs."""
-        peers, origin, self._origin = self._node.peers, self._origin, 0
+        peers, origin, self._origin_member = self._node.peers, self._origin_member, 0
         now_ms = self._node.ports.clock.monotonic_ms()
 
         def rank(one: _Follower) -> tuple[bool, bool, int]:
@@ -337,11 +337,11 @@ class Leader:
 
     # --- replication ---
 
-    def _replicate(self, voting: list[_Follower]) -> None:
+    def _begin_round(self, voting: list[_Follower]) -> None:
         """Begin a round with the followers in `voting`. Entries are stored here before they are sent."""
         self._serial += 1
         syncs = self._synced_by_majority < self._sync_up_to
-        if syncs and self._own_sync < self._sync_up_to:
+        if syncs and self._own_sync_up_to < self._sync_up_to:
             self._sync_here()
         self._node.storage.commits.flush()
         if self.has_ended or self._node.storage.commits.failed:
@@ -349,22 +349,22 @@ class Leader:
         now_ms = self._node.ports.clock.monotonic_ms()
         for follower in self._followers:
             if follower in voting:
-                self._send(follower, syncs, False)
+                self._send_accept(follower, syncs, False)
             elif follower.replies or (follower.eager_until_ms > now_ms and follower.sent < self.tail.last.step):
-                self._send(follower, False, False, wants_answer=False)
-        self._tick_within(LATE_MS if voting else LAZY_MS)
+                self._send_accept(follower, False, False, wants_answer=False)
+        self._schedule_tick(ROUND_LATE_MS if voting else LAZY_SEND_DELAY_MS)
         if self.majority == 1 or self.first == self.tail.last.step:
             self._on_progress()
 
     def _sync_here(self) -> None:
-        self._own_sync = self.tail.last.step
+        self._own_sync_up_to = self.tail.last.step
         self._store.sync(self.tail, self._on_progress)
 
-    def _send(self, follower: _Follower, syncs: bool, applies: bool, wants_answer: bool = True) -> None:
+    def _send_accept(self, follower: _Follower, syncs: bool, applies: bool, wants_answer: bool = True) -> None:
         node, tail = self._node, self.tail
         replies, follower.replies = tuple(follower.replies), []
         now_ms = node.ports.clock.monotonic_ms()
-        if follower.refusals > 1 and now_ms < follower.sent_ms + min(LATE_MS * follower.refusals, RESEND_MS):
+        if follower.refusals > 1 and now_ms < follower.sent_ms + min(ROUND_LATE_MS * follower.refusals, RESEND_MS):
             return  # The follower is probably fetching pages, so more entries would only be refused too.
         if not node.peers.connected(follower.number):
             return
@@ -373,8 +373,8 @@ class Leader:
         if follower.read_only_until_ms > now_ms:
             entries = entries[: max(0, self.first - after)]
         syncs = applies or (syncs and follower.asked_to_sync < self._sync_up_to)
-        for entry in entries if self._pushes else ():
-            for push in self._pushes.get(entry.ballot.step, ()):
+        for entry in entries if self._pushes_by_entry else ():
+            for push in self._pushes_by_entry.get(entry.ballot.step, ()):
                 node.peers.send(follower.number, push)
         message = Accept(
             self.term.ring_version,
@@ -417,7 +417,7 @@ class Leader:
                 follower.sent = message.last.step if self.tail.has(message.last) else 0
                 self._serial = follower.restarted_serial = self._serial + 1
                 follower.refusals, follower.asked_to_sync = follower.refusals + 1, 0
-                self._send(follower, self._synced_by_majority < self._sync_up_to, False)
+                self._send_accept(follower, self._synced_by_majority < self._sync_up_to, False)
 
     def _note_read_only(self, follower: _Follower) -> None:
         now_ms = self._node.ports.clock.monotonic_ms()
@@ -435,12 +435,12 @@ class Leader:
             follower.wanted = tail.last.step
         if any(self._must_be_synced(entry) for entry in tail.after(tail.stable)) and self._sync_up_to < tail.last.step:
             self._sync_up_to = tail.last.step
-            self._replicate([*asking, *self._fastest()])
+            self._begin_round([*asking, *self._fastest_followers()])
         elif asking:
-            self._send(asking[0], False, False)
+            self._send_accept(asking[0], False, False)
         elif tail.stable < tail.last.step and not self._rounds:
             # After an early reply, the follower sends no acknowledgement, so ask for one.
-            self._replicate(self._fastest())
+            self._begin_round(self._fastest_followers())
 
     def _must_be_synced(self, entry: Entry) -> bool:
         """True if `entry` is stable only once a majority has synced it.
@@ -466,7 +466,7 @@ class Leader:
             tail.stable += 1
         for follower in followers:
             if follower.sent_stable < follower.wanted <= tail.stable:
-                self._send(follower, False, False)
+                self._send_accept(follower, False, False)
         serial, ended = self._reached(self._serial, [one.serial for one in followers]), []
         for rounds, reached in ((self._rounds, decided), (self._synced_rounds, min(decided, synced))):
             while rounds and rounds[0].serial <= serial and rounds[0].last.step <= reached:
@@ -482,22 +482,24 @@ class Leader:
         if floor > tail.floor.step:
             for follower in self._followers:
                 if follower.sent < floor:  # Send the entries before dropping them, or this follower would have a gap.
-                    self._send(follower, False, False)
+                    self._send_accept(follower, False, False)
             self._store.raise_floor(tail, tail.ballot_at(floor))
-            self._pushes = {number: pushes for number, pushes in self._pushes.items() if number > floor}
-            self._tick_within(LATE_MS)
+            self._pushes_by_entry = {
+                number: pushes for number, pushes in self._pushes_by_entry.items() if number > floor
+            }
+            self._schedule_tick(ROUND_LATE_MS)
 
     def checkpoint(self) -> None:
-        self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_MS
+        self._checkpoint_ms = self._node.ports.clock.monotonic_ms() + CHECKPOINT_INTERVAL_MS
         self._serial += 1
         synced = self._synced_by_majority
         self._unsynced_keys = {key: number for key, number in self._unsynced_keys.items() if number > synced}
         for follower in self._followers:
-            self._send(follower, True, True)
+            self._send_accept(follower, True, True)
         self._store.apply(self.tail, self.tail.stable)
         self._sync_here()
 
-    def _tick_within(self, delay_ms: float) -> None:
+    def _schedule_tick(self, delay_ms: float) -> None:
         ports = self._node.ports
         due_ms = ports.clock.monotonic_ms() + delay_ms
         if not self._tick_ms or due_ms < self._tick_ms:
@@ -511,28 +513,28 @@ class Leader:
         tail, peers, now_ms = self.tail, self._node.peers, self._node.ports.clock.monotonic_ms()
         self._tick_ms = 0.0
         is_large = 4 * tail.size_bytes > TAIL_BYTES_MAX or 2 * len(tail.recent) > UNAPPLIED_KEYS_MAX
-        is_ready = self._own_sync <= tail.synced.step and not (tail.ahead.waiting and self.has_room)
+        is_ready = self._own_sync_up_to <= tail.synced.step and not (tail.ahead.waiting and self.has_room)
         if tail.entries and (now_ms >= self._checkpoint_ms or (is_large and is_ready)):
             self.checkpoint()
         waiting = [rounds for rounds in (self._rounds, self._synced_rounds) if rounds]
-        is_late = any(now_ms - rounds[0].began_ms >= LATE_MS for rounds in waiting)
+        is_late = any(now_ms - rounds[0].began_ms >= ROUND_LATE_MS for rounds in waiting)
         serial, is_waiting = max([rounds[-1].serial for rounds in waiting], default=0), False
         for one in self._followers:
             lacks_entries = one.sent < tail.last.step and one.read_only_until_ms < now_ms
-            is_behind = lacks_entries and (is_late or now_ms - one.updated_ms >= LAZY_MS)
+            is_behind = lacks_entries and (is_late or now_ms - one.updated_ms >= LAZY_SEND_DELAY_MS)
             is_behind |= one.sent_floor < tail.floor.step and not tail.entries
             owes_answer = one.serial < one.sent_serial
             if (owes_answer or is_late) and now_ms - one.sent_ms >= RESEND_MS + peers.patience_ms([one.number]):
                 is_behind, one.asked_to_sync = True, 0
             syncs = is_late and max(self._synced_by_majority, one.asked_to_sync) < self._sync_up_to
             if is_behind or (is_late and one.sent_serial < serial) or (syncs and one.read_only_until_ms < now_ms):
-                self._send(one, syncs, False)
+                self._send_accept(one, syncs, False)
             is_waiting |= (is_behind or owes_answer) and peers.usable(one.number)
             if lacks_entries and not is_behind:
-                self._tick_within(max(LATE_MS, one.updated_ms + LAZY_MS - now_ms))
+                self._schedule_tick(max(ROUND_LATE_MS, one.updated_ms + LAZY_SEND_DELAY_MS - now_ms))
         if waiting or is_large:
-            self._tick_within(LATE_MS)
+            self._schedule_tick(ROUND_LATE_MS)
         elif tail.entries:
-            self._tick_within(max(LATE_MS, self._checkpoint_ms - now_ms))
+            self._schedule_tick(max(ROUND_LATE_MS, self._checkpoint_ms - now_ms))
         elif is_waiting:
-            self._tick_within(RESEND_MS)
+            self._schedule_tick(RESEND_MS)

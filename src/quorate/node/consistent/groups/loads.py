@@ -36,37 +36,37 @@ class Loads:
         self.epoch = 0
         """Counts the calls of `forget`. A load or comparison is valid only if this number did not change while it ran.
         """
-        self._loaded: set[bytes] = set()
-        self._compared: dict[tuple[int, int], set[int]] = {}
+        self._loaded_keys: set[bytes] = set()
+        self._compared_voters: dict[tuple[int, int], set[int]] = {}
         """For each (replica placement, partition), the other voters whose records anti-entropy has fetched."""
-        self._complete: set[tuple[int, int]] = set()
-        self._once_complete: set[tuple[int, int]] = set()
+        self._complete_partitions: set[tuple[int, int]] = set()
+        self._ever_complete_partitions: set[tuple[int, int]] = set()
         self.emptied: dict[int, bool] = {}
         """True for the peers that have lost their disks. A comparison with them proves nothing."""
-        self._woken_ms = -_COMPARE_INTERVAL_MS
+        self._compare_requested_ms = -_COMPARE_INTERVAL_MS
         dispatch = node.peers.dispatch
-        dispatch.register({LoadAsk: self._on_ask, LoadReply: dispatch.on_reply})
+        dispatch.register({LoadAsk: self._on_load_ask, LoadReply: dispatch.on_reply})
 
     def forget(self) -> None:
         """Stop relying on this node's storage, because it may have missed a decided write."""
         self.epoch += 1
-        self._loaded, self._compared, self._complete = set(), {}, set()
+        self._loaded_keys, self._compared_voters, self._complete_partitions = set(), {}, set()
 
     def on_compared(self, epoch: int, peer: int, partition: int, scheme: int) -> None:
         """Note that this node has all records of a partition that `peer` had when a comparison began in `epoch`."""
         view = self._node.view
-        if epoch != self.epoch or (scheme, partition) in self._complete:
+        if epoch != self.epoch or (scheme, partition) in self._complete_partitions:
             return
         voters = view.placements_of(scheme)[partition].read_replicas
         if peer in voters and not self.emptied.get(peer):
-            peers = self._compared.setdefault((scheme, partition), set())
+            peers = self._compared_voters.setdefault((scheme, partition), set())
             peers.add(peer)
             if len(peers) >= len(voters) // 2:
-                self._complete.add((scheme, partition))
-                self._once_complete.add((scheme, partition))
+                self._complete_partitions.add((scheme, partition))
+                self._ever_complete_partitions.add((scheme, partition))
 
     def is_complete(self, key: bytes, scheme: int) -> bool:
-        return (scheme, key[0] << 8 | key[1]) in self._complete and not self._registers.abstains(key)
+        return (scheme, key[0] << 8 | key[1]) in self._complete_partitions and not self._registers.abstains(key)
 
     def is_catching_up(self) -> bool:
         """True if a partition still awaits its first comparison since startup, and enough voters are connected for
@@ -75,7 +75,7 @@ class Loads:
         schemes = [one.scheme for one in (view.bucket(DEFAULTS), *view.named().values()) if one.serialised]
         for scheme in sorted(set(schemes)):
             for partition, placement in enumerate(view.placements_of(scheme)):
-                if placement.coordinates and (scheme, partition) not in self._once_complete:
+                if placement.coordinates and (scheme, partition) not in self._ever_complete_partitions:
                     sources = sum(connected(one) and not self.emptied.get(one) for one in placement.other_read_replicas)
                     if 0 < len(placement.read_replicas) // 2 <= sources:
                         return True
@@ -83,12 +83,12 @@ class Loads:
 
     def compare_soon(self) -> None:
         now_ms = self._node.ports.clock.monotonic_ms()
-        if now_ms - self._woken_ms >= _COMPARE_INTERVAL_MS:
-            self._woken_ms = now_ms
+        if now_ms - self._compare_requested_ms >= _COMPARE_INTERVAL_MS:
+            self._compare_requested_ms = now_ms
             self._node.bootstrap.wake()
 
     def is_loaded(self, key: bytes) -> bool:
-        return key in self._loaded
+        return key in self._loaded_keys
 
     def load(self, keys: list[bytes], timeout_ms: int, then: Callable[[list[int]], None]) -> None:
         """Read `keys` from a majority, and then call `then`. Its argument lists the members that made the read fail by
@@ -116,20 +116,20 @@ class Loads:
         ask = partial(_ask, timeout_ms, version, key, digest)
         members = node.peers.nearest_first(placement.other_read_replicas, 0)
         hedge_ms = _HEDGE_MS if needed == 1 else 0
-        is_enough: Callable[[Answers], bool] = lambda found: len(_bodies(found)) >= needed  # noqa: E731
+        is_enough: Callable[[Answers], bool] = lambda found: len(_records_by_member(found)) >= needed  # noqa: E731
         found: Answers = {}
         if needed:
             found = await answers_until(node.ports, node.peers, members, ask, timeout_ms, is_enough, hedge_ms)
-        bodies = _bodies(found)
+        bodies = _records_by_member(found)
         if len(bodies) < needed:
             return [member for member in placement.read_replicas if member != own and member not in bodies] or [own]
         for member, body in bodies.items():
             if body and not await self._store(member, key, body, epoch):
                 return [member]
         if epoch == self.epoch:
-            if len(self._loaded) >= LOADED_KEYS_MAX:
-                self._loaded.clear()
-            self._loaded.add(key)
+            if len(self._loaded_keys) >= LOADED_KEYS_MAX:
+                self._loaded_keys.clear()
+            self._loaded_keys.add(key)
         return []
 
     async def _store(self, member: int, key: bytes, body: bytes, epoch: int) -> bool:
@@ -142,7 +142,7 @@ class Loads:
             return False
         return True
 
-    def _on_ask(self, member: int, message: LoadAsk, age_ms: float) -> None:
+    def _on_load_ask(self, member: int, message: LoadAsk, age_ms: float) -> None:
         node = self._node
         if not is_current(node.parts, member, message, age_ms, LoadReply):
             return
@@ -160,5 +160,5 @@ def _ask(timeout_ms: int, version: int, key: bytes, digest: int, number: int) ->
     return LoadAsk(number, timeout_ms, version, key, digest)
 
 
-def _bodies(found: Answers) -> dict[int, bytes]:
+def _records_by_member(found: Answers) -> dict[int, bytes]:
     return {member: reply.body for member, reply in found.items() if reply.status == Status.OK}

@@ -17,7 +17,7 @@ from collections.abc import Callable
 from functools import partial
 from typing import Final, Protocol
 
-from quorate.base.failure import WITHOUT_CONFLICTS, Failure
+from quorate.base.failure import NOW_CONFLICTS_NONE_ERROR, Failure
 from quorate.dynamo.quorum.forward import ForwardOperation
 from quorate.dynamo.quorum.get_operation import GetOperation
 from quorate.dynamo.quorum.jobs import Get, Put
@@ -29,18 +29,18 @@ from quorate.interface.store import ExpiryRequest, ExpiryResult
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.common.requests.admission import Admission, request_of
 from quorate.node.common.requests.path import Path
-from quorate.node.consistent.groups.executor import Job, lacking_majority
+from quorate.node.consistent.groups.executor import Job, no_majority_text
 from quorate.node.consistent.groups.get import RegisterGet
-from quorate.node.consistent.groups.repeat_policies import Challenge, GetRepeats, WriteRepeats
+from quorate.node.consistent.groups.repeat_policies import GetRepeatPolicy, LeaderChallenge, WriteRepeatPolicy
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.lock_table import LockTable
 from quorate.values.elements.changes import ALWAYS, ASSIGN, GET_AND_EXPIRE, IF_PRESENT, Change
 from quorate.values.elements.elements import EXPIRY
-from quorate.values.registers.completions import Deliveries
+from quorate.values.registers.completions import ForwardedWrites
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import is_ordinary
 
-_BUSY: Final = Failure("overloaded", "the leader of the key's replicas is busy; try again")
+_LEADER_BUSY_FAILURE: Final = Failure("overloaded", "the leader of the key's replicas is busy; try again")
 
 
 class KeyLocks(Protocol):
@@ -59,7 +59,7 @@ class GroupPath(Path):
         self._locks: Final = locks
         self._ask_leader: Callable[[Get], None] = self._read_at_leader  # Bound once, to save an allocation per get.
         self.lock_table: Final = LockTable(self.node)
-        self.deliveries: Final = Deliveries(self.ports.number)
+        self.deliveries: Final = ForwardedWrites(self.ports.number)
         self.groups: Final = Groups(self.node, self.live_buckets, self.lock_table)
 
     def serve_queued(self, key: bytes, requests: list[WaitingRequest], done: Callable[[bytes], None]) -> None:
@@ -69,7 +69,7 @@ class GroupPath(Path):
             if type(one.request) is PutRequest and one.request.origin_node is not None:
                 # The sender prepared this pop while the bucket was still always writable. It now has `conflicts=none`,
                 # so refuse the pop.
-                one.answer(self.load.put_failed(Failure("unavailable", WITHOUT_CONFLICTS)))
+                one.answer(self.load.count_failed_put(Failure("unavailable", NOW_CONFLICTS_NONE_ERROR)))
             else:
                 others.append(one)
         admitted = self.lock_table.admit(key, others)
@@ -84,7 +84,7 @@ class GroupPath(Path):
         voters = groups.voters_of(request.placement)
         is_full = isinstance(request, Put) and self._is_read_only_for(request)
         if request.placement.coordinates and groups.takes_part() and not is_full:
-            return groups.first_other(voters), True
+            return groups.first_other_voter(voters), True
         return [voter for voter in groups.route(voters) if voter != own], False
 
     def _must_refuse_forward(self, request: Request) -> bool:
@@ -116,10 +116,10 @@ class GroupPath(Path):
     def _forward_get(self, get: Get) -> None:
         targets, may_lead = self._targets(get)
         if self._must_refuse_forward(get):
-            get.reply(self._cannot_serve(get))
+            get.reply(self._cannot_serve_failure(get))
         else:
-            challenge = Challenge(self.groups, get.placement, targets[0] if targets and may_lead else 0)
-            forward = ForwardOperation(self.parts, get, targets, GetRepeats(challenge, may_lead))
+            challenge = LeaderChallenge(self.groups, get.placement, targets[0] if targets and may_lead else 0)
+            forward = ForwardOperation(self.parts, get, targets, GetRepeatPolicy(challenge, may_lead))
             forward.start(partial(self._on_forwarded_get_unserved, challenge), self.restart_get)
 
     def _read_at_leader(self, get: Get) -> None:
@@ -128,11 +128,17 @@ class GroupPath(Path):
         else:
             self._forward_get(get)
 
-    def _on_forwarded_get_unserved(self, challenge: Challenge, get: Get) -> None:
+    def _on_forwarded_get_unserved(self, challenge: LeaderChallenge, get: Get) -> None:
         if challenge.replace_target():
             self._queue_get(get)
         else:
-            get.reply(self.load.get_failed(_BUSY if challenge.target_stays() else self._unreachable(get.placement)))
+            get.reply(
+                self.load.count_failed_get(
+                    _LEADER_BUSY_FAILURE
+                    if challenge.is_target_only_busy()
+                    else self._unreachable_failure(get.placement)
+                )
+            )
 
     def _queue_get(self, get: Get) -> None:
         if get.request.r == get.bucket.n:
@@ -142,13 +148,13 @@ class GroupPath(Path):
 
     def _on_loaded(self, get: Get, version: int, missing: list[int]) -> None:
         if missing and self.view.version == version:  # Under a new ring, the leader loads every key anyway.
-            get.reply(self.load.get_failed(self._unreachable(get.placement)))
+            get.reply(self.load.count_failed_get(self._unreachable_failure(get.placement)))
         else:
             self.node.queues.do(get.key, get.request, get.r, get.timeout_ms, get.reply)
 
-    def _unreachable(self, placement: Placement) -> Failure:
+    def _unreachable_failure(self, placement: Placement) -> Failure:
         missing = [voter for voter in placement.read_replicas if not self.peers.usable(voter)]
-        return Failure("unavailable", lacking_majority(self.node, missing), self.peers.names(missing))
+        return Failure("unavailable", no_majority_text(self.node, missing), self.peers.names(missing))
 
     # --- writes ---
 
@@ -170,25 +176,25 @@ class GroupPath(Path):
 
     def _forward_put(self, put: Put) -> None:
         if self._must_refuse_forward(put):
-            put.reply(self._cannot_serve(put))
+            put.reply(self._cannot_serve_failure(put))
             return
         # Only the client's node may resend a write. Otherwise an earlier attempt could still take effect after a later
         # one was refused.
         delivery = request_of(put).delivery
         is_relayed = delivery is not None and (put.is_forwarded or delivery.member != self.ports.number)
-        self._number(put)
+        self._assign_sequence_number(put)
         targets, may_lead = self._targets(put)
-        challenge = Challenge(self.groups, put.placement, targets[0] if targets and may_lead else 0)
+        challenge = LeaderChallenge(self.groups, put.placement, targets[0] if targets and may_lead else 0)
         if is_relayed and delivery is not None and delivery.attempt and challenge.on_repeated():
             self._take_lead_or_fail_put(challenge, put)
             return
-        policy = WriteRepeats(self.view, challenge, put, request_of(put), may_lead, is_relayed)
+        policy = WriteRepeatPolicy(self.view, challenge, put, request_of(put), may_lead, is_relayed)
         forward = ForwardOperation(self.parts, put, targets, policy)
         forward.start(
             partial(self._take_lead_or_fail_put, challenge), self._relay_again if is_relayed else self.restart_put
         )
 
-    def _number(self, put: Put) -> None:
+    def _assign_sequence_number(self, put: Put) -> None:
         """Give a write a sequence number, by which the leader recognises a retry (`completions`). The steps of
         transactions need none."""
         node, request = self.node, request_of(put)
@@ -200,13 +206,16 @@ class GroupPath(Path):
     def _relay_again(self, request: PutRequest, reply: PutReply) -> None:
         self.node.put(request, reply, request.timeout_ms)
 
-    def _take_lead_or_fail_put(self, challenge: Challenge, put: Put) -> None:
+    def _take_lead_or_fail_put(self, challenge: LeaderChallenge, put: Put) -> None:
         if put.placement.coordinates and self._is_read_only_for(put):
             self._put_as_fallback(put)
         elif challenge.replace_target():
             self.coordinate_put(put)
         else:
-            self.refuse(put, _BUSY if challenge.target_stays() else self._unreachable(put.placement))
+            self.refuse(
+                put,
+                _LEADER_BUSY_FAILURE if challenge.is_target_only_busy() else self._unreachable_failure(put.placement),
+            )
 
 
 def change_register_expiry(

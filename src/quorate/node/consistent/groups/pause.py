@@ -11,7 +11,7 @@ from functools import partial
 from typing import Final
 
 from quorate.base.feature_level import LEVEL_0_12
-from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.group import Group
@@ -19,7 +19,7 @@ from quorate.node.consistent.messages import PauseAsk, PauseReply
 
 PAUSE_MS: Final = 400
 """The pause ends with the next ring version, or after this long. The requests that wait must not time out."""
-_DRAIN_MS: Final = PAUSE_MS // 4
+_DRAIN_TIMEOUT_MS: Final = PAUSE_MS // 4
 
 
 class LeaderPause:
@@ -28,21 +28,21 @@ class LeaderPause:
         self._groups = groups
         self.version = -1
         """Requests wait at their leaders while the ring has this version."""
-        serve(node.peers, PauseAsk, self._answer)
+        serve_questions(node.peers, PauseAsk, self._answer)
 
     async def everywhere(self, members: list[int]) -> None:
         """Pause the leaders on this node and on `members`, and wait briefly until they have sent their replies."""
         view = self._node.view
         if view.level >= LEVEL_0_12:
             question = partial(PauseAsk, ring_version=view.version)
-            await answers_with_own(self._node.peers, members, question, _DRAIN_MS, self._answer)
+            await answers_with_own(self._node.peers, members, question, _DRAIN_TIMEOUT_MS, self._answer)
 
     async def _answer(self, ask: PauseAsk) -> PauseReply:
         ports = self._node.ports
         if ask.ring_version == self._node.view.version != self.version:
             self.version = ask.ring_version
-            ports.scheduler.call_later(PAUSE_MS, partial(self._end, ask.ring_version))
-        ends_ms = ports.clock.monotonic_ms() + _DRAIN_MS
+            ports.scheduler.call_later(PAUSE_MS, partial(self._end_pause, ask.ring_version))
+        ends_ms = ports.clock.monotonic_ms() + _DRAIN_TIMEOUT_MS
         while ports.clock.monotonic_ms() < ends_ms and self._holds_replies():
             await pause(ports, 1)
         return PauseReply(ask.id)
@@ -50,7 +50,7 @@ class LeaderPause:
     def _holds_replies(self) -> bool:
         return any(group.leader is not None and group.leader.held() for group in self._groups.values())
 
-    def _end(self, ring_version: int) -> None:
+    def _end_pause(self, ring_version: int) -> None:
         if self.version == ring_version:
             self.version = -1
             for group in self._groups.values():

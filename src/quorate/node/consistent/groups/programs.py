@@ -27,7 +27,7 @@ from quorate.dynamo.versions.record import Dot, Record
 from quorate.dynamo.versions.record_types import EMPTY_CONTEXT
 from quorate.node.consistent.groups.key_writes import KeyWrite, mark_transaction
 from quorate.values.collections.open_value import OpenValue, are_simple
-from quorate.values.elements.changes import adopts, is_long
+from quorate.values.elements.changes import adopts_tree, is_long
 from quorate.values.elements.elements import LIST, STREAM
 from quorate.values.intent_types import KeyName
 from quorate.values.pages.page_set import PageSet
@@ -38,7 +38,7 @@ _DECLINED: Final = Failure("unavailable", "the transaction runs again on the cli
 NOT_RUN: Final = PutResult(EMPTY_CONTEXT, 0, (), False)
 
 
-class _Undo:
+class _UndoEntry:
     """A key's saved state, for undoing a put or the write-back of an edited list or stream."""
 
     def __init__(self, write: KeyWrite, is_put: bool) -> None:
@@ -77,14 +77,14 @@ class GroupKeys:
         """`begin` prepares a key for reads and writes, or returns None if the leader cannot use that key now. `watched`
         are the storage keys that blocked clients are watching.
         """
-        self._watched = watched
+        self._watched_keys = watched
         self._now_ms = now_ms
         self.clock = _StoppedClock(now_ms)
         """The clock that the keys use. It is a separate object, because a reference cycle with this one would keep
         their pages in memory until the garbage collector runs."""
-        self._begin = begin
+        self._begin_key_write = begin
         self._keys: dict[KeyName, KeyWrite] = {}
-        self._undo: list[_Undo] = []
+        self._undo_log: list[_UndoEntry] = []
         """The undo log of the running program."""
         self._records_bytes = self._values_bytes = 0
         self.first: KeyWrite | None = None
@@ -109,13 +109,13 @@ class GroupKeys:
 
     def changed(self) -> list[KeyWrite]:
         """The keys that the running program has changed."""
-        return list({one.write.key: one.write for one in self._undo if one.has_changed()}.values())
+        return list({one.write.key: one.write for one in self._undo_log if one.has_changed()}.values())
 
     def keep_program(self, changed: list[KeyWrite]) -> None:
         """End the running program, which has `changed` these keys."""
         mark_transaction(changed)
         self.has_written = self.has_written or bool(changed)
-        self._undo = []
+        self._undo_log = []
 
     def drop_program(self) -> None:
         """End the running program, and undo its writes."""
@@ -146,7 +146,7 @@ class GroupKeys:
         changed = [name for name, one in self._keys.items() if one.value.dot is not None or one.open_value is not None]
         result = PutResult(EMPTY_CONTEXT, 0, (reply,))
         if changed or delivery.attempt:  # The reply may be the only copy of a popped element, so it must be kept.
-            fits = len(reply or b"") <= PROGRAM_REPLY_BYTES_MAX and first.value.can_complete(result)
+            fits = len(reply or b"") <= PROGRAM_REPLY_BYTES_MAX and first.value.has_room_for_reply(result)
         else:
             fits = len(reply or b"") <= ONE_ROUND_WRITES_BYTES_MAX
         if reply is None or self.is_declined or self.unloaded or not fits or not self.close_values():
@@ -167,7 +167,7 @@ class GroupKeys:
     def get(self, name: KeyName) -> GetResult | Failure:
         write = self._open(name)
         if write is None or not self._close(write):
-            return self._decline()
+            return self._decline_program()
         return self._read(write)
 
     def _read(self, write: KeyWrite) -> GetResult:
@@ -182,9 +182,9 @@ class GroupKeys:
         record = write.value.record
         if record is None or not record.elements:
             return write.open_value
-        return self._opened(write, record.elements[-1].name[:1])
+        return self._cached_open_value(write, record.elements[-1].name[:1])
 
-    def _opened(self, write: KeyWrite, kind: bytes) -> OpenValue | None:
+    def _cached_open_value(self, write: KeyWrite, kind: bytes) -> OpenValue | None:
         if write.open_value is not None:
             return write.open_value
         if write.opened is None or write.opened.kind != kind:
@@ -199,18 +199,18 @@ class GroupKeys:
         if self._values_bytes > ONE_ROUND_WRITES_BYTES_MAX:
             self.postpone()
         changes = request.changes
-        if write is None or self.is_declined or (len(changes) > 1 and (is_long(changes) or adopts(changes))):
-            return self._decline()
+        if write is None or self.is_declined or (len(changes) > 1 and (is_long(changes) or adopts_tree(changes))):
+            return self._decline_program()
         try:
             if (outcomes := self._collect(write, request)) is not None:
                 return PutResult(EMPTY_CONTEXT, 0, outcomes)
             if not self._close(write):
-                return self._decline()
-            self._undo.append(_Undo(write, True))
+                return self._decline_program()
+            self._undo_log.append(_UndoEntry(write, True))
             write.found = write.opened = None
             return write.value.apply(request)
         except (StorageError, Overloaded):  # A page is missing, or no new actor id is available.
-            return self._decline()
+            return self._decline_program()
 
     def _collect(self, write: KeyWrite, request: PutRequest) -> Outcomes | None:
         """Apply a put to the key's in-memory list or stream (`OpenValue`), to be written once for the whole batch.
@@ -218,13 +218,13 @@ class GroupKeys:
         if request.condition or not are_simple(request.changes):
             return None
         kind = request.changes[0].name[:1]
-        opened = self._opened(write, kind) if kind in (LIST, STREAM) else None
+        opened = self._cached_open_value(write, kind) if kind in (LIST, STREAM) else None
         collected = None if opened is None else opened.after(request.changes)
         # A put that empties the key is applied normally, so that the key loses its TTL before the next put.
         if collected is None or not collected[0]:
             return None
         if collected[0] is not opened:
-            self._undo.append(_Undo(write, True))
+            self._undo_log.append(_UndoEntry(write, True))
             write.open_value = collected[0]
         return collected[1]
 
@@ -233,10 +233,10 @@ class GroupKeys:
         opened = write.open_value
         if opened is None:
             return True
-        self._undo.append(_Undo(write, False))
+        self._undo_log.append(_UndoEntry(write, False))
         write.open_value = write.found = write.opened = None
         try:
-            write.value.write_open(opened)
+            write.value.write_open_value(opened)
         except (StorageError, Overloaded, CallerError):
             return False
         return True
@@ -246,17 +246,17 @@ class GroupKeys:
         return False not in [self._close(write) for write in self._keys.values()]
 
     def is_watched(self, name: KeyName) -> bool:
-        return self._keys[name].key in self._watched
+        return self._keys[name].key in self._watched_keys
 
     def pages(self, name: KeyName) -> PageSet:
         return self._keys[name].value.pages
 
     def savepoint(self) -> int:
-        return len(self._undo)
+        return len(self._undo_log)
 
     def roll_back(self, savepoint: int) -> None:
-        while len(self._undo) > savepoint:
-            self._undo.pop().restore()
+        while len(self._undo_log) > savepoint:
+            self._undo_log.pop().restore()
 
     def _open(self, name: KeyName) -> KeyWrite | None:
         if self.is_declined:
@@ -265,7 +265,7 @@ class GroupKeys:
         if write is not None:
             return write
         try:
-            write = self._begin(name, self)
+            write = self._begin_key_write(name, self)
             if write is not None:
                 write.value.delete_if_expired()
         except (StorageError, Overloaded):
@@ -274,11 +274,11 @@ class GroupKeys:
         if len(self._keys) == ONE_ROUND_KEYS_MAX or self._records_bytes > ONE_ROUND_RECORDS_BYTES_MAX:
             self.postpone()
         if write is None or self.is_declined:
-            self._decline()
+            self._decline_program()
             return None
         self._keys[name] = write
         return write
 
-    def _decline(self) -> Failure:
+    def _decline_program(self) -> Failure:
         self.is_declined = True
         return _DECLINED

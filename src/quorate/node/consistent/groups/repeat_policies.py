@@ -12,7 +12,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Code, Failure
 from quorate.dynamo.load import Load
 from quorate.dynamo.quorum.jobs import Put
-from quorate.dynamo.quorum.repeat_policy import GIVE_UP, REPEAT, RESTART, USUAL, RepeatPolicy
+from quorate.dynamo.quorum.repeat_policy import GIVE_UP, HANDLE_AS_USUAL, REPEAT, RESTART, RepeatPolicy
 from quorate.dynamo.ring.view import ClusterView, Placement
 from quorate.node.common.requests.forward import RepeatById
 from quorate.node.consistent.groups.follower import UNCONFIRMED_GET, UNCONFIRMED_PUT
@@ -25,7 +25,7 @@ def _is_leaders_fault(failure: Failure) -> bool:
     return failure.kind == "unavailable" and failure.code is not Code.BUCKET_REPLACED
 
 
-class Challenge:
+class LeaderChallenge:
     """Decides whether this node may take the lead after the leader `target` has failed to serve a request (`election`).
 
     `target` is 0 if this node cannot lead, or had no voter to ask.
@@ -37,20 +37,20 @@ class Challenge:
 
     def on_refused(self) -> bool:
         """Note that the target has failed the request. Returns True if another leader should try it."""
-        self._is_refused = not (self._target and self._groups.election_of(self._placement).backs_off())
-        return not self.target_stays()
+        self._is_refused = not (self._target and self._groups.election_of(self._placement).is_backing_off())
+        return not self.is_target_only_busy()
 
     def on_late(self, is_last_third: bool, has_target_stopped: bool) -> bool:
         """Handle a late reply. True if another leader should try the request. A stuck leader counts as refusing it."""
         if is_last_third and self._groups.election_of(self._placement).is_leader_stuck():
             return self.on_refused()
-        return (is_last_third or has_target_stopped) and not self.target_stays()
+        return (is_last_third or has_target_stopped) and not self.is_target_only_busy()
 
     def on_repeated(self) -> bool:
         """Handle a write that its sender has resent after a timeout. True if another leader should try it."""
         return self._target > 0 and self._groups.election_of(self._placement).has_stuck_entries() and self.on_refused()
 
-    def target_stays(self) -> bool:
+    def is_target_only_busy(self) -> bool:
         """True if the target leads, and is merely busy."""
         return not self._is_refused and 0 < self._target == self._groups.answering_leader(self._placement)
 
@@ -60,13 +60,13 @@ class Challenge:
         """
         if self._target and self._groups.answering_leader(self._placement) not in (0, self._target):
             return True
-        return not self.target_stays() and self._groups.take_over(self._placement)
+        return not self.is_target_only_busy() and self._groups.take_over(self._placement)
 
 
-class GetRepeats(RepeatPolicy):
+class GetRepeatPolicy(RepeatPolicy):
     """The forwarding policy for a get, which is always safe to repeat."""
 
-    def __init__(self, challenge: Challenge, may_lead: bool) -> None:
+    def __init__(self, challenge: LeaderChallenge, may_lead: bool) -> None:
         super().__init__(False)
         self._challenge = challenge
         self.may_take_over = may_lead
@@ -75,18 +75,28 @@ class GetRepeats(RepeatPolicy):
     def step_after(self, failure: Failure) -> int:
         if failure is UNCONFIRMED_GET:
             return RESTART
-        return GIVE_UP if self.may_take_over and _is_leaders_fault(failure) and self._challenge.on_refused() else USUAL
+        return (
+            GIVE_UP
+            if self.may_take_over and _is_leaders_fault(failure) and self._challenge.on_refused()
+            else HANDLE_AS_USUAL
+        )
 
     def stops_waiting(self, is_last_third: bool, has_target_stopped: bool) -> bool:
         return self.may_take_over and self._challenge.on_late(is_last_third, has_target_stopped)
 
 
-class WriteRepeats(RepeatById):
+class WriteRepeatPolicy(RepeatById):
     """The forwarding policy for a write. Only the node that gave the write its sequence number (`completions`) may
     safely repeat it."""
 
     def __init__(
-        self, view: ClusterView, challenge: Challenge, put: Put, request: PutRequest, may_lead: bool, is_relayed: bool
+        self,
+        view: ClusterView,
+        challenge: LeaderChallenge,
+        put: Put,
+        request: PutRequest,
+        may_lead: bool,
+        is_relayed: bool,
     ) -> None:
         super().__init__(put, request)
         self._view, self._challenge, self._placement, self._may_lead = view, challenge, put.placement, may_lead
@@ -122,7 +132,11 @@ class WriteRepeats(RepeatById):
         if self._may_lead and _is_leaders_fault(failure) and self._challenge.on_refused():
             return GIVE_UP
         # A target that reports "unknown" may be stopping, or cut off from the other replicas.
-        return REPEAT if self._is_numbered and failure.kind == "unknown" and self._challenge.on_refused() else USUAL
+        return (
+            REPEAT
+            if self._is_numbered and failure.kind == "unknown" and self._challenge.on_refused()
+            else HANDLE_AS_USUAL
+        )
 
     def may_retry(self, load: Load, has_target_stopped: bool) -> bool:
         """True if the write may be sent again. The retry budget protects slow replicas from extra load, so it does not

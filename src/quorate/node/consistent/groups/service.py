@@ -11,15 +11,15 @@ from functools import partial
 from typing import Any, Final
 
 from quorate.base.errors import PeerError, StorageError
-from quorate.base.failure import INTERNAL_ERROR, WITH_CONFLICTS
+from quorate.base.failure import INTERNAL_ERROR, NOW_ALWAYS_WRITABLE_ERROR
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.dynamo.ring.schemes import is_copied
 from quorate.dynamo.ring.view import Placement
 from quorate.metadata.placement.leaders import in_leader_order
-from quorate.node.common.buckets.live_buckets import RETIRED, LiveBuckets
+from quorate.node.common.buckets.live_buckets import BUCKET_REPLACED_TEXT, LiveBuckets
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups.election import SILENT_MS, Election
-from quorate.node.consistent.groups.executor import Executor, Job, fail, lacking_majority
+from quorate.node.consistent.groups.election import LEADER_SILENCE_MS, Election
+from quorate.node.consistent.groups.executor import Executor, Job, fail, no_majority_text
 from quorate.node.consistent.groups.follower import Follower, check_term
 from quorate.node.consistent.groups.group import Group
 from quorate.node.consistent.groups.handover import copy_targets, former_groups, former_voters
@@ -34,8 +34,8 @@ from quorate.replica.registers.tail import Tail
 from quorate.values.registers.register_types import NO_BALLOT
 from quorate.values.requests import PutRequest
 
-LOOK_MS: Final = 50.0
-_NEEDS_ALL: Final = "conflicts is being changed, so every replica is needed, and cannot be reached: "
+CHECK_INTERVAL_MS: Final = 50.0
+_NEEDS_ALL_REPLICAS: Final = "conflicts is being changed, so every replica is needed, and cannot be reached: "
 
 
 class Groups:
@@ -46,12 +46,12 @@ class Groups:
         self._live_buckets = live_buckets
         self._lock_table = lock_table
         self.loads = Loads(node)
-        self.executor = Executor(node, live_buckets, lock_table, self.loads, self._serves, self.serve)
+        self.executor = Executor(node, live_buckets, lock_table, self.loads, self._serves_key, self.serve)
         self._follower = Follower(node)
         self.groups: dict[tuple[int, ...], Group] = {}
-        self._voters: dict[Placement, tuple[int, ...]] = {}
-        self._version = node.view.version
-        self._drained: set[tuple[int, ...]] = set()
+        self._voters_by_placement: dict[Placement, tuple[int, ...]] = {}
+        self._ring_version = node.view.version
+        self._drained_groups: set[tuple[int, ...]] = set()
         """The former groups that are known to have handed over all their log entries under this ring (`handover`)."""
         self._hurried_ms: dict[tuple[int, ...], float] = {}
         self.pause = LeaderPause(node, self.groups)
@@ -59,7 +59,7 @@ class Groups:
         self._last_terms: list[Leader] = []
         """The terms that this node led when it began to stop. Only these are handed over, or nodes that stop together
         would pass the lead back and forth."""
-        self._task = node.ports.tasks.add("group-leaders", self._look)
+        self._task = node.ports.tasks.add("group-leaders", self._check_groups)
         self._store.on_awaited = self._on_awaited
         self._store.on_gap = self.loads.forget
         self._store.on_forgot = self._schedule_group_check
@@ -78,14 +78,14 @@ class Groups:
     # --- finding groups and leaders ---
 
     def voters_of(self, placement: Placement) -> tuple[int, ...]:
-        if self._version != self._view.version:
+        if self._ring_version != self._view.version:
             self.on_ring()
-        voters = self._voters.get(placement)
+        voters = self._voters_by_placement.get(placement)
         if voters is None:
-            voters = self._voters[placement] = tuple(sorted(placement.read_replicas))
+            voters = self._voters_by_placement[placement] = tuple(sorted(placement.read_replicas))
         return voters
 
-    def _group(self, voters: tuple[int, ...]) -> Group:
+    def _group_of(self, voters: tuple[int, ...]) -> Group:
         group = self.groups.get(voters)
         if group is None:
             tail = self._store.of(voters)
@@ -112,7 +112,7 @@ class Groups:
         if tail is None or tail.promised.ring_version <= self._store.forgot:
             return 0
         leader = tail.promised.proposer
-        if leader in voters and (self._node.peers.usable(leader) or self._group(voters).election.leader_answers()):
+        if leader in voters and (self._node.peers.usable(leader) or self._group_of(voters).election.leader_answers()):
             return leader
         return 0
 
@@ -120,11 +120,11 @@ class Groups:
         """The other voter that leads a partition's group, if it still answers; otherwise 0."""
         voters = self.voters_of(placement)
         leader = self.known_leader(voters)
-        return leader if leader and self._group(voters).election.leader_answers() else 0
+        return leader if leader and self._group_of(voters).election.leader_answers() else 0
 
     def election_of(self, placement: Placement) -> Election:
         """Return the `Election` of the partition's group, in which this node must be a voter."""
-        return self._group(self.voters_of(placement)).election
+        return self._group_of(self.voters_of(placement)).election
 
     def route(self, voters: tuple[int, ...]) -> list[int]:
         """The voters to which this node's own requests go, in order.
@@ -140,7 +140,7 @@ class Groups:
             usable.sort(key=lambda voter: voter == own)
         return usable if self.takes_part() else [voter for voter in usable if voter != own]
 
-    def first_other(self, voters: tuple[int, ...]) -> list[int]:
+    def first_other_voter(self, voters: tuple[int, ...]) -> list[int]:
         """Return a list with the first voter in `route` other than this node. It is empty if there is none."""
         leader, own = self.known_leader(voters), self._node.ports.number
         return [leader] if leader and leader != own else [voter for voter in self.route(voters) if voter != own][:1]
@@ -150,7 +150,7 @@ class Groups:
         voters = self.voters_of(placement)
         if not placement.coordinates or not self.takes_part():
             return False
-        group, own = self._group(voters), self._node.ports.number
+        group, own = self._group_of(voters), self._node.ports.number
         if group.leader is not None:
             return True
         leader = self.known_leader(voters)
@@ -160,14 +160,14 @@ class Groups:
 
     def _is_due_to_lead(self, group: Group, key: bytes) -> bool:
         node, voters = self._node, group.tail.voters
-        if in_leader_order(voters)[0] != node.ports.number or node.read_only_mode.no_growth or self._is_stopping:
+        if in_leader_order(voters)[0] != node.ports.number or node.read_only_mode.no_growth_reason or self._is_stopping:
             return False
         is_healthy = group.election.may_take_back(group.term_ms)
         return is_healthy and self.loads.is_complete(key, self._view.bucket_of(key).scheme)
 
     def take_over(self, placement: Placement) -> bool:
         """Begin to lead a partition's group. False if this node cannot vote there, or reaches no majority."""
-        return placement.coordinates and self.takes_part() and self._group(self.voters_of(placement)).take_over()
+        return placement.coordinates and self.takes_part() and self._group_of(self.voters_of(placement)).take_over()
 
     def hand_over(self) -> bool:
         """Ask other voters to lead this node's groups, because it is about to stop. Repeat it until it returns True."""
@@ -178,7 +178,7 @@ class Groups:
         for voters, group in self.groups.items():
             leader = group.leader
             if leader is not None and leader in self._last_terms and (successor := leader.successor()):
-                self._node.peers.send(successor, Hurry(self._version, voters, group.tail.promised))
+                self._node.peers.send(successor, Hurry(self._ring_version, voters, group.tail.promised))
                 is_done = False
         return is_done
 
@@ -213,7 +213,7 @@ class Groups:
         load.in_flight -= job.is_paused
         job.is_paused = job.awaits_former_group = False
         try:
-            is_done = self._serve(job)
+            is_done = self._serve_job(job)
         except Exception:
             fail(self._node, job.requests, "unknown", INTERNAL_ERROR)
             job.done(job.key)
@@ -224,7 +224,7 @@ class Groups:
             job.is_paused = True
             load.in_flight += 1
 
-    def _serve(self, job: Job) -> bool:
+    def _serve_job(self, job: Job) -> bool:
         node, view, key = self._node, self._view, job.key
         job.requests = [one for one in job.requests if not one.answered]
         bucket = view.bucket_of(key)
@@ -238,17 +238,19 @@ class Groups:
         if not job.requests:
             return True
         if not bucket.serialised:
-            return self._refuse(job, WITH_CONFLICTS)
+            return self._refuse_job(job, NOW_ALWAYS_WRITABLE_ERROR)
         if view.has_bucket_epochs and self._live_buckets.ends(key, job.requests):
-            return self._refuse(job, RETIRED)
-        group = self._group(voters) if placement.coordinates and self.takes_part() else None
+            return self._refuse_job(job, BUCKET_REPLACED_TEXT)
+        group = self._group_of(voters) if placement.coordinates and self.takes_part() else None
         if group is None or (group.leader is None and self.known_leader(voters) not in (0, node.ports.number)):
-            return self._pass_on(job, placement)
+            return self._forward_to_leader(job, placement)
         if (view.ring.transition is not None or bucket.converting) and (missing := self._missing_in_plan(key, voters)):
-            needed = _NEEDS_ALL + ", ".join(node.peers.names(missing))
-            return self._refuse(job, needed if bucket.converting else lacking_majority(node, missing))
+            needed = _NEEDS_ALL_REPLICAS + ", ".join(node.peers.names(missing))
+            return self._refuse_job(job, needed if bucket.converting else no_majority_text(node, missing))
         if not group.take_over():
-            return self._refuse(job, lacking_majority(node, [one for one in voters if not node.peers.connected(one)]))
+            return self._refuse_job(
+                job, no_majority_text(node, [one for one in voters if not node.peers.connected(one)])
+            )
         self._schedule_group_check()
         while job.requests:
             leader = group.leader
@@ -261,16 +263,16 @@ class Groups:
                 return False
         return True
 
-    def _refuse(self, job: Job, message: str) -> bool:
+    def _refuse_job(self, job: Job, message: str) -> bool:
         fail(self._node, job.requests, "unavailable", message)
         return True
 
-    def _pass_on(self, job: Job, placement: Placement) -> bool:
+    def _forward_to_leader(self, job: Job, placement: Placement) -> bool:
         """Send the requests to the node that leads their key's group now."""
         node = self._node
         if placement.coordinates and not self.takes_part():
             why = node.read_only_mode.reason
-            return self._refuse(job, f"this node is read-only: {why}" if why else "this node is still recovering")
+            return self._refuse_job(job, f"this node is read-only: {why}" if why else "this node is still recovering")
         for one in job.requests:
             one.begun = True
             left_ms = max(1, int(one.ends_ms - node.ports.clock.monotonic_ms()))
@@ -290,7 +292,7 @@ class Groups:
         missing = [member for member in members if not peers.connected(member)]
         return missing if len(members) - len(missing) < needed else []
 
-    def _serves(self, leader: Leader, key: bytes) -> bool:
+    def _serves_key(self, leader: Leader, key: bytes) -> bool:
         placement = self._view.placement_of(key)
         if self.voters_of(placement) != leader.tail.voters:
             return False
@@ -302,30 +304,30 @@ class Groups:
 
     def _has_former_group_drained(self, placement: Placement) -> bool:
         former = former_voters(self._view, placement)
-        if former and former not in self._drained:
-            self._hurry(former)
-        return not former or former in self._drained
+        if former and former not in self._drained_groups:
+            self._hurry_group(former)
+        return not former or former in self._drained_groups
 
     def undrained(self) -> list[tuple[int, ...]]:
         """Return the former groups that still have to hand over their log entries before the plan can end, and ask them
         to do so.
         """
         self.on_ring()
-        found = [voters for voters in former_groups(self._view) if voters not in self._drained]
+        found = [voters for voters in former_groups(self._view) if voters not in self._drained_groups]
         for voters in found:
-            self._hurry(voters)
+            self._hurry_group(voters)
         return found
 
     def _on_drained(self, voters: tuple[int, ...]) -> None:
-        if voters not in self._drained:
-            self._drained.add(voters)
+        if voters not in self._drained_groups:
+            self._drained_groups.add(voters)
             self.loads.forget()
             for group in self.groups.values():
                 group.unpark()
 
     def _on_drained_message(self, member: int, message: Drained, age_ms: float) -> None:
         self.on_ring()
-        if message.ring_version == self._version:
+        if message.ring_version == self._ring_version:
             self._on_drained(message.voters)
 
     def _send_to_regions(self, tail: Tail, key: bytes, body: bytes) -> None:
@@ -339,15 +341,20 @@ class Groups:
     def on_ring(self) -> None:
         """End this node's terms if the ring has a new version. The next request begins a new one."""
         view = self._view
-        if self._version == view.version:
+        if self._ring_version == view.version:
             return
-        self._version, self._voters, self._drained, self._hurried_ms = view.version, {}, set(), {}
+        self._ring_version, self._voters_by_placement, self._drained_groups, self._hurried_ms = (
+            view.version,
+            {},
+            set(),
+            {},
+        )
         self.loads.forget()
         if view.conflicts_version == view.version:
             self.executor.use_new_actors()
         for group in list(self.groups.values()):
             group.step_down()
-            group.heard_ms -= SILENT_MS
+            group.heard_ms -= LEADER_SILENCE_MS
         self._schedule_group_check()
 
     def on_disconnected(self, member: int) -> None:
@@ -361,16 +368,16 @@ class Groups:
             self._store.apply(tail, tail.stable)
 
     def _on_awaited(self, tail: Tail) -> None:
-        self._node.ports.scheduler.call_soon(partial(self._hurry, tail.voters, True))
+        self._node.ports.scheduler.call_soon(partial(self._hurry_group, tail.voters, True))
         self._schedule_group_check()
 
-    def _hurry(self, voters: tuple[int, ...], is_urgent: bool = False) -> None:
+    def _hurry_group(self, voters: tuple[int, ...], is_urgent: bool = False) -> None:
         """Ask the group's leader, or a voter that can take the lead, to make the log entries stable and hand over any
         that a plan moves.
         """
         self.on_ring()
         node, now_ms = self._node, self._node.ports.clock.monotonic_ms()
-        if not is_urgent and now_ms < self._hurried_ms.get(voters, -LOOK_MS) + LOOK_MS / 2:
+        if not is_urgent and now_ms < self._hurried_ms.get(voters, -CHECK_INTERVAL_MS) + CHECK_INTERVAL_MS / 2:
             return
         self._hurried_ms[voters] = now_ms
         own = node.ports.number
@@ -380,15 +387,15 @@ class Groups:
         for member in route[:1] if is_voter else route:
             if member != own:
                 term = self._store.of(voters).promised if is_voter else NO_BALLOT
-                node.peers.send(member, Hurry(self._version, voters, term))
+                node.peers.send(member, Hurry(self._ring_version, voters, term))
             elif self.takes_part():
-                self._group(voters).hurry(own)
+                self._group_of(voters).hurry(own)
 
     def _schedule_group_check(self) -> None:
         if self._view.has_registers or self._store.busy:
-            self._task.wake(LOOK_MS)
+            self._task.wake(CHECK_INTERVAL_MS)
 
-    def _look(self) -> None:
+    def _check_groups(self) -> None:
         """Fail the requests that have timed out, and find a leader for each group that has work left."""
         self.on_ring()
         now_ms = self._node.ports.clock.monotonic_ms()
@@ -396,7 +403,7 @@ class Groups:
         self._store.wake_readers()
         unfinished = [*self._store.busy, *self._forgotten_tails()]
         for tail in unfinished if self.takes_part() else ():
-            self._ensure_group_has_leader(self._group(tail.voters), now_ms)
+            self._ensure_group_has_leader(self._group_of(tail.voters), now_ms)
         if has_work or unfinished or self._store.readers:
             self._schedule_group_check()
 
@@ -405,20 +412,20 @@ class Groups:
         silent_ms = now_ms - group.heard_ms - 2 * self._node.peers.patience_ms(tail.voters)
         if group.leader is None and not any(self._node.peers.connected(one) for one in tail.voters if one != own):
             self._store.fail_readers(tail)  # Their coordinators then ask other replicas.
-        if group.leader is not None or silent_ms < SILENT_MS:
+        if group.leader is not None or silent_ms < LEADER_SILENCE_MS:
             if self._store.is_awaited(tail) or not self._store.remembers(tail):
-                self._hurry(tail.voters)
+                self._hurry_group(tail.voters)
         elif self._view.ring.transition is None and tail.voters not in self._own_groups(False):
             group.abandon()
         elif (
-            silent_ms > 2 * SILENT_MS
+            silent_ms > 2 * LEADER_SILENCE_MS
             and (self._store.is_awaited(tail) or self.known_leader(tail.voters))
             and group.election.is_leader_stuck()
-            and not group.election.backs_off()
+            and not group.election.is_backing_off()
         ):
             group.hurry(own)  # The leader does not answer, so take over.
         else:
-            self._hurry(tail.voters)
+            self._hurry_group(tail.voters)
 
     def _own_groups(self, only_serialised: bool) -> set[tuple[int, ...]]:
         view = self._view
@@ -436,7 +443,7 @@ class Groups:
         if not tails and self._view.ring.transition is None and self.takes_part():
             try:
                 self._node.storage.commits.flush()
-                self._store.set_forgot(0)
+                self._store.set_forgotten_version(0)
             except StorageError:
                 return []
         return tails
@@ -452,13 +459,13 @@ class Groups:
         if message.ring_version != self._view.version:
             node.rings.admits(member, message, age_ms)
             return
-        if self._version != message.ring_version:
+        if self._ring_version != message.ring_version:
             self.on_ring()
         group = self.groups.get(message.voters)
         if group is None:
             if node.ports.number not in message.voters or list(message.voters) != sorted(set(message.voters)):
                 raise PeerError(f"a peer named {message.voters} as a group of this node")
-            group = self._group(message.voters)
+            group = self._group_of(message.voters)
         if member not in message.voters and not isinstance(message, Hurry):
             raise PeerError(f"member {member} sent a message for the group {message.voters}, in which it has no vote")
         if self.takes_part():

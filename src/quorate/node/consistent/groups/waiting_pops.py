@@ -25,7 +25,7 @@ follower that has relayed the pop take the lead.
 """
 
 
-class _Pop:
+class _WaitingPop:
     def __init__(self, batch_key: bytes, request: WaitingRequest, sender: int, keys: list[bytes]) -> None:
         self.batch_key = batch_key
         self.request = request
@@ -36,7 +36,7 @@ class _Pop:
 class WaitingPops:
     def __init__(self, node: NodeContext) -> None:
         self._node = node
-        self.pops: list[_Pop] = []
+        self.pops: list[_WaitingPop] = []
         """The waiting pops, oldest first. A pop never waits here for a key that an older client is already watching."""
         self._watch_due_ms: dict[bytes, float] = {}
         """The keys whose pops have just stopped waiting here, each with the time by which their clients should have
@@ -58,11 +58,11 @@ class WaitingPops:
         request.begun, place = False, len(pops)
         while place and pops[place - 1].request.waits_until_ms > until_ms:
             place -= 1
-        pops.insert(place, _Pop(batch_key, request, delivery.member, keys))
+        pops.insert(place, _WaitingPop(batch_key, request, delivery.member, keys))
         self._set_timer(now_ms)
         return True
 
-    def first_for(self, key: bytes) -> _Pop | None:
+    def oldest_pop_for(self, key: bytes) -> _WaitingPop | None:
         for pop in self.pops:
             if key in pop.keys:
                 return pop
@@ -71,13 +71,13 @@ class WaitingPops:
     def on_written(self, write: KeyWrite) -> None:
         """Wake a pop that waits for the written key. Call this before `Leader.write`, so that both share one entry."""
         record = write.value.record
-        if self.first_for(write.key) is not None and record is not None and holds_values(record):
-            self._node.ports.scheduler.call_soon(partial(self._serve, write.key))
+        if self.oldest_pop_for(write.key) is not None and record is not None and holds_values(record):
+            self._node.ports.scheduler.call_soon(partial(self._serve_oldest_pop, write.key))
 
     def on_watched(self, key: bytes) -> None:
         """Release the pops that wait for `key`, which is now watched. Their clients then watch it too, so that all are
         served in order of arrival."""
-        while (pop := self.first_for(key)) is not None:
+        while (pop := self.oldest_pop_for(key)) is not None:
             self._end_wait(pop)
 
     def on_term_ended(self) -> None:
@@ -90,19 +90,19 @@ class WaitingPops:
             self.pops.remove(pop)
             pop.request.answer(_DISCONNECTED)
 
-    def _serve(self, key: bytes) -> None:
+    def _serve_oldest_pop(self, key: bytes) -> None:
         """Run the oldest waiting pop of `key`. If elements remain, that pop's write triggers the next pop."""
-        pop = self.first_for(key)
+        pop = self.oldest_pop_for(key)
         if pop is not None:
             self.pops.remove(pop)
             self._run_again(pop)
 
-    def _end_wait(self, pop: _Pop) -> None:
+    def _end_wait(self, pop: _WaitingPop) -> None:
         self.pops.remove(pop)
         pop.request.waits_until_ms = -1.0
         self._node.ports.scheduler.call_soon(partial(self._run_again, pop))
 
-    def _run_again(self, pop: _Pop) -> None:
+    def _run_again(self, pop: _WaitingPop) -> None:
         pop.request.arrived_ms = self._node.ports.clock.monotonic_ms()  # The wait does not count as latency.
         self._node.queues.resume(pop.batch_key, [pop.request])
 

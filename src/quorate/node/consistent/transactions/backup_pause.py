@@ -36,11 +36,11 @@ class BackupPause:
     def __init__(self, ports: Ports, storage: NodeStorage) -> None:
         self._ports = ports
         self._storage = storage
-        self._lease: object | None = None
-        self._running = 0
-        self._backups = 0
-        self._backup_freezes = False
-        self._snapshots: dict[int, bool] = {}
+        self._backup_lease_token: object | None = None
+        self._running_transactions = 0
+        self._running_backups = 0
+        self._is_frozen_for_backup = False
+        self._frozen_by_snapshot: dict[int, bool] = {}
         """Id of a snapshot that pauses transactions → whether it has reached the `freeze` stage."""
         self.lapsed = False
         """True if the latest backup's pause expired before the backup ended it."""
@@ -48,41 +48,41 @@ class BackupPause:
     @property
     def holds(self) -> bool:
         """True if a backup or a snapshot is pausing transactions."""
-        return self._lease is not None or bool(self._snapshots)
+        return self._backup_lease_token is not None or bool(self._frozen_by_snapshot)
 
     @property
-    def holds_for_backup(self) -> bool:
-        return self._lease is not None
+    def is_paused_for_backup(self) -> bool:
+        return self._backup_lease_token is not None
 
     async def outside(self, work: Callable[[], Coroutine[Any, Any, T]]) -> T:
         """Run `work`, a part of a transaction, as soon as transactions are not paused."""
         while self.holds:
             await pause(self._ports, _POLL_MS)
-        self._running += 1
+        self._running_transactions += 1
         result = await work()
-        self._running -= 1
+        self._running_transactions -= 1
         return result
 
     def counted(self, close: Callable[[], None]) -> Callable[[], None]:
         """Count a transaction as running until the returned function is called in place of `close`."""
 
         def end() -> None:
-            self._running -= 1
+            self._running_transactions -= 1
             close()
 
-        self._running += 1
+        self._running_transactions += 1
         return end
 
     def drain(self, done: Callable[[None], None]) -> None:
         """Pause new transactions for a backup, and wait for the running ones to end."""
-        self._backups += 1
+        self._running_backups += 1
         self.renew()
         run(self._wait_until_drained(), done)
 
     def freeze(self, done: Callable[[bool], None] = lambda _: None) -> None:
         """Stop transactions from changing keys, and call `done` when the accepted writes are applied."""
-        self._backup_freezes, self.lapsed = True, False
-        self._settle()
+        self._is_frozen_for_backup, self.lapsed = True, False
+        self._update_frozen_flag()
         self.renew()
         self._storage.tails.when_applied(ALL_BUCKETS, done)
 
@@ -94,54 +94,54 @@ class BackupPause:
             self._storage.commits.flush()
             done([] if is_applied else sorted({key[0] << 8 | key[1] for tail in tails.busy for key in tail.recent}))
 
-        tails.is_being_copied = self._backup_freezes
+        tails.is_being_copied = self._is_frozen_for_backup
         tails.when_applied(ALL_BUCKETS, on_applied)
 
     def renew(self) -> None:
         """Extend the backup's pause, which expires `BACKUP_PAUSE_LEASE_MS` after the last call."""
-        lease = self._lease = object()
+        lease = self._backup_lease_token = object()
 
         def on_lease_ended() -> None:
-            if self._lease is lease:
-                self._release()
+            if self._backup_lease_token is lease:
+                self._end_backup_pause()
                 self.lapsed = True
 
         self._ports.scheduler.call_later(BACKUP_PAUSE_LEASE_MS, on_lease_ended)
 
     def end(self) -> None:
         """End one backup's pause. The pause stays in force while other backups need it."""
-        self._backups -= 1
-        if self._backups <= 0:
-            self._release()
+        self._running_backups -= 1
+        if self._running_backups <= 0:
+            self._end_backup_pause()
 
     async def drain_for(self, snapshot: int) -> bool:
         """Pause transactions for a snapshot. This pause never expires, so the caller must call `end_for`.
 
         Returns False if some are still running.
         """
-        self._snapshots[snapshot] = False
+        self._frozen_by_snapshot[snapshot] = False
         await self._wait_until_drained()
-        return not self._running
+        return not self._running_transactions
 
     def freeze_for(self, snapshot: int) -> None:
         """Stop transactions from changing keys until this snapshot's pause ends."""
-        self._snapshots[snapshot] = True
-        self._settle()
+        self._frozen_by_snapshot[snapshot] = True
+        self._update_frozen_flag()
 
     def end_for(self, snapshot: int) -> None:
         """End this snapshot's pause."""
-        del self._snapshots[snapshot]
-        self._settle()
+        del self._frozen_by_snapshot[snapshot]
+        self._update_frozen_flag()
 
-    def _release(self) -> None:
-        self._backups, self._lease, self._backup_freezes = 0, None, False
+    def _end_backup_pause(self) -> None:
+        self._running_backups, self._backup_lease_token, self._is_frozen_for_backup = 0, None, False
         self._storage.tails.is_being_copied = False
-        self._settle()
+        self._update_frozen_flag()
 
-    def _settle(self) -> None:
-        self._storage.registers.frozen = self._backup_freezes or any(self._snapshots.values())
+    def _update_frozen_flag(self) -> None:
+        self._storage.registers.frozen = self._is_frozen_for_backup or any(self._frozen_by_snapshot.values())
 
     async def _wait_until_drained(self) -> None:
         ends_ms = self._ports.clock.monotonic_ms() + BACKUP_DRAIN_MS_MAX
-        while self._running and self._ports.clock.monotonic_ms() < ends_ms:
+        while self._running_transactions and self._ports.clock.monotonic_ms() < ends_ms:
             await pause(self._ports, _POLL_MS)

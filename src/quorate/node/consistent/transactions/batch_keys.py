@@ -15,7 +15,7 @@ from quorate.node.consistent.groups.service import Groups
 from quorate.values.intent_types import KeyName
 from quorate.values.transactions.protocol import Group
 
-_KNOWN_MAX: Final = 16_384
+_CACHED_KEYS_MAX: Final = 16_384
 
 
 class BatchKeys:
@@ -24,20 +24,20 @@ class BatchKeys:
     def __init__(self, node: NodeContext, groups: Groups) -> None:
         self._node = node
         self._groups = groups
-        self._version = 0
-        self._known: dict[tuple[bytes, Group, int], bytes] = {}
+        self._ring_version = 0
+        self._cached_keys: dict[tuple[bytes, Group, int], bytes] = {}
 
     def beside(self, used: KeyName, group: Group, slot: int) -> KeyName:
         """Return the batch key for `slot` that belongs to `group`. It is in the same bucket as `used`."""
         bucket, version = used[0], self._node.view.version
-        if version != self._version or len(self._known) >= _KNOWN_MAX:
-            self._version, self._known = version, {}
-        name = self._known.get((bucket, group, slot))
+        if version != self._ring_version or len(self._cached_keys) >= _CACHED_KEYS_MAX:
+            self._ring_version, self._cached_keys = version, {}
+        name = self._cached_keys.get((bucket, group, slot))
         if name is None:
-            name = self._known[bucket, group, slot] = self._search(bucket, group, slot)
+            name = self._cached_keys[bucket, group, slot] = self._find_key_in_group(bucket, group, slot)
         return bucket, name
 
-    def _search(self, bucket: bytes, group: Group, slot: int) -> bytes:
+    def _find_key_in_group(self, bucket: bytes, group: Group, slot: int) -> bytes:
         """Try key names until one hashes to `group`. If a new ring has no such group, the last name is returned, and
         the leader declines the batch."""
         node = self._node

@@ -25,10 +25,10 @@ from quorate.values.transactions.protocol import APPLY, FORGET
 
 FORGET_AFTER_MS: Final = 3_000
 _CHECK_INTERVAL_MS: Final = 50
-_TOGETHER_MAX: Final = 32
+_CONCURRENT_REMOVALS_MAX: Final = 32
 
 
-class _Primary:
+class _PrimaryState:
     """The commit records in one primary key that this node has yet to remove."""
 
     __slots__ = ("finished", "latest_keys", "since_ms", "unsynced")
@@ -49,10 +49,10 @@ class OwnCommitRecords:
     def __init__(self, node: NodeContext, backup_pause: BackupPause) -> None:
         self._node = node
         self._backup_pause = backup_pause
-        self._primaries: dict[KeyName, _Primary] = {}
+        self._primaries: dict[KeyName, _PrimaryState] = {}
         """The primary keys with commit records to remove, oldest first."""
         self._task = node.ports.tasks.add(
-            "commit-record-cleanup", self._check, progress=lambda: f"keys left: {len(self._primaries):,}"
+            "commit-record-cleanup", self._remove_due_records, progress=lambda: f"keys left: {len(self._primaries):,}"
         )
 
     def unsynced(self, primary: KeyName) -> CommitRecord | None:
@@ -76,7 +76,7 @@ class OwnCommitRecords:
 
         If this returns False, the caller must sync them and then call `on_finished`.
         """
-        known = self._entry(primary, renews=True, removed=removed)
+        known = self._state_of(primary, renews=True, removed=removed)
         repeats = known.latest_keys == commit_record.keys and 0 < len(commit_record.keys) <= limits.FAN_OUT_REQUESTS_MAX
         known.latest_keys = commit_record.keys
         if repeats and known.unsynced is None:
@@ -84,14 +84,14 @@ class OwnCommitRecords:
         return known.unsynced is commit_record
 
     def on_finished(self, primary: KeyName, transaction: int) -> None:
-        finished = self._entry(primary).finished
+        finished = self._state_of(primary).finished
         if len(finished) < limits.COMMIT_RECORDS_MAX - 1:
             finished.append(transaction)
 
-    def _entry(self, primary: KeyName, renews: bool = False, removed: Sequence[int] = ()) -> _Primary:
+    def _state_of(self, primary: KeyName, renews: bool = False, removed: Sequence[int] = ()) -> _PrimaryState:
         ports, known = self._node.ports, self._primaries.get(primary)
         if known is None:
-            known = self._primaries[primary] = _Primary(ports.clock.monotonic_ms())
+            known = self._primaries[primary] = _PrimaryState(ports.clock.monotonic_ms())
         elif renews:
             known.finished = [one for one in known.finished if one not in removed]
             if known.unsynced is not None and known.unsynced.transaction in removed:
@@ -102,8 +102,8 @@ class OwnCommitRecords:
         self._task.wake(_CHECK_INTERVAL_MS)
         return known
 
-    def _check(self) -> float | None:
-        ports, due = self._node.ports, list[tuple[KeyName, _Primary]]()
+    def _remove_due_records(self) -> float | None:
+        ports, due = self._node.ports, list[tuple[KeyName, _PrimaryState]]()
         old_ms = ports.clock.monotonic_ms() - FORGET_AFTER_MS
         for primary, known in self._primaries.items():
             if known.since_ms > old_ms:
@@ -112,15 +112,15 @@ class OwnCommitRecords:
         for primary, _ in due:
             del self._primaries[primary]
         if due:
-            run(self._forget_all(due))
+            run(self._remove_all_records(due))
         return _CHECK_INTERVAL_MS if self._primaries else None
 
-    async def _forget_all(self, due: list[tuple[KeyName, _Primary]]) -> None:
-        for at in range(0, len(due), _TOGETHER_MAX):
-            chunk = due[at : at + _TOGETHER_MAX]
+    async def _remove_all_records(self, due: list[tuple[KeyName, _PrimaryState]]) -> None:
+        for at in range(0, len(due), _CONCURRENT_REMOVALS_MAX):
+            chunk = due[at : at + _CONCURRENT_REMOVALS_MAX]
             await concurrently(self._backup_pause.outside(partial(self._remove_records_of, *one)) for one in chunk)
 
-    async def _remove_records_of(self, primary: KeyName, known: _Primary) -> None:
+    async def _remove_records_of(self, primary: KeyName, known: _PrimaryState) -> None:
         finished, commit_record = known.finished, known.unsynced
         if commit_record is not None and await send_to_all(
             self._node, commit_record.keys, Step(APPLY, commit_record.transaction)

@@ -22,7 +22,7 @@ from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import GetResult, Outcomes, PutResult
 from quorate.net.waits import pause, run
-from quorate.node.common.buckets.live_buckets import is_refusal
+from quorate.node.common.buckets.live_buckets import is_replaced_bucket_failure
 from quorate.node.common.context import NodeContext
 from quorate.node.common.pages.tree_builder import TreeBuilder
 from quorate.node.consistent.groups.service import Groups
@@ -33,9 +33,9 @@ from quorate.node.consistent.transactions.guarded_deletes import GuardedDeletes
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
 from quorate.node.consistent.transactions.speculative_reads import read_speculatively
 from quorate.node.consistent.transactions.steps import (
-    Answer,
+    StepResult,
     ask_primary,
-    in_slices,
+    convert_in_slices,
     keys_per_chunk,
     send,
     send_some,
@@ -44,7 +44,7 @@ from quorate.node.consistent.transactions.steps import (
 from quorate.node.consistent.watches import Watches
 from quorate.values.elements.changes import IF_UNCHANGED, long_write_ms
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Step
-from quorate.values.registers.completions import Deliveries
+from quorate.values.registers.completions import ForwardedWrites
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import (
     ABORT,
@@ -70,7 +70,7 @@ from quorate.values.transactions.protocol import (
 )
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_AGAIN: Final = CommitResult(False)
+_RETRY_RESULT: Final = CommitResult(False)
 _RETRY_MS: Final = 50
 _ABORT_RETRY_MS: Final = 500
 _NAMES_PER_MS_MIN: Final = 25
@@ -82,7 +82,9 @@ _TOO_MANY_NAMES: Final = f"the names of a transaction's keys have at most {limit
 class Committer:
     """Runs this node's transactions. `values.transactions.protocol.Transactions` describes the methods."""
 
-    def __init__(self, node: NodeContext, groups: Groups, deliveries: Deliveries, backup_pause: BackupPause) -> None:
+    def __init__(
+        self, node: NodeContext, groups: Groups, deliveries: ForwardedWrites, backup_pause: BackupPause
+    ) -> None:
         self._node = node
         self._groups = groups
         self._deliveries = deliveries
@@ -95,7 +97,7 @@ class Committer:
         self.watch, self.is_awaited, self.await_waiters = watches.open, watches.is_awaited, watches.await_waiters
         self.has_waiting_pop = watches.has_waiting_pop
         self._batch_keys = BatchKeys(node, groups)
-        self._builder = TreeBuilder(node)
+        self._tree_builder = TreeBuilder(node)
         self._commit_records = OwnCommitRecords(node, backup_pause)
 
     def commit(self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]) -> None:
@@ -105,28 +107,30 @@ class Committer:
         self, request: CommitRequest, reply: Callable[[CommitResult | Failure], None]
     ) -> None:
         node = self._node
-        if sum(await in_slices(node, request.writes, _name_sizes)) > limits.COMMIT_NAMES_BYTES_MAX:
+        if sum(await convert_in_slices(node, request.writes, _name_sizes)) > limits.COMMIT_NAMES_BYTES_MAX:
             reply(Failure("caller", _TOO_MANY_NAMES))
             return
         if node.view.has_bucket_epochs:
             request = await self._in_live_epochs(request)
-        if (put := self._one_round.put_for(request)) is not None:
+        if (put := self._one_round.one_round_put(request)) is not None:
             reply(await self._backup_pause.outside(partial(self._one_round.commit, request, put)))
             return
-        primary = primary_of(await in_slices(node, request.writes, _candidates_for_primary))
-        commit = _Commit(node, request, primary, self._distance_ms(), self._commit_ms(request))
-        await self._backup_pause.outside(partial(self._run, commit, reply))
+        primary = primary_of(await convert_in_slices(node, request.writes, _candidates_for_primary))
+        commit = _CommitAttempt(node, request, primary, self._distance_allowance_ms(), self._commit_limit_ms(request))
+        await self._backup_pause.outside(partial(self._run_attempt, commit, reply))
 
     async def _in_live_epochs(self, request: CommitRequest) -> CommitRequest:
         node, live = self._node, self._node.view.bucket_epochs.live
-        writes = await in_slices(
+        writes = await convert_in_slices(
             node, request.writes, lambda part: [replace(one, bucket=live(one.bucket)) for one in part]
         )
         seen = request.reads
-        reads = await in_slices(node, list(seen), lambda part: [((live(key[0]), key[1]), seen[key]) for key in part])
+        reads = await convert_in_slices(
+            node, list(seen), lambda part: [((live(key[0]), key[1]), seen[key]) for key in part]
+        )
         return request._replace(writes=writes, reads=dict(reads))
 
-    def _commit_ms(self, request: CommitRequest) -> int:
+    def _commit_limit_ms(self, request: CommitRequest) -> int:
         """Return the time within which a transaction must commit. The tombstone of an abort must outlast it."""
         keys = len(request.writes) + len(request.reads)
         more_ms = keys * limits.COMMIT_MS_PER_KEY if keys > limits.ATOMIC_COMMAND_KEYS_MAX else 0
@@ -138,7 +142,7 @@ class Committer:
         # need not stop.
         if len(keys) > limits.ONE_ROUND_KEYS_MAX or self._backup_pause.holds:
             return ()
-        return self._one_round.group_of([self._live(key) for key in keys])
+        return self._one_round.group_of([self._in_live_epoch(key) for key in keys])
 
     def takes_batches(self) -> bool:
         return self._node.view.level >= LEVEL_0_12
@@ -154,7 +158,7 @@ class Committer:
         # Offset the router's count of the batch's put, so that the hot-key report samples only clients' keys.
         traffic.countdown += 1
         used = next((key for key, writes in uses if writes), uses[0][0])
-        holder = self._batch_keys.beside(self._live(used), group, slot)
+        holder = self._batch_keys.beside(self._in_live_epoch(used), group, slot)
         step = Step(RUN_BATCH, puts=_encode(batch), may_wait=waits)
         request, close = self.label(PutRequest(*holder, step=step))
         return request, self._backup_pause.counted(close)
@@ -167,10 +171,10 @@ class Committer:
         self._groups.executor.run_program = run
 
     def read_speculatively(self, key: KeyName) -> GetResult | None:
-        return self._read_speculatively(self._live(key))
+        return self._read_speculatively(self._in_live_epoch(key))
 
     def in_one_group(self, keys: Sequence[KeyName]) -> bool:
-        return bool(self._one_round.group_of([self._live(key) for key in keys]))
+        return bool(self._one_round.group_of([self._in_live_epoch(key) for key in keys]))
 
     def reserve(
         self, key: KeyName, ticket: int, lease_ms: int, may_speculate: bool, reply: Callable[[GetResult | None], None]
@@ -178,15 +182,17 @@ class Committer:
         """Lock `key` at its leader for the transaction with this `ticket`."""
         most_ms = max(lease_ms, limits.INTENT_WAIT_MS_MAX)
         timeout_ms = min(2 * most_ms, limits.REQUEST_TIMEOUT_MAX_MS)
-        step = Step(RESERVE, self._node.ports.number, ticket, lease_ms=min(lease_ms + self._distance_ms(), most_ms))
-        request = PutRequest(*self._live(key), w=int(may_speculate), timeout_ms=timeout_ms, step=step)
+        step = Step(
+            RESERVE, self._node.ports.number, ticket, lease_ms=min(lease_ms + self._distance_allowance_ms(), most_ms)
+        )
+        request = PutRequest(*self._in_live_epoch(key), w=int(may_speculate), timeout_ms=timeout_ms, step=step)
         self._node.put(request, lambda answer: reply(answer.before if isinstance(answer, PutResult) else None))
 
     def release(self, keys: Sequence[KeyName], ticket: int) -> None:
         """Release the locks that `ticket` holds on `keys`."""
-        run(send_to_all(self._node, [self._live(key) for key in keys], Step(RELEASE, ticket=ticket)))
+        run(send_to_all(self._node, [self._in_live_epoch(key) for key in keys], Step(RELEASE, ticket=ticket)))
 
-    def _live(self, key: KeyName) -> KeyName:
+    def _in_live_epoch(self, key: KeyName) -> KeyName:
         """Add the bucket's current epoch (`metadata.bucket_epochs`) to its name in `key`.
 
         If the bucket is replaced later, the transaction's steps still refer to the old keys.
@@ -201,7 +207,7 @@ class Committer:
         # Add the bucket's epoch (`metadata.bucket_epochs`) to its name now. A retry that lacks the epoch is
         # refused.
         if request.bucket == bucket_name(request.bucket):  # Otherwise it already names its epoch.
-            request = replace(request, bucket=self._live(_key_name_of(request))[0])
+            request = replace(request, bucket=self._in_live_epoch(_key_name_of(request))[0])
         request, close = self._deliveries.open(request, lambda result: None, born, version)
         return request, lambda: close(None)
 
@@ -223,13 +229,13 @@ class Committer:
 
     def builder(self) -> TreeBuilder | None:
         """The builder of large collections' page trees, or None if paging is disabled."""
-        return self._builder if self._builder.fanout else None
+        return self._tree_builder if self._tree_builder.fanout else None
 
-    def _distance_ms(self) -> int:
+    def _distance_allowance_ms(self) -> int:
         """Return the extra time that a commit's round trips may take because members are far away."""
         return int(4 * self._node.peers.patience_ms(self._node.view.other_numbers))
 
-    async def _run(self, commit: _Commit, reply: Callable[[CommitResult | Failure], None]) -> None:
+    async def _run_attempt(self, commit: _CommitAttempt, reply: Callable[[CommitResult | Failure], None]) -> None:
         node, intent, commit_records = self._node, commit.intent, self._commit_records
         unsynced, syncs_later = commit_records.unsynced(intent.primary), False
         result = await commit.prepare()
@@ -257,11 +263,11 @@ class Committer:
         if done and resolved and not syncs_later:
             commit_records.on_finished(intent.primary, intent.transaction)
         if not (done or resolved) and intent.patience_ms >= limits.COMMIT_MS_MAX:
-            run(self._abort(intent))
+            run(self._abort_transaction(intent))
         if not replies_first:
             reply(result)
 
-    async def _abort(self, intent: Intent) -> None:
+    async def _abort_transaction(self, intent: Intent) -> None:
         """Abort a large transaction whose intents were not discarded, so that others need not wait for its timeout."""
         for _ in range(intent.patience_ms // _ABORT_RETRY_MS):
             if await self._backup_pause.outside(partial(ask_primary, self._node, intent, ABORT)) is not None:
@@ -269,7 +275,7 @@ class Committer:
             await pause(self._node.ports, _ABORT_RETRY_MS)
 
 
-class _Commit:
+class _CommitAttempt:
     """One attempt to commit a transaction. Each attempt has its own transaction id."""
 
     def __init__(
@@ -279,7 +285,7 @@ class _Commit:
         self._request = request
         self._outcomes: list[Outcomes] = []
         self._ring_version = node.view.version
-        self._since_began = _stopwatch(node)
+        self._elapsed_ms = _start_stopwatch(node)
         self._primary = primary
         self._limit_ms = limit_ms
         assert primary.context is not None, "the primary was read"
@@ -303,31 +309,31 @@ class _Commit:
         """Store the intents. Return None on success, or else the result of this attempt, which has written nothing."""
         node, request = self._node, self._request
         others = [write for write in request.writes if write is not self._primary]
-        self.written = tuple(await in_slices(node, others, partial(map, _key_name_of)))
+        self.written = tuple(await convert_in_slices(node, others, partial(map, _key_name_of)))
         step = Step(PREPARE, self.intent.transaction, request.ticket, self.intent)
         guard, seen = replace(step, action=GUARD), request.reads
 
         def guards(keys: Sequence[KeyName]) -> list[PutRequest]:
             return [PutRequest(*key, context=seen[key], condition=IF_UNCHANGED, step=guard) for key in keys]
 
-        puts = others + await in_slices(node, list(seen), guards)
+        puts = others + await convert_in_slices(node, list(seen), guards)
         ordered: Iterable[PutRequest] = puts
         # Sort by key, unless all puts are unconditional. Those keep the order that the caller chose.
         if any(put.condition for put in puts):
             ordered = heapq.merge(
-                *await in_slices(node, puts, lambda part: [sorted(part, key=_key_name_of)]), key=_key_name_of
+                *await convert_in_slices(node, puts, lambda part: [sorted(part, key=_key_name_of)]), key=_key_name_of
             )
         left = (put if put.step is guard else replace(put, step=step) for put in ordered)
         while chunk := list(islice(left, self.chunk_keys)):
-            if self._since_began() > self._limit_ms:
-                return _AGAIN
+            if self._elapsed_ms() > self._limit_ms:
+                return _RETRY_RESULT
             insists = bool(self.prepared) or (request.ticket > 0 and len(puts) > len(chunk))
             answers = await send_some(node, chunk, insists)
             if (result := self._note_answers(chunk, answers)) is not None:
                 return result
         return None
 
-    def _note_answers(self, puts: list[PutRequest], answers: list[Answer]) -> CommitResult | Failure | None:
+    def _note_answers(self, puts: list[PutRequest], answers: list[StepResult]) -> CommitResult | Failure | None:
         """Note which puts may have stored an intent. Return None if all did, or else the result of this attempt."""
         refused: list[PutRequest] = []
         failure = None
@@ -343,34 +349,34 @@ class _Commit:
                     failure = answer
             refused.append(put)
         if failure is not None:
-            return _AGAIN if is_refusal(failure) else failure
+            return _RETRY_RESULT if is_replaced_bucket_failure(failure) else failure
         return _refusal_result(refused) if refused else None
 
     async def decide(self, finished: tuple[int, ...]) -> CommitResult | Failure:
         """Commit by writing the primary key. If that write gets no answer, ask the primary whether it took effect."""
-        if self._since_began() > self._limit_ms:
+        if self._elapsed_ms() > self._limit_ms:
             # Too late to commit: another node may have aborted this attempt, and the record of that abort may be gone.
-            return _AGAIN
+            return _RETRY_RESULT
         table = self._node.view.bucket_epochs
         if table.changed and any(map(table.is_retired, {bucket for bucket, _ in self.prepared})):
-            return _AGAIN
+            return _RETRY_RESULT
         step = Step(COMMIT, self.intent.transaction, self._request.ticket, keys=self.written, finished=finished)
-        since_sent = _stopwatch(self._node)
+        since_sent = _start_stopwatch(self._node)
         put = replace(self._primary, step=step)
         if len(self.written) > limits.ISOLATED_KEYS_MAX:  # The commit record takes a while to encode and to store.
             usual_ms = long_write_ms(self._node.ports.options.request_timeout_ms, len(put.changes))
             put = replace(put, timeout_ms=usual_ms + len(self.written) // _NAMES_PER_MS_MIN)
-        answer: Answer = await send(self._node, put)
+        answer: StepResult = await send(self._node, put)
         if isinstance(answer, PutResult):
             return CommitResult(True, self._outcomes) if answer.done else _refusal_result([self._primary])
         if answer.kind != "unknown":
-            return _AGAIN if is_refusal(answer) else answer
+            return _RETRY_RESULT if is_replaced_bucket_failure(answer) else answer
         while since_sent() < limits.ISOLATED_MS_MAX + put.timeout_ms:
             verdict = await ask_primary(self._node, self.intent, CONCLUDE)
             if verdict == COMMITTED:
                 return CommitResult(True, self._outcomes)
             if verdict == ABORTED:
-                return _AGAIN if self._commit_record_would_remain(since_sent()) else answer
+                return _RETRY_RESULT if self._commit_record_would_remain(since_sent()) else answer
             await pause(self._node.ports, _RETRY_MS)
         return answer
 
@@ -382,7 +388,7 @@ class _Commit:
         return sent_ms_ago < limits.COMMIT_RECORD_KEPT_MS / 2 and self._node.view.version < self._ring_version + 2
 
 
-def _stopwatch(node: NodeContext) -> Callable[[], float]:
+def _start_stopwatch(node: NodeContext) -> Callable[[], float]:
     """Return a function that gives the milliseconds since this call.
 
     It uses the wall clock if that has advanced more, because the monotonic clock may stop while the machine is

@@ -24,8 +24,8 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.partial_transactions import LostDisks, may_have_lost_writes
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.transactions.trace_survey import Replies, traces_of
-from quorate.replica.registers.emptied_note import NOT_KNOWN
+from quorate.node.consistent.transactions.trace_survey import RepliesByMember, ask_for_traces
+from quorate.replica.registers.emptied_note import UNKNOWN_VERSION
 from quorate.values.transactions.traces import Traces
 
 log = logging.getLogger(__name__)
@@ -39,116 +39,116 @@ class EmptiedCheck(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._note = node.storage.emptied
-        self._traced = node.storage.registers.traced
-        self._answers: dict[int, Traces | None] = {}
+        self._emptied_note = node.storage.emptied
+        self._traced_buckets = node.storage.registers.traced
+        self._traces_by_member: dict[int, Traces | None] = {}
         """Member → its last answer on its current connection; None if it did not answer in time."""
         self._requests_in_flight: dict[int, object] = {}
         """Member → a token for the request in flight, by which a stale answer is recognised."""
         self._asked_ms = 0.0
         self._is_evaluated = False
-        """True if `_evaluate` has run since the ring or any member's answer last changed."""
-        self._clear = False
+        """True if `_find_affected_buckets` has run since the ring or any member's answer last changed."""
+        self._is_clear = False
         self._was_clear = False
         """True once a check has found no bucket affected. If no other disk is lost, that holds even after n is
         lowered."""
         self._lost_disks = LostDisks()
         """The lost disks and traces on which the latest decision was based."""
-        self._complete: LostDisks | None = None
+        self._last_complete_result: LostDisks | None = None
         """The result of the first check that all members answered. It is reused until another disk is lost, because
         later transactions are intact.
         """
-        self._announced: LostDisks | None = None
+        self._announced_losses: LostDisks | None = None
         self._first_version = node.view.version
-        self._task = node.ports.tasks.add("lost-disk-check", self._tick, CHECK_INTERVAL_MS)
+        self._task = node.ports.tasks.add("lost-disk-check", self._check_periodically, CHECK_INTERVAL_MS)
 
     def on_connected(self, member: int) -> None:
         """Discard the member's last answer, because it may have lost its disk since."""
-        if self._note.version:
-            self._answers.pop(member, None)
+        if self._emptied_note.version:
+            self._traces_by_member.pop(member, None)
             self._requests_in_flight.pop(member, None)
-            self._note.buckets = None
+            self._emptied_note.buckets = None
             self._is_evaluated = False
 
     def recheck(self) -> None:
         """Recompute the affected buckets, because the ring has changed or another member has become reachable."""
         self._is_evaluated = False
-        self._check()
+        self._check_if_disk_lost()
 
-    def _tick(self) -> float | None:
-        self._check()
-        return CHECK_INTERVAL_MS if self._note.version else None
+    def _check_periodically(self) -> float | None:
+        self._check_if_disk_lost()
+        return CHECK_INTERVAL_MS if self._emptied_note.version else None
 
-    def _check(self) -> None:
+    def _check_if_disk_lost(self) -> None:
         try:
-            if self._note.version:
-                self._advance()
+            if self._emptied_note.version:
+                self._advance_check()
         except StorageError as error:
             self._task.record_error(error)
 
-    def _advance(self) -> None:
+    def _advance_check(self) -> None:
         """Ask the members, update the note, and drop it when it is no longer needed. Raises `StorageError`."""
-        view, note = self._view, self._note
+        view, note = self._view, self._emptied_note
         knows_ring = view.serves and view.version >= self._rings.chain.ring.version
         if self._rings.founded:
-            self._drop()
+            self._drop_note()
             return
         # Store the note only once this node knows a ring: until then it may be founding a new cluster. A restart before
         # that is safe, because the store is still empty.
         if knows_ring or self._rings.chain.wiped or view.version > self._first_version:
-            note.write(view.version if knows_ring and note.version == NOT_KNOWN else note.version)
+            note.write(view.version if knows_ring and note.version == UNKNOWN_VERSION else note.version)
         if not knows_ring:
             return
         accepted = self._ports.options.accept_partial_transactions
         if not view.has_registers or not view.is_member or accepted:
-            self._drop()
+            self._drop_note()
             return
         connected = [member for member in view.other_numbers if self._peers.connected(member)]
         self._ask_members(connected)
-        if not self._is_evaluated and all(member in self._answers for member in connected):
-            self._evaluate()
+        if not self._is_evaluated and all(member in self._traces_by_member for member in connected):
+            self._find_affected_buckets()
         is_bootstrapped = not self._bootstrap.partitions and not note.votes_forgotten()
-        if self._is_evaluated and self._clear and is_bootstrapped:
-            self._drop()
+        if self._is_evaluated and self._is_clear and is_bootstrapped:
+            self._drop_note()
         elif self._is_evaluated:  # During bootstrap, do not warn the operator about members that have yet to connect.
-            self._announce(self._lost_disks if is_bootstrapped else self._lost_disks._replace(silent=()))
+            self._announce_losses(self._lost_disks if is_bootstrapped else self._lost_disks._replace(silent=()))
 
-    def _drop(self) -> None:
+    def _drop_note(self) -> None:
         """Delete the note, so that it no longer stops this node from voting. Raises `StorageError`."""
-        self._note.write(0)
-        self._announce(LostDisks())
+        self._emptied_note.write(0)
+        self._announce_losses(LostDisks())
 
     def _ask_members(self, connected: list[int]) -> None:
         """Ask the members that have not answered yet. While a bucket may be affected, ask all of them periodically."""
         now_ms = self._ports.clock.monotonic_ms()
-        again = self._is_evaluated and not self._clear and now_ms - self._asked_ms >= ASK_INTERVAL_MS
+        again = self._is_evaluated and not self._is_clear and now_ms - self._asked_ms >= ASK_INTERVAL_MS
         for member in connected:
-            if member not in self._requests_in_flight and (again or member not in self._answers):
+            if member not in self._requests_in_flight and (again or member not in self._traces_by_member):
                 self._asked_ms = now_ms
                 token = self._requests_in_flight[member] = object()
-                traces_of(self._peers, [member]).start(partial(self._on_answer, member, token))
+                ask_for_traces(self._peers, [member]).start(partial(self._on_answer, member, token))
 
-    def _on_answer(self, member: int, token: object, answers: Replies) -> None:
+    def _on_answer(self, member: int, token: object, answers: RepliesByMember) -> None:
         if self._requests_in_flight.get(member) is not token:
             return
         del self._requests_in_flight[member]
-        answer = answers[member].traces if answers else self._answers.get(member)
-        if member not in self._answers or answer != self._answers[member]:
-            self._answers[member] = answer
+        answer = answers[member].traces if answers else self._traces_by_member.get(member)
+        if member not in self._traces_by_member or answer != self._traces_by_member[member]:
+            self._traces_by_member[member] = answer
             self._is_evaluated = False
-            self._ports.scheduler.call_soon(self._check)
+            self._ports.scheduler.call_soon(self._check_if_disk_lost)
 
-    def _evaluate(self) -> None:
-        view, note = self._view, self._note
+    def _find_affected_buckets(self) -> None:
+        view, note = self._view, self._emptied_note
         others = [member for member in view.other_numbers if member not in view.ring.stopped]
-        answers = {member: answer for member in others if (answer := self._answers.get(member)) is not None}
-        notes = [self._traced.traces(), *answers.values()]
+        answers = {member: answer for member in others if (answer := self._traces_by_member.get(member)) is not None}
+        notes = [self._traced_buckets.traces(), *answers.values()]
         emptied = {member: answer.emptied for member, answer in answers.items() if answer.emptied}
         emptied[self._ports.number] = note.version
         silent = [member for member in others if member not in answers]
         self._lost_disks = self._relevant_losses(LostDisks(emptied, note.version, notes, silent))
         found = [self._lost_disks.exposure(view.metadata)]
-        fellows = dict.fromkeys(sorted(self._fellow_replicas().intersection(silent)), NOT_KNOWN)
+        fellows = dict.fromkeys(sorted(self._fellow_replicas().intersection(silent)), UNKNOWN_VERSION)
         if fellows:
             found.append(LostDisks(emptied | fellows, note.version, notes).exposure(view.metadata))
         names = [one.names for one in found]
@@ -156,24 +156,27 @@ class EmptiedCheck(Component):
         # A silent member that shares keys with this node may be emptied too. The only trace of a transaction may then
         # be lost, so the result is uncertain.
         unsure = bool(fellows) and may_have_lost_writes(view.metadata, [*emptied, *fellows])
-        self._is_evaluated, self._clear = True, note.buckets == frozenset() and not unsure
-        self._was_clear |= self._clear
-        self._announced = None
+        self._is_evaluated, self._is_clear = True, note.buckets == frozenset() and not unsure
+        self._was_clear |= self._is_clear
+        self._announced_losses = None
         if found[0].buckets:
             self._keep_traces(notes)
             # Also store the peers' `Traces.all_before`, in case they lose their disks too.
             if not silent and len(emptied) <= len(answers):
-                self._traced.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
+                self._traced_buckets.note_all_before(min(max([one.all_before for one in notes]), note.version + 1))
 
     def _relevant_losses(self, lost: LostDisks) -> LostDisks:
         """Return `lost` without the changes since the last check that all members answered. Unless another disk was
         lost, newer traces and newly silent members cannot matter."""
         if self._was_clear and len(lost.emptied) == 1:
             return LostDisks()
-        if self._complete is not None and lost.emptied.items() <= self._complete.emptied.items():
-            return lost._replace(notes=self._complete.notes, silent=())
+        if (
+            self._last_complete_result is not None
+            and lost.emptied.items() <= self._last_complete_result.emptied.items()
+        ):
+            return lost._replace(notes=self._last_complete_result.notes, silent=())
         if not lost.silent:
-            self._complete = lost
+            self._last_complete_result = lost
         return lost
 
     def _fellow_replicas(self) -> set[int]:
@@ -187,13 +190,13 @@ class EmptiedCheck(Component):
         """Store other members' traces locally, because those members may be down after this node's next start."""
         for traces in notes:
             for bucket, trace in traces.buckets.items():
-                if self._note.covers(storage_key(0, bucket, b"")):
-                    self._traced.note(storage_key(0, bucket, b""), trace)
+                if self._emptied_note.covers(storage_key(0, bucket, b"")):
+                    self._traced_buckets.note(storage_key(0, bucket, b""), trace)
 
-    def _announce(self, lost: LostDisks) -> None:
-        if lost == self._announced:
+    def _announce_losses(self, lost: LostDisks) -> None:
+        if lost == self._announced_losses:
             return
-        self._announced, note, metadata = lost, self._note, self._view.metadata
+        self._announced_losses, note, metadata = lost, self._emptied_note, self._view.metadata
         notice = lost.notice(metadata)
         note.affects_live_keys = bool(notice and lost.exposure(metadata).buckets)
         if notice != note.notice:

@@ -18,7 +18,7 @@ from quorate.base.keyspace import ALL_BUCKETS
 from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.groups.commits import position_of
+from quorate.node.consistent.groups.commits import log_position_hash
 from quorate.node.consistent.groups.service import Groups
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.one_round import OneRoundCommits
@@ -42,7 +42,7 @@ class GuardedDeletes:
         if tail is None or view.level < LEVEL_0_12 or view.ring.transition is not None:
             reply(0)
             return
-        position = position_of(tail)
+        position = log_position_hash(tail)
         # A listing might miss an entry that is not decided yet.
         tails.when_applied(ALL_BUCKETS, lambda is_applied: reply(position if is_applied else 0))
 

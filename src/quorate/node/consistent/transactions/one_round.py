@@ -13,21 +13,21 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name
 from quorate.dynamo.requests import PutResult
 from quorate.net.waits import pause
-from quorate.node.common.buckets.live_buckets import is_refusal
+from quorate.node.common.buckets.live_buckets import is_replaced_bucket_failure
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.commits import NEEDS_INTENTS
 from quorate.node.consistent.groups.service import Groups
-from quorate.node.consistent.transactions.steps import Answer, send
-from quorate.values.elements.changes import IF_UNCHANGED, adopts, is_long
+from quorate.node.consistent.transactions.steps import StepResult, send
+from quorate.values.elements.changes import IF_UNCHANGED, adopts_tree, is_long
 from quorate.values.intent_types import KeyName, Step
 from quorate.values.registers.completions import is_final
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import COMMIT_ALL, GUARD, CommitRequest, CommitResult, Group, primary_of
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_GUARD: Final = Step(GUARD)
+_GUARD_STEP: Final = Step(GUARD)
 _RETRY_MS: Final = 50
-_REFUSED_MAX: Final = 1_024
+_REFUSED_PRIMARIES_MAX: Final = 1_024
 
 
 class OneRoundCommits:
@@ -43,8 +43,8 @@ class OneRoundCommits:
         """`label` numbers a put, and `inquiry` asks for its outcome (`values.transactions.protocol.Transactions`)."""
         self._node = node
         self._groups = groups
-        self._label = label
-        self._inquiry = inquiry
+        self._label_put = label
+        self._make_inquiry = inquiry
         self._refused_primaries: set[KeyName] = set()
         """The primaries of commits that a leader has refused to do in one round. Their next attempt uses intents."""
 
@@ -58,7 +58,7 @@ class OneRoundCommits:
             found.add(self._groups.voters_of(node.place(bucket, name, key)[1]))
         return found.pop() if len(found) == 1 else ()
 
-    def put_for(self, request: CommitRequest) -> PutRequest | None:
+    def one_round_put(self, request: CommitRequest) -> PutRequest | None:
         """The put that commits `request` in one round, or None if that needs intents."""
         node = self._node
         if len(request.writes) + len(request.reads) > limits.ONE_ROUND_KEYS_MAX:
@@ -69,10 +69,11 @@ class OneRoundCommits:
             return None
         others = [write for write in request.writes if write is not primary]
         others += [
-            PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=_GUARD) for key, seen in request.reads.items()
+            PutRequest(*key, context=seen, condition=IF_UNCHANGED, step=_GUARD_STEP)
+            for key, seen in request.reads.items()
         ]
         for write in request.writes:
-            if write.changes and (is_long(write.changes) or adopts(write.changes)):
+            if write.changes and (is_long(write.changes) or adopts_tree(write.changes)):
                 return None
         if not self.group_of([(put.bucket, put.key) for put in [primary, *others]]):
             return None
@@ -84,21 +85,21 @@ class OneRoundCommits:
     async def commit(self, request: CommitRequest, put: PutRequest) -> CommitResult | Failure:
         # The caller has numbered the commit already, and resolves an unknown outcome itself.
         if put.delivery is not None:
-            return self._result(request, put, await send(self._node, put))
-        put, close = self._label(put)
+            return self._commit_result(request, put, await send(self._node, put))
+        put, close = self._label_put(put)
         answer = await send(self._node, put)
         if isinstance(answer, Failure) and answer.kind == "unknown":
             answer = await self._resolve_unknown(put, answer)
         close()
-        return self._result(request, put, answer)
+        return self._commit_result(request, put, answer)
 
-    async def _resolve_unknown(self, put: PutRequest, unknown: Failure) -> Answer:
+    async def _resolve_unknown(self, put: PutRequest, unknown: Failure) -> StepResult:
         """Ask the primary whether a commit that got no answer took effect."""
         clock = self._node.ports.clock
         ends_ms = clock.monotonic_ms() + limits.ISOLATED_MS_MAX
         while clock.monotonic_ms() < ends_ms and not is_final(unknown):
             await pause(self._node.ports, _RETRY_MS)
-            put = self._inquiry(put)
+            put = self._make_inquiry(put)
             answer = await send(self._node, put)
             if isinstance(answer, PutResult):
                 return answer
@@ -106,14 +107,14 @@ class OneRoundCommits:
                 break
         return unknown
 
-    def _result(self, request: CommitRequest, put: PutRequest, answer: Answer) -> CommitResult | Failure:
+    def _commit_result(self, request: CommitRequest, put: PutRequest, answer: StepResult) -> CommitResult | Failure:
         if isinstance(answer, Failure):
-            return CommitResult(False) if is_refusal(answer) else answer
+            return CommitResult(False) if is_replaced_bucket_failure(answer) else answer
         if answer.done:
             return CommitResult(True, [() if outcome is None else (outcome,) for outcome in answer.outcomes])
         primary = (put.bucket, put.key)
         if answer.outcomes == NEEDS_INTENTS.outcomes:
-            if len(self._refused_primaries) >= _REFUSED_MAX:
+            if len(self._refused_primaries) >= _REFUSED_PRIMARIES_MAX:
                 self._refused_primaries.clear()
             self._refused_primaries.add(primary)
             return CommitResult(False)

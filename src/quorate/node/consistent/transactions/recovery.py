@@ -21,7 +21,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.key_queues import WaitingRequest
 from quorate.node.consistent.lock_table import LockTable
 from quorate.node.consistent.transactions.backup_pause import BackupPause
-from quorate.node.consistent.transactions.steps import ask_primary, in_slices, send_to_all
+from quorate.node.consistent.transactions.steps import ask_primary, convert_in_slices, send_to_all
 from quorate.values.intent_types import CommitRecord, Intent, KeyName, Pending, Step
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.intents import Blocked
@@ -49,7 +49,7 @@ _FINAL_VERDICTS_MAX: Final = 64
 _NOTHING_PENDING: Final = Pending()
 
 
-class Recovery:
+class TransactionRecovery:
     """Applies or discards the intents of abandoned transactions, and removes their commit records."""
 
     def __init__(self, node: NodeContext, lock_table: LockTable, backup_pause: BackupPause) -> None:
@@ -59,7 +59,7 @@ class Recovery:
         self._backup_pause = backup_pause
         self._pending_by_key = node.storage.registers.open
         self._keys_being_unblocked: set[bytes] = set()
-        self._seen_ms: dict[tuple[int, bool], float] = {}
+        self._first_seen_ms: dict[tuple[int, bool], float] = {}
         """When the background check first saw a transaction's intent, under (transaction, False), or its commit record,
         under (transaction, True)."""
         self._final_verdicts: dict[int, int] = {}
@@ -87,7 +87,7 @@ class Recovery:
                 verdict = await self._outcome_of_intent(key, commit_record)
                 if verdict is None:
                     return False
-                if not await send_to_all(self._node, commit_record.keys, _resolution(commit_record, verdict)):
+                if not await send_to_all(self._node, commit_record.keys, _resolution_step(commit_record, verdict)):
                     return False
             return True
 
@@ -98,16 +98,16 @@ class Recovery:
     def _on_blocked(self, key: bytes) -> None:
         if key not in self._keys_being_unblocked:
             self._keys_being_unblocked.add(key)
-            run(self._unblock(key), lambda _: self._keys_being_unblocked.discard(key))
+            run(self._unblock_key(key), lambda _: self._keys_being_unblocked.discard(key))
 
-    async def _unblock(self, key: bytes) -> None:
+    async def _unblock_key(self, key: bytes) -> None:
         blocked, delay_ms = self._lock_table.blocked, _ASK_AFTER_MS
         transaction, since_ms = -1, 0.0
         while waiting := [one for one in blocked.get(key, ()) if not one.answered]:
             intent: Intent = waiting[0].outcome.intent
             if intent.transaction != transaction:
                 transaction, delay_ms = intent.transaction, _ASK_AFTER_MS
-                since_ms = self._seen_ms.get((transaction, False), self._ports.clock.monotonic_ms())
+                since_ms = self._first_seen_ms.get((transaction, False), self._ports.clock.monotonic_ms())
             else:
                 met = [one for one in waiting if one.outcome.intent.transaction == transaction]
                 outcomes: list[Blocked] = [one.outcome for one in met]
@@ -121,7 +121,7 @@ class Recovery:
                         if outcome.before is not None:
                             one.answer(outcome.before)
                 elif verdict is not None:
-                    await self._resolve_here(key, _resolution(intent, verdict))
+                    await self._resolve_here(key, _resolution_step(intent, verdict))
                 delay_ms = min(2 * delay_ms, _ASK_INTERVAL_MS_MAX)
             await pause(self._ports, delay_ms)
         blocked.pop(key, None)
@@ -178,7 +178,7 @@ class Recovery:
         late: dict[int, bool] = {}
 
         def first_seen_ms(name: tuple[int, bool]) -> float:
-            return seen_ms.setdefault(name, self._seen_ms.get(name, now_ms))
+            return seen_ms.setdefault(name, self._first_seen_ms.get(name, now_ms))
 
         def is_late(intent: Intent) -> bool:
             if intent.transaction not in late:
@@ -199,8 +199,8 @@ class Recovery:
                 if intent is not None or records:
                     yield key, pending, Pending(intent, records)
 
-        due = await in_slices(self._node, list(self._pending_by_key), overdue_in)
-        self._seen_ms = seen_ms
+        due = await convert_in_slices(self._node, list(self._pending_by_key), overdue_in)
+        self._first_seen_ms = seen_ms
         for at in range(0, len(due), limits.FAN_OUT_REQUESTS_MAX):
             chunk = [one for one in due[at : at + limits.FAN_OUT_REQUESTS_MAX] if one[0] in self._pending_by_key]
             finished = await concurrently(self.finish(key, overdue) for key, _, overdue in chunk)
@@ -216,7 +216,7 @@ class Recovery:
         done = True
         if pending.intent is not None:
             verdict = await self._ask_for_verdict(pending.intent, ABORT)
-            done = verdict is not None and await self._send(key, _resolution(pending.intent, verdict))
+            done = verdict is not None and await self._send_step(key, _resolution_step(pending.intent, verdict))
             self._ports.count("intents_recovered", int(done))
         for commit_record in pending.commit_records:
             done = done and await self._remove_commit_record(key, commit_record)
@@ -229,13 +229,13 @@ class Recovery:
             return verdict is not None
         if not await send_to_all(self._node, commit_record.keys, Step(APPLY, commit_record.transaction)):
             return False
-        return await self._send(key, Step(FORGET, finished=(commit_record.transaction,)))
+        return await self._send_step(key, Step(FORGET, finished=(commit_record.transaction,)))
 
-    async def _send(self, key: bytes, step: Step) -> bool:
+    async def _send_step(self, key: bytes, step: Step) -> bool:
         return await send_to_all(self._node, [_key_name_of(key)], step)
 
 
-def _resolution(found: Intent | CommitRecord, verdict: int) -> Step:
+def _resolution_step(found: Intent | CommitRecord, verdict: int) -> Step:
     return Step(APPLY if verdict == COMMITTED else DISCARD, found.transaction)
 
 

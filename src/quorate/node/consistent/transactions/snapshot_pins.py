@@ -14,7 +14,7 @@ from typing import Final
 from quorate.base.errors import Overloaded, StorageError
 from quorate.base.keyspace import storage_key
 from quorate.base.ports import Pin
-from quorate.dynamo.gossip.answers import Answers, GatherOperation, serve
+from quorate.dynamo.gossip.answers import Answers, GatherOperation, serve_questions
 from quorate.interface.snapshots import (
     CLOSE,
     DRAIN,
@@ -35,12 +35,12 @@ from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.messages import SnapshotRead, SnapshotReply, SnapshotRows, SnapshotStep
 from quorate.replica.pages.page_logs import LoggedPin
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanSlice
 
 _REST_OWED_MS_MAX: Final = 400
 """A member accepts a new pause while it owes at most this much rest, so that simultaneous exports can all begin."""
 
-Question = SnapshotStep | SnapshotRead
+SnapshotRequest = SnapshotStep | SnapshotRead
 
 
 class _SnapshotState:
@@ -51,7 +51,7 @@ class _SnapshotState:
         self.bucket = bucket
         self.frames_at_pause = heard
         """Member → how many network frames this node had received from it when the pause began."""
-        self.used_ms = used_ms
+        self.last_used_ms = used_ms
         self.paused = True
         self.had_room = False
         """True if the disk has had free space at any time since the pause began."""
@@ -64,21 +64,21 @@ class SnapshotPins:
     def __init__(self, node: NodeContext, pause: BackupPause) -> None:
         self._node = node
         self._ports = node.ports
-        self._pause = pause
-        self._shares: dict[int, _SnapshotState] = {}
+        self._backup_pause = pause
+        self._states_by_snapshot: dict[int, _SnapshotState] = {}
         self._rest_owed_ms = 0.0
         self._rest_updated_ms = self._ports.clock.monotonic_ms()
-        serve(node.peers, SnapshotStep, self._answer_request)
-        serve(node.peers, SnapshotRead, self._answer_request)
+        serve_questions(node.peers, SnapshotStep, self._answer_request)
+        serve_questions(node.peers, SnapshotRead, self._answer_request)
 
     def admits(self, stored: bytes) -> bool:
         """True if this member has room for another snapshot of the bucket `stored`, and does not owe too much rest."""
         self._update_rest()
-        alike = sum([share.bucket == stored for share in self._shares.values()])
-        has_room = len(self._shares) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
+        alike = sum([share.bucket == stored for share in self._states_by_snapshot.values()])
+        has_room = len(self._states_by_snapshot) < SNAPSHOTS_MAX and alike < SNAPSHOTS_PER_BUCKET_MAX
         return has_room and self._rest_owed_ms <= _REST_OWED_MS_MAX
 
-    async def ask(self, questions: Mapping[int, Callable[[int], Question]], timeout_ms: float) -> Answers:
+    async def ask(self, questions: Mapping[int, Callable[[int], SnapshotRequest]], timeout_ms: float) -> Answers:
         """Send each member, which may be this one, its `question(id)`, and collect the answers."""
         peers, own = self._node.peers, self._ports.number
         others = [member for member in questions if member != own]
@@ -94,64 +94,64 @@ class SnapshotPins:
         theirs, mine = await together(waits)
         return theirs | mine
 
-    async def _answer_request(self, message: Question) -> PeerMessage:
-        share = self._shares.get(message.snapshot)
+    async def _answer_request(self, message: SnapshotRequest) -> PeerMessage:
+        share = self._states_by_snapshot.get(message.snapshot)
         if share is not None:
-            share.used_ms = self._ports.clock.monotonic_ms()
+            share.last_used_ms = self._ports.clock.monotonic_ms()
         if isinstance(message, SnapshotRead):
-            return _read_pinned_rows(None if share is None else share.pin, message, Slice(self._ports.engine))
+            return _read_pinned_rows(None if share is None else share.pin, message, ScanSlice(self._ports.engine))
         if share is not None:
             if message.stage == PIN and not await self._node.storage.tails.applied(share.bucket):
                 return SnapshotReply(message.id, Status.NOT_READY)
-            return self._step(share, message)
+            return self._run_stage(share, message)
         if message.stage != DRAIN:
             return SnapshotReply(message.id, Status.ABSENT)
         if not self.admits(message.bucket):
             return SnapshotReply(message.id, Status.OVERLOADED)
-        self._begin(message.snapshot, message.bucket)
-        return SnapshotReply(message.id, Status.OK, await self._pause.drain_for(message.snapshot))
+        self._begin_snapshot(message.snapshot, message.bucket)
+        return SnapshotReply(message.id, Status.OK, await self._backup_pause.drain_for(message.snapshot))
 
     def _update_rest(self) -> None:
         """Update the rest that this member owes for its pauses. Call this before a pause begins or ends."""
         now_ms = self._ports.clock.monotonic_ms()
-        rate = SNAPSHOT_REST_FACTOR if any(share.paused for share in self._shares.values()) else -1
+        rate = SNAPSHOT_REST_FACTOR if any(share.paused for share in self._states_by_snapshot.values()) else -1
         self._rest_owed_ms = max(0.0, self._rest_owed_ms + rate * (now_ms - self._rest_updated_ms))
         self._rest_updated_ms = now_ms
 
-    def _begin(self, number: int, stored: bytes) -> None:
+    def _begin_snapshot(self, number: int, stored: bytes) -> None:
         ports = self._ports
-        share = self._shares[number] = _SnapshotState(
+        share = self._states_by_snapshot[number] = _SnapshotState(
             number, stored, self._frames_received(), ports.clock.monotonic_ms()
         )
         share.had_room = not self._node.read_only_mode.lacks_space
 
         def look() -> None:
-            self._resume(share)
+            self._resume_transactions(share)
             is_full = self._node.read_only_mode.lacks_space
             share.had_room |= not is_full
-            is_used = share.pin is not None and ports.clock.monotonic_ms() - share.used_ms < SNAPSHOT_LEASE_MS
+            is_used = share.pin is not None and ports.clock.monotonic_ms() - share.last_used_ms < SNAPSHOT_LEASE_MS
             # Keep the pin while it is in use, unless the disk has filled up: a pin keeps old files from being deleted.
             if is_used and not (is_full and share.had_room):
                 ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
-            elif self._shares.get(number) is share:
+            elif self._states_by_snapshot.get(number) is share:
                 self._close_snapshot(number)
 
         ports.scheduler.call_later(SNAPSHOT_PAUSE_MS_MAX, look)
 
-    def _step(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
+    def _run_stage(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
         if message.stage == CLOSE:
             self._close_snapshot(message.snapshot)
         elif message.stage == RESUME:
             has_held = self._was_pause_unbroken(share, message.members)
-            self._resume(share)
+            self._resume_transactions(share)
             return SnapshotReply(message.id, Status.OK, has_held)
         elif message.stage == FREEZE and share.paused:
-            self._pause.freeze_for(share.number)
+            self._backup_pause.freeze_for(share.number)
         elif message.stage == PIN and share.paused and share.pin is None:
-            return self._pin(share, message)
+            return self._pin_store(share, message)
         return SnapshotReply(message.id, Status.OK)
 
-    def _pin(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
+    def _pin_store(self, share: _SnapshotState, message: SnapshotStep) -> SnapshotReply:
         node = self._node
         view, storage = node.view, node.storage
         storage.commits.flush()
@@ -186,21 +186,21 @@ class SnapshotPins:
             for member, frames in self._frames_received().items()
         )
 
-    def _resume(self, share: _SnapshotState) -> None:
+    def _resume_transactions(self, share: _SnapshotState) -> None:
         if share.paused:
             self._update_rest()
             share.paused = False
-            self._pause.end_for(share.number)
+            self._backup_pause.end_for(share.number)
 
     def _close_snapshot(self, number: int) -> None:
-        self._resume(self._shares[number])
-        share = self._shares.pop(number)
+        self._resume_transactions(self._states_by_snapshot[number])
+        share = self._states_by_snapshot.pop(number)
         if share.pin is not None:
             share.pin.close()
             share.pin = None
 
 
-def _read_pinned_rows(pin: Pin | None, message: SnapshotRead, time: Slice) -> SnapshotRows:
+def _read_pinned_rows(pin: Pin | None, message: SnapshotRead, time: ScanSlice) -> SnapshotRows:
     if pin is None:
         return SnapshotRows(message.id, Status.ABSENT)
     rows: list[tuple[bytes, bytes]] = []

@@ -35,12 +35,12 @@ from quorate.node.consistent.transactions.backup_pause import BackupPause
 from quorate.node.consistent.transactions.messages import SnapshotStep
 from quorate.node.consistent.transactions.snapshot_pins import SnapshotPins
 from quorate.node.consistent.transactions.snapshot_reader import SnapshotReader
-from quorate.node.consistent.transactions.trace_survey import traces_of
+from quorate.node.consistent.transactions.trace_survey import ask_for_traces
 from quorate.values.registers.registers import is_majority
 
-_STEP_MS: Final = BACKUP_DRAIN_MS_MAX + 500
-_RENEW_MS: Final = SNAPSHOT_LEASE_MS / 6
-_BUSY: Final = "too many snapshots are being taken or read; try again later"
+_STAGE_TIMEOUT_MS: Final = BACKUP_DRAIN_MS_MAX + 500
+_RENEW_INTERVAL_MS: Final = SNAPSHOT_LEASE_MS / 6
+_TOO_MANY_SNAPSHOTS: Final = "too many snapshots are being taken or read; try again later"
 _NOT_PAUSED: Final = "transactions could not be paused on all running members"
 _NO_RING: Final = Failure("unavailable", "this node does not know the cluster's buckets yet")
 
@@ -54,8 +54,8 @@ class SnapshotService:
         self._view = node.view
         self._pins = SnapshotPins(node, pause)
         self._open_readers: dict[int, SnapshotReader] = {}
-        self._used_ms: dict[int, float] = {}
-        self._rests_until_ms = float("-inf")
+        self._last_used_ms: dict[int, float] = {}
+        self._next_snapshot_due_ms = float("-inf")
 
     async def open(self, bucket: bytes) -> int | Failure:
         """Take a snapshot of `bucket` and return its id, or 0 if the bucket is always writable."""
@@ -65,21 +65,23 @@ class SnapshotService:
         if not view.bucket(bucket).serialised:
             return 0
         began_ms = clock.monotonic_ms()
-        if began_ms < self._rests_until_ms or len(self._open_readers) >= SNAPSHOTS_MAX:
-            return Failure("overloaded", _BUSY, [], ceil(min(max(self._rests_until_ms - began_ms, 1), 100)))
+        if began_ms < self._next_snapshot_due_ms or len(self._open_readers) >= SNAPSHOTS_MAX:
+            return Failure(
+                "overloaded", _TOO_MANY_SNAPSHOTS, [], ceil(min(max(self._next_snapshot_due_ms - began_ms, 1), 100))
+            )
         if not self._pins.admits(view.bucket_epochs.live(bucket)):
-            return Failure("overloaded", _BUSY, [], 100)
-        self._rests_until_ms = began_ms + 4 * _STEP_MS
+            return Failure("overloaded", _TOO_MANY_SNAPSHOTS, [], 100)
+        self._next_snapshot_due_ms = began_ms + 4 * _STAGE_TIMEOUT_MS
         number = 1 + self._ports.rng.below((1 << 63) - 1)
         members = [self._ports.number, *filter(self._node.peers.usable, view.other_numbers)]
         reader = await self._take_snapshot(number, bucket, members)
         now_ms = clock.monotonic_ms()
-        self._rests_until_ms = now_ms + SNAPSHOT_REST_FACTOR * (now_ms - began_ms)
+        self._next_snapshot_due_ms = now_ms + SNAPSHOT_REST_FACTOR * (now_ms - began_ms)
         if isinstance(reader, Failure):
             self._send_stage(members, number, CLOSE)
             return reader
-        self._open_readers[number], self._used_ms[number] = reader, now_ms
-        self._ports.scheduler.call_later(_RENEW_MS, partial(self._renew, number))
+        self._open_readers[number], self._last_used_ms[number] = reader, now_ms
+        self._ports.scheduler.call_later(_RENEW_INTERVAL_MS, partial(self._renew_snapshot, number))
         return number
 
     def find(self, bucket: bytes, number: int) -> SnapshotReader | None:
@@ -87,12 +89,12 @@ class SnapshotService:
         reader = self._open_readers.get(number)
         if reader is None or reader.bucket != bucket:
             return None
-        self._used_ms[number] = self._ports.clock.monotonic_ms()
+        self._last_used_ms[number] = self._ports.clock.monotonic_ms()
         return reader
 
     def close(self, bucket: bytes, number: int) -> None:
         if self.find(bucket, number) is not None:
-            del self._used_ms[number]
+            del self._last_used_ms[number]
             self._send_stage(self._open_readers.pop(number).members, number, CLOSE)
 
     async def may_have_traces(self, bucket: bytes) -> bool:
@@ -100,7 +102,7 @@ class SnapshotService:
         if not view.serves:
             return True
         others = list(filter(node.peers.usable, view.other_numbers))
-        replies = await traces_of(node.peers, others)
+        replies = await ask_for_traces(node.peers, others)
         stored, registers = view.bucket_epochs.live(bucket), node.storage.registers
         notes = [registers.traced.traces(), *[reply.traces for reply in replies.values()]]
         if any(stored in one.buckets or bucket_epoch_of(stored) < one.all_before for one in notes):
@@ -113,44 +115,44 @@ class SnapshotService:
     async def _take_snapshot(self, number: int, bucket: bytes, members: list[int]) -> SnapshotReader | Failure:
         view, failure = self._view, self._node.peers.failure
         version, stored = view.version, view.bucket_epochs.live(bucket)
-        drained = await self._step(members, number, DRAIN, stored)
+        drained = await self._run_stage(members, number, DRAIN, stored)
         if any(reply.status == Status.OVERLOADED for reply in drained.values()):
-            return Failure("overloaded", _BUSY, [], 1_000)
+            return Failure("overloaded", _TOO_MANY_SNAPSHOTS, [], 1_000)
         paused = sorted(drained)
         if not all(reply.done for reply in drained.values()):
-            frozen = await self._step(paused, number, FREEZE)
+            frozen = await self._run_stage(paused, number, FREEZE)
             if missing := [member for member in paused if member not in frozen]:
                 return failure("unavailable", _NOT_PAUSED, missing)
         # Expiry is judged by this time, so read it before pinning. With a later time, a key could seem expired although
         # its TTL was extended after the pin.
         now_ms = self._ports.clock.wall_ms()
-        pinned = await self._step(paused, number, PIN, stored)
-        resumed = await self._step(members, number, RESUME, paused=paused)
+        pinned = await self._run_stage(paused, number, PIN, stored)
+        resumed = await self._run_stage(members, number, RESUME, paused=paused)
         if not all(member in resumed and resumed[member].done for member in paused):
             return failure("unavailable", _NOT_PAUSED, [one for one in view.other_numbers if one not in resumed])
         if any(reply.status == Status.OVERLOADED for reply in pinned.values()):
-            return Failure("overloaded", _BUSY, [], 1_000)
+            return Failure("overloaded", _TOO_MANY_SNAPSHOTS, [], 1_000)
         pinned = {member: reply for member, reply in pinned.items() if reply.done}
         if any(one != version for one in [view.version, *[reply.ring_version for reply in pinned.values()]]):
             return Failure("unavailable", "the ring has changed during the snapshot; try again")
         reader = SnapshotReader(self._node, self._pins, number, bucket, pinned, now_ms)
         return reader.coverage_failure() or reader
 
-    async def _step(
+    async def _run_stage(
         self, members: list[int], number: int, stage: int, stored: bytes = b"", paused: list[int] | None = None
     ) -> Answers:
         step = partial(SnapshotStep, snapshot=number, stage=stage, bucket=stored, members=paused or [])
-        return await self._pins.ask(dict.fromkeys(members, step), _STEP_MS)
+        return await self._pins.ask(dict.fromkeys(members, step), _STAGE_TIMEOUT_MS)
 
     def _send_stage(self, members: list[int], number: int, stage: int) -> None:
-        run(self._step(members, number, stage))
+        run(self._run_stage(members, number, stage))
 
-    def _renew(self, number: int) -> None:
+    def _renew_snapshot(self, number: int) -> None:
         reader = self._open_readers.get(number)
         if reader is None:
             return
-        if self._ports.clock.monotonic_ms() - self._used_ms[number] >= SNAPSHOT_LEASE_MS:
+        if self._ports.clock.monotonic_ms() - self._last_used_ms[number] >= SNAPSHOT_LEASE_MS:
             self.close(reader.bucket, number)
         else:
             self._send_stage(reader.members, number, RENEW)
-            self._ports.scheduler.call_later(_RENEW_MS, partial(self._renew, number))
+            self._ports.scheduler.call_later(_RENEW_INTERVAL_MS, partial(self._renew_snapshot, number))

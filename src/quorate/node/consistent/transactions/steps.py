@@ -18,20 +18,22 @@ from quorate.values.transactions.protocol import ABORTED, APPLY, COMMITTED, DISC
 
 T = TypeVar("T")
 U = TypeVar("U")
-Answer = PutResult | Failure
-_VERDICTS: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}
+StepResult = PutResult | Failure
+_VERDICT_BY_OUTCOMES: Final = {(verdict,): verdict for verdict in (OPEN, COMMITTED, ABORTED)}
 _ITEMS_PER_STEP: Final = 2_048
 _CHUNK_BYTES: Final = 4 * MIB
 _REPEATS_MAX: Final = 10
 _REPEAT_AFTER_MS: Final = 20
 
 
-def send(node: NodeContext, request: PutRequest) -> Wait[Answer]:
+def send(node: NodeContext, request: PutRequest) -> Wait[StepResult]:
     """Send one step of a transaction as a put, and wait for its result."""
     return Wait(partial(node.put, request))
 
 
-async def in_slices(node: NodeContext, items: Sequence[T], convert: Callable[[Sequence[T]], Iterable[U]]) -> list[U]:
+async def convert_in_slices(
+    node: NodeContext, items: Sequence[T], convert: Callable[[Sequence[T]], Iterable[U]]
+) -> list[U]:
     """Apply `convert` to each slice of a list, and concatenate the results. Other requests run between the slices."""
     converted: list[U] = []
     for at in range(0, len(items), _ITEMS_PER_STEP):
@@ -47,7 +49,7 @@ def keys_per_chunk(writes: Sequence[PutRequest]) -> int:
     return max(1, min(FAN_OUT_REQUESTS_MAX, _CHUNK_BYTES * len(writes) // max(1, size_bytes)))
 
 
-async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: bool) -> list[Answer]:
+async def send_some(node: NodeContext, requests: Sequence[PutRequest], insists: bool) -> list[StepResult]:
     """Send the requests concurrently. With `insists`, retry through an overload or a change of leader."""
     if len(requests) == 1:
         answers = [await send(node, requests[0])]
@@ -91,4 +93,4 @@ async def ask_primary(node: NodeContext, intent: Intent, action: int) -> int | N
     failure."""
     request = PutRequest(*intent.primary, context=Context(intent.version), step=Step(action, intent.transaction))
     answer = await send(node, request)
-    return None if isinstance(answer, Failure) else _VERDICTS.get(answer.outcomes)  # type: ignore[arg-type]
+    return None if isinstance(answer, Failure) else _VERDICT_BY_OUTCOMES.get(answer.outcomes)  # type: ignore[arg-type]

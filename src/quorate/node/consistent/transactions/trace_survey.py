@@ -20,13 +20,13 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.transactions.messages import TracesAsk, TracesReply
 
-TIMEOUT_MS: Final = 1_200
+SURVEY_TIMEOUT_MS: Final = 1_200
 
-Replies = dict[int, TracesReply]
+RepliesByMember = dict[int, TracesReply]
 
 
-def traces_of(peers: Peers, members: list[int]) -> Wait[Replies]:
-    return answers(peers, members, TracesAsk, TIMEOUT_MS)
+def ask_for_traces(peers: Peers, members: list[int]) -> Wait[RepliesByMember]:
+    return answers(peers, members, TracesAsk, SURVEY_TIMEOUT_MS)
 
 
 class TraceSurvey(Component):
@@ -34,8 +34,8 @@ class TraceSurvey(Component):
 
     def __init__(self, node: NodeContext, facts_of: Callable[[int], MemberFacts | None]) -> None:
         super().__init__(node)
-        self._facts_of = facts_of
-        node.peers.dispatch.register({TracesAsk: self._on_ask, TracesReply: node.peers.dispatch.on_reply})
+        self._gossip_facts_of = facts_of
+        node.peers.dispatch.register({TracesAsk: self._on_traces_ask, TracesReply: node.peers.dispatch.on_reply})
 
     async def run_survey(self, lost: Collection[int], remedy: Remedy) -> Survey:
         """Ask all members except the `lost` ones which buckets have had transactions, unless the answers cannot
@@ -47,7 +47,7 @@ class TraceSurvey(Component):
             found = await self.lost_disks()
             return Survey(lost_disks=found.notice(view.metadata) if found.emptied else "")
         asked = [number for number in view.other_numbers if number not in lost and number not in view.ring.stopped]
-        replies = {**await traces_of(self._peers, asked), self._ports.number: self._reply(0)}
+        replies = {**await ask_for_traces(self._peers, asked), self._ports.number: self._build_reply(0)}
         unfilled = [number for number, reply in replies.items() if reply.unfilled]
         silent = [number for number in asked if number not in replies]
         return Survey([reply.traces for reply in replies.values()], unfilled, silent)
@@ -60,17 +60,19 @@ class TraceSurvey(Component):
             return LostDisks()
         others = [number for number in view.other_numbers if number not in view.ring.stopped]
         usable = [number for number in others if self._peers.usable(number)]
-        asked = [number for number in usable if (facts := self._facts_of(number)) and facts.lacks_writes]
-        replies = await traces_of(self._peers, asked) if asked else {}
-        notes = {number: reply.traces for number, reply in {**replies, self._ports.number: self._reply(0)}.items()}
+        asked = [number for number in usable if (facts := self._gossip_facts_of(number)) and facts.lacks_writes]
+        replies = await ask_for_traces(self._peers, asked) if asked else {}
+        notes = {
+            number: reply.traces for number, reply in {**replies, self._ports.number: self._build_reply(0)}.items()
+        }
         emptied = {number: traces.emptied for number, traces in notes.items() if traces.emptied}
         silent = [number for number in others if number not in usable]
         return LostDisks(emptied, max(emptied.values(), default=0), list(notes.values()), silent)
 
-    def _on_ask(self, member: int, message: TracesAsk, age_ms: float) -> None:
-        self._ports.transport.send(member, self._reply(message.id))
+    def _on_traces_ask(self, member: int, message: TracesAsk, age_ms: float) -> None:
+        self._ports.transport.send(member, self._build_reply(message.id))
 
-    def _reply(self, id: int) -> TracesReply:
+    def _build_reply(self, id: int) -> TracesReply:
         registers, emptied = self._storage.registers, self._storage.emptied
         # A node that has lost its Paxos votes also counts as lacking writes: it must bootstrap again
         # (`node.consistent.votes`).

@@ -18,9 +18,9 @@ from quorate.base.ports import Space, WriteOperation
 from quorate.net.waits import admission, pause
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.queries.indexes.builds import BUILD_BYTES, DONE, ROWS, Build
+from quorate.node.queries.indexes.builds import BUILD_NUMBER_BYTES, DONE_POSITION, ROW_KEY_PREFIX, IndexBuild
 from quorate.node.queries.indexes.entries import IndexEntries
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanSlice
 
 log = logging.getLogger(__name__)
 
@@ -35,14 +35,14 @@ class Backfill(Component):
 
     def __init__(self, node: NodeContext, entries: IndexEntries) -> None:
         super().__init__(node)
-        self._entries = entries
+        self._index_entries = entries
         self._needs_another_round = False
-        self._task = node.ports.tasks.add("index-build", self._run_round, progress=self._progress)
+        self._task = node.ports.tasks.add("index-build", self._run_task_round, progress=self._describe_progress)
         entries.on_work = self.wake
 
     def load(self) -> None:
         """Resume the work that was left when the node stopped. Raises `StorageError`."""
-        if self._entries.builds or self._first_row(ROWS):
+        if self._index_entries.builds or self._first_row_key(ROW_KEY_PREFIX):
             self.wake()
 
     def wake(self) -> None:
@@ -50,12 +50,12 @@ class Backfill(Component):
         self._needs_another_round = True
         self._task.wake()
 
-    def _progress(self) -> str:
+    def _describe_progress(self) -> str:
         count = self._view.ring.partitions
-        left = sum([count - one.partitions_done(count) for one in self._entries.builds.values()])
+        left = sum([count - one.partitions_done(count) for one in self._index_entries.builds.values()])
         return f"partitions left: {left:,}"
 
-    async def _run_round(self) -> float | None:
+    async def _run_task_round(self) -> float | None:
         self._needs_another_round = False
         return None if await self._backfill_round() else RETRY_MS
 
@@ -63,15 +63,17 @@ class Backfill(Component):
         """Give each unfinished index one step in turn, so that a large bucket does not delay a small one. Returns False
         if the caller must retry later.
         """
-        failed: list[Build] = []
-        while builds := [one for one in self._entries.builds.values() if one.position != DONE and one not in failed]:
+        failed: list[IndexBuild] = []
+        while builds := [
+            one for one in self._index_entries.builds.values() if one.position != DONE_POSITION and one not in failed
+        ]:
             for build in builds:
                 if not await self._wait_for_admission():
                     return False
-                time = Slice(self._ports.engine)
+                time = ScanSlice(self._ports.engine)
                 try:
-                    if self._entries.builds.get(build.index.id) is build:
-                        self._advance(build)
+                    if self._index_entries.builds.get(build.index.id) is build:
+                        self._index_next_records(build)
                 except StorageError as error:
                     self._task.record_error(error, f"index '{build.index.name}' of bucket {build.bucket!r}")
                     self._node.storage.pages.restore(error)
@@ -86,24 +88,24 @@ class Backfill(Component):
         await pause(self._ports, 0)
         return not self._node.read_only_mode.reason
 
-    def _advance(self, build: Build) -> None:
+    def _index_next_records(self, build: IndexBuild) -> None:
         batch: list[WriteOperation] = []
-        position, size_bytes, time = DONE, 0, Slice(self._ports.engine)
+        position, size_bytes, time = DONE_POSITION, 0, ScanSlice(self._ports.engine)
         # Find the next key that is already indexed. Earlier keys have no entries to replace, which saves a read each.
-        indexed = self._first_row(build.row_of(build.position)) or prefix_end(ROWS)
-        for count, (key, stored) in enumerate(self._walk(build)):
+        indexed = self._first_row_key(build.row_of(build.position)) or prefix_end(ROW_KEY_PREFIX)
+        for count, (key, stored) in enumerate(self._walk_records(build)):
             is_late = count > 0 and time.ends_before_row()
             if count >= SCAN_CHUNK_RECORDS or size_bytes >= SCAN_CHUNK_BYTES or is_late:
                 position = key
                 break
             if stored is not None:
                 size_bytes += len(stored)
-                batch += self._entries.changes([build], key, stored, is_new=build.row_of(key) < indexed)
-        self._entries.write([*batch, build.moved_to(position)])
-        if position == DONE:
+                batch += self._index_entries.changes([build], key, stored, is_new=build.row_of(key) < indexed)
+        self._index_entries.write([*batch, build.advance_to(position)])
+        if position == DONE_POSITION:
             log.info("built index '%s' of bucket '%s'", build.index.name, build.bucket.decode(errors="replace"))
 
-    def _walk(self, build: Build) -> Iterator[tuple[bytes, bytes | None]]:
+    def _walk_records(self, build: IndexBuild) -> Iterator[tuple[bytes, bytes | None]]:
         """Yield (storage key, record) for the bucket's records, from where the build has stopped.
 
         Each partition starts with an extra (position, None), so that empty partitions count towards a step's limit too.
@@ -118,17 +120,17 @@ class Backfill(Component):
 
     async def _remove_abandoned(self) -> bool:
         """Delete the rows of dropped indexes, stopping early if `wake` is called. False if the node must not write."""
-        start = ROWS
-        while not self._needs_another_round and (row := self._first_row(start)):
-            prefix = row[: len(ROWS) + BUILD_BYTES]
+        start = ROW_KEY_PREFIX
+        while not self._needs_another_round and (row := self._first_row_key(start)):
+            prefix = row[: len(ROW_KEY_PREFIX) + BUILD_NUMBER_BYTES]
             start = prefix_end(prefix)
-            if not any(build.prefix == prefix for build in self._entries.builds.values()):
+            if not any(build.prefix == prefix for build in self._index_entries.builds.values()):
                 rows = [key for key, _ in islice(self._ports.engine.scan(Space.META, row, start), REMOVED_ROWS_MAX)]
-                self._entries.write([(Space.META, key, None) for key in rows])
+                self._index_entries.write([(Space.META, key, None) for key in rows])
                 start = rows[-1]
             if not await self._wait_for_admission():
                 return False
         return True
 
-    def _first_row(self, start: bytes) -> bytes:
-        return next(iter(self._ports.engine.scan(Space.META, start, prefix_end(ROWS))), (b"", b""))[0]
+    def _first_row_key(self, start: bytes) -> bytes:
+        return next(iter(self._ports.engine.scan(Space.META, start, prefix_end(ROW_KEY_PREFIX))), (b"", b""))[0]

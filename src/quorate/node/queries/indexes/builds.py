@@ -12,32 +12,32 @@ from xxhash import xxh3_64_digest
 
 from quorate.base.node_ports import Ports
 from quorate.base.ports import Space, WriteOperation
-from quorate.storage.documents import sealed
+from quorate.storage.documents import add_checksum
 from quorate.values.indexes.declarations import Index
 
-STATES: Final = b"index state "
-ROWS: Final = b"index rows "
-BUILD_BYTES: Final = 8
-DONE: Final = b"\xff\xff"
+STATE_KEY_PREFIX: Final = b"index state "
+ROW_KEY_PREFIX: Final = b"index rows "
+BUILD_NUMBER_BYTES: Final = 8
+DONE_POSITION: Final = b"\xff\xff"
 """The `position` of a build that has indexed all existing records. It sorts after all storage keys."""
 
 
-class Build:
+class IndexBuild:
     """This node's copy of one index, and how far its backfill has got."""
 
     def __init__(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
         self.bucket = bucket
         self.index = index
-        self.prefix = ROWS + number
+        self.prefix = ROW_KEY_PREFIX + number
         self.position = position
         """The background scan (`backfill`) has indexed all records whose storage keys are smaller than this."""
 
     def partitions_done(self, partitions: int) -> int:
         return min(partitions, int.from_bytes(self.position[:2], "big"))
 
-    def moved_to(self, position: bytes) -> WriteOperation:
+    def advance_to(self, position: bytes) -> WriteOperation:
         self.position = position
-        return Space.META, state_key(self.index.id), sealed(self.prefix[len(ROWS) :] + position)
+        return Space.META, state_key(self.index.id), add_checksum(self.prefix[len(ROW_KEY_PREFIX) :] + position)
 
     def entries_prefix(self, stored_bucket: bytes) -> bytes:
         return b"%be%c%b" % (self.prefix, len(stored_bucket), stored_bucket)
@@ -48,9 +48,11 @@ class Build:
 
 
 def state_key(index_id: int) -> bytes:
-    return STATES + index_id.to_bytes(8, "big")
+    return STATE_KEY_PREFIX + index_id.to_bytes(8, "big")
 
 
-def new_number(ports: Ports, index: Index) -> bytes:
+def new_build_number(ports: Ports, index: Index) -> bytes:
     """A random build number. The time is mixed in, because a restored VM snapshot repeats its random numbers."""
-    return xxh3_64_digest(ports.rng.token_bytes(BUILD_BYTES) + index.id.to_bytes(8, "big"), ports.clock.wall_ms())
+    return xxh3_64_digest(
+        ports.rng.token_bytes(BUILD_NUMBER_BYTES) + index.id.to_bytes(8, "big"), ports.clock.wall_ms()
+    )

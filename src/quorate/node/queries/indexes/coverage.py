@@ -8,11 +8,11 @@ from quorate.base.failure import Failure
 from quorate.base.keyspace import split_storage_key
 from quorate.dynamo.gossip.answers import Answers
 from quorate.node.common.context import NodeContext
-from quorate.node.queries.indexes.builds import Build
+from quorate.node.queries.indexes.builds import IndexBuild
 from quorate.node.queries.listing.scanner import Scanner
 
 
-def complete(node: NodeContext, scanner: Scanner, build: Build, stored: bytes, asked: Iterable[int]) -> list[int]:
+def complete(node: NodeContext, scanner: Scanner, build: IndexBuild, stored: bytes, asked: Iterable[int]) -> list[int]:
     """Return those of the partitions `asked` in which this replica has stored and indexed every record of the bucket
     `stored`.
     """
@@ -51,7 +51,7 @@ def coverage_failure(
             if any(member in answers and answers[member].building for member in missing):
                 return Failure("unavailable", building)
             spare = 0 if needs_all else max(0, len(replicas) - bucket.r)
-            found = node.peers.too_few_replicas(
+            found = node.peers.too_few_replicas_failure(
                 f"too few replicas of partition {partition} answer", missing, answers, spare
             )
             if not found.retry_after_ms:

@@ -16,7 +16,7 @@ key.
 
 A replica remembers the entries that it has removed in the last few seconds. One page of a query can take several
 requests, and a write may move a key's entry into the range that was already listed. So a later request also returns the
-entries that were removed since the first one (`data.indexes.Walk`).
+entries that were removed since the first one (`data.indexes.IndexWalk`).
 """
 
 from __future__ import annotations
@@ -47,12 +47,18 @@ from quorate.base.ports import Clock, Space, Witness, WriteOperation
 from quorate.dynamo.versions.record import Record, decode_record
 from quorate.interface.index_queries import TERM_BYTES_MAX, Entry, IndexRange
 from quorate.metadata.view import NodeView
-from quorate.node.queries.indexes.builds import BUILD_BYTES, STATES, Build, new_number, state_key
+from quorate.node.queries.indexes.builds import (
+    BUILD_NUMBER_BYTES,
+    STATE_KEY_PREFIX,
+    IndexBuild,
+    new_build_number,
+    state_key,
+)
 from quorate.node.queries.indexes.feed_list import Feed
 from quorate.replica.storage import NodeStorage
-from quorate.storage.documents import opened, sealed
+from quorate.storage.documents import add_checksum, strip_checksum
 from quorate.storage.envelope import unpack
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanSlice
 from quorate.values.elements.elements import HASH
 from quorate.values.indexes.declarations import Index
 from quorate.values.indexes.terms import possible_terms
@@ -61,14 +67,14 @@ from quorate.values.registers.registers import pending_in
 
 log = logging.getLogger(__name__)
 
-LOOKED_AT_MAX: Final = 4_096
-LOOKED_AT_BYTES_MAX: Final = MIB
+EXAMINED_ROWS_MAX: Final = 4_096
+EXAMINED_BYTES_MAX: Final = MIB
 """One listing of entries examines at most this many rows and bytes."""
-_ENTRY: Final = Struct(">HH")
+_ENTRY_VALUE_FORMAT: Final = Struct(">HH")
 _decode_terms: Final = msgspec.msgpack.Decoder(set[bytes]).decode
 KEPT_BYTES_MAX: Final = 4 * MIB
 """The memory limit for recently removed index rows."""
-_ENTRY_BYTES: Final = 200
+_ENTRY_OVERHEAD_BYTES: Final = 200
 """The estimated memory that a remembered index entry takes, in addition to the length of its key."""
 
 
@@ -84,38 +90,40 @@ class IndexEntries:
         self._view = view
         self._storage = storage
         self._declared_indexes: Mapping[bytes, tuple[Index, ...]] = {}
-        self._of_bucket: dict[bytes, list[Build]] = {}
-        self.builds: dict[int, Build] = {}
+        self._builds_by_bucket: dict[bytes, list[IndexBuild]] = {}
+        self.builds: dict[int, IndexBuild] = {}
         """This node's copy (*build*) of each current index, by the id of the index."""
         self.on_work: Callable[[], None] = lambda: None
         """Called when there may be records to index, or rows to remove."""
-        self.removals = Removals(ports.clock)
+        self.removals = RecentRemovals(ports.clock)
         storage.cold_reads.write_rows.append(
             lambda key: [(Space.META, one.row_of(key)) for one in self._builds_of(key)]
         )
         storage.cold_pages.indexed_names = lambda key: [HASH + one.index.field.encode() for one in self._builds_of(key)]
         self._load_builds()
 
-    def _builds_of(self, key: bytes) -> Sequence[Build]:
-        return self._of_bucket.get(bucket_name(key[3 : 3 + key[2]]), ())
+    def _builds_of(self, key: bytes) -> Sequence[IndexBuild]:
+        return self._builds_by_bucket.get(bucket_name(key[3 : 3 + key[2]]), ())
 
     def _load_builds(self) -> None:
-        declared = {state_key(index.id): (bucket, index) for bucket, index in self._each_declared()}
+        declared = {state_key(index.id): (bucket, index) for bucket, index in self._list_declared_indexes()}
         # If the store was rebuilt after damage, any row may be missing. All indexes are then built again.
         is_whole = self._engine.report.witness != Witness.DISAGREES
         removals: list[WriteOperation] = []
-        for key, stored in self._engine.scan(Space.META, STATES, prefix_end(STATES)):
-            state = opened(stored)
+        for key, stored in self._engine.scan(Space.META, STATE_KEY_PREFIX, prefix_end(STATE_KEY_PREFIX)):
+            state = strip_checksum(stored)
             if is_whole and state is not None and key in declared:
                 bucket, index = declared[key]
-                self.builds[index.id] = self._build(bucket, index, state[:BUILD_BYTES], state[BUILD_BYTES:])
+                self.builds[index.id] = self._make_build(
+                    bucket, index, state[:BUILD_NUMBER_BYTES], state[BUILD_NUMBER_BYTES:]
+                )
             else:
                 removals.append((Space.META, key, None))
         if removals:
             self._engine.write(removals)
         self.follow_ring()
 
-    def _each_declared(self) -> list[tuple[bytes, Index]]:
+    def _list_declared_indexes(self) -> list[tuple[bytes, Index]]:
         return [(bucket, index) for bucket, indexes in self._view.metadata.indexes.items() for index in indexes]
 
     def follow_ring(self) -> None:
@@ -123,21 +131,21 @@ class IndexEntries:
         if self._view.metadata.indexes == self._declared_indexes:
             return
         builds = {
-            index.id: self.builds.get(index.id) or self._build(bucket, index, new_number(self._ports, index))
-            for bucket, index in self._each_declared()
+            index.id: self.builds.get(index.id) or self._make_build(bucket, index, new_build_number(self._ports, index))
+            for bucket, index in self._list_declared_indexes()
         }
         if dropped := [number for number in self.builds if number not in builds]:
             self._engine.write([(Space.META, state_key(number), None) for number in dropped])
-        self._declared_indexes, self.builds, self._of_bucket = self._view.metadata.indexes, builds, {}
+        self._declared_indexes, self.builds, self._builds_by_bucket = self._view.metadata.indexes, builds, {}
         for build in builds.values():
-            self._of_bucket.setdefault(build.bucket, []).append(build)
-        self._storage.commits.derive = self._derive if builds else None
+            self._builds_by_bucket.setdefault(build.bucket, []).append(build)
+        self._storage.commits.derive = self._derive_index_writes if builds else None
         self.on_work()
 
-    def _build(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> Build:
+    def _make_build(self, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> IndexBuild:
         if index.is_feed:
             return Feed(self._ports, bucket, index, number, position)
-        return Build(bucket, index, number, position)
+        return IndexBuild(bucket, index, number, position)
 
     def write(self, batch: list[WriteOperation]) -> None:
         """Write rows directly, bypassing the commit queue."""
@@ -147,30 +155,30 @@ class IndexEntries:
             self._on_disk_failed(error)
             raise
 
-    def _derive(self, written: Sequence[tuple[bytes, bytes | None]]) -> list[WriteOperation]:
+    def _derive_index_writes(self, written: Sequence[tuple[bytes, bytes | None]]) -> list[WriteOperation]:
         """Return the index writes to add to the batch that stores these records. This never raises."""
         batch: list[WriteOperation] = []
         for key, stored in written:
-            builds = self._of_bucket.get(bucket_name(key[3 : 3 + key[2]]))
+            builds = self._builds_by_bucket.get(bucket_name(key[3 : 3 + key[2]]))
             if builds is None or not is_storage_key(key, self._view.ring.partitions):
                 continue
             try:
                 batch += self.changes(builds, key, stored)
             except StorageError as error:
                 log.error("cannot index a record yet (key %r): %s", key, error)
-                batch += [build.moved_to(min(build.position, key)) for build in builds]
+                batch += [build.advance_to(min(build.position, key)) for build in builds]
                 self.on_work()
         return batch
 
     def changes(
-        self, builds: Sequence[Build], key: bytes, stored: bytes | None, is_new: bool = False
+        self, builds: Sequence[IndexBuild], key: bytes, stored: bytes | None, is_new: bool = False
     ) -> list[WriteOperation]:
         """Return the writes that bring the index rows of `key` up to date with its `stored` record. Set `is_new` if the
         key has no rows yet.
         """
-        body, batch = self._body(key, stored), list[WriteOperation]()
+        body, batch = self._body_of(key, stored), list[WriteOperation]()
         indexes = [build for build in builds if not build.index.is_feed]
-        record = None if body is None else self._record(body)
+        record = None if body is None else self._decode_record(body)
         try:
             if indexes:
                 batch += self._of_indexes(indexes, key, record, body or b"", is_new=is_new)
@@ -182,14 +190,14 @@ class IndexEntries:
             raise StorageError(f"its entries cannot be computed: {error!r}") from error
         return batch
 
-    def _record(self, body: bytes) -> Record | None:
+    def _decode_record(self, body: bytes) -> Record | None:
         try:
             return decode_record(body)
         except msgspec.DecodeError:
             self._ports.count("records_unreadable")
             return None
 
-    def _body(self, key: bytes, stored: bytes | None) -> bytes | None:
+    def _body_of(self, key: bytes, stored: bytes | None) -> bytes | None:
         try:
             return None if stored is None else unpack(key, stored)[2]
         except DamagedRecord:
@@ -198,7 +206,7 @@ class IndexEntries:
 
     def _of_indexes(
         self,
-        builds: list[Build],
+        builds: list[IndexBuild],
         key: bytes,
         record: Record | None,
         body: bytes,
@@ -217,19 +225,19 @@ class IndexEntries:
             terms = {term for term in found if len(term) <= TERM_BYTES_MAX}
             # If this row is damaged, the key's old entries stay. That is safe, because a query verifies each key it
             # finds.
-            before = _decode_terms(raw) if old is not None and (raw := opened(old)) else set()
+            before = _decode_terms(raw) if old is not None and (raw := strip_checksum(old)) else set()
             if terms != before:
                 prefix = build.entries_prefix(bucket)
                 for term in sorted(before - terms):
                     batch.append((Space.META, entry := prefix + term + name, None))
                     if remembers:
-                        self.removals.add(entry, _ENTRY.pack(partition, len(term)))
+                        self.removals.add(entry, _ENTRY_VALUE_FORMAT.pack(partition, len(term)))
                 for term in sorted(terms - before):
-                    batch.append((Space.META, prefix + term + name, _ENTRY.pack(partition, len(term))))
-                batch.append((Space.META, row, sealed(msgspec.msgpack.encode(sorted(terms))) if terms else None))
+                    batch.append((Space.META, prefix + term + name, _ENTRY_VALUE_FORMAT.pack(partition, len(term))))
+                batch.append((Space.META, row, add_checksum(msgspec.msgpack.encode(sorted(terms))) if terms else None))
         return batch
 
-    def without_expired(self, build: Build, bucket: bytes, entries: list[Entry]) -> list[Entry]:
+    def without_expired(self, build: IndexBuild, bucket: bytes, entries: list[Entry]) -> list[Entry]:
         """Delete the entries of keys that have expired, so that later queries need not read them, and return the rest.
 
         A key expires without a write, so its entries would otherwise stay until its record is garbage-collected. If the
@@ -240,10 +248,10 @@ class IndexEntries:
         expired, size_bytes = set[bytes](), 0
         for name in dict.fromkeys([name for _, name in entries]):
             key = storage_key(slot_of_name(canonical_name(bucket, name)) * partitions // SLOTS, bucket, name)
-            if self._storage.cold_reads.cold_for([key], True):
+            if self._storage.cold_reads.uncached_rows_for([key], True):
                 continue  # Do not wait for the disk. This query loads the key, so the next query can check it.
-            body = self._body(key, self._engine.get(Space.DATA, key))
-            record = None if body is None or pending_in(body) is not None else self._record(body)
+            body = self._body_of(key, self._engine.get(Space.DATA, key))
+            record = None if body is None or pending_in(body) is not None else self._decode_record(body)
             if record is not None and not got(record, 0, now_ms).found:
                 expired.add(name)
                 batch += self._of_indexes([build], key, None, b"", remembers=False)
@@ -251,22 +259,22 @@ class IndexEntries:
             if size_bytes >= SCAN_CHUNK_BYTES:
                 break
         if batch:
-            pruned = max(now_ms, self._pruned_ms(build)).to_bytes(8, "big")
-            self.write([*batch, (Space.META, build.prefix + b"x", sealed(pruned))])
+            pruned = max(now_ms, self._last_pruned_ms(build)).to_bytes(8, "big")
+            self.write([*batch, (Space.META, build.prefix + b"x", add_checksum(pruned))])
         return [entry for entry in entries if entry[1] not in expired]
 
-    def _pruned_ms(self, build: Build) -> int:
+    def _last_pruned_ms(self, build: IndexBuild) -> int:
         stored = self._engine.get(Space.META, build.prefix + b"x")
-        return int.from_bytes((stored and opened(stored)) or b"", "big")
+        return int.from_bytes((stored and strip_checksum(stored)) or b"", "big")
 
-    def rebuild_if_clock_was_ahead(self, build: Build) -> None:
+    def rebuild_if_clock_was_ahead(self, build: IndexBuild) -> None:
         """Rebuild the index if `without_expired` ran while the clock was far ahead, and may have removed live keys."""
-        if self._pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
-            self.write([(Space.META, build.prefix + b"x", None), build.moved_to(b"")])
+        if self._last_pruned_ms(build) > self._ports.clock.wall_ms() + self._ports.options.clock_skew_max_ms:
+            self.write([(Space.META, build.prefix + b"x", None), build.advance_to(b"")])
             self.on_work()
 
     def list_entries(
-        self, build: Build, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0
+        self, build: IndexBuild, bucket: bytes, partitions: set[int], span: IndexRange, limit: int, removed_ms: int = 0
     ) -> tuple[list[Entry], bytes]:
         """Return the first entries of these partitions in `span`, and the last position that was examined.
 
@@ -276,41 +284,41 @@ class IndexEntries:
         prefix = build.entries_prefix(bucket)
         begin, end = prefix + span.begin, prefix + span.end if span.end else prefix_end(prefix)
         entries: list[Entry] = []
-        place, size_bytes, time = b"", 0, Slice(self._engine)
+        place, size_bytes, time = b"", 0, ScanSlice(self._engine)
         rows = self._engine.scan(Space.META, begin, end, span.reverse) if begin < end else iter(())
         if removed_ms:
             # Add only the first removed entry of each key. One entry is enough to make the query read that key.
             removed = sorted(self.removals.between(begin, end, removed_ms), reverse=not span.reverse)
-            first = {row[len(prefix) + _ENTRY.unpack(value)[1] :]: (row, value) for row, value in removed}
+            first = {row[len(prefix) + _ENTRY_VALUE_FORMAT.unpack(value)[1] :]: (row, value) for row, value in removed}
             rows = merge(rows, sorted(first.values(), reverse=span.reverse), reverse=span.reverse)
         for count, (row, value) in enumerate(rows):
-            is_long = count >= LOOKED_AT_MAX or size_bytes >= LOOKED_AT_BYTES_MAX or time.ends_before_row()
+            is_long = count >= EXAMINED_ROWS_MAX or size_bytes >= EXAMINED_BYTES_MAX or time.ends_before_row()
             if len(entries) >= limit or is_long:
                 return entries, place
             place = row[len(prefix) :]
             size_bytes += len(place)
-            partition, term_bytes = _ENTRY.unpack(value)
+            partition, term_bytes = _ENTRY_VALUE_FORMAT.unpack(value)
             if partition in partitions:
                 entries.append((place[:term_bytes], place[term_bytes:]))
         return entries, b""
 
 
-class Removals:
+class RecentRemovals:
     """Remembers the index rows that this node has removed recently, across all its indexes."""
 
     def __init__(self, clock: Clock) -> None:
         self._clock = clock
-        self._rows: deque[tuple[float, bytes, bytes]] = deque()
+        self._removed_rows: deque[tuple[float, bytes, bytes]] = deque()
         """(monotonic time, key, value) of each row, oldest first."""
         self._size_bytes = 0
         self._complete_since_ms = clock.monotonic_ms()
 
     def add(self, row: bytes, value: bytes) -> None:
-        self._rows.append((self._clock.monotonic_ms(), row, value))
-        self._size_bytes += _ENTRY_BYTES + len(row)
+        self._removed_rows.append((self._clock.monotonic_ms(), row, value))
+        self._size_bytes += _ENTRY_OVERHEAD_BYTES + len(row)
         while self._size_bytes > KEPT_BYTES_MAX:
-            self._complete_since_ms, oldest, _ = self._rows.popleft()
-            self._size_bytes -= _ENTRY_BYTES + len(oldest)
+            self._complete_since_ms, oldest, _ = self._removed_rows.popleft()
+            self._size_bytes -= _ENTRY_OVERHEAD_BYTES + len(oldest)
 
     def reaches_back(self, age_ms: int) -> bool:
         """True if every removal of the last `age_ms` is remembered."""
@@ -319,5 +327,5 @@ class Removals:
     def between(self, begin: bytes, end: bytes, age_ms: int) -> list[tuple[bytes, bytes]]:
         """The rows with begin ≤ key < end that were removed in the last `age_ms`, in no order."""
         since_ms = self._clock.monotonic_ms() - age_ms
-        recent = takewhile(lambda removal: removal[0] >= since_ms, reversed(self._rows))
+        recent = takewhile(lambda removal: removal[0] >= since_ms, reversed(self._removed_rows))
         return [(row, value) for _, row, value in recent if begin <= row < end]

@@ -26,107 +26,113 @@ from quorate.base.ports import Space, WriteOperation
 from quorate.base.ranges import COUNT_MAX
 from quorate.dynamo.versions.record import Record, encode_record
 from quorate.interface.feeds import FeedEntry, FeedList, Position
-from quorate.node.queries.indexes.builds import Build, new_number
-from quorate.storage.documents import load_whole, sealed
-from quorate.storage.scans import Slice
+from quorate.node.queries.indexes.builds import IndexBuild, new_build_number
+from quorate.storage.documents import add_checksum, load_if_intact
+from quorate.storage.scans import ScanSlice
 from quorate.values.indexes.declarations import Index
 from quorate.values.plain.results import got
 
-RUNS_KEPT: Final = 8
+RESUMABLE_RUNS_MAX: Final = 8
 """A feed can resume cursors from this many earlier runs of the node. An older cursor reads the list from the start."""
 LISTED_BYTES_MAX: Final = MIB
-_REMOVED: Final = 0
+_REMOVED_CONTENT: Final = 0
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 _decode_entry: Final = msgspec.msgpack.Decoder(FeedEntry).decode
 
 
-class _Row(NamedTuple):
+class _KeyRow(NamedTuple):
     """The state of one key when the feed last listed it."""
 
     number: int = 0
     """The sequence number of the key's last change."""
-    content: int = _REMOVED
-    """A hash of the key's record, or `_REMOVED` if it has none."""
+    content: int = _REMOVED_CONTENT
+    """A hash of the key's record, or `_REMOVED_CONTENT` if it has none."""
     due_ms: int = 0
     expired: bool = False
 
 
-_decode_row: Final = msgspec.msgpack.Decoder(_Row).decode
+_decode_row: Final = msgspec.msgpack.Decoder(_KeyRow).decode
 
 
 def _encode_number(number: int) -> bytes:
     return number.to_bytes(8, "big")
 
 
-class Feed(Build):
+class Feed(IndexBuild):
     """This node's copy of one change feed. The constructor and all methods may raise `StorageError`."""
 
     def __init__(self, ports: Ports, bucket: bytes, index: Index, number: bytes, position: bytes = b"") -> None:
         super().__init__(bucket, index, number, position)
         self._ports = ports
-        head = load_whole(ports.engine, self.prefix + b"h")
+        head = load_if_intact(ports.engine, self.prefix + b"h")
         if head is None and position:  # The last sequence number is lost, so rebuild the list from scratch.
-            super().__init__(bucket, index, new_number(ports, index))
+            super().__init__(bucket, index, new_build_number(ports, index))
         ends: list[tuple[int, int]] = [] if head is None else msgspec.msgpack.decode(head, type=list[tuple[int, int]])
-        self._ends = dict(ends[-RUNS_KEPT:])
-        self._run = int.from_bytes(new_number(ports, index), "big")
-        self._last = ends[-1][1] if ends else 0
+        self._last_number_by_run = dict(ends[-RESUMABLE_RUNS_MAX:])
+        self._run_id = int.from_bytes(new_build_number(ports, index), "big")
+        self._last_number = ends[-1][1] if ends else 0
         self.due_ms = 0
         """A lower bound, in Unix milliseconds, on when a key of the feed next expires or an old entry must be deleted.
         """
         self.watchers: dict[int, Callable[[], None]] = {}
         """For each member that has read the list since it last grew, the callback that notifies that member."""
-        ports.engine.write([self._head()])
+        ports.engine.write([self._head_row_write()])
 
-    def _head(self) -> WriteOperation:
-        return Space.META, self.prefix + b"h", sealed(_encode([*self._ends.items(), (self._run, self._last)]))
+    def _head_row_write(self) -> WriteOperation:
+        return (
+            Space.META,
+            self.prefix + b"h",
+            add_checksum(_encode([*self._last_number_by_run.items(), (self._run_id, self._last_number)])),
+        )
 
     def changes(self, key: bytes, record: Record | None) -> list[WriteOperation]:
         """The writes that bring the rows of `key` up to date with `record` and the current time."""
         _, bucket, name = split_storage_key(key)
         if name.startswith(BATCH_KEY_PREFIX):
             return []
-        now_ms, raw = self._ports.clock.wall_ms(), load_whole(self._ports.engine, self.row_of(key))
-        old = _Row() if raw is None else _decode_row(raw)
+        now_ms, raw = self._ports.clock.wall_ms(), load_if_intact(self._ports.engine, self.row_of(key))
+        old = _KeyRow() if raw is None else _decode_row(raw)
         # Hash the record without its Paxos and transaction state, which can change while the value stays the same.
-        content = _REMOVED if record is None else xxh3_64_intdigest(encode_record(record)) or 1
+        content = _REMOVED_CONTENT if record is None else xxh3_64_intdigest(encode_record(record)) or 1
         is_due = 0 < old.due_ms <= now_ms
         if content == old.content and not is_due:
             return []
         entries = self.entries_prefix(bucket)
-        batch: list[WriteOperation] = [(Space.META, self._timer(old.due_ms, key), None)] if old.due_ms else []
-        if record is None and old.content == _REMOVED:
+        batch: list[WriteOperation] = [(Space.META, self._timer_row_key(old.due_ms, key), None)] if old.due_ms else []
+        if record is None and old.content == _REMOVED_CONTENT:
             return [
                 *batch,
                 (Space.META, entries + _encode_number(old.number), None),
                 (Space.META, self.row_of(key), None),
             ]
         if record is None:
-            new = _Row(old.number, _REMOVED, now_ms + self._ports.options.grace_ms)
+            new = _KeyRow(old.number, _REMOVED_CONTENT, now_ms + self._ports.options.grace_ms)
         else:
             found = got(record, 0, now_ms)
             values = found.siblings if found.collection is None else [found.collection]
             due_ms = min([value.expiry_ms for value in values if value.expiry_ms > now_ms], default=0)
-            self._last += 1
+            self._last_number += 1
             while self.watchers:
                 self._ports.scheduler.call_soon(self.watchers.popitem()[1])
-            new = _Row(self._last, content, due_ms, not values and (old.expired or (is_due and bool(old.content))))
+            new = _KeyRow(
+                self._last_number, content, due_ms, not values and (old.expired or (is_due and bool(old.content)))
+            )
             entry = _encode(FeedEntry(new.number, now_ms, name, new.expired))
             batch += [(Space.META, entries + _encode_number(old.number), None)] if old.number else []
-            batch += [(Space.META, entries + _encode_number(new.number), entry), self._head()]
+            batch += [(Space.META, entries + _encode_number(new.number), entry), self._head_row_write()]
         if new.due_ms:
             self.due_ms = min(self.due_ms, new.due_ms)
-            batch.append((Space.META, self._timer(new.due_ms, key), b"\0"))
-        return [*batch, (Space.META, self.row_of(key), sealed(_encode(new)))]
+            batch.append((Space.META, self._timer_row_key(new.due_ms, key), b"\0"))
+        return [*batch, (Space.META, self.row_of(key), add_checksum(_encode(new)))]
 
-    def _timer(self, due_ms: int, key: bytes) -> bytes:
+    def _timer_row_key(self, due_ms: int, key: bytes) -> bytes:
         return self.prefix + b"x" + _encode_number(due_ms) + key
 
     def due_timers(self, now_ms: int) -> Iterator[tuple[bytes, bytes]]:
         """Yield (row, storage key) for each timer that is due. The caller must delete the rows that it consumes."""
         prefix = self.prefix + b"x"
-        for row, _ in self._ports.engine.scan(Space.META, self._timer(self.due_ms, b""), prefix_end(prefix)):
+        for row, _ in self._ports.engine.scan(Space.META, self._timer_row_key(self.due_ms, b""), prefix_end(prefix)):
             self.due_ms = int.from_bytes(row[len(prefix) : len(prefix) + 8], "big")
             if self.due_ms > now_ms:
                 return
@@ -136,18 +142,20 @@ class Feed(Build):
     def list_entries(self, bucket: bytes, after: Position, limit: int) -> FeedList:
         """Return up to `limit` entries of `bucket` that follow `after`. The caller must first flush the queued
         writes."""
-        start = min(after.number, self._last if after.run == self._run else self._ends.get(after.run, 0))
+        start = min(
+            after.number, self._last_number if after.run == self._run_id else self._last_number_by_run.get(after.run, 0)
+        )
         prefix = self.entries_prefix(bucket)
         entries: list[FeedEntry] = []
-        size_bytes, time = 0, Slice(self._ports.engine)
+        size_bytes, time = 0, ScanSlice(self._ports.engine)
         for _, raw in (
             self._ports.engine.scan(Space.META, prefix + _encode_number(start + 1), prefix_end(prefix)) if limit else ()
         ):
             if len(entries) >= limit or size_bytes >= LISTED_BYTES_MAX or time.ends_before_row():
-                return FeedList(entries, Position(self._run, entries[-1].number), True)
+                return FeedList(entries, Position(self._run_id, entries[-1].number), True)
             size_bytes += len(raw)
             try:
                 entries.append(_decode_entry(raw))
             except msgspec.DecodeError as error:
                 raise StorageError(f"an entry of a change feed cannot be read: {error}") from error
-        return FeedList(entries, Position(self._run, self._last), False)
+        return FeedList(entries, Position(self._run_id, self._last_number), False)

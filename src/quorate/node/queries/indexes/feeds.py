@@ -21,7 +21,7 @@ from quorate.base.failure import Failure
 from quorate.base.limits import SCAN_CHUNK_BYTES, SCAN_CHUNK_RECORDS
 from quorate.base.ports import Space, WriteOperation
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
-from quorate.interface.feeds import POLL_MS, START_AGAIN, FeedList, FeedRequest, Position
+from quorate.interface.feeds import POLL_MS, START_AGAIN_ADVICE, FeedList, FeedRequest, Position
 from quorate.net.dispatch import ignoring_age
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission
@@ -33,9 +33,11 @@ from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feed_list import Feed
 from quorate.node.queries.indexes.messages import FeedAsk, FeedChanged, FeedReply
 from quorate.node.queries.listing.scanner import Scanner
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanSlice
 
-BUILDING: Final = "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
+STILL_BUILDING_TEXT: Final = (
+    "the change feed is still listing the bucket's keys; `quorate feed show` shows when it is ready"
+)
 
 
 class Feeds(Component):
@@ -44,22 +46,24 @@ class Feeds(Component):
     def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries) -> None:
         super().__init__(node)
         self._scanner = scanner
-        self._entries = entries
+        self._index_entries = entries
         self._task = node.ports.tasks.add("feed-expiries", self._run_timers)
         self._changed_ms: dict[bytes, float] = {}
         """For each bucket with a feed, the monotonic time at which this node last woke its readers."""
-        self._waiting: dict[bytes, dict[Callable[[bool], None], None]] = {}
-        dispatch, on_changed = self._peers.dispatch, ignoring_age(lambda _, message: self._wake(message.bucket))
-        dispatch.register({FeedAsk: self._on_ask, FeedReply: dispatch.on_reply, FeedChanged: on_changed})
+        self._readers_by_bucket: dict[bytes, dict[Callable[[bool], None], None]] = {}
+        dispatch, on_changed = self._peers.dispatch, ignoring_age(lambda _, message: self._wake_readers(message.bucket))
+        dispatch.register({FeedAsk: self._on_feed_ask, FeedReply: dispatch.on_reply, FeedChanged: on_changed})
 
     async def lists(self, request: FeedRequest) -> dict[int, FeedList] | Failure:
         """Collect each member's list of the keys that have changed since the request's cursor."""
         grace_ms = self._ports.options.grace_ms
         if self._ports.clock.wall_ms() - request.cursor.complete_ms > grace_ms:
             text = f"the cursor is too old: deletes are kept for {grace_ms // 1000} seconds (grace)"
-            return Failure("caller", f"{text}. {START_AGAIN}")
+            return Failure("caller", f"{text}. {START_AGAIN_ADVICE}")
         answers = await Wait[Answers](lambda resume: self._ask_members(request, resume))
-        failure = coverage_failure(self._node, request.bucket, range(self._view.ring.partitions), answers, BUILDING)
+        failure = coverage_failure(
+            self._node, request.bucket, range(self._view.ring.partitions), answers, STILL_BUILDING_TEXT
+        )
         lists = {
             member: FeedList(answer.entries, answer.end, answer.more and bool(answer.entries), failure is not None)
             for member, answer in sorted(answers.items())
@@ -80,7 +84,7 @@ class Feeds(Component):
         gather.send({member: question(member) for member in [own, *others]})
         self._answer_after_pending_writes(own, question(own), partial(gather.on_reply, own))
 
-    def _on_ask(self, member: int, message: FeedAsk, age_ms: float) -> None:
+    def _on_feed_ask(self, member: int, message: FeedAsk, age_ms: float) -> None:
         self._answer_after_pending_writes(member, message, partial(self._ports.transport.send, member))
 
     def _answer_after_pending_writes(
@@ -92,7 +96,7 @@ class Feeds(Component):
         self._scanner.when_ready(question.bucket, answer)
 
     def _build_reply(self, member: int, question: FeedAsk) -> FeedReply:
-        node, feed = self._node, self._entries.builds.get(question.feed)
+        node, feed = self._node, self._index_entries.builds.get(question.feed)
         node.storage.commits.flush()
         if not isinstance(feed, Feed) or not self._view.serves or node.read_only_mode.broken:
             return FeedReply(question.id, Status.NOT_READY)
@@ -100,7 +104,7 @@ class Feeds(Component):
             listed = feed.list_entries(question.bucket, question.after, question.limit)
         except StorageError:
             return FeedReply(question.id, Status.FENCED)
-        feed.watchers[member] = partial(self._notify, member, feed.bucket)
+        feed.watchers[member] = partial(self._notify_member, member, feed.bucket)
         count = self._view.ring.partitions
         partitions = complete(node, self._scanner, feed, question.bucket, range(count))
         is_building = feed.partitions_done(count) < count
@@ -111,7 +115,7 @@ class Feeds(Component):
         if self._changed_ms.get(bucket, inf) >= since_ms:
             reply(True)
             return
-        waiting = self._waiting.setdefault(bucket, {})
+        waiting = self._readers_by_bucket.setdefault(bucket, {})
         waiting[reply] = None
 
         def on_time() -> None:
@@ -121,16 +125,16 @@ class Feeds(Component):
 
         self._ports.scheduler.call_later(timeout_ms, on_time)
 
-    def _notify(self, member: int, bucket: bytes) -> None:
+    def _notify_member(self, member: int, bucket: bytes) -> None:
         if member == self._ports.number:
-            self._wake(bucket)
+            self._wake_readers(bucket)
         else:
             self._peers.send(member, FeedChanged(bucket))
 
-    def _wake(self, bucket: bytes) -> None:
+    def _wake_readers(self, bucket: bytes) -> None:
         if bucket in self._changed_ms:
             self._changed_ms[bucket] = self._ports.clock.monotonic_ms()
-        waiting = self._waiting.pop(bucket, {})
+        waiting = self._readers_by_bucket.pop(bucket, {})
         for reply in waiting:
             self._ports.scheduler.call_soon(partial(reply, True))
         waiting.clear()
@@ -138,34 +142,34 @@ class Feeds(Component):
     def on_ring(self) -> None:
         """Wake all readers, as members, feeds or rights may have changed. Also start the task that adds expired keys to
         change feeds, if any feed exists. It ends when no feed is left."""
-        self._changed_ms = dict.fromkeys([feed.bucket for feed in self._feeds()], self._ports.clock.monotonic_ms())
-        for bucket in list(self._waiting):
-            self._wake(bucket)
-        if self._feeds():
+        self._changed_ms = dict.fromkeys([feed.bucket for feed in self._all_feeds()], self._ports.clock.monotonic_ms())
+        for bucket in list(self._readers_by_bucket):
+            self._wake_readers(bucket)
+        if self._all_feeds():
             self._task.wake(POLL_MS)
 
-    def _feeds(self) -> list[Feed]:
-        return [build for build in self._entries.builds.values() if isinstance(build, Feed)]
+    def _all_feeds(self) -> list[Feed]:
+        return [build for build in self._index_entries.builds.values() if isinstance(build, Feed)]
 
     async def _run_timers(self) -> float | None:
         wait_ms: float = POLL_MS
-        for feed in self._feeds():
+        for feed in self._all_feeds():
             if feed.due_ms <= self._ports.clock.wall_ms() and self._may_write(feed):
-                time = Slice(self._ports.engine)
+                time = ScanSlice(self._ports.engine)
                 try:
-                    count = self._fire(feed, time)
+                    count = self._fire_due_timers(feed, time)
                 except StorageError:
                     feed.due_ms = 0
                     raise
                 wait_ms = min(wait_ms, time.rest_ms()) if count else wait_ms
                 await admission(self._ports, self._node.load.background, 1 + count // RECORDS_PER_OPERATION)
-        return wait_ms if self._feeds() else None
+        return wait_ms if self._all_feeds() else None
 
     def _may_write(self, feed: Feed) -> bool:
-        is_declared = self._entries.builds.get(feed.index.id) is feed
+        is_declared = self._index_entries.builds.get(feed.index.id) is feed
         return is_declared and not self._node.read_only_mode.reason
 
-    def _fire(self, feed: Feed, time: Slice) -> int:
+    def _fire_due_timers(self, feed: Feed, time: ScanSlice) -> int:
         """Process one batch of the feed's due timers, which report expired keys and delete old entries. Returns the
         number of keys processed. Raises `StorageError`."""
         batch: list[WriteOperation] = []
@@ -175,12 +179,12 @@ class Feeds(Component):
             batch.append((Space.META, row, None))
             if key not in keys:
                 keys[key], stored = None, self._ports.engine.get(Space.DATA, key)
-                batch += self._entries.changes([feed], key, stored)
+                batch += self._index_entries.changes([feed], key, stored)
                 size_bytes += len(stored or b"")
             if size_bytes >= SCAN_CHUNK_BYTES or time.ends_before_row():
                 break
         if batch:
             # `due_ms` must not be later than the earliest timer, and this batch may add earlier ones.
             feed.due_ms = min(feed.due_ms, now_ms)
-            self._entries.write(batch)
+            self._index_entries.write(batch)
         return len(keys)

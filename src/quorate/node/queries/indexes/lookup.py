@@ -35,19 +35,19 @@ ATTEMPTS_MAX: Final = 3
 RING_DELAY_MS: Final = 20
 SPARE_ENTRIES: Final = 16
 """Each member is asked for this many entries beyond its proportional share of a page."""
-PRUNED_MAX: Final = 256
+PRUNED_ENTRIES_MAX: Final = 256
 """Maximum entries in a reply if the replica also checks them for expired keys, which costs one read each."""
-BUILDING: Final = "the index is still being built; `quorate index list` shows its progress"
+STILL_BUILDING_TEXT: Final = "the index is still being built; `quorate index list` shows its progress"
 
 
-class Lookup(Component):
+class IndexLookup(Component):
     """Asks the replicas for the entries of an index, and answers such requests from other nodes."""
 
     def __init__(self, node: NodeContext, scanner: Scanner, entries: IndexEntries) -> None:
         super().__init__(node)
         self._scanner = scanner
-        self._entries = entries
-        self._peers.dispatch.register({IndexAsk: self._on_ask, IndexReply: self._peers.dispatch.on_reply})
+        self._index_entries = entries
+        self._peers.dispatch.register({IndexAsk: self._on_index_ask, IndexReply: self._peers.dispatch.on_reply})
 
     async def page(self, request: EntriesRequest) -> EntriesPage | Failure:
         """Collect one page of index entries from the replicas."""
@@ -65,8 +65,8 @@ class Lookup(Component):
             timeout_ms = max(1, int(ends_ms - clock.monotonic_ms()) // 2)
             answers = await Wait[Answers](partial(self._ask_replicas, request, timeout_ms, removed_ms))
             answers = {member: one for member, one in answers.items() if member in (request.members or answers)}
-            wanted, needs_all = self._partitions(request), request.slot is not None
-            failure = coverage_failure(self._node, request.bucket, wanted, answers, BUILDING, needs_all)
+            wanted, needs_all = self._partitions_to_ask(request), request.slot is not None
+            failure = coverage_failure(self._node, request.bucket, wanted, answers, STILL_BUILDING_TEXT, needs_all)
             if (failure is None or request.partial) and version == self._view.version:
                 lists = [(answer.entries, answer.upto) for answer in answers.values()]
                 members = [member for member, answer in answers.items() if answer.partitions]
@@ -81,7 +81,7 @@ class Lookup(Component):
             await pause(self._ports, RING_DELAY_MS)
         return Failure("unavailable", "the ring kept changing during the query; try again")
 
-    def _partitions(self, request: EntriesRequest) -> range:
+    def _partitions_to_ask(self, request: EntriesRequest) -> range:
         count = self._view.ring.partitions
         if request.slot is None:
             return partitions_of_segment(request.segment, count)
@@ -92,7 +92,7 @@ class Lookup(Component):
     ) -> None:
         assert 1 <= request.limit <= LIST_PAGE_KEYS_MAX
         view, peers, own = self._view, self._peers, self._ports.number
-        bucket, wanted = view.bucket(request.bucket), self._partitions(request)
+        bucket, wanted = view.bucket(request.bucket), self._partitions_to_ask(request)
         asked: dict[int, list[int]] = {}
         unusable = {member for member in view.other_numbers if not peers.usable(member)}
         for partition in wanted:
@@ -112,7 +112,7 @@ class Lookup(Component):
         if own in questions:
             self._answer_after_pending_writes(questions[own], partial(gather.on_reply, own))
 
-    def _on_ask(self, member: int, message: IndexAsk, age_ms: float) -> None:
+    def _on_index_ask(self, member: int, message: IndexAsk, age_ms: float) -> None:
         if is_current(self._node.parts, member, message, age_ms, IndexReply):
             self._answer_after_pending_writes(message, partial(self._ports.transport.send, member))
 
@@ -127,26 +127,26 @@ class Lookup(Component):
         self._scanner.when_ready(question.bucket, answer)
 
     def _build_reply(self, question: IndexAsk) -> IndexReply:
-        build, count = self._entries.builds.get(question.index), self._view.ring.partitions
+        build, count = self._index_entries.builds.get(question.index), self._view.ring.partitions
         if build is None or not self._view.serves or self._node.read_only_mode.broken:
             return IndexReply(question.id, Status.NOT_READY)
         try:
             # Write the queued records first. If one cannot be indexed, `complete` must leave out its partition.
             self._node.storage.commits.flush()
             if not build.index.attributes:
-                self._entries.rebuild_if_clock_was_ahead(build)
+                self._index_entries.rebuild_if_clock_was_ahead(build)
             partitions = complete(self._node, self._scanner, build, question.bucket, question.partitions)
-            if question.removed_ms and not self._entries.removals.reaches_back(question.removed_ms):
+            if question.removed_ms and not self._index_entries.removals.reaches_back(question.removed_ms):
                 return IndexReply(question.id, Status.NOT_READY)
             # A query usually asks again for the same page (`removed_ms` is then set) because some listed keys had
             # expired, so delete their entries now. DynamoDB indexes skip this.
             prunes = question.removed_ms and not build.index.attributes and not self._node.read_only_mode.reason
-            limit = min(question.limit, PRUNED_MAX) if prunes else question.limit
-            entries, upto = self._entries.list_entries(
+            limit = min(question.limit, PRUNED_ENTRIES_MAX) if prunes else question.limit
+            entries, upto = self._index_entries.list_entries(
                 build, question.bucket, set(partitions), question.span, limit, question.removed_ms
             )
             if prunes:
-                entries = self._entries.without_expired(build, question.bucket, entries)
+                entries = self._index_entries.without_expired(build, question.bucket, entries)
         except StorageError:
             return IndexReply(question.id, Status.FENCED)
         is_building = build.partitions_done(count) < count

@@ -20,7 +20,7 @@ from quorate.node.common.ring.decisions import RingDecisions
 from quorate.node.queries.indexes.backfill import Backfill
 from quorate.node.queries.indexes.entries import IndexEntries
 from quorate.node.queries.indexes.feeds import Feeds
-from quorate.node.queries.indexes.lookup import Lookup
+from quorate.node.queries.indexes.lookup import IndexLookup
 from quorate.node.queries.indexes.messages import IndexProgressAsk, IndexProgressReply
 from quorate.node.queries.listing.scanner import Scanner
 from quorate.values.indexes.declarations import FEED, Index, IndexChange, changed
@@ -43,10 +43,10 @@ class IndexService(Component):
         super().__init__(node)
         self._decisions = decisions
         self._on_disk_failed = on_disk_failed
-        self._entries = IndexEntries(self._ports, self._view, node.storage, on_disk_failed)
-        self._lookup = Lookup(node, scanner, self._entries)
-        self._feeds = Feeds(node, scanner, self._entries)
-        self.backfill = Backfill(node, self._entries)
+        self._index_entries = IndexEntries(self._ports, self._view, node.storage, on_disk_failed)
+        self._lookup = IndexLookup(node, scanner, self._index_entries)
+        self._feeds = Feeds(node, scanner, self._index_entries)
+        self.backfill = Backfill(node, self._index_entries)
         dispatch = self._peers.dispatch
         dispatch.register({IndexProgressAsk: self._on_progress_ask, IndexProgressReply: dispatch.on_reply})
 
@@ -57,7 +57,7 @@ class IndexService(Component):
 
     def on_ring(self) -> None:
         try:
-            self._entries.follow_ring()
+            self._index_entries.follow_ring()
         except StorageError as error:
             self._on_disk_failed(error)
         self._feeds.on_ring()
@@ -78,20 +78,20 @@ class IndexService(Component):
 
     def change(self, change: IndexChange, reply: Reply) -> None:
         """Apply `change` to a bucket's declared indexes, and reply with their progress."""
-        run(self._change(change), reply)
+        run(self._apply_index_change(change), reply)
 
     def progress(self, bucket: bytes, reply: Reply) -> None:
         """Reply with the indexes of `bucket`, and how far each has been built."""
-        run(self._progress(bucket), reply)
+        run(self._collect_progress(bucket), reply)
 
-    async def _change(self, change: IndexChange) -> IndexesDocument | Failure:
+    async def _apply_index_change(self, change: IndexChange) -> IndexesDocument | Failure:
         def following(present: ClusterMetadata) -> ClusterMetadata:
             ring = replace(present.ring, version=present.ring.version + 1)
             return replace(present, ring=ring, used_indexes=changed(present.indexes, change, ring.version))
 
-        return await self._decisions.apply(following) or await self._progress(change.bucket)
+        return await self._decisions.apply(following) or await self._collect_progress(change.bucket)
 
-    async def _progress(self, bucket: bytes) -> IndexesDocument | Failure:
+    async def _collect_progress(self, bucket: bytes) -> IndexesDocument | Failure:
         if not self._view.serves:
             return Failure("unavailable", self._rings.why_not_serving)
         indexes, others = self.declared(bucket), self._view.other_numbers
@@ -106,7 +106,8 @@ class IndexService(Component):
         silent = list(filter(self._peers.connected, missing)) if self._have_quorums(bucket, reports) else missing
         total = (len(reports) + len(silent)) * self._view.ring.partitions
         shown = {
-            one.name: _document(one, sum([done.get(one.id, 0) for done in reports.values()]), total) for one in indexes
+            one.name: _index_document(one, sum([done.get(one.id, 0) for done in reports.values()]), total)
+            for one in indexes
         }
         feed = shown.pop(FEED.name, None)
         return IndexesDocument(list(shown.values()), self._peers.names(missing), "off" if feed is None else feed.state)
@@ -120,14 +121,14 @@ class IndexService(Component):
         )
 
     def _partitions_done(self, bucket: bytes) -> dict[int, int]:
-        builds, count = self._entries.builds, self._view.ring.partitions
+        builds, count = self._index_entries.builds, self._view.ring.partitions
         return {one.id: builds[one.id].partitions_done(count) for one in self.declared(bucket) if one.id in builds}
 
     def _on_progress_ask(self, member: int, message: IndexProgressAsk, age_ms: float) -> None:
         self._ports.transport.send(member, IndexProgressReply(message.id, self._partitions_done(message.bucket)))
 
 
-def _document(index: Index, done: int, total: int) -> IndexDocument:
+def _index_document(index: Index, done: int, total: int) -> IndexDocument:
     field = ",".join([name for name, _ in index.attributes]) or index.field
     kind = "dynamodb" if index.attributes else index.type
     return IndexDocument(index.name, field, kind, "building" if done < total else "ready", 1000 * done // total / 1000)

@@ -20,9 +20,9 @@ from quorate.storage.commit_queue import CommitQueue
 RUN_RECORDS: Final = 128
 """The most records in one run. A write to any key in a run makes the next scan reread the whole run."""
 KEPT_BYTES_MAX: Final = 8 * MIB
-_RUN_BYTES: Final = 300
+_RUN_OVERHEAD_BYTES: Final = 300
 """Estimated memory of a run, in addition to the length of its keys."""
-_low: Final = attrgetter("low")
+_lowest_key_of: Final = attrgetter("low")
 
 
 class Run(NamedTuple):
@@ -51,41 +51,41 @@ class DeadRuns:
             self.clear()
         self._commits.on_writing = self._forget_runs_with
         runs = self.runs
-        at = bisect_right(runs, run.low, key=_low)
+        at = bisect_right(runs, run.low, key=_lowest_key_of)
         if (not at or runs[at - 1].high <= run.low) and (at == len(runs) or run.high <= runs[at].low):
             runs.insert(at, run)
-            self._size_bytes += _RUN_BYTES + len(run.low) + len(run.high)
+            self._size_bytes += _RUN_OVERHEAD_BYTES + len(run.low) + len(run.high)
 
     def clear(self) -> None:
         self.runs, self._size_bytes, self._commits.on_writing = [], 0, None
 
     def _forget_runs_with(self, written: Iterable[bytes]) -> None:
         for key in written:
-            at = bisect_right(self.runs, key, key=_low)
+            at = bisect_right(self.runs, key, key=_lowest_key_of)
             while at and key <= self.runs[at - 1].high:
                 at -= 1
                 run = self.runs.pop(at)
-                self._size_bytes -= _RUN_BYTES + len(run.low) + len(run.high)
+                self._size_bytes -= _RUN_OVERHEAD_BYTES + len(run.low) + len(run.high)
 
 
 class SkippingScan:
     """One scan of the storage keys from `begin` to `end`, which leaves out records that were dead at `horizon_ms`."""
 
     def __init__(self, known: DeadRuns, begin: bytes, end: bytes, reverse: bool, horizon_ms: int) -> None:
-        self._known = known
+        self._known_runs = known
         self._begin, self._end = begin, end
-        self._reverse = reverse
+        self._is_reverse = reverse
         self._horizon_ms = horizon_ms
         self.digest = 0
         """The XOR of the digests of the records left out."""
         self._last_skipped_key = b""
         """The last key that was left out."""
-        self._first = b""
+        self._run_first_key = b""
         """The first key of the current run of deleted or expired records, or empty if the previous record was not left
         out.
         """
         self._run_digest = 0
-        """The XOR of the digests of the run's records after `_first`."""
+        """The XOR of the digests of the run's records after `_run_first_key`."""
         self._first_digest = self._run_record_count = self._dead_ms = 0
 
     def records(
@@ -94,14 +94,14 @@ class SkippingScan:
         """Yield the records that `scan(begin, end, reverse)` finds, except those that `leave_out` has jumped over."""
         begin, end = self._begin, self._end
         while begin < end:
-            for key, stored in scan(begin, end, self._reverse):
+            for key, stored in scan(begin, end, self._is_reverse):
                 self._last_skipped_key = b""
                 yield key, stored
                 if not self._last_skipped_key:
-                    self._first = b""
+                    self._run_first_key = b""
                 elif self._last_skipped_key != key:
                     begin, end = (
-                        (begin, self._last_skipped_key) if self._reverse else (self._last_skipped_key + b"\x00", end)
+                        (begin, self._last_skipped_key) if self._is_reverse else (self._last_skipped_key + b"\x00", end)
                     )
                     break
             else:
@@ -113,19 +113,19 @@ class SkippingScan:
         """
         self.digest ^= digest
         run = self._run_from(key)
-        if self._first:
+        if self._run_first_key:
             self._run_record_count, self._dead_ms = self._run_record_count + 1, max(self._dead_ms, dead_ms)
             self._run_digest ^= digest
             if run is not None or self._run_record_count == RUN_RECORDS:
-                self._known.add(self._finished_run(key, digest))
-                self._first = b""
+                self._known_runs.add(self._finished_run(key, digest))
+                self._run_first_key = b""
         while run is not None:
-            self.digest ^= run.digest_down if self._reverse else run.digest_up
-            key, dead_ms = run.low if self._reverse else run.high, run.dead_ms
+            self.digest ^= run.digest_down if self._is_reverse else run.digest_up
+            key, dead_ms = run.low if self._is_reverse else run.high, run.dead_ms
             digest ^= run.digest_up ^ run.digest_down
             run = self._run_from(key)
-        if not self._first:
-            self._first, self._first_digest, self._run_digest, self._run_record_count, self._dead_ms = (
+        if not self._run_first_key:
+            self._run_first_key, self._first_digest, self._run_digest, self._run_record_count, self._dead_ms = (
                 key,
                 digest,
                 0,
@@ -137,18 +137,18 @@ class SkippingScan:
 
     def _finished_run(self, last: bytes, last_digest: int) -> Run:
         back = self._run_digest ^ self._first_digest ^ last_digest
-        if self._reverse:
-            return Run(last, self._first, back, self._run_digest, self._dead_ms)
-        return Run(self._first, last, self._run_digest, back, self._dead_ms)
+        if self._is_reverse:
+            return Run(last, self._run_first_key, back, self._run_digest, self._dead_ms)
+        return Run(self._run_first_key, last, self._run_digest, back, self._dead_ms)
 
     def _run_from(self, key: bytes) -> Run | None:
         """Return the known run of dead records that begins at `key` in the scan's direction, if the scan may leave out
         all of it.
         """
-        runs = self._known.runs
-        at = bisect_left(runs, key, key=_low) - self._reverse
+        runs = self._known_runs.runs
+        at = bisect_left(runs, key, key=_lowest_key_of) - self._is_reverse
         if not 0 <= at < len(runs):
             return None
         run = runs[at]
         is_inside = self._begin <= run.low and run.high < self._end and run.dead_ms <= self._horizon_ms
-        return run if is_inside and key == (run.high if self._reverse else run.low) else None
+        return run if is_inside and key == (run.high if self._is_reverse else run.low) else None

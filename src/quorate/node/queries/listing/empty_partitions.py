@@ -16,7 +16,7 @@ from typing import Final
 
 from quorate.base.feature_level import LEVEL_0_12
 from quorate.base.limits import MIB
-from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.dynamo.ring.view import BucketView
 from quorate.interface.store import KeysRequest
 from quorate.net.messages import Status
@@ -28,21 +28,23 @@ from quorate.node.queries.listing.scanner import Scanner
 REMEMBERED_BYTES_MAX: Final = 2 * MIB
 
 
-class Survey:
+class RootSurvey:
     """The Merkle roots of all partitions on each member, at the start of a page."""
 
     def __init__(self, roots: list[bytes], when_empty: list[bytearray]) -> None:
-        self._members = list(zip(roots, when_empty, strict=True))
-        changed = reduce(or_, [int.from_bytes(now) ^ int.from_bytes(then) for now, then in self._members])
-        self._occupied = list(compress(count(), array("Q", changed.to_bytes(len(roots[0])))))
+        self._roots_now_and_when_empty = list(zip(roots, when_empty, strict=True))
+        changed = reduce(
+            or_, [int.from_bytes(now) ^ int.from_bytes(then) for now, then in self._roots_now_and_when_empty]
+        )
+        self._occupied_partitions = list(compress(count(), array("Q", changed.to_bytes(len(roots[0])))))
 
     def occupied(self, partitions: range) -> list[int]:
         """Return those of `partitions` that may have keys to list."""
-        return [partition for partition in self._occupied if partition in partitions]
+        return [partition for partition in self._occupied_partitions if partition in partitions]
 
     def note_empty(self, partition: int) -> None:
         root = slice(8 * partition, 8 * partition + 8)
-        for now, then in self._members:
+        for now, then in self._roots_now_and_when_empty:
             then[root] = now[root]
 
 
@@ -56,14 +58,14 @@ class EmptyPartitions(Component):
     def __init__(self, node: NodeContext, scanner: Scanner) -> None:
         super().__init__(node)
         self._scanner = scanner
-        self._roots = struct.Struct(f">{node.view.ring.partitions}Q")
-        self._when_empty: dict[object, list[bytearray]] = {}
+        self._roots_struct = struct.Struct(f">{node.view.ring.partitions}Q")
+        self._roots_when_empty: dict[object, list[bytearray]] = {}
         """For each recent listing, the Merkle roots that the partitions had when that listing found them empty."""
         self._surveyed_ms = 0
-        self._sets_of = lru_cache(16)(_replica_sets_of)
-        serve(self._peers, RootsAsk, self._answer_roots_ask)
+        self._cached_replica_sets = lru_cache(16)(_replica_sets_of)
+        serve_questions(self._peers, RootsAsk, self._answer_roots_ask)
 
-    async def survey(self, request: KeysRequest, timeout_ms: float) -> Survey | None:
+    async def survey(self, request: KeysRequest, timeout_ms: float) -> RootSurvey | None:
         """Ask the bucket's replicas for their Merkle roots. None if no partition can be skipped now."""
         view, version = self._view, self._view.version
         if view.level < LEVEL_0_12 or view.ring.transition is not None:
@@ -73,30 +75,32 @@ class EmptyPartitions(Component):
             return None
         ask = partial(RootsAsk, ring_version=version, bucket=request.bucket)
         found = await answers_with_own(self._peers, others, ask, timeout_ms, self._answer_roots_ask)
-        roots = [found[member].roots for member in sorted(found) if len(found[member].roots) == self._roots.size]
+        roots = [found[member].roots for member in sorted(found) if len(found[member].roots) == self._roots_struct.size]
         if len(roots) <= len(others) or view.version != version:
             return None
         before_ms, self._surveyed_ms = self._surveyed_ms, self._ports.clock.wall_ms()
         if self._surveyed_ms < before_ms:
-            self._when_empty.clear()  # The clock was ahead, so live keys may have looked expired.
+            self._roots_when_empty.clear()  # The clock was ahead, so live keys may have looked expired.
         listing = version, request.bucket, request.prefix, request.start, request.stop, request.among, request.deleted
-        when_empty = self._when_empty.pop(listing, None) or [bytearray(len(one)) for one in roots]
-        self._when_empty[listing] = when_empty
-        while len(self._when_empty) * len(roots) * self._roots.size > REMEMBERED_BYTES_MAX:
-            del self._when_empty[next(iter(self._when_empty))]
-        return Survey(roots, when_empty)
+        when_empty = self._roots_when_empty.pop(listing, None) or [bytearray(len(one)) for one in roots]
+        self._roots_when_empty[listing] = when_empty
+        while len(self._roots_when_empty) * len(roots) * self._roots_struct.size > REMEMBERED_BYTES_MAX:
+            del self._roots_when_empty[next(iter(self._roots_when_empty))]
+        return RootSurvey(roots, when_empty)
 
     def _replica_sets(self, bucket: bytes, among: tuple[bytes, ...] = ()) -> dict[tuple[int, ...], int]:
         """Return the distinct replica sets that a listing of `bucket` asks, each with one partition that it stores."""
         listed = self._view.listed(bucket, among)
-        return {replicas: partition for view in listed for replicas, partition in self._sets_of(view).items()}
+        return {
+            replicas: partition for view in listed for replicas, partition in self._cached_replica_sets(view).items()
+        }
 
     async def _answer_roots_ask(self, ask: RootsAsk) -> RootsReply:
         if not await self._storage.tails.applied(ask.bucket) or not self._has_exact_roots(ask):
             return RootsReply(ask.id, Status.NOT_READY, b"")
         forests = [forest.roots for forest in self._storage.trees.forests.values()]
         roots = reduce(lambda left, right: list(map(xor, left, right)), forests)
-        return RootsReply(ask.id, Status.OK, self._roots.pack(*roots))
+        return RootsReply(ask.id, Status.OK, self._roots_struct.pack(*roots))
 
     def _has_exact_roots(self, ask: RootsAsk) -> bool:
         if not self._view.serves or self._view.version != ask.ring_version or self._read_only_mode.broken:

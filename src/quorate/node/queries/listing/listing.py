@@ -48,7 +48,7 @@ from quorate.base.limits import (
 )
 from quorate.base.ranges import STORAGE_KEY_BYTES_MAX
 from quorate.dynamo.gossip.answers import Answers, GatherOperation
-from quorate.dynamo.quorum.get_operation import NO_ROOM
+from quorate.dynamo.quorum.get_operation import NO_MEMORY_ERROR
 from quorate.dynamo.requests import GetRequest, GetResult
 from quorate.dynamo.versions.record import decode_record
 from quorate.interface.store import OTHER_SEGMENT, KeysPage, KeysRequest, partitions_of_segment
@@ -56,8 +56,8 @@ from quorate.metadata.users import covers
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, pause, together
 from quorate.node.common.context import NodeContext
-from quorate.node.common.requests.get import result_of, without_unread
-from quorate.node.queries.listing.empty_partitions import EmptyPartitions, Survey
+from quorate.node.common.requests.get import result_of, without_expired_in_context
+from quorate.node.queries.listing.empty_partitions import EmptyPartitions, RootSurvey
 from quorate.node.queries.listing.messages import (
     UNKNOWN_DIGEST,
     Scan,
@@ -70,15 +70,15 @@ from quorate.node.queries.listing.scanner import Scanner
 from quorate.storage.record_cache import Stored
 from quorate.values.versions.algebra import resolve_last_write_wins
 
-SETTLED_MS: Final = 500
+DELETE_SETTLED_MS: Final = 500
 """A delete that is at least this old has normally reached all replicas."""
 _TEMPORARY_STATUSES: Final = (Status.NOT_READY, Status.STALE_RING)
 
-Place = tuple[int, bytes]
+WalkPosition = tuple[int, bytes]
 """A position in the walk: (partition, the key at which to continue)."""
 Candidate = tuple[int, bytes, int]
 """A key that may belong in the page: (partition, key, digest). The digest is `UNKNOWN_DIGEST` if replicas differ."""
-Found = dict[bytes, GetResult | None]
+LiveKeys = dict[bytes, GetResult | None]
 """The live keys, with their values if those were requested."""
 
 
@@ -131,14 +131,14 @@ class Listing:
         """The members that have failed to answer. They are not asked again for this page."""
         self._lagging_replicas: list[int] = []
         """Those of `_silent_replicas` that are up, but are still catching up or have a newer ring than this node."""
-        self._leaves_out = not request.deleted
+        self._skips_dead_records = not request.deleted
         self._differed_at: bytes | None = None
         """The key at which the replicas' lists ended when they last disagreed on which deleted records they had
         skipped.
         """
-        self._width = SCAN_PARTITIONS_MAX
+        self._partitions_per_request = SCAN_PARTITIONS_MAX
         """How many partitions the next request asks for. It shrinks if replies cover only a few."""
-        self._survey: Survey | None = None
+        self._root_survey: RootSurvey | None = None
 
     async def page(self, empty: EmptyPartitions) -> KeysPage | Failure:
         """Collect the page of keys, or return why that has failed."""
@@ -149,11 +149,11 @@ class Listing:
         if len(self._request.prefix) > KEY_BYTES_MAX:
             return KeysPage([], "")  # No key can have this prefix, and peers would refuse it.
         if not (self._request.cursor or self._next_key) and len(self._partitions_left()) > SCAN_PARTITIONS_MAX:
-            self._survey = await empty.survey(self._request, min(LIST_PAGE_MS, self._timeout_ms / 4))
+            self._root_survey = await empty.survey(self._request, min(LIST_PAGE_MS, self._timeout_ms / 4))
         if not self._skip_empty():
             return KeysPage([], "")
         began = self._partition, self._next_key
-        failure = await self._walk()
+        failure = await self._fill_page()
         self._release_registers()
         self._node.load.memory.end_read(self._counted_bytes)
         if failure is not None and (self._partition, self._next_key) == began:
@@ -164,16 +164,16 @@ class Listing:
             keys = [canonical_name(*split_listed_key(ALL_BUCKETS, key)) for key in keys]
         return KeysPage(keys, cursor, self._results)
 
-    async def _walk(self) -> Failure | None:
+    async def _fill_page(self) -> Failure | None:
         """Add keys to the page until it is full, its time is up, or no partition is left."""
         while not isinstance(answers := await self._ask_replicas(), Failure):
             if self._note_silent(answers):
                 continue  # Each retry has fewer members to ask, so the retries end.
-            if merged := self._merge(answers):
-                if failure := await self._decide(*merged):
+            if merged := self._merge_answers(answers):
+                if failure := await self._read_and_add(*merged):
                     return failure
                 full = len(self._found_keys) >= self._limit or self._read_bytes >= RANGE_BYTES_MAX
-                if not self._skip_empty() or full or self._is_late() or not self._count_bytes():
+                if not self._skip_empty() or full or self._is_page_time_up() or not self._charge_memory_budget():
                     return None
             await pause(self._node.ports, 0)
         return answers
@@ -181,15 +181,15 @@ class Listing:
     def _partitions_left(self) -> Sequence[int]:
         """The current partition, and the later ones that may have keys."""
         later = range(self._partition + 1, self._last_partition + 1)
-        if self._survey is None:
+        if self._root_survey is None:
             return range(self._partition, later.stop)
-        return [self._partition, *self._survey.occupied(later)]
+        return [self._partition, *self._root_survey.occupied(later)]
 
     def _skip_empty(self) -> bool:
         """Advance to the next partition that may have keys. Returns False if the walk has ended."""
         end = self._last_partition + 1
-        if self._survey is not None and not self._next_key:
-            self._partition = min(self._survey.occupied(range(self._partition, end)), default=end)
+        if self._root_survey is not None and not self._next_key:
+            self._partition = min(self._root_survey.occupied(range(self._partition, end)), default=end)
         return self._partition < end
 
     def _begin_walk(self) -> None:
@@ -233,25 +233,25 @@ class Listing:
         """Ask R replicas of each of the next partitions."""
         positions: dict[int, list[ScanPosition]] = {}
         self._asked_replicas = {}
-        for partition in self._partitions_left()[: self._width]:
-            chosen = self._choose(partition)
+        for partition in self._partitions_left()[: self._partitions_per_request]:
+            chosen = self._choose_replicas(partition)
             if isinstance(chosen, Failure):
                 if self._asked_replicas:
                     break  # The partitions before this one can be listed, so the page may end here.
                 return chosen
             self._asked_replicas[partition] = chosen
-            position = self._position(partition)
+            position = self._remaining_range(partition)
             for member in chosen:
                 positions.setdefault(member, []).append(position)
         # Leave half of the time for asking others, in case these members do not answer.
         remaining_ms = int(min(self._deadline_ms - self._node.ports.clock.monotonic_ms(), self._timeout_ms / 2))
         if remaining_ms <= 0:
-            return self._node.peers.too_few_replicas(
+            return self._node.peers.too_few_replicas_failure(
                 "the keys could not be listed in time", [*self._silent_replicas], self._lagging_replicas, 0
             )
-        return await Wait[Answers](partial(self._send, positions, remaining_ms))
+        return await Wait[Answers](partial(self._send_scans, positions, remaining_ms))
 
-    def _choose(self, partition: int) -> list[int] | Failure:
+    def _choose_replicas(self, partition: int) -> list[int] | Failure:
         """Choose R replicas of the partition for each bucket that is being listed."""
         node = self._node
         asked: dict[int, bool] = {}
@@ -267,11 +267,13 @@ class Listing:
             if len(chosen) < bucket.r and missing:
                 lagging = self._lagging_replicas if readable else [*self._lagging_replicas, node.ports.number]
                 spare = max(0, len(placement.read_replicas) - bucket.r)
-                return node.peers.too_few_replicas(f"partition {partition} cannot be listed", missing, lagging, spare)
+                return node.peers.too_few_replicas_failure(
+                    f"partition {partition} cannot be listed", missing, lagging, spare
+                )
             asked.update(dict.fromkeys(chosen[: bucket.r], True))
         return list(asked)
 
-    def _position(self, partition: int) -> ScanPosition:
+    def _remaining_range(self, partition: int) -> ScanPosition:
         """The part of a partition that has not been listed yet."""
         begin, end = self._begin, self._end
         if partition == self._partition and self._next_key:
@@ -281,13 +283,13 @@ class Listing:
                 begin = max(begin, self._next_key)
         return ScanPosition(partition, begin, end)
 
-    def _after(self, partition: int, key: bytes) -> Place:
+    def _position_after(self, partition: int, key: bytes) -> WalkPosition:
         """The position that follows `key`."""
         if not self._request.reverse:
             return partition, key + b"\x00"
         return (partition, key) if key > self._begin else (partition + 1, b"")
 
-    def _send(
+    def _send_scans(
         self, positions: dict[int, list[ScanPosition]], remaining_ms: int, done: Callable[[Answers], None]
     ) -> None:
         node = self._node
@@ -305,7 +307,7 @@ class Listing:
                 self._limit - len(self._found_keys) + 1,
                 now_ms,
                 self._request.reverse,
-                max(0, now_ms - SETTLED_MS) if self._leaves_out else 0,
+                max(0, now_ms - DELETE_SETTLED_MS) if self._skips_dead_records else 0,
             )
         gather.send(questions)
         if (own := questions.get(node.ports.number)) is not None:
@@ -368,7 +370,7 @@ class Listing:
             ]
         return bool(silent)
 
-    def _merge(self, answers: Answers) -> tuple[list[Candidate], Place] | None:
+    def _merge_answers(self, answers: Answers) -> tuple[list[Candidate], WalkPosition] | None:
         """Merge the replicas' lists for each partition, up to the last key that all R lists cover. Returns None if the
         request must be repeated."""
         listed: dict[int, dict[int, ScannedPartition]] = {}
@@ -378,7 +380,7 @@ class Listing:
                     listed.setdefault(scanned.partition, {})[member] = scanned
         room = self._limit - len(self._found_keys)
         candidates: list[Candidate] = []
-        reached: Place | None = None
+        reached: WalkPosition | None = None
         for partition, asked in self._asked_replicas.items():
             found = [listed.get(partition, {}).get(member) for member in asked]
             whole = [scanned for scanned in found if scanned is not None]
@@ -390,21 +392,21 @@ class Listing:
                     break
                 # The replicas skipped different deleted records. One may just have cached fewer of them (`dead_runs`),
                 # so ask again while that makes progress. Otherwise have them list every key.
-                self._leaves_out = end is not None and end != self._differed_at and not self._is_late()
+                self._skips_dead_records = end is not None and end != self._differed_at and not self._is_page_time_up()
                 self._differed_at = end
                 return None
             candidates += (more := self._candidates(partition, merged))
             is_whole = end is None and not (partition == self._partition and self._next_key)
-            if self._survey is not None and is_whole and not more:
-                self._survey.note_empty(partition)
-            reached = (partition + 1, b"") if end is None else self._after(partition, end)
+            if self._root_survey is not None and is_whole and not more:
+                self._root_survey.note_empty(partition)
+            reached = (partition + 1, b"") if end is None else self._position_after(partition, end)
             if end is not None or len(candidates) > room:
                 break
         assert reached is not None, "every replica lists at least the first partition that it was asked for"
-        self._width = min(SCAN_PARTITIONS_MAX, 2 * (reached[0] - self._partition + 1))
+        self._partitions_per_request = min(SCAN_PARTITIONS_MAX, 2 * (reached[0] - self._partition + 1))
         return candidates, reached
 
-    def _is_late(self) -> bool:
+    def _is_page_time_up(self) -> bool:
         return self._node.ports.clock.monotonic_ms() - self._started_ms >= LIST_PAGE_MS
 
     def _candidates(self, partition: int, merged: list[ScannedKey]) -> list[Candidate]:
@@ -430,9 +432,9 @@ class Listing:
                 candidates.append((partition, item.key, item.digest))
         return candidates
 
-    async def _decide(self, candidates: list[Candidate], reached: Place) -> Failure | None:
+    async def _read_and_add(self, candidates: list[Candidate], reached: WalkPosition) -> Failure | None:
         """Read the keys on which replicas differ, or all keys if values are wanted. Then add them to the page."""
-        found: Found = {}
+        found: LiveKeys = {}
         doubtful: list[bytes] = []
         for index, (partition, key, digest) in enumerate(candidates, start=1):
             agreed = digest != UNKNOWN_DIGEST
@@ -446,7 +448,7 @@ class Listing:
                 or len(doubtful) >= max(self._limit, LISTED_READS_MAX)
                 or self._read_bytes >= RANGE_BYTES_MAX
             ):
-                candidates, reached = candidates[:index], self._after(partition, key)
+                candidates, reached = candidates[:index], self._position_after(partition, key)
                 break
         self._release_registers()
         if failure := await self._read_with_quorum(doubtful, found):
@@ -472,13 +474,13 @@ class Listing:
             return None
         self._read_bytes += len(stored[2])
         bucket = node.view.bucket(name)
-        if bucket.shows_one:
+        if bucket.reads_latest_only:
             record = resolve_last_write_wins(record)
         now_ms = node.ports.clock.wall_ms()
         result = result_of(record, stored_key, now_ms, bucket.serialised)
-        return without_unread(node, stored_key, record, result, now_ms)
+        return without_expired_in_context(node, stored_key, record, result, now_ms)
 
-    async def _read_with_quorum(self, keys: list[bytes], found: Found) -> Failure | None:
+    async def _read_with_quorum(self, keys: list[bytes], found: LiveKeys) -> Failure | None:
         """Read `keys` with a quorum, some at a time, and add those that hold a value to `found`."""
         failures: list[Failure] = []
 
@@ -495,15 +497,15 @@ class Listing:
             self._node.get(GetRequest(*split_listed_key(self._request.bucket, key), 0, timeout_ms), on_result)
 
         for first in range(0, len(keys), LISTED_READS_MAX):
-            if not self._count_bytes():
-                return Failure("overloaded", NO_ROOM, [], 1_000)
+            if not self._charge_memory_budget():
+                return Failure("overloaded", NO_MEMORY_ERROR, [], 1_000)
             remaining_ms = max(1, int(self._deadline_ms - self._node.ports.clock.monotonic_ms()))
             await together(Wait(partial(get, key, remaining_ms)) for key in keys[first : first + LISTED_READS_MAX])
             if failures:
                 return failures[0]
         return None
 
-    def _add_to_page(self, candidates: list[Candidate], found: Found, reached: Place) -> None:
+    def _add_to_page(self, candidates: list[Candidate], found: LiveKeys, reached: WalkPosition) -> None:
         """Add the live keys to the page, up to its limit, and advance the walk."""
         for index, (partition, key, _) in enumerate(candidates, start=1):
             if key not in found:
@@ -514,11 +516,11 @@ class Listing:
                 self._results.append(result)
             if len(self._found_keys) == self._limit:
                 if index < len(candidates):
-                    reached = self._after(partition, key)
+                    reached = self._position_after(partition, key)
                 break
         self._partition, self._next_key = reached
 
-    def _count_bytes(self) -> bool:
+    def _charge_memory_budget(self) -> bool:
         """Charge the page's values to the memory budget for clients. Returns False if there is no room."""
         more = self._read_bytes - self._counted_bytes
         if more and not self._node.load.memory.begin_read(more):

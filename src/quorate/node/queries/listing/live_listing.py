@@ -21,7 +21,7 @@ from quorate.node.queries.listing.empty_partitions import EmptyPartitions
 from quorate.node.queries.listing.listing import Listing
 from quorate.node.queries.listing.scanner import Scanner
 
-REPLACED: Final = "the bucket was deleted or replaced during this listing. Start again without a cursor"
+BUCKET_REPLACED_TEXT: Final = "the bucket was deleted or replaced during this listing. Start again without a cursor"
 RESTARTS_MAX: Final = 3
 
 
@@ -32,19 +32,19 @@ def list_page(
     request: KeysRequest,
     reply: Callable[[KeysPage | Failure], None],
 ) -> None:
-    run(_page(node, scanner, empty, request, RESTARTS_MAX), reply)
+    run(_list_live_page(node, scanner, empty, request, RESTARTS_MAX), reply)
 
 
-async def _page(
+async def _list_live_page(
     node: NodeContext, scanner: Scanner, empty: EmptyPartitions, request: KeysRequest, restarts: int
 ) -> KeysPage | Failure:
     view, clock = node.view, node.ports.clock
-    table, version, tag = view.bucket_epochs, view.version, _tag(node, request.bucket)
+    table, version, tag = view.bucket_epochs, view.version, _epoch_tag(node, request.bucket)
     position, dot, number = request.cursor.partition(".")
     if dot and not (position and number.isdecimal()):
         position = "?"  # An invalid position, so that `Listing` reports a malformed cursor.
     elif request.cursor and dot + number != tag:
-        return Failure("caller", REPLACED)
+        return Failure("caller", BUCKET_REPLACED_TEXT)
     ends_ms = clock.monotonic_ms() + (request.timeout_ms or node.ports.options.request_timeout_ms)
     stored = request.bucket if request.bucket == ALL_BUCKETS else table.live(request.bucket)
     page = await Listing(node, scanner, replace(request, bucket=stored, cursor=position)).page(empty)
@@ -53,13 +53,13 @@ async def _page(
     outdated = view.bucket_epochs is not table or (isinstance(page, Failure) and view.version != version)
     left_ms = int(ends_ms - clock.monotonic_ms())
     if outdated and restarts and left_ms > 0:
-        return await _page(node, scanner, empty, replace(request, timeout_ms=left_ms), restarts - 1)
-    if tag != _tag(node, request.bucket):
-        return Failure("caller", REPLACED)
+        return await _list_live_page(node, scanner, empty, replace(request, timeout_ms=left_ms), restarts - 1)
+    if tag != _epoch_tag(node, request.bucket):
+        return Failure("caller", BUCKET_REPLACED_TEXT)
     return replace(page, cursor=page.cursor + tag) if isinstance(page, KeysPage) and page.cursor else page
 
 
-def _tag(node: NodeContext, bucket: bytes) -> str:
+def _epoch_tag(node: NodeContext, bucket: bytes) -> str:
     table = node.view.bucket_epochs
     number = table.swapped if bucket == ALL_BUCKETS else table.entry(bucket).live
     return f".{number}" if number else ""

@@ -37,8 +37,8 @@ from quorate.node.queries.listing.messages import (
 from quorate.replica.bucket_ranges import live_records
 from quorate.replica.retries.deduplication import attempts_in_doubt
 from quorate.storage.envelope import unpack
-from quorate.storage.scans import ScanQueue, Slice
-from quorate.values.expiry.key_epochs import lives
+from quorate.storage.scans import ScanQueue, ScanSlice
+from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.registers.registers import is_being_written
 from quorate.values.versions.algebra import resolve_last_write_wins
 from quorate.values.versions.contexts import context_of
@@ -65,14 +65,14 @@ def _listed_name(listed: bytes, stored_key: bytes) -> bytes:
     return stored_key[2:] if listed == ALL_BUCKETS else split_storage_key(stored_key)[2]
 
 
-def _dead_ms(record: Record, horizon_ms: int) -> int:
+def _dead_since_ms(record: Record, horizon_ms: int) -> int:
     """Return a Unix time since which `record` has been deleted or expired, and unchanged. Returns 0 if the record was
     still live at `horizon_ms`, or was written later.
     """
     written_ms = context_of(record).time >> LOGICAL_BITS
-    if written_ms > horizon_ms or lives(record, horizon_ms):
+    if written_ms > horizon_ms or has_live_value(record, horizon_ms):
         return 0
-    return horizon_ms if lives(record, written_ms) else written_ms
+    return horizon_ms if has_live_value(record, written_ms) else written_ms
 
 
 class Scanner:
@@ -85,8 +85,8 @@ class Scanner:
         self._partitions = node.view.ring.partitions
         self._send = node.ports.transport.send
         self._dead_runs = DeadRuns(node.storage.commits)
-        self._dead_version = 0
-        self._queue = ScanQueue(node.ports)
+        self._dead_runs_ring_version = 0
+        self._scan_queue = ScanQueue(node.ports)
 
     def when_ready(self, bucket: bytes, then: Callable[[Status], None]) -> None:
         """Call `then(Status.OK)` once all accepted writes of `bucket` are applied, and the scan is first in the
@@ -94,7 +94,7 @@ class Scanner:
 
         def on_applied(is_applied: bool) -> None:
             if is_applied:
-                self._queue.run(lambda may_run: then(Status.OK if may_run else Status.OVERLOADED))
+                self._scan_queue.run(lambda may_run: then(Status.OK if may_run else Status.OVERLOADED))
             else:
                 then(Status.NOT_READY)
 
@@ -107,13 +107,15 @@ class Scanner:
         buckets are listed too, because a majority may not have accepted the delete. Raises `StorageError`.
         """
         self._storage.commits.flush()
-        if self._dead_version != self._view.version:  # A bucket's properties decide which of its records are dead.
+        if (
+            self._dead_runs_ring_version != self._view.version
+        ):  # A bucket's properties decide which of its records are dead.
             self._dead_runs.clear()
-            self._dead_version = self._view.version
+            self._dead_runs_ring_version = self._view.version
         now_ms = message.now_ms or self._node.ports.clock.wall_ms()
         found: list[ScannedPartition] = []
         budget = _ScanBudget(message.limit)
-        time = Slice(self._node.ports.engine)
+        time = ScanSlice(self._node.ports.engine)
         for position in message.positions:
             if budget.is_spent() or (found and time.is_over()):
                 break
@@ -133,9 +135,9 @@ class Scanner:
         dead: ScannedKey | None = None
         mixed = bucket == ALL_BUCKETS and view.has_bucket_epochs
         engine = self._node.ports.engine
-        scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(self._rows, message.limit)
+        scan = partial(live_records, engine, view.bucket_epochs) if mixed else partial(self._scan_rows, message.limit)
         crossing = SkippingScan(self._dead_runs, begin, end, message.reverse, message.horizon_ms)
-        time = Slice(engine)
+        time = ScanSlice(engine)
         for stored_key, stored in crossing.records(scan):
             if budget.is_spent() or (time.ends_before_row() and (keys or dead is not None)):
                 return ScannedPartition(partition, keys if dead is None else [*keys, dead], False, crossing.digest)
@@ -148,8 +150,8 @@ class Scanner:
             if mixed and not view.bucket_epochs.is_live(bucket_of_storage_key(stored_key)):
                 dead = ScannedKey(found.key, found.digest, False)
                 continue
-            dead_ms = 0 if record is None or found.live else _dead_ms(record, message.horizon_ms)
-            if is_register and not self._is_vote(stored_key):
+            dead_ms = 0 if record is None or found.live else _dead_since_ms(record, message.horizon_ms)
+            if is_register and not self._counts_as_vote(stored_key):
                 found = ScannedKey(found.key, UNKNOWN_DIGEST, found.live)
             elif dead_ms and not (is_register and view.bucket_of(stored_key).placements[partition].sides):
                 # Skip the dead record, except a `conflicts=none` key in a moving partition. Such a key needs a get,
@@ -163,7 +165,7 @@ class Scanner:
                 budget.keys -= found.live
         return ScannedPartition(partition, keys, True, crossing.digest)
 
-    def _rows(self, limit: int, begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
+    def _scan_rows(self, limit: int, begin: bytes, end: bytes, reverse: bool) -> Iterator[tuple[bytes, bytes]]:
         """Scan a range of stored records. A long forward scan reads ahead. Otherwise its time would run out after a few
         keys, and each of those short lists would cost a round trip between nodes.
         """
@@ -172,7 +174,7 @@ class Scanner:
             return engine.scan(Space.DATA, begin, end, reverse)
         return engine.bulk_scan(Space.DATA, begin, end, caches=True)
 
-    def _is_vote(self, key: bytes) -> bool:
+    def _counts_as_vote(self, key: bytes) -> bool:
         """True if this node's copy of a `conflicts=none` key is durable, and counts towards a Paxos majority."""
         return key not in self._storage.registers.syncing and not self._storage.registers.abstains(key)
 
@@ -192,7 +194,7 @@ class Scanner:
             if self._view.bucket(bucket).last_write_wins:
                 # Resolve the siblings as a get would. They may date from before the bucket became last-write-wins.
                 record = resolve_last_write_wins(record)
-            return ScannedKey(key, digest, lives(record, now_ms)), record
+            return ScannedKey(key, digest, has_live_value(record, now_ms)), record
         except DamagedRecord:
             self._storage.records.on_damaged(stored_key)
             return ScannedKey(key, UNKNOWN_DIGEST, True), None

@@ -29,22 +29,22 @@ from quorate.node.common.expired_fields import drop_expired_fields, hides_expire
 from quorate.storage.commit_queue import no_waiter
 from quorate.storage.element_types import Expiry, Paged
 from quorate.storage.envelope import unpack
-from quorate.storage.scans import Slice, first_rows
+from quorate.storage.scans import ScanSlice, first_rows
 from quorate.values.elements.elements import HASH
 from quorate.values.expiry.fields import summary_of
 from quorate.values.plain.results import got
 
-ROWS: Final = b"expiries "
+ROW_KEY_PREFIX: Final = b"expiries "
 """The prefix of the expiry rows' keys. It is followed by the run's id, the expiry time and the storage key."""
-CHECK_MS: Final = 100
+CHECK_INTERVAL_MS: Final = 100
 _RETRY_MS: Final = 1_000
-_LATE_MS: Final = 10_000
+_ARRIVAL_DELAY_MS_MAX: Final = 10_000
 """No expiry is announced for a record that arrives more than this long after it has expired."""
-_FIRED_MAX: Final = 100_000
-_END: Final = b"\xff\xff\xff"
-_KEY: Final = b"k"
-_FIELD: Final = b"f"
-"""A row's value is `_KEY` if the whole key expires, and `_FIELD` if a field of a hash does."""
+_FIRED_ROWS_MAX: Final = 100_000
+_END_OF_KEYS: Final = b"\xff\xff\xff"
+_KEY_EXPIRES: Final = b"k"
+_FIELD_EXPIRES: Final = b"f"
+"""A row's value is `_KEY_EXPIRES` if the whole key expires, and `_FIELD_EXPIRES` if a field of a hash does."""
 
 
 def _field_expiries_in(found: GetResult) -> list[int]:
@@ -59,49 +59,49 @@ def _expiries_in(found: GetResult) -> set[int]:
     return {value.expiry_ms for value in ([found.collection] if found.collection else found.siblings)} - {0}
 
 
-class Expiries:
+class ExpiryTimers:
     """Stores a timer for each key or hash field with a TTL while any node listens, and announces each expiry."""
 
     def __init__(self, node: NodeContext, announce: Callable[[bytes, bytes, Iterable[Event]], None]) -> None:
         self._node, self._announce = node, announce
         self._ports, self._commits = node.ports, node.storage.commits
-        self._run = b""
+        self._run_prefix = b""
         """The key prefix of the expiry rows that belong to the current period of listening. Empty while no node
         listens.
         """
-        self._since_ms = self._next_ms = 0
-        """`_since_ms` is when the current period of listening began, and `_next_ms` is a lower bound on its earliest
-        expiry.
+        self._since_ms = self._next_due_ms = 0
+        """`_since_ms` is when the current period of listening began, and `_next_due_ms` is a lower bound on its
+        earliest expiry.
         """
-        self._scan_position = _END
+        self._scan_position = _END_OF_KEYS
         self._fired_rows: set[bytes] = set()
         """The expiry rows that became due before the initial scan reached their keys. The scan must not add them again.
         """
-        self._removed = ROWS
+        self._removed_up_to = ROW_KEY_PREFIX
         """The key up to which the expiry rows from earlier periods of listening have been deleted."""
-        self._scan_task = node.ports.tasks.add("expiry-scan", self._scan)
+        self._scan_task = node.ports.tasks.add("expiry-scan", self._scan_stored_keys)
         self._fire_task = node.ports.tasks.add("expiry-events", self._fire_due)
-        node.storage.cold_reads.write_rows.append(lambda key: [(Space.DATA, key)] if self._run else [])
+        node.storage.cold_reads.write_rows.append(lambda key: [(Space.DATA, key)] if self._run_prefix else [])
 
     def switch(self, on: bool) -> None:
         """Start or stop keeping expiry timers."""
-        if on == bool(self._run):
+        if on == bool(self._run_prefix):
             return
-        self._run = ROWS + self._ports.rng.token_bytes(8) if on else b""
-        self._since_ms = self._next_ms = self._ports.clock.wall_ms()
-        self._scan_position, self._commits.observe = (b"", self._on_writes) if on else (_END, None)
-        self._removed = ROWS
-        self._fire_task.wake(CHECK_MS)
+        self._run_prefix = ROW_KEY_PREFIX + self._ports.rng.token_bytes(8) if on else b""
+        self._since_ms = self._next_due_ms = self._ports.clock.wall_ms()
+        self._scan_position, self._commits.observe = (b"", self._on_writes) if on else (_END_OF_KEYS, None)
+        self._removed_up_to = ROW_KEY_PREFIX
+        self._fire_task.wake(CHECK_INTERVAL_MS)
         self._scan_task.wake()
 
-    def _row(self, due_ms: int, key: bytes) -> bytes:
-        return self._run + due_ms.to_bytes(8, "big") + key
+    def _row_key(self, due_ms: int, key: bytes) -> bytes:
+        return self._run_prefix + due_ms.to_bytes(8, "big") + key
 
-    def _add(self, due_ms: int, key: bytes, what: bytes) -> None:
-        self._next_ms = min(self._next_ms, due_ms)
-        self._commits.put_meta(self._row(due_ms, key), what)
+    def _add_row(self, due_ms: int, key: bytes, what: bytes) -> None:
+        self._next_due_ms = min(self._next_due_ms, due_ms)
+        self._commits.put_meta(self._row_key(due_ms, key), what)
 
-    def _expiries(self, key: bytes, stored: bytes | None, since_ms: int) -> dict[int, bytes]:
+    def _expiry_times(self, key: bytes, stored: bytes | None, since_ms: int) -> dict[int, bytes]:
         """Return the times after `since_ms` at which a stored record's values or fields expire."""
         if stored is None or not is_storage_key(key, self._node.view.ring.partitions):
             return {}
@@ -111,53 +111,53 @@ class Expiries:
             return {}  # Repair will write the record again.
         found = got(record, 0, self._ports.clock.wall_ms())
         found = found if found.found else got(record, 0, since_ms)
-        fields = {due_ms: _FIELD for due_ms in _field_expiries_in(found) if due_ms > since_ms}
-        return fields | dict.fromkeys(_expiries_in(found), _KEY)
+        fields = {due_ms: _FIELD_EXPIRES for due_ms in _field_expiries_in(found) if due_ms > since_ms}
+        return fields | dict.fromkeys(_expiries_in(found), _KEY_EXPIRES)
 
     def _on_writes(self, written: Mapping[bytes, bytes | None]) -> None:
         """Update the expiry rows of these records, in the batch that stores them. Keep a row that is already due,
         because its expiry has yet to be announced."""
         now_ms = self._ports.clock.wall_ms()
-        since_ms = max(self._since_ms, now_ms - _LATE_MS)
+        since_ms = max(self._since_ms, now_ms - _ARRIVAL_DELAY_MS_MAX)
         written = {key: one for key, one in written.items() if is_storage_key(key, self._node.view.ring.partitions)}
         try:
             before = self._ports.engine.get_many(Space.DATA, list(written))
         except StorageError:
             before = [None] * len(written)
         for (key, stored), replaced in zip(written.items(), before, strict=True):
-            old, new = self._expiries(key, replaced, since_ms), self._expiries(key, stored, since_ms)
+            old, new = self._expiry_times(key, replaced, since_ms), self._expiry_times(key, stored, since_ms)
             for due_ms in new.keys() - old:
-                self._add(due_ms, key, new[due_ms])
+                self._add_row(due_ms, key, new[due_ms])
             for due_ms in old.keys() - new:
                 if due_ms > now_ms:
-                    self._commits.put_meta(self._row(due_ms, key), None)
+                    self._commits.put_meta(self._row_key(due_ms, key), None)
 
-    def _chunk(self, space: Space, begin: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
+    def _read_chunk(self, space: Space, begin: bytes, end: bytes) -> list[tuple[bytes, bytes]]:
         """Return the first rows of a range, after the queued writes are stored. Raises `StorageError`."""
         self._commits.flush()
         return first_rows(self._ports.engine, space, begin, end, SCAN_CHUNK_RECORDS)
 
-    async def _scan(self) -> float | None:
+    async def _scan_stored_keys(self) -> float | None:
         """Add the expiry rows of the next stored keys. Once all keys have theirs, delete some rows of earlier runs."""
         await admission(self._ports, self._node.load.background, 1)
-        time = Slice(self._ports.engine)
-        if self._scan_position != _END:
-            self._add_stored()
-        elif rows := self._chunk(Space.META, self._removed, prefix_end(ROWS)):
-            others = [row for row, _ in rows if not (self._run and row.startswith(self._run))]
-            self._removed = others[-1] if others else prefix_end(self._run)
+        time = ScanSlice(self._ports.engine)
+        if self._scan_position != _END_OF_KEYS:
+            self._add_rows_for_stored_keys()
+        elif rows := self._read_chunk(Space.META, self._removed_up_to, prefix_end(ROW_KEY_PREFIX)):
+            others = [row for row, _ in rows if not (self._run_prefix and row.startswith(self._run_prefix))]
+            self._removed_up_to = others[-1] if others else prefix_end(self._run_prefix)
             self._remove_rows(others)
         else:
             return None
         return _RETRY_MS if self._node.read_only_mode.reason else time.rest_ms()
 
-    def _add_stored(self) -> None:
-        chunk = self._chunk(Space.DATA, self._scan_position, _END)
+    def _add_rows_for_stored_keys(self) -> None:
+        chunk = self._read_chunk(Space.DATA, self._scan_position, _END_OF_KEYS)
         for key, stored in chunk:
-            for due_ms, what in self._expiries(key, stored, self._since_ms).items():
-                if self._row(due_ms, key) not in self._fired_rows:
-                    self._add(due_ms, key, what)
-        self._scan_position = chunk[-1][0] + b"\0" if chunk else _END
+            for due_ms, what in self._expiry_times(key, stored, self._since_ms).items():
+                if self._row_key(due_ms, key) not in self._fired_rows:
+                    self._add_row(due_ms, key, what)
+        self._scan_position = chunk[-1][0] + b"\0" if chunk else _END_OF_KEYS
         if not chunk:
             self._fired_rows.clear()
 
@@ -167,18 +167,18 @@ class Expiries:
         self._commits.wait(False, no_waiter, None)
 
     async def _fire_due(self) -> float | None:
-        if not self._run:
+        if not self._run_prefix:
             return None
-        now_ms, at = self._ports.clock.wall_ms(), len(self._run)
-        due = dict(self._chunk(Space.META, self._row(self._next_ms, b""), self._row(now_ms, b"")))
-        self._next_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
+        now_ms, at = self._ports.clock.wall_ms(), len(self._run_prefix)
+        due = dict(self._read_chunk(Space.META, self._row_key(self._next_due_ms, b""), self._row_key(now_ms, b"")))
+        self._next_due_ms = int.from_bytes(max(due)[at : at + 8], "big") if due else now_ms
         self._remove_rows(due)
-        if self._scan_position != _END and len(self._fired_rows) < _FIRED_MAX:
+        if self._scan_position != _END_OF_KEYS and len(self._fired_rows) < _FIRED_ROWS_MAX:
             self._fired_rows.update(due)
-        await together([Wait(partial(self._fire, row[at + 8 :], what, now_ms)) for row, what in due.items()])
-        return 0 if due and not self._commits.failed else CHECK_MS
+        await together([Wait(partial(self._announce_expiry, row[at + 8 :], what, now_ms)) for row, what in due.items()])
+        return 0 if due and not self._commits.failed else CHECK_INTERVAL_MS
 
-    def _fire(self, key: bytes, what: bytes, now_ms: int, done: Callable[[None], None]) -> None:
+    def _announce_expiry(self, key: bytes, what: bytes, now_ms: int, done: Callable[[None], None]) -> None:
         node, (_, stored_bucket, name) = self._node, split_storage_key(key)
         bucket, replicas = bucket_name(stored_bucket), node.view.placement_of(key).read_replicas
 
@@ -186,9 +186,9 @@ class Expiries:
             if isinstance(found, Failure) or min(_expiries_in(found), default=now_ms) < now_ms:
                 # Try again later: the key cannot be read, or still looks live because its coordinator's clock is
                 # behind.
-                if self._run:
-                    self._add(now_ms + (_RETRY_MS if isinstance(found, Failure) else CHECK_MS), key, what)
-            elif what == _FIELD:
+                if self._run_prefix:
+                    self._add_row(now_ms + (_RETRY_MS if isinstance(found, Failure) else CHECK_INTERVAL_MS), key, what)
+            elif what == _FIELD_EXPIRES:
                 self._announce(bucket, name, [("h", b"hexpired"), *[("g", b"del")] * (not found.found)])
                 if hides_expired_fields(found) and found.collection is not None and found.collection.is_paged:
                     # Remove the expired fields: a large hash's record reveals its next expiry only once they are gone.

@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from quorate.base.failure import Failure
 from quorate.base.keyspace import bucket_name, split_storage_key
 from quorate.base.limits import PUBLISHED_WAITING_BYTES_MAX
-from quorate.dynamo.gossip.answers import Answers, ask, serve
+from quorate.dynamo.gossip.answers import Answers, ask, serve_questions
 from quorate.interface.notifications.messages import (
     CHANGES_PER_MESSAGE,
     Changed,
@@ -34,12 +34,12 @@ from quorate.metadata.redis_settings import RedisSettings
 from quorate.net.waits import run
 from quorate.node.common.context import NodeContext
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.node.queries.notifications.expiries import Expiries
+from quorate.node.queries.notifications.expiries import ExpiryTimers
 from quorate.values.indexes.declarations import feed_in
 
 RENEWAL_MS: Final = 1_000
 LEASE_MS: Final = 10_000
-_ANSWER_MS: Final = 2_000
+_ANSWER_TIMEOUT_MS: Final = 2_000
 _DOUBT_MS: Final = 2_000
 """For this long after a call of `doubt`, listeners are told that they may have missed changes, because a write with an
 unknown outcome may still take effect."""
@@ -49,7 +49,7 @@ events that the settings leave out, and those not listed here are published as `
 """
 
 
-class _Lease(msgspec.Struct):
+class _ListenerLease(msgspec.Struct):
     """One member's registration as a listener, which expires unless it is renewed."""
 
     sequence: int
@@ -64,22 +64,22 @@ class NotificationService:
         self._node, self._decisions = node, decisions
         self._ports, self._view, self._peers = node.ports, node.view, node.peers
         self._front_end: FrontEnd | None = None
-        self.expiries = Expiries(node, self.announce)
+        self.expiries = ExpiryTimers(node, self.announce)
         self.interest = 0
         """A bit mask of the kinds of event that some node is listening for."""
-        self._leases: dict[int, _Lease] = {}
+        self._leases_by_member: dict[int, _ListenerLease] = {}
         self._queued_changes: list[Changed] = []
         self._doubt_ends_ms = 0.0
-        self._task = node.ports.tasks.add("notification-leases", self._tick)
+        self._task = node.ports.tasks.add("notification-leases", self._renew_and_expire_leases)
         self._confirmed_interest = 0
         """A bit mask of the kinds of event that this node listens for, and that the members have confirmed."""
-        self._sequences: dict[int, int] = {}
+        self._expected_sequences: dict[int, int] = {}
         """For each member, the `ListenReply.sequence` to expect if nothing was lost."""
         self._answered_members: set[int] = set()
-        self._metadata = node.view.metadata
+        self._previous_metadata = node.view.metadata
         dispatch = node.peers.dispatch
         dispatch.register({Listen: self._on_listen, ListenReply: self._on_listen_reply, KeysChanged: self._on_changed})
-        serve(node.peers, FrontEndAsk, self._answer_front_end_ask)
+        serve_questions(node.peers, FrontEndAsk, self._answer_front_end_ask)
 
     def attach(self, front_end: FrontEnd) -> None:
         self._front_end = front_end
@@ -102,12 +102,15 @@ class NotificationService:
         return await self._decisions.apply(changed)
 
     def on_ring(self) -> None:
-        before, self._metadata = self._metadata, self._view.metadata
+        before, self._previous_metadata = self._previous_metadata, self._view.metadata
         # Deleting, replacing or converting a bucket changes its keys without a write.
-        if (before.bucket_epochs, before.buckets) != (self._metadata.bucket_epochs, self._metadata.buckets):
+        if (before.bucket_epochs, before.buckets) != (
+            self._previous_metadata.bucket_epochs,
+            self._previous_metadata.buckets,
+        ):
             self._report_lost_events()
         self.renew()
-        self._follow_leases()
+        self._update_interest()
 
     # --- Announcing ---
 
@@ -143,7 +146,7 @@ class NotificationService:
         queued, self._queued_changes, transport = self._queued_changes, [], self._ports.transport
         for begin in range(0, len(queued), CHANGES_PER_MESSAGE):
             message = KeysChanged(queued[begin : begin + CHANGES_PER_MESSAGE])
-            for member, lease in self._leases.items():
+            for member, lease in self._leases_by_member.items():
                 lease.sequence += 1
                 if member == self._ports.number:
                     self._on_changed(member, message, 0.0)
@@ -154,32 +157,34 @@ class NotificationService:
 
     def _on_listen(self, member: int, message: Listen, age_ms: float) -> None:
         usable = list(filter(self._peers.usable, self._view.other_numbers))
-        self._peers.send(member, ListenReply(message.id, self._lease(member, message.interest), usable))
+        self._peers.send(member, ListenReply(message.id, self._grant_lease(member, message.interest), usable))
 
-    def _lease(self, member: int, interest: int) -> int:
+    def _grant_lease(self, member: int, interest: int) -> int:
         """Register `member` as a listener for another `LEASE_MS`, and return the sequence number by which it detects
         lost messages.
         """
         now_ms = self._ports.clock.monotonic_ms()
-        lease = self._leases.get(member) or _Lease(self._ports.rng.below(1 << 52))
-        self._leases[member] = lease
+        lease = self._leases_by_member.get(member) or _ListenerLease(self._ports.rng.below(1 << 52))
+        self._leases_by_member[member] = lease
         lease.sequence += now_ms < self._doubt_ends_ms or bool(interest & ~lease.interest & TRACKS)
         lease.interest, lease.ends_ms = interest, now_ms + LEASE_MS
-        self._follow_leases()
+        self._update_interest()
         self._task.wake(RENEWAL_MS)
         return lease.sequence
 
-    def _tick(self) -> float | None:
+    def _renew_and_expire_leases(self) -> float | None:
         self.renew()
         now_ms = self._ports.clock.monotonic_ms()
-        self._leases = {member: lease for member, lease in self._leases.items() if lease.ends_ms > now_ms}
-        self._follow_leases()
-        return RENEWAL_MS if self._leases else None
+        self._leases_by_member = {
+            member: lease for member, lease in self._leases_by_member.items() if lease.ends_ms > now_ms
+        }
+        self._update_interest()
+        return RENEWAL_MS if self._leases_by_member else None
 
-    def _follow_leases(self) -> None:
+    def _update_interest(self) -> None:
         self.interest, metadata = 0, self._view.metadata
-        feeds = bool(self._leases) and any(map(feed_in, metadata.indexes.values()))
-        for lease in self._leases.values():
+        feeds = bool(self._leases_by_member) and any(map(feed_in, metadata.indexes.values()))
+        for lease in self._leases_by_member.values():
             self.interest |= lease.interest if metadata.redis.events or feeds else lease.interest & TRACKS
         if self._front_end is not None:
             self._front_end.set_announcing(bool(self.interest))
@@ -205,7 +210,7 @@ class NotificationService:
             reply()
             return
         own = self._ports.number
-        self._compare(own, self._lease(own, interest))
+        self._check_sequence(own, self._grant_lease(own, interest))
         others = list(filter(self._peers.usable, self._view.other_numbers))
 
         def done(answers: Answers) -> None:
@@ -213,22 +218,24 @@ class NotificationService:
             self._answered_members = set(answers)
             if writers - self._answered_members - {own}:
                 self._report_lost_events()
-            self._confirmed_interest = interest & self._leases[own].interest if own in self._leases else 0
+            self._confirmed_interest = (
+                interest & self._leases_by_member[own].interest if own in self._leases_by_member else 0
+            )
             reply()
 
-        ask(self._peers, others, partial(Listen, interest=interest), _ANSWER_MS, done)
+        ask(self._peers, others, partial(Listen, interest=interest), _ANSWER_TIMEOUT_MS, done)
 
     def _on_listen_reply(self, member: int, message: ListenReply, age_ms: float) -> None:
-        self._compare(member, message.sequence)
+        self._check_sequence(member, message.sequence)
         self._peers.dispatch.on_reply(member, message, age_ms)
 
-    def _compare(self, member: int, sequence: int) -> None:
-        if self._sequences.get(member) != sequence:
-            self._sequences[member] = sequence
+    def _check_sequence(self, member: int, sequence: int) -> None:
+        if self._expected_sequences.get(member) != sequence:
+            self._expected_sequences[member] = sequence
             self._report_lost_events()
 
     def _on_changed(self, member: int, message: KeysChanged, age_ms: float) -> None:
-        self._sequences[member] = self._sequences.get(member, 0) + 1
+        self._expected_sequences[member] = self._expected_sequences.get(member, 0) + 1
         if self._front_end is not None:
             self._front_end.on_changes(message.changes)
 
@@ -249,7 +256,7 @@ class NotificationService:
                 reply([word for _, answer in sorted(answers.items()) for word in answer.words])
 
         may_answer = self._peers.connected if member else self._peers.usable
-        ask(self._peers, filter(may_answer, asked), partial(FrontEndAsk, words=question), _ANSWER_MS, done)
+        ask(self._peers, filter(may_answer, asked), partial(FrontEndAsk, words=question), _ANSWER_TIMEOUT_MS, done)
 
     async def _answer_front_end_ask(self, question: FrontEndAsk) -> FrontEndReply:
         return FrontEndReply(question.id, [] if self._front_end is None else self._front_end.answer(question.words))

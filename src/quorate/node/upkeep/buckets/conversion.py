@@ -47,7 +47,7 @@ from quorate.values.pages.selections import LongSelection
 from quorate.values.registers.registers import pending_in
 
 RETRY_MS: Final = 100.0
-TIMEOUT_MS: Final = 2_000
+REPLICA_TIMEOUT_MS: Final = 2_000
 COPIES_IN_FLIGHT_MAX: Final = 32
 
 
@@ -62,7 +62,7 @@ class Conversion(Component):
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)
         self._plan_bootstrap = plan_bootstrap
-        self._rank: RingRank | None = None
+        self._conversion_rank: RingRank | None = None
         """Identifies the running conversion by the ring that began it. The pass over the records stops when this value
         changes.
         """
@@ -70,7 +70,7 @@ class Conversion(Component):
         """Finishes the open transactions on a key. The node sets this to `Recovery.finish`."""
         self._records_read = 0
         self._task = node.ports.tasks.add(
-            "bucket-conversion", self._walk, progress=lambda: f"records read: {self._records_read:,}"
+            "bucket-conversion", self._run_conversion, progress=lambda: f"records read: {self._records_read:,}"
         )
 
     def on_ring(self) -> None:
@@ -79,15 +79,15 @@ class Conversion(Component):
         """
         bucket, transition = self._view.converting, self._view.ring.transition
         if bucket is None or transition is None:
-            self._rank = None
+            self._conversion_rank = None
             return
         rank = (self._rings.chain.confirmed.forced, transition.began)
-        if rank not in (self._rank, self._plan_bootstrap.bootstrapped):
-            self._rank = rank
+        if rank not in (self._conversion_rank, self._plan_bootstrap.bootstrapped):
+            self._conversion_rank = rank
             self._task.wake()
 
-    async def _walk(self) -> None:
-        bucket, rank, self._records_read = self._view.converting, self._rank, 0
+    async def _run_conversion(self) -> None:
+        bucket, rank, self._records_read = self._view.converting, self._conversion_rank, 0
         if bucket is None or rank is None:
             return
         try:
@@ -109,19 +109,19 @@ class Conversion(Component):
             await self._wait_to_continue(rank, RETRY_MS)
         await self._spread_hints(rank, pace)
         async for chunk in self._streamer.records(self._key_ranges_of(bucket), pace):
-            await self._spread_all(await self._unconverted_copies(self._to_convert(chunk), rank), rank)
+            await self._spread_all(await self._unconverted_copies(self._copies_to_convert(chunk), rank), rank)
 
     async def _wait_to_continue(self, rank: RingRank, delay_ms: float) -> None:
         """Wait at least `delay_ms`, and until this node may send its copies. Raises `_PlanEnded`."""
         await pause(self._ports, delay_ms)
-        while self._rank == rank and (
+        while self._conversion_rank == rank and (
             self._read_only_mode.reason or self._bootstrap.held_back or not self._view.serves
         ):
             await pause(self._ports, RETRY_MS)
-        if self._rank != rank:
+        if self._conversion_rank != rank:
             raise _PlanEnded
 
-    def _is_converted(self, key: bytes) -> bool:
+    def _is_being_converted(self, key: bytes) -> bool:
         view = self._view
         return is_storage_key(key, view.ring.partitions) and view.bucket_of(key).converting and not view.discards(key)
 
@@ -129,11 +129,11 @@ class Conversion(Component):
         """Send the bucket's hints to all replicas of their keys. Hinted handoff could deliver a hint after the replica
         has converted that key, which would leave the hint's write unconverted."""
         hints = self._storage.hints
-        while any(map(self._is_converted, hints.in_memory)):
+        while any(map(self._is_being_converted, hints.keys_resent_from_memory)):
             await self._wait_to_continue(rank, RETRY_MS)
-        for member in list(hints.by_replica):
+        for member in list(hints.backlog_by_replica):
             async for chunk in self._streamer.hints(member, pace=pace):
-                copies = self._to_convert(chunk)
+                copies = self._copies_to_convert(chunk)
                 await self._spread_all(copies, rank)
                 await self._wait_to_continue(rank, 0)
                 for copy in copies:
@@ -144,19 +144,19 @@ class Conversion(Component):
             prefixes = [partition.to_bytes(2, "big")] if bucket == DEFAULTS else bucket_prefixes(partition, bucket)
             yield from map(range_of, prefixes)
 
-    def _to_convert(self, chunk: Chunk) -> list[Copy]:
-        return [copy for copy in chunk.copies if self._is_converted(copy.key) and _is_record(copy.body)]
+    def _copies_to_convert(self, chunk: Chunk) -> list[Copy]:
+        return [copy for copy in chunk.copies if self._is_being_converted(copy.key) and _is_decodable(copy.body)]
 
     async def _unconverted_copies(self, copies: list[Copy], rank: RingRank) -> list[Copy]:
         """The `copies` that still need work: some replica lacks that exact record, or the record must be rewritten."""
-        found = {copy.key: copy for copy in copies if self._must_change(copy)}
+        found = {copy.key: copy for copy in copies if self._needs_rewrite(copy)}
         shared: dict[int, list[Copy]] = {}
         for copy in copies:
             for member in self._view.placement_of(copy.key).all_replicas:
                 if member != self._ports.number:
                     shared.setdefault(member, []).append(copy)
         while shared:
-            replies = await together(self._held_by(member, asked) for member, asked in shared.items())
+            replies = await together(self._ask_which_held(member, asked) for member, asked in shared.items())
             for member, reply in chain.from_iterable(one.items() for one in replies):
                 if reply.status == Status.OK:
                     held = frozenset(reply.places)
@@ -164,12 +164,12 @@ class Conversion(Component):
             await self._wait_to_continue(rank, RETRY_MS if shared else 0)
         return list(found.values())
 
-    def _must_change(self, copy: Copy) -> bool:
-        return pending_in(copy.body) is not None or not self._is_settled(copy.key, copy.body)
+    def _needs_rewrite(self, copy: Copy) -> bool:
+        return pending_in(copy.body) is not None or not self._is_in_final_form(copy.key, copy.body)
 
-    def _held_by(self, member: int, copies: list[Copy]) -> Wait[dict[int, HoldsReply]]:
+    def _ask_which_held(self, member: int, copies: list[Copy]) -> Wait[dict[int, HoldsReply]]:
         entries = [(copy.key, copy.digest) for copy in copies]
-        return self._streamer.ask_holders([member], entries, self._view.version, TIMEOUT_MS)
+        return self._streamer.ask_holders([member], entries, self._view.version, REPLICA_TIMEOUT_MS)
 
     def _convert_record(self, key: bytes, body: bytes, now_ms: int) -> Record | None:
         """Rewrite `body` so that every mode of `conflicts` reads the same value. Returns None for a `conflicts=none`
@@ -179,7 +179,7 @@ class Conversion(Component):
             return None
         return converted_record(record, bucket.properties.conflicts, now_ms)
 
-    def _is_settled(self, key: bytes, body: bytes) -> bool:
+    def _is_in_final_form(self, key: bytes, body: bytes) -> bool:
         now_ms = self._ports.clock.wall_ms()
         record = self._convert_record(key, body, now_ms)
         if record is None:
@@ -193,25 +193,25 @@ class Conversion(Component):
         if record is None:
             return await self._write_to_replicas(key, body, version)
         trimmed = await without_revived(pages, key, record, now_ms)
-        if trimmed is None or self._rank != rank:
+        if trimmed is None or self._conversion_rank != rank:
             return False
         body = encode_record(trimmed)
         # `fetched` prepares the merge of a large collection in short steps, so the write below does not block the node.
         if trimmed is not record and not await pages.fetched(0, key, body):
             return False
-        return self._rank == rank and await self._write_to_replicas(key, body, version)
+        return self._conversion_rank == rank and await self._write_to_replicas(key, body, version)
 
     async def _spread_all(self, copies: list[Copy], rank: RingRank) -> None:
         while copies:
             batch, copies = copies[:COPIES_IN_FLIGHT_MAX], copies[COPIES_IN_FLIGHT_MAX:]
             await admission(self._ports, self._load.background, len(batch))
             await self._wait_to_continue(rank, 0)
-            done: list[bool] = await together(Wait(partial(run, self._spread(copy, rank))) for copy in batch)
+            done: list[bool] = await together(Wait(partial(run, self._spread_copy(copy, rank))) for copy in batch)
             if not all(done):
                 copies += [copy for copy, spread in zip(batch, done, strict=True) if not spread]
                 await self._wait_to_continue(rank, RETRY_MS)
 
-    async def _spread(self, copy: Copy, rank: RingRank) -> bool:
+    async def _spread_copy(self, copy: Copy, rank: RingRank) -> bool:
         """Merge `copy` into all replicas, then convert the result (`_write_settled`). False if the caller must try
         again.
 
@@ -224,24 +224,24 @@ class Conversion(Component):
             return finished is not None and await self._write_settled(key, finished, version, rank)
         if (
             not await self._write_to_replicas(key, encode_record(decode_record(copy.body)), version)
-            or self._rank != rank
+            or self._conversion_rank != rank
         ):
             return False
         merged = await self._read_one_replica(key, version)
-        if merged is None or self._rank != rank:
+        if merged is None or self._conversion_rank != rank:
             return False
-        if self._is_settled(key, merged):
+        if self._is_in_final_form(key, merged):
             return True
         # Merge all replicas' copies before rewriting: a sibling that looks expired here may have a longer TTL
         # elsewhere.
         whole = await self._with_other_copies(key, merged, version)
-        if whole is None or self._rank != rank:
+        if whole is None or self._conversion_rank != rank:
             return False
         try:
             record, is_certain = await self._node.late_attempts.settled(key, decode_record(whole))
         except StorageError:
             return False
-        may_write = is_certain and self._rank == rank
+        may_write = is_certain and self._conversion_rank == rank
         return may_write and await self._write_settled(key, encode_record(record), version, rank)
 
     def _reread_if_paged(self, copy: Copy) -> Copy:
@@ -258,7 +258,7 @@ class Conversion(Component):
     async def _with_other_copies(self, key: bytes, body: bytes, version: int) -> bytes | None:
         """`body` merged with the records of all other replicas; None if one cannot be read now."""
         others = [member for member in self._view.placement_of(key).all_replicas if member != self._ports.number]
-        found = await self._streamer.fetch(others, key, version, TIMEOUT_MS)
+        found = await self._streamer.fetch(others, key, version, REPLICA_TIMEOUT_MS)
         bodies = [reply.body for reply in found.values() if reply.body]
         if len(bodies) < len(others):
             return None
@@ -286,7 +286,7 @@ class Conversion(Component):
         bucket = self._view.bucket_of(key)
         all_replicas = bucket.placement_of(key).all_replicas
         others = [member for member in all_replicas if member != self._ports.number]
-        timeout_ms = min(TIMEOUT_MS + len(body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
+        timeout_ms = min(REPLICA_TIMEOUT_MS + len(body) // BYTES_PER_MS_MIN, REQUEST_TIMEOUT_MAX_MS)
         if len(others) < len(all_replicas) and not await self._streamer.store_here(key, body, bucket):
             return False
         return len(await self._streamer.send(others, key, body, bucket, version, timeout_ms)) == len(others)
@@ -300,7 +300,7 @@ class Conversion(Component):
             except StorageError:
                 return None
             return None if stored is None else stored[2]
-        replies = await self._streamer.fetch(all_replicas[:1], key, version, TIMEOUT_MS)
+        replies = await self._streamer.fetch(all_replicas[:1], key, version, REPLICA_TIMEOUT_MS)
         return next((reply.body for reply in replies.values() if reply.body), None)
 
 
@@ -335,7 +335,7 @@ async def without_revived(store: PageStore, key: bytes, record: Record, now_ms: 
             return trimmed
 
 
-def _is_record(body: bytes) -> bool:
+def _is_decodable(body: bytes) -> bool:
     """True if `body` can be decoded. Undecodable records are skipped here; `node.upkeep.scrub` and hinted
     handoff log them."""
     try:

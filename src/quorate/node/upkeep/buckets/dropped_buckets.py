@@ -20,12 +20,12 @@ import msgspec
 
 from quorate.base.errors import DamagedRecord
 from quorate.base.keyspace import ALL_BUCKETS
-from quorate.dynamo.gossip.answers import answers, serve
+from quorate.dynamo.gossip.answers import answers, serve_questions
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.buckets.messages import DroppedAsk, DroppedReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.consistent.transactions.recovery import Recovery
+from quorate.node.consistent.transactions.recovery import TransactionRecovery
 from quorate.node.upkeep.buckets.late_writes import LateWrites
 from quorate.replica.streamer import Copy, RangeStreamer, range_of
 from quorate.storage.commit_queue import no_waiter
@@ -41,20 +41,20 @@ class DroppedBuckets(Component):
     """Removes the records of deleted or replaced buckets. Also answers `DroppedAsk`, by which members learn that all of
     them have finished the transactions in those buckets."""
 
-    def __init__(self, node: NodeContext, recovery: Recovery, lone_writes: LoneWrites) -> None:
+    def __init__(self, node: NodeContext, recovery: TransactionRecovery, lone_writes: LoneWrites) -> None:
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)
         self._recovery = recovery
         self._late_writes = LateWrites(node, lone_writes)
-        self._finished = 0
+        self._finished_version = 0
         """A ring version. This node has finished the transactions in all buckets that were deleted or replaced up to
         that version."""
         self._last_pass_versions = (0, 0)
         """Two ring versions, as of the last complete pass: that of the latest bucket deletion, and the one up to which
         all members had finished their transactions. A new pass begins when either changes."""
         self._due_ms = 0.0
-        self._task = node.ports.tasks.add("deleted-buckets", self._remove_if_due, 0, self._progress)
-        serve(self._peers, DroppedAsk, self._answer_dropped_ask)
+        self._task = node.ports.tasks.add("deleted-buckets", self._remove_if_due, 0, self._describe_progress)
+        serve_questions(self._peers, DroppedAsk, self._answer_dropped_ask)
 
     def on_ring(self) -> None:
         """Start removing records once any bucket has been deleted or replaced. Call this with each new ring."""
@@ -62,9 +62,9 @@ class DroppedBuckets(Component):
         self._task.wake()
 
     async def _answer_dropped_ask(self, question: DroppedAsk) -> DroppedReply:
-        return DroppedReply(question.id, self._finished)
+        return DroppedReply(question.id, self._finished_version)
 
-    def _progress(self) -> str:
+    def _describe_progress(self) -> str:
         return f"records removed: {self._ports.counters.get('dropped_records_removed', 0):,}"
 
     async def _remove_if_due(self) -> float | None:
@@ -76,7 +76,7 @@ class DroppedBuckets(Component):
 
     async def _run_due_pass(self) -> None:
         view, now_ms = self._view, self._ports.clock.monotonic_ms()
-        if view.has_registers and view.drained_version < self._finished:
+        if view.has_registers and view.drained_version < self._finished_version:
             await self._ask_members()
         state = (view.bucket_epochs.changed, view.drained_version)
         if state == self._last_pass_versions and now_ms < self._due_ms:
@@ -84,14 +84,14 @@ class DroppedBuckets(Component):
         if await self._remove_dropped_records():
             interval_ms = PASS_INTERVAL_MS if state == self._last_pass_versions else LATE_RECORDS_MS
             self._due_ms = self._ports.clock.monotonic_ms() + interval_ms
-            self._last_pass_versions, self._finished = state, state[0]
+            self._last_pass_versions, self._finished_version = state, state[0]
 
     async def _ask_members(self) -> None:
         members = self._view.other_numbers
         if all(map(self._peers.usable, members)):
             found = await answers(self._peers, members, DroppedAsk, RETRY_MS)
             if len(found) == len(members):
-                finished = min([self._finished, *(reply.finished for reply in found.values())])
+                finished = min([self._finished_version, *(reply.finished for reply in found.values())])
                 self._view.drained_version = max(self._view.drained_version, finished)
 
     async def _remove_dropped_records(self) -> bool:
@@ -99,10 +99,10 @@ class DroppedBuckets(Component):
         complete = await self._storage.tails.applied(ALL_BUCKETS)
         async for prefix in self._streamer.buckets():
             if self._view.bucket_epochs.is_dropped(prefix[3:]):
-                complete &= await self._clear(prefix)
+                complete &= await self._clear_prefix(prefix)
         return complete
 
-    async def _clear(self, prefix: bytes) -> bool:
+    async def _clear_prefix(self, prefix: bytes) -> bool:
         """Remove the records under `prefix`. If transactions may still need them, finish those transactions instead,
         and leave the records for a later pass. False if the caller must try again."""
         complete = True

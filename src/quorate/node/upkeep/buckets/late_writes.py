@@ -25,13 +25,13 @@ from quorate.base.keyspace import (
 )
 from quorate.dynamo.gossip.answers import answers
 from quorate.dynamo.versions.record import decode_record, encode_record
-from quorate.metadata.bucket_epochs import ENTRIES_MAX, BucketEpochs, inherited, prefix_lengths
+from quorate.metadata.bucket_epochs import ENTRIES_MAX, BucketEpochs, inherited_value, prefix_lengths
 from quorate.net.waits import pause
 from quorate.node.common.buckets.lone_writes import LoneWrites
 from quorate.node.common.buckets.messages import ContactAsk, ContactReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.replica.late_write_rules import LoneSpan, joined, written_in
+from quorate.replica.late_write_rules import LoneSpan, join_spans, written_in
 from quorate.replica.streamer import Copy, RangeStreamer, range_of
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.collections.partial_records import paged_if_large
@@ -39,7 +39,7 @@ from quorate.values.pages.missing import PagesMissing
 
 log = logging.getLogger(__name__)
 
-LOOK_INTERVAL_MS: Final = 100
+CHECK_INTERVAL_MS: Final = 100
 ASK_TIMEOUT_MS: Final = 1_000
 BUCKETS_REMEMBERED_MAX: Final = 4_096
 
@@ -53,8 +53,8 @@ class LateWrites(Component):
         super().__init__(node)
         self._lone_writes = lone_writes
         self._streamer = RangeStreamer(node.parts)
-        self._spans = node.storage.lone_spans
-        self._table: BucketEpochs | None = None
+        self._lone_spans = node.storage.lone_spans
+        self._previous_epochs: BucketEpochs | None = None
         """The bucket epochs of the previous ring, kept to detect which buckets a new ring replaces. None until the node
         serves, because a node that is catching up sees changes long after they happened."""
         self._live_since_ms: dict[bytes, float | None] = {}
@@ -63,79 +63,82 @@ class LateWrites(Component):
         self._prefix_lengths: list[int] = []
         self._has_served = False
         self._task = node.ports.tasks.add("late-writes", self._copy_if_due, 0)
-        lone_writes.on_lone_write = lambda: self._task.wake(LOOK_INTERVAL_MS)
-        node.peers.dispatch.register({ContactAsk: self._on_ask, ContactReply: node.peers.dispatch.on_reply})
+        lone_writes.on_lone_write = lambda: self._task.wake(CHECK_INTERVAL_MS)
+        node.peers.dispatch.register({ContactAsk: self._on_contact_ask, ContactReply: node.peers.dispatch.on_reply})
 
     def on_ring(self) -> None:
-        self._spans.end_span()
-        before, table = self._table, self._view.bucket_epochs
-        self._table = table if self._view.serves else None
+        self._lone_spans.end_span()
+        before, table = self._previous_epochs, self._view.bucket_epochs
+        self._previous_epochs = table if self._view.serves else None
         if before is None or before.changed == table.changed:
             return
         now_ms = self._ports.clock.monotonic_ms()
         found = {
-            name: self._since_ms(name) if before.entry(name).live == table.entry(name).live else now_ms
+            name: self._replaced_at_ms(name) if before.entry(name).live == table.entry(name).live else now_ms
             for name in (ALL_BUCKETS, *before.buckets, *table.buckets, *self._live_since_ms)
         }
         self._prefix_lengths = lengths = prefix_lengths(found)
-        own = {name: ms for name, ms in found.items() if ms != inherited(found, lengths, name, found[ALL_BUCKETS])}
+        own = {
+            name: ms for name, ms in found.items() if ms != inherited_value(found, lengths, name, found[ALL_BUCKETS])
+        }
         self._live_since_ms = {ALL_BUCKETS: found[ALL_BUCKETS], **own} if len(own) <= 2 * ENTRIES_MAX else {}
 
-    def _since_ms(self, name: bytes) -> float | None:
+    def _replaced_at_ms(self, name: bytes) -> float | None:
         since_ms = self._live_since_ms
-        return since_ms.get(name, inherited(since_ms, self._prefix_lengths, name, since_ms.get(ALL_BUCKETS)))
+        return since_ms.get(name, inherited_value(since_ms, self._prefix_lengths, name, since_ms.get(ALL_BUCKETS)))
 
-    def _on_ask(self, member: int, message: ContactAsk, age_ms: float) -> None:
+    def _on_contact_ask(self, member: int, message: ContactAsk, age_ms: float) -> None:
         if self._view.serves:
-            since_ms = self._since_ms(message.bucket)
+            since_ms = self._replaced_at_ms(message.bucket)
             live_ms = None if since_ms is None else 1 + int(self._ports.clock.monotonic_ms() - since_ms)
             self._node.peers.send(member, ContactReply(message.id, self._view.bucket_epochs.changed, live_ms))
 
     async def _copy_if_due(self) -> float | None:
         if not self._view.serves:
-            return LOOK_INTERVAL_MS
+            return CHECK_INTERVAL_MS
         if not self._has_served:
-            self._has_served, self._table = True, self._view.bucket_epochs
-        elif self._spans.exist and not self._read_only_mode.broken:
+            self._has_served, self._previous_epochs = True, self._view.bucket_epochs
+        elif self._lone_spans.exist and not self._read_only_mode.broken:
             if not self._lone_writes.has_contact():
                 self._lone_writes.renew()
             elif not self._bootstrap.held_back:
-                await self._settle()
-        return LOOK_INTERVAL_MS if self._spans.exist else None
+                await self._rescue_late_writes()
+        return CHECK_INTERVAL_MS if self._lone_spans.exist else None
 
-    async def _settle(self) -> None:
+    async def _rescue_late_writes(self) -> None:
         try:
-            await _Rescue(self._node, self._lone_writes, self._streamer, self._spans.take()).run()
-        except (Overloaded, _Interrupted) as error:
+            await _RescuePass(self._node, self._lone_writes, self._streamer, self._lone_spans.take()).run()
+        except (Overloaded, _RescueInterrupted) as error:
             log.warning("the writes that this node accepted while cut off are not copied yet: %s", error)
             await pause(self._ports, ASK_TIMEOUT_MS)
         else:
-            self._spans.forget_taken()
+            self._lone_spans.forget_taken()
 
 
-class _Interrupted(Exception):
+class _RescueInterrupted(Exception):
     """The pass cannot finish now, and must be repeated later."""
 
 
-class _Rescue(Component):
+class _RescuePass(Component):
     """One pass that copies late writes into the bucket epochs that were current when the pass began."""
 
     def __init__(
         self, node: NodeContext, lone_writes: LoneWrites, streamer: RangeStreamer, spans: list[LoneSpan]
     ) -> None:
         super().__init__(node)
-        self._table: BucketEpochs = node.view.bucket_epochs
+        self._bucket_epochs: BucketEpochs = node.view.bucket_epochs
         self._spans = spans
         self._lone_writes = lone_writes
         self._streamer = streamer
-        self._late: dict[bytes, LoneSpan | None] = {}
+        self._late_span_cache: dict[bytes, LoneSpan | None] = {}
         """Caches the results of `_late_span`."""
 
     async def run(self) -> None:
-        """Copy the late writes from all hints and records. Raises `StorageError`, `Overloaded`, `_Interrupted`."""
-        if all(span.ring_version >= self._table.changed for span in self._spans):
+        """Copy the late writes from all hints and records. Raises `StorageError`, `Overloaded`,
+        `_RescueInterrupted`."""
+        if all(span.ring_version >= self._bucket_epochs.changed for span in self._spans):
             return
-        for replica in list(self._storage.hints.by_replica):
+        for replica in list(self._storage.hints.backlog_by_replica):
             async for chunk in self._streamer.hints(replica):
                 for copy in chunk.copies:
                     is_key = is_storage_key(copy.key, self._node.view.ring.partitions)
@@ -150,36 +153,36 @@ class _Rescue(Component):
     async def _late_span(self, stored: bytes) -> LoneSpan | None:
         """The period in which this node may have made late writes to `stored`, a bucket name with its epoch. None if it
         made none."""
-        if not self._table.is_retired(stored) or self._node.view.bucket(stored).serialised:
+        if not self._bucket_epochs.is_retired(stored) or self._node.view.bucket(stored).serialised:
             return None
-        if stored not in self._late:
+        if stored not in self._late_span_cache:
             name, number = bucket_name(stored), bucket_epoch_of(stored)
-            changed = self._table.entry(name).changed
+            changed = self._bucket_epochs.entry(name).changed
             spans = [span for span in self._spans if span.ring_version < changed and number not in span.staged]
             if spans and (age_ms := await self._age_of_change(name)) is not None:
                 clock = self._ports.clock
                 spans = [span for span in spans if not span.is_before(age_ms, clock.monotonic_ms(), clock.wall_ms())]
-            if len(self._late) >= BUCKETS_REMEMBERED_MAX:
-                self._late.clear()
-            self._late[stored] = joined(spans) if spans else None
-        return self._late[stored]
+            if len(self._late_span_cache) >= BUCKETS_REMEMBERED_MAX:
+                self._late_span_cache.clear()
+            self._late_span_cache[stored] = join_spans(spans) if spans else None
+        return self._late_span_cache[stored]
 
     async def _age_of_change(self, name: bytes) -> float | None:
         """The longest time, in milliseconds, that can have passed since the bucket was deleted or replaced. None if no
         member that answers knows."""
         node, clock = self._node, self._ports.clock
-        asked_ms, members = clock.monotonic_ms(), self._lone_writes.to_ask()
+        asked_ms, members = clock.monotonic_ms(), self._lone_writes.members_to_ask()
         found = await answers(node.peers, members, partial(ContactAsk, bucket=name), ASK_TIMEOUT_MS)
         if self._streamer.stopped:
-            raise _Interrupted("the node is stopping")
+            raise _RescueInterrupted("the node is stopping")
         if not found and self._lone_writes.neighbours():
-            raise _Interrupted("no other member answers")
-        if any(reply.changed > self._table.changed for reply in found.values()):
-            raise _Interrupted("the buckets have changed again")
+            raise _RescueInterrupted("no other member answers")
+        if any(reply.changed > self._bucket_epochs.changed for reply in found.values()):
+            raise _RescueInterrupted("the buckets have changed again")
         ages_ms: list[int] = [
             reply.live_ms
             for reply in found.values()
-            if reply.changed == self._table.changed and reply.live_ms is not None
+            if reply.changed == self._bucket_epochs.changed and reply.live_ms is not None
         ]
         return max(ages_ms) + clock.monotonic_ms() - asked_ms if ages_ms else None
 
@@ -194,7 +197,7 @@ class _Rescue(Component):
             return
         if late is None:
             return
-        live_key = storage_key(partition, self._table.live(bucket_name(stored)), own_key)
+        live_key = storage_key(partition, self._bucket_epochs.live(bucket_name(stored)), own_key)
         bucket, pages = self._node.view.bucket(stored), storage.pages.of(live_key)
         late = paged_if_large(pages, late, self._ports.options.page_fanout)
         storage.pages.commit(pages, late)

@@ -25,7 +25,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError, StorageError
 from quorate.base.keyspace import ALL_BUCKETS, bucket_name, bucket_of_storage_key, bucket_prefixes, prefix_end
 from quorate.base.ports import Space
-from quorate.dynamo.gossip.answers import answers_with_own, serve
+from quorate.dynamo.gossip.answers import answers_with_own, serve_questions
 from quorate.dynamo.ring.buckets import BucketSettings
 from quorate.metadata.bucket_epochs import FREED_TOGETHER_MAX, is_wildcard
 from quorate.metadata.contents import ClusterMetadata
@@ -34,11 +34,11 @@ from quorate.net.waits import pause
 from quorate.node.common.buckets.messages import VacantAsk, VacantReply
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.common.ring.confirmation import known_everywhere
+from quorate.node.common.ring.confirmation import wait_until_ring_spreads
 from quorate.node.common.ring.decisions import RingDecisions
-from quorate.storage.scans import Slice
+from quorate.storage.scans import ScanSlice
 
-LOOK_INTERVAL_MS: Final = 1_000
+CHECK_INTERVAL_MS: Final = 1_000
 IDLE_INTERVAL_MS: Final = 30_000
 """The pause after a round that removed no entry. The pause ends early if another bucket is deleted."""
 ASK_TIMEOUT_MS: Final = 20_000
@@ -58,18 +58,18 @@ class VacantBuckets(Component):
         """`has_guests()` returns True while a node that has left the cluster may still hand over records."""
         super().__init__(node)
         self._decisions = decisions
-        self._has_guests = has_guests
-        self._task = node.ports.tasks.add("vacant-buckets", self._free_if_due, LOOK_INTERVAL_MS)
-        self._answering = False
+        self._has_former_members = has_guests
+        self._task = node.ports.tasks.add("vacant-buckets", self._free_if_due, CHECK_INTERVAL_MS)
+        self._is_answering = False
         self._due_ms = 0.0
-        self._idle_since = 0
+        self._idle_since_version = 0
         """`BucketEpochs.changed` as of the last round that removed no entry. A different value starts the next round
         early."""
-        serve(self._peers, VacantAsk, self._answer_peer)
+        serve_questions(self._peers, VacantAsk, self._answer_unless_busy)
 
     def on_ring(self) -> None:
         if self._has_work():
-            self._task.wake(LOOK_INTERVAL_MS)
+            self._task.wake(CHECK_INTERVAL_MS)
 
     def _has_work(self) -> bool:
         table, kept = self._view.bucket_epochs, self._ports.options.bucket_entries_kept
@@ -79,34 +79,36 @@ class VacantBuckets(Component):
         if not self._has_work():
             return None
         if self._view.serves and self._peers.first_usable(tuple(sorted(self._view.names))) == self._ports.number:
-            await self._look()
-        return LOOK_INTERVAL_MS
+            await self._run_round_if_due()
+        return CHECK_INTERVAL_MS
 
-    async def _look(self) -> None:
+    async def _run_round_if_due(self) -> None:
         view, clock = self._view, self._ports.clock
         table = view.bucket_epochs
         if table.closed:
-            await self._decide(lambda present: _freed(present, 0, []))
-        elif (table.changed != self._idle_since or clock.monotonic_ms() >= self._due_ms) and not await self._round():
-            self._due_ms, self._idle_since = clock.monotonic_ms() + IDLE_INTERVAL_MS, table.changed
+            await self._decide_change(lambda present: _with_buckets_freed(present, 0, []))
+        elif (
+            table.changed != self._idle_since_version or clock.monotonic_ms() >= self._due_ms
+        ) and not await self._free_some_entries():
+            self._due_ms, self._idle_since_version = clock.monotonic_ms() + IDLE_INTERVAL_MS, table.changed
 
-    async def _round(self) -> bool:
+    async def _free_some_entries(self) -> bool:
         """Try to remove some old bucket entries from the ring. Returns True if any was removed."""
         view = self._view
         names = await self._vacant_everywhere(self._choose_candidates(), 0)
-        if not names or not await self._decide(lambda present: _closed(present, names)):
+        if not names or not await self._decide_change(lambda present: _with_buckets_closed(present, names)):
             return False
         table = view.bucket_epochs
         version, vacant = table.closed_at or 0, list(table.closed or ())
-        await known_everywhere(self._node, version)
+        await wait_until_ring_spreads(self._node, version)
         members = view.ring.members
         vacant = await self._vacant_everywhere(await self._vacant_everywhere(vacant, version), version)
 
         def freed(present: ClusterMetadata) -> ClusterMetadata:
             is_steady = present.ring.members == members and present.ring.transition is None
-            return _freed(present, version, vacant if is_steady else [])
+            return _with_buckets_freed(present, version, vacant if is_steady else [])
 
-        if not await self._decide(freed):
+        if not await self._decide_change(freed):
             return False
         count = sum(name not in view.bucket_epochs.buckets for name in vacant)
         self._ports.count("bucket_entries_freed", count)
@@ -123,7 +125,7 @@ class VacantBuckets(Component):
         first = int(self._ports.rng.random() * len(names))
         return (names[first:] + names[:first])[:FREED_TOGETHER_MAX]
 
-    async def _decide(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> bool:
+    async def _decide_change(self, change: Callable[[ClusterMetadata], ClusterMetadata]) -> bool:
         return await self._decisions.decided(change) is None
 
     async def _vacant_everywhere(self, names: list[bytes], version: int) -> list[bytes]:
@@ -137,21 +139,25 @@ class VacantBuckets(Component):
             return []
         return [name for name in names if all(name in reply.buckets for reply in replies.values())]
 
-    async def _answer_peer(self, question: VacantAsk) -> VacantReply:
-        if self._answering:
+    async def _answer_unless_busy(self, question: VacantAsk) -> VacantReply:
+        if self._is_answering:
             return VacantReply(question.id, [])
-        self._answering = True
+        self._is_answering = True
         try:
             return await self._answer_vacant_ask(question)
         finally:
-            self._answering = False
+            self._is_answering = False
 
     async def _answer_vacant_ask(self, question: VacantAsk) -> VacantReply:
         return VacantReply(question.id, await self._vacant_here(question.buckets, question.ring_version))
 
     async def _vacant_here(self, names: list[bytes], version: int) -> list[bytes]:
         node = self._node
-        if self._view.version < version or not await node.storage.tails.applied(ALL_BUCKETS) or not self._is_settled():
+        if (
+            self._view.version < version
+            or not await node.storage.tails.applied(ALL_BUCKETS)
+            or not self._can_judge_vacancy()
+        ):
             return []
         used = {bucket_name(bucket_of_storage_key(key)) for key in node.queues.waiting}
         try:
@@ -159,14 +165,18 @@ class VacantBuckets(Component):
             used |= await self._with_records(names)
         except StorageError:
             return []
-        return [name for name in names if name not in used] if self._is_settled() else []
+        return [name for name in names if name not in used] if self._can_judge_vacancy() else []
 
-    def _is_settled(self) -> bool:
+    def _can_judge_vacancy(self) -> bool:
         """True if this node can tell whether a bucket is vacant: it is serving and not bootstrapping, and no hints or
         records remain to be transferred."""
         node, view = self._node, self._view
         is_whole = view.serves and not node.read_only_mode.reason and not node.bootstrap.partitions
-        moves = bool(node.storage.hints.by_replica) or view.ring.transition is not None or self._has_guests()
+        moves = (
+            bool(node.storage.hints.backlog_by_replica)
+            or view.ring.transition is not None
+            or self._has_former_members()
+        )
         return is_whole and not moves and not self._ports.tasks.stopped
 
     async def _with_records(self, names: Sequence[bytes]) -> set[bytes]:
@@ -182,7 +192,7 @@ class VacantBuckets(Component):
             partition, at = number.to_bytes(2, "big"), 0
             while at < len(ranges) and not self._ports.tasks.stopped:
                 start, end = partition + ranges[at][0], partition + last
-                time = Slice(self._ports.engine)
+                time = ScanSlice(self._ports.engine)
                 key = next(self._ports.engine.scan(Space.DATA, start, end), (end,))[0]
                 if key.startswith(start):
                     found.add(ranges[at][1])
@@ -210,7 +220,7 @@ def _may_be_freed(metadata: ClusterMetadata, name: bytes) -> bool:
     return is_single and not is_wildcard(name) and table.shared.staged is None and name not in metadata.indexes
 
 
-def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
+def _with_buckets_closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
     closed = [name for name in names if _may_be_freed(present, name)]
     if not closed or present.bucket_epochs.closed:
         raise CallerError("the buckets have changed")
@@ -218,7 +228,7 @@ def _closed(present: ClusterMetadata, names: list[bytes]) -> ClusterMetadata:
     return replace(present.next_version(), used_bucket_epochs=table)
 
 
-def _freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> ClusterMetadata:
+def _with_buckets_freed(present: ClusterMetadata, closed_at: int, vacant: list[bytes]) -> ClusterMetadata:
     """Return the metadata with all closed buckets reopened for writes. The buckets in `vacant` lose their entry in the
     ring, and a deleted DynamoDB table also loses its bucket properties.
     """

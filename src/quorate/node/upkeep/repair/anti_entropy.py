@@ -9,7 +9,7 @@ from dataclasses import dataclass
 from typing import Any
 
 from quorate.dynamo.repair.anti_entropy import TICK_MS, AntiEntropy
-from quorate.dynamo.repair.exchange import Exchange, ExchangeFigures, PartitionFigures
+from quorate.dynamo.repair.exchange import Exchange, ExchangeStats, PartitionProgress
 from quorate.net.waits import pause
 from quorate.node.common.context import NodeContext
 from quorate.node.consistent.groups.loads import Loads
@@ -17,7 +17,7 @@ from quorate.node.upkeep.repair.bootstrap import PlanBootstrap
 
 
 @dataclass
-class _History:
+class _ComparisonHistory:
     """The comparisons of one partition since this node started."""
 
     compared_ms: int = 0
@@ -40,9 +40,9 @@ class NodeAntiEntropy(AntiEntropy):
         self._plan_bootstrap = plan
         self._loads = loads
         self._loads_epoch = -1
-        self._history: dict[int, dict[int, _History]] = defaultdict(lambda: defaultdict(_History))
+        self._history: dict[int, dict[int, _ComparisonHistory]] = defaultdict(lambda: defaultdict(_ComparisonHistory))
         """The history of comparisons, keyed by replica placement (`dynamo.ring.schemes`) and then by partition."""
-        self._last_ended_because = ""
+        self._last_end_reason = ""
 
     def on_ring(self) -> None:
         """Forget the peers that have left, and start an exchange immediately if this node needs data. Call this with
@@ -51,7 +51,7 @@ class NodeAntiEntropy(AntiEntropy):
         self._last_with = {peer: last for peer, last in self._last_with.items() if peer in self._view.names}
         if self._is_bootstrap_waiting():
             self._last_with = {}
-            self._begin_now()
+            self._begin_exchange_now()
 
     async def hold(self) -> None:
         """Wait for the running exchange to end, and begin no periodic one until `release`."""
@@ -65,7 +65,7 @@ class NodeAntiEntropy(AntiEntropy):
 
     # --- plans ---
 
-    def _on_caught_up(self, peer: int, found: list[PartitionFigures]) -> None:
+    def _on_caught_up(self, peer: int, found: list[PartitionProgress]) -> None:
         super()._on_caught_up(peer, found)
         for one in found if self._plan_bootstrap.waiting else ():
             self._plan_bootstrap.on_compared(peer, one.partition, one.n, one.whole)
@@ -83,31 +83,32 @@ class NodeAntiEntropy(AntiEntropy):
         return super()._is_bootstrap_waiting() or self._plan_bootstrap.urgent
 
     def _next_exchange(self, peers: list[int]) -> Exchange:
-        peer, wanted = next(self._sources(peers), (peers[0], None))
+        peer, wanted = next(self._plan_sources(peers), (peers[0], None))
         return self.exchange(peer, self.note, wanted=wanted, periodic=True)
 
-    def _sources(self, peers: list[int]) -> Iterator[tuple[int, Collection[tuple[int, int]]]]:
+    def _plan_sources(self, peers: list[int]) -> Iterator[tuple[int, Collection[tuple[int, int]]]]:
         """Yield (peer, partitions) for each of `peers` from which this node must still copy partitions for the running
         plan."""
         if self._plan_bootstrap.urgent and not self._bootstrap.partitions:
             for peer in peers:
-                if wanted := self._plan_bootstrap.wanted_of(peer):
+                if wanted := self._plan_bootstrap.partitions_wanted_from(peer):
                     yield peer, wanted
 
-    def _ended(self, figures: ExchangeFigures) -> None:
+    def _ended(self, figures: ExchangeStats) -> None:
         super()._ended(figures)
-        if any(peer not in self._last_with for peer, _ in self._sources(self._partners())):
-            self._begin_now()  # The plan needs data from a peer that has not been tried yet, so skip the usual pause.
+        if any(peer not in self._last_with for peer, _ in self._plan_sources(self._peers_to_compare())):
+            # The plan needs data from a peer that has not been tried yet, so skip the usual pause.
+            self._begin_exchange_now()
 
     # --- the history ---
 
-    async def exchange_with(self, exchange: Exchange) -> ExchangeFigures:
+    async def exchange_with(self, exchange: Exchange) -> ExchangeStats:
         self._loads_epoch = self._loads.epoch
         figures = await super().exchange_with(exchange)
-        self._last_ended_because = figures.ended_because
+        self._last_end_reason = figures.ended_because
         return figures
 
-    def note(self, peer: int, found: list[PartitionFigures]) -> None:
+    def note(self, peer: int, found: list[PartitionProgress]) -> None:
         """Add the partitions just compared with `peer` to the history."""
         now_ms = self._ports.clock.wall_ms()
         for one in found:
@@ -144,11 +145,11 @@ class NodeAntiEntropy(AntiEntropy):
             "received": counters.get("records_received_in_repair", 0),
             "sent": counters.get("records_sent_in_repair", 0),
             "given_up": counters.get("exchanges_given_up", 0),
-            "last_ended_because": self._last_ended_because,
-            "comparisons": {str(n): self._comparisons(n) for n in trees.schemes() if n in self._history},
+            "last_ended_because": self._last_end_reason,
+            "comparisons": {str(n): self._comparison_rows(n) for n in trees.schemes() if n in self._history},
         }
 
-    def _comparisons(self, n: int) -> list[dict[str, Any]]:
+    def _comparison_rows(self, n: int) -> list[dict[str, Any]]:
         """The history of the buckets with replica placement `n`. Partitions with equal figures share one entry."""
         groups: dict[tuple[int, int, int, int, int], list[int]] = {}
         for partition, one in sorted(self._history[n].items()):
@@ -156,7 +157,7 @@ class NodeAntiEntropy(AntiEntropy):
             groups.setdefault(row, []).append(partition)
         return [
             {
-                "partitions": ranges_text(partitions),
+                "partitions": format_ranges(partitions),
                 "compared_unix_s": compared_s,
                 "with": self._peers.names([peer])[0],
                 "received": received,
@@ -167,7 +168,7 @@ class NodeAntiEntropy(AntiEntropy):
         ]
 
 
-def ranges_text(numbers: list[int]) -> str:
+def format_ranges(numbers: list[int]) -> str:
     """Abbreviate ascending numbers: [1, 2, 3, 7] becomes "1-3 7"."""
     parts: list[list[int]] = []
     for number in numbers:

@@ -7,7 +7,7 @@ sources, the node records that durably and reports it.
 
 Data from another region crosses the slow link only once. The first new replica in the preference list fetches it, and
 the other new replicas in that region fetch it from the first. They stop waiting if no partition arrives for
-`FIRST_AWAITED_MS`. Afterwards they are compared with the old replicas too, which finds few differences.
+`FIRST_REPLICA_WAIT_MS`. Afterwards they are compared with the old replicas too, which finds few differences.
 """
 
 from __future__ import annotations
@@ -28,17 +28,17 @@ from quorate.metadata.current_ring import BOOTSTRAPPED_KEY
 from quorate.metadata.placement.joint import JointPlacement
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.storage.documents import load_whole, sealed
+from quorate.storage.documents import add_checksum, load_if_intact
 
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
-FIRST_AWAITED_MS: Final = 30_000.0
+FIRST_REPLICA_WAIT_MS: Final = 30_000.0
 """How long to wait for data from this region's first new replica, before fetching it directly from the other region."""
-ROWS_MAX: Final = 64
+REPORT_ROWS_MAX: Final = 64
 """The most rows in a report. Each row is a group of partitions that wait for the same members."""
 
-Part = tuple[Scheme, int]
+PlacedPartition = tuple[Scheme, int]
 """A replica placement (`dynamo.ring.schemes`) and a partition number. Buckets with one placement are copied
 together."""
 
@@ -51,14 +51,14 @@ class PlanBootstrap(Component):
         ring that began the plan."""
         super().__init__(node)
         self._on_bootstrapped = on_bootstrapped
-        self._rank: RingRank = NOT_BOOTSTRAPPED
+        self._plan_rank: RingRank = NOT_BOOTSTRAPPED
         """Identifies the current plan by its first ring: (count of `quorate force` changes, ring version)."""
         self.total = 0
         """The number of partitions that this node must fetch or compare for the current plan."""
-        self.waiting: dict[Part, dict[int, bool]] = {}
+        self.waiting: dict[PlacedPartition, dict[int, bool]] = {}
         """For each unfinished partition, maps each member compared so far to whether that member's copy was
         complete."""
-        self._just_compared: dict[Part, bool] = {}
+        self._just_compared: dict[PlacedPartition, bool] = {}
         """The partitions whose comparison has just finished, and that `_finish_just_compared` has yet to check."""
         self._has_work = False
         """True if the current plan requires this node to copy or convert any data."""
@@ -67,18 +67,21 @@ class PlanBootstrap(Component):
         pauses.
         """
         self._began_ms = 0.0
-        self._given_ms = 0.0
+        self._last_received_ms = 0.0
         """When this node last received a complete partition."""
-        self._waits_for_first = True
+        self._awaits_first_replica = True
         self._converted_rank: RingRank = NOT_BOOTSTRAPPED
         """Identifies the last plan for which this node has converted its records to a bucket's new `conflicts` mode."""
-        self._is_saved = False
+        self._has_begun_saving = False
         """True once this node has begun to write to disk that its bootstrap for the current plan is complete."""
-        self._began_records = self._began_bytes = 0
+        self._records_at_start = self._bytes_at_start = 0
         node.ports.tasks.add(
-            "rebalance", self._tick, 0, lambda: f"partitions left: {len(self.waiting):,}" if self.waiting else ""
+            "rebalance",
+            self._check_progress,
+            0,
+            lambda: f"partitions left: {len(self.waiting):,}" if self.waiting else "",
         )
-        raw = load_whole(node.ports.engine, BOOTSTRAPPED_KEY)
+        raw = load_if_intact(node.ports.engine, BOOTSTRAPPED_KEY)
         self.bootstrapped: RingRank = (
             NOT_BOOTSTRAPPED if raw is None else msgspec.msgpack.decode(raw, type=tuple[int, int])
         )
@@ -88,7 +91,7 @@ class PlanBootstrap(Component):
             self._on_bootstrapped(self.bootstrapped)
         self.on_ring()
 
-    def wanted_of(self, peer: int) -> dict[Part, bool]:
+    def partitions_wanted_from(self, peer: int) -> dict[PlacedPartition, bool]:
         """Return the partitions that this node should now compare with `peer`."""
         joint = self._view.joint
         return {
@@ -106,8 +109,8 @@ class PlanBootstrap(Component):
         before, after = placed.bootstrap
         first = self._peers.first_usable(after)
         nearby = any(self._view.is_near(member) for sources in (before, *placed.given_up) for member in sources)
-        if nearby or first in (0, self._ports.number) or compared.get(first) or not self._waits_for_first:
-            return any(peer in sources for sources in _sources(placed))
+        if nearby or first in (0, self._ports.number) or compared.get(first) or not self._awaits_first_replica:
+            return any(peer in sources for sources in _source_groups(placed))
         return peer == first
 
     def is_new_in(self, partition: int, n: int) -> bool:
@@ -124,26 +127,26 @@ class PlanBootstrap(Component):
             self.waiting, self.total, self.urgent, self._has_work = {}, 0, False, False
             return
         rank = (self._rings.chain.confirmed.forced, transition.began)
-        if rank in (self._rank, self.bootstrapped):
+        if rank in (self._plan_rank, self.bootstrapped):
             return
-        self._rank, self._is_saved = rank, False
+        self._plan_rank, self._has_begun_saving = rank, False
         self.waiting = {part: {} for part in self._parts()}
         self._has_work = bool(self.waiting) or self._view.converting is not None
         for scheme, partition in list(self.waiting):
-            sources = _sources(self._view.joint.of(partition, scheme))
+            sources = _source_groups(self._view.joint.of(partition, scheme))
             if all(member in transition.stopped for before in sources for member in before):
                 # The operator has declared all sources of this partition lost, so there is nothing to copy.
                 del self.waiting[scheme, partition]
-        self._began_ms = self._given_ms = self._ports.clock.monotonic_ms()
-        self._waits_for_first = True
-        self._began_records = self._ports.counters.get("records_received_in_repair", 0)
-        self._began_bytes = self._ports.counters.get("exchange_bytes", 0)
+        self._began_ms = self._last_received_ms = self._ports.clock.monotonic_ms()
+        self._awaits_first_replica = True
+        self._records_at_start = self._ports.counters.get("records_received_in_repair", 0)
+        self._bytes_at_start = self._ports.counters.get("exchange_bytes", 0)
         self.urgent = self._finish_if_complete(list(self.waiting))
         self.total = len(self.waiting)
         if self.waiting:
             log.info("bootstrapping or comparing %d partitions", self.total)
 
-    def _parts(self) -> Iterator[Part]:
+    def _parts(self) -> Iterator[PlacedPartition]:
         """Yield the partitions that this node must bootstrap for the current plan."""
         view, me = self._view, self._ports.number
         changed = dict.fromkeys(quorum.scheme for quorum in view.quorums if quorum.former is not None)
@@ -163,7 +166,7 @@ class PlanBootstrap(Component):
         if compared is not None:
             compared[peer] = whole
             if whole:
-                self._given_ms = self._ports.clock.monotonic_ms()
+                self._last_received_ms = self._ports.clock.monotonic_ms()
             if not self._just_compared:
                 self._ports.scheduler.call_soon(self._finish_just_compared)
             self._just_compared[n, partition] = True
@@ -180,23 +183,23 @@ class PlanBootstrap(Component):
         compared, self._just_compared = self._just_compared, {}
         self._finish_if_complete([part for part in compared if part in self.waiting])
 
-    def _tick(self) -> float:
-        if self._ports.clock.monotonic_ms() - self._given_ms >= FIRST_AWAITED_MS:
-            self._waits_for_first = False
+    def _check_progress(self) -> float:
+        if self._ports.clock.monotonic_ms() - self._last_received_ms >= FIRST_REPLICA_WAIT_MS:
+            self._awaits_first_replica = False
         self.urgent = self._finish_if_complete(list(self.waiting))
         return CHECK_INTERVAL_MS
 
-    def _awaited(self, parts: Collection[Part]) -> dict[Part, list[int]]:
+    def _members_awaited(self, parts: Collection[PlacedPartition]) -> dict[PlacedPartition, list[int]]:
         """Return the members with which each of `parts` must still be compared. Empty once the plan is over."""
         view, me, stopped = self._view, self._ports.number, self._view.ring.stopped
         if view.ring.transition is None:
             return {}
         down = self._peers.unusable()
-        found: dict[Part, list[int]] = {}
+        found: dict[PlacedPartition, list[int]] = {}
         known: dict[tuple[object, ...], list[int]] = {}
         for part in parts:
             scheme, partition = part
-            before, *given_up = _sources(view.joint.of(partition, scheme))
+            before, *given_up = _source_groups(view.joint.of(partition, scheme))
             compared = self.waiting[part]
             stays, incomplete = me in before, partition in self._bootstrap.partitions
             alike = (scheme, before, *given_up, incomplete, *compared.items())
@@ -214,11 +217,11 @@ class PlanBootstrap(Component):
             found[part] = known[alike]
         return found
 
-    def _finish_if_complete(self, parts: Collection[Part]) -> bool:
+    def _finish_if_complete(self, parts: Collection[PlacedPartition]) -> bool:
         """Mark as finished those `parts` that need no more comparisons. Returns True if an unfinished one has a
         reachable source."""
         in_reach = False
-        for part, awaited in self._awaited(parts).items():
+        for part, awaited in self._members_awaited(parts).items():
             if awaited:
                 in_reach = in_reach or self._peers.usable(awaited[0])
             else:
@@ -228,11 +231,11 @@ class PlanBootstrap(Component):
 
     def _record_completion(self) -> None:
         """If all partitions are finished, record that durably, and then report it."""
-        if self.waiting or not self._has_work or self._is_saved or self._read_only_mode.reason:
+        if self.waiting or not self._has_work or self._has_begun_saving or self._read_only_mode.reason:
             return
-        if self._view.converting is not None and self._converted_rank != self._rank:
+        if self._view.converting is not None and self._converted_rank != self._plan_rank:
             return
-        rank, self._is_saved = self._rank, True
+        rank, self._has_begun_saving = self._plan_rank, True
         seconds = (self._ports.clock.monotonic_ms() - self._began_ms) / 1000
         log.info("finished the bootstrap for the plan of ring version %d in %.1f s", rank[1], seconds)
 
@@ -243,10 +246,10 @@ class PlanBootstrap(Component):
 
         try:
             self._storage.commits.flush()
-            self._ports.engine.write([(Space.META, BOOTSTRAPPED_KEY, sealed(msgspec.msgpack.encode(rank)))])
+            self._ports.engine.write([(Space.META, BOOTSTRAPPED_KEY, add_checksum(msgspec.msgpack.encode(rank)))])
             self._ports.engine.sync(synced)
         except StorageError as error:
-            self._is_saved = False
+            self._has_begun_saving = False
             log.error("could not record the end of the bootstrap: %s", error)
 
     # --- reports for operators ---
@@ -254,8 +257,8 @@ class PlanBootstrap(Component):
     def report(self) -> dict[str, Any]:
         """Return this node's progress for `quorate transfers`, and the members that its partitions wait for."""
         elapsed_s = max(0.001, (self._ports.clock.monotonic_ms() - self._began_ms) / 1000)
-        received = self._ports.counters.get("records_received_in_repair", 0) - self._began_records
-        size_bytes = self._ports.counters.get("exchange_bytes", 0) - self._began_bytes
+        received = self._ports.counters.get("records_received_in_repair", 0) - self._records_at_start
+        size_bytes = self._ports.counters.get("exchange_bytes", 0) - self._bytes_at_start
         # Nearly all data arrives in a partition's first comparison. So estimate the time left from the partitions that
         # have not had one.
         untouched = sum(not any(compared.values()) for compared in self.waiting.values())
@@ -268,12 +271,12 @@ class PlanBootstrap(Component):
             "received_bytes": size_bytes if self.total else 0,
             "bytes_per_s": round(size_bytes / elapsed_s) if self.waiting else 0,
             "seconds_left": seconds_left,
-            "waits_for": self._rows(),
+            "waits_for": self._report_rows(),
         }
 
-    def _rows(self) -> list[dict[str, Any]]:
+    def _report_rows(self) -> list[dict[str, Any]]:
         groups: dict[tuple[int, ...], list[int]] = {}
-        for (_, partition), awaited in self._awaited(sorted(self.waiting)).items():
+        for (_, partition), awaited in self._members_awaited(sorted(self.waiting)).items():
             groups.setdefault(tuple(awaited), []).append(partition)
         return [
             {
@@ -281,11 +284,11 @@ class PlanBootstrap(Component):
                 "members": self._peers.names(list(members)),
                 "reason": "to be compared with, or copied from, these replicas",
             }
-            for members, partitions in sorted(groups.items())[:ROWS_MAX]
+            for members, partitions in sorted(groups.items())[:REPORT_ROWS_MAX]
         ]
 
 
-def _sources(placed: JointPlacement) -> tuple[tuple[int, ...], ...]:
+def _source_groups(placed: JointPlacement) -> tuple[tuple[int, ...], ...]:
     """Return the groups of members to copy a partition from: its old replicas, and any further ones in other
     regions."""
     return (placed.bootstrap[0], *placed.given_up)

@@ -29,7 +29,7 @@ class NodeHandoff(Handoff):
         elif self._withholds(key, hint) and not self._view.is_member:
             storage.withheld.note(key)
             # This key may hold part of a transaction, and must not be sent. Store the hint as a local record.
-            self._merge_here(delivery, stored_key, stored, hint)
+            self._merge_locally(delivery, stored_key, stored, hint)
         else:
             super()._send(delivery, stored_key, stored, hint)
 

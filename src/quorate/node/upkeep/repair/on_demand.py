@@ -9,7 +9,7 @@ import logging
 from collections.abc import Callable
 from typing import Any, Final
 
-from quorate.dynamo.repair.exchange import ExchangeFigures, PartitionFigures
+from quorate.dynamo.repair.exchange import ExchangeStats, PartitionProgress
 from quorate.net.waits import pause, run
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
@@ -17,8 +17,8 @@ from quorate.node.upkeep.repair.anti_entropy import NodeAntiEntropy
 
 log = logging.getLogger(__name__)
 
-RUNNING: Final = ("verifying", "comparing")
-PROGRESS_MS: Final = 200.0
+RUNNING_STATES: Final = ("verifying", "comparing")
+STATUS_DELAY_MS: Final = 200.0
 POLL_MS: Final = 50.0
 VERIFY_STALL_MS: Final = 60_000.0
 """The repair fails if no partition's tree has been rebuilt for this long."""
@@ -27,7 +27,7 @@ RETRY_MS: Final = 1_000.0
 """The wait between attempts with a peer whose trees are being rebuilt."""
 
 
-class Repair(Component):
+class OnDemandRepair(Component):
     """The state of the running repair, or of the last one."""
 
     def __init__(self, node: NodeContext, anti_entropy: NodeAntiEntropy) -> None:
@@ -35,49 +35,52 @@ class Repair(Component):
         self._anti_entropy = anti_entropy
         self._state = "idle"
         self._bucket = b""
-        self._reason = ""
-        self._damaged = 0
-        self._verified = 0
-        self._progress: dict[int, dict[str, Any]] = {}
+        self._failure_reason = ""
+        self._damaged_records = 0
+        self._verified_partitions = 0
+        self._progress_by_peer: dict[int, dict[str, Any]] = {}
         self._began_ms = 0.0
         self._ended_ms = 0.0
 
     def begin(self, bucket: bytes = b"") -> None:
         """Start a repair of one bucket, or of all if `bucket` is empty. Does nothing while one is running."""
-        if self._state in RUNNING:
+        if self._state in RUNNING_STATES:
             return
-        self._state, self._bucket, self._reason = "verifying", bucket, ""
-        self._damaged = self._verified = 0
-        self._progress = {member: {"state": "waiting"} for member in self._view.other_numbers if self._shares(member)}
+        self._state, self._bucket, self._failure_reason = "verifying", bucket, ""
+        self._damaged_records = self._verified_partitions = 0
+        self._progress_by_peer = {
+            member: {"state": "waiting"} for member in self._view.other_numbers if self._shares_partitions_with(member)
+        }
         self._began_ms = self._ended_ms = self._ports.clock.monotonic_ms()
         run(self._run_pass())
 
     def status(self, reply: Callable[[dict[str, Any]], None]) -> None:
         """Reply with the repair's progress. During a repair the reply is delayed briefly, so a client can poll in a
         loop."""
-        if self._state in RUNNING:
-            self._ports.scheduler.call_later(PROGRESS_MS, lambda: reply(self.document()))
+        if self._state in RUNNING_STATES:
+            self._ports.scheduler.call_later(STATUS_DELAY_MS, lambda: reply(self.document()))
         else:
             reply(self.document())
 
     def document(self) -> dict[str, Any]:
         """The repair's state and progress, as shown to the operator."""
-        end_ms = self._ports.clock.monotonic_ms() if self._state in RUNNING else self._ended_ms
+        end_ms = self._ports.clock.monotonic_ms() if self._state in RUNNING_STATES else self._ended_ms
         return {
             "state": self._state,
             "bucket": self._bucket.decode(errors="backslashreplace") or None,
-            "reason": self._reason,
+            "reason": self._failure_reason,
             "partitions": self._view.ring.partitions,
-            "verified": self._verified,
-            "damaged": self._damaged,
-            "peers": {self._peers.names([member])[0]: dict(peer) for member, peer in self._progress.items()},
-            "received": sum(peer.get("received", 0) for peer in self._progress.values()),
-            "sent": sum(peer.get("sent", 0) for peer in self._progress.values()),
-            "complete": self._state == "done" and all(peer["state"] == "done" for peer in self._progress.values()),
+            "verified": self._verified_partitions,
+            "damaged": self._damaged_records,
+            "peers": {self._peers.names([member])[0]: dict(peer) for member, peer in self._progress_by_peer.items()},
+            "received": sum(peer.get("received", 0) for peer in self._progress_by_peer.values()),
+            "sent": sum(peer.get("sent", 0) for peer in self._progress_by_peer.values()),
+            "complete": self._state == "done"
+            and all(peer["state"] == "done" for peer in self._progress_by_peer.values()),
             "seconds": round((end_ms - self._began_ms) / 1000, 1),
         }
 
-    def _shares(self, member: int) -> bool:
+    def _shares_partitions_with(self, member: int) -> bool:
         view = self._view
         n_values = [view.bucket(self._bucket).scheme] if self._bucket else self._storage.trees.schemes()
         return any(found.stores and member in found.partners for n in n_values for found in view.placements_of(n))
@@ -85,42 +88,44 @@ class Repair(Component):
     async def _run_pass(self) -> None:
         await self._anti_entropy.hold()
         try:
-            if await self._verify():
+            if await self._rebuild_trees():
                 self._state = "comparing"
-                for member in self._progress:
-                    await self._compare(member)
+                for member in self._progress_by_peer:
+                    await self._compare_with_member(member)
                 self._state = "done"
         except Exception:
-            self._state, self._reason = "failed", "it failed with an error; see the node's log"
+            self._state, self._failure_reason = "failed", "it failed with an error; see the node's log"
             raise
         finally:
             self._ended_ms = self._ports.clock.monotonic_ms()
             self._anti_entropy.release()
 
-    async def _verify(self) -> bool:
+    async def _rebuild_trees(self) -> bool:
         """Rebuild all hash trees. False if that stalls."""
         trees = self._storage.trees
         trees.rebuild_all()
         n = trees.schemes()[0]
         moved_ms = self._ports.clock.monotonic_ms()
-        while self._verified < self._view.ring.partitions:
+        while self._verified_partitions < self._view.ring.partitions:
             await pause(self._ports, POLL_MS)
-            before = self._verified
-            self._verified = sum(trees.ready(partition, n) for partition in range(self._view.ring.partitions))
-            self._damaged = trees.report()["damaged_records"]
+            before = self._verified_partitions
+            self._verified_partitions = sum(
+                trees.ready(partition, n) for partition in range(self._view.ring.partitions)
+            )
+            self._damaged_records = trees.report()["damaged_records"]
             now_ms = self._ports.clock.monotonic_ms()
-            if self._verified > before:
+            if self._verified_partitions > before:
                 moved_ms = now_ms
             elif self._read_only_mode.reason or now_ms - moved_ms > VERIFY_STALL_MS:
                 self._state = "failed"
-                self._reason = self._read_only_mode.reason or "the scan of this node's records has stopped"
+                self._failure_reason = self._read_only_mode.reason or "the scan of this node's records has stopped"
                 return False
         return True
 
-    async def _compare(self, member: int) -> None:
+    async def _compare_with_member(self, member: int) -> None:
         """Run anti-entropy with `member` until all shared partitions have been compared. Gives up if the member is
         unreachable, an exchange is aborted, or the retries run out."""
-        peer = self._progress[member]
+        peer = self._progress_by_peer[member]
         peer.update(state="comparing", reason="", received=0, sent=0, differed=0, exchanges=0)
         for _ in range(1 + RETRIES_MAX):
             if not self._peers.usable(member):
@@ -129,9 +134,9 @@ class Repair(Component):
             stored = self._bucket and self._view.bucket_epochs.live(self._bucket)
             exchange = self._anti_entropy.exchange(member, self._on_exchange, stored)
             received, sent = peer["received"], peer["sent"]
-            self._show(peer, exchange.figures, received, sent)
+            self._update_progress(peer, exchange.figures, received, sent)
             figures = await self._anti_entropy.exchange_with(exchange)
-            self._show(peer, figures, received, sent)
+            self._update_progress(peer, figures, received, sent)
             if figures.complete:
                 peer["state"] = "done"
                 return
@@ -141,7 +146,7 @@ class Repair(Component):
             await pause(self._ports, RETRY_MS)
         peer.update(state="given up", reason="some partitions could not be compared; see the node's log")
 
-    def _show(self, peer: dict[str, Any], figures: ExchangeFigures, received: int, sent: int) -> None:
+    def _update_progress(self, peer: dict[str, Any], figures: ExchangeStats, received: int, sent: int) -> None:
         peer.update(
             shared=figures.shared,
             compared=figures.compared,
@@ -153,8 +158,8 @@ class Repair(Component):
             sent=sent + figures.sent,
         )
 
-    def _on_exchange(self, member: int, found: list[PartitionFigures]) -> None:
-        peer = self._progress[member]
+    def _on_exchange(self, member: int, found: list[PartitionProgress]) -> None:
+        peer = self._progress_by_peer[member]
         peer["compared"] = peer.get("compared", 0) + len(found)
         if not self._bucket:
             self._anti_entropy.note(member, found)

@@ -26,12 +26,12 @@ from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.restore.messages import BlockReply, WriteBlock
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(
+_decode_block: Final = msgspec.msgpack.Decoder(
     Annotated[list[tuple[StorageKey, Body]], msgspec.Meta(max_length=BLOCK_RECORDS_MAX)]
 ).decode
 
 
-class _Refused(Exception):
+class _BlockRefused(Exception):
     """This node stops storing a block, and replies with `status`."""
 
     def __init__(self, status: Status) -> None:
@@ -43,14 +43,14 @@ class BlockWrites(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._transfers = node.load.transfers
-        self._waiting = 0
+        self._transfer_limiter = node.load.transfers
+        self._blocks_in_progress = 0
         node.peers.dispatch.register({WriteBlock: self._on_block, BlockReply: node.peers.dispatch.on_reply})
 
     async def write(self, blocks: Mapping[int, Block], timeout_ms: int) -> dict[int, list[bytes]]:
         """Send each member its block. For each member that stored all of it, returns the keys that it already had."""
         members = [member for member in blocks if self._peers.usable(member)]
-        replies = await together(self._written(member, blocks[member], timeout_ms) for member in members)
+        replies = await together(self._send_block(member, blocks[member], timeout_ms) for member in members)
         stored: dict[int, list[bytes]] = {}
         for member, reply in zip(members, replies, strict=True):
             block = blocks[member]
@@ -58,12 +58,12 @@ class BlockWrites(Component):
                 stored[member] = [block[place][0] for place in reply.not_new]
         return stored
 
-    def _written(self, member: int, block: Block, timeout_ms: int) -> Wait[BlockReply | None]:
+    def _send_block(self, member: int, block: Block, timeout_ms: int) -> Wait[BlockReply | None]:
         version = self._view.version
         if member == self._ports.number:
             return Wait(partial(run, self._store_block(WriteBlock(0, timeout_ms, version, b""), block, 0.0)))
         body = _encode(block)
-        self._transfers.count_bytes(len(body))
+        self._transfer_limiter.count_bytes(len(body))
         return answer(self._peers, member, lambda number: WriteBlock(number, timeout_ms, version, body), timeout_ms)
 
     def _on_block(self, member: int, message: WriteBlock, age_ms: float) -> None:
@@ -74,41 +74,41 @@ class BlockWrites(Component):
             # This node's ring is older than the sender's. `admits` replays the request when the newer ring arrives.
             return
         try:
-            block = _decode(message.body)
+            block = _decode_block(message.body)
         except ValueError as error:
             raise PeerError(f"a peer sent a block that cannot be read: {error}") from error
         partitions = self._view.ring.partitions
         if not all(is_storage_key(key, partitions) for key, _ in block):
             raise PeerError("a peer sent a block with an invalid key")
-        self._transfers.count_bytes(len(message.body))
+        self._transfer_limiter.count_bytes(len(message.body))
         run(self._store_block(message, block, age_ms), partial(self._ports.transport.send, member))
 
     async def _store_block(self, request: WriteBlock, block: Block, age_ms: float) -> BlockReply:
-        if self._waiting >= BLOCKS_WAITING_MAX:
+        if self._blocks_in_progress >= BLOCKS_WAITING_MAX:
             return BlockReply(request.id, Status.OVERLOADED)
         clock = self._ports.clock
         deadline_ms = clock.monotonic_ms() + request.remaining_ms - age_ms
 
         async def step() -> None:
-            await self._transfers.step()
+            await self._transfer_limiter.step()
             if clock.monotonic_ms() >= deadline_ms:
-                raise _Refused(Status.OVERLOADED)
+                raise _BlockRefused(Status.OVERLOADED)
             if request.ring_version != self._view.version:
-                raise _Refused(Status.STALE_RING)
+                raise _BlockRefused(Status.STALE_RING)
             if self._read_only_mode.reason or not self._view.serves:
-                raise _Refused(Status.FENCED)
+                raise _BlockRefused(Status.FENCED)
             held_back = self._bootstrap.held_back
             if held_back and any(key[0] << 8 | key[1] in held_back for key, _ in block):
-                raise _Refused(Status.NOT_READY)
+                raise _BlockRefused(Status.NOT_READY)
 
         merge = BlockMerge(self._view, self._storage, block)
-        self._waiting += 1
+        self._blocks_in_progress += 1
         in_tails = [place for place, (key, _) in enumerate(block) if self._storage.tails.has_key(key)]
         try:
             await merge.run(step)
-        except _Refused as refusal:
+        except _BlockRefused as refusal:
             return BlockReply(request.id, refusal.status)
         finally:
-            self._waiting -= 1
+            self._blocks_in_progress -= 1
         not_new = sorted({*merge.not_new, *in_tails})
         return BlockReply(request.id, Status.OK if merge.stored == len(block) else Status.FENCED, not_new)

@@ -32,13 +32,13 @@ from quorate.base.limits import (
     RESTORE_BATCHES_MAX,
 )
 from quorate.dynamo.requests import GetRequest, GetResult
-from quorate.dynamo.ring.buckets import is_read_only
+from quorate.dynamo.ring.buckets import read_only_message
 from quorate.dynamo.ring.view import BucketView, Placement
-from quorate.dynamo.versions.actor import BIRTH_RANDOM_BITS, first_epoch
+from quorate.dynamo.versions.actor import FIRST_EPOCH_RANDOM_BITS, first_epoch
 from quorate.dynamo.versions.record import Record, decode_record, encode_record
 from quorate.interface.merged_backups import Source, holds_elements_expired_in, may_merge, outcome_of, outlives
 from quorate.interface.store import Admin, RestoredRecord
-from quorate.metadata.bucket_epochs import NOT_STAGED
+from quorate.metadata.bucket_epochs import LOAD_CANCELLED_ERROR
 from quorate.metadata.view import NodeView
 from quorate.net.messages import Status
 from quorate.net.waits import Wait, admission, pause, run, together
@@ -49,7 +49,7 @@ from quorate.node.upkeep.restore.block_writes import BlockWrites
 from quorate.replica.streamer import RangeStreamer, range_of
 from quorate.replica.tombstones.stamps import time_of
 from quorate.values.conversion_rules import converted_record, revives_elements
-from quorate.values.expiry.key_epochs import lives
+from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.pages.layout import is_paged, paged_bytes
 from quorate.values.pages.page_set import is_page
 from quorate.values.registers.register_types import NO_BALLOT
@@ -59,15 +59,15 @@ from quorate.values.versions.algebra import resolve_last_write_wins
 WRITE_TIMEOUT_MS: Final = 5_000
 READS_AT_ONCE: Final = 32
 READ_ATTEMPTS_MAX: Final = 4
-EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << BIRTH_RANDOM_BITS
+EPOCHS_AHEAD_MAX: Final = (366 * 86_400_000) << FIRST_EPOCH_RANDOM_BITS
 """An actor id encodes the time when it was created. A restore is refused if the backup has one that is more than a year
 ahead of this node's clock."""
-_PLAIN_RECORD: Final = 0x93
+_PLAIN_RECORD_FIRST_BYTE: Final = 0x93
 """The first byte of an encoded record that lacks the extra fields of a `conflicts=none` key."""
-_ANSWERS: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
+_ANSWER_STATUSES: Final = (Status.OK, Status.ABSENT, Status.NOT_READY, Status.DAMAGED)
 """The reply statuses that count as an answer from a replica. A replica with missing or damaged records counts too,
 because the restore may be meant to refill it."""
-_BUSY: Final = Failure(
+_BUSY_FAILURE: Final = Failure(
     "overloaded", "this node is busy with other restore requests; try again later", retry_after_ms=100
 )
 
@@ -77,10 +77,10 @@ class RestoreService(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._blocks = BlockWrites(node)
+        self._block_writes = BlockWrites(node)
         self._streamer = RangeStreamer(node.parts)
         self._cross_region = node.cross_region
-        self._batches = 0
+        self._running_batches = 0
 
     def begin(self, bucket: bytes, known_epoch: int, reply: Callable[[Admin | Failure], None]) -> None:
         """Check that this node can take part in a restore, and report whether `bucket` is empty here."""
@@ -97,7 +97,7 @@ class RestoreService(Component):
     def hold(self, bucket: bytes, duration_ms: int, reply: Callable[[Admin | Failure], None]) -> None:
         """Refuse clients' writes to `bucket` for `duration_ms`."""
         held = self._node.write_holds.hold(bucket, duration_ms)
-        reply(Admin({"held_ms": duration_ms}) if held else _BUSY)
+        reply(Admin({"held_ms": duration_ms}) if held else _BUSY_FAILURE)
 
     async def _report_emptiness(self, bucket: bytes) -> Admin | Failure:
         """Report whether this node's copy of `bucket`, or of all buckets, is empty. Tombstones count as content."""
@@ -129,7 +129,7 @@ class RestoreService(Component):
         }
 
     async def _holds_anything(self) -> bool:
-        if self._storage.hints.by_replica:
+        if self._storage.hints.backlog_by_replica:
             return True
         async for prefix in self._streamer.buckets():
             if self._view.bucket_epochs.is_live(prefix[3:]):
@@ -148,19 +148,19 @@ class RestoreService(Component):
         self, records: Sequence[RestoredRecord], reply: Callable[[Admin | Failure], None], source: Source | None = None
     ) -> None:
         def done(result: Admin | Failure) -> None:
-            self._batches -= 1
+            self._running_batches -= 1
             reply(result)
 
         if refusal := self._not_writable_failure():
             reply(refusal)
-        elif self._batches >= RESTORE_BATCHES_MAX:
-            reply(_BUSY)
+        elif self._running_batches >= RESTORE_BATCHES_MAX:
+            reply(_BUSY_FAILURE)
         else:
-            self._batches += 1
+            self._running_batches += 1
             run(self._restore_batch(records, source), done)
 
     async def _restore_batch(self, records: Sequence[RestoredRecord], source: Source | None) -> Admin | Failure:
-        if self._sends_blocks():
+        if self._may_send_blocks():
             await self._load.transfers.step()
         else:
             await admission(self._ports, self._load.background, 1 + len(records) // EXCHANGE_RECORDS_PER_OPERATION)
@@ -169,30 +169,30 @@ class RestoreService(Component):
         buckets = {one: table.live(one) if one == bucket_name(one) else one for one in named}
         records = [(buckets[one], key, body) for one, key, body in records]
         if any(map(table.is_retired, buckets.values())):
-            return Failure("caller", NOT_STAGED)
+            return Failure("caller", LOAD_CANCELLED_ERROR)
         if any(map(table.is_closed, buckets.values())):
             return Failure(
                 "unavailable",
                 "members or buckets are being changed; restore again when `quorate transfers` shows no change",
             )
         if read_only := [one for one in buckets.values() if self._view.bucket(one).read_only and table.is_live(one)]:
-            return Failure("caller", is_read_only(bucket_name(read_only[0])))
+            return Failure("caller", read_only_message(bucket_name(read_only[0])))
         try:
             now_ms = self._ports.clock.wall_ms()
             writes = [_RestoredWrite(self._view, record, now_ms) for record in records if not is_page(record[2])]
-            self._take_pages(records, writes)
+            self._store_pages(records, writes)
         except StorageError as error:
             return Failure("unavailable", f"a large collection cannot be stored: {error}; restore again")
         except msgspec.DecodeError as error:
             return Failure("caller", f"a record of the backup cannot be read: {error}")
-        sent = writes if source is None else await self._mergeable(writes, source, now_ms)
+        sent = writes if source is None else await self._select_mergeable(writes, source, now_ms)
         if sent is None:
             return Failure(
                 "unavailable", "the cluster's current keys cannot be read; see `quorate status`, and restore again"
             )
         if not await self._drop_revived(sent, now_ms):
             return Failure("unavailable", "the expired members of a large collection cannot be left out; restore again")
-        return await self._send(writes, sent)
+        return await self._send_and_count(writes, sent)
 
     async def _drop_revived(self, writes: list[_RestoredWrite], now_ms: int) -> bool:
         """Remove the expired collection elements that would reappear in a bucket that keeps only a key's latest sibling
@@ -205,14 +205,14 @@ class RestoreService(Component):
                 write.set_record(record)
         return True
 
-    async def _send(self, writes: list[_RestoredWrite], sent: list[_RestoredWrite]) -> Admin | Failure:
+    async def _send_and_count(self, writes: list[_RestoredWrite], sent: list[_RestoredWrite]) -> Admin | Failure:
         """Send the records in `sent` to their replicas. The reply counts the outcomes of all `writes`, including those
         that were not sent."""
         table = self._view.bucket_epochs
-        if self._sends_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
-            stored = await self._stored_in_blocks(sent)
+        if self._may_send_blocks() and len(sent) <= BLOCK_RECORDS_MAX and not any(write.is_paged for write in sent):
+            stored = await self._store_in_blocks(sent)
         else:
-            stored = await together(Wait(partial(run, self._stored(write))) for write in sent)
+            stored = await together(Wait(partial(run, self._store_on_replicas(write))) for write in sent)
         if all(stored):
             counted = await self._count_outcomes(writes)
             # Count the records that did not reach every replica. Only `bucket load` needs this, so count only those for
@@ -222,7 +222,7 @@ class RestoreService(Component):
         problem = f"{stored.count(False)} of {len(stored)} records did not reach enough replicas"
         return Failure("unavailable", f"{problem}; see `quorate status`, and restore again")
 
-    async def _mergeable(
+    async def _select_mergeable(
         self, writes: list[_RestoredWrite], source: Source, now_ms: int
     ) -> list[_RestoredWrite] | None:
         """Read the replicas' copies of each key, and return the `writes` that may be merged with them. None if too few
@@ -235,10 +235,10 @@ class RestoreService(Component):
                 return None
             chunk = writes[first : first + READS_AT_ONCE]
             replies = await together(
-                self._asked_for_copies(one, version, one.placement.other_write_replicas) for one in chunk
+                self._ask_for_copies(one, version, one.placement.other_write_replicas) for one in chunk
             )
             for write, replied in zip(chunk, replies, strict=True):
-                copies = self._copies(write, replied)
+                copies = self._decode_copies(write, replied)
                 if copies is None or self._view.version != version:
                     return None
                 if not may_merge(write.record, source, copies, write.bucket.serialised):
@@ -257,23 +257,25 @@ class RestoreService(Component):
         if record is None or not holds_elements_expired_in(record, copies, now_ms):
             return True
         others = [member for member in write.placement.all_replicas if member != self._ports.number]
-        replies = await self._asked_for_copies(write, version, others)
-        if any(outlives(copy, record, now_ms) for copy in self._copies(write, replies) or copies):
+        replies = await self._ask_for_copies(write, version, others)
+        if any(outlives(copy, record, now_ms) for copy in self._decode_copies(write, replies) or copies):
             write.reviving_record = None
             return True
-        return all(member in replies and replies[member].status in _ANSWERS for member in others)
+        return all(member in replies and replies[member].status in _ANSWER_STATUSES for member in others)
 
-    def _asked_for_copies(self, write: _RestoredWrite, version: int, members: Sequence[int]) -> Wait[Any]:
+    def _ask_for_copies(self, write: _RestoredWrite, version: int, members: Sequence[int]) -> Wait[Any]:
         """Read the key's record directly from `members`. A normal get could delete the key as expired, although the
         backup has a longer TTL for it."""
         others = [member for member in members if self._peers.usable(member)]
         return self._streamer.fetch(others, write.key, version, _timeout_ms(len(write.body)))
 
-    def _copies(self, write: _RestoredWrite, replies: dict[int, Any]) -> list[Record] | None:
+    def _decode_copies(self, write: _RestoredWrite, replies: dict[int, Any]) -> list[Record] | None:
         """Decode the replicas' records of a key, including this node's. Returns None if the replicas that did not
         answer form a write quorum, since they could hold an acknowledged write that the others lack.
         """
-        bodies: dict[int, bytes] = {member: one.body for member, one in replies.items() if one.status in _ANSWERS}
+        bodies: dict[int, bytes] = {
+            member: one.body for member, one in replies.items() if one.status in _ANSWER_STATUSES
+        }
         try:
             if write.placement.stores:
                 stored = self._storage.records.read(write.key, remember=False)
@@ -284,12 +286,12 @@ class RestoreService(Component):
             return None
         if write.has_enough_replicas([member for member in write.placement.write_replicas if member not in bodies]):
             return None
-        return [copy for copy in map(_readable, dict.fromkeys(bodies.values())) if copy is not None]
+        return [copy for copy in map(_decode_if_readable, dict.fromkeys(bodies.values())) if copy is not None]
 
-    def _sends_blocks(self) -> bool:
+    def _may_send_blocks(self) -> bool:
         return not self._view.region_of
 
-    async def _stored_in_blocks(self, writes: list[_RestoredWrite]) -> list[bool]:
+    async def _store_in_blocks(self, writes: list[_RestoredWrite]) -> list[bool]:
         """Send the records to all their replicas. Returns, in any order, whether each has reached enough of them."""
         groups: dict[tuple[BucketView, Placement], list[_RestoredWrite]] = {}
         for write in writes:
@@ -299,7 +301,7 @@ class RestoreService(Component):
             pairs = [(write.key, write.body) for write in group]
             for member in placement.write_replicas:
                 blocks.setdefault(member, []).extend(pairs)
-        found = await self._blocks.write(blocks, _timeout_ms(sum([len(write.body) for write in writes])))
+        found = await self._block_writes.write(blocks, _timeout_ms(sum([len(write.body) for write in writes])))
         not_new = {key for keys in found.values() for key in keys}
         stored: list[bool] = []
         for (_, placement), group in groups.items():
@@ -309,7 +311,7 @@ class RestoreService(Component):
                 write.is_missed, write.is_new = is_missed, not is_missed and write.key not in not_new
         return stored
 
-    def _take_pages(self, records: Sequence[RestoredRecord], writes: list[_RestoredWrite]) -> None:
+    def _store_pages(self, records: Sequence[RestoredRecord], writes: list[_RestoredWrite]) -> None:
         """Store the pages of large collections, and keep them until the replicas have fetched them.
 
         In a backup, pages come before the record that refers to them. Raises `StorageError`, `msgspec.DecodeError`.
@@ -327,7 +329,7 @@ class RestoreService(Component):
         """Read the restored keys back, and count how many have each `merged_backups.Outcome`."""
         now_ms = self._ports.clock.wall_ms
         began_ms = now_ms()
-        live = {write for write in writes if lives(write.record, began_ms)}
+        live = {write for write in writes if has_live_value(write.record, began_ms)}
         unread = [write for write in writes if (write in live and not write.is_new) or self._may_miss_leader(write)]
         outcomes: Counter[str] = Counter(tombstones=len(writes) - len(live), restored=len(live.difference(unread)))
         failures = 0
@@ -344,7 +346,7 @@ class RestoreService(Component):
             failures = 0 if failure is None else failures + 1
             if failure is not None and failures >= READ_ATTEMPTS_MAX:
                 return Failure("unavailable", f"restored keys cannot be read: {failure.message}; restore again")
-            await pause(self._ports, failures * _BUSY.retry_after_ms)
+            await pause(self._ports, failures * _BUSY_FAILURE.retry_after_ms)
         return Admin({"restored": 0, **+outcomes})
 
     def _read_back(self, write: _RestoredWrite) -> Wait[GetResult | Failure]:
@@ -357,7 +359,7 @@ class RestoreService(Component):
         then confirm the record (`node.consistent.groups.path`)."""
         return write.is_missed and write.bucket.serialised and self._view.bucket_epochs.is_live(write.name[0])
 
-    async def _stored(self, write: _RestoredWrite) -> bool:
+    async def _store_on_replicas(self, write: _RestoredWrite) -> bool:
         """Send the record to all its replicas. True if enough of them have stored it."""
         key, body, bucket, placement = write.key, write.body, write.bucket, write.placement
         others = [member for member in placement.other_write_replicas if self._peers.usable(member)]
@@ -375,7 +377,7 @@ class RestoreService(Component):
         return Failure("unavailable", f"this node is not accepting writes: {reason}") if reason else None
 
 
-def _readable(body: bytes) -> Record | None:
+def _decode_if_readable(body: bytes) -> Record | None:
     try:
         return decode_register(body) if body else None
     except msgspec.DecodeError:
@@ -407,7 +409,7 @@ class _RestoredWrite:
         name, key, body = restored
         record = decode_record(body)
         trace = trace_in(body)
-        if body[0] != _PLAIN_RECORD and (decode_register(body).ballot != NO_BALLOT or trace):
+        if body[0] != _PLAIN_RECORD_FIRST_BYTE and (decode_register(body).ballot != NO_BALLOT or trace):
             # Strip the Paxos ballot, which means nothing outside the cluster that issued it.
             body = encode_record(record)
         self.bucket: BucketView = view.bucket(name)

@@ -42,7 +42,7 @@ from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import Wait, admission, pause, run, wait_ignoring_errors
 from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
-from quorate.node.upkeep.tombstones.rules import after_collection, collectable
+from quorate.node.upkeep.tombstones.rules import after_collection, is_collectable
 from quorate.node.upkeep.tombstones.waiting_proofs import (
     Batch,
     Entry,
@@ -56,8 +56,8 @@ from quorate.storage.commit_queue import no_waiter
 from quorate.storage.record_cache import Stored
 from quorate.values.registers.registers import pending_in
 
-_ROOM_INTERVAL_MS = 1_000.0
-_FLIGHT_INTERVAL_MS = 20.0
+_ROOM_POLL_MS = 1_000.0
+_IN_FLIGHT_POLL_MS = 20.0
 _CONFIRMATION_KEPT_FACTOR = 10
 """A member forgets its confirmation if no second round comes within this multiple of `collect_quiet_ms`."""
 _RETRY_INTERVAL_MS = 1_000.0
@@ -67,7 +67,7 @@ _QUIET_SHARE = 0.95
 """The fraction of `collect_quiet_ms` that must have passed on a member's own clock. This allows for drift."""
 
 
-class _InFlight:
+class _ConcurrencyLimiter:
     """Runs a bounded number of coroutines concurrently."""
 
     def __init__(self, ports: Ports) -> None:
@@ -76,13 +76,13 @@ class _InFlight:
 
     async def wait_for_room(self) -> None:
         while self.count >= COLLECT_BATCHES_IN_FLIGHT_MAX:
-            await pause(self._ports, _FLIGHT_INTERVAL_MS)
+            await pause(self._ports, _IN_FLIGHT_POLL_MS)
 
     def start(self, coroutine: Coroutine[Any, Any, None]) -> None:
         self.count += 1
-        wait_ignoring_errors(self._ports, coroutine).start(self._ended)
+        wait_ignoring_errors(self._ports, coroutine).start(self._on_ended)
 
-    def _ended(self, _: None) -> None:
+    def _on_ended(self, _: None) -> None:
         self.count -= 1
 
 
@@ -94,21 +94,21 @@ class TombstoneCollector(Component):
         super().__init__(node)
         self._has_former_members = guests
         self.waiting = WaitingProofs()
-        self._first_questions = _InFlight(node.ports)
-        self._second_questions = _InFlight(node.ports)
-        self._requests = FairShare(node.ports)
+        self._first_rounds = _ConcurrencyLimiter(node.ports)
+        self._second_rounds = _ConcurrencyLimiter(node.ports)
+        self._peer_requests = FairShare(node.ports)
         self._task = node.ports.tasks.add(
             "tombstone-removal", self._collect_oldest, progress=lambda: f"records waiting: {self.waiting.records:,}"
         )
-        self._stuck = self._stuck_in_last_pass = 0
+        self._stuck_records = self._stuck_in_last_pass = 0
         """How many records are overdue for removal because some member did not confirm: in the current pass of the
         sweep, and in the previous one."""
         self._confirmed_ms: OrderedDict[tuple[int, int], float] = OrderedDict()
         """When (monotonic ms) this node first confirmed each batch of removals, by (leading member, the batch's stamp).
         """
-        self._prevented_by: list[int] = []
+        self._unconfirming_members: list[int] = []
         """The members that did not confirm the last attempt to remove tombstones."""
-        dispatch, on_request = node.peers.dispatch, partial(self._requests.add, self._answer)
+        dispatch, on_request = node.peers.dispatch, partial(self._peer_requests.add, self._answer)
         dispatch.register({CollectAsk: on_request, Collect: on_request, CollectReply: dispatch.on_reply})
 
     def horizon_ms(self) -> int:
@@ -127,26 +127,26 @@ class TombstoneCollector(Component):
         If the round ran anyway, the other members would record a removal that never happens. A member restored from a
         backup would then conclude that it had missed that removal.
         """
-        self._stuck += self.waiting.overdue
+        self._stuck_records += self.waiting.overdue
         self.waiting = WaitingProofs()
 
     def backlog(self) -> int:
         """Estimate how many records are overdue for removal, among those whose first replica is this node."""
-        return self.waiting.overdue + max(self._stuck, self._stuck_in_last_pass)
+        return self.waiting.overdue + max(self._stuck_records, self._stuck_in_last_pass)
 
     def on_pass_ended(self) -> None:
         """Restart the count of unconfirmed records, because every pass of the sweep proposes them again. Call this
         after each pass.
         """
-        self._stuck_in_last_pass, self._stuck = self._stuck, 0
+        self._stuck_in_last_pass, self._stuck_records = self._stuck_records, 0
 
     def waits_for(self) -> list[int]:
         """The disconnected members that must return, or be replaced or removed, before any tombstone is removed."""
-        return [member for member in self._prevented_by if not self._peers.connected(member)]
+        return [member for member in self._unconfirming_members if not self._peers.connected(member)]
 
     # --- leading a collection, as the first replica ---
 
-    def waiting_between(self, lowest: bytes, highest: bytes) -> set[int]:
+    def waiting_digests_between(self, lowest: bytes, highest: bytes) -> set[int]:
         """The digests of the records between these storage keys that await their second round. The sweep need not
         propose them again."""
         return self.waiting.digests_between(lowest, highest, self._view.version)
@@ -155,19 +155,19 @@ class TombstoneCollector(Component):
         """Begin to garbage-collect a batch of records. Waits while too many batches are in progress."""
         assert 0 < len(batch.entries) <= COLLECT_ENTRIES_MAX
         while not self._has_room():
-            await pause(self._ports, _ROOM_INTERVAL_MS)
+            await pause(self._ports, _ROOM_POLL_MS)
         await admission(self._ports, self._load.background, 1)
-        await self._first_questions.wait_for_room()
-        self._first_questions.start(self._prove(batch))
+        await self._first_rounds.wait_for_room()
+        self._first_rounds.start(self._run_first_round(batch))
 
     def _has_room(self) -> bool:
         """True if this node may start another batch. Every member must remember the batches of all leaders, so each
         leader gets an equal share of that limit."""
         share = max(1, COLLECT_PROOFS_REMEMBERED_MAX // (1 + len(self._view.other_numbers)))
-        batches = len(self.waiting) + self._first_questions.count + self._second_questions.count
+        batches = len(self.waiting) + self._first_rounds.count + self._second_rounds.count
         return batches < share and self.waiting.size_bytes < COLLECT_WAITING_BYTES_MAX
 
-    async def _prove(self, batch: Batch) -> None:
+    async def _run_first_round(self, batch: Batch) -> None:
         horizon_ms = self.horizon_ms()
         stamp = self._new_stamp(partitions_of(batch.entries), horizon_ms)
         # `whole` means that the records can be removed entirely. That may no longer hold if the clock, and so the
@@ -180,7 +180,7 @@ class TombstoneCollector(Component):
             self._task.record_error(error)
             return
         overdue = min(batch.overdue, len(proven))
-        self._stuck += batch.overdue - overdue
+        self._stuck_records += batch.overdue - overdue
         if not proven:
             self._ports.count("collections_without_proof")
             return
@@ -199,22 +199,24 @@ class TombstoneCollector(Component):
 
     async def _confirmed_by_all(self, entries: list[Entry], terms: RemovalTerms, again: bool) -> list[Entry]:
         """The `entries` that every member has confirmed, including this one. Raises `StorageError`."""
-        await self._warm(entries)
+        await self._prefetch_records(entries)
         others, version = self._other_members(), terms.ring_version
         out_of_reach = [member for member in others if not self._peers.usable(member)]
         if out_of_reach or self._read_only_mode.broken or self._view.version != version:
-            self._prevented_by = out_of_reach
+            self._unconfirming_members = out_of_reach
             return []
 
         def question(number: int) -> CollectAsk:
             horizon_ms, stamp = terms.horizon_ms, terms.stamp
             return CollectAsk(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, stamp, again, terms.whole)
 
-        own = self._consider(self._ports.number, question(0))
+        own = self._answer_collect_ask(self._ports.number, question(0))
         if own.status != Status.OK or not own.places:
             return []
         found = await answers(self._peers, others, question, COLLECT_TIMEOUT_MS)
-        self._prevented_by = [member for member in others if member not in found or found[member].status != Status.OK]
+        self._unconfirming_members = [
+            member for member in others if member not in found or found[member].status != Status.OK
+        ]
         if latest_ms := max((reply.latest_ms for reply in found.values()), default=0):
             self._storage.stamps.observe_time(partitions_of(entries), latest_ms)
         places = own.places
@@ -223,7 +225,7 @@ class TombstoneCollector(Component):
             places = [place for place in places if place in confirmed]
         return [entries[place] for place in places] if await self._storage.commits.committed(synced=True) else []
 
-    def _warm(self, entries: list[Entry]) -> Wait[bool]:
+    def _prefetch_records(self, entries: list[Entry]) -> Wait[bool]:
         return self._storage.cold_reads.records([key for key, _ in entries], writes=True)
 
     def _other_members(self) -> Sequence[int]:
@@ -233,12 +235,12 @@ class TombstoneCollector(Component):
     async def _collect_oldest(self) -> float | None:
         """Start the second round of the oldest batch, if it is due."""
         await admission(self._ports, self._load.background, 1)
-        await self._second_questions.wait_for_room()
-        if self._is_due():
-            self._second_questions.start(self._run_second_round(self.waiting.take()))
+        await self._second_rounds.wait_for_room()
+        if self._is_second_round_due():
+            self._second_rounds.start(self._run_second_round(self.waiting.take()))
         return self.waiting.next_due_ms() - self._ports.clock.monotonic_ms() if self.waiting else None
 
-    def _is_due(self) -> bool:
+    def _is_second_round_due(self) -> bool:
         return self.waiting.is_due(self._ports.clock.monotonic_ms() + _TIMER_TOLERANCE_MS)
 
     async def _run_second_round(self, proof: Proof) -> None:
@@ -247,7 +249,7 @@ class TombstoneCollector(Component):
             entries = await self._confirmed_by_all(proof.entries(), proof.terms, again=True)
             if not entries or self._read_only_mode.broken or self._view.version != version:
                 self._ports.count("collections_given_up")
-                self._stuck += proof.overdue
+                self._stuck_records += proof.overdue
                 return
             self._remove(entries, horizon_ms, whole)
         except StorageError as error:
@@ -257,7 +259,7 @@ class TombstoneCollector(Component):
         def order(number: int) -> PeerMessage:
             return Collect(number, COLLECT_TIMEOUT_MS, version, horizon_ms, entries, whole)
 
-        replicas = dict.fromkeys(member for _, members, _ in self._runs(entries) for member in members)
+        replicas = dict.fromkeys(member for _, members, _ in self._group_by_bucket(entries) for member in members)
         silent = [member for member in replicas if member != self._ports.number]
         for attempt in range(COLLECT_ATTEMPTS_MAX):
             if attempt:
@@ -279,7 +281,7 @@ class TombstoneCollector(Component):
 
     async def _reply_to(self, member: int, message: CollectAsk | Collect) -> CollectReply:
         ends_ms = self._ports.clock.monotonic_ms() + message.remaining_ms
-        await self._warm(message.entries)
+        await self._prefetch_records(message.entries)
         if self._ports.clock.monotonic_ms() >= ends_ms:
             return CollectReply(message.id, Status.OVERLOADED, [])
         if (status := self._refusal_status(message)) != Status.OK:
@@ -291,14 +293,14 @@ class TombstoneCollector(Component):
                 )
                 is_stored = await self._storage.commits.committed(synced=False)
             else:
-                reply = self._consider(member, message)
+                reply = self._answer_collect_ask(member, message)
                 # Confirm only after an fsync, or a power failure could bring back an older copy.
                 is_stored = not reply.places or await self._storage.commits.committed(synced=True)
         except StorageError:
             is_stored = False
         return reply if is_stored else CollectReply(message.id, Status.FENCED, [])
 
-    def _consider(self, member: int, message: CollectAsk) -> CollectReply:
+    def _answer_collect_ask(self, member: int, message: CollectAsk) -> CollectReply:
         """Compute this node's answer to a `CollectAsk`. The caller must fsync before it uses the answer. Raises
         `StorageError`."""
         partitions, stamp, stamps = partitions_of(message.entries), message.stamp, self._storage.stamps
@@ -316,10 +318,10 @@ class TombstoneCollector(Component):
             stamps.record_all_confirmed(partitions, stamp)
         elif places:
             stamps.confirm(partitions, stamp)
-            self._remember(member, stamp, now_ms)
+            self._remember_confirmation(member, stamp, now_ms)
         return CollectReply(message.id, Status.OK, places)
 
-    def _remember(self, member: int, stamp: int, now_ms: float) -> None:
+    def _remember_confirmation(self, member: int, stamp: int, now_ms: float) -> None:
         remembered = self._confirmed_ms
         remembered[member, stamp] = now_ms
         oldest_ms = now_ms - _CONFIRMATION_KEPT_FACTOR * self._ports.options.collect_quiet_ms
@@ -347,16 +349,18 @@ class TombstoneCollector(Component):
         dead. Otherwise it must hold no record of the key. In both cases it must hold no hint for the key.
         """
         places: list[int] = []
-        for bucket, replicas, run_of_places in self._runs(entries):
+        for bucket, replicas, run_of_places in self._group_by_bucket(entries):
             if self._ports.number not in replicas:
                 found = self._storage.commits.get_many([entries[place][0] for place in run_of_places])
                 places += [place for place, stored in zip(run_of_places, found, strict=True) if stored is None]
                 continue
             for place, stored in self._unchanged_records(entries, run_of_places, bucket):
-                if whole or ((record := _decoded(stored)) is not None and collectable(record, horizon_ms)):
+                if whole or (
+                    (record := _decode_if_readable(stored)) is not None and is_collectable(record, horizon_ms)
+                ):
                     places.append(place)
         hints = self._storage.hints
-        if not (hints.by_replica or hints.in_memory):
+        if not (hints.backlog_by_replica or hints.keys_resent_from_memory):
             return places
         return [place for place in places if not hints.holds(entries[place][0])]
 
@@ -365,7 +369,7 @@ class TombstoneCollector(Component):
         those records. Raises `StorageError`."""
         done: list[int] = []
         remove = self._storage.records.remove_read
-        for bucket, replicas, run_of_places in self._runs(entries):
+        for bucket, replicas, run_of_places in self._group_by_bucket(entries):
             if self._ports.number not in replicas:
                 continue
             found = self._unchanged_records(entries, run_of_places, bucket)
@@ -377,13 +381,15 @@ class TombstoneCollector(Component):
                 self._ports.count("records_collected", len(found))
                 self._ports.count("siblings_collected", len(found))
             else:
-                done += [place for place, one in found if self._shrink(entries[place][0], one, bucket, horizon_ms)]
+                done += [
+                    place for place, one in found if self._shrink_record(entries[place][0], one, bucket, horizon_ms)
+                ]
         return done
 
-    def _shrink(self, key: bytes, stored: Stored, bucket: BucketView, horizon_ms: int) -> bool:
+    def _shrink_record(self, key: bytes, stored: Stored, bucket: BucketView, horizon_ms: int) -> bool:
         """Remove the dead siblings from one record, or the whole record if nothing in it is live. False if nothing was
         removed."""
-        record, storage = _decoded(stored), self._storage
+        record, storage = _decode_if_readable(stored), self._storage
         if record is None:
             return False
         left = after_collection(record, horizon_ms)
@@ -396,7 +402,7 @@ class TombstoneCollector(Component):
             self._ports.count("records_collected")
         return True
 
-    def _runs(self, entries: Sequence[Entry]) -> Iterator[tuple[BucketView, tuple[int, ...], range]]:
+    def _group_by_bucket(self, entries: Sequence[Entry]) -> Iterator[tuple[BucketView, tuple[int, ...], range]]:
         """Group consecutive `entries` that share a partition and bucket, as (bucket, replicas, indexes)."""
         first = 0
         while first < len(entries):
@@ -421,7 +427,7 @@ class TombstoneCollector(Component):
         return [one for one in found if pending_in(one[1][2]) is None] if bucket.serialised else found
 
 
-def _decoded(stored: Stored) -> Record | None:
+def _decode_if_readable(stored: Stored) -> Record | None:
     try:
         return decode_record(stored[2])
     except msgspec.DecodeError:

@@ -18,7 +18,7 @@ from quorate.node.common.context import NodeContext
 from quorate.node.upkeep.tombstones.waiting_proofs import partitions_of
 from quorate.replica.streamer import RangeStreamer
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply, HoldsTreesAsk
-from quorate.replica.tombstones.stamps import NONE, Stamps
+from quorate.replica.tombstones.stamps import NO_STAMPS, Stamps
 
 
 class HeldKeys(Component):
@@ -54,12 +54,12 @@ class HeldKeys(Component):
             return refusal
         if isinstance(message, HoldsTreesAsk):
             places = [place for place, tree in enumerate(message.entries) if self._holds_tree(*tree)]
-            return await self._confirm(message.id, places)
+            return await self._reply_after_sync(message.id, places)
         partitions = partitions_of(message.entries)
         if message.stamp:
             self._merge_stamps(dict.fromkeys(partitions, (0, message.stamp)))
         if not all(self._can_answer_for(partition, bool(message.stamp)) for partition in partitions):
-            confirmed = min(self._storage.stamps.stamps.get(partition, NONE)[0] for partition in partitions)
+            confirmed = min(self._storage.stamps.stamps.get(partition, NO_STAMPS)[0] for partition in partitions)
             return HoldsReply(message.id, Status.NOT_READY, [], confirmed)
         try:
             places = await self._held_indexes(message.entries)
@@ -67,9 +67,9 @@ class HeldKeys(Component):
             return refusal
         if message.ring_version != self._view.version:
             return HoldsReply(message.id, Status.STALE_RING, [])
-        return await self._confirm(message.id, places)
+        return await self._reply_after_sync(message.id, places)
 
-    async def _confirm(self, number: int, places: list[int]) -> HoldsReply:
+    async def _reply_after_sync(self, number: int, places: list[int]) -> HoldsReply:
         """Reply only after an fsync, because the peer may then delete its own copies of the listed records."""
         is_stored = await self._storage.commits.committed(synced=True)
         return HoldsReply(number, Status.OK, places) if is_stored else HoldsReply(number, Status.FENCED, [])

@@ -47,7 +47,7 @@ from quorate.node.common.introductions.introductions import Introductions
 from quorate.node.common.introductions.messages import StoreState
 from quorate.node.upkeep.tombstones.rules import may_be_collected
 from quorate.replica.streamer import Copy, RangeStreamer, range_of
-from quorate.replica.tombstones.stamps import FOUNDER, NONE, Stamps
+from quorate.replica.tombstones.stamps import FOUNDER_NUMBER, NO_STAMPS, Stamps
 from quorate.storage.commit_queue import no_waiter
 from quorate.values.crdt.messages import PartialWrite
 from quorate.values.registers.register_types import NO_BALLOT, Ballot
@@ -56,9 +56,9 @@ from quorate.values.registers.registers import decode_register
 log = logging.getLogger(__name__)
 
 CHECK_INTERVAL_MS: Final = 500.0
-CONVERSION_KEY: Final = b"missed conversion"
-PLAN_KEY: Final = b"missed conversion plan"
-FREEING_KEY: Final = b"missed freeing"
+MISSED_CONVERSION_KEY: Final = b"missed conversion"
+MISSED_PLAN_KEY: Final = b"missed conversion plan"
+MISSED_FREEING_KEY: Final = b"missed freeing"
 
 
 class MissedCollections(Component):
@@ -81,9 +81,9 @@ class MissedCollections(Component):
         self._newest_backup_partitions: dict[int, bool] = {}
         """The partitions in which all replicas were restored, and this node has the newest backup. It keeps its records
         there, and needs no bootstrap."""
-        self._properties = node.view.metadata.read_table().all_properties()
+        self._previous_properties = node.view.metadata.read_table().all_properties()
         """The properties of the buckets in the previous ring."""
-        self._version = node.view.version
+        self._previous_ring_version = node.view.version
         self._missed_flags: list[bytes] = []
         """The keys of the flags that are set on disk. Each flag records a change of buckets that this store has missed.
         While any is set, all partitions must be checked for outdated records.
@@ -94,37 +94,41 @@ class MissedCollections(Component):
         `StorageError`.
         """
         self._due_ms = self._ports.clock.monotonic_ms() + RESTORED_HOST_WAIT_MS
-        flags = (CONVERSION_KEY, PLAN_KEY, FREEING_KEY)
+        flags = (MISSED_CONVERSION_KEY, MISSED_PLAN_KEY, MISSED_FREEING_KEY)
         self._missed_flags = [flag for flag in flags if self._ports.engine.get(Space.META, flag) is not None]
         missed = range(self._view.ring.partitions) if self._missed_flags else self._storage.stamps.missed
-        self._hold_back(list(missed))
+        self._take_out_of_service(list(missed))
 
     def on_ring(self) -> None:
         """Take all partitions out of service if the new ring shows that this store may have missed a change of
         `conflicts`, or the removal of a deleted bucket's entry from the ring."""
-        before, self._properties = self._properties, self._view.metadata.read_table().all_properties()
-        converted = _leaves_conflicts_none(before, self._properties) and self._may_be_older()
-        version, self._version = self._version, self._view.version
-        holds_any = not self._storage.trees.empty() or bool(self._storage.hints.by_replica)
+        before, self._previous_properties = self._previous_properties, self._view.metadata.read_table().all_properties()
+        converted = _leaves_conflicts_none(before, self._previous_properties) and self._may_be_restored()
+        version, self._previous_ring_version = self._previous_ring_version, self._view.version
+        holds_any = not self._storage.trees.empty() or bool(self._storage.hints.backlog_by_replica)
         freed = holds_any and version < (self._view.bucket_epochs.freed or 0)
         planned = holds_any and self._view.is_member and version < (self._view.metadata.last_conversion or 0)
         if not (converted or planned or freed):
             return
-        flags = [flag for flag, is_set in ((CONVERSION_KEY, True), (PLAN_KEY, planned), (FREEING_KEY, freed)) if is_set]
+        flags = [
+            flag
+            for flag, is_set in ((MISSED_CONVERSION_KEY, True), (MISSED_PLAN_KEY, planned), (MISSED_FREEING_KEY, freed))
+            if is_set
+        ]
         self._missed_flags += [flag for flag in flags if flag not in self._missed_flags]
         try:
-            self._hold_back(list(range(self._view.ring.partitions)))
+            self._take_out_of_service(list(range(self._view.ring.partitions)))
             self._ports.engine.write([(Space.META, flag, b"1") for flag in flags])
         except StorageError as error:
             log.error("could not record that this store has missed a change of buckets: %s", error)
 
-    def _may_be_older(self) -> bool:
+    def _may_be_restored(self) -> bool:
         """True if this store may have been restored: it has data, but is bootstrapping or may have lost Paxos votes."""
         abstains = self._storage.registers.abstains(storage_key(0, DEFAULTS, b""))
         return (abstains or bool(self._bootstrap.partitions)) and not self._storage.trees.empty()
 
     @property
-    def _newest_ring(self) -> int:
+    def _newest_ring_version(self) -> int:
         return max(self._ring_versions.values(), default=0)
 
     def on_state(self, peer: int, state: StoreState) -> None:
@@ -133,7 +137,7 @@ class MissedCollections(Component):
         """
         self._ring_versions[peer] = state.ring_version
         if (
-            self._ports.number == FOUNDER
+            self._ports.number == FOUNDER_NUMBER
             and not state.empty
             and self._storage.stamps.reset_single_node_stamps(state.stamps)
         ):
@@ -145,19 +149,19 @@ class MissedCollections(Component):
         missed a purge is taken out of service. Raises `StorageError`.
         """
         now_ms = self._ports.clock.monotonic_ms()
-        holds_nothing = self._storage.trees.empty() and not self._storage.hints.by_replica
+        holds_nothing = self._storage.trees.empty() and not self._storage.hints.backlog_by_replica
         news = self._storage.stamps.merge_peer_stamps(stamps, 0 if holds_nothing else self._ports.number)
         if news:
             self._storage.commits.wait(False, no_waiter, None)
         missed = [partition for partition in news if partition in self._storage.stamps.missed]
         if missed:
             self._due_ms = now_ms + (self._ports.options.collect_quiet_ms if self._has_connected else 0)
-            self._hold_back(missed)
+            self._take_out_of_service(missed)
             self._ports.count("collections_missed_here", len(missed))
             self._introductions.reintroduce()
         self._has_connected = True
 
-    def _hold_back(self, partitions: list[int]) -> None:
+    def _take_out_of_service(self, partitions: list[int]) -> None:
         if not partitions:
             return
         if not self._storage.trees.empty():
@@ -169,11 +173,13 @@ class MissedCollections(Component):
                 self._view.ring.partitions,
             )
         self._bootstrap.held_back.update(dict.fromkeys(partitions, True))
-        self._peers.dispatch.screen((Read, Write, PartialWrite, HintedRead, HintedWrite), self._refuses)
+        self._peers.dispatch.screen((Read, Write, PartialWrite, HintedRead, HintedWrite), self._refuse_if_held_back)
         self._bootstrap.begin(partitions)
         self._task.wake()
 
-    def _refuses(self, member: int, message: Read | Write | PartialWrite | HintedRead | HintedWrite) -> bool:
+    def _refuse_if_held_back(
+        self, member: int, message: Read | Write | PartialWrite | HintedRead | HintedWrite
+    ) -> bool:
         """Refuse a peer's request if its partition is out of service for cleaning. True if it was refused."""
         if int.from_bytes(message.key[:2], "big") not in self._bootstrap.held_back:
             return False
@@ -184,7 +190,7 @@ class MissedCollections(Component):
     async def _clean_if_due(self) -> float | None:
         if not self._storage.stamps.missed and not self._missed_flags:
             return None
-        is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring
+        is_due = self._ports.clock.monotonic_ms() >= self._due_ms and self._view.version >= self._newest_ring_version
         if is_due and not self._read_only_mode.broken:
             await self._clean_partitions()
         return CHECK_INTERVAL_MS
@@ -193,15 +199,15 @@ class MissedCollections(Component):
         """Try to clean each partition that is out of service, and return the cleaned ones to service."""
         for partition in list(self._bootstrap.held_back):
             if await self._remove_old_copies(partition):
-                self._release(partition)
-        self._catch_up()
+                self._return_to_service(partition)
+        self._record_caught_up()
         if self._missed_flags and not self._bootstrap.held_back:
             # Use the commit queue, so that the flags stay on disk until the old records are removed.
             while self._missed_flags:
                 self._storage.commits.put_meta(self._missed_flags.pop(), None)
             self._storage.commits.wait(False, no_waiter, None)
 
-    def _release(self, partition: int) -> None:
+    def _return_to_service(self, partition: int) -> None:
         """Return a partition to service after it has been cleaned."""
         self._bootstrap.release(partition)
         if self._newest_backup_partitions.pop(partition, False):
@@ -209,7 +215,7 @@ class MissedCollections(Component):
         if not self._bootstrap.held_back:
             self._peers.dispatch.unscreen()
 
-    def _catch_up(self) -> None:
+    def _record_caught_up(self) -> None:
         """Record that a partition has caught up with the purges that it missed, once its outdated records are removed
         and it has finished bootstrapping.
         """
@@ -229,20 +235,22 @@ class MissedCollections(Component):
         stamps, view, prefix = self._storage.stamps, self._view, partition.to_bytes(2, "big")
         version = view.version
         stamp = stamps.missed.get(partition, 0)
-        streamer, replicas = self._streamer, list(self._storage.hints.by_replica)
+        streamer, replicas = self._streamer, list(self._storage.hints.backlog_by_replica)
         for scan in [streamer.records([range_of(prefix)]), *(streamer.hints(one, prefix) for one in replicas)]:
             async for chunk in scan:
-                if not await self._remove_if_peers_lack(partition, list(filter(self._is_old, chunk.copies))):
+                if not await self._remove_if_peers_lack(
+                    partition, list(filter(self._may_be_purged_elsewhere, chunk.copies))
+                ):
                     return False
-        return stamps.missed.get(partition, 0) == stamp and view.version == version >= self._newest_ring
+        return stamps.missed.get(partition, 0) == stamp and view.version == version >= self._newest_ring_version
 
-    def _is_old(self, copy: Copy) -> bool:
+    def _may_be_purged_elsewhere(self, copy: Copy) -> bool:
         """True if the other replicas may have removed this copy permanently since this store's backup was taken."""
         key, body = copy.key, copy.body
         if not is_storage_key(key, self._view.ring.partitions):
             return False
         if (
-            FREEING_KEY in self._missed_flags
+            MISSED_FREEING_KEY in self._missed_flags
             and bucket_name(bucket_of_storage_key(key)) not in self._view.bucket_epochs.buckets
         ):
             return True
@@ -254,7 +262,7 @@ class MissedCollections(Component):
             return False  # Keep the undecodable record. The periodic scan of all records (`sweep`) logs it.
 
     def _has_old_ballot(self, key: bytes, ballot: Ballot) -> bool:
-        precedes_plan = PLAN_KEY in self._missed_flags and ballot.ring_version < (
+        precedes_plan = MISSED_PLAN_KEY in self._missed_flags and ballot.ring_version < (
             self._view.metadata.last_conversion or 0
         )
         return ballot != NO_BALLOT and (precedes_plan or not self._view.bucket_of(key).serialised)
@@ -288,7 +296,7 @@ class MissedCollections(Component):
         whole = [reply for reply in found.values() if reply.status == Status.OK]
         if whole:
             return frozenset(place for reply in whole for place in reply.places)
-        mine = self._storage.stamps.stamps.get(partition, NONE)[0]
+        mine = self._storage.stamps.stamps.get(partition, NO_STAMPS)[0]
         missed_more = [r for r in found.values() if r.status == Status.NOT_READY and r.confirmed <= mine]
         if len(others) == len(replicas) or len(missed_more) < len(others):
             return None

@@ -54,28 +54,28 @@ from quorate.dynamo.versions.record import TOMBSTONE, Record, Sibling
 from quorate.replica.tombstones.stamps import time_of
 from quorate.values.collections import reset_trees
 from quorate.values.elements.elements import has_data_elements, latest_time
-from quorate.values.expiry.key_epochs import lives
+from quorate.values.expiry.key_epochs import has_live_value
 from quorate.values.versions.algebra import live_siblings
 from quorate.values.versions.attempts import representatives
 from quorate.values.versions.contexts import context_of
 from quorate.values.versions.losers import is_loser, without_losers
 
-NEVER: Final = 1 << 63
+NEVER_MS: Final = 1 << 63
 """A time later than any real one."""
 
 
 def dead_since_ms(sibling: Sibling) -> int:
-    """The Unix milliseconds from which `sibling` is dead; `NEVER` for a value without a TTL.
+    """The Unix milliseconds from which `sibling` is dead; `NEVER_MS` for a value without a TTL.
 
     It is never earlier than the write itself, even if a slow clock has set the expiry.
     """
     written_ms = sibling.time >> LOGICAL_BITS
     if sibling.kind != TOMBSTONE and not sibling.expiry_ms:
-        return NEVER
+        return NEVER_MS
     return max(written_ms, sibling.expiry_ms)
 
 
-def collectable(record: Record, horizon_ms: int) -> bool:
+def is_collectable(record: Record, horizon_ms: int) -> bool:
     """True if anything in `record` has been dead since before `horizon_ms`.
 
     A record without any siblings counts as dead. Such a record can arise if its bucket changes to last-write-wins while
@@ -128,14 +128,14 @@ def after_collection(record: Record, horizon_ms: int) -> Record | None:
     left = [sibling for place, sibling in enumerate(record.siblings) if since_ms[place] >= horizon_ms]
     is_old = latest_time(record.elements) >> LOGICAL_BITS < horizon_ms
     if has_data_elements(record.elements):
-        if context_of(record).time >> LOGICAL_BITS < horizon_ms and not lives(record, horizon_ms - 1):
+        if context_of(record).time >> LOGICAL_BITS < horizon_ms and not has_live_value(record, horizon_ms - 1):
             return None
         standing = without_losers(record.siblings)
         if any(sibling.kind != TOMBSTONE for sibling in standing):
             left = [sibling for sibling in record.siblings if sibling in standing or sibling in left]
     elif not left and is_old:
         return None
-    elements = reset_trees.collected(record.elements, horizon_ms)
+    elements = reset_trees.without_unneeded_trees(record.elements, horizon_ms)
     return (
         record
         if len(left) == len(record.siblings) and elements is record.elements

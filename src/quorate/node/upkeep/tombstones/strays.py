@@ -42,7 +42,7 @@ CLEAR_INTERVAL_MS = 2_000.0
 """The time between two attempts to hand over the records that this node no longer replicates."""
 
 
-Tree = tuple[int, int, int]
+TreeId = tuple[int, int, int]
 """Identifies the contents of one Merkle tree: (partition, replica placement, root hash)."""
 
 
@@ -52,15 +52,18 @@ class Strays(Component):
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
         self._streamer = RangeStreamer(node.parts)
-        self._strays_left = 0
+        self._stray_partition_count = 0
         """The number of partitions that held strays when the last round of handing over began."""
-        self._only_withheld: set[int] = set()
+        self._only_withheld_partitions: set[int] = set()
         """On a node that was removed by force: the partitions with nothing left to hand over. Their remaining records
         may hold part of a transaction, and must stay here (`replica.registers.withheld`)."""
         self._partitions_with_strays: set[int] = set()
         """The partitions in which the current scan has found strays."""
         self._stray_task = node.ports.tasks.add(
-            "stray-handover", self._remove_strays, CLEAR_INTERVAL_MS, lambda: f"partitions left: {self._strays_left:,}"
+            "stray-handover",
+            self._remove_strays,
+            CLEAR_INTERVAL_MS,
+            lambda: f"partitions left: {self._stray_partition_count:,}",
         )
 
     def wake(self) -> None:
@@ -109,9 +112,9 @@ class Strays(Component):
         if self._view.ring.transition is not None:
             return None
         left = self.stray_partitions()
-        if left and not self._strays_left:
+        if left and not self._stray_partition_count:
             log.info("handing over records of %d partitions that this node no longer replicates", len(left))
-        self._strays_left = len(left)
+        self._stray_partition_count = len(left)
         if not left and not self._expects_withheld():
             return None
         read, version = 0, self._view.version
@@ -119,13 +122,13 @@ class Strays(Component):
         for partition in left:
             if self._read_only_mode.broken or self._view.ring.transition is not None:
                 break
-            replicas = [strays.all_replicas for strays in self._strays_of(partition).values()]
-            if not all(self._are_enough(sum(map(self._peers.usable, those)), those) for those in replicas):
+            replicas = [strays.all_replicas for strays in self._foreign_placements(partition).values()]
+            if not all(self._has_enough_holders(sum(map(self._peers.usable, those)), those) for those in replicas):
                 continue
             try:
                 for tree in confirmed.get(partition, ()):
                     await self._remove_tree(tree, version)
-                if self._strays_of(partition):
+                if self._foreign_placements(partition):
                     read += await self._clear_partition(partition)
             except StorageError as error:
                 self._stray_task.record_error(error, f"partition {partition}")
@@ -134,13 +137,13 @@ class Strays(Component):
         rest_ms = 1000 * read / SWEEP_RECORDS_PER_S if read and self.stray_partitions() else 0
         return max(CLEAR_INTERVAL_MS, min(rest_ms, SWEEP_INTERVAL_MIN_MS))
 
-    async def _confirmed_trees(self, partitions: list[int], version: int) -> dict[int, list[Tree]]:
+    async def _confirmed_trees(self, partitions: list[int], version: int) -> dict[int, list[TreeId]]:
         """Return, by partition, the Merkle trees of strays for which all current replicas have the same root."""
         trees = self._storage.trees
-        asked: dict[int, list[Tree]] = {}
-        awaited: dict[Tree, int] = {}
+        asked: dict[int, list[TreeId]] = {}
+        awaited: dict[TreeId, int] = {}
         for partition in partitions if self._view.level >= LEVEL_0_12 else ():
-            for scheme, placement in self._strays_of(partition).items():
+            for scheme, placement in self._foreign_placements(partition).items():
                 replicas = placement.all_replicas
                 # Equal roots do not prove that the replica's records are intact. So if there is only one replica, skip
                 # this shortcut, and have it read each record.
@@ -149,7 +152,7 @@ class Strays(Component):
                     awaited[tree] = len(replicas)
                     for member in replicas:
                         asked.setdefault(member, []).append(tree)
-        confirmed: dict[int, list[Tree]] = {}
+        confirmed: dict[int, list[TreeId]] = {}
         for member, entries in asked.items():
             for first in range(0, len(entries), HOLDS_ENTRIES_MAX):
                 ask = HoldsTreesAsk(0, COLLECT_TIMEOUT_MS, version, entries[first : first + HOLDS_ENTRIES_MAX])
@@ -162,7 +165,7 @@ class Strays(Component):
                         confirmed.setdefault(tree[0], []).append(tree)
         return confirmed
 
-    async def _remove_tree(self, tree: Tree, version: int) -> None:
+    async def _remove_tree(self, tree: TreeId, version: int) -> None:
         """Remove the strays of a tree that all replicas hold. Stop if the ring changes, or a write changes the tree."""
         (partition, scheme, root), trees = tree, self._storage.trees
         async for chunk in self._streamer.snapshot(partition_range(partition, partition + 1)):
@@ -192,15 +195,15 @@ class Strays(Component):
             read += chunk.count
             await self.clear(chunk)
         if withholds and partition not in self._partitions_with_strays:
-            self._only_withheld.add(partition)
+            self._only_withheld_partitions.add(partition)
         return read
 
     def _expects_withheld(self) -> bool:
         """True if this node was removed by force and still has hints. A hint that may hold part of a transaction is not
         sent, but becomes a local record, so more strays may appear (`replica.registers.withheld`)."""
-        return self._storage.withheld.given_up and bool(self._storage.hints.by_replica)
+        return self._storage.withheld.given_up and bool(self._storage.hints.backlog_by_replica)
 
-    def _are_enough(self, count: int, replicas: tuple[int, ...]) -> bool:
+    def _has_enough_holders(self, count: int, replicas: tuple[int, ...]) -> bool:
         """True if a stray may be removed once `count` of its `replicas` hold it.
 
         Normally all replicas must hold it. A node that has left the cluster needs only a majority; anti-entropy then
@@ -211,9 +214,11 @@ class Strays(Component):
     def stray_partitions(self) -> list[int]:
         """The partitions that still hold strays to hand over."""
         partitions = range(self._view.ring.partitions)
-        return [one for one in partitions if one not in self._only_withheld and self._strays_of(one)]
+        return [
+            one for one in partitions if one not in self._only_withheld_partitions and self._foreign_placements(one)
+        ]
 
-    def _strays_of(self, partition: int) -> dict[int, Placement]:
+    def _foreign_placements(self, partition: int) -> dict[int, Placement]:
         """The replica sets of `partition` that exclude this node, but whose records it may still hold. They are keyed
         by replica placement (`dynamo.ring.schemes`)."""
         trees = self._storage.trees
@@ -221,7 +226,7 @@ class Strays(Component):
         return {
             scheme: placement
             for scheme, placement in found.items()
-            if not placement.stores and not trees.holds_nothing(partition, scheme)
+            if not placement.stores and not trees.is_partition_empty(partition, scheme)
         }
 
     async def _ask_holders(self, replicas: tuple[int, ...], batch: list[Entry], version: int) -> None:
@@ -233,7 +238,7 @@ class Strays(Component):
             lacking = [member for member, places in held.items() if place not in places]
             if self._view.version == version and await self._send_stray(lacking, *batch[place]):
                 everywhere.add(place)
-        if not self._are_enough(len(held), replicas):
+        if not self._has_enough_holders(len(held), replicas):
             return
         digests = dict(batch[place] for place in sorted(everywhere))
         async for chunk in self._streamer.read_keys(list(digests), writes=True):

@@ -28,7 +28,7 @@ from quorate.node.common.component import Component
 from quorate.node.common.context import NodeContext
 from quorate.node.common.expired_fields import drop_expired_fields, hides_expired_fields
 from quorate.node.upkeep.tombstones.collector import TombstoneCollector
-from quorate.node.upkeep.tombstones.rules import after_collection, collectable
+from quorate.node.upkeep.tombstones.rules import after_collection, is_collectable
 from quorate.node.upkeep.tombstones.strays import Strays
 from quorate.node.upkeep.tombstones.waiting_proofs import Batch
 from quorate.replica.streamer import (
@@ -52,16 +52,18 @@ class Sweep(Component):
     def __init__(self, node: NodeContext, collector: TombstoneCollector, strays: Strays) -> None:
         super().__init__(node)
         self._strays = strays
-        self._due = node.storage.due_keys
+        self._due_keys = node.storage.due_keys
         self._streamer = RangeStreamer(node.parts)
         self._collector = collector
-        self._batches = {False: Batch(False), True: Batch(True)}
+        self._open_batches = {False: Batch(False), True: Batch(True)}
         """The two batches being filled for the collector: under True the records that are entirely dead, and under
         False those that are partly dead."""
-        self._full: list[Batch] = []
-        self._records = 0
+        self._full_batches: list[Batch] = []
+        self._records_read = 0
         first_ms = self.interval_ms() * (0.1 + 0.9 * self._ports.rng.random())
-        self.task = self._ports.tasks.add("sweep", self._sweep, first_ms, lambda: f"records read: {self._records:,}")
+        self.task = self._ports.tasks.add(
+            "sweep", self._sweep_periodically, first_ms, lambda: f"records read: {self._records_read:,}"
+        )
 
     def report(self) -> dict[str, Any]:
         """The part of `status` that describes the sweep."""
@@ -77,7 +79,7 @@ class Sweep(Component):
         options = self._ports.options
         return options.sweep_interval_ms or max(SWEEP_INTERVAL_MIN_MS, options.grace_ms // 8)
 
-    async def _sweep(self) -> float:
+    async def _sweep_periodically(self) -> float:
         begun_ms = self._ports.clock.monotonic_ms()
         if not self._read_only_mode.broken:
             await self.sweep_once()
@@ -87,8 +89,8 @@ class Sweep(Component):
     async def sweep_once(self) -> None:
         """Examine all keys that are due. Raises `StorageError`."""
         self._strays.wake()
-        horizon_ms, self._records = self._collector.horizon_ms(), 0
-        while self._due.fire_timers(horizon_ms):
+        horizon_ms, self._records_read = self._collector.horizon_ms(), 0
+        while self._due_keys.fire_timers(horizon_ms):
             await self._streamer.throttle(1)
         for first in range(0, self._view.ring.partitions, CHUNK_PARTITIONS):
             try:
@@ -98,18 +100,18 @@ class Sweep(Component):
             await self._streamer.throttle(0)
         for whole in (False, True):
             self._close_batch(whole)
-        await self._propose()
+        await self._propose_full_batches()
         self._collector.on_pass_ended()
 
     async def _sweep_range(self, start: bytes, end: bytes) -> None:
-        while keys := self._due.between(start, end):
+        while keys := self._due_keys.between(start, end):
             start = keys[-1] + b"\0"
             async for chunk in self._streamer.read_keys(keys):
-                self._records += chunk.count
+                self._records_read += chunk.count
                 due = self.due_records(chunk)
                 for key in [*chunk.absent, *[copy.key for copy in chunk.copies if copy.key not in due]]:
-                    self._due.remove(key)
-                self._due.commit()
+                    self._due_keys.remove(key)
+                self._due_keys.commit()
                 await self._process_due_records([(copy, due[copy.key]) for copy in chunk.copies if copy.key in due])
             # Charge the rate limiter only one operation, or the sweep could fall behind the clients' deletes.
             await self._streamer.throttle(1)
@@ -134,7 +136,7 @@ class Sweep(Component):
                     due[copy.key] = record
                 elif _has_garbage(bucket, record, times.stop):
                     first = bisect_left(times, True, lo=1, key=partial(_has_garbage, bucket, record))
-                    self._due.set_timer(copy.key, times[first - 1])
+                    self._due_keys.set_timer(copy.key, times[first - 1])
             except (msgspec.DecodeError, IndexError):
                 self._ports.count("records_unreadable")
                 log.error("a stored record has a valid checksum, but cannot be decoded (key %r)", copy.key)
@@ -161,32 +163,32 @@ class Sweep(Component):
             self._add_to_batches(dead, horizon_ms)
         for key in hashes:
             await drop_expired_fields(self._node, key)
-        await self._propose()
+        await self._propose_full_batches()
 
-    async def _propose(self) -> None:
-        while self._full and not self._streamer.stopped:
-            await self._collector.propose(self._full.pop(0))
+    async def _propose_full_batches(self) -> None:
+        while self._full_batches and not self._streamer.stopped:
+            await self._collector.propose(self._full_batches.pop(0))
 
     def _add_to_batches(self, dead: list[tuple[Copy, Record]], horizon_ms: int) -> None:
         """Add dead records to the batches for the collector. Skip those that an earlier pass has proposed and that
         still await removal."""
-        waiting = self._collector.waiting_between(dead[0][0].key, dead[-1][0].key)
+        waiting = self._collector.waiting_digests_between(dead[0][0].key, dead[-1][0].key)
         overdue_ms = horizon_ms - int(2 * (self.interval_ms() + self._ports.options.collect_quiet_ms))
         for copy, record in dead:
             if copy.digest in waiting:
                 continue
-            batch = self._batches[after_collection(record, horizon_ms) is None]
+            batch = self._open_batches[after_collection(record, horizon_ms) is None]
             batch.entries.append((copy.key, copy.digest))
             batch.horizon_ms = max(batch.horizon_ms, horizon_ms)
             batch.size_bytes += len(copy.body)
-            batch.overdue += collectable(record, overdue_ms)
+            batch.overdue += is_collectable(record, overdue_ms)
             if len(batch.entries) >= COLLECT_BATCH_ENTRIES or batch.size_bytes >= SCAN_CHUNK_BYTES:
                 self._close_batch(batch.whole)
 
     def _close_batch(self, whole: bool) -> None:
-        if self._batches[whole].entries:
-            self._full.append(self._batches[whole])
-            self._batches[whole] = Batch(whole)
+        if self._open_batches[whole].entries:
+            self._full_batches.append(self._open_batches[whole])
+            self._open_batches[whole] = Batch(whole)
 
 
 def _resolve_siblings(bucket: BucketView, record: Record) -> Record:
@@ -197,7 +199,7 @@ def _resolve_siblings(bucket: BucketView, record: Record) -> Record:
 def _is_collectable(bucket: BucketView, record: Record, horizon_ms: int) -> bool:
     if bucket.serialised:  # A conflicts=none record is removed only as a whole.
         return after_collection(record, horizon_ms) is None
-    return collectable(record, horizon_ms)
+    return is_collectable(record, horizon_ms)
 
 
 def _has_garbage(bucket: BucketView, record: Record, horizon_ms: int) -> bool:

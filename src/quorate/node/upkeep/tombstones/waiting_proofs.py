@@ -16,10 +16,11 @@ import msgspec
 Entry = tuple[bytes, int]
 """A storage key and the digest of its record."""
 
-_PROOF_BYTES: Final = 500
-_PARTITION_BYTES: Final = 50
-"""The memory that a queued batch takes for each of its partitions. `_PROOF_BYTES` is the batch's fixed overhead."""
-_decode: Final = msgspec.msgpack.Decoder(list[Entry]).decode
+_PROOF_OVERHEAD_BYTES: Final = 500
+_BYTES_PER_PARTITION: Final = 50
+"""The memory that a queued batch takes for each of its partitions. `_PROOF_OVERHEAD_BYTES` is the batch's fixed
+overhead."""
+_decode_entries: Final = msgspec.msgpack.Decoder(list[Entry]).decode
 
 
 class Batch:
@@ -59,11 +60,11 @@ class Proof:
         self._compressed_entries = zlib.compress(msgspec.msgpack.encode(entries), 1)
 
     def entries(self) -> list[Entry]:
-        return _decode(zlib.decompress(self._compressed_entries))
+        return _decode_entries(zlib.decompress(self._compressed_entries))
 
     @property
     def size_bytes(self) -> int:
-        return _PROOF_BYTES + len(self._compressed_entries) + _PARTITION_BYTES * len(self.partitions)
+        return _PROOF_OVERHEAD_BYTES + len(self._compressed_entries) + _BYTES_PER_PARTITION * len(self.partitions)
 
 
 class WaitingProofs:
@@ -71,7 +72,7 @@ class WaitingProofs:
 
     def __init__(self) -> None:
         self._proofs: deque[Proof] = deque()
-        self._by_partition: dict[int, list[Proof]] = {}
+        self._proofs_by_partition: dict[int, list[Proof]] = {}
         self.size_bytes = 0
         self.records = 0
         self.overdue = 0
@@ -82,7 +83,7 @@ class WaitingProofs:
     def add(self, proof: Proof) -> None:
         self._proofs.append(proof)
         for partition in proof.partitions:
-            self._by_partition.setdefault(partition, []).append(proof)
+            self._proofs_by_partition.setdefault(partition, []).append(proof)
         self._adjust_totals(proof, 1)
 
     def is_due(self, now_ms: float) -> bool:
@@ -95,7 +96,7 @@ class WaitingProofs:
         """Remove and return the oldest proof."""
         proof = self._proofs.popleft()
         for partition in proof.partitions:
-            del self._by_partition[partition][0]
+            del self._proofs_by_partition[partition][0]
         self._adjust_totals(proof, -1)
         return proof
 
@@ -104,7 +105,7 @@ class WaitingProofs:
         found = {
             proof: None
             for partition in range(int.from_bytes(lowest[:2], "big"), int.from_bytes(highest[:2], "big") + 1)
-            for proof in self._by_partition.get(partition, ())
+            for proof in self._proofs_by_partition.get(partition, ())
             if proof.lowest <= highest and lowest <= proof.highest and proof.terms.ring_version == ring_version
         }
         return {digest for proof in found for _, digest in proof.entries()}

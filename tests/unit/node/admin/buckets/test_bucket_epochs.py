@@ -18,20 +18,27 @@ from quorate.base.keyspace import ALL_BUCKETS, stored_bucket
 from quorate.dynamo.requests import GetResult, PutResult
 from quorate.interface.reports.bucket_sizes import CountRequest, SizesRequest
 from quorate.interface.store import Admin, KeysRequest, MembershipChange
-from quorate.metadata.bucket_epochs import UNUSED, wildcard
+from quorate.metadata.bucket_epochs import NO_BUCKET_EPOCHS, wildcard_name
 from quorate.node.admin.reports import bucket_census
 from quorate.values.elements.changes import IF_UNCHANGED
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.planted_bugs import caught
-from tests.unit.bucket_commands import admin_document, count_stored_records, delete_buckets, sizes, step, write
+from tests.unit.bucket_commands import (
+    admin_document,
+    count_stored_records,
+    delete_buckets,
+    list_bucket_sizes,
+    run_load_step,
+    write,
+)
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.transaction_cluster import TransactionCluster
 
 KEYS = [b"k%d" % index for index in range(12)]
 
 
-def fill(cluster: MembershipCluster, bucket: bytes, value: bytes) -> None:
+def fill_bucket(cluster: MembershipCluster, bucket: bytes, value: bytes) -> None:
     for key in KEYS:
         assert isinstance(write(cluster, bucket, key, value), PutResult)
 
@@ -43,12 +50,12 @@ def read_all_values(cluster: MembershipCluster, bucket: bytes = b"b", node: int 
 
 
 def load_and_swap(cluster: MembershipCluster, value: bytes) -> None:
-    staged = admin_document(step(cluster, "stage"))["staged"]
-    fill(cluster, stored_bucket(b"b", staged), value)
-    admin_document(step(cluster, "swap", staged))
+    staged = admin_document(run_load_step(cluster, "stage"))["staged"]
+    fill_bucket(cluster, stored_bucket(b"b", staged), value)
+    admin_document(run_load_step(cluster, "swap", staged))
 
 
-def listed(cluster: MembershipCluster, bucket: bytes) -> list[bytes]:
+def list_keys(cluster: MembershipCluster, bucket: bytes) -> list[bytes]:
     keys, cursor = [], ""
     while True:
         page = cluster.call(partial(cluster.nodes[2].keys, KeysRequest(bucket, limit=5, cursor=cursor)))
@@ -57,7 +64,7 @@ def listed(cluster: MembershipCluster, bucket: bytes) -> list[bytes]:
             return sorted(keys)
 
 
-def of_kind(conflicts: str, size: int = 3) -> MembershipCluster:
+def cluster_with_conflicts(conflicts: str, size: int = 3) -> MembershipCluster:
     cluster = MembershipCluster(size)
     admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
     cluster.until_steady()
@@ -67,24 +74,28 @@ def of_kind(conflicts: str, size: int = 3) -> MembershipCluster:
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("conflicts", ["siblings", "lww", "none"])
 def test_a_deleted_bucket_is_empty_takes_new_keys_and_leaves_no_records(conflicts: str) -> None:
-    cluster = of_kind(conflicts)
+    cluster = cluster_with_conflicts(conflicts)
     for round_ in (b"1", b"2"):
-        fill(cluster, b"b", round_)
+        fill_bucket(cluster, b"b", round_)
         assert read_all_values(cluster, node=2) == [round_] * len(KEYS)
-        assert listed(cluster, b"b") == sorted(KEYS)
+        assert list_keys(cluster, b"b") == sorted(KEYS)
         delete_buckets(cluster, b"b")
-        assert (read_all_values(cluster, node=3), listed(cluster, b"b"), listed(cluster, ALL_BUCKETS)) == ([], [], [])
+        assert (read_all_values(cluster, node=3), list_keys(cluster, b"b"), list_keys(cluster, ALL_BUCKETS)) == (
+            [],
+            [],
+            [],
+        )
     cluster.run_until(lambda: not count_stored_records(cluster), "the records are removed")
     assert all(node.trees.empty() for node in cluster.nodes.values())
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_a_deleted_buckets_keys_do_not_return_from_an_absent_node_or_from_hints(conflicts: str) -> None:
-    cluster = of_kind(conflicts, 4)
-    fill(cluster, b"b", b"old")
+    cluster = cluster_with_conflicts(conflicts, 4)
+    fill_bucket(cluster, b"b", b"old")
     cluster.kill(4)
     cluster.world.run(3_000)
-    fill(cluster, b"b", b"hinted")
+    fill_bucket(cluster, b"b", b"hinted")
     delete_buckets(cluster, b"b")
     cluster.come_back(4)
     assert read_all_values(cluster, node=4) == []
@@ -100,10 +111,10 @@ def test_a_deleted_buckets_keys_do_not_return_from_an_absent_node_or_from_hints(
 def test_requests_during_a_bucket_swap_see_the_old_or_the_new_contents_and_no_read_fails(
     conflicts: str, delay_ms: int
 ) -> None:
-    cluster = of_kind(conflicts, 4)
-    fill(cluster, b"b", b"old")
-    staged = admin_document(step(cluster, "stage"))["staged"]
-    fill(cluster, stored_bucket(b"b", staged), b"new")
+    cluster = cluster_with_conflicts(conflicts, 4)
+    fill_bucket(cluster, b"b", b"old")
+    staged = admin_document(run_load_step(cluster, "stage"))["staged"]
+    fill_bucket(cluster, stored_bucket(b"b", staged), b"new")
     replies: list[Any] = []
     cluster.nodes[1].change_bucket_epoch(b"b", "swap", staged, replies.append)
     cluster.world.run(delay_ms)
@@ -117,8 +128,8 @@ def test_requests_during_a_bucket_swap_see_the_old_or_the_new_contents_and_no_re
 def with_a_swap_that_node_3_has_missed() -> MembershipCluster:
     cluster = MembershipCluster()
     load_and_swap(cluster, b"old")
-    staged = admin_document(step(cluster, "stage"))["staged"]
-    fill(cluster, stored_bucket(b"b", staged), b"new")
+    staged = admin_document(run_load_step(cluster, "stage"))["staged"]
+    fill_bucket(cluster, stored_bucket(b"b", staged), b"new")
     transmit = cluster.transmit
     cluster.transmit = lambda sender, target, message: None if target == 3 else transmit(sender, target, message)
     cluster.nodes[1].change_bucket_epoch(b"b", "swap", staged, lambda reply: None)
@@ -148,25 +159,25 @@ def test_the_tests_catch_requests_that_keep_using_a_retired_bucket_epoch() -> No
 
 def test_a_bulk_load_is_invisible_until_it_is_swapped_in_and_a_rollback_can_be_undone() -> None:
     cluster = MembershipCluster()
-    fill(cluster, b"b", b"old")
-    assert step(cluster, "rollback").kind == "caller"
-    staged = admin_document(step(cluster, "stage"))["staged"]
-    fill(cluster, stored_bucket(b"b", staged), b"new")
-    assert set(read_all_values(cluster)) == {b"old"} and len(listed(cluster, ALL_BUCKETS)) == len(KEYS)
+    fill_bucket(cluster, b"b", b"old")
+    assert run_load_step(cluster, "rollback").kind == "caller"
+    staged = admin_document(run_load_step(cluster, "stage"))["staged"]
+    fill_bucket(cluster, stored_bucket(b"b", staged), b"new")
+    assert set(read_all_values(cluster)) == {b"old"} and len(list_keys(cluster, ALL_BUCKETS)) == len(KEYS)
     for name, expected in (("swap", b"new"), ("rollback", b"old"), ("rollback", b"new"), ("prune", b"new")):
-        admin_document(step(cluster, name, staged if name == "swap" else 0))
+        admin_document(run_load_step(cluster, name, staged if name == "swap" else 0))
         cluster.world.run(2_500)
         assert read_all_values(cluster) == [expected] * len(KEYS)
-        assert listed(cluster, ALL_BUCKETS) == sorted(b"b:" + key for key in KEYS)
+        assert list_keys(cluster, ALL_BUCKETS) == sorted(b"b:" + key for key in KEYS)
     assert count_stored_records(cluster) == 3 * len(KEYS)
 
 
 def test_a_load_that_another_load_has_superseded_is_never_swapped_in() -> None:
     cluster = MembershipCluster()
-    first = admin_document(step(cluster, "stage"))["staged"]
-    admin_document(step(cluster, "stage"))
+    first = admin_document(run_load_step(cluster, "stage"))["staged"]
+    admin_document(run_load_step(cluster, "stage"))
     assert isinstance(write(cluster, stored_bucket(b"b", first), KEYS[0], b"late"), Failure)
-    assert step(cluster, "swap", first).kind == "caller"
+    assert run_load_step(cluster, "swap", first).kind == "caller"
     assert read_all_values(cluster) == []
 
 
@@ -175,11 +186,15 @@ def test_deleting_one_bucket_spares_the_others_and_deleting_all_leaves_no_per_bu
     longest = b"x" * 64
     for round_ in range(2):
         for bucket in (b"b", b"default", longest):
-            fill(cluster, bucket, b"v")
+            fill_bucket(cluster, bucket, b"v")
         delete_buckets(cluster, b"b")
-        assert sizes(cluster) == [(b"default", len(KEYS)), (longest, len(KEYS))], round_
+        assert list_bucket_sizes(cluster) == [(b"default", len(KEYS)), (longest, len(KEYS))], round_
         delete_buckets(cluster, ALL_BUCKETS)
-        assert (sizes(cluster), read_all_values(cluster, longest), read_all_values(cluster, b"default")) == ([], [], [])
+        assert (
+            list_bucket_sizes(cluster),
+            read_all_values(cluster, longest),
+            read_all_values(cluster, b"default"),
+        ) == ([], [], [])
     assert not cluster.nodes[1].view.bucket_epochs.buckets
 
 
@@ -188,14 +203,14 @@ def test_a_conditional_bucket_delete_spares_contents_that_were_replaced_meanwhil
     node = cluster.nodes[1]
     seen = node.bucket_epoch(b"b")
     admin_document(cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)))
-    fill(cluster, b"b", b"v")
+    fill_bucket(cluster, b"b", b"v")
     assert cluster.call(lambda reply: node.delete_buckets([b"b"], reply, seen)).kind == "caller"
     assert len(read_all_values(cluster)) == len(KEYS)
 
 
 def test_a_context_from_before_a_bucket_delete_replaces_nothing_and_meets_no_condition() -> None:
     for conflicts in ("siblings", "none"):
-        cluster = of_kind(conflicts)
+        cluster = cluster_with_conflicts(conflicts)
         context = write(cluster, b"b", KEYS[0], b"old").context
         delete_buckets(cluster, b"b")
         write(cluster, b"b", KEYS[0], b"new")
@@ -210,7 +225,7 @@ def test_a_context_from_before_a_bucket_delete_replaces_nothing_and_meets_no_con
 @pytest.mark.parametrize("bucket", [b"b", ALL_BUCKETS])
 def test_a_listing_cursor_does_not_continue_after_its_bucket_was_replaced(bucket: bytes) -> None:
     cluster = MembershipCluster()
-    fill(cluster, b"b", b"old")
+    fill_bucket(cluster, b"b", b"old")
     for value in (b"1", b"2"):
         cursor = cluster.call(partial(cluster.nodes[1].keys, KeysRequest(bucket, limit=2))).cursor
         load_and_swap(cluster, value)
@@ -230,7 +245,7 @@ def test_data_kept_for_rollback_survives_a_join_and_bucket_property_changes() ->
         lambda: count_stored_records(cluster) == 2 * 2 * len(KEYS), "two copies of each stay", step_ms=200
     )
     assert read_all_values(cluster, node=4) == [b"2"] * len(KEYS)
-    admin_document(step(cluster, "rollback"))
+    admin_document(run_load_step(cluster, "rollback"))
     assert read_all_values(cluster, node=4) == [b"1"] * len(KEYS)
 
 
@@ -275,11 +290,11 @@ def test_bucket_sizes_count_each_live_key_once_even_while_a_node_is_down() -> No
             write(cluster, bucket, key, b"v")
     write(cluster, b"gone", b"k", b"", delete=True)
     cluster.world.run(100)
-    assert sizes(cluster) == sizes(cluster, limit=2) == expected
-    assert sizes(cluster, bucket=b"p2") == [(b"p2", 3)]
+    assert list_bucket_sizes(cluster) == list_bucket_sizes(cluster, limit=2) == expected
+    assert list_bucket_sizes(cluster, bucket=b"p2") == [(b"p2", 3)]
     cluster.kill(4)
     cluster.world.run(100)
-    assert sizes(cluster, limit=4) == expected
+    assert list_bucket_sizes(cluster, limit=4) == expected
 
 
 def test_a_read_only_bucket_takes_loads_and_is_read_in_transactions_but_refuses_writes() -> None:
@@ -322,15 +337,15 @@ def test_the_size_of_a_large_bucket_is_estimated_from_a_sample_of_partitions(mon
     cluster = MembershipCluster(1)
     for index in range(400):
         write(cluster, b"b", b"k%d" % index, b"v")
-    assert 300 < sizes(cluster)[0][1] < 500
+    assert 300 < list_bucket_sizes(cluster)[0][1] < 500
 
 
 def test_every_region_applies_a_bucket_swap_and_delete_and_counts_each_key_once() -> None:
     cluster = MembershipCluster(4, regions=("eu", "us"))
-    fill(cluster, b"b", b"old")
+    fill_bucket(cluster, b"b", b"old")
     load_and_swap(cluster, b"new")
     cluster.run_until(lambda: read_all_values(cluster, node=2) == [b"new"] * len(KEYS), "the other region has the load")
-    assert sizes(cluster) == [(b"b", len(KEYS))]
+    assert list_bucket_sizes(cluster) == [(b"b", len(KEYS))]
     delete_buckets(cluster, b"b", node=2)
     assert read_all_values(cluster, node=1) == []
     cluster.run_until(lambda: not count_stored_records(cluster), "the records are removed", step_ms=200)
@@ -344,7 +359,7 @@ def test_the_write_block_of_a_restore_also_applies_to_a_bucket_that_was_deleted(
 
 
 def test_rolling_back_all_buckets_does_not_affect_a_bucket_that_was_loaded_later() -> None:
-    table = UNUSED.with_staged(b"early", 1).swapped_in(b"early", 1, 2)
+    table = NO_BUCKET_EPOCHS.with_staged(b"early", 1).swapped_in(b"early", 1, 2)
     table = table.with_staged(ALL_BUCKETS, 3).swapped_in(ALL_BUCKETS, 3, 4)
     table = table.with_staged(b"late", 5).swapped_in(b"late", 5, 6)
     for version, expected in ((7, [0, 1, 5]), (8, [3, 3, 5])):
@@ -352,24 +367,32 @@ def test_rolling_back_all_buckets_does_not_affect_a_bucket_that_was_loaded_later
         assert [table.entry(name).live for name in (b"other", b"early", b"late")] == expected
 
 
-NAMES = [b"a", b"a*", b"ab", b"abc", b"abd", b"b"]
-FLUSHED = st.sampled_from([*NAMES, *map(wildcard, [b"", b"a", b"ab", b"abc", b"b"])])
+BUCKET_NAMES = [b"a", b"a*", b"ab", b"abc", b"abd", b"b"]
+FLUSH_TARGETS = st.sampled_from([*BUCKET_NAMES, *map(wildcard_name, [b"", b"a", b"ab", b"abc", b"b"])])
 
 
-@given(st.lists(st.tuples(st.lists(FLUSHED, min_size=1, max_size=2), st.lists(st.sampled_from(NAMES), max_size=2))))
+@given(
+    st.lists(
+        st.tuples(st.lists(FLUSH_TARGETS, min_size=1, max_size=2), st.lists(st.sampled_from(BUCKET_NAMES), max_size=2))
+    )
+)
 def test_a_flush_empties_exactly_the_buckets_that_it_names_or_matches(flushes) -> None:
-    table, live = UNUSED, dict.fromkeys(NAMES, 0)
+    table, live = NO_BUCKET_EPOCHS, dict.fromkeys(BUCKET_NAMES, 0)
     for version, (names, others) in enumerate(flushes, 1):
         spared = [name for name in others if name not in names]
         prefixes = tuple(name[:-2] for name in names if name[-1:] in b":")
-        live |= {name: version for name in NAMES if name in names or (name.startswith(prefixes) and name not in spared)}
+        live |= {
+            name: version
+            for name in BUCKET_NAMES
+            if name in names or (name.startswith(prefixes) and name not in spared)
+        }
         table = table.flushed(names, version, spared)
-    for one in (table, UNUSED.merged(table, 1_000), table.merged(UNUSED, 1_000)):
-        assert {name: one.entry(name).live for name in NAMES} == live
+    for one in (table, NO_BUCKET_EPOCHS.merged(table, 1_000), table.merged(NO_BUCKET_EPOCHS, 1_000)):
+        assert {name: one.entry(name).live for name in BUCKET_NAMES} == live
 
 
 def test_merging_forked_rings_keeps_the_bucket_deletes_of_both_sides() -> None:
-    ours, theirs = UNUSED.deleted([b"a"], 5), UNUSED.deleted([b"b"], 5).deleted([b"a"], 6)
+    ours, theirs = NO_BUCKET_EPOCHS.deleted([b"a"], 5), NO_BUCKET_EPOCHS.deleted([b"b"], 5).deleted([b"a"], 6)
     assert not ours.is_dropped(stored_bucket(b"a", 6))
     for merged in (ours.merged(theirs, 7), theirs.merged(ours, 7)):
         assert [merged.entry(name).live for name in (b"a", b"b", b"c")] == [6, 5, 0]
@@ -377,7 +400,7 @@ def test_merging_forked_rings_keeps_the_bucket_deletes_of_both_sides() -> None:
 
 def test_a_bucket_delete_works_during_a_join_and_reports_unreachable_members() -> None:
     cluster = MembershipCluster()
-    fill(cluster, b"b", b"old")
+    fill_bucket(cluster, b"b", b"old")
     cluster.begin(1, MembershipChange("join", cluster.wait_to_join(4).name))
     delete_buckets(cluster, b"b")
     write(cluster, b"b", KEYS[0], b"new")
@@ -392,7 +415,7 @@ def test_every_region_counts_each_key_once(conflicts: str) -> None:
     cluster = MembershipCluster(6, regions=("eu", "us"))
     admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
     cluster.until_steady()
-    fill(cluster, b"b", b"v")
+    fill_bucket(cluster, b"b", b"v")
     cluster.world.run(1_000)
     request = CountRequest(ALL_BUCKETS, lambda name: True, lambda: True)
     assert [cluster.call(partial(cluster.nodes[node].count_keys, request)) for node in (1, 2)] == [len(KEYS)] * 2
@@ -400,12 +423,12 @@ def test_every_region_counts_each_key_once(conflicts: str) -> None:
 
 def test_a_bucket_swap_waits_until_every_region_has_the_loaded_data() -> None:
     cluster = MembershipCluster(7, regions=("eu", "us"))
-    staged = admin_document(step(cluster, "stage"))["staged"]
+    staged = admin_document(run_load_step(cluster, "stage"))["staged"]
     for near, far in product((1, 3, 5, 7), (2, 4, 6)):
         cluster.cut(near, far)
     cluster.world.run(3_000)
-    fill(cluster, stored_bucket(b"b", staged), b"new")
-    assert step(cluster, "swap", staged).kind == "unavailable"
+    fill_bucket(cluster, stored_bucket(b"b", staged), b"new")
+    assert run_load_step(cluster, "swap", staged).kind == "unavailable"
     cluster.heal()
-    cluster.run_until(lambda: isinstance(step(cluster, "swap", staged), Admin), "the swap is decided")
+    cluster.run_until(lambda: isinstance(run_load_step(cluster, "swap", staged), Admin), "the swap is decided")
     assert read_all_values(cluster, node=2) == [b"new"] * len(KEYS)

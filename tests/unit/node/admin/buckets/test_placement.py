@@ -15,12 +15,12 @@ from quorate.client.policy.routing import Node, Router
 from quorate.client.wire.commands import ring_of_reply
 from quorate.data.tables.completions import Attempt
 from quorate.data.tables.table import bucket_of
-from quorate.dynamo.ring.buckets import DEFAULTS, PINS, BucketTable
+from quorate.dynamo.ring.buckets import DEFAULTS, PINNABLE_PARTITIONS, BucketTable
 from quorate.dynamo.ring.preference import PreferenceLists
-from quorate.dynamo.ring.schemes import Quorum, changes_nothing, counts_of, pins_of, regions_kept
+from quorate.dynamo.ring.schemes import Quorum, is_scheme_unchanged, pins_of, regions_kept, replica_counts_of
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.contents import of_value
+from quorate.metadata.contents import decode_ring_value
 from quorate.metadata.placement.create import create_ring
 from quorate.server.cluster.cluster_file import found_cluster
 from quorate.server.configuration import NodeConfiguration
@@ -29,7 +29,7 @@ from tests.unit.small_cluster import SmallCluster, member
 from tests.unit.table_cluster import TABLE, TableCluster, item, values
 from tests.unit.transaction_cluster import TransactionCluster
 
-TOGETHER = {"placement": "together"}
+TOGETHER_PLACEMENT = {"placement": "together"}
 
 
 def set_bucket(cluster: SmallCluster, bucket: bytes, **changes: str) -> Any:
@@ -40,7 +40,7 @@ def replica_sets(cluster: SmallCluster, bucket: bytes = b"b", node: int = 1) -> 
     return {placement.read_replicas for placement in cluster.nodes[node].view.bucket(bucket).placements}
 
 
-def holders(cluster: MembershipCluster) -> dict[int, int]:
+def key_counts_by_node(cluster: MembershipCluster) -> dict[int, int]:
     """The number of keys on each node that has any, once former replicas have dropped theirs."""
     cluster.until_steady()
     cluster.world.run(20_000)
@@ -49,46 +49,46 @@ def holders(cluster: MembershipCluster) -> dict[int, int]:
 
 
 def test_a_pinned_bucket_uses_slot_0_if_it_inherits_the_setting_and_else_a_slot_from_its_name() -> None:
-    table = BucketTable().changed(DEFAULTS, TOGETHER).changed(b"brief", {"ttl": "5"})
+    table = BucketTable().changed(DEFAULTS, TOGETHER_PLACEMENT).changed(b"brief", {"ttl": "5"})
     table = table.changed(b"wide", {"placement": "spread"})
     assert [table.properties(name).pin for name in (DEFAULTS, b"any", b"brief", b"wide")] == [0, 0, 0, None]
     # Stored data depends on these values.
-    assert [table.changed(name, TOGETHER).properties(name).pin for name in (b"jobs", b"locks")] == [15, 12]
+    assert [table.changed(name, TOGETHER_PLACEMENT).properties(name).pin for name in (b"jobs", b"locks")] == [15, 12]
 
 
 @pytest.mark.parametrize("size", [3, 4, 6, 8])
 def test_the_first_replicas_of_pinned_buckets_are_spread_over_the_members(size: int) -> None:
     lists = PreferenceLists(create_ring("c", [member(number) for number in range(1, size + 1)], 1024, 3))
-    first = Counter(lists.replicas(pin, 3)[0] for pin in range(PINS))
-    assert len(first) == size and max(first.values()) <= 2 * PINS // size
+    first = Counter(lists.replicas(pin, 3)[0] for pin in range(PINNABLE_PARTITIONS))
+    assert len(first) == size and max(first.values()) <= 2 * PINNABLE_PARTITIONS // size
 
 
-@pytest.mark.parametrize("pins", [(None, None), (None, 0), (0, None), (PINS - 1, 0), (5, 5)])
+@pytest.mark.parametrize("pins", [(None, None), (None, 0), (0, None), (PINNABLE_PARTITIONS - 1, 0), (5, 5)])
 def test_a_placement_scheme_encodes_replica_counts_regions_and_pinned_slots(
     pins: tuple[int | None, int | None],
 ) -> None:
     scheme = Quorum(3, 2, 2, Quorum(3, 2, 2, regions=255, pinned_to=pins[0]), 255, pinned_to=pins[1]).scheme
-    assert (counts_of(scheme), regions_kept(scheme), pins_of(scheme)) == ((3, 3), (255, 255), pins)
-    assert changes_nothing(scheme) == (pins[0] == pins[1])
+    assert (replica_counts_of(scheme), regions_kept(scheme), pins_of(scheme)) == ((3, 3), (255, 255), pins)
+    assert is_scheme_unchanged(scheme) == (pins[0] == pins[1])
 
 
 @pytest.mark.parametrize("bucket", [b"b", pytest.param(DEFAULTS, marks=pytest.mark.extended)])
 def test_changing_the_placement_moves_keys_to_one_replica_set_and_back(bucket: bytes) -> None:
     cluster = MembershipCluster(6)
     cluster.stock()
-    assert isinstance(set_bucket(cluster, bucket, **TOGETHER), Admin)
-    held = holders(cluster)
+    assert isinstance(set_bucket(cluster, bucket, **TOGETHER_PLACEMENT), Admin)
+    held = key_counts_by_node(cluster)
     (replicas,) = replica_sets(cluster)
     assert held == dict.fromkeys(replicas, len(KEYS))
     assert isinstance(set_bucket(cluster, bucket, placement="default"), Admin)
-    held = holders(cluster)
+    held = key_counts_by_node(cluster)
     assert len(held) == 6 and sum(held.values()) == 3 * len(KEYS)
 
 
 @pytest.mark.extended
 def test_a_pinned_bucket_stays_on_one_replica_set_through_a_leave_and_a_join() -> None:
     cluster = MembershipCluster(5)
-    set_bucket(cluster, DEFAULTS, **TOGETHER)
+    set_bucket(cluster, DEFAULTS, **TOGETHER_PLACEMENT)
     cluster.stock()
     (replicas,) = replica_sets(cluster)
     leave = MembershipChange("leave", f"n{max(replicas)}")
@@ -99,7 +99,7 @@ def test_a_pinned_bucket_stays_on_one_replica_set_through_a_leave_and_a_join() -
     cluster.wait_to_join(6)
     cluster.begin(1, MembershipChange("join", "n6"))
     cluster.until_stage(Stage.READ_OLD)
-    held = holders(cluster)
+    held = key_counts_by_node(cluster)
     (replicas,) = replica_sets(cluster)
     assert held == dict.fromkeys(replicas, len(KEYS))
 
@@ -108,20 +108,20 @@ def test_a_pinned_bucket_stays_on_one_replica_set_through_a_leave_and_a_join() -
 def test_a_pinned_bucket_has_one_replica_set_in_each_region() -> None:
     cluster = MembershipCluster(8, regions=("eu", "us"))
     cluster.stock()
-    set_bucket(cluster, b"b", **TOGETHER)
-    held = holders(cluster)
+    set_bucket(cluster, b"b", **TOGETHER_PLACEMENT)
+    held = key_counts_by_node(cluster)
     (eu,), (us,) = replica_sets(cluster, node=1), replica_sets(cluster, node=2)
     assert held == dict.fromkeys(eu + us, len(KEYS)) and len(held) == 6
 
 
 def test_a_new_cluster_can_use_together_placement_as_its_default() -> None:
     file = found_cluster("c", [member(1)], NodeConfiguration(partitions=16, as_redis=True))
-    assert of_value(file.founding()).buckets.properties(b"any").pin == 0
+    assert decode_ring_value(file.founding()).buckets.properties(b"any").pin == 0
 
 
 def test_the_trees_of_a_pinned_bucket_are_saved_and_loaded() -> None:
     cluster = MembershipCluster(3)
-    set_bucket(cluster, b"b", **TOGETHER)
+    set_bucket(cluster, b"b", **TOGETHER_PLACEMENT)
     cluster.stock()
     scheme = cluster.bucket_view().scheme
     cluster.nodes[1].stop()
@@ -133,8 +133,8 @@ def test_the_trees_of_a_pinned_bucket_are_saved_and_loaded() -> None:
 
 def test_clients_are_sent_to_the_replicas_and_any_node_finds_all_keys() -> None:
     cluster = TransactionCluster(6)
-    set_bucket(cluster, DEFAULTS, **TOGETHER)
-    set_bucket(cluster, b"jobs", **TOGETHER)
+    set_bucket(cluster, DEFAULTS, **TOGETHER_PLACEMENT)
+    set_bucket(cluster, b"jobs", **TOGETHER_PLACEMENT)
     (usual,), (own,) = replica_sets(cluster), replica_sets(cluster, b"jobs")
     client = cluster.client(min(set(cluster.nodes) - {*usual}))
     ((first, last, master),) = client.call("CLUSTER", "SLOTS")
@@ -156,11 +156,16 @@ def test_clients_are_sent_to_the_replicas_and_any_node_finds_all_keys() -> None:
     assert msgspec.json.decode(client.call("KV.BUCKET", "jobs"))["placement"] == "together"
 
 
-STREAM = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}}
-LARGE = {"BillingMode": "PROVISIONED", "ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 2_000}}
+STREAM_OPTIONS = {"StreamSpecification": {"StreamEnabled": True, "StreamViewType": "NEW_IMAGE"}}
+HIGH_THROUGHPUT = {
+    "BillingMode": "PROVISIONED",
+    "ProvisionedThroughput": {"ReadCapacityUnits": 1, "WriteCapacityUnits": 2_000},
+}
 
 
-@pytest.mark.parametrize(("more", "together"), [(STREAM, True), (STREAM | LARGE, False), ({}, False)])
+@pytest.mark.parametrize(
+    ("more", "together"), [(STREAM_OPTIONS, True), (STREAM_OPTIONS | HIGH_THROUGHPUT, False), ({}, False)]
+)
 def test_a_table_item_has_the_same_replicas_as_its_completion_records(more: dict[str, Any], together: bool) -> None:
     cluster = TableCluster(5)
     cluster.create(**more)
@@ -190,6 +195,6 @@ def test_a_table_stays_spread_over_all_nodes_if_it_cannot_be_pinned(obstacle: st
         cluster.world.run(100)
     elif obstacle == "operator":
         set_bucket(cluster, bucket_of(TABLE), placement="spread")
-    cluster.create(**STREAM)
+    cluster.create(**STREAM_OPTIONS)
     cluster.ask("PutItem", Item=item(pk="a"))
     assert len(replica_sets(cluster, bucket_of(TABLE))) > 1

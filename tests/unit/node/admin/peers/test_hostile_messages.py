@@ -27,25 +27,27 @@ from quorate.replica.saved_trees import HEAD_KEY
 from quorate.replica.tombstones.messages import HoldsAsk
 from quorate.storage.envelope import digest_of, pack
 from quorate.values.elements.changes import ADD, ASSIGN, RAISE, Change
-from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, SET, SORTED_SET, score_of
+from quorate.values.elements.elements import COUNTER, EXPIRY, HASH, SET, SORTED_SET, encode_score
 from quorate.values.requests import ForwardPut, PutRequest
-from quorate_testing.fuzz.__main__ import PORTS, fuzz
+from quorate_testing.fuzz.__main__ import FUZZERS_BY_NAME, fuzz
 from tests.unit.exchange_cluster import run_exchange
 from tests.unit.small_cluster import SmallCluster
 
 ACTOR = 1 << 48 | 5
-GOOD = encode_record(Record({ACTOR: 1}, [Sibling(ACTOR, 1, 5 << 16, b"v")]))
-LATE = encode_record(Record({ACTOR: 2**63 - 1}, [Sibling(ACTOR, 2**63 - 1, 2**63 - 1, b"v", kind=2**62)]))
+VALID_RECORD = encode_record(Record({ACTOR: 1}, [Sibling(ACTOR, 1, 5 << 16, b"v")]))
+RECORD_WITH_MAX_COUNTERS = encode_record(
+    Record({ACTOR: 2**63 - 1}, [Sibling(ACTOR, 2**63 - 1, 2**63 - 1, b"v", kind=2**62)])
+)
 """A record whose counters leave no room for later versions."""
-TORN = encode_record(Record({}, [Sibling(ACTOR, 1, 5 << 16, b"v")]))
+RECORD_WITHOUT_CLOCK = encode_record(Record({}, [Sibling(ACTOR, 1, 5 << 16, b"v")]))
 KEY = b"\x00\x01\x01bk"
 RING = RingValue("ab" * 16, 0, 2, (1, 2, 3), b"\x80")
 
-IMPOSSIBLE = (
+IMPOSSIBLE_CHANGES = (
     Change(ADD, HASH + b"f", b"one"),
     Change(ADD, SET + b"m", 1),
     Change(ASSIGN, SORTED_SET + b"m", b"high"),
-    Change(ADD, SORTED_SET + b"m", score_of(nan)),
+    Change(ADD, SORTED_SET + b"m", encode_score(nan)),
     Change(ASSIGN, SET + b"m", b"value"),
     Change(ASSIGN, EXPIRY, b"soon"),
     Change(RAISE, COUNTER, b""),
@@ -53,14 +55,14 @@ IMPOSSIBLE = (
     Change(ASSIGN, b"", b""),
 )
 
-CORPUS: list[PeerMessage] = [
-    Write(1, 1_000, 1, b"\xff\xff\x01bk", GOOD, 0),
-    Write(1, 1_000, 1, b"\x00\x01", GOOD, 0),
+INVALID_MESSAGES: list[PeerMessage] = [
+    Write(1, 1_000, 1, b"\xff\xff\x01bk", VALID_RECORD, 0),
+    Write(1, 1_000, 1, b"\x00\x01", VALID_RECORD, 0),
     HintedRead(1, 1_000, 1, [2**40], KEY, True),
     HintedRead(1, 1_000, 1, [-1], KEY, True),
-    HintedWrite(1, 1_000, 1, 2, b"", GOOD, 0),
-    HintedWrite(1, 1_000, 1, 2**40, KEY, GOOD, 0),
-    *[ForwardPut(1, 1_000, 1, PutRequest(b"b", b"k", changes=(change,))) for change in IMPOSSIBLE],
+    HintedWrite(1, 1_000, 1, 2, b"", VALID_RECORD, 0),
+    HintedWrite(1, 1_000, 1, 2**40, KEY, VALID_RECORD, 0),
+    *[ForwardPut(1, 1_000, 1, PutRequest(b"b", b"k", changes=(change,))) for change in IMPOSSIBLE_CHANGES],
     Scan(1, 1_000, 1, b"b", b"", [ScanPosition(16, b"")], 5),
     LeafKeys(1, 1_000, 1, 3, 16, [0], b"", b"", []),
     HoldsAsk(1, 1_000, 1, [(b"\x00", 1)], 0),
@@ -76,7 +78,7 @@ CORPUS: list[PeerMessage] = [
 
 
 @pytest.mark.sample(10)
-@pytest.mark.parametrize("message", CORPUS, ids=lambda message: type(message).__name__)
+@pytest.mark.parametrize("message", INVALID_MESSAGES, ids=lambda message: type(message).__name__)
 def test_an_invalid_message_only_closes_the_connection(message: PeerMessage) -> None:
     cluster = SmallCluster()
     encoded = msgspec.msgpack.encode(message)
@@ -98,7 +100,7 @@ def write_of(cluster: SmallCluster, key: bytes, body: bytes, **changes: Any) -> 
     return Write(1, 1_000, cluster.ring.version, stored_key, body, 0, 0 if found is None else found[0])
 
 
-@pytest.mark.parametrize("body", [b"", b"\xc0", b"\x92\x80\x91\x90", TORN, GOOD + b"\x00"])
+@pytest.mark.parametrize("body", [b"", b"\xc0", b"\x92\x80\x91\x90", RECORD_WITHOUT_CLOCK, VALID_RECORD + b"\x00"])
 @pytest.mark.parametrize("compared", [False, True])
 def test_an_invalid_record_from_a_peer_does_not_replace_the_stored_one(body: bytes, compared: bool) -> None:
     """This holds even on the fast path, where the replica has exactly the record that the coordinator built on."""
@@ -130,7 +132,7 @@ def test_a_record_with_the_highest_version_counters_can_still_be_replaced(confli
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"conflicts": conflicts}, reply))
     cluster.ring = cluster.nodes[1].view.ring
     for number in (1, 2, 3):
-        cluster.nodes[number].on_message(number % 3 + 1, write_of(cluster, b"k", LATE), 0.0)
+        cluster.nodes[number].on_message(number % 3 + 1, write_of(cluster, b"k", RECORD_WITH_MAX_COUNTERS), 0.0)
     cluster.world.run(10)
     assert cluster.values(1, b"k", r=3) == [b"v"]
     for number in (1, 2, 3, 1):
@@ -146,7 +148,7 @@ def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
     cluster.world.run(10)
     place = next(place for place in cluster.engines[1].data if place[1].endswith(b"\x01bk"))
     cluster.kill(1)
-    cluster.engines[1].data[place] = pack(digest_of(place[1], TORN), 0, TORN)
+    cluster.engines[1].data[place] = pack(digest_of(place[1], RECORD_WITHOUT_CLOCK), 0, RECORD_WITHOUT_CLOCK)
     del cluster.engines[1].data[Space.META, HEAD_KEY]  # That release kept no journal.
     cluster.come_back(1)
     cluster.world.run(10_000)
@@ -158,7 +160,7 @@ def test_a_stored_record_that_cannot_be_read_counts_as_lost() -> None:
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("port", PORTS)
+@pytest.mark.parametrize("port", FUZZERS_BY_NAME)
 def test_a_sample_of_fuzzed_peer_messages_does_no_harm(port: str) -> None:
     report = fuzz(port, 1_500, seed=1)
     assert report.messages > 1_000
@@ -172,7 +174,7 @@ def test_an_invalid_stored_key_stops_no_background_work(key: bytes) -> None:
     for number in range(20):
         cluster.put(1, b"k%d" % number, b"v", w=3)
     cluster.kill(1)
-    cluster.engines[1].data[Space.DATA, key] = pack(digest_of(key, GOOD), 0, GOOD)
+    cluster.engines[1].data[Space.DATA, key] = pack(digest_of(key, VALID_RECORD), 0, VALID_RECORD)
     cluster.come_back(1)
     cluster.world.run(20_000)
     node = cluster.nodes[1]

@@ -21,39 +21,41 @@ from quorate.node.admin.peers.incarnations import (
     encode_greeting,
 )
 
-HOUR = 3_600_000
-N2 = OwnHistory(2, [100, 200, 300], HOUR, {}, connected=True)
+HOUR_MS = 3_600_000
+N2_HISTORY = OwnHistory(2, [100, 200, 300], HOUR_MS, {}, connected=True)
 """The history of the store under test: n2 has been in its third incarnation for an hour."""
 
 
-def verdict(greeting: Greeting, own: OwnHistory = N2, incarnation: int = 10, sent: int = 0) -> Verdict:
+def verdict_on_greeting(
+    greeting: Greeting, own: OwnHistory = N2_HISTORY, incarnation: int = 10, sent: int = 0
+) -> Verdict:
     """Return n2's verdict on a greeting from n1."""
     return check_greeting(own, 1, incarnation, greeting, sent)
 
 
-def knows(**changes: object) -> OwnHistory:
-    return msgspec.structs.replace(N2, **changes)
+def own_history_with(**changes: object) -> OwnHistory:
+    return msgspec.structs.replace(N2_HISTORY, **changes)
 
 
 @pytest.mark.parametrize("met", [[], [300], [200, 300], [100], [40, 50, 100]])
 def test_a_store_counts_as_up_to_date_if_its_peer_knows_no_later_incarnation_of_it(met: list[int]) -> None:
     """Incarnations before the oldest remembered one were dropped on purpose, and prove nothing."""
-    assert verdict(Greeting(0, {}, met)) is Verdict.CONSISTENT
+    assert verdict_on_greeting(Greeting(0, {}, met)) is Verdict.CONSISTENT
 
 
 @pytest.mark.parametrize("met", [[250], [200, 250, 300], [150, 300]])
 def test_a_store_that_has_forgotten_an_incarnation_is_detected_as_restored(met: list[int]) -> None:
-    assert verdict(Greeting(0, {}, met)) is Verdict.SET_BACK
+    assert verdict_on_greeting(Greeting(0, {}, met)) is Verdict.SET_BACK
 
 
 @pytest.mark.parametrize(
     ("met", "lasted_ms", "expected"),
     [
-        ([100, 200], HOUR, Verdict.CONSISTENT),
-        ([100, 200], HOUR + AGE_SLACK_MS, Verdict.CONSISTENT),
-        ([100, 200], 2 * HOUR, Verdict.SET_BACK),
-        ([200, 300], 2 * HOUR, Verdict.CONSISTENT),
-        ([100], 2 * HOUR, Verdict.CONSISTENT),
+        ([100, 200], HOUR_MS, Verdict.CONSISTENT),
+        ([100, 200], HOUR_MS + AGE_SLACK_MS, Verdict.CONSISTENT),
+        ([100, 200], 2 * HOUR_MS, Verdict.SET_BACK),
+        ([200, 300], 2 * HOUR_MS, Verdict.CONSISTENT),
+        ([100], 2 * HOUR_MS, Verdict.CONSISTENT),
     ],
     ids=["as long", "noted a little late", "longer", "the present one", "an earlier one"],
 )
@@ -61,47 +63,49 @@ def test_a_store_is_detected_as_restored_if_a_peer_saw_its_incarnation_run_longe
     met: list[int], lasted_ms: int, expected: Verdict
 ) -> None:
     """The snapshot was taken while the store was in use, so that no incarnation is missing."""
-    own = knows(former_age_ms=HOUR)
-    assert verdict(Greeting(0, {}, met, lasted_ms), own) is expected
-    assert verdict(Greeting(0, {}, met, lasted_ms)) is Verdict.CONSISTENT, "the disk does not know how long it was"
+    own = own_history_with(former_age_ms=HOUR_MS)
+    assert verdict_on_greeting(Greeting(0, {}, met, lasted_ms), own) is expected
+    assert verdict_on_greeting(Greeting(0, {}, met, lasted_ms)) is Verdict.CONSISTENT, (
+        "the disk does not know how long it was"
+    )
 
 
 def test_a_new_store_is_not_treated_as_restored() -> None:
-    assert verdict(Greeting(0, {}, [50, 300]), knows(incarnations=[400])) is Verdict.CONSISTENT
+    assert verdict_on_greeting(Greeting(0, {}, [50, 300]), own_history_with(incarnations=[400])) is Verdict.CONSISTENT
 
 
 def test_a_node_detects_a_resumed_snapshot_if_its_peer_received_more_frames_than_it_sent() -> None:
     received = Greeting(0, {2: Contact(300, frames=1_000)}, [300])
-    assert verdict(received, sent=1_000) is Verdict.CONSISTENT, "all of them arrived"
-    assert verdict(received, sent=5_000) is Verdict.CONSISTENT, "some were lost"
-    assert verdict(received, sent=999) is Verdict.RESUMED
+    assert verdict_on_greeting(received, sent=1_000) is Verdict.CONSISTENT, "all of them arrived"
+    assert verdict_on_greeting(received, sent=5_000) is Verdict.CONSISTENT, "some were lost"
+    assert verdict_on_greeting(received, sent=999) is Verdict.RESUMED
     of_another_incarnation = Greeting(0, {2: Contact(200, frames=1_000)}, [200])
-    assert verdict(of_another_incarnation, sent=0) is Verdict.CONSISTENT
+    assert verdict_on_greeting(of_another_incarnation, sent=0) is Verdict.CONSISTENT
 
 
 def test_a_peer_that_knows_a_later_incarnation_indicates_a_clone_or_a_resumed_snapshot() -> None:
     visited = Greeting(0, {}, [300, 400])
-    assert verdict(visited) is Verdict.COPY_EXISTS
-    assert verdict(visited, knows(connected=False)) is Verdict.RESUMED
+    assert verdict_on_greeting(visited) is Verdict.COPY_EXISTS
+    assert verdict_on_greeting(visited, own_history_with(connected=False)) is Verdict.RESUMED
 
 
 # --- copies of the cluster ---
 
-ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
+HISTORY_WITH_N3 = own_history_with(contacts={3: Contact(30, since_ms=HOUR_MS)})
 """The same history, in which n3 has also been connected with this store for an hour."""
 
 
 @pytest.mark.parametrize(
     ("contacts", "expected"),
     [
-        ({3: Contact(30, since_ms=HOUR)}, Verdict.CONSISTENT),
-        ({3: Contact(31, since_ms=HOUR)}, Verdict.OTHER_CLUSTER),
+        ({3: Contact(30, since_ms=HOUR_MS)}, Verdict.CONSISTENT),
+        ({3: Contact(31, since_ms=HOUR_MS)}, Verdict.OTHER_CLUSTER),
         ({3: Contact(31, since_ms=COEXISTENCE_MS)}, Verdict.CONSISTENT),
-        ({3: Contact(31, since_ms=2 * HOUR, last_ms=HOUR)}, Verdict.CONSISTENT),
+        ({3: Contact(31, since_ms=2 * HOUR_MS, last_ms=HOUR_MS)}, Verdict.CONSISTENT),
         ({3: Contact(31)}, Verdict.CONSISTENT),
-        ({2: Contact(299, since_ms=HOUR)}, Verdict.OTHER_CLUSTER),
-        ({3: Contact(31, since_ms=HOUR, disk=31)}, Verdict.CONSISTENT),
-        ({4: Contact(40, since_ms=HOUR)}, Verdict.CONSISTENT),
+        ({2: Contact(299, since_ms=HOUR_MS)}, Verdict.OTHER_CLUSTER),
+        ({3: Contact(31, since_ms=HOUR_MS, disk=31)}, Verdict.CONSISTENT),
+        ({4: Contact(40, since_ms=HOUR_MS)}, Verdict.CONSISTENT),
     ],
     ids=["the same", "another store beside it", "a restart just now", "an earlier one", "of former days", "of ours",
          "an empty disk that got its name", "a stranger"],
@@ -109,21 +113,23 @@ ALSO_N3 = knows(contacts={3: Contact(30, since_ms=HOUR)})
 def test_a_second_store_with_the_same_member_identity_is_treated_as_a_cloned_cluster(
     contacts: dict[int, Contact], expected: Verdict
 ) -> None:
-    assert verdict(Greeting(HOUR, contacts), ALSO_N3) is expected
+    assert verdict_on_greeting(Greeting(HOUR_MS, contacts), HISTORY_WITH_N3) is expected
 
 
 def test_a_clone_that_ran_while_its_original_was_connected_is_not_mistaken_for_a_restart() -> None:
     """n1 is stopped for maintenance, and a copy of it that has been running elsewhere connects."""
-    original = knows(contacts={1: Contact(9, since_ms=HOUR, last_ms=60_000)})
-    assert verdict(Greeting(30_000, {}), original) is Verdict.CONSISTENT, "begun after the original was gone"
-    assert verdict(Greeting(HOUR, {}), original) is Verdict.OTHER_CLUSTER
+    original = own_history_with(contacts={1: Contact(9, since_ms=HOUR_MS, last_ms=60_000)})
+    assert verdict_on_greeting(Greeting(30_000, {}), original) is Verdict.CONSISTENT, (
+        "begun after the original was gone"
+    )
+    assert verdict_on_greeting(Greeting(HOUR_MS, {}), original) is Verdict.OTHER_CLUSTER
 
 
 def test_a_known_peer_stays_accepted_whichever_clones_have_connected_to_it() -> None:
-    polluted = Greeting(HOUR, {3: Contact(31, since_ms=HOUR), 2: Contact(299, since_ms=HOUR)}, [299])
-    assert verdict(polluted, ALSO_N3) is Verdict.OTHER_CLUSTER
-    acquainted = knows(contacts={**ALSO_N3.contacts, 1: Contact(10, since_ms=HOUR)})
-    assert verdict(polluted, acquainted) is Verdict.SET_BACK
+    polluted = Greeting(HOUR_MS, {3: Contact(31, since_ms=HOUR_MS), 2: Contact(299, since_ms=HOUR_MS)}, [299])
+    assert verdict_on_greeting(polluted, HISTORY_WITH_N3) is Verdict.OTHER_CLUSTER
+    acquainted = own_history_with(contacts={**HISTORY_WITH_N3.contacts, 1: Contact(10, since_ms=HOUR_MS)})
+    assert verdict_on_greeting(polluted, acquainted) is Verdict.SET_BACK
 
 
 # --- on the wire ---

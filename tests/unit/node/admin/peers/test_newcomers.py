@@ -8,7 +8,7 @@ from quorate.dynamo.quorum.messages import ForwardGet, ForwardReply
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import MembershipChange
-from quorate.metadata.contents import encode_successor, of_value
+from quorate.metadata.contents import decode_ring_value, encode_successor
 from quorate.metadata.paxos.protocol import Announcement, Ballot, Prepare, RingValue
 from quorate.values.requests import ForwardPut, PutRequest
 from tests.unit.membership_cluster import MembershipCluster
@@ -34,7 +34,7 @@ def send_as_intruder(cluster: MembershipCluster, message: object, number: int = 
 def forge_ring(cluster: MembershipCluster) -> RingValue:
     """Return a ring that contains the intruder, and that was never decided."""
     base = cluster.nodes[1].rings.chain.confirmed
-    metadata = of_value(base)
+    metadata = decode_ring_value(base)
     members = [*metadata.ring.members, replace(member(NOBODY), number=NOBODY)]
     ring = replace(metadata.ring, version=base.version + 1, members=members)
     return encode_successor(base, replace(metadata, ring=ring), base.forced)

@@ -10,7 +10,7 @@ from tests.unit.small_cluster import SmallCluster
 Received = dict[int, list[tuple[bytes, bytes, bool]]]
 
 
-def listening(cluster: SmallCluster) -> Received:
+def record_deliveries(cluster: SmallCluster) -> Received:
     """Record the messages that each node delivers to its subscribers."""
     received: Received = {number: [] for number in cluster.nodes}
     for number, node in cluster.nodes.items():
@@ -24,7 +24,7 @@ def _record_delivery(found: list[tuple[bytes, bytes, bool]], channel: bytes, mes
 
 def test_a_published_message_reaches_all_other_nodes_once_and_in_order() -> None:
     cluster = SmallCluster()
-    received = listening(cluster)
+    received = record_deliveries(cluster)
     cluster.nodes[1].publish(b"news", b"one", False)
     cluster.nodes[1].publish(b"", b"two", True)
     cluster.world.run(10)
@@ -34,7 +34,7 @@ def test_a_published_message_reaches_all_other_nodes_once_and_in_order() -> None
 
 def test_only_an_unreachable_node_misses_published_messages() -> None:
     cluster = SmallCluster()
-    received = listening(cluster)
+    received = record_deliveries(cluster)
     cluster.cut(1, 2)
     cluster.nodes[1].publish(b"news", b"one", False)
     cluster.heal()
@@ -45,7 +45,7 @@ def test_only_an_unreachable_node_misses_published_messages() -> None:
 
 def test_published_messages_are_dropped_for_a_lagging_node() -> None:
     cluster = SmallCluster()
-    received = listening(cluster)
+    received = record_deliveries(cluster)
     cluster.waiting_bytes[1, 2] = PUBLISHED_WAITING_BYTES_MAX + 1
     cluster.nodes[1].publish(b"news", b"one", False)
     cluster.world.run(10)

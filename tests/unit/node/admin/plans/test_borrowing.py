@@ -11,7 +11,7 @@ from quorate.interface.store import MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 
-def joining(size: int, stage: Stage) -> tuple[MembershipCluster, int]:
+def cluster_with_dead_newcomer(size: int, stage: Stage) -> tuple[MembershipCluster, int]:
     """Return a cluster whose joining node has died in this stage, and that node's number."""
     cluster = MembershipCluster(size)
     cluster.stock()
@@ -38,7 +38,7 @@ def write_and_read_all(cluster: MembershipCluster, through: list[int]) -> None:
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
 def test_all_partitions_stay_available_while_a_joining_node_is_down(stage: Stage) -> None:
-    cluster, _ = joining(3, stage)
+    cluster, _ = cluster_with_dead_newcomer(3, stage)
     write_and_read_all(cluster, [1, 2, 3])
 
 
@@ -48,7 +48,7 @@ def test_all_partitions_stay_available_while_a_joining_node_is_down(stage: Stage
 @pytest.mark.parametrize("size", [3, 5])
 def test_all_partitions_stay_available_while_a_joining_node_and_one_member_are_down(size: int, dead: int) -> None:
     """The joining node has no data yet. With three members and R=W=2, one member may fail, as it may without a plan."""
-    cluster, newcomer = joining(size, Stage.READ_OLD)
+    cluster, newcomer = cluster_with_dead_newcomer(size, Stage.READ_OLD)
     cluster.kill(dead)
     write_and_read_all(cluster, [number for number in range(1, size + 1) if number != dead])
     cluster.join(dead)
@@ -62,7 +62,7 @@ def test_all_partitions_stay_available_while_a_joining_node_and_one_member_are_d
 
 def test_writes_made_while_two_nodes_were_away_still_have_two_copies_after_they_return() -> None:
     """The write counts as being on W nodes of both sides, so it must survive even if the plan is aborted."""
-    cluster, _ = joining(3, Stage.READ_OLD)
+    cluster, _ = cluster_with_dead_newcomer(3, Stage.READ_OLD)
     cluster.kill(3)
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"late " + key, w=2), PutResult)

@@ -10,15 +10,15 @@ from quorate.base.failure import Failure
 from quorate.interface.store import MembershipChange
 from quorate.metadata.contents import without_secrets
 from quorate.metadata.messages import CandidacyReply
-from quorate.node.admin.plans.candidates import CANDIDATES_MAX, SILENT_AFTER_MS
+from quorate.node.admin.plans.candidates import CANDIDATE_EXPIRY_MS, CANDIDATES_MAX
 from tests.unit.membership_cluster import MembershipCluster, ask, candidacy
 
 
-def waiting(cluster: MembershipCluster) -> list[str]:
+def candidate_names(cluster: MembershipCluster) -> list[str]:
     return [row["name"] for row in cluster.call(cluster.nodes[1].members).document["candidates"]]
 
 
-def refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
+def plan_refusal(cluster: MembershipCluster, change: MembershipChange) -> str:
     result = cluster.call(lambda reply: cluster.nodes[1].plan(change, reply))
     assert isinstance(result, Failure) and result.kind == "caller"
     return result.message
@@ -29,7 +29,7 @@ def test_a_joining_node_is_recorded_and_receives_its_status() -> None:
     reply = ask(cluster, candidacy())
     assert (reply.refused, reply.ring) == ("", without_secrets(cluster.founding))
     assert reply.grace_s == cluster.options.grace_ms // 1000
-    assert waiting(cluster) == ["n7"]
+    assert candidate_names(cluster) == ["n7"]
 
 
 @pytest.mark.parametrize(
@@ -53,7 +53,7 @@ def test_a_joining_node_is_recorded_and_receives_its_status() -> None:
 def test_an_invalid_join_request_is_refused_with_the_reason(changes: dict[str, Any], reason: str) -> None:
     cluster = MembershipCluster(3)
     assert reason in ask(cluster, candidacy(**changes)).refused
-    assert waiting(cluster) == []
+    assert candidate_names(cluster) == []
 
 
 def test_values_exactly_at_the_limits_are_accepted() -> None:
@@ -67,7 +67,7 @@ def test_values_exactly_at_the_limits_are_accepted() -> None:
     ]
     for index, changes in enumerate(bounds, 10):
         assert ask(cluster, candidacy(index, **changes)).refused == ""
-    assert len(waiting(cluster)) == 4
+    assert len(candidate_names(cluster)) == 4
 
 
 def ask_for_identity(cluster: MembershipCluster, name: str) -> CandidacyReply:
@@ -82,7 +82,7 @@ def test_a_member_whose_disk_was_lost_gets_its_identity_back() -> None:
     cluster.world.run(5_000)
     reply = ask_for_identity(cluster, "n2")
     assert (reply.refused, reply.waits_for, reply.returns_as) == ("", "", cluster.own[2].id)
-    assert waiting(cluster) == [], "no operator has to accept it"
+    assert candidate_names(cluster) == [], "no operator has to accept it"
 
 
 def test_a_member_that_any_node_can_reach_keeps_its_identity() -> None:
@@ -125,7 +125,7 @@ def test_a_members_identity_is_not_restored_during_a_network_partition() -> None
 def test_a_member_that_asks_to_join_again_is_not_listed_as_waiting() -> None:
     cluster = MembershipCluster(3)
     assert ask(cluster, candidacy(2)).refused == ""
-    assert waiting(cluster) == []
+    assert candidate_names(cluster) == []
 
 
 def test_a_node_that_was_removed_is_refused_forever() -> None:
@@ -134,18 +134,18 @@ def test_a_node_that_was_removed_is_refused_forever() -> None:
     cluster.until_steady()
     assert "was removed" in ask(cluster, candidacy(4)).refused
     assert "was removed" in ask(cluster, candidacy(4, name="other")).refused
-    assert "no node named 'n4' is waiting" in refusal(cluster, MembershipChange("join", "n4"))
+    assert "no node named 'n4' is waiting" in plan_refusal(cluster, MembershipChange("join", "n4"))
     assert ask(cluster, candidacy(8, name="n4")).refused == "", "its name is free again"
 
 
 def test_a_joining_node_that_goes_silent_is_forgotten() -> None:
     cluster = MembershipCluster(3)
     ask(cluster, candidacy())
-    cluster.world.run(SILENT_AFTER_MS - 100)
-    assert waiting(cluster) == ["n7"]
+    cluster.world.run(CANDIDATE_EXPIRY_MS - 100)
+    assert candidate_names(cluster) == ["n7"]
     cluster.world.run(200)
-    assert waiting(cluster) == []
-    assert "waiting nodes: none" in refusal(cluster, MembershipChange("join", "n7"))
+    assert candidate_names(cluster) == []
+    assert "waiting nodes: none" in plan_refusal(cluster, MembershipChange("join", "n7"))
 
 
 def test_the_joining_node_that_was_silent_longest_is_dropped_at_the_limit() -> None:
@@ -155,7 +155,7 @@ def test_the_joining_node_that_was_silent_longest_is_dropped_at_the_limit() -> N
         ask(cluster, candidacy(index))
     ask(cluster, candidacy(10))
     ask(cluster, candidacy(7))
-    present = waiting(cluster)
+    present = candidate_names(cluster)
     assert len(present) == CANDIDATES_MAX and {"n7", "n10"} <= set(present) and "n11" not in present
 
 
@@ -163,15 +163,15 @@ def test_two_candidates_with_one_name_are_distinguished_by_id() -> None:
     cluster = MembershipCluster(3)
     ask(cluster, candidacy(7))
     ask(cluster, candidacy(8, name="n7"))
-    assert "2 waiting nodes are named 'n7'" in refusal(cluster, MembershipChange("join", "n7"))
+    assert "2 waiting nodes are named 'n7'" in plan_refusal(cluster, MembershipChange("join", "n7"))
     assert cluster.plan(1, MembershipChange("join", f"{8:032x}"))["kind"] == "join"
 
 
 def test_a_request_for_an_unknown_node_gives_advice() -> None:
     cluster = MembershipCluster(3)
-    message = refusal(cluster, MembershipChange("join", "n9"))
+    message = plan_refusal(cluster, MembershipChange("join", "n9"))
     assert "quorate start --name n9" in message and "127.0.0.1:7601" in message
-    assert "no member is named 'n9'. Members: n1, n2, n3" in refusal(cluster, MembershipChange("leave", "n9"))
+    assert "no member is named 'n9'. Members: n1, n2, n3" in plan_refusal(cluster, MembershipChange("leave", "n9"))
 
 
 @pytest.mark.parametrize(("partitions", "warns"), [(16, True), (32, False)])

@@ -11,7 +11,7 @@ from quorate.metadata.paxos.protocol import Prepare
 from quorate.net.messages import PeerMessage
 from tests.unit.membership_cluster import MembershipCluster
 
-LEAVE = MembershipChange("leave", "n2")
+N2_LEAVES = MembershipChange("leave", "n2")
 
 
 def cluster_with_data(size: int, **more: object) -> MembershipCluster:
@@ -23,7 +23,7 @@ def cluster_with_data(size: int, **more: object) -> MembershipCluster:
 @pytest.mark.extended
 def test_a_leaving_member_exits_when_it_is_no_longer_needed() -> None:
     cluster = cluster_with_data(4)
-    cluster.begin(2, LEAVE)
+    cluster.begin(2, N2_LEAVES)
     cluster.run_until(lambda: cluster.ended == [2], "it says that it has nothing more to do")
     cluster.check_all()
     assert [member.number for member in cluster.ring_now().members] == [1, 3, 4]
@@ -211,8 +211,8 @@ def test_a_plan_cannot_be_aborted_once_reads_have_moved() -> None:
 
 def test_previewing_a_plan_changes_nothing() -> None:
     cluster = cluster_with_data(4)
-    document = cluster.plan(1, LEAVE)
-    assert document["id"] == cluster.plan(3, LEAVE)["id"], "every member makes the same plan"
+    document = cluster.plan(1, N2_LEAVES)
+    assert document["id"] == cluster.plan(3, N2_LEAVES)["id"], "every member makes the same plan"
     assert all(node.ring() == cluster.ring for node in cluster.nodes.values())
-    wrong = cluster.commit(1, LEAVE, "0" * 16)
+    wrong = cluster.commit(1, N2_LEAVES, "0" * 16)
     assert isinstance(wrong, Failure) and "the ring has changed" in wrong.message

@@ -7,14 +7,14 @@ import pytest
 from quorate.interface.store import MembershipChange
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
-PLACES = {1: "eu", 2: "us", 3: "ap"}
+REGION_BY_NODE = {1: "eu", 2: "us", 3: "ap"}
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("place", ["eu", "ap"])
 def test_distant_nodes_join_and_leave(place: str) -> None:
-    cluster = MembershipCluster(len(PLACES), places=PLACES)
+    cluster = MembershipCluster(len(REGION_BY_NODE), places=REGION_BY_NODE)
     cluster.places |= dict.fromkeys(range(4, 10), place)
     cluster.reply_limit_ms = 20_000  # An operator's command may take some seconds.
     cluster.stock()

@@ -5,7 +5,7 @@ from __future__ import annotations
 from quorate.base.failure import Failure
 from quorate.dynamo.requests import PutResult
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.placement.stages import FORCED_VERSIONS
+from quorate.metadata.placement.stages import FORCED_VERSION_JUMP
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
 
@@ -18,7 +18,7 @@ def cluster_with_one_survivor() -> MembershipCluster:
     return cluster
 
 
-def force(cluster: MembershipCluster, node: int, lost: list[str]) -> Admin | Failure:
+def force_ring(cluster: MembershipCluster, node: int, lost: list[str]) -> Admin | Failure:
     result: Admin | Failure = cluster.call(lambda reply: cluster.nodes[node].force(lost, reply))
     return result
 
@@ -35,12 +35,12 @@ def test_nothing_is_decided_without_a_majority_and_the_error_explains_that() -> 
 
 def test_the_last_of_three_nodes_continues_alone_with_all_its_data() -> None:
     cluster = cluster_with_one_survivor()
-    assert isinstance(force(cluster, 1, ["n2", "n3"]), Admin)
+    assert isinstance(force_ring(cluster, 1, ["n2", "n3"]), Admin)
     cluster.until_steady()
     ring = cluster.nodes[1].ring()
     assert [member.number for member in ring.members] == [1]
     assert sorted(gone.number for gone in ring.departed) == [2, 3]
-    assert ring.version > FORCED_VERSIONS
+    assert ring.version > FORCED_VERSION_JUMP
     for key in KEYS:
         assert cluster.read(1, key, 1) == [b"v-" + key]
         assert isinstance(cluster.put(1, key, b"new", w=1), PutResult)
@@ -50,7 +50,7 @@ def test_the_last_of_three_nodes_continues_alone_with_all_its_data() -> None:
 
 def test_members_that_were_forced_out_return_as_non_members() -> None:
     cluster = cluster_with_one_survivor()
-    force(cluster, 1, ["n2", "n3"])
+    force_ring(cluster, 1, ["n2", "n3"])
     cluster.until_steady()
     for number in (2, 3):
         cluster.join(number)
@@ -65,7 +65,7 @@ def test_members_that_were_forced_out_return_as_non_members() -> None:
 
 def test_new_members_can_join_the_surviving_node_after_a_ring_was_forced() -> None:
     cluster = cluster_with_one_survivor()
-    force(cluster, 1, ["n2", "n3"])
+    force_ring(cluster, 1, ["n2", "n3"])
     cluster.until_steady()
     for index in (4, 5):
         cluster.wait_to_join(index)
@@ -82,7 +82,7 @@ def test_if_one_survivor_forces_a_ring_the_other_survivors_adopt_it() -> None:
     cluster.stock()
     for number in (3, 4, 5):
         cluster.kill(number)
-    assert isinstance(force(cluster, 1, ["n3", "n4", "n5"]), Admin)
+    assert isinstance(force_ring(cluster, 1, ["n3", "n4", "n5"]), Admin)
     cluster.until_steady()
     cluster.check_agreement()
     assert [member.number for member in cluster.ring_now().members] == [1, 2]
@@ -99,7 +99,7 @@ def test_an_invalid_request_to_force_a_ring_is_refused() -> None:
         ([], "name the members"),
         (["n9"], "no member is named 'n9'"),
     ):
-        refused = force(cluster, 1, lost)
+        refused = force_ring(cluster, 1, lost)
         assert isinstance(refused, Failure) and refused.kind == "caller" and reason in refused.message
     assert cluster.nodes[1].ring() == cluster.ring
 
@@ -110,6 +110,6 @@ def test_forcing_a_ring_ends_a_plan_that_has_lost_its_majority() -> None:
     cluster.begin(1, MembershipChange("leave", "n4"))
     for number in (2, 3, 4):
         cluster.kill(number)
-    assert isinstance(force(cluster, 1, ["n2", "n3", "n4"]), Admin)
+    assert isinstance(force_ring(cluster, 1, ["n2", "n3", "n4"]), Admin)
     cluster.until_steady()
     assert [member.number for member in cluster.nodes[1].ring().members] == [1]

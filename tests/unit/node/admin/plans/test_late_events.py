@@ -8,23 +8,23 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.dynamo.ring.transition import Stage
 from quorate.interface.store import Admin, MembershipChange
-from quorate.metadata.current_ring import ASK_INTERVAL_MS as RING_ASK_INTERVAL_MS
+from quorate.metadata.current_ring import RING_REQUEST_INTERVAL_MS as RING_ASK_INTERVAL_MS
 from quorate.metadata.messages import StandingAsk
 from quorate.metadata.paxos.ledger import Memory
 from quorate.metadata.paxos.proposer import ATTEMPT_TIMEOUT_MS, ATTEMPTS_MAX, BACKOFF_MAX_MS
 from quorate.metadata.paxos.protocol import Announcement, RecoveryAnswer, RingAsk
 from quorate.net.messages import PeerMessage
-from quorate.node.admin.plans.departure import LINGER_MIN_MS, STALLED_MS
+from quorate.node.admin.plans.departure import HANDOVER_STALL_MS, LINGER_MIN_MS
 from quorate.node.admin.plans.driver import LEAVER_WAIT_MS
-from quorate.node.common.ring.confirmation import ASKED_MAX
+from quorate.node.common.ring.confirmation import ASK_ROUNDS_MAX
 from quorate.node.common.ring.voter_recovery import ASK_INTERVAL_MS
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsTreesAsk
 from tests.unit.membership_cluster import MembershipCluster
 
-LEAVE = MembershipChange("leave", "n4")
+N4_LEAVES = MembershipChange("leave", "n4")
 
 
-def memory(cluster: MembershipCluster, number: int) -> Memory:
+def voter_memory(cluster: MembershipCluster, number: int) -> Memory:
     return cluster.nodes[number].rings.chain.memory
 
 
@@ -90,12 +90,14 @@ def test_a_bucket_change_waits_only_briefly_for_any_member() -> None:
     cluster.transmit = deaf  # type: ignore[method-assign]
     set_ttl(cluster, 1, 7)
     assert cluster.nodes[3].ring().version == 1
-    assert sum(isinstance(message, StandingAsk) and target == 3 for _, target, message in cluster.sent) == ASKED_MAX
+    assert (
+        sum(isinstance(message, StandingAsk) and target == 3 for _, target, message in cluster.sent) == ASK_ROUNDS_MAX
+    )
 
 
 def test_the_last_plan_stage_waits_a_minute_for_a_leaving_member_that_is_away() -> None:
     cluster = MembershipCluster(4)
-    cluster.begin(1, LEAVE)
+    cluster.begin(1, N4_LEAVES)
     cluster.until_stage(Stage.READ_NEW)
     cluster.kill(4)
     cluster.world.run(LEAVER_WAIT_MS - 1_000)
@@ -106,7 +108,7 @@ def test_the_last_plan_stage_waits_a_minute_for_a_leaving_member_that_is_away() 
 
 def test_the_last_plan_stage_continues_when_the_leaving_member_returns() -> None:
     cluster = MembershipCluster(4)
-    cluster.begin(1, LEAVE)
+    cluster.begin(1, N4_LEAVES)
     cluster.until_stage(Stage.READ_NEW)
     cluster.kill(4)
     cluster.world.run(10_000)
@@ -139,15 +141,15 @@ def test_a_node_requests_the_ring_again_immediately_when_it_needs_a_newer_one() 
 def test_a_voter_recovers_again_after_a_forced_ring_has_superseded_its_recovery() -> None:
     cluster = cluster_after_a_decision(5)
     cluster.world.run(4 * ASK_INTERVAL_MS)
-    assert memory(cluster, 2) == Memory.RECOVERED
+    assert voter_memory(cluster, 2) == Memory.RECOVERED
     ledger = cluster.nodes[2].rings.chain._ledger
     ledger.now = msgspec.structs.replace(ledger.now, younger_from=0)  # An earlier release wrote this form.
     for number in (3, 4, 5):
         cluster.kill(number)
     assert isinstance(cluster.call(lambda reply: cluster.nodes[1].force(["n3", "n4", "n5"], reply)), Admin)
-    cluster.run_until(lambda: memory(cluster, 2) == Memory.LOST, "it may have known this ring, and voted on it")
+    cluster.run_until(lambda: voter_memory(cluster, 2) == Memory.LOST, "it may have known this ring, and voted on it")
     cluster.until_steady()
-    assert memory(cluster, 2) == Memory.RECOVERED
+    assert voter_memory(cluster, 2) == Memory.RECOVERED
 
 
 def test_an_abstaining_member_votes_again_only_when_no_voter_has_a_vote_in_progress() -> None:
@@ -167,10 +169,10 @@ def test_an_abstaining_member_votes_again_only_when_no_voter_has_a_vote_in_progr
     for number in (2, 3, 2, 3):
         counting = number
         cluster.world.run(4 * ASK_INTERVAL_MS)
-        assert memory(cluster, 1) == Memory.ABSTAINING
+        assert voter_memory(cluster, 1) == Memory.ABSTAINING
     counting = 0
     cluster.world.run(4 * ASK_INTERVAL_MS)
-    assert memory(cluster, 1) == Memory.RECOVERED
+    assert voter_memory(cluster, 1) == Memory.RECOVERED
 
 
 @pytest.mark.sample(1)
@@ -188,7 +190,7 @@ def test_a_leaving_member_exits_even_if_its_handover_stalls_and_then_keeps_its_d
             transmit(sender, target, message)
 
     cluster.transmit = holding  # type: ignore[method-assign]
-    cluster.begin(1, LEAVE)
+    cluster.begin(1, N4_LEAVES)
     cluster.until_stage(None)
     cluster.world.run(LINGER_MIN_MS + 2_000)
     assert cluster.ended == [] and cluster.held(4)
@@ -196,5 +198,5 @@ def test_a_leaving_member_exits_even_if_its_handover_stalls_and_then_keeps_its_d
         cluster.transmit = transmit  # type: ignore[method-assign]
         for late in held:
             transmit(*late)
-    cluster.run_until(lambda: cluster.ended == [4], "it ends", 2 * STALLED_MS)
+    cluster.run_until(lambda: cluster.ended == [4], "it ends", 2 * HANDOVER_STALL_MS)
     assert bool(cluster.held(4)) is not heard

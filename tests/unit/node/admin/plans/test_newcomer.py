@@ -17,10 +17,10 @@ from quorate.net.messages import PeerMessage
 from quorate.node.upkeep.repair.bootstrap import BOOTSTRAPPED_KEY
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
-AFTER_MS = [0, 1, 2, 5, 20, 50, 100, 300, 1_000]
+KILL_DELAYS_MS = [0, 1, 2, 5, 20, 50, 100, 300, 1_000]
 
 
-def killed_in(stage: Stage, after_ms: int) -> MembershipCluster:
+def kill_newcomer_in_stage(stage: Stage, after_ms: int) -> MembershipCluster:
     """Begin a join, kill the joining node `after_ms` into `stage`, and return the cluster."""
     cluster = MembershipCluster(3)
     cluster.stock()
@@ -45,9 +45,9 @@ def write_all(cluster: MembershipCluster) -> None:
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("stage", [Stage.READ_OLD, Stage.READ_NEW])
-@pytest.mark.parametrize("after_ms", AFTER_MS)
+@pytest.mark.parametrize("after_ms", KILL_DELAYS_MS)
 def test_writes_succeed_without_the_newcomer_and_the_plan_finishes_when_it_returns(stage: Stage, after_ms: int) -> None:
-    cluster = killed_in(stage, after_ms)
+    cluster = kill_newcomer_in_stage(stage, after_ms)
     write_all(cluster)
     cluster.world.run(20_000)
     cluster.join(4)
@@ -62,7 +62,7 @@ def test_writes_succeed_without_the_newcomer_and_the_plan_finishes_when_it_retur
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("after_ms", [0, 2, 20])
 def test_a_plan_that_waits_for_a_dead_newcomer_is_aborted(after_ms: int) -> None:
-    cluster = killed_in(Stage.READ_OLD, after_ms)
+    cluster = kill_newcomer_in_stage(Stage.READ_OLD, after_ms)
     cluster.world.run(10_000)
     assert cluster.stage(1) == Stage.READ_OLD, "it died before it was filled"
     document = cluster.call(cluster.nodes[1].transfers).document
@@ -79,7 +79,7 @@ def test_a_plan_that_waits_for_a_dead_newcomer_is_aborted(after_ms: int) -> None
 @pytest.mark.extended
 def test_a_joining_node_whose_disk_was_lost_bootstraps_again() -> None:
     """The newcomer's reports from before the loss of its disk must be ignored."""
-    cluster = killed_in(Stage.READ_OLD, 5)
+    cluster = kill_newcomer_in_stage(Stage.READ_OLD, 5)
     cluster.wipe(4)
     cluster.world.run(3_000)
     assert cluster.stage(1) == Stage.READ_OLD
@@ -88,7 +88,7 @@ def test_a_joining_node_whose_disk_was_lost_bootstraps_again() -> None:
     cluster.check_all()
 
 
-def entered() -> MembershipCluster:
+def cluster_during_join() -> MembershipCluster:
     cluster = MembershipCluster(3)
     cluster.stock()
     cluster.wait_to_join(4)
@@ -106,7 +106,7 @@ def gossip_shows_bootstrapped(cluster: MembershipCluster, listener: int) -> bool
 def test_reports_from_before_a_newcomer_was_wiped_do_not_advance_the_plan() -> None:
     """The node had reported a finished bootstrap, which gossip still shows, and loses its disk before the next
     stage."""
-    cluster = entered()
+    cluster = cluster_during_join()
     cluster.in_haste = False
     cluster.run_until(
         lambda: any(gossip_shows_bootstrapped(cluster, number) for number in (1, 2, 3)), "it is filled", step_ms=1
@@ -133,7 +133,7 @@ def test_reports_from_before_a_newcomer_was_wiped_do_not_advance_the_plan() -> N
 
 @pytest.mark.extended
 def test_a_joining_node_counts_as_bootstrapped_only_once_its_data_is_durable() -> None:
-    cluster = entered()
+    cluster = cluster_during_join()
     cluster.run_until(lambda: cluster.nodes[4].ring().version == 3, "it goes by the plan")
     engine = cluster.engines[4]
     engine.held_syncs = []
@@ -149,7 +149,7 @@ def test_a_joining_node_counts_as_bootstrapped_only_once_its_data_is_durable() -
 
 def test_a_write_during_a_plan_needs_w_of_both_the_old_and_the_new_replicas() -> None:
     """A strict write with two acknowledgements from the old side and one from the new side has not succeeded yet."""
-    cluster = entered()
+    cluster = cluster_during_join()
     node = cluster.nodes[1]
     for key in KEYS:
         _, placement = node.coordinator.place(node.view.bucket(b"b"), b"b", key)
@@ -167,7 +167,7 @@ def test_a_write_during_a_plan_needs_w_of_both_the_old_and_the_new_replicas() ->
 
 @pytest.mark.slow
 def test_a_node_that_bootstrapped_for_one_plan_bootstraps_again_for_the_next() -> None:
-    cluster = entered()
+    cluster = cluster_during_join()
     cluster.until_steady()
     cluster.wait_to_join(5)
     for change in (
@@ -182,7 +182,7 @@ def test_a_node_that_bootstrapped_for_one_plan_bootstraps_again_for_the_next() -
     cluster.check_all()
 
 
-def filled_for(cluster: MembershipCluster, version: int) -> bool:
+def is_filled_for_version(cluster: MembershipCluster, version: int) -> bool:
     return any(node.ring_service.plan_bootstrap.bootstrapped[1] == version for node in cluster.nodes.values())
 
 
@@ -196,7 +196,7 @@ def test_data_copied_for_an_aborted_plan_does_not_count_for_a_later_one() -> Non
         version = cluster.ring_now().version
         news = [number for number in range(1, 6) if cluster.nodes[number].ring_service.plan_bootstrap.total]
         assert news
-        cluster.run_until(partial(filled_for, cluster, version), "somebody is filled", step_ms=1)
+        cluster.run_until(partial(is_filled_for_version, cluster, version), "somebody is filled", step_ms=1)
         if turn == 0:
             assert isinstance(cluster.abort(1), Admin)
             cluster.until_steady()

@@ -10,10 +10,10 @@ from quorate.interface.store import Admin, MembershipChange
 from quorate.metadata.contents import ClusterMetadata
 from quorate.metadata.paxos.protocol import Accept, Announcement, Assent, Prepare, Promise, Refusal
 from quorate.net.messages import PeerMessage
-from quorate.node.common.ring.decisions import Change, Decided
+from quorate.node.common.ring.decisions import Change, OnDecided
 from tests.unit.membership_cluster import MembershipCluster
 
-STEPS = range(1, 14)
+MESSAGE_COUNTS = range(1, 14)
 """Message counts that cover all prepares, accepts and announcements among three voters, and a few more."""
 
 
@@ -98,7 +98,7 @@ def kill_after(cluster: MembershipCluster, number: int, messages: int) -> None:
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("messages", STEPS)
+@pytest.mark.parametrize("messages", MESSAGE_COUNTS)
 def test_a_metadata_change_survives_the_death_of_its_proposer_after_any_message(messages: int) -> None:
     """The plan either finishes or never begins, and all members agree on which, including the restarted proposer."""
     cluster = MembershipCluster(4)
@@ -125,7 +125,7 @@ def test_a_metadata_change_survives_the_death_of_its_proposer_after_any_message(
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("messages", STEPS)
+@pytest.mark.parametrize("messages", MESSAGE_COUNTS)
 def test_a_plan_survives_the_death_of_its_proposer_after_any_message(messages: int) -> None:
     """Whichever stage's proposer dies, the others finish the plan."""
     cluster = MembershipCluster(5)
@@ -147,7 +147,7 @@ def propose_without_votes(monkeypatch: pytest.MonkeyPatch, cluster: MembershipCl
     genuine, transmit = decisions.decide, cluster.transmit
     tried: list[int] = []
 
-    def once(change: Change, done: Decided, awaits_vote: bool = False) -> None:
+    def once(change: Change, done: OnDecided, awaits_vote: bool = False) -> None:
         def checked(present: ClusterMetadata) -> ClusterMetadata:
             if tried and present.ring.version != tried[0]:
                 tried.append(present.ring.version)

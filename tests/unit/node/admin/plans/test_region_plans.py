@@ -18,7 +18,7 @@ from quorate.metadata.plans.plan import plan_join, plan_leave, plan_rename, plan
 from quorate.net.messages import PeerMessage
 from quorate.node.admin.service import LINGER_MAX_MS
 from quorate.node.common.parts.messages import FarWrite
-from quorate.node.upkeep.repair.bootstrap import FIRST_AWAITED_MS
+from quorate.node.upkeep.repair.bootstrap import FIRST_REPLICA_WAIT_MS
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsTreesAsk
 from tests.property.transition_model import member
 from tests.unit.bootstrap_cluster import set_bucket
@@ -270,7 +270,7 @@ def test_a_new_replica_that_cannot_reach_its_sources_does_not_block_the_plan() -
         cluster.cut(2, other)
     cluster.world.run(3_000)
     set_bucket(cluster, b"b", regions="eu,us")
-    cluster.until_steady(FIRST_AWAITED_MS + 20_000)
+    cluster.until_steady(FIRST_REPLICA_WAIT_MS + 20_000)
     assert cluster.values(4, b"k1") == [b"v-k1"]
 
 

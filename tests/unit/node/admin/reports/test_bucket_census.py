@@ -6,7 +6,7 @@ import pytest
 
 from quorate.dynamo.requests import PutResult
 from quorate.node.admin.reports import bucket_census
-from tests.unit.bucket_commands import sizes
+from tests.unit.bucket_commands import list_bucket_sizes
 from tests.unit.long_commands import calls_per_turn
 from tests.unit.membership_cluster import MembershipCluster
 
@@ -22,7 +22,7 @@ def test_each_tiny_bucket_costs_about_one_scan_in_the_whole_cluster(monkeypatch:
     scans = []
     for engine in cluster.engines.values():
         monkeypatch.setattr(engine, "scan", lambda *given, scan=engine.scan: scans.append(given) or scan(*given))
-    assert sizes(cluster, limit=200) == [(name, 1) for name in names]
+    assert list_bucket_sizes(cluster, limit=200) == [(name, 1) for name in names]
     assert len(scans) < 1.5 * len(names)
 
 
@@ -32,5 +32,5 @@ def test_small_buckets_are_counted_together_in_one_loop_turn(monkeypatch: pytest
     for number in range(300):
         assert isinstance(cluster.put(1, b"k%d" % number, b"v", bucket=b"p%d" % (number % 10)), PutResult)
     counts = calls_per_turn(cluster, monkeypatch, bucket_census.__name__, "_measure_record")
-    assert sizes(cluster, limit=10) == [(b"p%d" % number, 30) for number in range(10)]
+    assert list_bucket_sizes(cluster, limit=10) == [(b"p%d" % number, 30) for number in range(10)]
     assert max(counts) < 64

@@ -9,7 +9,7 @@ from quorate.base.read_only import Cause
 from quorate.base.steps import run
 from quorate.dynamo.requests import PutResult
 from quorate.dynamo.ring.buckets import BucketProperties
-from quorate.node.admin.reports.readiness import LONG_WAIT_MS, MEMBER_WAIT_MS
+from quorate.node.admin.reports.readiness import MEMBER_WAIT_MS, STARTUP_WAIT_MS
 from tests.planted_bugs import caught
 from tests.unit import small_cluster
 from tests.unit.bootstrap_cluster import KEYS, cluster_with_data, filled, restart_with_empty_disk, until_filled
@@ -175,7 +175,7 @@ def test_after_a_power_failure_a_node_is_ready_when_it_serves(rebooted):
         cluster.kill(number)
         cluster.engines[number].lose_power()
     cluster.come_back(*rebooted)
-    until_ms = cluster.world.now_ms + LONG_WAIT_MS / 2
+    until_ms = cluster.world.now_ms + STARTUP_WAIT_MS / 2
     while cluster.nodes[2].lacking():
         cluster.world.run(10)
         assert cluster.world.now_ms < until_ms
@@ -192,7 +192,7 @@ def test_a_restarted_node_is_not_ready_until_cached_dns_names_have_expired(monke
     cluster.come_back(2)
     cluster.world.run(30_000)
     assert ready_nodes(cluster) == [1] and cluster.nodes[2].readiness.check_until_ready()
-    cluster.world.run(int(LONG_WAIT_MS) - 30_000)
+    cluster.world.run(int(STARTUP_WAIT_MS) - 30_000)
     assert ready_nodes(cluster) == [1, 2]
 
 
@@ -220,7 +220,7 @@ def test_one_node_can_be_stopped_once_all_nodes_report_ready_after_a_full_restor
     for node in cluster.nodes.values():  # The comparison takes a while, as with real data.
         run(node.anti_entropy.hold())
         node.ports.scheduler.call_later(12_000, node.anti_entropy.release)
-    until_ms = cluster.world.now_ms + LONG_WAIT_MS / 2
+    until_ms = cluster.world.now_ms + STARTUP_WAIT_MS / 2
     while ready_nodes(cluster) != [1, 2, 3]:
         cluster.world.run(1)
         assert cluster.world.now_ms < until_ms

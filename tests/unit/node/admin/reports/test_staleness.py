@@ -24,14 +24,14 @@ from quorate.interface.store import Admin
 from quorate.node.admin.reports.staleness.trials import Trials
 from tests.unit.small_cluster import SmallCluster
 
-PUTS = STALENESS_SAMPLES_MIN // 2
+PUTS_FOR_ESTIMATE = STALENESS_SAMPLES_MIN // 2
 """Enough puts for an estimate: each is acknowledged by two peers, and so gives two samples."""
 
 
 def measured_cluster(**options: Any) -> SmallCluster:
     """Return a cluster whose node 1 has measured enough puts and gets for an estimate."""
     cluster = SmallCluster(3, **options)
-    for number in range(PUTS):
+    for number in range(PUTS_FOR_ESTIMATE):
         assert isinstance(cluster.put(1, b"key%d" % number), PutResult)
     for number in range(100):
         assert isinstance(cluster.get(1, b"key%d" % number, r=3), GetResult)
@@ -39,14 +39,14 @@ def measured_cluster(**options: Any) -> SmallCluster:
 
 
 def fetch_staleness(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -> dict[str, Any]:
-    answer = question(cluster, bucket, node)
+    answer = request_staleness(cluster, bucket, node)
     cluster.world.run(5_000)
     (found,) = answer
     assert isinstance(found, Admin), found
     return found.document
 
 
-def question(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -> list[Admin | Failure]:
+def request_staleness(cluster: SmallCluster, bucket: bytes = b"", node: int = 1) -> list[Admin | Failure]:
     answers: list[Admin | Failure] = []
     cluster.nodes[node].staleness(bucket, answers.append)
     return answers
@@ -69,7 +69,7 @@ def test_staleness_is_reported_for_every_r_and_w_with_the_current_ones_marked() 
     found = fetch_staleness(cluster, b"carts")
     assert (found["ready"], found["bucket"], found["seen_by"]) == (True, "carts", "n1")
     assert (found["n"], found["replicas"], found["r"], found["w"]) == (3, 3, 2, 2)
-    assert found["measured"]["writes"] == 2 * PUTS
+    assert found["measured"]["writes"] == 2 * PUTS_FOR_ESTIMATE
     assert found["measured"]["reads"] == 200
     assert found["trials"] == STALENESS_TRIALS
     elements = {(element["r"], element["w"]): element for element in found["configurations"]}
@@ -97,7 +97,7 @@ def test_staleness_is_reported_for_every_r_and_w_with_the_current_ones_marked() 
 def test_a_slow_replica_is_reflected_in_the_staleness_estimate() -> None:
     slow = SmallCluster(3)
     slow.delay_ms[3] = 30
-    for number in range(PUTS):
+    for number in range(PUTS_FOR_ESTIMATE):
         assert isinstance(slow.put(1, b"key%d" % number), PutResult)
     slow.world.run(100)
     found = {(element["r"], element["w"]): element for element in fetch_staleness(slow)["configurations"]}
@@ -112,7 +112,7 @@ def test_one_staleness_estimate_is_cached_for_a_while(monkeypatch: pytest.Monkey
     runs: list[int] = []
     run = Trials.run
     monkeypatch.setattr(Trials, "run", lambda self, trials: (runs.append(trials), run(self, trials))[1])
-    answers = [question(cluster) for _ in range(3)]
+    answers = [request_staleness(cluster) for _ in range(3)]
     assert runs == [], "nothing is done at once"
     cluster.world.run(5_000)
     assert sum(runs) == STALENESS_TRIALS
@@ -131,7 +131,7 @@ def test_the_staleness_estimate_is_recomputed_for_another_n_but_not_for_another_
 ) -> None:
     cluster = measured_cluster()
     made: list[Trials] = []
-    monkeypatch.setattr(Trials, "__init__", _noting(Trials.__init__, made))
+    monkeypatch.setattr(Trials, "__init__", _record_instances(Trials.__init__, made))
     fetch_staleness(cluster)
     for bucket, changes in ((b"quick", {"r": "1", "w": "1"}), (b"two", {"n": "2", "r": "1", "w": "1"})):
         cluster.call(lambda reply, b=bucket, c=changes: cluster.nodes[1].set_bucket(b, c, reply))
@@ -143,7 +143,7 @@ def test_the_staleness_estimate_is_recomputed_for_another_n_but_not_for_another_
     assert len(made) == 2
 
 
-def _noting(init: Any, made: list[Trials]) -> Any:
+def _record_instances(init: Any, made: list[Trials]) -> Any:
     def noting(self: Trials, *arguments: Any) -> None:
         made.append(self)
         init(self, *arguments)
@@ -192,10 +192,10 @@ def test_commit_times_are_measured_at_the_buckets_durability_level() -> None:
 @pytest.mark.slow
 def test_staleness_requests_for_invalid_buckets_or_above_the_rate_limit_are_refused() -> None:
     cluster = SmallCluster(3)
-    (refused,) = question(cluster, b"a:b")
+    (refused,) = request_staleness(cluster, b"a:b")
     assert isinstance(refused, Failure) and refused.kind == "caller"
     cluster = measured_cluster()
-    answers = [question(cluster) for _ in range(STALENESS_WAITING_MAX + 2)]
+    answers = [request_staleness(cluster) for _ in range(STALENESS_WAITING_MAX + 2)]
     (last,) = answers[-1]
     assert isinstance(last, Failure) and last.kind == "overloaded"
     cluster.world.run(5_000)

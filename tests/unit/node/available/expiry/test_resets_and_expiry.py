@@ -9,7 +9,7 @@ import pytest
 from quorate.dynamo.versions.hybrid_logical_clock import LOGICAL_BITS
 from quorate.dynamo.versions.record import Record, Sibling
 from tests.unit.cluster_client import ClusterClient, server_of
-from tests.unit.exchange_cluster import plant
+from tests.unit.exchange_cluster import plant_record
 from tests.unit.redis_cluster import RedisCluster
 
 
@@ -141,7 +141,7 @@ def test_a_string_that_the_second_release_stored_without_expiry_stays_permanent(
     node = cluster.first
     # The second release stored a value without expiry in this form, and `ttl=0` too.
     for number in cluster.preference_list(b"k")[0]:
-        plant(cluster, number, b"k", Record({1: 1}, [Sibling(1, 1, 1 << 16, b"1")]))
+        plant_record(cluster, number, b"k", Record({1: 1}, [Sibling(1, 1, 1 << 16, b"1")]))
     cluster.call(node, "KV.BUCKET b ttl=10")
     assert cluster.call(node, f"wait 1000; {edit}; TTL b:k") == -1
     assert cluster.call(node, "SET b:k 1; TTL b:k") == 10

@@ -9,21 +9,28 @@ import pytest
 from quorate.data import entries
 from quorate.data.database import Database
 from quorate.data.session import Session as DataSession
-from quorate.values.elements.changes import DELETE, EXCHANGE, KEEP, PATCH, Change, are_possible, patch
+from quorate.values.elements.changes import DELETE, EXCHANGE, KEEP_EXPIRY_CHANGE, PATCH, Change, are_well_formed, patch
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.redis_cluster import RedisCluster, on_numbered_key, race, tagged_cluster, write_on_both_sides
 
-CREATIONS = ["SET @ 1", "SET @ 1 EX 500", "KV.PUT @ 1 TTL 500", "INCR @", "INCR @; EXPIRE @ 500", "SET @ 0; INCR @"]
-EDITS = {
+CREATE_COMMANDS = [
+    "SET @ 1",
+    "SET @ 1 EX 500",
+    "KV.PUT @ 1 TTL 500",
+    "INCR @",
+    "INCR @; EXPIRE @ 500",
+    "SET @ 0; INCR @",
+]
+VALUE_AFTER_EDIT = {
     "APPEND @ 2": b"12",
     "SETRANGE @ 1 3": b"13",
     "SET @ 4 KEEPTTL": b"4",
     "SET @ 5 KEEPTTL GET; APPEND @ 6": b"56",
 }
-CHANGES = {"EXPIRE @ 100": 100, "EXPIRE @ 900": 900, "EXPIRE @ 900; GETEX @ EX 200": 200, "PERSIST @": -1}
+TTL_AFTER_CHANGE = {"EXPIRE @ 100": 100, "EXPIRE @ 900": 900, "EXPIRE @ 900; GETEX @ EX 200": 200, "PERSIST @": -1}
 
 
-def state(cluster: RedisCluster, number: int) -> tuple[bytes | None, int]:
+def read_value_and_ttl(cluster: RedisCluster, number: int) -> tuple[bytes | None, int]:
     """The value, and its lifetime rounded to 100 s."""
     value, ttl_s = [cluster.call(cluster.second, on_numbered_key(number, read)) for read in ("GET @", "TTL @")]
     return value, round(ttl_s, -2) if ttl_s > 0 else ttl_s
@@ -33,10 +40,10 @@ def state(cluster: RedisCluster, number: int) -> tuple[bytes | None, int]:
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww ttl=300"])
 def test_an_edit_and_a_ttl_change_both_survive_a_partition(properties: str) -> None:
     cluster = tagged_cluster(properties)
-    cases = list(product(CREATIONS, CHANGES, EDITS))[:: 1 if "lww" in properties else 3]
+    cases = list(product(CREATE_COMMANDS, TTL_AFTER_CHANGE, VALUE_AFTER_EDIT))[:: 1 if "lww" in properties else 3]
     write_on_both_sides(cluster, cases)
-    found = {case: state(cluster, number) for number, case in enumerate(cases)}
-    assert found == {case: (EDITS[case[2]], CHANGES[case[1]]) for case in cases}
+    found = {case: read_value_and_ttl(cluster, number) for number, case in enumerate(cases)}
+    assert found == {case: (VALUE_AFTER_EDIT[case[2]], TTL_AFTER_CHANGE[case[1]]) for case in cases}
 
 
 @pytest.mark.extended
@@ -58,7 +65,7 @@ def test_ttls_merge_correctly_after_several_changes_on_both_sides_of_a_partition
     }
     cluster = tagged_cluster(f"conflicts={conflicts}")
     write_on_both_sides(cluster, list(expected), wait_ms=2_500)
-    assert {case: state(cluster, number) for number, case in enumerate(expected)} == expected
+    assert {case: read_value_and_ttl(cluster, number) for number, case in enumerate(expected)} == expected
 
 
 def test_an_append_after_the_expiry_keeps_a_value_that_was_extended_elsewhere() -> None:
@@ -90,12 +97,12 @@ def test_a_console_save_keeps_a_concurrent_ttl_change() -> None:
 @pytest.mark.extended
 def test_racing_edits_and_ttl_changes_both_survive_on_a_healthy_cluster() -> None:
     cluster = tagged_cluster()
-    for number, (creation, delay_ms) in enumerate(product(CREATIONS[1::2], range(7))):
+    for number, (creation, delay_ms) in enumerate(product(CREATE_COMMANDS[1::2], range(7))):
         cluster.call(cluster.first, on_numbered_key(number, creation))
         appends = [(3, node, on_numbered_key(number, f"APPEND @ {letter}")) for node, letter in enumerate("abcd", 1)]
         *lengths, changed = race(cluster, *appends, (delay_ms, cluster.second, on_numbered_key(number, "EXPIRE @ 100")))
         value = b"1" + bytes([letter for _, letter in sorted(zip(lengths, b"abcd", strict=True))])
-        assert (sorted(lengths), changed, state(cluster, number)) == ([2, 3, 4, 5], 1, (value, 100))
+        assert (sorted(lengths), changed, read_value_and_ttl(cluster, number)) == ([2, 3, 4, 5], 1, (value, 100))
         assert len(cluster.call(cluster.first, on_numbered_key(number, "KV.GET @"))[1]) == 1
 
 
@@ -167,16 +174,18 @@ def test_an_edit_is_refused_if_the_old_value_cannot_be_read() -> None:
 
 def test_a_peer_cannot_forward_a_malformed_edit() -> None:
     put = Change(EXCHANGE, b"", b"v")
-    assert all(map(are_possible, [patch(-1, b"v", 10), (put, KEEP), (*DELETE, put, KEEP)]))
+    assert all(
+        map(are_well_formed, [patch(-1, b"v", 10), (put, KEEP_EXPIRY_CHANGE), (*DELETE, put, KEEP_EXPIRY_CHANGE)])
+    )
     wrong = [
-        (KEEP,),
-        (*DELETE, KEEP),
-        (KEEP, put),
+        (KEEP_EXPIRY_CHANGE,),
+        (*DELETE, KEEP_EXPIRY_CHANGE),
+        (KEEP_EXPIRY_CHANGE, put),
         patch(0, b"v", 10)[:1],
         patch(-2, b"v", 10),
         patch(0, b"v", 1 << 40),
     ]
-    assert not any(map(are_possible, [*wrong, (Change(PATCH, b"c", b"v"), KEEP)]))
+    assert not any(map(are_well_formed, [*wrong, (Change(PATCH, b"c", b"v"), KEEP_EXPIRY_CHANGE)]))
 
 
 @pytest.mark.extended

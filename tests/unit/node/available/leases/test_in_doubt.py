@@ -298,7 +298,7 @@ def test_the_outcome_of_a_pop_is_not_decided_by_replicas_that_lack_its_data() ->
     assert cluster.call(cluster.first, on_key("wait 10; GETDEL @")) is None
 
 
-def busy(cluster: RedisCluster) -> Callable[[], None]:
+def stall_write(cluster: RedisCluster) -> Callable[[], None]:
     """Stall a write at `first`, so that later requests queue up. The returned function releases them as one batch."""
     let_go = hold_back(cluster, cluster.first, (Write, PartialWrite))
     send(cluster, cluster.first, on_key("EXPIRE @ 1000"))
@@ -310,7 +310,7 @@ def busy(cluster: RedisCluster) -> Callable[[], None]:
 def test_a_pop_that_is_cut_off_gets_nothing_if_a_concurrent_write_took_its_element(rival: str, wanted: object) -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SADD @ job; wait 10; PING"))
-    let_go, clients = busy(cluster), []
+    let_go, clients = stall_write(cluster), []
     for node, line in ((cluster.fallback, "SPOP @"), (cluster.first, rival)):
         clients.append(send(cluster, node, on_key(line)))
         cluster.world.run(15)
@@ -331,7 +331,7 @@ def test_a_getdel_is_not_batched_with_an_earlier_edit(edit: str, wanted: bytes) 
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("INCRBY @ 5; wait 10; PING"))
     cut_between_coordinators(cluster)
-    let_go = busy(cluster)
+    let_go = stall_write(cluster)
     editor, origin_node = [send(cluster, cluster.first, on_key(line)) for line in (edit, "GETDEL @")]
     cluster.world.run(10)
     let_go()
@@ -371,7 +371,7 @@ def test_a_getdel_does_not_return_a_value_that_a_late_removal_took() -> None:
     end()
     cluster.muted.add(cluster.fallback)
     cluster.world.run(1_100)
-    let_go = busy(cluster)
+    let_go = stall_write(cluster)
     cluster.nodes[cluster.first].coordinator.put(late[0][2].request, lambda result: None, 1_000)
     rival = send(cluster, cluster.first, on_key("GETDEL @"))
     cluster.world.run(10)

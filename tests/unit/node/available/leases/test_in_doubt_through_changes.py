@@ -21,7 +21,7 @@ def cut_off_with_prepare(cluster: RedisCluster) -> Session:
 
     def is_dropped(sender: int, target: int, message: Any) -> bool:
         if isinstance(message, TakePrepareReply):
-            cluster.world.at(0, partial(isolate, cluster, sender))
+            cluster.world.at(0, partial(isolate_node, cluster, sender))
         return isinstance(message, TakePrepareReply)
 
     end = drop(cluster, is_dropped)
@@ -32,19 +32,19 @@ def cut_off_with_prepare(cluster: RedisCluster) -> Session:
     return client
 
 
-def isolate(cluster: RedisCluster, node: int) -> None:
+def isolate_node(cluster: RedisCluster, node: int) -> None:
     """Cut `node` off from all other nodes, including those that join later."""
     for other in set(cluster.nodes) - {node}:
         cluster.cut(node, other)
     cluster.cut_links |= {pair for other in range(5, 13) for pair in ((node, other), (other, node))}
 
 
-def replicas(cluster: RedisCluster) -> tuple[int, ...]:
+def current_replicas(cluster: RedisCluster) -> tuple[int, ...]:
     node = cluster.nodes[cluster.first]
     return node.coordinator.place(node.view.bucket(b"b"), b"b", b"{k}")[1].read_replicas
 
 
-def change(cluster: RedisCluster, wanted: MembershipChange) -> None:
+def run_plan(cluster: RedisCluster, wanted: MembershipChange) -> None:
     """Carry out a plan while the node `fallback` is cut off."""
     node = cluster.nodes[cluster.first]
     plan = cluster._call(partial(node.plan, wanted)).document
@@ -57,24 +57,24 @@ def change(cluster: RedisCluster, wanted: MembershipChange) -> None:
 def join_nodes(cluster: RedisCluster, *numbers: int, weight: int = 1) -> None:
     for number in numbers:
         cluster.wait_to_join(number, weight=weight)
-    change(cluster, MembershipChange("join", region=""))
+    run_plan(cluster, MembershipChange("join", region=""))
 
 
 def remove_member(cluster: RedisCluster, number: int) -> None:
-    change(cluster, MembershipChange("leave", node=f"n{number}"))
+    run_plan(cluster, MembershipChange("leave", node=f"n{number}"))
 
 
 def replace_second(cluster: RedisCluster) -> None:
     cluster.wait_to_join(5)
-    change(cluster, MembershipChange("replace", node=f"n{cluster.second}", by="n5"))
+    run_plan(cluster, MembershipChange("replace", node=f"n{cluster.second}", by="n5"))
 
 
 def join_many(cluster: RedisCluster) -> None:
     join_nodes(cluster, *range(5, 9), weight=4)
-    assert len([one for one in replicas(cluster) if one >= 5]) >= 2
+    assert len([one for one in current_replicas(cluster) if one >= 5]) >= 2
 
 
-def restart(cluster: RedisCluster, *nodes: int) -> None:
+def restart_nodes(cluster: RedisCluster, *nodes: int) -> None:
     for node in nodes:
         cluster.kill(node)
     cluster.come_back(*nodes)
@@ -82,7 +82,7 @@ def restart(cluster: RedisCluster, *nodes: int) -> None:
 
 
 def restart_replicas(cluster: RedisCluster) -> None:
-    restart(cluster, *replicas(cluster))
+    restart_nodes(cluster, *current_replicas(cluster))
 
 
 def change_settings(cluster: RedisCluster) -> None:
@@ -109,15 +109,15 @@ def test_exactly_one_client_gets_a_popped_value_during_cluster_changes(
 @pytest.mark.extended
 def test_an_unanswered_pop_learns_its_outcome_although_the_keys_replicas_have_changed() -> None:
     cluster = tagged_cluster()
-    client, before = cut_off_with_prepare(cluster), replicas(cluster)
+    client, before = cut_off_with_prepare(cluster), current_replicas(cluster)
     join_nodes(cluster, 5, 6, 7)
-    assert 5 in replicas(cluster)
-    witness = next(one for one in replicas(cluster) if one != 5)
+    assert 5 in current_replicas(cluster)
+    witness = next(one for one in current_replicas(cluster) if one != 5)
     end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target not in (5, witness))
     assert cluster.call(witness, on_key("GETDEL @")) == b"job"
     end()
     remove_member(cluster, 5)
-    assert replicas(cluster) == before
+    assert current_replicas(cluster) == before
     end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsAsk) and target == witness)
     cluster.heal()
     cluster.world.run(5_000)
@@ -132,12 +132,12 @@ def test_a_replica_restored_from_a_snapshot_does_not_cause_a_duplicate_pop(is_to
     """The replica cannot detect by itself that it was restored. With `is_told`, a peer reveals that before the replica
     restarts again. Otherwise no peer can."""
     cluster = tagged_cluster()
-    client, (witness, restored, third) = cut_off_with_prepare(cluster), replicas(cluster)
+    client, (witness, restored, third) = cut_off_with_prepare(cluster), current_replicas(cluster)
     cluster.nodes[restored].stop()
     cluster.kill(restored)
     snapshot = dict(cluster.engines[restored].data)
     cluster.cut(restored, third)
-    restart(cluster, restored)
+    restart_nodes(cluster, restored)
     end = drop(cluster, lambda _, target, message: isinstance(message, CompletionsWrite) and target == third)
     assert cluster.call(witness, on_key("GETDEL @")) == b"job"
     end()
@@ -146,11 +146,11 @@ def test_a_replica_restored_from_a_snapshot_does_not_cause_a_duplicate_pop(is_to
     if is_told:
         cluster.engines[restored].data.clear()
         cluster.engines[restored].data.update(snapshot)
-        restart(cluster, restored)
+        restart_nodes(cluster, restored)
     else:
         cluster.set_back(restored, snapshot, machine_restarts=True)
     cluster.kill(witness)
-    restart(cluster, restored)
+    restart_nodes(cluster, restored)
     cluster.heal()
     cluster.world.run(15_000)
     cluster.come_back(witness)
@@ -160,7 +160,7 @@ def test_a_replica_restored_from_a_snapshot_does_not_cause_a_duplicate_pop(is_to
 def test_a_pop_that_lost_a_majority_of_disks_returns_its_data_in_the_error() -> None:
     cluster = tagged_cluster()
     cluster.call(cluster.first, on_key("SET @ job; wait 10; PING"))
-    client, others = start_pop_in_doubt(cluster, "GETDEL @"), replicas(cluster)[1:]
+    client, others = start_pop_in_doubt(cluster, "GETDEL @"), current_replicas(cluster)[1:]
     snapshots = {node: dict(cluster.engines[node].data) for node in others}
     assert cluster.call(cluster.second, on_key("GETDEL @")) == b"job"
     for node in others:

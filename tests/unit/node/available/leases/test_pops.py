@@ -23,7 +23,7 @@ from tests.unit.redis_cluster import (
     tagged_cluster,
 )
 
-TAKES = [
+POP_CASES = [
     ("SADD @ a", "SPOP @", b"a"),
     ("ZADD @ 1 a", "ZPOPMIN @", [b"a", b"1"]),
     ("ZADD @ 1 a", "ZMPOP 1 @ MAX", [b"b:{k}", [[b"a", b"1"]]]),
@@ -38,7 +38,7 @@ TAKES = [
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
 def test_only_the_majority_side_of_a_partition_can_pop(properties: str) -> None:
     cluster = tagged_cluster(properties)
-    for creation, take, value in TAKES:
+    for creation, take, value in POP_CASES:
         cluster.call(cluster.first, on_key(f"DEL @ @to; {creation}"))
         cluster.part(cluster.first, cluster.fallback)
         for node in (cluster.first, cluster.fallback):
@@ -74,7 +74,7 @@ def test_a_rename_with_w_1_is_acknowledged_only_with_a_majority(take: str) -> No
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize(("creation", "take", "value"), TAKES)
+@pytest.mark.parametrize(("creation", "take", "value"), POP_CASES)
 def test_pops_in_different_regions_return_a_value_once(creation: str, take: str, value: Any) -> None:
     cluster = Regions()
     for delays_ms in ((0, 0, 0), (30, 0, 100), (200, 200, 0), (100, 0, 0)):
@@ -87,14 +87,14 @@ def test_pops_in_different_regions_return_a_value_once(creation: str, take: str,
 @pytest.mark.slow
 def test_a_client_in_another_region_can_pop_its_own_write_and_then_finds_it_gone() -> None:
     cluster = Regions("conflicts=lww")
-    for creation, take, value in TAKES:
+    for creation, take, value in POP_CASES:
         assert cluster.call(3, on_key(f"DEL @to; {creation}; {take}")) == value
         assert [cluster.call(node, on_key("EXISTS @")) for node in (6, 4)] == [0, 0]
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
-@pytest.mark.parametrize(("creation", "take", "value"), TAKES[:4:3])
+@pytest.mark.parametrize(("creation", "take", "value"), POP_CASES[:4:3])
 def test_a_region_that_was_cut_off_cannot_pop_and_never_duplicates_a_value(
     creation: str, take: str, value: Any
 ) -> None:
@@ -113,7 +113,7 @@ def test_a_region_that_was_cut_off_cannot_pop_and_never_duplicates_a_value(
 def test_the_region_that_orders_pops_can_pop_without_the_other_regions() -> None:
     cluster = Regions()
     cluster.part(*EU)
-    for creation, take, value in [one for one in TAKES if "@to" not in one[1]]:  # Moves need every region.
+    for creation, take, value in [one for one in POP_CASES if "@to" not in one[1]]:  # Moves need every region.
         assert cluster.call(1, on_key(f"DEL @to; {creation}; {take}")) == value
 
 

@@ -8,7 +8,7 @@ import pytest
 
 from quorate.base.failure import Failure
 from quorate.values.requests import PutRequest
-from tests.unit.element_changes import add_member, assert_equal_copies, held, increment_through
+from tests.unit.element_changes import add_member, assert_equal_copies, increment_through, read_value
 from tests.unit.small_cluster import SmallCluster
 
 
@@ -44,5 +44,5 @@ def test_an_isolated_node_keeps_serving_its_clients() -> None:
     assert not isinstance(results[0], Failure)
     cluster.heal(introduced=True)
     cluster.world.run(1_000)
-    assert held(cluster) == {b"m": None}
+    assert read_value(cluster) == {b"m": None}
     assert_equal_copies(cluster)

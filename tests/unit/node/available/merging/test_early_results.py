@@ -10,7 +10,7 @@ from quorate.dynamo.versions.record import encode_record
 from quorate.values.crdt.messages import EarlyResult
 from quorate.values.elements.changes import ASSIGN, Change
 from quorate.values.pages.page_set import PageSet
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client
 from tests.unit.small_cluster import SmallCluster
@@ -27,7 +27,7 @@ def cluster_with_hash(size: int = 3, **properties) -> tuple[SmallCluster, list[i
     return cluster, replicas
 
 
-def count(cluster: SmallCluster, kind: type) -> int:
+def count_messages(cluster: SmallCluster, kind: type) -> int:
     return sum(isinstance(message, kind) for _, _, message in cluster.sent)
 
 
@@ -39,7 +39,7 @@ def test_a_forwarding_replica_replies_as_soon_as_two_replicas_have_the_write():
     assert bodies[first - 1] == bodies[second - 1] != bodies[third - 1]
     assert client(cluster, second).call("HINCRBY", "b:k", "new", 4) == 7
     cluster.world.run(200)
-    assert count(cluster, EarlyResult) == 2 and not count(cluster, ForwardReply)
+    assert count_messages(cluster, EarlyResult) == 2 and not count_messages(cluster, ForwardReply)
     assert len(set(cluster.bodies(b"k"))) == 1 and not any(cluster.hints().values())
 
 
@@ -47,13 +47,13 @@ def test_a_forwarding_replica_replies_as_soon_as_two_replicas_have_the_write():
 def test_a_forwarded_write_gets_no_early_reply_if_it_needs_more_than_two_replicas(how: dict):
     cluster, (_, second, _) = cluster_with_hash(**how)
     assert client(cluster, second).call("HSET", "b:k", "new", 1) == 1
-    assert (count(cluster, EarlyResult), count(cluster, ForwardReply)) == (0, 1)
+    assert (count_messages(cluster, EarlyResult), count_messages(cluster, ForwardReply)) == (0, 1)
 
 
 def test_a_forwarding_non_replica_waits_for_the_coordinators_result():
     cluster, _ = cluster_with_hash(4)
     assert client(cluster, cluster.preference_list(b"k")[1][0]).call("HSET", "b:k", "new", 1) == 1
-    assert (count(cluster, EarlyResult), count(cluster, ForwardReply)) == (0, 1)
+    assert (count_messages(cluster, EarlyResult), count_messages(cluster, ForwardReply)) == (0, 1)
 
 
 def hide_a_write(cluster: SmallCluster, first: int, holder: int) -> None:
@@ -62,7 +62,7 @@ def hide_a_write(cluster: SmallCluster, first: int, holder: int) -> None:
     key = node.pages(b"b", b"k").key
     found = node.storage.records.previous(key)
     changes = (Change(ASSIGN, b"hhidden", b"missed"),)
-    write, marker = node.storage.new_versions.change_elements(found, [tuple(changes)], Rules(), (PageSet(), 0), -1)
+    write, marker = node.storage.new_versions.change_elements(found, [tuple(changes)], WriteRules(), (PageSet(), 0), -1)
     write.elements.apply(changes)
     node.storage.records.queue(key, encode_record(write.result()), marker, found[2])
     cluster.world.run(1)
@@ -74,7 +74,7 @@ def test_a_forwarding_replica_with_newer_data_replies_with_the_result_of_the_sec
     cluster, (first, second, _) = cluster_with_hash()
     hide_a_write(cluster, first, second)
     assert client(cluster, second).call("HSET", "b:k", "hidden", "replaced") == 0
-    assert count(cluster, EarlyResult) == 1 and cluster.counter("cell_writes_in_two_rounds") == 1
+    assert count_messages(cluster, EarlyResult) == 1 and cluster.counter("cell_writes_in_two_rounds") == 1
 
 
 @pytest.mark.parametrize("is_heard", [True, False])
@@ -86,4 +86,4 @@ def test_a_forwarded_write_is_not_redone_once_an_early_reply_may_have_reached_th
     if not is_heard:
         cluster.kill(second)
     cluster.world.run(200)
-    assert count(cluster, Conflict) and not cluster.counter("cell_writes_in_two_rounds")
+    assert count_messages(cluster, Conflict) and not cluster.counter("cell_writes_in_two_rounds")

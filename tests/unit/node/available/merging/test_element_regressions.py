@@ -9,15 +9,15 @@ import pytest
 from quorate.base.failure import Failure
 from quorate.base.options import NodeOptions
 from quorate.values.elements.changes import ADD, ASSIGN, CLEAR, IF_GREATER, Change
-from quorate.values.elements.elements import EXPIRY, SET, SORTED_SET, score_of
+from quorate.values.elements.elements import EXPIRY, SET, SORTED_SET, encode_score
 from quorate.values.requests import PutRequest
 from tests.unit.element_changes import (
     TIMEOUT_MS,
     add_member,
     assert_equal_copies,
-    change,
-    held,
+    change_elements,
     increment,
+    read_value,
     remove_member,
     stored_record,
     write_while_cut_off,
@@ -40,41 +40,41 @@ def test_an_increment_that_needs_a_second_round_keeps_its_coordinators_earlier_i
     it."""
     cluster = SmallCluster()
     for _ in range(5):
-        change(cluster, 1, increment())
+        change_elements(cluster, 1, increment())
     write_while_cut_off(cluster, 1, increment())
-    assert change(cluster, 1, increment()) == [7]
-    assert held(cluster, 2) == b"7"
+    assert change_elements(cluster, 1, increment()) == [7]
+    assert read_value(cluster, 2) == b"7"
     assert_equal_copies(cluster)
 
 
 def test_a_conditional_write_that_fails_in_its_second_round_keeps_the_old_value() -> None:
     cluster = SmallCluster()
-    change(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(3.0)))
-    write_while_cut_off(cluster, 1, Change(ADD, SORTED_SET + b"m", score_of(10.0)))
-    assert change(cluster, 1, Change(ASSIGN, SORTED_SET + b"m", score_of(5), IF_GREATER)) == [None]
-    assert held(cluster) == {b"m": 13.0}
+    change_elements(cluster, 1, Change(ADD, SORTED_SET + b"m", encode_score(3.0)))
+    write_while_cut_off(cluster, 1, Change(ADD, SORTED_SET + b"m", encode_score(10.0)))
+    assert change_elements(cluster, 1, Change(ASSIGN, SORTED_SET + b"m", encode_score(5), IF_GREATER)) == [None]
+    assert read_value(cluster) == {b"m": 13.0}
     assert_equal_copies(cluster)
 
 
 def test_a_set_keeps_its_ttl_if_a_removal_seemed_to_empty_it_but_missed_a_member() -> None:
     cluster = SmallCluster()
     expiry_ms = cluster.ports[1].wall_ms() + 10_000
-    change(cluster, 1, add_member(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
+    change_elements(cluster, 1, add_member(b"x"), Change(ASSIGN, EXPIRY, expiry_ms))
     write_while_cut_off(cluster, 1, add_member(b"y"))
-    assert change(cluster, 1, remove_member(b"x")) == [1]
-    assert held(cluster) == {b"y": None}
+    assert change_elements(cluster, 1, remove_member(b"x")) == [1]
+    assert read_value(cluster) == {b"y": None}
     cluster.world.run(10_000)
-    assert held(cluster) is None
+    assert read_value(cluster) is None
     assert_equal_copies(cluster)
 
 
 def test_a_refused_write_in_a_batch_does_not_clear_the_collection() -> None:
     cluster = SmallCluster(options=NodeOptions(page_fanout=0))
-    change(cluster, 1, *[add_member(b"%d" % number) for number in range(10)])
+    change_elements(cluster, 1, *[add_member(b"%d" % number) for number in range(10)])
     too_large = (Change(CLEAR, SET), *[add_member(b"%060000d" % number) for number in range(200)])
     results = write_concurrently(cluster, 1, (add_member(b"a"),), too_large, (add_member(b"b"),))
     assert [isinstance(result, Failure) for result in results] == [False, True, False]
-    assert set(held(cluster)) == {b"a", b"b", *[b"%d" % number for number in range(10)]}
+    assert set(read_value(cluster)) == {b"a", b"b", *[b"%d" % number for number in range(10)]}
 
 
 @pytest.mark.extended
@@ -89,7 +89,7 @@ def test_the_record_of_a_frequently_incremented_counter_stays_small() -> None:
             )
         cluster.world.run(20)
     assert not [result for result in results if isinstance(result, Failure)]
-    assert held(cluster) == b"150"
+    assert read_value(cluster) == b"150"
     assert len(stored_record(cluster).clock) == 3
     assert len(stored_record(cluster).elements) <= 6
 
@@ -98,11 +98,11 @@ def test_a_counter_sum_that_peers_could_not_decode_is_refused() -> None:
     """Two nodes' increments cancel out, so the total stays small while each node's part grows."""
     cluster = SmallCluster()
     large = 2**63 - 1
-    assert change(cluster, 1, increment(large)) == [large]
-    assert change(cluster, 2, increment(-large)) == [0]
-    assert change(cluster, 1, increment(large)) == Failure("caller", "increment or decrement would overflow")
-    assert change(cluster, 2, increment(5)) == [5]
-    assert held(cluster, 3) == b"5"
+    assert change_elements(cluster, 1, increment(large)) == [large]
+    assert change_elements(cluster, 2, increment(-large)) == [0]
+    assert change_elements(cluster, 1, increment(large)) == Failure("caller", "increment or decrement would overflow")
+    assert change_elements(cluster, 2, increment(5)) == [5]
+    assert read_value(cluster, 3) == b"5"
 
 
 @pytest.mark.parametrize("gap_ms", range(4))
@@ -118,7 +118,7 @@ def test_an_increment_is_kept_if_it_reaches_a_replica_before_the_put_that_it_bui
     cluster.nodes[1].coordinator.put(PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
     cluster.world.run(100)
     assert sorted(result.outcomes for result in results) == [(), (6,)]
-    assert [held(cluster, node) for node in cluster.nodes] == [b"6"] * 3
+    assert [read_value(cluster, node) for node in cluster.nodes] == [b"6"] * 3
 
 
 @pytest.mark.parametrize("gap_ms", range(4))
@@ -136,4 +136,4 @@ def test_an_increment_survives_a_concurrent_put_that_is_rewritten_with_a_later_t
     cluster.nodes[1].coordinator.put(PutRequest(b"b", b"k", changes=(increment(),)), results.append, TIMEOUT_MS)
     cluster.world.run(100)
     assert not [result for result in results if isinstance(result, Failure)]
-    assert [held(cluster, node) for node in cluster.nodes] == [b"6"] * 3
+    assert [read_value(cluster, node) for node in cluster.nodes] == [b"6"] * 3

@@ -16,40 +16,50 @@ from quorate.replica.pages.messages import PagesAsk
 from quorate.values.collections import reset_trees
 from quorate.values.crdt.sums import observed_resets_in
 from quorate.values.requests import PutRequest
-from tests.unit.counted_members import SIZE, agree, count, do, forget, intercept, part
+from tests.unit.counted_members import (
+    MEMBER_COUNT,
+    erase_key_at,
+    filter_messages,
+    heal_and_converge,
+    increment_scores,
+    part,
+    run_command,
+)
 from tests.unit.long_commands import (
-    Longest,
-    coordinated,
+    PageCounter,
+    put_at_coordinator,
 )
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.paged_cluster import client, cluster_of
 
-SET = PutRequest(b"b", b"k", b"text")
-DELETE = PutRequest(b"b", b"k", delete=True, operation=7)
+SET_REQUEST = PutRequest(b"b", b"k", b"text")
+DELETE_REQUEST = PutRequest(b"b", b"k", delete=True, operation=7)
 
 
-def missed(conflicts: Conflicts = "siblings", size: int = 5, **more: Any) -> tuple[MembershipCluster, int, int, int]:
+def cluster_with_missed_counters(
+    conflicts: Conflicts = "siblings", size: int = 5, **more: Any
+) -> tuple[MembershipCluster, int, int, int]:
     """Return the cluster and three replicas. The second has given each member 50 points, and the third has missed the
     writes."""
     cluster = cluster_of(conflicts, size, fanout=4, **more)
     first, second, third = cluster.preference_list(b"k")[0]
-    count(cluster, second, range(SIZE), 50)
+    increment_scores(cluster, second, range(MEMBER_COUNT), 50)
     cluster.world.run(1_000)
-    forget(cluster, third)
+    erase_key_at(cluster, third)
     return cluster, first, second, third
 
 
-def most_resets(cluster: MembershipCluster) -> int:
+def most_reset_markers(cluster: MembershipCluster) -> int:
     """Return the largest number of reset markers in any stored record or conflict reply."""
     told = [len(one.others.marks) for _, _, one in cluster.sent if isinstance(one, Conflict)]
     return max(told + [len(observed_resets_in(decode_record(body).elements)) for body in cluster.bodies(b"k") if body])
 
 
-def settle(cluster: MembershipCluster) -> None:
+def heal_and_repair(cluster: MembershipCluster) -> None:
     cluster.heal()
     for node in cluster.nodes:
         cluster.get(node, b"k", 3)
-    agree(cluster)
+    heal_and_converge(cluster)
 
 
 @pytest.mark.extended
@@ -57,36 +67,43 @@ def settle(cluster: MembershipCluster) -> None:
 @pytest.mark.sources
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 def test_overwriting_counters_that_the_coordinator_missed_reads_few_pages_per_loop_turn(
-    conflicts: Conflicts, pages_per_turn: Longest
+    conflicts: Conflicts, pages_per_turn: PageCounter
 ):
-    cluster, first, _, third = missed(conflicts)
+    cluster, first, _, third = cluster_with_missed_counters(conflicts)
     counts = pages_per_turn(cluster)
-    assert isinstance(coordinated(cluster, third, SET), PutResult)
-    assert cluster.counter("puts_in_two_rounds") == 1 and most_resets(cluster) == 0
-    assert [do(cluster, first, one) for one in ("GET", "DEL", "ZINCRBY 1 m7", "ZCARD")] == [b"text", 1, b"1", 1]
+    assert isinstance(put_at_coordinator(cluster, third, SET_REQUEST), PutResult)
+    assert cluster.counter("puts_in_two_rounds") == 1 and most_reset_markers(cluster) == 0
+    assert [run_command(cluster, first, one) for one in ("GET", "DEL", "ZINCRBY 1 m7", "ZCARD")] == [
+        b"text",
+        1,
+        b"1",
+        1,
+    ]
     assert max(counts) < 30  # The two trees have about 400 pages.
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 def test_increments_on_the_other_side_of_a_partition_do_not_revive_reset_counts(conflicts: Conflicts):
-    cluster, _, second, third = missed(conflicts)
+    cluster, _, second, third = cluster_with_missed_counters(conflicts)
     part(cluster, second)
-    count(cluster, second, range(100, 400), 3)
-    assert isinstance(coordinated(cluster, third, DELETE), PutResult) and most_resets(cluster) == 0
-    settle(cluster)
+    increment_scores(cluster, second, range(100, 400), 3)
+    assert (
+        isinstance(put_at_coordinator(cluster, third, DELETE_REQUEST), PutResult) and most_reset_markers(cluster) == 0
+    )
+    heal_and_repair(cluster)
     for node in cluster.nodes:
-        assert [do(cluster, node, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [300, 300]
+        assert [run_command(cluster, node, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [300, 300]
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.sources
 @pytest.mark.parametrize("continued", [1, 300])
-def test_increments_between_the_rounds_of_a_put_do_not_revive_reset_counts(continued: int, pages_per_turn: Longest):
-    cluster, _, second, third = missed()
+def test_increments_between_the_rounds_of_a_put_do_not_revive_reset_counts(continued: int, pages_per_turn: PageCounter):
+    cluster, _, second, third = cluster_with_missed_counters()
     part(cluster, second)
-    count(cluster, second, range(continued), 3)
+    increment_scores(cluster, second, range(continued), 3)
     cluster.world.run(100)
     store, key = cluster.nodes[third].storage, cluster.nodes[third].pages(b"b", b"k").key
     later, fetched = cluster.bodies(b"k")[second - 1], store.pages.fetched
@@ -101,51 +118,53 @@ def test_increments_between_the_rounds_of_a_put_do_not_revive_reset_counts(conti
 
     counts: list[list[int]] = []
     store.pages.fetched = after_repair
-    assert isinstance(coordinated(cluster, third, DELETE), PutResult)
-    assert max(counts[0]) < 130 and most_resets(cluster) == 0
-    assert [do(cluster, third, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
-    settle(cluster)
-    assert [do(cluster, second, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
+    assert isinstance(put_at_coordinator(cluster, third, DELETE_REQUEST), PutResult)
+    assert max(counts[0]) < 130 and most_reset_markers(cluster) == 0
+    assert [run_command(cluster, third, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
+    heal_and_repair(cluster)
+    assert [run_command(cluster, second, one) for one in ("ZCARD", "ZCOUNT 3 3")] == [continued, continued]
 
 
 def test_a_delete_resets_the_counters_of_both_replicas_when_their_trees_differ():
-    cluster, first, second, third = missed(size=3)
+    cluster, first, second, third = cluster_with_missed_counters(size=3)
     cluster.cut(first, second)
     for node in (first, second):
-        count(cluster, node, range(SIZE, SIZE + 20), 5)
-    forget(cluster, third)
-    assert isinstance(coordinated(cluster, third, replace(DELETE, w=3)), PutResult)
+        increment_scores(cluster, node, range(MEMBER_COUNT, MEMBER_COUNT + 20), 5)
+    erase_key_at(cluster, third)
+    assert isinstance(put_at_coordinator(cluster, third, replace(DELETE_REQUEST, w=3)), PutResult)
     assert len(reset_trees.trees_in(decode_record(cluster.bodies(b"k")[third - 1]).elements)) == 2
-    assert (do(cluster, first, "EXISTS"), most_resets(cluster)) == (0, 0)
+    assert (run_command(cluster, first, "EXISTS"), most_reset_markers(cluster)) == (0, 0)
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("assigned", [False, True])
 def test_a_put_that_cannot_fetch_counter_pages_has_an_unknown_outcome_and_resets_nothing(assigned: bool):
-    cluster, first, _, third = missed()
+    cluster, first, _, third = cluster_with_missed_counters()
     if assigned:
-        do(cluster, first, "ZADD 1 plain")
-        forget(cluster, third)
-    intercept(cluster, lambda sender, one: not (sender == third and isinstance(one, PagesAsk)))
-    failure = coordinated(cluster, third, DELETE)
+        run_command(cluster, first, "ZADD 1 plain")
+        erase_key_at(cluster, third)
+    filter_messages(cluster, lambda sender, one: not (sender == third and isinstance(one, PagesAsk)))
+    failure = put_at_coordinator(cluster, third, DELETE_REQUEST)
     assert isinstance(failure, Failure) and failure.kind == "unknown"
     del cluster.transmit
     cluster.world.run(30_000)
-    settle(cluster)
-    assert do(cluster, third, "ZCOUNT 50 50") == SIZE
-    again = coordinated(cluster, third, replace(DELETE, repeated=True, age_ms=40_000))
+    heal_and_repair(cluster)
+    assert run_command(cluster, third, "ZCOUNT 50 50") == MEMBER_COUNT
+    again = put_at_coordinator(cluster, third, replace(DELETE_REQUEST, repeated=True, age_ms=40_000))
     assert isinstance(again, Failure) and again.kind == "unknown"
-    assert do(cluster, first, "ZCARD") == SIZE + assigned
-    assert isinstance(coordinated(cluster, third, replace(DELETE, operation=DELETE.operation + 1)), PutResult)
-    assert (do(cluster, first, "ZCARD"), most_resets(cluster)) == (0, 0)
+    assert run_command(cluster, first, "ZCARD") == MEMBER_COUNT + assigned
+    assert isinstance(
+        put_at_coordinator(cluster, third, replace(DELETE_REQUEST, operation=DELETE_REQUEST.operation + 1)), PutResult
+    )
+    assert (run_command(cluster, first, "ZCARD"), most_reset_markers(cluster)) == (0, 0)
 
 
 def test_a_put_at_a_fallback_resets_the_counters_that_only_another_fallback_holds():
     cluster = cluster_of("siblings", 5, fanout=4)
     write_replicas, (one, other) = cluster.preference_list(b"k")
     part(cluster, write_replicas[0])
-    count(cluster, write_replicas[0], range(20), 5)
+    increment_scores(cluster, write_replicas[0], range(20), 5)
     cluster.heal()
     for home in write_replicas:
         cluster.cut(home, one)
@@ -153,8 +172,8 @@ def test_a_put_at_a_fallback_resets_the_counters_that_only_another_fallback_hold
     cluster.world.run(5_000)
     assert isinstance(cluster.put(other, b"k", b"text"), PutResult)
     assert any(message.held for _, _, message in cluster.sent if isinstance(message, Conflict))
-    settle(cluster)
-    assert (do(cluster, one, "GET"), most_resets(cluster)) == (b"text", 0)
+    heal_and_repair(cluster)
+    assert (run_command(cluster, one, "GET"), most_reset_markers(cluster)) == (b"text", 0)
     assert len(decode_record(cluster.bodies(b"k")[write_replicas[0] - 1]).elements) == 1
 
 
@@ -167,17 +186,17 @@ def test_a_counter_reset_is_refused_and_changes_nothing_if_the_key_has_too_many_
     cluster = cluster_of("siblings", fanout=4)
     first, second, _ = cluster.preference_list(b"k")[0]
     for number in range(4):
-        count(cluster, second, range(40), 5)
+        increment_scores(cluster, second, range(40), 5)
         cluster.world.run(50)
-        do(cluster, first, "KV.DEL OP one" if number == 3 else "DEL")
-        assert most_resets(cluster) == 0
-    count(cluster, second, range(40), 5)
+        run_command(cluster, first, "KV.DEL OP one" if number == 3 else "DEL")
+        assert most_reset_markers(cluster) == 0
+    increment_scores(cluster, second, range(40), 5)
     cluster.world.run(50)
     redis, before = client(cluster, first), cluster.bodies(b"k")
     for line in ("DEL", "SET v", "KV.DEL OP two", "EXPIRE 100", "RENAME b:new"):
         name, *words = line.split()
         assert str(redis.call(name, "b:k", *words)).startswith("ERR this key keeps"), line
     assert (cluster.bodies(b"k"), redis.call("EXISTS", "b:new")) == (before, 0)
-    assert do(cluster, first, "ZREMRANGEBYRANK 0 19") == 20 and most_resets(cluster) <= 3
+    assert run_command(cluster, first, "ZREMRANGEBYRANK 0 19") == 20 and most_reset_markers(cluster) <= 3
     cluster.wait(0.5)
-    assert do(cluster, first, "DEL") == 1
+    assert run_command(cluster, first, "DEL") == 1

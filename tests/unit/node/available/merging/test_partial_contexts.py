@@ -8,12 +8,12 @@ from quorate.values.crdt.sums import CONTEXT_SUMS_MAX
 from tests.unit.redis_cluster import RedisCluster
 
 # Each makes a hash whose context cannot carry the total of the field `a`, which is 120.
-HASHES = {
+HASH_SETUP_COMMANDS = {
     "large": "HINCRBY b:k a 120; HSET b:k " + " ".join(f"f{number} v" for number in range(CONTEXT_SUMS_MAX + 1)),
     "paged": "HINCRBY b:k a 120; HSET b:k " + " ".join(f"f{number} v" for number in range(300)),
     "long names": "HINCRBY b:k a 120; " + "; ".join(f"HINCRBY b:k {str(number) * 900} 1" for number in range(9)),
 }
-each_hash = pytest.mark.parametrize("commands", HASHES.values(), ids=HASHES)
+each_hash = pytest.mark.parametrize("commands", HASH_SETUP_COMMANDS.values(), ids=HASH_SETUP_COMMANDS)
 
 
 def read_context(cluster: RedisCluster, commands: str) -> str:
@@ -31,7 +31,7 @@ def test_a_write_with_a_partial_context_is_refused_if_a_counter_has_grown_since_
 
 def test_a_write_with_a_partial_context_is_refused_if_the_collection_has_shrunk() -> None:
     cluster = RedisCluster()
-    context = read_context(cluster, HASHES["large"])
+    context = read_context(cluster, HASH_SETUP_COMMANDS["large"])
     cluster.call(cluster.first, "HDEL b:k " + " ".join(f"f{number}" for number in range(50)))
     assert isinstance(cluster.call(cluster.first, f"HINCRBY b:k a 3; KV.DEL b:k CTX {context}"), Exception)
 

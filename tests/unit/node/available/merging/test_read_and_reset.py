@@ -26,17 +26,17 @@ from tests.unit.redis_cluster import (
     tagged_cluster,
 )
 
-DRAINS = ["GETSET @ 0", "SET @ 0 GET", "SET @ 0 GET EX 900", "SET @ 0 KEEPTTL GET"]
+COUNTER_RESET_COMMANDS = ["GETSET @ 0", "SET @ 0 GET", "SET @ 0 GET EX 900", "SET @ 0 KEEPTTL GET"]
 NO_INCREMENTS = [("DEL @", None), ("SET @ a", b"a"), ("SET @ 5", b"5"), ("INCRBY @ 5; SET @ 7", b"7")]
 
 
-def total_of(replies: list[Any]) -> int:
+def sum_replies(replies: list[Any]) -> int:
     return sum(int(one) for one in replies if isinstance(one, bytes))
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
-@pytest.mark.parametrize("drain", DRAINS)
+@pytest.mark.parametrize("drain", COUNTER_RESET_COMMANDS)
 def test_counter_resets_in_different_regions_return_each_increment_once(conflicts: str, drain: str) -> None:
     cluster = Regions(f"conflicts={conflicts}")
     for counter, delays_ms in enumerate(((0, 0, 0), (30, 0, 100), (200, 200, 0), (100, 0, 0)), 1):
@@ -54,14 +54,14 @@ def test_getset_and_a_competing_command_never_return_the_same_increment(rival: s
         cluster.call(1, on_key("DEL @ @to; INCRBY @ 50; wait 500; PING"))
         replies = cluster.race((drain_ms, drainer, on_key("GETSET @ 0")), (rival_ms, other, on_key(rival)))
         assert not any(isinstance(one, Exception) for one in replies), replies
-        assert total_of([*[one for one in replies if one != b"OK"], *cluster.call(1, on_key("MGET @ @to"))]) == 50
+        assert sum_replies([*[one for one in replies if one != b"OK"], *cluster.call(1, on_key("MGET @ @to"))]) == 50
 
 
 @pytest.mark.slow
 @pytest.mark.parametrize("conflicts", ["siblings", "lww"])
 def test_concurrent_resets_in_all_regions_count_exactly_and_delay_no_increment(conflicts: str) -> None:
     cluster = Regions(f"conflicts={conflicts}")
-    lines = {node: on_key([*DRAINS, "GETDEL @"][node % 5]) for node in cluster.nodes}
+    lines = {node: on_key([*COUNTER_RESET_COMMANDS, "GETDEL @"][node % 5]) for node in cluster.nodes}
     drainers = {node: send(cluster, node, line) for node, line in lines.items()}
     drained: list[Any] = []
     for step in range(27):
@@ -74,12 +74,12 @@ def test_concurrent_resets_in_all_regions_count_exactly_and_delay_no_increment(c
                 drainers[node] = send(cluster, node, lines[node])
     drained += [reply_of(cluster, session) for session in drainers.values()]
     assert all(str(one).startswith("OVERLOADED") for one in drained if isinstance(one, Exception)), drained
-    assert total_of([*drained, cluster.call(1, on_key("wait 2000; GET @"))]) == 7 * 27
+    assert sum_replies([*drained, cluster.call(1, on_key("wait 2000; GET @"))]) == 7 * 27
 
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("properties", ["conflicts=siblings", "conflicts=lww r=1 w=1"])
-@pytest.mark.parametrize("drain", DRAINS)
+@pytest.mark.parametrize("drain", COUNTER_RESET_COMMANDS)
 def test_only_the_side_with_a_majority_can_read_and_reset_a_counter(properties: str, drain: str) -> None:
     cluster = tagged_cluster(properties)
     cluster.call(cluster.first, on_key("INCRBY @ 50; wait 10; PING"))
@@ -186,6 +186,6 @@ def test_getset_on_a_counter_is_unknown_until_the_region_that_orders_it_has_stor
 def test_no_increment_is_reset_twice_through_random_faults(layout: Callable[..., RedisCluster], seed: int) -> None:
     cluster = layout()
     replies = work_through_faults(cluster, seed, "GETSET @ 0")
-    drained = total_of([*replies, cluster.call(1, on_key("GET @"))])
+    drained = sum_replies([*replies, cluster.call(1, on_key("GET @"))])
     done, unknown = sum(isinstance(one, int) for one in replies), sum("UNKNOWN" in str(one) for one in replies)
     assert 0 < drained <= 7 * (done + unknown)

@@ -12,7 +12,7 @@ from quorate.dynamo.versions.hybrid_logical_clock import TIME_MAX
 from quorate.dynamo.versions.record import TOMBSTONE, VALUE, Record, Sibling
 from quorate.replica.new_versions import NodeVersions
 from quorate.values.requests import PutRequest
-from quorate.values.versions.write_rules import Rules
+from quorate.values.versions.write_rules import WriteRules
 from tests.unit.small_cluster import SmallCluster
 
 KEY = b"\x00\x01\x01bk"
@@ -34,6 +34,6 @@ def test_the_fast_overwrite_path_agrees_with_the_general_path(monkeypatch: pytes
         found = (Record(dict(sorted(clock.items())), [old]), rng.choice([0, *actors]), rng.getrandbits(64))
         request = PutRequest(b"b", b"k", b"new", "text/plain", None, 0, rng.choice([-1, 0, 9]), rng.choice([0, 6]))
         settings = (rng.choice([0, 1000]), rng.random() < 0.5)
-        expected = general.coordinate(KEY, found, request, *settings, Rules())
+        expected = general.coordinate(KEY, found, request, *settings, WriteRules())
         assert fast.coordinate(KEY, found, request, *settings) == expected
     assert uses == [fast] * 300

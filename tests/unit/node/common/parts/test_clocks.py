@@ -14,7 +14,7 @@ HOUR_MS = 3_600_000
 KEYS = [b"lock%d" % number for number in range(12)]
 
 
-def started(size: int = 3) -> SmallCluster:
+def started_cluster(size: int = 3) -> SmallCluster:
     options = NodeOptions(clock_check_interval_ms=250)
     cluster = SmallCluster(
         size, defaults=BucketProperties(n=min(size, 3), conflicts="none", strict=True), options=options
@@ -31,31 +31,31 @@ def take_locks(cluster: SmallCluster, node: int) -> list[bool]:
     return [take(key) for key in KEYS]
 
 
-def serving(cluster: SmallCluster) -> list[int]:
+def serving_nodes(cluster: SmallCluster) -> list[int]:
     return [number for number, node in cluster.nodes.items() if node.serves]
 
 
 @pytest.mark.parametrize("skew_ms", [HOUR_MS, -HOUR_MS])
 def test_locks_keep_their_holders_while_one_nodes_clock_is_wrong(skew_ms: int) -> None:
-    cluster = started()
+    cluster = started_cluster()
     assert all(take_locks(cluster, 1))
     cluster.ports[3].skew_ms = skew_ms
     cluster.world.run(300)
     assert not any(take_locks(cluster, 2))
     cluster.world.run(20_000)
-    assert serving(cluster) == [1, 2]
+    assert serving_nodes(cluster) == [1, 2]
     assert ["clock" in node.report()["reason"] for node in cluster.nodes.values()] == [False, False, True]
     assert "clock" in cluster.nodes[3].lacking()
 
     cluster.ports[3].skew_ms = 0
     cluster.world.run(300)
-    assert serving(cluster) == [1, 2, 3]
+    assert serving_nodes(cluster) == [1, 2, 3]
     assert not any(take_locks(cluster, 3))
 
 
 @pytest.mark.parametrize("away", [[1], [1, 2]])
 def test_a_node_with_a_wrong_clock_keeps_refusing_requests_while_its_peers_restart(away: list[int]) -> None:
-    cluster = started()
+    cluster = started_cluster()
     cluster.ports[3].skew_ms = HOUR_MS
     cluster.world.run(300)
     for number in away:
@@ -69,12 +69,12 @@ def test_a_node_with_a_wrong_clock_keeps_refusing_requests_while_its_peers_resta
 
 
 def test_a_node_that_starts_with_a_wrong_clock_stops_serving_once_it_connects_to_its_peers() -> None:
-    cluster = started()
+    cluster = started_cluster()
     cluster.kill(3)
     cluster.ports[3].skew_ms = HOUR_MS
     cluster.join(3)
     cluster.world.run(20)
-    assert serving(cluster) == [1, 2]
+    assert serving_nodes(cluster) == [1, 2]
 
 
 @pytest.mark.parametrize(
@@ -90,9 +90,9 @@ def test_a_node_that_starts_with_a_wrong_clock_stops_serving_once_it_connects_to
 def test_all_nodes_keep_serving_unless_a_majority_agrees_which_clock_is_wrong(
     skews_ms: list[int], reporting: int
 ) -> None:
-    cluster = started(len(skews_ms))
+    cluster = started_cluster(len(skews_ms))
     for number, skew_ms in enumerate(skews_ms, start=1):
         cluster.ports[number].skew_ms = skew_ms
     cluster.world.run(30_000)
-    assert serving(cluster) == list(cluster.nodes)
+    assert serving_nodes(cluster) == list(cluster.nodes)
     assert sum("clock" in node.report()["reason"] for node in cluster.nodes.values()) == reporting

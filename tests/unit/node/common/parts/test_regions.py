@@ -19,12 +19,12 @@ from tests.unit.bootstrap_cluster import fill_disks
 from tests.unit.small_cluster import SmallCluster
 
 EU, US, AP = (1, 4, 7), (2, 5, 8), (3, 6, 9)
-NAMES = ("eu", "us", "ap")
+REGION_NAMES = ("eu", "us", "ap")
 
 
 def three_region_cluster(**how: object) -> SmallCluster:
     """Nine nodes in three regions."""
-    return SmallCluster(9, regions=NAMES, **how)  # type: ignore[arg-type]
+    return SmallCluster(9, regions=REGION_NAMES, **how)  # type: ignore[arg-type]
 
 
 def cut_off(nodes: SmallCluster, region: tuple[int, ...]) -> None:
@@ -34,19 +34,19 @@ def cut_off(nodes: SmallCluster, region: tuple[int, ...]) -> None:
                 nodes.cut(one, other)
 
 
-def all_replicas(nodes: SmallCluster, key: bytes) -> list[int]:
+def nodes_holding(nodes: SmallCluster, key: bytes) -> list[int]:
     """Return the nodes that hold the key."""
     return [number for number, body in zip(nodes.nodes, nodes.bodies(key), strict=True) if body is not None]
 
 
-def same_everywhere(nodes: SmallCluster, key: bytes) -> bool:
+def replicas_agree(nodes: SmallCluster, key: bytes) -> bool:
     bodies = nodes.bodies(key)
     return None not in bodies and len(set(bodies)) == 1
 
 
 def test_each_region_stores_n_replicas_of_a_key() -> None:
     nodes = three_region_cluster()
-    for name, region in zip(NAMES, (EU, US, AP), strict=True):
+    for name, region in zip(REGION_NAMES, (EU, US, AP), strict=True):
         placements = JointPlacements(nodes.ring, name)
         for partition in range(nodes.ring.partitions):
             found = placements.of(partition, 3)
@@ -61,7 +61,7 @@ def test_a_write_is_sent_once_to_each_other_region_and_replicated_there() -> Non
     nodes.world.run(10)
     far = [(sender, target) for sender, target, message in nodes.sent if isinstance(message, FarWrite)]
     assert len(far) == 2 and {target in US for _, target in far} == {True, False}
-    assert same_everywhere(nodes, b"key")
+    assert replicas_agree(nodes, b"key")
     assert nodes.values(US[2], b"key") == [b"value"]
 
 
@@ -81,9 +81,9 @@ def test_a_region_that_is_cut_off_keeps_serving_and_converges(region: tuple[int,
     nodes.heal()
     nodes.world.run(10_000)
     for number in (*EU, *US, *AP):
-        assert same_everywhere(nodes, b"key%d" % number)
+        assert replicas_agree(nodes, b"key%d" % number)
     assert sorted(nodes.values(AP[0], b"both")) == [b"here", b"there"]
-    assert same_everywhere(nodes, b"both")
+    assert replicas_agree(nodes, b"both")
     assert nodes.hints() == {}
 
 
@@ -91,7 +91,7 @@ def test_a_write_with_the_quorum_w_each_waits_for_all_regions() -> None:
     nodes = three_region_cluster(defaults=BucketProperties(every_region=True))
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     for region in (EU, US, AP):
-        assert len({*all_replicas(nodes, b"key")} & {*region}) > 1
+        assert len({*nodes_holding(nodes, b"key")} & {*region}) > 1
     cut_off(nodes, US)
     refused = nodes.put(EU[0], b"key", b"later")
     assert isinstance(refused, Failure) and refused.kind == "unavailable" and "us cannot be reached" in refused.message
@@ -148,7 +148,7 @@ def test_a_bucket_is_stored_only_in_the_regions_that_it_names() -> None:
     nodes = three_region_cluster(defaults=BucketProperties(regions="us,ap"))
     assert isinstance(nodes.put(EU[0], b"key", b"value"), PutResult)
     nodes.world.run(10)
-    kept = all_replicas(nodes, b"key")
+    kept = nodes_holding(nodes, b"key")
     assert sorted(kept) == sorted(US + AP)
     assert nodes.values(EU[1], b"key") == [b"value"]
 
@@ -163,7 +163,7 @@ def test_a_deleted_key_stays_deleted_in_a_region_that_was_away() -> None:
     nodes.heal()
     nodes.world.run(10_000)
     assert nodes.values(US[0], b"key") == []
-    assert same_everywhere(nodes, b"key")
+    assert replicas_agree(nodes, b"key")
 
 
 @pytest.mark.slow
@@ -195,7 +195,7 @@ def test_pending_hints_in_another_region_do_not_prevent_a_not_found_reply() -> N
 def test_a_conflicts_none_bucket_that_names_several_regions_decides_by_their_majority() -> None:
     nodes = three_region_cluster(defaults=BucketProperties(conflicts="none", strict=True, regions="eu,us,ap"))
     assert isinstance(nodes.put(US[0], b"key", b"value"), PutResult)
-    assert len(all_replicas(nodes, b"key")) >= 5
+    assert len(nodes_holding(nodes, b"key")) >= 5
     cut_off(nodes, EU)
     assert isinstance(nodes.put(AP[0], b"key", b"later"), PutResult)
     assert nodes.values(US[1], b"key") == [b"later"]
@@ -216,7 +216,7 @@ def test_a_region_with_a_single_node_left_receives_all_data_again() -> None:
     assert {home for write_replicas in nodes.hints().values() for home in write_replicas} >= {US[0], US[1], US[2]}
     nodes.come_back(US[0], US[1])
     nodes.world.run(20_000)
-    assert same_everywhere(nodes, b"key")
+    assert replicas_agree(nodes, b"key")
     assert nodes.hints() == {}
 
 
@@ -261,12 +261,12 @@ def test_nodes_of_a_region_that_is_cut_off_for_days_can_restart() -> None:
     assert nodes.values(US[1], b"old") == [b"before"]
     nodes.heal()
     nodes.world.run(30_000)
-    assert same_everywhere(nodes, b"key")
+    assert replicas_agree(nodes, b"key")
 
 
 @pytest.mark.slow
 def test_hints_for_a_cut_off_region_leave_room_for_the_hints_of_nearby_nodes() -> None:
-    nodes = SmallCluster(10, regions=NAMES[:2], options=NodeOptions(hints_bytes_max=20_000), anti_entropy=True)
+    nodes = SmallCluster(10, regions=REGION_NAMES[:2], options=NodeOptions(hints_bytes_max=20_000), anti_entropy=True)
     here, there = [number for number in nodes.nodes if number % 2], [2, 4, 6, 8, 10]
     cut_off(nodes, tuple(there))
     keys = [b"key%d" % number for number in range(200)]

@@ -7,15 +7,15 @@ import pytest
 
 from quorate.dynamo.gossip.failure_detector import FailureDetector
 from quorate.dynamo.gossip.messages import Probe
-from quorate.dynamo.gossip.peers import LATE_MS
-from quorate.dynamo.gossip.silence import AVOIDED_MS_MAX, SILENCE_FACTOR, SILENT_MS, Silence
+from quorate.dynamo.gossip.peers import TIMER_LATE_MS
+from quorate.dynamo.gossip.silence import AVOIDED_MS_MAX, SILENCE_LATENCY_FACTOR, SILENCE_MS_MIN, SilenceDetector
 from quorate.dynamo.quorum.messages import HintedRead, HintedWrite, Read, Write
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
 from quorate.net.requests import AGED_TICKS, TICK_MS, RequestTable
 from quorate.values.requests import PutRequest
 from tests.unit.small_cluster import Ports, SmallCluster, World
 
-NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
+SILENCE_DETECTED_MS = SILENCE_MS_MIN + (AGED_TICKS + 1) * TICK_MS
 """The longest time until a stopped peer under load is known to be silent."""
 
 
@@ -23,12 +23,12 @@ NOTICED_MS = SILENT_MS + (AGED_TICKS + 1) * TICK_MS
 
 
 def test_a_peer_counts_as_silent_only_after_a_gap_well_above_its_usual_latency() -> None:
-    silence = Silence()
-    assert silence.update({2: SILENT_MS - 1}, {}, 4, 1_000.0) == []
-    assert silence.update({2: SILENT_MS}, {2: SILENT_MS / SILENCE_FACTOR + 1}, 4, 1_000.0) == []
+    silence = SilenceDetector()
+    assert silence.update({2: SILENCE_MS_MIN - 1}, {}, 4, 1_000.0) == []
+    assert silence.update({2: SILENCE_MS_MIN}, {2: SILENCE_MS_MIN / SILENCE_LATENCY_FACTOR + 1}, 4, 1_000.0) == []
     assert silence.peers == {}
-    assert silence.update({2: SILENT_MS}, {2: 1.0}, 4, 1_000.0) == [2]
-    assert silence.update({2: SILENT_MS + 10}, {2: 1.0}, 4, 1_010.0) == [], "it is told once"
+    assert silence.update({2: SILENCE_MS_MIN}, {2: 1.0}, 4, 1_000.0) == [2]
+    assert silence.update({2: SILENCE_MS_MIN + 10}, {2: 1.0}, 4, 1_010.0) == [], "it is told once"
     assert silence.peers == {2: True}
 
 
@@ -36,21 +36,21 @@ def test_a_peer_counts_as_silent_only_after_a_gap_well_above_its_usual_latency()
 def test_no_peer_counts_as_silent_if_more_than_half_of_them_stop_responding(
     others: int, silent: int, judged: int
 ) -> None:
-    silence = Silence()
+    silence = SilenceDetector()
     quiet_ms = dict.fromkeys(range(2, 2 + silent), 50.0)
     assert len(silence.update(quiet_ms, {}, others, 1_000.0)) == judged
     assert len(silence.peers) == judged
 
 
 def test_a_peer_no_longer_counts_as_silent_once_the_other_peers_fall_silent_too() -> None:
-    silence = Silence()
+    silence = SilenceDetector()
     assert silence.update({2: 30.0}, {}, 2, 1_000.0) == [2]
     silence.update({2: 40.0, 3: 30.0}, {}, 2, 1_010.0)
     assert silence.peers == {}
 
 
 def test_a_recovered_peer_is_avoided_for_the_duration_of_its_silence_up_to_a_limit() -> None:
-    silence = Silence()
+    silence = SilenceDetector()
     silence.update({2: 60.0}, {}, 4, 1_000.0)
     silence.update({}, {}, 4, 1_059.0)
     assert silence.peers == {2: True}
@@ -62,7 +62,7 @@ def test_a_recovered_peer_is_avoided_for_the_duration_of_its_silence_up_to_a_lim
 
 
 def test_a_peer_that_responds_only_briefly_every_100_ms_stays_avoided() -> None:
-    silence = Silence()
+    silence = SilenceDetector()
     trusted = 0
     for now_ms in range(1_000, 3_000, 10):
         quiet_ms = float(now_ms % 100)  # The peer responds once every 100 ms, and always has a request pending.
@@ -96,11 +96,11 @@ def test_status_gives_the_reason_for_silence_and_probes_are_sent() -> None:
 # --- on whole nodes ---
 
 
-def silent_at(cluster: SmallCluster, number: int) -> list[int]:
+def silent_peers_of(cluster: SmallCluster, number: int) -> list[int]:
     return list(cluster.nodes[number].peers.detector.silent)
 
 
-def reads_asked(cluster: SmallCluster) -> list[int]:
+def nodes_sent_reads(cluster: SmallCluster) -> list[int]:
     return [target for _, target, message in cluster.sent if isinstance(message, Read)]
 
 
@@ -134,12 +134,12 @@ def test_reads_avoid_a_peer_that_fell_silent_and_those_in_flight_ask_another() -
     cluster.muted = {2}
     cluster.sent.clear()
     latencies = start_reads(cluster, 200)
-    cluster.world.run(NOTICED_MS)
+    cluster.world.run(SILENCE_DETECTED_MS)
     assert len(latencies) == 200
-    assert max(latencies) <= NOTICED_MS + 2
-    assert silent_at(cluster, 1) == [2]
-    asked_of_2 = reads_asked(cluster).count(2)
-    assert 0 < asked_of_2 <= NOTICED_MS / 2, "every second one, until it was noticed"
+    assert max(latencies) <= SILENCE_DETECTED_MS + 2
+    assert silent_peers_of(cluster, 1) == [2]
+    asked_of_2 = nodes_sent_reads(cluster).count(2)
+    assert 0 < asked_of_2 <= SILENCE_DETECTED_MS / 2, "every second one, until it was noticed"
     assert cluster.counter("reads_around_silence") == asked_of_2
     assert cluster.counter("reads_retried") == 0
 
@@ -153,8 +153,8 @@ def test_reads_in_flight_to_a_silent_peer_wait_if_the_retry_budget_is_empty() ->
     cluster.nodes[1].load.retries.tokens = 0.0
     cluster.muted = {2}
     latencies = start_reads(cluster, 10)
-    cluster.world.run(2 * NOTICED_MS)
-    assert silent_at(cluster, 1) == [2]
+    cluster.world.run(2 * SILENCE_DETECTED_MS)
+    assert silent_peers_of(cluster, 1) == [2]
     assert len(latencies) == 5
     assert cluster.counter("reads_around_silence") == 0
 
@@ -185,8 +185,8 @@ def test_writes_still_go_to_a_silent_replica_and_leave_no_hint() -> None:
     cluster.delay_ms = {write_replicas[1]: 40}
     for _ in range(20):
         assert isinstance(cluster.put(write_replicas[0], b"k", b"w"), PutResult)
-    cluster.world.run(NOTICED_MS / 2)
-    assert silent_at(cluster, write_replicas[0]) == [write_replicas[1]]
+    cluster.world.run(SILENCE_DETECTED_MS / 2)
+    assert silent_peers_of(cluster, write_replicas[0]) == [write_replicas[1]]
     cluster.sent.clear()
     assert isinstance(cluster.put(write_replicas[0], b"k", b"x"), PutResult)
     assert write_replicas[1] in [target for _, target, message in cluster.sent if isinstance(message, Write)]
@@ -211,7 +211,7 @@ def test_a_30_ms_pause_reroutes_a_few_reads_and_is_soon_forgotten() -> None:
     assert cluster.hints() == {}
     cluster.sent.clear()
     start_reads(cluster, 10)
-    assert sorted(reads_asked(cluster)) == [2] * 5 + [3] * 5
+    assert sorted(nodes_sent_reads(cluster)) == [2] * 5 + [3] * 5
 
 
 def test_no_peer_counts_as_silent_in_an_idle_or_uniformly_slow_cluster() -> None:
@@ -232,10 +232,10 @@ def test_a_peer_that_sends_anything_is_not_silent_however_late_its_answers_are()
     cluster.muted = {2}
     cluster.talking = {2}
     start_reads(cluster, 60)
-    assert silent_at(cluster, 1) == []
+    assert silent_peers_of(cluster, 1) == []
     cluster.talking = set()
     start_reads(cluster, 60)
-    assert silent_at(cluster, 1) == [2]
+    assert silent_peers_of(cluster, 1) == [2]
 
 
 def test_a_forwarded_get_moves_away_from_a_silent_replica_but_a_put_waits() -> None:
@@ -249,16 +249,16 @@ def test_a_forwarded_get_moves_away_from_a_silent_replica_but_a_put_waits() -> N
     cluster.muted = {first}
     begin_ms = cluster.world.now_ms
     assert isinstance(cluster.get(outsider, b"k"), GetResult)
-    assert cluster.world.now_ms - begin_ms <= NOTICED_MS + 4
-    assert silent_at(cluster, outsider) == [first]
+    assert cluster.world.now_ms - begin_ms <= SILENCE_DETECTED_MS + 4
+    assert silent_peers_of(cluster, outsider) == [first]
     assert cluster.counter("forwards") == 2
     cluster.world.run(1_000)
     first = node.peers.nearest_first(tuple(write_replicas), 0)[0]  # Puts go to the same replica as long as they can.
     cluster.muted = {first}
     replies: list[object] = []
     cluster.nodes[outsider].put(PutRequest(b"b", b"k", b"w", operation=7), replies.append)
-    cluster.world.run(2 * NOTICED_MS)
-    assert silent_at(cluster, outsider) == [first]
+    cluster.world.run(2 * SILENCE_DETECTED_MS)
+    assert silent_peers_of(cluster, outsider) == [first]
     assert (cluster.counter("forwards"), replies) == (3, []), "it may be under way at the silent one"
 
 
@@ -270,7 +270,7 @@ def test_probes_make_a_silent_peer_suspected_even_if_the_only_traffic_is_reads()
     cluster.sent.clear()
     start_reads(cluster, 2)
     cluster.world.run(1_000)
-    assert reads_asked(cluster).count(2) == 1
+    assert nodes_sent_reads(cluster).count(2) == 1
     assert 2 in cluster.nodes[1].peers.detector.suspects
     assert any(isinstance(message, Probe) for _, _, message in cluster.sent)
     cluster.muted = set()
@@ -288,7 +288,7 @@ def test_a_stall_of_the_local_event_loop_marks_no_peer_as_silent() -> None:
     cluster.muted = {2}
     start_reads(cluster, 50)
     now_ms = cluster.world.now_ms
-    node.peers._check_silence(now_ms, LATE_MS + 1)
+    node.peers._check_silence(now_ms, TIMER_LATE_MS + 1)
     assert not node.peers.detector.silent
     node.peers._check_silence(now_ms, 0.0)
     assert node.peers.detector.silent == {2: True}

@@ -19,21 +19,21 @@ from quorate.values.requests import PutRequest
 from tests.unit.exchange_cluster import stored_key
 from tests.unit.membership_cluster import KEYS, MembershipCluster
 
-LAGGARD = 3
-LEAVE = MembershipChange("leave", "n5")
-BROKEN = StorageError("EIO: input/output error")
+LAGGING_NODE = 3
+N5_LEAVES = MembershipChange("leave", "n5")
+IO_ERROR = StorageError("EIO: input/output error")
 
 
-def cluster_with_lagging_node(change: MembershipChange = LEAVE, finished: bool = False) -> MembershipCluster:
-    """Return a cluster in which `LAGGARD` reconnects just now, after missing the start of a plan, or all of it."""
+def cluster_with_lagging_node(change: MembershipChange = N5_LEAVES, finished: bool = False) -> MembershipCluster:
+    """Return a cluster in which `LAGGING_NODE` reconnects just now, after missing the start of a plan, or all of it."""
     cluster = MembershipCluster(5)
     cluster.stock()
     if change.by:
         cluster.wait_to_join(6)
-        cluster.cut_links |= {(LAGGARD, 6), (6, LAGGARD)}
+        cluster.cut_links |= {(LAGGING_NODE, 6), (6, LAGGING_NODE)}
     for number in cluster.nodes:
-        if number != LAGGARD:
-            cluster.cut(LAGGARD, number)
+        if number != LAGGING_NODE:
+            cluster.cut(LAGGING_NODE, number)
     cluster.begin(1, change)
     cluster.until_stage(Stage.READ_OLD)
     if finished:
@@ -43,7 +43,7 @@ def cluster_with_lagging_node(change: MembershipChange = LEAVE, finished: bool =
     cluster.sent.clear()
     cluster.heal(introduced=True)
     passed = [Stage.CONNECT] * bool(change.by) + [Stage.READ_OLD] + [Stage.READ_NEW, None] * finished
-    assert [cluster.nodes[number].ring().version for number in (LAGGARD, 1)] == [1, 1 + len(passed)]
+    assert [cluster.nodes[number].ring().version for number in (LAGGING_NODE, 1)] == [1, 1 + len(passed)]
     return cluster
 
 
@@ -57,14 +57,14 @@ def messages_from(cluster: MembershipCluster, number: int, kind: type[Any]) -> l
 @pytest.mark.parametrize("what", ["get", "put"])
 def test_a_coordinator_with_an_old_ring_completes_the_request_without_an_error(what: str, coordinates: bool) -> None:
     cluster = cluster_with_lagging_node()
-    keys = [key for key in KEYS if (LAGGARD in cluster.preference_list(key)[0]) == coordinates]
+    keys = [key for key in KEYS if (LAGGING_NODE in cluster.preference_list(key)[0]) == coordinates]
     answers: list[Any] = []
     for key in keys:
         if what == "get":
-            cluster.nodes[LAGGARD].get(GetRequest(b"b", key, 3), answers.append)
+            cluster.nodes[LAGGING_NODE].get(GetRequest(b"b", key, 3), answers.append)
         else:
             request = PutRequest(b"b", key, b"new", w=3)
-            cluster.nodes[LAGGARD].put(request, answers.append)
+            cluster.nodes[LAGGING_NODE].put(request, answers.append)
     cluster.world.run(1_000)
     assert len(answers) == len(keys) > 3
     for answer in answers:
@@ -75,7 +75,7 @@ def test_a_coordinator_with_an_old_ring_completes_the_request_without_an_error(w
     cluster.check_agreement()
     for key in KEYS:
         expected = [b"new"] if what == "put" and key in keys else [b"v-" + key]
-        assert cluster.read(LAGGARD, key, 2) == expected
+        assert cluster.read(LAGGING_NODE, key, 2) == expected
 
 
 @pytest.mark.extended
@@ -87,9 +87,9 @@ def test_a_request_forwarded_to_a_former_coordinator_is_routed_again(what: str) 
     answers: list[Any] = []
     for key in KEYS:
         if what == "get":
-            cluster.nodes[LAGGARD].get(GetRequest(b"b", key, 2), answers.append)
+            cluster.nodes[LAGGING_NODE].get(GetRequest(b"b", key, 2), answers.append)
         else:
-            cluster.nodes[LAGGARD].put(PutRequest(b"b", key, b"new", w=2), answers.append)
+            cluster.nodes[LAGGING_NODE].put(PutRequest(b"b", key, b"new", w=2), answers.append)
     cluster.world.run(1_000)
     replies = [message.result for _, _, message in cluster.sent if isinstance(message, ForwardReply)]
     assert any(isinstance(result, Failure) and result.kind == "stale" for result in replies)
@@ -104,16 +104,16 @@ def test_a_request_forwarded_to_a_former_coordinator_is_routed_again(what: str) 
 
 def test_a_replica_with_an_old_ring_adopts_the_new_one_before_it_answers() -> None:
     cluster = cluster_with_lagging_node()
-    key = next(key for key in KEYS if cluster.preference_list(key)[0][:2] == [1, LAGGARD])
-    engine = cluster.engines[LAGGARD]
+    key = next(key for key in KEYS if cluster.preference_list(key)[0][:2] == [1, LAGGING_NODE])
+    engine = cluster.engines[LAGGING_NODE]
     engine.held_syncs = []
     answers: list[Any] = []
     cluster.nodes[1].put(PutRequest(b"b", key, b"new", w=3), answers.append)
     cluster.nodes[1].get(GetRequest(b"b", key, 3), answers.append)
     cluster.world.run(50)
-    node = cluster.nodes[LAGGARD]
+    node = cluster.nodes[LAGGING_NODE]
     assert node.ring().version == 1 and engine.held_syncs, "the ring is there, and not durable"
-    assert messages_from(cluster, LAGGARD, WriteReply) == messages_from(cluster, LAGGARD, ReadReply) == []
+    assert messages_from(cluster, LAGGING_NODE, WriteReply) == messages_from(cluster, LAGGING_NODE, ReadReply) == []
     assert cluster.counter("requests_parked") > 0
     held, engine.held_syncs = engine.held_syncs, None
     for done in held:
@@ -121,32 +121,32 @@ def test_a_replica_with_an_old_ring_adopts_the_new_one_before_it_answers() -> No
     cluster.world.run(50)
     assert node.ring().version == 2
     assert {type(answer) for answer in answers} == {PutResult, GetResult}
-    assert all(reply.status == Status.OK for reply in messages_from(cluster, LAGGARD, WriteReply))
+    assert all(reply.status == Status.OK for reply in messages_from(cluster, LAGGING_NODE, WriteReply))
 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("where", ["write", "sync"])
 def test_a_disk_failure_while_storing_a_vote_fences_the_node(where: str) -> None:
     cluster = cluster_with_lagging_node()
-    engine = cluster.engines[LAGGARD]
+    engine = cluster.engines[LAGGING_NODE]
     if where == "write":
-        engine.failure = BROKEN
+        engine.failure = IO_ERROR
     else:
         engine.held_syncs = []
-    key = next(key for key in KEYS if LAGGARD in cluster.preference_list(key)[0][1:])
+    key = next(key for key in KEYS if LAGGING_NODE in cluster.preference_list(key)[0][1:])
     answers: list[Any] = []
     cluster.nodes[1].put(PutRequest(b"b", key, b"new", w=3), answers.append)
     cluster.world.run(20)
     for done in engine.held_syncs or []:
-        done(BROKEN)
+        done(IO_ERROR)
     cluster.world.run(20)
-    node = cluster.nodes[LAGGARD]
+    node = cluster.nodes[LAGGING_NODE]
     assert "EIO" in node.read_only_mode.reason
     assert node.ring().version == 1, "it goes by what it could write down"
-    assert messages_from(cluster, LAGGARD, WriteReply) == []
+    assert messages_from(cluster, LAGGING_NODE, WriteReply) == []
     engine.failure, engine.held_syncs = None, None
-    cluster.kill(LAGGARD)
-    cluster.join(LAGGARD)
+    cluster.kill(LAGGING_NODE)
+    cluster.join(LAGGING_NODE)
     cluster.check_agreement()
 
 
@@ -194,15 +194,15 @@ def test_requests_that_wait_for_a_ring_are_bounded_in_number_bytes_and_time(monk
 def test_requests_that_wait_for_a_ring_are_dropped_after_their_deadline() -> None:
     cluster = cluster_with_lagging_node()
     key = stored_key(cluster, KEYS[0])
-    engine = cluster.engines[LAGGARD]
+    engine = cluster.engines[LAGGING_NODE]
     engine.held_syncs = []
     stored = cluster.engines[1].data
     body = next(value for (_, place), value in stored.items() if place == key)
-    cluster.nodes[LAGGARD].on_message(1, Write(5, 100, 2, key, body, 0), 0.0)
+    cluster.nodes[LAGGING_NODE].on_message(1, Write(5, 100, 2, key, body, 0), 0.0)
     cluster.world.run(150)
     for done in engine.held_syncs:
         done(None)
     cluster.world.run(5)
-    assert cluster.nodes[LAGGARD].ring().version == 2
-    assert cluster.nodes[LAGGARD].ports.counters["expired_requests_dropped"] == 1
-    assert messages_from(cluster, LAGGARD, WriteReply) == []
+    assert cluster.nodes[LAGGING_NODE].ring().version == 2
+    assert cluster.nodes[LAGGING_NODE].ports.counters["expired_requests_dropped"] == 1
+    assert messages_from(cluster, LAGGING_NODE, WriteReply) == []

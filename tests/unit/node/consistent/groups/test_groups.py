@@ -22,7 +22,7 @@ from quorate.replica.registers.messages import Accept, Accepted, LoadAsk, Prepar
 from quorate.values.requests import PutRequest
 from tests.planted_bugs import caught
 from tests.unit.bucket_commands import records_of, restore
-from tests.unit.compat.old_cluster import migrate, stop_at, undecided_at
+from tests.unit.compat.old_cluster import migrate_members, stop_at, undecided_at
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, leaders_of, read_both_keys
 from tests.unit.small_cluster import Interceptor
 from tests.unit.transaction_cluster import TRANSFER
@@ -499,7 +499,7 @@ def a_proposal_from_before_the_upgrade_is_decided_before_it_shows():
     first = cluster.preference_list(b"x")[0][0]
     with undecided_at(cluster, first):
         cluster.client(first).call("SET", "b:x", 5)
-    migrate(cluster)
+    migrate_members(cluster)
     cluster.nodes[first].groups.take_over(cluster.nodes[first].coordinator.place(cluster.bucket_view(), b"b", b"x")[1])
     cluster.world.run(20)
     assert cluster.client(first).call("SET", "b:x", 6, "NX", "GET") == b"5"
@@ -660,7 +660,7 @@ def test_records_rewritten_by_speculative_reads_do_not_pile_up_at_the_leader():
     for key in keys:
         assert cluster.client(1).call("SET", b"b:" + key, bytes(6_000_000)) == b"OK"
     stop_at(cluster, 9)
-    migrate(cluster)
+    migrate_members(cluster)
     cluster.world.run(500)
     assert cluster.client(1).call("INCR", "b:x") == 1
     cluster.world.run(500)

@@ -17,7 +17,7 @@ from quorate.values.requests import ForwardPut
 from tests.planted_bugs import caught
 from tests.unit.node.consistent.groups.group_cluster import GROUP, group_cluster, read_both_keys
 from tests.unit.transaction_cluster import TRANSFER, rounds
-from tests.unit.user_examples import PASSWORD, SHOP
+from tests.unit.user_examples import PASSWORD, SHOP_USER
 
 MOVE = "redis.call('DECR', KEYS[1]) return redis.call('INCR', ARGV[1])"
 
@@ -126,7 +126,7 @@ def test_a_leader_that_lacks_a_script_fetches_it():
 
 def test_the_leader_applies_the_database_and_rights_of_the_client():
     cluster = busy_cluster()
-    cluster.server(2).logins.renew({"shop": SHOP})
+    cluster.server(2).logins.renew({"shop": SHOP_USER})
     shop, other = cluster.client(2), cluster.client(2)
     shop.call("AUTH", "shop", PASSWORD)
     assert shop.call("EVAL", MOVE, 1, "carts:a", "carts:b") == 1

@@ -22,13 +22,13 @@ def back_up_records(cluster: TransactionCluster, node: int) -> list[StoredRecord
     return sorted((key, unpack(key, value)[2]) for (space, key), value in stored if space == Space.DATA)
 
 
-def balances(copies: list[list[StoredRecord]]) -> list[int]:
+def restored_balances(copies: list[list[StoredRecord]]) -> list[int]:
     bodies = {split_storage_key(key)[1:]: body for key, body in merged_records(copies)}
     records = [decode_record(resolve_for_restore(name[1], bodies[name], bodies.get)) for name in sorted(bodies)]
     return [int(one.value) for record in records for one in got(record, 0, 0).siblings]
 
 
-def pause(cluster: TransactionCluster, nodes: list[int]) -> None:
+def pause_transactions(cluster: TransactionCluster, nodes: list[int]) -> None:
     for node in nodes:
         cluster.call(cluster.nodes[node].backup_pause.drain)
     for node in nodes:
@@ -41,7 +41,7 @@ def test_a_restore_resolves_a_pending_transaction_write_from_the_transactions_pr
 ) -> None:
     cluster = TransactionCluster()
     cluster.interrupt(1, step)
-    assert balances([back_up_records(cluster, node) for node in (2, 3)]) == expected
+    assert restored_balances([back_up_records(cluster, node) for node in (2, 3)]) == expected
 
 
 @pytest.mark.parametrize("delay_ms", range(0, 14, 2))
@@ -51,16 +51,16 @@ def test_no_transaction_changes_a_replica_during_the_backup_pause(delay_ms: int)
     client = cluster.client(1)
     client.send_multi(TRANSFER)
     cluster.world.run(delay_ms)
-    pause(cluster, [2, 3])
+    pause_transactions(cluster, [2, 3])
     before = [back_up_records(cluster, node) for node in (2, 3)]
     cluster.world.run(300)
-    assert balances([back_up_records(cluster, node) for node in (2, 3)]) == balances(before)
-    assert sum(balances(before)) == 0
+    assert restored_balances([back_up_records(cluster, node) for node in (2, 3)]) == restored_balances(before)
+    assert sum(restored_balances(before)) == 0
 
 
 def test_transactions_wait_for_the_backup_pause_and_other_writes_do_not() -> None:
     cluster = TransactionCluster()
-    pause(cluster, [1, 2, 3])
+    pause_transactions(cluster, [1, 2, 3])
     waiting = cluster.client(1)
     waiting.send_multi(TRANSFER)
     assert cluster.client(2).call("RPUSH", "b:list", 1) == 1
@@ -73,7 +73,7 @@ def test_transactions_wait_for_the_backup_pause_and_other_writes_do_not() -> Non
 
 def test_a_backup_pause_ends_if_it_is_not_renewed() -> None:
     cluster = TransactionCluster()
-    pause(cluster, [1, 2, 3])
+    pause_transactions(cluster, [1, 2, 3])
     cluster.world.run(BACKUP_PAUSE_LEASE_MS + 1)
     assert cluster.client(1).multi(TRANSFER) == [-3, 3]
 
@@ -81,8 +81,8 @@ def test_a_backup_pause_ends_if_it_is_not_renewed() -> None:
 def test_transactions_stay_paused_until_the_last_of_two_backups_ends() -> None:
     cluster = TransactionCluster()
     node = cluster.nodes[1]
-    pause(cluster, [1])
-    pause(cluster, [1])
+    pause_transactions(cluster, [1])
+    pause_transactions(cluster, [1])
     node.backup_pause.end()
     assert node.backup_pause.holds and node.storage.registers.frozen
     node.backup_pause.end()

@@ -127,7 +127,7 @@ def test_a_fast_coordinator_clock_does_not_expire_a_key_in_a_transaction(cluster
     assert cluster.client(ahead).multi([["SET", "b:lock", "mine", "NX"], ["GET", "b:lock"]]) == [None, b"held"]
 
 
-def incremented_around(client: Client, *commands: list[Any]) -> Any:
+def multi_between_incr_and_decr(client: Client, *commands: list[Any]) -> Any:
     return client.multi([["INCR", "b:k"], *commands, ["DECR", "b:k"]])
 
 
@@ -145,12 +145,12 @@ def test_a_multi_is_refused_if_one_of_its_commands_cannot_run_inside_the_transac
     cluster: TransactionCluster,
 ) -> None:
     client = cluster.client(1)
-    assert isinstance(incremented_around(client, ["KV.GET", "b:k"]), ReplyError)
-    assert isinstance(incremented_around(client, ["FLUSHALL"]), ReplyError)
+    assert isinstance(multi_between_incr_and_decr(client, ["KV.GET", "b:k"]), ReplyError)
+    assert isinstance(multi_between_incr_and_decr(client, ["FLUSHALL"]), ReplyError)
     client.call("WATCH", "b:k")
     assert isinstance(client.multi([["KV.PUT", "b:k", "v"]]), ReplyError)
     assert client.call("EXISTS", "b:k") == 0
-    assert incremented_around(client, ["KV.GET", "b:other"])[::2] == [1, 0]
+    assert multi_between_incr_and_decr(client, ["KV.GET", "b:other"])[::2] == [1, 0]
 
 
 def test_a_transaction_that_exceeds_a_limit_writes_nothing(

@@ -11,30 +11,30 @@ from quorate.data.workspaces.element_list import ELEMENTS_MIN
 from quorate.values.registers.register_values import RegisterValue
 from tests.unit.transaction_cluster import TransactionCluster
 
-FAMILIES = {
+COMMANDS_BY_TYPE = {
     "list": ("RPUSH k N", "LPUSH k N|LPOP k|RPOP k 2|LLEN k|LSET k 1 N|LTRIM k 1 -1|LREM k 1 N|SADD k N|LRANGE k 0 -1"),
     "hash": ("HSET k N 1", "HDEL k N N|HINCRBY k N 2|HSETNX k N x|HGET k N|EXPIRE k 99|PERSIST k|TTL k|HGETALL k"),
     "sorted set": ("ZADD k N N", "ZREM k N|ZINCRBY k 2 N|ZADD k GT N N|ZPOPMIN k|INCR k|ZRANGE k 0 -1 WITHSCORES"),
 }
 
 
-def filled(pattern: str, key: str, random: Random) -> list[Any]:
+def fill_in_template(pattern: str, key: str, random: Random) -> list[Any]:
     return [{"k": key, "N": random.randrange(4 * ELEMENTS_MIN)}.get(word, word) for word in pattern.split()]
 
 
 @pytest.mark.extended
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("family", FAMILIES)
+@pytest.mark.parametrize("family", COMMANDS_BY_TYPE)
 def test_commands_on_large_collections_behave_in_a_transaction_as_they_do_alone(family: str) -> None:
-    fill, others = FAMILIES[family][0], FAMILIES[family][1].split("|")
+    fill, others = COMMANDS_BY_TYPE[family][0], COMMANDS_BY_TYPE[family][1].split("|")
     patterns = [fill] * 2 * ELEMENTS_MIN + Random(1).choices([fill, *others], k=150)
     client, outcomes = TransactionCluster().client(1), []
     for key in ("b:alone", "b:together"):
         random = Random(2)
-        commands = [filled(pattern, key, random) for pattern in patterns]
+        commands = [fill_in_template(pattern, key, random) for pattern in patterns]
         replies = [client.call(*one) for one in commands] if key == "b:alone" else client.multi(commands)
         outcomes.append(
-            [*map(str, replies), client.call(*filled(others[-1], key, random)), client.call("TTL", key) > 0]
+            [*map(str, replies), client.call(*fill_in_template(others[-1], key, random)), client.call("TTL", key) > 0]
         )
     ttls = [at for at, pattern in enumerate(patterns) if pattern == "TTL k"]
     alone, together = ([one for at, one in enumerate(found) if at not in ttls] for found in outcomes)

@@ -16,18 +16,18 @@ from quorate.values.transactions.protocol import APPLY, COMMIT, PREPARE, CommitR
 from tests.unit.transaction_cluster import TransactionCluster, rounds
 
 KEYS = [f"b:{at:02}" for at in range(12)]
-TOO_MANY = [f"b:{at:02}" for at in range(81)]
+TOO_MANY_KEYS = [f"b:{at:02}" for at in range(81)]
 
 
-def mset(value: str, keys: list[str] = KEYS) -> list[str]:
+def mset_command(value: str, keys: list[str] = KEYS) -> list[str]:
     return ["MSET", *[word for key in keys for word in (key, value)]]
 
 
 @pytest.fixture
 def cluster(monkeypatch: pytest.MonkeyPatch) -> TransactionCluster:
     monkeypatch.setattr(limits, "ATOMIC_COMMAND_KEYS_MAX", 4)
-    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(TOO_MANY) - 1)
-    monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", len(TOO_MANY) - 1)
+    monkeypatch.setattr(limits, "ISOLATED_KEYS_MAX", len(TOO_MANY_KEYS) - 1)
+    monkeypatch.setattr(limits, "TRANSACTION_KEYS_MAX_DEFAULT", len(TOO_MANY_KEYS) - 1)
     return TransactionCluster()
 
 
@@ -44,12 +44,12 @@ def lose_every_race(cluster: TransactionCluster) -> None:
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize(("command", "after"), [(mset("new"), b"new"), (["DEL", *KEYS], None)])
+@pytest.mark.parametrize(("command", "after"), [(mset_command("new"), b"new"), (["DEL", *KEYS], None)])
 @pytest.mark.parametrize("step", [COMMIT, APPLY])
 def test_a_large_command_is_atomic_if_its_coordinator_dies(
     cluster: TransactionCluster, command: list[str], after: bytes | None, step: int
 ) -> None:
-    cluster.client(2).call(*mset("old"))
+    cluster.client(2).call(*mset_command("old"))
     kept = cluster.stop_before(1, step)
     cluster.client(1).send(command)
     cluster.run_until(lambda: bool(kept))
@@ -59,14 +59,16 @@ def test_a_large_command_is_atomic_if_its_coordinator_dies(
 
 @pytest.mark.extended
 def test_contending_large_writers_all_succeed_and_are_never_seen_in_part(cluster: TransactionCluster) -> None:
-    *_, deleted, read = rounds(cluster, 8, [mset("p")], [mset("q")], [["DEL", *KEYS]], [["MGET", *KEYS]])
+    *_, deleted, read = rounds(
+        cluster, 8, [mset_command("p")], [mset_command("q")], [["DEL", *KEYS]], [["MGET", *KEYS]]
+    )
     assert set(deleted) <= {0, len(KEYS)}
     assert all(len(set(values)) == 1 for values in read)
 
 
 @pytest.mark.slow
 def test_a_large_read_is_a_consistent_snapshot_although_a_few_keys_keep_changing(cluster: TransactionCluster) -> None:
-    cluster.client(1).call(*mset("0"))
+    cluster.client(1).call(*mset_command("0"))
     transfer = [["MULTI"], ["DECR", KEYS[0]], ["INCR", KEYS[-1]], ["EXEC"]]
     *_, read = rounds(cluster, 30, transfer, transfer, [["MGET", *KEYS]])
     assert {sum(map(int, values)) for values in read} == {0}
@@ -84,8 +86,8 @@ def test_a_slow_mset_and_the_writer_of_a_busy_key_both_succeed(cluster: Transact
         put(request, (lambda answer: scheduler.call_later(1_200, lambda: reply(answer))) if is_slow else reply)
 
     cluster.send_steps_by(1, send)
-    client, other, keys = cluster.client(1), cluster.client(2), TOO_MANY[:-1]
-    client.send(mset("new", keys))
+    client, other, keys = cluster.client(1), cluster.client(2), TOO_MANY_KEYS[:-1]
+    client.send(mset_command("new", keys))
     while not client.has_reply():
         assert other.call("SET", keys[busy], "other") == b"OK"
         cluster.world.run(50)
@@ -98,17 +100,17 @@ def test_an_mset_that_loses_every_race_writes_nothing_and_leaves_its_keys_deleta
     cluster: TransactionCluster,
 ) -> None:
     client = cluster.client(1)
-    client.call(*mset("old"))
+    client.call(*mset_command("old"))
     cluster.use_intents(1)  # In one round, an MSET has no race to lose.
     lose_every_race(cluster)
-    assert str(client.call(*mset("new"))).startswith("OVERLOADED")
+    assert str(client.call(*mset_command("new"))).startswith("OVERLOADED")
     assert b"new" not in client.call("MGET", *KEYS)
     assert client.call("DEL", *KEYS) == len(KEYS)
     assert client.call("EXISTS", *KEYS) == 0
 
 
 def test_a_transaction_step_that_a_busy_node_refuses_is_retried(cluster: TransactionCluster) -> None:
-    put, keys, refusals = cluster.nodes[1].put, TOO_MANY[:-1], [Failure("overloaded", "busy")] * 2
+    put, keys, refusals = cluster.nodes[1].put, TOO_MANY_KEYS[:-1], [Failure("overloaded", "busy")] * 2
 
     def send(request: PutRequest, reply: Any) -> None:
         if refusals and request.step is not None and request.step.action == PREPARE and request.key == b"79":
@@ -118,20 +120,20 @@ def test_a_transaction_step_that_a_busy_node_refuses_is_retried(cluster: Transac
 
     cluster.use_intents(1)
     cluster.send_steps_by(1, send)
-    assert cluster.client(1).call(*mset("new", keys)) == b"OK" and not refusals
+    assert cluster.client(1).call(*mset_command("new", keys)) == b"OK" and not refusals
     assert set(cluster.client(2).call("MGET", *keys)) == {b"new"}
 
 
 def test_an_mset_beyond_the_key_limit_is_refused_and_other_commands_keep_working(cluster: TransactionCluster) -> None:
     client = cluster.client(1)
-    client.call(*mset("old"))
-    assert isinstance(client.call(*mset("new", TOO_MANY)), ReplyError)
-    assert isinstance(client.multi([mset("new", TOO_MANY)])[0], ReplyError)
-    assert client.call("MGET", *TOO_MANY) == [b"old"] * len(KEYS) + [None] * (len(TOO_MANY) - len(KEYS))
-    assert client.call("DEL", *TOO_MANY) == len(KEYS)
+    client.call(*mset_command("old"))
+    assert isinstance(client.call(*mset_command("new", TOO_MANY_KEYS)), ReplyError)
+    assert isinstance(client.multi([mset_command("new", TOO_MANY_KEYS)])[0], ReplyError)
+    assert client.call("MGET", *TOO_MANY_KEYS) == [b"old"] * len(KEYS) + [None] * (len(TOO_MANY_KEYS) - len(KEYS))
+    assert client.call("DEL", *TOO_MANY_KEYS) == len(KEYS)
 
 
-def reserve(cluster: TransactionCluster, node: int, key: str, ticket: int) -> list[Any]:
+def reserve_key(cluster: TransactionCluster, node: int, key: str, ticket: int) -> list[Any]:
     """Reserve `key` through `node`, and return a list that will receive the reply."""
     replies: list[Any] = []
     cluster.nodes[node].transactions().reserve((b"b", key[2:].encode()), ticket, 10_000, False, replies.append)
@@ -141,12 +143,12 @@ def reserve(cluster: TransactionCluster, node: int, key: str, ticket: int) -> li
 @pytest.mark.parametrize("dies", [True, False])
 def test_a_long_held_key_reservation_ends_when_its_node_dies(cluster: TransactionCluster, dies: bool) -> None:
     for key in KEYS:
-        reserve(cluster, 1, key, 1)
+        reserve_key(cluster, 1, key, 1)
     cluster.world.run(50)
     if dies:
         cluster.kill(1)
     cluster.world.run(2_000)
-    rivals = [reserve(cluster, 2, key, 2) for key in KEYS]
+    rivals = [reserve_key(cluster, 2, key, 2) for key in KEYS]
     cluster.world.run(500)
     assert all(rivals) == dies
 
@@ -156,12 +158,12 @@ def test_a_long_held_key_reservation_ends_when_its_node_dies(cluster: Transactio
 def test_a_long_held_reservation_yields_to_a_waiting_write(
     cluster: TransactionCluster, node: int, command: Any
 ) -> None:
-    reserve(cluster, 1, KEYS[0], 2)
+    reserve_key(cluster, 1, KEYS[0], 2)
     cluster.world.run(50)
     client = cluster.client(node)
     client.send([command[0], KEYS[0], *command[1:]])
     cluster.world.run(300)
-    reserve(cluster, 2, KEYS[0], 1)
+    reserve_key(cluster, 2, KEYS[0], 1)
     assert not client.has_reply() and client.reply() in (b"OK", 1)
 
 
@@ -171,7 +173,7 @@ def test_long_lived_transaction_intents_yield_to_a_waiting_write(node: int, rese
     """The write may already have spent most of its timeout waiting for the key's reservation."""
     cluster, results = TransactionCluster(), list[Any]()
     primary, other = [PutRequest(b"b", key[2:].encode(), b"new") for key in KEYS[:2]]
-    found, held = [reserve(cluster, 1, key, 1) for key in KEYS[:2]]
+    found, held = [reserve_key(cluster, 1, key, 1) for key in KEYS[:2]]
     cluster.run_until(lambda: bool(found and held))
     primary = replace(primary, context=found[0].context, condition=IF_UNCHANGED)
     kept, client = cluster.stop_before(1, COMMIT), cluster.client(node)

@@ -18,15 +18,15 @@ from tests.unit.transaction_cluster import TransactionCluster
 pytestmark = pytest.mark.extended
 
 KEYS = [f"b:{number:03}" for number in range(270)]
-BODY = """
+INVALIDATE_TAG_LUA = """
 local names = redis.call('SMEMBERS', keys[1])
 for first = 1, #names, 100 do redis.call('DEL', unpack(names, first, math.min(first + 99, #names))) end
 return redis.call('DEL', keys[1])
 """
-INVALIDATE = ("EVAL", "local keys = KEYS " + BODY, 1, "b:tag")
-LIBRARY = f"#!lua name=cache\nredis.register_function('invalidate', function(keys) {BODY} end)"
-WAYS = {
-    "script": [INVALIDATE],
+INVALIDATE_COMMAND = ("EVAL", "local keys = KEYS " + INVALIDATE_TAG_LUA, 1, "b:tag")
+LIBRARY = f"#!lua name=cache\nredis.register_function('invalidate', function(keys) {INVALIDATE_TAG_LUA} end)"
+WAYS_TO_INVALIDATE = {
+    "script": [INVALIDATE_COMMAND],
     "function": [("FCALL", "invalidate", 1, "b:tag")],
     "MULTI": [("MULTI",), *[("DEL", key) for key in ["b:tag", *KEYS]], ("EXEC",)],
 }
@@ -39,7 +39,7 @@ def small_bounds(monkeypatch):
     monkeypatch.setattr(steps, "_ITEMS_PER_STEP", 64)
 
 
-def tagged(size=3, value="old", **options):
+def cluster_with_tagged_keys(size=3, value="old", **options):
     cluster = TransactionCluster(size, **options)
     client = cluster.client(1)
     client.send(*[("SET", key, value) for key in KEYS], ("SADD", "b:tag", *KEYS))
@@ -49,7 +49,7 @@ def tagged(size=3, value="old", **options):
     return cluster
 
 
-def count(cluster, node):
+def count_existing_keys(cluster, node):
     return cluster.client(node).call("EXISTS", "b:tag", *KEYS)
 
 
@@ -72,22 +72,22 @@ def on_step(cluster, node, action, key, event):
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize(("size", "level"), [(3, FEATURE_LEVEL_MAX), (5, FEATURE_LEVEL_MAX), (3, FEATURE_LEVEL_MIN)])
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", WAYS_TO_INVALIDATE)
 def test_a_script_deletes_all_keys_of_a_cache_tag_in_one_transaction(way, size, level):
-    cluster = tagged(size, level=level)
+    cluster = cluster_with_tagged_keys(size, level=level)
     client = cluster.client(2)
-    client.send(*WAYS[way])
+    client.send(*WAYS_TO_INVALIDATE[way])
     assert client.reply() in (1, [1] * (len(KEYS) + 1))
-    assert count(cluster, 3) == 0
+    assert count_existing_keys(cluster, 3) == 0
 
 
 @pytest.mark.sample(1)
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", WAYS_TO_INVALIDATE)
 def test_a_script_on_a_replica_reads_keys_from_the_local_copies(way):
-    cluster = tagged()
+    cluster = cluster_with_tagged_keys()
     cluster.sent.clear()
     client = cluster.client(2)
-    client.send(*WAYS[way])
+    client.send(*WAYS_TO_INVALIDATE[way])
     assert not isinstance(client.reply(), ReplyError)
     assert sum(isinstance(message, Read) for _, _, message in cluster.sent) < 10
 
@@ -96,7 +96,7 @@ def test_a_script_on_a_replica_reads_keys_from_the_local_copies(way):
 @pytest.mark.parametrize(("action", "key"), [(PREPARE, b"150"), (COMMIT, b"000"), (APPLY, b"150")])
 @pytest.mark.parametrize("dies", ["leader", "coordinator", "both"])
 def test_a_large_script_is_atomic_if_its_node_dies(dies, action, key):
-    cluster = tagged()
+    cluster = cluster_with_tagged_keys()
     leader = leader_of(cluster)
     follower, survivor = (number for number in cluster.nodes if number != leader)
     coordinator = leader if dies == "both" else follower
@@ -104,26 +104,26 @@ def test_a_large_script_is_atomic_if_its_node_dies(dies, action, key):
         cluster, coordinator, action, key, lambda: cluster.kill(leader if dies == "leader" else coordinator)
     )
     client = cluster.client(coordinator)
-    client.send(INVALIDATE)
+    client.send(INVALIDATE_COMMAND)
     cluster.run_until(lambda: not events)
     if dies == "leader":
         assert client.reply() == 1
     cluster.run_until(lambda: not any(one.intent for one in cluster.pending()), 20_000)
     outcomes = {PREPARE: [len(KEYS) + 1], COMMIT: [0, len(KEYS) + 1], APPLY: [0]}
-    assert count(cluster, survivor) in ([0] if dies == "leader" else outcomes[action])
+    assert count_existing_keys(cluster, survivor) in ([0] if dies == "leader" else outcomes[action])
 
 
 def test_transaction_recovery_does_not_query_the_primary_key_for_each_intent(monkeypatch):
-    cluster, asked, send = tagged(), [], steps.send
+    cluster, asked, send = cluster_with_tagged_keys(), [], steps.send
     events = on_step(cluster, 2, APPLY, b"001", lambda: cluster.kill(2))
     monkeypatch.setattr(steps, "send", lambda node, put: asked.append(put.step.action) or send(node, put))
-    cluster.client(2).send(INVALIDATE)
+    cluster.client(2).send(INVALIDATE_COMMAND)
     cluster.run_until(lambda: not events and not any(one.intent for one in cluster.pending()), 20_000)
     assert 0 < asked.count(CHECK) + asked.count(ABORT) <= 2 * limits.FAN_OUT_REQUESTS_MAX
 
 
 def test_a_write_that_races_with_a_large_script_is_not_lost():
-    cluster = tagged()
+    cluster = cluster_with_tagged_keys()
     script = "for number = 0, 269 do redis.call('APPEND', string.format('b:%03d', number), '+') end"
     other, client = cluster.client(3), cluster.client(2)
     events = on_step(cluster, 2, PREPARE, b"001", lambda: other.send(("SET", KEYS[-1], "new")))
@@ -132,7 +132,7 @@ def test_a_write_that_races_with_a_large_script_is_not_lost():
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize("way", WAYS)
+@pytest.mark.parametrize("way", WAYS_TO_INVALIDATE)
 @pytest.mark.parametrize(
     ("setting", "keys_max", "bytes_max"),
     [("transaction_keys_max", len(KEYS), 1 << 20), ("transaction_bytes_max", 1_000, 200_000)],
@@ -140,16 +140,16 @@ def test_a_write_that_races_with_a_large_script_is_not_lost():
 def test_a_script_beyond_a_limit_is_refused_without_reads_and_the_error_names_the_setting(
     way, setting, keys_max, bytes_max
 ):
-    cluster = tagged(value="x" * 1_000)
+    cluster = cluster_with_tagged_keys(value="x" * 1_000)
     cluster.server(2).database.limit_transactions(keys_max, bytes_max)
     cluster.sent.clear()
     client = cluster.client(2)
-    client.send(*WAYS[way])
+    client.send(*WAYS_TO_INVALIDATE[way])
     assert setting in str(client.reply())
     assert sum(isinstance(message, Read) for _, _, message in cluster.sent) < 10
-    assert not cluster.pending() and count(cluster, 1) == len(KEYS) + 1
+    assert not cluster.pending() and count_existing_keys(cluster, 1) == len(KEYS) + 1
     cluster.server(2).database.limit_transactions(len(KEYS) + 1, 1 << 20)
-    client.send(*WAYS[way])
+    client.send(*WAYS_TO_INVALIDATE[way])
     assert not isinstance(client.reply(), ReplyError)
 
 
@@ -187,7 +187,7 @@ def slow_down(cluster, node, monkeypatch):
     cluster.send_steps_by(node, send)
 
 
-MOVE = """
+MOVE_JOBS_SCRIPT = """
 for _ = 1, 1000 do end
 local jobs = redis.call('ZRANGEBYSCORE', KEYS[1], 0, 0)
 redis.call('ZREMRANGEBYRANK', KEYS[1], 0, #jobs - 1)
@@ -204,7 +204,7 @@ def test_a_long_script_and_the_steady_writers_of_its_keys_all_succeed(queue, siz
     client, producers, added = cluster.client(2), [cluster.client(node) for node in cluster.nodes], 0
     client.call("ZADD", "b:delayed", *[word for key in KEYS for word in (0, key)])
     slow_down(cluster, 2, monkeypatch)
-    client.send(("EVAL", MOVE, 2, "b:delayed", queue))
+    client.send(("EVAL", MOVE_JOBS_SCRIPT, 2, "b:delayed", queue))
     while not client.has_reply():
         added += 1
         producers[added % size].send(("ZADD", "b:delayed", 1, added))
@@ -217,10 +217,10 @@ def test_a_long_script_and_the_steady_writers_of_its_keys_all_succeed(queue, siz
 
 @pytest.mark.sources
 def test_a_script_whose_undeclared_keys_keep_changing_succeeds(monkeypatch):
-    cluster = tagged()
+    cluster = cluster_with_tagged_keys()
     client, writer, number = cluster.client(2), cluster.client(3), 0
     slow_down(cluster, 2, monkeypatch)
-    client.send(INVALIDATE)
+    client.send(INVALIDATE_COMMAND)
     while not client.has_reply():
         number += 1
         writer.send(("APPEND", KEYS[-1 - number % 50], "+"))
@@ -247,7 +247,7 @@ def test_a_write_waits_for_a_non_preemptible_lock_until_its_holder_dies(write):
 
 
 def test_the_intents_of_a_failed_attempt_do_not_block_the_next_attempt():
-    cluster = tagged()
+    cluster = cluster_with_tagged_keys()
     put, outage = cluster.nodes[2].put, []
 
     def send(request, reply):
@@ -259,9 +259,9 @@ def test_the_intents_of_a_failed_attempt_do_not_block_the_next_attempt():
             put(request, reply)
 
     cluster.send_steps_by(2, send)
-    assert isinstance(cluster.client(2).call(*INVALIDATE), ReplyError)
+    assert isinstance(cluster.client(2).call(*INVALIDATE_COMMAND), ReplyError)
     cluster.world.run(3_000)
-    assert cluster.client(3).call(*INVALIDATE) == 1
+    assert cluster.client(3).call(*INVALIDATE_COMMAND) == 1
 
 
 @pytest.mark.parametrize("way", ["script", "MULTI"])

@@ -14,7 +14,7 @@ from tests.planted_bugs import caught
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 NOTHING, BOTH = [None, None], [b"-3", b"3"]
-STEPS = [(PREPARE, NOTHING), (COMMIT, NOTHING), (APPLY, BOTH), (FORGET, BOTH)]
+STEPS_WITH_OUTCOMES = [(PREPARE, NOTHING), (COMMIT, NOTHING), (APPLY, BOTH), (FORGET, BOTH)]
 
 
 @pytest.fixture
@@ -23,7 +23,7 @@ def cluster() -> TransactionCluster:
 
 
 @pytest.mark.parametrize("coordinator", [1, 2, 3])
-@pytest.mark.parametrize(("step", "values"), STEPS)
+@pytest.mark.parametrize(("step", "values"), STEPS_WITH_OUTCOMES)
 def test_the_keys_of_a_dead_coordinator_are_usable_immediately(
     cluster: TransactionCluster, coordinator: int, step: int, values: list[Any]
 ) -> None:
@@ -34,7 +34,7 @@ def test_the_keys_of_a_dead_coordinator_are_usable_immediately(
     assert cluster.world.now_ms - began_ms < 500
 
 
-@pytest.mark.parametrize(("step", "values"), STEPS)
+@pytest.mark.parametrize(("step", "values"), STEPS_WITH_OUTCOMES)
 def test_intents_and_commit_records_are_cleaned_up_in_the_background(
     cluster: TransactionCluster, step: int, values: list[Any]
 ) -> None:
@@ -136,7 +136,7 @@ def test_a_committed_write_to_a_hash_keeps_the_ttl_that_its_transaction_read(clu
 
 @pytest.mark.sample(2)
 @pytest.mark.parametrize("bucket", ["b", "c"])
-@pytest.mark.parametrize(("step", "values"), STEPS[1:3])
+@pytest.mark.parametrize(("step", "values"), STEPS_WITH_OUTCOMES[1:3])
 def test_a_bucket_conversion_finishes_open_transactions_first(
     cluster: TransactionCluster, bucket: str, step: int, values: list[Any]
 ) -> None:

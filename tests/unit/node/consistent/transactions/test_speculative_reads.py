@@ -22,7 +22,7 @@ from tests.unit.fake_store import FakeClock
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
 
-def appended(cluster):
+def appended_log_entries(cluster):
     """The entries with writes that the leader has sent to one follower."""
     accepts = [message for _, target, message in cluster.sent if target == 2 and isinstance(message, Accept)]
     return [entry for message in accepts for entry in message.entries if entry.records]
@@ -38,7 +38,7 @@ def test_repeating_a_transaction_on_two_keys_takes_three_log_entries_and_no_read
     assert client.multi(TRANSFER) == [-6, 6]
     cluster.world.run(100)
     sent = Counter(type(message) for _, _, message in cluster.sent)
-    assert (sent[Read], sent[Prepare], len(appended(cluster))) == (0, 0, 3)
+    assert (sent[Read], sent[Prepare], len(appended_log_entries(cluster))) == (0, 0, 3)
     cluster.world.run(FORGET_AFTER_MS + 1_000)
     assert not cluster.pending()
 
@@ -53,7 +53,7 @@ def test_each_repeated_transaction_syncs_twice_and_leaves_one_commit_record() ->
     for _ in range(5):
         client.multi(TRANSFER)
         cluster.world.run(100)
-    synced = Counter(entry.needs_sync for entry in appended(cluster))
+    synced = Counter(entry.needs_sync for entry in appended_log_entries(cluster))
     assert synced == {True: 5 * 2, False: 5}
     assert [len(pending.commit_records) for pending in cluster.pending()] == [1, 1, 1]
 
@@ -67,7 +67,7 @@ def test_only_a_transaction_that_pops_stores_a_completion_record(command: str) -
     cluster.sent.clear()
     client.multi([*TRANSFER, (command, "b:jobs")])
     cluster.world.run(100)
-    records = [decode_register(body) for entry in appended(cluster) for body in entry.records.values()]
+    records = [decode_register(body) for entry in appended_log_entries(cluster) for body in entry.records.values()]
     committed = [record for record in records if record.pending is not None and record.pending.commit_records]
     results = [one for record in committed for sender in record.senders for one in sender.results if one.attempt]
     assert committed and bool(results) == (command == "LPOP")

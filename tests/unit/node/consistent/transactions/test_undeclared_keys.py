@@ -8,14 +8,14 @@ from quorate.base import limits
 from quorate.dynamo.quorum.messages import Read
 from tests.unit.transaction_cluster import TRANSFER, TransactionCluster
 
-_SUM = """
+_SUM_SCRIPT = """
 local sum = tonumber(redis.call('GET', KEYS[1]))
 for number = 1, tonumber(ARGV[1]) do assert(redis.call('GET', 'b:' .. number)) end
 sum = sum + redis.call('GET', 'c:y')
 if ARGV[2] == 'writes' then redis.call('SET', 'b:sum', sum) end
 return sum
 """
-_NUMBERS = [("SET", f"b:{number}", 1) for number in range(1, 41)]
+_SET_NUMBER_COMMANDS = [("SET", f"b:{number}", 1) for number in range(1, 41)]
 """Commands that store numbers. Without speculative reads, each of their keys makes the script run again."""
 
 
@@ -24,10 +24,10 @@ def test_each_undeclared_key_is_read_once() -> None:
     cluster.run_here(1)
     cluster.nodes[1].transactions().read_speculatively = lambda key: None  # This makes each read a message.
     client = cluster.client(1)
-    client.multi([*TRANSFER, *_NUMBERS])
+    client.multi([*TRANSFER, *_SET_NUMBER_COMMANDS])
     cluster.world.run(2_000)
     cluster.sent.clear()
-    assert client.call("EVAL", _SUM, 1, "b:x", 20, "writes") == 0
+    assert client.call("EVAL", _SUM_SCRIPT, 1, "b:x", 20, "writes") == 0
     assert sum(isinstance(message, Read) for _, _, message in cluster.sent) == 20 + 3
 
 
@@ -37,12 +37,12 @@ def test_each_undeclared_key_is_read_once() -> None:
 def test_a_rerun_script_never_sees_part_of_a_concurrent_transaction(kind: str) -> None:
     cluster = TransactionCluster()
     client, other = cluster.client(1), cluster.client(2)
-    other.multi([*TRANSFER, *_NUMBERS])
+    other.multi([*TRANSFER, *_SET_NUMBER_COMMANDS])
     cluster.world.run(2_000)
     # Node 1 has to ask the other nodes for each key, which takes time.
     cluster.run_here(1)
     cluster.nodes[1].transactions().read_speculatively = lambda key: None
-    client.send(("EVAL", _SUM, 1, "b:x", 40, kind))
+    client.send(("EVAL", _SUM_SCRIPT, 1, "b:x", 40, kind))
     cluster.world.run(10)
     assert other.multi(TRANSFER) == [-6, 6]
     assert not client.has_reply()

@@ -14,25 +14,25 @@ from quorate.dynamo.versions.record import EMPTY_CONTEXT
 from quorate.interface.store import MembershipChange
 from quorate.values.transactions.protocol import APPLY
 from tests.unit.cluster_client import ClusterClient, call, server_of
-from tests.unit.indexed_bucket import KEYS, change_something, create, fill, put, rows
+from tests.unit.indexed_bucket import KEYS, change_something, create_index, fill_bucket, index_rows, put
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import FakeTransport, Session, command, parse_replies
 from tests.unit.transaction_cluster import TransactionCluster
 from tests.unit.user_examples import PASSWORD, user
 
 
-def turn_on(cluster: MembershipCluster) -> None:
+def enable_feed(cluster: MembershipCluster) -> None:
     assert isinstance(call(cluster, "KV.FEED", "ON", "b"), bytes)
     cluster.world.run(500)
 
 
-class Reader:
+class FeedReader:
     """Keeps a copy of bucket b."""
 
     def __init__(self, cluster: MembershipCluster, cursor: str = "") -> None:
         self.cluster, self.cursor = cluster, cursor
         self.bucket_copy: dict[str, list[bytes]] = {}
-        self.events: dict[str, str] = {}
+        self.last_event_by_key: dict[str, str] = {}
 
     def page(self, node: int = 1, limit: int = 7) -> Any:
         """Read one page of the feed. Returns whether more changes are waiting, or the error."""
@@ -42,18 +42,18 @@ class Reader:
         assert len(reply[1]) <= limit
         self.cursor = reply[0].decode()
         for key, event, (_, siblings) in reply[1]:
-            self.events[key.decode()] = event.decode()
+            self.last_event_by_key[key.decode()] = event.decode()
             self.bucket_copy[key.decode()] = [sibling[0] for sibling in siblings]
         return reply[2]
 
     def catch_up(self, node: int = 1) -> dict[str, str]:
         """Read the feed to its end, and return the last event of each key that has changed."""
-        self.events = {}
+        self.last_event_by_key = {}
         for _ in range(100):
             more = self.page(node)
             assert isinstance(more, int), more
             if not more:
-                return self.events
+                return self.last_event_by_key
         raise AssertionError("the feed does not end")
 
 
@@ -79,7 +79,7 @@ def test_replaying_a_feed_rebuilds_the_bucket_despite_kills_partitions_and_a_joi
         options=NodeOptions(page_fanout=2),
         regions=["eu", "us"][:regions],
     )
-    reader = Reader(cluster)
+    reader = FeedReader(cluster)
 
     def work() -> None:
         for _ in range(12):
@@ -93,8 +93,8 @@ def test_replaying_a_feed_rebuilds_the_bucket_despite_kills_partitions_and_a_joi
         for key in KEYS:
             assert reader.bucket_copy.get(key, []) == [row[0] for row in call(cluster, "KV.GET", f"b:{key}")[1]], key
 
-    fill(cluster)
-    turn_on(cluster)
+    fill_bucket(cluster)
+    enable_feed(cluster)
     work()
     cluster.kill(3)
     work()
@@ -118,9 +118,9 @@ def test_replaying_a_feed_rebuilds_the_bucket_despite_kills_partitions_and_a_joi
 
 def test_a_feed_reader_misses_no_new_change_after_a_member_was_restored_to_an_older_state() -> None:
     cluster = MembershipCluster(1)
-    turn_on(cluster)
-    reader, earlier = Reader(cluster), dict(cluster.engines[1].data)
-    fill(cluster)
+    enable_feed(cluster)
+    reader, earlier = FeedReader(cluster), dict(cluster.engines[1].data)
+    fill_bucket(cluster)
     reader.catch_up()
     cluster.kill(1)
     cluster.set_back(1, earlier, machine_restarts=True)
@@ -132,9 +132,9 @@ def test_a_feed_reader_misses_no_new_change_after_a_member_was_restored_to_an_ol
 
 def test_a_feed_cursor_from_now_omits_earlier_changes_even_after_a_restart() -> None:
     cluster = MembershipCluster()
-    fill(cluster)
-    turn_on(cluster)
-    reader = Reader(cluster, "now")
+    fill_bucket(cluster)
+    enable_feed(cluster)
+    reader = FeedReader(cluster, "now")
     assert reader.catch_up() == {}
     cluster.kill(2)
     cluster.come_back(2)
@@ -145,8 +145,8 @@ def test_a_feed_cursor_from_now_omits_earlier_changes_even_after_a_restart() -> 
 
 def test_the_expiry_of_each_sibling_appears_in_the_feed() -> None:
     cluster = MembershipCluster(1)
-    turn_on(cluster)
-    reader = Reader(cluster)
+    enable_feed(cluster)
+    reader = FeedReader(cluster)
     for seconds in (1, 2):
         cluster.put(1, b"k", b"%d" % seconds, EMPTY_CONTEXT, ttl_ms=1_000 * seconds)
     for event, values in (("set", [b"1", b"2"]), ("set", [b"2"]), ("expired", [])):
@@ -156,8 +156,8 @@ def test_the_expiry_of_each_sibling_appears_in_the_feed() -> None:
 
 def test_a_committed_transaction_is_listed_although_its_coordinator_died() -> None:
     cluster = TransactionCluster()
-    turn_on(cluster)
-    reader = Reader(cluster)
+    enable_feed(cluster)
+    reader = FeedReader(cluster)
     cluster.interrupt(1, APPLY, [("SET", "b:x", 1), ("SET", "b:y", 2)])
     cluster.run_until(lambda: not cluster.pending(), 60_000)
     assert reader.catch_up(2) == {"x": "set", "y": "set"}
@@ -165,39 +165,39 @@ def test_a_committed_transaction_is_listed_although_its_coordinator_died() -> No
 
 def test_a_delete_stays_in_the_feed_after_its_tombstone_is_collected_and_is_then_cleaned_up() -> None:
     cluster = MembershipCluster(1, options=NodeOptions(grace_ms=20_000, sweep_interval_ms=1_000, collect_quiet_ms=100))
-    turn_on(cluster)
-    old, empty = Reader(cluster), len(rows(cluster))
+    enable_feed(cluster)
+    old, empty = FeedReader(cluster), len(index_rows(cluster))
     put(cluster, "k", 1)
     old.catch_up()
     call(cluster, "DEL", "b:k")
     cluster.run_until(lambda: cluster.bodies(b"k") == [None], "the tombstone is removed", step_ms=500)
-    assert Reader(cluster).catch_up() == {"k": "del"}
+    assert FeedReader(cluster).catch_up() == {"k": "del"}
     assert "too old" in str(old.page())
-    cluster.run_until(lambda: len(rows(cluster)) == empty, "the entry is removed", step_ms=500)
+    cluster.run_until(lambda: len(index_rows(cluster)) == empty, "the entry is removed", step_ms=500)
 
 
 def test_invalid_or_outdated_cursors_are_refused() -> None:
     cluster = MembershipCluster()
-    assert isinstance(Reader(cluster).page(), ReplyError)
+    assert isinstance(FeedReader(cluster).page(), ReplyError)
     for commands in ([("KV.DROP", "b")], [("KV.FEED", "OFF", "b"), ("KV.FEED", "ON", "b")]):
-        turn_on(cluster)
-        reader = Reader(cluster)
+        enable_feed(cluster)
+        reader = FeedReader(cluster)
         reader.catch_up()
-        assert isinstance(Reader(cluster, "A" + reader.cursor[1:]).page(), ReplyError)
+        assert isinstance(FeedReader(cluster, "A" + reader.cursor[1:]).page(), ReplyError)
         for one in commands:
             call(cluster, *one)
         cluster.world.run(500)
         assert isinstance(reader.page(), ReplyError)
-        assert Reader(cluster).page() == 0
+        assert FeedReader(cluster).page() == 0
     cluster.kill(2)
     cluster.kill(3)
-    assert isinstance(Reader(cluster).page(), ReplyError)
+    assert isinstance(FeedReader(cluster).page(), ReplyError)
 
 
 @pytest.mark.parametrize("conflicts", ["siblings", "none"])
 def test_each_change_and_expiry_is_notified_once(conflicts: Any) -> None:
     cluster = MembershipCluster(defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
-    turn_on(cluster)
+    enable_feed(cluster)
     server, transport = server_of(cluster, 2), FakeTransport()
     connection = server.connect()
     connection.connection_made(transport)
@@ -211,13 +211,13 @@ def test_each_change_and_expiry_is_notified_once(conflicts: Any) -> None:
     assert messages == [b"set", b"del", b"set", b"expired", b"b:k"]
     connection.data_received(command("UNSUBSCRIBE"))
     cluster.world.run(500)
-    assert not server.subscriptions.to_keyspace
+    assert not server.subscriptions.keyspace_count
 
 
 def test_a_user_learns_nothing_of_a_bucket_that_it_may_not_read() -> None:
     cluster = MembershipCluster(1)
-    create(cluster)
-    turn_on(cluster)
+    create_index(cluster)
+    enable_feed(cluster)
     server, received = server_of(cluster, 1), {}
     server.logins.renew({"in": user(read=("b", "__key*")), "out": user(read=("c", "__key*"))})
     for name in ("in", "out"):

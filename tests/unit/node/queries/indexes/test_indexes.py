@@ -19,16 +19,25 @@ from quorate.dynamo.requests import GetResult
 from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import MembershipChange
 from quorate.node.queries.indexes import entries, lookup
-from quorate.node.queries.indexes.builds import STATES
+from quorate.node.queries.indexes.builds import STATE_KEY_PREFIX
 from quorate.values.requests import PutRequest
 from quorate.values.transactions.protocol import APPLY, COMMIT
 from tests.unit.cluster_client import call
-from tests.unit.indexed_bucket import KEYS, change_something, create, fill, list_indexes, put, rows, until_ready
+from tests.unit.indexed_bucket import (
+    KEYS,
+    change_something,
+    create_index,
+    fill_bucket,
+    index_rows,
+    list_indexes,
+    put,
+    until_ready,
+)
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.transaction_cluster import TransactionCluster
 
 
-def query(cluster: MembershipCluster, *options: Any, node: int = 1) -> list[str]:
+def query_all_pages(cluster: MembershipCluster, *options: Any, node: int = 1) -> list[str]:
     keys, cursor = [], ""
     while True:
         page = call(cluster, "KV.QUERY", "b", "n", *options, "CURSOR", cursor, node=node)
@@ -38,7 +47,7 @@ def query(cluster: MembershipCluster, *options: Any, node: int = 1) -> list[str]
             return keys
 
 
-def scan(cluster: MembershipCluster) -> list[tuple[int, str]]:
+def expected_index_entries(cluster: MembershipCluster) -> list[tuple[int, str]]:
     """What the index should hold, from a read of every key."""
     found = set()
     for key in KEYS:
@@ -80,11 +89,11 @@ def test_an_index_matches_a_full_scan_despite_node_kills_partitions_and_a_join(
 
     def check() -> None:
         cluster.world.run(3_000)
-        expected, node = scan(cluster), rng.choice(cluster.running())
+        expected, node = expected_index_entries(cluster), rng.choice(cluster.running())
         assert expected
-        assert query(cluster, "LIMIT", 5, node=node) == [key for _, key in expected]
+        assert query_all_pages(cluster, "LIMIT", 5, node=node) == [key for _, key in expected]
         within = [key for number, key in reversed(expected) if 0 <= number < 7]
-        assert query(cluster, "FROM", 0, "TO", 7, "REV", "LIMIT", 3, node=node) == within
+        assert query_all_pages(cluster, "FROM", 0, "TO", 7, "REV", "LIMIT", 3, node=node) == within
 
     work()
     cluster.kill(3)  # It learns of the index when it returns.
@@ -111,14 +120,14 @@ def test_an_index_matches_a_full_scan_despite_node_kills_partitions_and_a_join(
 
 def test_a_query_sees_each_acknowledged_write_and_no_outdated_entry() -> None:
     cluster = MembershipCluster(defaults=BucketProperties(strict=True))
-    create(cluster)
+    create_index(cluster)
     put(cluster, "k", 1)
     cluster.kill(3)
     put(cluster, "k", 2)
     cluster.kill(1)
     cluster.come_back(3)
-    assert query(cluster, "EQ", 1, node=3) == []
-    assert query(cluster, "EQ", 2, node=3) == ["k"]
+    assert query_all_pages(cluster, "EQ", 1, node=3) == []
+    assert query_all_pages(cluster, "EQ", 2, node=3) == ["k"]
     cluster.kill(2)
     assert isinstance(call(cluster, "KV.QUERY", "b", "n", node=3), ReplyError)
 
@@ -131,19 +140,19 @@ def test_an_index_query_returns_a_key_whose_indexed_value_moves_backwards_betwee
     monkeypatch.setattr(entries, "KEPT_BYTES_MAX", remembered_bytes)
     monkeypatch.setattr(lookup, "SPARE_ENTRIES", -98)  # Each listing has at most three entries.
     cluster = MembershipCluster(3)
-    create(cluster)
+    create_index(cluster)
     for number, key in enumerate(KEYS[:5], start=1):
         put(cluster, key, number)
     cluster.world.run(2_000)
-    page, moved = lookup.Lookup.page, []
+    page, moved = lookup.IndexLookup.page, []
 
-    async def page_after_a_move(self: lookup.Lookup, request: Any) -> Any:
+    async def page_after_a_move(self: lookup.IndexLookup, request: Any) -> Any:
         if request.age_ms and not moved:
             write = PutRequest(b"b", KEYS[4].encode(), b'{"n": 0}', w=3)
             moved.append(await Wait(partial(cluster.nodes[2].put, write)))
         return await page(self, replace(request, limit=101))
 
-    monkeypatch.setattr(lookup.Lookup, "page", page_after_a_move)
+    monkeypatch.setattr(lookup.IndexLookup, "page", page_after_a_move)
     cursor, keys = call(cluster, "KV.QUERY", "b", "n", "FROM", 0)
     expected = [KEYS[4], *KEYS[:4]] if remembered_bytes else KEYS[:3]
     assert ([key.decode() for key in keys], bool(cursor)) == (expected, not remembered_bytes)
@@ -153,7 +162,7 @@ def test_an_index_query_returns_a_key_whose_indexed_value_moves_backwards_betwee
 def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(paged_reads, "ONE_VALUE_BYTES_MAX", 10)
     cluster = MembershipCluster(3, options=NodeOptions(page_fanout=2))
-    create(cluster)
+    create_index(cluster)
     call(cluster, "HSET", "b:large", "n", 1, *[part for field in range(20) for part in (field, "x")])
     put(cluster, "small", 2)
     _, found = call(cluster, "KV.QUERY", "b", "n", "FROM", 0, "VALUES")
@@ -162,70 +171,73 @@ def test_a_hash_that_is_too_large_to_send_does_not_end_a_query(monkeypatch: pyte
 
 def test_a_query_removes_index_entries_of_expired_keys_and_a_new_write_restores_them() -> None:
     cluster = MembershipCluster(3)
-    create(cluster)
+    create_index(cluster)
     for number, key in enumerate(KEYS):
         put(cluster, key, number, "PX", 3_600_000 if number >= 20 else 1_000)
     cluster.world.run(2_000)
-    before = len(rows(cluster))
+    before = len(index_rows(cluster))
     for _ in range(2):
-        assert query(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
-        assert len(rows(cluster)) < before // 3
+        assert query_all_pages(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
+        assert len(index_rows(cluster)) < before // 3
     put(cluster, KEYS[10], 10)
-    assert query(cluster, "FROM", 0, "LIMIT", 2) == [KEYS[10], *KEYS[20:]]
+    assert query_all_pages(cluster, "FROM", 0, "LIMIT", 2) == [KEYS[10], *KEYS[20:]]
 
 
 def test_keys_return_to_the_index_after_a_fast_clock_is_corrected() -> None:
     cluster = MembershipCluster(1)
-    create(cluster)
+    create_index(cluster)
     for number, key in enumerate(KEYS):
         put(cluster, key, number, "EX", 9_000 if number >= 20 else 600)
     cluster.world.run(5_000)
     cluster.wait(hours=1)
-    assert query(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
+    assert query_all_pages(cluster, "FROM", 0, "LIMIT", 2) == KEYS[20:]
     cluster.kill(1)
     cluster.wait(hours=-1)
     cluster.come_back(1)
     cluster.world.run(5_000)
     assert "being built" in str(call(cluster, "KV.QUERY", "b", "n", "FROM", 0))
     until_ready(cluster)
-    assert query(cluster, "FROM", 0) == KEYS
+    assert query_all_pages(cluster, "FROM", 0) == KEYS
 
 
 def test_a_field_of_a_paged_hash_is_indexed() -> None:
     cluster = MembershipCluster(4, options=NodeOptions(page_fanout=2))
     call(cluster, "HSET", "b:k", "n", 1, *range(200))
-    create(cluster)
+    create_index(cluster)
     call(cluster, "HINCRBY", "b:k", "n", 2)
     found = cluster.get(1, b"k")
     assert isinstance(found, GetResult) and found.collection is not None and found.collection.is_paged
     for node in cluster.nodes:
-        assert (query(cluster, "EQ", 1, node=node), query(cluster, "EQ", 3, node=node)) == ([], ["k"])
+        assert (query_all_pages(cluster, "EQ", 1, node=node), query_all_pages(cluster, "EQ", 3, node=node)) == (
+            [],
+            ["k"],
+        )
 
 
 def test_an_index_lists_a_key_under_the_term_of_each_sibling() -> None:
     cluster = MembershipCluster()
-    create(cluster)
+    create_index(cluster)
     for number in (1, 2):
         call(cluster, "KV.PUT", "b:k", json.dumps({"n": number}), "CTX", "")
-    assert query(cluster, "EQ", 1) == query(cluster, "EQ", 2) == ["k"]
+    assert query_all_pages(cluster, "EQ", 1) == query_all_pages(cluster, "EQ", 2) == ["k"]
 
 
 @pytest.mark.parametrize(("step", "shown"), [(COMMIT, 1), (APPLY, 2)])
 def test_a_query_sees_an_interrupted_transaction_whole_or_not_at_all(step: int, shown: int) -> None:
     cluster = TransactionCluster()
-    create(cluster)
+    create_index(cluster)
     for key in "xy":
         put(cluster, key, 1)
     call(cluster, "HSET", "b:z", "n", 1)
     commands = [("SET", "b:x", '{"n": 2}'), ("SET", "b:y", '{"n": 2}'), ("HINCRBY", "b:z", "n", 1)]
     cluster.interrupt(1, step, commands)
-    assert query(cluster, "EQ", shown, node=2) == ["x", "y", "z"]
-    assert query(cluster, "EQ", 3 - shown, node=2) == []
+    assert query_all_pages(cluster, "EQ", shown, node=2) == ["x", "y", "z"]
+    assert query_all_pages(cluster, "EQ", 3 - shown, node=2) == []
 
 
 def test_an_index_refuses_queries_during_its_backfill_and_resumes_it_after_a_kill() -> None:
     cluster = MembershipCluster(1, partitions=256)
-    fill(cluster)
+    fill_bucket(cluster)
     node = cluster.nodes[1]
     node.ports.tasks["index-build"].stop()
     call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
@@ -234,53 +246,53 @@ def test_an_index_refuses_queries_during_its_backfill_and_resumes_it_after_a_kil
     cluster.kill(1)
     cluster.boot(1)
     until_ready(cluster)
-    assert query(cluster) == KEYS
+    assert query_all_pages(cluster) == KEYS
 
 
 def test_a_store_that_was_rebuilt_builds_its_indexes_again() -> None:
     cluster = MembershipCluster(1)
-    create(cluster)
-    fill(cluster)
-    before, lost = len(rows(cluster)), rows(cluster)[::3]
+    create_index(cluster)
+    fill_bucket(cluster)
+    before, lost = len(index_rows(cluster)), index_rows(cluster)[::3]
     cluster.kill(1)
     cluster.set_back(1, {at: row for at, row in cluster.engines[1].data.items() if at[1] not in lost}, False)
     cluster.boot(1)
     cluster.world.run(10_000)
-    assert query(cluster) == KEYS
-    assert len(rows(cluster)) == before
+    assert query_all_pages(cluster) == KEYS
+    assert len(index_rows(cluster)) == before
 
 
 def test_an_index_follows_loads_and_rollbacks_and_refuses_older_cursors() -> None:
     cluster = MembershipCluster()
-    fill(cluster)
+    fill_bucket(cluster)
     swap = partial(call, cluster, "KV.SWAP")
     staged = json.loads(swap("STAGE", "b"))["staged"]
     cluster.call(partial(cluster.nodes[1].put, PutRequest(stored_bucket(b"b", staged), b"new", b'{"n": 1}')))
-    create(cluster)
+    create_index(cluster)
     cursor = call(cluster, "KV.QUERY", "b", "n", "LIMIT", 2)[0].decode()
     assert isinstance(call(cluster, "KV.QUERY", "b", "n", "REV", "CURSOR", cursor), ReplyError)
     swap("COMMIT", "b", staged)
-    assert query(cluster) == ["new"]
+    assert query_all_pages(cluster) == ["new"]
     assert isinstance(call(cluster, "KV.QUERY", "b", "n", "CURSOR", cursor), ReplyError)
     swap("ROLLBACK", "b")
-    assert query(cluster) == KEYS
+    assert query_all_pages(cluster) == KEYS
 
 
 @pytest.mark.parametrize("command", [("KV.INDEX", "DROP", "b", "n"), ("KV.DROP", "b")])
 def test_no_index_rows_are_left_behind(command: tuple[str, ...]) -> None:
     cluster = MembershipCluster()
-    create(cluster)
-    fill(cluster)
-    assert len(rows(cluster)) == 2 * 3 * len(KEYS)
+    create_index(cluster)
+    fill_bucket(cluster)
+    assert len(index_rows(cluster)) == 2 * 3 * len(KEYS)
     call(cluster, *command)
-    cluster.run_until(lambda: not rows(cluster), "the rows are removed")
-    assert bool(rows(cluster, STATES)) == (command[0] == "KV.DROP")
+    cluster.run_until(lambda: not index_rows(cluster), "the rows are removed")
+    assert bool(index_rows(cluster, STATE_KEY_PREFIX)) == (command[0] == "KV.DROP")
 
 
 def test_invalid_index_operations_are_refused() -> None:
     cluster = MembershipCluster(1)
-    create(cluster)
-    create(cluster)
+    create_index(cluster)
+    create_index(cluster)
     for command in (
         ("KV.INDEX", "CREATE", "b", "n", "other"),
         ("KV.INDEX", "CREATE", "b", "a b", "n"),
@@ -292,13 +304,13 @@ def test_invalid_index_operations_are_refused() -> None:
         ("KV.QUERY", "b", "n", "CURSOR", "x"),
     ):
         assert isinstance(call(cluster, *command), ReplyError), command
-    assert query(cluster, "FROM", 2, "TO", 1) == []
+    assert query_all_pages(cluster, "FROM", 2, "TO", 1) == []
     assert [index["name"] for index in list_indexes(cluster)] == ["n"]
 
 
 def test_an_index_is_not_ready_while_a_silent_node_may_be_building_it() -> None:
     cluster = MembershipCluster(3)
-    fill(cluster)
+    fill_bucket(cluster)
     cluster.nodes[3].ports.tasks["index-build"].stop()
     call(cluster, "KV.INDEX", "CREATE", "b", "n", "n", "NUMBER")
     cluster.world.run(2_000)
@@ -306,7 +318,7 @@ def test_an_index_is_not_ready_while_a_silent_node_may_be_building_it() -> None:
     assert list_indexes(cluster)[0]["state"] == "building"
     cluster.kill(3)
     until_ready(cluster)
-    assert query(cluster) == KEYS
+    assert query_all_pages(cluster) == KEYS
     cluster.kill(2)
     cluster.world.run(100)
     assert list_indexes(cluster)[0]["state"] == "building"

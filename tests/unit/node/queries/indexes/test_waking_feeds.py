@@ -15,7 +15,7 @@ from tests.unit.exchange_cluster import sent_messages
 from tests.unit.membership_cluster import MembershipCluster
 
 
-def waiting(cluster: MembershipCluster, node: int = 1) -> ClusterClient:
+def start_feed_reader(cluster: MembershipCluster, node: int = 1) -> ClusterClient:
     reader = ClusterClient(cluster, server_of(cluster, node))
     reader.send("KV.CHANGES", "b", "CURSOR", "now", "WAIT", WAIT_MS_MAX)
     return reader
@@ -33,7 +33,7 @@ def with_feed(size: int = 3, **more: Any) -> MembershipCluster:
 @pytest.mark.parametrize("idle_ms", [5, 2_000])
 def test_a_write_wakes_feed_readers_on_all_nodes(conflicts: Any, idle_ms: int) -> None:
     cluster = with_feed(4, defaults=BucketProperties(conflicts=conflicts, strict=conflicts == "none"))
-    readers = [waiting(cluster, node) for node in (1, 1, 2, 3, 4)]
+    readers = [start_feed_reader(cluster, node) for node in (1, 1, 2, 3, 4)]
     cluster.world.run(idle_ms)
     assert len(sent_messages(cluster, FeedAsk)) == 3 * len(readers)
     began_ms = cluster.world.now_ms
@@ -46,7 +46,7 @@ def test_an_expiry_wakes_a_feed_reader_and_later_writes_send_no_further_wakeup()
     cluster = with_feed()
     call(cluster, "SET", "b:k", 1, "PX", 1_000)
     cluster.world.run(300)
-    assert waiting(cluster).receive()[1][0][:2] == [b"k", b"expired"]
+    assert start_feed_reader(cluster).receive()[1][0][:2] == [b"k", b"expired"]
     cluster.world.run(500)
     cluster.sent.clear()
     for number in range(10):
@@ -57,9 +57,9 @@ def test_an_expiry_wakes_a_feed_reader_and_later_writes_send_no_further_wakeup()
 def test_a_feed_wait_ends_on_timeout_or_when_the_feed_is_removed() -> None:
     cluster = with_feed()
     began_ms = cluster.world.now_ms
-    assert waiting(cluster).receive()[1:] == [[], 0]
+    assert start_feed_reader(cluster).receive()[1:] == [[], 0]
     assert cluster.world.now_ms - began_ms == pytest.approx(WAIT_MS_MAX, abs=10)
-    reader = waiting(cluster)
+    reader = start_feed_reader(cluster)
     cluster.world.run(500)
     call(cluster, "KV.FEED", "OFF", "b")
     assert isinstance(reader.receive(), ReplyError)

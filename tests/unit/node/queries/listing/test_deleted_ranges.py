@@ -15,7 +15,7 @@ from quorate.dynamo.ring.buckets import BucketProperties
 from quorate.interface.store import KeysRequest
 from quorate.node.queries.listing import dead_runs, scanner
 from quorate.node.queries.listing.dead_runs import DeadRuns, SkippingScan
-from quorate.node.queries.listing.listing import SETTLED_MS
+from quorate.node.queries.listing.listing import DELETE_SETTLED_MS
 from quorate.node.queries.listing.messages import Scan
 from quorate.replica.registers.messages import Accept
 from tests.unit.small_cluster import SmallCluster, messages_to, no_messages
@@ -42,7 +42,7 @@ def cluster_with_deleted_range(conflicts: Any = "none") -> SmallCluster:
         cluster.put(1, numbered_key(number), b"v")
     for number in range(1, DELETED + 1):
         cluster.delete(1, numbered_key(number), None)
-    cluster.world.run(2 * SETTLED_MS)
+    cluster.world.run(2 * DELETE_SETTLED_MS)
     return cluster
 
 
@@ -82,7 +82,7 @@ def test_a_listing_honours_a_delete_that_only_one_replica_has() -> None:
     cluster.delete(first, numbered_key(20), None)
     cluster.drops = no_messages
     cluster.kill(second)
-    cluster.world.run(2 * SETTLED_MS)
+    cluster.world.run(2 * DELETE_SETTLED_MS)
     is_listed = 20 in list_numbers(cluster, first)
     cluster.come_back(second)
     cluster.kill(first)

@@ -11,15 +11,15 @@ from tests.unit.collecting import lose_hints, put_and_delete
 from tests.unit.small_cluster import SmallCluster
 
 
-def page(cluster, *options):
+def list_one_page(cluster, *options):
     return cluster.call(lambda reply: cluster.nodes[1].keys(KeysRequest(b"b", *options), reply))
 
 
-def listed(cluster, prefix=b"", limit=100):
+def list_all_keys(cluster, prefix=b"", limit=100):
     cluster.sent.clear()
-    pages = [page(cluster, prefix, limit)]
+    pages = [list_one_page(cluster, prefix, limit)]
     while pages[-1].cursor:
-        pages.append(page(cluster, prefix, limit, pages[-1].cursor))
+        pages.append(list_one_page(cluster, prefix, limit, pages[-1].cursor))
     return sorted(key for one in pages for key in one.keys)
 
 
@@ -30,9 +30,9 @@ def test_a_listing_skips_partitions_without_live_keys_until_they_are_written(con
     cluster.world.run(3_000)
     for number in range(10):
         put_and_delete(cluster, b"%d" % number)
-    assert listed(cluster) == []
+    assert list_all_keys(cluster) == []
     cluster.put(2, b"7", b"v")
-    assert listed(cluster) == [b"7"]
+    assert list_all_keys(cluster) == [b"7"]
     assert [len(message.positions) for _, _, message in cluster.sent if isinstance(message, Scan)] == [1]
 
 
@@ -41,27 +41,27 @@ def test_a_listing_with_another_prefix_or_page_size_hides_no_key(level):
     cluster, keys = SmallCluster(size=5, partitions=128, level=level), [b"a", b"b", b"c{t}1", b"c{t}2", b"d"]
     for key in keys:
         cluster.put(1, key, b"v")
-    assert listed(cluster, b"a") == [b"a"]
-    assert listed(cluster, limit=1) == listed(cluster) == keys
+    assert list_all_keys(cluster, b"a") == [b"a"]
+    assert list_all_keys(cluster, limit=1) == list_all_keys(cluster) == keys
     assert any(isinstance(message, RootsAsk) for _, _, message in cluster.sent) == (level == 11)
 
 
 def test_a_key_that_the_coordinator_has_missed_is_listed():
     cluster = SmallCluster(partitions=128)
-    assert listed(cluster) == []
+    assert list_all_keys(cluster) == []
     cluster.isolate(1)
     cluster.put(2, b"k", b"v")
-    assert isinstance(page(cluster), Failure)
+    assert isinstance(list_one_page(cluster), Failure)
     lose_hints(cluster, 2)
     cluster.heal()
     cluster.world.run(3_000)
-    assert listed(cluster) == [b"k"]
+    assert list_all_keys(cluster) == [b"k"]
 
 
 def test_a_key_that_seemed_expired_is_listed_again_after_the_clock_is_corrected():
     cluster = SmallCluster(partitions=128)
     cluster.put(1, b"k", b"v", ttl_ms=60_000)
     cluster.wait(hours=1)
-    assert listed(cluster) == []
+    assert list_all_keys(cluster) == []
     cluster.wait(hours=-1)
-    assert listed(cluster) == [b"k"]
+    assert list_all_keys(cluster) == [b"k"]

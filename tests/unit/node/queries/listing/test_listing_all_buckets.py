@@ -12,7 +12,7 @@ from tests.unit.small_cluster import SmallCluster
 BUCKETS = (b"a", b"default", b"single")
 
 
-def page_of(cluster: SmallCluster, node: int, limit: int = 1_000, cursor: str = "") -> KeysPage | Failure:
+def list_one_page(cluster: SmallCluster, node: int, limit: int = 1_000, cursor: str = "") -> KeysPage | Failure:
     request = KeysRequest(ALL_BUCKETS, limit=limit, cursor=cursor)
     found = cluster.call(lambda reply: cluster.nodes[node].keys(request, reply))
     assert isinstance(found, KeysPage | Failure)
@@ -33,7 +33,7 @@ def cluster() -> SmallCluster:
     return cluster
 
 
-NAMES = sorted(
+KEY_NAMES = sorted(
     [b"k%d" % index for index in range(8)] + [b"%b:k%d" % (b, i) for b in (b"a", b"single") for i in range(8)]
 )
 
@@ -47,13 +47,13 @@ def test_a_listing_of_all_buckets_returns_each_key_once_at_every_node(
     found: list[bytes] = []
     cursor, pages = "", 0
     while cursor or not pages:
-        page = page_of(cluster, node, limit, cursor)
+        page = list_one_page(cluster, node, limit, cursor)
         assert isinstance(page, KeysPage)
         assert len(page.keys) <= limit
         found += page.keys
         cursor, pages = page.cursor, pages + 1
-        assert pages <= 2 * (len(NAMES) + cluster.ring.partitions)
-    assert sorted(found) == NAMES
+        assert pages <= 2 * (len(KEY_NAMES) + cluster.ring.partitions)
+    assert sorted(found) == KEY_NAMES
 
 
 def test_a_listing_succeeds_although_a_replica_of_a_bucket_that_it_excludes_is_down(cluster: SmallCluster) -> None:
@@ -62,7 +62,7 @@ def test_a_listing_succeeds_although_a_replica_of_a_bucket_that_it_excludes_is_d
     request = KeysRequest(ALL_BUCKETS, limit=1_000, among=(b"a*", b"default"))
     page = cluster.call(lambda reply: cluster.nodes[1].keys(request, reply))
     assert isinstance(page, KeysPage) and not page.cursor
-    assert sorted(page.keys) == [name for name in NAMES if not name.startswith(b"single:")]
+    assert sorted(page.keys) == [name for name in KEY_NAMES if not name.startswith(b"single:")]
 
 
 def test_a_key_whose_only_replica_is_down_is_not_silently_omitted(cluster: SmallCluster) -> None:
@@ -71,7 +71,7 @@ def test_a_key_whose_only_replica_is_down_is_not_silently_omitted(cluster: Small
     results = []
     cursor = ""
     while cursor or not results:
-        page = page_of(cluster, 1, cursor=cursor)
+        page = list_one_page(cluster, 1, cursor=cursor)
         results.append(page)
         cursor = page.cursor if isinstance(page, KeysPage) else ""
     assert isinstance(results[-1], Failure)

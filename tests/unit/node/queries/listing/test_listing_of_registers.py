@@ -13,7 +13,7 @@ from tests.unit.register_cluster import register_cluster
 from tests.unit.small_cluster import SmallCluster, messages_to, no_messages
 
 KEY = b"{t}k"
-LISTINGS = [
+LISTING_REQUESTS = [
     KeysRequest(b"b", b"{t}", values=True),
     KeysRequest(b"b", b"{t}", values=True, reverse=True),
     KeysRequest(b"b"),
@@ -21,7 +21,7 @@ LISTINGS = [
 ]
 
 
-def page_at(cluster: SmallCluster, node: int, request: KeysRequest) -> KeysPage:
+def list_one_page(cluster: SmallCluster, node: int, request: KeysRequest) -> KeysPage:
     page = cluster.call(lambda reply: cluster.nodes[node].keys(request, reply))
     assert isinstance(page, KeysPage), page
     return page
@@ -36,7 +36,7 @@ def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, de
     cluster.apply_tails()
     cluster.drops = messages_to(others, Accept)
     pages: list[object] = []
-    cluster.nodes[first].keys(LISTINGS[0], pages.append)
+    cluster.nodes[first].keys(LISTING_REQUESTS[0], pages.append)
     cluster.world.run(delay_ms)
     cluster.nodes[first].put(PutRequest(b"b", KEY, b"" if delete else b"proposed", delete=delete), lambda result: None)
     cluster.run_until(lambda: bool(pages), step_ms=1)
@@ -48,7 +48,7 @@ def test_a_range_shows_a_concurrent_write_only_if_it_is_decided(delete: bool, de
 
 
 @pytest.mark.sample(2)
-@pytest.mark.parametrize("request_", LISTINGS)
+@pytest.mark.parametrize("request_", LISTING_REQUESTS)
 @pytest.mark.parametrize("delete", [False, True])
 def test_a_listing_resolves_a_write_that_only_one_replica_has_accepted(request_: KeysRequest, delete: bool) -> None:
     cluster = register_cluster(3)
@@ -59,7 +59,7 @@ def test_a_listing_resolves_a_write_that_only_one_replica_has_accepted(request_:
     cluster.put(first, KEY, b"" if delete else b"proposed", delete=delete)
     cluster.drops = no_messages
     cluster.kill(second)
-    listed = any(key.endswith(KEY) for key in page_at(cluster, first, request_).keys)
+    listed = any(key.endswith(KEY) for key in list_one_page(cluster, first, request_).keys)
     cluster.come_back(second)
     cluster.kill(first)
     cluster.world.run(3_000)
@@ -73,13 +73,13 @@ def test_a_listing_on_a_healthy_cluster_reads_no_key_individually() -> None:
         if index % 2:
             cluster.delete(1, b"{t}%02d" % index, None)
     cluster.world.run(50)
-    for request in LISTINGS:
+    for request in LISTING_REQUESTS:
         cluster.sent.clear()
-        assert len(page_at(cluster, 1, request).keys) == 10
+        assert len(list_one_page(cluster, 1, request).keys) == 10
         assert not {type(message).__name__ for _, _, message in cluster.sent} & {"Read", "Prepare", "ForwardGet"}
 
 
-@pytest.mark.parametrize("listing", LISTINGS)
+@pytest.mark.parametrize("listing", LISTING_REQUESTS)
 def test_a_cluster_with_fewer_nodes_than_r_lists_its_keys(listing: KeysRequest) -> None:
     cluster = SmallCluster(1, defaults=BucketProperties(conflicts="none", strict=True))
     cluster.put(1, KEY, b"v")

@@ -14,7 +14,7 @@ from tests.unit.small_cluster import SmallCluster
 KEYS = [b"{%d}%d" % (tag, number) for tag in range(12) for number in range(2)]
 
 
-def answer(cluster: SmallCluster, call: Any, request: Any) -> Any:
+def call_and_wait(cluster: SmallCluster, call: Any, request: Any) -> Any:
     answers: list[Any] = []
     call(request, answers.append)
     cluster.world.run(50)
@@ -27,15 +27,16 @@ def test_listing_segments_return_each_key_once_and_can_continue_after_any_key(co
     cluster = SmallCluster()
     node, found = cluster.nodes[1], []
     for key in KEYS:
-        answer(cluster, node.put, PutRequest(b"b", key, b"v"))
+        call_and_wait(cluster, node.put, PutRequest(b"b", key, b"v"))
     for index in range(count):
-        keys = answer(cluster, node.keys, KeysRequest(b"b", segment=(index, count))).keys
+        keys = call_and_wait(cluster, node.keys, KeysRequest(b"b", segment=(index, count))).keys
         found += keys
         for at, key in enumerate(keys):
             assert (
-                answer(cluster, node.keys, KeysRequest(b"b", segment=(index, count), after=key)).keys == keys[at + 1 :]
+                call_and_wait(cluster, node.keys, KeysRequest(b"b", segment=(index, count), after=key)).keys
+                == keys[at + 1 :]
             )
         if keys and count > 1:
             other = KeysRequest(b"b", segment=((index + 1) % count, count), after=keys[0])
-            assert isinstance(answer(cluster, node.keys, other), Failure)
+            assert isinstance(call_and_wait(cluster, node.keys, other), Failure)
     assert sorted(found) == sorted(KEYS)

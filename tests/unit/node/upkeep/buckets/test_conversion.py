@@ -80,7 +80,7 @@ def test_a_backup_keeps_a_hinted_write_beside_a_record_that_is_not_converted_yet
     assert isinstance(cluster.put(fallbacks[0], b"k", changes=add(100)), PutResult)
     hints = cluster.nodes[fallbacks[0]].storage.hints
     bodies = [body for body in cluster.bodies(b"k") if body]
-    bodies += [unpack_hint(*pair).body for member in hints.by_replica for pair in hints.page(member, b"", 9)]
+    bodies += [unpack_hint(*pair).body for member in hints.backlog_by_replica for pair in hints.page(member, b"", 9)]
     [(_, body)] = merged_records([[(b"k", body)] for body in bodies], is_register=lambda key: False)
     target = converted_cluster()
     assert isinstance(target.call(lambda reply: target.nodes[1].restore([(b"b", b"k", body)], reply)), Admin)

@@ -9,10 +9,10 @@ import pytest
 
 from quorate.base.options import NodeOptions
 from quorate.dynamo.requests import GetResult, PutResult
-from tests.unit.bucket_commands import admin_document, count_stored_records, delete_buckets, step, write
+from tests.unit.bucket_commands import admin_document, count_stored_records, delete_buckets, run_load_step, write
 from tests.unit.membership_cluster import MembershipCluster
 
-TABLE = b"dynamodb.orders"
+TABLE_BUCKET = b"dynamodb.orders"
 
 
 def cluster_of(kept: int = 0, **more: Any) -> MembershipCluster:
@@ -23,7 +23,7 @@ def buckets_with_metadata(cluster: MembershipCluster, node: int = 1) -> set[byte
     return set(cluster.nodes[node].view.bucket_epochs.buckets)
 
 
-def found(cluster: MembershipCluster, bucket: bytes, node: int = 2) -> list[bytes]:
+def read_values(cluster: MembershipCluster, bucket: bytes, node: int = 2) -> list[bytes]:
     result = cluster.get(node, b"k", bucket=bucket)
     assert isinstance(result, GetResult), result
     return [sibling.value for sibling in result.siblings]
@@ -40,26 +40,26 @@ def test_only_old_metadata_entries_of_empty_buckets_are_freed() -> None:
         write(cluster, name, b"k", b"old")
     delete_buckets(cluster, *names)
     write(cluster, b"in use", b"k", b"new")
-    admin_document(step(cluster, "stage", bucket=b"loaded"))
+    admin_document(run_load_step(cluster, "stage", bucket=b"loaded"))
     delete_buckets(cluster, b"latest")
     cluster.run_until(
         lambda: buckets_with_metadata(cluster) == {b"in use", b"loaded", b"latest"}, "they are freed", step_ms=100
     )
-    assert [found(cluster, name) for name in (b"a", b"in use", b"bystander")] == [[], [b"new"], [b"old"]]
+    assert [read_values(cluster, name) for name in (b"a", b"in use", b"bystander")] == [[], [b"new"], [b"old"]]
     write(cluster, b"a", b"k", b"again")
     cluster.world.run(3_000)
-    assert found(cluster, b"a") == [b"again"]
+    assert read_values(cluster, b"a") == [b"again"]
 
 
 @pytest.mark.sample(1)
 @pytest.mark.parametrize("defaults", [{"w": "2"}, {"r": "1", "w": "1"}])
 def test_deleting_a_table_also_frees_its_bucket_properties(defaults: dict[str, str]) -> None:
     cluster = cluster_of()
-    for bucket, changes in ((b"", defaults), (TABLE, {"conflicts": "none"}), (b"locks", {"conflicts": "none"})):
+    for bucket, changes in ((b"", defaults), (TABLE_BUCKET, {"conflicts": "none"}), (b"locks", {"conflicts": "none"})):
         admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, bucket, changes)))
         cluster.until_steady()
-    write(cluster, TABLE, b"k", b"old")
-    delete_buckets(cluster, TABLE, b"locks")
+    write(cluster, TABLE_BUCKET, b"k", b"old")
+    delete_buckets(cluster, TABLE_BUCKET, b"locks")
     cluster.run_until(lambda: not buckets_with_metadata(cluster), "they are freed", step_ms=100)
     assert list(cluster.nodes[1].buckets()) == [b"locks"] and not count_stored_records(cluster)
 
@@ -73,7 +73,7 @@ def test_a_write_survives_while_its_buckets_metadata_is_being_freed(delay_ms: in
     cluster.world.run(delay_ms)
     assert isinstance(write(cluster, b"b", b"k", b"v", 2), PutResult)
     cluster.world.run(100)
-    assert found(cluster, b"b", 3) == [b"v"]
+    assert read_values(cluster, b"b", 3) == [b"v"]
 
 
 def test_a_bucket_accepts_writes_again_if_the_member_that_was_freeing_its_metadata_dies() -> None:
@@ -105,4 +105,8 @@ def test_no_key_returns_from_a_disk_snapshot_taken_before_the_bucket_delete() ->
     cluster.come_back(3)
     bootstrap = cluster.nodes[3].bootstrap
     cluster.run_until(lambda: cluster.steady() and not bootstrap.partitions, "it has caught up", step_ms=100)
-    assert (found(cluster, b"b", 3), found(cluster, b"other", 3), count_stored_records(cluster)) == ([], [b"old"], 3)
+    assert (read_values(cluster, b"b", 3), read_values(cluster, b"other", 3), count_stored_records(cluster)) == (
+        [],
+        [b"old"],
+        3,
+    )

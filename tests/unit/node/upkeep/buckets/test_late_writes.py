@@ -17,13 +17,13 @@ from quorate.replica.late_write_rules import SPAN_MS, SPANS_MAX
 from quorate.replica.lone_spans import SPANS_KEY
 from quorate.values.elements.changes import ADD, ASSIGN, Change
 from quorate.values.elements.elements import COUNTER, SET
-from tests.unit.bucket_commands import admin_document, delete_buckets, records_of, restore, step, write
+from tests.unit.bucket_commands import admin_document, delete_buckets, records_of, restore, run_load_step, write
 from tests.unit.cluster_client import call, session_of
 from tests.unit.membership_cluster import MembershipCluster
 from tests.unit.resp_session import command
 
 
-def partition(cluster: MembershipCluster, *side: int) -> None:
+def partition_network(cluster: MembershipCluster, *side: int) -> None:
     for one, other in product(side, set(cluster.nodes) - set(side)):
         cluster.cut(one, other)
     cluster.world.run(10)
@@ -39,7 +39,7 @@ def heal_partition(cluster: MembershipCluster) -> None:
     )
 
 
-def add(cluster: MembershipCluster, members: list[str], **more: Any) -> None:
+def add_members(cluster: MembershipCluster, members: list[str], **more: Any) -> None:
     changes = tuple(Change(ASSIGN, SET + member.encode(), None) for member in members)
     assert isinstance(write(cluster, b"b", b"set", b"", 3, changes=changes, **more), PutResult)
 
@@ -66,8 +66,8 @@ def test_a_conversion_is_refused_while_unreachable_members_could_acknowledge_a_w
     node = cluster.nodes[1]
     admin_document(cluster.call(partial(node.set_bucket, b"b", settings)))
     cluster.until_steady()
-    admin_document(step(cluster, "swap", admin_document(step(cluster, "stage"))["staged"]))
-    partition(cluster, *away)
+    admin_document(run_load_step(cluster, "swap", admin_document(run_load_step(cluster, "stage"))["staged"]))
+    partition_network(cluster, *away)
     for words in (("KV.SWAP", "ROLLBACK", "b"), ("KV.DROP", "b")):
         before = node.bucket_epoch(b"b")
         call(cluster, *words)
@@ -86,10 +86,10 @@ def test_a_write_at_a_cut_off_node_survives_a_bucket_delete_only_if_it_came_late
 ) -> None:
     cluster = MembershipCluster()
     admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"conflicts": conflicts})))
-    admin_document(step(cluster, "swap", admin_document(step(cluster, "stage"))["staged"]))
-    staged = admin_document(step(cluster, "stage"))["staged"]
+    admin_document(run_load_step(cluster, "swap", admin_document(run_load_step(cluster, "stage"))["staged"]))
+    staged = admin_document(run_load_step(cluster, "stage"))["staged"]
     write(cluster, b"b", b"both", b"old", 3)
-    partition(cluster, 3)
+    partition_network(cluster, 3)
     cluster.ports[3].skew_ms = skew_ms
     if change == "delete twice":
         delete_buckets(cluster, b"b")
@@ -97,7 +97,7 @@ def test_a_write_at_a_cut_off_node_survives_a_bucket_delete_only_if_it_came_late
     if change.startswith("delete"):
         delete_buckets(cluster, ALL_BUCKETS if change == "delete all" else b"b")
     else:
-        admin_document(step(cluster, change, staged if change == "swap" else 0))
+        admin_document(run_load_step(cluster, change, staged if change == "swap" else 0))
     for key in (b"after", b"both", b"replaced"):
         assert isinstance(write(cluster, b"b", key, b"late", 3, w=1), PutResult)
     write(cluster, b"b", b"replaced", b"later")
@@ -114,15 +114,15 @@ def test_a_collection_at_a_cut_off_node_keeps_only_members_added_after_the_bucke
 ) -> None:
     cluster = MembershipCluster()
     backed_up, old, late = ([f"{kind}{index}" for index in range(count)] for kind in ("backed up", "old", "late"))
-    add(cluster, backed_up)
-    staged = admin_document(step(cluster, "stage"))["staged"]
+    add_members(cluster, backed_up)
+    staged = admin_document(run_load_step(cluster, "stage"))["staged"]
     if restores:
         records = [(stored_bucket(b"b", staged), key, body) for _, key, body in records_of(cluster)]
         assert isinstance(restore(cluster, records), Admin)
-    add(cluster, old)
-    partition(cluster, 3)
-    admin_document(step(cluster, "swap", staged))
-    add(cluster, late, w=1)
+    add_members(cluster, old)
+    partition_network(cluster, 3)
+    admin_document(run_load_step(cluster, "swap", staged))
+    add_members(cluster, late, w=1)
     heal_partition(cluster)
     expected = late + backed_up * restores
     assert sorted(call(cluster, "SMEMBERS", "b:set")) == sorted(map(str.encode, expected))
@@ -138,7 +138,7 @@ def test_additions_after_a_bucket_delete_stay_and_deleted_members_do_not_return(
     cluster = MembershipCluster()
     admin_document(cluster.call(partial(cluster.nodes[1].set_bucket, b"b", {"w": "1"})))
     cluster.until_steady()
-    partition(cluster, 3)
+    partition_network(cluster, 3)
     increment(cluster, b"count", 100)
     call(cluster, "PFADD", "b:visitors", "a", "b", "c", node=3)
     if away != "cut off":
@@ -151,7 +151,7 @@ def test_additions_after_a_bucket_delete_stay_and_deleted_members_do_not_return(
     call(cluster, "KV.DROP", "b")
     if away == "restarted":
         cluster.boot(3)
-    partition(cluster, 3)
+    partition_network(cluster, 3)
     cluster.muted.clear()
     for amount in (1, 2):
         increment(cluster, b"count", amount)
@@ -181,7 +181,7 @@ def test_a_write_survives_if_its_node_is_killed_before_it_detects_the_partition(
 @pytest.mark.parametrize("doubt", ["clock jumps ahead", "others restart", "long separation"])
 def test_a_write_after_a_bucket_delete_survives_clock_jumps_restarts_and_long_partitions(doubt: str) -> None:
     cluster = MembershipCluster()
-    partition(cluster, 3)
+    partition_network(cluster, 3)
     delete_buckets(cluster, b"b")
     count = 2 * SPANS_MAX if doubt == "long separation" else 1
     for _ in range(count):
@@ -201,7 +201,7 @@ def test_a_write_after_a_bucket_delete_survives_clock_jumps_restarts_and_long_pa
 @pytest.mark.extended
 def test_writes_of_a_fallback_and_of_a_removed_member_survive_an_earlier_bucket_delete() -> None:
     cluster = MembershipCluster(5)
-    partition(cluster, 5)
+    partition_network(cluster, 5)
     delete_buckets(cluster, b"b")
     keys = [b"k%d" % index for index in range(12)]
     assert {5 in cluster.preference_list(key)[0] for key in keys} == {True, False}
@@ -231,8 +231,8 @@ def test_a_pipelined_get_sees_the_preceding_put_with_w_1() -> None:
 
 def test_a_row_of_a_cancelled_bulk_load_does_not_become_visible() -> None:
     cluster = MembershipCluster()
-    staged = admin_document(step(cluster, "stage"))["staged"]
-    partition(cluster, 3)
+    staged = admin_document(run_load_step(cluster, "stage"))["staged"]
+    partition_network(cluster, 3)
     delete_buckets(cluster, b"b")
     assert isinstance(write(cluster, stored_bucket(b"b", staged), b"k", b"row", 3, w=1), PutResult)
     heal_partition(cluster)

@@ -25,7 +25,7 @@ from tests.unit.small_cluster import SmallCluster
 RECORD = encode_record(Record({1: 1}, [Sibling(1, 1, 1 << 16, b"v")]))
 
 
-def begin(target: SmallCluster, known_epoch: int, bucket: bytes = b"") -> list[bool]:
+def begin_restore_everywhere(target: SmallCluster, known_epoch: int, bucket: bytes = b"") -> list[bool]:
     answers = [target.call(partial(node.begin_restore, bucket, known_epoch)) for node in target.nodes.values()]
     return [answer.document["empty"] for answer in answers]
 
@@ -39,7 +39,9 @@ def put(cluster: SmallCluster, value: bytes, node: int = 1, **more: object) -> P
 def restore_into_new_cluster(old: SmallCluster, records: list[RestoredRecord], size: int = 3) -> SmallCluster:
     """A new cluster, which was created in the same millisecond as the old one, with these records."""
     new = SmallCluster(size)
-    assert begin(new, max(node.storage.epochs.reserved for node in old.nodes.values())) == [True] * size
+    assert (
+        begin_restore_everywhere(new, max(node.storage.epochs.reserved for node in old.nodes.values())) == [True] * size
+    )
     answer = restore(new, records)
     assert answer == Admin({"restored": len(records)})
     return new
@@ -103,7 +105,7 @@ def test_a_restore_merges_or_reports_a_key_that_a_client_wrote_first(
     conflicts: Any, outcome: str, changes: list[Change]
 ) -> None:
     old, new = (SmallCluster(defaults=BucketProperties(conflicts=conflicts, strict=True)) for _ in range(2))
-    begin(new, max(node.storage.epochs.reserved for node in old.nodes.values()))
+    begin_restore_everywhere(new, max(node.storage.epochs.reserved for node in old.nodes.values()))
     for cluster, change in zip((old, new), changes, strict=True):
         cluster.world.run(1_000)
         result = cluster.call(partial(cluster.nodes[1].put, PutRequest(b"b", b"k", changes=(change,))))
@@ -131,8 +133,8 @@ def test_a_bucket_can_be_restored_under_another_name_in_the_same_cluster() -> No
     cluster.world.run(100)
     copy = [(b"before", key, body) for _, key, body in records_of(cluster)]
     put(cluster, b"present")
-    assert begin(cluster, 0) == [False] * 3
-    assert begin(cluster, 0, b"before") == [True] * 3
+    assert begin_restore_everywhere(cluster, 0) == [False] * 3
+    assert begin_restore_everywhere(cluster, 0, b"before") == [True] * 3
     assert restore(cluster, copy) == Admin({"restored": 1})
     assert cluster.values(1, b"k") == [b"present"]
     assert [sibling.value for sibling in cluster.get(2, b"k", bucket=b"before").siblings] == [b"old"]  # type: ignore[union-attr]
@@ -141,7 +143,7 @@ def test_a_bucket_can_be_restored_under_another_name_in_the_same_cluster() -> No
     assert restore(cluster, later) == Admin({"restored": 1})
     found = cluster.get(3, b"k", bucket=b"before")
     assert sorted(sibling.value for sibling in found.siblings) == [b"changed", b"present"]  # type: ignore[union-attr]
-    assert begin(cluster, 0, b"before") == [False] * 3
+    assert begin_restore_everywhere(cluster, 0, b"before") == [False] * 3
 
 
 def test_a_restore_into_a_last_write_wins_bucket_keeps_one_value() -> None:

@@ -18,7 +18,7 @@ from quorate.node.common.introductions.messages import Introduction, Introductio
 from quorate.replica.tombstones.messages import HoldsAsk, HoldsReply
 from quorate.replica.tombstones.stamps import make_stamp
 from tests.planted_bugs import caught
-from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect, sweep
+from tests.unit.collecting import GRACE_HOURS, QUIET_MS, collect_tombstones, sweep
 from tests.unit.small_cluster import SmallCluster
 
 OPTIONS = NodeOptions(collect_quiet_ms=QUIET_MS)
@@ -36,7 +36,7 @@ def cluster_with_data(size: int = 3, **more: Any) -> SmallCluster:
     return cluster
 
 
-def copies(cluster: SmallCluster) -> dict[int, Disk]:
+def copy_disks(cluster: SmallCluster) -> dict[int, Disk]:
     for node in cluster.nodes.values():
         node.storage.commits.flush()
     return {number: dict(engine.data) for number, engine in cluster.engines.items()}
@@ -49,7 +49,7 @@ def delete_and_collect(cluster: SmallCluster, keys: list[bytes]) -> None:
         assert isinstance(cluster.delete(1, key, read.context), PutResult)
     cluster.world.run(100)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert all(cluster.bodies(key) == [None] * len(cluster.nodes) for key in keys)
 
 
@@ -61,11 +61,11 @@ def restore_disks(cluster: SmallCluster, disks: dict[int, Disk], *numbers: int) 
     cluster.come_back(*numbers)
 
 
-def held_back(cluster: SmallCluster, number: int) -> dict[int, bool]:
+def withheld_partitions(cluster: SmallCluster, number: int) -> dict[int, bool]:
     return cluster.nodes[number].bootstrap.held_back
 
 
-def caught_up(cluster: SmallCluster) -> bool:
+def have_all_caught_up(cluster: SmallCluster) -> bool:
     return not any(node.storage.stamps.missed for node in cluster.nodes.values())
 
 
@@ -80,14 +80,14 @@ def values_everywhere(cluster: SmallCluster, key: bytes) -> list[bytes]:
 @pytest.mark.parametrize("size", [3, 5])
 def test_a_node_restored_from_an_old_disk_drops_only_deleted_keys_and_revives_none(size: int) -> None:
     cluster = cluster_with_data(size)
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED)
     number = cluster.preference_list(DELETED[0])[0][1]
     mine = [key for key in DELETED if number in cluster.preference_list(key)[0]]
     cluster.sent.clear()
     restore_disks(cluster, disks, number)
     cluster.world.run(20_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     assert [values_everywhere(cluster, key) for key in DELETED] == [[]] * len(DELETED)
     assert [values_everywhere(cluster, key) for key in KEPT] == [[b"v"]] * len(KEPT)
     assert cluster.counter("old_copies_removed") == len(mine)
@@ -110,7 +110,7 @@ def test_a_tombstone_collection_that_never_ran_does_not_count_as_missed() -> Non
         assert isinstance(read, GetResult)
         cluster.delete(1, key, read.context)
     cluster.wait(hours=GRACE_HOURS + 1)
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     sweep(cluster)
     restore_disks(cluster, disks, 2)
     cluster.world.run(QUIET_MS + 1_000)
@@ -122,13 +122,13 @@ def test_a_tombstone_collection_that_never_ran_does_not_count_as_missed() -> Non
 
 def test_a_restored_node_withholds_only_partitions_where_it_missed_a_tombstone_collection() -> None:
     cluster = cluster_with_data()
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED[:1])
     transmit = cluster.transmit
     cluster.transmit = lambda *m: None if isinstance(m[2], HoldsReply) else transmit(*m)  # type: ignore[method-assign]
     restore_disks(cluster, disks, 3)
     partition = cluster.nodes[1].coordinator.place(cluster.bucket_view(), b"b", DELETED[0])[0]
-    assert list(held_back(cluster, 3)) == [partition]
+    assert list(withheld_partitions(cluster, 3)) == [partition]
 
 
 @pytest.mark.extended
@@ -136,12 +136,12 @@ def test_fallbacks_take_the_writes_of_a_partition_that_a_restored_node_withholds
     cluster = cluster_with_data(4)
     key = DELETED[0]
     write_replicas, (fallback,) = cluster.preference_list(key)
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, [key])
     transmit = cluster.transmit
     cluster.transmit = lambda *m: None if isinstance(m[2], HoldsReply) else transmit(*m)  # type: ignore[method-assign]
     restore_disks(cluster, disks, write_replicas[2])
-    assert held_back(cluster, write_replicas[2])
+    assert withheld_partitions(cluster, write_replicas[2])
     assert isinstance(cluster.put(write_replicas[0], key, b"again", w=3), PutResult)
     assert isinstance(cluster.put(write_replicas[2], key, b"and again", w=1), PutResult), "another coordinates it"
     for number in cluster.nodes:
@@ -151,14 +151,14 @@ def test_fallbacks_take_the_writes_of_a_partition_that_a_restored_node_withholds
     assert cluster.hints()[fallback] == {write_replicas[2]: 1}
     cluster.transmit = transmit  # type: ignore[method-assign]
     cluster.world.run(60_000)
-    assert caught_up(cluster) and cluster.hints() == {}
+    assert have_all_caught_up(cluster) and cluster.hints() == {}
     assert b"v" not in values_everywhere(cluster, key) != []
 
 
 @pytest.mark.extended
 def test_recovery_from_missed_collections_restarts_after_a_crash() -> None:
     cluster = cluster_with_data()
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED)
     transmit = cluster.transmit
     answered: list[int] = []
@@ -176,11 +176,11 @@ def test_recovery_from_missed_collections_restarts_after_a_crash() -> None:
     cluster.kill(3)
     cluster.transmit = transmit  # type: ignore[method-assign]
     cluster.boot(3)
-    assert held_back(cluster, 3), "it knows before anybody has told it again"
+    assert withheld_partitions(cluster, 3), "it knows before anybody has told it again"
     cluster.kill(3)
     cluster.come_back(3)
     cluster.world.run(20_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
 
 
@@ -189,7 +189,7 @@ def test_recovery_from_missed_collections_restarts_after_a_crash() -> None:
 
 def test_restoring_all_nodes_to_the_same_snapshot_keeps_all_of_its_keys() -> None:
     cluster = cluster_with_data()
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED)
     for number in cluster.nodes:
         cluster.kill(number)
@@ -202,17 +202,17 @@ def test_restoring_all_nodes_to_the_same_snapshot_keeps_all_of_its_keys() -> Non
 def test_stores_restored_to_different_days_converge_on_the_latest_snapshot() -> None:
     """Deletes that were collected before the latest of the snapshots stay deleted; later ones are undone."""
     cluster = cluster_with_data()
-    disks = {1: copies(cluster)[1]}
+    disks = {1: copy_disks(cluster)[1]}
     delete_and_collect(cluster, DELETED[:5])
-    disks[2] = copies(cluster)[2]
+    disks[2] = copy_disks(cluster)[2]
     delete_and_collect(cluster, DELETED[5:])
-    disks[3] = copies(cluster)[3]
+    disks[3] = copy_disks(cluster)[3]
     delete_and_collect(cluster, KEPT[:1])
     for number in cluster.nodes:
         cluster.kill(number)
     restore_disks(cluster, disks, 1, 2, 3)
     cluster.world.run(60_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
 
 
@@ -222,13 +222,13 @@ def test_replicas_of_a_key_that_are_all_restored_keep_their_data() -> None:
     cluster = cluster_with_data(6)
     key = DELETED[0]
     write_replicas, _ = cluster.preference_list(key)
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED)
     for number in write_replicas:
         cluster.kill(number)
     restore_disks(cluster, disks, *write_replicas)
     cluster.world.run(60_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     assert values_everywhere(cluster, key) == [b"v"]
     assert [values_everywhere(cluster, kept) for kept in KEPT] == [[b"v"]] * len(KEPT)
 
@@ -239,9 +239,9 @@ def test_replicas_restored_to_different_days_converge_on_the_latest_snapshot() -
     cluster = cluster_with_data(6)
     key = DELETED[0]
     (first, *others), _ = cluster.preference_list(key)
-    disks = {first: copies(cluster)[first]}
+    disks = {first: copy_disks(cluster)[first]}
     delete_and_collect(cluster, [key])
-    disks |= {number: copies(cluster)[number] for number in others}
+    disks |= {number: copy_disks(cluster)[number] for number in others}
     partition = cluster.nodes[1].coordinator.place(cluster.bucket_view(), b"b", key)[0]
     same = next(other for other in more_keys(cluster, partition) if other != key)
     assert isinstance(cluster.put(1, same, b"w", w=3), PutResult)
@@ -250,7 +250,7 @@ def test_replicas_restored_to_different_days_converge_on_the_latest_snapshot() -
         cluster.kill(number)
     restore_disks(cluster, disks, *disks)
     cluster.world.run(60_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     assert values_everywhere(cluster, key) == []
 
 
@@ -266,17 +266,17 @@ def test_keys_with_a_single_replica_survive_the_restore_of_an_old_disk() -> None
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", {"n": "1", "r": "1", "w": "1"}, reply))
     for key in KEYS:
         assert isinstance(cluster.put(1, key, b"v"), PutResult)
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     for key in DELETED:
         read = cluster.get(1, key)
         assert isinstance(read, GetResult)
         cluster.delete(1, key, read.context)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     (home,) = cluster.preference_list(KEPT[0])[0]
     restore_disks(cluster, disks, home)
     cluster.world.run(20_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     for key in KEPT:
         assert cluster.values(1, key) == [b"v"]
 
@@ -285,9 +285,9 @@ def test_keys_with_a_single_replica_survive_the_restore_of_an_old_disk() -> None
 def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
     """The only connected peer was restored too, to a later state. The third replica may know more."""
     cluster = cluster_with_data()
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED)
-    later = copies(cluster)
+    later = copy_disks(cluster)
     delete_and_collect(cluster, KEPT[:1])
     cluster.kill(3)
     cluster.kill(1)
@@ -298,7 +298,7 @@ def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
     assert not any(getattr(cluster.get(2, key, r=1), "siblings", None) for key in DELETED), "it took part in these"
     cluster.come_back(3)
     cluster.world.run(60_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 11 + [[b"v"]] * 29
 
 
@@ -309,7 +309,7 @@ def test_a_restored_store_waits_while_no_peer_can_confirm_its_state() -> None:
 def test_two_restored_nodes_that_meet_first_do_not_spread_deleted_values() -> None:
     """Two old copies first connect to each other. Then one of them meets an up-to-date node."""
     cluster = cluster_with_data()
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED)
     for number in (1, 2):
         cluster.kill(number)
@@ -324,7 +324,7 @@ def test_two_restored_nodes_that_meet_first_do_not_spread_deleted_values() -> No
     assert not any(cluster.bodies(key)[2] for key in DELETED)
     cluster.heal()
     cluster.world.run(40_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     assert [values_everywhere(cluster, key) for key in KEYS] == [[]] * 10 + [[b"v"]] * 30
 
 
@@ -337,9 +337,9 @@ def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key
     """n1 is restored to a time before the key was written, so it never asks about the key. n2 still has the value."""
     cluster = SmallCluster(partitions=64, options=OPTIONS, anti_entropy=True)
     key = DELETED[0]
-    disks = {1: copies(cluster)[1]}
+    disks = {1: copy_disks(cluster)[1]}
     assert isinstance(cluster.put(1, key, b"v", w=3), PutResult)
-    disks[2] = copies(cluster)[2]
+    disks[2] = copy_disks(cluster)[2]
     delete_and_collect(cluster, [key])
     for number in (1, 2):
         cluster.kill(number)
@@ -360,18 +360,18 @@ def test_a_restored_peer_learns_of_a_collection_even_from_a_peer_without_the_key
     )
     cluster.heal()
     cluster.world.run(30_000)
-    assert caught_up(cluster) and values_everywhere(cluster, key) == []
+    assert have_all_caught_up(cluster) and values_everywhere(cluster, key) == []
 
 
 @pytest.mark.extended
 def test_a_node_with_a_new_disk_can_tell_a_restored_peer_which_collections_it_missed() -> None:
     cluster = cluster_with_data()
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     delete_and_collect(cluster, DELETED[:5])
     cluster.wipe(2)
     cluster.come_back(2)
     cluster.world.run(20_000)
-    assert caught_up(cluster)
+    assert have_all_caught_up(cluster)
     assert cluster.nodes[2].storage.stamps.stamps.keys() == cluster.nodes[1].storage.stamps.stamps.keys()
     delete_and_collect(cluster, DELETED[5:])
     cluster.kill(1)
@@ -389,7 +389,7 @@ def test_a_hint_from_before_a_missed_collection_is_not_delivered() -> None:
     write_replicas, (fallback,) = cluster.preference_list(key)
     cluster.kill(write_replicas[2])
     assert isinstance(cluster.put(write_replicas[0], key, b"w", w=3), PutResult)
-    disks = copies(cluster)
+    disks = copy_disks(cluster)
     assert cluster.hints() == {fallback: {write_replicas[2]: 1}}
     cluster.come_back(write_replicas[2])
     cluster.world.run(3_000)
@@ -397,7 +397,7 @@ def test_a_hint_from_before_a_missed_collection_is_not_delivered() -> None:
     cluster.sent.clear()
     restore_disks(cluster, disks, fallback)
     cluster.world.run(20_000)
-    assert cluster.hints() == {} and caught_up(cluster)
+    assert cluster.hints() == {} and have_all_caught_up(cluster)
     assert not any(isinstance(message, Write) for sender, _, message in cluster.sent if sender == fallback)
     assert values_everywhere(cluster, key) == []
 
@@ -416,4 +416,4 @@ def test_a_node_that_learns_of_a_missed_collection_from_a_request_answers_not_re
     cluster.nodes[2].on_message(1, HoldsAsk(7, 1_000, cluster.ring.version, [(place, 1)], make_stamp(3, 1_000)), 0.0)
     cluster.world.run(5)
     assert HoldsReply(7, Status.NOT_READY, [], 0) in [message for _, _, message in cluster.sent]
-    assert list(held_back(cluster, 2)) == [int.from_bytes(place[:2], "big")]
+    assert list(withheld_partitions(cluster, 2)) == [int.from_bytes(place[:2], "big")]

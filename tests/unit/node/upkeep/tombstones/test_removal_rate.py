@@ -10,11 +10,13 @@ from quorate.net.waits import run
 from quorate.node.upkeep.tombstones import collector
 from quorate.node.upkeep.tombstones import sweep as sweep_module
 from quorate.replica.tombstones.messages import Collect, CollectAsk
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, put_and_delete, sweep
+from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect_tombstones, put_and_delete, sweep
 from tests.unit.small_cluster import SmallCluster
 
 
-def expired(count: int, size: int = 3, value: bytes = b"v", hours: float = GRACE_HOURS + 1) -> SmallCluster:
+def cluster_with_expired_keys(
+    count: int, size: int = 3, value: bytes = b"v", hours: float = GRACE_HOURS + 1
+) -> SmallCluster:
     cluster = SmallCluster(size=size, options=OPTIONS)
     for index in range(count):
         cluster.put(1, b"%05d" % index, value, ttl_ms=1_000)
@@ -28,7 +30,7 @@ def count_stored_records(cluster: SmallCluster) -> int:
     return sum(space == Space.DATA for engine in cluster.engines.values() for space, _ in engine.data)
 
 
-def questions(cluster: SmallCluster) -> list[CollectAsk]:
+def sent_collection_requests(cluster: SmallCluster) -> list[CollectAsk]:
     return [message for _, _, message in cluster.sent if isinstance(message, CollectAsk)]
 
 
@@ -47,7 +49,7 @@ def tiny_batches(monkeypatch: pytest.MonkeyPatch) -> None:
 @pytest.mark.parametrize("size", [1, 4])
 def test_hundreds_of_tombstone_removal_batches_wait_out_one_quiet_period_together(size: int) -> None:
     """Many batches begin in the same millisecond, in different partitions."""
-    cluster = expired(300, size)
+    cluster = cluster_with_expired_keys(300, size)
     for node in cluster.nodes.values():
         run(node.sweep.sweep_once(), lambda _: None)
     cluster.world.run(QUIET_MS + 5_000)
@@ -56,16 +58,16 @@ def test_hundreds_of_tombstone_removal_batches_wait_out_one_quiet_period_togethe
 
 
 def test_a_record_that_awaits_removal_is_not_queued_for_removal_again() -> None:
-    cluster = expired(20)
+    cluster = cluster_with_expired_keys(20)
     sweep(cluster)
-    asked = len(questions(cluster))
+    asked = len(sent_collection_requests(cluster))
     sweep(cluster)
-    assert len(questions(cluster)) == asked > 0
+    assert len(sent_collection_requests(cluster)) == asked > 0
     assert sum(node.sweep.report()["records_waiting"] for node in cluster.nodes.values()) == 20
 
 
 def test_rewriting_one_key_of_a_removal_batch_keeps_that_key_and_removes_the_others() -> None:
-    cluster = expired(20)
+    cluster = cluster_with_expired_keys(20)
     sweep(cluster)
     cluster.put(2, b"00007", b"new")
     cluster.world.run(QUIET_MS + 1_000)
@@ -76,7 +78,7 @@ def test_rewriting_one_key_of_a_removal_batch_keeps_that_key_and_removes_the_oth
 @pytest.mark.usefixtures("tiny_batches")
 def test_the_sweep_waits_while_the_removal_queue_is_full(monkeypatch: pytest.MonkeyPatch) -> None:
     monkeypatch.setattr(collector, "COLLECT_WAITING_BYTES_MAX", 1)
-    cluster = expired(40, size=1)
+    cluster = cluster_with_expired_keys(40, size=1)
     run(cluster.nodes[1].sweep.sweep_once(), lambda _: None)
     cluster.world.run(QUIET_MS / 2)
     assert 0 < len(cluster.nodes[1].collector.waiting) < 40
@@ -86,14 +88,14 @@ def test_the_sweep_waits_while_the_removal_queue_is_full(monkeypatch: pytest.Mon
 
 @pytest.mark.extended
 def test_large_records_make_removal_batches_shorter() -> None:
-    cluster = expired(9, value=bytes(SCAN_CHUNK_BYTES // 2))
-    collect(cluster)
-    assert max(len(question.entries) for question in questions(cluster)) <= 2
+    cluster = cluster_with_expired_keys(9, value=bytes(SCAN_CHUNK_BYTES // 2))
+    collect_tombstones(cluster)
+    assert max(len(question.entries) for question in sent_collection_requests(cluster)) <= 2
     assert count_stored_records(cluster) == 0
 
 
 def test_a_removal_that_names_a_key_twice_keeps_the_trees_exact() -> None:
-    cluster = expired(1, size=1)
+    cluster = cluster_with_expired_keys(1, size=1)
     node = cluster.nodes[1]
     (key,) = [key for space, key in cluster.engines[1].data if space == Space.DATA]
     found = node.storage.records.read(key)
@@ -107,9 +109,9 @@ def test_a_removal_that_names_a_key_twice_keeps_the_trees_exact() -> None:
 
 
 def test_keys_that_are_removed_on_time_do_not_count_as_backlog() -> None:
-    cluster = expired(10)
+    cluster = cluster_with_expired_keys(10)
     sweep(cluster)
-    assert questions(cluster) and total_backlog(cluster) == 0
+    assert sent_collection_requests(cluster) and total_backlog(cluster) == 0
 
 
 def test_overdue_keys_count_as_backlog_until_they_are_removed() -> None:
@@ -118,7 +120,7 @@ def test_overdue_keys_count_as_backlog_until_they_are_removed() -> None:
     cluster.kill(away)
     cluster.wait(hours=2 * GRACE_HOURS)
     for _ in range(2):
-        collect(cluster)
+        collect_tombstones(cluster)
         assert total_backlog(cluster) == 1
     cluster.join(away)
     cluster.world.run(3_000)

@@ -31,7 +31,7 @@ def run_scrub(cluster: SmallCluster, number: int, limit_ms: float = 60_000) -> N
         assert cluster.world.now_ms - begin_ms < limit_ms, "a pass comes to its end"
 
 
-def place_of(cluster: SmallCluster, number: int, key: bytes) -> tuple[Space, bytes]:
+def storage_key_of(cluster: SmallCluster, number: int, key: bytes) -> tuple[Space, bytes]:
     return next(place for place in cluster.engines[number].data if place[1].endswith(b"\x01b" + key))
 
 
@@ -41,7 +41,7 @@ def test_the_sweep_finds_a_damaged_record_on_disk_although_the_cached_copy_is_in
         cluster.put(1, b"k%d" % index, b"v")
     cluster.world.run(100)
     data = cluster.engines[2].data
-    place = place_of(cluster, 2, b"k7")
+    place = storage_key_of(cluster, 2, b"k7")
     data[place] = data[place][:-1] + bytes([data[place][-1] ^ 1])
     node = cluster.nodes[2]
     assert node.storage.records.read(place[1]) is not None, "from the cache"
@@ -140,13 +140,13 @@ def test_the_sweep_adds_no_records_to_the_cache() -> None:
     cluster.nodes[1].storage.cache.clear()
     run_scrub(cluster, 1)
     cache = cluster.nodes[1].storage.cache
-    assert not cache._young and not cache._old
+    assert not cache._young_generation and not cache._old_generation
 
 
 # --- nodes that are no longer replicas ---
 
 
-def lowered(cluster: SmallCluster, n: int) -> None:
+def lower_replica_count(cluster: SmallCluster, n: int) -> None:
     changes = {"n": f"{n}", "r": "1", "w": "1"}
     cluster.call(lambda reply: cluster.nodes[1].set_bucket(b"b", changes, reply))
     cluster.world.run(3_000)
@@ -156,7 +156,7 @@ def test_lowering_n_and_raising_it_again_brings_back_nothing_deleted() -> None:
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"k", b"v")
     write_replicas = cluster.preference_list(b"k")[0]
-    lowered(cluster, 2)
+    lower_replica_count(cluster, 2)
     assert cluster.preference_list(b"k")[0] == write_replicas[:2]
     assert cluster.bodies(b"k")[write_replicas[2] - 1] is None, "it does not wait for the next sweep"
     assert cluster.counter("strays_handed_over") == 1
@@ -169,7 +169,7 @@ def test_lowering_n_and_raising_it_again_brings_back_nothing_deleted() -> None:
         run_scrub(cluster, number)
     cluster.world.run(5_000)
     assert cluster.bodies(b"k") == [None, None, None]
-    lowered(cluster, 3)
+    lower_replica_count(cluster, 3)
     assert cluster.values(write_replicas[2], b"k", r=3) == []
 
 
@@ -178,7 +178,7 @@ def test_a_former_replica_confirms_leftover_keys_by_hash_tree_instead_of_one_by_
     cluster = SmallCluster(options=OPTIONS, level=level)
     for index in range(20):
         cluster.put(1, b"k%d" % index, b"v")
-    lowered(cluster, 2)
+    lower_replica_count(cluster, 2)
     assert all(cluster.bodies(b"k%d" % index).count(None) == 1 for index in range(20))
     asked = {type(message) for _, _, message in cluster.sent} & {HoldsAsk, HoldsTreesAsk}
     assert asked == {HoldsTreesAsk if level == 11 else HoldsAsk}
@@ -188,7 +188,7 @@ def test_a_key_that_reaches_a_former_replica_during_its_cleanup_is_handed_over()
     cluster = SmallCluster(options=OPTIONS)
     cluster.put(1, b"{k}", b"v", w=3)
     leaver, transmit = cluster.preference_list(b"{k}")[0][2], cluster.transmit
-    node, key, body = cluster.nodes[leaver], place_of(cluster, leaver, b"{k}")[1], cluster.bodies(b"{k}")[0]
+    node, key, body = cluster.nodes[leaver], storage_key_of(cluster, leaver, b"{k}")[1], cluster.bodies(b"{k}")[0]
 
     def arriving(sender: int, target: int, message: PeerMessage) -> None:
         if isinstance(message, HoldsTreesAsk):
@@ -196,7 +196,7 @@ def test_a_key_that_reaches_a_former_replica_during_its_cleanup_is_handed_over()
         transmit(sender, target, message)
 
     cluster.transmit = arriving
-    lowered(cluster, 2)
+    lower_replica_count(cluster, 2)
     assert cluster.bodies(b"{k}late") == [None if number == leaver else body for number in (1, 2, 3)]
 
 
@@ -207,7 +207,7 @@ def test_the_only_copy_of_a_key_is_handed_over_before_it_is_dropped() -> None:
     cluster.cut(write_replicas[2], write_replicas[1])
     assert isinstance(cluster.put(write_replicas[2], b"k", b"v", w=1), PutResult)
     lose_hints(cluster, write_replicas[2])
-    lowered(cluster, 2)
+    lower_replica_count(cluster, 2)
     cluster.heal()
     cluster.world.run(3_000)
     run_scrub(cluster, write_replicas[2])
@@ -247,7 +247,7 @@ def test_a_leftover_copy_that_a_replica_does_not_accept_is_kept(
             transmit(target, sender, HoldsReply(message.id, status, []))
 
     cluster.transmit = refusing  # type: ignore[method-assign]
-    lowered(cluster, 2)
+    lower_replica_count(cluster, 2)
     run_scrub(cluster, write_replicas[2])
     assert refused in asked
     assert cluster.bodies(b"k")[write_replicas[2] - 1] is not None
@@ -275,7 +275,7 @@ def test_a_former_replica_does_not_drop_a_copy_on_a_confirmation_from_an_older_r
         cluster.cut(leaver, home)
     assert isinstance(cluster.put(leaver, b"k", b"v", w=1), PutResult)
     lose_hints(cluster, leaver)
-    lowered(cluster, 2)
+    lower_replica_count(cluster, 2)
     transmit = cluster.transmit
     late: list[tuple[int, int, PeerMessage]] = []
     kinds = [held]
@@ -309,12 +309,12 @@ def test_a_damaged_record_of_a_partition_that_the_node_no_longer_owns_is_removed
     write_replicas = cluster.preference_list(b"k")[0]
     cluster.put(1, b"k", b"v")
     cluster.world.run(100)
-    data, place = cluster.engines[write_replicas[2]].data, place_of(cluster, write_replicas[2], b"k")
+    data, place = cluster.engines[write_replicas[2]].data, storage_key_of(cluster, write_replicas[2], b"k")
     data[place] = data[place][:-1] + bytes([data[place][-1] ^ 1])
     run_scrub(cluster, write_replicas[2])
     cluster.world.run(5_000)  # The tree of the record's partition is rebuilt without it.
     assert place in data, "as long as it is kept, an exchange may mend it"
-    lowered(cluster, 2)
+    lower_replica_count(cluster, 2)
     run_scrub(cluster, write_replicas[2])
     cluster.world.run(100)
     assert place not in data

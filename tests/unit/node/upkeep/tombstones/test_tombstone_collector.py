@@ -15,12 +15,21 @@ from quorate.net.messages import PeerMessage, Status
 from quorate.net.waits import run
 from quorate.replica.tombstones.messages import Collect, CollectAsk, CollectReply
 from quorate.replica.tombstones.stamp_store import PREFIX as STAMPS
-from quorate.storage.documents import opened
-from tests.unit.collecting import GRACE_HOURS, OPTIONS, QUIET_MS, collect, gone, lose_hints, put_and_delete, sweep
+from quorate.storage.documents import strip_checksum
+from tests.unit.collecting import (
+    GRACE_HOURS,
+    OPTIONS,
+    QUIET_MS,
+    collect_tombstones,
+    is_gone_everywhere,
+    lose_hints,
+    put_and_delete,
+    sweep,
+)
 from tests.unit.small_cluster import SmallCluster
 
 
-def siblings(cluster: SmallCluster, key: bytes = b"k") -> list[list[bytes]]:
+def stored_sibling_values(cluster: SmallCluster, key: bytes = b"k") -> list[list[bytes]]:
     """The values that each node stores, tombstones as empty ones."""
     return [[s.value for s in decode_record(body).siblings] if body else [] for body in cluster.bodies(key)]
 
@@ -29,16 +38,16 @@ def test_a_tombstone_is_collected_from_all_replicas_after_the_grace_period_and_n
     cluster = SmallCluster(options=OPTIONS)
     put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS - 0.01)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert None not in cluster.bodies(b"k")
     assert cluster.counter("records_collected") == 0
     cluster.wait(hours=0.02)
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
     assert cluster.counter("records_collected") == 3
     for engine in cluster.engines.values():
         assert not any(space == Space.DATA for space, _ in engine.data)
-        (stamps,) = [opened(stored) for (_, key), stored in engine.data.items() if key.startswith(STAMPS)]
+        (stamps,) = [strip_checksum(stored) for (_, key), stored in engine.data.items() if key.startswith(STAMPS)]
         assert stamps is not None
         confirmed, known = msgspec.msgpack.decode(stamps)
         assert confirmed == known > 0, "it took part in it"
@@ -53,7 +62,7 @@ def test_a_quiet_period_separates_the_confirmation_of_a_tombstone_from_its_remov
     assert None not in cluster.bodies(b"k")
     assert not any(isinstance(message, Collect) for _, _, message in cluster.sent)
     cluster.world.run(2_000)
-    assert gone(cluster)
+    assert is_gone_everywhere(cluster)
 
 
 def test_nodes_collect_tombstones_automatically() -> None:
@@ -62,7 +71,7 @@ def test_nodes_collect_tombstones_automatically() -> None:
     put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
     cluster.world.run(40_000)
-    assert gone(cluster)
+    assert is_gone_everywhere(cluster)
     assert all(node.sweep.task.report().steps >= 1 for node in cluster.nodes.values())
 
 
@@ -72,7 +81,7 @@ def test_no_tombstone_is_collected_while_a_replica_is_down_however_long_that_las
     cluster.kill(write_replicas[2])
     for _ in range(3):
         cluster.wait(hours=10 * GRACE_HOURS)
-        collect(cluster)
+        collect_tombstones(cluster)
     assert None not in cluster.bodies(b"k")
     assert cluster.counter("collections_without_proof") >= 3
 
@@ -110,12 +119,12 @@ def test_a_replica_with_a_different_record_prevents_the_collection() -> None:
     cluster.world.run(3_000)
     before = cluster.bodies(b"k")
     assert before[third - 1] != before[first - 1]
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.bodies(b"k") == before
     cluster.get(first, b"k", r=3)  # A read repairs it; now all agree.
     cluster.world.run(100)
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
     assert cluster.values(third, b"k") == []
 
 
@@ -128,8 +137,8 @@ def test_a_put_between_the_confirmation_and_the_removal_of_a_tombstone_is_kept()
     cluster.world.run(QUIET_MS + 1_000)
     assert cluster.values(write_replicas[0], b"k", r=3) == [b"new"]
     assert None not in cluster.bodies(b"k")
-    collect(cluster)
-    assert siblings(cluster) == [[b"new"]] * 3, "the tombstone beside it goes, the value stays"
+    collect_tombstones(cluster)
+    assert stored_sibling_values(cluster) == [[b"new"]] * 3, "the tombstone beside it goes, the value stays"
 
 
 def test_a_put_concurrent_with_a_delete_is_kept_when_the_tombstone_is_collected() -> None:
@@ -141,11 +150,11 @@ def test_a_put_concurrent_with_a_delete_is_kept_when_the_tombstone_is_collected(
     cluster.put(2, b"k", b"w", context=read.context)
     cluster.get(1, b"k", r=3)
     cluster.world.run(100)
-    assert [sorted(found) for found in siblings(cluster)] == [[b"", b"w"]] * 3
+    assert [sorted(found) for found in stored_sibling_values(cluster)] == [[b"", b"w"]] * 3
     clocks = [decode_record(body).clock for body in cluster.bodies(b"k") if body]
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
-    assert siblings(cluster) == [[b"w"]] * 3
+    collect_tombstones(cluster)
+    assert stored_sibling_values(cluster) == [[b"w"]] * 3
     assert [decode_record(body).clock for body in cluster.bodies(b"k") if body] == clocks, "what was seen stays known"
     assert cluster.counter("records_collected") == 0
 
@@ -160,12 +169,12 @@ def test_an_expired_value_is_removed_after_the_grace_period_and_its_live_sibling
     assert cluster.values(1, b"k") == [b"long"]
     assert cluster.values(1, b"only") == []
     cluster.wait(hours=GRACE_HOURS - 0.1)
-    collect(cluster)
-    assert sorted(siblings(cluster)[0]) == [b"long", b"short"], "not before the horizon"
+    collect_tombstones(cluster)
+    assert sorted(stored_sibling_values(cluster)[0]) == [b"long", b"short"], "not before the horizon"
     cluster.wait(hours=0.1)
-    collect(cluster)
-    assert siblings(cluster) == [[b"long"]] * 3
-    assert gone(cluster, b"only")
+    collect_tombstones(cluster)
+    assert stored_sibling_values(cluster) == [[b"long"]] * 3
+    assert is_gone_everywhere(cluster, b"only")
 
 
 def test_tombstones_are_also_collected_in_a_last_write_wins_bucket() -> None:
@@ -175,8 +184,8 @@ def test_tombstones_are_also_collected_in_a_last_write_wins_bucket() -> None:
     cluster.world.run(10)
     put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
 
 
 def test_a_replica_whose_clock_is_behind_refuses_to_confirm_a_tombstone() -> None:
@@ -184,15 +193,15 @@ def test_a_replica_whose_clock_is_behind_refuses_to_confirm_a_tombstone() -> Non
     write_replicas = put_and_delete(cluster)
     cluster.wait(hours=GRACE_HOURS + 0.01)
     cluster.ports[write_replicas[2]].skew_ms -= 3_600_000
-    collect(cluster)
+    collect_tombstones(cluster)
     assert None not in cluster.bodies(b"k")
     assert cluster.counter("collections_refused_by_clock") > 0
     cluster.wait(hours=1)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert None not in cluster.bodies(b"k"), "it is still behind, and says so"
     cluster.ports[write_replicas[2]].skew_ms += 3_600_000
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
 
 
 def test_a_fenced_replica_confirms_no_tombstone() -> None:
@@ -200,7 +209,7 @@ def test_a_fenced_replica_confirms_no_tombstone() -> None:
     write_replicas = put_and_delete(cluster)
     cluster.nodes[write_replicas[1]].on_disk_failed(StorageError("Input/output error"))
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert None not in cluster.bodies(b"k")
 
 
@@ -220,7 +229,7 @@ def test_a_replica_confirms_only_once_the_tombstone_is_on_its_disk() -> None:
     for done in held:
         done(None)
     cluster.world.run(QUIET_MS + 2_000)
-    assert gone(cluster)
+    assert is_gone_everywhere(cluster)
 
 
 def test_a_replica_that_missed_a_tombstone_removal_is_asked_again_and_repeats_are_harmless() -> None:
@@ -239,7 +248,7 @@ def test_a_replica_that_missed_a_tombstone_removal_is_asked_again_and_repeats_ar
     cluster.transmit = losing  # type: ignore[method-assign]
     sweep(cluster, write_replicas[0])
     cluster.world.run(QUIET_MS + 25_000)
-    assert lost and gone(cluster)
+    assert lost and is_gone_everywhere(cluster)
     orders = [target for _, target, message in cluster.sent if isinstance(message, Collect)]
     assert sorted(orders) == sorted([*write_replicas[1:], lost[0]])
     assert cluster.counter("records_collected") == 3
@@ -256,7 +265,7 @@ def test_a_replica_that_missed_a_tombstone_removal_does_not_revive_the_value() -
             transmit(sender, target, message)
 
     cluster.transmit = losing  # type: ignore[method-assign]
-    collect(cluster)
+    collect_tombstones(cluster)
     cluster.world.run(60_000)
     cluster.transmit = transmit  # type: ignore[method-assign]
     held = cluster.bodies(b"k")
@@ -264,8 +273,8 @@ def test_a_replica_that_missed_a_tombstone_removal_does_not_revive_the_value() -
     assert isinstance(cluster.put(write_replicas[0], b"k", b"new life"), PutResult)
     assert cluster.values(write_replicas[0], b"k", r=3) == [b"new life"], "the old clock does not cover a new life"
     cluster.world.run(100)
-    collect(cluster)
-    assert siblings(cluster) == [[b"new life"]] * 3
+    collect_tombstones(cluster)
+    assert stored_sibling_values(cluster) == [[b"new life"]] * 3
     assert cluster.counter("collections_missed") == 1
 
 
@@ -294,8 +303,8 @@ def test_tombstone_collection_creates_no_version_and_writes_no_other_record() ->
     ceilings = [engine.data[Space.META, b"epochs"] for engine in cluster.engines.values()]
     cluster.wait(hours=GRACE_HOURS + 1)
     cluster.sent.clear()
-    collect(cluster)
-    assert gone(cluster)
+    collect_tombstones(cluster)
+    assert is_gone_everywhere(cluster)
     assert not any(isinstance(message, Write) for _, _, message in cluster.sent)
     assert [engine.data[Space.META, b"epochs"] for engine in cluster.engines.values()] == ceilings
 
@@ -308,7 +317,7 @@ def test_hash_trees_stay_exact_through_tombstone_collections() -> None:
         cluster.put(2, b"both%d" % index, b"long")
     cluster.get(1, b"both0", r=3)
     cluster.wait(hours=GRACE_HOURS + 1)
-    collect(cluster)
+    collect_tombstones(cluster)
     assert cluster.counter("records_collected") == 60
     for node in cluster.nodes.values():
         trees = node.storage.trees

@@ -35,14 +35,14 @@ def cluster(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.reply(replies.encode(tell(connection, connection.server.topology.view()), connection.resp3))
 
 
-def _slots(_: RespConnection, view: View) -> list[Any]:
+def _cluster_slots(_: RespConnection, view: View) -> list[Any]:
     return [
         [found.first, found.last, [*split_address(found.coordinator.client_address), node_id(found.coordinator)]]
         for found in view.ranges
     ]
 
 
-def _shards(_: RespConnection, view: View) -> list[Any]:
+def _cluster_shards(_: RespConnection, view: View) -> list[Any]:
     shards = []
     for member in view.ring.members:
         slots = [slot for found in view.ranges_of(member.number) for slot in (found.first, found.last)]
@@ -62,7 +62,7 @@ def _shards(_: RespConnection, view: View) -> list[Any]:
     return shards
 
 
-def _nodes(connection: RespConnection, view: View) -> str:
+def _cluster_nodes(connection: RespConnection, view: View) -> str:
     """Return one line per member: id, address@bus-port, flags, master, ping, pong, epoch, link state and slots."""
     lines = []
     self_number = connection.store.self_number()
@@ -80,7 +80,7 @@ def _nodes(connection: RespConnection, view: View) -> str:
     return "".join(lines)
 
 
-def _info(_: RespConnection, view: View) -> str:
+def _cluster_info(_: RespConnection, view: View) -> str:
     served = sum(found.last - found.first + 1 for found in view.ranges if found.coordinator.number in view.reachable)
     fields = {
         "cluster_state": "ok" if served == SLOTS else "fail",
@@ -97,10 +97,10 @@ def _info(_: RespConnection, view: View) -> str:
 
 
 _SUBCOMMANDS: dict[bytes, SubcommandHandler] = {
-    b"SLOTS": _slots,
-    b"SHARDS": _shards,
-    b"NODES": _nodes,
-    b"INFO": _info,
+    b"SLOTS": _cluster_slots,
+    b"SHARDS": _cluster_shards,
+    b"NODES": _cluster_nodes,
+    b"INFO": _cluster_info,
     b"MYID": lambda connection, view: connection.server.topology.own_id(),
 }
 

@@ -23,7 +23,7 @@ _USAGE: Final = (
 )
 
 
-async def _sentinel(call: Call, arguments: list[bytes]) -> bytes:
+async def _run_sentinel_command(call: Call, arguments: list[bytes]) -> bytes:
     server = call.connection.server
     sentinel = server.sentinel
     await steps.Wait(sentinel.when_chosen)
@@ -43,7 +43,8 @@ async def _sentinel(call: Call, arguments: list[bytes]) -> bytes:
             found = _describe_master(server)
         case [b"SENTINELS", _]:
             found = [
-                _describe(one, "sentinel", not server.store.reachable(one.number)) for one in _other_sentinels(server)
+                _describe_member(one, "sentinel", not server.store.reachable(one.number))
+                for one in _other_sentinels(server)
             ]
         case [b"REPLICAS" | b"SLAVES", _]:
             found = []
@@ -62,7 +63,7 @@ def _other_sentinels(server: RespListener) -> list[Member]:
     return [member for member in server.topology.view().candidates if member.number != server.store.self_number()]
 
 
-def _describe(member: Member, role: str, is_down: bool) -> dict[str, str]:
+def _describe_member(member: Member, role: str, is_down: bool) -> dict[str, str]:
     host, port = split_address(member.client_address)
     flags = f"s_down,{role},disconnected" if is_down else role
     return {"name": node_id(member), "ip": host, "port": str(port), "runid": node_id(member), "flags": flags}
@@ -70,7 +71,7 @@ def _describe(member: Member, role: str, is_down: bool) -> dict[str, str]:
 
 def _describe_master(server: RespListener) -> dict[str, str]:
     sentinel, view = server.sentinel, server.topology.view()
-    return _describe(sentinel.master or view.candidates[0], "master", sentinel.is_down) | {
+    return _describe_member(sentinel.master or view.candidates[0], "master", sentinel.is_down) | {
         "name": sentinel.name,
         "role-reported": "master",
         "config-epoch": str(view.ring.version),
@@ -80,4 +81,8 @@ def _describe_master(server: RespListener) -> dict[str, str]:
     }
 
 
-COMMANDS = [Command("sentinel", handler_of(_sentinel), 2, ANY_NUMBER, "Find a ready node", CONNECTION, group="cluster")]
+COMMANDS = [
+    Command(
+        "sentinel", handler_of(_run_sentinel_command), 2, ANY_NUMBER, "Find a ready node", CONNECTION, group="cluster"
+    )
+]

@@ -15,7 +15,7 @@ from quorate.api.resp.call import Call
 from quorate.api.resp.command import ADMIN, CONNECTION, READ, Command, direct_command
 from quorate.api.resp.commands.native.requester import Requester
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.options import INTEGER_MAX, NO_LIMIT, flag, parse_options, time_limit
+from quorate.api.resp.options import INTEGER_MAX, NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.base.errors import CallerError
 from quorate.base.keyspace import check_bucket_name
 from quorate.data.tables import protection
@@ -23,7 +23,7 @@ from quorate.dynamo.ring.buckets import DEFAULTS
 from quorate.interface.store import Admin, RotationStep
 
 _UNORDERED = b"UNORDERED"
-_CLUSTER_OPTIONS: dict[bytes, Convert] = {_UNORDERED: flag, b"TIMEOUT": time_limit}
+_CLUSTER_OPTIONS: dict[bytes, Convert] = {_UNORDERED: flag, b"TIMEOUT": parse_time_limit}
 
 
 def kv_where(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -51,7 +51,7 @@ def kv_ring(connection: RespConnection, arguments: list[bytes]) -> None:
     """
     known = parse_integer(arguments[1], "the version", 0, INTEGER_MAX) if len(arguments) == 2 else -1
     if len(arguments) == 1:
-        connection.client_release = first_release.after_handshake(connection.client_release)
+        connection.client_release = first_release.guess_after_handshake(connection.client_release)
     ring = connection.store.ring()
     if ring.version <= known:
         connection.reply(replies.null(connection.resp3))
@@ -73,7 +73,7 @@ def kv_cluster(connection: RespConnection, arguments: list[bytes]) -> None:
     options = parse_options(arguments, 1, _CLUSTER_OPTIONS)
     connection.time_left(options.get(b"TIMEOUT", NO_LIMIT))
     known = connection.client_release
-    connection.client_release = first_release.LATER_RELEASE if options else first_release.after_handshake(known)
+    connection.client_release = first_release.LATER_RELEASE if options else first_release.guess_after_handshake(known)
     if _UNORDERED in options:
         connection.set_unordered(True)
     connection.reply(replies.bulk(connection.store.ring().cluster_id.encode()))
@@ -88,15 +88,15 @@ def kv_buckets(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_bucket(connection: RespConnection, arguments: list[bytes]) -> None:
     """Show a bucket's properties, or change them: `KV.BUCKET carts n=3 conflicts=lww`."""
     check_bucket_name(arguments[1])
-    _properties(connection, arguments[1], arguments[2:])
+    _show_or_set_properties(connection, arguments[1], arguments[2:])
 
 
 def kv_defaults(connection: RespConnection, arguments: list[bytes]) -> None:
     """Show or change the default properties of buckets: `KV.DEFAULTS n=3`."""
-    _properties(connection, DEFAULTS, arguments[1:])
+    _show_or_set_properties(connection, DEFAULTS, arguments[1:])
 
 
-def _properties(connection: RespConnection, bucket: bytes, arguments: list[bytes]) -> None:
+def _show_or_set_properties(connection: RespConnection, bucket: bytes, arguments: list[bytes]) -> None:
     store = connection.store
     if not arguments:
         after = store.bucket_properties(bucket, after=True)
@@ -140,7 +140,7 @@ def kv_level(connection: RespConnection, arguments: list[bytes]) -> None:
         raise CallerError("KV.LEVEL takes SHOW or RAISE")
 
 
-_STEPS: Final[dict[tuple[bytes, ...], RotationStep]] = {
+_SECRET_ROTATION_STEPS: Final[dict[tuple[bytes, ...], RotationStep]] = {
     (b"STATUS",): "status",
     (b"BEGIN",): "begin",
     (b"FINISH",): "finish",
@@ -150,13 +150,13 @@ _STEPS: Final[dict[tuple[bytes, ...], RotationStep]] = {
 
 def kv_secret(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.SECRET STATUS | BEGIN | FINISH [NOW] rotates the cluster's secret in steps. No reply contains a secret."""
-    step = _STEPS.get(tuple(argument.upper() for argument in arguments[1:]))
+    step = _SECRET_ROTATION_STEPS.get(tuple(argument.upper() for argument in arguments[1:]))
     if step is None:
         raise CallerError("KV.SECRET takes STATUS, BEGIN, or FINISH [NOW]")
     connection.store.rotate_secret(step, connection.pending_reply().tell)
 
 
-PROGRESS_MS: Final = 200.0
+COMPACT_STATUS_DELAY_MS: Final = 200.0
 """During a compaction, KV.COMPACT STATUS delays its reply by this long, so that clients can poll in a loop."""
 
 
@@ -172,7 +172,7 @@ def kv_compact(connection: Requester, arguments: list[bytes]) -> None:
         compactions.request()
     tell, progress = connection.pending_reply().tell, compactions.progress
     if action == b"STATUS" and progress()["state"] == "compacting":
-        connection.server.scheduler.call_later(PROGRESS_MS, lambda: tell(Admin(progress())))
+        connection.server.scheduler.call_later(COMPACT_STATUS_DELAY_MS, lambda: tell(Admin(progress())))
     else:
         tell(Admin(progress()))
 

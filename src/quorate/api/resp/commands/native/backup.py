@@ -24,11 +24,11 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data.fan_out import for_each
 from quorate.data.typed.typed_values import is_typed
 from quorate.dynamo.versions.actor import EPOCH_MASK
-from quorate.interface.backups.backups import KEEP_MAX, PAUSE_STAGES, Backups
+from quorate.interface.backups.backups import KEPT_BACKUPS_MAX, PAUSE_STAGES, Backups
 from quorate.interface.backups.loaded_rows import (
-    CHECKED_ROWS,
-    LOADED_ROWS,
-    REQUESTS_MAX,
+    CHECKED_ROWS_DECODER,
+    LOAD_REQUESTS_MAX,
+    LOADED_ROWS_DECODER,
     CheckedRow,
     RowEncoder,
     decode_rows,
@@ -37,27 +37,29 @@ from quorate.interface.merged_backups import Source
 from quorate.interface.store import Admin
 
 PATH_BYTES_MAX: Final = 4_096
-ID_BYTES_MAX: Final = 16
-HOLD_MAX_MS: Final = 60_000
+BACKUP_ID_BYTES_MAX: Final = 16
+WRITE_HOLD_MAX_MS: Final = 60_000
 
 
 def kv_backup(connection: Requester, arguments: list[bytes]) -> None:
     """KV.BACKUP START folder id [FULL] [REGION] | STATUS | DONE id | PAUSE stage | PRUNE folder keep [id]"""
-    backups = _backups(connection)
+    backups = _require_backups(connection)
     match [arguments[1].upper(), *arguments[2:]]:
         case [b"STATUS"]:
             backups.status(connection.pending_reply().tell)
         case [b"START", folder, name, *options] if {one.upper() for one in options} <= {b"FULL", b"REGION"}:
             full, regional = (any(one.upper() == word for one in options) for word in (b"FULL", b"REGION"))
-            backups.start(_parse_folder_path(folder), _id(name), full, regional, connection.pending_reply().tell)
+            backups.start(
+                _parse_folder_path(folder), _parse_backup_id(name), full, regional, connection.pending_reply().tell
+            )
         case [b"DONE", name]:
-            backups.record(_id(name), connection.pending_reply().tell)
+            backups.record(_parse_backup_id(name), connection.pending_reply().tell)
         case [b"PAUSE", stage] if stage.upper().decode("latin-1") in PAUSE_STAGES:
             backups.pause(stage.upper().decode(), connection.pending_reply().tell)
         case [b"PRUNE", folder, keep, *good] if len(good) <= 1:
             count, good_id = (
-                parse_integer(keep, "the number of backups to keep", 1, KEEP_MAX),
-                _id(good[0]) if good else None,
+                parse_integer(keep, "the number of backups to keep", 1, KEPT_BACKUPS_MAX),
+                _parse_backup_id(good[0]) if good else None,
             )
             backups.prune(_parse_folder_path(folder), count, good_id, connection.pending_reply().tell)
         case _:
@@ -73,7 +75,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
     """
     action, rest, staged, source = arguments[1].upper(), arguments[2:], 0, None
     if action == b"MERGE":
-        action, rest, source = b"RECORDS", rest[1:], _source(rest[0])
+        action, rest, source = b"RECORDS", rest[1:], _parse_merge_source(rest[0])
     if action == b"STAGED":
         action, rest, staged = b"RECORDS", rest[1:], parse_integer(rest[0], "the id", 1, COUNT_MAX)
     if action in (b"BEGIN", b"HOLD") and len(rest) in (1, 2):
@@ -81,7 +83,7 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
         if len(rest) == 2:
             check_bucket_name(bucket)
         if action == b"HOLD":
-            duration_ms = parse_integer(rest[0], "the duration", 0, HOLD_MAX_MS)
+            duration_ms = parse_integer(rest[0], "the duration", 0, WRITE_HOLD_MAX_MS)
             connection.store.hold_writes(bucket, duration_ms, connection.pending_reply().tell)
             return
         epoch = parse_integer(rest[0], "the epoch", 0, EPOCH_MASK)
@@ -102,14 +104,14 @@ def kv_restore(connection: RespConnection, arguments: list[bytes]) -> None:
         )
 
 
-def _source(word: bytes) -> Source:
+def _parse_merge_source(word: bytes) -> Source:
     try:
         return Source(word.upper())
     except ValueError:
         raise CallerError("KV.RESTORE MERGE takes WRITABLE, REGISTERS or OWN-REGISTERS, and then records") from None
 
 
-def _backups(connection: Requester) -> Backups:
+def _require_backups(connection: Requester) -> Backups:
     if connection.server.backups is None:
         raise CallerError("this node keeps its data in memory, so it has no files to back up; use `quorate export`")
     return connection.server.backups
@@ -121,25 +123,25 @@ def _parse_folder_path(folder: bytes) -> str:
     return folder.decode(errors="surrogateescape")
 
 
-def _id(name: bytes) -> str:
+def _parse_backup_id(name: bytes) -> str:
     """Check a backup id's length. Its format is checked where files are named after it."""
-    if len(name) != ID_BYTES_MAX or not name.isalnum():
+    if len(name) != BACKUP_ID_BYTES_MAX or not name.isalnum():
         raise CallerError("invalid backup id. An id is the backup's start time, such as 20261223T161500Z")
     return name.decode()
 
 
 def _store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RESTORE ROWS bucket id load request rows stores a block of rows for `quorate bucket load`."""
-    store, server, bucket = connection.store, connection.server, _staged(arguments)
+    store, server, bucket = connection.store, connection.server, _parse_staged_bucket(arguments)
     load, request = (
         parse_integer(arguments[4], "the load", 0, EPOCH_MASK),
-        parse_integer(arguments[5], "request", 1, REQUESTS_MAX),
+        parse_integer(arguments[5], "request", 1, LOAD_REQUESTS_MAX),
     )
     members = store.ring().members
     is_whole = all(store.reachable(one.number) and one.region == members[0].region for one in members)
     if not is_whole:
         raise CallerError("a bulk load needs a single region, with all members up; use KV.PUT")
-    rows = decode_rows(LOADED_ROWS, arguments[6])
+    rows = decode_rows(LOADED_ROWS_DECODER, arguments[6])
     types = {one: content_type(one) for one in dict.fromkeys([row[2] for row in rows])}
     if any(map(is_typed, types.values())):
         raise CallerError("a bulk load cannot store collections; use KV.PUT")
@@ -161,7 +163,7 @@ def _store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
 
 def _check_rows(connection: RespConnection, arguments: list[bytes]) -> None:
     """KV.RESTORE CHECK bucket id rows returns the positions of the rows whose keys do not hold the expected value."""
-    bucket, rows = _staged(arguments), decode_rows(CHECKED_ROWS, arguments[4])
+    bucket, rows = _parse_staged_bucket(arguments), decode_rows(CHECKED_ROWS_DECODER, arguments[4])
     for key, _ in rows:
         check_key(key)
     call = Call(connection)
@@ -177,7 +179,7 @@ def _check_rows(connection: RespConnection, arguments: list[bytes]) -> None:
     call.run(check(), call.reply)
 
 
-def _staged(arguments: list[bytes]) -> bytes:
+def _parse_staged_bucket(arguments: list[bytes]) -> bytes:
     check_bucket_name(arguments[2])
     return stored_bucket(arguments[2], parse_integer(arguments[3], "the id", 1, COUNT_MAX))
 

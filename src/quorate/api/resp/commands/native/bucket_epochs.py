@@ -18,7 +18,7 @@ from quorate.data.tables import protection
 from quorate.interface.reports.bucket_sizes import BUCKETS_PER_PAGE_MAX, SizesPage, SizesRequest
 from quorate.interface.store import BucketEpochStep
 
-_STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
+_SWAP_STEPS: Final[dict[tuple[bytes, int], BucketEpochStep]] = {
     (b"STAGE", 3): "stage",
     (b"COMMIT", 4): "swap",
     (b"CANCEL", 4): "cancel",
@@ -55,7 +55,7 @@ def kv_sizes(connection: RespConnection, arguments: list[bytes]) -> None:
 def kv_drop(connection: RespConnection, arguments: list[bytes]) -> None:
     """`KV.DROP bucket [FORCE]`"""
     check_bucket_name(arguments[1])
-    arguments, force = _without_force(arguments, 2)
+    arguments, force = _split_force_option(arguments, 2)
     if len(arguments) > 2:
         raise CallerError("KV.DROP takes a bucket, and optionally FORCE")
     call, buckets, store = Call(connection), [arguments[1]], connection.store
@@ -68,8 +68,8 @@ def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
 
     An empty name stands for all buckets.
     """
-    arguments, force = _without_force(arguments, 3)
-    step = _STEPS.get((arguments[1].upper(), len(arguments)))
+    arguments, force = _split_force_option(arguments, 3)
+    step = _SWAP_STEPS.get((arguments[1].upper(), len(arguments)))
     if step is None:
         raise CallerError(
             "KV.SWAP takes STAGE, ROLLBACK or PRUNE and a bucket, or COMMIT or CANCEL, a bucket and an id"
@@ -78,7 +78,7 @@ def kv_swap(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.store.change_bucket_epoch(arguments[2], step, staged, connection.pending_reply().tell, force)
 
 
-def _without_force(arguments: list[bytes], required: int) -> tuple[list[bytes], bool]:
+def _split_force_option(arguments: list[bytes], required: int) -> tuple[list[bytes], bool]:
     force = len(arguments) > required and arguments[-1].upper() == b"FORCE"
     return arguments[:-1] if force else arguments, force
 

@@ -38,7 +38,7 @@ from quorate.base.ranges import COUNT_MAX
 from quorate.data import paged_reads, snapshots
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed
-from quorate.data.ttls import follows_bucket
+from quorate.data.ttls import uses_bucket_ttl
 from quorate.data.typed import typed_parts
 from quorate.data.typed.typed_values import siblings_of
 from quorate.dynamo.ring.buckets import TTL_S_MAX
@@ -48,11 +48,11 @@ from quorate.interface.store import KeysRequest
 from quorate.values.requests import PutRequest
 from quorate.values.versions.context_tokens import decode_context
 
-_USAGE: Final = (
+_SNAPSHOT_USAGE: Final = (
     "KV.SNAPSHOT takes a bucket, and OPEN, READ id [cursor [LIFETIMES]], PART id key cursor [LIFETIMES], CLOSE id, "
     "TRACED, ROWS [cursor] or KEYS [cursor]"
 )
-_COUNTS: Final = {
+_SNAPSHOT_ARGUMENT_COUNTS: Final = {
     b"OPEN": (0,),
     b"READ": (1, 2, 3),
     b"PART": (3, 4),
@@ -61,7 +61,7 @@ _COUNTS: Final = {
     b"KEYS": (0, 1),
     b"ROWS": (0, 1),
 }
-_ENDED: Final = Failure(
+_SNAPSHOT_ENDED: Final = Failure(
     "unavailable", "this node has no such snapshot: it has ended, or the node has restarted. Open a new one"
 )
 
@@ -70,7 +70,7 @@ async def get_part(call: Call, arguments: list[bytes]) -> bytes:
     """KV.GETPART key [cursor [LIFETIMES]] returns [value, content type, expiry, members, next cursor], or []."""
     lifetimes = _asks_for_lifetimes(arguments, 3)
     part = await typed_parts.get(call, call.key(arguments[1]), arguments[2] if len(arguments) > 2 else b"")
-    return _encoded_part(part, lifetimes, call.resp3)
+    return _encode_part(part, lifetimes, call.resp3)
 
 
 def _asks_for_lifetimes(arguments: list[bytes], start: int) -> bool:
@@ -78,12 +78,12 @@ def _asks_for_lifetimes(arguments: list[bytes], start: int) -> bool:
     return bool(parse_options(arguments, start, {b"LIFETIMES": flag}))
 
 
-def _encoded_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) -> bytes:
+def _encode_part(part: typed_parts.Part | None, lifetimes: bool, resp3: bool) -> bytes:
     if part is None:
         return replies.array([])
     value = part.value
     fields = [value.value, value.content_type.encode(), value.expiry_ms, part.members, part.cursor]
-    return replies.encode([*fields, int(follows_bucket(value))] if lifetimes else fields, resp3)
+    return replies.encode([*fields, int(uses_bucket_ttl(value))] if lifetimes else fields, resp3)
 
 
 async def put_part(call: Call, arguments: list[bytes]) -> bytes:
@@ -102,7 +102,7 @@ async def put_part(call: Call, arguments: list[bytes]) -> bytes:
     return replies.bulk(b"OK" if is_checked or request.context is None else b"UNCHECKED")
 
 
-def _first_context(token: bytes) -> Context:
+def _parse_first_part_context(token: bytes) -> Context:
     context = decode_context(token)
     if not context.time:
         raise CallerError("CTX must be the context that KV.PUT returned for the first part")
@@ -110,7 +110,7 @@ def _first_context(token: bytes) -> Context:
 
 
 _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
-    b"CTX": _first_context,
+    b"CTX": _parse_first_part_context,
     b"TTL": integer_option("TTL (seconds)", 0, TTL_S_MAX),
     **PXAT_OPTION,
     b"RETRY": flag,
@@ -121,13 +121,13 @@ _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
 async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
     bucket, action, rest = arguments[1], arguments[2].upper(), arguments[3:]
     check_bucket_name(bucket)
-    if len(rest) not in _COUNTS.get(action, ()):
-        raise CallerError(_USAGE)
+    if len(rest) not in _SNAPSHOT_ARGUMENT_COUNTS.get(action, ()):
+        raise CallerError(_SNAPSHOT_USAGE)
     if action == b"KEYS":
         page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, parse_cursor(b"".join(rest)), deleted=True))
         return replies.encode([page.cursor, page.keys], call.resp3)
     if action == b"ROWS":
-        return await _current_rows(call, bucket, parse_cursor(b"".join(rest)))
+        return await _read_current_rows(call, bucket, parse_cursor(b"".join(rest)))
     service = call.connection.store.snapshots
     if action == b"TRACED":
         traced = await service.may_have_traces(bucket)
@@ -139,32 +139,32 @@ async def kv_snapshot(call: Call, arguments: list[bytes]) -> bytes:
         return replies.encode(opened, call.resp3)
     number = parse_integer(rest[0], "the snapshot's id", 1, COUNT_MAX)
     if (snapshot := service.find(bucket, number)) is None:
-        raise Failed(_ENDED)
+        raise Failed(_SNAPSHOT_ENDED)
     if action == b"CLOSE":
         service.close(bucket, number)
         return replies.bulk(b"OK")
     if action == b"PART":
         check_key(rest[1])
         lifetimes = _asks_for_lifetimes(rest, 3)
-        return _encoded_part(await snapshots.part(call, snapshot, (bucket, rest[1]), rest[2]), lifetimes, call.resp3)
+        return _encode_part(await snapshots.part(call, snapshot, (bucket, rest[1]), rest[2]), lifetimes, call.resp3)
     return await _read_snapshot_page(call, snapshot, bucket, b"".join(rest[1:2]), _asks_for_lifetimes(rest, 2))
 
 
-async def _current_rows(call: Call, bucket: bytes, start: str) -> bytes:
+async def _read_current_rows(call: Call, bucket: bytes, start: str) -> bytes:
     page = await call.keys(KeysRequest(bucket, b"", LIST_PAGE_KEYS_MAX, start, values=True))
     values = [[] if paged_reads.size_in_pages(found) else siblings_of(found) for found in page.results]
-    return _encoded_rows(page.cursor.encode(), list(zip(page.keys, values, strict=True)), True)
+    return _encode_rows(page.cursor.encode(), list(zip(page.keys, values, strict=True)), True)
 
 
 async def _read_snapshot_page(call: Call, snapshot: Snapshot, bucket: bytes, start: bytes, lifetimes: bool) -> bytes:
     if len(start) == 1 or len(start) > KEY_BYTES_MAX + 3:
         raise CallerError("the cursor did not come from an earlier page. Start again without it")
-    found, reached = await snapshots.rows(call, snapshot, bucket, (int.from_bytes(start[:2], "big"), start[2:]))
+    found, reached = await snapshots.read_rows(call, snapshot, bucket, (int.from_bytes(start[:2], "big"), start[2:]))
     after = b"" if reached is None else reached[0].to_bytes(2, "big") + reached[1]
-    return _encoded_rows(after, found, lifetimes)
+    return _encode_rows(after, found, lifetimes)
 
 
-def _encoded_rows(after: bytes, rows: list[snapshots.Row], lifetimes: bool) -> bytes:
+def _encode_rows(after: bytes, rows: list[snapshots.Row], lifetimes: bool) -> bytes:
     """Encode a page with templates, which is several times faster than `replies.encode`."""
     parts = [b"*2\r\n%b*%d\r\n" % (replies.bulk(after), len(rows))]
     for key, values in rows:
@@ -173,7 +173,7 @@ def _encoded_rows(after: bytes, rows: list[snapshots.Row], lifetimes: bool) -> b
             data, kind = replies.bulk(one.value), replies.bulk(one.content_type.encode())
             parts.append(b"*%d\r\n%b%b:%d\r\n" % (3 + lifetimes, data, kind, one.expiry_ms))
             if lifetimes:
-                parts.append(b":%d\r\n" % follows_bucket(one))
+                parts.append(b":%d\r\n" % uses_bucket_ttl(one))
     return b"".join(parts)
 
 

@@ -21,12 +21,12 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
-from quorate.api.arguments import Convert, content_type, integer_option, operation_id
+from quorate.api.arguments import Convert, content_type, hash_operation_id, integer_option
 from quorate.api.resp import first_release, replies
 from quorate.api.resp.call import announce_put, session_for
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE, direct_command
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
+from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.api.resp.pipeline import PendingReply
 from quorate.api.resp.replies import bulk_header
 from quorate.base.errors import CallerError
@@ -36,7 +36,7 @@ from quorate.base.limits import REPLICAS_MAX
 from quorate.base.ranges import COUNT_MAX
 from quorate.data import paged_reads
 from quorate.data.keys import condition_of_context
-from quorate.data.ttls import expiring_at, follows_bucket
+from quorate.data.ttls import expiring_at, uses_bucket_ttl
 from quorate.data.typed import typed_puts, typed_reads
 from quorate.data.typed.typed_values import is_typed, siblings_of
 from quorate.dynamo.requests import GetRequest, GetResult, PutResult
@@ -74,7 +74,7 @@ class PendingGetWithLifetimes(PendingKvGet):
             self.fill(replies.failure(result))
             return
         rows = [
-            [one.value, one.content_type.encode(), one.time >> 16, one.expiry_ms, int(follows_bucket(one))]
+            [one.value, one.content_type.encode(), one.time >> 16, one.expiry_ms, int(uses_bucket_ttl(one))]
             for one in siblings_of(result)
         ]
         self.fill(replies.encode([context_token(result.context), rows], False))
@@ -115,12 +115,12 @@ def encode_get_reply(result: GetResult) -> bytes:
     token = context_token(result.context)
     siblings = result.siblings or siblings_of(result)
     if len(siblings) == 1:
-        return b"*2\r\n%b%b\r\n*1\r\n%b" % (bulk_header(token), token, _sibling(siblings[0]))
-    body = b"".join([_sibling(sibling) for sibling in siblings])
+        return b"*2\r\n%b%b\r\n*1\r\n%b" % (bulk_header(token), token, _encode_sibling(siblings[0]))
+    body = b"".join([_encode_sibling(sibling) for sibling in siblings])
     return b"*2\r\n%b%b\r\n*%d\r\n%b" % (bulk_header(token), token, len(siblings), body)
 
 
-def _sibling(sibling: Sibling) -> bytes:
+def _encode_sibling(sibling: Sibling) -> bytes:
     value = sibling.value
     content_type = sibling.content_type.encode()
     return b"*4\r\n%b%b\r\n%b%b\r\n:%d\r\n:%d\r\n" % (
@@ -149,8 +149,8 @@ def kv_get(connection: RespConnection, arguments: list[bytes]) -> None:
             _start_get(connection, request, PendingGetWithLifetimes(connection, connection.resp3))
             return
     if connection.client_release >= first_release.POSSIBLY_FIRST:
-        connection.client_release = first_release.after_get(connection.client_release, limit)
-        if connection.client_release >= first_release.FIRST:
+        connection.client_release = first_release.guess_after_get(connection.client_release, limit)
+        if connection.client_release >= first_release.FIRST_RELEASE:
             _start_get(connection, request, PendingFirstReleaseGet(connection, False))
             return
     _start_get(connection, request, PendingKvGet(connection, connection.resp3))
@@ -173,7 +173,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
         request = PutRequest(bucket, key, value)
     # Fast path for the Python client's plain put.
     elif len(arguments) == 7 and arguments[3] == b"OP" and arguments[5] == b"TIMEOUT":
-        operation, limit = operation_id(arguments[4]), time_limit(arguments[6])
+        operation, limit = hash_operation_id(arguments[4]), parse_time_limit(arguments[6])
         request = PutRequest(bucket, key, value, "", None, 0, -1, operation, connection.time_left(limit))
         if limit[2] is not None:
             request = _mark_as_retry(connection, request, limit[0], limit[2])
@@ -183,7 +183,7 @@ def kv_put(connection: RespConnection, arguments: list[bytes]) -> None:
             if not _check_staged_allowed(connection):
                 return
             bucket = stored_bucket(bucket, options[b"STAGED"])
-        request = _write_request(connection, bucket, key, value, False, options)
+        request = _parse_write_request(connection, bucket, key, value, False, options)
         if request.content_type and is_typed(request.content_type):
             _put_typed(connection, request)
             return
@@ -209,15 +209,17 @@ def _put_typed(connection: RespConnection, request: PutRequest) -> None:
 
 def kv_del(connection: RespConnection, arguments: list[bytes]) -> None:
     bucket, key = connection.key(arguments[1])
-    start_put(connection, _write_request(connection, bucket, key, b"", True, parse_options(arguments, 2, _DEL_OPTIONS)))
+    start_put(
+        connection, _parse_write_request(connection, bucket, key, b"", True, parse_options(arguments, 2, _DEL_OPTIONS))
+    )
 
 
-def _write_request(
+def _parse_write_request(
     connection: RespConnection, bucket: bytes, key: bytes, value: bytes, delete: bool, options: dict[bytes, Any]
 ) -> PutRequest:
     """Build the request of a KV.PUT or KV.DEL with options. Raises `CallerError`."""
     limit = options.get(b"TIMEOUT", NO_LIMIT)
-    condition, context = _condition(connection, bucket, options)
+    condition, context = _parse_condition(connection, bucket, options)
     request = PutRequest(
         bucket,
         key,
@@ -271,7 +273,9 @@ def start_put(connection: RespConnection, request: PutRequest) -> None:
     connection.store.put(request, pending.on_result)
 
 
-def _condition(connection: RespConnection, bucket: bytes, options: dict[bytes, Any]) -> tuple[int, Context | None]:
+def _parse_condition(
+    connection: RespConnection, bucket: bytes, options: dict[bytes, Any]
+) -> tuple[int, Context | None]:
     """Return the condition and the context that the options IF and CTX give a write. Raises `CallerError`."""
     text: bytes | None = options.get(b"IF")
     if text is None:
@@ -288,32 +292,32 @@ def _condition(connection: RespConnection, bucket: bytes, options: dict[bytes, A
         raise CallerError(f"expected ABSENT, PRESENT or a context after IF: {error}") from None
 
 
-def _ttl_ms(text: bytes) -> int:
-    return int(_ttl_s(text)) * 1000
+def _parse_ttl_ms(text: bytes) -> int:
+    return int(_parse_ttl_s(text)) * 1000
 
 
-_ttl_s: Final = integer_option("TTL (seconds)", 0, TTL_S_MAX)
+_parse_ttl_s: Final = integer_option("TTL (seconds)", 0, TTL_S_MAX)
 
-_STAGED: Final[dict[bytes, Convert]] = {b"STAGED": integer_option("STAGED", 1, COUNT_MAX)}
+_STAGED_OPTION: Final[dict[bytes, Convert]] = {b"STAGED": integer_option("STAGED", 1, COUNT_MAX)}
 _GET_OPTIONS: Final[dict[bytes, Convert]] = {
-    **_STAGED,
+    **_STAGED_OPTION,
     b"R": integer_option("R", 1, REPLICAS_MAX),
-    b"TIMEOUT": time_limit,
+    b"TIMEOUT": parse_time_limit,
     b"LIFETIMES": flag,
 }
 _DEL_OPTIONS: Final[dict[bytes, Convert]] = {
     b"CTX": decode_context,
     b"W": integer_option("W", 1, REPLICAS_MAX),
-    b"OP": operation_id,
+    b"OP": hash_operation_id,
     b"STRICT": flag,
-    b"TIMEOUT": time_limit,
+    b"TIMEOUT": parse_time_limit,
     b"IF": bytes,
 }
 PXAT_OPTION: Final[dict[bytes, Convert]] = {b"PXAT": integer_option("PXAT (Unix milliseconds)", 1, COUNT_MAX)}
 _PUT_OPTIONS: Final[dict[bytes, Convert]] = {
     **_DEL_OPTIONS,
-    **_STAGED,
-    b"TTL": _ttl_ms,
+    **_STAGED_OPTION,
+    b"TTL": _parse_ttl_ms,
     **PXAT_OPTION,
     b"TYPE": content_type,
 }

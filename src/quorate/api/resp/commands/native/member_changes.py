@@ -24,11 +24,11 @@ NAME_BYTES_MAX: Final = 256
 REMEDY_BYTES_MAX: Final = 64 * KIB
 CHANGE_BYTES_MAX: Final = 4 * NAME_BYTES_MAX + REMEDY_BYTES_MAX
 PLAN_ID_BYTES_MAX: Final = 64
-LOST_BYTES_MAX: Final = MEMBERS_MAX * NAME_BYTES_MAX
+LOST_NAMES_BYTES_MAX: Final = MEMBERS_MAX * NAME_BYTES_MAX
 
 
 def kv_plan(connection: RespConnection, arguments: list[bytes]) -> None:
-    change = _change(arguments[1])
+    change = _parse_membership_change(arguments[1])
     connection.store.plan(change, connection.pending_reply().tell)
 
 
@@ -36,7 +36,7 @@ def kv_commit(connection: RespConnection, arguments: list[bytes]) -> None:
     plan_id = arguments[1]
     if not plan_id.isalnum() or len(plan_id) > PLAN_ID_BYTES_MAX:
         raise CallerError("invalid plan id. Pass the id that KV.PLAN returned")
-    change = _change(arguments[2])
+    change = _parse_membership_change(arguments[2])
     connection.store.commit(change, plan_id.decode(), connection.pending_reply().tell)
 
 
@@ -49,7 +49,9 @@ def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
 
     RUNNING removes them even if they respond. PREVIEW changes nothing, and reports what would be lost.
     """
-    lost = _decoded(list[str], arguments[1], LOST_BYTES_MAX, 'the lost members, such as ["n1", "n2"],')
+    lost = _decode_json_argument(
+        list[str], arguments[1], LOST_NAMES_BYTES_MAX, 'the lost members, such as ["n1", "n2"],'
+    )
     if not lost:
         raise CallerError("KV.FORCE needs the names of the lost members")
     for name in lost:
@@ -57,7 +59,7 @@ def kv_force(connection: RespConnection, arguments: list[bytes]) -> None:
     options, remedy = arguments[2:], NO_REMEDY
     if len(options) >= 2 and options[-2].upper() == b"REMEDY":
         example = 'a remedy, such as {"delete_buckets": ["b"]},'
-        options, remedy = options[:-2], _decoded(Remedy, options[-1], REMEDY_BYTES_MAX, example)
+        options, remedy = options[:-2], _decode_json_argument(Remedy, options[-1], REMEDY_BYTES_MAX, example)
     options = [option.upper() for option in options]
     if options == [b"PREVIEW"]:
         connection.store.preview_force(lost, connection.pending_reply().tell, remedy)
@@ -75,9 +77,11 @@ def kv_members(connection: RespConnection, arguments: list[bytes]) -> None:
     connection.store.members(connection.pending_reply().tell)
 
 
-def _change(body: bytes) -> MembershipChange:
+def _parse_membership_change(body: bytes) -> MembershipChange:
     """Decode a membership change from JSON. Raises `CallerError`."""
-    change = _decoded(MembershipChange, body, CHANGE_BYTES_MAX, 'a change, such as {"kind": "join", "node": "n4"},')
+    change = _decode_json_argument(
+        MembershipChange, body, CHANGE_BYTES_MAX, 'a change, such as {"kind": "join", "node": "n4"},'
+    )
     change.check()
     if change.region is None and change.kind != "rename":
         _check_name(change.node, "'node'")
@@ -86,7 +90,7 @@ def _change(body: bytes) -> MembershipChange:
     return change
 
 
-def _decoded(kind: type[T], body: bytes, bytes_max: int, what: str) -> T:
+def _decode_json_argument(kind: type[T], body: bytes, bytes_max: int, what: str) -> T:
     if len(body) > bytes_max:
         raise CallerError(f"{what} must have at most {bytes_max} bytes, but has {len(body)}")
     try:

@@ -26,7 +26,7 @@ from quorate.api.resp.call import session_for
 from quorate.api.resp.command import ADMIN, ANY_NUMBER, READ, Command
 from quorate.api.resp.commands.native.kv import encode_get_reply
 from quorate.api.resp.connection import RespConnection
-from quorate.api.resp.options import NO_LIMIT, flag, parse_options, time_limit
+from quorate.api.resp.options import NO_LIMIT, flag, parse_options, parse_time_limit
 from quorate.base.errors import CallerError
 from quorate.base.failure import Failure
 from quorate.base.keyspace import canonical_name, check_bucket_name, check_tag
@@ -39,11 +39,11 @@ from quorate.interface.index_queries import IndexesDocument
 from quorate.interface.store import KeysPage, KeysRequest
 from quorate.values.indexes.declarations import Index, IndexChange, IndexType, feed_change
 
-_TYPES: Final[dict[bytes, IndexType]] = {b"": "text", b"TEXT": "text", b"NUMBER": "number"}
+_INDEX_TYPES: Final[dict[bytes, IndexType]] = {b"": "text", b"TEXT": "text", b"NUMBER": "number"}
 _PAGE_OPTIONS: Final[dict[bytes, Convert]] = {
     b"LIMIT": integer_option("LIMIT", 1, LIST_PAGE_KEYS_MAX),
     b"CURSOR": parse_cursor,
-    b"TIMEOUT": time_limit,
+    b"TIMEOUT": parse_time_limit,
 }
 _KEYS_OPTIONS: Final[dict[bytes, Convert]] = {b"PREFIX": parse_prefix, **_PAGE_OPTIONS}
 _RANGE_OPTIONS: Final[dict[bytes, Convert]] = {
@@ -71,7 +71,7 @@ def _keys_request(connection: RespConnection, bucket: bytes, begin: bytes, optio
     )
 
 
-def _encoded(page: KeysPage, names: list[bytes], values: bool = False, is_partial: bool = False) -> bytes:
+def _encode_keys_page(page: KeysPage, names: list[bytes], values: bool = False, is_partial: bool = False) -> bytes:
     entries = list(map(replies.bulk, names))
     if values:
         entries = [b"*2\r\n%b%b" % entry for entry in zip(entries, map(encode_get_reply, page.results), strict=True)]
@@ -84,7 +84,7 @@ def kv_keys(connection: RespConnection, arguments: list[bytes]) -> None:
     options = parse_options(arguments, 2, _KEYS_OPTIONS)
     request = _keys_request(connection, arguments[1], options.get(b"PREFIX", b""), options)
     pending = connection.pending_reply()
-    connection.store.keys(request, pending.unless_failed(lambda page: pending.fill(_encoded(page, page.keys))))
+    connection.store.keys(request, pending.unless_failed(lambda page: pending.fill(_encode_keys_page(page, page.keys))))
 
 
 def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -107,7 +107,7 @@ def kv_range(connection: RespConnection, arguments: list[bytes]) -> None:
 
     def on_page(page: KeysPage) -> None:
         names = connection.shown([canonical_name(bucket, key) for key in page.keys], connection.database)
-        pending.fill(_encoded(page, names, request.values))
+        pending.fill(_encode_keys_page(page, names, request.values))
 
     connection.store.keys(request, pending.unless_failed(on_keys))
 
@@ -118,7 +118,9 @@ def kv_index(connection: RespConnection, arguments: list[bytes]) -> None:
     if action == b"LIST" and not rest:
         connection.server.store.indexes.progress(bucket, _reply_with_indexes(connection))
     else:
-        connection.server.store.indexes.change(_change(action, bucket, rest), _reply_with_indexes(connection))
+        connection.server.store.indexes.change(
+            _parse_index_change(action, bucket, rest), _reply_with_indexes(connection)
+        )
 
 
 def _reply_with_indexes(connection: RespConnection) -> Callable[[IndexesDocument | Failure], None]:
@@ -126,10 +128,10 @@ def _reply_with_indexes(connection: RespConnection) -> Callable[[IndexesDocument
     return pending.unless_failed(lambda document: pending.fill(replies.json(document)))
 
 
-def _change(action: bytes, bucket: bytes, rest: list[bytes]) -> IndexChange:
+def _parse_index_change(action: bytes, bucket: bytes, rest: list[bytes]) -> IndexChange:
     if action == b"DROP" and len(rest) == 1:
         return IndexChange(bucket, drop=[_decode_name(rest[0])])
-    kind = _TYPES.get(b"".join(rest[2:]).upper())
+    kind = _INDEX_TYPES.get(b"".join(rest[2:]).upper())
     if action == b"CREATE" and len(rest) >= 2 and kind is not None:
         return IndexChange(bucket, create=[Index(_decode_name(rest[0]), _decode_name(rest[1]), kind)])
     raise CallerError("KV.INDEX takes CREATE bucket name field [TEXT|NUMBER], DROP bucket name, or LIST bucket")
@@ -161,7 +163,7 @@ def kv_query(connection: RespConnection, arguments: list[bytes]) -> None:
     pending = connection.pending_reply()
 
     def on_page(page: KeysPage) -> None:
-        pending.fill(_encoded(page, page.keys, request.values, request.partial))
+        pending.fill(_encode_keys_page(page, page.keys, request.values, request.partial))
 
     session.run(indexes.query(session, server.store, request), pending.unless_failed(on_page))
 

@@ -19,8 +19,14 @@ from quorate.base.failure import Failure
 from quorate.base.limits import RELAYED_WORD_BYTES_MAX, RELAYED_WORDS_MAX
 from quorate.interface.store import Admin
 
-_HANDLERS: Final = {b"KV.BACKUP": backup.kv_backup, b"KV.COMPACT": admin.kv_compact, b"KV.REPAIR": admin.kv_repair}
-_WORDS_MAX: Final = {one.name.upper().encode(): one.arguments_max for one in (*admin.COMMANDS, *backup.COMMANDS)}
+_RELAYABLE_HANDLERS: Final = {
+    b"KV.BACKUP": backup.kv_backup,
+    b"KV.COMPACT": admin.kv_compact,
+    b"KV.REPAIR": admin.kv_repair,
+}
+_ARGUMENTS_MAX_BY_COMMAND: Final = {
+    one.name.upper().encode(): one.arguments_max for one in (*admin.COMMANDS, *backup.COMMANDS)
+}
 
 
 def kv_relay(connection: RespConnection, arguments: list[bytes]) -> None:
@@ -38,9 +44,9 @@ def run_relayed(server: RespListener, command: list[bytes], reply: Callable[[byt
     """Run a relayed command on this node, and pass its encoded reply to `reply`."""
     name = command[0].upper()
     try:
-        if name not in _HANDLERS or len(command) > _WORDS_MAX[name]:
+        if name not in _RELAYABLE_HANDLERS or len(command) > _ARGUMENTS_MAX_BY_COMMAND[name]:
             raise CallerError("KV.RELAY takes KV.BACKUP, KV.COMPACT or KV.REPAIR, with that command's arguments")
-        _HANDLERS[name](_RelayingMember(server, reply), command)
+        _RELAYABLE_HANDLERS[name](_RelayingMember(server, reply), command)
     except CallerError as error:
         reply(replies.caller_error(error))
 

@@ -27,7 +27,7 @@ from quorate.values.requests import PutRequest
 from quorate.values.versions.context_tokens import decode_context
 
 
-async def _transact(call: Call, arguments: list[bytes]) -> bytes:
+async def _kv_transact(call: Call, arguments: list[bytes]) -> bytes:
     conditions, writes = [], []
     for verb, name, rest in transact_clauses(arguments):
         key = split_name(PREFIXES[call.connection.database] + name)
@@ -49,5 +49,5 @@ async def _transact(call: Call, arguments: list[bytes]) -> bytes:
 
 _SUMMARY: Final = "Write several keys atomically if others have not changed"
 COMMANDS = [
-    Command("kv.transact", handler_of(_transact), 3, ANY_NUMBER, _SUMMARY, (*WRITE, NOT_IN_TRANSACTIONS), group="kv")
+    Command("kv.transact", handler_of(_kv_transact), 3, ANY_NUMBER, _SUMMARY, (*WRITE, NOT_IN_TRANSACTIONS), group="kv")
 ]

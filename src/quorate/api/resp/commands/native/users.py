@@ -33,16 +33,16 @@ def kv_user(connection: RespConnection, arguments: list[bytes]) -> None:
     if action == b"DELETE" and len(arguments) == 3:
         connection.store.delete_user(name, connection.pending_reply().tell)
     elif action == b"ACCESSKEY" and len(arguments) == 3:
-        connection.reply(replies.json(_access_key(connection, name)))
+        connection.reply(replies.json(_describe_access_key(connection, name)))
     elif action == b"SET" and len(arguments) in (4, 5):
-        change = _change(arguments[3])
+        change = _parse_user_change(arguments[3])
         password = _parse_password_hash(arguments[4]) if len(arguments) == 5 else None
         connection.store.set_user(name, change, password, connection.pending_reply().tell)
     else:
         raise CallerError("KV.USER takes SET name change [kind:salt:digest], DELETE name, or ACCESSKEY name")
 
 
-def _access_key(connection: RespConnection, name: str) -> dict[str, str]:
+def _describe_access_key(connection: RespConnection, name: str) -> dict[str, str]:
     logins = connection.server.logins
     user = logins.users.get(name)
     if user is None or not user.passwords or not logins.cluster_secrets:
@@ -51,7 +51,7 @@ def _access_key(connection: RespConnection, name: str) -> dict[str, str]:
     return {"user": name, "access_key_id": key.id, "secret_access_key": key.secret}
 
 
-def _change(body: bytes) -> UserChange:
+def _parse_user_change(body: bytes) -> UserChange:
     if len(body) > CHANGE_BYTES_MAX:
         raise CallerError(f"the user's description must have at most {CHANGE_BYTES_MAX} bytes, but has {len(body)}")
     try:

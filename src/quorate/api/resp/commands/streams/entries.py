@@ -9,21 +9,21 @@ from quorate.api.resp.call import Call, on_key
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams.syntax import (
     GROUP,
-    SYNTAX,
-    bound,
+    SYNTAX_ERROR,
     id_reply,
     long_entries_reply,
+    parse_bound,
     parse_stream_options,
 )
-from quorate.api.resp.options import integer_amount
+from quorate.api.resp.options import parse_int64
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams import access, entries
-from quorate.data.types.streams.entries import NewId, Trim
-from quorate.data.types.streams.stored import INVALID_ID, PART_MAX, Id, Stream, each, parse_id
+from quorate.data.types.streams.entries import NewId, TrimOptions
+from quorate.data.types.streams.stored import ID_PART_MAX, INVALID_ID_ERROR, Id, Stream, each, parse_id
 
 
-def _options(arguments: list[bytes], adds: bool) -> tuple[Trim | None, bool, int]:
+def _parse_trim_options(arguments: list[bytes], adds: bool) -> tuple[TrimOptions | None, bool, int]:
     """Parse `[NOMKSTREAM] [MAXLEN | MINID [= | ~] threshold] [LIMIT count]`, in any order. Returns the trim,
     whether to create the stream, and the position of the first argument after the options."""
     trim, limit, creates, at = None, None, True, 2
@@ -33,10 +33,10 @@ def _options(arguments: list[bytes], adds: bool) -> tuple[Trim | None, bool, int
             if trim is not None:
                 raise CallerError("syntax error, MAXLEN and MINID options at the same time are not compatible")
             signed = len(following) == 2 and following[0] in (b"=", b"~")
-            trim = _trim(name, following[signed], signed and following[0] == b"~")
+            trim = _parse_trim(name, following[signed], signed and following[0] == b"~")
             at += 2 + signed
         elif name == b"LIMIT" and following:
-            limit, at = integer_amount(following[0]), at + 2
+            limit, at = parse_int64(following[0]), at + 2
             if limit < 0:
                 raise CallerError("The LIMIT argument must be >= 0.")
         elif name == b"NOMKSTREAM" and adds:
@@ -44,7 +44,7 @@ def _options(arguments: list[bytes], adds: bool) -> tuple[Trim | None, bool, int
         elif adds:
             break
         else:
-            raise CallerError(SYNTAX)
+            raise CallerError(SYNTAX_ERROR)
     if limit and trim is None:
         raise CallerError("syntax error, LIMIT cannot be used without specifying a trimming strategy")
     if trim is None and not adds:
@@ -54,29 +54,29 @@ def _options(arguments: list[bytes], adds: bool) -> tuple[Trim | None, bool, int
     return trim and trim._replace(limit=limit or 0), creates, at
 
 
-def _trim(name: bytes, threshold: bytes, approximate: bool) -> Trim:
+def _parse_trim(name: bytes, threshold: bytes, approximate: bool) -> TrimOptions:
     if name == b"MINID":
-        return Trim(None, parse_id(threshold), approximate, 0)
-    if integer_amount(threshold) < 0:
+        return TrimOptions(None, parse_id(threshold), approximate, 0)
+    if parse_int64(threshold) < 0:
         raise CallerError("The MAXLEN argument must be >= 0.")
-    return Trim(integer_amount(threshold), 0, approximate, 0)
+    return TrimOptions(parse_int64(threshold), 0, approximate, 0)
 
 
-def _new_id(text: bytes) -> NewId:
+def _parse_new_id(text: bytes) -> NewId:
     if text == b"*":
         return NewId()
     if text.endswith(b"-*"):
         if not text[:-2].isdigit():
-            raise CallerError(INVALID_ID)
+            raise CallerError(INVALID_ID_ERROR)
         return NewId(parse_id(text[:-2]) >> 64)
     found = parse_id(text)
-    return NewId(found >> 64, found & PART_MAX)
+    return NewId(found >> 64, found & ID_PART_MAX)
 
 
 async def xadd(call: Call, arguments: list[bytes]) -> bytes:
     """XADD key [options] id field value [field value …]"""
-    trim, creates, at = _options(arguments, adds=True)
-    wanted = _new_id(arguments[at]) if at < len(arguments) else NewId()
+    trim, creates, at = _parse_trim_options(arguments, adds=True)
+    wanted = _parse_new_id(arguments[at]) if at < len(arguments) else NewId()
     key, fields = call.key(arguments[1]), arguments[at + 1 :]
     if not fields or len(fields) % 2:
         raise CallerError("wrong number of arguments for 'xadd' command")
@@ -97,7 +97,7 @@ async def xadd(call: Call, arguments: list[bytes]) -> bytes:
 
 
 async def xtrim(call: Call, arguments: list[bytes]) -> bytes:
-    trim, _, _ = _options(arguments, adds=False)
+    trim, _, _ = _parse_trim_options(arguments, adds=False)
     assert trim is not None, "XTRIM needs one"
     key = call.key(arguments[1])
     return replies.integer(await access.remove_in_steps(call, key, lambda stream: entries.trim(stream, trim)))
@@ -117,9 +117,9 @@ async def xlen(call: Call, arguments: list[bytes]) -> bytes:
 
 async def xrange(call: Call, arguments: list[bytes], reverse: bool = False) -> bytes:
     """XRANGE key start end [COUNT n], or XREVRANGE key end start [COUNT n]"""
-    first, last = bound(arguments[2 + reverse], high=False), bound(arguments[3 - reverse], high=True)
+    first, last = parse_bound(arguments[2 + reverse], high=False), parse_bound(arguments[3 - reverse], high=True)
     count = parse_stream_options(arguments[4:], (), (b"COUNT",)).get(b"COUNT")
-    limit = -1 if count is None else max(0, integer_amount(count))
+    limit = -1 if count is None else max(0, parse_int64(count))
     found = await access.entries(call, call.key(arguments[1]), first, last, limit, reverse)
     if found is not None and not limit:
         return replies.null_array(call.resp3)
@@ -129,7 +129,7 @@ async def xrange(call: Call, arguments: list[bytes], reverse: bool = False) -> b
 async def xsetid(call: Call, arguments: list[bytes]) -> bytes:
     """XSETID key id [ENTRIESADDED n] [MAXDELETEDID id]"""
     last, given = parse_id(arguments[2]), parse_stream_options(arguments[3:], (), (b"ENTRIESADDED", b"MAXDELETEDID"))
-    added = integer_amount(given[b"ENTRIESADDED"]) if b"ENTRIESADDED" in given else None
+    added = parse_int64(given[b"ENTRIESADDED"]) if b"ENTRIESADDED" in given else None
     if added is not None and added < 0:
         raise CallerError("entries_added must be positive")
     deleted_max = parse_id(given.get(b"MAXDELETEDID", b"0"))

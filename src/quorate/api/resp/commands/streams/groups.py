@@ -8,15 +8,22 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_key, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ, WRITE
 from quorate.api.resp.commands.streams import syntax
-from quorate.api.resp.commands.streams.syntax import GROUP, SYNTAX, bound, id_reply, in_group, parse_stream_options
-from quorate.api.resp.options import integer_amount
+from quorate.api.resp.commands.streams.syntax import (
+    GROUP,
+    SYNTAX_ERROR,
+    id_reply,
+    parse_bound,
+    parse_stream_options,
+    requiring_group,
+)
+from quorate.api.resp.options import parse_int64
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams import access, groups
-from quorate.data.types.streams.groups import Claim
+from quorate.data.types.streams.groups import ClaimOptions
 from quorate.data.types.streams.stored import UNKNOWN, VISITS_PER_STEP, Entry, Group, Stream, each, id_text, parse_id
 
-_SUBCOMMANDS: Final = {
+_XGROUP_ARGUMENT_COUNTS: Final = {
     b"CREATE": (5, ANY_NUMBER),
     b"SETID": (5, ANY_NUMBER),
     b"DESTROY": (4, 4),
@@ -31,18 +38,18 @@ _HELP: Final = [
     b"XGROUP CREATECONSUMER key group consumer",
     b"XGROUP DELCONSUMER key group consumer",
 ]
-_NO_KEY: Final = (
+_MISSING_KEY_MESSAGE: Final = (
     "The XGROUP subcommand requires the key to exist. Note that for CREATE you may want to use the MKSTREAM option to "
     "create an empty stream automatically."
 )
-_CLAIM_NUMBERS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT")
+_XCLAIM_NUMERIC_OPTIONS: Final = (b"IDLE", b"TIME", b"RETRYCOUNT")
 _AUTOCLAIM_COUNT_MAX: Final = (1 << 59) - 1
 """The largest COUNT that Redis accepts."""
-_AUTOCLAIM_COUNT: Final = 100
+_AUTOCLAIM_COUNT_DEFAULT: Final = 100
 
 
 async def xgroup(call: Call, arguments: list[bytes]) -> bytes:
-    action = syntax.subcommand(arguments, _SUBCOMMANDS)
+    action = syntax.parse_subcommand(arguments, _XGROUP_ARGUMENT_COUNTS)
     if action == b"HELP":
         return replies.bulks(_HELP)
     key, name = call.key(arguments[2]), arguments[3]
@@ -51,8 +58,8 @@ async def xgroup(call: Call, arguments: list[bytes]) -> bytes:
 
     def refusal(stream: Stream) -> bytes:
         if not stream.exists:
-            raise CallerError(_NO_KEY)
-        return syntax.no_group(arguments[2], name) if action != b"DESTROY" and stream.group(name) is None else b""
+            raise CallerError(_MISSING_KEY_MESSAGE)
+        return syntax.no_group_error(arguments[2], name) if action != b"DESTROY" and stream.group(name) is None else b""
 
     if action == b"CREATECONSUMER":
         return await access.update(
@@ -73,17 +80,17 @@ async def _set_position(call: Call, arguments: list[bytes], creates: bool) -> by
     """XGROUP CREATE | SETID key group id [options]"""
     problem = f"unknown subcommand or wrong number of arguments for '{arguments[1].decode()}'. Try XGROUP HELP."
     given = parse_stream_options(arguments[5:], (b"MKSTREAM",) if creates else (), (b"ENTRIESREAD",), problem)
-    name, text, read = arguments[3], arguments[4], integer_amount(given.get(b"ENTRIESREAD", b"-1"))
+    name, text, read = arguments[3], arguments[4], parse_int64(given.get(b"ENTRIESREAD", b"-1"))
     if read < UNKNOWN:
         raise CallerError("value for ENTRIESREAD must be positive or -1")
 
     def run(stream: Stream) -> bytes:
         if not stream.exists and b"MKSTREAM" not in given:
-            raise CallerError(_NO_KEY)
+            raise CallerError(_MISSING_KEY_MESSAGE)
         if not creates and stream.group(name) is None:
-            return syntax.no_group(arguments[2], name)
+            return syntax.no_group_error(arguments[2], name)
         is_end = not creates and text in (b"-", b"+")
-        last = stream.head().last if text == b"$" else bound(text, high=False) if is_end else parse_id(text)
+        last = stream.head().last if text == b"$" else parse_bound(text, high=False) if is_end else parse_id(text)
         if creates and stream.group(name) is not None:
             return replies.error("BUSYGROUP", "Consumer Group name already exists")
         groups.create(stream, name, Group(last, read))
@@ -106,13 +113,15 @@ async def xpending(call: Call, arguments: list[bytes]) -> bytes:
     """XPENDING key group [[IDLE ms] start end count [consumer]]"""
     key, group, rest = call.key(arguments[1]), arguments[2], arguments[3:]
     if not rest:
-        return await access.read(call, key, in_group(arguments, lambda stream: _summary(stream, group, call.resp3)))
+        return await access.read(
+            call, key, requiring_group(arguments, lambda stream: _encode_pending_summary(stream, group, call.resp3))
+        )
     idle_ms_min = 0
     if len(rest) >= 3 and rest[0].upper() == b"IDLE":
-        idle_ms_min, rest = integer_amount(rest[1]), rest[2:]
+        idle_ms_min, rest = parse_int64(rest[1]), rest[2:]
     if len(rest) not in (3, 4):
-        raise CallerError(SYNTAX)
-    count, first, last = max(0, integer_amount(rest[2])), bound(rest[0], high=False), bound(rest[1], high=True)
+        raise CallerError(SYNTAX_ERROR)
+    count, first, last = max(0, parse_int64(rest[2])), parse_bound(rest[0], high=False), parse_bound(rest[1], high=True)
 
     def rows(stream: Stream) -> Divided[bytes]:
         found: list[bytes] = []
@@ -126,10 +135,10 @@ async def xpending(call: Call, arguments: list[bytes]) -> bytes:
                 found.append(replies.encode([id_text(entry_id), one.consumer, idle_ms, one.deliveries], call.resp3))
         return replies.array(found)
 
-    return await access.read(call, key, in_group(arguments, rows))
+    return await access.read(call, key, requiring_group(arguments, rows))
 
 
-def _summary(stream: Stream, group: bytes, resp3: bool) -> Divided[bytes]:
+def _encode_pending_summary(stream: Stream, group: bytes, resp3: bool) -> Divided[bytes]:
     count = stream.pending_count(group)
     if not count:
         return replies.array([replies.integer(0), replies.null(resp3), replies.null(resp3), replies.null_array(resp3)])
@@ -142,17 +151,15 @@ async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
     """XCLAIM key group consumer min-idle-time id [id …] [options]"""
 
     def claim(stream: Stream) -> Divided[bytes]:
-        idle_ms_min = integer_amount(arguments[4], "Invalid min-idle-time argument for XCLAIM")
+        idle_ms_min = parse_int64(arguments[4], "Invalid min-idle-time argument for XCLAIM")
         end = next((at for at in range(5, len(arguments)) if not arguments[at][:1].isdigit()), len(arguments))
-        valued = (*_CLAIM_NUMBERS, b"LASTID")
+        valued = (*_XCLAIM_NUMERIC_OPTIONS, b"LASTID")
         given = parse_stream_options(arguments[end:], (b"FORCE", b"JUSTID"), valued, "Unrecognized XCLAIM option '{}'")
         idle_ms, delivered_ms, deliveries = [
-            integer_amount(given[name], f"Invalid {name.decode()} option argument for XCLAIM")
-            if name in given
-            else None
-            for name in _CLAIM_NUMBERS
+            parse_int64(given[name], f"Invalid {name.decode()} option argument for XCLAIM") if name in given else None
+            for name in _XCLAIM_NUMERIC_OPTIONS
         ]
-        how = Claim(
+        how = ClaimOptions(
             arguments[3],
             idle_ms_min,
             counts=b"JUSTID" not in given,
@@ -166,27 +173,27 @@ async def xclaim(call: Call, arguments: list[bytes]) -> bytes:
         claimed = yield from groups.claim(stream, arguments[2], how, ids)
         return (yield from _claim_reply(claimed, how, call.resp3))
 
-    return await access.update(call, call.key(arguments[1]), in_group(arguments, claim))
+    return await access.update(call, call.key(arguments[1]), requiring_group(arguments, claim))
 
 
 async def xautoclaim(call: Call, arguments: list[bytes]) -> bytes:
     """XAUTOCLAIM key group consumer min-idle-time start [COUNT n] [JUSTID]"""
-    idle_ms_min = integer_amount(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
-    first, given = bound(arguments[5], high=False), parse_stream_options(arguments[6:], (b"JUSTID",), (b"COUNT",))
-    count = integer_amount(given[b"COUNT"], "COUNT must be > 0") if b"COUNT" in given else _AUTOCLAIM_COUNT
+    idle_ms_min = parse_int64(arguments[4], "Invalid min-idle-time argument for XAUTOCLAIM")
+    first, given = parse_bound(arguments[5], high=False), parse_stream_options(arguments[6:], (b"JUSTID",), (b"COUNT",))
+    count = parse_int64(given[b"COUNT"], "COUNT must be > 0") if b"COUNT" in given else _AUTOCLAIM_COUNT_DEFAULT
     if not 0 < count <= _AUTOCLAIM_COUNT_MAX:
         raise CallerError("COUNT must be > 0")
-    how = Claim(arguments[3], idle_ms_min, counts=b"JUSTID" not in given)
+    how = ClaimOptions(arguments[3], idle_ms_min, counts=b"JUSTID" not in given)
 
     def claim(stream: Stream) -> Divided[bytes]:
         cursor, claimed, deleted = yield from groups.claim_idle(stream, arguments[2], how, first, count)
         entries = yield from _claim_reply(claimed, how, call.resp3)
         return replies.array([id_reply(cursor), entries, replies.array(map(id_reply, deleted))])
 
-    return await access.update(call, call.key(arguments[1]), in_group(arguments, claim))
+    return await access.update(call, call.key(arguments[1]), requiring_group(arguments, claim))
 
 
-def _claim_reply(entries: list[Entry], how: Claim, resp3: bool) -> Divided[bytes]:
+def _claim_reply(entries: list[Entry], how: ClaimOptions, resp3: bool) -> Divided[bytes]:
     if how.counts:
         return (yield from syntax.entries_reply(entries, resp3))
     return replies.array([id_reply(entry_id) for entry_id, _ in entries])

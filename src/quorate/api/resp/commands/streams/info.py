@@ -9,20 +9,20 @@ from quorate.api.resp import replies
 from quorate.api.resp.call import Call, on_keys
 from quorate.api.resp.command import ANY_NUMBER, READ
 from quorate.api.resp.commands.streams import syntax
-from quorate.api.resp.options import INTEGER_MAX, integer_amount
+from quorate.api.resp.options import INTEGER_MAX, parse_int64
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data.types.streams import access
-from quorate.data.types.streams.groups import Progress, idle_ms
+from quorate.data.types.streams.groups import GroupProgress, idle_ms
 from quorate.data.types.streams.stored import UNKNOWN, VISITS_PER_STEP, Consumer, Entry, Group, Stream, each, id_text
 
-_SUBCOMMANDS: Final = {b"STREAM": (3, ANY_NUMBER), b"GROUPS": (3, 3), b"CONSUMERS": (4, 4), b"HELP": (2, 2)}
+_XINFO_ARGUMENT_COUNTS: Final = {b"STREAM": (3, ANY_NUMBER), b"GROUPS": (3, 3), b"CONSUMERS": (4, 4), b"HELP": (2, 2)}
 _HELP: Final = [b"XINFO STREAM key [FULL [COUNT n]]", b"XINFO GROUPS key", b"XINFO CONSUMERS key group"]
-_FULL_COUNT: Final = 10
+_FULL_COUNT_DEFAULT: Final = 10
 
 
 async def xinfo(call: Call, arguments: list[bytes]) -> bytes:
-    subject = syntax.subcommand(arguments, _SUBCOMMANDS)
+    subject = syntax.parse_subcommand(arguments, _XINFO_ARGUMENT_COUNTS)
     if subject == b"HELP":
         return replies.bulks(_HELP)
 
@@ -31,46 +31,50 @@ async def xinfo(call: Call, arguments: list[bytes]) -> bytes:
         if not stream.exists:
             raise CallerError("no such key")
         if subject == b"STREAM":
-            document = (yield from _full(stream, _full_count(arguments[3:]))) if arguments[3:] else _stream(stream)
+            document = (
+                (yield from _describe_stream_fully(stream, _parse_full_count(arguments[3:])))
+                if arguments[3:]
+                else _describe_stream(stream)
+            )
         elif subject == b"GROUPS":
-            document = yield from each(stream.groups(), lambda one: _group(stream, *one))
+            document = yield from each(stream.groups(), lambda one: _describe_group(stream, *one))
         elif stream.group(arguments[3]) is None:
-            return syntax.no_group(arguments[2], arguments[3])
+            return syntax.no_group_error(arguments[2], arguments[3])
         else:
             document = yield from each(
-                stream.consumers(arguments[3]), lambda one: _consumer(stream, arguments[3], *one)
+                stream.consumers(arguments[3]), lambda one: _describe_consumer(stream, arguments[3], *one)
             )
-        return (yield from _encoded(document, call.resp3))
+        return (yield from _encode_in_steps(document, call.resp3))
 
     return await access.read(call, call.key(arguments[2]), reply)
 
 
-def _encoded(value: Any, resp3: bool) -> Divided[bytes]:
+def _encode_in_steps(value: Any, resp3: bool) -> Divided[bytes]:
     """Encode a document like `replies.encode`, but in steps."""
     if isinstance(value, dict):
         parts = []
         for name, one in value.items():
-            parts += [replies.encode(name, resp3), (yield from _encoded(one, resp3))]
+            parts += [replies.encode(name, resp3), (yield from _encode_in_steps(one, resp3))]
         return replies.pairs(parts, resp3)
     if not isinstance(value, list):
         return replies.encode(value, resp3)
     parts = []
     for one in value:
-        parts.append((yield from _encoded(one, resp3)) if isinstance(one, dict) else replies.encode(one, resp3))
+        parts.append((yield from _encode_in_steps(one, resp3)) if isinstance(one, dict) else replies.encode(one, resp3))
         if not len(parts) % VISITS_PER_STEP:
             yield
     return replies.array(parts)
 
 
-def _full_count(options: list[bytes]) -> int:
+def _parse_full_count(options: list[bytes]) -> int:
     """Parse `FULL [COUNT n]`, and return how many entries to show."""
     if [text.upper() for text in options[:2]] != [b"FULL", b"COUNT"][: len(options)] or len(options) not in (1, 3):
         raise CallerError("unknown subcommand or wrong number of arguments for 'STREAM'. Try XINFO HELP.")
-    count = integer_amount(options[2]) if options[1:] else _FULL_COUNT
-    return _FULL_COUNT if count < 0 else count or INTEGER_MAX
+    count = parse_int64(options[2]) if options[1:] else _FULL_COUNT_DEFAULT
+    return _FULL_COUNT_DEFAULT if count < 0 else count or INTEGER_MAX
 
 
-def _head(stream: Stream) -> dict[str, Any]:
+def _describe_stream_head(stream: Stream) -> dict[str, Any]:
     head = stream.head()
     return {
         "length": stream.length(),
@@ -79,7 +83,7 @@ def _head(stream: Stream) -> dict[str, Any]:
         "last-generated-id": id_text(head.last),
         "max-deleted-entry-id": id_text(head.deleted_max),
         "entries-added": head.added,
-        "recorded-first-entry-id": id_text(Progress(stream).first),
+        "recorded-first-entry-id": id_text(GroupProgress(stream).first),
     }
 
 
@@ -87,22 +91,22 @@ def _entry_row(entry: Entry) -> list[Any]:
     return [id_text(entry[0]), entry[1]]
 
 
-def _stream(stream: Stream) -> dict[str, Any]:
+def _describe_stream(stream: Stream) -> dict[str, Any]:
     first, last = [next(map(_entry_row, stream.entries(limit=1, reverse=reverse)), None) for reverse in (False, True)]
-    return {**_head(stream), "groups": len(stream.groups()), "first-entry": first, "last-entry": last}
+    return {**_describe_stream_head(stream), "groups": len(stream.groups()), "first-entry": first, "last-entry": last}
 
 
 def _describe_group_position(stream: Stream, group: Group) -> dict[str, Any]:
     read = None if group.read == UNKNOWN else group.read
-    return {"last-delivered-id": id_text(group.last), "entries-read": read, "lag": Progress(stream).lag(group)}
+    return {"last-delivered-id": id_text(group.last), "entries-read": read, "lag": GroupProgress(stream).lag(group)}
 
 
-def _group(stream: Stream, name: bytes, group: Group) -> dict[str, Any]:
+def _describe_group(stream: Stream, name: bytes, group: Group) -> dict[str, Any]:
     counts = {"consumers": len(stream.consumers(name)), "pending": stream.pending_count(name)}
     return {"name": name, **counts, **_describe_group_position(stream, group)}
 
 
-def _consumer(stream: Stream, group: bytes, name: bytes, consumer: Consumer) -> dict[str, Any]:
+def _describe_consumer(stream: Stream, group: bytes, name: bytes, consumer: Consumer) -> dict[str, Any]:
     return {
         "name": name,
         "pending": stream.pending_count(group, name),
@@ -111,15 +115,15 @@ def _consumer(stream: Stream, group: bytes, name: bytes, consumer: Consumer) -> 
     }
 
 
-def _full(stream: Stream, count: int) -> Divided[dict[str, Any]]:
+def _describe_stream_fully(stream: Stream, count: int) -> Divided[dict[str, Any]]:
     groups = []
     for name, group in stream.groups():
-        groups.append((yield from _full_group(stream, name, group, count)))
+        groups.append((yield from _describe_group_fully(stream, name, group, count)))
     entries = yield from stream.entries_in_steps(0, count)
-    return {**_head(stream), "entries": (yield from each(entries, _entry_row)), "groups": groups}
+    return {**_describe_stream_head(stream), "entries": (yield from each(entries, _entry_row)), "groups": groups}
 
 
-def _full_group(stream: Stream, name: bytes, group: Group, count: int) -> Divided[dict[str, Any]]:
+def _describe_group_fully(stream: Stream, name: bytes, group: Group, count: int) -> Divided[dict[str, Any]]:
     def pending(consumer: bytes | None) -> Divided[dict[str, Any]]:
         found = islice(stream.each_pending(name, consumer), count)
         rows = yield from each(found, lambda one: [id_text(one[0]), *(one[1] if consumer is None else one[1][1:])])

@@ -12,12 +12,12 @@ from quorate.api.resp.call import Call
 from quorate.api.resp.command import ANY_NUMBER, WRITE, Command
 from quorate.api.resp.commands.streams.syntax import (
     GROUP,
-    SYNTAX,
+    SYNTAX_ERROR,
     entries_reply,
     long_entries_reply,
-    no_key_or_group,
+    no_key_or_group_error,
 )
-from quorate.api.resp.options import INTEGER_MAX, integer_amount
+from quorate.api.resp.options import INTEGER_MAX, parse_int64
 from quorate.base.errors import CallerError
 from quorate.base.steps import Divided
 from quorate.data import slices
@@ -40,42 +40,42 @@ _LAST_IN_GROUP: Final = (
 )
 
 
-class _Arguments(NamedTuple):
+class _ReadArguments(NamedTuple):
     options: dict[bytes, list[bytes]]
     names: list[bytes]
     ids: list[bytes]
 
     @property
     def limit(self) -> int:
-        return max(0, integer_amount(self.options.get(b"COUNT", [b"0"])[0])) or INTEGER_MAX
+        return max(0, parse_int64(self.options.get(b"COUNT", [b"0"])[0])) or INTEGER_MAX
 
     @property
     def timeout_ms(self) -> int | None:
         if b"BLOCK" not in self.options:
             return None
-        timeout_ms = integer_amount(self.options[b"BLOCK"][0], "timeout is not an integer or out of range")
+        timeout_ms = parse_int64(self.options[b"BLOCK"][0], "timeout is not an integer or out of range")
         if timeout_ms < 0:
             raise CallerError("timeout is negative")
         return timeout_ms
 
 
-def _split(arguments: list[bytes]) -> _Arguments:
+def _split_read_arguments(arguments: list[bytes]) -> _ReadArguments:
     """Split XREAD or XREADGROUP into its options, its keys, and an id for each key."""
     options, at = {}, 1
     while at < len(arguments) - 1 and (name := arguments[at].upper()) in _OPTION_ARGUMENT_COUNTS:
         options[name] = arguments[at + 1 : at + 1 + _OPTION_ARGUMENT_COUNTS[name]]
         at += 1 + _OPTION_ARGUMENT_COUNTS[name]
     if at >= len(arguments) - 1 or arguments[at].upper() != b"STREAMS":
-        raise CallerError(SYNTAX)
+        raise CallerError(SYNTAX_ERROR)
     rest = arguments[at + 1 :]
     if len(rest) % 2:
         raise CallerError("Unbalanced XREAD list of streams: for each stream key an ID or '$' must be specified.")
-    return _Arguments(options, rest[: len(rest) // 2], rest[len(rest) // 2 :])
+    return _ReadArguments(options, rest[: len(rest) // 2], rest[len(rest) // 2 :])
 
 
 def _find_stream_keys(arguments: list[bytes]) -> list[bytes]:
     try:
-        return _split(arguments).names
+        return _split_read_arguments(arguments).names
     except CallerError:
         return []  # The command fails before it reads a key.
 
@@ -87,8 +87,8 @@ def _encode_read_reply(found: list[tuple[bytes, bytes]], resp3: bool) -> bytes:
     return replies.array([replies.array([replies.bulk(name), entries]) for name, entries in found])
 
 
-def _xread(call: Call, arguments: list[bytes]) -> Request:
-    given = _split(arguments)
+def _parse_xread(call: Call, arguments: list[bytes]) -> Request:
+    given = _split_read_arguments(arguments)
     for name in (b"GROUP", b"NOACK"):
         if name in given.options:
             raise CallerError(_ONLY_IN_GROUPS.format(name.decode()))
@@ -104,7 +104,7 @@ def _xread(call: Call, arguments: list[bytes]) -> Request:
         for at, key in enumerate(keys):
             if key in wanted:
                 await yield_between_keys(inside, at)
-            if key not in wanted or (waited and not await queues.holds(inside, key, STREAM)):
+            if key not in wanted or (waited and not await queues.holds_collection(inside, key, STREAM)):
                 continue
             start = after[at]
             if start is None:
@@ -126,14 +126,14 @@ def _id_to_read_after(with_last: bool, stream: Stream) -> Id:
 class _GroupRead:
     """The parsed arguments of one XREADGROUP, and the operations that deliver and requeue its entries."""
 
-    def __init__(self, call: Call, given: _Arguments) -> None:
+    def __init__(self, call: Call, given: _ReadArguments) -> None:
         if b"GROUP" not in given.options:
             raise CallerError("Missing GROUP option for XREADGROUP")
         if b"$" in given.ids:
             raise CallerError(_LAST_IN_GROUP)
         self.group, self._consumer = given.options[b"GROUP"]
         self._entries_max = given.limit
-        self._acknowledged = b"NOACK" in given.options
+        self._has_noack = b"NOACK" in given.options
         self.keys = [call.key(name) for name in given.names]
         after = [None if text == b">" else parse_id(text) for text in given.ids]
         self._streams = list(zip(given.names, self.keys, after, strict=True))
@@ -144,15 +144,15 @@ class _GroupRead:
         for at, (name, key, _) in enumerate(streams):
             await yield_between_keys(call, at)
             if await access.read(call, key, lambda stream: stream.group(self.group)) is None:
-                return Taken(no_key_or_group(name, self.group, " in XREADGROUP with GROUP option"))
+                return Taken(no_key_or_group_error(name, self.group, " in XREADGROUP with GROUP option"))
         found, deliveries = [], Deliveries(self.group, [])
         for at, (name, key, after) in enumerate(streams):
             await yield_between_keys(call, at)
             if after is not None:
                 own = await access.update(call, key, partial(self._redeliver, after))
-                found.append((name, await slices.stepped(call, entries_reply(own, call.resp3))))
+                found.append((name, await slices.run_in_steps(call, entries_reply(own, call.resp3))))
             elif delivery := await access.update(call, key, self._deliver):
-                found.append((name, await slices.stepped(call, entries_reply(delivery.entries, call.resp3))))
+                found.append((name, await slices.run_in_steps(call, entries_reply(delivery.entries, call.resp3))))
                 ids = [(entry_id, list[bytes]()) for entry_id, _ in delivery.entries]
                 deliveries.by_key.append((key, delivery._replace(entries=ids)))
         if call.taken is not None:
@@ -163,11 +163,11 @@ class _GroupRead:
         return groups.redeliver(stream, self.group, self._consumer, after, self._entries_max)
 
     def _deliver(self, stream: Stream) -> Divided[groups.Delivery | None]:
-        return groups.deliver(stream, self.group, self._consumer, self._entries_max, self._acknowledged)
+        return groups.deliver(stream, self.group, self._consumer, self._entries_max, self._has_noack)
 
 
-def _xreadgroup(call: Call, arguments: list[bytes]) -> Request:
-    given = _split(arguments)
+def _parse_xreadgroup(call: Call, arguments: list[bytes]) -> Request:
+    given = _split_read_arguments(arguments)
     timeout_ms = given.timeout_ms
     read = _GroupRead(call, given)
     require_streams(call.database.store, read.keys)
@@ -186,6 +186,8 @@ def _stream_read_command(
 
 
 COMMANDS = [
-    _stream_read_command("xread", _xread, 4, "The entries after an id; with BLOCK, wait for one", ("readonly",)),
-    _stream_read_command("xreadgroup", _xreadgroup, 7, "Take entries for a consumer; with BLOCK, wait for one", WRITE),
+    _stream_read_command("xread", _parse_xread, 4, "The entries after an id; with BLOCK, wait for one", ("readonly",)),
+    _stream_read_command(
+        "xreadgroup", _parse_xreadgroup, 7, "Take entries for a consumer; with BLOCK, wait for one", WRITE
+    ),
 ]

@@ -17,12 +17,18 @@ from typing import Any
 
 from quorate.base.limits import STALENESS_PEER_SAMPLES_MIN
 from quorate.base.measures import QUANTILES
-from quorate.node.admin.reports.staleness.trials import TIMES_MS, LagCounts, Link, Trials
-from quorate.node.common.parts.one_way_latencies import LOWER_MS, Draw, LatencySummary, RoundTrips, merge_round_trips
+from quorate.node.admin.reports.staleness.trials import REPORTED_DELAYS_MS, LagCounts, Link, Trials
+from quorate.node.common.parts.one_way_latencies import (
+    BUCKET_LOWER_BOUNDS_MS,
+    LatencySampler,
+    LatencySummary,
+    RoundTrips,
+    merge_round_trips,
+)
 
-FRESH_SHARES = {"p99": 0.99, "p999": 0.999, "p9999": 0.9999}
+FRESHNESS_QUANTILES = {"p99": 0.99, "p999": 0.999, "p9999": 0.9999}
 RULE_OF_THREE = 3.0
-_NO_WAIT = dict.fromkeys(QUANTILES, 0.0)
+_ZERO_WAIT_QUANTILES = dict.fromkeys(QUANTILES, 0.0)
 """A get with r=1 waits for no other replica."""
 
 
@@ -33,11 +39,16 @@ def links_of(measured: LatencySummary, peers: Sequence[int]) -> dict[int, Link]:
     `measured` must include writes. If it has too few reads, the result has no read latencies.
     """
     has_reads = sum(round_trips.count for round_trips in measured.reads.values()) >= STALENESS_PEER_SAMPLES_MIN
-    writes, reads = _draws(measured.writes, peers), _draws(measured.reads, peers) if has_reads else {}
+    writes, reads = (
+        _samplers_by_peer(measured.writes, peers),
+        _samplers_by_peer(measured.reads, peers) if has_reads else {},
+    )
     return {peer: Link(*writes[peer], *reads.get(peer, ())) for peer in peers}
 
 
-def _draws(by_peer: dict[int, RoundTrips], peers: Sequence[int]) -> dict[int, tuple[Draw, Draw]]:
+def _samplers_by_peer(
+    by_peer: dict[int, RoundTrips], peers: Sequence[int]
+) -> dict[int, tuple[LatencySampler, LatencySampler]]:
     known = {peer: by_peer[peer] for peer in peers if peer in by_peer}
     found = {peer: trips.draws() for peer, trips in known.items() if trips.count >= STALENESS_PEER_SAMPLES_MIN}
     if len(found) < len(peers):
@@ -51,14 +62,14 @@ def configurations(trials: Trials, r: int, w: int) -> list[dict[str, Any]]:
     marked as current.
     """
     n = trials.replicas
-    read_waits = [_NO_WAIT, *(_quantiles(waits) for waits in trials.read_waits[1:])]
+    read_waits = [_ZERO_WAIT_QUANTILES, *(_quantiles(waits) for waits in trials.read_waits[1:])]
     write_waits = [_quantiles(waits) for waits in trials.write_waits]
     return [
         {
             "r": other_r,
             "w": other_w,
             "current": (other_r, other_w) == (r, w),
-            **_freshness(trials.lag_counts.get((other_r, other_w)), n, trials.done),
+            **_freshness_figures(trials.lag_counts.get((other_r, other_w)), n, trials.done),
             "read_wait_ms": read_waits[other_r - 1],
             "write_wait_ms": write_waits[other_w - 1],
         }
@@ -73,22 +84,23 @@ def resolution(trials: Trials, measurements: int) -> float:
     return round(RULE_OF_THREE / max(1, min(trials.done, measurements)), 6)
 
 
-def _freshness(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
+def _freshness_figures(counts: LagCounts | None, n: int, trials: int) -> dict[str, Any]:
     """The freshness figures for one combination of R and W. `counts` is None if R + W > N, where every read is
     fresh."""
     if counts is None:
-        sure = [1.0] * len(TIMES_MS)
+        sure = [1.0] * len(REPORTED_DELAYS_MS)
         return {
             "certain": True,
             "fresh": sure,
             "fresh_elsewhere": sure,
-            "fresh_within_ms": dict.fromkeys(FRESH_SHARES, 0.0),
+            "fresh_within_ms": dict.fromkeys(FRESHNESS_QUANTILES, 0.0),
         }
-    elsewhere = [seen / trials for seen in list(accumulate(counts.by_time))[: len(TIMES_MS)]]
+    elsewhere = [seen / trials for seen in list(accumulate(counts.by_time))[: len(REPORTED_DELAYS_MS)]]
     # `counts` omits the one read in n that runs on the write's coordinator, which is always fresh. So scale each target
     # share to the remaining reads.
     within = {
-        name: _quantile_ms(counts.lags, 1.0 - (1.0 - share) * n / (n - 1)) for name, share in FRESH_SHARES.items()
+        name: _quantile_ms(counts.lags, 1.0 - (1.0 - share) * n / (n - 1))
+        for name, share in FRESHNESS_QUANTILES.items()
     }
     return {
         "certain": False,
@@ -104,8 +116,8 @@ def _quantile_ms(lags: Sequence[int], share: float) -> float:
     for index, count in enumerate(lags):
         left -= count
         if left <= 1e-9:
-            return LOWER_MS[index]
-    return LOWER_MS[-1]
+            return BUCKET_LOWER_BOUNDS_MS[index]
+    return BUCKET_LOWER_BOUNDS_MS[-1]
 
 
 def _quantiles(counts: Sequence[int]) -> dict[str, float] | None:

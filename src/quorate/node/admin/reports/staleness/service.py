@@ -26,12 +26,12 @@ from quorate.interface.store import Admin
 from quorate.net.waits import pause, run
 from quorate.node.admin.reports.region_lag import region_lags
 from quorate.node.admin.reports.staleness.figures import configurations, links_of, resolution
-from quorate.node.admin.reports.staleness.trials import TIMES_MS, Trials
+from quorate.node.admin.reports.staleness.trials import REPORTED_DELAYS_MS, Trials
 from quorate.node.common.component import Component, Reply
 from quorate.node.common.context import NodeContext
 from quorate.node.common.parts.one_way_latencies import LatencySummary
 
-_Kind = tuple[int, bool]
+_BucketKind = tuple[int, bool]
 """A bucket's n, and whether its writes are fsynced. Buckets that agree in both share one simulation."""
 
 
@@ -48,9 +48,9 @@ class Staleness(Component):
 
     def __init__(self, node: NodeContext) -> None:
         super().__init__(node)
-        self._figures_by_kind: dict[_Kind, _ComputedFigures] = {}
-        self._waiting: list[tuple[bytes, Reply]] = []
-        self._running = False
+        self._figures_by_kind: dict[_BucketKind, _ComputedFigures] = {}
+        self._queued_requests: list[tuple[bytes, Reply]] = []
+        self._is_computing = False
 
     def ask(self, bucket: bytes, reply: Reply) -> None:
         """Reply with the staleness estimate for `bucket`. An empty name selects the default bucket settings."""
@@ -60,20 +60,20 @@ class Staleness(Component):
         except CallerError as error:
             reply(Failure("caller", str(error)))
             return
-        if len(self._waiting) >= STALENESS_WAITING_MAX:
+        if len(self._queued_requests) >= STALENESS_WAITING_MAX:
             text = "too many staleness estimates are already queued; try again later"
             reply(Failure("overloaded", text, retry_after_ms=STALENESS_KEPT_MS))
             return
-        self._waiting.append((bucket, reply))
-        if not self._running:
-            self._running = True
+        self._queued_requests.append((bucket, reply))
+        if not self._is_computing:
+            self._is_computing = True
             run(self._compute_queued())
 
     async def _compute_queued(self) -> None:
-        while self._waiting:
-            bucket, reply = self._waiting.pop(0)
+        while self._queued_requests:
+            bucket, reply = self._queued_requests.pop(0)
             reply(await self._estimate_staleness(bucket))
-        self._running = False
+        self._is_computing = False
 
     async def _estimate_staleness(self, bucket: bytes) -> Admin | Failure:
         view = self._view.bucket(bucket)
@@ -83,27 +83,27 @@ class Staleness(Component):
             known: found for known, found in self._figures_by_kind.items() if now_ms - found.at_ms < STALENESS_KEPT_MS
         }
         if kind not in self._figures_by_kind:
-            reason = await self._compute(view, kind)
+            reason = await self._run_trials(view, kind)
             if reason:
                 measured = self._peers.latencies.measured(now_ms, ())
-                return Admin({**self._head(bucket, view, measured), "ready": False, "reason": reason})
+                return Admin({**self._document_header(bucket, view, measured), "ready": False, "reason": reason})
             now_ms = self._ports.clock.monotonic_ms()
         found = self._figures_by_kind[kind]
         trials = found.trials
         document = {
-            **self._head(bucket, view, found.measured),
+            **self._document_header(bucket, view, found.measured),
             "ready": True,
             "reason": "",
             "replicas": trials.replicas,
             "computed_s_ago": round((now_ms - found.at_ms) / 1000, 1),
             "trials": trials.done,
             "resolution": resolution(trials, found.measured.write_count),
-            "times_ms": list(TIMES_MS),
+            "times_ms": list(REPORTED_DELAYS_MS),
             "configurations": configurations(trials, view.r, view.w),
         }
         return Admin(document)
 
-    def _head(self, bucket: bytes, view: BucketView, measured: LatencySummary) -> dict[str, Any]:
+    def _document_header(self, bucket: bytes, view: BucketView, measured: LatencySummary) -> dict[str, Any]:
         regions = region_lags(self._node)
         return {
             "bucket": bucket.decode(errors="backslashreplace") if bucket else None,
@@ -120,10 +120,10 @@ class Staleness(Component):
             **({"region": self._view.region, "regions": regions} if regions else {}),
         }
 
-    async def _compute(self, view: BucketView, kind: _Kind) -> str:
+    async def _run_trials(self, view: BucketView, kind: _BucketKind) -> str:
         """Run the trials for buckets of this `kind`, and cache the result. Returns an empty string on success, and
         otherwise the reason why there is no estimate."""
-        groups = self._groups(view)
+        groups = self._sample_replica_sets(view)
         if not groups:
             return "this node is not a replica of any key of this bucket; use another node"
         peers = sorted({peer for group in groups for peer in group})
@@ -143,7 +143,7 @@ class Staleness(Component):
         self._figures_by_kind[kind] = _ComputedFigures(self._ports.clock.monotonic_ms(), measured, trials)
         return ""
 
-    def _groups(self, view: BucketView) -> list[tuple[int, ...]]:
+    def _sample_replica_sets(self, view: BucketView) -> list[tuple[int, ...]]:
         """Pick an evenly spaced sample of the partitions that this node coordinates, and return the other replicas of
         each.
         """

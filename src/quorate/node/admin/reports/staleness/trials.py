@@ -16,9 +16,9 @@ from collections.abc import Callable, Sequence
 
 import msgspec
 
-from quorate.node.common.parts.one_way_latencies import BUCKETS, Draw, bucket_of
+from quorate.node.common.parts.one_way_latencies import BUCKETS, LatencySampler, bucket_of
 
-TIMES_MS = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0)
+REPORTED_DELAYS_MS = (0.0, 0.1, 0.2, 0.5, 1.0, 2.0, 5.0, 10.0, 20.0, 50.0, 100.0, 200.0, 500.0, 1000.0)
 """The times after a write's acknowledgement at which the share of fresh reads is reported."""
 
 
@@ -27,14 +27,14 @@ class Link(msgspec.Struct, frozen=True):
     are for the trip to the replica, and the `_back` functions for the reply.
     """
 
-    write_away: Draw
-    write_back: Draw
-    read_away: Draw | None = None
+    write_away: LatencySampler
+    write_back: LatencySampler
+    read_away: LatencySampler | None = None
     """None if no reads were measured. Reads are then assumed to arrive immediately, which is the worst case."""
-    read_back: Draw | None = None
+    read_back: LatencySampler | None = None
 
 
-def lags(
+def compute_lags(
     commit_ms: float, visible_ms: Sequence[float], acknowledged_ms: Sequence[float], arrives_ms: Sequence[float]
 ) -> list[list[float]]:
     """The lag for each W and R, as `[w - 1][r - 1]`. A lag of 0 or less means that every read sees the write.
@@ -58,9 +58,9 @@ class LagCounts:
     """Histograms of the lags for one combination of R and W with R + W ≤ N, where reads can be stale."""
 
     def __init__(self) -> None:
-        self.by_time = [0] * (len(TIMES_MS) + 1)
-        """A histogram of the lags with `TIMES_MS` as its upper bounds. The last entry counts the lags above all of
-        them."""
+        self.by_time = [0] * (len(REPORTED_DELAYS_MS) + 1)
+        """A histogram of the lags with `REPORTED_DELAYS_MS` as its upper bounds. The last entry counts the lags above
+        all of them."""
         self.lags = [0] * (BUCKETS + 1)
         """A finer histogram. Entry 0 counts the lags of 0 or less, and entry i + 1 those for which `bucket_of` returns
         i."""
@@ -70,14 +70,14 @@ class LagCounts:
             self.by_time[0] += 1
             self.lags[0] += 1
         else:
-            self.by_time[bisect_left(TIMES_MS, lag_ms)] += 1
+            self.by_time[bisect_left(REPORTED_DELAYS_MS, lag_ms)] += 1
             self.lags[bucket_of(lag_ms) + 1] += 1
 
 
 class Trials:
     """Runs the trials for one kind of bucket, for all R and W together."""
 
-    def __init__(self, commit: Draw, groups: Sequence[Sequence[Link]], random: Callable[[], float]) -> None:
+    def __init__(self, commit: LatencySampler, groups: Sequence[Sequence[Link]], random: Callable[[], float]) -> None:
         """`commit` samples the duration of a local write. Each of `groups` has the links to the other replicas of one
         partition. All groups have the same size, and the trials use them in turn."""
         self.others = len(groups[0])
@@ -91,14 +91,14 @@ class Trials:
         """For each w, from 1: the histogram of how long puts wait for their acknowledgements."""
         self.read_waits = [[0] * BUCKETS for _ in range(n)]
         """For each r, from 1: the histogram of how long gets wait for other replicas."""
-        self.reads_known = all(link.read_away is not None for group in groups for link in group)
+        self.has_read_latencies = all(link.read_away is not None for group in groups for link in group)
         self._draw_commit_ms = commit
-        self._groups = groups
+        self._link_groups = groups
         self._random = random
 
     def run(self, trials: int) -> None:
         for _ in range(trials):
-            self._run_trial(self._groups[self.done % len(self._groups)])
+            self._run_trial(self._link_groups[self.done % len(self._link_groups)])
             self.done += 1
 
     def _run_trial(self, group: Sequence[Link]) -> None:
@@ -108,7 +108,7 @@ class Trials:
         acknowledged_ms = [visible + link.write_back(random()) for visible, link in zip(visible_ms, group, strict=True)]
         for waits, answered_ms in zip(self.write_waits, sorted([commit_ms, *acknowledged_ms]), strict=True):
             waits[bucket_of(answered_ms)] += 1
-        order = self._order()
+        order = self._shuffle_replicas()
         self._note_read_waits(group, order)
         if not order:
             return
@@ -123,11 +123,11 @@ class Trials:
             # Only this node's latencies are measured, so assume that the read's coordinator has the same ones.
             read_away = group[order[0] if place < 0 else place].read_away
             arrives_ms.append(0.0 if read_away is None else read_away(random()))
-        found = lags(commit_ms, visible_in_order, acknowledged_ms, arrives_ms)
+        found = compute_lags(commit_ms, visible_in_order, acknowledged_ms, arrives_ms)
         for (r, w), counts in self.lag_counts.items():
             counts.add(found[w - 1][r - 1])
 
-    def _order(self) -> list[int]:
+    def _shuffle_replicas(self) -> list[int]:
         """The indexes of the other replicas, in random order."""
         order = list(range(self.others))
         for place in range(self.others - 1, 0, -1):
@@ -137,7 +137,7 @@ class Trials:
 
     def _note_read_waits(self, group: Sequence[Link], order: Sequence[int]) -> None:
         """Record how long a get on this node waits for each r, if it asks the other replicas in `order`."""
-        if not self.reads_known:
+        if not self.has_read_latencies:
             return
         random = self._random
         longest_ms = 0.0
