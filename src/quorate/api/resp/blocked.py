@@ -1,4 +1,4 @@
-"""Runs a blocking command: it tries once, and then waits in a queue, called a line, for each of its keys
+"""Runs a blocking command: it tries once, and then waits in a queue for each of its keys
 (`data.waiting`).
 
 A pop's first attempt may wait briefly at the leader of its keys (`node.consistent.groups.waiting_pops`).
@@ -176,13 +176,13 @@ class BlockedClient:
         elif not self._wait_queues:
             self._attempt(self._request.keys)
 
-    def serve(self, line: WaitQueue) -> None:
-        """Called when it is this client's turn in the wait queue `line`."""
-        if line.key in self._queues_to_leave:
-            self._queues_to_leave[line.key] = (line, True)
-            self._leave_queue(line.key)
+    def serve(self, queue: WaitQueue) -> None:
+        """Called when it is this client's turn in `queue`."""
+        if queue.key in self._queues_to_leave:
+            self._queues_to_leave[queue.key] = (queue, True)
+            self._leave_queue(queue.key)
         else:
-            self._queues_with_turn.append(line)
+            self._queues_with_turn.append(queue)
             self._advance_or_defer()
 
     def wake(self) -> None:
@@ -226,7 +226,7 @@ class BlockedClient:
     def _attempt_next_queue(self) -> None:
         left_ms = self._preferred_key_until_ms - self._server.clock.monotonic_ms()
         if left_ms > 0:
-            places = [place for place, line in enumerate(self._queues_with_turn) if line.key == self._preferred_key]
+            places = [place for place, queue in enumerate(self._queues_with_turn) if queue.key == self._preferred_key]
             if not places:
                 self._advance_later(left_ms)
                 return
@@ -345,8 +345,8 @@ class BlockedClient:
                 left_ms = max(0.0, self._deadline_ms - server.clock.monotonic_ms())
                 self._deadline_timer = Timer(server.scheduler, left_ms, self._on_timeout)
         if self._queues_with_turn:
-            line = self._queues_with_turn.popleft()
-            line.on_nothing_found(self._versions_by_key[line.key])
+            queue = self._queues_with_turn.popleft()
+            queue.on_nothing_found(self._versions_by_key[queue.key])
         elif not self._wait_queues:
             self._queues_to_join.extend(self._versions_by_key.items())
             self._join_next_queues()
@@ -402,9 +402,9 @@ class BlockedClient:
         self._pop = None
 
     def _leave_all_queues(self) -> None:
-        serving = {line.key: (line, True) for line in self._queues_with_turn}
+        serving = {queue.key: (queue, True) for queue in self._queues_with_turn}
         self._queues_to_leave.update(
-            {line.key: (line, False) for line in self._wait_queues if line.key not in serving} | serving
+            {queue.key: (queue, False) for queue in self._wait_queues if queue.key not in serving} | serving
         )
         self._wait_queues.clear()
         self._queues_with_turn.clear()
@@ -418,10 +418,10 @@ class BlockedClient:
             self._advance_or_defer()
 
     def _leave_queue(self, key: Key) -> None:
-        line, is_served = self._queues_to_leave.pop(key)
-        line.remove(self)
+        queue, is_served = self._queues_to_leave.pop(key)
+        queue.remove(self)
         if is_served:
-            line.on_client_left()
+            queue.on_client_left()
 
     def _finish_with_reply(self, reply: bytes) -> None:
         connection = self._connection
@@ -451,6 +451,21 @@ async def yield_between_keys(call: Call, place: int) -> None:
         await call.pause()
 
 
+async def _run_without_waiting(call: Call, request: Request) -> bytes:
+    """Try a blocking command once, and return its reply."""
+    keys = [*request.keys, *request.other_keys]
+
+    async def here(inside: Call) -> Taken | None:
+        return await request.take(inside, request.keys, False)
+
+    async def there(sending: Call) -> Taken | None:
+        return _taken_by_command(await programs.run_without_blocking(sending, keys))
+
+    is_pop = request.wanted is not None
+    taken = await (run_nonblocking_pop(call, keys, here, there) if is_pop else atomically(call, keys, here))
+    return request.null(call.resp3) if taken is None else taken.reply
+
+
 def blocking_command(
     name: str,
     parse: Callable[[Call, list[bytes]], Request],
@@ -470,22 +485,8 @@ def blocking_command(
         require_no_conflicts(call.store, [*request.keys, *request.other_keys], f"{name.upper()} needs")
         return request
 
-    async def without_waiting(call: Call, request: Request) -> bytes:
-        keys = [*request.keys, *request.other_keys]
-
-        async def here(inside: Call) -> Taken | None:
-            return await request.take(inside, request.keys, False)
-
-        async def there(sending: Call) -> Taken | None:
-            return _taken_by_command(await programs.run_without_blocking(sending, keys))
-
-        taken = await (
-            atomically(call, keys, here) if request.wanted is None else run_nonblocking_pop(call, keys, here, there)
-        )
-        return request.null(call.resp3) if taken is None else taken.reply
-
     async def run(call: Call, given: list[bytes]) -> bytes:
-        return await without_waiting(call, checked(call, given))
+        return await _run_without_waiting(call, checked(call, given))
 
     def handler(connection: RespConnection, given: list[bytes]) -> None:
         call = Call(connection)
@@ -496,7 +497,7 @@ def blocking_command(
             call.reply(error.failure)
             return
         if request.timeout_ms is None:
-            call.run(without_waiting(call, request), call.reply)
+            call.run(_run_without_waiting(call, request), call.reply)
         else:
             BlockedClient(call, command, given, request).advance()
 

@@ -89,7 +89,7 @@ def expired_values_are_answered(patches: Patches) -> None:
 
 @mutant("Listings contain deleted and expired keys.", (Check.LISTING,))
 def what_is_dead_is_listed(patches: Patches) -> None:
-    patches.replace(scanner, "lives", lambda record, now_ms: bool(record.siblings))
+    patches.replace(scanner, "has_live_value", lambda record, now_ms: bool(record.siblings))
 
 
 @mutant(

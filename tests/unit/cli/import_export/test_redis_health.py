@@ -60,7 +60,7 @@ def test_an_eviction_or_a_lost_primary_ends_the_import():
 
 def test_an_import_from_a_redis_replica_requires_recent_data_from_its_primary(monkeypatch):
     monkeypatch.setattr(source_module, "time", SimpleNamespace(monotonic=count().__next__))
-    monkeypatch.setattr(source_module, "pause", lambda: None)
+    monkeypatch.setattr(source_module, "sleep_poll_interval", lambda: None)
     wait_for_primary(ScriptedRedis(*[REPLICA_INFO] * 10, REPLICA_INFO | {"slave_repl_offset": 28}), 0)
     with pytest.raises(Unavailable, match="nothing"):
         wait_for_primary(ScriptedRedis(REPLICA_INFO), 0)

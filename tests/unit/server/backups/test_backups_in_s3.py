@@ -220,7 +220,7 @@ def test_leftovers_that_cannot_be_deleted_do_not_block_a_backup(store, nodes, tm
 
 def test_an_unreachable_node_or_service_is_not_reported_as_a_good_backup(monkeypatch):
     monkeypatch.setattr(ObjectStore, "sizes", Mock(side_effect=Unavailable("no answer")))
-    monkeypatch.setattr("quorate.cli.connections.missing_node.advice", str)
+    monkeypatch.setattr("quorate.cli.connections.missing_node.explain_missing_node", str)
     assert run(["backup", "verify", "s3://bucket"]) == 1
     with held_port() as port:
         assert run(["backup", "s3://bucket", "--node", f"127.0.0.1:{port}"]) == 1
