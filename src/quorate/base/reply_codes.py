@@ -8,6 +8,9 @@ rest of a message can be reworded freely. `base.failure.Code` does the same for 
 from __future__ import annotations
 
 from enum import Enum
+from typing import Final
+
+VALUE_TOO_LARGE_ADVICE: Final = "Split the value, or raise the setting value_bytes_max"
 
 
 class ReplyCode(Enum):
@@ -27,6 +30,11 @@ class ReplyCode(Enum):
     WRONG_ARGUMENT_COUNT = "wrong number of arguments"
     SNAPSHOT_USAGE = "KV.SNAPSHOT takes"
     BACKUP_USAGE = "KV.BACKUP takes"
+
+
+def describe_large_value(bytes_max: int, size: int) -> str:
+    """Return the message of a `VALUE_TOO_LARGE` reply."""
+    return f"a value has at most {bytes_max} bytes; this one has {size}. {VALUE_TOO_LARGE_ADVICE}"
 
 
 def code_of(error: BaseException) -> ReplyCode | None:

@@ -9,6 +9,7 @@ from quorate.base import limits
 from quorate.base.admission.client_memory import ClientMemory
 from quorate.base.errors import CallerError
 from quorate.base.ports import Clock, Scheduler
+from quorate.base.reply_codes import describe_large_value
 from quorate.data.key_locks import KeyLocks
 from quorate.data.keys import Key
 from quorate.data.long_steps import LongSteps
@@ -80,4 +81,4 @@ class Database:
     def check_value(self, value: bytes) -> None:
         """Raise `CallerError` if a string is too large."""
         if len(value) > self.value_bytes_max:
-            raise CallerError(f"a value has at most {self.value_bytes_max} bytes; this one has {len(value)}")
+            raise CallerError(describe_large_value(self.value_bytes_max, len(value)))

@@ -45,6 +45,7 @@ from quorate.dynamo.ring.buckets import Conflicts
 from quorate.metadata.redis_settings import SENTINEL_NAME
 from quorate.server.addresses import is_loopback, is_wildcard, parse_address
 from quorate.server.directory.json_files import reason
+from quorate.server.setting_types import explain_type_error
 
 EngineName = Literal["rocksdb", "memory"]
 
@@ -209,7 +210,8 @@ def load_configuration(path: Path | None, flags: Mapping[str, Any]) -> NodeConfi
     try:
         configuration = msgspec.convert(settings, NodeConfiguration)
     except msgspec.ValidationError as error:
-        raise StartupError(f"invalid configuration{(f' in {path}' if path else '')}: {error}") from None
+        problem = explain_type_error(error, NodeConfiguration)
+        raise StartupError(f"invalid configuration{(f' in {path}' if path else '')}: {problem}") from None
     check_configuration(configuration)
     return configuration
 

@@ -46,8 +46,12 @@ def test_a_value_above_the_size_limit_is_discarded_as_it_arrives(piece: int) -> 
     finally:
         tracemalloc.stop()
     first, second, third = session.replies()
-    assert str(first) == f"ERR a value has at most {VALUE_SIZE_LIMIT} bytes; this one has {4 * MIB}"
-    assert str(second) == f"ERR a value has at most {VALUE_SIZE_LIMIT} bytes; this one has {VALUE_SIZE_LIMIT + 1}"
+    advice = "Split the value, or raise the setting value_bytes_max"
+    assert str(first) == f"ERR a value has at most {VALUE_SIZE_LIMIT} bytes; this one has {4 * MIB}. {advice}"
+    assert (
+        str(second)
+        == f"ERR a value has at most {VALUE_SIZE_LIMIT} bytes; this one has {VALUE_SIZE_LIMIT + 1}. {advice}"
+    )
     assert third == b"OK"
     assert peak_bytes < 1 * MIB
     assert session.call("GET", "a") is None, "nothing of a refused command is done"

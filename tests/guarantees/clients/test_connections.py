@@ -31,9 +31,9 @@ WEB_SERVER_REPLY = b"HTTP/1.1 400 Bad Request\r\n\r\n"
 BAD_SEEDS = {
     "full": (TOO_MANY_CLIENTS_REPLY, "has reached its connection limit"),
     "a plain Redis": (UNKNOWN_COMMAND, "not the client port of a Quorate node"),
-    "a web server": (WEB_SERVER_REPLY, "not the client port of a Quorate node"),
+    "a web server": (WEB_SERVER_REPLY, "not the client port of a Quorate node (the reply is HTTP"),
     "silent": (NEVER_REPLY, "no answer|no connection"),
-    "closes": (CLOSE_CONNECTION, "lost|closed"),
+    "closes": (CLOSE_CONNECTION, "this is its client port, not its peer port"),
     "not a ring": (b"$2\r\n{}\r\n", "not a ring"),
 }
 

@@ -273,3 +273,20 @@ def test_listed_keys_cannot_inject_terminal_control_codes(
     line = capsys.readouterr().out.removesuffix("\n")
     assert line.isprintable()
     assert "end" in line
+
+
+@pytest.mark.parametrize("words", ["get b k", "put b k v"])
+def test_the_http_port_is_named_as_the_wrong_port(node, capfd, words) -> None:
+    address = node(b"HTTP/1.0 400 Bad Request\r\n\r\n").address
+    assert run([*words.split(), "--timeout-ms", "50", "--node", address]) == 5
+    assert "the reply is HTTP" in capfd.readouterr().err
+
+
+@pytest.mark.parametrize(
+    ("buckets", "warns"), [(b"$2\r\n{}\r\n", True), (b'$8\r\n{"b":{}}\r\n', False), (b"-NOPERM no\r\n", False)]
+)
+def test_the_keys_command_warns_of_an_unknown_bucket(node, capfd, buckets, warns) -> None:
+    scripted = node(lambda command: buckets if command[0] == b"KV.BUCKETS" else b"*2\r\n$0\r\n\r\n*0\r\n")
+    assert run(["keys", "b", "--node", scripted.address]) == 0
+    out, err = capfd.readouterr()
+    assert (out, "has no keys" in err) == ("", warns)

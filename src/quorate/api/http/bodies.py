@@ -19,13 +19,19 @@ from multidict import CIMultiDict
 from quorate.api.http.call import JSON_TYPE, Call
 from quorate.api.http.problems import Problem
 from quorate.base.limits import HTTP_DOCUMENT_BYTES_MAX, HTTP_PIECE_BYTES
+from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
 
 Document = TypeVar("Document")
 
 
-async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False) -> bytes:
+async def read_value(call: Call) -> bytes:
+    """Read a body that is a value to store, or raise `Problem`."""
+    return await read_body(call, call.server.value_bytes_max, advice=f". {VALUE_TOO_LARGE_ADVICE}")
+
+
+async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False, advice: str = "") -> bytes:
     """Read the request's body, of at most `bytes_max` bytes, or raise `Problem`. An upload can take long, so the user's
-    rights are checked again afterwards."""
+    rights are checked again afterwards. `advice` is appended to the error about a body that is too large."""
     request = call.request
     headers = request.headers
     if "Content-Encoding" in headers and not may_be_compressed:
@@ -37,7 +43,7 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
         )
     length = request.content_length
     if length is not None and length > bytes_max:
-        raise _body_too_large_problem(bytes_max, f"this one has {length}")
+        raise _body_too_large_problem(bytes_max, f"this one has {length}{advice}")
     content = request.content
     if content.at_eof() or not request.body_exists:
         return b""
@@ -51,7 +57,7 @@ async def read_body(call: Call, bytes_max: int, may_be_compressed: bool = False)
             piece = await content.readany()
             size += len(piece)
             if size > bytes_max:
-                raise _body_too_large_problem(bytes_max, "this one is longer")
+                raise _body_too_large_problem(bytes_max, f"this one is longer{advice}")
             call.hold(len(piece))
             pieces.append(piece)
     except HttpProcessingError as error:

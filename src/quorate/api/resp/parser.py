@@ -24,6 +24,7 @@ from quorate.base.limits import (
     INLINE_COMMAND_BYTES_MAX,
     KIB,
 )
+from quorate.base.reply_codes import describe_large_value
 from quorate.data.typed import typed_values
 
 if TYPE_CHECKING:
@@ -45,6 +46,7 @@ _SHORT_HEADER_BYTES: Final = len(b"*1\r\n")
 _ARGUMENT_OVERHEAD_BYTES: Final = 48
 """The memory that Python needs for an argument, beyond its bytes."""
 _TLS_HANDSHAKE: Final = 0x16
+_HTTP_REQUEST_LINE: Final = re.compile(rb"(?:GET|HEAD|POST|PUT|PATCH|DELETE|OPTIONS) /\S* HTTP/1\.[01]\r?")
 _CONTROL_CHARACTERS: Final = re.compile(rb"[\x00-\x08\x0b\x0c\x0e-\x1f\x7f]")
 _RECORD_COMMAND: Final = b"KV.RESTORE"
 """This command's arguments are whole records, which may exceed the limit for values."""
@@ -307,7 +309,7 @@ class RequestParser:
         # Always allow an argument as large as a context, because the limit for values may be lower than that.
         if size <= CONTEXT_TOKEN_BYTES_MAX or (arguments and arguments[0].upper() == _RECORD_COMMAND):
             return -1
-        self._refusal = ValueTooLarge(f"a value has at most {self.value_bytes_max} bytes; this one has {size}")
+        self._refusal = ValueTooLarge(describe_large_value(self.value_bytes_max, size))
         if arguments and arguments[0].upper() in _TYPED_VALUE_COMMANDS:
             return -1
         self._unwanted_bytes = max(0, size - arrived)
@@ -354,6 +356,8 @@ class RequestParser:
             self._wait_for_bytes(len(data) - at + 1)
             return None
         self._position = stop + 1
+        if _HTTP_REQUEST_LINE.fullmatch(data, at, stop):
+            return [b"POST", b"HTTP/1.1"]  # `refuse_http_request` handles this command, and answers in HTTP.
         return data[at:stop].split()
 
     def _wait_for_header(self, what: str) -> None:

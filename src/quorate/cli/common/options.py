@@ -150,11 +150,11 @@ class Duration(click.ParamType):  # type: ignore[type-arg]  # Older versions of 
     name = "duration"
 
     def __init__(self, seconds: Any = click.INT) -> None:
-        self._seconds = seconds
+        self.seconds = seconds
 
     def convert(self, value: Any, param: click.Parameter | None, ctx: click.Context | None) -> Any:
         try:
-            return self._seconds.convert(duration_in_seconds(value) if isinstance(value, str) else value, param, ctx)
+            return self.seconds.convert(duration_in_seconds(value) if isinstance(value, str) else value, param, ctx)
         except click.BadParameter as error:
             self.fail(f"{error.message} Give seconds, or a duration such as 90s, 15m, 1h30m or 7d.", param, ctx)
 

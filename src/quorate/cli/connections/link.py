@@ -27,7 +27,7 @@ from quorate.cli.connections.tls import tls_options, wrap_in_tls
 from quorate.client.connections.sockets import Connection
 from quorate.client.policy.pauses import Pauses
 from quorate.client.wire.credentials import credentials, login_arguments
-from quorate.client.wire.protocol import AttemptFailure, FailureKind, encode, failure_of_error
+from quorate.client.wire.protocol import HTTP_PORT_ERROR, AttemptFailure, FailureKind, encode, failure_of_error
 from quorate.server.addresses import parse_address
 from quorate.server.directory.json_files import reason
 
@@ -117,6 +117,8 @@ class Link:
         reply = connection.exchange(encode(*texts), self._reply_timeout_s * 1000)
         if isinstance(reply, AttemptFailure):
             self.close()
+            if reply.message == HTTP_PORT_ERROR:
+                raise Unavailable(f"{self._address} is not a client port: {reply.message}")
             lost = f"{self._address} did not answer: {reply.message}"
             if write:
                 raise OutcomeUnknown(f"{lost}; the command may have taken effect. Check before you repeat it")

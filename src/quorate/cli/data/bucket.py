@@ -35,7 +35,7 @@ _HIDDEN_PROPERTIES = {"regions": ALL_REGIONS, "placement": "spread"}
 _PROPERTY_NAMES = BucketSettings.__struct_fields__
 NOTES_BY_CONFLICTS = {
     "lww": "Keys that have several siblings keep only the latest one.",
-    "siblings": "Concurrent values are kept from now on. Values that lww has already dropped are not restored.",
+    "siblings": "Concurrent values are kept from now on. Values that were overwritten earlier are not restored.",
     "none": "Conditions, locks and scripts work now. Keys that have several siblings keep only the latest one.",
 }
 
@@ -160,7 +160,9 @@ def set_command(
             before, document = document, link.ask_any_member(*asked)
             if before["conflicts"] != "none" and document["conflicts"] == "none":
                 _wait_for_every_member(link, ended["ring_version"])
-    show_document(document, as_json, _print_properties)
+    changes = dict(text.split("=", 1) for text in properties)
+    omitted = {name: value for name, value in _HIDDEN_PROPERTIES.items() if name in changes and name not in document}
+    show_document(document, as_json, lambda shown: _print_properties(shown | omitted))
     if wanted is not None and not no_wait and not wanted.items() <= (_HIDDEN_PROPERTIES | document).items():
         click.echo(
             "the change was aborted by an operator, or because a member did not answer. Check `quorate status`, and "
@@ -168,13 +170,7 @@ def set_command(
             err=True,
         )
         return ERROR
-    if "becomes" in document:
-        return OK
-    for note in [
-        NOTES_BY_CONFLICTS[value]
-        for name, _, value in (text.partition("=") for text in properties)
-        if value in NOTES_BY_CONFLICTS
-    ]:
+    if "becomes" not in document and (note := NOTES_BY_CONFLICTS.get(changes.get("conflicts", ""))):
         click.echo(note, err=True)
     return OK
 

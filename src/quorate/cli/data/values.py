@@ -6,6 +6,7 @@ people go to stderr.
 
 from __future__ import annotations
 
+import contextlib
 import mimetypes
 import os
 import sys
@@ -14,11 +15,12 @@ from typing import IO, Any
 
 import click
 
-from quorate.base.errors import CallerError, ConditionNotMet
+from quorate.base.errors import CallerError, ConditionNotMet, QuorateError
 from quorate.base.keyspace import canonical_name, check_tag, split_name
 from quorate.base.limits import COMMAND_BYTES_MAX
 from quorate.base.plain_text import printable, quote_operands
 from quorate.cli.common.options import Duration, bucket_bytes, key_bytes, timeout_option, write_bytes
+from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, Link, node_options
 from quorate.cli.exit_codes import OK, SIBLINGS, NotFound
 from quorate.cli.output.json_values import json_line, key_fields, key_line, sibling_fields
@@ -209,9 +211,14 @@ def keys_command(
         TIMEOUT=timeout_ms
     )
     with cluster.link(patience_ms=timeout_ms) as link:
+        count = 0
         for page, _ in link.pages(listing, limit):
+            count += len(page)
             keys = [split_name(key)[1] for key in page] if listing[0] == "KV.RANGE" else page
             write_bytes(b"".join(json_line(key_fields(key)) if as_json else key_line(key) for key in keys))
+        if not count and not as_json:
+            with contextlib.suppress(QuorateError):  # The listing has succeeded, whatever happens to this check.
+                warn_if_unknown(link, bucket_bytes(bucket))
 
 
 def _listing_command(bucket: bytes, prefix: str, start: str, stop: str, reverse: bool) -> list[bytes | str | int]:

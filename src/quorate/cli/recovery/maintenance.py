@@ -12,14 +12,17 @@ from collections.abc import Iterator
 from typing import Any
 
 import click
+import msgspec
 
 from quorate.base.errors import CallerError, Forbidden, QuorateError, Unavailable
+from quorate.base.members import Member
 from quorate.cli.common.options import bucket_bytes
 from quorate.cli.connections.bucket_names import warn_if_unknown
 from quorate.cli.connections.link import Cluster, MemberRoute, node_options
 from quorate.cli.connections.member_routes import routed_members
 from quorate.cli.exit_codes import ERROR, OK, UNAVAILABLE
 from quorate.cli.output.tables import progress_bar, show_document, show_table, size_text
+from quorate.metadata.workers import nodes_named
 
 REPAIR_RUNNING_STATES = ("verifying", "comparing")
 
@@ -120,9 +123,7 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
     repeatedly, under load. Exits with 5 if a node was unreachable.
     """
     members = {member["name"]: member for member in routed_members(cluster)}
-    if unknown := [name for name in names if name not in members]:
-        raise CallerError(f"no member is named {unknown[0]!r}. `quorate members` lists them")
-    chosen = list(dict.fromkeys(names or members))
+    chosen = list(dict.fromkeys(one for name in names or members for one in _member_names(members, name)))
     nodes: dict[str, dict[str, Any]] = {}
     with progress_bar(len(chosen)) as show_bar:
         for finished, name in enumerate(chosen):
@@ -135,6 +136,16 @@ def compact_command(names: tuple[str, ...], cluster: Cluster, as_json: bool) -> 
     document = {"complete": states == {"done"}, "freed_bytes": freed_bytes, "nodes": nodes}
     show_document(document, as_json, _print_compactions)
     return OK if states == {"done"} else ERROR if "failed" in states else UNAVAILABLE
+
+
+def _member_names(members: dict[str, dict[str, Any]], name: str) -> list[str]:
+    """Return the names of the members that `name` stands for: one member, or all workers of a host."""
+    if name in members:
+        return [name]
+    found = nodes_named([msgspec.convert(member, Member) for member in members.values()], name)
+    if not found:
+        raise CallerError(f"no member is named {name!r}. `quorate members` lists them")
+    return [member.name for member in found]
 
 
 def _run_compaction(node: MemberRoute) -> Iterator[dict[str, Any]]:

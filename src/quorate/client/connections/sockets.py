@@ -36,7 +36,14 @@ from quorate.client.connections.dns import Address, literal_address, look_up, sh
 from quorate.client.connections.handshake import Handshake
 from quorate.client.policy.routing import Node
 from quorate.client.wire.commands import ping_command
-from quorate.client.wire.protocol import AttemptFailure, Command, FailureKind, Reply, refused_as_late
+from quorate.client.wire.protocol import (
+    AttemptFailure,
+    Command,
+    FailureKind,
+    Reply,
+    describe_invalid_reply,
+    refused_as_late,
+)
 
 if TYPE_CHECKING:
     from ssl import SSLContext, SSLSocket
@@ -66,7 +73,7 @@ def _failure_of(error: Exception, timeout_ms: float) -> AttemptFailure:
         return AttemptFailure(FailureKind.TIMED_OUT, f"no answer within {timeout_ms:.0f} ms")
     if isinstance(error, OSError):
         return AttemptFailure(FailureKind.LOST, f"the connection was lost ({error.strerror or error})")
-    return AttemptFailure(FailureKind.MALFORMED, f"the node sent an invalid RESP reply: {error}")
+    return AttemptFailure(FailureKind.MALFORMED, describe_invalid_reply(error))
 
 
 class Connection:

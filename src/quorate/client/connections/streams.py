@@ -35,7 +35,7 @@ from quorate.base.limits import (
     REPLY_BYTES_MAX,
 )
 from quorate.client.policy.routing import Node
-from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, sent_at
+from quorate.client.wire.protocol import AttemptFailure, FailureKind, Reply, describe_invalid_reply, sent_at
 
 _SWEEP_INTERVAL_S: Final = 0.01
 _SWEEP_OVERDUE_MS: Final = 1_000
@@ -417,7 +417,7 @@ class Connection:
                     self.abort(FailureKind.MALFORMED, f"the reply exceeds the limit of {REPLY_BYTES_MAX} bytes")
         except (hiredis.ProtocolError, MemoryError, IndexError) as error:
             self._count_answered(answered)
-            self.abort(FailureKind.MALFORMED, f"the node sent an invalid RESP reply: {error}")
+            self.abort(FailureKind.MALFORMED, describe_invalid_reply(error))
         except BaseException:
             self._on_interrupt()
             raise

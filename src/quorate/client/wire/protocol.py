@@ -283,3 +283,11 @@ def failure_of_error(text: str) -> AttemptFailure:
         retry_after_ms = int(found[1]) if found else 100
         return AttemptFailure(kind, _RETRY_AFTER_PATTERN.sub("", message) or "overloaded", retry_after_ms)
     return AttemptFailure(kind, message)
+
+
+HTTP_PORT_ERROR: Final = "the reply is HTTP. Use the node's client port, which by default is its HTTP port minus 100"
+
+
+def describe_invalid_reply(error: BaseException) -> str:
+    """Describe a reply that hiredis has refused with `error`."""
+    return HTTP_PORT_ERROR if 'got "H" as reply type' in str(error) else f"the node sent an invalid RESP reply: {error}"

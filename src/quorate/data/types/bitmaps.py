@@ -11,6 +11,7 @@ from collections.abc import Callable, Sequence
 from typing import Final, Literal, NamedTuple
 
 from quorate.base.errors import CallerError
+from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
 from quorate.data import slices
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.session import Session
@@ -100,7 +101,8 @@ async def apply(session: Session, key: Key, fields: Sequence[Field]) -> list[int
         return await slices.collect_in_steps(session, (_read_field(value, field) for field in fields), FIELDS_PER_STEP)
     most = session.database.value_bytes_max
     if size > most:
-        raise CallerError(f"bit offset is not an integer or out of range: a value has at most {8 * most} bits")
+        limit = f"a value has at most {8 * most} bits. {VALUE_TOO_LARGE_ADVICE}"
+        raise CallerError(f"bit offset is not an integer or out of range: {limit}")
     require_no_conflicts(session.store, [key], BITS_ERROR_PREFIX)
 
     async def change(inside: Session) -> list[int | None]:

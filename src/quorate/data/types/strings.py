@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from quorate.base.errors import CallerError
 from quorate.base.failure import Code
 from quorate.base.limits import COMMAND_BYTES_MAX
+from quorate.base.reply_codes import VALUE_TOO_LARGE_ADVICE
 from quorate.data.keys import Key, require_no_conflicts
 from quorate.data.rights import Need, require
 from quorate.data.session import Failed, Session
@@ -220,7 +221,8 @@ async def set_range(session: Session, key: Key, offset: int, part: bytes) -> int
     """Overwrite a part of the value, which is padded with zeros up to `offset`. Returns the new length."""
     end, most = offset + len(part), session.database.value_bytes_max
     if part and end > most:
-        raise CallerError(f"string exceeds maximum allowed size (proto-max-bulk-len): a value has at most {most} bytes")
+        limit = f"a value has at most {most} bytes. {VALUE_TOO_LARGE_ADVICE}"
+        raise CallerError(f"string exceeds maximum allowed size (proto-max-bulk-len): {limit}")
     if part and session.coordinates_edits(key):
         return await _patch_at_coordinator(session, key, offset, part)
 

@@ -10,6 +10,7 @@ The work runs in a low-priority thread at a limited rate, and stops before the d
 from __future__ import annotations
 
 import contextlib
+import errno
 import os
 import shutil
 import threading
@@ -18,7 +19,7 @@ from abc import ABC, abstractmethod
 from collections.abc import Callable, Iterable, Iterator
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, Generic, TypeVar
+from typing import Any, Final, Generic, TypeVar
 
 from msgspec.structs import replace
 from xxhash import xxh3_128
@@ -47,6 +48,8 @@ from quorate.server.directory.json_files import reason, write_document
 
 Target = TypeVar("Target")
 _REMOVED_SUFFIX: Final = ".removed"
+_CONCURRENT_REMOVAL_ERRNOS: Final = (errno.ENOENT, errno.ESTALE, errno.ENOTEMPTY, errno.EEXIST)
+"""The errors that a node gets while another node removes the same files."""
 
 
 class BackupFailed(QuorateError):
@@ -271,7 +274,7 @@ def backups_before(ids: list[str], good: list[str], keep: int) -> list[str]:
 
 def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> list[str]:
     """Remove the backups that are older than the latest `keep` good ones with a part of `node`, and return their ids.
-    Raises `OSError`.
+    Raises `OSError`, or `BackupFailed` if a file cannot be deleted.
 
     `good_id` is the good backup that the caller has just made. If `folder` lacks some of its parts, the nodes write to
     separate disks, and backups that `record_good` has marked count as good too.
@@ -291,6 +294,19 @@ def prune(folder: Path, node: str, keep: int, good_id: str | None = None) -> lis
         # backup.
         with contextlib.suppress(FileNotFoundError):
             (folder / backup_id).rename(folder / f".{backup_id}{_REMOVED_SUFFIX}")
-    for removed in folder.glob(f".*{_REMOVED_SUFFIX}"):
-        shutil.rmtree(removed, ignore_errors=True)
+    _delete_removed_backups(folder)
     return old
+
+
+def _delete_removed_backups(folder: Path) -> None:
+    """Delete as much as possible of the backups that `prune` has renamed. Raises `BackupFailed` if a file remains."""
+    problems: list[str] = []
+
+    def note_problem(_function: object, path: str, raised: Any) -> None:
+        if raised[1].errno not in _CONCURRENT_REMOVAL_ERRNOS:
+            problems.append(f"cannot delete {path}: {reason(raised[1])}")
+
+    for removed in folder.glob(f".*{_REMOVED_SUFFIX}"):
+        shutil.rmtree(removed, onerror=note_problem)
+    if problems:
+        raise BackupFailed(f"{problems[0]}. Delete it yourself, or fix the cause and use --keep again")

@@ -18,6 +18,7 @@ from quorate.base.hyperloglog import REGISTER_COUNT
 from quorate.base.limits import BYTES_PAGED_MAX, ELEMENTS_BYTES_MAX, ELEMENTS_MAX, MEMBERS_PAGED_MAX
 from quorate.base.numbers import amount_of, number_of, refuse_overflow, text_of, total
 from quorate.base.ranges import COUNT_MAX
+from quorate.base.reply_codes import describe_large_value
 from quorate.dynamo.requests import Outcome
 from quorate.dynamo.versions.record_types import VALUE, Actor, Context, Record, Sibling
 from quorate.dynamo.versions.version_vectors import covers
@@ -237,7 +238,7 @@ class ElementWrite:
         offset = len(old) if offset < 0 else offset
         size = max(len(old), offset + len(part))
         if size > bytes_max:
-            raise CallerError(f"a value has at most {bytes_max} bytes; this one has {size}")
+            raise CallerError(describe_large_value(bytes_max, size))
         value = b"".join([old[:offset].ljust(offset, b"\0"), part, old[offset + len(part) :]])
         since = self._creation_time_after(value)
         self._clear_for_edit(size)

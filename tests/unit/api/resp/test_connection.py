@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import hiredis
+import pytest
 
 from quorate.api.sockets import Timeouts
 from quorate.base import limits
@@ -293,6 +294,15 @@ def test_a_browser_cannot_be_made_to_send_commands() -> None:
         session.receive(request)
         assert session.transport.closed
         assert session.store.requests == []
+
+
+@pytest.mark.parametrize("method", [b"GET", b"PUT", b"POST"])
+def test_an_http_request_gets_an_http_error(method: bytes) -> None:
+    session = Session()
+    session.receive(method + b" /v1/status HTTP/1.1\r\nHost: 127.0.0.1\r\n\r\n")
+    head, _, body = b"".join(session.transport.written).partition(b"\r\n\r\n")
+    assert head.startswith(b"HTTP/1.1 400 ") and b"Content-Length: %d\r\n" % len(body) in head
+    assert b"HTTP has its own port" in body
 
 
 def test_error_replies_say_whether_the_request_was_applied() -> None:

@@ -170,3 +170,9 @@ def test_the_bucket_command_shows_the_defaults(cluster: ScriptedBuckets, capfd: 
     assert run_bucket_command(cluster, "show", "--defaults", "--json") == 0
     assert json.loads(capfd.readouterr().out)["n"] == 3
     assert cluster.nodes[0].commands == [[b"KV.DEFAULTS"]]
+
+
+def test_a_property_that_is_set_to_its_usual_value_is_confirmed(cluster, capfd) -> None:
+    assert run_bucket_command(cluster, "set", "carts", "conflicts=siblings", "placement=spread") == 0
+    out, err = capfd.readouterr()
+    assert "placement=spread" in out.splitlines() and "lww" not in err

@@ -4,14 +4,18 @@ from __future__ import annotations
 
 import json
 from collections.abc import Callable, Iterator
+from contextlib import closing
 from typing import Any
 
+import msgspec
 import pytest
+from msgspec.structs import replace
 
 from quorate.cli.main import run
 from quorate.cli.recovery.maintenance import repair_progress
 from tests.unit.cli.scripted_cluster import encode_json_reply
 from tests.unit.cli.scripted_node import ScriptedNode
+from tests.unit.small_cluster import member
 
 
 def repair_document(state: str, complete: bool = True, **more: Any) -> dict[str, Any]:
@@ -121,3 +125,19 @@ def test_repair_progress_includes_both_the_scan_and_the_comparisons() -> None:
     assert repair_progress(repair_document("comparing", peers=half)) == 0.875
     assert repair_progress(repair_document("done")) == 1.0
     assert repair_progress(repair_document("done", peers={})) == 1.0
+
+
+def test_compact_takes_the_name_of_a_host_for_all_its_workers(capfd: pytest.CaptureFixture[str]) -> None:
+    def script(command: list[bytes]) -> bytes:
+        if command != [b"KV.RING"]:
+            return encode_json_reply({"state": "done"})
+        members = [
+            replace(member(number), name=name, host=name[:2], client_address=scripted.address)
+            for number, name in enumerate(["h1.1", "h1.2", "h2.1"], 1)
+        ]
+        return encode_json_reply({"members": msgspec.to_builtins(members)})
+
+    with closing(ScriptedNode(script)) as scripted:
+        assert run(["compact", "h1", "h1.2", "--json", "--node", scripted.address]) == 0
+        assert list(json.loads(capfd.readouterr().out)["nodes"]) == ["h1.1", "h1.2"]
+        assert run(["compact", "h3", "--node", scripted.address]) == 1

@@ -2,6 +2,8 @@
 
 from __future__ import annotations
 
+import errno
+import os
 import queue
 from types import SimpleNamespace
 
@@ -11,7 +13,7 @@ from obstore.store import MemoryStore
 from quorate.server.backups.in_s3 import S3Archive
 from quorate.server.backups.object_store import ObjectStore
 from quorate.server.backups.service import BackupService
-from quorate.server.backups.writer import prune
+from quorate.server.backups.writer import BackupFailed, prune
 from tests.unit.server.backups.backup_nodes import BACKUP_IDS, Node
 
 MEMBERS = ["n1", "n2", "n3"]
@@ -76,3 +78,23 @@ def test_a_panic_in_a_backup_thread_is_returned_as_an_error():
     service = SimpleNamespace(_scheduler=SimpleNamespace(deliver=lambda callback: callback()))
     BackupService._reply_from_thread(service, raise_panic, "cannot prune", replies.put)
     assert replies.get(timeout=2).kind == "unavailable"
+
+
+@pytest.mark.parametrize("nodes", ["shared folder"], indirect=True)
+@pytest.mark.parametrize("code", [errno.EPERM, errno.ENOENT])
+def test_a_file_that_cannot_be_deleted_is_reported_unless_another_node_was_faster(nodes, monkeypatch, code):
+    back_up(nodes, BACKUP_IDS[0])
+    back_up(nodes, BACKUP_IDS[1])
+
+    def refuse(*_arguments, **_options):
+        raise OSError(code, os.strerror(code))
+
+    with monkeypatch.context() as patch:
+        patch.setattr(os, "unlink", refuse)
+        if code == errno.EPERM:
+            with pytest.raises(BackupFailed, match=f"cannot delete .*{BACKUP_IDS[0]}.*permission denied"):
+                prune_backups(nodes[0], 1, BACKUP_IDS[1])
+        else:
+            assert prune_backups(nodes[0], 1, BACKUP_IDS[1]) == BACKUP_IDS[:1]
+    prune_backups(nodes[0], 1, BACKUP_IDS[1])
+    assert not list(nodes[0].folder.glob(f"*{BACKUP_IDS[0]}*"))

@@ -13,7 +13,7 @@ from typing import Final
 from aiohttp import web
 from multidict import CIMultiDict
 
-from quorate.api.http.bodies import read_body, send
+from quorate.api.http.bodies import read_body, read_value, send
 from quorate.api.http.call import Call, Result
 from quorate.api.http.documents import name_of
 from quorate.api.http.handlers.siblings import CONTENT_TYPE_DEFAULT, VALUE_SECURITY_HEADERS
@@ -58,7 +58,7 @@ async def get_element(call: Call) -> web.StreamResponse:
 
 async def put_element(call: Call) -> web.StreamResponse:
     kind = _requested_type(call)
-    body = await read_body(call, call.server.value_bytes_max)
+    body = await read_value(call)
     value: ElementValue = body
     if kind == SET:
         if body:

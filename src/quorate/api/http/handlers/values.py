@@ -13,7 +13,7 @@ from aiohttp import web
 from msgspec.structs import replace
 
 from quorate.api.arguments import content_type
-from quorate.api.http.bodies import read_body
+from quorate.api.http.bodies import read_body, read_value
 from quorate.api.http.call import Call
 from quorate.api.http.handlers.conditions import is_conditional, precondition_problem, write_if_met
 from quorate.api.http.handlers.siblings import respond_to_get
@@ -39,7 +39,7 @@ async def get_value(call: Call) -> web.StreamResponse:
 async def put_value(call: Call) -> web.StreamResponse:
     conditional = is_conditional(call)
     kind = content_type(call.request.headers.get("Content-Type", "").encode("utf-8", "surrogateescape"), "Content-Type")
-    value = await read_body(call, call.server.value_bytes_max)
+    value = await read_value(call)
     ttl_ms, operation = call.options.get("ttl", BUCKET), call.options.get("Quorate-Operation", 0)
     return await _write_and_respond(
         call, PutRequest(*call.key, value, kind, ttl_ms=ttl_ms, operation=operation), conditional

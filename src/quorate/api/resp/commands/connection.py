@@ -167,7 +167,12 @@ def quit_(connection: RespConnection, arguments: list[bytes]) -> None:
 def refuse_http_request(connection: RespConnection, arguments: list[bytes]) -> None:
     """Close a connection that sends an HTTP request. A web page can make a browser send one, and its body must not run
     as commands."""
-    connection.reply(replies.error("ERR", "this is the Redis protocol port; HTTP has its own port"))
+    text = "this is the Redis protocol port; HTTP has its own port, by default this one plus 100"
+    if arguments[-1] == b"HTTP/1.1":
+        head = f"HTTP/1.1 400 Bad Request\r\nContent-Type: text/plain\r\nContent-Length: {len(text) + 1}\r\n"
+        connection.reply(f"{head}Connection: close\r\n\r\n{text}\n".encode())
+    else:
+        connection.reply(replies.error("ERR", text))
     connection.close_after_replies()
 
 

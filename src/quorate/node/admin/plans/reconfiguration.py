@@ -287,10 +287,10 @@ class Reconfiguration(Component):
         names = {number: member.name for number, member in everybody.items()}
         copies = sum(plan.copied.values())
         defaults = view.bucket(DEFAULTS)
-        stored = sum(placement.stores for placement in defaults.placements)
+        # Like `copies`, this counts a partition once for each group of buckets that is placed differently.
+        schemes = {quorum.scheme for quorum in view.quorums}
+        stored = sum(placement.stores for scheme in schemes for placement in view.placements_of(scheme))
         n_after = buckets.properties(DEFAULTS).n
-        # The first entry of `plan.copied` describes the buckets that have the default settings.
-        scheme = next(iter(plan.copied), 0)
         at_risk = losses(view.metadata, side_of(view.ring), plan.stopped)
         regional = consequences(view.metadata, plan.after, buckets) if before.keys() != after.keys() else []
         return {
@@ -315,8 +315,8 @@ class Reconfiguration(Component):
                     "weight": everybody[share.number].weight,
                     "owns_before": share.owned_before,
                     "owns_after": share.owned_after,
-                    "copies_before": share.copies.get(scheme, (0, 0))[0],
-                    "copies_after": share.copies.get(scheme, (0, 0))[1],
+                    "copies_before": sum(count for count, _ in share.copies.values()),
+                    "copies_after": sum(count for _, count in share.copies.values()),
                 }
                 for share in plan.shares
             ],

@@ -267,9 +267,9 @@ class Listing:
             if len(chosen) < bucket.r and missing:
                 lagging = self._lagging_replicas if readable else [*self._lagging_replicas, node.ports.number]
                 spare = max(0, len(placement.read_replicas) - bucket.r)
-                return node.peers.too_few_replicas_failure(
-                    f"partition {partition} cannot be listed", missing, lagging, spare
-                )
+                problem = f"partition {partition} cannot be listed, because too few of its replicas are available"
+                advice = "Check `quorate status`, and retry when they are back"
+                return node.peers.too_few_replicas_failure(f"{problem}. {advice}", missing, lagging, spare)
             asked.update(dict.fromkeys(chosen[: bucket.r], True))
         return list(asked)
 

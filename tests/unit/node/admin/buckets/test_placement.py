@@ -198,3 +198,15 @@ def test_a_table_stays_spread_over_all_nodes_if_it_cannot_be_pinned(obstacle: st
     cluster.create(**STREAM_OPTIONS)
     cluster.ask("PutItem", Item=item(pk="a"))
     assert len(replica_sets(cluster, bucket_of(TABLE))) > 1
+
+
+@pytest.mark.extended
+def test_a_plan_counts_the_copies_of_spread_buckets_if_the_defaults_are_together() -> None:
+    cluster = MembershipCluster(5)
+    for bucket, placement in ((DEFAULTS, "together"), (b"wide", "spread")):
+        set_bucket(cluster, bucket, placement=placement)
+        cluster.until_steady()
+    members = cluster.plan(1, MembershipChange("weight", "n1", weight=2))["members"]
+    for field in ("copies_before", "copies_after"):
+        copies = [one[field] for one in members]
+        assert min(copies) > 0 and sum(copies) == 2 * 3 * 16
