@@ -127,7 +127,7 @@ def _quiet() -> Iterator[None]:
 
 @pytest.mark.extended
 @pytest.mark.parametrize("moment", ["committed", "resolving"])
-@pytest.mark.parametrize("loser", ["primary", "other"])
+@pytest.mark.parametrize("loser", ["primary_key", "other_key"])
 def test_a_committed_transaction_stays_whole_when_all_nodes_lose_power(moment: str, loser: str) -> None:
     story = TransferScenario()
     send_resolution = story.transfer_until(APPLY)

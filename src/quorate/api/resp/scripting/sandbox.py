@@ -175,7 +175,7 @@ class LuaSandbox:
             b"seconds_left": partial(LuaSandbox._seconds_left, weak),
             b"limit_memory": partial(LuaSandbox._set_memory_limit, weak, state_bytes_max),
             b"make_room": partial(LuaSandbox._set_memory_limit, weak, state_bytes_max + _HEADROOM_BYTES),
-            b"memory_scale": partial(getattr, weak, "_scale"),
+            b"memory_scale": partial(getattr, weak, "_memory_scale"),
             b"sent_too_much": partial(setattr, weak, "has_sent_too_much", True),
             b"sha1": digest_of,
             b"bits": _run_bit_operation,
