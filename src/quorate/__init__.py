@@ -14,7 +14,7 @@ from importlib import import_module
 # This must be imported first, because it decides how the package's other modules are loaded.
 from quorate import _compiled as _compiled
 
-TYPE_CHECKING = False  # Importing it from `typing` would take longer than the rest of this file.
+TYPE_CHECKING = False  # Defined here, because importing `typing` would take longer than running the rest of this file.
 if TYPE_CHECKING:
     from typing import Any
 

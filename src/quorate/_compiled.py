@@ -1,19 +1,22 @@
 """Chooses whether the hot modules run compiled or as plain Python.
 
 mypyc compiles the hot modules (`compiled_modules.txt`) to machine code, from the same files that run without it. Each
-build is a folder in `compiled/`. Its name is a digest of the sources that it was made from, and it is moved into place
-when it is complete.
+build is a folder in `compiled/`. The folder's name is a digest of the sources that were compiled, and the folder is
+moved into place only when it is complete.
 
-A process chooses when it imports the package, before any other module of it: if there is a build of exactly the sources
-that are here, it loads all hot modules from that folder, otherwise none. So a build can appear at any time, next to
-running and starting nodes. They never load half a build, or one of other sources. QUORATE_PURE=1 selects the sources,
-for tests, debuggers, and the simulator's planted bugs, which replace functions and cannot do that to an extension.
+A process chooses once, when it imports the package, and before it loads any of the package's other modules. If a build
+of exactly the current sources exists, the process loads all hot modules from that folder. Otherwise it runs them all as
+plain Python. So a new build can appear at any time, even while nodes run or start: they never load half a build, or a
+build of other sources. QUORATE_PURE=1 selects plain Python. Tests, debuggers and the simulator's planted bugs need
+that, because they replace functions, which is impossible in a compiled module.
 
-The digest costs each start three milliseconds. Rejected: comparing the times of files, which a checkout or an
-installation changes; extensions beside the sources, which cannot be replaced in one step.
+Computing the digest adds three milliseconds to each start. Comparing file times instead would not work, because a
+checkout or an installation changes them. Extensions are not stored beside the sources, because they could not be
+replaced in one step there.
 
-Also rejected: Cython or Rust for the hot path (a second program to prove); compiling the whole package (a long build,
-and no gain outside the hot path); PyPy (the engine, the event loop and the codec are CPython extensions).
+Other ways to speed up the hot path were rejected. Cython or Rust would mean a second program to verify. Compiling the
+whole package takes long, and gains nothing outside the hot path. PyPy does not fit, because the storage engine, the
+event loop and the codec are CPython extensions.
 """
 
 from __future__ import annotations
@@ -36,7 +39,7 @@ BUILDS_PATH: Final = PACKAGE_PATH / "compiled"
 MODULES: Final = tuple((PACKAGE_PATH / "compiled_modules.txt").read_text().split())
 """Files that are compiled, relative to the package's parent."""
 HEADER: Final = "quorate/field_cache.h"
-"""C code that is compiled with them."""
+"""The C header that is compiled together with `MODULES`."""
 CONSTANTS: Final = (
     "quorate/_platform.py",
     "quorate/adapters/storage/rocksdb_open.py",
@@ -90,8 +93,8 @@ CONSTANTS: Final = (
 def _find_entry_points() -> dict[str, str]:
     """Map each compiled module to the extension that holds its entry point.
 
-    Python finds the entry point by the last part of the module's name, so modules that share it need separate
-    extensions.
+    Python finds the entry point by the last part of the module's name. So modules whose names have the same last part
+    need separate extensions.
     """
     seen: Counter[str] = Counter()
     found = {}

@@ -102,7 +102,7 @@ class MemoryFile:
     """A small private file that survives its process, but not a restart of the machine.
 
     `path` is in `MEMORY_FOLDER`. Without that folder, as on macOS, the file is a POSIX shared memory object, which has
-    the same lifetime. A file on disk would not do: it would return with a snapshot of the disk.
+    the same lifetime. A file on disk is not suitable, because restoring a snapshot of the disk would bring it back.
     """
 
     def __init__(self, path: Path) -> None:
@@ -110,7 +110,7 @@ class MemoryFile:
         remove_memory_file(path)
         self._descriptor = _open_memory_file(path, os.O_RDWR | os.O_CREAT | os.O_EXCL)
         self._memory_map: mmap.mmap | None = None
-        if not path.parent.is_dir():  # macOS can access a shared memory object only through a map.
+        if not path.parent.is_dir():  # macOS can access a shared memory object only through a memory map.
             try:
                 os.ftruncate(self._descriptor, MEMORY_FILE_BYTES_MAX)
                 self._memory_map = mmap.mmap(self._descriptor, MEMORY_FILE_BYTES_MAX)
@@ -134,7 +134,8 @@ class MemoryFile:
 
 def read_memory_file(path: Path) -> bytes:
     """The content of a `MemoryFile`, possibly padded with zeros. Empty if it is missing or belongs to another user."""
-    with suppress(OSError, ValueError), ExitStack() as stack:  # ValueError: its creator died before it set the size.
+    # A ValueError means that the file's creator died before it set the file's size.
+    with suppress(OSError, ValueError), ExitStack() as stack:
         descriptor = _open_memory_file(path, os.O_RDONLY)
         stack.callback(os.close, descriptor)
         if os.fstat(descriptor).st_uid == os.getuid():
@@ -177,7 +178,8 @@ def names_stdout(path: Path) -> bool:
 
 
 def names_descriptor(path: Path) -> bool:
-    """True for a name of an open descriptor, such as /dev/stdin. No file can be created beside it."""
+    """True if `path` names an open descriptor, such as /dev/stdin. No file can be created in the folder of such a
+    path."""
     return str(path.parent) in ("/dev", "/dev/fd")
 
 
@@ -353,7 +355,8 @@ def allow_open_files(wanted: int) -> int:
     while limit > soft:
         try:
             resource.setrlimit(resource.RLIMIT_NOFILE, (limit, hard))
-        except (OSError, ValueError):  # macOS reports no hard limit, and enforces kern.maxfilesperproc.
+        except (OSError, ValueError):
+            # Retry with a lower limit: macOS reports no hard limit, but enforces kern.maxfilesperproc.
             limit = limit * 3 // 4
         else:
             return limit

@@ -23,8 +23,8 @@ def collect_young_objects() -> None:
     """Run the garbage collector on the youngest generation now.
 
     Python starts a collection only when the number of objects grows, but a full page cache frees as many rows as it
-    adds. New rows would therefore pile up for one long collection. The collector stops tracking a row once it has seen
-    it.
+    adds. Without this call, new rows would pile up until one long collection. Each row is examined only once, because
+    the collector then stops tracking it.
     """
     if gc.isenabled():
         gc.collect(int(gc.get_count()[1] >= gc.get_threshold()[1]))
@@ -33,9 +33,9 @@ def collect_young_objects() -> None:
 def settle_allocator() -> None:
     """Have the C library reuse memory for buffers of up to `_REUSED_BUFFER_BYTES_MAX`.
 
-    Event loops read from TLS connections into a fresh buffer of 256 KiB, most of which they free again. The C library
-    maps pages for each, and unmaps them again, until a larger buffer has been allocated and freed once. That was
-    measured at 30 µs instead of 3 for a small message.
+    For each read from a TLS connection, event loops allocate a buffer of 256 KiB, and then free most of it. The C
+    library maps and unmaps pages for each such buffer, which takes 30 µs instead of 3 for a small message. It stops
+    doing so once a larger buffer has been allocated and freed, so this function does that.
     """
     buffer = bytearray(_REUSED_BUFFER_BYTES_MAX)
     del buffer

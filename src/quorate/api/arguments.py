@@ -48,7 +48,7 @@ def parse_integer(
 
 
 def _error_with_advice(wording: str, advice: str) -> CallerError:
-    # These errors need no advice, and clients match their whole text.
+    # Add no advice to these errors: they are clear without it, and clients match their whole text.
     if wording.endswith(("' command", "must be positive")):
         return CallerError(wording)
     return CallerError(f"{wording}: {advice}" if wording else advice)

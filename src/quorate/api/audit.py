@@ -34,7 +34,8 @@ log = logging.getLogger("quorate.audit")
 log.setLevel(logging.INFO)
 
 _EventKind = tuple[str, str, str, str]
-"""What makes two events identical: the event's name, the user, the host, and the action or result."""
+"""The fields that two events must share to count as identical: the event's name, the user, the host, and the action or
+result."""
 
 
 class Audit:
@@ -68,7 +69,8 @@ class Audit:
         if kind not in self._repeat_counts and len(self._repeat_counts) >= EVENT_KINDS_MAX:
             event, user, host, _ = kind
             kind = (event, user, host, OTHER_USERS)
-            # A user must not be able to hide its name and address by making many different requests.
+            # Denied requests still get a counter for each user and address. Otherwise a user could hide its name and
+            # address by making many different requests.
             if event != "denied" or (
                 kind not in self._repeat_counts and len(self._repeat_counts) >= 2 * EVENT_KINDS_MAX
             ):

@@ -84,7 +84,8 @@ class _QueuedLogin(msgspec.Struct):
     name: str
     password: bytes
     failures: int
-    """The fewest recent failures among the addresses that have sent these credentials."""
+    """The number of recent failed logins from the sender's address. With several senders, it is the lowest of their
+    numbers."""
     late_ms: float
     """The time at which the login is refused if hashing has not begun."""
     replies: list[Callable[[Outcome], None]] = []
@@ -127,7 +128,7 @@ class Logins:
         """The credentials that wait to be hashed, by digest, oldest first."""
         self._entry_being_hashed: _QueuedLogin | None = None
         self._failures_by_address: dict[str, int] = {}
-        """For each address, its failed logins since its last success, plus those in progress."""
+        """For each address, the number of its failed logins since its last success, plus its logins in progress."""
 
     def renew(self, users: Mapping[str, User]) -> None:
         """Replace the set of users, and notify `on_change`."""
@@ -278,8 +279,8 @@ class Logins:
     # The rate limit.
 
     def _rate_limit_delay_ms(self, host: str) -> float:
-        """Return how long a login from `host` must wait. The login counts as a failure until `_clear_failures` is
-        called."""
+        """Return how long a login from `host` must wait. This also counts the login as a failure, until
+        `_clear_failures` is called."""
         now_ms = self._clock.monotonic_ms()
         forgiven_ms = max(now_ms, self._failures_expire_ms.pop(host, 0.0)) + FAILURE_INTERVAL_MS
         _add_to_bounded_cache(self._failures_expire_ms, host, forgiven_ms, ADDRESSES_MAX)

@@ -152,7 +152,7 @@ def main(arguments: list[str] | None = None) -> NoReturn:
 
 
 def run(arguments: list[str]) -> int:
-    """Run a command; returns its exit code and has printed its error, if any, on stderr."""
+    """Run a command, print any error on stderr, and return the exit code."""
     if arguments[:1] in (["help"], ["version"]):
         arguments = [*arguments[1:], f"--{arguments[0]}"]
     try:
@@ -166,7 +166,7 @@ def run(arguments: list[str]) -> int:
         if isinstance(error, click.BadParameter):
             text = text.replace(error.message, reword_number_error(error))
         text = without_passwords(text)
-        if arguments[:1] in (["user"], ["secret"]):  # An extra argument is likely to be a password.
+        if arguments[:1] in (["user"], ["secret"]):  # Hide extra arguments, which are likely to be passwords.
             text = re.sub(r"(?s)(unexpected extra arguments?) \(.*", r"\1 (***)\n", text)
         click.echo(printable(text), nl=False, err=True)
         return error.exit_code
@@ -192,7 +192,7 @@ def report(error: QuorateError, as_json: bool) -> None:
 
 
 def _broken_pipe_exit_code() -> int:
-    """Return the exit code for a closed output pipe, silently: `quorate keys b | head` is not an error."""
+    """Return the exit code for a closed output pipe, and print no message: `quorate keys b | head` is not an error."""
     try:
         turn_stdout_to_nowhere()
     except (OSError, ValueError):

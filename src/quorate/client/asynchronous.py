@@ -400,7 +400,8 @@ class Bucket(Generic[Written, Read]):
                         raise
 
     async def _keeps_siblings(self) -> bool:
-        """True if a put with an empty context replaces nothing in this bucket, and fallbacks may store it."""
+        """True if this bucket keeps siblings and is not strict. A put with an empty context then replaces nothing, and
+        fallbacks may store it."""
         try:
             found = await self.properties()
         except QuorateError:

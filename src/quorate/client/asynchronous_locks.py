@@ -25,7 +25,7 @@ from quorate.client.wire.commands import Key, whole_seconds
 from quorate.dynamo.ring.buckets import TTL_S_MAX
 
 _OWN_CONFLICT_RETRIES_MAX: Final = 4
-"""How often a holder retries if its write conflicts with one of its own earlier writes that seemed to fail."""
+"""How many times a holder retries if its write conflicts with one of its own earlier writes that seemed to fail."""
 
 
 class Lock:
@@ -127,7 +127,7 @@ class Lock:
             if self._token:
                 await self.release()
         except (Unavailable, OutcomeUnknown):
-            pass  # The release has failed, so the lock will expire instead.
+            pass  # Releasing the lock has failed, so it will expire instead.
         except LockNotHeld:
             if error is None:  # Do not hide the block's own error.
                 raise
@@ -164,7 +164,7 @@ class Lock:
         return _count_writes_between(self._context, got.context) == 1
 
 
-# Decoding a context needs a dozen modules, which a program without locks should not have to import.
+# The decoder of contexts is imported late: it needs a dozen modules, which a program without locks should not load.
 
 
 def _time_of_context(context: str) -> int:

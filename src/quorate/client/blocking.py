@@ -87,7 +87,8 @@ def _hide_wrapped(call: Any, module: str) -> None:
 
 
 def _iterate_blocking(items: AsyncIterator[T]) -> Iterator[T]:
-    # An event loop on this thread would adopt the generator at its first step, and close it when the loop ends.
+    # Turn off the generator hooks for the first step. Otherwise an event loop on this thread would adopt the generator,
+    # and close it when the loop ends.
     hooks = sys.get_asyncgen_hooks()
     sys.set_asyncgen_hooks(None, None)
     try:

@@ -6,7 +6,8 @@ A bucket has two, because `Any | None` would make type checkers reject programs 
 from typing import TYPE_CHECKING, Any, TypeVar
 
 if TYPE_CHECKING:
-    # Type checkers know this module even if it is not installed. `typing` supports defaults only from Python 3.13.
+    # Type checkers can resolve this module even if it is not installed. `typing` supports defaults only from Python
+    # 3.13.
     import typing_extensions
 
     Written = typing_extensions.TypeVar("Written", default=Any)

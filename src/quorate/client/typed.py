@@ -169,7 +169,7 @@ _typed_codec: Final = lru_cache(_TYPES_KEPT_MAX)(TypedCodec)
 
 
 def _is_dataclass(kind: Any) -> bool:
-    return hasattr(kind, "__dataclass_fields__")  # `dataclasses` is slow to import.
+    return hasattr(kind, "__dataclass_fields__")  # Avoid importing `dataclasses`, which is slow.
 
 
 def _uses_pydantic(kind: Any, seen: list[Any]) -> bool:

@@ -270,7 +270,7 @@ def merged_value(got: Got, merge: Callable[[Any, Any], Any] | None) -> Any:
     if len(got) > 1 and merge is not None:
         merged = reduce(merge, [sibling.value for sibling in got.siblings])
         if merged is None and all(sibling.value is not None for sibling in got.siblings):
-            # None would make the key look absent, and an update would then replace all its values.
+            # Refuse None, which would make the key look absent: an update would then replace all its values.
             raise CallerError("the merge function returned None: return the merged value")
         return merged
     return got.value

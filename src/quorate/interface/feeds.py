@@ -4,7 +4,7 @@ Each member lists a bucket's keys in the order in which they last changed in its
 lists, and reads each listed key. An acknowledged write is in the lists of several replicas, and a member that receives
 a copy later lists it too. So a reader misses no key while members fail, join and leave, but may get a key twice.
 
-Rejected: a replicated log for each bucket. Writers would need a majority, even in always-writable buckets.
+A feed is not a replicated log, because writers would then need a majority, even in always-writable buckets.
 """
 
 from __future__ import annotations

@@ -68,10 +68,11 @@ class LostDisks(NamedTuple):
     emptied: Mapping[int, int] = {}
     """Maps each member that lost its disk to a ring version at which the disk was already lost."""
     version: int = 0
-    """`exposure` examines the disk losses up to this ring version. It judges each together with all later losses."""
+    """The ring version up to which `exposure` examines disk losses. It evaluates each loss together with all later
+    ones."""
     notes: Sequence[Traces] = ()
     silent: Sequence[int] = ()
-    """The members that did not answer, so that `notes` does not show in which buckets they have seen transactions."""
+    """The members that did not answer. `notes` lacks their reports of the buckets that have had transactions."""
 
     def exposure(self, metadata: ClusterMetadata) -> AffectedBuckets:
         """Find the buckets that may hold half a transaction. A bucket that was replaced after a loss is unaffected."""

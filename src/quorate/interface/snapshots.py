@@ -23,12 +23,13 @@ SNAPSHOT_LEASE_MS: Final = 60_000
 """A snapshot ends if it is not read for this long."""
 SNAPSHOT_PAUSE_MS_MAX: Final = 4_000
 SNAPSHOT_REST_FACTOR: Final = 4
-"""After a snapshot has paused transactions, a member refuses another pause for this many times as long."""
+"""After a snapshot has paused transactions, a member refuses another pause for this multiple of that pause's
+duration."""
 SNAPSHOT_ROWS_MAX: Final = 512
 SNAPSHOT_BYTES_MAX: Final = MIB
 """A reply to `SnapshotRead` ends once it has this many bytes, or `SNAPSHOT_ROWS_MAX` rows."""
 
-# The stages of a `node.consistent.transactions.messages.SnapshotStep`.
+# The stages of taking and keeping a snapshot (`node.consistent.transactions.messages.SnapshotStep`).
 DRAIN: Final = 1
 """In this stage, members start no new commits, and wait for the running ones to finish."""
 FREEZE: Final = 2

@@ -191,7 +191,8 @@ RestoredRecord = tuple[bytes, bytes, bytes]
 
 
 class MovedCopy(Protocol):
-    """The target key of a move such as RENAME. Other regions must store it before the source key is removed."""
+    """The copy that a move such as RENAME has written under the target key. Other regions must store it before the
+    source key is removed."""
 
     w: int
     """How many replicas must acknowledge the new key, not counting fallbacks. It is 0 in a `conflicts=none` bucket."""
@@ -431,7 +432,7 @@ class ClusterAdmin(Protocol):
     def self_number(self) -> int: ...
 
     def reachable(self, member: int) -> bool:
-        """True if `member` seems to be up. For this node's own number, True unless it is read-only or not serving."""
+        """True if `member` seems to be up. This node itself counts as up unless it is read-only or not serving."""
 
     def level(self) -> int:
         """The cluster's feature level, which selects the data formats in use (`base.feature_level`)."""

@@ -35,7 +35,8 @@ ATTRIBUTES: Final = Shape(dict)
 
 
 class ReadResult(Document):
-    """The reply to PartiQL statements that only read. It needs its own type, because the same operations also write."""
+    """The reply to PartiQL statements that only read. The same operations can also write, so this type tells the retry
+    cache that it need not keep the reply."""
 
 
 class Call(NamedTuple):

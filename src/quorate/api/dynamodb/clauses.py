@@ -59,8 +59,8 @@ _NO_CLAUSES: Final = Clauses()
 
 
 def parse_clauses(request: Document, *with_values: str) -> Clauses:
-    """Parse the request's clauses, or raise `TableError`. `with_values` names the operation's expressions that can use
-    `ExpressionAttributeValues`."""
+    """Parse the request's clauses, or raise `TableError`. `with_values` lists the expression parameters of this
+    operation that may refer to `ExpressionAttributeValues`."""
     if _CLAUSE_PARAMETERS.isdisjoint(request):
         return _NO_CLAUSES
     expressions = [name for name in _EXPRESSION_PARAMETERS if name in request]

@@ -34,7 +34,8 @@ _PART_BYTES: Final = 256 * KIB
 _ONE_STEP_VALUES_MAX: Final = 4_096
 """A request with at most this many values is decoded and validated in a single step."""
 _MAPS_OF_VALUES: Final = ("Item", "Key", "Keys", "ExclusiveStartKey", "ExpressionAttributeValues")
-"""The parameters that map names to attribute values. Any other parameter of the shape `ATTRIBUTES` is one value."""
+"""The parameters that map names to attribute values. Any other parameter with the shape `ATTRIBUTES` is a single
+attribute value."""
 _INVALID_UTF8_MESSAGE: Final = (
     "A string is not valid UTF-8. It may contain half of a surrogate pair, as after cutting an emoji in two. "
     "Cut strings between characters, or send the value as binary (B)"

@@ -20,7 +20,8 @@ def stream_label(stream: Stream) -> str:
 
 
 def created_ms_of(label: str) -> int:
-    """The inverse of `stream_label`. Returns 0 if the text is not a valid label."""
+    """Return the creation time that a stream's label encodes (the inverse of `stream_label`). Returns 0 if the text is
+    not a valid label."""
     try:
         created = datetime.fromisoformat(label).replace(tzinfo=UTC)
     except ValueError:

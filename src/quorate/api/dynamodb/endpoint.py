@@ -123,7 +123,7 @@ class Endpoint:
         return self._encode_and_reserve(connection, headers["X-Amz-Target"], reply)
 
     def answer_directly(self, connection: HttpConnection, headers: MultiMapping[str], body: bytes) -> None:
-        """Like `answer`, for a request that has bypassed aiohttp (`api.http.direct`)."""
+        """Answer a request that has bypassed aiohttp (`api.http.direct`)."""
         server, target = self._server, headers["X-Amz-Target"]
         request_id, began_ms = server.next_request_id(), server.clock.monotonic_ms()
 

@@ -55,7 +55,8 @@ class _LatestAttempt:
     def __init__(self, number: int) -> None:
         self.number = number
         self.reply: Reply | None = None
-        """The reply for later attempts. If it is None after the attempt has ended, no attempt so far has written."""
+        """The reply to give to later attempts. If it is still None when this attempt has ended, no attempt so far has
+        written anything."""
         self.size = _ENTRY_BYTES
         self.waiting: list[Callable[[Reply], None]] = []
 
@@ -94,7 +95,8 @@ class RetryDeduplicator:
             entry.reply = reply
             entry.size += _DECODED_FACTOR * len(encode(reply.document))
             self._store_reply(key, entry)
-        # Creating, updating or deleting a table takes several steps, so it may be partly done after any error.
+        # Record that this attempt wrote nothing. Operations on a table are excluded: they take several steps, so they
+        # may be partly done after any error.
         elif reply.error in _TEMPORARY_ERRORS and not attempt.is_retry and not target.endswith("Table"):
             self._store_reply(key, entry)
         while entry.waiting:

@@ -35,9 +35,9 @@ class Shape(msgspec.Struct, frozen=True):
     kind: type
     """The Python type of the decoded value."""
     low: int | None = None
-    """The lowest allowed value or length."""
+    """The lowest allowed value of a number, or the shortest allowed length of a string, list or map."""
     high: int | None = None
-    """`low` and `high` bound a number's value, or the length of a string, list or map."""
+    """The highest allowed value of a number, or the longest allowed length of a string, list or map."""
     choices: tuple[str, ...] = ()
     is_name: bool = False
     name_check: Literal["all", "first", "utf-16"] = "all"

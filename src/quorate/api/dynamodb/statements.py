@@ -225,8 +225,8 @@ async def batch_execute_statement(call: Call, request: Document) -> Document:
     consumed: list[Document] = []
     for at, result in zip(singles, await batches.try_each(call, list(singles), run), strict=True):
         if isinstance(result, Failed) and not is_read and call.attempt is not None and call.attempt.is_retry:
-            # An earlier attempt may have applied the statement. After an `Error`, the client would run it a second
-            # time.
+            # An earlier attempt may have applied the statement, so fail the whole batch as unknown. If the statement
+            # got an `Error` instead, the client would run it a second time.
             raise Failed(Failure("unknown", result.failure.message))
         if isinstance(result, Exception):
             responses[at]["Error"] = _batch_error(result)

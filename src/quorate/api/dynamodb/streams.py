@@ -124,7 +124,7 @@ async def describe_stream(call: Call, request: Document) -> Document:
 async def _describe_located_stream(request: Document, found: _LocatedStream) -> Document:
     table, stream, session, _ = found
     after, limit = request.get("ExclusiveStartShardId", ""), request.get("Limit", _PAGE_ENTRIES_MAX)
-    # Shards never split, so none has children.
+    # `ShardFilter` asks for a shard's children. Shards never split, so that list is always empty.
     listed = [pair for pair in enumerate(_shard_ids(stream)) if pair[1] > after and "ShardFilter" not in request]
     shards = []
     for shard, shard_id in listed[:limit]:

@@ -98,7 +98,8 @@ async def delete_table(call: Call, request: Document) -> Document:
     except TableError as error:
         if error.kind != "ResourceNotFoundException" or not _is_retry(call):
             raise
-    # The table that an earlier attempt found has been deleted, along with its description.
+    # The table that an earlier attempt found is already deleted, so report success. Its description is gone too, so the
+    # reply has only these fields.
     return {"TableDescription": {"TableName": name, "TableId": table_id, "TableStatus": "DELETING"}}
 
 

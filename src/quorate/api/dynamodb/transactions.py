@@ -43,8 +43,8 @@ async def transact_write_items(call: Call, request: Document) -> Document:
 async def run_write_transaction(
     call: Call, request: Document, entries: list[Document], parsed: list[ParsedWrite]
 ) -> Document:
-    """Apply writes as one transaction. `entries` are the unparsed writes: a request that reuses a `ClientRequestToken`
-    must have the same ones."""
+    """Apply writes as one transaction. `entries` are the unparsed writes. A request that reuses a `ClientRequestToken`
+    must repeat the same `entries`."""
     checked = without_mismatches([await _validate_write_entry(call, entry) for entry in parsed])
     _check_distinct_keys([write.key for write in checked])
     if (size := sum(map(_write_size, checked))) > limits.TRANSACTION_BYTES_MAX:

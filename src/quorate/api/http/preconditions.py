@@ -39,8 +39,8 @@ def parse_read_etags(field: bytes) -> Tags:
 
 
 def parse_write_etags(field: bytes) -> Tags:
-    """Parse the entity tags in a write's header. Raises `CallerError` if one is malformed, since skipping it could let
-    the write pass."""
+    """Parse the entity tags in a write's header. Raises `CallerError` if one is malformed, because skipping it could
+    let the write pass a condition that should fail."""
     tags, text = parse_read_etags(field), field.decode("latin-1")
     if not tags.wildcard and not (0 < text.count('"') <= 2 * ETAGS_MAX and _ETAG_LIST_PATTERN.fullmatch(text)):
         raise CallerError(f'If-Match and If-None-Match take * or up to {ETAGS_MAX} ETags in quotes, such as "AZKB…"')

@@ -205,7 +205,7 @@ ROUTES: tuple[Route, ...] = (
                (Answer(204, "All conditions held, and all writes are done."),
                 _problem_answer(412, "Nothing was written; `unmet` has the conditions that do not hold.")),
                body=Body("Conditions and writes, in conflicts=none buckets.", transactions.TransactionRequest)),
-    # Buckets. Listings that need no right show only what the user may read.
+    # Buckets. Some listings are open to every user. They show only what that user may read.
     _get_route("/v1/buckets", "listBuckets", "Buckets that hold keys or have properties.", buckets.list_buckets,
                Need.NOTHING, buckets.BucketsDocument, p.CURSOR, p.CONFIGURED),
     _get_route("/v1/buckets/{bucket}", "getBucket", "A bucket's properties.", buckets.get_bucket, Need.READ,

@@ -189,11 +189,11 @@ def _key_usages_of(connection: RespConnection, commands: list[list[bytes]]) -> D
                     if properties(key[0]).serialised:
                         transactional.add(key[0])
         except CallerError:
-            continue  # The command fails when it runs.
+            continue  # Skip an invalid command here. It fails when it runs.
         if use := _key_usage_of(command, keys, len(patterns), transactional):
             # Equal `_KeyUsage` objects are shared, because freeing many thousands would stall the event loop.
             uses[place] = shared.setdefault((use.name, len(patterns), *keys), use)
-    # While a bucket changes to `conflicts=none`, other nodes may already run transactions in it.
+    # Make no plan while a bucket changes to `conflicts=none`: other nodes may already run transactions in it.
     is_changing = len(commands) > 1 and any(properties(bucket, True).serialised for bucket in known - transactional)
     return None if is_changing else uses
 
@@ -234,7 +234,8 @@ def _key_usage_of(command: Command, keys: list[Key], patterns: int, transactiona
         stores = len(keys) - patterns > 1 and keys[1] in named
         return _KeyUsage(command.name, named, stores, len(registers) == len(keys), reads_any=True)
     if command.run is not None and command.group == "scripting" and len(registers) == len(keys):
-        return _KeyUsage(command.name, keys, writes, True)  # A script may use keys that it does not name.
+        # Include every script, even one without keys, because it may use keys that it does not name.
+        return _KeyUsage(command.name, keys, writes, True)
     if not registers:
         return None
     return _KeyUsage(command.name, registers, writes, command.run is not None and len(registers) == len(keys), blocks)
@@ -345,7 +346,7 @@ class _ExecRunner:
             for place in places:
                 arguments = self._commands[place]
                 self._store_reply(call, place, await execute(inside, table.all[arguments[0].upper()], arguments))
-                # SETRANGE, SETBIT and COPY make large values from short commands.
+                # Check the size of the written values: SETRANGE, SETBIT and COPY make large ones from short commands.
                 inside.database.check_transaction_bytes(workspace.string_bytes, "writes")
                 if self._bodies_bytes > limits.TRANSACTION_REPLIES_BYTES_MAX:
                     raise CallerError(_REPLIES_TOO_LARGE)
@@ -372,7 +373,7 @@ class _ExecRunner:
         places, keys, table = self._transaction.places, list(self._transaction.keys), call.connection.server.commands
         commands = [self._commands[place] for place in places]
         kinds = [table.all[arguments[0].upper()] for arguments in commands]
-        # The leader's cached copy of a function library may be outdated.
+        # Run FCALL on this node, because the leader's cached copy of the function library may be outdated.
         if any(one.name.startswith("fcall") for one in kinds):
             raise Declined
         only_reads = not any("write" in one.flags for one in kinds)

@@ -81,9 +81,10 @@ class Request(NamedTuple):
     other_keys: tuple[Key, ...] = ()
     """Further keys that `take` uses."""
     null: Callable[[bool], bytes] = replies.null_array
-    """Encodes the reply inside a transaction, if there is nothing to pop."""
+    """Encodes the reply that the command gives inside a transaction if there is nothing to pop."""
     offers: Callable[[Session, Key], Operation[bool]] | None = None
-    """Tests whether a key has something to pop. It is set if earlier keys have priority over later ones."""
+    """Tests whether a key has something to pop. It is set only for commands that prefer their earlier keys to later
+    ones."""
     pop: tuple[queues.PopRequest, Callable[[Any], Taken]] | None = None
     """A description of the pop that can be sent to the leader, and the function that encodes its result."""
 
@@ -132,8 +133,8 @@ class BlockedClient:
         self._queues_to_join: deque[tuple[Key, Context]] = deque()
         """The keys whose wait queues the client has yet to join, each with the version that the client last read."""
         self._queues_to_leave: dict[Key, tuple[WaitQueue, bool]] = {}
-        """The wait queues that the client has yet to leave, each with a flag that is true if it is the client's
-        turn."""
+        """The wait queues that the client has yet to leave. Each has a flag that is true if the client has its turn in
+        that queue."""
         self._step_is_due = False
         self._queues_with_turn: deque[WaitQueue] = deque()
         """The wait queues in which it is this client's turn. The next attempt uses the first of them."""
@@ -209,7 +210,8 @@ class BlockedClient:
         if not self._refusal and connection.hung_up():
             self._refusal = self._null_reply
         if not self._refusal and self._has_waited and connection.backlogged:
-            self._refusal = _INPUT_FULL_ERROR  # With the input buffer full, a disconnect would go unnoticed.
+            # End the wait: with the input buffer full, the node would not notice a disconnect.
+            self._refusal = _INPUT_FULL_ERROR
         return not self._refusal
 
     def _may_take(self) -> bool:
@@ -240,8 +242,9 @@ class BlockedClient:
         self._pop.start(partial(self._take_in_transaction, keys), partial(self._take_at_leader, keys), self._on_attempt)
 
     async def _take_at_leader(self, keys: list[Key], call: Call) -> Taken | None:
-        """Try the pop at the leader, or raise `Declined` to run it on this node. Periodic polls are declined, because
-        they usually only read. So are pops from any key but the first, because they must check the earlier keys."""
+        """Try the pop at the leader, or raise `Declined` to run it on this node. Periodic polls run on this node,
+        because they usually only read. So do pops from any key but the first, because they must check the earlier
+        keys."""
         request, is_check = self._request, bool(self._queues_with_turn) and not self._queues_with_turn[0].is_woken
         if request.wanted is None or is_check or not self._may_take():
             raise Declined
@@ -270,7 +273,8 @@ class BlockedClient:
         assert workspace is not None, "this is the body of a transaction"
         taken = await self._request.take(call, keys, self._has_waited)
         for key in keys if call.pushed else ():
-            # XREADGROUP and a list rotation write the key that they block on. The client must not wait for itself.
+            # XREADGROUP and a list rotation write the key that they block on. Do not count that write as a push, or the
+            # client would wait for itself to pop.
             call.pushed.pop(key, None)
         if taken is None:
             self._versions_by_key = {key: workspace.reads[key].context for key in keys}
@@ -353,8 +357,8 @@ class BlockedClient:
         self._advance_or_defer()
 
     def _advance_or_defer(self) -> None:
-        """Call `advance`. With many keys, defer it to the next iteration, because attempts on local keys never
-        yield."""
+        """Call `advance`. If the command has many keys, defer the call to the next iteration of the event loop, because
+        attempts on local keys never yield to other requests."""
         if len(self._request.keys) <= _LINES_PER_STEP:
             self.advance()
         elif not self._step_is_due:
@@ -380,7 +384,8 @@ class BlockedClient:
             self._advance_or_defer()
 
     def unblock(self, reply: bytes | None) -> None:
-        """Unlike a timeout, this also requeues what a running attempt takes, since CLIENT UNBLOCK has replied."""
+        """End the wait for CLIENT UNBLOCK. Unlike a timeout, this requeues any elements that a running attempt pops,
+        because CLIENT UNBLOCK has already reported success."""
         self._refusal = self._refusal or reply or self._null_reply
         self._on_timeout()
 

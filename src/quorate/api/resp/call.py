@@ -38,8 +38,8 @@ class Call(Session):
     """Set while a leader runs a pop for another node. It collects the popped elements, so that the client's node can
     requeue them."""
     library = b""
-    """Set while a leader runs an FCALL for another node: the id of the library code that the client's node has
-    found."""
+    """While a leader runs an FCALL for another node, this is the id of the library code that the client's node has
+    found for the function."""
 
     def __init__(self, connection: RespConnection, pending: PendingReply | None = None) -> None:
         """`pending` is the command's slot in the reply queue, if it has one already."""
@@ -75,7 +75,7 @@ class Call(Session):
         return self.connection.open
 
     def publish(self, channel: bytes, message: bytes, sharded: bool) -> None:
-        self._announce_writes()  # The events of a script's earlier writes come first.
+        self._announce_writes()  # Send the events of a script's earlier writes before its message.
         self.connection.server.publish(channel, message, sharded)
 
     def key(self, name: bytes) -> Key:

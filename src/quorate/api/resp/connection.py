@@ -91,7 +91,7 @@ class RespConnection(Client):
         self.store: Store = cast(Store, RetryingStore(self, server))
         self.commands = commands
         """The commands that the client may run in its current state, such as before AUTH or after SUBSCRIBE."""
-        self.held_because = ""  # Why only `commands` are allowed (see `hold`), or empty.
+        self.held_because = ""  # The reason why the client is restricted to `commands` (see `hold`), or empty.
         self.subscriber: Subscriber | None = None
         self.tracker: Tracker | None = None  # Set while CLIENT TRACKING is on.
         self._held_messages: list[bytes] = []  # Push messages held back until EXEC's reply is complete.
@@ -114,11 +114,11 @@ class RespConnection(Client):
         self.library: dict[bytes, str] = {}  # The fields of CLIENT SETINFO.
         self.muting: replies.ReplyFilter | None = None  # Set by the first CLIENT REPLY.
         self.blocked: dict[PendingReply, Blocked] = {}  # Blocking commands without a reply, oldest first.
-        # Callbacks that wait until a reply is the next to be sent.
+        # For each of these replies, a callback to run when that reply is the next to be sent.
         self.deferred: dict[PendingReply, Callable[[None], None]] = {}
         self.unordered = False  # True if the client has turned off the ordering of commands on the same key.
         self.waited_ms = 0  # How long the command that is starting has waited for earlier ones.
-        self.waiter_started_ms = 0.0  # When a command that had waited for its keys last started.
+        self.waiter_started_ms = 0.0  # The last time that a command started after waiting for its keys.
         self._counted_bytes = 0  # The bytes that this connection has registered in `server.memory`.
         self.connected_ms = self.received_ms = self._clock_ms = server.now_ms
         self._command_age = FrameAge()  # Estimates the age of commands that carry the client's clock.
@@ -128,7 +128,8 @@ class RespConnection(Client):
         self._closing = False
         self._input_ended = False  # The client has half-closed the connection, or this node has aborted it.
         self._timed_out = False  # True once the client is known to have given up waiting.
-        self._reading_paused = False  # Parsing is paused. So is the socket, unless a command is blocked.
+        # True while parsing is paused. The socket is then paused too, unless a command is blocked.
+        self._reading_paused = False
         self._socket_paused = False
         self._read_ahead = bytearray()  # Bytes that have arrived while reading was paused.
         self._partial_command_since_ms: float | None = None
@@ -364,7 +365,8 @@ class RespConnection(Client):
         self._parser.value_bytes_max = value_bytes_max
 
     def set_unordered(self, unordered: bool) -> None:
-        """Turn the ordering of commands on the same key off or on. Unordered commands are not retried in overload."""
+        """Turn the ordering of commands on the same key off or on. While ordering is off, the connection does not retry
+        commands that an overloaded node has refused."""
         store = self.server.store
         self.unordered = unordered
         self.is_ordered = self.is_ordered and not unordered
@@ -542,11 +544,12 @@ class RespConnection(Client):
             self._transport.abort()
 
     def kill(self) -> None:
-        """Drop all unfinished commands and close. Finished replies may hold popped elements, so the client gets
-        `request_ms` to read them."""
+        """Drop all unfinished commands, and close the connection. The client gets `request_ms` to read the finished
+        replies, because they may hold popped elements."""
         self.flush()
         transport = self._transport
-        self.connection_lost(None)  # Waiting commands must not start before the event loop reports the close.
+        # Call this now, or waiting commands could start before the event loop reports the close.
+        self.connection_lost(None)
         if transport is not None:
             self._abort_timer = self.server.scheduler.call_later(self.server.timeouts.request_ms, transport.abort)
             transport.close()
@@ -778,7 +781,9 @@ class RespConnection(Client):
             ticket.more_requests = min(len(ticket.names), limits.FAN_OUT_REQUESTS_MAX) - 1
         elif not ticket.runs_alone:
             ticket.more_requests = len(arguments) // limits.PIPELINE_REQUEST_ARGUMENTS
-            if ticket.members:  # Such commands start together, but their coordinator applies them one by one.
+            # Changes of single members start together, but their coordinator applies them one by one. So count their
+            # size too.
+            if ticket.members:
                 ticket.more_requests += _total_argument_bytes(arguments) // limits.PIPELINE_REQUEST_BYTES
         if shared_kind:
             ticket.held_bytes += _total_argument_bytes(arguments)
@@ -811,7 +816,8 @@ class RespConnection(Client):
         names = [] if command.lists or is_huge else self.key_names(command, arguments)
         if names:
             return Ticket(kind, list(dict.fromkeys(names)))
-        ticket = Ticket(kind, self.key_order.names())  # A script that declares no key may use any.
+        # Wait for every key in use: a script that declares no key may use any.
+        ticket = Ticket(kind, self.key_order.names())
         ticket.runs_alone = True
         ticket.held_bytes = limits.KEY_IN_USE_BYTES * len(arguments) if is_huge else 0
         return ticket
@@ -843,7 +849,8 @@ class RespConnection(Client):
             login, account = self.login, self.account
             self.login, self.account = sender, self.server.logins.rights_of(sender)
             if now_ms - max(arrived_ms, self.waiter_started_ms) < limits.REQUEST_TIMEOUT_MAX_MS:
-                self.waiter_started_ms = now_ms  # A long queue does not time out as long as it advances.
+                # Record the progress: waiting commands do not time out as long as their queue advances.
+                self.waiter_started_ms = now_ms
                 self._start_unless_refused(command, arguments)
             else:
                 self.reply(replies.failure(Failure("overloaded", QUEUE_TIMEOUT_MESSAGE)))
@@ -916,7 +923,7 @@ class RespConnection(Client):
         duration_ms = self._clock_ms - started_ms
         usage.total_ms += duration_ms
         if duration_ms >= _HALF_CLOSED_MS:
-            self.has_timed_out(duration_ms)  # Remember the timeout for the pops that follow in the pipeline.
+            self.has_timed_out(duration_ms)  # This call records a timeout, so that later pops in the pipeline see it.
         if len(body) > 0 and body[0] == _ERROR_PREFIX:
             usage.failed += 1
         log = self.server.command_log
@@ -1012,7 +1019,8 @@ class RespConnection(Client):
                 self._transport.resume_reading()
 
     def _lets_client_finish_sending(self) -> bool:
-        """True if reading should continue, memory permitting: some clients read only after sending everything."""
+        """True if the node should keep reading although the client is not reading its replies. Some clients read only
+        after they have sent everything. The connection's share of memory limits this."""
         if not self.writing_paused or not self.authenticated or self.blocked or self._closing or self._input_ended:
             return False
         return self._memory_bytes() < self.server.memory.share_bytes

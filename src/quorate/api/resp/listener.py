@@ -285,7 +285,8 @@ class RespListener:
         )
 
     def _on_published(self, channel: bytes, message: bytes, sharded: bool) -> None:
-        if channel == SCRIPT_CHANNEL and sharded:  # Subscribers must not see the scripts of other users.
+        # Do not deliver this to subscribers, who must not see the scripts of other users.
+        if channel == SCRIPT_CHANNEL and sharded:
             self.scripts.receive(message)
         elif channel == CURSOR_CHANNEL and sharded:
             self.scan_cursors.on_message(message)

@@ -21,7 +21,8 @@ CLOCK_MAX_MS: Final = 10**15
 _AT_SIGN: Final = ord("@")
 
 TimeLimit = tuple[int, int, int | None]
-"""A parsed TIMEOUT: the limit in milliseconds, the client's clock at sending, and the age of a retry or None."""
+"""A parsed TIMEOUT: the limit in milliseconds, the client's clock when it sent the command, and for a retry the time
+since the first attempt (otherwise None)."""
 _TRANSACT_CLAUSE_LENGTHS: Final = {b"IF": 3, b"PUT": 5, b"DEL": 2}
 QUEUE_TIMEOUT_MESSAGE: Final = "not done: timed out behind earlier commands for the same key on this connection"
 LATE_REPLY: Final = replies.error("LATE", "not done: the command arrived after its TIMEOUT")
@@ -76,8 +77,8 @@ def parse_time_limit(text: bytes) -> TimeLimit:
 
 
 def _decode_retry_age_ms(attempt: int) -> int | None:
-    """Decode the attempt number in TIMEOUT into `PutRequest.age_ms`, or None if the request is not a retry. Numbers
-    above `ATTEMPT_FIRST` encode the time since the first attempt."""
+    """Convert the attempt number in TIMEOUT to a value for `PutRequest.age_ms`. Returns None if the request is not a
+    retry. Numbers above `ATTEMPT_FIRST` encode the time since the first attempt."""
     if attempt < ATTEMPT_FIRST:
         return AGE_UNKNOWN if attempt > 1 else None
     if attempt == ATTEMPT_FIRST:

@@ -37,7 +37,7 @@ class RetryingStore:
     def __getattr__(self, name: str) -> Any:
         return getattr(self._store, name)
 
-    # These are spelled out because every transaction uses them, and `__getattr__` is slow.
+    # These are forwarded explicitly, because every transaction uses them, and `__getattr__` is slow.
 
     @property
     def serves(self) -> bool:

@@ -196,7 +196,8 @@ class RequestParser:
         if not self._missing_arguments:
             return
         if self._arguments and self._arguments[0].upper() in _TYPED_VALUE_COMMANDS:
-            self._refusal = None  # The value's size has not been checked yet.
+            # Drop any refusal for size: this value may be a collection, whose size has not been checked yet.
+            self._refusal = None
         self._refusal = self._refusal or DroppedForMemory("this node has no memory left for the command; try again")
         self._arguments = [b""] * len(self._arguments)
         self._command_bytes = 0

@@ -331,7 +331,7 @@ class Pipeline:
             self.in_flight += 1  # `fill` decrements this, but the replaced command was never counted.
             replaced.place.fill(body)
             replaced = replaced.replaced
-        # A write with an unknown outcome could still take effect after later commands, so refuse those.
+        # Refuse the later commands, because a write with an unknown outcome could still take effect after them.
         if self.is_ordered and body.startswith(_UNKNOWN_ERROR_PREFIX):
             self.sequence.refusal = _BEHIND_UNKNOWN
         if ticket.kind == IN_SEQUENCE:

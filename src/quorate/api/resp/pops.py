@@ -93,7 +93,7 @@ class Pop(Generic[R]):
 
         def on_result(result: R | Failure | None) -> None:
             if isinstance(result, Failure) and result.kind == "unknown" and self.may_have_taken:
-                # Requeuing would duplicate the element if the pop was not done.
+                # Report the element as possibly lost. Requeuing would duplicate it if the pop was not done.
                 _report_loss(self._call, self._keys, result)
             then(result)
 
@@ -350,7 +350,8 @@ def resolving_outcome(call: Call) -> Iterator[Call]:
 
     def on_pop() -> None:
         nonlocal wait_ms
-        wait_ms = limits.ABANDONED_POP_MS_MAX  # The element is lost unless the client gets the reply.
+        # Wait longer: the popped element is lost unless the client gets the reply.
+        wait_ms = limits.ABANDONED_POP_MS_MAX
         call.commit_record_suffices = False
 
     call.resolve_ms, call.on_pop, call.commit_record_suffices = _LOCKED_IN_DOUBT_MS, on_pop, True

@@ -151,7 +151,8 @@ def check_rights(
 
     `names` are the command's keys. Raises `CallerError` if the arguments are too malformed to name a bucket.
     """
-    if command.group == "scripting" and not account.rights(False):  # All users share the node's cache of scripts.
+    # All users share the node's cache of scripts, so a user without any rights may not use it.
+    if command.group == "scripting" and not account.rights(False):
         text = f"user '{account.name}' has no right to any bucket, and scripts need one. An admin can grant it with "
         return f"{text}`quorate user set`", command.name
     for need, buckets in _required_rights(command, arguments, database, names):

@@ -1,11 +1,11 @@
-"""Maps the integer cursors of SCAN, HSCAN, SSCAN and ZSCAN to positions. A position contains a key, so it does not fit
+"""Maps the integer cursors of SCAN, HSCAN, SSCAN and ZSCAN to positions. A position contains a key, and so does not fit
 into the 64 bits that clients allow for a cursor.
 
 A load balancer may send each page to another node. So a node publishes each new position to the others, best effort, on
 a reserved channel. A node that lacks a position requests it, and waits briefly.
 
-A node keeps a bounded number of positions, two per scan, and evicts the least recently used. A cursor is random, and
-valid only for the user and the scan that it was made for.
+A node keeps two positions for each scan. Their total number is bounded, and the least recently used are evicted. A
+cursor is random, and valid only for the user and the scan that it was made for.
 """
 
 from __future__ import annotations

@@ -99,7 +99,7 @@ class RespServer(RespListener):
                 return self.subscriber_counts.on_update(question[1:])
             return pubsub.answer_pubsub_query(self, question) or clients.answer_client_query(self, question)
         except (CallerError, ValueError):
-            return []  # The asking node has already checked its client's arguments.
+            return []  # Send no error, because the asking node has already checked its client's arguments.
 
     def connect(self) -> RespConnection:
         """Create the protocol object of a new connection. This is the factory for `loop.create_server`."""

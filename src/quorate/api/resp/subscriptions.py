@@ -46,7 +46,7 @@ def bucket_of(kind: int, name: bytes) -> bytes:
         prefix = literal_prefix(name)
         if prefix != name and b":" not in prefix:
             return WILDCARD.encode()
-        name = prefix  # The prefix has its escapes removed, like the channels that match it.
+        name = prefix  # Use the unescaped prefix, because that is how the matching channels begin.
     return split_name(name)[0]
 
 
@@ -70,7 +70,7 @@ class Subscriber:
         """The client's channels, patterns and sharded channels, indexed by kind."""
 
     def count(self, kind: int) -> int:
-        """Return the number of subscriptions that a confirmation of this kind reports."""
+        """Return the subscription count to put into the reply that confirms a subscription of this `kind`."""
         channels, patterns, sharded = self.names
         return len(sharded) if kind == SHARDED else len(channels) + len(patterns)
 

@@ -55,7 +55,7 @@ class Tracker:
     def __init__(self, connection: TrackedConnection) -> None:
         self.connection = connection
         self.options: set[bytes] = set()
-        """Some of BCAST, OPTIN, OPTOUT and NOLOOP."""
+        """The options that the client has chosen, out of BCAST, OPTIN, OPTOUT and NOLOOP."""
         self.prefixes: list[bytes] = []
         self.redirect = 0
         """The id of the client that receives this client's invalidations, or 0."""
@@ -112,7 +112,8 @@ class Tracking:
                     readers[connection.number] = given
                     self._held_bytes += _tracked_key_bytes(given)
         if had_room and self._held_bytes > limits.TRACKED_BYTES_MAX:
-            self._scheduler.call_soon(self._evict_oldest_keys)  # The command's reply must be queued first.
+            # Evict later, because the command's reply must be queued before any invalidation.
+            self._scheduler.call_soon(self._evict_oldest_keys)
 
     def _evict_oldest_keys(self) -> None:
         while self._held_bytes > limits.TRACKED_BYTES_MAX:

@@ -35,7 +35,8 @@ class RetryWindow:
     async def call(self, attempt: Callable[[], Awaitable[T]], only_overloaded: bool = False) -> T:
         """Return the result of `attempt`, which must be safe to repeat.
 
-        Raises `Unavailable` when the job has made no progress for too long, even if the last outcome was unknown.
+        Raises `Unavailable` when the job has made no progress for too long. It does so even if the last attempt raised
+        `OutcomeUnknown`.
         """
         delay_s = DELAY_MIN_S
         while True:

@@ -29,7 +29,7 @@ def unknown_bucket_message(bucket: bytes) -> str:
 
 
 def warn_if_unknown(link: Link, bucket: bytes) -> None:
-    """Warn if `bucket` does not exist. It is only a warning, so that scripts can repeat a command on an empty
-    bucket."""
+    """Warn if `bucket` does not exist. This is not an error, because scripts must be able to repeat a command on an
+    empty bucket."""
     if not (has_properties(link, bucket) or may_hold_keys(link, bucket)):
         click.echo(f"warning: {unknown_bucket_message(bucket)}", err=True)

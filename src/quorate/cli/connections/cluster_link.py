@@ -53,7 +53,8 @@ class ClusterLink(Link):
     def learn_members(self) -> dict[str, Any]:
         """Fetch and return the member list, and use these members as alternatives to the current node from now on.
 
-        The current node is retried after each other member, because behind port forwarding only that node is reachable.
+        The link returns to the current node after each member that it tries, because behind port forwarding only that
+        node is reachable.
         """
         document: dict[str, Any] = self.ask_any_member("KV.MEMBERS")
         here = self._addresses_to_try[0]

@@ -18,7 +18,7 @@ _PROBE_TIMEOUT_S: Final = 2.0
 
 
 def routed_members(cluster: Cluster) -> list[dict[str, Any]]:
-    """Return the members, each with a field `relayed` that is true if it must be reached through --node."""
+    """Return all members, each with a field `relayed` that is true if it must be reached through --node."""
     ring = cluster.document("KV.RING")
     with ThreadPoolExecutor(_CONCURRENT_PROBES_MAX) as pool:
         relayed = pool.map(partial(_needs_relay, cluster, ring), ring["members"])

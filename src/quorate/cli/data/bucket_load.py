@@ -260,7 +260,7 @@ class BlockLoader:
         packed = msgspec.msgpack.encode(
             [(row.key, one.data, one.content_type.encode(), one.expires_ms) for row in block for one in row.values]
         )
-        # Each attempt gets a new request number, because the node gives its records new timestamps.
+        # Each attempt gets a new request number, because the node gives the records of each attempt new timestamps.
         reply = await self._send_block(
             b"ROWS", block, lambda: [self._load_id, b"%d" % next(self._request_numbers), packed]
         )

@@ -77,7 +77,7 @@ def watch_command(
             except CallerError:
                 if more or not wait:
                     raise
-                wait = []  # Quorate 0.10 does not know WAIT.
+                wait = []  # Quorate 0.10 does not support WAIT, so continue without it.
                 continue
             if mark[:1] == [1] and not link.incomplete:
                 warn_of_partial_result()

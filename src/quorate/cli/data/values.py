@@ -217,7 +217,8 @@ def keys_command(
             keys = [split_name(key)[1] for key in page] if listing[0] == "KV.RANGE" else page
             write_bytes(b"".join(json_line(key_fields(key)) if as_json else key_line(key) for key in keys))
         if not count and not as_json:
-            with contextlib.suppress(QuorateError):  # The listing has succeeded, whatever happens to this check.
+            # Ignore a failure of this check, because the listing itself has succeeded.
+            with contextlib.suppress(QuorateError):
                 warn_if_unknown(link, bucket_bytes(bucket))
 
 

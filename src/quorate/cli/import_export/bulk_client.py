@@ -47,7 +47,8 @@ class NodeTooOld(QuorateError):
 
 @contextmanager
 def old_nodes_refused() -> Iterator[None]:
-    """Raise `NodeTooOld` if a node does not understand a request. Continuing without it would give keys wrong TTLs."""
+    """Raise `NodeTooOld` if a node does not understand a request. Continuing without that request would give keys wrong
+    TTLs."""
     try:
         yield
     except CallerError as error:
@@ -104,7 +105,8 @@ class BucketSource:
     _last_key: bytes = b""
 
     async def page(self, cursor: str) -> tuple[list[tuple[str, list[Value]]], str]:
-        """Return a page of keys with their values, and the next cursor. Use `get` for a key without values."""
+        """Return a page of keys with their values, and the next cursor. If a key comes without values, the caller must
+        read it with `get`."""
         # Ask a replica of the partition in which the last page ended: it reads the values from its own disk.
         slot = slot_of_name(canonical_name(self.bucket, self._last_key))
         head = encode(b"KV.SNAPSHOT", self.bucket, b"ROWS", cursor.encode())

@@ -137,7 +137,8 @@ def import_command(bucket: str, file: Path | ObjectStore | None, as_json: bool, 
         raise click.UsageError("give BUCKET and FILE, or a URL such as redis://127.0.0.1:6379")
     name = bucket_bytes(bucket)
     if isinstance(file, ObjectStore):
-        url_hash = xxh32_hexdigest(str(file).encode())  # Objects in different folders may have the same name.
+        # Hash the URL, because objects in different folders may have the same name.
+        url_hash = xxh32_hexdigest(str(file).encode())
         file = click.get_current_context().with_resource(download_temporarily(file))
         # Keep the journal outside the temporary folder, which will be gone when the import is resumed.
         journal_path, rejects_path = settings.journal_and_report_paths(Path(f"{file.name}.{url_hash}"))
@@ -203,7 +204,8 @@ def _import_rows(
 
 
 def _journal_base_path(file: Path) -> Path:
-    """Return the path after which the journal and the rejects file are named. For a pipe, that is "stdin"."""
+    """Return the path from which the names of the journal and the rejects file are derived. For a pipe, that is
+    "stdin"."""
     if file == STDIN or names_descriptor(file) or not (file.is_file() or file.is_dir()):
         return Path("stdin")
     return file.resolve() if file.is_dir() else file

@@ -199,7 +199,8 @@ class SnapshotExport:
         self.out.write(with_format_marker(line, self.has_ttl and not self.out.tell()))
 
     async def _send_snapshot_command(self, *arguments: bytes | str | int) -> Any:
-        await asyncio.sleep(0)  # The link blocks, so yield to the event loop here to let Ctrl-C take effect.
+        # The link's calls never yield, so yield to the event loop here to let Ctrl-C take effect.
+        await asyncio.sleep(0)
         with old_nodes_refused():
             return self._command("KV.SNAPSHOT", self.bucket, *arguments)
 
@@ -280,7 +281,8 @@ def spool_lines(write: Callable[[bytes], None]) -> Iterator[BinaryIO]:
             yield file
             file.seek(0)
         except OSError as error:
-            with contextlib.suppress(OSError):  # Closing the file retries the buffered write, which may fail again.
+            # Ignore errors on close: closing retries the buffered write, which may fail again.
+            with contextlib.suppress(OSError):
                 stack.close()
             raise CallerError(
                 f"cannot write to the temporary folder: {reason(error)}. Set TMPDIR, or name a FILE"

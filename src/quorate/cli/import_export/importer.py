@@ -46,7 +46,8 @@ ROW_IN_DOUBT_REASON = (
     "left as it is"
 )
 _FIELDS_EXPIRED = "expired"
-"""Stands in for a context if all fields in the first part of a hash have expired. The next part creates it."""
+"""A placeholder for the context of a hash's first part, if all fields of that part have expired. The next part then
+creates the hash."""
 _EARLIER_PART_REJECTED = (
     "an earlier part of this collection was rejected. Fix that part, and import the whole collection again"
 )
@@ -110,7 +111,7 @@ class Importer:
             raise
         finally:
             if is_refused and not self._may_have_stored:
-                # Nothing was imported, and a leftover journal would block the corrected command.
+                # Remove the journal: nothing was imported, and a leftover journal would block the corrected command.
                 self.journal.discard()
             else:
                 self.journal.save()
@@ -232,7 +233,7 @@ class Importer:
         if divided is None:
             try:
                 return await self._put_value(row, value, operation_id(self.journal.progress.run, row.line), context)
-            # The node may refuse the size, because its limit can be lower than the default.
+            # The node may refuse the value as too large, because its limit can be lower than the default.
             except CallerError as error:
                 if code_of(error) is not ReplyCode.VALUE_TOO_LARGE or (divided := split_in_two(value)) is None:
                     raise
@@ -259,8 +260,8 @@ class Importer:
         return not await self.patience.call(partial(self.sink.exists, key))
 
     async def _put_value(self, row: Row, value: Value, operation: int, context: str | None) -> str:
-        # After an interruption, also send a collection's first unsent part as a retry, so that the node checks it as it
-        # would a retry.
+        # Rows that an interrupted run may have sent are retries. If the row just after them continues a collection, it
+        # is sent as a retry too, so that it gets the same checks.
         sent_ms: float = self._sent_ms if row.line <= self._sent_line + bool(value.members_before) else 0
 
         async def attempt() -> str | None:
@@ -337,7 +338,7 @@ def with_new_bucket_ttl(values: list[Value], ttl_ms: int, sent_ms: int, now_ms: 
             )
             if was > newer_was or ends[newer] == inf or expiries[older] is expiries[newer] is None:
                 continue
-            # If the newer sibling hid the older one for its whole life, the older one must not outlive it now.
+            # In the export, the older sibling expired no later than the newer one. Keep that order.
             ends[older] = ends[newer] if was == newer_was else min(ends[older], ends[newer])
             expiries[older] = int(ends[older])
     return [replace(one, expires_ms=expiry) for one, expiry in zip(values, expiries, strict=True)]

@@ -2,7 +2,8 @@
 
 It records one position. Every row before it is stored, or reported as rejected. It also records which rows after it may
 be stored, and when they were sent. Those rows are sent again as retries, which never replace what clients have written
-since. The file is replaced atomically, and removed when the import is complete, or refused before its first row.
+since. The journal's file is replaced atomically. It is removed when the import is complete, or when the import is
+refused before its first row.
 """
 
 from __future__ import annotations

@@ -101,7 +101,7 @@ def _list_objects(store: ObjectStore) -> dict[str, int]:
     size = size_or_none(store, "") if store.prefix else None
     if (
         not size and size_or_none(store, SUMMARY_MANIFEST) is not None
-    ):  # Some services show a folder as an empty object.
+    ):  # Some S3 services show a folder as an empty object.
         data = {f"data/{name}": size for name, size in store.sizes("data") if "/" not in name and name.strip(".")}
         return {SUMMARY_MANIFEST: 0, FILES_MANIFEST: 0, **data}
     if size is not None:

@@ -143,7 +143,7 @@ class _ItemConverter:
         partition_key = self._table.key_schema[0].name
         if partition_key not in row and isinstance(row.get("Item"), dict):
             row = row["Item"]
-        # A plain key is never an object, so this row must be DynamoDB JSON.
+        # In plain JSON, a key is never an object. So a row whose key is an object must be DynamoDB JSON.
         if isinstance(row.get(partition_key), dict):
             return self._to_key_and_values(row)
         return self._to_key_and_values(

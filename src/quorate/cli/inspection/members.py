@@ -95,7 +95,8 @@ def ring_command(cluster: Cluster, as_json: bool) -> None:
 
 
 def print_ring(ring: dict[str, Any]) -> None:
-    """Print a KV.RING document as a table. Shares are those after a change in progress, within each region."""
+    """Print a KV.RING document as a table. Each node's share is relative to its region. If a change is in progress, the
+    table shows the shares after it."""
     transition = ring.get("transition")
     before = transition["before"] if transition else ring
     after = transition["after"] if transition else ring

@@ -75,7 +75,8 @@ def _target_argument(name: str | None, region: str | None) -> dict[str, str]:
 
 
 def _for_each_node(names: tuple[str, ...], change: Callable[[str | None], int]) -> int:
-    """Run `change` for each node, or once without a name. Stop at the first failure, and return its exit code."""
+    """Run `change` for each node in `names`, or once with None if `names` is empty. Stop at the first failure, and
+    return its exit code."""
     return next(filter(None, map(change, names or [None])), OK)
 
 
@@ -178,7 +179,7 @@ def abort_command(cluster: Cluster, as_json: bool) -> None:
 
 
 def _run_change(change: dict[str, Any], cluster: Cluster, as_json: bool, yes: bool, plan_only: bool) -> int:
-    """Plan, confirm, commit and follow a change; returns the exit code."""
+    """Plan, confirm, commit and follow a change. Return the exit code."""
     if not plan_only:
         check_can_confirm(yes, as_json)
     with ClusterLink(*cluster) as link:

@@ -149,8 +149,8 @@ def stage_text(document: dict[str, Any]) -> str:
 class PlanProgress:
     """Tracks the progress of a plan over successive KV.TRANSFERS documents.
 
-    A member's reported number of partitions can fall, so the highest number of each member is kept. If the
-    nodes report no remaining time, it is estimated from the rate of completed partitions.
+    The number of partitions that a member reports can fall, so this class keeps the highest number that each member has
+    reported. If the nodes report no remaining time, it is estimated from the rate of completed partitions.
     """
 
     def __init__(self) -> None:

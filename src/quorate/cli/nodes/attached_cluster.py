@@ -198,7 +198,7 @@ class AttachedCluster(Supervisor):
             try:
                 if await condition():
                     return
-            except PermissionError:  # The cluster has a password.
+            except PermissionError:  # The cluster has a password, so its state cannot be polled.
                 return
             except (OSError, ValueError):
                 pass

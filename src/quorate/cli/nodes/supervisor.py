@@ -112,7 +112,8 @@ class Supervisor:
         )
 
     async def run(self) -> int:
-        """Returns the exit code: 0 if the nodes ran until they were stopped, or all have left their cluster."""
+        """Run the nodes, and return the exit code. It is 0 if they ran until they were stopped, or if all have left
+        their cluster."""
         loop = asyncio.get_running_loop()
         for number in (signal.SIGINT, signal.SIGTERM):
             loop.add_signal_handler(number, self._on_stop_signal)

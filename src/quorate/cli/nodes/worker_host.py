@@ -74,7 +74,8 @@ def has_workers(configuration: NodeConfiguration) -> bool:
 
 
 def run_host(configuration: NodeConfiguration, config_path: Path | None, flags: Mapping[str, Any]) -> int:
-    """Run the workers until they are stopped; returns the exit code. `flags`: settings from the command line."""
+    """Run the workers until they are stopped, and return the exit code. `flags` has the settings from the command
+    line."""
     if not configuration.data:
         raise StartupError("a host with workers needs a data directory. Add --data DIR")
     set_private_umask()

@@ -1,8 +1,8 @@
 """Makes lists of hosts compact: a host's workers share a line, and long names lose their common suffix.
 
 Names such as quorate-17.quorate.production.svc.cluster.local would fill a table. Commands that take a node name also
-accept the short one (`metadata.workers`). Commands in `backquotes` stay unchanged, because they may contain
-addresses.
+accept the short one (`metadata.workers`). Commands that the output quotes in `backquotes` are not shortened, because
+they may contain addresses.
 """
 
 from __future__ import annotations

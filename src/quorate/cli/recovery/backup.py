@@ -64,7 +64,8 @@ class NoBackup(QuorateError):
 
 @contextmanager
 def _unavailable_as_error() -> Iterator[None]:
-    """Make an unreachable service exit with code 1. Scheduled jobs take the usual code 5 for a good backup."""
+    """Make the command exit with code 1 if a node or the object store is unreachable. The usual code for that, 5, means
+    a good backup here, and would mislead scheduled jobs."""
     try:
         yield
     except Unavailable as error:

@@ -94,7 +94,8 @@ class SkippedBuckets:
 def check_no_bucket_is_revived(backup: Backup, state: dict[str, Any], bucket: bytes) -> None:
     """Raise `CallerError` if a resumed restore would load a bucket that was deleted or replaced after the backup.
 
-    Skipping that bucket would be wrong too, because the interrupted restore may have started after the delete.
+    Skipping that bucket instead of refusing would also be wrong, because the interrupted restore may have started after
+    the delete.
     """
     backed_up = backup.newest.cluster()
     left_out = SkippedBuckets(backed_up, state, resumes=False)
@@ -134,8 +135,9 @@ def check_tombstones_are_kept(
 
 
 class MergeSources:
-    """Tells the nodes how to merge a bucket's records, by whether they come from a `conflicts=none` bucket and from
-    this cluster. `states` are the nodes' replies to `KV.RESTORE BEGIN`."""
+    """Classifies the origin of each bucket's records, which decides how the nodes merge them. It matters whether they
+    come from a `conflicts=none` bucket, and whether they come from this cluster. `states` are the nodes' replies to
+    `KV.RESTORE BEGIN`."""
 
     def __init__(self, backup: Backup, states: Sequence[dict[str, Any]]) -> None:
         self._backed_up_metadata = backup.newest.cluster()

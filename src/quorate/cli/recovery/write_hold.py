@@ -17,7 +17,8 @@ from quorate.server.backups.reader import BUCKETS_LISTED_MAX
 
 _WRITE_HOLD_MS: Final = 30_000
 _RENEW_INTERVAL_S: Final = 1.0
-"""How often the nodes are told again to refuse writes. It is short, because a node that restarts accepts them again."""
+"""The interval at which the request to refuse writes is repeated. It is short, because a node accepts writes again
+after a restart."""
 _HELD_BUCKETS_MAX: Final = 32
 """If a restore needs to hold more buckets than this, it holds all buckets instead."""
 
@@ -35,7 +36,8 @@ def fetch_conflict_modes(backup: Backup, target: bytes, link: Link) -> dict[byte
 def buckets_to_hold(conflicts: dict[bytes, str], had_registers: Callable[[bytes], bool]) -> list[bytes]:
     """Return the buckets that have `conflicts=none`, now or in the backup. The empty name stands for all buckets.
 
-    A merge cannot combine two values there: an INCR of a key that is not restored yet would replace the backup's count.
+    Writes to these buckets must be refused during a merge, because it cannot combine two values there. For example, an
+    INCR of a key that is not restored yet would replace the backup's count.
     """
     found = [name for name, present in conflicts.items() if present == "none" or had_registers(name)]
     return found if len(found) <= _HELD_BUCKETS_MAX else [b""]

@@ -226,7 +226,7 @@ class Session:
             if not opening.done() and now_ms() - began_ms > timeout_ms + LONG_ITERATION_MS:
                 # Wait again, because the event loop was too busy to work on the connection.
                 await asyncio.wait([opening], timeout=timeout_ms / 1000)
-            # Keep waiting for a seed: before the ring is known, it may simply be very far away.
+            # Before the ring is known, wait longer for a seed, which may simply be very far away.
             if not opening.done() and self.router.ring is None:
                 await asyncio.wait([opening], timeout=2 * node.distance_ms / 1000)
             if not opening.done() and self._first_login_ms() and node.heard_ms > began_ms:
@@ -257,7 +257,8 @@ class Session:
             self.traffic.check(now)
             self.router.decay_latencies(now)
             self.router.settle()
-            # Ignore exceptions: one from a signal handler has already stopped the event loop, and must not do so again.
+            # Ignore the probes' exceptions. If a signal handler raised one, it has already stopped the event loop, and
+            # must not stop it again.
             await asyncio.gather(*(self._probe(node) for node in self.router.due_probes(now)), return_exceptions=True)
             if self._schedule.poll_is_due(self.router, now):
                 with contextlib.suppress(QuorateError):

@@ -4,7 +4,7 @@ Another cluster may have taken over a node's address, and would acknowledge the 
 no command until its node has named the expected cluster.
 
 The check also sends the client's clock, which the node uses to refuse late writes (`Command.dated`). A node that reads
-the check late would misjudge that clock, so the client repeats the check after a slow reply.
+the check after a delay would misjudge that clock, so the client repeats the check after a slow reply.
 
 Invariants:
 - Both commands are sent in one write, so the handshake normally costs one round trip.

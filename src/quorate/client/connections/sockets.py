@@ -216,7 +216,8 @@ class SocketNode(Node):
     def take(
         self, command: Command, attempt_ms: float, new_handshake: Callable[[], Handshake], remaining_ms: float
     ) -> tuple[Connection, float, float] | AttemptFailure:
-        """Return a connection for one attempt, with the attempt's start and deadline. See `exchange`."""
+        """Return a connection for one attempt, with the attempt's start time and deadline. `exchange` describes the
+        arguments."""
         asked_ms = now_ms()
         try:
             idle = self._idle_connection(asked_ms + attempt_ms)

@@ -1,9 +1,9 @@
 """Schedules a client's background work, and fetches the ring. It does no IO: `calls` sends the commands.
 
-The client asks known members first, then seeds, and suspected nodes last. It rotates through the members, because an
-isolated one has no newer ring. A member is asked only for a newer ring. A seed that is not a member must send its whole
-ring, which exposes a node of another cluster at that address. Until a member responds, all requests go to such a seed,
-which is called the gateway (see `routing`).
+The client asks known members first, then seeds, and suspected nodes last. It rotates through the members, because a
+member that is cut off would never have a newer ring. A member is asked only for a newer ring. A seed that is not a
+member must send its whole ring, which exposes a node of another cluster at that address. Until a member responds, all
+requests go to such a seed, which is called the gateway (see `routing`).
 """
 
 from __future__ import annotations
@@ -132,7 +132,8 @@ def _describe_failure(failure: AttemptFailure) -> str:
 
 
 def placement_of_buckets(reply: Reply) -> dict[bytes, Placement]:
-    """Decode a reply to KV.BUCKETS. A bad one is ignored, since nodes forward misrouted requests."""
+    """Decode a reply to KV.BUCKETS. An invalid reply is ignored. That is safe, because nodes forward misrouted
+    requests."""
     try:
         rows = msgspec.json.decode(reply, type=dict[str, Placement])
     except (TypeError, msgspec.DecodeError):

@@ -117,8 +117,8 @@ class UpdateTime:
                 del _running_updates[name]
 
     def failed_from_contention(self, now_ms: float) -> bool:
-        """After a timeout, return True and grant more time if competing updates may be the cause. This happens only
-        once."""
+        """Return True if competing updates may have caused a timeout, and give the update more time. It returns True at
+        most once."""
         if not self._is_contended or self._context is not None or now_ms >= self._renews_until_ms:
             return False
         self._context = ""

@@ -156,7 +156,7 @@ NodeT = TypeVar("NodeT", bound=Node)
 
 
 class _RoutingTables(Generic[NodeT]):
-    """The routing tables for one ring. The view is replaced as a whole, so threads never see a mix of two rings."""
+    """The routing tables for one ring. They are replaced as a whole, so threads never see a mix of two rings."""
 
     def __init__(self, ring: Ring, by_number: Mapping[int, NodeT], schemes: Schemes, region: str) -> None:
         self.ring = ring

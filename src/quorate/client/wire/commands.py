@@ -330,7 +330,7 @@ os.register_at_fork(after_in_child=renew_operation_ids)
 
 
 def update_restarts(attempts: object) -> int:
-    """Return how often an update that certainly failed may restart with a new time limit. Raises `CallerError`.
+    """Return how many times an update that certainly failed may restart with a new time limit. Raises `CallerError`.
 
     The retries within the first time limit count as `UPDATE_ATTEMPTS_DEFAULT` attempts. Each further one is a restart.
     """
@@ -373,7 +373,8 @@ def _encode_quorum_option(name: bytes, count: object) -> bytes:
 
 
 def whole_seconds(duration: object) -> object:
-    """Convert a `timedelta` to seconds, away from zero, since a TTL of 0 means "never". Leave other types unchanged."""
+    """Convert a `timedelta` to whole seconds. It rounds away from zero, because a TTL of 0 means "never". Leave other
+    types unchanged."""
     if not isinstance(duration, timedelta):
         return duration
     return duration.days * 86_400 + duration.seconds + (duration.days >= 0 and duration.microseconds > 0)

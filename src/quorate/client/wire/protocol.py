@@ -228,7 +228,7 @@ def time_limit(attempt_ms: float) -> bytes:
 
 _RETRY_AFTER_PATTERN: Final = re.compile(r"retry-after-ms=(\d{1,9})\s*")
 FULL: Final = "ERR max number of clients reached"
-"""A node's reply to a connection that it refuses without reading from it."""
+"""The error with which a node at its connection limit refuses a new connection, without reading from it."""
 _FAILURE_KINDS_BY_PREFIX: Final = {
     "ERR": FailureKind.REFUSED,
     "WRONGTYPE": FailureKind.WRONG_TYPE,
@@ -246,13 +246,14 @@ _FAILURE_KINDS_BY_PREFIX: Final = {
 def refused_as_late(reply: Reply) -> bool:
     """True if the node refused a command as late while the client was still waiting for it.
 
-    Their clocks have then drifted apart, for example after a suspend. A new connection compares them again.
+    That means that the clocks of node and client have drifted apart, for example after a suspend. A new connection
+    compares them again.
     """
     return isinstance(reply, hiredis.ReplyError) and str(reply).startswith("LATE ")
 
 
 def failure_of(command: Command, reply: Reply) -> AttemptFailure:
-    """Classify a reply that `command` does not accept. After an unknown kind of error, the command may have been
+    """Classify a reply that `command` does not accept. If the kind of error is unknown, the command counts as possibly
     done."""
     if isinstance(reply, AttemptFailure):
         return reply

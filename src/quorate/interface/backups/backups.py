@@ -9,7 +9,7 @@ from quorate.base.failure import Failure
 from quorate.interface.store import Admin
 
 ID_FORMAT: Final = "%Y%m%dT%H%M%SZ"
-"""The format of a backup's id, which is the time when it began, in UTC."""
+"""The format of a backup's id. The id is the time at which the backup began, in UTC."""
 KEPT_BACKUPS_MAX: Final = 10_000
 PAUSE_STAGES: Final = ("DRAIN", "FREEZE", "RENEW", "END")
 """The stages of pausing multi-key transactions while a backup copies the stores

@@ -14,7 +14,7 @@ SLOW_LOG_LENGTH_MAX: Final = 1_024
 LOGGED_ARGUMENTS_MAX: Final = 32
 ARGUMENT_BYTES_MAX: Final = 128
 DIRECT_INTERVAL_MS: Final = 250
-"""Each `DIRECT_COMMANDS` command (a plain get or put) enters the slow log at most once in this interval, because
+"""Each of the `DIRECT_COMMANDS` (plain gets and puts) enters the slow log at most once in this interval, because
 overload would otherwise flood the log. A slow-log threshold of 0 lifts the limit."""
 SLOWEST_KEPT_MS: Final = 3_600_000
 DIRECT_COMMANDS: Final = ("get", "set", "kv.get", "kv.put", "kv.del")

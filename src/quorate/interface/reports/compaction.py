@@ -51,8 +51,8 @@ class DiskRoom(msgspec.Struct, frozen=True):
     disk_bytes: int
     free_bytes: int
     needed_bytes: int
-    """The temporary space that the engine may need: a flush and the largest file merge write their output before they
-    delete their input."""
+    """The temporary space that the storage engine may need, because a flush and the largest file merge write their
+    output before they delete their input."""
 
 
 class CompactionPolicy:

@@ -118,7 +118,8 @@ async def list_buckets(call: Call) -> web.StreamResponse:
     if isinstance(page, Failure):
         if cursor:
             raise problem_of_failure(page, "bad-request")
-        page = SizesPage([], "", complete=False)  # This node can still list the buckets that have properties.
+        # The sizes are unavailable, but this node can still list the buckets that have properties.
+        page = SizesPage([], "", complete=False)
     sizes: dict[bytes, dict[str, int]] = {
         name: {} for name in store.buckets() if call.account.reads(name) and not cursor
     } | {one.name: {"keys": one.keys, "size_bytes": one.size_bytes} for one in page.buckets}

@@ -80,8 +80,8 @@ async def respond_to_get(call: Call, result: GetResult) -> web.StreamResponse:
 
 
 async def _send_value(call: Call, headers: CIMultiDict[str], value: bytes) -> web.StreamResponse:
-    """Send the value, or the byte range that a GET asks for. A date in If-Range never matches, as it is too
-    imprecise."""
+    """Send the value, or the byte range that a GET asks for. If the If-Range header has a date, the whole value is
+    sent, because a date is too imprecise to identify a version."""
     headers["Accept-Ranges"] = "bytes"
     part = None
     if "Range" in call.options and call.request.method == "GET":

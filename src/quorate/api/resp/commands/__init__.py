@@ -56,8 +56,8 @@ _COMMANDS_RUN_AT_LEADER = (
     *("xadd", "xack", "xdel", "xtrim", "xclaim", "xautoclaim"),
     *("zremrangebyscore", "zremrangebyrank", "zremrangebylex"),
 )
-"""The commands of job queues that read a key and then write it. They run at the key's leader, where they cannot lose a
-race. Pops, `MULTI` and scripts run there too, but have their own code for that."""
+"""The read-modify-write commands that job queues use. They run at the key's leader, where they cannot lose a race.
+Pops, `MULTI` and scripts run there too, but have their own code for that."""
 
 
 def _build_command_table(commands: list[Command]) -> dict[bytes, Command]:

@@ -1,4 +1,6 @@
-"""CLIENT, which names, lists, unblocks and disconnects the clients of this node, or with `as_redis` of all nodes.
+"""The command CLIENT, which names, lists, unblocks and disconnects clients.
+
+It normally covers only this node's clients. If the setting `as_redis` is on, it covers the clients of all nodes.
 
 With CLIENT TRACKING, clients keep caches of their own (`api.resp.tracking`).
 """

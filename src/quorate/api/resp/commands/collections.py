@@ -68,7 +68,8 @@ def random_member_command(
         found = await elements.random_members(call, call.key(arguments[1]), kind, 1 if count is None else count)
         if count is None:
             return replies.optional(found[0][0] if found else None, call.resp3)
-        if count < 0:  # Only a sample with repetitions can be larger than the collection that was read.
+        # Only a negative count, which allows repeats, can make the reply larger than the collection itself.
+        if count < 0:
             await _check_reply_size(call, found, with_values)
         if encode is None or not with_values:
             return await long_replies.array(call, found, lambda one: replies.bulk(one[0]))

@@ -23,7 +23,8 @@ REDIS_VERSION = "7.4.0"
 _DEFAULT_USER = b"default"
 _TOO_MANY_FAILURES = "too many wrong passwords on this connection"
 _REFUSAL_DELAY_MS = 5.0
-"""Delays refusals, so that a client that keeps guessing passwords cannot keep the event loop busy."""
+"""How long the refusal of a login is delayed, so that a client that keeps guessing passwords cannot keep the event loop
+busy."""
 
 
 def hello(connection: RespConnection, arguments: list[bytes]) -> None:

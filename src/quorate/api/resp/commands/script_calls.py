@@ -74,7 +74,7 @@ class ScriptCalls:
         assert workspace is not None, "a script is a transaction"
         if not 1 < len(arguments) <= _SHORT_ARGUMENTS_MAX or arguments[0].upper() not in _SHORT_COMMANDS:
             return False
-        try:  # A write may first have to split a large collection into pages.
+        try:  # A command on a large collection is not short, because a write may first have to split it into pages.
             is_small = len(workspace.edited_elements(call.key(arguments[1]))) <= PAGE_FANOUT**2
         except CallerError:
             return False
@@ -83,7 +83,7 @@ class ScriptCalls:
     async def wait_for_reply(self, arguments: list[bytes], resp3: bool) -> bytes:
         """Run a command, which may pause, and return its reply. Raises `CallerError` to stop the script."""
         assert self._call.workspace is not None, "a script is a transaction"
-        # SETRANGE and SETBIT make large values from short commands.
+        # Check the size of the written values: SETRANGE and SETBIT make large ones from short commands.
         self._call.database.check_transaction_bytes(self._call.workspace.string_bytes, "writes")
         self._call.resp3 = resp3
         try:
@@ -165,7 +165,9 @@ class ScriptCalls:
         async def read() -> list[bytes]:
             try:
                 return [await run(outside, arguments)]
-            except CallerError as error:  # Other failures end the transaction, so that it changes nothing.
+            except CallerError as error:
+                # Only a caller's error becomes a reply. Any other failure ends the transaction, which then changes
+                # nothing.
                 return [replies.caller_error(error)]
 
         is_random = arguments[0].upper() == b"RANDOMKEY"

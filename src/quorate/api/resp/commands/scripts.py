@@ -95,7 +95,8 @@ async def _run_script_at_leader(
         if (source := scripts.body_of(digest)) is not None:
             scripts.declined_ms[digest] = call.database.clock.monotonic_ms()
             if not is_function:
-                server.store.publish(SCRIPT_CHANNEL, source, True)  # The leader may not have the script.
+                # Send the script to the other nodes, in case the leader declined because it lacks the script.
+                server.store.publish(SCRIPT_CHANNEL, source, True)
         raise
 
 
@@ -226,7 +227,8 @@ async def _load_libraries(call: Call, codes: list[bytes], policy: bytes) -> list
 
 
 def _may_be_applied_already(call: Call) -> bool:
-    """True if another node may already have applied this change of libraries: cluster clients send it to every node."""
+    """True if another node may already have applied this change to the function libraries. That can happen because
+    Redis Cluster clients send such a command to every node."""
     server = call.connection.server
     return not server.as_redis and len(server.store.ring().members) > 1
 

@@ -1,4 +1,5 @@
-"""The messages with which a client's node has the leader run commands: a `Program` and its result (see `programs`)."""
+"""The messages that a client's node and the leader exchange to run commands at the leader: a `Program` and its result
+(see `programs`)."""
 
 from __future__ import annotations
 
@@ -18,8 +19,8 @@ _decode_deliveries: Final = msgspec.json.Decoder(Deliveries).decode
 
 
 class Program(msgspec.Struct, array_like=True, gc=False):
-    """Work for the leader: a pop, the commands of a `MULTI`, or a single command whose rights check and statistics the
-    client's node has already handled."""
+    """Work for the leader: a pop, the commands of a `MULTI`, or a single command. For a single command, the client's
+    node checks the rights and keeps the statistics."""
 
     take: PopRequest | None = None
     """The pop to run, if the program is one."""

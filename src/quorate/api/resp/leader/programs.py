@@ -178,7 +178,8 @@ def _publish_effects(call: Call, ran: Ran, unannounced: Sequence[Key]) -> None:
     for channel, message, sharded in ran.published:
         server.publish(channel, message, sharded)
     if unannounced and server.announces:
-        notifications.doubt()  # A script may have written keys that it has not declared.
+        # Report unknown changes too, because a script may have written keys that it has not declared.
+        notifications.doubt()
         for key in unannounced:
             call.note(key, events.UNNAMED)
 

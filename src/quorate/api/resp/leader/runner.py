@@ -150,7 +150,9 @@ async def _run_program(call: Call, program: Program) -> Ran | None:
         call.taken = None if command.group == "scripting" else []
         ran = Ran([encode_result(await call.outcome(command.run(call, program.command)))])
         if BLOCKING in command.flags:
-            call.pushed.clear()  # XREADGROUP writes its own keys, and must not wait for itself to read them.
+            # XREADGROUP writes the keys that it reads. Do not count those writes as pushes, or the client would wait
+            # for itself to read them.
+            call.pushed.clear()
         if BLOCKING in command.flags and ran.replies[0] == replies.null_array(call.resp3):
             keys = dict.fromkeys(map(call.key, command.keys(program.command)))
             return Ran(seen=[call.workspace.reads[key].context for key in keys])
@@ -168,7 +170,9 @@ async def _run_pop(call: Call, take: PopRequest) -> Ran:
     assert call.workspace is not None
     taken = await take.run(call)
     for key in take.keys if call.pushed else ():
-        call.pushed.pop(key, None)  # A list rotation writes its own key, and must not wait for itself to pop.
+        # A list rotation writes the key that it pops from. Do not count that write as a push, or the client would wait
+        # for itself to pop.
+        call.pushed.pop(key, None)
     if taken is None:
         return Ran(seen=[call.workspace.reads[key].context for key in take.keys])
     return _with_taken(Ran(), taken)

@@ -126,7 +126,7 @@ class Sentinel:
             return
         has_moved = new is not None and new.client_address != old.client_address
         if has_moved or self.is_down != was_down:
-            # node-redis misses +switch-master, and asks again only on these events.
+            # node-redis misses +switch-master, and asks for the master again only after +sdown or -sdown.
             self._publish_event(b"+sdown" if has_moved or self.is_down else b"-sdown", f"master {self.name}", old)
         if new is not None and has_moved:
             self._publish_event(b"+switch-master", self.name, old, new)

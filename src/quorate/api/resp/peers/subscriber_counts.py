@@ -1,9 +1,10 @@
-"""Copies each node's numbers of subscribers to the others, so that PUBLISH can count them all with `as_redis`.
+"""Copies each node's subscriber counts to the other nodes, so that with `as_redis`, PUBLISH can count all subscribers.
 
-Asking at each PUBLISH would cost a round trip, stall while any node is frozen, and make scripts run twice.
+Asking the other nodes at each PUBLISH would cost a round trip, stall while any node is frozen, and make scripts run
+twice.
 
 A node sends each peer numbered updates, one at a time. Update 0 replaces the peer's copy. After a failure or a gap, the
-sender starts again at 0. Empty updates reveal a peer that has lost its copy.
+sender starts again at 0. The sender also sends empty updates, to detect a peer that has lost its copy.
 """
 
 from __future__ import annotations
@@ -21,7 +22,8 @@ from quorate.interface.store import Store
 UPDATE_COMMAND: Final = b"SUBSCRIBERS"
 _NAMES_PER_UPDATE: Final = 256
 _PEER_WAIT_MS: Final = 250
-"""How long SUBSCRIBE delays its reply until peers have the new count. Delivery does not depend on that count."""
+"""The longest that SUBSCRIBE delays its reply while peers receive the new count. Messages are delivered even without
+that count."""
 _SILENCE_MS: Final = 1_500
 """An unreachable node's subscribers still count for this long after its last update, since it may soon be back."""
 

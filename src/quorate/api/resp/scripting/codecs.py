@@ -36,8 +36,8 @@ _PACKED_DEPTH_MAX: Final = 16
 """Tables nested deeper than this are encoded as nil in MessagePack, which also stops cyclic tables."""
 _NUMBER_FORMATS: Final = {202 + at: struct.Struct(f">{letter}") for at, letter in enumerate("fdBHIQbhiq")}
 _SIZE_FORMATS: Final = {217 + at: struct.Struct(f">{letter}") for at, letter in enumerate("BHIHIHI")}
-"""The formats of what follows a MessagePack marker: a number (`_NUMBER_FORMATS`), or the size of a string, array or
-map."""
+"""The formats of the size that follows the MessagePack marker of a string, array or map. `_NUMBER_FORMATS` has the
+formats of numbers."""
 _SHORT_STRING_HEADERS: Final = [bytes((160 + size,) if size < 32 else (217, size)) for size in range(256)]
 _lenient_json: Final = json.JSONDecoder(parse_int=float, strict=False).decode
 
@@ -161,7 +161,7 @@ class Conversion:
     def from_msgpack(self, text: bytes) -> list[Any]:
         if (
             len(text) <= _UNCHECKED_INPUT_BYTES_MAX
-        ):  # msgspec checks no limits, and each byte could become a Python list.
+        ):  # Give msgspec only short input: it checks no limits, and each byte could become a Python list.
             try:
                 return [self._to_lua(msgspec.msgpack.decode(text), -1)]
             except (msgspec.DecodeError, UnicodeError, CallerError):
@@ -169,7 +169,8 @@ class Conversion:
         return self.from_msgpack_at(text, 0, len(text))[1:]
 
     def from_msgpack_at(self, text: bytes, at: int, limit: int) -> list[Any]:
-        """Return the offset after up to `limit` values, or -1 at the end of `text`, and then these values."""
+        """Decode up to `limit` values from the offset `at`. Return a list of the next offset (-1 at the end of `text`),
+        followed by the values."""
         if not (type(at) is int and at >= 0 and limit >= 0):
             raise CallerError(f"Invalid request to unpack with offset of {at} and limit of {limit}.")
         if at > len(text):

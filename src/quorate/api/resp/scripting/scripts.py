@@ -36,8 +36,8 @@ _TOO_MANY_LONG_SCRIPTS: Final = Failure(
 
 
 class ScriptIsLong(CallerError):
-    """Raised when a script exceeds its time limit. After a first run without pauses, it is then run again with
-    pauses."""
+    """Raised when a script exceeds its time limit. If that was its first run, which has no pauses, the script is run
+    again with pauses."""
 
 
 def parse_script_flags(body: bytes) -> list[bytes]:

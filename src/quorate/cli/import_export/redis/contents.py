@@ -57,7 +57,7 @@ class KeyContent(NamedTuple):
 
 
 def read_keys(shard: Shard, keys: list[bytes]) -> Iterator[KeyContent]:
-    """Read `keys` from Redis. Consume each `Content` before taking the next, so that only one page is in memory."""
+    """Read `keys` from Redis. Consume each `KeyContent` before taking the next, so that only one page is in memory."""
     server, room = shard.server, shard.health.check(shard.server)
     lifetime, now_ms = (b"PEXPIRETIME", 0) if shard.has_expiry_times else (b"PTTL", int(time.time() * 1000))
     heads = list(server.pipeline_commands((verb, key) for key in keys for verb in (b"TYPE", lifetime)))
@@ -213,7 +213,8 @@ class ReadPlan(NamedTuple):
 def first_page_size(kind: Any) -> int:
     """Return the size of the first page for a key of type `kind`.
 
-    Lists and streams start small, because Quorate refuses a range read that is too large. A scan is only shortened.
+    Lists and streams start with a small page, because Quorate refuses a range read that is too large. Other types are
+    read with scans, whose oversized pages Quorate only shortens.
     """
     return FIRST_PAGE_ELEMENTS if kind in (b"list", b"stream") else PAGE_ELEMENTS_MAX
 

@@ -84,7 +84,7 @@ class Copier:
         self._request_with_retries(partial(self.target.call, b"FUNCTION", b"LOAD", b"REPLACE", code))
 
     def check_source(self) -> None:
-        """Raise an error if Redis is evicting keys, or has lost its primary (see `Health.check`)."""
+        """Raise an error if Redis is evicting keys, or has lost its primary (see `HealthWatcher.check`)."""
         self._request_with_retries(partial(self.shard.health.check, self.shard.server))
 
     def _are_identical(self, original: KeySummary, copied: KeySummary) -> bool:

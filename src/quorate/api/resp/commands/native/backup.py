@@ -154,7 +154,8 @@ def _store_rows(connection: RespConnection, arguments: list[bytes]) -> None:
     pending = connection.pending_reply()
 
     def on_result(result: Admin | Failure) -> None:
-        # Some replicas may have stored the records, so a retry needs a new request number.
+        # Report the outcome as unknown: some replicas may have stored the records, so a retry needs a new request
+        # number.
         is_partial = isinstance(result, Failure) and result.kind == "unavailable"
         pending.tell(replace(result, kind="unknown") if is_partial else result)
 

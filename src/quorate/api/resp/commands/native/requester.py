@@ -1,5 +1,5 @@
-"""The interface through which a command replies if KV.RELAY can forward it. A client's connection implements it, and so
-does the stand-in for a relaying member."""
+"""The interface through which the commands that KV.RELAY can forward send their replies. A client's connection
+implements it, and so does the object that represents a relaying member."""
 
 from __future__ import annotations
 

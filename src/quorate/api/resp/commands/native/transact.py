@@ -41,7 +41,7 @@ async def _kv_transact(call: Call, arguments: list[bytes]) -> bytes:
     call.hold(sum(map(len, arguments)))
     if not await write_if(call, conditions, writes):
         return replies.OK
-    call.has_written = False  # This command wrote nothing, even if others in its batch did.
+    call.has_written = False  # A condition has failed, so this command wrote nothing, even if others in its batch did.
     keys = list(dict.fromkeys([condition.key for condition in conditions]))
     found = await snapshot(call, keys)
     return b"*%d\r\n%b" % (len(found), b"".join(map(encode_get_reply, found)))
